@@ -16,6 +16,11 @@
  *
  * -DASYNC models `sync: async`. A commit must then survive if every member that the cluster record lists
  * as in sync has it.
+ * -DSTATIC begins with node 0 as the static primary of epoch 1. The nodes move to elections in any order, and
+ * every durable commit of the static primary must survive.
+ * -DRESTORE lets node 2 lose its last commit once, to a snapshot with a lower counter than the cluster record has
+ * (decision 0018).
+ * -DBACKUP, with -DASYNC, adds a backup from which a candidate may catch up (decision 0020).
  * -DBROKEN_... omits one rule. The search must then find a violation.
  *
  * Commits are numbered from 1. A database's log is an octal number whose lowest digit is the first commit. */
@@ -75,6 +80,47 @@ byte acks[COMMITS + 1];         /* bit set of the members that ever acknowledged
 
 byte kept_from[COMMITS + 1];    /* every epoch after this one must have it; 0: it may be lost */
 
+#ifdef STATIC
+byte moved; /* bit set of the nodes that take part in elections */
+#define ELECTS(x) (moved & (1 << (x)))
+#define IS_STATIC_COMMIT (made_in[c] == 1 && HAS(sent[AT(1, database[c])], c))
+#else
+#define ELECTS(x) true
+#define IS_STATIC_COMMIT false
+#endif
+/* A candidate needs the answer of the static primary, or of a node that has adopted an elected epoch. */
+#if defined(STATIC) && !defined(BROKEN_STATIC_PRIMARY)
+#define ENDS_STATIC ((answers[me] & 1) || elected[me])
+bit elected[N];
+#define NOTE_ELECTED(n, m) elected[n] = elected[n] || adopted[m] > 1;
+#define FORGET_ELECTED(x) elected[x] = 0;
+#else
+#define ENDS_STATIC true
+#define NOTE_ELECTED(n, m)
+#define FORGET_ELECTED(x)
+#endif
+
+#ifdef RESTORE
+bit restored;    /* it has happened */
+bit low_counter; /* node 2 has not taken its primary's counter since */
+#endif
+/* An answer with a low counter counts only if all members answer. */
+#if defined(RESTORE) && !defined(BROKEN_COUNTER)
+bit doubted[N];
+#define COUNTED (doubted[me] && answers[me] != 7 -> answers[me] & 3 : answers[me])
+#define NOTE_COUNTER(n, m) doubted[n] = doubted[n] || (m == 2 && low_counter);
+#define FORGET_COUNTER(x) doubted[x] = 0;
+#else
+#define COUNTED answers[me]
+#define NOTE_COUNTER(n, m)
+#define FORGET_COUNTER(x)
+#endif
+
+#ifdef BACKUP
+short backup; /* of database 0 */
+byte backup_epoch;
+#endif
+
 #ifdef ASYNC
 #define HOLDS(m) \
   (!(in_sync & (1 << (m))) || (HAS(log[AT(m, database[c])], c) && !(unsynced[AT(m, database[c])] && LAST(log[AT(m, database[c])]) == c)))
@@ -93,7 +139,7 @@ bit noted[N]; /* the record lists the members that are in sync when this node's 
 #else
 #define ENOUGH (COUNT(acks[c]) >= W)
 #define KEPT_FROM made_in[c]
-#define MAY_LEAD (COUNT(answers[me]) >= R)
+#define MAY_LEAD (COUNT(COUNTED) >= R && ENDS_STATIC)
 #define BEGINS MAY_LEAD
 #endif
 
@@ -146,7 +192,7 @@ inline check() {
   do
   :: c <= commits ->
      if
-     :: !kept_from[c] && ENOUGH -> kept_from[c] = KEPT_FROM
+     :: !kept_from[c] && (ENOUGH || IS_STATIC_COMMIT) -> kept_from[c] = KEPT_FROM
      :: else
      fi;
      e = kept_from[c] + 1;
@@ -165,7 +211,7 @@ inline check() {
 /* Node `n` receives the answer of `m`. Logs are ranked first by the newest epoch whose starting content
  * they must contain (the adopted epoch or that of the last commit), then by length. */
 inline hear(n, m) {
-  answers[n] = answers[n] | (1 << m);
+  answers[n] = answers[n] | (1 << m); NOTE_ELECTED(n, m) NOTE_COUNTER(n, m)
   d = 0;
   do
   :: d < DBS ->
@@ -182,7 +228,7 @@ inline hear(n, m) {
 }
 
 inline forget_election(x) {
-  role[x] = following; primary_epoch[x] = 0; answers[x] = 0; FORGET_NOTE(x)
+  role[x] = following; primary_epoch[x] = 0; answers[x] = 0; FORGET_NOTE(x) FORGET_ELECTED(x) FORGET_COUNTER(x)
   d = 0;
   do
   :: d < DBS -> best_epoch[AT(x, d)] = 0; best[AT(x, d)] = 0; d++
@@ -242,9 +288,9 @@ inline restart(x) {
 
 /* The steps of node `me` as alternatives of its loop. */
 #define ASK(m) \
-  :: d_step { role[me] == candidate && !(answers[me] & (1 << (m))) && promised[m] <= primary_epoch[me] -> \
+  :: d_step { role[me] == candidate && ELECTS(m) && !(answers[me] & (1 << (m))) && promised[m] <= primary_epoch[me] -> \
        promise(m, primary_epoch[me]); hear(me, m) } \
-  :: d_step { role[me] == candidate && promised[m] < primary_epoch[me] -> promise(m, primary_epoch[me]) } /* the answer is lost */
+  :: d_step { role[me] == candidate && ELECTS(m) && promised[m] < primary_epoch[me] -> promise(m, primary_epoch[me]) } /* the answer is lost */
 #define PULL(d0) \
   :: d_step { role[me] == candidate && MAY_LEAD && log[AT(me, d0)] != best[AT(me, d0)] -> \
        log[AT(me, d0)] = best[AT(me, d0)] }
@@ -271,7 +317,7 @@ inline restart(x) {
        log[AT(me, d0)] = FIRST(sent[AT(epoch, d0)], LEN(log[AT(me, d0)]) + 1); unsynced[AT(me, d0)] = 1; \
        acknowledge(me) }
 #define STEP_DOWN(epoch) \
-  :: d_step { role[me] != following && primary_epoch[me] < (epoch) && (led & (1 << (epoch))) -> promise(me, epoch) }
+  :: d_step { role[me] != following && ELECTS(me) && primary_epoch[me] < (epoch) && (led & (1 << (epoch))) -> promise(me, epoch) }
 #ifdef BROKEN_ADOPT_BEFORE_SYNC
 #define ALL_SYNCED true
 #else
@@ -312,10 +358,21 @@ inline restart(x) {
 
 #define PULLED(d) (log[AT(me, d)] == best[AT(me, d)])
 
+#ifdef BROKEN_COUNTER_BEFORE_DATA
+#define HAS_CAUGHT_UP true
+#else
+#define HAS_CAUGHT_UP (log[AT(me, 0)] == sent[AT(adopted[me], 0)] && !unsynced[AT(me, 0)])
+#endif
+#ifdef BROKEN_BACKUP_EPOCH /* the candidate takes commits that an earlier election has discarded */
+#define BACKUP_IS_NEWER (backup != best[AT(me, 0)] && LEN(backup) >= LEN(best[AT(me, 0)]))
+#else
+#define BACKUP_IS_NEWER (backup_epoch >= best_epoch[AT(me, 0)] && LEN(backup) > LEN(best[AT(me, 0)]))
+#endif
+
 proctype node(byte me) {
 end:
   do
-  :: d_step { role[me] == following && epochs < EPOCHS && (epochs > 0 || me == 0) -> /* the lease store gives it a new epoch */
+  :: d_step { role[me] == following && ELECTS(me) && epochs < EPOCHS && (epochs > 0 || me == 0) -> /* the lease store gives it a new epoch */
        epochs++; given_up = 0;
        promise(me, epochs);
        role[me] = candidate; primary_epoch[me] = epochs;
@@ -366,7 +423,22 @@ end:
   MARK(1)
   MARK(2)
 #endif
-  :: d_step { !calm && (role[me] != following || unsynced[AT(me, 0)] || unsynced[AT(me, DBS - 1)]) -> restart(me) }
+#ifdef STATIC
+  :: d_step { !ELECTS(me) -> restart(me); moved = moved | (1 << me) }
+#endif
+#ifdef RESTORE
+  :: d_step { me == 2 && !restored && role[me] == following && log[AT(me, 0)] && LAST_MADE_IN(log[AT(me, 0)]) == adopted[me] ->
+       restored = 1; low_counter = 1; unsynced[AT(me, 0)] = 0;
+       log[AT(me, 0)] = FIRST(log[AT(me, 0)], LEN(log[AT(me, 0)]) - 1) }
+  :: d_step { me == 2 && low_counter && adopted[me] == promised[me] && HAS_CAUGHT_UP -> low_counter = 0 }
+#endif
+#ifdef BACKUP
+  :: d_step { role[me] == leading && primary_epoch[me] >= backup_epoch && backup != sent[AT(primary_epoch[me], 0)] ->
+       backup = sent[AT(primary_epoch[me], 0)]; backup_epoch = primary_epoch[me] }
+  :: d_step { role[me] == candidate && MAY_LEAD && !noted[me] && backup_epoch < primary_epoch[me] && BACKUP_IS_NEWER ->
+       best[AT(me, 0)] = backup; best_epoch[AT(me, 0)] = backup_epoch }
+#endif
+  :: d_step { !calm && ELECTS(me) && (role[me] != following || unsynced[AT(me, 0)] || unsynced[AT(me, DBS - 1)]) -> restart(me) }
   od
 }
 
@@ -375,6 +447,9 @@ end:
 
 init {
   atomic {
+#ifdef STATIC
+    epochs = 1; led = 2; role[0] = leading; primary_epoch[0] = 1; promised[0] = 1; adopted[0] = 1;
+#endif
     c = 0;
     do
     :: c < N -> run node(c); c++
