@@ -415,7 +415,7 @@ components:
             elections_won: *integer
             leases_lost: *integer
             handoffs: *integer
-            members: {type: array, items: {type: object, properties: {node_id: *hex, hostname: *string, url: *string, in_sync: *boolean}}}
+            members: {type: array, items: {type: object, properties: {node_id: *hex, hostname: *string, url: *string, in_sync: *boolean, counter: *integer}}}
         backups:
           type: array
           items:
@@ -428,6 +428,7 @@ components:
               last_error_at: *time
               last_error: *string
               failing: {type: array, items: {type: object, properties: {name: *string, error: *string}}}
+              kept: {type: array, items: {type: object, properties: {name: *string, time: *string}}}
               requests: *integer
               repairs: *integer
     Cluster:
