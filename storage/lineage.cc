@@ -98,11 +98,16 @@ const LineageEpoch* last_common_epoch(const Lineage& mine, const Lineage& theirs
   return last_common_up_to(mine, mine.number(), theirs, theirs.number());
 }
 
+Txid last_shared_txid(LogKey key, const Copy& mine, const Copy& theirs) {
+  const LineageEpoch* const common =
+      last_common_up_to(mine.lineage, mine.epoch, theirs.lineage, theirs.epoch);
+  if (common == nullptr) return Txid(0);
+  return std::min(kept_from(*common, key, mine), kept_from(*theirs.lineage.find(*common), key, theirs));
+}
+
 Relation compare(LogKey key, const Copy& mine, const Copy& theirs) {
   if (mine.lineage.cluster != theirs.lineage.cluster) return Relation::foreign;
-  Txid shared;
-  if (const LineageEpoch* common = last_common_up_to(mine.lineage, mine.epoch, theirs.lineage, theirs.epoch))
-    shared = std::min(kept_from(*common, key, mine), kept_from(*theirs.lineage.find(*common), key, theirs));
+  const Txid shared = last_shared_txid(key, mine, theirs);
   if (mine.txid > shared) return theirs.txid > shared ? Relation::diverged : Relation::ahead;
   return theirs.txid > shared ? Relation::behind : Relation::same;
 }

@@ -91,7 +91,9 @@ enum class Relation {
   foreign,   ///< the copies belong to different clusters
 };
 
-/// The relation of `mine` to `theirs`. Copies without a known common epoch share no change sets.
+/// The last TXID up to which the copies are known to be equal. 0 if they have no epoch in common.
+Txid last_shared_txid(LogKey key, const Copy& mine, const Copy& theirs);
+/// The relation of `mine` to `theirs`.
 Relation compare(LogKey key, const Copy& mine, const Copy& theirs);
 
 /// The layout is in docs/internals/formats.md.

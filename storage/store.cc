@@ -169,7 +169,16 @@ Result<std::unique_ptr<Store>> Store::open(FileSystem& fs, Clock& clock, StoreOp
 
 LogEnds Store::log_ends() const {
   LogEnds ends{{kManifestKey, Txid(manifest().version().sequence)}};
-  for (const auto& database : list()) ends[log_key(database->name())] = database->pos().txid;
+  const auto lineage = epochs().lineage();
+  const Epoch adopted = epochs().adopted();
+  for (const auto& database : list()) {
+    const DatabaseState state = database->state();
+    const LogKey key = log_key(database->name());
+    // A node that has not caught up with the epoch may still have change sets that the epoch discarded.
+    const Copy own{*lineage, std::max(adopted, state.epoch), state.pos.txid};
+    const bool is_forgotten = lineage->at_or_before(own.epoch) == nullptr;
+    ends[key] = is_forgotten ? own.txid : last_shared_txid(key, own, {*lineage, lineage->number(), own.txid});
+  }
   return ends;
 }
 

@@ -86,7 +86,7 @@ class Store {
   Result<std::string> quarantine_log(const std::string& name) EXCLUDES(mutex_);
   /// Sorted by name.
   std::vector<std::shared_ptr<Database>> list() const EXCLUDES(mutex_);
-  /// The logged position of every database and of the manifest.
+  /// How far this node has each log as the current epoch of its lineage wrote it.
   LogEnds log_ends() const EXCLUDES(mutex_);
   /// Forgets a database and deletes its log and checksums (not its files under fs/).
   Result<void> remove_database(const std::string& name) EXCLUDES(mutex_);

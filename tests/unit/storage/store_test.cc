@@ -72,6 +72,18 @@ TEST_F(StoreTest, SyncsDirectoryOnlyAfterCreatingEntries) {
   EXPECT_EQ(fs_.count(FileOp::sync_directory), before + 1);
 }
 
+TEST_F(StoreTest, ChangeSetsThatAnEpochDiscardedAreNotPartOfItsEnd) {
+  const auto store = open();
+  fill(*store->open_database("a.db").value());  // TXID 5, in epoch 1
+  const LogKey key = log_key("a.db");
+  Lineage lineage{7, {{Epoch(1)}}};
+  ASSERT_OK(store->epochs().follow(lineage, EpochStore::Follower::member));
+  EXPECT_EQ(store->log_ends().at(key), Txid(5));
+  lineage.begin({Epoch(2)}, {{key, Txid(3)}});
+  ASSERT_OK(store->epochs().follow(lineage, EpochStore::Follower::member));
+  EXPECT_EQ(store->log_ends().at(key), Txid(3));
+}
+
 TEST_F(StoreTest, RemembersTheLastRole) {
   for (const Role role : {Role::primary, Role::replica, Role::replica}) {
     ASSERT_OK(open()->set_last_role(role));
