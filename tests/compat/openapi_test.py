@@ -3,6 +3,7 @@
 import json
 import pathlib
 import re
+import shutil
 import urllib.error
 import urllib.request
 
@@ -10,7 +11,7 @@ import jsonschema
 import yaml
 from access_test import ENDPOINTS
 from backup_case import add_rows
-from cases import ROOT, ClusterCase, wait_same_position, wait_until
+from cases import ROOT, ClusterCase, as_root, wait_same_position, wait_until
 from proxy_test import ProxiedNode
 
 SPECIFICATION = yaml.safe_load((pathlib.Path(__file__).resolve().parents[2] / "docs/reference/openapi.yaml").read_text(encoding="utf-8"))
@@ -87,6 +88,8 @@ class OpenApi(ClusterCase):
         add_rows(second.path("a.db"))
         wait_until(lambda: sum(member["in_sync"] for member in second.status()["election"]["members"]) == 1, 30, "node0 is out of sync")
         second.kill()
+        with as_root():
+            shutil.rmtree(f"{self.root}/backup/a.db")
         first.start()
         wait_until(lambda: first.request("POST", "/v1/promote?force=1")[0] == 200 or first.is_primary(), 30, "the forced promotion")
         first.wait_primary()

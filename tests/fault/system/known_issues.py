@@ -29,7 +29,6 @@ def from_impact(impact):
 KNOWN_ISSUES = [
     KnownIssue("A failover or a recovery soon after a rename can lose the database",
                from_impact(Impact.HANDOFF) | {"restore_recent_moment"}, workloads=("names",)),
-    KnownIssue("With async, a failover discards commits that only the backup has", {"kill_primary_after_backup"}, unless="quorum"),
     KnownIssue("An election cannot fetch a commit that takes more than three seconds to transfer", {"kill_after_large_commit"}),
     KnownIssue("A primary with a broken disk or a closed port keeps the lease", {"break_disk_until_failover", "close_port_until_failover"}),
     KnownIssue("The proxy can serve a stale read if the primary's clock goes back", {"jump_clock"}, workloads=("web",)),
