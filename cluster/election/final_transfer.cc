@@ -20,7 +20,7 @@ Result<void> FinalTransfer::wait(const std::vector<Backlog>& awaited) {
     if (backlog.progress > seen.progress && seen.restarts <= kMaxRestarts) progressed_ = now;
     seen.progress = backlog.progress;
   }
-  const auto connected = std::ranges::find(awaited, true, &Backlog::is_connected);
+  const auto connected = std::ranges::find_if(awaited, &Backlog::is_connected);
   if (!awaited.empty()) {
     const Backlog& first = connected != awaited.end() ? *connected : awaited.front();
     last_state_ = (first.url.empty() ? to_hex(first.id.value()) : first.url) + " lacks " + first.missing;

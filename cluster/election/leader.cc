@@ -205,6 +205,8 @@ Result<NodeId> Leader::await_complete_member(std::optional<NodeId> wanted) {
     }
     if (complete) return *complete;
     if (!has_lease()) return make_error(Errc::stale_epoch, "the lease ended first");
+    if (!awaited.empty() && std::ranges::all_of(awaited, &Backlog::has_left))
+      return make_error(Errc::cancelled, awaited.front().url + " has been stopped");
     // From now on the process may be killed, or lose the lease, without a lagging member taking over.
     if (transfer.elapsed() >= kRecordAfter)
       (void)record_backlogs(backlogs, ctx_.membership.record().preferred);
@@ -229,6 +231,14 @@ Result<void> Leader::send_last_commits(const std::optional<Member>& successor) {
   if (recorded.has_error())
     LOG_WARN("cannot record which members have the last commits: {}", recorded.error().message);
 
+  const bool is_last_to_stop =
+      ctx_.jobs.stopping() && next.has_error() && next.error().code == Errc::cancelled;
+  if (is_last_to_stop && recorded.has_value()) {
+    LOG_WARN(
+        "the other members were stopped before the last commits; this node must take part in the next "
+        "election");
+    return {};
+  }
   if (next.has_error())
     return make_error(Errc::unavailable,
                       "the last commits were not handed over: " + first.error().message +

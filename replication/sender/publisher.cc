@@ -44,7 +44,6 @@ struct Entry {
 struct Departure {
   Backlog backlog;
   std::uint64_t data_version = 0;  // at that time
-  bool is_planned = false;
 };
 
 // On a primary, TXIDs and the manifest's cursor only grow, so their sum changes whenever one of them does.
@@ -179,9 +178,9 @@ void PublisherImpl::note_departure(const ReplicaSession& session) {
       data_version(context_.store, databases);  // first, in case of a concurrent commit
   std::optional<Backlog> backlog = session.backlog(databases);
   if (!backlog) return;
-  backlog->is_connected = false;
+  backlog->link = session.has_said_goodbye() ? Backlog::Link::closed_by_replica : Backlog::Link::broken;
   if (departed_.size() >= kMaxReplicas) departed_.erase(departed_.begin());
-  departed_[session.node_id()] = {std::move(*backlog), version, session.has_said_goodbye()};
+  departed_[session.node_id()] = {std::move(*backlog), version};
 }
 
 std::vector<Backlog> PublisherImpl::backlogs() {
@@ -199,7 +198,7 @@ std::vector<Backlog> PublisherImpl::backlogs() {
       Backlog backlog = departure.backlog;
       if (backlog.is_empty() && departure.data_version != version)
         backlog.missing = "the changes since it was disconnected";
-      if (backlog.is_empty() || !departure.is_planned) all.push_back(std::move(backlog));
+      all.push_back(std::move(backlog));
     }
   });
   return all;

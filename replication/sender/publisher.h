@@ -87,8 +87,8 @@ class Publisher : public storage::DatabaseObserver {
   /// `watermark`. Does not block.
   virtual void publish_watermark(Watermark watermark) = 0;
   virtual std::vector<ReplicaStatus> replicas() const = 0;
-  /// The backlogs of the connected members, of those whose connection has broken, and of those that have left
-  /// with all the data that is durable now. Visits every database. Not during or after stop().
+  /// The backlogs of the members that are connected, or have been. Visits every database. Not during or after
+  /// stop().
   virtual std::vector<Backlog> backlogs() = 0;
   /// Notifies replicas that a database was created or rebased.
   virtual void database_added(const std::string& name) = 0;

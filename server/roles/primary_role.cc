@@ -157,12 +157,11 @@ Result<void> PrimaryRole::send_last_commits() {
   for (cluster::FinalTransfer transfer(cluster::real_tasks());;) {
     std::vector<Backlog> backlogs = publisher_->backlogs();
     const bool is_handed_over = std::erase_if(backlogs, [](const Backlog& b) { return b.is_empty(); }) != 0;
-    for (const Backlog& backlog : backlogs)
-      if (!backlog.is_connected) caught_up.insert(backlog.id);
     std::erase_if(backlogs, [&](const Backlog& b) {
-      return b.is_connected ? !caught_up.contains(b.id) : is_handed_over;
+      return b.is_connected() ? !caught_up.contains(b.id) : is_handed_over || b.has_left();
     });
     if (backlogs.empty()) return {};
+    for (const Backlog& backlog : backlogs) caught_up.insert(backlog.id);  // it may reconnect
     const Result<void> waited = transfer.wait(backlogs);
     if (waited.has_value()) continue;
     if (is_handed_over) return {};  // the publisher warns about the others

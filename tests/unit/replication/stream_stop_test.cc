@@ -39,7 +39,7 @@ TEST(StreamStop, ConnectedReplicasGetTheLastChangeSets) {
   expect_same(db, replica);
 }
 
-TEST(StreamStop, BacklogNamesTheMissingDatabaseAndOutlastsTheConnectionOnlyIfEmpty) {
+TEST(StreamStop, BacklogNamesTheMissingDatabaseAndOutlastsTheConnection) {
   TestPrimary primary(quick());
   auto& db = primary.database("a.db");
   TestReplica replica(primary.url());
@@ -62,7 +62,8 @@ TEST(StreamStop, BacklogNamesTheMissingDatabaseAndOutlastsTheConnectionOnlyIfEmp
   ASSERT_TRUE(eventually([&] { return primary.publisher().replicas().empty(); }));
   EXPECT_TRUE(has_everything());
   db.commit(10, 2);
-  EXPECT_TRUE(primary.publisher().backlogs().empty());
+  EXPECT_FALSE(has_everything());
+  EXPECT_TRUE(primary.publisher().backlogs().at(0).has_left());
 }
 
 TEST(StreamStop, StopTimesOutOnHungReplica) {
