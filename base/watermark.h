@@ -10,7 +10,7 @@ namespace sluice {
 /// failover has discarded. No node compares `time_us` with its own clock.
 struct Watermark {
   std::uint64_t epoch = 0;
-  std::uint64_t time_us = 0;  ///< the primary's wall clock, made strictly increasing
+  std::uint64_t time_us = 0;  ///< the primary's monotonic clock, made strictly increasing
   auto operator<=>(const Watermark&) const = default;
 };
 

@@ -79,7 +79,7 @@ class Store {
   /// Durably adds a database without usable files to damaged(). A primary then neither serves it nor
   /// replicates its absence as a deletion. No role may be using the database.
   Result<void> withhold(const std::string& name) EXCLUDES(mutex_);
-  /// Reverses withhold() for each database that `is_complete` accepts. Call it before any role starts.
+  /// Reverses withhold() for each database that `is_complete` accepts.
   Result<void> release_withheld(FunctionRef<bool(Database&)> is_complete) EXCLUDES(mutex_);
   /// Moves a damaged change log to DATA/lost+found, opens the database with an empty log, and returns the old
   /// log's new path. The caller must be able to fetch the database from another node.

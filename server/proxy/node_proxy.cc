@@ -80,7 +80,10 @@ Watermark NodeProxy::issue_watermark() {
   MutexLock lock(mutex_);
   // The node was demoted during the write, so only a later primary can cover it.
   if (primary_ == nullptr) return {last_primary_epoch_.value(), std::numeric_limits<std::uint64_t>::max()};
-  const auto now_us = static_cast<std::uint64_t>(system_clock().wall_ms()) * 1000;
+  // An epoch outlasts a hot restart but not a reboot, so the monotonic clock never goes back within it.
+  const auto uptime =
+      std::chrono::duration_cast<std::chrono::microseconds>(monotonic_now().time_since_epoch());
+  const auto now_us = static_cast<std::uint64_t>(uptime.count());
   watermark_ = {last_primary_epoch_.value(), std::max(now_us, watermark_.time_us + 1)};
   if (!std::exchange(is_publish_queued_, true))
     publisher_.post([this] {

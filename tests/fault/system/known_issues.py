@@ -31,5 +31,4 @@ KNOWN_ISSUES = [
                from_impact(Impact.HANDOFF) | {"restore_recent_moment"}, workloads=("names",)),
     KnownIssue("An election cannot fetch a commit that takes more than three seconds to transfer", {"kill_after_large_commit"}),
     KnownIssue("A primary with a broken disk or a closed port keeps the lease", {"break_disk_until_failover", "close_port_until_failover"}),
-    KnownIssue("The proxy can serve a stale read if the primary's clock goes back", {"jump_clock"}, workloads=("web",)),
 ]

@@ -187,11 +187,25 @@ class ReadYourWrites(ProxyCase):
         self.assertEqual(forged.json["node"], "primary")
         wait_until(lambda: self.served_by(replica, "GET", "/", cookie_of(forged)) == "replica", 30, "the new cookie is valid")
 
+    def test_positions_grow_across_restarts_without_the_wall_clock(self):
+        primary, _ = self.proxied_pair()
+
+        def position():
+            before_us = time.monotonic_ns() // 1000
+            epoch, time_us = (int(part, 16) for part in self.send(primary, "POST", "/rows").getheader("Sluice-Position").split("-"))
+            self.assertTrue(before_us <= time_us <= time.monotonic_ns() // 1000)
+            return epoch
+
+        first_epoch = position()
+        primary.stop()
+        primary.start()
+        self.assertGreater(position(), first_epoch)  # a reboot would restart the monotonic clock
+
     def test_position_survives_a_restart_of_the_primary(self):
         primary, replica = self.proxied_pair("--proxy-position-timeout", "60s")
         self.link.cut()
         written = self.send(primary, "POST", "/rows")
-        primary.stop()
+        primary.stop(status=1)  # the replica lacks the row
         primary.start()
         self.link.heal()
         read = self.send(replica, "GET", "/rows", cookie_of(written)).json
