@@ -52,7 +52,7 @@ class ReachableStore(LaggingCandidateCase):
             self.assertNotIn("diverged", node.status())
 
     def test_candidate_catches_up_with_an_epoch_that_it_missed(self):
-        self.primary.stop()
+        self.primary.kill()
         self.primary.start()
         self.primary.wait_primary()
         execute(self.primary.path("app.db"), "PRAGMA journal_mode=delete; PRAGMA page_size=1024; VACUUM")
@@ -83,7 +83,7 @@ class HungStore(LaggingCandidateCase, backup_s3_test.S3Case):
         wait_until(lambda: len(self.backup_status(self.replica)["kept"]) == 2, 60, self.replica.log_tail)
         self.sync(self.replica)
         self.wait_compacted()
-        self.replica.stop()
+        self.replica.kill()
         self.replica.start()
         self.replica.wait_primary()
         wait_until(lambda: len(self.backup_status(self.replica)["kept"]) == 2, 20, "a later primary reports the points too")
