@@ -106,7 +106,10 @@ class PublisherImpl final : public Publisher, public ReplicaSession::Owner {
   std::atomic<bool> uses_watermarks_{false};
   // Loop thread only.
   std::optional<Watermark> sent_watermark_;
-  std::map<NodeId, Departure> departed_;  // of members
+  // Clients can make directories and links until the demotion, and a handoff that waited for all of them
+  // might never end. The later ones are sent ahead of any content, and drain() waits for them.
+  std::optional<storage::Manifest::Cursor> final_manifest_;  // at the first call of backlogs()
+  std::map<NodeId, Departure> departed_;                     // of members
 
   mutable Mutex mutex_;
   std::unordered_map<std::string, Entry> databases_ GUARDED_BY(mutex_);
@@ -187,8 +190,10 @@ std::vector<Backlog> PublisherImpl::backlogs() {
   std::vector<Backlog> all;
   loop_.run([&] {
     const Databases databases = context_.store.list();
+    if (!final_manifest_) final_manifest_ = context_.store.manifest().end();
     for (const auto& session : current_sessions()) {
-      std::optional<Backlog> backlog = session->is_member() ? session->backlog(databases) : std::nullopt;
+      std::optional<Backlog> backlog =
+          session->is_member() ? session->backlog(databases, final_manifest_) : std::nullopt;
       if (!backlog) continue;
       departed_.erase(backlog->id);
       all.push_back(std::move(*backlog));

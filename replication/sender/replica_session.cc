@@ -410,7 +410,8 @@ Unserved ReplicaSession::unserved() const {
   return names;
 }
 
-std::optional<Backlog> ReplicaSession::backlog(const Databases& databases) const {
+std::optional<Backlog> ReplicaSession::backlog(const Databases& databases,
+                                               std::optional<storage::Manifest::Cursor> manifest_end) const {
   constexpr std::size_t kMaxNames = 5;
   if (!has_streamed_ || pull_) return std::nullopt;
   std::vector<std::string> names;
@@ -421,7 +422,8 @@ std::optional<Backlog> ReplicaSession::backlog(const Databases& databases) const
     if (names.size() > kMaxNames) break;
   }
   std::string missing = names.empty() ? "" : fmt::format("the last commits of {}", fmt::join(names, ", "));
-  if (missing.empty() && !sender_->has_manifest()) missing = "changes of owners, modes, directories or links";
+  if (missing.empty() && sender_->manifest_applied() < manifest_end.value_or(context_.store.manifest().end()))
+    missing = "changes of owners, modes, directories or links";
   return Backlog{node_id_, hello_.url, std::move(missing), sender_->progress()};
 }
 

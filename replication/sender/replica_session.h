@@ -42,9 +42,11 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   void send_watermark(const Databases& changed);
   void manifest_changed();
   void database_removed(const std::string& name);
-  /// What the replica lacks of `databases`, which are all of the store's, and of the manifest. nullopt unless
-  /// the session is streaming to a replica, or was when it ended.
-  std::optional<Backlog> backlog(const Databases& databases) const;
+  /// What the replica lacks of `databases`, which are all of the store's, and of the manifest up to
+  /// `manifest_end` (default: all of it). nullopt unless the session is streaming to a replica, or was when
+  /// it ended.
+  std::optional<Backlog> backlog(const Databases& databases,
+                                 std::optional<storage::Manifest::Cursor> manifest_end = {}) const;
   /// True if the replica has ended the session on purpose.
   bool has_said_goodbye() const { return has_said_goodbye_; }
   /// Sends Goodbye and closes the connection without notifying the owner.

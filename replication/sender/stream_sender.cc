@@ -70,7 +70,8 @@ void StreamSender::manifest_changed() {
 
 void StreamSender::send_manifest() {
   auto update = context_.store.manifest().read(manifest_sent_);
-  if (!update || !manifest_filter_.apply(filter_, *update)) return;
+  if (!update) return;
+  if (!manifest_filter_.apply(filter_, *update)) return advance_manifest_applied();
   const Bytes encoded = storage::encode_manifest_update(*update);
   auto frames = std::make_shared<Bytes>();
   for (ByteView rest = encoded; !rest.empty();) {
@@ -79,6 +80,7 @@ void StreamSender::send_manifest() {
     append_frame(*frames, ManifestPart{rest.empty()}, part);
   }
   ++unacknowledged_manifests_;
+  advance_manifest_applied();
   connection_.send(std::move(frames));
 }
 
@@ -592,15 +594,21 @@ bool StreamSender::has_synced(const storage::Database& database) const {
          stream.held >= database.log().sendable();
 }
 
-bool StreamSender::has_manifest() const {
-  return unacknowledged_manifests_ == 0 && manifest_sent_ == context_.store.manifest().end();
+// Tracks one update at a time, so that a replica that never acknowledges costs no memory.
+void StreamSender::advance_manifest_applied() {
+  if (awaited_manifests_ != 0) return;
+  manifest_applied_ = unacknowledged_manifests_ == 0 ? manifest_sent_ : manifest_awaited_;
+  manifest_awaited_ = manifest_sent_;
+  awaited_manifests_ = unacknowledged_manifests_;
 }
 
 Result<void> StreamSender::acknowledge_manifest() {
   if (unacknowledged_manifests_ == 0)
     return make_error(Errc::protocol, "an acknowledgement of a manifest update that was not sent");
+  CHECK(awaited_manifests_ != 0);
   --unacknowledged_manifests_;
-  ++progress_;
+  --awaited_manifests_;
+  advance_manifest_applied();
   return {};
 }
 
