@@ -485,8 +485,8 @@ Result<void> NodeImpl::mount(fuse::Observer& observer,
   return {};
 }
 
-// A static primary begins an epoch at each cold start, so that two copies of its disk never continue the
-// same.
+// A static primary begins an epoch at each cold start, so that two copies of its disk never write in the
+// same epoch.
 Result<void> NodeImpl::begin_static_epoch() {
   using storage::EpochStart;
   const auto lineage = store_->epochs().lineage();

@@ -159,6 +159,7 @@ Result<void> EpochStore::follow(Lineage next, Follower follower) {
   const std::shared_ptr<const Lineage> before = lineage();
   EpochNumbers after = numbers();
   const bool was_elected = before->current() != nullptr && before->current()->is_elected();
+  // A member that has stored a later elected epoch keeps its lineage.
   if (follower == Follower::member && was_elected && next.number() < before->number()) return {};
   // I4: a promise that a candidate has received is never taken back.
   const bool has_promised_candidate = !before->is_static() || after.promised > before->number();

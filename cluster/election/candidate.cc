@@ -31,6 +31,12 @@ Result<void> Candidate::campaign() {
   }
   CHECK(plan.complete.contains(answers.front().promise.id));  // I7: once it has fetched what it lacks
   if (plan.lineage.cluster == 0) plan.lineage.cluster = ctx_.rng() | 1;
+  // The lineage raises this node's promise, which cannot be undone, and no primary could follow the highest
+  // one.
+  constexpr std::uint64_t kMaxStaticRestarts = std::uint64_t{1} << 32;
+  if (plan.lineage.number() > epoch_ && plan.lineage.number().value() - epoch_.value() > kMaxStaticRestarts)
+    return make_error(Errc::protocol,
+                      fmt::format("a member reports the impossible epoch {}", plan.lineage.number()));
   TRY(ctx_.role.take_lineage(plan.lineage));
   if (plan.lineage.number() >= epoch_)
     return make_error(Errc::stale_epoch, fmt::format("a static primary has used epoch {} already", epoch_));

@@ -80,8 +80,11 @@ const std::string& name_of(const Answer& answer) {
   return answer.member.hostname.empty() ? answer.url() : answer.member.hostname;
 }
 
-/// Moves the answers that cannot contribute to `silent`. The others then have the cluster's id.
-void set_aside_strangers(const Record& record, std::vector<Answer>& answers, std::vector<Member>& silent) {
+/// Chooses the cluster's id, and gives it to the answers of members and of nodes that are bound to no
+/// cluster. Moves the answers of other clusters to `silent`, and after the first election also those of
+/// static nodes.
+void keep_answers_of_cluster(const Record& record, std::vector<Answer>& answers,
+                             std::vector<Member>& silent) {
   const auto bound = std::ranges::find_if(answers, [](const Answer& a) { return a.promise.is_bound(); });
   const std::uint64_t cluster =
       (record.members.empty() && bound != answers.end() ? *bound : answers.front()).promise.lineage.cluster;
@@ -91,8 +94,9 @@ void set_aside_strangers(const Record& record, std::vector<Answer>& answers, std
       if (promise.lineage.is_static()) promise.adopted = Epoch(0);
       if (promise.lineage.cluster == 0 || !promise.is_bound()) promise.lineage = {cluster};
     }
-    const bool is_late = promise.lease != LeaseKind::elected && !record.members.empty();
-    if (promise.lineage.cluster == cluster && !is_late) {
+    const bool is_static_after_first_election =
+        promise.lease != LeaseKind::elected && !record.members.empty();
+    if (promise.lineage.cluster == cluster && !is_static_after_first_election) {
       ++answer;
       continue;
     }
@@ -158,7 +162,7 @@ std::string find_lacking(const Record& record, const std::vector<Answer>& answer
     }
     const Holding* wanted = find(answers[best], name);
     const Pos pos = position(answers[best], name);
-    // A node that joins gets no deletions, and lacks no data because of that.
+    // A node that joined after the database was deleted has no record of it. It still counts as complete.
     const bool is_gone = pos.checksum == kEmptyChecksum;
     for (const Answer& answer : answers) {
       const Pos has = position(answer, name);
@@ -260,7 +264,7 @@ CatchUpPlan plan_catch_up(const Record& record, const QuorumRules& rules, std::v
                           std::vector<Member> silent) {
   CHECK(!answers.empty() && answers.front().promise.lease == LeaseKind::elected);  // the candidate's own
   const std::string static_primary = find_static_primary(record, answers);
-  set_aside_strangers(record, answers, silent);
+  keep_answers_of_cluster(record, answers, silent);
   CatchUpPlan result;
   const std::string conflict = find_lacking(record, answers, result);
   // Without a record, the members that have the data may be unknown to this node.

@@ -25,10 +25,13 @@ Result<void> FinalTransfer::wait(const std::vector<Backlog>& awaited) {
     const Backlog& first = connected != awaited.end() ? *connected : awaited.front();
     last_state_ = (first.url.empty() ? to_hex(first.id.value()) : first.url) + " lacks " + first.missing;
   }
-  const std::chrono::seconds limit = connected == awaited.end() ? kReconnectLimit : kStallLimit;
-  if (now - progressed_ >= limit)
-    return make_error(Errc::deadline,
-                      fmt::format("{}, and nothing was transferred for {} s", last_state_, limit.count()));
+  if (connected != awaited.end()) connected_ = now;
+  if (now - connected_ >= kReconnectLimit)
+    return make_error(Errc::deadline, fmt::format("{}, and there was no connection for {} s", last_state_,
+                                                  kReconnectLimit.count()));
+  if (now - progressed_ >= kStallLimit)
+    return make_error(Errc::deadline, fmt::format("{}, and nothing was transferred for {} s", last_state_,
+                                                  kStallLimit.count()));
   if (now - logged_ >= kLogInterval) {
     LOG_INFO("still sending the last commits: {}", last_state_);
     logged_ = now;

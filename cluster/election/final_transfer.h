@@ -17,7 +17,7 @@ class FinalTransfer {
  public:
   /// A replica acknowledges nothing while it applies a large change set, or compares a large database.
   static constexpr std::chrono::seconds kStallLimit{20};
-  /// Replaces kStallLimit while no replica is connected.
+  /// For a replica to connect again.
   static constexpr std::chrono::seconds kReconnectLimit{3};
 
   explicit FinalTransfer(Tasks& tasks) : tasks_(tasks), pause_(tasks.make_wakeup()) {}
@@ -37,9 +37,10 @@ class FinalTransfer {
   const std::unique_ptr<Wakeup> pause_;
   const MonotonicTime began_ = tasks_.clock().now();
   MonotonicTime progressed_ = began_;
+  MonotonicTime connected_ = began_;  ///< the last time that an awaited replica was
   MonotonicTime logged_ = began_;
   std::map<NodeId, Seen> seen_;
-  std::string last_state_ = "no member is connected";
+  std::string last_state_ = "no other member is known to have them";
 };
 
 }  // namespace sluice::cluster

@@ -219,7 +219,13 @@ Result<void> Leader::send_last_commits(const std::optional<Member>& successor) {
   ctx_.role.stop_writes(std::min(ctx_.keeper.ends(), ctx_.after(ctx_.options.handoff_timeout)));
   const Result<void> captured = ctx_.role.capture_last_commits();
   const bool is_alone = record_loaded_ && ctx_.membership.record().members.size() == 1;
-  if (is_alone || (member_backlogs().empty() && !ctx_.role.has_changes())) return {};
+  const bool has_nothing_to_send =
+      !ctx_.role.has_changes() && std::ranges::none_of(member_backlogs(), &Backlog::is_connected);
+  if (is_alone || has_nothing_to_send) {
+    const bool is_full = captured.has_error() && captured.error().code == Errc::no_space;
+    return is_full ? with_context("some commits are not in the change log", captured.error())
+                   : Result<void>();
+  }
 
   const Result<NodeId> first = await_complete_member(successor ? std::optional(successor->id) : std::nullopt);
   const Result<NodeId> next = first.has_error() && successor ? await_complete_member(std::nullopt) : first;

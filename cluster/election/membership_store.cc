@@ -76,9 +76,13 @@ Result<void> MembershipStore::check_cluster_id(NodeRole& role) const {
   const std::string id = cluster_id_of(*role.lineage());
   if (!id.empty() && id == record_.cluster_id) return {};
   TRY_ASSIGN(const Promise own, role.promise(role.newest_epoch()));
+  const std::uint64_t recorded = parse_hex(record_.cluster_id).value_or(0);
+  if (!record_.members.empty() && (recorded == 0 || to_hex(recorded) != record_.cluster_id))
+    return make_error(Errc::corrupt,
+                      "the cluster record in the lease store has no valid cluster_id; remove the record");
   // A member has no cluster id if the operator has removed DATA/epochs.
   if (!own.is_bound() || (id.empty() && record_.find(self_()) != nullptr))
-    return role.take_lineage({parse_hex(record_.cluster_id).value_or(0)});
+    return role.take_lineage({recorded});
   if (record_.members.empty())
     return make_error(Errc::unavailable, "the first primary has not initialized the cluster yet");
   return make_error(

@@ -391,7 +391,9 @@ Result<void> CaptureImpl::adopt_withheld(const std::string& name) {
     marked = store.markers().create(storage::Marker::rescan, name);
     return marked.has_value();
   }));
-  TRY(marked);
+  // An earlier call may have failed after it had released the database.
+  const bool was_released = is_damaged(name) && store.find(name) != nullptr && find(name) == nullptr;
+  if (!was_released) TRY(marked);
   TRY_ASSIGN(const DatabasePtr database, open_database(name));
   const Result<void> recovered = database->pipeline().recover("the operator has adopted its files");
   if (recovered.has_error()) database->pipeline().reject(recovered.error(), true);

@@ -191,7 +191,8 @@ fuse::LockArbiter::Verdict PrimaryForwarding::admit(const fuse::SqliteLock& lock
   if (lock.kind == Kind::write ? reaches_quorum(lock) : is_empty_file(lock.database))
     return Verdict::begin_transaction;
   local_->holder.end_transaction(lock.database);
-  return lock.kind == Kind::write ? Verdict::refuse : Verdict::allow;  // a replica has created it meanwhile
+  if (lock.kind == Kind::write) return Verdict::refuse;  // the quorum does not have the current position
+  return Verdict::allow;                                 // a replica has created the database meanwhile
 }
 
 // This may end another client's use of the token. That is safe: SQLite's lock excludes forwarded commits.

@@ -18,7 +18,8 @@ namespace sluice::server {
 /// Thread-safe.
 class PrimaryForwarding final : public replication::ForwardingHandler, public fuse::LockArbiter {
  public:
-  /// `quorum`, `capture`: see storage::ForwardedWriterParts. Neither is used after stop().
+  /// `quorum`, `capture`: see storage::ForwardedWriterParts. `quorum` must outlive this object, and `capture`
+  /// is not called after stop().
   PrimaryForwarding(const ForwardingParts& parts, Epoch epoch, storage::QuorumWaiter* quorum,
                     std::function<Result<void>(const std::string&)> capture);
   ~PrimaryForwarding() override;

@@ -80,7 +80,7 @@ Watermark NodeProxy::issue_watermark() {
   MutexLock lock(mutex_);
   // The node was demoted during the write, so only a later primary can cover it.
   if (primary_ == nullptr) return {last_primary_epoch_.value(), std::numeric_limits<std::uint64_t>::max()};
-  // An epoch outlasts a hot restart but not a reboot, so the monotonic clock never goes back within it.
+  // The monotonic clock continues across a hot restart, and a start after a reboot begins a new epoch.
   const auto uptime =
       std::chrono::duration_cast<std::chrono::microseconds>(monotonic_now().time_since_epoch());
   const auto now_us = static_cast<std::uint64_t>(uptime.count());

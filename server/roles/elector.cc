@@ -240,9 +240,11 @@ Result<void> Elector::capture_last_commits() {
 }
 
 bool Elector::has_changes() const {
-  const Epoch epoch = roles_.primary()->epoch();
-  const auto has_commit = [epoch](const auto& database) { return database->epoch() == epoch; };
-  return parts_.store.manifest().version().epoch == epoch ||
+  const auto lineage = parts_.store.epochs().lineage();
+  if (lineage->epochs.size() < 2) return true;
+  const Txid manifest_at_start = lineage->end_of(*(lineage->current() - 1), storage::kManifestKey);
+  const auto has_commit = [&](const auto& database) { return database->epoch() == lineage->number(); };
+  return parts_.store.manifest().version().sequence != manifest_at_start.value() ||
          std::ranges::any_of(parts_.store.list(), has_commit);
 }
 

@@ -194,9 +194,10 @@ class PrimaryFiles {
     return logged == Checksum{} || logged == ltx::page_checksum(pgno, page);
   }
 
-  // Capture logs a commit before its journal ends. Such a commit stays, because the journal could also be an
-  // old copy, and the commit acknowledged. A part of a transaction over several databases is the exception:
-  // its super-journal still exists, and the other parts may not be logged.
+  // True if the hot journal belongs to an unfinished transaction over several databases, and this database's
+  // part is already logged. Recovery must then apply the journal, because the other parts may not be logged.
+  // No other journal may undo a logged commit: the commit may be acknowledged, and the journal an old copy or
+  // brought back by a power failure.
   Result<bool> undoes_logged_part(const std::optional<RecordInfo>& next) {
     if (rolled_back_ == nullptr) return false;
     TRY_ASSIGN(const auto journal, store_.fs().open(path_ + "-journal", {}));

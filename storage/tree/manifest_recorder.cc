@@ -54,7 +54,9 @@ void ManifestRecorder::record(std::string path, Depth depth) const {
     update.entries = manifest.difference(update);
     drop_excess_entries(manifest, update.entries);
     const ManifestVersion before = manifest.version();
-    if (update.entries.empty() && before.epoch >= epoch_) return;
+    // An election has chosen this manifest over all earlier ones. A static primary's restart decides nothing.
+    const bool outranks_others = before.epoch < epoch_ && !store_.epochs().lineage()->is_static();
+    if (update.entries.empty() && !outranks_others) return;
     // A new epoch alone is no change that another node could lack.
     update.version = {std::max(before.epoch, epoch_), before.sequence + (update.entries.empty() ? 0u : 1u)};
     manifest.apply(update);

@@ -50,6 +50,7 @@ class LineageOnlyRole final : public NodeRole {
   void stop_writes(MonotonicTime) override {}
   std::vector<Member> adopted_members() const override { return {}; }
   Result<void> capture_last_commits() override { return {}; }
+  bool has_changes() const override { return false; }
   std::vector<Backlog> backlogs() override { return {}; }
 
   Promise own{};
