@@ -334,12 +334,12 @@ class FirstCommit(FileSetCase):
             self.expect(f"{number}.db", 0)
 
     def test_write_only_copies_and_renames_do_not_wait(self):
-        source, copies = self.create(self.outside("source.db")), (shutil.copyfile, copy_by_rename)
-        for copy in copies:
-            copy(source, self.primary.path(copy.__name__))
+        for name in ("copied", "moved.part"):
+            shutil.copyfile(self.create(self.outside(name)), self.primary.path(name))
+        os.rename(self.primary.path("moved.part"), self.primary.path("moved"))
         self.replica.start()
-        for copy in copies:
-            self.expect(copy.__name__, 0)
+        for name in ("copied", "moved"):
+            self.expect(name, 0)
 
 
 class HotRestart(FileSetCase):
