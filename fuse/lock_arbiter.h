@@ -23,6 +23,8 @@ struct SqliteLock {
   std::string database;
   std::uint64_t owner = 0;  ///< the kernel's lock owner: a process, or an open file
   bool read_only = false;   ///< the client has the file open only for reading
+  /// For Kind::write. Without a read transaction, the client recovers the wal-index or checkpoints.
+  bool in_read_transaction = true;
 };
 
 /// A change of names. Paths are relative to the mount.

@@ -6,6 +6,7 @@
 
 #include "base/confined.h"
 #include "base/log.h"
+#include "storage/sqlite/wal_index.h"
 
 namespace sluice::fuse {
 namespace {
@@ -21,6 +22,11 @@ void unlock_whole_file(int file) {
   struct flock all {};
   all.l_type = F_UNLCK;
   (void)::fcntl(file, F_OFD_SETLK, &all);
+}
+
+bool covers(const struct flock& lock, std::uint64_t offset) {
+  const auto byte = static_cast<off_t>(offset);
+  return lock.l_start <= byte && (lock.l_len == 0 || byte - lock.l_start < lock.l_len);
 }
 
 UniqueFd open_again(int file) {
@@ -58,13 +64,22 @@ int LockTable::set(const Owner& owner, HandleId handle, int file, struct flock l
     if (!own) return ENOLCK;
     // A lock that a hot restart would drop unnoticed must not be granted.
     if (store_ != nullptr && store_->keep(lock_label(owner, handle), own.get()).has_error()) return ENOLCK;
-    it = entries_.emplace(owner, Entry{std::move(own), handle, {}, false}).first;
+    it = entries_.emplace(owner, Entry{std::move(own), handle, {}, false, {}}).first;
   }
   lock.l_pid = 0;
   if (::fcntl(it->second.file.get(), F_OFD_SETLK, &lock) != 0) return errno;
   const bool is_whole_file = lock.l_start == 0 && lock.l_len == 0;
   if (lock.l_type != F_UNLCK || is_whole_file) it->second.may_hold_locks = lock.l_type != F_UNLCK;
+  for (std::size_t mark = 0; mark < it->second.read_marks.size(); ++mark)
+    if (covers(lock, static_cast<std::uint64_t>(sqlite::ShmLock::read0) + mark))
+      it->second.read_marks[mark] = lock.l_type != F_UNLCK;
   return 0;
+}
+
+bool LockTable::may_hold_read_mark(const Owner& owner) {
+  MutexLock lock(mutex_);
+  const auto it = entries_.find(owner);
+  return it != entries_.end() && it->second.read_marks.any();
 }
 
 bool LockTable::may_hold_locks(const Owner& owner) {
@@ -95,9 +110,7 @@ std::optional<LockTable::Transaction> LockTable::detach_transaction(const Owner&
   MutexLock lock(mutex_);
   const auto it = entries_.find(owner);
   if (it == entries_.end() || !it->second.transaction) return std::nullopt;
-  const auto byte = static_cast<off_t>(it->second.transaction->byte);
-  const bool covered =
-      unlocked.l_start <= byte && (unlocked.l_len == 0 || byte - unlocked.l_start < unlocked.l_len);
+  const bool covered = covers(unlocked, it->second.transaction->byte);
   return covered ? std::exchange(it->second.transaction, std::nullopt) : std::nullopt;
 }
 

@@ -6,6 +6,7 @@
 
 #include <fcntl.h>
 
+#include <bitset>
 #include <compare>
 #include <map>
 #include <optional>
@@ -44,6 +45,8 @@ class LockTable {
 
   /// True from the owner's first lock until it unlocks the whole file.
   bool may_hold_locks(const Owner& owner) EXCLUDES(mutex_);
+  /// False if the owner holds none of the five locks that SQLite's readers take in a wal-index.
+  bool may_hold_read_mark(const Owner& owner) EXCLUDES(mutex_);
 
   /// False if the owner has closed the file meanwhile, or already has a transaction on it.
   bool attach_transaction(const Owner& owner, Transaction transaction) EXCLUDES(mutex_);
@@ -62,6 +65,7 @@ class LockTable {
     HandleId handle;  ///< through which the owner took its first lock
     std::optional<Transaction> transaction{};
     bool may_hold_locks = true;
+    std::bitset<5> read_marks{0b11111};  ///< those of a previous process are unknown
   };
 
   Mutex mutex_;

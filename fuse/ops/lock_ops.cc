@@ -56,6 +56,7 @@ void LockOps::set(Request request, const LockRequest& wanted) {
   if (!lock) return set_directly(request, wanted);
   const auto handle = p_.handles.find(wanted.handle);
   lock->read_only = handle && !handle->write_access;
+  lock->in_read_transaction = table_.may_hold_read_mark(wanted.owner);
   set_through_arbiter(ObserverSwitch::Use(p_.observers), std::move(request), wanted, std::move(*lock));
 }
 

@@ -133,6 +133,8 @@ bool PrimaryForwarding::is_empty_file(const std::string& name) const {
 // reverts the commit before it begins another one.
 bool PrimaryForwarding::is_on_quorum(const fuse::SqliteLock& lock, MonotonicTime deadline) const {
   if (quorum_ == nullptr || !quorum_->needs_quorum(lock.database)) return true;
+  // The first reader takes the write lock to build the wal-index, and reads need no quorum.
+  if (lock.kind == fuse::SqliteLock::Kind::write && !lock.in_read_transaction) return true;
   const auto database = parts_.store.find(lock.database);
   if (database == nullptr || database->deleted()) return true;
   const Txid txid = database->pos().txid;

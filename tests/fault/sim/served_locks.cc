@@ -31,7 +31,8 @@ int ServedLocks::try_set(const AppFile& file, const struct flock& wanted) {
 }
 
 int ServedLocks::set(const AppFile& file, const struct flock& wanted) {
-  const auto lock = fuse::sqlite_lock_of(file.kind, file.path, kProcess, wanted);
+  auto lock = fuse::sqlite_lock_of(file.kind, file.path, kProcess, wanted);
+  if (lock) lock->in_read_transaction = table_.may_hold_read_mark(owner_of(file));
   if (!lock || file.fenced) {
     const int err = try_set(file, wanted);
     if (wanted.l_type != F_UNLCK || file.fenced) return err;
