@@ -275,6 +275,10 @@ CatchUpPlan plan_catch_up(const Record& record, const QuorumRules& rules, std::v
     judge_in_sync(record, answers, silent, result);
   else
     judge_quorum(record, rules, answers, silent, result);
+  // No quorum protects the commits of static primaries, and a silent node may have become one.
+  const auto is_from_static = [](const Answer& a) { return a.promise.lineage.is_static(); };
+  if (result.enough && record.members.empty() && std::ranges::any_of(answers, is_from_static))
+    judge_in_sync(record, answers, silent, result);
   // A quorum may lack asynchronous commits. A failure may lose them, but a handoff must not.
   if (result.enough && rules.copies != 1 && rules.has_async && record.preferred != NodeId(0)) {
     result.enough = false;

@@ -153,11 +153,13 @@ class Election::Machine {
 
   // A planned end of this node's epoch.
   Result<void> resign(const std::optional<Member>& successor, ElectionState state) {
-    last_handoff_ = std::get<Leader>(state_).send_last_commits(successor);
-    if (last_handoff_.has_error()) LOG_ERROR("{}", last_handoff_.error().message);
+    Result<void> sent = std::get<Leader>(state_).send_last_commits(successor);
+    if (sent.has_error()) LOG_ERROR("{}", sent.error().message);
+    // Errc::busy: only the chosen successor is behind, and another member has every commit.
+    last_handoff_ = sent.has_error() && sent.error().code == Errc::busy ? Result<void>() : sent;
     step_down(state);
     if (last_handoff_.has_value()) ctx_.status.update([](ElectionStatus& s) { ++s.handoffs; });
-    return last_handoff_;
+    return sent;
   }
 
   void step(Follower& follower) {

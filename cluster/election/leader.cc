@@ -250,7 +250,7 @@ Result<void> Leader::send_last_commits(const std::optional<Member>& successor) {
                       "the last commits were not handed over: " + first.error().message +
                           ". This node keeps them; it must take part in the next election");
   if (captured.has_error()) return with_context("some commits were not handed over", captured.error());
-  if (first.has_error()) return with_context("another member will lead", first.error());
+  if (first.has_error()) return make_error(Errc::busy, "another member will lead: " + first.error().message);
   return {};
 }
 

@@ -87,9 +87,10 @@ Result<void> MembershipStore::check_cluster_id(NodeRole& role) const {
     return make_error(Errc::unavailable, "the first primary has not initialized the cluster yet");
   return make_error(
       Errc::invalid_argument,
-      fmt::format("this node's data belongs to {}, but the lease store holds cluster {}; correct "
-                  "the lease configuration, or join with an empty data directory",
-                  id.empty() ? "no cluster" : "cluster " + id, record_.cluster_id));
+      fmt::format(
+          "this node's data belongs to {}, but the lease store holds cluster {}; correct "
+          "the lease configuration. If this node's data is not needed, join with an empty data directory",
+          id.empty() ? "no cluster" : "cluster " + id, record_.cluster_id));
 }
 
 }  // namespace sluice::cluster

@@ -24,8 +24,9 @@ bool WatermarkTracker::announce(const WatermarkFrame& frame) {
   return pending_bytes_ <= kMaxBytes;
 }
 
-void WatermarkTracker::forget(Pending& pending, std::string database) {
-  const std::size_t bytes = pending.needed.erase(database) * entry_bytes(database);
+void WatermarkTracker::forget(Pending& pending, const std::string& database) {
+  std::size_t bytes = entry_bytes(database);  // first, because `database` may be the erased key
+  bytes *= pending.needed.erase(database);
   CHECK(bytes <= pending_bytes_);
   pending_bytes_ -= bytes;
 }

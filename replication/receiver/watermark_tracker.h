@@ -28,7 +28,7 @@ class WatermarkTracker {
     std::map<std::string, Txid> needed;  ///< in addition to the TXIDs of earlier entries
   };
 
-  void forget(Pending& pending, std::string database);
+  void forget(Pending& pending, const std::string& database);
 
   std::deque<Pending> pending_;
   std::size_t pending_bytes_ = 0;

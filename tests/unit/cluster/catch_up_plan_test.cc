@@ -55,6 +55,13 @@ TEST(CatchUpPlan, FirstElectionWaitsForTheStaticPrimary) {
   }
 }
 
+TEST(CatchUpPlan, FirstElectionOfAStaticClusterWaitsForEveryListedNode) {
+  const std::vector<Answer> answers{static_answer(1, static_lineage({}), 3),
+                                    static_answer(3, static_lineage({}), 3)};
+  EXPECT_TRUE(plan_catch_up({}, {3, 2}, answers, {}).enough);
+  EXPECT_FALSE(plan_catch_up({}, {3, 2}, answers, {member(2)}).enough);
+}
+
 TEST(CatchUpPlan, StaticReplicaSuppliesDataButDoesNotCount) {
   // The primary's disk is old, and its higher epochs have no commits.
   std::vector<Answer> answers{static_answer(1, static_lineage({{2, 1}, {3, 1}}), 5),
