@@ -11,8 +11,8 @@ namespace sluice::server {
 void Maintenance::start(fuse::OrphanFence& fence, std::int64_t interval_ms, std::function<void()> pass) {
   constexpr std::int64_t kSweepOnlyMs = 5'000;
   const std::chrono::milliseconds pause(interval_ms > 0 ? interval_ms : kSweepOnlyMs);
-  scheduler_.emplace("maintenance", 1, [=, this, &fence](const std::string& key) {
-    if (interval_ms > 0) pass();
+  scheduler_.emplace("maintenance", 1, [=, this, &fence, run_pass = std::move(pass)](const std::string& key) {
+    if (interval_ms > 0) run_pass();
     fence.sweep();
     ::malloc_trim(0);  // return memory freed by idle databases to the system
     scheduler_->schedule(key, deadline_in(pause));
