@@ -1,5 +1,7 @@
 #include "storage/manifest/manifest.h"
 
+#include <algorithm>
+
 namespace sluice::storage {
 namespace {
 
@@ -30,6 +32,11 @@ ManifestEntries Manifest::subtree(const std::string& path) const {
   return found;
 }
 
+std::shared_ptr<const Renames> Manifest::renames() const {
+  MutexLock lock(mutex_);
+  return renames_;
+}
+
 ManifestEntries Manifest::difference(const ManifestUpdate& update) const {
   MutexLock lock(mutex_);
   ManifestEntries changes;
@@ -45,26 +52,38 @@ std::optional<ManifestUpdate> Manifest::read(Cursor& cursor) const {
   if (cursor == end_.load()) return std::nullopt;
   MutexLock lock(mutex_);
   const std::uint64_t behind = end_.load() - cursor;
-  ManifestUpdate update{version_, cursor == 0 || behind > recent_.size(), {}};
+  ManifestUpdate update{version_, cursor < complete_below_ || behind > recent_.size(), {}};
   if (update.complete) {
     update.entries = entries_;
   } else {
     for (std::size_t i = recent_.size() - behind; i < recent_.size(); ++i)
       update.entries.emplace(recent_[i], entry_or_absent(entries_, recent_[i]));
   }
+  const auto known =
+      update.complete ? 0 : std::ranges::lower_bound(renamed_at_, cursor) - renamed_at_.begin();
+  update.renames.assign(renames_->begin() + known, renames_->end());
   cursor = end_.load();
   return update;
 }
 
 void Manifest::apply(const ManifestUpdate& update) {
   ManifestEntries changes = difference(update);
+  const bool has_other_renames = update.complete ? update.renames != *renames() : !update.renames.empty();
   if (changes.empty()) {
-    if (update.version == version()) return;
+    if (update.version == version() && !has_other_renames) return;
     changes.emplace("", find(""));  // readers need a change to learn the new version
   }
   {
     MutexLock lock(mutex_);
     version_ = update.version;
+    if (has_other_renames) {
+      auto all = std::make_shared<Renames>(update.complete ? Renames() : *renames_);
+      all->insert(all->end(), update.renames.begin(), update.renames.end());
+      renames_ = std::move(all);
+      if (update.complete) renamed_at_.clear();
+      if (update.complete) complete_below_ = end_.load() + 1;  // only a complete update can remove a rename
+      renamed_at_.resize(renames_->size(), end_.load());
+    }
     for (auto& [path, entry] : changes) {
       if (const auto old = entries_.find(path); old != entries_.end())
         size_bytes_ -= encoded_entry_bytes(path, old->second);

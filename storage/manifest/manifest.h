@@ -1,10 +1,11 @@
 // The manifest lists the primary's databases, directories and symbolic links with their owners and modes
-// (I13, decision 0015).
+// (I13, decision 0015), and the recent renames of databases (I17, decision 0024).
 #pragma once
 
 #include <atomic>
 #include <deque>
 #include <functional>
+#include <memory>
 #include <optional>
 
 #include "base/mutex.h"
@@ -27,6 +28,8 @@ class Manifest {
   ManifestEntry find(const std::string& path) const EXCLUDES(mutex_);
   /// The entries of `path` and of everything below it.
   ManifestEntries subtree(const std::string& path) const EXCLUDES(mutex_);
+  /// Never nullptr. A change replaces the list, so a reader can compare the pointers.
+  std::shared_ptr<const Renames> renames() const EXCLUDES(mutex_);
   /// The entries that `update` would change, including its implied removals.
   ManifestEntries difference(const ManifestUpdate& update) const EXCLUDES(mutex_);
   /// Returns the changes after `cursor`, if any, and advances it. A new reader, or one that is far behind,
@@ -49,6 +52,9 @@ class Manifest {
   ManifestVersion version_ GUARDED_BY(mutex_);
   ManifestEntries entries_ GUARDED_BY(mutex_);
   std::deque<std::string> recent_ GUARDED_BY(mutex_);  ///< the paths of the last changes before end_
+  std::shared_ptr<const Renames> renames_ GUARDED_BY(mutex_) = std::make_shared<Renames>();
+  std::vector<Cursor> renamed_at_ GUARDED_BY(mutex_);  ///< end_ before each of renames_ was added
+  Cursor complete_below_ GUARDED_BY(mutex_) = 1;       ///< readers below it get a complete update
   std::atomic<std::size_t> size_bytes_{0};             ///< changes under mutex_
   std::atomic<Cursor> end_{0};                         ///< changes under mutex_
 };

@@ -1,13 +1,15 @@
 #include "storage/manifest/manifest_format.h"
 
+#include "storage/database_name.h"
 #include "storage/ltx/checksum.h"
 
 namespace sluice::storage {
 namespace {
 
 constexpr std::uint32_t kManifestMagic = 0x534c4d31;  // "SLM1"
-constexpr std::size_t kUpdateHeader = 28;
+constexpr std::size_t kUpdateHeader = 32;
 constexpr std::size_t kEntryHeader = 16;
+constexpr std::size_t kRenameHeader = 64;
 constexpr std::size_t kUpdateTrailer = 8;
 
 template <class T>
@@ -53,6 +55,46 @@ Result<void> decode_entry(ByteView& input, ManifestEntries& entries) {
   return {};
 }
 
+void encode_rename(const Rename& rename, Bytes& out) {
+  const DatabaseState& first = rename.first;
+  for (const std::uint64_t number :
+       {rename.sequence, rename.last.value(), first.pos.txid.value(), first.pos.checksum.value(),
+        first.epoch.value(), static_cast<std::uint64_t>(first.timestamp_ms)})
+    append_number<std::uint64_t>(out, number);
+  for (const std::uint32_t number : {first.page_size, first.commit, first.identity.value()})
+    append_number<std::uint32_t>(out, number);
+  append_number<std::uint16_t>(out, rename.from.size());
+  append_number<std::uint16_t>(out, rename.to.size());
+  for (const ByteView text : {as_bytes(rename.from), as_bytes(rename.to)})
+    out.insert(out.end(), text.begin(), text.end());
+}
+
+bool is_valid_rename(const Rename& rename) {
+  const DatabaseState& first = rename.first;
+  if (check_database_name(rename.from).has_error() || check_database_name(rename.to).has_error())
+    return false;
+  if (rename.from == rename.to || rename.last == Txid(0) || rename.last.value() == UINT64_MAX) return false;
+  return first.pos.txid != Txid(0) && first.commit != 0 && valid_page_size(first.page_size) &&
+         first.identity.value() <= kMaxDatabaseId;
+}
+
+Result<Rename> decode_rename(ByteView& input) {
+  if (input.size() < kRenameHeader) return bad_update("is truncated");
+  const std::byte* const head = input.data();
+  const auto u64 = [head](std::size_t offset) { return load_be<std::uint64_t>(head + offset); };
+  const auto u32 = [head](std::size_t offset) { return load_be<std::uint32_t>(head + offset); };
+  const std::size_t from_size = load_be<std::uint16_t>(head + 60);
+  const std::size_t to_size = load_be<std::uint16_t>(head + 62);
+  if (input.size() < kRenameHeader + from_size + to_size) return bad_update("is truncated");
+  const DatabaseState first{{Txid(u64(16)), Checksum(u64(24))}, Epoch(u64(32)),     u32(48), u32(52),
+                            static_cast<std::int64_t>(u64(40)), DatabaseId(u32(56))};
+  Rename rename{u64(0), std::string(as_text(input.subspan(kRenameHeader, from_size))), Txid(u64(8)),
+                std::string(as_text(input.subspan(kRenameHeader + from_size, to_size))), first};
+  if (!is_valid_rename(rename)) return bad_update("has an invalid rename");
+  input = input.subspan(kRenameHeader + from_size + to_size);
+  return rename;
+}
+
 }  // namespace
 
 std::size_t encoded_entry_bytes(const std::string& path, const ManifestEntry& entry) {
@@ -66,6 +108,7 @@ Bytes encode_manifest_update(const ManifestUpdate& update) {
   append_number<std::uint64_t>(out, update.version.epoch.value());
   append_number<std::uint64_t>(out, update.version.sequence);
   append_number<std::uint32_t>(out, update.entries.size());
+  append_number<std::uint32_t>(out, update.renames.size());
   for (const auto& [path, entry] : update.entries) {
     append_number<std::uint16_t>(out, static_cast<std::uint16_t>(entry.type));
     append_number<std::uint16_t>(out, entry.mode);
@@ -76,6 +119,7 @@ Bytes encode_manifest_update(const ManifestUpdate& update) {
     for (const ByteView text : {as_bytes(path), as_bytes(entry.target)})
       out.insert(out.end(), text.begin(), text.end());
   }
+  for (const Rename& rename : update.renames) encode_rename(rename, out);
   append_number<std::uint64_t>(out, ltx::crc64(out));
   return out;
 }
@@ -91,6 +135,10 @@ Result<ManifestUpdate> decode_manifest_update(ByteView& input) {
   ByteView rest = input.subspan(kUpdateHeader);
   for (auto left = load_be<std::uint32_t>(head + 24); left != 0; --left)
     TRY(decode_entry(rest, update.entries));
+  for (auto left = load_be<std::uint32_t>(head + 28); left != 0; --left) {
+    TRY_ASSIGN(Rename rename, decode_rename(rest));
+    update.renames.push_back(std::move(rename));
+  }
   if (rest.size() < kUpdateTrailer) return bad_update("is truncated");
   if (load_be<std::uint64_t>(rest.data()) != ltx::crc64(input.first(input.size() - rest.size())))
     return bad_update("is damaged (CRC mismatch)");

@@ -14,6 +14,7 @@ struct DatabaseState {
   std::uint32_t commit = 0;  ///< size in pages; 0 if the database is deleted
   std::int64_t timestamp_ms = 0;
   DatabaseId identity{};
+  bool operator==(const DatabaseState&) const = default;
 };
 
 /// Describes a change set: the state after it, and the position before it.
