@@ -1,6 +1,9 @@
 #include "fuse/ops/name_resolver.h"
 
 #include <fcntl.h>
+#include <linux/capability.h>
+#include <sys/fsuid.h>
+#include <sys/syscall.h>
 #include <unistd.h>
 
 #include "base/log.h"
@@ -31,6 +34,23 @@ int NameResolver::find_entry(InodeId parent, std::string_view name, EntryReply& 
   return ENOENT;
 }
 
+// setfsuid(2) drops the capabilities that override file permissions, which the kernel has checked already.
+CreatingAs::CreatingAs(const Creation& creation) : is_active_(creation.uid != 0 && ::geteuid() == 0) {
+  if (!is_active_) return;
+  __user_cap_header_struct header{_LINUX_CAPABILITY_VERSION_3, 0};
+  std::array<__user_cap_data_struct, _LINUX_CAPABILITY_U32S_3> capabilities{};
+  if (::syscall(SYS_capget, &header, capabilities.data()) != 0) return;
+  ::setfsgid(creation.gid);
+  ::setfsuid(creation.uid);
+  if (::syscall(SYS_capset, &header, capabilities.data()) != 0) ::setfsuid(0);
+}
+
+CreatingAs::~CreatingAs() {
+  if (!is_active_) return;
+  ::setfsuid(0);
+  ::setfsgid(::getegid());
+}
+
 int NameResolver::make_node(const Creation& creation, EntryReply& entry, UniqueFd& file) {
   const std::shared_lock tree(tree_mutex_);
   const auto path = p_.nodes.child_path(creation.parent, creation.name);
@@ -41,7 +61,11 @@ int NameResolver::make_node(const Creation& creation, EntryReply& entry, UniqueF
   const restart::Flight& flight = creation.flight;
   const bool existed = existed_before(flight, *path);
   flight.begin(existed ? 1 : 0);
-  int err = p_.tree.open_file(*path, O_RDWR | O_CREAT | O_EXCL, creation.mode & 0777, file);
+  int err = 0;
+  {
+    const CreatingAs client(creation);
+    err = p_.tree.open_file(*path, O_RDWR | O_CREAT | O_EXCL, creation.mode & 0777, file);
+  }
   const bool made_before = err == EEXIST && flight.begun_before() && !existed;
   if (made_before) err = p_.tree.open_file(*path, O_RDWR, 0, file);
   if (err == EEXIST && !creation.exclusive) {

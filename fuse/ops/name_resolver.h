@@ -30,6 +30,20 @@ struct Creation {
   restart::Flight flight{};
 };
 
+/// Makes the calling thread's new files and directories belong to the client until the end of the scope. An
+/// entry that got its owner in a second step would stay root's if the node died in between, and the client
+/// could never use that name again. The thread keeps its rights. Has no effect on an unprivileged node.
+class CreatingAs {
+ public:
+  explicit CreatingAs(const Creation& creation);
+  ~CreatingAs();
+  CreatingAs(const CreatingAs&) = delete;
+  CreatingAs& operator=(const CreatingAs&) = delete;
+
+ private:
+  const bool is_active_;
+};
+
 /// Classifies backing files and enters their names in the inode table. An int result is 0 or an errno.
 class NameResolver {
  public:

@@ -377,7 +377,10 @@ void NamespaceOps::make_entry(Request& request, const Creation& creation,
       struct stat st {};
       const bool existed = names_.existed_before(flight, *path);
       flight.begin(existed ? 1 : 0);
-      err = make(*path);
+      {
+        const CreatingAs client(creation);
+        err = make(*path);
+      }
       const bool made_before = err == EEXIST && flight.begun_before() && !existed;
       if (made_before) err = 0;
       const bool made = err == 0;
