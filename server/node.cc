@@ -33,6 +33,7 @@
 #include "storage/copy_detection.h"
 #include "storage/data_directory_check.h"
 #include "storage/manifest/manifest_file.h"
+#include "storage/recovery/renames.h"
 #include "storage/tree/manifest_applier.h"
 #include "storage/wal/write_stop.h"
 
@@ -235,6 +236,7 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
     TRY(resume_lease());
   }
   TRY(fence_orphans());
+  TRY(storage::recover_renames(*store_));
   TRY_ASSIGN(const auto static_role, take_static_role());
   using Trigger = storage::RecoveryTrigger;
   const Trigger trigger = is_hot_restart_ ? Trigger::hot_restart : Trigger::cold_start;

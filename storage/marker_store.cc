@@ -9,7 +9,7 @@ namespace {
 
 const char* marker_prefix(Marker kind) {
   constexpr std::array kPrefixes{"rescan-",       "sync-failed-", "unlogged-commits-", "forwarded-commit-",
-                                 "retained-wal-", "new-file-",    "leftover-wal-"};
+                                 "retained-wal-", "new-file-",    "leftover-wal-",     "rename"};
   return kPrefixes.at(static_cast<std::size_t>(kind));
 }
 

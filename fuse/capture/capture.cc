@@ -12,6 +12,7 @@
 #include "base/parallel.h"
 #include "fuse/capture/captured_database.h"
 #include "fuse/capture/recovery.h"
+#include "fuse/capture/renamed_databases.h"
 #include "fuse/capture/tailer.h"
 #include "fuse/files/kind.h"
 
@@ -117,7 +118,8 @@ class CaptureImpl final : public Capture {
   std::vector<DatabasePtr> replaced_by(const Op& op, const std::vector<DatabasePtr>& moved,
                                        const DatabasePtr& source) EXCLUDES(mutex_);
   DatabasePtr owner_of_side_file(std::string_view path) EXCLUDES(mutex_);
-  int rename(const Op& op, FunctionRef<int()> perform);
+  Result<std::vector<RenamedDatabases::Move>> moves_of(const Op& op, const std::vector<DatabasePtr>& sources);
+  int rename(const Op& op, FunctionRef<int()> perform) EXCLUDES(rename_mutex_);
   void disappeared(const DatabasePtr& database);
   void appeared(const std::string& path);
   int remove_super_journal(const Op& op, FunctionRef<int()> perform);
@@ -137,6 +139,7 @@ class CaptureImpl final : public Capture {
   Tailer tailer_;
   std::unique_ptr<ThreadPool> quorum_pool_;
   Mutex adoption_mutex_;  ///< taken before all others; hand_over() and finish() wait for it
+  Mutex rename_mutex_;    ///< taken before the commit locks, for a whole rename
   Mutex opening_mutex_;   ///< taken before the commit lock of a new database
   Mutex mutex_;
   std::map<std::string, DatabasePtr, std::less<>> databases_ GUARDED_BY(mutex_);
@@ -564,6 +567,19 @@ std::vector<CaptureImpl::DatabasePtr> CaptureImpl::replaced_by(const Op& op,
   return replaced;
 }
 
+// A database that takes the name of a side file stops being one.
+Result<std::vector<RenamedDatabases::Move>> CaptureImpl::moves_of(const Op& op,
+                                                                  const std::vector<DatabasePtr>& sources) {
+  std::vector<RenamedDatabases::Move> moves;
+  for (const DatabasePtr& source : sources) {
+    const std::string name = std::string(op.new_path) + source->name().substr(op.path.size());
+    if (source->pipeline().database().deleted() || owner_of_side_file(name) != nullptr) continue;
+    TRY_ASSIGN(DatabasePtr target, open_database(name));
+    moves.push_back({source, std::move(target)});
+  }
+  return moves;
+}
+
 int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
   const std::string from(op.path);
   const std::string to(op.new_path);
@@ -574,6 +590,7 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
   const DatabasePtr source = op.file == FileKind::directory ? nullptr : database_of(op);
   if (source == nullptr && op.file == FileKind::database) return EIO;  // as in run()
   if (source != nullptr) (void)source->scheduler().capture_and_sync(false);
+  const std::vector<DatabasePtr> sources = op.file == FileKind::database ? std::vector{source} : moved;
   const DatabasePtr receiver = owner_of_side_file(to);
   const DatabasePtr target = op.replaces ? find(to) : nullptr;
   const bool discards_wal = target != nullptr && target->leftover_wal().exists();
@@ -583,13 +600,23 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
     const Result<void> copied = source->leftover_wal().backfill();
     if (copied.has_error() && copied.error().code == Errc::no_space) return ENOSPC;
   }
+  MutexLock renaming(rename_mutex_);
+  auto moves = moves_of(op, sources);
+  RenamedDatabases renamed(context_, from, to,
+                           moves.has_value() ? *moves : std::vector<RenamedDatabases::Move>());
+  if (const Result<void> begun = moves.has_value() ? renamed.begin() : moves.error(); begun.has_error()) {
+    LOG_WARN("cannot rename {} to {}: {}", from, to, begun.error().message);
+    return begun.error().code == Errc::no_space ? ENOSPC : EIO;
+  }
   const std::vector<DatabasePtr> replaced = replaced_by(op, moved, source);
   for (const DatabasePtr& database : replaced) database->pipeline().expect_replacement(true);
   const int rc = perform();
   if (rc != 0) {
     for (const DatabasePtr& database : replaced) database->pipeline().expect_replacement(false);
+    renamed.cancel();
     return rc;
   }
+  renamed.freeze();
   context_.writers.renamed(from, to);
   if (op.file == FileKind::directory) context_.store.suspected_databases().directory_renamed(from, to);
   if (const auto done = discards_wal ? target->leftover_wal().discard() : Result<void>(); done.has_error())
@@ -599,15 +626,20 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
     LOG_ERROR("{0}: {1}; rename {2}-wal to {0}-wal, or its last commits are lost", to, done.error().message,
               from);
   if (receiver != nullptr) receiver->leftover_wal().set_origin(LeftoverWal::Origin::copied_in);
-  for (const DatabasePtr& database : moved) {
-    const std::string name = database->name();
-    disappeared(database);
-    appeared(to + name.substr(from.size()));
+  renamed.log(options_.recorder, carries_wal);
+  std::set<DatabasePtr> unlogged(sources.begin(), sources.end());
+  for (const RenamedDatabases::Move& move : renamed.moves()) {
+    unlogged.erase(move.source);
+    disappeared(move.source);
+    wake(move.target);
+    if (move.target->needs_rescan(Rescan::unjournaled)) capture_later(move.target);
   }
-  if (op.file == FileKind::database) {
-    disappeared(source);
-    appeared(to);
-  } else if (source != nullptr) {
+  for (const DatabasePtr& database : unlogged) {
+    database->file_removed();
+    disappeared(database);
+    appeared(to + database->name().substr(from.size()));
+  }
+  if (op.file != FileKind::database && source != nullptr) {
     source->file_replaced();  // it lost its -wal or -journal
     if (source->needs_rescan(Rescan::replaced)) wake(source);
   }
@@ -617,7 +649,6 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
 }
 
 void CaptureImpl::disappeared(const DatabasePtr& database) {
-  database->file_removed();
   tailer_.forget(database->name());
   if (database->needs_rescan(Rescan::replaced)) wake(database);
 }

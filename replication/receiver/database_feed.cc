@@ -103,6 +103,8 @@ void DatabaseFeed::refresh() {
     }
     status_.logged = logged;
     status_.applied = shared_->applied().txid;
+    status_.epoch = shared_->epoch();
+    status_.identity = shared_->identity();
     awaited = awaited_;
   }
   if (awaited) request_sync();
@@ -180,8 +182,11 @@ bool DatabaseFeed::drain_one() {
 }
 
 void DatabaseFeed::process_item(Item item) {
-  const Txid before = database_ ? database_->applied().txid : Txid(0);
-  const bool snapshot = std::holds_alternative<SnapshotDone>(item.message);
+  const auto* const head = std::get_if<ChangeSet>(&item.message);
+  Txid before = database_ ? database_->applied().txid : Txid(0);
+  if (head != nullptr && is_logged_deletion(*head)) before = head->pre.txid;
+  const bool snapshot =
+      std::holds_alternative<SnapshotDone>(item.message) || std::holds_alternative<RenameFrame>(item.message);
   Result<void> result = handle(item);
   item.memory.reset();  // before notify(), on which the session may read again
   if (result.has_error()) abort_open();
@@ -348,6 +353,11 @@ Result<void> DatabaseFeed::handle(const Item& item) {
   if (const auto* m = std::get_if<SnapshotBegin>(&message)) return snapshot_begin(*m);
   if (const auto* m = std::get_if<SnapshotPages>(&message)) return snapshot_pages(*m, item.payload);
   if (const auto* m = std::get_if<SnapshotDone>(&message)) return snapshot_end(*m);
+  if (const auto* m = std::get_if<RenameFrame>(&message)) {
+    if (open_ == Open::change_set) return broken("received a rename inside a change set");
+    abort_open();
+    return context_.replica.rename(name_, m->pos);
+  }
   if (std::holds_alternative<SnapshotAbort>(message)) {
     if (open_ == Open::snapshot) abort_open();
     return {};
@@ -372,7 +382,13 @@ void DatabaseFeed::abort_open() {
   open_ = Open::nothing;
 }
 
+// A rename logs the deletion of its source, which the source's stream then repeats.
+bool DatabaseFeed::is_logged_deletion(const ChangeSet& head) const {
+  return head.commit == 0 && head.whole && database_ != nullptr && database_->logged() == head.pos;
+}
+
 Result<void> DatabaseFeed::change_set(const ChangeSet& head, ByteView image) {
+  if (open_ == Open::nothing && is_logged_deletion(head)) return {};
   TRY(begin_change_set(head));
   if (!head.whole) return {};
   TRY(change_set_data(0, image));

@@ -46,6 +46,7 @@ class DatabaseFeed : public std::enable_shared_from_this<DatabaseFeed> {
     Txid applied;
     Txid durable;
     Epoch epoch;
+    DatabaseId identity;             ///< as of the last refresh()
     std::uint64_t generation = 1;    ///< restart() increments it and resets the two counters
     std::uint64_t consumed = 0;      ///< window bytes processed
     std::uint64_t installed = 0;     ///< change sets and snapshots applied
@@ -109,6 +110,7 @@ class DatabaseFeed : public std::enable_shared_from_this<DatabaseFeed> {
 
   Result<void> handle(const Item& item);
   Result<void> discard(const DatabaseUnknown& unknown);
+  bool is_logged_deletion(const ChangeSet& head) const;
   Result<void> change_set(const ChangeSet& head, ByteView image);
   Result<void> begin_change_set(const ChangeSet& head);
   Result<void> change_set_data(std::uint64_t offset, ByteView bytes);

@@ -73,6 +73,7 @@ void UpstreamSession::greet() {
   connection_->send(hello);
   Positions positions;
   for (const auto& [name, feed] : owner_.feeds()) {
+    feed->refresh();  // a rename changes its source without that database's feed
     const auto status = feed->status();
     const Epoch epoch = is_fenced ? status.epoch : Epoch(0);
     newest_epoch_ = std::max(newest_epoch_, epoch);
@@ -80,7 +81,7 @@ void UpstreamSession::greet() {
     Link& entry = link(name);
     entry.was_busy = status.busy;
     entry.generation = status.generation;
-    positions.databases.push_back({name, status.logged, epoch, status.busy});
+    positions.databases.push_back({name, status.logged, epoch, status.busy, status.identity});
     if (positions.databases.size() < kPositionsPerFrame) continue;
     connection_->send(positions);
     positions.databases.clear();

@@ -18,8 +18,8 @@ constexpr std::uint64_t kMaxPiece = 256 * 1024;
 
 class Reader {
  public:
-  Reader(const storage::Database& database, std::uint32_t id, Cursor cursor, std::uint64_t budget)
-      : log_(database.log()), id_(id), left_(budget) {
+  Reader(const storage::Database& database, std::uint32_t id, Cursor cursor, std::uint64_t budget, Txid limit)
+      : log_(database.log()), id_(id), limit_(limit), left_(budget) {
     piece_.cursor = std::move(cursor);
   }
 
@@ -73,6 +73,8 @@ class Reader {
       return false;
     }
     if (handle->info.pos.txid > sendable) return false;
+    piece_.is_at_limit = handle->info.pos.txid > limit_;
+    if (piece_.is_at_limit) return false;
     const std::uint64_t length = handle->info.length;
     if (length <= kMaxPiece && length + kFrameCost <= left_) {
       TRY(read(*handle, 0, length));
@@ -124,6 +126,7 @@ class Reader {
 
   const ChangeLog& log_;
   const std::uint32_t id_;
+  const Txid limit_;
   std::uint64_t left_;
   LogPiece piece_;
   Bytes scratch_;
@@ -138,8 +141,8 @@ bool can_continue(const storage::Database& database, const Pos& pos) {
 }
 
 Result<LogPiece> read_log(const storage::Database& database, std::uint32_t id, Cursor cursor,
-                          std::uint64_t budget) {
-  return Reader(database, id, std::move(cursor), budget).run();
+                          std::uint64_t budget, Txid limit) {
+  return Reader(database, id, std::move(cursor), budget, limit).run();
 }
 
 }  // namespace sluice::replication

@@ -25,6 +25,7 @@ struct LogPiece {
   Cursor cursor;                ///< after `frames`
   bool more = false;            ///< more durable data remains
   bool needs_snapshot = false;  ///< the log cannot continue after `frames`
+  bool is_at_limit = false;     ///< the next change set is beyond the limit
   std::optional<Error> damage;  ///< set if the cause is log corruption, which is permanent
 };
 
@@ -35,9 +36,9 @@ bool can_continue(const storage::Database& database, const Pos& pos);
 inline constexpr std::uint64_t kMinBudget = 4096;
 
 /// Encodes the durable change sets (I2) after `cursor` as frames for database `id`, using at most `budget`
-/// window bytes. Batches small change sets, one frame each, and splits large ones. An error means that a log
-/// read failed; a retry may succeed.
+/// window bytes and ending at `limit` or before. Batches small change sets, one frame each, and splits large
+/// ones. An error means that a log read failed; a retry may succeed.
 Result<LogPiece> read_log(const storage::Database& database, std::uint32_t id, Cursor cursor,
-                          std::uint64_t budget);
+                          std::uint64_t budget, Txid limit = Txid(UINT64_MAX));
 
 }  // namespace sluice::replication

@@ -30,7 +30,10 @@ class ManifestFilter {
       }
       ++it;
     }
-    return update.complete || !update.entries.empty();
+    std::erase_if(update.renames, [&databases](const storage::Rename& rename) {
+      return !databases.matches(rename.from) || !databases.matches(rename.to);
+    });
+    return update.complete || !update.entries.empty() || !update.renames.empty();
   }
 
  private:

@@ -218,7 +218,7 @@ void ReplicaSession::handle_hello(const Hello& hello) {
   welcome.hostname = context_.options.hostname;
   welcome.window_bytes = context_.options.window_bytes;
   welcome.adopted = adopted_here();
-  sender_->set_filter(hello.databases);
+  sender_->set_scope(hello.databases, pull_);
   connection_->send(welcome);
 }
 
@@ -362,6 +362,9 @@ void ReplicaSession::begin_streams() {
   std::size_t known = 0;
   const auto databases = owner_.all_databases();
   const Unserved unserved = this->unserved();
+  std::vector<const Positions::Entry*> entries;
+  for (const auto& [name, entry] : announced_) entries.push_back(&entry);
+  sender_->find_implied_renames(entries);
   for (const auto& tracked : databases) {
     const std::string& name = tracked->database->name();
     if (!is_subscribed(*tracked->database)) continue;
@@ -371,7 +374,7 @@ void ReplicaSession::begin_streams() {
     const auto it = announced_.find(name);
     // A replica without a copy must not get the pages of a deleted database. wake() handles a re-creation.
     const Txid txid = tracked->database->pos().txid;
-    if (it == announced_.end() && (pull_ || is_gone(*tracked->database))) {
+    if (it == announced_.end() && (pull_ || (is_gone(*tracked->database) && !sender_->is_renamed(name)))) {
       skipped_[name] = txid;
       continue;
     }
@@ -391,7 +394,7 @@ void ReplicaSession::begin_streams() {
     LOG_INFO("replica {} connected; it has {} of {} databases", name_, known, databases.size());
   }
   for (const auto& [name, entry] : announced_) {
-    if (pull_ || !is_unserved(unserved, name)) connection_->send(DatabaseUnknown{name});
+    if (pull_ || !is_unserved(unserved, name)) sender_->send_unknown(name);
   }
   announced_.clear();
   sender_->all_added();

@@ -45,6 +45,9 @@ void StreamSender::add(std::shared_ptr<Tracked> tracked, const Pos& pos, bool bu
   stream.cursor.sent = pos;
   stream.attempt = attempt;
   stream.target = stream.tracked->database->log().sendable();
+  // A replica without a copy must not get the pages of a deleted database.
+  stream.want_snapshot = !all_added_ && pos == Pos{} && stream.tracked->database->deleted() &&
+                         is_renamed(stream.tracked->database->name());
   if (!all_added_) {
     stream.counted = true;
     ++unready_;
@@ -154,6 +157,9 @@ void StreamSender::wake(const std::shared_ptr<Tracked>& tracked) {
     case State::blocked:
     case State::delayed:
       break;  // the next read will include the new change sets
+    case State::held_back:
+      enqueue(*stream);  // it may be the target of a new rename
+      break;
   }
 }
 
@@ -175,13 +181,15 @@ void StreamSender::remove(const std::string& name) {
   drop(it->second);
   numbers_.erase(it);
   connection_.send(DatabaseUnknown{name});
+  wake_dependents(name);
   send_ready_if_due();
 }
 
 void StreamSender::send_tail(const TailBatch& batch) {
   Stream* const stream = find(batch.tracked);
   if (stream == nullptr || stream->state != State::idle || stream->cursor.sent != batch.from ||
-      window_left(*stream) < batch.cost || connection_.queued_bytes() + batch.cost > kMaxQueued) {
+      batch.to.sent.txid > limit_of(*stream) || window_left(*stream) < batch.cost ||
+      connection_.queued_bytes() + batch.cost > kMaxQueued) {
     return wake(batch.tracked);
   }
   stream->cursor = batch.to;
@@ -219,13 +227,14 @@ bool StreamSender::may_follow(State from, State to) {
     case State::waiting:
       return from == State::idle;
     case State::queued:
-      return from != State::queued;
+      return true;
     case State::reading:
       return from == State::queued;
     case State::idle:
       return from == State::reading;
     case State::blocked:
     case State::awaiting_summary:
+    case State::held_back:
       return from == State::queued || from == State::reading;
     case State::snapshot:
       return from == State::awaiting_summary;
@@ -270,7 +279,7 @@ void StreamSender::pump() {
     if (!it->second.start && window_left(it->second) < kMinBudget) {
       set_state(it->second, State::blocked);
     } else if (it->second.snapshot_again) {
-      begin_snapshot(it->second);
+      take_next_step(it->second);
     } else {
       begin_read(it->second);
     }
@@ -284,9 +293,10 @@ void StreamSender::begin_read(Stream& stream) {
   ++reads_;
   const std::uint64_t budget = std::min<std::uint64_t>(context_.options.chunk_bytes, window_left(stream));
   // The copy keeps database and segment alive, whatever happens to the session meanwhile.
-  auto task = [weak = weak_from_this(), &context = context_, copy = stream, budget] {
-    auto result =
-        std::make_shared<ReadResult>(copy.start ? read_start(context, copy, budget) : read(copy, budget));
+  auto task = [weak = weak_from_this(), &context = context_, copy = stream, budget,
+               limit = limit_of(stream)] {
+    auto result = std::make_shared<ReadResult>(copy.start ? read_start(context, copy, budget, limit)
+                                                          : read(copy, budget, limit));
     context.loop.post([weak, result, id = copy.tracked->id, attempt = copy.attempt] {
       if (const auto self = weak.lock()) self->read_done(id, attempt, std::move(*result));
     });
@@ -294,9 +304,9 @@ void StreamSender::begin_read(Stream& stream) {
   context_.tasks.post(context_.pool, std::move(task));
 }
 
-StreamSender::ReadResult StreamSender::read(const Stream& stream, std::uint64_t budget) {
+StreamSender::ReadResult StreamSender::read(const Stream& stream, std::uint64_t budget, Txid limit) {
   ReadResult result;
-  auto piece = read_log(*stream.tracked->database, stream.tracked->id, stream.cursor, budget);
+  auto piece = read_log(*stream.tracked->database, stream.tracked->id, stream.cursor, budget, limit);
   if (piece.has_error()) {
     result.error = piece.error();
   } else {
@@ -314,7 +324,7 @@ static bool snapshot_is_cheaper(const storage::Database& database, const Pos& fr
 }
 
 StreamSender::ReadResult StreamSender::read_start(const PublisherContext& context, const Stream& stream,
-                                                  std::uint64_t budget) {
+                                                  std::uint64_t budget, Txid limit) {
   const storage::Database& database = *stream.tracked->database;
   Pos from = stream.cursor.sent;
   Bytes frames;
@@ -341,7 +351,7 @@ StreamSender::ReadResult StreamSender::read_start(const PublisherContext& contex
     Stream at = stream;
     at.cursor = Cursor{};
     at.cursor.sent = from;
-    result = read(at, budget);
+    result = read(at, budget, limit);
     frames.insert(frames.end(), result.piece.frames.begin(), result.piece.frames.end());
   }
   result.continues = !snapshot;
@@ -358,11 +368,10 @@ void StreamSender::read_done(std::uint32_t id, std::uint32_t attempt, ReadResult
   const auto it = streams_.find(id);
   if (cancelled_ || it == streams_.end() || it->second.state != State::reading) return pump();
   Stream& stream = it->second;
-  if (stream.attempt != attempt) {
-    // The replica requested a resync during the read.
-    enqueue(stream);
-    return;
-  }
+  const Cursor& end = result.piece.cursor;
+  const Txid reached = end.current ? end.current->info.pos.txid : end.sent.txid;
+  // The replica has requested a resync during the read, or the database has been renamed (I17).
+  if (stream.attempt != attempt || reached > limit_of(stream)) return enqueue(stream);
   if (result.started) stream.start = stream.want_snapshot = false;
   if (result.started && result.continues) stream.same_history_from = 0;
   add_in_flight(stream, result.piece.cost);
@@ -374,6 +383,7 @@ void StreamSender::read_done(std::uint32_t id, std::uint32_t attempt, ReadResult
   } else {
     continue_after(stream, result.piece);
   }
+  wake_dependents(stream.tracked->database->name());
   pump();
 }
 
@@ -391,10 +401,8 @@ void StreamSender::note_damage(Stream& stream, const Error& error) {
 
 void StreamSender::continue_after(Stream& stream, const LogPiece& piece) {
   if (piece.damage) note_damage(stream, *piece.damage);
-  if (piece.needs_snapshot) {
-    begin_snapshot(stream);
-    return;
-  }
+  stream.snapshot_again = piece.needs_snapshot;
+  if (piece.needs_snapshot || piece.is_at_limit) return take_next_step(stream);
   check_target(stream);
   if (!piece.more && !stream.again) {
     set_state(stream, State::idle);
@@ -431,6 +439,7 @@ Result<bool> StreamSender::acknowledge(const Ack& ack) {
       (stream.acknowledged == stream.sent || window_left(stream) >= context_.options.window_bytes / 4)) {
     enqueue(stream);
   }
+  wake_dependents(stream.tracked->database->name());
   return true;
 }
 
@@ -458,7 +467,7 @@ void StreamSender::restart(Stream& stream) {
   stream.sent = stream.acknowledged = 0;
   stream.durable = stream.held = Txid(0);
   stream.same_history_from = UINT64_MAX;
-  stream.snapshot_again = false;
+  stream.snapshot_again = stream.is_snapshot_obsolete = false;
   if (stream.snapshot) {
     stream.snapshot->cancel();
     stream.snapshot.reset();
@@ -532,6 +541,10 @@ void StreamSender::snapshot_frame(std::uint32_t id, std::uint32_t attempt, Buffe
                                   std::uint64_t cost) {
   if (running_snapshot(id, attempt) == nullptr) return;
   Stream& stream = streams_.at(id);
+  if (stream.is_snapshot_obsolete || is_snapshot_early(stream)) {
+    stream.is_snapshot_obsolete = true;
+    return stream.snapshot->cancel();
+  }
   add_in_flight(stream, cost);
   send_content(std::move(frames));
   report_snapshot_progress(stream);
@@ -549,17 +562,19 @@ void StreamSender::snapshot_done(std::uint32_t id, std::uint32_t attempt,
   Stream& stream = streams_.at(id);
   stream.snapshot.reset();
   snapshots_.erase(id);
-  stream.snapshot_again = result.has_error();
-  if (result.has_error()) {
-    connection_.send(SnapshotAbort{id, result.error().message.substr(0, kMaxText)});
-    // SnapshotAbort counts against the window like any content frame.
-    add_in_flight(stream, kFrameCost);
-    delay(stream, result.error());
-    return;
-  }
+  const bool is_obsolete = std::exchange(stream.is_snapshot_obsolete, false);
+  stream.snapshot_again = is_obsolete || result.has_error();
+  if (!stream.snapshot_again) return continue_at(stream, *result);
+  connection_.send(
+      SnapshotAbort{id, is_obsolete ? "it was renamed" : result.error().message.substr(0, kMaxText)});
+  add_in_flight(stream, kFrameCost);  // SnapshotAbort counts against the window like any content frame
+  is_obsolete ? enqueue(stream) : delay(stream, result.error());
+}
+
+void StreamSender::continue_at(Stream& stream, const DatabaseState& state) {
   stream.cursor = Cursor{};
-  stream.cursor.sent = result->pos;
-  stream.cursor.sent_timestamp_ms = result->timestamp_ms;
+  stream.cursor.sent = state.pos;
+  stream.cursor.sent_timestamp_ms = state.timestamp_ms;
   stream.log_damaged = false;
   stream.same_history_from = stream.sent;
   check_target(stream);

@@ -6,6 +6,7 @@
 #include <map>
 #include <memory>
 #include <optional>
+#include <set>
 #include <string>
 #include <unordered_map>
 #include <unordered_set>
@@ -16,6 +17,7 @@
 #include "replication/sender/log_reader.h"
 #include "replication/sender/manifest_filter.h"
 #include "replication/sender/publisher.h"
+#include "replication/sender/rename_index.h"
 #include "replication/sender/snapshot_sender.h"
 #include "replication/task_group.h"
 #include "replication/wire/connection.h"
@@ -56,8 +58,20 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   StreamSender(PublisherContext& context, Connection& connection, std::string replica);
   ~StreamSender();
 
-  /// Limits the manifest to a partial replica's databases. Call it before add().
-  void set_filter(DatabaseFilter filter) { filter_ = std::move(filter); }
+  /// Limits the manifest to a partial replica's databases. With `is_pull`, the replica gets no streams but
+  /// those that it has asked for. Call it before add().
+  void set_scope(DatabaseFilter filter, bool is_pull) {
+    filter_ = std::move(filter);
+    is_pull_ = is_pull;
+  }
+  /// True if the manifest has a rename from or to the database. Such a database needs a stream even if it is
+  /// deleted, because the stream of the other one depends on it.
+  bool is_renamed(const std::string& name);
+  /// Call before add() with the replica's databases. Finds those that this node has under other names.
+  void find_implied_renames(const std::vector<const Positions::Entry*>& announced);
+  /// Tells the replica that this node lacks the database, once the replica has no other use for its copy.
+  /// Call it before all_added().
+  void send_unknown(const std::string& name);
   bool has_stream(const std::string& name) const { return numbers_.contains(name); }
   /// Starts a database's stream from `pos`. If `busy`, waits for the replica to send its position.
   void add(std::shared_ptr<Tracked> tracked, const Pos& pos, bool busy, std::uint32_t attempt = 0);
@@ -110,13 +124,30 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
     awaiting_summary,  // waiting for the replica's checksum summary
     snapshot,          // a snapshot is queued or running
     delayed,           // after an error, until the retry timer
+    held_back,         // by a rename, until Stream::wait changes
   };
+  /// The next step of a stream, as far as it depends on renames.
+  struct Step {
+    enum class Action {
+      proceed,       // with the log or a snapshot
+      rename,        // the replica has the source
+      await_target,  // I17: until the replica has synced the target
+      await_source,  // until the source has been sent
+      await_apply,   // until the replica has applied the source's last frames
+    };
+    Action action = Action::proceed;
+    const storage::Rename* rename = nullptr;
+    bool operator==(const Step&) const = default;
+    bool waits() const { return action != Action::proceed && action != Action::rename; }
+    const std::string& awaited() const { return action == Action::await_target ? rename->to : rename->from; }
+  };
+  using RenameId = std::pair<std::string, Txid>;  // the target and its first TXID
   struct Stream {
     std::shared_ptr<Tracked> tracked;
     State state = State::idle;
     bool start = true;            // DatabaseStart goes first
     bool want_snapshot = false;   // the replica asked for one
-    bool snapshot_again = false;  // the last snapshot failed and must be repeated
+    bool snapshot_again = false;  // the log cannot continue, and the last snapshot failed or had to wait
     bool log_damaged = false;     // the log is corrupt at the cursor; a snapshot is needed
     bool again = false;           // woken while reading
     bool counted = false;         // Ready waits for it
@@ -130,6 +161,8 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
     Txid held;                   // `durable`, once it is known to refer to this node's history
     std::uint64_t same_history_from = UINT64_MAX;  // Ack::consumed value from which that is known
     std::shared_ptr<SnapshotSender> snapshot;
+    bool is_snapshot_obsolete = false;  // it would pass a rename
+    Step wait;                          // in State::held_back
     MonotonicTime busy_since;
   };
   struct ReadResult {
@@ -152,8 +185,9 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   void pump();
   std::uint64_t window_left(const Stream& stream) const;
   void begin_read(Stream& stream);
-  static ReadResult read(const Stream& stream, std::uint64_t budget);
-  static ReadResult read_start(const PublisherContext& context, const Stream& stream, std::uint64_t budget);
+  static ReadResult read(const Stream& stream, std::uint64_t budget, Txid limit);
+  static ReadResult read_start(const PublisherContext& context, const Stream& stream, std::uint64_t budget,
+                               Txid limit);
   void read_done(std::uint32_t id, std::uint32_t attempt, ReadResult result);
   void continue_after(Stream& stream, const LogPiece& piece);
   void note_damage(Stream& stream, const Error& error);
@@ -161,6 +195,8 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   void run_snapshot(Stream& stream, storage::ChecksumSummary summary);
   void snapshot_frame(std::uint32_t id, std::uint32_t attempt, Buffer frames, std::uint64_t cost);
   void snapshot_done(std::uint32_t id, std::uint32_t attempt, const Result<DatabaseState>& result);
+  /// Resumes with the log after a snapshot or a rename.
+  void continue_at(Stream& stream, const DatabaseState& state);
   void restart(Stream& stream);
   void delay(Stream& stream, const Error& error);
   void retry_later(Stream& stream);
@@ -169,6 +205,26 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   void mark();
   void check_target(Stream& stream);
   void send_ready_if_due();
+
+  // In stream_sender_renames.cc.
+  void refresh_renames();
+  const Stream* find(const std::string& name) const;
+  bool has_target(const storage::Rename& rename) const;
+  const storage::Rename* next_rename_from(const std::string& name, Txid sent) const;
+  /// The last TXID that the stream may send from its log.
+  Txid limit_of(const Stream& stream);
+  /// True if the state at `newest` is beyond the rename in its source.
+  static bool is_beyond(const storage::Rename& rename, Txid newest);
+  /// True if a snapshot of the database would pass a rename.
+  bool is_snapshot_early(const Stream& stream);
+  Step::Action action_for(const storage::Rename& rename) const;
+  Step next_step(const Stream& stream) const;
+  /// Continues a stream that has reached its limit, or that its log cannot continue (snapshot_again).
+  void take_next_step(Stream& stream);
+  void send_rename(Stream& stream, const storage::Rename& rename);
+  void break_cycle(Stream& stream);
+  /// Call after the stream of `name` has made progress or stopped.
+  void wake_dependents(const std::string& name);
 
   PublisherContext& context_;
   Connection& connection_;
@@ -182,6 +238,11 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   std::uint64_t progress_ = 0;
   DatabaseFilter filter_;
   ManifestFilter manifest_filter_;
+  bool is_pull_ = false;
+  RenameIndex renames_;
+  std::set<std::string> unknown_;   // held back by implied renames; Ready waits for them
+  std::set<RenameId> by_snapshot_;  // renames that the replica has been sent, or that it cannot perform
+  std::set<RenameId> unordered_;    // renames whose source does not wait, because of a cycle
   std::unordered_map<std::uint32_t, Stream> streams_;       // by number
   std::unordered_map<std::string, std::uint32_t> numbers_;  // by name
   std::unordered_map<std::string, std::uint32_t> removed_;  // name to attempt

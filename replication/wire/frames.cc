@@ -61,6 +61,7 @@ void put(const Positions& m, stream::Frame& f) {
     to_wire(entry.pos, e->mutable_pos());
     e->set_epoch(entry.epoch.value());
     e->set_busy(entry.busy);
+    e->set_identity(entry.identity.value());
   }
 }
 void put(const WatermarkFrame& m, stream::Frame& f) {
@@ -185,6 +186,10 @@ void put(const SnapshotDone& m, stream::Frame& f) {
   to_wire(m.pos, out->mutable_pos());
   state_to_wire(m, out);
 }
+void put(const RenameFrame& m, stream::Frame& f) {
+  f.mutable_rename()->set_id(m.id);
+  to_wire(m.pos, f.mutable_rename()->mutable_pos());
+}
 void put(const SnapshotAbort& m, stream::Frame& f) {
   f.mutable_snapshot_abort()->set_id(m.id);
   f.mutable_snapshot_abort()->set_reason(m.reason);
@@ -294,7 +299,8 @@ Result<Message> decode_positions(const stream::Positions& m) {
   out.databases.reserve(static_cast<std::size_t>(m.databases_size()));
   for (const auto& e : m.databases()) {
     TRY(check_name(e.name()));
-    out.databases.push_back({e.name(), from_wire(e.pos()), Epoch(e.epoch()), e.busy()});
+    out.databases.push_back(
+        {e.name(), from_wire(e.pos()), Epoch(e.epoch()), e.busy(), DatabaseId(e.identity())});
   }
   return Message(std::move(out));
 }
@@ -580,6 +586,9 @@ Result<Message> decode(const stream::Frame& f) {
       return decode_page_sums(f.page_sums(), payload);
     case stream::Frame::kSnapshotEnd:
       return decode_snapshot_end(f.snapshot_end());
+    case stream::Frame::kRename:
+      TRY(check_id(f.rename().id()));
+      return Message(RenameFrame{f.rename().id(), from_wire(f.rename().pos())});
     case stream::Frame::kSnapshotAbort: {
       TRY(check_id(f.snapshot_abort().id()));
       TRY(check_text(f.snapshot_abort().reason(), "a reason"));
@@ -599,7 +608,7 @@ std::string kind_name(const Message& message) {
       "SnapshotAbort", "Ready",         "Ack",          "ResyncRequest", "SummaryRequest", "PageSumsRequest",
       "Summary",       "PageSums",      "Heartbeat",    "Error",         "Goodbye",        "ManifestPart",
       "Watermark",     "Token",         "Commit",       "NameRequest",   "NameReply",      "ManifestAck",
-      "LineagePart"};
+      "LineagePart",   "Rename"};
   static_assert(std::size(kNames) == std::variant_size_v<Message>);
   return kNames[message.index()];
 }

@@ -58,6 +58,7 @@ struct Positions {
     Pos pos;
     Epoch epoch;
     bool busy = false;
+    DatabaseId identity{};  ///< 0 if the database is deleted
   };
   std::vector<Entry> databases;
   bool last = false;
@@ -120,6 +121,10 @@ struct SnapshotDone : DatabaseState {
 struct SnapshotAbort {
   std::uint32_t id = 0;
   std::string reason;
+};
+struct RenameFrame {
+  std::uint32_t id = 0;
+  Pos pos;
 };
 /// Payload: the next piece of an encoded storage::Lineage.
 struct LineagePart {
@@ -235,11 +240,12 @@ struct Goodbye {
 /// A kind this version does not know: skipped (proto/README.md, rule 3).
 struct Unknown {};
 
-using Message = std::variant<Unknown, Hello, Positions, Welcome, DatabaseStart, DatabaseUnknown, ChangeSet,
-                             ChangeSetData, ChangeSetEnd, SnapshotBegin, SnapshotPages, SnapshotDone,
-                             SnapshotAbort, Ready, Ack, ResyncRequest, SummaryRequest, PageSumsRequest,
-                             Summary, PageSums, Heartbeat, ErrorFrame, Goodbye, ManifestPart, WatermarkFrame,
-                             TokenFrame, CommitFrame, NameRequest, NameReply, ManifestAck, LineagePart>;
+using Message =
+    std::variant<Unknown, Hello, Positions, Welcome, DatabaseStart, DatabaseUnknown, ChangeSet, ChangeSetData,
+                 ChangeSetEnd, SnapshotBegin, SnapshotPages, SnapshotDone, SnapshotAbort, Ready, Ack,
+                 ResyncRequest, SummaryRequest, PageSumsRequest, Summary, PageSums, Heartbeat, ErrorFrame,
+                 Goodbye, ManifestPart, WatermarkFrame, TokenFrame, CommitFrame, NameRequest, NameReply,
+                 ManifestAck, LineagePart, RenameFrame>;
 
 struct Frame {
   Message message;

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <array>
 #include <boost/json.hpp>
+#include <set>
 
 #include "base/parallel.h"
 #include "cluster/lease/key_value_text.h"
@@ -162,28 +163,48 @@ Result<cluster::Promise> ask_promise(const cluster::Member& member, const net::C
 Result<void> pull(const PullContext& context, const cluster::Member& member,
                   const std::map<std::string, cluster::Holding>& databases, MonotonicTime deadline) {
   const Epoch primary_epoch = context.store.epochs().promised();
-  // This node needs only a deleted database's position, to tell the members that have missed the deletion.
-  storage::Tombstones deleted;
-  for (const auto& [name, wanted] : databases)
-    if (wanted.pos.txid != Txid(0) && wanted.pos.checksum == kEmptyChecksum)
-      deleted[name] = {wanted.pos.txid, wanted.epoch};
-  TRY(context.store.add_tombstones(deleted));
-  std::vector<std::string> lacking;
-  for (const auto& [name, wanted] : databases) {
-    if (is_at(context.replica, context.store.find(name).get(), wanted.pos)) continue;
-    if (wanted.pos.txid == Txid(0)) {
-      TRY(context.replica.discard(name, {primary_epoch, context.store.node_id(), {}, {}, {}}));
-    } else {
-      lacking.push_back(name);
-    }
-  }
   replication::SubscriberOptions source;
   source.primary_url = member.url;
   source.hostname = context.hostname;
   source.node_id = context.store.node_id();
   source.credentials = [&context] { return context.credentials; };
   source.pull_for = primary_epoch;
-  TRY(replication::pull_databases(context.replica, system_clock(), context.pool, source, lacking, deadline));
+  const auto fetch = [&](const std::vector<std::string>& names) {
+    return replication::pull_databases(context.replica, system_clock(), context.pool, source, names,
+                                       deadline);
+  };
+  TRY(fetch({}));  // the manifest, with its renames
+
+  // This node needs only a deleted database's position, to tell the members that have missed the deletion.
+  storage::Tombstones deleted;
+  std::set<std::string> lacking;
+  std::vector<std::string> unknown;
+  for (const auto& [name, wanted] : databases) {
+    const auto own = context.store.find(name);
+    if (is_at(context.replica, own.get(), wanted.pos)) continue;
+    if (wanted.pos.txid == Txid(0)) {
+      unknown.push_back(name);
+    } else if (own == nullptr && wanted.pos.checksum == kEmptyChecksum) {
+      deleted[name] = {wanted.pos.txid, wanted.epoch};
+    } else {
+      lacking.insert(name);
+    }
+  }
+  // I17: the member has the target of each rename that it has gone beyond, and sends that first.
+  std::set<std::string> names = lacking;
+  for (const auto renames = context.store.manifest().renames(); const storage::Rename& rename : *renames) {
+    const auto wanted = databases.find(rename.from);
+    if (wanted == databases.end() || wanted->second.pos.txid <= rename.last) continue;
+    const auto target = context.store.find(rename.to);
+    if (target == nullptr || !rename.is_included_in(target->state())) names.insert(rename.to);
+  }
+  Result<void> fetched = names.empty() ? Result<void>() : fetch({names.begin(), names.end()});
+  if (fetched.has_error() && fetched.error().code == Errc::not_found && names != lacking)
+    fetched = fetch({lacking.begin(), lacking.end()});  // the member is in the middle of a cycle of renames
+  TRY(fetched);
+  for (const std::string& name : unknown)
+    TRY(context.replica.discard(name, {primary_epoch, context.store.node_id(), {}, {}, {}}));
+  TRY(context.store.add_tombstones(deleted));
   for (const std::string& name : lacking) {
     // The member may have rolled back a transaction since it reported its position.
     const auto database = context.store.find(name);

@@ -7,6 +7,7 @@
 #include "storage/manifest/manifest.h"
 #include "storage/recovery/containment.h"
 #include "storage/recovery/file_set.h"
+#include "storage/recovery/renames.h"
 #include "storage/recovery/role_change_locks.h"
 #include "storage/recovery/unlogged_commits.h"
 #include "storage/replica/replica.h"
@@ -89,7 +90,8 @@ Result<void> run_step(storage::Store& store, storage::RecoveryStep step, storage
       return leave_primary_role(store, refused);
     case Step::replay_logs:
       LOG_INFO("this data directory was last a replica's; preparing its databases for a primary");
-      return storage::Replica::recover(store);
+      TRY(storage::Replica::recover(store));
+      return storage::complete_renames(store);
     case Step::replay_logs_if_space:
       return storage::Replica::recover(store, true);
     case Step::checkpoint_replica_wals:
@@ -102,6 +104,7 @@ Result<void> run_step(storage::Store& store, storage::RecoveryStep step, storage
       if (has_space(store.data_dir())) return {};
       return make_error(Errc::no_space, store.data_dir() + " is full");
     case Step::record_role:
+      if (role == storage::Role::primary) storage::drop_incomplete_renames(store);
       return store.set_last_role(role);
   }
   return make_error(Errc::internal, "unknown recovery step");

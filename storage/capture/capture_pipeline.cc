@@ -2,6 +2,9 @@
 
 #include <fcntl.h>
 
+#include <algorithm>
+#include <array>
+
 #include "base/log.h"
 #include "storage/recovery/file_set.h"
 
@@ -28,6 +31,7 @@ CapturePipeline::~CapturePipeline() {
 }
 
 Result<void> CapturePipeline::check_health() const {
+  if (health_ == Health::renaming) return make_error(Errc::busy, name() + ": it is being renamed");
   return failed() ? make_error(Errc::io, failure_) : Result<void>();
 }
 
@@ -43,7 +47,7 @@ Error CapturePipeline::fail(Error error, Health next) {
 // After a failed sync, the kernel marks the unwritten pages as clean. A second sync would succeed, and the
 // next start would read the pages from the cache.
 Error CapturePipeline::fail_sync(Error error) {
-  if (failed()) return error;
+  if (failed() && health_ != Health::renaming) return error;
   const Result<void> marked = context_.store.markers().create(Marker::sync_failed, name());
   if (marked.has_error()) LOG_ERROR("{}: {}", name(), marked.error().message);
   error.message += "; recent writes may not be on the disk (see the kernel's log)";
@@ -298,6 +302,7 @@ void CapturePipeline::reject(const Error& error, bool rescan) {
 
 void CapturePipeline::expect_replacement(bool expected) {
   MutexLock lock(mutex_);
+  if (!expected) thaw();
   const bool replacing = expected && database_->page_count() != 0;  // the next start rescans a new one anyway
   rescans_.set(Rescan::replacing, replacing);
   if (replacing) persist_rescan();
@@ -307,11 +312,54 @@ void CapturePipeline::file_replaced() {
   if (const auto opened = open_files(); opened.has_error())
     LOG_WARN("{}: {}", name(), opened.error().message);
   MutexLock lock(mutex_);
+  thaw();
   wal_.forget();
   finish_transaction();
   rescans_.set(Rescan::replaced);
   rescans_.clear(Rescan::replacing);
   if (context_.writers.has_database(name())) mark_external_change();
+}
+
+CapturePipeline::Logged CapturePipeline::freeze() {
+  MutexLock lock(mutex_);
+  if (failed()) return Logged::part;
+  health_ = Health::renaming;
+  constexpr std::array kUncaptured{Rescan::unjournaled, Rescan::replaced, Rescan::interrupted,
+                                   Rescan::unreadable};
+  const bool needs_rescan = std::ranges::any_of(
+      kUncaptured, [&](Rescan reason) NO_THREAD_SAFETY_ANALYSIS { return rescans_.has(reason); });
+  if (needs_rescan || has_uncaptured_journal() || wal_.is_ahead_of_readers()) return Logged::part;
+  return wal_.has_logged_frames() || has_journal() || has_dirty_pages() ? Logged::with_wal
+                                                                        : Logged::file_alone;
+}
+
+void CapturePipeline::thaw() {
+  if (health_ == Health::renaming) health_ = Health::ok;
+}
+
+// The analysis does not know that mutex_ is the commit lock.
+Result<void> CapturePipeline::file_renamed(const Rename& rename, const PageSums& sums,
+                                           bool is_exact) NO_THREAD_SAFETY_ANALYSIS {
+  TRY(open_files());
+  MutexLock lock(mutex_);
+  if (health_ != Health::renaming) return make_error(Errc::io, failure_);
+  if (files_.database() == nullptr) return make_error(Errc::not_found, files_.path() + " is missing");
+  TRY(files_.database()->sync_data());  // I2: the new log cannot restore the file
+  if (!is_exact) TRY(rescans_.create_marker());
+  wal_.forget();
+  files_.set_rolled_back_view(nullptr);
+  TRY(log_target(*database_, rename, sums));
+  finish_transaction();
+  for (const Rescan reason : {Rescan::unjournaled, Rescan::replacing, Rescan::interrupted})
+    rescans_.clear(reason);
+  rescans_.set(Rescan::replaced, !is_exact);
+  format_.file_removed();
+  TRY(format_.recover());
+  if (is_exact) TRY(check_format());
+  if (context_.writers.has_database(name())) mark_external_change();
+  request_sync();
+  thaw();
+  return {};
 }
 
 void CapturePipeline::adopt() {
@@ -330,6 +378,7 @@ void CapturePipeline::drop_wal() {
 void CapturePipeline::file_removed() {
   {
     MutexLock lock(mutex_);
+    thaw();
     drop_wal();
     files_.set_shm_state(ShmState::absent);
     files_.set_database(nullptr);

@@ -2,6 +2,7 @@
 
 #include "storage/capture/journal_capture.h"
 #include "storage/capture/wal_capture.h"
+#include "storage/recovery/renames.h"
 
 namespace sluice::storage {
 
@@ -9,9 +10,10 @@ namespace sluice::storage {
 /// protects and offers one operation for each event in the life of those files.
 class CapturePipeline final : public PageSource {
  public:
-  /// Health only declines until the node restarts.
+  /// The last two states last until the node restarts.
   enum class Health {
     ok,
+    renaming,  ///< like `failed`, while a rename is being logged
     failed,    ///< writes fail with EIO, and nothing more is captured
     rejected,  ///< recovery failed, so opens fail too
   };
@@ -112,6 +114,19 @@ class CapturePipeline final : public PageSource {
   void expect_replacement(bool expected) EXCLUDES(mutex_);
   void file_replaced() EXCLUDES(mutex_);
   void file_removed() EXCLUDES(mutex_);
+
+  /// How much of the content of a renamed file is in the log of its old name.
+  enum class Logged {
+    part,        ///< the file has writes that are not captured
+    with_wal,    ///< the last position, which may include a WAL or a journal
+    file_alone,  ///< the last position is exactly the file
+  };
+  /// Keeps the position as it is, for the source or the target of a rename. Follow with file_removed(),
+  /// file_renamed(), file_replaced() or expect_replacement(false).
+  Logged freeze() EXCLUDES(mutex_);
+  /// Logs the arrival of the source's file. Unless `is_exact`, the next capture compares all pages. After an
+  /// error, the caller must fail() the database.
+  Result<void> file_renamed(const Rename& rename, const PageSums& sums, bool is_exact) EXCLUDES(mutex_);
   /// Requests the first capture of a file that was an ordinary file until now.
   void adopt() EXCLUDES(mutex_);
 
@@ -185,6 +200,7 @@ class CapturePipeline final : public PageSource {
   void defer_rescan() REQUIRES(mutex_);
   void finish_transaction() REQUIRES(mutex_);
   void drop_wal() REQUIRES(mutex_);
+  void thaw() REQUIRES(mutex_);
   /// True if background captures must wait, because a program other than SQLite has not finished.
   bool waits_for_writers() REQUIRES(mutex_);
   /// True if the log is unsynced or the rescan marker can be removed.

@@ -8,7 +8,9 @@
 #include "base/name_locks.h"
 #include "base/parallel.h"
 #include "base/scheduler.h"
+#include "storage/manifest/manifest_file.h"
 #include "storage/recovery/containment.h"
+#include "storage/recovery/renames.h"
 #include "storage/recovery/replica_recovery.h"
 #include "storage/recovery/unlogged_commits.h"
 #include "storage/replica/replica_database.h"
@@ -70,7 +72,7 @@ Result<void> recover_one(const Placement& placement, Database& database, bool ma
   return placement.store.markers().remove_unsynced(Marker::sync_failed, database.name());
 }
 
-class StoreReplica final : public Replica {
+class StoreReplica final : public Replica, private RenameCompleter {
  public:
   StoreReplica(Store& store, MountAccess& access, ThreadPool& pool, const ReplicaOptions& options,
                RoleChangeLocks* held)
@@ -113,8 +115,7 @@ class StoreReplica final : public Replica {
   }
 
   Result<std::shared_ptr<ReplicaDatabase>> database(const std::string& name) override {
-    MutexLock opening(opening_.of(name));
-    TRY_ASSIGN(auto opened, find_or_open(name));
+    TRY_ASSIGN(auto opened, lock_and_open(name));
     return std::shared_ptr<ReplicaDatabase>(std::move(opened));
   }
 
@@ -138,6 +139,19 @@ class StoreReplica final : public Replica {
     TRY_ASSIGN(const auto pass, store_.epochs().enter(epoch));  // I4
     ManifestApplier(context_.placement()).apply(update);
     return {};
+  }
+
+  Result<void> rename(const std::string& name, const Pos& pos) override {
+    const auto renames = store_.manifest().renames();
+    const auto listed = std::find_if(renames->rbegin(), renames->rend(), [&](const Rename& rename) {
+      return rename.first.pos == pos && rename.to == name;
+    });
+    if (listed == renames->rend())
+      return make_error(Errc::position, fmt::format("the manifest has no rename to {} at {}", name, pos));
+    store_.manifest_file().sync();  // recovery needs the rename
+    TRY_ASSIGN(const auto source, lock_and_open(listed->from));
+    TRY_ASSIGN(const auto target, lock_and_open(name));
+    return target->rename_from(*source, *listed);
   }
 
   Result<void> discard(const std::string& name, const History& history) override {
@@ -196,6 +210,10 @@ class StoreReplica final : public Replica {
   }
 
   Result<void> hand_over(RoleChangeLocks& held, Incomplete incomplete) {
+    const Result<void> renamed = complete_renames(store_, *this);
+    if (renamed.has_error() && incomplete == Incomplete::refuse)
+      return make_error(Errc::unavailable, "this node cannot complete a rename: " + renamed.error().message);
+    if (renamed.has_error()) LOG_ERROR("leading without a rename: {}", renamed.error().message);
     const auto stored = store_.list();
     for (const auto& one : stored) {  // a promotion that is certain to fail must not fence any connection
       TRY_ASSIGN(const auto known, find(one->name()));
@@ -238,6 +256,29 @@ class StoreReplica final : public Replica {
   }
 
  private:
+  Result<void> rename(const Rename& listed) override {
+    TRY(follow_self(listed.from));
+    TRY(follow_self(listed.to));
+    return rename(listed.to, listed.first.pos);
+  }
+
+  Result<void> delete_source(const Rename& listed) override {
+    TRY_ASSIGN(const auto source, follow_self(listed.from));
+    return source->delete_source(listed);
+  }
+
+  /// Admits the changes that a candidate makes to its own copy.
+  Result<std::shared_ptr<LiveReplicaDatabase>> follow_self(const std::string& name) {
+    TRY_ASSIGN(auto database, lock_and_open(name));
+    database->follow({store_.epochs().promised(), store_.node_id(), database->logged(), {}, {}});
+    return database;
+  }
+
+  Result<std::shared_ptr<LiveReplicaDatabase>> lock_and_open(const std::string& name) {
+    MutexLock opening(opening_.of(name));
+    return find_or_open(name);
+  }
+
   static Result<void> unusable(const std::string& name) {
     return make_error(Errc::unavailable,
                       name +

@@ -67,6 +67,8 @@ class ReplicaDatabase {
   virtual Pos logged() const = 0;
   virtual Pos applied() const = 0;
   virtual Epoch epoch() const = 0;
+  /// 0 if the database is deleted.
+  virtual DatabaseId identity() const { return {}; }
 
   /// Names the primary of the following changes. By default each is fenced by its own epoch.
   virtual void follow(const History& history) = 0;
@@ -128,6 +130,12 @@ class Replica {
   virtual std::shared_ptr<ReplicaDatabase> find_open(const std::string& /*name*/) const { return nullptr; }
   /// Moves a database that the primary lacks to DATA/lost+found. Errc::stale_epoch if that primary is stale.
   virtual Result<void> discard(const std::string& name, const History& history) = 0;
+  /// Performs the rename in the manifest that leads to the database `name` at `pos`, without any pages from
+  /// the primary. Call follow() on that database first. Errc::position if the manifest has no such rename, or
+  /// if its source is not at its last position. Other errors are those of finish_snapshot().
+  virtual Result<void> rename(const std::string& /*name*/, const Pos& /*pos*/) {
+    return make_error(Errc::position, "this replica keeps no manifest");
+  }
   /// Applies metadata from the primary of an epoch, without saving the manifest. Errc::stale_epoch.
   virtual Result<void> apply_manifest(const ManifestUpdate&, Epoch) {
     return make_error(Errc::unsupported, "this replica keeps no manifest");
@@ -146,9 +154,9 @@ Result<std::unique_ptr<Replica>> open_replica(Store& store, MountAccess& access,
                                               const ReplicaOptions& options, RoleChangeLocks& held);
 /// What a promotion does about a database that needs a snapshot; see Store::withhold().
 enum class Incomplete { refuse, withhold };
-/// Stops `replica` for a promotion, with all received changes durable in SQLite's files. Databases that
-/// clients are using go to `held`. Fences the connections of a database whose write locks a client keeps.
-/// Errc::unavailable if a database is not usable; the replica then keeps running.
+/// Stops `replica` for a promotion, with all received changes and renames durable in SQLite's files.
+/// Databases that clients are using go to `held`. Fences the connections of a database whose write locks a
+/// client keeps. Errc::unavailable if a database is not usable; the replica then keeps running.
 Result<void> hand_over(Replica& replica, RoleChangeLocks& held, Incomplete incomplete = Incomplete::refuse);
 
 }  // namespace sluice::storage

@@ -1,7 +1,9 @@
 #include "storage/replica/replica_database.h"
 
+#include <algorithm>
 #include <utility>
 
+#include "base/check.h"
 #include "base/log.h"
 #include "storage/manifest/manifest_file.h"
 #include "storage/recovery/replica_recovery.h"
@@ -335,6 +337,78 @@ void LiveReplicaDatabase::mark_damaged(std::span<const Pgno> pages) {
 std::size_t LiveReplicaDatabase::damaged() {
   MutexLock lock(apply_mutex_);
   return receiver_.damaged();
+}
+
+// ---- renames ----
+
+// The analysis cannot follow locks that are chosen at run time.
+Result<void> LiveReplicaDatabase::rename_from(LiveReplicaDatabase& source,
+                                              const Rename& rename) NO_THREAD_SAFETY_ANALYSIS {
+  CHECK(&source != this);
+  const auto [lower, higher] = std::minmax({&apply_mutex_, &source.apply_mutex_}, std::less<>());
+  MutexLock first_lock(*lower);
+  MutexLock second_lock(*higher);
+  TRY(check_running());
+  TRY(source.check_running());
+  if (source.logged() != rename.source())
+    return make_error(Errc::position, fmt::format("{} is not at {}", source.name_, rename.source()));
+  applier_.incoming().reset();
+  receiver_.reset();
+  source.receiver_.reset();
+  if (source.forwarder_.active()) source.forwarder_.refuse_commits();  // as for a deletion
+
+  // A file at the target may have readers, or a connection that waits for the database to arrive.
+  TRY_ASSIGN(const bool has_file, context_.store.fs().exists(context_.store.backing_path(name_)));
+  const bool can_move = !has_file && database_->deleted() && !files_.is_open() && !health_.failed();
+  const Result<bool> moved = can_move ? installer_.move_from(source.installer_, rename) : Result<bool>(false);
+  const Result<void> renamed = moved.has_error() ? moved.error()
+                               : *moved          ? Result<void>()
+                                                 : copy_from(source, rename);
+  if (!source.files_.is_open()) source.forwarder_.abandon();
+  if (!files_.is_open()) forwarder_.abandon();
+  database_->note_attempt(renamed);
+  TRY(renamed);
+  LOG_INFO("{}: renamed to {}", source.name_, name_);
+  if (files_.is_open()) context_.open_databases->used(&files_);
+  context_.changed(name_);
+  return {};
+}
+
+// The analysis cannot follow a held lock into a lambda.
+Result<void> LiveReplicaDatabase::copy_from(LiveReplicaDatabase& source,
+                                            const Rename& rename) NO_THREAD_SAFETY_ANALYSIS {
+  const DatabaseState& first = rename.first;
+  TRY(receiver_.begin(first.page_size));
+  Bytes page(first.page_size);
+  for (std::uint64_t p = 1; p <= first.commit; ++p) {
+    const Pgno pgno(static_cast<std::uint32_t>(p));
+    if (pgno == lock_page(first.page_size)) continue;
+    TRY(source.files_.lock_and_read_page(pgno, page));
+    TRY(receiver_.add_page(pgno, page));
+  }
+  // A client that has forwarded the rename holds the directory's lock until the old name is gone. The source
+  // therefore goes before this node opens a new file through the mount.
+  const auto delete_source = [&]() NO_THREAD_SAFETY_ANALYSIS {
+    if (source.database_->deleted()) return;
+    const Result<void> deleted = source.installer_.delete_source(rename);
+    if (deleted.has_error()) LOG_WARN("{}: {}", source.name_, deleted.error().message);  // its stream follows
+  };
+  TRY(receiver_.finish([&](auto& snapshot) NO_THREAD_SAFETY_ANALYSIS -> Result<void> {
+    TRY(files_.reopen_if_idle());
+    TRY(forwarder_.reclaim(kOtherWriterWaitMs));
+    return installer_.install(snapshot, first, delete_source);
+  }));
+  delete_source();
+  return {};
+}
+
+Result<void> LiveReplicaDatabase::delete_source(const Rename& rename) {
+  MutexLock lock(apply_mutex_);
+  TRY(check_running());
+  if (forwarder_.active()) forwarder_.refuse_commits();
+  Result<void> deleted = installer_.delete_source(rename);
+  if (!files_.is_open()) forwarder_.abandon();
+  return deleted;
 }
 
 // ---- write forwarding ----

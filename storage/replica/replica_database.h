@@ -1,7 +1,7 @@
 // One database on a replica. Serializes the calls and dispatches them to its components.
 //
 // Lock order, outermost first:
-//   apply mutex       receiving, installing, opening and stopping
+//   apply mutex       receiving, installing, opening and stopping; a rename takes two, by address
 //   checkpoint mutex  a backfill; opening, replacing or closing the files
 //   commit lock       position, log and checksums. Also held while a change set becomes visible, so that page
 //                     reads match the position. No FUSE request under it, except LiveFiles::write_wal().
@@ -32,6 +32,7 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
   Pos logged() const override { return files_.logged(); }
   Pos applied() const override { return health_.applied(); }
   Epoch epoch() const override { return database_->epoch(); }
+  DatabaseId identity() const override { return database_->deleted() ? DatabaseId() : database_->identity(); }
 
   void follow(const History& history) override EXCLUDES(apply_mutex_);
   Result<void> begin_change_set(const ChangeSetHeader& head) override EXCLUDES(apply_mutex_);
@@ -62,6 +63,11 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
   Result<void> reclaim_write_lock(int wait_ms) override EXCLUDES(apply_mutex_);
   void checkpoint() override EXCLUDES(apply_mutex_);
 
+  /// See Replica::rename(). This database is the target.
+  Result<void> rename_from(LiveReplicaDatabase& source, const Rename& rename) EXCLUDES(apply_mutex_);
+  /// See RenameCompleter.
+  Result<void> delete_source(const Rename& rename) EXCLUDES(apply_mutex_);
+
   bool try_become_idle() override EXCLUDES(apply_mutex_);
   /// Backfills as far as readers allow and records the position. True if nothing is left to do.
   bool idle_checkpoint() EXCLUDES(apply_mutex_);
@@ -88,6 +94,8 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
   Result<void> apply_incoming() REQUIRES(apply_mutex_);
   /// Shows in the status which client keeps a change from being applied.
   void report_blocked(const Result<void>& outcome) REQUIRES(apply_mutex_);
+  Result<void> copy_from(LiveReplicaDatabase& source, const Rename& rename)
+      REQUIRES(apply_mutex_, source.apply_mutex_);
   bool become_idle() REQUIRES(apply_mutex_);
   void stop_receiving() REQUIRES(apply_mutex_);
   void close() REQUIRES(apply_mutex_);

@@ -5,6 +5,7 @@
 #include "base/check.h"
 #include "base/log.h"
 #include "storage/ltx/checksum.h"
+#include "storage/recovery/renames.h"
 #include "storage/recovery/replica_recovery.h"
 #include "storage/replica/replacement.h"
 
@@ -71,9 +72,12 @@ Result<void> SnapshotInstaller::log_and_place(ImageFile& image) {
 
 Result<void> SnapshotInstaller::delete_by_incoming() {
   CHECK(applier_.incoming().head().commit == 0);
-  const ChangeSetHeader head = applier_.incoming().head();
   TRY(applier_.decode([](Pgno, ByteView) -> Result<void> { return {}; }));
   TRY(applier_.verify_and_log([this] { files_.set_replacing(true); }));
+  return finish_deletion();
+}
+
+Result<void> SnapshotInstaller::finish_deletion() {
   const auto remove = [&]() -> Result<void> {
     TRY(database_.sync());
     TRY(remove_files());
@@ -81,7 +85,7 @@ Result<void> SnapshotInstaller::delete_by_incoming() {
   };
   TRY(health_.fail_on_error(remove()));
   CHECK(!files_.is_open() && database_.deleted());
-  health_.set_applied(head.pos);
+  health_.set_applied(database_.pos());
   return {};
 }
 
@@ -126,9 +130,70 @@ Result<void> SnapshotInstaller::install_incoming() {
   return install(snapshot, head);
 }
 
+// ---- renames ----
+
+Result<bool> SnapshotInstaller::move_from(SnapshotInstaller& source, const Rename& rename) {
+  CHECK(database_.deleted() && !files_.is_open() && source.files_.logged() == rename.source());
+  if (!source.checkpointer_.try_run(Checkpointer::Record::now)) return false;
+  TRY_ASSIGN(const bool is_complete, is_recorded(context_.store, source.database_));
+  if (!is_complete) return false;
+  TRY(divergence_.save_diverged());  // I8
+  const Placement placement = context_.placement();
+  TRY(placement.prepare_move(source.name_, name_, rename.first.page_size));
+  const PageSums sums = page_sums_of(source.database_);
+  {
+    TRY_ASSIGN(const auto pass, divergence_.admit(rename.first.epoch));  // I4
+    {
+      MutexLock checkpoint_lock(checkpointer_.mutex());
+      MutexLock lock(database_.commit_mutex());
+      files_.set_replacing(true);
+      // Point of no return. After a crash, recover_renames() does the rest.
+      TRY(health_.fail_on_error(log_target(database_, rename, sums)));
+    }
+    TRY(health_.fail_on_error(source.log_deletion(rename)));
+  }
+  // After an error, the source keeps its file until recovery has moved it.
+  const Result<void> moved = placement.move(source.name_, name_);
+  TRY(health_.fail_on_error(source.health_.fail_on_error(moved)));
+  if (const Result<void> deleted = source.finish_deletion(); deleted.has_error())
+    LOG_WARN("{}: {}", source.name_, deleted.error().message);  // it has failed, and asks for a snapshot
+  TRY(health_.fail_on_error(files_.open()));
+  divergence_.snapshot_installed();
+  health_.set_applied(rename.first.pos);
+  return true;
+}
+
+Result<void> SnapshotInstaller::log_deletion(const Rename& rename) {
+  MutexLock checkpoint_lock(checkpointer_.mutex());
+  if (files_.is_open()) files_.set_blocked(true);  // no checkpoint may record a position of the old file
+  MutexLock lock(database_.commit_mutex());
+  files_.set_replacing(true);
+  return health_.fail_on_error(log_source(database_, rename, context_.store.node_id()));
+}
+
+Result<void> SnapshotInstaller::delete_source(const Rename& rename) {
+  const std::uint64_t failures_before = health_.failures();
+  {
+    TRY_ASSIGN(const auto pass, divergence_.admit(rename.first.epoch));  // I4
+    TRY(log_deletion(rename));
+  }
+  TRY(finish_deletion());
+  health_.clear_failure(failures_before);
+  return {};
+}
+
 // ---- snapshots ----
 
-Result<void> SnapshotInstaller::install(std::unique_ptr<SnapshotFiles>& owned, const DatabaseState& end) {
+Result<void> SnapshotInstaller::install(std::unique_ptr<SnapshotFiles>& owned, const DatabaseState& end,
+                                        std::function<void()> before_opening) {
+  before_opening_ = std::move(before_opening);
+  Result<void> installed = install_snapshot(owned, end);
+  before_opening_ = [] {};
+  return installed;
+}
+
+Result<void> SnapshotInstaller::install_snapshot(std::unique_ptr<SnapshotFiles>& owned,
+                                                 const DatabaseState& end) {
   SnapshotFiles& snapshot = *owned;
   if (const auto pass = divergence_.admit(end.epoch); pass.has_error()) return pass.error();  // I4
   if (end.pos.txid == Txid(0)) return make_error(Errc::corrupt, "has no position");
@@ -506,6 +571,7 @@ Result<void> SnapshotInstaller::put_in_place(const std::string& image, std::uint
   checkpointer_.set_wal_retained(false);
   TRY(markers.remove(Marker::retained_wal, name_));
   TRY(markers.remove_unsynced(Marker::new_file, name_));
+  before_opening_();
   return files_.is_open() ? Result<void>() : files_.open();
 }
 

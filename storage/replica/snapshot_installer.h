@@ -1,5 +1,6 @@
 #pragma once
 
+#include "storage/manifest/manifest_format.h"
 #include "storage/replica/change_set_applier.h"
 #include "storage/replica/local_checksums.h"
 #include "storage/sqlite/schema_version.h"
@@ -19,7 +20,16 @@ class SnapshotInstaller {
         local_(local) {}
 
   /// Verifies and installs a snapshot. On success, takes ownership of it if it still has to be backfilled.
-  Result<void> install(std::unique_ptr<SnapshotFiles>& owned, const DatabaseState& end);
+  /// If the snapshot becomes a new file, `before_opening` runs once that is in place.
+  Result<void> install(
+      std::unique_ptr<SnapshotFiles>& owned, const DatabaseState& end,
+      std::function<void()> before_opening = [] {});
+
+  /// Gives this database, which has no file, the file of `source`. Returns false, with nothing changed, if
+  /// that file alone does not have the source's content.
+  Result<bool> move_from(SnapshotInstaller& source, const Rename& rename);
+  /// Deletes the source of a rename whose target has arrived.
+  Result<void> delete_source(const Rename& rename);
 
   // These apply the applier's incoming change set.
   Result<void> create_from_incoming();
@@ -50,6 +60,7 @@ class SnapshotInstaller {
   Result<void> announce_new_file();
   Result<bool> fill_empty_file(const std::string& image);
   Result<void> complete_snapshot(SnapshotFiles& snapshot, const DatabaseState& end);
+  Result<void> install_snapshot(std::unique_ptr<SnapshotFiles>& owned, const DatabaseState& end);
   Result<void> install_as_new(SnapshotFiles& snapshot, const DatabaseState& end);
   Result<void> install_by_append(std::unique_ptr<SnapshotFiles>& owned, const DatabaseState& end);
   Result<void> install_by_replacement(SnapshotFiles& snapshot, const DatabaseState& end);
@@ -63,6 +74,8 @@ class SnapshotInstaller {
   Result<bool> is_visible(SnapshotFiles& snapshot);
   Result<void> add_collected_pages(SnapshotFiles& snapshot);
   Result<void> put_in_place(const std::string& image, std::uint32_t page_size);
+  Result<void> log_deletion(const Rename& rename);
+  Result<void> finish_deletion();
   Result<void> remove_files();
   Result<bool> replace_content(ImageFile& image, std::uint32_t commit, const auto& prepare);
 
@@ -71,6 +84,7 @@ class SnapshotInstaller {
   DivergenceTracker& divergence_;
   ChangeSetApplier& applier_;
   LocalChecksums& local_;
+  std::function<void()> before_opening_ = [] {};  ///< see install()
   ReplicaContext& context_ = files_.context();
   Database& database_ = files_.database();
   ReplicaHealth& health_ = files_.health();

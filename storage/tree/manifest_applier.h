@@ -22,6 +22,8 @@ class ManifestApplier {
   void apply(const ManifestUpdate& update);
   /// Applies the stored manifest again, after a restart.
   void restore();
+  /// Gives the files of the database `name` the owner and mode that the manifest lists now.
+  void database_arrived(const std::string& name) { place_all(store_.manifest().subtree(name)); }
   /// Makes the changes that had to wait until the files of the database `name` were gone.
   void database_removed(const std::string& name);
   /// Sets the owner and mode of the listed directories above `name`, and of `file`, an absolute path that

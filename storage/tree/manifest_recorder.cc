@@ -26,7 +26,38 @@ void drop_excess_entries(const Manifest& manifest, ManifestEntries& changes) {
         dropped);
 }
 
+/// The renames that a lagging replica or backup may still need. Dropping any takes a complete update, so the
+/// list first grows to twice that number.
+std::optional<Renames> trim(const Renames& renames, std::int64_t oldest_ms) {
+  constexpr std::ptrdiff_t kMinRenames = 256;
+  constexpr std::ptrdiff_t kMaxRenames = 16'384;
+  const auto is_recent = [oldest_ms](const Rename& rename) { return rename.first.timestamp_ms >= oldest_ms; };
+  const std::ptrdiff_t keep = std::clamp(std::ranges::count_if(renames, is_recent), kMinRenames, kMaxRenames);
+  if (std::ssize(renames) < 2 * keep) return std::nullopt;
+  return Renames(renames.end() - keep, renames.end());
+}
+
 }  // namespace
+
+void ManifestRecorder::record_renames(Renames renames) const {
+  if (renames.empty()) return;
+  Manifest& manifest = store_.manifest();
+  if (manifest.empty()) record_subtree("");
+  {
+    MutexLock lock(manifest.tree_mutex());
+    const ManifestVersion before = manifest.version();
+    ManifestUpdate update{{std::max(before.epoch, epoch_), before.sequence + 1}};
+    const std::int64_t oldest_ms = store_.clock().wall_ms() - store_.options().retention.max_age_ms;
+    if (auto kept = trim(*manifest.renames(), oldest_ms))
+      update = {update.version, true, manifest.subtree(""), std::move(*kept)};
+    for (Rename& rename : renames) {
+      rename.sequence = update.version.sequence;
+      update.renames.push_back(std::move(rename));
+    }
+    manifest.apply(update);
+  }
+  store_.manifest_file().save();
+}
 
 void ManifestRecorder::record_database(const Database& database) const {
   const bool listed = store_.manifest().find(database.name()).type == EntryType::database;

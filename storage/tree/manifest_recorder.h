@@ -20,6 +20,8 @@ class ManifestRecorder {
   void record_attributes(const std::string& path) const { record(path, Depth::entry); }
   /// Call before a change set can be sent. Does no I/O unless it created or deleted the database.
   void record_database(const Database& database) const;
+  /// Lists the renames in one update, and sets their sequence number. Call before their logs change (I17).
+  void record_renames(Renames renames) const;
   /// Call before change sets are sent. After a power failure, only the manifest shows that a missing file had
   /// existed, and must not be replicated as a deletion. Does no I/O unless the manifest has changed.
   void sync() const;

@@ -77,13 +77,37 @@ Result<void> Placement::put(const std::string& name, const std::string& image,
     ManifestApplier metadata(*this);  // its lock keeps the directories and permissions as they are
     TRY(clear_way(name));
     TRY(metadata.prepare_database(name, image));
-    const std::string wal = store.tmp_dir() + "/" + escape_name(name) + ".wal";
-    TRY(write_fresh_wal(store.fs(), wal, image, page_size));
-    TRY(put_wal_index(name, image));
-    TRY(rename_to(name + "-wal", wal));
+    TRY(put_side_files(name, image, page_size));
     TRY(supersede(name, [&] { return rename_to(name, image); }));  // a client may just have created it
   }
   return sync_parent(name);
+}
+
+Result<void> Placement::put_side_files(const std::string& name, const std::string& model,
+                                       std::uint32_t page_size) const {
+  const std::string wal = store.tmp_dir() + "/" + escape_name(name) + ".wal";
+  TRY(write_fresh_wal(store.fs(), wal, model, page_size));
+  TRY(put_wal_index(name, model));
+  return rename_to(name + "-wal", wal);
+}
+
+Result<void> Placement::prepare_move(const std::string& from, const std::string& to,
+                                     std::uint32_t page_size) const {
+  ManifestApplier metadata(*this);
+  TRY(clear_way(to));
+  TRY(metadata.prepare_database(to, store.backing_path(from)));
+  return put_side_files(to, store.backing_path(from), page_size);
+}
+
+Result<void> Placement::move(const std::string& from, const std::string& to) const {
+  {
+    ManifestApplier metadata(*this);
+    TRY(supersede(from,
+                  [&] { return supersede(to, [&] { return rename_to(to, store.backing_path(from)); }); }));
+    forget(from);
+    metadata.database_arrived(to);
+  }
+  return sync_parent(to);
 }
 
 Result<void> Placement::replace(const std::string& name, const std::string& image,

@@ -19,6 +19,11 @@ struct Placement {
   /// Creates the WAL first: without one, SQLite would read in rollback mode and race with backfills.
   /// Errc::position if the manifest gives the path to a directory or to another database.
   Result<void> put(const std::string& name, const std::string& image, std::uint32_t page_size) const;
+  /// These two rename the complete file of the database `from` to the unused name `to`. The first one does
+  /// all that is likely to fail, and leaves `from` as it is. The second one fences its connections, and
+  /// leaves its side files to remove(). Durable.
+  Result<void> prepare_move(const std::string& from, const std::string& to, std::uint32_t page_size) const;
+  Result<void> move(const std::string& from, const std::string& to) const;
   /// Creates an empty file with the permissions of the database `name`, for recovery to fill. Not durable.
   Result<void> put_empty(const std::string& name) const;
   /// Like put(), over the database's previous file. Its connections fail, and the name is never missing
@@ -52,6 +57,9 @@ struct Placement {
  private:
   /// Creates an empty -shm with the permissions of the file `model`.
   Result<void> put_wal_index(const std::string& name, const std::string& model) const;
+  /// Creates the side files of the database `name` with the permissions of the file `model`.
+  Result<void> put_side_files(const std::string& name, const std::string& model,
+                              std::uint32_t page_size) const;
   Result<void> sync_parent(const std::string& name) const;
   Result<void> rename_into_place(const std::string& name, const std::string& image,
                                  std::uint32_t page_size) const;

@@ -1,0 +1,111 @@
+#include "fuse/capture/renamed_databases.h"
+
+#include <atomic>
+
+#include "base/parallel.h"
+
+namespace sluice::fuse {
+
+using Logged = CapturePipeline::Logged;
+
+// A client can open a database in a renamed directory before the rename has returned. A target without
+// content has no clients yet, and is frozen first.
+Result<void> RenamedDatabases::begin() {
+  if (moves_.empty()) return {};
+  for (const Move& move : moves_) {
+    MutexLock lock(move.target->pipeline().mutex());
+    TRY(move.target->pipeline().check_health());
+  }
+  TRY(storage::begin_rename(context_.store, from_, to_));
+  for (const Move& move : moves_)
+    if (move.target->name() != to_) move.target->pipeline().freeze();
+  return {};
+}
+
+void RenamedDatabases::cancel() {
+  for (const Move& move : moves_) move.target->pipeline().expect_replacement(false);
+  if (!moves_.empty()) storage::end_rename(context_.store);
+}
+
+void RenamedDatabases::freeze() {
+  for (Move& move : moves_) {
+    move.logged = move.source->pipeline().freeze();
+    move.target->pipeline().freeze();
+  }
+}
+
+bool RenamedDatabases::has_side_content(const std::string& name) const {
+  const auto exceeds = [&](const char* suffix, std::size_t size) {
+    struct stat st {};
+    const int err =
+        confined::stat(context_.store.fs().locate(context_.store.backing_path(name) + suffix), st);
+    return err == 0 ? st.st_size > static_cast<off_t>(size) : err != ENOENT && err != ENAMETOOLONG;
+  };
+  return exceeds("-wal", sqlite::kWalHeaderSize) || exceeds("-journal", 0);
+}
+
+// If the source's log lacks some of the file's content, replicas must not show that log's content under the
+// new name: it may be a database that its program had only half built. The target is then captured from its
+// file, and the rename only keeps the source until that change set has arrived.
+storage::Rename RenamedDatabases::describe(const Move& move) const {
+  const storage::Database& source = move.source->pipeline().database();
+  const storage::Database& target = move.target->pipeline().database();
+  if (move.logged == Logged::part) {
+    const Pos before = target.pos();
+    move.target->file_replaced();
+    move.target->pipeline().freeze();
+    if (target.pos() != before && !target.deleted())
+      return {0, source.name(), source.pos().txid, target.name(), target.state()};
+  }
+  return storage::describe_rename(source, target, context_.options.epoch, context_.store.clock().wall_ms());
+}
+
+// I2: no replica may rename its file unless this node's rename survives a power failure.
+Result<void> RenamedDatabases::sync_directories() const {
+  const std::string parent = parent_directory(context_.store.backing_path(from_));
+  TRY(moves_.front().target->pipeline().sync_directories(true));
+  return parent == parent_directory(context_.store.backing_path(to_))
+             ? Result<void>()
+             : context_.store.fs().sync_directory(parent);
+}
+
+Result<void> RenamedDatabases::log_move(const Move& move, const storage::Rename& rename,
+                                        bool has_merged_wal) const {
+  CapturePipeline& target = move.target->pipeline();
+  if (rename.is_included_in(target.database().state())) {
+    target.expect_replacement(false);
+    target.request_sync();
+    return move.target->scheduler().capture_and_sync(false);
+  }
+  const bool is_exact = move.logged == Logged::file_alone && !has_merged_wal && !has_side_content(rename.to);
+  TRY(target.file_renamed(rename, storage::page_sums_of(move.source->pipeline().database()), is_exact));
+  if (is_exact) (void)move.target->scheduler().capture_and_sync(false);  // removes a rescan marker
+  return {};
+}
+
+void RenamedDatabases::log(const storage::ManifestRecorder* recorder, bool has_merged_wal) {
+  if (moves_.empty()) return;
+  storage::Renames renames;
+  for (const Move& move : moves_) renames.push_back(describe(move));
+  const Result<void> synced = sync_directories();
+  if (synced.has_value() && recorder != nullptr) recorder->record_renames(renames);
+  std::atomic<bool> is_complete{true};
+  (void)for_each_in_parallel(moves_.size(), [&](std::size_t i) -> Result<void> {
+    const Move& move = moves_[i];
+    const Result<void> logged = synced.has_error() ? synced : log_move(move, renames[i], has_merged_wal);
+    if (logged.has_value()) {
+      move.source->file_removed();
+      return {};
+    }
+    is_complete = false;
+    // I17: the source's log must not end while the target's lacks the content.
+    for (CapturePipeline* const pipeline : {&move.source->pipeline(), &move.target->pipeline()}) {
+      MutexLock lock(pipeline->mutex());
+      pipeline->fail(with_context("cannot log the rename of " + from_ + " to " + to_, logged.error()));
+    }
+    return {};
+  });
+  if (is_complete) storage::end_rename(context_.store);
+}
+
+}  // namespace sluice::fuse

@@ -1,0 +1,243 @@
+#include "storage/recovery/renames.h"
+
+#include <algorithm>
+#include <set>
+
+#include "base/check.h"
+#include "base/log.h"
+#include "storage/manifest/manifest_file.h"
+#include "storage/recovery/replica_recovery.h"
+#include "storage/tree/manifest_recorder.h"
+
+namespace sluice::storage {
+namespace {
+
+/// True if the file of the database `from` is gone, and there is one at `to`.
+Result<bool> has_moved(const Store& store, const std::string& from, const std::string& to) {
+  TRY_ASSIGN(const bool has_source, file_exists(store.fs(), store.backing_path(from)));
+  return has_source ? Result<bool>(false) : file_exists(store.fs(), store.backing_path(to));
+}
+
+Result<void> sync_parents(const Store& store, const std::string& from, const std::string& to) {
+  TRY(store.fs().sync_directory(parent_directory(store.backing_path(to))));
+  return store.fs().sync_directory(parent_directory(store.backing_path(from)));
+}
+
+Result<void> log_and_sync_source(const Store& store, Database& source, const Rename& rename) {
+  {
+    MutexLock lock(source.commit_mutex());
+    TRY(log_source(source, rename, store.node_id()));
+  }
+  return source.log().flush();
+}
+
+/// The renames of the databases at or below `from` whose files have moved, and that the manifest lacks.
+Result<Renames> find_unlisted(Store& store, const std::string& from, const std::string& to) {
+  std::set<std::pair<std::string, Txid>> listed;
+  for (const auto renames = store.manifest().renames(); const Rename& rename : *renames)
+    listed.emplace(rename.from, rename.last);
+  Renames found;
+  for (const auto& source : store.list()) {
+    const std::string& name = source->name();
+    if (name != from && !name.starts_with(from + "/")) continue;
+    if (source->deleted() || listed.contains({name, source->pos().txid})) continue;
+    const std::string new_name = to + name.substr(from.size());
+    TRY_ASSIGN(const bool moved, has_moved(store, name, new_name));
+    if (!moved || store.is_damaged(new_name)) continue;
+    TRY_ASSIGN(const auto target, store.open_database(new_name));
+    found.push_back(describe_rename(*source, *target, store.epochs().adopted(), store.clock().wall_ms()));
+  }
+  return found;
+}
+
+// The files may have commits that the source's log lacks, so the target is compared with them afterwards.
+Result<void> recover_on_primary(Store& store) {
+  const auto marker =
+      read_file(store.fs(), store.markers().path(Marker::rename, ""), 2 * kMaxManifestPath + 1);
+  if (marker.has_error()) return marker.error().code == Errc::not_found ? Result<void>() : marker.error();
+  const std::string_view paths = as_text(*marker);
+  const std::string from(paths.substr(0, paths.find('\0')));
+  const std::string to(paths.substr(std::min(from.size() + 1, paths.size())));
+  TRY_ASSIGN(Renames unlisted, find_unlisted(store, from, to));
+  if (!unlisted.empty()) TRY(sync_parents(store, from, to));
+  ManifestRecorder(store, store.epochs().adopted()).record_renames(std::move(unlisted));
+  store.manifest_file().sync();
+
+  for (const auto renames = store.manifest().renames(); const Rename& rename : *renames) {
+    const auto source = store.find(rename.from);
+    if (source == nullptr || rename.sequence != renames->back().sequence || store.is_damaged(rename.to))
+      continue;
+    TRY_ASSIGN(const bool moved, has_moved(store, rename.from, rename.to));
+    if (!moved) continue;
+    const bool is_at_source = source->pos() == rename.source();
+    TRY_ASSIGN(const auto target, store.open_database(rename.to));
+    if (!rename.is_included_in(target->state())) {
+      LOG_INFO("{}: logging its interrupted rename to {}", rename.from, rename.to);
+      TRY(store.markers().create(Marker::rescan, rename.to));
+      const PageSums sums = is_at_source ? page_sums_of(*source) : PageSums();
+      MutexLock lock(target->commit_mutex());
+      TRY(log_target(*target, rename, sums));
+    }
+    if (is_at_source) TRY(log_and_sync_source(store, *source, rename));
+  }
+  return store.markers().remove(Marker::rename, "");
+}
+
+// A replica logs the target, then the deletion, and then moves the file. The recovery of the two databases
+// does the rest.
+Result<void> recover_on_replica(Store& store, const Rename& rename) {
+  const auto source = store.find(rename.from);
+  const auto target = store.find(rename.to);
+  if (source == nullptr || target == nullptr || !rename.is_included_in(target->state())) return {};
+  const bool is_at_source = source->pos() == rename.source();
+  if (!is_at_source && source->pos() != rename.deletion().pos) return {};
+  bool is_complete = false;
+  {
+    MutexLock lock(source->commit_mutex());
+    is_complete = source->checksums().state().checkpoint == rename.source();
+  }
+  TRY_ASSIGN(const bool is_unmoved, has_moved(store, rename.to, rename.from));
+  if (is_complete && is_unmoved && target->pos() == rename.first.pos) {
+    TRY(store.fs().make_directories(parent_directory(store.backing_path(rename.to))));
+    TRY(store.fs().rename(store.backing_path(rename.from), store.backing_path(rename.to)));
+    TRY(sync_parents(store, rename.from, rename.to));
+  }
+  return is_at_source ? log_and_sync_source(store, *source, rename) : Result<void>();
+}
+
+class OfflineCompleter final : public RenameCompleter {
+ public:
+  explicit OfflineCompleter(Store& store) : store_(store) {}
+
+  Result<void> rename(const Rename& rename) override {
+    const auto source = store_.find(rename.from);
+    TRY_ASSIGN(const bool is_usable, is_recorded(store_, *source));
+    if (!is_usable || store_.is_damaged(rename.to)) return {};
+    TRY_ASSIGN(const auto target, store_.open_database(rename.to));
+    if (!target->deleted()) TRY(placement_.remove(rename.to));
+    TRY(placement_.prepare_move(rename.from, rename.to, rename.first.page_size));
+    const PageSums sums = page_sums_of(*source);
+    {
+      MutexLock lock(target->commit_mutex());
+      TRY(log_target(*target, rename, sums));
+    }
+    TRY(recover_on_replica(store_, rename));
+    TRY(recover_database(placement_, *source));
+    return {};
+  }
+
+  Result<void> delete_source(const Rename& rename) override {
+    const auto source = store_.find(rename.from);
+    if (!source->deleted()) TRY(placement_.remove(rename.from));
+    TRY(log_and_sync_source(store_, *source, rename));
+    TRY(recover_database(placement_, *source));
+    return {};
+  }
+
+ private:
+  Store& store_;
+  const Placement placement_{store_, nullptr};
+};
+
+DatabaseState state_of(const Store& store, const std::string& name) {
+  const auto database = store.find(name);
+  return database != nullptr ? database->state() : DatabaseState{};
+}
+
+}  // namespace
+
+PageSums page_sums_of(Database& database) {
+  MutexLock lock(database.commit_mutex());
+  PageSums sums(database.page_count());
+  for (std::uint32_t i = 0; i < sums.size(); ++i) sums[i] = database.checksums().get(Pgno(i + 1));
+  return sums;
+}
+
+Rename describe_rename(const Database& source, const Database& target, Epoch epoch, std::int64_t now_ms) {
+  DatabaseState first = source.state();
+  CHECK(first.commit != 0 && &source != &target);
+  const Txid last = first.pos.txid;
+  first.pos.txid = std::max(last, target.pos().txid.next());  // I3: the TXIDs of a name never fall
+  first.epoch = epoch;
+  first.timestamp_ms = now_ms;
+  return {0, source.name(), last, target.name(), first};
+}
+
+Result<void> log_target(Database& target, const Rename& rename, const PageSums& sums) {
+  return target.rebase(base_record(rename.first), [&sums](Pgno pgno) {
+    return pgno.value() <= sums.size() ? sums[pgno.value() - 1] : Checksum{};
+  });
+}
+
+Result<void> log_source(Database& source, const Rename& rename, NodeId node) {
+  CHECK(source.pos().txid <= rename.last);
+  if (source.pos() != rename.source())
+    return source.rebase(base_record(rename.deletion()), [](Pgno) { return Checksum{}; });
+  const auto none = [](Pgno) -> Result<ByteView> {
+    return make_error(Errc::internal, "a deletion has no pages");
+  };
+  TRY(source.commit({source.page_size(), 0, {}, none, none, {}}, rename.first.epoch, node));
+  CHECK(source.pos() == rename.deletion().pos);
+  return {};
+}
+
+Result<void> begin_rename(const Store& store, const std::string& from, const std::string& to) {
+  return store.markers().write(Marker::rename, "", as_bytes(from + '\0' + to));
+}
+
+// Needs no sync. A source's file can disappear again only after a rescan marker, whose sync covers this.
+void end_rename(const Store& store) {
+  const Result<void> removed = store.markers().remove_unsynced(Marker::rename, "");
+  if (removed.has_error()) LOG_WARN("{}", removed.error().message);
+}
+
+Result<void> recover_renames(Store& store) {
+  if (store.last_role() == Role::primary) {
+    TRY(recover_on_primary(store));
+    drop_incomplete_renames(store);  // the operator may have removed a damaged log
+    return {};
+  }
+  for (const auto renames = store.manifest().renames(); const Rename& rename : *renames)
+    TRY(recover_on_replica(store, rename));
+  return store.markers().remove_unsynced(Marker::rename, "");
+}
+
+Result<void> complete_renames(const Store& store, RenameCompleter& completer) {
+  std::set<std::string> kept;  // databases that stay under their old names, and must not be overwritten
+  for (const auto renames = store.manifest().renames(); const Rename& rename : *renames) {
+    const DatabaseState source = state_of(store, rename.from);
+    if (source.pos.txid > rename.last || source.pos.txid == Txid(0) || kept.contains(rename.from)) continue;
+    if (rename.is_included_in(state_of(store, rename.to))) {
+      TRY(completer.delete_source(rename));
+    } else if (source.pos == rename.source() && !kept.contains(rename.to)) {
+      TRY(completer.rename(rename));
+    }
+    if (state_of(store, rename.from).commit == 0) continue;
+    LOG_WARN("{} keeps its name: the failover has lost its last commits, and with them its rename to {}",
+             rename.from, rename.to);
+    kept.insert(rename.from);
+  }
+  return {};
+}
+
+Result<void> complete_renames(Store& store) {
+  OfflineCompleter completer(store);
+  return complete_renames(store, completer);
+}
+
+void drop_incomplete_renames(Store& store) {
+  Manifest& manifest = store.manifest();
+  {
+    MutexLock lock(manifest.tree_mutex());
+    Renames renames = *manifest.renames();
+    const auto is_incomplete = [&store](const Rename& rename) {
+      return !rename.is_included_in(state_of(store, rename.to)) ||
+             state_of(store, rename.from).pos.txid <= rename.last;
+    };
+    if (std::erase_if(renames, is_incomplete) == 0) return;
+    manifest.apply({manifest.version(), true, manifest.subtree(""), std::move(renames)});
+  }
+  store.manifest_file().sync();
+}
+
+}  // namespace sluice::storage

@@ -1,0 +1,251 @@
+"""A rename moves a database on every node without sending its pages, and no failure loses it (decision 0024)."""
+
+import contextlib
+import os
+import shutil
+
+from cases import FORWARD, ClusterCase, as_root, connect, count, fill, integrity, wait_same_position, wait_until
+from handoff_test import tc
+
+ROWS = 20_000  # about 2.5 MB
+NO_PAGES = 10_000  # bytes
+
+
+class RenameCase(ClusterCase):
+    def create(self, node, name, rows=ROWS, journal_mode="wal"):
+        os.makedirs(os.path.dirname(node.path(name)), exist_ok=True)
+        with contextlib.closing(connect(node.path(name))) as db:
+            db.execute(f"PRAGMA journal_mode={journal_mode}")
+            fill(db, rows)
+
+    @staticmethod
+    def insert(node, name):
+        with contextlib.closing(connect(node.path(name))) as db:
+            db.execute("INSERT INTO t(text) VALUES(randomblob(100))")
+
+    @staticmethod
+    def rename(node, *names):
+        """Takes pairs of an old and a new name."""
+        for old, new in zip(names[0::2], names[1::2]):
+            os.rename(node.path(old), node.path(new))
+
+    @staticmethod
+    def databases(node):
+        found = (os.path.join(directory, name) for directory, _, names in os.walk(node.path("")) for name in names)
+        return sorted(os.path.relpath(path, node.path("")) for path in found if path.endswith(".db"))
+
+    def assert_has(self, node, rows):
+        """`rows` maps each database that the node must have to its number of rows."""
+        wait_until(lambda: self.databases(node) == sorted(rows), 30, lambda: f"{self.databases(node)}\n{node.log_tail()}")
+        self.assertEqual({name: count(node.path(name)) for name in rows}, rows)
+        for name in rows:
+            self.assertEqual(integrity(node.path(name)), "ok")
+            node.verify(name)
+
+    def assert_replicated(self, primary, replica, rows):
+        for name in rows:
+            wait_same_position(primary, replica, name)
+        self.assert_has(primary, rows)
+        self.assert_has(replica, rows)
+        self.assertEqual(replica.list_data("lost+found"), [])
+
+    @contextlib.contextmanager
+    def without_pages(self, replica):
+        """The replica must install every new name from its own files."""
+        def received():
+            seen = replica.status()["primary"]["bytes_received"]  # grows with each heartbeat
+            wait_until(lambda: replica.status()["primary"]["bytes_received"] != seen, 30, "a heartbeat")
+            return replica.status()["primary"]["bytes_received"]
+        before = received()
+        yield
+        self.assertLess(received() - before, NO_PAGES, replica.log_tail())
+
+    def slow_link(self, primary):
+        """A copy of a database then takes minutes."""
+        tc("qdisc", "add", "dev", "lo", "root", "handle", "1:", "htb")
+        self.addCleanup(tc, "qdisc", "del", "dev", "lo", "root")
+        tc("class", "add", "dev", "lo", "parent", "1:", "classid", "1:2", "htb", "rate", "64kbit", "burst", "16k", "quantum", "60000")
+        tc("filter", "add", "dev", "lo", "parent", "1:", "protocol", "ip", "u32", "match", "ip", "src", primary.host,
+           "match", "ip", "sport", str(primary.port), "0xffff", "flowid", "1:2")
+
+
+class Connected(RenameCase):
+    def setUp(self):
+        super().setUp()
+        self.primary, self.replica = self.pair()
+        self.create(self.primary, "a.db")
+        self.create(self.primary, "b.db", ROWS + 1, "delete")
+        self.assert_replicated(self.primary, self.replica, {"a.db": ROWS, "b.db": ROWS + 1})
+
+    def check(self, names, rows):
+        with self.without_pages(self.replica):
+            self.rename(self.primary, *names)
+            self.assert_replicated(self.primary, self.replica, rows)
+        for name in rows:
+            self.insert(self.primary, name)
+        self.assert_replicated(self.primary, self.replica, {name: n + 1 for name, n in rows.items()})
+
+    def test_position_and_file_move_with_the_database(self):
+        position = self.primary.position("a.db")
+        with as_root():
+            inode = os.stat(os.path.join(self.replica.data, "fs", "a.db")).st_ino
+        self.rename(self.primary, "a.db", "c.db")
+        self.assertEqual(self.primary.position("c.db"), position)
+        self.assert_replicated(self.primary, self.replica, {"b.db": ROWS + 1, "c.db": ROWS})
+        with as_root():
+            self.assertEqual(os.stat(os.path.join(self.replica.data, "fs", "c.db")).st_ino, inode)
+
+    def test_chain(self):
+        self.check(["a.db", "c.db", "c.db", "d.db", "d.db", "a.db", "a.db", "e.db"], {"b.db": ROWS + 1, "e.db": ROWS})
+
+    def test_replacement(self):
+        self.check(["a.db", "b.db"], {"b.db": ROWS})
+
+    def test_exchange(self):
+        self.check(["a.db", "t.db", "b.db", "a.db", "t.db", "b.db"], {"a.db": ROWS + 1, "b.db": ROWS})
+
+    def test_directory_with_an_open_wal(self):
+        os.mkdir(self.primary.path("trial"))
+        self.rename(self.primary, "a.db", "trial/a.db", "b.db", "trial/b.db")
+        self.connection_process(self.primary.path("trial/a.db")).execute("INSERT INTO t(text) VALUES(1)")
+        self.assert_replicated(self.primary, self.replica, {"trial/a.db": ROWS + 1, "trial/b.db": ROWS + 1})
+        self.check(["trial", "paid"], {"paid/a.db": ROWS + 1, "paid/b.db": ROWS + 1})
+        self.assertEqual(os.listdir(self.replica.path("")), ["paid"])
+
+    def test_reader_that_holds_the_old_wal_delays_nothing(self):
+        reader = self.connection_process(self.replica.path("a.db"))
+        reader.execute("BEGIN", "SELECT count(*) FROM t")
+        self.insert(self.primary, "a.db")
+        self.check(["a.db", "c.db"], {"b.db": ROWS + 1, "c.db": ROWS + 1})
+
+    def test_replica_always_has_one_of_the_names(self):
+        names = [f"{n}.db" for n in range(21)]
+        self.rename(self.primary, "a.db", names[0])
+        wait_same_position(self.primary, self.replica, names[0])
+        for old, new in zip(names, names[1:]):
+            self.insert(self.primary, old)
+            self.rename(self.primary, old, new)
+            while os.path.exists(self.replica.path(old)):
+                self.assertTrue(self.replica.alive())
+            self.assertTrue(os.path.exists(self.replica.path(new)), new)
+
+    def test_chained_replica_renames_its_own_file(self):
+        edge = self.node("edge", self.replica)
+        self.assert_replicated(self.primary, edge, {"a.db": ROWS, "b.db": ROWS + 1})
+        with self.without_pages(edge):
+            self.rename(self.primary, "a.db", "c.db", "b.db", "a.db")
+            self.assert_replicated(self.primary, edge, {"a.db": ROWS + 1, "c.db": ROWS})
+
+    def test_partial_replica_gets_and_loses_a_database_that_crosses_its_filter(self):
+        edge = self.node("edge", self.primary, ["--databases", "[ac].db"])
+        wait_same_position(self.primary, edge, "a.db")
+        self.rename(self.primary, "a.db", "x.db", "b.db", "c.db")
+        wait_same_position(self.primary, edge, "c.db")
+        self.assert_has(edge, {"c.db": ROWS + 1})
+
+    def test_replica_that_was_stopped_catches_up_without_pages(self):
+        self.replica.stop()
+        self.insert(self.primary, "a.db")
+        self.rename(self.primary, "a.db", "c.db", "c.db", "d.db")
+        self.create(self.primary, "a.db", 1)
+        self.replica.start()
+        self.assert_replicated(self.primary, self.replica, {"a.db": 1, "b.db": ROWS + 1, "d.db": ROWS + 1})
+        self.assertNotIn("d.db: installed the snapshot", self.replica.log_tail(200))
+
+    def test_exchange_that_the_logs_no_longer_explain(self):
+        self.replica.stop()
+        self.insert(self.primary, "a.db")
+        self.insert(self.primary, "b.db")
+        self.rename(self.primary, "a.db", "t.db", "b.db", "a.db", "t.db", "b.db")
+        self.replica.start()
+        rows = {"a.db": ROWS + 2, "b.db": ROWS + 1}
+        self.assert_replicated(self.primary, self.replica, rows)
+        self.assert_replicated(self.primary, self.node("new", self.primary), rows)
+
+    def test_old_name_stays_until_the_snapshot_of_the_new_one_has_arrived(self):
+        self.replica.stop()
+        self.insert(self.primary, "a.db")
+        self.rename(self.primary, "a.db", "c.db", "b.db", "a.db")  # restarts the log that has the last commit
+        self.slow_link(self.primary)
+        self.replica.start()
+        wait_until(lambda: "c.db" in str(self.primary.status()["replicas"]), 30, "the snapshot has begun")
+        self.replica.kill()
+        self.replica.detach_dead()
+        self.replica.primary_url = None
+        self.replica.start()
+        self.assert_has(self.replica, {"a.db": ROWS, "b.db": ROWS + 1})
+
+
+class Failover(RenameCase):
+    def test_new_primary_has_the_new_names_despite_a_slow_link(self):
+        primary, replica = self.elected_pair(ttl="2s")
+        self.create(primary, "trial/a.db")
+        self.create(primary, "b.db", ROWS + 1)
+        self.assert_replicated(primary, replica, {"trial/a.db": ROWS, "b.db": ROWS + 1})
+        wait_until(lambda: all(member["in_sync"] for member in primary.status()["election"]["members"]), 30, "in sync")
+        self.slow_link(primary)
+        self.rename(primary, "trial", "paid", "b.db", "c.db")
+        rows = {"paid/a.db": ROWS, "c.db": ROWS + 1}
+        self.assert_has(replica, rows)
+        primary.kill()
+        replica.wait_primary()
+        self.assert_has(replica, rows)
+
+    def test_former_primary_keeps_a_lost_rename_until_it_has_the_old_name_again(self):
+        primary, replica = self.pair()
+        self.create(primary, "a.db")
+        wait_same_position(primary, replica, "a.db")
+        replica.stop()
+        self.rename(primary, "a.db", "c.db")
+        primary.stop()
+        replica.primary_url = None
+        replica.start()
+        primary.primary_url = replica.url
+        primary.start()
+        while os.path.exists(primary.path("c.db")):
+            self.assertTrue(primary.alive())
+        self.assertTrue(os.path.exists(primary.path("a.db")), primary.log_tail())
+        self.assert_has(primary, {"a.db": ROWS})
+
+    def promote_with_the_manifest_alone(self, *names):
+        """The replica has stored the renames, but performed none of them."""
+        primary, replica = self.pair()
+        self.create(primary, "a.db")
+        self.create(primary, "b.db", ROWS + 1)
+        self.assert_replicated(primary, replica, {"a.db": ROWS, "b.db": ROWS + 1})
+        replica.stop()
+        for name in names:
+            if isinstance(name, tuple):
+                self.rename(primary, *name)
+            else:
+                self.insert(primary, name)
+        primary.stop()
+        with as_root():
+            shutil.copy(os.path.join(primary.data, "manifest"), replica.data)
+        replica.primary_url = None
+        replica.start()
+        return replica
+
+    def test_promotion_completes_the_renames_of_the_manifest(self):
+        promoted = self.promote_with_the_manifest_alone(("a.db", "c.db"), ("c.db", "b.db"))
+        self.assert_has(promoted, {"b.db": ROWS})
+
+    def test_promotion_does_not_overwrite_a_database_whose_rename_it_has_lost(self):
+        promoted = self.promote_with_the_manifest_alone("b.db", ("b.db", "c.db"), ("a.db", "b.db"))
+        self.assert_has(promoted, {"a.db": ROWS, "b.db": ROWS + 1})
+
+
+class Forwarded(RenameCase):
+    def test_renames_are_complete_on_the_replica_when_they_return(self):
+        primary = self.node("primary", extra=FORWARD + ["--sync", "2"])
+        replica = self.node("replica", primary, FORWARD + ["--sync", "2"])
+        replica.wait_ready()
+        self.create(primary, "trial/a.db")
+        self.create(primary, "b.db", ROWS + 1)
+        with self.without_pages(replica):
+            for old, new, names in [("b.db", "c.db", ["c.db", "trial/a.db"]), ("trial", "paid", ["c.db", "paid/a.db"]),
+                                    ("paid/a.db", "c.db", ["c.db"])]:
+                self.rename(replica, old, new)
+                self.assertEqual(self.databases(replica), names)
+        self.insert(replica, "c.db")
+        self.assert_replicated(primary, replica, {"c.db": ROWS + 1})
