@@ -38,6 +38,7 @@ Destination::Destination(storage::Store& local, std::unique_ptr<ObjectStore> rem
       context_{
           policy_,
           *lineage_,
+          renames_,
           local.clock(),
           {local.tmp_dir(), [this] { return cancelled_.load(); }, policy_.compaction_intervals_ms[0],
            options.has_quorum_commits},

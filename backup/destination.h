@@ -76,6 +76,7 @@ class Destination {
   const Policy policy_;
   const std::shared_ptr<const storage::Lineage> lineage_ = local_.epochs().lineage();
   std::atomic<bool> cancelled_{false};
+  const RenameIndex renames_{local_};
   const UploadContext context_;
   const std::int64_t started_ms_ = local_.clock().wall_ms();
   StatusBoard board_;

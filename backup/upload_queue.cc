@@ -78,20 +78,26 @@ void UploadQueue::run(const std::string& name) {
     if (!entry->uploading_since) entry->uploading_since = entry->waiting_since;
     entry->waiting_since.reset();
   }
-  const Result<bool> done = upload(name, *entry, request);
-  board_.report(StatusBoard::Work::upload, name, done.has_value() ? Result<void>() : done.error());
-  // A commit that waits for its quorum is confirmed without a notification.
-  const auto database = local_.find(name);
-  const bool is_behind = done.has_value() && entry->uploader && database != nullptr &&
-                         entry->uploader->uploaded() < database->log().sendable();
+  const Result<void> done = upload(name, request, {});
+  board_.report(StatusBoard::Work::upload, name, done);
+  std::optional<RestorePoint> head;
+  bool was_active = false;
+  bool is_behind = false;
+  if (const auto database = local_.find(name); done.has_value() && database != nullptr) {
+    MutexLock lock(entry->upload_mutex);
+    was_active = std::exchange(entry->was_active, false);
+    if (entry->uploader) head = entry->uploader->head();
+    // A commit that waits for its quorum is confirmed without a notification.
+    is_behind = entry->uploader && entry->uploader->uploaded() < database->log().sendable();
+  }
   {
     MutexLock lock(mutex_);
     ++entry->ended;
     if (done.has_value()) {
-      entry->outcome = entry->uploader ? entry->uploader->head() : std::nullopt;
+      entry->outcome = head;
       entry->failures = 0;
       entry->uploading_since.reset();
-      if (*done || is_behind)
+      if (was_active || is_behind)
         entry->not_before = began + std::chrono::milliseconds(context_.policy.upload_interval_ms);
       if (is_behind && !entry->waiting_since) entry->waiting_since = began;
     } else {
@@ -102,20 +108,73 @@ void UploadQueue::run(const std::string& name) {
     if (done.has_error() || entry->waiting_since) scheduler_.schedule(name, entry->not_before);
     ended_.notify_all();
   }
-  if (done.has_value() && *done) hooks_.uploaded(name);
+  if (was_active) hooks_.uploaded(name);
 }
 
-Result<bool> UploadQueue::upload(const std::string& name, Entry& entry, const UploadRequest& request) {
+UploadQueue::Entry& UploadQueue::entry_of(const std::string& name) {
+  MutexLock lock(mutex_);
+  return entries_[name];
+}
+
+Result<void> UploadQueue::upload(const std::string& name, UploadRequest request,
+                                 std::set<std::string> sources) {
   const auto database = local_.find(name);
-  if (database == nullptr) return false;
-  if (!entry.uploader)
-    entry.uploader = std::make_unique<Uploader>(context_, Archive(remote_, name), database);
+  if (database == nullptr) return {};
   TRY(hooks_.prepare());
-  const auto before = entry.uploader->head();
-  TRY_ASSIGN(const bool active, entry.uploader->upload(attributes_of(*database, *entry.uploader), request));
-  const auto after = entry.uploader->head();
-  if (after && (!before || before->txid != after->txid)) board_.set_uploaded();
-  return active;
+  Entry& entry = entry_of(name);
+  sources.insert(name);
+  for (;;) {
+    storage::Rename rename;
+    {
+      MutexLock lock(entry.upload_mutex);
+      if (!entry.uploader)
+        entry.uploader = std::make_unique<Uploader>(context_, Archive(remote_, name), database);
+      Uploader& uploader = *entry.uploader;
+      const auto before = uploader.head();
+      TRY_ASSIGN(const bool active, uploader.upload(attributes_of(*database, uploader), request));
+      entry.was_active = entry.was_active || active;
+      const auto after = uploader.head();
+      if (after && (!before || before->txid != after->txid)) board_.set_uploaded();
+      if (!uploader.held_by()) return {};
+      rename = *uploader.held_by();
+    }
+    request.check = request.snapshot = false;  // the uploader has noted them
+    TRY_ASSIGN(const std::int64_t time_ms, upload_target(rename, sources));
+    MutexLock lock(entry.upload_mutex);
+    entry.uploader->release(rename, time_ms);
+  }
+}
+
+// Any restore point that includes the rename suffices, because it has waited for the target's own renames.
+Result<std::int64_t> UploadQueue::upload_target(const storage::Rename& rename,
+                                                const std::set<std::string>& sources) {
+  if (const auto time_ms = time_of_target(rename)) return *time_ms;
+  for (std::optional<storage::Rename> uploaded;;) {
+    const auto [last, replaced_ms] = context_.renames.trace(rename);
+    if (const auto time_ms = time_of_target(last)) return *time_ms;
+    if (replaced_ms) return *replaced_ms;
+    // The database is back under its name, or databases have exchanged their names and one must go first.
+    if (sources.contains(last.to)) return context_.clock.wall_ms();
+    const auto target = local_.find(last.to);
+    // The upload needed no restore point: the database has been deleted, or the backup had its content.
+    if (target == nullptr || uploaded == last)
+      return target != nullptr ? target->timestamp_ms() : context_.clock.wall_ms();
+    Result<void> done = PageCollector(*target, context_.collector).await_commit(last.first.pos.txid);
+    if (done.has_value()) done = upload(last.to, {}, sources);
+    if (done.has_error())
+      return with_context(fmt::format("it was renamed to {}, which must be uploaded first", last.to),
+                          done.error());
+    changed(last.to);  // its own job reports the outcome and schedules the maintenance
+    if (const auto time_ms = time_of_target(last)) return *time_ms;
+    uploaded = last;
+  }
+}
+
+std::optional<std::int64_t> UploadQueue::time_of_target(const storage::Rename& rename) {
+  Entry& entry = entry_of(rename.to);
+  MutexLock lock(entry.upload_mutex);
+  if (!entry.uploader || !entry.uploader->has_reached(rename)) return std::nullopt;
+  return entry.uploader->head()->timestamp_ms;
 }
 
 /// The manifest lacks a database that has just been deleted, whose last commits may still be uploaded.

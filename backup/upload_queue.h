@@ -4,6 +4,7 @@
 #include <map>
 #include <memory>
 #include <optional>
+#include <set>
 #include <string>
 
 #include "backup/status_board.h"
@@ -14,7 +15,7 @@
 namespace sluice::backup {
 
 /// Runs the uploaders of all databases for one store: at most once per interval, and with backoff after
-/// errors. Thread-safe.
+/// errors. Uploads the target of a rename before it continues the source (I17). Thread-safe.
 class UploadQueue {
  public:
   struct Hooks {
@@ -46,7 +47,12 @@ class UploadQueue {
 
  private:
   struct Entry {
-    std::unique_ptr<Uploader> uploader;  ///< only the running job uses it
+    /// Held during requests, by the database's own job or by that of a rename's source. A thread holds at
+    /// most one of these.
+    Mutex upload_mutex;
+    std::unique_ptr<Uploader> uploader GUARDED_BY(upload_mutex);
+    bool was_active GUARDED_BY(upload_mutex) = false;  ///< since the last Hooks::uploaded
+    // UploadQueue::mutex_ guards the rest.
     UploadRequest request;
     MonotonicTime not_before{};
     std::optional<MonotonicTime> waiting_since;    ///< a change that no upload has begun to read
@@ -57,7 +63,16 @@ class UploadQueue {
     Result<std::optional<RestorePoint>> outcome = make_error(Errc::busy, "it has not been uploaded yet");
   };
   void run(const std::string& name) EXCLUDES(mutex_);
-  Result<bool> upload(const std::string& name, Entry& entry, const UploadRequest& request);
+  Entry& entry_of(const std::string& name) EXCLUDES(mutex_);
+  /// `sources` are the databases whose uploads wait for this one on the calling thread.
+  Result<void> upload(const std::string& name, UploadRequest request, std::set<std::string> sources)
+      EXCLUDES(mutex_);
+  /// Uploads the database of `rename` under its present name. Returns the time from which a restore no longer
+  /// needs the source.
+  Result<std::int64_t> upload_target(const storage::Rename& rename, const std::set<std::string>& sources)
+      EXCLUDES(mutex_);
+  /// The time of the target's latest restore point, if that is known to include `rename`.
+  std::optional<std::int64_t> time_of_target(const storage::Rename& rename) EXCLUDES(mutex_);
   Attributes attributes_of(const storage::Database& database, const Uploader& uploader) const;
 
   storage::Store& local_;

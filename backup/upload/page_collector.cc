@@ -113,13 +113,18 @@ Result<DatabaseState> PageCollector::read_files(const std::vector<Checksum>& kno
   copy_options.cancelled = options_.cancelled;
   copy_options.receiver = &receiver;
   TRY_ASSIGN(const DatabaseState end, storage::copy_database(database_, copy_options, sink));
-  for (const auto deadline = deadline_in(kCommitWait); database_.committed() < end.pos.txid;) {
+  TRY(await_commit(end.pos.txid));
+  return database_.is_tentative(end.pos.txid) ? read_log(end, database_.committed(), true, spool) : end;
+}
+
+Result<void> PageCollector::await_commit(Txid txid) const {
+  for (const auto deadline = deadline_in(kCommitWait); database_.committed() < txid;) {
     if (options_.cancelled()) return make_error(Errc::cancelled, "the upload was cancelled");
     if (monotonic_now() > deadline)
       return make_error(Errc::busy, "its last commit is not durable, or was refused");
     std::this_thread::sleep_for(kCommitPoll);
   }
-  return database_.is_tentative(end.pos.txid) ? read_log(end, database_.committed(), true, spool) : end;
+  return {};
 }
 
 }  // namespace sluice::backup

@@ -33,6 +33,8 @@ class PageCollector {
   /// and for pages of `known_page_size` bytes. Errc::busy if the database has no committed state to read now.
   Result<DatabaseState> read_files(const std::vector<Checksum>& known, std::uint32_t known_page_size,
                                    PageSpool& spool) const;
+  /// Waits until Database::committed() has reached `txid`. Errc::busy after ten seconds.
+  Result<void> await_commit(Txid txid) const;
 
  private:
   bool is_known_committed(Txid txid) const;

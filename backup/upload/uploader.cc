@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "backup/restore/replay.h"
+#include "base/check.h"
 #include "base/log.h"
 
 namespace sluice::backup {
@@ -39,6 +40,7 @@ Result<Replayed> replay_head(const Archive& archive, Txid head, ChecksumTable& t
 }  // namespace
 
 Result<bool> Uploader::upload(const Attributes& attributes, UploadRequest request) {
+  held_by_.reset();
   if (request.snapshot) owes_snapshot_ = true;
   if (request.snapshot || request.check) head_.reset();
   const Txid committed = database_->committed();
@@ -47,6 +49,7 @@ Result<bool> Uploader::upload(const Attributes& attributes, UploadRequest reques
     Result<void> done = head_ ? Result<void>() : load_head(request.take_over);
     if (done.has_value() && is_current(committed, attributes, request)) return true;
     if (done.has_value()) done = upload_next(committed, attributes, request);
+    if (held_by_) return true;
     if (done.has_value()) continue;
     head_.reset();  // a failed write may have reached the store
     if (done.error().code != Errc::exists || ++conflicts == kMaxConflicts) return done.error();
@@ -66,6 +69,41 @@ bool Uploader::is_current(Txid committed, const Attributes& attributes, const Up
   const bool describes_head = attributes.identity == now.identity &&
                               (stored.identity == now.identity || now.pos.txid == *head_->uploaded);
   return !describes_head || Attributes{stored.uid, stored.gid, stored.mode, now.identity} == attributes;
+}
+
+// ---- Renames ----
+
+// A point from before the rename's epoch can have a higher TXID, because a failover has discarded it.
+bool Uploader::head_includes(const storage::Rename& rename, Txid txid) const {
+  if (!head_ || !head_->point || relation_to(*head_->point) == storage::Relation::foreign) return false;
+  const Origin& origin = *head_->point->origin;
+  return origin.epoch >= rename.first.epoch && origin.log_txid >= txid;
+}
+
+bool Uploader::has_reached(const storage::Rename& rename) const {
+  CHECK(rename.to == database_->name());
+  return head_includes(rename, rename.first.pos.txid);
+}
+
+std::optional<storage::Rename> Uploader::first_unreleased(Txid txid) const {
+  for (const storage::Rename& rename : context_.renames.of(database_->name()))
+    if (rename.from == database_->name() && rename.last > released_ && rename.last < txid &&
+        !head_includes(rename, rename.last.next()))
+      return rename;
+  return std::nullopt;
+}
+
+bool Uploader::is_first_after_rename(Txid txid) const {
+  return std::ranges::any_of(context_.renames.of(database_->name()), [&](const storage::Rename& rename) {
+    return rename.to == database_->name() && rename.first.pos.txid <= txid && !has_reached(rename);
+  });
+}
+
+void Uploader::release(const storage::Rename& rename, std::int64_t time_ms) {
+  CHECK(rename.from == database_->name());
+  released_ = std::max(released_, rename.last);
+  if (time_ms < context_.clock.wall_ms() + kMaxClockSkewMs)
+    not_before_ms_ = std::max(not_before_ms_, time_ms);
 }
 
 // ---- Finding the end of the backup ----
@@ -154,8 +192,12 @@ Result<bool> Uploader::check_may_continue(const RestorePoint& point, Checksum ch
   if (is_elected_in_cluster && point.origin->epoch > own.number())
     return make_error(Errc::stale_epoch, fmt::format("the primary of epoch {} writes {} now",
                                                      point.origin->epoch, archive_.url()));
+  // The election has undone a deletion if this node still has the database.
+  if (point.is_deletion())
+    return is_elected_in_cluster && !database_->deleted() &&
+           (relation == Relation::behind || point.origin->attributes.identity == database_->identity());
   // A database that was restored from the backup continues it.
-  if (point.is_deletion() || has_had_content(*database_, checksum)) return false;
+  if (has_had_content(*database_, checksum)) return false;
   if (is_elected_in_cluster) return true;
   const char* const cause = relation != Relation::foreign ? "has commits that this node lacks"
                             : point.origin
@@ -172,7 +214,7 @@ Result<bool> Uploader::check_may_continue(const RestorePoint& point, Checksum ch
 // head with the next upload, which undoes its commits.
 Result<void> Uploader::keep_head() {
   RestorePoint kept = *head_->point;
-  if (kept.kind() != PointKind::pinned) {
+  if (kept.kind() == PointKind::change) {
     kept.txid = kept.txid.next();
     kept.origin->kind = PointKind::pinned;
     ++kept.timestamp_ms;
@@ -201,12 +243,19 @@ std::optional<DatabaseState> Uploader::logged_head() const {
 Result<void> Uploader::upload_next(Txid committed, const Attributes& attributes,
                                    const UploadRequest& request) {
   const PointKind last_kind = request.pin ? PointKind::pinned : PointKind::change;
-  if (!head_->point || (owes_snapshot_ && !database_->deleted()))
-    return upload_snapshot(attributes, last_kind);
+  const bool needs_snapshot = !head_->point || (owes_snapshot_ && !database_->deleted());
+  const auto logged = needs_snapshot ? std::nullopt : logged_head();
+  // The commits before a rename do not wait for its target, but only the log still has them.
+  const auto rename = first_unreleased(committed);
+  if (rename && (!logged || logged->pos.txid >= rename->last)) {
+    held_by_ = rename;
+    return {};
+  }
+  if (needs_snapshot) return upload_snapshot(attributes, last_kind);
   std::optional<PageSpool> spool(context_.collector.tmp_dir);
-  const auto logged = logged_head();
   Result<DatabaseState> state =
-      logged ? collector_.read_log(*logged, committed, false, *spool) : make_error(Errc::not_found, "");
+      logged ? collector_.read_log(*logged, rename ? rename->last : committed, false, *spool)
+             : make_error(Errc::not_found, "");
   if (state.has_error() && (state.error().code == Errc::not_found || storage::is_damage(state.error()))) {
     spool.emplace(context_.collector.tmp_dir);
     state = read_difference(*spool);
@@ -229,7 +278,7 @@ Result<void> Uploader::upload_next(Txid committed, const Attributes& attributes,
           ? deletion_point(*state)
           : next_point(*state, attributes, state->pos.txid >= committed ? last_kind : PointKind::change);
   owes_snapshot_ = owes_snapshot_ || starts_over;
-  TRY(append(point, *spool));
+  TRY(append_state(point, *spool));
   if (starts_over) TRY(write(kSnapshotLevel, Txid(1), point, *spool));
   if (starts_over) owes_snapshot_ = false;
   return {};
@@ -238,7 +287,10 @@ Result<void> Uploader::upload_next(Txid committed, const Attributes& attributes,
 /// Spools the pages that differ from the head's, which takes a download of the backup.
 Result<DatabaseState> Uploader::read_difference(PageSpool& spool) {
   const RestorePoint& point = *head_->point;
-  if (database_->deleted() || point.is_deletion() || database_->page_size() != point.page_size)
+  const DatabaseState now = database_->state();
+  const bool is_other_database = is_first_after_rename(now.pos.txid) &&
+                                 (!point.origin || point.origin->attributes.identity != now.identity);
+  if (now.commit == 0 || point.is_deletion() || now.page_size != point.page_size || is_other_database)
     return collector_.read_files({}, 0, spool);
   if (!downloaded_ || downloaded_->txid != point.txid || downloaded_->checksum != head_->checksum) {
     LOG_INFO("{}: the change log does not lead on from the backup at {}; comparing their pages",
@@ -265,7 +317,7 @@ Result<void> Uploader::upload_snapshot(const Attributes& attributes, PointKind k
   const auto reached =
       logged ? collector_.read_log(*logged, state.pos.txid, true, changes) : make_error(Errc::not_found, "");
   owes_snapshot_ = point.txid != Txid(1);
-  TRY(append(point, reached.has_value() && reached->pos == state.pos ? changes : all));
+  TRY(append_state(point, reached.has_value() && reached->pos == state.pos ? changes : all));
   if (owes_snapshot_) TRY(write(kSnapshotLevel, Txid(1), point, all));
   owes_snapshot_ = false;
   return {};
@@ -295,11 +347,14 @@ std::int64_t Uploader::point_time(const DatabaseState& state) const {
 
 RestorePoint Uploader::next_point(const DatabaseState& state, const Attributes& attributes,
                                   PointKind kind) const {
+  // Compaction must not move the target of a rename to a later time than the deletion of its source.
+  if (kind == PointKind::change && is_first_after_rename(state.pos.txid)) kind = PointKind::pinned;
   const storage::LineageEpoch& epoch = *context_.lineage.current();
   const Origin origin{
       context_.lineage.cluster,         epoch.number, epoch.id, state.pos.txid, state.pos.checksum,
       attributes_of(state, attributes), kind};
-  return {head_->txid.next(), point_time(state), state.page_size, state.commit, origin};
+  return {head_->txid.next(), std::max(point_time(state), not_before_ms_), state.page_size, state.commit,
+          origin};
 }
 
 /// A deletion repeats the previous point's content.
@@ -321,6 +376,13 @@ Result<void> Uploader::write(int level, Txid min, const RestorePoint& point, con
   // The maintainer may have merged the same snapshot.
   const bool is_duplicate = written.has_error() && written.error().code == Errc::exists && min != point.txid;
   return written.has_value() || is_duplicate ? Result<void>() : written.error();
+}
+
+// I17. A copy of the files can end after a rename that was recorded during the copy.
+Result<void> Uploader::append_state(const RestorePoint& point, const PageSpool& spool) {
+  held_by_ = first_unreleased(point.origin->log_txid);
+  if (held_by_) return make_error(Errc::busy, "it was renamed during the upload");
+  return append(point, spool);
 }
 
 Result<void> Uploader::append(const RestorePoint& point, const PageSpool& spool) {

@@ -7,6 +7,7 @@
 #include "backup/archive/archive.h"
 #include "backup/archive/policy.h"
 #include "backup/upload/page_collector.h"
+#include "backup/upload/rename_index.h"
 
 namespace sluice::backup {
 
@@ -14,6 +15,7 @@ namespace sluice::backup {
 struct UploadContext {
   const Policy& policy;
   const storage::Lineage& lineage;  ///< its current epoch is this primary's
+  const RenameIndex& renames;
   Clock& clock;
   PageCollector::Options collector;
   /// Receives a pinned point whose commits the cluster has lost. After an error, the upload fails and a later
@@ -35,11 +37,19 @@ class Uploader {
   Uploader(const UploadContext& context, Archive archive, std::shared_ptr<storage::Database> database)
       : context_(context), archive_(std::move(archive)), database_(std::move(database)) {}
 
-  /// Uploads the commits up to Database::committed(). Makes no request if the backup has them. Returns true
-  /// if it has written an object or looked at the backup, so that maintenance may be due.
+  /// Uploads the commits up to Database::committed(), or up to held_by(). Makes no request if the backup has
+  /// them. Returns true if it has written an object or looked at the backup, so that maintenance may be due.
   ///   Errc::stale_epoch  a later primary writes the backup
   ///   Errc::position     the backup has another history; the message gives the remedy
   Result<bool> upload(const Attributes& attributes, UploadRequest request);
+
+  /// The rename of this database at which the last upload() has stopped without an error (I17).
+  const std::optional<storage::Rename>& held_by() const { return held_by_; }
+  /// Lets upload() go beyond `rename`, because the backup has the database under its new name from `time_ms`
+  /// on. No further restore point gets an earlier time.
+  void release(const storage::Rename& rename, std::int64_t time_ms);
+  /// True if head() includes `rename`, whose target is this database.
+  bool has_reached(const storage::Rename& rename) const;
 
   /// The latest restore point, as of the last upload().
   std::optional<RestorePoint> head() const { return head_ ? head_->point : std::nullopt; }
@@ -68,6 +78,12 @@ class Uploader {
   /// Returns true if the point has commits that an election has discarded.
   Result<bool> check_may_continue(const RestorePoint& point, Checksum checksum) const;
   Result<void> keep_head();
+  /// True if head() is at or after `txid` in the log that this database has had since `rename`.
+  bool head_includes(const storage::Rename& rename, Txid txid) const;
+  /// The first rename that keeps the backup from reaching `txid`.
+  std::optional<storage::Rename> first_unreleased(Txid txid) const;
+  /// True if a point at `txid` would be the first one after another database was renamed to this name.
+  bool is_first_after_rename(Txid txid) const;
   /// True if no other writer has continued the backup. Makes a request only after a pause.
   Result<bool> is_head_confirmed();
   /// The head as a state in the change log, if the log has it.
@@ -81,6 +97,8 @@ class Uploader {
   RestorePoint deletion_point(const DatabaseState& state) const;
   RestorePoint next_point(const DatabaseState& state, const Attributes& attributes, PointKind kind) const;
   Result<void> write(int level, Txid min, const RestorePoint& point, const PageSpool& spool) const;
+  /// Appends a state of the local database. Fails and sets held_by_ if a rename forbids that.
+  Result<void> append_state(const RestorePoint& point, const PageSpool& spool);
   Result<void> append(const RestorePoint& point, const PageSpool& spool);
 
   const UploadContext& context_;
@@ -92,6 +110,9 @@ class Uploader {
   std::optional<Downloaded> downloaded_;
   /// A snapshot was requested, or is needed after the last object, and has not been written yet.
   bool owes_snapshot_ = false;
+  std::optional<storage::Rename> held_by_;
+  Txid released_;                   ///< the renames with a `last` up to this one hold nothing back
+  std::int64_t not_before_ms_ = 0;  ///< the earliest time of the next restore point
 };
 
 }  // namespace sluice::backup

@@ -44,6 +44,7 @@ MemoryStore::Fault MemoryStore::begin_request() {
 }
 
 Result<void> MemoryStore::store(const std::string& key, const Bytes& bytes, IfExists if_exists) {
+  if (before_write) TRY(before_write(key));
   MutexLock lock(mutex_);
   if (if_exists == IfExists::fail && objects_.contains(key)) return make_error(Errc::exists, key + " exists");
   objects_[key] = {bytes, clock_.wall_ms()};
@@ -127,6 +128,7 @@ TestNode::TestNode(ObjectStore& remote, Clock& clock, const Policy& policy)
   storage::StoreOptions options;
   options.data_dir = directory_.file("data");
   store_ = storage::Store::open(real_file_system(), clock, options).value();
+  renames_.emplace(*store_);
   database_ = store_->open_database(kName).value();
   MutexLock lock(database_->commit_mutex());
   database_->set_page_source(this);
@@ -145,6 +147,7 @@ void TestNode::lead(Epoch epoch, storage::EpochStart start) {
   context_.emplace(UploadContext{
       policy_,
       lineage_,
+      *renames_,
       clock_,
       {store_->tmp_dir(), [] { return false; }, policy_.compaction_intervals_ms[0], epoch > Epoch(1)},
       [this](const std::string&, const RestorePoint& point) {

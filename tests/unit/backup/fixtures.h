@@ -38,6 +38,8 @@ class MemoryStore final : public ObjectStore {
 
   /// Runs before each request, and may use the store itself.
   std::function<Fault()> before_request;
+  /// Runs on any thread before an object is stored. Its error refuses the write.
+  std::function<Result<void>(const std::string& key)> before_write;
   void deliver_delayed();
   /// For tests that damage an object. No request may be running.
   Bytes& content(const std::string& key) { return objects_.at(key).first; }
@@ -135,6 +137,7 @@ class TestNode final : public storage::PageSource {
   std::shared_ptr<storage::Database> database_;
   Image image_;
   storage::Lineage lineage_;
+  std::optional<RenameIndex> renames_;
   std::vector<RestorePoint> kept_;
   std::optional<UploadContext> context_;
   std::optional<Uploader> uploader_;
