@@ -39,7 +39,7 @@ class PageAppender final : public PageConsumer {
   NewerState& state_;
 };
 
-/// The changes of the manifest that a new or replaced database needs.
+/// The changes of the manifest that a new, replaced or deleted database needs.
 Result<storage::ManifestEntries> entries_for(const storage::Manifest& manifest, const NewerState& state) {
   using storage::EntryType;
   const Attributes& attributes = state.point.origin->attributes;
@@ -47,8 +47,12 @@ Result<storage::ManifestEntries> entries_for(const storage::Manifest& manifest, 
     return make_error(Errc::exists, "the path " + path + " is in use on this node");
   };
   const EntryType own = manifest.find(state.name).type;
-  if (own != EntryType::absent && own != EntryType::database) return in_use(state.name);
   storage::ManifestEntries entries;
+  if (state.point.is_deletion()) {
+    if (own == EntryType::database) entries[state.name] = {};
+    return entries;
+  }
+  if (own != EntryType::absent && own != EntryType::database) return in_use(state.name);
   entries[state.name] = {EntryType::database, attributes.uid, attributes.gid, attributes.mode};
   for (std::string path = storage::manifest_parent(state.name); !path.empty();
        path = storage::manifest_parent(path)) {
@@ -117,22 +121,73 @@ void CatchUp::run() {
   std::ranges::stable_sort(known, std::greater(),
                            [this](const std::string& name) { return databases_.at(name).timestamp_ms; });
   std::thread finder([this] {
-    const auto names =
+    auto names =
         find_archives(*remote_, [this](const std::string& name) { return databases_.contains(name); });
+    if (names.has_value())
+      std::erase_if(*names, [this](const std::string& name) { return !is_wanted_(name); });
     note(names.has_value() ? examine_all(*names) : names.error());
   });
   note(examine_all(known));
   finder.join();
+  note(fetch_removals());
   MutexLock lock(mutex_);
   is_running_ = false;
   changed_.notify_all();
+}
+
+// I17: the backup has the target of a rename before it removes the source. Any name can be that target: an
+// unwanted one, one that appeared after the first listing, or one in a directory that has replaced a
+// database.
+Result<void> CatchUp::fetch_removals() {
+  std::set<std::string> removed;
+  {
+    MutexLock lock(mutex_);
+    if (removals_.empty() || error_) return {};
+    for (const Found& found : removals_) removed.insert(found.name);
+  }
+  TRY_ASSIGN(auto names, find_archives(*remote_, [&](const std::string& name) {
+               const auto own = databases_.find(name);
+               return own != databases_.end() && own->second.commit != 0 && is_wanted_(name) &&
+                      !removed.contains(name);
+             }));
+  TRY(examine_all(names));
+  std::vector<Found> removals;
+  {
+    MutexLock lock(mutex_);
+    if (error_) return {};
+    removals.swap(removals_);
+  }
+  sort_removals(removals);
+  for (const Found& found : removals)
+    if (const Result<void> fetched = fetch(found); fetched.has_error())
+      return with_context(found.name, fetched.error());
+  return {};
+}
+
+// A name that has received a database comes before the name that the database had, so the candidate can stop
+// after any of them. Deletions come last.
+void CatchUp::sort_removals(std::vector<Found>& removals) const {
+  std::map<DatabaseId, std::string> new_names;
+  for (const Found& found : removals)
+    if (!found.point.is_deletion()) new_names[found.point.origin->attributes.identity] = found.name;
+  std::map<std::string, std::size_t> moves;
+  for (const Found& found : removals) {
+    std::size_t& count = moves[found.name];
+    for (auto next = new_names.find(databases_.at(found.name).identity);
+         next != new_names.end() && count < removals.size();  // an exchange of names has no end
+         next = new_names.find(databases_.at(next->second).identity))
+      ++count;
+  }
+  std::ranges::sort(removals, {}, [&moves](const Found& found) {
+    return std::pair(found.point.is_deletion(), moves.at(found.name));
+  });
 }
 
 // A damaged backup of one database must not keep the others from catching up.
 Result<void> CatchUp::examine_all(const std::vector<std::string>& names) {
   return for_each_in_parallel(names.size(), [&](std::size_t i) -> Result<void> {
     if (!is_comparing_) return make_error(Errc::deadline, "there was no time to compare every database");
-    if (!is_wanted_(names[i]) || storage::check_database_name(names[i]).has_error()) return {};
+    if (storage::check_database_name(names[i]).has_error()) return {};
     Result<void> examined = examine(names[i]);
     if (examined.has_value() || is_outage(examined.error())) return examined;
     note(with_context(names[i], examined.error()));
@@ -141,16 +196,38 @@ Result<void> CatchUp::examine_all(const std::vector<std::string>& names) {
 }
 
 Result<void> CatchUp::examine(const std::string& name) {
+  {
+    MutexLock lock(mutex_);
+    if (!examined_.insert(name).second) return {};
+  }
   const Archive archive(*remote_, name);
   TRY_ASSIGN(const Catalog catalog, archive.list());
   if (catalog.empty()) return {};
   TRY_ASSIGN(const RestorePoint point, archive.read_point(*catalog.objects().rbegin()));
-  if (!is_newer(name, point)) return {};
+  if (!is_newer(name, point)) return check_not_missed(name, point);
+  if (!removes_database(name, point)) return fetch({name, catalog, point});
+  MutexLock lock(mutex_);
+  removals_.push_back({name, catalog, point});
+  return {};
+}
+
+/// Fails if `point`, which the candidate does not take, has other content from an epoch that no member knows.
+Result<void> CatchUp::check_not_missed(const std::string& name, const RestorePoint& point) const {
+  if (!point.origin || point.is_deletion() || point.origin->cluster != lineage_->cluster ||
+      point.origin->epoch <= lineage_->number())
+    return {};
+  const auto own = databases_.find(name);
+  if (own != databases_.end() && own->second.pos.checksum == point.origin->checksum) return {};
+  return make_error(Errc::position,
+                    fmt::format("this node cannot take its state from epoch {}", point.origin->epoch));
+}
+
+Result<void> CatchUp::fetch(const Found& found) {
   {
     MutexLock lock(mutex_);
     ++downloading_;
   }
-  Result<NewerState> state = download(archive, catalog, name, point);
+  Result<NewerState> state = download(Archive(*remote_, found.name), found.catalog, found.name, found.point);
   MutexLock lock(mutex_);
   while (downloaded_.size() >= kMaxWaitingDownloads && !is_cancelled_) changed_.wait(mutex_);
   --downloading_;
@@ -166,9 +243,15 @@ storage::Copy CatchUp::own_copy(const std::string& name) const {
   return {*lineage_, std::max(numbers_.adopted, own->second.epoch), own->second.pos.txid};
 }
 
-// A deletion is not taken: it may be one half of a rename whose other half has not been uploaded.
+bool CatchUp::removes_database(const std::string& name, const RestorePoint& point) const {
+  const auto own = databases_.find(name);
+  return own != databases_.end() && own->second.commit != 0 &&
+         (point.is_deletion() || point.origin->attributes.identity != own->second.identity);
+}
+
 bool CatchUp::is_newer(const std::string& name, const RestorePoint& point) const {
-  if (!point.origin || point.is_deletion() || point.origin->cluster != lineage_->cluster) return false;
+  if (!point.origin || point.origin->cluster != lineage_->cluster) return false;
+  if (point.is_deletion() && !removes_database(name, point)) return false;
   const Origin& origin = *point.origin;
   const storage::Copy own = own_copy(name);
   if (origin.log_txid <= own.txid || origin.epoch < own.epoch || origin.epoch >= numbers_.promised)
@@ -205,8 +288,15 @@ Result<NewerState> CatchUp::download(const Archive& archive, const Catalog& cata
       storage::compare(storage::log_key(name), own_copy(name),
                        {origin.lineage(), origin.epoch, origin.log_txid}) == storage::Relation::behind;
   TRY_ASSIGN(TempFile file, TempFile::create(tmp_dir_, "catch-up-"));
-  NewerState state{name, point, own != databases_.end() ? own->second.pos : Pos{}, continues, std::move(file),
-                   {},   {}};
+  NewerState state{name,
+                   point,
+                   own != databases_.end() ? own->second.pos : Pos{},
+                   continues,
+                   std::move(file),
+                   {},
+                   {},
+                   removes_database(name, point)};
+  if (point.is_deletion()) return state;
   ReplayOptions options{point.txid, kRequestsPerDownload, [this](std::uint64_t, std::uint64_t) {
                           ++received_;
                           return Result<void>();
@@ -236,7 +326,9 @@ Result<bool> install(storage::Store& local, storage::Replica& replica, const New
     lineage.begin({origin.epoch, static_cast<std::uint32_t>(random_u64())}, local.log_ends());
     TRY(local.epochs().follow(std::move(lineage), storage::EpochStore::Follower::member));
   }
-  if (before == nullptr || before->deleted() || before->identity() != origin.attributes.identity) {
+  const bool is_deletion = state.point.is_deletion();
+  if (is_deletion || before == nullptr || before->deleted() ||
+      before->identity() != origin.attributes.identity) {
     TRY_ASSIGN(storage::ManifestEntries entries, entries_for(local.manifest(), state));
     TRY(replica.apply_manifest({local.manifest().version(), false, std::move(entries)}, promised));
     local.manifest_file().sync();
@@ -252,15 +344,16 @@ Result<bool> install(storage::Store& local, storage::Replica& replica, const New
     }
     return {};
   };
-  TRY(database->begin_snapshot(state.point.page_size, state.point.pages));
+  const std::uint32_t pages = is_deletion ? 0 : state.point.pages;  // its point repeats the last content
+  TRY(database->begin_snapshot(state.point.page_size, pages));
   if (const Result<void> added = add_pages(); added.has_error()) {
     database->abort_snapshot();
     return added.error();
   }
-  TRY(database->finish_snapshot({{origin.log_txid, origin.checksum},
+  TRY(database->finish_snapshot({{origin.log_txid, is_deletion ? kEmptyChecksum : origin.checksum},
                                  origin.epoch,
                                  state.point.page_size,
-                                 state.point.pages,
+                                 pages,
                                  state.point.timestamp_ms,
                                  origin.attributes.identity}));
   TRY(database->sync());

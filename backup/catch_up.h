@@ -6,6 +6,7 @@
 #include <map>
 #include <memory>
 #include <optional>
+#include <set>
 #include <string>
 #include <thread>
 #include <vector>
@@ -27,6 +28,9 @@ struct NewerState {
   TempFile pages;                        ///< uncompressed; a later version of a page replaces an earlier one
   std::vector<Pgno> pgnos;               ///< of the pages in the file
   storage::ManifestEntries directories;  ///< the backup's entries for the parents of a new database
+  /// The point deletes or replaces the candidate's database, which may have been renamed. The candidate may
+  /// install it only if it has installed every state that take() returned before (I17).
+  bool removes_database = false;
 };
 
 /// Finds and downloads the commits that one store has and a candidate lacks (I7). It works on its own threads
@@ -34,8 +38,8 @@ struct NewerState {
 class CatchUp {
  public:
   /// Compares the databases that `is_wanted` accepts, the most recently changed first, and those that only
-  /// the store has. The node must have promised its epoch, and must not follow a primary. `local` outlives
-  /// this.
+  /// the store has. Deletions and replacements come last, and only if nothing else is missing. The node must
+  /// have promised its epoch, and must not follow a primary. `local` outlives this.
   CatchUp(storage::Store& local, std::unique_ptr<ObjectStore> remote,
           std::function<bool(const std::string&)> is_wanted);
   /// Cancels, and waits for the running requests.
@@ -58,11 +62,24 @@ class CatchUp {
   const std::string& url() const { return remote_->url(); }
 
  private:
+  /// A restore point that the candidate lacks.
+  struct Found {
+    std::string name;
+    Catalog catalog;
+    RestorePoint point;
+  };
+
   void run() EXCLUDES(mutex_);
   Result<void> examine_all(const std::vector<std::string>& names);
   Result<void> examine(const std::string& name) EXCLUDES(mutex_);
+  Result<void> fetch_removals() EXCLUDES(mutex_);
+  void sort_removals(std::vector<Found>& removals) const;
+  /// Downloads `found` for take().
+  Result<void> fetch(const Found& found) EXCLUDES(mutex_);
+  bool removes_database(const std::string& name, const RestorePoint& point) const;
   storage::Copy own_copy(const std::string& name) const;
   bool is_newer(const std::string& name, const RestorePoint& point) const;
+  Result<void> check_not_missed(const std::string& name, const RestorePoint& point) const;
   Result<Txid> last_shared_point(const Archive& archive, const Catalog& catalog, const std::string& name,
                                  std::uint32_t page_size) const;
   Result<NewerState> download(const Archive& archive, const Catalog& catalog, const std::string& name,
@@ -85,6 +102,8 @@ class CatchUp {
   bool is_cancelled_ GUARDED_BY(mutex_) = false;
   std::size_t downloading_ GUARDED_BY(mutex_) = 0;
   std::deque<NewerState> downloaded_ GUARDED_BY(mutex_);
+  std::vector<Found> removals_ GUARDED_BY(mutex_);  ///< wait for all other downloads
+  std::set<std::string> examined_ GUARDED_BY(mutex_);
   std::optional<Error> error_ GUARDED_BY(mutex_);
   std::thread thread_;
 };

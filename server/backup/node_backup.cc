@@ -87,12 +87,18 @@ Result<bool> NodeBackup::catch_up(storage::Replica& replica,
 Result<bool> NodeBackup::catch_up_from(backup::CatchUp& source, storage::Replica& replica,
                                        MonotonicTime began, FunctionRef<Result<void>()> may_continue) {
   bool changed = false;
+  bool has_installed_all = true;
   std::uint64_t steps = 0;
   MonotonicTime found = began;  // the last newer state
   for (MonotonicTime heard = began;;) {
     TRY(may_continue());
     if (const auto newer = source.take(deadline_in(kCatchUpSlice))) {
-      const Result<bool> installed = backup::install(store_, replica, *newer);
+      const Result<bool> installed =
+          newer->removes_database && !has_installed_all
+              ? make_error(Errc::position,
+                           "it may have been renamed to a database that could not be installed")
+              : backup::install(store_, replica, *newer);
+      has_installed_all = has_installed_all && installed.has_value();
       if (installed.has_error())
         LOG_WARN("{}: cannot catch up from {}: {}", newer->name, source.url(), installed.error().message);
       if (installed.has_value() && *installed)

@@ -1,11 +1,12 @@
 """The backup is a copy in every election (I7, decision 0020)."""
 
+import glob
 import os
 import unittest
 
 import backup_s3_test
 from backup_case import COMPACTING, BackupCase, add_rows, dump, execute
-from cases import wait_same_position, wait_until
+from cases import as_root, wait_same_position, wait_until
 from volume_test import members
 
 
@@ -16,8 +17,10 @@ class LaggingCandidateCase(BackupCase):
         super().setUp()
         self.primary, self.replica = self.elected_pair(["--backup", self.url(), *COMPACTING], ttl="3s")
         add_rows(self.primary.path("app.db"), rows=2000)
+        add_rows(self.primary.path("gone.db"))
         self.sync(self.primary)
-        wait_same_position(self.primary, self.replica, "app.db")
+        for name in ("app.db", "gone.db"):
+            wait_same_position(self.primary, self.replica, name)
         wait_until(lambda: len(members(self.primary)) == 2, 20, "both nodes are members")
         self.replica.stop()
 
@@ -62,6 +65,37 @@ class ReachableStore(LaggingCandidateCase):
         self.assertEqual(dump(self.replica.path("app.db")), content)
         self.sync(self.replica)
         self.assertEqual((self.restored(), self.backup_status(self.replica)["kept"]), (content, []))
+
+    def test_candidate_takes_deletions_and_renames(self):
+        os.unlink(self.primary.path("gone.db"))
+        content = add_rows(self.primary.path("app.db"))
+        os.rename(self.primary.path("app.db"), self.primary.path("app.1.db"))
+        new = add_rows(self.primary.path("app.db"), rows=3)
+        self.sync(self.primary)
+        self.fail_over()
+        self.assertEqual((dump(self.replica.path("app.1.db")), dump(self.replica.path("app.db"))), (content, new))
+        self.assertFalse(os.path.exists(self.replica.path("gone.db")))
+        self.sync(self.replica)
+        self.assertTrue(self.ranges("gone.db")[-1]["deleted"])
+        self.assertEqual(self.backup_status(self.replica)["kept"], [])
+        self.primary.start()
+        wait_same_position(self.replica, self.primary, "app.db")
+        self.assertNotIn("diverged", self.primary.status())
+
+    def test_candidate_keeps_a_renamed_database_if_it_cannot_download_the_target(self):
+        before = dump(self.primary.path("app.db"))
+        content = add_rows(self.primary.path("app.db"))
+        os.rename(self.primary.path("app.db"), self.primary.path("renamed.db"))
+        self.sync(self.primary)
+        self.primary.kill()
+        with as_root():
+            for path in glob.glob(f"{self.directory}/renamed.db/ltx/*/*.ltx"):
+                os.truncate(path, 200)
+        self.fail_over()
+        self.assertEqual(dump(self.replica.path("app.db")), before)
+        self.sync(self.replica)
+        [point] = [one for one in self.backup_status(self.replica)["kept"] if one["name"] == "app.db"]
+        self.assertEqual((self.restored("app.db", "--timestamp", point["time"]), self.restored()), (content, before))
 
 
 class HungStore(LaggingCandidateCase, backup_s3_test.S3Case):
