@@ -13,6 +13,8 @@
 
 namespace sluice::fuse {
 
+class TreeQuorum;
+
 /// The kind of a file, determined from its name and content.
 enum class FileKind {
   directory,
@@ -114,6 +116,8 @@ class Observer {
   virtual ThreadPool* pool_for(const Op& /*op*/) { return nullptr; }
   /// Used only if the mount serves locks. With nullptr, the mount delays no lock request.
   virtual LockArbiter* lock_arbiter() { return nullptr; }
+  /// With nullptr, no change of a name, an owner or a mode waits for other nodes.
+  virtual TreeQuorum* tree_quorum() { return nullptr; }
 
   enum class History {
     none,

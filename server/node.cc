@@ -390,7 +390,7 @@ void NodeImpl::recover_manifest(std::optional<Role> static_role, bool lost_files
     storage::ManifestApplier(storage::Placement{*store_, nullptr}).restore();
   } else if (store_->last_role() == Role::primary && static_role != Role::primary) {
     storage::ManifestRecorder(*store_, store_->epochs().adopted()).record_subtree("");
-    store_->manifest_file().sync();
+    (void)store_->manifest_file().sync();
   }
 }
 
@@ -664,7 +664,7 @@ Result<void> NodeImpl::stop() {
   if (role) keep(role->stop());
   stamper_.stop();
   observer_.set_publisher(nullptr);
-  if (store_) store_->manifest_file().sync();
+  if (store_) (void)store_->manifest_file().sync();
   pool_.stop();
   return first;
 }

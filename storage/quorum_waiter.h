@@ -7,6 +7,7 @@
 
 #include "base/clock.h"
 #include "base/errors.h"
+#include "storage/manifest/manifest.h"
 #include "storage/types/ids.h"
 
 namespace sluice::storage {
@@ -16,13 +17,26 @@ class QuorumWaiter {
  public:
   virtual ~QuorumWaiter() = default;
 
-  /// True if commits to this database wait for other members. Constant while the node runs.
-  virtual bool needs_quorum(std::string_view database) const = 0;
+  /// The number of members, including the primary, that must store a change of `path`. Constant while the
+  /// node runs.
+  virtual unsigned needed(std::string_view path) const = 0;
+  /// True if commits to this database wait for other members.
+  bool needs_quorum(std::string_view database) const { return needed(database) > 1; }
   /// How long one commit may wait.
   virtual Duration timeout() const = 0;
   /// Blocks until enough members have synced the database up to `txid`, or until `deadline`. The caller must
   /// have synced the local copy. After an error, other members may or may not have the commit.
   virtual Result<void> wait(const std::string& database, Txid txid, MonotonicTime deadline) = 0;
+
+  // The remaining functions serve changes of the tree (fuse/tree_quorum.h). `copies` includes the primary's.
+
+  /// Like wait(), for any database. Errc::deadline once no member that lacks `txid` has received any part of
+  /// the database for timeout().
+  virtual Result<void> wait_for_database(const std::string& database, Txid txid, unsigned copies) = 0;
+  /// Blocks until `copies` members have synced the manifest up to `end`, for at most timeout().
+  virtual Result<void> wait_for_manifest(Manifest::Cursor end, unsigned copies) = 0;
+  /// True once these two waits fail with Errc::cancelled, because the node is stepping down or stopping.
+  virtual bool are_tree_changes_cancelled() const = 0;
 };
 
 }  // namespace sluice::storage

@@ -44,7 +44,13 @@ class CaptureImpl final : public Capture {
             options_, [](const auto& database) { database->scheduler().schedule(); },
             [this](const auto& database, Timer timer) { timer_due(database, timer); }) {
     (void)confined::open(store.fs().locate(store.data_dir()), O_RDONLY | O_DIRECTORY, 0, file_system_);
-    if (options_.quorum != nullptr) quorum_pool_ = std::make_unique<ThreadPool>("commit", kQuorumThreads);
+    if (options_.quorum == nullptr) return;
+    quorum_pool_ = std::make_unique<ThreadPool>("commit", kQuorumThreads);
+    tree_quorum_.emplace(store, *options_.quorum, *quorum_pool_,
+                         [this](const std::string& name, TreeQuorum::Moment moment) {
+                           const DatabasePtr database = find(name);
+                           return database != nullptr ? database->capture_for_quorum(moment) : Result<void>();
+                         });
   }
   ~CaptureImpl() override { stop(); }
 
@@ -91,6 +97,7 @@ class CaptureImpl final : public Capture {
   }
   ThreadPool* pool_for(const Op& op) override;
   LockArbiter* lock_arbiter() override { return options_.lock_arbiter; }
+  TreeQuorum* tree_quorum() override { return tree_quorum_ ? &*tree_quorum_ : nullptr; }
   History history(const std::string& name) override;
   bool adopt(const std::string& name) override;
   void ordinary_file_changed(const std::string& path) override {
@@ -138,6 +145,7 @@ class CaptureImpl final : public Capture {
   UniqueFd file_system_;
   Tailer tailer_;
   std::unique_ptr<ThreadPool> quorum_pool_;
+  std::optional<TreeQuorum> tree_quorum_;
   Mutex adoption_mutex_;  ///< taken before all others; hand_over() and finish() wait for it
   Mutex rename_mutex_;    ///< taken before the commit locks, for a whole rename
   Mutex opening_mutex_;   ///< taken before the commit lock of a new database
@@ -414,6 +422,7 @@ Result<void> CaptureImpl::adopt_withheld(const std::string& name) {
 
 bool CaptureImpl::can_run_inline(const Op& op) {
   if (op.kind == OpKind::rename || op.file == FileKind::super_journal) return false;
+  if (tree_quorum_ && TreeQuorum::runs(op)) return false;
   if (op.kind == OpKind::open || op.kind == OpKind::create) {
     if (op.own) return true;  // a pool thread may be waiting for it
     const DatabasePtr known = find(op.database);
@@ -425,8 +434,8 @@ bool CaptureImpl::can_run_inline(const Op& op) {
 }
 
 ThreadPool* CaptureImpl::pool_for(const Op& op) {
-  if (quorum_pool_ == nullptr || op.kind == OpKind::rename) return nullptr;
-  if (op.file == FileKind::super_journal) return quorum_pool_.get();
+  if (quorum_pool_ == nullptr) return nullptr;
+  if (TreeQuorum::runs(op) || op.file == FileKind::super_journal) return quorum_pool_.get();
   const DatabasePtr database = find(op.database);
   return database != nullptr && database->pipeline().uses_quorum() ? quorum_pool_.get() : nullptr;
 }

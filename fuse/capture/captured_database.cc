@@ -445,6 +445,15 @@ bool CapturedDatabase::capture_deferred(Caller caller) {
   return scheduler_->capture_and_sync().has_value();
 }
 
+// The timer of capture_deferred() captures a finished copy. After a rename it cannot open the file until the
+// reply, but then the rescan of the replaced file covers the copy.
+Result<void> CapturedDatabase::capture_for_quorum(TreeQuorum::Moment moment) {
+  const bool has_copy = moment == TreeQuorum::Moment::before_change && needs_rescan(Rescan::unjournaled);
+  TRY(scheduler_->capture_and_sync(false));
+  if (!has_copy && !needs_rescan(Rescan::replaced)) return {};
+  return make_error(Errc::busy, "a program is still writing " + name() + "; close the file first");
+}
+
 void CapturedDatabase::report_deferred(Caller caller) {
   constexpr auto kReportAfter = std::chrono::seconds(2);
   if (!pipeline_->needs_rescan(Rescan::unjournaled)) return;  // an open journal holds no commit

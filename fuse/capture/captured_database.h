@@ -1,6 +1,7 @@
 #pragma once
 
 #include "fuse/capture/writer_classifier.h"
+#include "fuse/tree_quorum.h"
 #include "storage/capture/capture_scheduler.h"
 #include "storage/capture/leftover_wal.h"
 #include "storage/capture/quorum_commit.h"
@@ -57,6 +58,8 @@ class CapturedDatabase {
   /// journal of a client that has gone. Takes no file lock and changes no file (I10). Returns false if the
   /// caller must try again later. Pool threads only.
   bool capture_deferred(Caller caller);
+  /// See TreeQuorum::CaptureFunction.
+  Result<void> capture_for_quorum(TreeQuorum::Moment moment);
   /// Captures the open transaction if removing `super_journal` will commit it. Returns 0 or an errno.
   int prepare_super_journal_commit(std::string_view super_journal);
 

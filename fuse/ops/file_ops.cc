@@ -9,6 +9,7 @@
 #include "base/os.h"
 #include "fuse/files/kind.h"
 #include "fuse/ops/hard_links.h"
+#include "fuse/ops/tree_change.h"
 #include "fuse/protocol.h"
 #include "fuse/session/lowlevel.h"
 
@@ -286,7 +287,7 @@ void FileOps::setattr(Request request, InodeId id, const AttrChange& change) {
   constexpr int kTouch = FUSE_SET_ATTR_MTIME | FUSE_SET_ATTR_MTIME_NOW;
   if (node->kind == FileKind::virtual_file && change.what != kTouch) return request.error(EACCES);
   if ((change.what & FUSE_SET_ATTR_SIZE) == 0) {
-    finish_setattr(request, id, change);
+    finish_setattr(std::move(request), id, change);
     return;
   }
   const auto size = static_cast<std::uint64_t>(change.attr.st_size);
@@ -294,7 +295,7 @@ void FileOps::setattr(Request request, InodeId id, const AttrChange& change) {
     if (const int err = open_nodes_.truncate_node(id, size); err != 0)
       request.error(err);
     else
-      finish_setattr(request, id, change);
+      finish_setattr(std::move(request), id, change);
     return;
   }
   // The node's own access to a mapped wal-index that has shrunk would end the process with SIGBUS.
@@ -329,7 +330,7 @@ void FileOps::observe_truncate(Request request, const NodeView& node, const Attr
                         if (err == 0 && fence_.is_stale(id)) return r.error(ESTALE);
                         if (err != 0) return r.error(err);
                         if (o.file == FileKind::shm && !o.own) drop_cached_wal(o.database);
-                        finish_setattr(r, id, change);
+                        finish_setattr(std::move(r), id, change);
                       });
 }
 
@@ -481,15 +482,25 @@ void FileOps::update_side_files(const std::string& database, uid_t former_owner)
   }
 }
 
-void FileOps::finish_setattr(Request& request, InodeId node, const AttrChange& change) {
-  int err = apply_attr(node, change);
-  struct stat st {};
-  FileKind kind{};
-  if (err == 0) err = open_nodes_.stat_node(node, st, kind);
-  if (err != 0)
-    request.error(err);
-  else
-    request.attr(st, names_.attr_timeout_s(kind, st));
+void FileOps::finish_setattr(Request request, InodeId id, const AttrChange& change) {
+  TreeChange tree_change(p_, dispatcher_, request);
+  const auto given = [&change](int bit, std::uint32_t value) {
+    return (change.what & bit) != 0 ? std::optional(value) : std::nullopt;
+  };
+  tree_change.will_set(
+      id, {given(FUSE_SET_ATTR_UID, change.attr.st_uid), given(FUSE_SET_ATTR_GID, change.attr.st_gid),
+           given(FUSE_SET_ATTR_MODE, change.attr.st_mode)});
+  if (const int err = apply_attr(id, change); err != 0) return request.error(err);
+  std::move(tree_change).reply(std::move(request), [this, id](Request& r, int outcome) {
+    struct stat st {};
+    FileKind kind{};
+    if (outcome != 0) p_.invalidator.attributes(id);
+    const int err = outcome != 0 ? outcome : open_nodes_.stat_node(id, st, kind);
+    if (err != 0)
+      r.error(err);
+    else
+      r.attr(st, names_.attr_timeout_s(kind, st));
+  });
 }
 
 // The first client to connect truncates the -shm and reads the whole -wal. It must not see data that a

@@ -53,7 +53,7 @@ class FileOps {
   void observe_truncate(Request request, const NodeView& node, const AttrChange& change);
   int apply_attr(InodeId id, const AttrChange& change);
   void update_side_files(const std::string& database, uid_t former_owner);
-  void finish_setattr(Request& request, InodeId node, const AttrChange& change);
+  void finish_setattr(Request request, InodeId node, const AttrChange& change);
   void drop_cached_wal(std::string_view database);
 
   const OperationParts& p_;

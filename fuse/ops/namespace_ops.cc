@@ -88,7 +88,7 @@ void NamespaceOps::readlink(Request request, InodeId id) {
 void NamespaceOps::mknod(Request request, InodeId parent, const char* name, mode_t mode) {
   if (!S_ISREG(mode)) {
     const Creation special{parent, name, mode, request.uid(), request.gid(), true, false, request.flight()};
-    make_entry(request, special,
+    make_entry(std::move(request), special, TreeChange::Entry::local,
                [&](const std::string& at) { return confined::make_node(p_.tree.locate(at), mode); });
     return;
   }
@@ -122,7 +122,7 @@ void NamespaceOps::mknod(Request request, InodeId parent, const char* name, mode
 
 void NamespaceOps::mkdir(Request request, InodeId parent, const char* name, mode_t mode) {
   const Creation creation{parent, name, mode, request.uid(), request.gid(), true, false, request.flight()};
-  make_entry(request, creation, [&](const std::string& path) {
+  make_entry(std::move(request), creation, TreeChange::Entry::replicated, [&](const std::string& path) {
     if (!ObserverSwitch::Use(p_.observers)->has_space_for_entry()) return ENOSPC;
     return p_.tree.make_directory(path, mode & 07777);
   });
@@ -130,7 +130,7 @@ void NamespaceOps::mkdir(Request request, InodeId parent, const char* name, mode
 
 void NamespaceOps::symlink(Request request, const char* target, InodeId parent, const char* name) {
   const Creation creation{parent, name, 0777, request.uid(), request.gid(), true, false, request.flight()};
-  make_entry(request, creation, [&](const std::string& path) {
+  make_entry(std::move(request), creation, TreeChange::Entry::replicated, [&](const std::string& path) {
     if (!ObserverSwitch::Use(p_.observers)->has_space_for_entry()) return ENOSPC;
     return p_.tree.make_symlink(target, path);
   });
@@ -200,20 +200,26 @@ void NamespaceOps::unlink(Request request, InodeId parent, const char* name) {
     MutexLock lock(p_.nodes.open_mutex(node->id));  // prevents an open between the check and the removal
     return unlink_now(parent, copy, removal);
   };
-  if (!is_observed(kind)) return request.error(perform());
+  if (!is_observed(kind)) {
+    TreeChange change(p_, dispatcher_, request);
+    change.will_move({{parent, name, path}});
+    if (const int rc = perform(); rc != 0) return request.error(rc);
+    return std::move(change).reply(std::move(request));
+  }
   if (kind != FileKind::shm || removal.happened || p_.own_threads.contains(request.thread_id()) ||
       !names_.fence().has_open_index(std::string(database_of(kind, path))))
-    return observe_unlink(std::move(request), parent, name, path, kind, perform);
+    return observe_unlink(std::move(request), parent, name, path, removal, perform);
   dispatcher_.post(
       [=, this, parked = std::make_shared<Request>(std::move(request)), copy = std::string(name)] {
         names_.fence().before_index_unlink(std::string(database_of(kind, path)));
-        observe_unlink(std::move(*parked), parent, copy, path, kind, perform);
+        observe_unlink(std::move(*parked), parent, copy, path, removal, perform);
       });
 }
 
 void NamespaceOps::observe_unlink(Request request, InodeId parent, std::string_view name,
-                                  const std::string& path, FileKind kind,
+                                  const std::string& path, const Removal& removal,
                                   const std::function<int()>& perform) {
+  const FileKind kind = removal.kind;
   Op op;
   op.kind = OpKind::unlink;
   op.file = kind;
@@ -227,25 +233,31 @@ void NamespaceOps::observe_unlink(Request request, InodeId parent, std::string_v
     op.database_in_use = std::ranges::count_if(p_.handles.of_node(database->id), is_client) > 1;
   }
   dispatcher_.observe(std::move(request), op,
-                      [this, parent, kind, perform, copy = std::string(name)](
+                      [this, parent, kind, perform, happened = removal.happened, copy = std::string(name)](
                           const ObserverSwitch::Use& observer, Request& r, const Op& o) {
                         // On a replica, a parked UNLINK commits a new database and waits for the primary.
                         std::optional<EntryInvalidator::Deferral> deferral;
                         if (o.parked && observer->changes_side_files()) deferral.emplace(p_.entries);
-                        const int rc = names_.fence().run(observer, o, perform);
-                        if (rc == 0 && kind == FileKind::database)
-                          p_.invalidator.post(parent);  // X-pos goes with it
-                        if (rc == 0 && o.database_in_use)
-                          p_.nodes.removed(parent, copy);  // the observer may have replaced the file
-                        r.error(rc);
+                        const auto remove = [&] {
+                          const int rc = names_.fence().run(observer, o, perform);
+                          if (rc == 0 && kind == FileKind::database)
+                            p_.invalidator.post(parent);  // X-pos goes with it
+                          if (rc == 0 && o.database_in_use)
+                            p_.nodes.removed(parent, copy);  // the observer may have replaced the file
+                          return rc;
+                        };
+                        if (!TreeQuorum::runs(o)) return r.error(remove());
+                        run_and_reply(p_, dispatcher_, *observer, r, o, happened, {{parent, copy}}, remove);
                       });
 }
 
 void NamespaceOps::rmdir(Request request, InodeId parent, const char* name) {
+  TreeChange change(p_, dispatcher_, request);
   int err = ESTALE;
   {
     const std::shared_lock tree(names_.tree_mutex());
     if (const auto path = p_.nodes.child_path(parent, name)) {
+      change.will_move({{parent, name, *path}});
       const restart::Flight& flight = request.flight();
       struct stat st {};
       if (names_.removed_before(flight, *path)) {
@@ -261,7 +273,8 @@ void NamespaceOps::rmdir(Request request, InodeId parent, const char* name) {
       if (err == 0) ObserverSwitch::Use(p_.observers)->entry_changed(*path);
     }
   }
-  request.error(err);
+  if (err != 0) return request.error(err);
+  std::move(change).reply(std::move(request));
 }
 
 void NamespaceOps::rename(Request request, InodeId parent, const char* name, InodeId new_parent,
@@ -279,6 +292,8 @@ void NamespaceOps::rename(Request request, InodeId parent, const char* name, Ino
   const bool observed =
       renaming.directory || is_observed(op.file) || side_file(new_name).has_value() ||
       (op.replaces && (is_observed(op.replaced_kind) || op.replaced_kind == FileKind::directory));
+  const bool happened = renaming.happened;
+  std::vector<ChangedName> changed{{parent, name, path}, {new_parent, new_name, new_path}};
   auto perform = [this, renaming = std::move(renaming)] {
     const auto target =
         p_.hidden != nullptr ? p_.nodes.child(renaming.new_parent, renaming.new_name) : std::nullopt;
@@ -287,10 +302,11 @@ void NamespaceOps::rename(Request request, InodeId parent, const char* name, Ino
     return rename_now(renaming);
   };
   if (!observed) {
-    const int rc = perform();
-    if (const auto moved = p_.nodes.child(new_parent, new_name); rc == 0 && moved)
-      names_.detect_database(moved->id);
-    return request.error(rc);
+    TreeChange change(p_, dispatcher_, request);
+    change.will_move(std::move(changed));
+    if (const int rc = perform(); rc != 0) return request.error(rc);
+    if (const auto moved = p_.nodes.child(new_parent, new_name)) names_.detect_database(moved->id);
+    return std::move(change).reply(std::move(request));
   }
   op.path = path;
   op.database = database_of(op.file, path);
@@ -298,13 +314,13 @@ void NamespaceOps::rename(Request request, InodeId parent, const char* name, Ino
   op.own = p_.own_threads.contains(request.thread_id());
   dispatcher_.observe(
       std::move(request), op,
-      [this, parent, new_parent, perform](const ObserverSwitch::Use& observer, Request& r, const Op& o) {
-        const int rc = names_.fence().run(observer, o, perform);
-        if (rc == 0 && (o.file == FileKind::database || o.replaced_kind == FileKind::database)) {
-          p_.invalidator.post(parent);
-          p_.invalidator.post(new_parent);
-        }
-        r.error(rc);
+      [this, changed, happened, perform](const ObserverSwitch::Use& observer, Request& r, const Op& o) {
+        run_and_reply(p_, dispatcher_, *observer, r, o, happened, changed, [&] {
+          const int rc = names_.fence().run(observer, o, perform);
+          if (rc == 0 && (o.file == FileKind::database || o.replaced_kind == FileKind::database))
+            for (const ChangedName& one : changed) p_.invalidator.post(one.parent);
+          return rc;
+        });
       });
 }
 
@@ -365,37 +381,55 @@ void NamespaceOps::statfs(Request request) {
     request.statfs(st);
 }
 
-void NamespaceOps::make_entry(Request& request, const Creation& creation,
+void NamespaceOps::make_entry(Request request, const Creation& creation, TreeChange::Entry kind,
                               FunctionRef<int(const std::string&)> make) {
-  if (replay_.answer_entry_again(request)) return;
   const restart::Flight& flight = creation.flight;
+  TreeChange change(p_, dispatcher_, request);
   EntryReply reply;
+  reply.node = InodeId(flight.node());
   int err = ESTALE;
   {
     const std::shared_lock tree(names_.tree_mutex());
     if (const auto path = p_.nodes.child_path(creation.parent, creation.name)) {
-      struct stat st {};
-      const bool existed = names_.existed_before(flight, *path);
-      flight.begin(existed ? 1 : 0);
-      {
-        const CreatingAs client(creation);
-        err = make(*path);
-      }
-      const bool made_before = err == EEXIST && flight.begun_before() && !existed;
-      if (made_before) err = 0;
-      const bool made = err == 0;
-      if (err == 0) err = p_.tree.stat(*path, st);
-      if (err == 0) err = names_.take_ownership(creation, *path, st);
-      // As in NameResolver::make_node(), a failed request leaves no entry.
-      if (made && err != 0 && p_.tree.unlink(*path) != 0) (void)p_.tree.remove_directory(*path);
-      if (err == 0) ObserverSwitch::Use(p_.observers)->entry_changed(*path);
-      if (err == 0) err = names_.enter(creation.parent, creation.name, *path, st, !made_before, reply);
+      change.will_create({creation.parent, creation.name, *path}, kind);
+      err = flight.done_before() ? 0 : make_entry_now(creation, *path, make, reply);
     }
   }
-  if (err != 0)
-    request.error(err);
-  else
-    names_.answer_entry(request, reply);
+  if (err != 0) return request.error(err);
+  flight.done(0, reply.node.value());  // a hot restart during the wait must not count the lookup again
+  std::move(change).reply(std::move(request), [this, reply](Request& r, int outcome) {
+    if (outcome != 0) {
+      r.error(outcome);
+      p_.nodes.forget(reply.node, 1);
+    } else if (!replay_.answer_entry_again(r)) {
+      names_.answer_entry(r, reply);
+    }
+  });
+}
+
+// The caller holds the tree lock.
+int NamespaceOps::make_entry_now(const Creation& creation, const std::string& path,
+                                 FunctionRef<int(const std::string&)> make, EntryReply& reply) {
+  const restart::Flight& flight = creation.flight;
+  struct stat st {};
+  const bool existed = names_.existed_before(flight, path);
+  flight.begin(existed ? 1 : 0);
+  int err = 0;
+  {
+    const CreatingAs client(creation);
+    err = make(path);
+  }
+  const bool made_before = err == EEXIST && flight.begun_before() && !existed;
+  if (err != 0 && !made_before) return err;
+  err = p_.tree.stat(path, st);
+  if (err == 0) err = names_.take_ownership(creation, path, st);
+  if (err != 0) {
+    // As in NameResolver::make_node(), a failed request leaves no entry.
+    if (p_.tree.unlink(path) != 0) (void)p_.tree.remove_directory(path);
+    return err;
+  }
+  ObserverSwitch::Use(p_.observers)->entry_changed(path);
+  return names_.enter(creation.parent, creation.name, path, st, !made_before, reply);
 }
 
 // With hot restart a file that is open keeps a hidden name.
@@ -413,6 +447,7 @@ int NamespaceOps::unlink_now(InodeId parent, const std::string& name, const Remo
     if (!removal.flight.done_before() && node && node->backing_ino == removal.ino)
       p_.nodes.removed(parent, name);
     removal.flight.done(0);
+    ObserverSwitch::Use(p_.observers)->entry_changed(*path);
     return 0;
   }
   removal.flight.begin(removal.ino, static_cast<std::uint64_t>(removal.kind));
@@ -486,6 +521,8 @@ int NamespaceOps::rename_now(const Renaming& r) {
     if (!r.directory) reclassify(r, *to);
     r.flight.done(0);
     forget_rename(p_.nodes.child(r.new_parent, r.new_name));
+    ObserverSwitch::Use(p_.observers)->entry_changed(*to);
+    ObserverSwitch::Use(p_.observers)->entry_changed(*from);
     return 0;
   }
   const auto target = p_.hidden != nullptr ? p_.nodes.child(r.new_parent, r.new_name) : std::nullopt;

@@ -2,6 +2,7 @@
 
 #include "fuse/ops/dispatcher.h"
 #include "fuse/ops/request_replay.h"
+#include "fuse/ops/tree_change.h"
 
 namespace sluice::fuse {
 
@@ -32,9 +33,12 @@ class NamespaceOps {
   struct Renaming;
 
   void answer_lookup(Request& request, InodeId parent, std::string_view name);
-  void make_entry(Request& request, const Creation& creation, FunctionRef<int(const std::string&)> make);
+  void make_entry(Request request, const Creation& creation, TreeChange::Entry kind,
+                  FunctionRef<int(const std::string&)> make);
+  int make_entry_now(const Creation& creation, const std::string& path,
+                     FunctionRef<int(const std::string&)> make, EntryReply& reply);
   void observe_unlink(Request request, InodeId parent, std::string_view name, const std::string& path,
-                      FileKind kind, const std::function<int()>& perform);
+                      const Removal& removal, const std::function<int()>& perform);
   int unlink_now(InodeId parent, const std::string& name, const Removal& removal);
   int describe_rename(const Request& caller, Renaming& r, Op& op, std::string& path, std::string& new_path);
   int rename_now(const Renaming& r);

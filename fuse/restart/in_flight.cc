@@ -11,6 +11,12 @@ constexpr std::uint32_t kStaleAfter = 4;
 
 }  // namespace
 
+void Flight::require_quorum() const {
+  if (record_ == nullptr) return;
+  record_->needs_quorum = 1;
+  in_order();
+}
+
 void Flight::begin(std::uint64_t before0, std::uint64_t before1) const {
   if (record_ == nullptr) return;
   record_->before[0] = before0;
@@ -81,6 +87,7 @@ std::optional<Flight> InFlight::take(std::uint64_t unique, std::uint32_t opcode)
   record.opcode = opcode;
   record.phase.store(Phase::taken, std::memory_order_relaxed);
   record.deaths = 0;
+  record.needs_quorum = 0;
   record.generation = generation;
   record.result = 0;
   record.node = 0;

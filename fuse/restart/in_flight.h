@@ -29,13 +29,18 @@ class Flight {
   /// True if a previous process died between done() and the reply.
   bool done_before() const { return record_ != nullptr && earlier_ == Phase::done; }
   std::uint64_t before(unsigned i) const { return record_ != nullptr ? record_->before[i] : 0; }
-  int result() const { return record_ != nullptr ? static_cast<int>(record_->result) : 0; }
+  int result() const { return record_ != nullptr ? record_->result : 0; }
   std::uint64_t node() const { return record_ != nullptr ? record_->node : 0; }
   /// The FUSE request id, or 0 without a record.
   std::uint64_t unique() const {
     return record_ != nullptr ? record_->unique.load(std::memory_order_relaxed) : 0;
   }
 
+  /// True if this or a previous process has called require_quorum().
+  bool needs_quorum() const { return record_ != nullptr && record_->needs_quorum != 0; }
+
+  /// Call before a change that may succeed only once a quorum has it.
+  void require_quorum() const;
   /// Call immediately before the change.
   void begin(std::uint64_t before0 = 0, std::uint64_t before1 = 0) const;
   /// Call after the change and its bookkeeping.

@@ -69,11 +69,12 @@ struct RequestRecord {
   std::atomic<std::uint64_t> unique;  ///< 0: free. Stored last
   std::uint32_t opcode;
   std::atomic<Phase> phase;
-  std::uint32_t deaths;      ///< processes that crashed while they served it
-  std::uint32_t generation;  ///< of the last process that served it
-  std::int64_t result;       ///< 0 or errno
-  std::uint64_t node;        ///< node id for the reply
-  std::uint64_t before[2];   ///< operation-specific state from before the change
+  std::uint32_t deaths;        ///< processes that crashed while they served it
+  std::uint32_t generation;    ///< of the last process that served it
+  std::int32_t result;         ///< 0 or errno
+  std::uint32_t needs_quorum;  ///< 1 if it may succeed only once a quorum has its change
+  std::uint64_t node;          ///< node id for the reply
+  std::uint64_t before[2];     ///< operation-specific state from before the change
 };
 static_assert(sizeof(RequestRecord) == 56);
 

@@ -17,15 +17,13 @@ Result<void> ManifestFeed::apply(ByteView encoded, Epoch epoch) {
   if (!update.complete && file->manifest().empty())
     return make_error(Errc::corrupt, "the first manifest update is not complete");
   if (accept_ == Accept::newer && update.version <= file->manifest().version()) return {};
-  TRY(context_.replica.apply_manifest(update, epoch));
-  sync_later(*file);
-  return {};
+  return context_.replica.apply_manifest(update, epoch);
 }
 
-void ManifestFeed::sync_later(storage::ManifestFile& file) {
-  if (unsynced_++ != 0) return;
-  context_.tasks.post(context_.pool, [this, &file] {
-    for (unsigned covered = unsynced_; covered != 0; covered = (unsynced_ -= covered)) file.sync();
+void ManifestFeed::sync(Done done) {
+  context_.tasks.post(syncs_, [this, done = std::move(done)] {
+    storage::ManifestFile* const file = context_.replica.manifest_file();
+    loop_.post([done, synced = file != nullptr ? file->sync() : Result<void>()] { done(synced); });
   });
 }
 

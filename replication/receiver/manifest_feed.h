@@ -1,8 +1,6 @@
 // Decodes and applies manifest updates on one thread, in order, even across connections.
 #pragma once
 
-#include <atomic>
-
 #include "base/async.h"
 #include "replication/receiver/database_feed.h"
 
@@ -20,19 +18,20 @@ class ManifestFeed {
   ManifestFeed(FeedContext& context, EventLoop& loop, Accept accept)
       : context_(context), loop_(loop), accept_(accept) {}
 
-  /// Calls `done` on the loop once the update is visible, unless the task group is closed. A sync follows in
-  /// the background. Errc::corrupt, Errc::stale_epoch.
+  /// Calls `done` on the loop once the update is visible, unless the task group is closed. Errc::corrupt,
+  /// Errc::stale_epoch.
   void push(Bytes encoded, Epoch epoch, Done done);
+  /// Makes the visible updates durable, and calls `done` likewise.
+  void sync(Done done);
 
  private:
   Result<void> apply(ByteView encoded, Epoch epoch);
-  void sync_later(storage::ManifestFile& file);
 
   FeedContext& context_;
   EventLoop& loop_;
   const Accept accept_;
-  std::atomic<unsigned> unsynced_{0};  ///< updates; a sync task runs while there are any
   ThreadPool queue_{"manifest", 1};
+  ThreadPool syncs_{"manifest-sync", 1};  ///< not the disk pool, which can wait for a forwarded request
 };
 
 }  // namespace sluice::replication

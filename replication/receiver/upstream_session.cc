@@ -235,12 +235,27 @@ void UpstreamSession::handle_manifest(const ManifestPart& part, ByteView payload
     if (applied.has_error()) {
       const bool stale = applied.error().code == Errc::stale_epoch;
       (*self)->refuse(stale ? WireError::stale_epoch : WireError::protocol, applied.error());
-    } else if (!(*self)->ended_) {
-      connection->send(ManifestAck{});
+    } else {
+      (*self)->acknowledge_manifests(1);
     }
     connection->resume();
   };
   owner_.manifest_feed().push(std::exchange(manifest_parts_, {}), origin_.primary_epoch, done);
+}
+
+// I5: the primary counts these acknowledgements towards a quorum. After a failed sync, heartbeat() retries.
+void UpstreamSession::acknowledge_manifests(std::uint64_t updates) {
+  const auto done = [weak = std::weak_ptr<UpstreamSession*>(self_), updates](const Result<void>& synced) {
+    const auto self = weak.lock();
+    if (!self) return;
+    UpstreamSession& session = **self;
+    if (synced.has_error()) {
+      session.unsynced_manifests_ += updates;
+      return;
+    }
+    for (std::uint64_t i = 0; i < updates && !session.ended_; ++i) session.connection_->send(ManifestAck{});
+  };
+  owner_.manifest_feed().sync(done);
 }
 
 // The connection pauses, so that the node stores no data of an epoch that its lineage lacks.
@@ -555,6 +570,7 @@ void UpstreamSession::heartbeat() {
       return refuse(WireError::stale_epoch, valid.error());
   }
   if (welcomed_) send_heartbeat();
+  if (unsynced_manifests_ != 0) acknowledge_manifests(std::exchange(unsynced_manifests_, 0));
   adopt_if_due();
   heartbeat_timer_.start(std::chrono::milliseconds(options_.heartbeat_ms), [this] { heartbeat(); });
   resume_if_due();  // a restart of a feed frees memory without a notification

@@ -107,6 +107,7 @@ class UpstreamSession : public Connection::Handler {
   void handle_unknown(const DatabaseUnknown& unknown);
   void handle_content(Frame& frame);
   void handle_manifest(const ManifestPart& part, ByteView payload);
+  void acknowledge_manifests(std::uint64_t updates);
   Link& link(const std::string& name);
   void resume_if_due();
   void clear_target(Link& link);
@@ -161,8 +162,9 @@ class UpstreamSession : public Connection::Handler {
   std::size_t unsynced_ = 0;  // links with `target` set
   std::unordered_set<DatabaseFeed*> sync_due_;
   WatermarkTracker watermarks_;
-  Bytes lineage_parts_;   // of the lineage that is arriving
-  Bytes manifest_parts_;  // of the update that is arriving
+  Bytes lineage_parts_;                   // of the lineage that is arriving
+  std::uint64_t unsynced_manifests_ = 0;  // applied updates whose sync has failed
+  Bytes manifest_parts_;                  // of the update that is arriving
   /// Callbacks hold it weakly, because they can outlive the session.
   const std::shared_ptr<UpstreamSession*> self_ = std::make_shared<UpstreamSession*>(this);
   Timer sync_timer_;

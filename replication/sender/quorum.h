@@ -1,4 +1,4 @@
-// Tracks each member's durable positions and blocks commits until a quorum has them (decision 0010).
+// Tracks each member's durable positions and blocks changes until a quorum has them (decision 0010).
 #pragma once
 
 #include <atomic>
@@ -8,6 +8,7 @@
 #include <unordered_map>
 #include <vector>
 
+#include "base/function_ref.h"
 #include "base/mutex.h"
 #include "storage/quorum_waiter.h"
 
@@ -40,36 +41,62 @@ class Quorum final : public storage::QuorumWaiter {
 
   /// Records that `member` has synced `database` up to `txid` of this primary's history.
   void record(NodeId member, const std::string& database, Txid txid) EXCLUDES(mutex_);
+  /// Records that `member` has synced the manifest up to `end`.
+  void record_manifest(NodeId member, storage::Manifest::Cursor end) EXCLUDES(mutex_);
+  /// Records that `member` has received more of `database`, which extends wait_for_database().
+  void note_progress(NodeId member, const std::string& database) EXCLUDES(mutex_);
   /// Drops a disconnected member's acknowledgements. Commits that already reached a quorum are unaffected.
   void forget(NodeId member) EXCLUDES(mutex_);
 
-  bool needs_quorum(std::string_view database) const override { return options_.needed(database) > 1; }
+  unsigned needed(std::string_view path) const override { return options_.needed(path); }
   Duration timeout() const override { return options_.timeout; }
   Result<void> wait(const std::string& database, Txid txid, MonotonicTime deadline) override EXCLUDES(mutex_);
+  Result<void> wait_for_database(const std::string& database, Txid txid, unsigned copies) override
+      EXCLUDES(mutex_);
+  Result<void> wait_for_manifest(storage::Manifest::Cursor end, unsigned copies) override EXCLUDES(mutex_);
+  bool are_tree_changes_cancelled() const override { return is_cancelled(Change::tree); }
 
-  /// The number of commits currently waiting.
+  /// The number of commits and changes of the tree that are waiting.
   std::size_t waiting() const { return waiting_.load(std::memory_order_relaxed); }
-  /// Makes current and future waits fail with Errc::cancelled.
-  void stop() EXCLUDES(mutex_);
+  /// Makes current and future waits for changes of the tree fail with Errc::cancelled.
+  void cancel_tree_changes() EXCLUDES(mutex_) { advance_to(State::commits_only); }
+  /// Does the same for all waits.
+  void stop() EXCLUDES(mutex_) { advance_to(State::stopped); }
 
  private:
+  using Position = std::uint64_t;  ///< a TXID, or a cursor of the manifest
+  enum class State { running, commits_only, stopped };
+  enum class Change { commit, tree };
   struct Waiter {
-    Txid txid;
-    CondVar woken;
+    Change change;
+    Position position;
+    unsigned copies;
+    MonotonicTime deadline;
+    CondVar woken{};
   };
+  /// Of one database, or of the manifest.
   struct Holdings {
-    std::map<NodeId, Txid> members;
-    Txid held;  ///< highest TXID that has reached a quorum; never decreases
+    std::map<NodeId, Position> members;
+    std::vector<Position> held;  ///< [i]: the highest position that i + 1 members have had; never decreases
     std::vector<Waiter*> waiters;
+
+    bool satisfies(const Waiter& waiter) const;
   };
 
-  void count(const std::string& database, Holdings& holdings) REQUIRES(mutex_);
+  void count(Holdings& holdings) REQUIRES(mutex_);
+  /// `what` names the change in the error.
+  Result<void> block(Holdings& holdings, Waiter& waiter, FunctionRef<std::string()> what) REQUIRES(mutex_);
+  bool is_cancelled(Change change) const {
+    return state_ >= (change == Change::tree ? State::commits_only : State::stopped);
+  }
+  void advance_to(State state) EXCLUDES(mutex_);
 
   const QuorumOptions options_;
   std::atomic<std::size_t> waiting_{0};
   Mutex mutex_;
-  std::unordered_map<std::string, Holdings> databases_ GUARDED_BY(mutex_);
-  bool stopped_ GUARDED_BY(mutex_) = false;
+  std::unordered_map<std::string, Holdings> databases_ GUARDED_BY(mutex_);  ///< entries are never erased
+  Holdings manifest_ GUARDED_BY(mutex_);
+  std::atomic<State> state_{State::running};  ///< changes under mutex_
 };
 
 }  // namespace sluice::replication

@@ -137,10 +137,7 @@ void ReplicaSession::on_frame(Frame& frame) {
     }
   } else if (phase_ == Phase::streaming) {
     if (auto* ack = std::get_if<Ack>(&message)) return handle_ack(*ack);
-    if (std::holds_alternative<ManifestAck>(message)) {
-      const Result<void> accepted = sender_->acknowledge_manifest();
-      return accepted.has_error() ? refuse(WireError::protocol, accepted.error().message) : void();
-    }
+    if (std::holds_alternative<ManifestAck>(message)) return handle_manifest_ack();
     if (is_forwarding_frame(message)) return handle_forwarding(frame);
     if (auto* summary = std::get_if<Summary>(&message))
       return sender_->summary_arrived(*summary, frame.payload);
@@ -425,12 +422,13 @@ std::optional<Backlog> ReplicaSession::backlog(const Databases& databases,
     if (names.size() > kMaxNames) break;
   }
   std::string missing = names.empty() ? "" : fmt::format("the last commits of {}", fmt::join(names, ", "));
-  if (missing.empty() && sender_->manifest_applied() < manifest_end.value_or(context_.store.manifest().end()))
+  if (missing.empty() && sender_->manifest_held() < manifest_end.value_or(context_.store.manifest().end()))
     missing = "changes of owners, modes, directories or links";
   return Backlog{node_id_, hello_.url, std::move(missing), sender_->progress()};
 }
 
 void ReplicaSession::handle_ack(const Ack& ack) {
+  const std::uint64_t progress = sender_->progress();
   const auto accepted = sender_->acknowledge(ack);
   if (accepted.has_error()) return refuse(WireError::protocol, accepted.error().message);
   if (!*accepted) return;
@@ -443,14 +441,24 @@ void ReplicaSession::handle_ack(const Ack& ack) {
     database.durable = ack.durable;
     database.applied = ack.applied;
   }
-  if (adopted_) count_towards_quorum(*name);
+  Quorum* const quorum = counting_quorum();
+  if (quorum == nullptr) return;
+  if (sender_->progress() != progress) quorum->note_progress(node_id_, *name);
+  quorum->record(node_id_, *name, sender_->held(*name));
 }
 
-void ReplicaSession::count_towards_quorum(const std::string& name) {
-  CHECK(is_member());          // I16
-  CHECK(adopted_ && !moved_);  // I7: it has the epoch's starting content, and is no clone
-  if (context_.options.quorum != nullptr)
-    context_.options.quorum->record(node_id_, name, sender_->held(name));
+void ReplicaSession::handle_manifest_ack() {
+  const Result<void> accepted = sender_->acknowledge_manifest();
+  if (accepted.has_error()) return refuse(WireError::protocol, accepted.error().message);
+  if (Quorum* const quorum = counting_quorum()) quorum->record_manifest(node_id_, sender_->manifest_held());
+}
+
+// Returns nullptr unless this replica's acknowledgements count towards a quorum.
+Quorum* ReplicaSession::counting_quorum() const {
+  if (!adopted_) return nullptr;  // I7: it must have the epoch's starting content
+  CHECK(is_member());             // I16
+  CHECK(!moved_);                 // I7: it is no clone
+  return context_.options.quorum;
 }
 
 void ReplicaSession::handle_forwarding(const Frame& frame) {
@@ -544,7 +552,10 @@ void ReplicaSession::handle_heartbeat(const Heartbeat& heartbeat) {
   }
   adopted_ = true;
   LOG_INFO("replica {} caught up to the start of epoch {}", name_, heartbeat.adopted);
-  for (const std::string& name : names) count_towards_quorum(name);
+  Quorum* const quorum = counting_quorum();
+  if (quorum == nullptr) return;
+  for (const std::string& name : names) quorum->record(node_id_, name, sender_->held(name));
+  quorum->record_manifest(node_id_, sender_->manifest_held());
 }
 
 // Does nothing if the replica has received the current epoch on this connection.

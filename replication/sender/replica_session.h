@@ -95,7 +95,8 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   Epoch epoch() const;
   Result<void> check_cycle(const Upstream& upstream, NodeId replica) const;
   void handle_ack(const Ack& ack);
-  void count_towards_quorum(const std::string& name);
+  void handle_manifest_ack();
+  Quorum* counting_quorum() const;
   void handle_forwarding(const Frame& frame);
   std::optional<std::string> why_read_only(const std::string& name) const;
   void handle_heartbeat(const Heartbeat& heartbeat);

@@ -74,7 +74,7 @@ void StreamSender::manifest_changed() {
 void StreamSender::send_manifest() {
   auto update = context_.store.manifest().read(manifest_sent_);
   if (!update) return;
-  if (!manifest_filter_.apply(filter_, *update)) return advance_manifest_applied();
+  if (!manifest_filter_.apply(filter_, *update)) return advance_manifest_held();
   const Bytes encoded = storage::encode_manifest_update(*update);
   auto frames = std::make_shared<Bytes>();
   for (ByteView rest = encoded; !rest.empty();) {
@@ -83,7 +83,7 @@ void StreamSender::send_manifest() {
     append_frame(*frames, ManifestPart{rest.empty()}, part);
   }
   ++unacknowledged_manifests_;
-  advance_manifest_applied();
+  advance_manifest_held();
   connection_.send(std::move(frames));
 }
 
@@ -610,9 +610,9 @@ bool StreamSender::has_synced(const storage::Database& database) const {
 }
 
 // Tracks one update at a time, so that a replica that never acknowledges costs no memory.
-void StreamSender::advance_manifest_applied() {
+void StreamSender::advance_manifest_held() {
   if (awaited_manifests_ != 0) return;
-  manifest_applied_ = unacknowledged_manifests_ == 0 ? manifest_sent_ : manifest_awaited_;
+  manifest_held_ = unacknowledged_manifests_ == 0 ? manifest_sent_ : manifest_awaited_;
   manifest_awaited_ = manifest_sent_;
   awaited_manifests_ = unacknowledged_manifests_;
 }
@@ -623,7 +623,7 @@ Result<void> StreamSender::acknowledge_manifest() {
   CHECK(awaited_manifests_ != 0);
   --unacknowledged_manifests_;
   --awaited_manifests_;
-  advance_manifest_applied();
+  advance_manifest_held();
   return {};
 }
 

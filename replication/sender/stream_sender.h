@@ -100,8 +100,8 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   std::uint64_t behind_ms() const;
   /// True if the replica has synced every durable change set of `database`.
   bool has_synced(const storage::Database& database) const;
-  /// The replica has applied the manifest at least up to here.
-  storage::Manifest::Cursor manifest_applied() const { return manifest_applied_; }
+  /// The replica has synced the manifest at least up to here.
+  storage::Manifest::Cursor manifest_held() const { return manifest_held_; }
   /// Errc::protocol if no update is unacknowledged.
   Result<void> acknowledge_manifest();
   /// See Backlog::progress.
@@ -173,7 +173,7 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   };
 
   void send_manifest();
-  void advance_manifest_applied();
+  void advance_manifest_held();
   void send_content(Buffer frames);
   void drop(std::uint32_t id);
   Stream* find(const std::shared_ptr<Tracked>& tracked);
@@ -232,8 +232,8 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   bool cancelled_ = false;
   storage::Manifest::Cursor manifest_sent_ = 0;
   std::uint64_t unacknowledged_manifests_ = 0;
-  storage::Manifest::Cursor manifest_applied_ = 0;
-  storage::Manifest::Cursor manifest_awaited_ = 0;  // applied after awaited_manifests_ more acknowledgements
+  storage::Manifest::Cursor manifest_held_ = 0;
+  storage::Manifest::Cursor manifest_awaited_ = 0;  // held after awaited_manifests_ more acknowledgements
   std::uint64_t awaited_manifests_ = 0;
   std::uint64_t progress_ = 0;
   DatabaseFilter filter_;

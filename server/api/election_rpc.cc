@@ -47,7 +47,7 @@ cluster::Promise report_positions(storage::Store& store) {
   promise.adopted = numbers.adopted;
   promise.counter = numbers.counter;
   promise.lineage = *store.epochs().lineage();
-  store.manifest_file().sync();
+  (void)store.manifest_file().sync();
   promise.manifest = store.manifest().version();
   for (const auto& database : store.list()) {
     const cluster::Holding holding = holding_of(*database);

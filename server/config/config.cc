@@ -343,13 +343,13 @@ const std::vector<ConfigKey>& node_keys() {
        "reject",
        set_replica_writes},
       {"sync", "--sync", "async|quorum|N",
-       "number of nodes, including the primary, that must have a commit on disk before it succeeds: async "
-       "(default) is 1, quorum is a majority",
+       "number of nodes, including the primary, that must have a commit on disk before it succeeds, and "
+       "likewise a change of a name, owner or mode: async (default) is 1, quorum is a majority",
        set_sync},
       {"sync-members", "--sync-members", "N",
        "number of data nodes, including the primary; required for quorum", set_sync_members},
       {"sync-timeout", "--sync-timeout", "DURATION",
-       "fail commits that are not acknowledged within this time (default 5s)",
+       "fail commits and changes that are not acknowledged within this time (default 5s)",
        [](Config& c, const std::string& v) { return set_duration(c.sync.timeout_ms, v); }},
       {"sync-databases", "--sync-databases", "PATTERN=MODE,…",
        "sync mode by database name; the first matching pattern applies", set_sync_databases},

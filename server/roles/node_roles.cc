@@ -200,6 +200,7 @@ void NodeRoles::stop_writes(MonotonicTime deadline) {
     const MonotonicTime began = system_clock().now();
     role->end_forwarding([&] { return began + (stop_by_.load() - kForce - began) / 2; });
     mount_->hold_back_writers(true, stop_by_.load() - kForce);
+    role->cancel_tree_changes();  // a waiting change locks its directory, where hold_all() opens files
     (void)hold_all(false);
     // A copy gets the same time to end as a transaction.
     while (role->capture().has_open_copy() && system_clock().now() + kSlice + kForce < stop_by_.load())

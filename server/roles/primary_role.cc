@@ -69,6 +69,7 @@ void PrimaryRole::end_forwarding(FunctionRef<MonotonicTime()> deadline) {
 void PrimaryRole::release_mount() {
   const MonotonicTime deadline = deadline_in(std::chrono::seconds(1));
   end_forwarding([deadline] { return deadline; });
+  cancel_tree_changes();
   forwarding_->stop();
   capture_->release_mount();
 }
@@ -102,7 +103,7 @@ std::set<std::string> PrimaryRole::hand_over(const std::set<std::string>& in_use
   forwarding_->stop();
   std::set<std::string> unclean = capture_->hand_over(in_use);
   parts_.store_observer.set_recorder(nullptr);
-  parts_.store.manifest_file().sync();
+  (void)parts_.store.manifest_file().sync();
   publisher_->stop();
   return unclean;
 }

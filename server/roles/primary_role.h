@@ -32,6 +32,10 @@ class PrimaryRole final : public ServingRole {
   void start_forwarding(storage::MountAccess& access) { forwarding_->start(access); }
   /// Takes the write tokens back. Their holders can finish their transactions until `deadline`.
   void end_forwarding(FunctionRef<MonotonicTime()> deadline);
+  /// Fails all current and future changes of the tree that wait for a quorum.
+  void cancel_tree_changes() {
+    if (quorum_) quorum_->cancel_tree_changes();
+  }
   /// Fails all current and future commits that wait for a quorum.
   void refuse_waiting() {
     if (quorum_) quorum_->stop();

@@ -35,9 +35,11 @@ void ManifestFile::save() {
   note(write_changes());
 }
 
-void ManifestFile::sync() {
+Result<void> ManifestFile::sync() {
   MutexLock lock(mutex_);
-  note(sync_changes());
+  Result<void> synced = sync_changes();
+  note(synced);
+  return synced;
 }
 
 Result<void> ManifestFile::write_changes() {

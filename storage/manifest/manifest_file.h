@@ -17,8 +17,8 @@ class ManifestFile {
   /// Writes the unsaved changes, so that they survive the process. The primary can always supply the
   /// manifest again, so a failure is only logged, and the next call rewrites the file.
   void save() EXCLUDES(mutex_);
-  /// Like save(), but durable. Does no I/O if nothing has changed.
-  void sync() EXCLUDES(mutex_);
+  /// Like save(), but durable, and also returns the failure. Does no I/O if nothing has changed.
+  Result<void> sync() EXCLUDES(mutex_);
 
  private:
   enum class State { synced, unsynced, failed };

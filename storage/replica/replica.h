@@ -30,7 +30,8 @@ class ReplicaListener {
   virtual ~ReplicaListener() = default;
   /// Readers of `name` can see a new position. Must not block.
   virtual void on_applied(const std::string& /*name*/) {}
-  /// The commit of a local client has been logged, applied or abandoned. Must not block.
+  /// A deletion has been logged, or the commit of a local client has been logged, applied or abandoned. Must
+  /// not block.
   virtual void on_progress(const std::string& /*name*/) {}
   /// The first change set of `name` is logged. Returns when its file may be created.
   virtual void before_creating(const std::string& /*name*/) {}

@@ -268,7 +268,7 @@ Result<void> LiveReplicaDatabase::apply_incoming() {
 
 Result<Txid> LiveReplicaDatabase::sync() {
   TRY(database_->sync());
-  context_.store.manifest_file().sync();  // an acknowledged database must keep its owner and mode
+  (void)context_.store.manifest_file().sync();  // an acknowledged database must keep its owner and mode
   return health_.failed() ? Txid(0) : database_->log().sendable();
 }
 

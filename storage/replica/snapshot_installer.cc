@@ -80,6 +80,9 @@ Result<void> SnapshotInstaller::delete_by_incoming() {
 Result<void> SnapshotInstaller::finish_deletion() {
   const auto remove = [&]() -> Result<void> {
     TRY(database_.sync());
+    // A client's forwarded unlink may be waiting for this node's acknowledgement. It holds the inode lock,
+    // which can block a running checkpoint and thereby the following steps.
+    context_.options.listener->on_progress(name_);
     TRY(remove_files());
     return checkpointer_.record_position();
   };

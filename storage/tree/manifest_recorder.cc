@@ -65,7 +65,7 @@ void ManifestRecorder::record_database(const Database& database) const {
 }
 
 void ManifestRecorder::sync() const {
-  store_.manifest_file().sync();
+  (void)store_.manifest_file().sync();
 }
 
 void ManifestRecorder::record(std::string path, Depth depth) const {

@@ -18,7 +18,7 @@ class Members final : public storage::QuorumWaiter {
  public:
   enum class Answer { yes, no, later };
 
-  bool needs_quorum(std::string_view database) const override { return database != "free.db"; }
+  unsigned needed(std::string_view path) const override { return path == "free.db" ? 1 : 2; }
   Duration timeout() const override { return 60s; }
   Result<void> wait(const std::string& database, Txid txid, MonotonicTime deadline) override {
     MutexLock lock(mutex_);
@@ -32,6 +32,10 @@ class Members final : public storage::QuorumWaiter {
                : Result<void>(make_error(answer_ == Answer::no ? Errc::unavailable : Errc::deadline,
                                          "the test says no"));
   }
+  // tests/integration/cluster/tree_quorum_test.py covers the changes of the tree.
+  Result<void> wait_for_database(const std::string&, Txid, unsigned) override { return {}; }
+  Result<void> wait_for_manifest(storage::Manifest::Cursor, unsigned) override { return {}; }
+  bool are_tree_changes_cancelled() const override { return false; }
 
   void say(Answer answer) {
     MutexLock lock(mutex_);

@@ -333,13 +333,10 @@ class FirstCommit(FileSetCase):
             shutil.copyfile(self.create(self.outside(f"{number}.db")), self.primary.path(f"{number}.db"))
             self.expect(f"{number}.db", 0)
 
-    def test_write_only_copies_and_renames_do_not_wait(self):
-        for name in ("copied", "moved.part"):
-            shutil.copyfile(self.create(self.outside(name)), self.primary.path(name))
-        os.rename(self.primary.path("moved.part"), self.primary.path("moved"))
+    def test_write_only_copies_do_not_wait(self):
+        shutil.copyfile(self.create(self.outside("copied")), self.primary.path("copied"))
         self.replica.start()
-        for name in ("copied", "moved"):
-            self.expect(name, 0)
+        self.expect("copied", 0)
 
 
 class HotRestart(FileSetCase):

@@ -93,6 +93,54 @@ TEST(Quorum, WakesOnlyWaitersWhoseCommitReachedQuorum) {
   EXPECT_EQ(done, 8);
 }
 
+TEST(Quorum, TreeChangesChooseTheirNumberOfCopies) {
+  QuorumOptions options = needing(1);
+  options.timeout = 0ms;
+  Quorum quorum(std::move(options));
+  quorum.record(kFirst, "a.db", Txid(5));
+  quorum.record(kSecond, "a.db", Txid(4));
+  quorum.record_manifest(kFirst, 7);
+  EXPECT_TRUE(quorum.wait_for_database("a.db", Txid(5), 2).has_value());
+  EXPECT_TRUE(quorum.wait_for_database("a.db", Txid(4), 3).has_value());
+  EXPECT_EQ(quorum.wait_for_database("a.db", Txid(5), 3).error().code, Errc::deadline);
+  EXPECT_TRUE(quorum.wait_for_manifest(7, 2).has_value());
+  EXPECT_EQ(quorum.wait_for_manifest(8, 2).error().code, Errc::deadline);
+  quorum.forget(kFirst);
+  quorum.record_manifest(kSecond, 7);
+  EXPECT_EQ(quorum.wait_for_manifest(7, 3).error().code, Errc::deadline);
+}
+
+TEST(Quorum, MemberThatHasThePositionDoesNotExtendTheWait) {
+  QuorumOptions options = needing(3);
+  options.timeout = 200ms;
+  Quorum quorum(std::move(options));
+  quorum.record(kFirst, "a.db", Txid(5));
+  std::atomic<bool> ended{false};
+  std::thread waiting([&] {
+    EXPECT_EQ(quorum.wait_for_database("a.db", Txid(5), 3).error().code, Errc::deadline);
+    ended = true;
+  });
+  for (const MonotonicTime limit = in(kLong); !ended && monotonic_now() < limit;) {
+    quorum.note_progress(kFirst, "a.db");
+    std::this_thread::sleep_for(1ms);
+  }
+  EXPECT_TRUE(ended);
+  waiting.join();
+}
+
+TEST(Quorum, CancellingTreeChangesSparesCommits) {
+  QuorumOptions options = needing(2);
+  options.timeout = kLong;
+  Quorum quorum(std::move(options));
+  std::thread commit([&] { EXPECT_TRUE(quorum.wait("a.db", Txid(1), in(kLong)).has_value()); });
+  std::thread change([&] { EXPECT_EQ(quorum.wait_for_manifest(1, 2).error().code, Errc::cancelled); });
+  while (quorum.waiting() < 2) std::this_thread::yield();
+  quorum.cancel_tree_changes();
+  change.join();
+  quorum.record(kFirst, "a.db", Txid(1));
+  commit.join();
+}
+
 TEST(Quorum, StoppingEndsEveryWait) {
   Quorum quorum(needing(2));
   std::thread waiting(
