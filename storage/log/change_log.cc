@@ -1,5 +1,6 @@
 #include "storage/log/change_log.h"
 
+#include <algorithm>
 #include <utility>
 
 #include "storage/log/change_log_reader.h"
@@ -69,7 +70,7 @@ Txid ChangeLog::released() const {
 
 void ChangeLog::hold(Txid first) {
   MutexLock lock(impl_->set->mutex);
-  if (!impl_->set->held) impl_->set->held = first;
+  if (!impl_->set->held) impl_->set->held = std::max(first, Txid(1));
 }
 
 bool ChangeLog::release_hold() {
