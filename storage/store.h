@@ -11,10 +11,10 @@
 #include "base/mutex.h"
 #include "base/name_locks.h"
 #include "storage/database.h"
-#include "storage/database_name.h"
 #include "storage/epoch_store.h"
 #include "storage/marker_store.h"
 #include "storage/suspected_databases.h"
+#include "storage/types/database_name.h"
 #include "storage/unreplicated.h"
 
 namespace sluice::storage {

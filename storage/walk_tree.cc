@@ -2,7 +2,7 @@
 
 #include <cerrno>
 
-#include "storage/database_name.h"
+#include "storage/types/database_name.h"
 
 namespace sluice::storage {
 

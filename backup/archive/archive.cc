@@ -5,7 +5,7 @@
 #include "backup/store/location.h"
 #include "base/parallel.h"
 #include "net/url/url.h"
-#include "storage/database_name.h"
+#include "storage/types/database_name.h"
 
 namespace sluice::backup {
 namespace {

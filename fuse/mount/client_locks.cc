@@ -7,6 +7,8 @@
 #include <utility>
 
 #include "fuse/files/shown_inode.h"
+#include "fuse/ops/own_directory.h"
+#include "storage/types/ids.h"
 
 namespace sluice::fuse {
 
@@ -27,6 +29,10 @@ void ClientLocks::mark_database(const std::string& name) {
 
 Result<UniqueFd> ClientLocks::open_root() {
   p_.entries.await_earlier();
+  return open_mount_point();
+}
+
+Result<UniqueFd> ClientLocks::open_mount_point() const {
   // Open the root for each call, because a cached descriptor would keep the mount busy. Check the device so
   // that files are never created in the underlying directory after an external unmount.
   UniqueFd root(::open(mountpoint_.c_str(), O_PATH | O_DIRECTORY | O_CLOEXEC));
@@ -45,6 +51,20 @@ Result<UniqueFd> ClientLocks::open(const std::string& path, int flags, unsigned 
   if (const int err = confined::open_regular({root.get(), path}, flags, mode, fd))
     return errno_error("open " + path + " through the mount", err);
   return fd;
+}
+
+// Each lookup has a name of its own, so that the kernel cannot answer it with another thread's file. Any
+// failure, such as a real file with the directory's name, leaves the ordinary way.
+Result<UniqueFd> ClientLocks::open_directly(const std::string& path, int flags) {
+  if (!serves_locks()) return open(path, flags, 0);  // no request waits for replication
+  {
+    TRY_ASSIGN(const UniqueFd root, open_mount_point());
+    const OwnThreads::Scope own(p_.own_threads, path);
+    const std::string alias = fmt::format("{}/{}", OwnDirectory::kName, random_u64());
+    UniqueFd fd;
+    if (confined::open_regular({root.get(), alias}, flags, 0, fd) == 0) return fd;
+  }
+  return open(path, flags, 0);
 }
 
 Result<UniqueFd> ClientLocks::open_backing(const std::string& path, int flags, unsigned mode) {

@@ -21,6 +21,7 @@ class ClientLocks : public storage::MountAccess {
   Result<UniqueFd> open_root() override;
   bool serves_locks() const override { return p_.serves_locks; }
   Result<UniqueFd> open(const std::string& path, int flags, unsigned mode) override;
+  Result<UniqueFd> open_directly(const std::string& path, int flags) override;
   Result<UniqueFd> open_backing(const std::string& path, int flags, unsigned mode) override;
   Result<void> truncate(int mount_fd, std::uint64_t size) override;
   void invalidate(const std::string& path, std::uint64_t offset, std::uint64_t length) override;
@@ -40,6 +41,8 @@ class ClientLocks : public storage::MountAccess {
   DescriptorStore* descriptors() override { return descriptors_; }
 
  private:
+  Result<UniqueFd> open_mount_point() const;
+
   const OperationParts& p_;
   ConnectionFence& fence_;
   std::string mountpoint_;

@@ -41,6 +41,7 @@ struct Handlers {
 
   static void lookup(fuse_req_t req, fuse_ino_t parent, const char* name) {
     call(req, [&](Operations& ops, Request r) {
+      if (ops.own_directory.lookup(r, InodeId(parent), name)) return;
       if (ops.history.owns(InodeId(parent), name))
         return ops.history.lookup(std::move(r), InodeId(parent), name);
       ops.names.lookup(std::move(r), InodeId(parent), name);
@@ -60,6 +61,7 @@ struct Handlers {
   }
   static void getattr(fuse_req_t req, fuse_ino_t ino, fuse_file_info* info) {
     call(req, [&](Operations& ops, Request r) {
+      if (InodeId(ino) == OwnDirectory::kNode) return OwnDirectory::getattr(r);
       if (HistoryOps::owns(InodeId(ino))) return ops.history.getattr(std::move(r), InodeId(ino));
       ops.files.getattr(std::move(r), InodeId(ino), info != nullptr);
     });

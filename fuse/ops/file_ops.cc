@@ -90,7 +90,7 @@ void FileOps::create(Request request, InodeId parent, const char* name, mode_t m
         if (err == 0) err = open_nodes_.create_node(creation, entry, state);
         if (err != 0) return r.error(err);
         const HandleId handle = add_handle(observer, r, entry.node, o);
-        if (r.create(entry, open_nodes_.make_open_reply(state, handle, o.file))) return;
+        if (r.create(entry, open_nodes_.make_open_reply(state, handle, o.file, r.thread_id()))) return;
         p_.handles.remove(handle);
         open_nodes_.close_node(entry.node);
         p_.nodes.forget(entry.node, 1);
@@ -129,7 +129,7 @@ void FileOps::open(Request request, InodeId id, int flags) {
                         if (err == 0) err = open_nodes_.open_node(id, o.write_access, state);
                         if (err != 0) return r.error(err);
                         const HandleId handle = add_handle(observer, r, id, o);
-                        OpenReply reply = open_nodes_.make_open_reply(state, handle, o.file);
+                        OpenReply reply = open_nodes_.make_open_reply(state, handle, o.file, r.thread_id());
                         if (falls_back)
                           reply.flags |= protocol::kOpenDirectIo;  // overrides passthrough for writes
                         if (r.open(reply)) return;

@@ -3,6 +3,8 @@
 #include <fcntl.h>
 #include <unistd.h>
 
+#include <csignal>
+
 #include "base/log.h"
 #include "fuse/files/kind.h"
 #include "fuse/files/shown_inode.h"
@@ -121,12 +123,14 @@ void OpenNodes::close_node(InodeId id) {
   // The descriptor closes here, without the mutex: dropping a removed file's last reference can take long.
 }
 
-OpenReply OpenNodes::make_open_reply(const OpenState& state, HandleId handle, FileKind kind) const {
+OpenReply OpenNodes::make_open_reply(const OpenState& state, HandleId handle, FileKind kind,
+                                     pid_t opener) const {
   OpenReply reply;
   reply.handle = handle.value();
   // FLUSH releases a client's locks. A killed node could not exit if it had to answer its own FLUSH.
-  const auto file = p_.serves_locks ? p_.handles.find(handle) : std::nullopt;
-  if (!file || file->own) reply.flags = protocol::kOpenNoFlush;
+  // That includes the files that it opens with a client's rights, which do not count as its own.
+  const bool is_this_process = p_.serves_locks && ::tgkill(::getpid(), opener, 0) == 0;
+  if (!p_.serves_locks || is_this_process) reply.flags = protocol::kOpenNoFlush;
   if (state.backing_id != 0) {
     reply.flags |= protocol::kOpenPassthrough;
     reply.backing_id = state.backing_id;

@@ -28,7 +28,7 @@ class OpenNodes {
   /// Creates and opens a file.
   int create_node(const Creation& creation, EntryReply& entry, OpenState& state);
   void close_node(InodeId id);
-  OpenReply make_open_reply(const OpenState& state, HandleId handle, FileKind kind) const;
+  OpenReply make_open_reply(const OpenState& state, HandleId handle, FileKind kind, pid_t opener) const;
 
  private:
   int open_backing(const NodeView& node, bool write, std::shared_ptr<const BackingFile>& file,

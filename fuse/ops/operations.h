@@ -9,6 +9,7 @@
 #include "fuse/ops/history_ops.h"
 #include "fuse/ops/lock_ops.h"
 #include "fuse/ops/namespace_ops.h"
+#include "fuse/ops/own_directory.h"
 
 namespace sluice::fuse {
 
@@ -25,6 +26,7 @@ struct Operations {
   FileOps files{parts, dispatcher, resolver, open_nodes};
   LockOps locks{parts, dispatcher, fence, open_nodes};
   ForwardedOps forwarded{parts, dispatcher, resolver, files};
+  OwnDirectory own_directory{parts, resolver};
   HistoryOps history{parts.history, parts.tree, dispatcher};
 };
 

@@ -5,8 +5,8 @@
 #include <sys/types.h>
 #include <unistd.h>
 
-#include <algorithm>
-#include <vector>
+#include <map>
+#include <string>
 
 #include "base/mutex.h"
 
@@ -17,19 +17,25 @@ class OwnThreads {
  public:
   bool contains(pid_t thread_id) const EXCLUDES(mutex_) {
     MutexLock lock(mutex_);
-    return std::find(ids_.begin(), ids_.end(), thread_id) != ids_.end();
+    return paths_.contains(thread_id);
+  }
+  /// The path that the thread's scope names; empty if there is none.
+  std::string path_of(pid_t thread_id) const EXCLUDES(mutex_) {
+    MutexLock lock(mutex_);
+    const auto it = paths_.find(thread_id);
+    return it == paths_.end() ? std::string() : it->second;
   }
 
-  /// Marks the calling thread for the lifetime of the scope. Scopes must not nest.
+  /// Marks the calling thread for the lifetime of the scope. Scopes must not nest. `path`: see OwnDirectory.
   class Scope {
    public:
-    explicit Scope(OwnThreads& threads) : threads_(threads), id_(::gettid()) {
+    explicit Scope(OwnThreads& threads, std::string path = {}) : threads_(threads), id_(::gettid()) {
       MutexLock lock(threads_.mutex_);
-      threads_.ids_.push_back(id_);
+      threads_.paths_.emplace(id_, std::move(path));
     }
     ~Scope() {
       MutexLock lock(threads_.mutex_);
-      threads_.ids_.erase(std::find(threads_.ids_.begin(), threads_.ids_.end(), id_));
+      threads_.paths_.erase(id_);
     }
     Scope(const Scope&) = delete;
     Scope& operator=(const Scope&) = delete;
@@ -41,7 +47,7 @@ class OwnThreads {
 
  private:
   mutable Mutex mutex_;
-  std::vector<pid_t> ids_ GUARDED_BY(mutex_);
+  std::map<pid_t, std::string> paths_ GUARDED_BY(mutex_);
 };
 
 }  // namespace sluice::fuse

@@ -145,6 +145,9 @@ void StreamSender::take_next_step(Stream& stream) {
   if (!step.waits()) return stream.snapshot_again ? begin_snapshot(stream) : enqueue(stream);
   set_state(stream, State::held_back);
   stream.wait = step;
+  // The replica knows from DatabaseStart that the stream has not ended, and forwards writes only after Ready.
+  stream.target = Txid(0);
+  check_target(stream);
   wake_dependents(stream.tracked->database->name());
   break_cycle(stream);
 }
@@ -162,11 +165,17 @@ void StreamSender::send_rename(Stream& stream, const Rename& rename) {
 
 // Databases can exchange their names. If the replica needs snapshots of them, each one waits for another.
 void StreamSender::break_cycle(Stream& stream) {
+  const auto awaits_acknowledgement = [this](const Stream& one) {
+    const Stream* const target =
+        one.wait.action == Step::Action::await_target ? find(one.wait.rename->to) : nullptr;
+    return target != nullptr && target->same_history_from != UINT64_MAX &&
+           target->cursor.sent.txid >= one.wait.rename->first.pos.txid;
+  };
   std::vector<const Stream*> path;
   for (const Stream* at = &stream; path.empty() || at != &stream; at = find(at->wait.awaited())) {
     if (at == nullptr || at->state != State::held_back || at->wait.action == Step::Action::await_apply)
       return;
-    if (path.size() == busy_.size()) return;
+    if (path.size() == busy_.size() || awaits_acknowledgement(*at)) return;
     path.push_back(at);
   }
   // A target can do without its source. Otherwise the oldest rename gives way: its target is the source of a

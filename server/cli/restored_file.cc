@@ -10,7 +10,7 @@
 #include <array>
 
 #include "server/cli/commands.h"
-#include "storage/database_name.h"
+#include "storage/types/database_name.h"
 
 namespace sluice::server {
 namespace {

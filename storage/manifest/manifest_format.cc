@@ -1,7 +1,7 @@
 #include "storage/manifest/manifest_format.h"
 
-#include "storage/database_name.h"
 #include "storage/ltx/checksum.h"
+#include "storage/types/database_name.h"
 
 namespace sluice::storage {
 namespace {

@@ -386,19 +386,13 @@ Result<void> LiveReplicaDatabase::copy_from(LiveReplicaDatabase& source,
     TRY(source.files_.lock_and_read_page(pgno, page));
     TRY(receiver_.add_page(pgno, page));
   }
-  // A client that has forwarded the rename holds the directory's lock until the old name is gone. The source
-  // therefore goes before this node opens a new file through the mount.
-  const auto delete_source = [&]() NO_THREAD_SAFETY_ANALYSIS {
-    if (source.database_->deleted()) return;
-    const Result<void> deleted = source.installer_.delete_source(rename);
-    if (deleted.has_error()) LOG_WARN("{}: {}", source.name_, deleted.error().message);  // its stream follows
-  };
   TRY(receiver_.finish([&](auto& snapshot) NO_THREAD_SAFETY_ANALYSIS -> Result<void> {
     TRY(files_.reopen_if_idle());
     TRY(forwarder_.reclaim(kOtherWriterWaitMs));
-    return installer_.install(snapshot, first, delete_source);
+    return installer_.install(snapshot, first);
   }));
-  delete_source();
+  const Result<void> deleted = source.installer_.delete_source(rename);
+  if (deleted.has_error()) LOG_WARN("{}: {}", source.name_, deleted.error().message);  // its stream follows
   return {};
 }
 

@@ -27,7 +27,7 @@ void ReplicaFiles::transition(State to) {
 }
 
 Result<void> ReplicaFiles::open() {
-  TRY_ASSIGN(auto files, LiveFiles::open(context_.access, name_));
+  TRY_ASSIGN(auto files, LiveFiles::open(context_.access, name_, LiveFiles::Lookup::direct));
   TRY(files->lock_shared(kReplicaLockWaitMs));
   return attach(std::move(files));
 }
@@ -75,7 +75,7 @@ void ReplicaFiles::start_idle() {
 
 Result<void> ReplicaFiles::reopen_if_idle() {
   if (!idle()) return {};
-  auto files = LiveFiles::open(context_.access, name_);
+  auto files = LiveFiles::open(context_.access, name_, LiveFiles::Lookup::direct);
   if (files.has_error() && files.error().code == Errc::not_found) {
     health_.fail("its file is gone");
     close();

@@ -187,16 +187,7 @@ Result<void> SnapshotInstaller::delete_source(const Rename& rename) {
 
 // ---- snapshots ----
 
-Result<void> SnapshotInstaller::install(std::unique_ptr<SnapshotFiles>& owned, const DatabaseState& end,
-                                        std::function<void()> before_opening) {
-  before_opening_ = std::move(before_opening);
-  Result<void> installed = install_snapshot(owned, end);
-  before_opening_ = [] {};
-  return installed;
-}
-
-Result<void> SnapshotInstaller::install_snapshot(std::unique_ptr<SnapshotFiles>& owned,
-                                                 const DatabaseState& end) {
+Result<void> SnapshotInstaller::install(std::unique_ptr<SnapshotFiles>& owned, const DatabaseState& end) {
   SnapshotFiles& snapshot = *owned;
   if (const auto pass = divergence_.admit(end.epoch); pass.has_error()) return pass.error();  // I4
   if (end.pos.txid == Txid(0)) return make_error(Errc::corrupt, "has no position");
@@ -574,7 +565,6 @@ Result<void> SnapshotInstaller::put_in_place(const std::string& image, std::uint
   checkpointer_.set_wal_retained(false);
   TRY(markers.remove(Marker::retained_wal, name_));
   TRY(markers.remove_unsynced(Marker::new_file, name_));
-  before_opening_();
   return files_.is_open() ? Result<void>() : files_.open();
 }
 
@@ -588,7 +578,7 @@ Result<bool> SnapshotInstaller::fill_empty_file(const std::string& image) {
   if (confined::stat_regular(fs.locate(path), st) != 0 || st.st_size != 0 || st.st_nlink != 1) return false;
   TRY_ASSIGN(const bool journal, fs.exists(path + "-journal"));
   if (journal) return false;
-  auto live = LiveFiles::open(context_.access, name_);
+  auto live = LiveFiles::open(context_.access, name_, LiveFiles::Lookup::direct);
   if (live.has_error() || (*live)->lock_exclusive(kEmptyFileWaitMs).has_error()) return false;
   const auto fill = [&]() -> Result<void> {
     TRY((*live)->resize_database(std::uint64_t{database_.page_count()} * database_.page_size()));

@@ -20,10 +20,7 @@ class SnapshotInstaller {
         local_(local) {}
 
   /// Verifies and installs a snapshot. On success, takes ownership of it if it still has to be backfilled.
-  /// If the snapshot becomes a new file, `before_opening` runs once that is in place.
-  Result<void> install(
-      std::unique_ptr<SnapshotFiles>& owned, const DatabaseState& end,
-      std::function<void()> before_opening = [] {});
+  Result<void> install(std::unique_ptr<SnapshotFiles>& owned, const DatabaseState& end);
 
   /// Gives this database, which has no file, the file of `source`. Returns false, with nothing changed, if
   /// that file alone does not have the source's content.
@@ -60,7 +57,6 @@ class SnapshotInstaller {
   Result<void> announce_new_file();
   Result<bool> fill_empty_file(const std::string& image);
   Result<void> complete_snapshot(SnapshotFiles& snapshot, const DatabaseState& end);
-  Result<void> install_snapshot(std::unique_ptr<SnapshotFiles>& owned, const DatabaseState& end);
   Result<void> install_as_new(SnapshotFiles& snapshot, const DatabaseState& end);
   Result<void> install_by_append(std::unique_ptr<SnapshotFiles>& owned, const DatabaseState& end);
   Result<void> install_by_replacement(SnapshotFiles& snapshot, const DatabaseState& end);
@@ -84,7 +80,6 @@ class SnapshotInstaller {
   DivergenceTracker& divergence_;
   ChangeSetApplier& applier_;
   LocalChecksums& local_;
-  std::function<void()> before_opening_ = [] {};  ///< see install()
   ReplicaContext& context_ = files_.context();
   Database& database_ = files_.database();
   ReplicaHealth& health_ = files_.health();

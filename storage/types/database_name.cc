@@ -1,4 +1,4 @@
-#include "storage/database_name.h"
+#include "storage/types/database_name.h"
 
 #include <fmt/format.h>
 #include <openssl/sha.h>

@@ -82,7 +82,7 @@ class Run {
     TRY_ASSIGN(const std::uint64_t size, file_size(files_.database(), files_.name()));
     const std::uint64_t page_size = view_.page_size;
     if (!buffers_.pages.empty() && size < buffers_.pages.back().first * page_size) {
-      TRY(files_.resize_database(buffers_.pages.back().first * page_size));
+      TRY(files_.resize_for_backfill(buffers_.pages.back().first * page_size));
     }
     TRY(write_pages());
     // Shrink the file only if no commit was published since: a later one may have grown the database.
@@ -91,7 +91,7 @@ class Run {
     const bool newest = safe == view_.header.mx_frame && state == sqlite::HeaderState::valid &&
                         now.change == view_.header.change && now.mx_frame == safe;
     if (newest && size > view_.header.page_count * page_size) {
-      TRY(files_.resize_database(view_.header.page_count * page_size));
+      TRY(files_.resize_for_backfill(view_.header.page_count * page_size));
     }
     // A primary has no log to recover from, and any writer may restart the WAL after this backfill.
     if (files_.writes_as_client()) return files_.sync_database();

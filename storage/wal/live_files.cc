@@ -126,21 +126,13 @@ void LiveFiles::keep(const std::string& label, int fd) const {
     LOG_WARN("{}: cannot keep the database locks across a hot restart: {}", name_, kept.error().message);
 }
 
-namespace {
-
-/// Opens a file that exists in the backing tree. After a hot restart, the kernel may still cache a negative
-/// entry for a file that recovery has since created.
-Result<UniqueFd> open_through_mount(MountAccess& access, const std::string& name) {
-  auto opened = access.open(name, O_RDWR);
-  if (!opened.has_error() || opened.error().code != Errc::not_found) return opened;
-  access.invalidate_entry(name);
-  return access.open(name, O_RDWR);
+Result<UniqueFd> LiveFiles::open_existing(const std::string& path) {
+  return lookup_ == Lookup::direct ? access_.open_directly(path, O_RDWR) : access_.open(path, O_RDWR);
 }
 
-}  // namespace
-
-Result<std::unique_ptr<LiveFiles>> LiveFiles::open(MountAccess& access, std::string name) {
+Result<std::unique_ptr<LiveFiles>> LiveFiles::open(MountAccess& access, std::string name, Lookup lookup) {
   std::unique_ptr<LiveFiles> files(new LiveFiles(access, std::move(name)));
+  files->lookup_ = lookup;
   files->wal_through_mount_ = !access.passthrough();
   TRY_ASSIGN(files->database_, access.open_backing(files->name_, O_RDWR));
   const std::string label = label_of(kDatabaseLabel, files->name_);
@@ -148,7 +140,14 @@ Result<std::unique_ptr<LiveFiles>> LiveFiles::open(MountAccess& access, std::str
   files->inherited_database_ = static_cast<bool>(inherited);
   if (inherited) files->database_locks() = std::move(inherited);
   if (!files->mount_database_) {
-    TRY_ASSIGN(files->mount_database_, open_through_mount(access, files->name_));
+    auto opened = files->open_existing(files->name_);
+    if (opened.has_error() && opened.error().code == Errc::not_found) {
+      // After a hot restart, the kernel may still cache a negative entry for a file that recovery has
+      // created.
+      access.invalidate_entry(files->name_);
+      opened = files->open_existing(files->name_);
+    }
+    TRY_ASSIGN(files->mount_database_, std::move(opened));
   }
   if (!files->inherited_database_) files->keep(label, files->database_locks().get());
   access.mark_database(files->name_);
@@ -191,7 +190,7 @@ Result<void> LiveFiles::downgrade() {
 }
 
 Result<UniqueFd> LiveFiles::open_beside(const std::string& path, UniqueFd* through_mount) {
-  auto existing = access_.open(path, O_RDWR);
+  auto existing = open_existing(path);
   const bool created = existing.has_error() && existing.error().code == Errc::not_found;
   if (created) existing = access_.open(path, O_RDWR | O_CREAT, 0644);
   TRY_ASSIGN(UniqueFd mounted, std::move(existing));
@@ -351,6 +350,24 @@ std::string LiveFiles::readers() const {
 
 Result<void> LiveFiles::resize_database(std::uint64_t size) {
   return access_.truncate(mount_database_.get(), size);
+}
+
+// A truncation through the mount needs the kernel's inode lock. A forwarded rename holds that lock until this
+// replica has performed the rename, which waits for the backfill. The kernel therefore learns the size from a
+// read. It ignores the answer if another invalidation overtakes it, and the read then comes back empty.
+Result<void> LiveFiles::resize_for_backfill(std::uint64_t size) {
+  constexpr int kMaxReads = 100;
+  if (!access_.serves_locks() || writes_as_client_ || size == 0) return resize_database(size);
+  if (::ftruncate(database_.get(), static_cast<off_t>(size)) != 0)
+    return errno_error("resize " + name_, errno);
+  for (int reads = 0; reads < kMaxReads; ++reads) {
+    access_.invalidate(name_, size, 0);
+    char last = 0;
+    const ssize_t n = ::pread(mount_database_.get(), &last, 1, static_cast<off_t>(size - 1));
+    if (n < 0) return errno_error("read " + name_ + " through the mount", errno);
+    if (n == 1) return {};
+  }
+  return make_error(Errc::busy, name_ + ": the kernel has not taken the file's new size");
 }
 
 Result<void> LiveFiles::resize_shm(std::uint64_t size) {

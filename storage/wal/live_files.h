@@ -15,8 +15,11 @@ namespace sluice::storage {
 /// this object's open files, so they do not exclude other threads that use it.
 class LiveFiles {
  public:
+  /// How the existing files are opened in the mount: by MountAccess::open() or open_directly().
+  enum class Lookup { by_name, direct };
   /// Opens the database file without locking it. Errc::not_found if it does not exist.
-  static Result<std::unique_ptr<LiveFiles>> open(MountAccess& access, std::string name);
+  static Result<std::unique_ptr<LiveFiles>> open(MountAccess& access, std::string name,
+                                                 Lookup lookup = Lookup::by_name);
   /// True if the previous process completed retain_locks() and left its database and -shm descriptors.
   static bool has_inherited_files(MountAccess& access, const std::string& name);
   /// True if the previous process left at least the database descriptor, locked or not.
@@ -95,6 +98,8 @@ class LiveFiles {
   /// Sets the size of the database, -shm or -wal through the mount: a FUSE request, never under a commit
   /// lock.
   Result<void> resize_database(std::uint64_t size);
+  /// Like resize_database(), but does not wait for a client that is renaming or removing the file.
+  Result<void> resize_for_backfill(std::uint64_t size);
   Result<void> resize_shm(std::uint64_t size);
   Result<void> resize_wal(std::uint64_t size);
 
@@ -118,6 +123,7 @@ class LiveFiles {
   UniqueFd& database_locks() { return access_.serves_locks() ? database_ : mount_database_; }
   UniqueFd& shm_locks() { return access_.serves_locks() ? shm_ : mount_shm_; }
   const UniqueFd& shm_locks() const { return access_.serves_locks() ? shm_ : mount_shm_; }
+  Result<UniqueFd> open_existing(const std::string& path);
   Result<UniqueFd> open_beside(const std::string& path, UniqueFd* through_mount);
   UniqueFd take_inherited(const std::string& label, int backing) const;
   UniqueFd take_inherited_shm();
@@ -135,6 +141,7 @@ class LiveFiles {
   UniqueFd wal_;
   UniqueFd shm_;
   UniqueFd restart_lock_;  ///< see forbid_wal_restart()
+  Lookup lookup_ = Lookup::by_name;
   bool wal_through_mount_ = false;
   bool writes_as_client_ = false;
   bool inherited_database_ = false;

@@ -194,7 +194,8 @@ class AtEveryStep(StepCase):
     def sweep_creations(self, victim):
         def create(step):
             with contextlib.closing(connect(self.replica.path(f"{step}.db"), timeout=60)) as db:
-                db.execute("CREATE TABLE IF NOT EXISTS t AS SELECT 1 AS x")
+                # Only a write transaction shows whether an attempt with an unknown outcome has taken effect.
+                db.executescript("BEGIN IMMEDIATE; CREATE TABLE IF NOT EXISTS t AS SELECT 1 AS x; COMMIT")
 
         def try_create(step):
             with contextlib.suppress(sqlite3.OperationalError):

@@ -5,7 +5,7 @@ import os
 import shutil
 
 from cases import FORWARD, ClusterCase, as_root, connect, count, fill, integrity, wait_same_position, wait_until
-from handoff_test import tc
+from handoff_test import HandoffCase, tc
 
 ROWS = 20_000  # about 2.5 MB
 NO_PAGES = 10_000  # bytes
@@ -182,7 +182,7 @@ class Failover(RenameCase):
         self.create(primary, "trial/a.db")
         self.create(primary, "b.db", ROWS + 1)
         self.assert_replicated(primary, replica, {"trial/a.db": ROWS, "b.db": ROWS + 1})
-        wait_until(lambda: all(member["in_sync"] for member in primary.status()["election"]["members"]), 30, "in sync")
+        wait_until(lambda: HandoffCase.counts_on_replica(primary), 30, "the replica is in sync")
         self.slow_link(primary)
         self.rename(primary, "trial", "paid", "b.db", "c.db")
         rows = {"paid/a.db": ROWS, "c.db": ROWS + 1}
@@ -247,5 +247,8 @@ class Forwarded(RenameCase):
                                     ("paid/a.db", "c.db", ["c.db"])]:
                 self.rename(replica, old, new)
                 self.assertEqual(self.databases(replica), names)
+        for number in range(10):  # each step meets a database that is just arriving
+            self.create(replica, "new.db", number + 1)
+            self.rename(replica, "c.db", "old.db", "new.db", "c.db", "old.db", "c.db")
         self.insert(replica, "c.db")
         self.assert_replicated(primary, replica, {"c.db": ROWS + 1})
