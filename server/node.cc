@@ -113,6 +113,9 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   bool has_moved(NodeId node, const std::string& url) const override {
     return elector_->has_moved(node, url);
   }
+  std::optional<std::uint64_t> recorded_counter(NodeId node, Epoch epoch) const override {
+    return elector_->recorded_counter(node, epoch);
+  }
 
   // ApiNode
   StatusHistory history() override { return sampler_.history(); }

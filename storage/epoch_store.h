@@ -6,11 +6,16 @@
 #include <memory>
 #include <string>
 
+#include "base/clock.h"
 #include "base/mutex.h"
 #include "base/os.h"
 #include "storage/lineage.h"
 
 namespace sluice::storage {
+
+/// The minimum time between two values of a node's counter. Each costs writes to its disk and the lease
+/// store.
+inline constexpr auto kCounterInterval = std::chrono::seconds(2);
 
 struct EpochNumbers {
   Epoch promised;  ///< the node rejects changes from older epochs
@@ -18,8 +23,8 @@ struct EpochNumbers {
   /// The primary of `adopted`, possibly this node. 0 if the node has since taken a lineage without that
   /// epoch.
   NodeId adopted_from;
-  /// Orders the node's states within `adopted`. An elected primary raises it after changes, and a member
-  /// takes a value once it has those changes (decision 0018).
+  /// Orders the node's states within `adopted`. An elected primary raises it after the node has stored
+  /// changes (decision 0018).
   std::uint64_t counter = 0;
   bool operator==(const EpochNumbers&) const = default;
 };

@@ -111,6 +111,7 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
   int attempts_ = 0;
   Trust trust_ = Trust::normal;
   bool is_storing_counter_ = false;
+  std::string counter_error_;                  // of the last attempt
   Welcome welcome_;                            // of the current session
   std::map<std::string, std::string> wanted_;  // databases to resynchronise, with the reason
   std::string logged_error_;
@@ -339,10 +340,12 @@ void SubscriberImpl::store_counter(Epoch epoch, std::uint64_t counter) {
   if (epochs() == nullptr || counter <= epochs()->numbers().counter) return;
   if (std::exchange(is_storing_counter_, true)) return;
   tasks_.post(context_.pool, [this, epoch, counter] {
-    const bool stored = epochs()->raise_counter(epoch, counter).has_value();
-    loop_.post([this, stored] {
+    loop_.post([this, stored = epochs()->raise_counter(epoch, counter)] {
       is_storing_counter_ = false;
-      if (stored && session_ && status().connected) session_->send_heartbeat();
+      const std::string error = stored.has_error() ? stored.error().message : "";
+      if (std::exchange(counter_error_, error) != error && !error.empty())
+        LOG_WARN("this node acknowledges no changes until it can store its counter: {}", error);
+      if (session_) session_->counter_stored(stored.has_value());
     });
   });
 }

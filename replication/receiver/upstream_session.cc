@@ -249,8 +249,8 @@ void UpstreamSession::acknowledge_manifests(std::uint64_t updates) {
     const auto self = weak.lock();
     if (!self) return;
     UpstreamSession& session = **self;
-    if (synced.has_error()) {
-      session.unsynced_manifests_ += updates;
+    if (synced.has_error() || session.is_counter_outdated_) {
+      session.unacknowledged_manifests_ += updates;
       return;
     }
     for (std::uint64_t i = 0; i < updates && !session.ended_; ++i) session.connection_->send(ManifestAck{});
@@ -417,7 +417,8 @@ void UpstreamSession::report_watermark() {
 
 void UpstreamSession::acknowledge(Link& entry, const DatabaseFeed::Status& status) {
   // A durable TXID from a different history must not be acknowledged.
-  const Txid durable = may_be_diverged(entry, status) ? Txid(0) : status.durable;
+  Txid durable = may_be_diverged(entry, status) ? Txid(0) : status.durable;
+  if (is_counter_outdated_) durable = std::min(durable, entry.acknowledged.durable);
   const Ack ack{entry.id, entry.attempt, durable, status.applied, status.consumed};
   const Ack& last = entry.acknowledged;
   CHECK(entry.listening && status.generation == entry.generation);  // I5: it concerns this attempt's history
@@ -570,10 +571,19 @@ void UpstreamSession::heartbeat() {
       return refuse(WireError::stale_epoch, valid.error());
   }
   if (welcomed_) send_heartbeat();
-  if (unsynced_manifests_ != 0) acknowledge_manifests(std::exchange(unsynced_manifests_, 0));
+  if (unacknowledged_manifests_ != 0) acknowledge_manifests(std::exchange(unacknowledged_manifests_, 0));
   adopt_if_due();
   heartbeat_timer_.start(std::chrono::milliseconds(options_.heartbeat_ms), [this] { heartbeat(); });
   resume_if_due();  // a restart of a feed frees memory without a notification
+}
+
+void UpstreamSession::counter_stored(bool stored) {
+  if (ended_ || !welcomed_) return;
+  const bool was_outdated = std::exchange(is_counter_outdated_, !stored);
+  if (!stored) return;  // the primary's next heartbeat repeats the value
+  send_heartbeat();
+  if (!was_outdated) return;
+  for (auto& [name, entry] : links_) status_changed(*entry.feed);
 }
 
 void UpstreamSession::send_heartbeat() {

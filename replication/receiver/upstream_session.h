@@ -66,8 +66,9 @@ class UpstreamSession : public Connection::Handler {
   void resync_if_wanted(const std::string& name);
   /// If the adoption was recorded (`noted`), informs the primary. Otherwise the next heartbeat retries.
   void adopted(const StreamOrigin& origin, bool noted);
-  /// Reports the stored epochs and the counter now. Call it only after the handshake.
-  void send_heartbeat();
+  /// Reports whether the node has stored the counter that the primary sent. While it has not, the session
+  /// acknowledges no further change, because an earlier copy of the disk would look the same (I7).
+  void counter_stored(bool stored);
   /// Sends Goodbye and closes the connection without notifying the owner.
   void close(const std::string& reason);
   /// Bytes on the wire since the last call.
@@ -130,6 +131,7 @@ class UpstreamSession : public Connection::Handler {
   }
   void sync_later(Link& link);
   void heartbeat();
+  void send_heartbeat();
   void refuse(WireError code, const Error& error);
   void refuse_violation(const std::string& what);
   void end(const Error& error);
@@ -162,9 +164,10 @@ class UpstreamSession : public Connection::Handler {
   std::size_t unsynced_ = 0;  // links with `target` set
   std::unordered_set<DatabaseFeed*> sync_due_;
   WatermarkTracker watermarks_;
-  Bytes lineage_parts_;                   // of the lineage that is arriving
-  std::uint64_t unsynced_manifests_ = 0;  // applied updates whose sync has failed
-  Bytes manifest_parts_;                  // of the update that is arriving
+  Bytes lineage_parts_;                         // of the lineage that is arriving
+  bool is_counter_outdated_ = false;            // see counter_stored()
+  std::uint64_t unacknowledged_manifests_ = 0;  // applied updates that could not be acknowledged yet
+  Bytes manifest_parts_;                        // of the update that is arriving
   /// Callbacks hold it weakly, because they can outlive the session.
   const std::shared_ptr<UpstreamSession*> self_ = std::make_shared<UpstreamSession*>(this);
   Timer sync_timer_;

@@ -4,6 +4,7 @@
 #include <atomic>
 #include <functional>
 #include <map>
+#include <optional>
 #include <string>
 #include <unordered_map>
 #include <vector>
@@ -24,6 +25,9 @@ class Membership {
   /// True if the record lists `node` at another URL. It may then be a clone, whose acknowledgements do not
   /// count.
   virtual bool has_moved(NodeId node, const std::string& url) const = 0;
+  /// The counter that the record has for `node` within `epoch` (decision 0018). nullopt if it does not list
+  /// the node, or has not been read yet.
+  virtual std::optional<std::uint64_t> recorded_counter(NodeId node, Epoch epoch) const = 0;
 };
 
 struct QuorumOptions {

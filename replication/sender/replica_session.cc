@@ -438,7 +438,7 @@ void ReplicaSession::handle_ack(const Ack& ack) {
     MutexLock lock(status_mutex_);
     ReplicaDatabaseStatus& database = databases_[*name];
     if (database.name.empty()) database.name = *name;
-    database.durable = ack.durable;
+    if (std::exchange(database.durable, ack.durable) != ack.durable) counter_.note_change();
     database.applied = ack.applied;
   }
   Quorum* const quorum = counting_quorum();
@@ -450,6 +450,7 @@ void ReplicaSession::handle_ack(const Ack& ack) {
 void ReplicaSession::handle_manifest_ack() {
   const Result<void> accepted = sender_->acknowledge_manifest();
   if (accepted.has_error()) return refuse(WireError::protocol, accepted.error().message);
+  counter_.note_change();
   if (Quorum* const quorum = counting_quorum()) quorum->record_manifest(node_id_, sender_->manifest_held());
 }
 
@@ -515,18 +516,11 @@ Epoch ReplicaSession::adopted_here() const {
   return adopted ? relayed->epoch : Epoch(0);
 }
 
-// Returns StreamSender::confirmed(). A member that runs on an old copy of its disk must not get the current
-// counter before it has the data again.
-std::optional<MonotonicTime> ReplicaSession::confirm_counter() {
-  const std::uint64_t own = context_.store.epochs().numbers().counter;
-  if (context_.options.membership != nullptr && adopted_ && !pending_counter_ && own > counter_)
-    pending_counter_ = {own, context_.clock.now()};
-  const auto confirmed = sender_->confirmed();
-  if (pending_counter_ && confirmed && *confirmed >= pending_counter_->seen) {
-    counter_ = std::exchange(pending_counter_, std::nullopt)->value;
-    send_heartbeat();
-  }
-  return confirmed;
+void ReplicaSession::advance_counter(std::uint64_t stored, bool has_caught_up) {
+  const Membership* const membership = context_.options.membership;
+  if (membership == nullptr || !adopted_) return;
+  const auto recorded = membership->recorded_counter(node_id_, epoch());
+  if (recorded && counter_.advance(stored, *recorded, has_caught_up, context_.clock.now())) send_heartbeat();
 }
 
 void ReplicaSession::handle_heartbeat(const Heartbeat& heartbeat) {
@@ -535,14 +529,14 @@ void ReplicaSession::handle_heartbeat(const Heartbeat& heartbeat) {
   if (owner_.is_clone(*this)) return refuse_clone();
   if (moved_) adopted_ = false;
   const Epoch own = epoch();
-  const std::uint64_t own_counter = context_.store.epochs().numbers().counter;
-  const auto confirmed = confirm_counter();
+  const auto confirmed = sender_->confirmed();
+  advance_counter(heartbeat.counter, confirmed && sender_->manifest_held() != 0);
   std::vector<std::string> names;
   {
     MutexLock lock(status_mutex_);
     status_.promised = heartbeat.promised;
     status_.confirmed = confirmed;
-    status_.counter = std::min(heartbeat.counter, own_counter);
+    status_.counter = heartbeat.counter;
     if (!is_member()) return;
     if (phase_ != Phase::streaming || adopted_ || heartbeat.adopted != own || heartbeat.adopted == Epoch(0))
       return;
@@ -600,7 +594,7 @@ bool ReplicaSession::send_heartbeat() {
   }
   heartbeat.unserved = unserved();
   heartbeat.adopted = adopted_here();
-  heartbeat.counter = counter_;
+  heartbeat.counter = counter_.value();
   if (phase_ == Phase::streaming && !pull_) send_lineage();
   heartbeat.path.push_back(context_.store.node_id());
   connection_->send(heartbeat);

@@ -11,6 +11,7 @@
 #include "base/mutex.h"
 #include "net/stream.h"
 #include "replication/forwarding/connection_peer.h"
+#include "replication/sender/member_counter.h"
 #include "replication/sender/stream_sender.h"
 
 namespace sluice::replication {
@@ -100,7 +101,7 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   void handle_forwarding(const Frame& frame);
   std::optional<std::string> why_read_only(const std::string& name) const;
   void handle_heartbeat(const Heartbeat& heartbeat);
-  std::optional<MonotonicTime> confirm_counter();
+  void advance_counter(std::uint64_t stored, bool has_caught_up);
   Epoch adopted_here() const;
   void heartbeat();
   bool send_heartbeat();
@@ -132,14 +133,7 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   bool moved_ = false;    // Membership::has_moved, as of the last heartbeat
   bool needs_full_watermark_ = true;  // the next watermark must list all databases
   Hello hello_;
-  /// A value of this primary's counter, which the replica gets once it has confirmed all commits up to
-  /// `seen`.
-  struct PendingCounter {
-    std::uint64_t value = 0;
-    MonotonicTime seen;
-  };
-  std::optional<PendingCounter> pending_counter_;
-  std::uint64_t counter_ = 0;           // for the heartbeats
+  MemberCounter counter_;
   storage::LineageEpoch sent_epoch_{};  // the current epoch of the last lineage sent
   std::unordered_map<std::string, Positions::Entry> announced_;
   std::vector<MemoryBudget::Charge> announced_memory_;   // until the replies to announced_ have been sent

@@ -195,6 +195,13 @@ bool Elector::has_moved(NodeId node, const std::string& url) const {
                      [&](const cluster::Member& member) { return member.id == node && member.url != url; });
 }
 
+std::optional<std::uint64_t> Elector::recorded_counter(NodeId node, Epoch epoch) const {
+  const std::vector<cluster::Member> members = election_->status().members;
+  const auto member = std::ranges::find(members, node, &cluster::Member::id);
+  if (member == members.end()) return std::nullopt;
+  return member->adopted == epoch ? member->counter : 0;
+}
+
 // ---- cluster::NodeRole ----
 
 Epoch Elector::newest_epoch() const {
@@ -253,11 +260,10 @@ std::vector<Backlog> Elector::backlogs() {
 }
 
 std::uint64_t Elector::advance_counter() {
-  constexpr auto kCounterInterval = seconds(2);  // each value costs writes to the lease store and the disks
   storage::Store& store = parts_.store;
   const storage::EpochNumbers numbers = store.epochs().numbers();
   const MonotonicTime now = system_clock().now();
-  if (now < counted_at_ + kCounterInterval) return numbers.counter;
+  if (now < counted_at_ + storage::kCounterInterval) return numbers.counter;
   std::uint64_t changes = store.manifest().version().sequence;
   for (const auto& database : store.list()) changes += database->log().sendable().value();
   if (changes == counted_changes_ ||

@@ -32,6 +32,8 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   bool is_member(NodeId node) EXCLUDES(members_mutex_);
   /// True if the record lists `node` at a URL other than `url`.
   bool has_moved(NodeId node, const std::string& url) const;
+  /// See replication::Membership.
+  std::optional<std::uint64_t> recorded_counter(NodeId node, Epoch epoch) const;
   /// Handles POST /v1/promise from another node. Errc::invalid_argument if the lease store has not issued
   /// `epoch`.
   Result<cluster::Promise> promise_to(Epoch epoch) override;

@@ -1,6 +1,8 @@
 """An empty, old or cloned disk never replaces newer data (I7, decision 0018)."""
 
 import contextlib
+import fcntl
+import itertools
 import os
 import pathlib
 import shutil
@@ -472,18 +474,51 @@ class Elections(ClusterCase):
             node.wait_ready()
             wait_until(lambda node=node: count(node.path("a.db")) == 20, 20, node.log_tail)
 
-    def test_snapshot_from_the_current_epoch_does_not_lead_alone(self):
-        def counter():
-            return min(member["counter"] for member in self.primary.status()["election"]["members"])
+    def recorded_counter(self):
+        return next(member["counter"] for member in self.primary.status()["election"]["members"] if member["url"] == self.replica.url)
 
-        wait_until(counter, 20, "the members have counted the first commit")
+    @as_root()
+    def take_snapshot(self):
+        """Returns a copy of the replica's disk, and the counter in it."""
         snapshot = os.path.join(self.root, "snapshot")
-        self.replica.stop()
+        self.replica.suspend()
         copy_blocks(self.replica.data, snapshot)
-        before = max(member["counter"] for member in self.primary.status()["election"]["members"])
-        self.replica.start()
+        self.replica.resume()
+        return snapshot, int.from_bytes(pathlib.Path(snapshot, "epochs").read_bytes()[40:48], "little")
+
+    def test_snapshot_from_the_current_epoch_does_not_lead_alone(self):
+        snapshot, counter = self.take_snapshot()
         write(self.primary, 10)
-        wait_until(lambda: counter() > before and len(members(self.primary)) == 2, 20, "the record has later counters")
+        wait_same_position(self.primary, self.replica, "a.db")
+        wait_until(lambda: self.recorded_counter() > counter, 20, "the record has a later counter")
+        self.assert_does_not_lead_alone(snapshot)
+
+    def test_snapshot_of_a_member_that_lags_in_one_database_does_not_lead_alone(self):
+        def lock(index):
+            with contextlib.suppress(OSError):
+                fcntl.lockf(index, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, 120)  # SQLite's write lock
+                return True
+            return False
+
+        self.replica.stop()
+        self.replica.extra += ["--replica-writes", "reject"]  # the node then leaves the write lock free
+        self.replica.start()
+        self.replica.wait_ready()
+        with contextlib.closing(connect(self.primary.path("lagging.db"))) as db:
+            fill(db, 1)
+            held = wait_same_position(self.primary, self.replica, "lagging.db")
+            with open(self.replica.path("lagging.db-shm"), "r+b") as index:
+                wait_until(lambda: lock(index), 30, "the lock is granted")
+                fill(db, 1, 1)
+                wait_until(lambda: len(members(self.primary)) == 1, 30, "the replica is out of sync")
+                snapshot, counter = self.take_snapshot()
+                write(self.primary, 10)
+                wait_same_position(self.primary, self.replica, "a.db")
+                wait_until(lambda: self.recorded_counter() > counter, 20, "the record has a later counter")
+                self.assertEqual(self.replica.position("lagging.db"), held)
+        self.assert_does_not_lead_alone(snapshot)
+
+    def assert_does_not_lead_alone(self, snapshot):
         self.primary.kill()
         self.replica.kill()
         self.replica.data = snapshot
@@ -518,6 +553,28 @@ class Elections(ClusterCase):
 
 
 class Quorum(ClusterCase):
+    def test_member_that_cannot_store_its_counter_stops_acknowledging(self):
+        primary, replica = self.elected_pair(["--sync", "2", "--sync-timeout", "1s"])
+
+        def commits():
+            with contextlib.closing(connect(primary.path("a.db"))) as db, contextlib.suppress(sqlite3.OperationalError):
+                db.execute(f"PRAGMA user_version={next(versions)}")
+                return True
+            return False
+
+        @as_root()
+        def chattr(flag):
+            subprocess.run(["chattr", flag, os.path.join(replica.data, "epochs")], check=True, timeout=30)
+
+        versions = itertools.count(1)
+        wait_until(commits, 30, "the replica counts")
+        chattr("+i")
+        self.addCleanup(chattr, "-i")
+        wait_until(lambda: not commits(), 30, "a commit fails", interval=0.1)
+        self.assertIn("until it can store its counter", replica.log_tail())
+        chattr("-i")
+        wait_until(commits, 30, "the replica counts again")
+
     def test_clone_acknowledges_commits_only_after_it_is_recorded(self):
         options = ["--sync", "2", "--sync-timeout", "30s"]
         primary, replica = self.elected_pair(extra=options)

@@ -5,6 +5,8 @@
 #include <atomic>
 #include <thread>
 
+#include "replication/sender/member_counter.h"
+
 namespace sluice::replication {
 namespace {
 
@@ -149,6 +151,27 @@ TEST(Quorum, StoppingEndsEveryWait) {
   quorum.stop();
   waiting.join();
   EXPECT_EQ(quorum.wait("a.db", Txid(1), in(kLong)).error().code, Errc::cancelled);
+}
+
+TEST(MemberCounter, RisesAfterEachChangeWhileTheMemberLags) {
+  MemberCounter counter;
+  const MonotonicTime start = monotonic_now();
+  EXPECT_TRUE(counter.advance(4, 4, false, start));
+  EXPECT_EQ(counter.value(), 5u);
+  EXPECT_FALSE(counter.advance(5, 4, false, start + 10s)) << "nothing has changed";
+  counter.note_change();
+  EXPECT_FALSE(counter.advance(5, 5, false, start + 1s)) << "too soon";
+  EXPECT_TRUE(counter.advance(5, 5, false, start + 10s));
+  EXPECT_EQ(counter.value(), 6u);
+}
+
+TEST(MemberCounter, RestoredMemberGetsNoValueUntilItHasCaughtUp) {
+  MemberCounter counter;
+  counter.note_change();
+  EXPECT_FALSE(counter.advance(3, 4, false, monotonic_now()));
+  EXPECT_EQ(counter.value(), 0u);
+  EXPECT_TRUE(counter.advance(3, 4, true, monotonic_now()));
+  EXPECT_EQ(counter.value(), 4u);
 }
 
 }  // namespace
