@@ -32,13 +32,19 @@ class Client:
         self.tls = tls_context(settings["certificates"], "node") if settings["certificates"] else None
         self.ending = threading.Event()
         self.ledger = os.open(settings["ledger"], os.O_WRONLY | os.O_APPEND)
-        with open(settings["ledger"], "rb") as ledger:  # a client that replaces a killed one continues its work
-            self.earlier_records = [json.loads(line) for line in ledger if line.endswith(b"\n")]
+        self._unread = open(settings["ledger"], "rb")  # pylint: disable=consider-using-with
+        self.earlier_records = self.new_records()  # a client that replaces a killed one continues its work
         with open(settings["tree"], "rb") as file:
             self.tree = pickle.load(file)  # the content at the start of the round
 
     def is_primary(self):
         return not os.path.exists(os.path.join(self.mount, ".primary"))
+
+    def new_records(self):
+        """Returns the records of all clients since the last call. Only one thread of the process may call it."""
+        complete, newline, rest = self._unread.read().rpartition(b"\n")
+        self._unread.seek(-len(rest), os.SEEK_CUR)
+        return [json.loads(line) for line in (complete + newline).splitlines()]
 
     def note(self, **fields):
         """Appends a record to the round's ledger, which all clients share and which survives their death."""

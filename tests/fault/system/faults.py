@@ -5,6 +5,7 @@ import dataclasses
 import datetime
 import enum
 import itertools
+import os
 import select
 import signal
 import subprocess
@@ -16,7 +17,7 @@ import typing
 from cluster_nodes import PORT
 from nodes import PATIENCE, TestFailure, is_mounted, user_prefix, wait_until
 from oracle import STALL_SECONDS, Loss, fail_if_any
-from workloads import WORKLOADS, Bank, Large, Rollback
+from workloads import WORKLOADS, Bank, Large, Names, Rollback
 
 READER = 4003  # a user who runs no workload
 SILENT_OUTAGE_SECONDS = 20
@@ -96,11 +97,11 @@ class Injector:
             self.system.round.excuse(Loss.SAVED)
         return True
 
-    def slow_down(self):
+    def slow_down(self, megabits=None):
         """Widens the windows of races, which a fast machine hides."""
         self.slow_until = time.monotonic() + 8
-        if self.random.random() < 0.7:
-            megabits = self.random.choice((1, 4, 16))
+        if megabits or self.random.random() < 0.7:
+            megabits = megabits or self.random.choice((1, 4, 16))
             self.system.say(f"slow links: {megabits} Mbit/s")
             for sender, receiver in itertools.permutations(self.cluster.members, 2):
                 self.network.limit(sender.number, receiver.number, megabits)
@@ -415,6 +416,31 @@ def kill_after_large_commit(injector):
     injector.end_after_failover(machine.start, machine, always=True)
 
 
+def lasting_renames(injector):
+    """Returns the records of the round's successful renames that moved a database which no client deletes."""
+    return [ack for ack in injector.system.round.acks(Names) if ack["vacated"]]
+
+
+@fault(Impact.FAILOVER, 2, needs={"elections"}, alone=True)
+def kill_primary_after_rename(injector):
+    """Mostly waits until the old name has left the replicas. A copy under the new name would then still be on its way."""
+    if Names not in injector.system.round.workloads:
+        raise NotApplicable
+    machine = injector.primary()
+    replicas = [member for member in injector.cluster.members if member is not machine]
+    waits_for_replicas = injector.random.random() < 0.7
+    injector.slow_down(megabits=2)
+    began = time.monotonic()
+
+    def has_renamed():
+        return any(ack["at"] > began and not (waits_for_replicas and any(os.path.exists(one.path(ack["vacated"])) for one in replicas))
+                   for ack in lasting_renames(injector))
+    injector.wait(lambda: has_renamed() or injector.slow_until is None, "a rename succeeds")
+    machine.crash()
+    injector.speed_up()
+    injector.end_after_failover(machine.start, machine, always=True)
+
+
 # ---- the network ----
 
 @fault(Impact.FAILOVER, 2)
@@ -619,10 +645,14 @@ def restore(injector, *options):
 
 @fault(Impact.NONE, 2, needs={"backup"}, alone=True)
 def restore_recent_moment(injector):
+    """Restores a random moment of the round, and the moments of its last renames."""
     if injector.has("false_clock"):  # the backup's times are those of the primary
         restore(injector)
-    else:
-        moment = datetime.datetime.fromtimestamp(injector.random.uniform(injector.system.round.began, time.time()), datetime.timezone.utc)
+        return
+    moments = [injector.random.uniform(injector.system.round.began, time.time())]
+    moments += [time.time() - time.monotonic() + ack["at"] for ack in lasting_renames(injector)[-2:]]
+    for seconds in moments:
+        moment = datetime.datetime.fromtimestamp(seconds, datetime.timezone.utc)
         restore(injector, "--timestamp", moment.isoformat(timespec="milliseconds").replace("+00:00", "Z"))
 
 

@@ -197,6 +197,14 @@ class Oracle:
                     with contextlib.suppress(OSError):
                         os.unlink(machine.path(path) + suffix)
 
+    def finish_modes(self, round_):
+        """A chmod that overlaps a demotion may have had only a local effect."""
+        for workload in round_.workloads:
+            for path, mode in workload.unfinished_modes(round_.records(workload)).items():
+                for machine in self.cluster.members:
+                    with contextlib.suppress(OSError):
+                        os.chmod(machine.path(path), mode)
+
     def converged_tree(self):
         """Returns the content that an ordinary user reads on every node. Changes of directories have no position to wait for."""
         trees = []
@@ -248,6 +256,7 @@ class Oracle:
         """Checks a round after its faults and its clients have ended. Returns the content of the cluster."""
         self.converge("the cluster does not heal", self.lagging_nodes)
         self.remove_leftovers(round_)
+        self.finish_modes(round_)
         tree = self.converged_tree()
         for machine in self.cluster.members:
             self.collect_saved(round_, machine)

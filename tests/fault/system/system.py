@@ -25,7 +25,7 @@ from known_issues import KNOWN_ISSUES  # noqa: E402
 from nodes import IO_PATH, TestFailure, end_on_signals  # noqa: E402
 from oracle import Oracle, Round, WrongData, fail_if_any  # noqa: E402
 from users import USER  # noqa: E402
-from workloads import WORKLOADS, Bank, Tree  # noqa: E402
+from workloads import WORKLOADS, Bank, Names, Tree  # noqa: E402
 
 FAILURES = (TestFailure, OSError, subprocess.SubprocessError, KeyboardInterrupt)
 
@@ -127,6 +127,8 @@ class System:
         idle = [workload.name for workload in self.round.workloads if workload.users and not self.round.acks(workload)]
         if "forward" in self.cluster.features and not any(ack["forwarded"] for ack in self.round.acks(Bank)):
             idle.append("forwarding")
+        if Names in self.round.workloads and not any(record["kind"] == "followed" for record in self.round.records(Names)):
+            idle.append("following a rename")
         return idle
 
     def play_round(self, faults):
@@ -152,7 +154,8 @@ class System:
             self.play_round(faults)
             self.say("checking")
             tree = self.oracle.check(self.round)
-            acks = collections.Counter(record["workload"] for record in self.round.records() if record["kind"] == "ack")
+            acks = collections.Counter(record.get("operation", record["workload"]) for record in self.round.records()
+                                       if record["kind"] == "ack")
             self.operations += acks
             self.say(f"round {number} passed: {acks.total()} acknowledged operations, {self.round.lost} lost as allowed")
             if number == self.options.rounds or (not self.options.rounds and time.monotonic() >= end):

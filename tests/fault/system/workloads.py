@@ -1,5 +1,6 @@
 """The applications. Each is one subclass of Workload, which has its client and its checks, and is listed in WORKLOADS."""
 
+import collections
 import contextlib
 import dataclasses
 import errno
@@ -15,7 +16,9 @@ import stat
 import tempfile
 import threading
 import time
+import typing
 import urllib.parse
+import zlib
 
 from users import OTHER_USER, USER
 
@@ -74,6 +77,11 @@ class Workload:
     def leftovers(cls, _records):
         """Returns the files, relative to the mount, that an operator must remove after interrupted operations."""
         return []
+
+    @classmethod
+    def unfinished_modes(cls, _records):
+        """Maps paths to the modes that an operator must set on every member, after interrupted calls of chmod."""
+        return {}
 
     @classmethod
     def judge(cls, _round, _before, _after):
@@ -492,21 +500,179 @@ class Imports(Workload):
 # ---- databases and directories that come and go ----
 
 DIRECTORY = "directory"
+LASTING = "lasting"  # begins the identity of a database that no client deletes
+
+
+class Entry(typing.NamedTuple):
+    content: object  # DIRECTORY, a database's [identity, version], or [] if its creation has not finished
+    mode: int
+
+
+@dataclasses.dataclass
+class Change:
+    """An operation in an area. Paths are relative to the area."""
+
+    operation: str
+    after: dict  # the next state
+    perform: typing.Callable
+    creates: str = None
+    removes: str = None  # the path whose database is deleted or replaced
+    chmod: tuple = None  # (path, mode)
+
+
+def identity_of(content):
+    return content[0] if content and content != DIRECTORY else None
+
+
+def without(state, path):
+    return {other: entry for other, entry in state.items() if other != path}
+
+
+def application_id(identity):
+    """Stands for the identity in the file's header, where it can be read without SQLite."""
+    return zlib.crc32(identity.encode()) >> 1
+
+
+class NameHistory:
+    """The names that the clients have tried to give each database in a round. Paths are relative to the mount."""
+
+    def __init__(self, before, records=()):
+        self.names = collections.defaultdict(list)  # identity: paths, oldest first
+        self.removed = set()  # identities that a client has tried to delete or replace
+        self.forwarding_areas = set()
+        self._paths = {}  # area: the (identity, path) pairs of its last state
+        for area, state in Names.areas(before).items():
+            self._add_state(area, state)
+        for record in records:
+            self.add(record)
+
+    def _add_state(self, area, state):
+        pairs = {(identity_of(content), f"{Names.name}/{area}/{path}") for path, (content, _) in state.items() if identity_of(content)}
+        for identity, path in sorted(pairs - self._paths.get(area, set())):
+            self.names[identity].append(path)
+        self._paths[area] = pairs
+
+    def add(self, record):
+        if record["kind"] == "maybe":
+            self._add_state(record["area"], record["state"])
+            self.removed.add(record["removes"])
+            if record["forwarded"]:
+                self.forwarding_areas.add(record["area"])
+
+    def protected(self, round_, before, with_new):
+        """Returns the identities that must have a name until a client removes them. `with_new` adds those of this round."""
+        identities = set(map(identity_of, before.databases.values()))
+        if with_new:
+            identities |= {ack["created"] for ack in round_.acks(Names) if round_.must_survive(ack)}
+
+        def is_exempt(area):
+            # Databases that exchange their names cannot both arrive first (decision 0024). After a loss, a replica's client
+            # may still see the old names, and replace a database that it takes for renamed.
+            return area.endswith(".mixed") or (area.endswith(".rotating") and area in self.forwarding_areas and round_.may_lose_commits())
+        return {identity for identity in identities - {None} if not is_exempt(self.names[identity][0].split("/")[1])}
+
+    def missing_from(self, tree, identities):
+        """Yields an error for each of these databases that the tree lacks, unless a client has tried to remove it."""
+        for identity in sorted(identities - self.removed - set(map(identity_of, tree.databases.values()))):
+            yield f"the database {identity} has none of its names; the last ones were {self.names[identity][-3:]}"
+
+
+class NameWatcher:
+    """Follows renamed databases on one node. On the primary it opens no SQLite connection, which would hinder the renames.
+
+    Records, each with the `identity` of a database:
+        followed  the node has it under a later name than before
+        missing   the node had it, and then had it under none of its `names`
+    """
+
+    def __init__(self, workload):
+        self.workload = workload
+        self.client = workload.client
+        self.history = NameHistory(self.client.tree.folder(Names.name))
+        self.seen_at = {}  # identity: an index into its names
+
+    def run(self):
+        self.read_ledger(self.client.earlier_records)
+        for number in itertools.count():
+            if self.client.ending.wait(0.05):
+                return
+            self.read_ledger(self.client.new_records())
+            for identity in self.history.names.keys() - self.history.removed:
+                # Under its last name, a database moves only if a failover undoes a rename.
+                if self.seen_at.get(identity) != len(self.history.names[identity]) - 1 or number % 10 == 0:
+                    with contextlib.suppress(OSError, sqlite3.Error):  # for example a failed mount or a fenced file
+                        self.follow(identity)
+
+    def read_ledger(self, records):
+        for record in records:
+            if record["workload"] == Names.name:
+                self.history.add(record)
+
+    def is_at(self, identity, path):
+        """Raises OSError or sqlite3.Error if it cannot tell."""
+        full = os.path.join(self.client.mount, path)
+        has_wal = os.path.exists(full + "-wal")
+        try:
+            with open(full, "rb", buffering=0) as file:
+                if file.read(72)[68:] == application_id(identity).to_bytes(4, "big"):
+                    return True
+        except FileNotFoundError:
+            return False
+        # A replica replaces a database through its WAL, so the file may still have the header of the previous one.
+        if not self.client.is_primary():
+            with contextlib.closing(connect(full, 1, "ro")) as db:
+                return db.execute("PRAGMA application_id").fetchall() == [(application_id(identity),)]
+        if has_wal:
+            raise OSError(errno.EBUSY, "the header may be in the WAL")
+        return False
+
+    def is_in_area(self, identity, area):
+        """After a failover has undone a rename, the rename of a directory can give a database a name that no record has."""
+        return any(self.is_at(identity, os.path.join(directory, file))
+                   for directory, _, files in os.walk(os.path.join(self.client.mount, area)) for file in files if file.endswith(".db"))
+
+    def follow(self, identity):
+        """A name appears before the previous one disappears (I17), so a search in the same direction cannot miss the database.
+
+        The search goes forwards for renames, and then backwards for renames that a failover undoes.
+        """
+        names, previous = list(self.history.names[identity]), self.seen_at.get(identity)
+        backwards = [] if previous is None else reversed(range(len(names)))
+        for index in itertools.chain(range(previous or 0, len(names)), backwards):
+            if self.is_at(identity, names[index]):
+                if previous is not None and index > previous:
+                    self.workload.note("followed", identity=identity)
+                self.seen_at[identity] = index
+                return
+        if previous is None or self.is_in_area(identity, "/".join(names[0].split("/")[:2])):
+            return
+        os.stat(self.workload.folder)  # fails if the node has stopped
+        self.read_ledger(self.client.new_records())
+        if len(names) > 1 and names == self.history.names[identity] and identity not in self.history.removed:
+            self.workload.note("missing", identity=identity, names=names[previous:])
+            del self.seen_at[identity]
 
 
 class Names(Workload):
-    """Creates, writes, copies, renames and deletes databases and directories.
+    """Creates, writes, copies, renames and deletes databases and directories, and changes their modes.
 
-    Each machine's client works in areas, which are directories that no other client changes. The state of an area maps the
-    paths in it to DIRECTORY, or to a database's [identity, version]. Records, each with the `area`:
-        maybe    the area may have the new `state` from now on; the operation `creates` a file, or None
-        ack      it has that state
+    The client of USER on each member works in three areas, which are directories that no other client changes:
+        moving    each database has file names of its own, and one database is never deleted
+        rotating  current.db becomes old1.db and then old2.db, or new.db replaces it
+        mixed     all databases share three file names, so they also replace each other and exchange their names
+    The client of OTHER_USER is a NameWatcher.
+
+    The state of an area maps the paths in it to Entries. Records, each with the `area`:
+        maybe    the area may have the new `state` from now on; with the Change's `creates` and `chmod`, the identity that it
+                 `removes`, and whether it is `forwarded`
+        ack      it has that state; with the `operation`, the identity that it has `created`, and the path that it has
+                 `vacated` if it has renamed the database that is never deleted
         failed   the operation had no effect
     If the outcome is unknown, the client leaves the area alone for the rest of the round. It then has one of two states.
     """
 
     name = "names"
-    AREAS = 3
+    users = (USER, OTHER_USER)
     NO_EFFECT = (errno.EROFS, errno.EBUSY, errno.ENOENT, errno.ENOTEMPTY)
 
     def __init__(self, client, rng):
@@ -517,16 +683,18 @@ class Names(Workload):
     def create(self):
         super().create()
         for number in range(len(self.client.hosts)):
-            for area in range(self.AREAS):
-                os.mkdir(os.path.join(self.folder, f"node{number}.{area}"))
+            for kind, file in (("moving", f"{LASTING}-{number}.a.db"), ("rotating", "current.db"), ("mixed", "a.db")):
+                root = os.path.join(self.folder, f"node{number}.{kind}")
+                os.mkdir(root)
+                self.create_tenant(os.path.join(root, file), [f"{LASTING}-{number}" if kind == "moving" else next(self.identities), 0])
 
     @classmethod
     def areas(cls, tree):
         states = {path.split("/")[1]: {} for path in tree.directories if path.count("/") == 1}
-        for path, value in [*((path, DIRECTORY) for path in tree.directories), *tree.databases.items()]:
+        for path, content in [*((path, DIRECTORY) for path in tree.directories), *tree.databases.items()]:
             if path.count("/") > 1:
                 _, area, rest = path.split("/", 2)
-                states.setdefault(area, {})[rest] = value
+                states.setdefault(area, {})[rest] = Entry(content, tree.permissions[path][2])
         return states
 
     @classmethod
@@ -534,44 +702,49 @@ class Names(Workload):
         """Returns the states that each area can have after these records. The last acknowledged state comes first."""
         possible = {area: [state] for area, state in states.items()}
         for record in records:
-            known = possible[record["area"]]
             if record["kind"] == "maybe":
-                known.append(record["state"])
-            else:
-                del known[0 if record["kind"] == "ack" else 1]
+                possible[record["area"]].append({path: Entry(*entry) for path, entry in record["state"].items()})
+            elif record["kind"] in ("ack", "failed"):
+                del possible[record["area"]][0 if record["kind"] == "ack" else 1]
         return possible
 
     def run(self):
-        if self.client.is_edge:
-            return
-        records = [record for record in self.client.earlier_records if record["workload"] == self.name]
-        possible = self.replay(records, self.areas(self.client.tree.folder(self.name)))
-        self.states = {area: states[0] for area, states in possible.items() if len(states) == 1 and area.startswith(self.client.node + ".")}
-        super().run()
+        if os.getuid() == OTHER_USER:
+            NameWatcher(self).run()
+        elif not self.client.is_edge:
+            records = [record for record in self.client.earlier_records if record["workload"] == self.name]
+            possible = self.replay(records, self.areas(self.client.tree.folder(self.name)))
+            self.states = {area: states[0] for area, states in possible.items()
+                           if len(states) == 1 and area.startswith(self.client.node + ".")}
+            super().run()
 
     def step(self):
-        if not self.states or not (self.client.forwards or self.client.is_primary()):
-            return
-        area = self.random.choice(sorted(self.states))
+        """Sometimes makes several changes at once, so that they are in flight together."""
+        area = self.random.choice(sorted(self.states)) if self.states else None
+        for _ in range(self.random.choice((1, 1, 3))):
+            if area in self.states and (self.client.forwards or self.client.is_primary()):
+                self.change(area)
+
+    def change(self, area):
         root, state = os.path.join(self.folder, area), self.states[area]
-        change = self.choose(root, state)
-        if change is None:
+        change = self.choose_rotation(root, state) if area.endswith(".rotating") else self.choose(root, state, area.endswith(".mixed"))
+        if change is None or not self.is_as_expected(root, state, change.after):
             return
-        after, perform, creates = change
-        if not self.is_as_expected(root, state, after):
-            return
-        self.note("maybe", area=area, state=after, creates=creates)
+        self.note("maybe", area=area, state=change.after, creates=change.creates, chmod=change.chmod,
+                  removes=identity_of(state[change.removes].content) if change.removes in state else None,
+                  forwarded=not self.client.is_primary())
         try:
-            perform()
+            change.perform()
         except (OSError, sqlite3.Error) as error:
-            if not creates and (has_code(error, sqlite3.SQLITE_BUSY) or getattr(error, "errno", None) in self.NO_EFFECT):
+            if not change.creates and (has_code(error, sqlite3.SQLITE_BUSY) or getattr(error, "errno", None) in self.NO_EFFECT):
                 self.note("failed", area=area, error=str(error))
             else:
-                print(f"{self.client.name} leaves {area} after: {error}", flush=True)
+                print(f"{self.client.name} leaves {area} after: {change.operation}: {error}", flush=True)
                 del self.states[area]
             return
-        self.states[area] = after
-        self.note("ack", area=area)
+        self.states[area] = change.after
+        self.note("ack", area=area, operation=change.operation, created=change.creates and change.after[change.creates].content[0],
+                  vacated=next((f"{self.name}/{area}/{path}" for path in state.keys() - change.after.keys() if LASTING in path), None))
 
     def is_as_expected(self, root, state, after):
         """Looks at the files that the operation changes. This node may lag, or a failover may have undone earlier operations."""
@@ -582,9 +755,9 @@ class Names(Workload):
                     continue
                 if os.path.lexists(full) != (path in state):
                     return False
-                if state.get(path, DIRECTORY) != DIRECTORY:
+                if path in state and state[path].content != DIRECTORY:
                     with contextlib.closing(connect(full, 1)) as db:
-                        if self.read(db) != state[path]:
+                        if self.read(db) != state[path].content:
                             return False
                     # Moving a database without its WAL loses commits on any file system.
                     if path not in after and self.client.is_primary() and os.path.exists(full + "-wal") and os.path.getsize(full + "-wal"):
@@ -593,50 +766,86 @@ class Names(Workload):
             return False
         return True
 
-    def choose(self, root, state):
-        """Returns the next state, the function that leads there and the file that it creates, or None."""
-        def at(path):
-            return os.path.join(root, path)
+    def choose(self, root, state, shares_names):
+        """Returns a Change, or None."""
+        def place_for(identity):
+            file = self.random.choice("abc") + ".db"
+            return os.path.join(self.random.choice(["", *directories]), file if shares_names else f"{identity}.{file}")
 
-        def moved(old, new):
-            return {new + path[len(old):] if (path + "/").startswith(old + "/") else path: value
-                    for path, value in state.items() if path != new}
-
-        directories = sorted(path for path in state if state[path] == DIRECTORY)
-        databases = sorted(path for path in state if state[path] != DIRECTORY)
+        directories = sorted(path for path in state if state[path].content == DIRECTORY)
+        databases = sorted(state.keys() - directories)
         directory, other_directory = self.random.sample(("x", "y", "z"), 2)
-        target = os.path.join(self.random.choice(["", *directories]), self.random.choice("abc") + ".db")
         source = self.random.choice(databases) if databases else None
-        rest = {path: value for path, value in state.items() if path != source}
-        kind = self.random.choice(("create", "create", "copy", "write", "rename", "rename", "rename", "delete", "directory", "directory"))
-        if kind in ("create", "copy") and target not in state and len(databases) < 2:
-            content = [next(self.identities), 0]
-            if kind == "create":
-                return {**state, target: content}, lambda: self.create_tenant(at(target), content), target
-            if self.client.is_primary():
-                return {**state, target: content}, lambda: self.copy_tenant(at(target), content), target
-        if kind == "write" and source and state[source]:
-            return {**state, source: [state[source][0], state[source][1] + 1]}, lambda: self.write_tenant(at(source)), None
-        if kind == "rename" and source and source != target:
-            return moved(source, target), lambda: os.rename(at(source), at(target)), None
-        if kind == "delete" and len(databases) > 1:
-            return rest, lambda: os.unlink(at(source)), None
+        identity = source and identity_of(state[source].content)
+        kind = self.random.choices(("create", "write", "rename", "delete", "directory", "chmod"), (3, 2, 4, 1, 3, 1))[0]
+        if kind == "create" and len(databases) < 2:
+            new = next(self.identities)
+            return self.creation(root, state, place_for(new), new)
+        if kind == "write" and identity:
+            return self.commit(root, state, source)
+        if kind == "rename" and identity and (target := place_for(identity)) != source:
+            return self.renaming(root, state, source, target)
+        if kind == "delete" and len(databases) > 1 and not (identity or "").startswith(LASTING):
+            return Change("unlink", without(state, source), lambda: os.unlink(os.path.join(root, source)), removes=source)
         if kind == "directory" and directory not in state and len(directories) < 2:
-            return {**state, directory: DIRECTORY}, lambda: os.mkdir(at(directory)), None
+            return Change("mkdir", {**state, directory: Entry(DIRECTORY, 0o755)}, lambda: os.mkdir(os.path.join(root, directory), 0o755))
         if kind == "directory" and directory in state:
             if not any(path.startswith(directory + "/") for path in state):
-                return {path: value for path, value in state.items() if path != directory}, lambda: os.rmdir(at(directory)), None
+                return Change("rmdir", without(state, directory), lambda: os.rmdir(os.path.join(root, directory)))
             if other_directory not in state:
-                return moved(directory, other_directory), lambda: os.rename(at(directory), at(other_directory)), None
+                return self.renaming(root, state, directory, other_directory)
+        if kind == "chmod" and state and self.client.is_primary():
+            path = self.random.choice(sorted(state))
+            mode = state[path].mode ^ self.random.choice((0o020, 0o002))
+            return Change("chmod", {**state, path: state[path]._replace(mode=mode)},
+                          lambda: self.change_mode(os.path.join(root, path), mode), chmod=(path, mode))
         return None
+
+    def choose_rotation(self, root, state):
+        if "new.db" in state:
+            return self.renaming(root, state, "new.db", "current.db")
+        if "current.db" not in state:
+            return self.creation(root, state, "current.db", next(self.identities))
+        kind = self.random.choice(("write", "replace", "rotate", "rotate", "rotate"))
+        if kind == "write":
+            return self.commit(root, state, "current.db") if state["current.db"].content else None
+        if kind == "replace":
+            return self.creation(root, state, "new.db", next(self.identities))
+        return self.renaming(root, state, *(("old1.db", "old2.db") if "old1.db" in state else ("current.db", "old1.db")))
+
+    def creation(self, root, state, path, identity):
+        if path in state:
+            return None
+        full, content = os.path.join(root, path), [identity, 0]
+        if self.client.is_primary() and self.random.random() < 0.3:
+            return Change("copy", {**state, path: Entry(content, 0o666)}, lambda: self.copy_tenant(full, content), creates=path)
+        return Change("create", {**state, path: Entry(content, 0o644)}, lambda: self.create_tenant(full, content), creates=path)
+
+    def commit(self, root, state, path):
+        (identity, version), mode = state[path]
+        return Change("write", {**state, path: Entry([identity, version + 1], mode)}, lambda: self.write_tenant(os.path.join(root, path)))
+
+    @staticmethod
+    def renaming(root, state, old, new):
+        after = {new + path[len(old):] if (path + "/").startswith(old + "/") else path: entry
+                 for path, entry in without(state, new).items()}
+        operation = "rename directory" if state[old].content == DIRECTORY else "replace" if new in state else "rename"
+        return Change(operation, after, lambda: os.rename(os.path.join(root, old), os.path.join(root, new)), removes=new)
+
+    def change_mode(self, path, mode):
+        os.chmod(path, mode)
+        if not self.client.is_primary():
+            raise OSError(errno.EIO, "the node has become a replica, where chmod has only a local effect")
 
     def create_tenant(self, path, content):
         with contextlib.closing(connect(path, 2, "rwc")) as db:
             if self.random.random() < 0.5:
                 db.execute("PRAGMA journal_mode=wal")
             db.execute("BEGIN IMMEDIATE")
+            db.execute(f"PRAGMA application_id={application_id(content[0])}")
             db.execute("CREATE TABLE tenant(identity, version, content)")
-            db.execute("INSERT INTO tenant VALUES(?, ?, randomblob(?))", (*content, self.random.choice((100, 30_000, 300_000))))
+            size = 300_000 if content[0].startswith(LASTING) else self.random.choice((100, 30_000, 300_000))
+            db.execute("INSERT INTO tenant VALUES(?, ?, randomblob(?))", (*content, size))
             db.execute("COMMIT")
 
     def copy_tenant(self, path, content):
@@ -659,32 +868,45 @@ class Names(Workload):
         return list(db.execute("SELECT identity, version FROM tenant").fetchall()[0])
 
     @classmethod
+    def interrupted(cls, records):
+        """Returns the records of the operations whose outcome is unknown."""
+        last = {record["area"]: record for record in records if "area" in record}
+        return [record for record in last.values() if record["kind"] == "maybe"]
+
+    @classmethod
     def leftovers(cls, records):
-        last = {record["area"]: record for record in records}
-        return [f"{cls.name}/{area}/{record['creates']}" for area, record in last.items() if record.get("creates")]
+        return [f"{cls.name}/{record['area']}/{record['creates']}" for record in cls.interrupted(records) if record["creates"]]
+
+    @classmethod
+    def unfinished_modes(cls, records):
+        return {f"{cls.name}/{record['area']}/{record['chmod'][0]}": record["chmod"][1]
+                for record in cls.interrupted(records) if record["chmod"]}
 
     @classmethod
     def judge(cls, round_, before, after):
+        history = NameHistory(before, round_.records(cls))
+        protected = history.protected(round_, before, with_new=True)
         if round_.may_lose_commits():
-            yield from cls.judge_restore(round_, before, after)
-            return
-        found = cls.areas(after)
-        for area, states in cls.replay(round_.records(cls), cls.areas(before)).items():
-            if found.get(area) not in states:
-                yield f"{cls.name}/{area} has {found.get(area)}, but the client left {' or '.join(map(str, states))}"
+            yield from history.missing_from(after, protected)
+        else:
+            found = cls.areas(after)
+            for area, states in cls.replay(round_.records(cls), cls.areas(before)).items():
+                if found.get(area) not in states:
+                    yield f"{cls.name}/{area} has {found.get(area)}, but the client left {' or '.join(map(str, states))}"
+        for record in round_.records(cls):
+            if record["kind"] == "missing" and record["identity"] in protected:
+                moment = time.gmtime(time.time() - time.monotonic() + record["at"])
+                yield (f"at {time.strftime('%H:%M:%S', moment)}, {record['node']} had the database {record['identity']}"
+                       f" under none of its names; the next ones were {record['names'][:3]}")
 
     @classmethod
     def judge_restore(cls, round_, before, restored):
-        """A database has one name at any moment, unless the client has tried to delete it."""
-        def identities(values):
-            return [value[0] for value in values if value and value != DIRECTORY]
-
-        found = identities(restored.databases.values())
-        yield from (f"the database {identity} has several names" for identity in set(found) if found.count(identity) > 1)
-        for area, state in cls.areas(before).items():
-            states = [state, *(record["state"] for record in round_.records(cls) if record["area"] == area and "state" in record)]
-            kept = set.intersection(*(set(identities(one.values())) for one in states))
-            yield from (f"the database {identity} in {cls.name}/{area} has none of its names" for identity in kept - set(found))
+        """The backup keeps the old name until it has the new one. The check after the round requires that only the new one stays."""
+        history = NameHistory(before, round_.records(cls))
+        yield from history.missing_from(restored, history.protected(round_, before, with_new=False))
+        if not round_.may_lose_commits():  # after a loss, a directory can take along a database that the client does not expect
+            yield from (f"{path} holds the database {content[0]}, which never had that name"
+                        for path, content in restored.databases.items() if content and path not in history.names[content[0]])
 
 
 WORKLOADS = {workload.name: workload for workload in (Bank, Rollback, Large, Outcomes, Attached, Web, Imports, Names)}
