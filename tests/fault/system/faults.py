@@ -14,6 +14,7 @@ import threading
 import time
 import typing
 
+from cluster import LEASE_SECONDS
 from cluster_nodes import PORT
 from nodes import PATIENCE, TestFailure, is_mounted, user_prefix, wait_until
 from oracle import STALL_SECONDS, Loss, fail_if_any
@@ -436,9 +437,17 @@ def kill_primary_after_rename(injector):
         return any(ack["at"] > began and not (waits_for_replicas and any(os.path.exists(one.path(ack["vacated"])) for one in replicas))
                    for ack in lasting_renames(injector))
     injector.wait(lambda: has_renamed() or injector.slow_until is None, "a rename succeeds")
+    injector.network.isolate(machine.number)  # the kernel would still send the content of the dead node's sockets
     machine.crash()
     injector.speed_up()
-    injector.end_after_failover(machine.start, machine, always=True)
+
+    def restart():
+        injector.network.heal()
+        machine.start()
+    if injector.has("quorum"):
+        injector.end_after_failover(restart, machine, always=True)
+    else:  # the slow links may have left no replica in sync, and then none may lead
+        injector.end_later(restart, machine, (2 * LEASE_SECONDS,))
 
 
 # ---- the network ----
