@@ -51,7 +51,7 @@ renames_finds(source_wait CHAIN -D BROKEN_SOURCE_WAIT)
 renames_finds(manifest_wait SINGLE -D BROKEN_MANIFEST_WAIT)
 renames_finds(completion SINGLE -D BROKEN_COMPLETION)
 renames_finds(completion_after_drop ROTATION -D ASYNC -D BROKEN_COMPLETION_AFTER_DROP)
-renames_finds(newest_manifest_only SINGLE -D EPOCHS=3 -D BROKEN_NEWEST_MANIFEST_ONLY)
 # The two limits of the design.
 renames_finds(gap_in_cycle SWAP -D STRICT_CYCLE)
+renames_finds(second_copy_after_two_failovers SINGLE -D EPOCHS=3 -D STRICT_ONCE)
 renames_finds(second_copy CHAIN -D ASYNC -D STRICT_ONCE)

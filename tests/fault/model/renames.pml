@@ -18,7 +18,8 @@
  * The design has two limits. Each option removes the exception for one, so that the search finds it:
  * -DSTRICT_CYCLE  A node lacks one database while it receives a cycle of snapshots. An asynchronous failover can
  *                 then lose that database.
- * -DSTRICT_ONCE   After an asynchronous failover, a dropped rename can leave an older copy under its source. */
+ * -DSTRICT_ONCE   A dropped rename can leave the database under both names: after an asynchronous failover, or after
+ *                 a second failover while a node was undoing that rename. */
 #ifndef EPOCHS
 #define EPOCHS 2
 #endif
@@ -67,7 +68,6 @@
 short copies[N * NAMES];
 byte adopted[N];
 byte listed[N];  /* bit set of the renames in its manifest */
-byte seen[N];    /* the same for all its manifests since it last adopted an epoch */
 byte version[N]; /* of its manifest: 8 * epoch + sequence number */
 #define COPY(x, name) copies[(x) * NAMES + (name)]
 
@@ -192,9 +192,10 @@ inline hold_back(n, s) {
     END
   NEXT(r);
 #ifndef BROKEN_UNDO_ORDER
-  /* The node has applied a rename that this epoch lacks. It keeps the target until it has the source again. */
+  /* The node has the database under another name than the primary, and no listed rename explains that. It keeps
+   * its copy until it has the other name. */
   EACH(k, NAMES)
-    WHEN(k != n && DIVERGED(node, n) && IDENTITY(COPY(node, n)) && IDENTITY(COPY(node, n)) == IDENTITY(newest[k]) &&
+    WHEN(k != n && (DIVERGED(node, n) || held == FREE) && IDENTITY(COPY(node, n)) && IDENTITY(COPY(node, n)) == IDENTITY(newest[k]) &&
          !(IN_EPOCH(node, k) && IDENTITY(COPY(node, k)) == IDENTITY(newest[k])))
       held = MAX(held, MAY_GO_FIRST)
     END
@@ -249,15 +250,6 @@ inline elect() {
 #endif
   NEXT(i);
   current = listed[primary];
-#ifndef BROKEN_NEWEST_MANIFEST_ONLY
-  /* The newest manifest may be from an epoch that no answer has adopted. The copies then include renames that it lacks. */
-  EACH(r, renames)
-    EACH(i, N)
-      WHEN(ANSWERS(i) && (seen[i] & BIT(r)) && EPOCH(first[r]) >= LAST_ADOPTED) current = current | BIT(r) END
-    NEXT(i)
-  NEXT(r);
-#endif
-  seen[primary] = seen[primary] | current;
   EACH(j, NAMES)
     best_rank = 0;
     EACH(i, N)
@@ -300,10 +292,12 @@ inline complete() {
   NEXT(r)
 }
 
-#if defined(STRICT_ONCE) || !defined(ASYNC)
+#if defined(STRICT_ONCE)
 #define MAY_DUPLICATE false
-#else
+#elif defined(ASYNC)
 #define MAY_DUPLICATE dropped
+#else
+#define MAY_DUPLICATE (dropped && epoch > 2)
 #endif
 
 /* Asserts that the epoch begins with database `i` as the properties require. */
@@ -335,7 +329,7 @@ inline lead() {
     WHEN(i > 0) check_database() END
   NEXT(i);
   EACH(j, NAMES) start[j] = TXID(newest[j]) NEXT(j);
-  listed[primary] = current; seen[primary] = current; version[primary] = 8 * epoch;
+  listed[primary] = current; version[primary] = 8 * epoch;
   adopted[primary] = epoch; phase = leading
 }
 
@@ -380,7 +374,7 @@ end:
        r = renames; renames++;
        from[r] = SOURCE; to[r] = TARGET; last[r] = TXID(newest[SOURCE]); replaced[r] = IDENTITY(newest[TARGET]);
        first[r] = STATE(MAX(last[r], TXID(newest[TARGET]) + 1), epoch, CONTENT(newest[SOURCE]));
-       current = current | BIT(r); listed[primary] = current; seen[primary] = current; version[primary]++;
+       current = current | BIT(r); listed[primary] = current; version[primary]++;
        done++; phase = rebasing }
   :: d_step { phase == rebasing -> r = renames - 1; append(to[r], first[r]); phase = deleting }
   :: d_step { phase == deleting -> r = renames - 1; append(from[r], DELETION(r)); phase = leading; acknowledge() }
@@ -388,12 +382,12 @@ end:
   /* A replica receives the manifest, or adopts the epoch. */
   :: atomic { phase != catching_up -> PICK_REPLICA;
        d_step {
-         listed[node] = current; seen[node] = seen[node] | current; version[node] = version[primary];
+         listed[node] = current; version[node] = version[primary];
          acknowledge(); FORGET } }
   :: atomic { phase != catching_up && epoch > 1 -> PICK_REPLICA;
        d_step {
          WHEN(version[node] / 8 == epoch && IN_EPOCH(node, A) && IN_EPOCH(node, B) && IN_EPOCH(node, C))
-           adopted[node] = epoch; seen[node] = listed[node]; acknowledge()
+           adopted[node] = epoch; acknowledge()
          END;
          FORGET } }
   /* It receives a snapshot of the newest state. */
