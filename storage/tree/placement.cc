@@ -96,7 +96,9 @@ Result<void> Placement::prepare_move(const std::string& from, const std::string&
   ManifestApplier metadata(*this);
   TRY(clear_way(to));
   TRY(metadata.prepare_database(to, store.backing_path(from)));
-  return put_side_files(to, store.backing_path(from), page_size);
+  TRY(put_side_files(to, store.backing_path(from), page_size));
+  forget(to);  // from now on, the mount does not let the kernel cache its absence
+  return {};
 }
 
 Result<void> Placement::move(const std::string& from, const std::string& to) const {
