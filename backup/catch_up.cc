@@ -164,8 +164,8 @@ Result<void> CatchUp::fetch_removals() {
   return {};
 }
 
-// A name that has received a database comes before the name that the database had, so the candidate can stop
-// after any of them. Deletions come last.
+// Sorts each rename's target before its source, so that a candidate that stops early loses no database.
+// Deletions come last.
 void CatchUp::sort_removals(std::vector<Found>& removals) const {
   std::map<DatabaseId, std::string> new_names;
   for (const Found& found : removals)

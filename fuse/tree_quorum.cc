@@ -142,7 +142,6 @@ Result<void> TreeQuorum::replicate_sources(const std::vector<Affected>& affected
 }
 
 // A new primary completes a listed rename from its source (decision 0024), so the target need not arrive.
-// It also could not: a replica that has forwarded the rename opens the new file only after the reply.
 Result<void> TreeQuorum::replicate_changes(const std::vector<Affected>& affected,
                                            std::uint64_t old_sequence) const {
   const auto renames = store_.manifest().renames();
@@ -164,6 +163,9 @@ Result<void> TreeQuorum::replicate_changes(const std::vector<Affected>& affected
       TRY(quorum_.wait_for_database(database.name, rename->last, database.copies));
       targets.insert(rename->to);
     } else if (txid != database.before) {
+      // The deletion of a source follows its target (I17), and only the target's wait sees that progress.
+      if (rename != nullptr)
+        TRY(quorum_.wait_for_database(rename->to, rename->first.pos.txid, database.copies));
       TRY(quorum_.wait_for_database(database.name, txid, database.copies));
     }
   }

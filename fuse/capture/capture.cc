@@ -126,7 +126,8 @@ class CaptureImpl final : public Capture {
                                        const DatabasePtr& source) EXCLUDES(mutex_);
   DatabasePtr owner_of_side_file(std::string_view path) EXCLUDES(mutex_);
   Result<std::vector<RenamedDatabases::Move>> moves_of(const Op& op, const std::vector<DatabasePtr>& sources);
-  int rename(const Op& op, FunctionRef<int()> perform) EXCLUDES(rename_mutex_);
+  int rename(const Op& op, FunctionRef<int()> perform) REQUIRES(rename_mutex_);
+  int run_on_database(const Op& op, FunctionRef<int()> perform);
   void disappeared(const DatabasePtr& database);
   void appeared(const std::string& path);
   int remove_super_journal(const Op& op, FunctionRef<int()> perform);
@@ -146,8 +147,9 @@ class CaptureImpl final : public Capture {
   Tailer tailer_;
   std::unique_ptr<ThreadPool> quorum_pool_;
   std::optional<TreeQuorum> tree_quorum_;
+  std::atomic<std::uint64_t> directory_renames_{0};
   Mutex adoption_mutex_;  ///< taken before all others; hand_over() and finish() wait for it
-  Mutex rename_mutex_;    ///< taken before the commit locks, for a whole rename
+  Mutex rename_mutex_;    ///< taken before the commit locks, for a whole rename or removal
   Mutex opening_mutex_;   ///< taken before the commit lock of a new database
   Mutex mutex_;
   std::map<std::string, DatabasePtr, std::less<>> databases_ GUARDED_BY(mutex_);
@@ -463,9 +465,22 @@ std::optional<int> CaptureImpl::limit_name_length(const Op& op, FunctionRef<int(
 
 int CaptureImpl::run(const Op& op, FunctionRef<int()> perform) {
   if (const auto rc = limit_name_length(op, perform)) return *rc;
-  if (op.kind == OpKind::rename) return rename(op, perform);
+  const bool removes_database = op.kind == OpKind::unlink && op.file == FileKind::database;
+  if (op.kind == OpKind::rename || removes_database) {
+    // The kernel does not lock the directories below one that is being renamed. After such a rename, the
+    // operation's paths may be outdated, and ESTALE makes the kernel repeat it.
+    const std::uint64_t renames = directory_renames_.load();
+    MutexLock lock(rename_mutex_);
+    const auto exists = context_.store.fs().exists(context_.store.backing_path(std::string(op.path)));
+    if (renames != directory_renames_.load() && exists.has_value() && !*exists) return ESTALE;
+    return removes_database ? run_on_database(op, perform) : rename(op, perform);
+  }
   if (op.kind == OpKind::open || op.kind == OpKind::create) return may_open(op);
   if (op.file == FileKind::super_journal) return remove_super_journal(op, perform);
+  return run_on_database(op, perform);
+}
+
+int CaptureImpl::run_on_database(const Op& op, FunctionRef<int()> perform) {
   if (op.kind == OpKind::unlink && op.file == FileKind::database && context_.refuse_commits) return EIO;
   const DatabasePtr database = database_of(op);
   if (database == nullptr) return op.database.empty() || op.unlinked ? perform() : EIO;
@@ -609,7 +624,6 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
     const Result<void> copied = source->leftover_wal().backfill();
     if (copied.has_error() && copied.error().code == Errc::no_space) return ENOSPC;
   }
-  MutexLock renaming(rename_mutex_);
   auto moves = moves_of(op, sources);
   RenamedDatabases renamed(context_, from, to,
                            moves.has_value() ? *moves : std::vector<RenamedDatabases::Move>());
@@ -626,6 +640,7 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
     return rc;
   }
   renamed.freeze();
+  if (op.file == FileKind::directory) ++directory_renames_;
   context_.writers.renamed(from, to);
   if (op.file == FileKind::directory) context_.store.suspected_databases().directory_renamed(from, to);
   if (const auto done = discards_wal ? target->leftover_wal().discard() : Result<void>(); done.has_error())

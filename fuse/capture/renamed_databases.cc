@@ -6,7 +6,7 @@
 
 namespace sluice::fuse {
 
-using Logged = CapturePipeline::Logged;
+using Coverage = CapturePipeline::Coverage;
 
 // A client can open a database in a renamed directory before the rename has returned. A target without
 // content has no clients yet, and is frozen first.
@@ -29,9 +29,13 @@ void RenamedDatabases::cancel() {
 
 void RenamedDatabases::freeze() {
   for (Move& move : moves_) {
-    move.logged = move.source->pipeline().freeze();
+    move.coverage = move.source->pipeline().freeze();
     move.target->pipeline().freeze();
   }
+  // A client may have emptied a source since begin(). The caller captures such a target from its file.
+  const bool had_moves = !moves_.empty();
+  std::erase_if(moves_, [](const Move& move) { return move.source->pipeline().database().deleted(); });
+  if (had_moves && moves_.empty()) storage::end_rename(context_.store);
 }
 
 bool RenamedDatabases::has_side_content(const std::string& name) const {
@@ -50,7 +54,7 @@ bool RenamedDatabases::has_side_content(const std::string& name) const {
 storage::Rename RenamedDatabases::describe(const Move& move) const {
   const storage::Database& source = move.source->pipeline().database();
   const storage::Database& target = move.target->pipeline().database();
-  if (move.logged == Logged::part) {
+  if (move.coverage == Coverage::incomplete) {
     const Pos before = target.pos();
     move.target->file_replaced();
     move.target->pipeline().freeze();
@@ -77,7 +81,8 @@ Result<void> RenamedDatabases::log_move(const Move& move, const storage::Rename&
     target.request_sync();
     return move.target->scheduler().capture_and_sync(false);
   }
-  const bool is_exact = move.logged == Logged::file_alone && !has_merged_wal && !has_side_content(rename.to);
+  const bool is_exact =
+      move.coverage == Coverage::file_only && !has_merged_wal && !has_side_content(rename.to);
   TRY(target.file_renamed(rename, storage::page_sums_of(move.source->pipeline().database()), is_exact));
   if (is_exact) (void)move.target->scheduler().capture_and_sync(false);  // removes a rescan marker
   return {};

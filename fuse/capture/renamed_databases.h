@@ -15,7 +15,7 @@ class RenamedDatabases {
   struct Move {
     std::shared_ptr<CapturedDatabase> source;  ///< has content
     std::shared_ptr<CapturedDatabase> target;
-    CapturePipeline::Logged logged = CapturePipeline::Logged::part;
+    CapturePipeline::Coverage coverage = CapturePipeline::Coverage::incomplete;
   };
 
   RenamedDatabases(CaptureContext& context, std::string from, std::string to, std::vector<Move> moves)

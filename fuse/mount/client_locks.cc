@@ -53,8 +53,8 @@ Result<UniqueFd> ClientLocks::open(const std::string& path, int flags, unsigned 
   return fd;
 }
 
-// Each lookup has a name of its own, so that the kernel cannot answer it with another thread's file. Any
-// failure, such as a real file with the directory's name, leaves the ordinary way.
+// Each lookup has a name of its own, so that the kernel cannot answer it with another thread's file. After
+// any failure, as with a real file that has the directory's name, this falls back to open().
 Result<UniqueFd> ClientLocks::open_directly(const std::string& path, int flags) {
   if (!serves_locks()) return open(path, flags, 0);  // no request waits for replication
   {

@@ -270,6 +270,7 @@ std::uint64_t StreamSender::window_left(const Stream& stream) const {
 }
 
 void StreamSender::pump() {
+  if (std::exchange(is_pumping_, true)) return;  // a step of a rename has queued its stream again
   const std::size_t chunk = context_.options.chunk_bytes;
   while (!cancelled_ && !runnable_.empty() && reads_ < kMaxReads &&
          connection_.queued_bytes() + reads_ * chunk < kMaxQueued) {
@@ -284,6 +285,7 @@ void StreamSender::pump() {
       begin_read(it->second);
     }
   }
+  is_pumping_ = false;
 }
 
 void StreamSender::begin_read(Stream& stream) {

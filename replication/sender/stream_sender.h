@@ -222,6 +222,7 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   /// Continues a stream that has reached its limit, or that its log cannot continue (snapshot_again).
   void take_next_step(Stream& stream);
   void send_rename(Stream& stream, const storage::Rename& rename);
+  void send_unknown_if_due(const std::string& name);
   void break_cycle(Stream& stream);
   /// Call after the stream of `name` has made progress or stopped.
   void wake_dependents(const std::string& name);
@@ -239,10 +240,11 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   DatabaseFilter filter_;
   ManifestFilter manifest_filter_;
   bool is_pull_ = false;
+  bool is_pumping_ = false;
   RenameIndex renames_;
-  std::set<std::string> unknown_;   // held back by implied renames; Ready waits for them
-  std::set<RenameId> by_snapshot_;  // renames that the replica has been sent, or that it cannot perform
-  std::set<RenameId> unordered_;    // renames whose source does not wait, because of a cycle
+  std::set<std::string> unknown_;       // held back by implied renames; Ready waits for them
+  std::set<RenameId> no_rename_frame_;  // renames that the replica has been sent, or that it cannot perform
+  std::set<RenameId> unordered_;        // renames whose source does not wait, because of a cycle
   std::unordered_map<std::uint32_t, Stream> streams_;       // by number
   std::unordered_map<std::string, std::uint32_t> numbers_;  // by name
   std::unordered_map<std::string, std::uint32_t> removed_;  // name to attempt

@@ -12,14 +12,14 @@ namespace sluice::replication {
 
 using storage::Rename;
 
-// The held streams refer to the former list, and decide again.
+// A refresh invalidates Stream::wait, so every held-back stream is queued again.
 void StreamSender::refresh_renames() {
   if (!renames_.refresh(context_.store.manifest(), filter_)) return;
   const auto is_unlisted = [this](const RenameId& id) {
     return std::ranges::none_of(renames_.to(id.first),
                                 [&id](const Rename* rename) { return rename->first.pos.txid == id.second; });
   };
-  std::erase_if(by_snapshot_, is_unlisted);
+  std::erase_if(no_rename_frame_, is_unlisted);
   std::erase_if(unordered_, is_unlisted);
   bool has_queued = false;
   for (const std::uint32_t id : busy_) {
@@ -29,9 +29,12 @@ void StreamSender::refresh_renames() {
     runnable_.push_back(id);
     has_queued = true;
   }
-  if (!has_queued) return;
+  if (!has_queued && unknown_.empty()) return;
   context_.loop.post([weak = weak_from_this()] {
-    if (const auto self = weak.lock()) self->pump();
+    const auto self = weak.lock();
+    if (self == nullptr || self->cancelled_) return;
+    for (const std::string& name : std::set(self->unknown_)) self->send_unknown_if_due(name);
+    self->pump();
   });
 }
 
@@ -68,8 +71,16 @@ void StreamSender::send_unknown(const std::string& name) {
   ++unready_;
 }
 
-// A candidate asks for the target together with the source, unless it has it. After a cycle, this node may
-// lack the target itself.
+void StreamSender::send_unknown_if_due(const std::string& name) {
+  if (!unknown_.contains(name) || next_rename_from(name, Txid(0)) != nullptr) return;
+  unknown_.erase(name);
+  if (!has_stream(name)) connection_.send(DatabaseUnknown{name});  // it may exist by now
+  --unready_;
+  send_ready_if_due();
+}
+
+// True if the replica has synced the target, as far as this node has it. Also true without a stream: a
+// candidate does not ask for a target that it has.
 bool StreamSender::has_target(const Rename& rename) const {
   const Stream* const target = find(rename.to);
   if (target == nullptr) return is_pull_ || context_.store.find(rename.to) == nullptr;
@@ -107,13 +118,14 @@ bool StreamSender::is_snapshot_early(const Stream& stream) {
 StreamSender::Step::Action StreamSender::action_for(const Rename& rename) const {
   using Action = Step::Action;
   const Stream* const source = find(rename.from);
-  if (source == nullptr || by_snapshot_.contains({rename.to, rename.first.pos.txid})) return Action::proceed;
+  if (source == nullptr || no_rename_frame_.contains({rename.to, rename.first.pos.txid}))
+    return Action::proceed;
   if (source->state == State::waiting || source->start) return Action::await_apply;
   const Pos sent = source->cursor.sent;
   if (sent == rename.source())
     return source->acknowledged == source->sent ? Action::rename : Action::await_apply;
   if (sent.txid >= rename.last) return Action::proceed;
-  // The source's log does not lead to the rename, here or at all.
+  // The target needs a snapshot if the source is waiting for it, or if the source's log ends too early.
   const bool is_stuck =
       source->state == State::held_back && source->wait == Step{Action::await_target, &rename};
   const bool ends_earlier = source->tracked->database->log().sendable() < rename.last;
@@ -158,7 +170,7 @@ void StreamSender::send_rename(Stream& stream, const Rename& rename) {
   append_frame(*frame, RenameFrame{stream.tracked->id, rename.first.pos});
   send_content(std::move(frame));
   add_in_flight(stream, kFrameCost);
-  by_snapshot_.emplace(rename.to, rename.first.pos.txid);
+  no_rename_frame_.emplace(rename.to, rename.first.pos.txid);
   stream.snapshot_again = false;
   continue_at(stream, rename.first);
 }
@@ -178,13 +190,13 @@ void StreamSender::break_cycle(Stream& stream) {
     if (path.size() == busy_.size() || awaits_acknowledgement(*at)) return;
     path.push_back(at);
   }
-  // A target can do without its source. Otherwise the oldest rename gives way: its target is the source of a
-  // later one, which has waited for a quorum to have it.
+  // Prefers a snapshot for a target that waits for its source. Otherwise releases the source of the oldest
+  // rename. Its target is the source of a later one, which has waited for a quorum to have that target.
   const Stream* const first = std::ranges::min(path, {}, [](const Stream* one) {
     return std::pair(one->wait.action == Step::Action::await_target, one->wait.rename->sequence);
   });
   const Rename& rename = *first->wait.rename;
-  (first->wait.action == Step::Action::await_source ? by_snapshot_ : unordered_)
+  (first->wait.action == Step::Action::await_source ? no_rename_frame_ : unordered_)
       .emplace(rename.to, rename.first.pos.txid);
   enqueue(streams_.at(first->tracked->id));
 }
@@ -200,11 +212,7 @@ void StreamSender::wake_dependents(const std::string& name) {
   for (const Rename* const rename : renames_.from(name)) check(rename->to);
   for (const Rename* const rename : renames_.to(name)) {
     check(rename->from);
-    if (!unknown_.contains(rename->from) || next_rename_from(rename->from, Txid(0)) != nullptr) continue;
-    unknown_.erase(rename->from);
-    if (!has_stream(rename->from)) connection_.send(DatabaseUnknown{rename->from});  // it may exist by now
-    --unready_;
-    send_ready_if_due();
+    send_unknown_if_due(rename->from);
   }
   for (const std::uint32_t id : woken)
     if (Stream& stream = streams_.at(id); stream.state == State::held_back) enqueue(stream);

@@ -104,6 +104,7 @@ Result<void> run_step(storage::Store& store, storage::RecoveryStep step, storage
       if (has_space(store.data_dir())) return {};
       return make_error(Errc::no_space, store.data_dir() + " is full");
     case Step::record_role:
+      storage::end_rename(store);  // a demotion has set aside the files of a rename that was not logged
       if (role == storage::Role::primary) storage::drop_incomplete_renames(store);
       return store.set_last_role(role);
   }

@@ -320,17 +320,17 @@ void CapturePipeline::file_replaced() {
   if (context_.writers.has_database(name())) mark_external_change();
 }
 
-CapturePipeline::Logged CapturePipeline::freeze() {
+CapturePipeline::Coverage CapturePipeline::freeze() {
   MutexLock lock(mutex_);
-  if (failed()) return Logged::part;
+  if (failed()) return Coverage::incomplete;
   health_ = Health::renaming;
   constexpr std::array kUncaptured{Rescan::unjournaled, Rescan::replaced, Rescan::interrupted,
                                    Rescan::unreadable};
   const bool needs_rescan = std::ranges::any_of(
       kUncaptured, [&](Rescan reason) NO_THREAD_SAFETY_ANALYSIS { return rescans_.has(reason); });
-  if (needs_rescan || has_uncaptured_journal() || wal_.is_ahead_of_readers()) return Logged::part;
-  return wal_.has_logged_frames() || has_journal() || has_dirty_pages() ? Logged::with_wal
-                                                                        : Logged::file_alone;
+  if (needs_rescan || has_uncaptured_journal() || wal_.is_ahead_of_readers()) return Coverage::incomplete;
+  return wal_.has_logged_frames() || has_journal() || has_dirty_pages() ? Coverage::file_and_side_files
+                                                                        : Coverage::file_only;
 }
 
 void CapturePipeline::thaw() {
@@ -344,7 +344,9 @@ Result<void> CapturePipeline::file_renamed(const Rename& rename, const PageSums&
   MutexLock lock(mutex_);
   if (health_ != Health::renaming) return make_error(Errc::io, failure_);
   if (files_.database() == nullptr) return make_error(Errc::not_found, files_.path() + " is missing");
-  TRY(files_.database()->sync_data());  // I2: the new log cannot restore the file
+  // I2: the new log cannot restore the file.
+  if (const Result<void> synced = files_.database()->sync_data(); synced.has_error())
+    return fail_sync(synced.error());
   if (!is_exact) TRY(rescans_.create_marker());
   wal_.forget();
   files_.set_rolled_back_view(nullptr);

@@ -116,14 +116,14 @@ class CapturePipeline final : public PageSource {
   void file_removed() EXCLUDES(mutex_);
 
   /// How much of the content of a renamed file is in the log of its old name.
-  enum class Logged {
-    part,        ///< the file has writes that are not captured
-    with_wal,    ///< the last position, which may include a WAL or a journal
-    file_alone,  ///< the last position is exactly the file
+  enum class Coverage {
+    incomplete,           ///< the file has writes that are not captured
+    file_and_side_files,  ///< the last position, which may include a WAL or a journal
+    file_only,            ///< the last position is exactly the file
   };
   /// Keeps the position as it is, for the source or the target of a rename. Follow with file_removed(),
   /// file_renamed(), file_replaced() or expect_replacement(false).
-  Logged freeze() EXCLUDES(mutex_);
+  Coverage freeze() EXCLUDES(mutex_);
   /// Logs the arrival of the source's file. Unless `is_exact`, the next capture compares all pages. After an
   /// error, the caller must fail() the database.
   Result<void> file_renamed(const Rename& rename, const PageSums& sums, bool is_exact) EXCLUDES(mutex_);

@@ -74,8 +74,8 @@ bool is_valid_rename(const Rename& rename) {
   if (check_database_name(rename.from).has_error() || check_database_name(rename.to).has_error())
     return false;
   if (rename.from == rename.to || rename.last == Txid(0) || rename.last.value() == UINT64_MAX) return false;
-  return first.pos.txid != Txid(0) && first.commit != 0 && valid_page_size(first.page_size) &&
-         first.identity.value() <= kMaxDatabaseId;
+  return first.pos.txid != Txid(0) && first.pos.checksum != kEmptyChecksum && first.commit != 0 &&
+         valid_page_size(first.page_size) && first.identity.value() <= kMaxDatabaseId;
 }
 
 Result<Rename> decode_rename(ByteView& input) {

@@ -12,10 +12,9 @@
 namespace sluice::storage {
 namespace {
 
-/// True if the file of the database `from` is gone, and there is one at `to`.
-Result<bool> has_moved(const Store& store, const std::string& from, const std::string& to) {
-  TRY_ASSIGN(const bool has_source, file_exists(store.fs(), store.backing_path(from)));
-  return has_source ? Result<bool>(false) : file_exists(store.fs(), store.backing_path(to));
+Result<bool> exists_only_at(const Store& store, const std::string& present, const std::string& absent) {
+  TRY_ASSIGN(const bool has_other, file_exists(store.fs(), store.backing_path(absent)));
+  return has_other ? Result<bool>(false) : file_exists(store.fs(), store.backing_path(present));
 }
 
 Result<void> sync_parents(const Store& store, const std::string& from, const std::string& to) {
@@ -42,7 +41,7 @@ Result<Renames> find_unlisted(Store& store, const std::string& from, const std::
     if (name != from && !name.starts_with(from + "/")) continue;
     if (source->deleted() || listed.contains({name, source->pos().txid})) continue;
     const std::string new_name = to + name.substr(from.size());
-    TRY_ASSIGN(const bool moved, has_moved(store, name, new_name));
+    TRY_ASSIGN(const bool moved, exists_only_at(store, new_name, name));
     if (!moved || store.is_damaged(new_name)) continue;
     TRY_ASSIGN(const auto target, store.open_database(new_name));
     found.push_back(describe_rename(*source, *target, store.epochs().adopted(), store.clock().wall_ms()));
@@ -67,7 +66,7 @@ Result<void> recover_on_primary(Store& store) {
     const auto source = store.find(rename.from);
     if (source == nullptr || rename.sequence != renames->back().sequence || store.is_damaged(rename.to))
       continue;
-    TRY_ASSIGN(const bool moved, has_moved(store, rename.from, rename.to));
+    TRY_ASSIGN(const bool moved, exists_only_at(store, rename.to, rename.from));
     if (!moved) continue;
     const bool is_at_source = source->pos() == rename.source();
     TRY_ASSIGN(const auto target, store.open_database(rename.to));
@@ -78,7 +77,7 @@ Result<void> recover_on_primary(Store& store) {
       MutexLock lock(target->commit_mutex());
       TRY(log_target(*target, rename, sums));
     }
-    if (is_at_source) TRY(log_and_sync_source(store, *source, rename));
+    if (source->pos().txid <= rename.last) TRY(log_and_sync_source(store, *source, rename));
   }
   return store.markers().remove(Marker::rename, "");
 }
@@ -96,7 +95,7 @@ Result<void> recover_on_replica(Store& store, const Rename& rename) {
     MutexLock lock(source->commit_mutex());
     is_complete = source->checksums().state().checkpoint == rename.source();
   }
-  TRY_ASSIGN(const bool is_unmoved, has_moved(store, rename.to, rename.from));
+  TRY_ASSIGN(const bool is_unmoved, exists_only_at(store, rename.from, rename.to));
   if (is_complete && is_unmoved && target->pos() == rename.first.pos) {
     TRY(store.fs().make_directories(parent_directory(store.backing_path(rename.to))));
     TRY(store.fs().rename(store.backing_path(rename.from), store.backing_path(rename.to)));
@@ -182,10 +181,14 @@ Result<void> log_source(Database& source, const Rename& rename, NodeId node) {
 }
 
 Result<void> begin_rename(const Store& store, const std::string& from, const std::string& to) {
+  TRY_ASSIGN(const bool is_unfinished, store.markers().exists(Marker::rename, ""));
+  if (is_unfinished)
+    return make_error(Errc::io, "an earlier rename could not be logged; fix the cause and restart the node");
   return store.markers().write(Marker::rename, "", as_bytes(from + '\0' + to));
 }
 
-// Needs no sync. A source's file can disappear again only after a rescan marker, whose sync covers this.
+// Needs no sync. Capture syncs a rescan marker in the same directory before a database file is removed or
+// renamed again, which makes this removal durable.
 void end_rename(const Store& store) {
   const Result<void> removed = store.markers().remove_unsynced(Marker::rename, "");
   if (removed.has_error()) LOG_WARN("{}", removed.error().message);
@@ -209,11 +212,12 @@ Result<void> complete_renames(const Store& store, RenameCompleter& completer) {
     if (source.pos.txid > rename.last || source.pos.txid == Txid(0) || kept.contains(rename.from)) continue;
     if (rename.is_included_in(state_of(store, rename.to))) {
       TRY(completer.delete_source(rename));
-    } else if (source.pos == rename.source() && !kept.contains(rename.to)) {
+    } else if (source.pos == rename.source() && !kept.contains(rename.to) &&
+               !is_path_reused(store.manifest(), rename.to)) {
       TRY(completer.rename(rename));
     }
     if (state_of(store, rename.from).commit == 0) continue;
-    LOG_WARN("{} keeps its name: the failover has lost its last commits, and with them its rename to {}",
+    LOG_WARN("{} keeps its name, because this node lacks changes that its rename to {} depends on",
              rename.from, rename.to);
     kept.insert(rename.from);
   }

@@ -213,7 +213,9 @@ class StoreReplica final : public Replica, private RenameCompleter {
     const Result<void> renamed = complete_renames(store_, *this);
     if (renamed.has_error() && incomplete == Incomplete::refuse)
       return make_error(Errc::unavailable, "this node cannot complete a rename: " + renamed.error().message);
-    if (renamed.has_error()) LOG_ERROR("leading without a rename: {}", renamed.error().message);
+    if (renamed.has_error())
+      LOG_ERROR("this node becomes the primary although it could not complete a rename: {}",
+                renamed.error().message);
     const auto stored = store_.list();
     for (const auto& one : stored) {  // a promotion that is certain to fail must not fence any connection
       TRY_ASSIGN(const auto known, find(one->name()));

@@ -34,15 +34,13 @@ Result<void> write_empty_index(FileSystem& fs, const std::string& path, const st
   return {};
 }
 
-/// The streams of different databases are not ordered, so the history of a deleted database can arrive after
-/// the databases that have taken its path. It must not displace them.
+}  // namespace
+
 bool is_path_reused(const Manifest& manifest, const std::string& name) {
   for (std::string path = manifest_parent(name); !path.empty(); path = manifest_parent(path))
     if (manifest.find(path).type == EntryType::database) return true;
   return manifest.find(name).type == EntryType::directory;
 }
-
-}  // namespace
 
 void Placement::forget(const std::string& path) const {
   if (access != nullptr) access->invalidate_entry(path);

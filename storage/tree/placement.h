@@ -9,6 +9,10 @@
 
 namespace sluice::storage {
 
+/// True if the manifest leaves no room for a database `name`. The streams of different databases are not
+/// ordered, so the history of a deleted database can arrive after the entries that have taken its path.
+bool is_path_reused(const Manifest& manifest, const std::string& name);
+
 /// `access` is nullptr before the mount exists. The methods that change a single auxiliary file require that
 /// no client has it open.
 struct Placement {
