@@ -216,6 +216,14 @@ void NamespaceOps::unlink(Request request, InodeId parent, const char* name) {
       });
 }
 
+// The observer can refuse a change that preceded a hot restart, for example during a demotion. After an
+// error, the kernel and the inode table would keep the old names for ever.
+int NamespaceOps::run_or_replay(const ObserverSwitch::Use& observer, const Op& op, bool happened,
+                                FunctionRef<int()> perform) {
+  const int rc = names_.fence().run(observer, op, perform);
+  return rc != 0 && happened ? perform() : rc;
+}
+
 void NamespaceOps::observe_unlink(Request request, InodeId parent, std::string_view name,
                                   const std::string& path, const Removal& removal,
                                   const std::function<int()>& perform) {
@@ -239,7 +247,7 @@ void NamespaceOps::observe_unlink(Request request, InodeId parent, std::string_v
                         std::optional<EntryInvalidator::Deferral> deferral;
                         if (o.parked && observer->changes_side_files()) deferral.emplace(p_.entries);
                         const auto remove = [&] {
-                          const int rc = names_.fence().run(observer, o, perform);
+                          const int rc = run_or_replay(observer, o, happened, perform);
                           if (rc == 0 && kind == FileKind::database)
                             p_.invalidator.post(parent);  // X-pos goes with it
                           if (rc == 0 && o.database_in_use)
@@ -316,7 +324,7 @@ void NamespaceOps::rename(Request request, InodeId parent, const char* name, Ino
       std::move(request), op,
       [this, changed, happened, perform](const ObserverSwitch::Use& observer, Request& r, const Op& o) {
         run_and_reply(p_, dispatcher_, *observer, r, o, happened, changed, [&] {
-          const int rc = names_.fence().run(observer, o, perform);
+          const int rc = run_or_replay(observer, o, happened, perform);
           if (rc == 0 && (o.file == FileKind::database || o.replaced_kind == FileKind::database))
             for (const ChangedName& one : changed) p_.invalidator.post(one.parent);
           return rc;

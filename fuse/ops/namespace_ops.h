@@ -37,6 +37,8 @@ class NamespaceOps {
                   FunctionRef<int(const std::string&)> make);
   int make_entry_now(const Creation& creation, const std::string& path,
                      FunctionRef<int(const std::string&)> make, EntryReply& reply);
+  int run_or_replay(const ObserverSwitch::Use& observer, const Op& op, bool happened,
+                    FunctionRef<int()> perform);
   void observe_unlink(Request request, InodeId parent, std::string_view name, const std::string& path,
                       const Removal& removal, const std::function<int()>& perform);
   int unlink_now(InodeId parent, const std::string& name, const Removal& removal);
