@@ -210,6 +210,10 @@ int NameResolver::enter(InodeId parent, std::string_view name, const std::string
   if (!node) return ESTALE;
   reply = EntryReply{*node, st, must_see_lookups(parent, name) ? 0 : entry_timeout_s(kind),
                      attr_timeout_s(kind, st)};
+  // A replica changes permissions in the backing tree. An invalidation can overtake this reply, and then
+  // finds no inode. The kernel does order it with the GETATTR that follows.
+  const bool is_replicated = kind == FileKind::directory || kind == FileKind::database;
+  if (is_replicated && ObserverSwitch::Use(p_.observers)->changes_side_files()) reply.attr_timeout_s = 0;
   if (const auto entered = fence_.was_used() ? p_.nodes.find(*node) : std::nullopt) {
     reply.attr.st_ino ^= incarnation_mask(entered->incarnation);
     if (entered->stale) reply.attr_timeout_s = 0;
