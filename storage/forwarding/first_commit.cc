@@ -26,18 +26,18 @@ Result<void> open_as_creator(const Store& store, MountAccess& access, const std:
 
 // SQLite deletes the journal of an empty database too, but the file may be another user's. The new journal
 // belongs to the creator from the start: if this process dies, the creator's next attempt has to open it.
-Result<UniqueFd> create_journal(const Store& store, MountAccess& access, const std::string& name,
-                                const NewDatabase& creation) {
+Result<void> create_journal(const Store& store, MountAccess& access, const std::string& name,
+                            const NewDatabase& creation) {
   const bool is_reusable = has_journal_of_creation(store, name);
   TRY_ASSIGN(const UniqueFd root, access.open_root());
   const confined::Path path{root.get(), name + "-journal"};
   const ActingUser creator(store, creation.uid, creation.gid, {name});
   if (const int err = is_reusable ? 0 : confined::unlink(path); err != 0 && err != ENOENT)
     return errno_error("remove " + name + "-journal on the primary", err);
-  UniqueFd journal;
-  if (const int err = confined::open_regular(path, O_RDWR | O_CREAT, 0600, journal))
-    return errno_error("create " + name + "-journal on the primary", err);
-  return journal;
+  const int err = confined::make_node(path, S_IFREG | 0600);
+  return err == 0 || (err == EEXIST && is_reusable)
+             ? Result<void>()
+             : errno_error("create " + name + "-journal on the primary", err);
 }
 
 Result<void> write_image_pages(LiveFiles& files, const CommitImage& image, std::uint32_t page_size) {
@@ -85,7 +85,8 @@ Result<void> write_first_commit(const Store& store, MountAccess& access, const s
   }
 
   const std::string journal_name = name + "-journal";
-  TRY_ASSIGN(const UniqueFd journal, create_journal(store, access, name, creation));
+  TRY(create_journal(store, access, name, creation));
+  TRY_ASSIGN(const UniqueFd journal, access.open(journal_name, O_RDWR));
   inherit_owner(journal.get(), store.backing_path(name), 0666);  // after a crash, its clients roll it back
   TRY(write_full(journal.get(), 0, sqlite::journal_of_empty_database(creation.page_size), journal_name));
   TRY(sync_data(journal.get(), journal_name));
