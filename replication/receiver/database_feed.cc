@@ -127,18 +127,26 @@ std::optional<MonotonicTime> DatabaseFeed::pending_since() const {
   return std::nullopt;
 }
 
+ThreadPool& DatabaseFeed::next_pool() {
+  const bool renames = !queue_.empty() && std::holds_alternative<RenameFrame>(queue_.front().message);
+  return renames ? context_.renames : context_.pool;
+}
+
 void DatabaseFeed::schedule() {
-  if (!running_)
-    running_ = context_.tasks.post(context_.pool, [self = shared_from_this()] { self->drain(); });
+  if (running_) return;
+  ThreadPool& pool = next_pool();
+  running_ = context_.tasks.post(pool, [self = shared_from_this(), &pool] { self->drain(pool); });
 }
 
 // After its time slice, the task makes room for other databases. Once the group is closed, it finishes
 // instead, which aborts any partial transfer.
-void DatabaseFeed::drain() {
+void DatabaseFeed::drain(ThreadPool& pool) {
   const MonotonicTime until = context_.clock.now() + kSlice;
   while (drain_one()) {
-    if (context_.clock.now() < until) continue;
-    if (context_.tasks.post(context_.pool, [self = shared_from_this()] { self->drain(); })) return;
+    MutexLock lock(mutex_);
+    ThreadPool& next = next_pool();
+    if (&next == &pool && context_.clock.now() < until) continue;
+    if (context_.tasks.post(next, [self = shared_from_this(), &next] { self->drain(next); })) return;
   }
 }
 

@@ -32,6 +32,8 @@ struct FeedContext {
   /// Called on a pool thread when status() has changed, at most once between calls to status().
   std::function<void(std::shared_ptr<DatabaseFeed>)> status_changed;
   MemoryBudget memory{128u << 20};  ///< for the queued frames
+  /// The renames of a large directory would fill `pool`, and delay the commits of other databases.
+  ThreadPool renames{"rename", 2};
 };
 
 /// Thread-safe.
@@ -98,7 +100,8 @@ class DatabaseFeed : public std::enable_shared_from_this<DatabaseFeed> {
 
   void schedule() REQUIRES(mutex_);
   enum class Step { idle, abort, summary, item };
-  void drain() EXCLUDES(mutex_);
+  ThreadPool& next_pool() REQUIRES(mutex_);
+  void drain(ThreadPool& pool) EXCLUDES(mutex_);
   Step next(Item& item) EXCLUDES(mutex_);
   bool drain_one() EXCLUDES(mutex_);
   void process_item(Item item) EXCLUDES(mutex_);
