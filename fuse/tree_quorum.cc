@@ -28,6 +28,17 @@ std::string without_side_suffix(const std::string& path) {
 
 }  // namespace
 
+// SQLite's unix-dotfile VFS locks a database with a directory. A read must not need the quorum, and a failed
+// wait would leave the lock in place for ever.
+bool TreeQuorum::needs_quorum(const std::string& path) const {
+  constexpr std::string_view kLockSuffix = ".lock";
+  if (!quorum_.needs_quorum(path)) return false;
+  if (!path.ends_with(kLockSuffix)) return true;
+  const std::string locked = store_.backing_path(path.substr(0, path.size() - kLockSuffix.size()));
+  struct stat st {};
+  return confined::stat_regular(store_.fs().locate(locked), st) != 0;
+}
+
 bool TreeQuorum::is_replicated(const std::string& path) const {
   return store_.manifest().find(path).type != EntryType::absent;
 }

@@ -33,7 +33,7 @@ class TreeQuorum {
       : store_(store), quorum_(quorum), pool_(pool), capture_(std::move(capture)) {}
 
   ThreadPool& pool() const { return pool_; }
-  bool needs_quorum(const std::string& path) const { return quorum_.needs_quorum(path); }
+  bool needs_quorum(const std::string& path) const;
   /// True if the manifest lists `path`.
   bool is_replicated(const std::string& path) const;
   /// True if a request that gives `path` these permissions must call await_manifest(). That includes one that
