@@ -22,8 +22,7 @@ Result<void> ManifestFeed::apply(ByteView encoded, Epoch epoch) {
 
 void ManifestFeed::sync(Done done) {
   context_.tasks.post(syncs_, [this, done = std::move(done)] {
-    storage::ManifestFile* const file = context_.replica.manifest_file();
-    loop_.post([done, synced = file != nullptr ? file->sync() : Result<void>()] { done(synced); });
+    loop_.post([done, synced = context_.replica.sync_manifest()] { done(synced); });
   });
 }
 

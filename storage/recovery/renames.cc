@@ -7,6 +7,7 @@
 #include "base/log.h"
 #include "storage/manifest/manifest_file.h"
 #include "storage/recovery/replica_recovery.h"
+#include "storage/tree/manifest_applier.h"
 #include "storage/tree/manifest_recorder.h"
 
 namespace sluice::storage {
@@ -184,7 +185,9 @@ Result<void> begin_rename(const Store& store, const std::string& from, const std
   TRY_ASSIGN(const bool is_unfinished, store.markers().exists(Marker::rename, ""));
   if (is_unfinished)
     return make_error(Errc::io, "an earlier rename could not be logged; fix the cause and restart the node");
-  return store.markers().write(Marker::rename, "", as_bytes(from + '\0' + to));
+  Result<void> written = store.markers().write(Marker::rename, "", as_bytes(from + '\0' + to));
+  if (written.has_error()) end_rename(store);  // the marker may exist, and would refuse the next rename
+  return written;
 }
 
 // Needs no sync. Capture syncs a rescan marker in the same directory before a database file is removed or
@@ -226,7 +229,11 @@ Result<void> complete_renames(const Store& store, RenameCompleter& completer) {
 
 Result<void> complete_renames(Store& store) {
   OfflineCompleter completer(store);
-  return complete_renames(store, completer);
+  TRY(complete_renames(store, completer));
+  const Placement placement{store, nullptr};
+  for (const auto renames = store.manifest().renames(); const Rename& rename : *renames)
+    ManifestApplier(placement).database_arrived(rename.to);
+  return {};
 }
 
 void drop_incomplete_renames(Store& store) {

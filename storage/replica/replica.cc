@@ -137,8 +137,21 @@ class StoreReplica final : public Replica, private RenameCompleter {
 
   Result<void> apply_manifest(const ManifestUpdate& update, Epoch epoch) override {
     TRY_ASSIGN(const auto pass, store_.epochs().enter(epoch));  // I4
-    ManifestApplier(context_.placement()).apply(update);
+    ManifestApplier applier(context_.placement());
+    applier.apply(update);
+    if (applier.lacks_space() && !manifest_lacks_space_.exchange(true))
+      LOG_ERROR("the disk is full; the primary's directories and links wait for space");
     return {};
+  }
+
+  Result<void> sync_manifest() override {
+    if (manifest_lacks_space_) {
+      ManifestApplier applier(context_.placement());
+      applier.restore();
+      if (applier.lacks_space()) return make_error(Errc::no_space, "the disk is full");
+      manifest_lacks_space_ = false;
+    }
+    return store_.manifest_file().sync();
   }
 
   Result<void> rename(const std::string& name, const Pos& pos) override {
@@ -336,6 +349,7 @@ class StoreReplica final : public Replica, private RenameCompleter {
   const std::unique_ptr<WalIndexProcess> wal_index_process_;
   const std::shared_ptr<OpenDatabases> open_databases_;
   ReplicaContext context_;
+  std::atomic<bool> manifest_lacks_space_{false};  ///< changes under the manifest's tree mutex
   NameLocks opening_;  ///< taken before mutex_; held during disk I/O, unlike mutex_
   mutable Mutex mutex_;
   std::map<std::string, std::shared_ptr<LiveReplicaDatabase>> databases_ GUARDED_BY(mutex_);

@@ -141,6 +141,8 @@ class Replica {
   virtual Result<void> apply_manifest(const ManifestUpdate&, Epoch) {
     return make_error(Errc::unsupported, "this replica keeps no manifest");
   }
+  /// Makes the applied metadata durable. Errc::no_space while the disk is too full for some of it.
+  virtual Result<void> sync_manifest() { return {}; }
   /// nullptr if this replica keeps no manifest.
   virtual ManifestFile* manifest_file() { return nullptr; }
   /// nullptr if this replica does not track epochs.

@@ -8,6 +8,7 @@
 #include "storage/recovery/renames.h"
 #include "storage/recovery/replica_recovery.h"
 #include "storage/replica/replacement.h"
+#include "storage/tree/manifest_applier.h"
 
 namespace sluice::storage {
 namespace {
@@ -93,6 +94,12 @@ Result<void> SnapshotInstaller::finish_deletion() {
 }
 
 Result<void> SnapshotInstaller::replace_by_incoming() {
+  TRY(replace_pages_by_incoming());
+  ManifestApplier(context_.placement()).database_arrived(name_);
+  return {};
+}
+
+Result<void> SnapshotInstaller::replace_pages_by_incoming() {
   CHECK(files_.is_open() && !database_.deleted());
   const ChangeSetHeader head = applier_.incoming().head();
   TRY_ASSIGN(TemporaryImage image, TemporaryImage::create(context_.store, name_, head.page_size));
@@ -210,6 +217,7 @@ Result<void> SnapshotInstaller::install(std::unique_ptr<SnapshotFiles>& owned, c
   if (installed.has_error()) return installed;
   LOG_INFO("{}: installed the snapshot at {}", name_, end.pos);
   CHECK(database_.pos() == end.pos && database_.page_count() == end.commit);  // I3
+  ManifestApplier(context_.placement()).database_arrived(name_);
   divergence_.snapshot_installed();
   health_.set_applied(end.pos);
   health_.clear_failure(failures_before);

@@ -48,6 +48,7 @@ class SnapshotInstaller {
   Result<void> remove_snapshots();
 
  private:
+  Result<void> replace_pages_by_incoming();
   bool may_keep_descriptors(const DatabaseState& next) const;
   std::optional<bool> readers_can_follow(std::uint32_t page_size, std::uint32_t pages, sqlite::ReadPage read);
   Result<bool> needs_new_file(SnapshotFiles& snapshot, const DatabaseState& end);

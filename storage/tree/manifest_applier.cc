@@ -36,10 +36,26 @@ Result<void> set_owner_and_mode(const confined::Path& file, const ManifestEntry&
   return set_mode((entry.mode & ~077u) | (shared << 3) | shared);
 }
 
+/// For content whose permissions are unknown.
+ManifestEntry private_entry() {
+  return {EntryType::database, ::geteuid(), ::getegid(), 0600, {}};
+}
+
+/// The rights that both `entry` and the file with the attributes `st` grant.
+ManifestEntry common_rights(ManifestEntry entry, const struct stat& st) {
+  entry.mode &= st.st_mode;
+  return entry.uid == st.st_uid && entry.gid == st.st_gid ? entry : private_entry();
+}
+
 }  // namespace
 
 void ManifestApplier::apply(const ManifestUpdate& update) {
   Manifest& manifest = store_.manifest();
+  if (update.complete || !update.renames.empty()) {
+    auto renames = std::make_shared<Renames>(update.complete ? Renames() : *renames_);
+    renames->insert(renames->end(), update.renames.begin(), update.renames.end());
+    renames_ = std::move(renames);
+  }
   const ManifestEntries changes = manifest.difference(update);
   for (auto it = changes.rbegin(); it != changes.rend(); ++it) {
     const EntryType before = manifest.find(it->first).type;
@@ -69,25 +85,67 @@ void ManifestApplier::database_removed(const std::string& name) {
   place_all(waiting);
 }
 
-Result<void> ManifestApplier::prepare_database(const std::string& name, const std::string& file) {
-  const Manifest& manifest = store_.manifest();
+// The manifest's entry then describes another database than the file holds, perhaps that of another user.
+bool ManifestApplier::awaits_rename(const std::string& name, Side side) const {
+  const auto database = renames_->empty() ? nullptr : store_.find(name);
+  const Txid txid = database != nullptr ? database->pos().txid : Txid(0);
+  return std::ranges::any_of(*renames_, [&](const Rename& rename) {
+    return side == Side::source ? txid <= rename.last && rename.from == name
+                                : txid < rename.first.pos.txid && rename.to == name;
+  });
+}
+
+// If the primary has deleted or renamed the database since, its former permissions are unknown.
+ManifestEntry ManifestApplier::entry_for(const std::string& name) const {
+  ManifestEntry entry = store_.manifest().find(name);
+  return entry.type == EntryType::database && !awaits_rename(name, Side::source) ? entry : private_entry();
+}
+
+Result<void> ManifestApplier::prepare_directories(const std::string& name) {
   for (const char* suffix : {"-wal", "-shm"}) remove(name + suffix);
   for (std::string path = manifest_parent(name); !path.empty(); path = manifest_parent(path)) {
-    const ManifestEntry directory = manifest.find(path);
+    const ManifestEntry directory = store_.manifest().find(path);
     if (directory.type == EntryType::directory) TRY(set_attributes(path, directory));
   }
-  ManifestEntry entry = manifest.find(name);
-  if (entry.type != EntryType::database) {
-    // The primary has deleted the database since, and its former permissions are unknown.
-    entry = {EntryType::database, ::geteuid(), ::getegid(), 0600, {}};
+  return {};
+}
+
+Result<void> ManifestApplier::prepare_database(const std::string& name, const std::string& file) {
+  TRY(prepare_directories(name));
+  return set_owner_and_mode(store_.fs().locate(file), entry_for(name));
+}
+
+// The target's log has not reached the rename yet, but it is beyond the earlier renames of its name.
+Result<void> ManifestApplier::prepare_move(const std::string& from, const std::string& to) {
+  TRY(prepare_directories(to));
+  struct stat st {};
+  if (const int err = confined::stat_regular(locate(from), st)) return errno_error("stat " + from, err);
+  return set_attributes(from, common_rights(entry_for(to), st));
+}
+
+// A user who may rename a private directory can make another one in its place. Until this replica has moved
+// the databases out, that user must not reach them.
+Result<void> ManifestApplier::protect_renamed_databases(const std::string& directory) {
+  for (const Rename& rename : *renames_) {
+    const auto database = rename.from.starts_with(directory + "/") ? store_.find(rename.from) : nullptr;
+    if (database == nullptr || database->pos().txid > rename.last.next()) continue;
+    for (const char* suffix : {"", "-wal", "-shm"}) {
+      struct stat st {};
+      if (confined::stat_regular(locate(rename.from + suffix), st) == 0 && holds_database(rename.from))
+        TRY(set_attributes(rename.from + suffix, private_entry()));
+    }
   }
-  return set_owner_and_mode(store_.fs().locate(file), entry);
+  return {};
 }
 
 void ManifestApplier::place_all(const ManifestEntries& entries) {
   for (const auto& [path, entry] : entries) {
-    if (const Result<void> placed = place(path, entry); placed.has_error())
+    const Result<void> placed = place(path, entry);
+    if (placed.has_error() && placed.error().code == Errc::no_space) {
+      lacks_space_ = true;
+    } else if (placed.has_error()) {
       LOG_ERROR("cannot apply the primary's metadata to '{}': {}", path, placed.error().message);
+    }
   }
   // I5: a database is durable only if the directories above it are.
   for (const std::string& directory : std::exchange(unsynced_, {})) {
@@ -129,9 +187,11 @@ Result<void> ManifestApplier::place(const std::string& path, const ManifestEntry
 Result<void> ManifestApplier::place_database(const std::string& name, ManifestEntry entry) {
   const auto database = store_.find(name);
   if (database == nullptr || database->deleted()) return {};  // a file of this name is a local file
+  const bool is_awaited = awaits_rename(name, Side::source) || awaits_rename(name, Side::target);
   for (const char* suffix : {"", "-wal", "-shm"}) {
     struct stat st {};
-    if (confined::stat_regular(locate(name + suffix), st) == 0) TRY(set_attributes(name + suffix, entry));
+    if (confined::stat_regular(locate(name + suffix), st) == 0)
+      TRY(set_attributes(name + suffix, is_awaited ? common_rights(entry, st) : entry));
     entry.mode &= 0666;
   }
   return {};
@@ -196,6 +256,10 @@ bool ManifestApplier::holds_database(const std::string& path) const {
 
 // Invalidates even if nothing changes: before a hot restart, the process may have died between the two steps.
 Result<void> ManifestApplier::set_attributes(const std::string& path, const ManifestEntry& entry) {
+  struct stat st {};
+  if (entry.type == EntryType::directory && !renames_->empty() && confined::stat(locate(path), st) == 0 &&
+      (st.st_uid != entry.uid || st.st_gid != entry.gid || (entry.mode & ~st.st_mode) != 0))
+    TRY(protect_renamed_databases(path));
   const Result<void> set = set_owner_and_mode(locate(path), entry);
   if (placement_.access != nullptr) placement_.access->invalidate(path, kBeyondAnyFile, 1);
   return set;

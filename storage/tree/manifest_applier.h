@@ -20,9 +20,10 @@ class ManifestApplier {
 
   /// Changes the tree, then the manifest in memory.
   void apply(const ManifestUpdate& update);
-  /// Applies the stored manifest again, after a restart.
+  /// Applies the stored manifest again, after a restart or once there is space.
   void restore();
-  /// Gives the files of the database `name` the owner and mode that the manifest lists now.
+  /// Gives the files of the database `name` the owner and mode that the manifest lists now. Call it when the
+  /// name has received another database: until then, a listed rename restricts the files.
   void database_arrived(const std::string& name) { place_all(store_.manifest().subtree(name)); }
   /// Makes the changes that had to wait until the files of the database `name` were gone.
   void database_removed(const std::string& name);
@@ -30,7 +31,19 @@ class ManifestApplier {
   /// holds the content of the database `name`.
   Result<void> prepare_database(const std::string& name, const std::string& file);
 
+  /// Like prepare_database(), for the file of the database `from` before it moves to `to`. The file gains no
+  /// rights while it has its old name.
+  Result<void> prepare_move(const std::string& from, const std::string& to);
+  /// True if a change of this object has failed because the disk is full.
+  bool lacks_space() const { return lacks_space_; }
+
  private:
+  enum class Side { source, target };
+
+  bool awaits_rename(const std::string& name, Side side) const;
+  ManifestEntry entry_for(const std::string& name) const;
+  Result<void> prepare_directories(const std::string& name);
+  Result<void> protect_renamed_databases(const std::string& directory);
   void place_all(const ManifestEntries& entries);
   Result<void> place(const std::string& path, const ManifestEntry& entry);
   Result<void> place_database(const std::string& name, ManifestEntry entry);
@@ -47,6 +60,8 @@ class ManifestApplier {
   const Placement placement_;
   Store& store_;
   MutexLock lock_;
+  std::shared_ptr<const Renames> renames_ = store_.manifest().renames();
+  bool lacks_space_ = false;
   std::set<std::string> unsynced_;  ///< directories, as absolute paths
 };
 

@@ -93,7 +93,7 @@ Result<void> Placement::prepare_move(const std::string& from, const std::string&
                                      std::uint32_t page_size) const {
   ManifestApplier metadata(*this);
   TRY(clear_way(to));
-  TRY(metadata.prepare_database(to, store.backing_path(from)));
+  TRY(metadata.prepare_move(from, to));
   TRY(put_side_files(to, store.backing_path(from), page_size));
   forget(to);  // from now on, the mount does not let the kernel cache its absence
   return {};

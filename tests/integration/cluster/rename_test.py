@@ -4,7 +4,7 @@ import contextlib
 import os
 import shutil
 
-from cases import FORWARD, ClusterCase, as_root, connect, count, fill, integrity, wait_same_position, wait_until
+from cases import FORWARD, OTHER_USER, ClusterCase, as_root, as_user, connect, count, fill, integrity, wait_same_position, wait_until
 from handoff_test import HandoffCase, tc
 
 ROWS = 20_000  # about 2.5 MB
@@ -168,12 +168,29 @@ class Connected(RenameCase):
         self.rename(self.primary, "a.db", "c.db", "b.db", "a.db")  # restarts the log that has the last commit
         self.slow_link(self.primary)
         self.replica.start()
-        wait_until(lambda: "c.db" in str(self.primary.status()["replicas"]), 30, "the snapshot has begun")
+        wait_until(lambda: "c.db" in str(self.replica.list_data("install")), 30, self.replica.log_tail)  # the snapshot has begun
         self.replica.kill()
         self.replica.detach_dead()
         self.replica.primary_url = None
         self.replica.start()
         self.assert_has(self.replica, {"a.db": ROWS, "b.db": ROWS + 1})
+
+    def test_new_directory_under_the_old_name_does_not_reveal_the_databases(self):
+        os.chmod(self.primary.path(""), 0o777)
+        os.mkdir(self.primary.path("private"), 0o700)
+        self.rename(self.primary, "a.db", "private/a.db")
+        wait_same_position(self.primary, self.replica, "private/a.db")
+        self.replica.stop()
+        self.insert(self.primary, "private/a.db")
+        self.rename(self.primary, "private/a.db", "private/c.db", "b.db", "private/a.db")  # the replica needs a snapshot
+        with as_user(OTHER_USER):
+            self.rename(self.primary, "private", "moved")
+            os.mkdir(self.primary.path("private"))
+        self.slow_link(self.primary)
+        self.replica.start()
+        wait_until(lambda: os.stat(self.replica.path("private")).st_uid == OTHER_USER, 30, "the new directory arrives")
+        with as_user(OTHER_USER), self.assertRaises(PermissionError):
+            os.open(self.replica.path("private/a.db"), os.O_RDONLY)
 
 
 class Failover(RenameCase):
@@ -250,5 +267,9 @@ class Forwarded(RenameCase):
         for number in range(10):  # each step meets a database that is just arriving
             self.create(replica, "new.db", number + 1)
             self.rename(replica, "c.db", "old.db", "new.db", "c.db", "old.db", "c.db")
+        self.connection_process(primary.path("c.db")).execute("SELECT count(*) FROM t")
+        self.rename(replica, "c.db", "old.db")
+        self.create(replica, "c.db", 1)  # beside a fenced connection
+        self.rename(replica, "old.db", "c.db")
         self.insert(replica, "c.db")
         self.assert_replicated(primary, replica, {"c.db": ROWS + 1})
