@@ -64,9 +64,8 @@ class OwedComparison : public CaptureDamage {
     fs_ = &disk_;
     start_node();
     sql("a.db", "create table t(x); insert into t values('old');");
-    sql("new.db", "create table t(x); insert into t values('new');");
+    sql_uncaptured("new.db", "create table t(x); insert into t values('new');");
     (void)txid("a.db");
-    (void)txid("new.db");
     disk_.fail(test::FileOp::write, 1, ENOSPC, true);
     ASSERT_EQ(shell("mv -f '" + path("new.db") + "' '" + path("a.db") + "'"), 0);
     ASSERT_TRUE(capture_->capture_now("a.db").has_error());

@@ -197,6 +197,14 @@ Txid CaptureFixture::txid(const std::string& name) {
   return database == nullptr ? Txid(0) : database->pos().txid;
 }
 
+void CaptureFixture::sql_uncaptured(const std::string& database, const std::string& statements) {
+  sql(database, "create table t(x);");  // a full disk would refuse a new log
+  std::filesystem::remove(path(database));
+  (void)txid(database);
+  std::string output;
+  ASSERT_EQ(shell("sqlite3 '" + backing(database) + "' \"" + statements + "\"", &output), 0) << output;
+}
+
 Bytes CaptureFixture::replica_image(const std::string& name, Txid last) {
   const auto database = store_->find(name);
   if (database == nullptr) {

@@ -49,6 +49,8 @@ class CaptureFixture : public ::testing::Test {
     int out_ = -1;
   };
 
+  /// Builds a database directly in the backing tree, so that its log lacks the content.
+  void sql_uncaptured(const std::string& database, const std::string& statements);
   Txid txid(const std::string& name);
   /// Builds a replica's image by applying the logged change sets up to `last` to an empty database.
   Bytes replica_image(const std::string& name, Txid last = Txid(UINT64_MAX));

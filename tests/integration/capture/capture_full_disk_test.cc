@@ -127,12 +127,14 @@ class NoSpaceModes : public NoSpace, public ::testing::WithParamInterface<const 
 
 // Otherwise the next change set leads to a mixture of the two files.
 TEST_P(NoSpaceModes, ReplacedFileIsCapturedBeforeLaterChanges) {
-  for (const std::string name : {"old", "new"}) {
-    sql(name + ".db", std::string("pragma journal_mode=") + GetParam() +
-                          "; create table t(id integer primary key, x, y);" + "insert into t select value,'" +
-                          name + "',zeroblob(100) from generate_series(1,300);");
-    (void)txid(name + ".db");
-  }
+  const auto build = [](const std::string& text) {
+    return std::string("pragma journal_mode=") + GetParam() +
+           "; create table t(id integer primary key, x, y);" + "insert into t select value,'" + text +
+           "',zeroblob(100) from generate_series(1,300);";
+  };
+  sql("old.db", build("old"));
+  sql_uncaptured("new.db", build("new"));
+  (void)txid("old.db");
   fill_up();
   EXPECT_EQ(shell("mv " + path("new.db") + " " + path("old.db")), 0);
   disk_.heal();
@@ -150,12 +152,26 @@ TEST_P(NoSpaceModes, ReplacedFileIsCapturedBeforeLaterChanges) {
 INSTANTIATE_TEST_SUITE_P(All, NoSpaceModes, ::testing::Values("wal", "delete"),
                          [](const auto& param) { return std::string(param.param); });
 
-// Only the rescan marker records that the file was replaced.
-TEST_F(NoSpace, ReplacedFileIsRescannedAtNextStart) {
+TEST_F(NoSpace, RenameThatCannotBeLoggedChangesNothing) {
   sql("a.db", "create table t(x); insert into t values('old');");
   sql("b.db", "create table t(x); insert into t values('new');");
   (void)txid("a.db");
   (void)txid("b.db");
+  fill_up();
+  ASSERT_EQ(::rename(path("b.db").c_str(), path("a.db").c_str()), -1);
+  EXPECT_EQ(errno, ENOSPC);
+  disk_.heal();
+  expect_same("a.db");
+  expect_same("b.db");
+  ASSERT_EQ(::rename(path("b.db").c_str(), path("a.db").c_str()), 0);
+  EXPECT_EQ(sql("a.db", "select x from t;"), "new\n");
+}
+
+// Only the rescan marker records that the file was replaced.
+TEST_F(NoSpace, ReplacedFileIsRescannedAtNextStart) {
+  sql("a.db", "create table t(x); insert into t values('old');");
+  sql_uncaptured("b.db", "create table t(x); insert into t values('new');");
+  (void)txid("a.db");
   fill_up();
   EXPECT_EQ(shell("mv " + path("b.db") + " " + path("a.db")), 0);
   stop_node();
@@ -233,9 +249,8 @@ class FullDiskComparison : public FullDisk {
   /// Replaces the database while the log has no space for the new content.
   void replace_on_a_full_disk() {
     sql("a.db", "create table t(x);" + rows(20));
-    sql("other", "create table t(x);" + rows(200));
+    sql_uncaptured("other", "create table t(x);" + rows(200));
     (void)txid("a.db");
-    (void)txid("other");
     fill_up(0);
     ASSERT_EQ(shell("mv " + path("other") + " " + path("a.db")), 0);
     const auto database = store_->find("a.db");

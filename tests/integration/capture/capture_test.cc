@@ -386,17 +386,19 @@ TEST_F(CaptureTest, MultiDatabaseTransaction) {
   expect_same("b.db");
 }
 
-TEST_F(CaptureTest, RenameIsDeletionAndCreation) {
+TEST_F(CaptureTest, RenameContinuesThePositionUnderTheNewName) {
   sql("a.db", "create table t(x); insert into t values(7);");
+  const Txid before = txid("a.db");
+  const Pos pos = store_->find("a.db")->pos();
   std::filesystem::create_directories(path("dir"));
   ASSERT_EQ(shell("mv " + path("a.db") + " " + path("dir/b.db")), 0);
   EXPECT_TRUE(store_->find("a.db")->deleted());
-  expect_same("dir/b.db");
+  EXPECT_EQ(store_->find("dir/b.db")->pos(), pos);
   ASSERT_EQ(shell("mv " + path("dir") + " " + path("other")), 0);
   EXPECT_TRUE(store_->find("dir/b.db")->deleted());
-  expect_same("other/b.db");
+  EXPECT_EQ(store_->find("other/b.db")->pos(), pos);
   sql("other/b.db", "insert into t values(8);");
-  expect_same("other/b.db");
+  EXPECT_EQ(txid("other/b.db"), before.next());
 }
 
 TEST_F(CaptureTest, WalRemovalRevertsItsCommitsInTheLog) {
