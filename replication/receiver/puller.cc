@@ -19,10 +19,9 @@ class Puller final : public UpstreamSession::Owner {
                  [this](std::shared_ptr<DatabaseFeed> feed) { on_status_changed(std::move(feed)); }} {}
 
   ~Puller() override {
-    loop_.run([this] {
+    leave_upstream(loop_, "the fetch has ended", [this] {
       dialer_ = nullptr;
-      if (session_) session_->close("the fetch has ended");
-      session_ = nullptr;
+      return std::move(session_);
     });
     tasks_.close();
     tasks_.wait();

@@ -442,12 +442,11 @@ void SubscriberImpl::stop() {
     status_.connected = status_.synced = false;
     status_.last_error = "stopped";
   }
-  loop_.run([this] {
+  // This drops the queued frames and schedules the aborts, which must precede closing the task group.
+  leave_upstream(loop_, "the replica is shutting down", [this] {
     reconnect_timer_.cancel();
     dialer_ = nullptr;
-    if (session_) session_->close("the replica is shutting down");
-    // close() dropped the queued frames and scheduled the aborts; this must precede closing the task group.
-    session_ = nullptr;
+    return std::move(session_);
   });
   tasks_.close();
   tasks_.wait();

@@ -3,6 +3,7 @@
 #include <fmt/format.h>
 
 #include <algorithm>
+#include <future>
 #include <utility>
 
 #include "base/check.h"
@@ -624,11 +625,23 @@ void UpstreamSession::end(const Error& error) {
   owner_.session_ended(error);
 }
 
-void UpstreamSession::close(const std::string& reason) {
-  if (ended_) return;
-  connection_->send(Goodbye{reason});
-  connection_->close();
+// Without the Goodbye, a primary that stops would wait for this replica, and then report an error.
+void UpstreamSession::close(const std::string& reason, std::function<void()> closed) {
+  constexpr auto kGoodbyeLimit = std::chrono::milliseconds(250);  // a role change waits for it
+  if (ended_) return closed();
+  connection_->close_after(Goodbye{reason}, kGoodbyeLimit, std::move(closed));
   finish();
+}
+
+void leave_upstream(EventLoop& loop, const std::string& reason,
+                    FunctionRef<std::unique_ptr<UpstreamSession>()> take) {
+  std::promise<void> closed;
+  loop.run([&] {
+    const std::unique_ptr<UpstreamSession> session = take();
+    if (session == nullptr) return closed.set_value();
+    session->close(reason, [&closed] { closed.set_value(); });
+  });
+  closed.get_future().wait();
 }
 
 // Drops queued frames and aborts partial transfers. The next connection resumes from the logged position.

@@ -9,6 +9,7 @@
 #include <unordered_map>
 #include <unordered_set>
 
+#include "base/function_ref.h"
 #include "net/stream.h"
 #include "replication/forwarding/connection_peer.h"
 #include "replication/receiver/database_feed.h"
@@ -69,8 +70,9 @@ class UpstreamSession : public Connection::Handler {
   /// Reports whether the node has stored the counter that the primary sent. While it has not, the session
   /// acknowledges no further change, because an earlier copy of the disk would look the same (I7).
   void counter_stored(bool stored);
-  /// Sends Goodbye and closes the connection without notifying the owner.
-  void close(const std::string& reason);
+  /// Sends Goodbye and closes the connection without notifying the owner. Calls `closed` on the loop's thread
+  /// within a fraction of a second, also if the session no longer exists. The loop must run until then.
+  void close(const std::string& reason, std::function<void()> closed);
   /// Bytes on the wire since the last call.
   struct Traffic {
     std::uint64_t received = 0;
@@ -173,5 +175,10 @@ class UpstreamSession : public Connection::Handler {
   Timer sync_timer_;
   Timer heartbeat_timer_;
 };
+
+/// Calls `take` on the thread of `loop`, and closes and destroys the session that it returns, if any. Blocks
+/// until the connection has closed. Call it from another thread.
+void leave_upstream(EventLoop& loop, const std::string& reason,
+                    FunctionRef<std::unique_ptr<UpstreamSession>()> take);
 
 }  // namespace sluice::replication

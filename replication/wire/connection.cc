@@ -10,7 +10,6 @@ namespace sluice::replication {
 
 namespace {
 
-constexpr auto kFlushTime = std::chrono::seconds(1);
 constexpr std::size_t kBufferOverheadBytes = 128;  // most of the memory of a short frame
 
 }  // namespace
@@ -33,6 +32,7 @@ struct Connection::Impl {
   std::size_t queued = 0;
   std::size_t writing = 0;  // buffers of the write in flight
   bool flushing = false;
+  std::function<void()> closed;
   bool paused = false;
   MonotonicTime heard = monotonic_now();
   MonotonicTime taken = heard;  // when the peer last took something, or the queue began
@@ -150,15 +150,16 @@ void Connection::close() {
   impl_->flushing = false;
   impl_->flush_timer.cancel();
   impl_->stream->close();
+  if (const auto closed = std::exchange(impl_->closed, nullptr)) closed();
 }
 
-void Connection::close_after(const Message& last) {
-  if (impl_->handler == nullptr) return;
+void Connection::close_after(const Message& last, Duration limit, std::function<void()> closed) {
   send(last);
-  if (impl_->handler == nullptr) return;
+  if (impl_->handler == nullptr) return closed ? closed() : void();
+  impl_->closed = std::move(closed);
   impl_->handler = nullptr;
   impl_->flushing = true;
-  impl_->flush_timer.start(kFlushTime, [self = shared_from_this()] { self->close(); });
+  impl_->flush_timer.start(limit, [self = shared_from_this()] { self->close(); });
   finish_if_flushed();
 }
 

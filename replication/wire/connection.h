@@ -51,8 +51,10 @@ class Connection : public std::enable_shared_from_this<Connection> {
   std::size_t queued_bytes() const;
   /// Closes at once. No more calls to the handler.
   void close();
-  /// Like close(), but first sends the queue and `last`, for at most a second.
-  void close_after(const Message& last);
+  /// Like close(), but first sends the queue and `last`, and waits at most `limit` for the peer to close.
+  /// Then calls `closed`, if it is set.
+  void close_after(const Message& last, Duration limit = std::chrono::seconds(1),
+                   std::function<void()> closed = {});
 
   MonotonicTime last_heard() const;
   /// Time since the peer last accepted queued data; zero if the queue is empty.

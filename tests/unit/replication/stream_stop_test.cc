@@ -66,6 +66,23 @@ TEST(StreamStop, BacklogNamesTheMissingDatabaseAndOutlastsTheConnection) {
   EXPECT_TRUE(primary.publisher().backlogs().at(0).has_left());
 }
 
+TEST(StreamStop, GoodbyeFollowsTheAcknowledgementsThatAreBeingSent) {
+  for (int round = 0; round < 20; ++round) {
+    TestPrimary primary(patient(60'000));
+    auto& db = primary.database("a.db");
+    TestReplica replica(primary.url());
+    replica.start();
+    ASSERT_TRUE(replica.reaches("a.db", db.commit(10, 0)));
+    std::jthread writer([&db](const std::stop_token& token) {
+      for (int i = 0; i < 1000 && !token.stop_requested(); ++i) db.commit(10, 2);
+    });
+    replica.stop();
+    writer = {};
+    ASSERT_TRUE(eventually([&] { return primary.publisher().replicas().empty(); }));
+    ASSERT_TRUE(primary.publisher().backlogs().at(0).has_left()) << round;
+  }
+}
+
 TEST(StreamStop, StopTimesOutOnHungReplica) {
   TestPrimary primary(patient(300));
   auto& db = primary.database("a.db");
