@@ -48,10 +48,7 @@ Result<void> Candidate::campaign() {
     TRY(ctx_.membership.begin_alone(cluster_id, answers.front().member));
   } else {
     if (!plan.is_handoff && (!plan.has_quorum_commits || options.rules.has_async)) {
-      TRY_ASSIGN(const bool changed, ctx_.role.catch_up_from_backup(plan.has_quorum_commits, [this] {
-        ctx_.jobs.run_pending();
-        return check_lease();
-      }));
+      TRY_ASSIGN(const bool changed, ctx_.role.catch_up_from_backup(plan.has_quorum_commits, [this] { return run_jobs(); }));
       if (changed) plan.complete = {answers.front().promise.id};
     }
     TRY(ctx_.membership.begin_epoch(cluster_id, answers, plan.complete));
@@ -68,6 +65,12 @@ Result<void> Candidate::check_lease() const {
   if (superseded_) return make_error(Errc::stale_epoch, "another node has begun a later epoch");
   if (!ctx_.keeper.valid()) return make_error(Errc::stale_epoch, "the lease expired during the promotion");
   return {};
+}
+
+// For the long steps, during which another candidate may ask for a promise.
+Result<void> Candidate::run_jobs() {
+  ctx_.jobs.run_pending();
+  return check_lease();
 }
 
 std::vector<Member> Candidate::members_to_ask() const {
@@ -149,18 +152,11 @@ Result<void> Candidate::recover_from_backup() {
 }
 
 Result<void> Candidate::fetch(const Lacking& lacking) {
-  constexpr Duration kFetchSlice = std::chrono::seconds(3);  // queued jobs run between slices
-  const MonotonicTime deadline = ctx_.after(ctx_.options.catch_up_timeout);
   LOG_INFO("fetching {} databases from {}", lacking.databases.size(), lacking.member.url);
-  for (;;) {
-    TRY(check_lease());
-    const Result<void> pulled =
-        ctx_.role.pull(lacking.member, lacking.databases, std::min(ctx_.after(kFetchSlice), deadline));
-    if (pulled.has_value()) return {};
-    if (pulled.error().code != Errc::deadline || ctx_.now() >= deadline)
-      return with_context("fetching missing data from " + lacking.member.url, pulled.error());
-    ctx_.jobs.run_pending();
-  }
+  TRY(check_lease());
+  const Result<void> pulled = ctx_.role.pull(lacking.member, lacking.databases, [this] { return run_jobs(); });
+  if (pulled.has_error()) return with_context("fetching missing data from " + lacking.member.url, pulled.error());
+  return {};
 }
 
 }  // namespace sluice::cluster

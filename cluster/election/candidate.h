@@ -18,6 +18,7 @@ class Candidate {
 
  private:
   Result<void> check_lease() const;
+  Result<void> run_jobs();
   std::vector<Member> members_to_ask() const;
   Result<void> collect_promises(std::vector<Answer>& answers, std::vector<Member>& silent);
   Result<void> recover_from_backup();

@@ -28,7 +28,6 @@ struct ElectionOptions {
   Duration jitter = std::chrono::milliseconds(200);      ///< longest random delay before a candidacy
   Duration ask_timeout = std::chrono::seconds(1);        ///< for the members' promises
   Duration store_timeout = std::chrono::seconds(3);      ///< for one call to the lease store
-  Duration catch_up_timeout = std::chrono::seconds(60);  ///< for fetching missing data
   Duration stop_time = std::chrono::milliseconds(500);   ///< writes stop this early; below TTL / 3
   Duration handoff_timeout = std::chrono::seconds(2);    ///< for writers to end; the successor's head start
   Duration cut_off_timeout = std::chrono::seconds(5);    ///< a primary without a quorum then steps down

@@ -68,9 +68,10 @@ class NodeRole {
   virtual Result<Promise> ask_promise(const Member& member, Epoch epoch, MonotonicTime deadline) = 0;
   /// Pulls `databases` from `member` up to at least the given positions. TXID 0 means that the member lacks
   /// the database, and the local copy is quarantined. The node must not be following a primary.
-  /// Also takes the member's manifest if it is newer.
+  /// Also takes the member's manifest if it is newer. Continues while the transfer makes progress. Calls
+  /// `may_continue` regularly, and returns its error.
   virtual Result<void> pull(const Member& member, const std::map<std::string, Holding>& databases,
-                            MonotonicTime deadline) = 0;
+                            FunctionRef<Result<void>()> may_continue) = 0;
 
   /// True if the node has a backup and no data. It may then lead a cluster that has lost all its disks.
   virtual bool can_recover() const { return false; }

@@ -1,5 +1,6 @@
 #include "replication/receiver/puller.h"
 
+#include <atomic>
 #include <utility>
 
 #include "base/log.h"
@@ -28,7 +29,7 @@ class Puller final : public UpstreamSession::Owner {
     loop_.stop();
   }
 
-  Result<void> run(const std::vector<std::string>& databases, MonotonicTime deadline) {
+  Result<void> run(const std::vector<std::string>& databases, FunctionRef<Result<void>()> may_continue) {
     std::map<std::string, std::shared_ptr<storage::ReplicaDatabase>> known;
     for (const auto& database : context_.replica.list()) known[database->name()] = database;
     for (const std::string& name : databases) {
@@ -36,13 +37,7 @@ class Puller final : public UpstreamSession::Owner {
       feeds_[name] = std::make_shared<DatabaseFeed>(context_, name, it == known.end() ? nullptr : it->second);
     }
     loop_.post([this] { connect(); });
-    {
-      MutexLock lock(mutex_);
-      while (!outcome_ && clock_.now() < deadline) changed_.wait_until(mutex_, deadline);
-      if (!outcome_)
-        return make_error(Errc::deadline, source_.primary_url + " has not sent all databases in time");
-      TRY(*outcome_);
-    }
+    TRY(await_outcome(may_continue));
     for (const std::string& name : databases) {
       TRY_ASSIGN(const auto database, context_.replica.database(name));
       TRY(database->sync());
@@ -51,6 +46,23 @@ class Puller final : public UpstreamSession::Owner {
   }
 
  private:
+  // The session notices a member that is gone. This limit is for one that only sends heartbeats.
+  Result<void> await_outcome(FunctionRef<Result<void>()> may_continue) EXCLUDES(mutex_) {
+    constexpr auto kPollInterval = std::chrono::milliseconds(50);
+    const auto stall_limit = std::chrono::milliseconds(source_.stall_timeout_ms);
+    for (MonotonicTime progressed = clock_.now();;) {
+      {
+        MutexLock lock(mutex_);
+        if (!outcome_) changed_.wait_until(mutex_, clock_.now() + kPollInterval);
+        if (outcome_) return *outcome_;
+      }
+      TRY(may_continue());
+      if (has_progressed_.exchange(false)) progressed = clock_.now();
+      if (clock_.now() - progressed >= stall_limit)
+        return make_error(Errc::deadline, fmt::format("nothing was transferred for {} ms", stall_limit.count()));
+    }
+  }
+
   void connect() {
     dialer_ = std::make_unique<net::Dialer>(loop_, source_.primary_url, "/v1/stream", source_.credentials());
     dialer_->start(
@@ -63,6 +75,7 @@ class Puller final : public UpstreamSession::Owner {
   }
 
   void on_status_changed(std::shared_ptr<DatabaseFeed> feed) {
+    has_progressed_ = true;
     loop_.post([this, feed = std::move(feed)] {
       if (session_) {
         session_->status_changed(*feed);
@@ -99,6 +112,7 @@ class Puller final : public UpstreamSession::Owner {
   void session_database_missing(const std::string& name) override {
     finish(make_error(Errc::not_found, source_.primary_url + " does not have the database " + name));
   }
+  void session_received_content() override { has_progressed_ = true; }
   void session_heartbeat(const Heartbeat&) override {}
   void session_resync() override {}
   std::optional<std::string> wanted_resync(const std::string&) override { return std::nullopt; }
@@ -109,6 +123,7 @@ class Puller final : public UpstreamSession::Owner {
 
   const SubscriberOptions source_;
   Clock& clock_;
+  std::atomic<bool> has_progressed_{false};
   EventLoop loop_;
   TaskGroup tasks_;
   FeedContext context_;
@@ -127,8 +142,8 @@ class Puller final : public UpstreamSession::Owner {
 
 Result<void> pull_databases(storage::Replica& replica, Clock& clock, ThreadPool& pool,
                             const SubscriberOptions& source, const std::vector<std::string>& databases,
-                            MonotonicTime deadline) {
-  return Puller(replica, clock, pool, source).run(databases, deadline);
+                            FunctionRef<Result<void>()> may_continue) {
+  return Puller(replica, clock, pool, source).run(databases, may_continue);
 }
 
 }  // namespace sluice::replication

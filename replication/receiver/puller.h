@@ -6,6 +6,7 @@
 #include <vector>
 
 #include "base/clock.h"
+#include "base/function_ref.h"
 #include "base/thread_pool.h"
 #include "replication/receiver/subscriber.h"
 #include "storage/replica/replica.h"
@@ -16,10 +17,11 @@ namespace sluice::replication {
 /// Diverged local transactions are saved first (storage/divergence/diverged.h). `source.primary_url` is the
 /// member's URL, `source.pull_for` the new epoch. No subscriber may use `replica` concurrently.
 /// Also takes the member's manifest if it is newer, even if `databases` is empty.
-/// Errors: Errc::deadline; Errc::unavailable if the connection fails (a retry resumes); Errc::not_found if
+/// Calls `may_continue` regularly, and returns its error.
+/// Errors: Errc::deadline if nothing progresses for `source.stall_timeout_ms`; Errc::unavailable if the connection fails (a retry resumes); Errc::not_found if
 /// the member lacks a database; Errc::stale_epoch if this node has promised a later epoch.
 Result<void> pull_databases(storage::Replica& replica, Clock& clock, ThreadPool& pool,
                             const SubscriberOptions& source, const std::vector<std::string>& databases,
-                            MonotonicTime deadline);
+                            FunctionRef<Result<void>()> may_continue);
 
 }  // namespace sluice::replication

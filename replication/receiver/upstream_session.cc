@@ -374,6 +374,7 @@ void UpstreamSession::handle_content(Frame& frame) {
   }
   Link& entry = *it->second;
   if (!entry.listening) return;  // sent before the primary received the resync request
+  owner_.session_received_content();
   const std::uint64_t queued =
       entry.feed->push(std::move(frame.message), frame.payload, frame.payload_intact);
   if (queued <= window_bytes_ + kWindowSlack) return;

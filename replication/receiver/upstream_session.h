@@ -46,6 +46,8 @@ class UpstreamSession : public Connection::Handler {
     virtual void session_ready_to_adopt(const StreamOrigin& origin) = 0;
     /// While pulling: the source node does not have the database.
     virtual void session_database_missing(const std::string& /*name*/) {}
+    /// A part of a database has arrived.
+    virtual void session_received_content() {}
     virtual void session_heartbeat(const Heartbeat& heartbeat) = 0;
     virtual void session_resync() = 0;
     /// Removes and returns the reason for a pending resync request; nullopt if there is none.

@@ -161,7 +161,7 @@ Result<cluster::Promise> ask_promise(const cluster::Member& member, const net::C
 }
 
 Result<void> pull(const PullContext& context, const cluster::Member& member,
-                  const std::map<std::string, cluster::Holding>& databases, MonotonicTime deadline) {
+                  const std::map<std::string, cluster::Holding>& databases, FunctionRef<Result<void>()> may_continue) {
   const Epoch primary_epoch = context.store.epochs().promised();
   replication::SubscriberOptions source;
   source.primary_url = member.url;
@@ -170,8 +170,7 @@ Result<void> pull(const PullContext& context, const cluster::Member& member,
   source.credentials = [&context] { return context.credentials; };
   source.pull_for = primary_epoch;
   const auto fetch = [&](const std::vector<std::string>& names) {
-    return replication::pull_databases(context.replica, system_clock(), context.pool, source, names,
-                                       deadline);
+    return replication::pull_databases(context.replica, system_clock(), context.pool, source, names, may_continue);
   };
   TRY(fetch({}));  // the manifest, with its renames
 

@@ -43,8 +43,9 @@ struct PullContext {
 };
 /// Brings `databases` to the positions that `member` reported, under the last promised epoch. Diverged local
 /// change sets go to lost+found, as does a database listed with TXID 0, which the cluster does not have.
+/// Waits and fails like replication::pull_databases().
 Result<void> pull(const PullContext& context, const cluster::Member& member,
-                  const std::map<std::string, cluster::Holding>& databases, MonotonicTime deadline);
+                  const std::map<std::string, cluster::Holding>& databases, FunctionRef<Result<void>()> may_continue);
 
 /// Returns the connected replicas that have adopted `epoch`.
 std::vector<cluster::Member> adopted_members(const replication::Publisher& publisher, Epoch epoch);

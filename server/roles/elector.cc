@@ -228,12 +228,12 @@ Result<cluster::Promise> Elector::ask_promise(const cluster::Member& member, Epo
 }
 
 Result<void> Elector::pull(const cluster::Member& member,
-                           const std::map<std::string, cluster::Holding>& databases, MonotonicTime deadline) {
+                           const std::map<std::string, cluster::Holding>& databases, FunctionRef<Result<void>()> may_continue) {
   const auto replica = roles_.replica();
   if (replica == nullptr) return make_error(Errc::internal, "a primary cannot pull from other nodes");
   const PullContext context{parts_.store, *replica->databases(), parts_.pool, parts_.hostname,
                             parts_.secrets.credentials()};
-  return server::pull(context, member, databases, deadline);
+  return server::pull(context, member, databases, may_continue);
 }
 
 std::vector<cluster::Member> Elector::adopted_members() const {

@@ -56,7 +56,7 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   Result<cluster::Promise> ask_promise(const cluster::Member& member, Epoch epoch,
                                        MonotonicTime deadline) override;
   Result<void> pull(const cluster::Member& member, const std::map<std::string, cluster::Holding>& databases,
-                    MonotonicTime deadline) override;
+FunctionRef<Result<void>()> may_continue) override;
   std::vector<cluster::Member> adopted_members() const override;
   Result<void> capture_last_commits() override;
   bool has_changes() const override;

@@ -60,7 +60,6 @@ void World::start(std::size_t index, const Left* left) {
     node.left.lease = held != nullptr ? held->epoch() : Epoch(0);
     if (held != nullptr) node.left.expires = held->expires();
   };
-  options.catch_up_timeout = 10s;
   for (std::size_t i = 0; i < options_.nodes; ++i) options.members.push_back(url(i));
   node.election = std::make_unique<Election>(machine, *node.leaser, *node.role, options);
   if (left != nullptr) {

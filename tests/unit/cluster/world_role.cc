@@ -67,10 +67,11 @@ void World::Role::replace(History& history, const History& with, std::size_t len
 }
 
 Result<void> World::Role::pull(const Member& member, const std::map<std::string, Holding>& databases,
-                               MonotonicTime) {
+FunctionRef<Result<void>()> may_continue) {
   const auto other = find(member.url);
   for (const auto& [name, wanted] : databases) {
     simulation().sleep(simulation().random(100us, 5ms));
+    TRY(may_continue());
     if (!other || !world_.reachable(node_, *other)) return make_error(Errc::unavailable, "connection lost");
     const History theirs = world_.nodes_[*other]->disk.databases[name];
     const auto length = static_cast<std::size_t>(wanted.pos.txid.value());

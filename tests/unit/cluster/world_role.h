@@ -20,7 +20,7 @@ class World::Role final : public NodeRole {
   Result<Promise> promise(Epoch epoch) override;
   Result<Promise> ask_promise(const Member& member, Epoch epoch, MonotonicTime deadline) override;
   Result<void> pull(const Member& member, const std::map<std::string, Holding>& databases,
-                    MonotonicTime deadline) override;
+FunctionRef<Result<void>()> may_continue) override;
   Result<void> follow(const std::optional<PrimaryInfo>& primary) override;
   Result<void> lead(Epoch epoch) override;
   void stop_writes(MonotonicTime deadline) override;

@@ -150,20 +150,20 @@ TEST_F(EpochStream, NewPrimaryPullsRequestedDatabasesFromMember) {
   source.hostname = "candidate";
   source.node_id = NodeId(5);
   source.pull_for = Epoch(9);
-  const auto deadline = system_clock().now() + std::chrono::seconds(30);
-  const auto pulled = pull_databases(here, system_clock(), pool, source, {"a.db"}, deadline);
+  const auto go_on = [] { return Result<void>(); };
+  const auto pulled = pull_databases(here, system_clock(), pool, source, {"a.db"}, go_on);
   ASSERT_TRUE(pulled.has_value()) << pulled.error().message;
   EXPECT_EQ(here.find("a.db")->pos(), a);
   EXPECT_EQ(here.find("a.db")->history().primary_epoch, Epoch(9));
   EXPECT_EQ(here.find("b.db"), nullptr);
   EXPECT_TRUE(here.discarded().empty());
 
-  EXPECT_EQ(pull_databases(here, system_clock(), pool, source, {"mine.db"}, deadline).error().code,
+  EXPECT_EQ(pull_databases(here, system_clock(), pool, source, {"mine.db"}, go_on).error().code,
             Errc::not_found);
   EXPECT_TRUE(here.discarded().empty());
   ASSERT_TRUE(epochs->promise(Epoch(10)).has_value());  // another candidate has a later epoch
   member.database("a.db").commit(20, 1);
-  EXPECT_TRUE(pull_databases(here, system_clock(), pool, source, {"a.db"}, deadline).has_error());
+  EXPECT_TRUE(pull_databases(here, system_clock(), pool, source, {"a.db"}, go_on).has_error());
 }
 
 }  // namespace

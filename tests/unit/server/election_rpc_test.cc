@@ -122,8 +122,8 @@ TEST(ElectionRpc, PullReplacesLocalContentWithMemberContent) {
   ThreadPool pool("here", 2);
   const PullContext context{here.store(), here.replica(), pool, "here", {}};
   const cluster::Member from{member.node.store().node_id(), "member", member.listener->url(), false};
-  const auto deadline = system_clock().now() + std::chrono::seconds(60);
-  const auto pulled = pull(context, from, wanted, deadline);
+  const auto go_on = [] { return Result<void>(); };
+  const auto pulled = pull(context, from, wanted, go_on);
   ASSERT_TRUE(pulled.has_value()) << pulled.error().message;
   EXPECT_EQ(here.database("a.db")->logged(), theirs.pos());
   EXPECT_EQ(difference(here.path("a.db"), theirs.content()), "");
@@ -135,7 +135,7 @@ TEST(ElectionRpc, PullReplacesLocalContentWithMemberContent) {
   EXPECT_EQ(kept->at(0).database, "a.db");
   EXPECT_EQ(kept->at(0).change_sets, 3u);
   EXPECT_EQ(kept->at(1).database, "gone.db");
-  EXPECT_TRUE(pull(context, from, wanted, deadline).has_value());  // nothing to do
+  EXPECT_TRUE(pull(context, from, wanted, go_on).has_value());  // nothing to do
   EXPECT_EQ(promise_locally(here.store(), &here.replica(), Epoch(2)).error().code, Errc::stale_epoch);
 }
 
