@@ -48,7 +48,8 @@ Result<void> Candidate::campaign() {
     TRY(ctx_.membership.begin_alone(cluster_id, answers.front().member));
   } else {
     if (!plan.is_handoff && (!plan.has_quorum_commits || options.rules.has_async)) {
-      TRY_ASSIGN(const bool changed, ctx_.role.catch_up_from_backup(plan.has_quorum_commits, [this] { return run_jobs(); }));
+      TRY_ASSIGN(const bool changed,
+                 ctx_.role.catch_up_from_backup(plan.has_quorum_commits, [this] { return run_jobs(); }));
       if (changed) plan.complete = {answers.front().promise.id};
     }
     TRY(ctx_.membership.begin_epoch(cluster_id, answers, plan.complete));
@@ -154,8 +155,10 @@ Result<void> Candidate::recover_from_backup() {
 Result<void> Candidate::fetch(const Lacking& lacking) {
   LOG_INFO("fetching {} databases from {}", lacking.databases.size(), lacking.member.url);
   TRY(check_lease());
-  const Result<void> pulled = ctx_.role.pull(lacking.member, lacking.databases, [this] { return run_jobs(); });
-  if (pulled.has_error()) return with_context("fetching missing data from " + lacking.member.url, pulled.error());
+  const Result<void> pulled =
+      ctx_.role.pull(lacking.member, lacking.databases, [this] { return run_jobs(); });
+  if (pulled.has_error())
+    return with_context("fetching missing data from " + lacking.member.url, pulled.error());
   return {};
 }
 

@@ -238,7 +238,9 @@ void judge_quorum(const Record& record, const QuorumRules& rules, const std::vec
   const unsigned members = std::max(rules.members, static_cast<unsigned>(record.members.size()));
   const unsigned needed = answers_needed(members, rules);
   const std::set<NodeId> counted = counted_answers(record, answers);
-  result.enough = counted.size() >= needed;
+  // Only recorded members acknowledge commits, so the answers of all of them suffice while a cluster grows.
+  result.enough =
+      counted.size() >= needed || (!record.members.empty() && counted.size() >= record.members.size());
   if (!result.enough)
     result.waits_for =
         fmt::format("{} of {} members have to answer, {} did; missing: {}", needed, members, counted.size(),

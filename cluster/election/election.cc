@@ -53,6 +53,7 @@ class Election::Machine {
   ElectionStatus status() const {
     ElectionStatus snapshot = ctx_.status.snapshot(ctx_.keeper, ctx_.tasks.clock());
     snapshot.cluster_id = cluster_id_of(*ctx_.role.lineage());
+    snapshot.disk = ctx_.role.disk_health();
     return snapshot;
   }
 
@@ -73,6 +74,7 @@ class Election::Machine {
       if (is<Leader>()) std::get<Leader>(state_).supersede();
       if (is<Candidate>() && epoch > own) std::get<Candidate>(state_).supersede();
     }
+    ctx_.may_be_unreachable = false;
     auto promised = ctx_.role.promise(epoch);
     if (promised.has_value()) promised->url = ctx_.options.self.url;
     ctx_.jobs.notify();

@@ -24,15 +24,15 @@ struct ElectionOptions {
   /// Seed URLs (http://host:port), possibly including this node; a host name stands for all its addresses.
   /// Needed only until the cluster record lists the members.
   std::vector<std::string> members;
-  QuorumRules rules;                                     ///< from the `sync` setting
-  Duration jitter = std::chrono::milliseconds(200);      ///< longest random delay before a candidacy
-  Duration ask_timeout = std::chrono::seconds(1);        ///< for the members' promises
-  Duration store_timeout = std::chrono::seconds(3);      ///< for one call to the lease store
-  Duration stop_time = std::chrono::milliseconds(500);   ///< writes stop this early; below TTL / 3
-  Duration handoff_timeout = std::chrono::seconds(2);    ///< for writers to end; the successor's head start
-  Duration cut_off_timeout = std::chrono::seconds(5);    ///< a primary without a quorum then steps down
-  Duration retry = std::chrono::milliseconds(500);       ///< backoff; doubles up to 16 times this value
-  std::function<void(const Lease* held)> note_lease{};   ///< see LeaseKeeperOptions::note
+  QuorumRules rules;                                    ///< from the `sync` setting
+  Duration jitter = std::chrono::milliseconds(200);     ///< longest random delay before a candidacy
+  Duration ask_timeout = std::chrono::seconds(1);       ///< for the members' promises
+  Duration store_timeout = std::chrono::seconds(3);     ///< for one call to the lease store
+  Duration stop_time = std::chrono::milliseconds(500);  ///< writes stop this early; below TTL / 3
+  Duration handoff_timeout = std::chrono::seconds(2);   ///< for writers to end; the successor's head start
+  Duration cut_off_timeout = std::chrono::seconds(5);   ///< a primary without a quorum then steps down
+  Duration retry = std::chrono::milliseconds(500);      ///< backoff; doubles up to 16 times this value
+  std::function<void(const Lease* held)> note_lease{};  ///< see LeaseKeeperOptions::note
   /// If set, overrides `node_id`: a clone takes a new id while it follows a primary.
   std::function<NodeId()> current_node_id{};
 };
@@ -58,8 +58,9 @@ struct ElectionStatus {
   Epoch epoch;                         ///< of this node's lease, or of the followed primary
   std::optional<PrimaryInfo> primary;  ///< as last reported by the lease store
   std::string cluster_id;
-  std::string waits_for;               ///< human-readable reason for waiting, or empty
-  std::string store_error;             ///< of the last call to the lease store, if that failed
+  std::string waits_for;    ///< human-readable reason for waiting, or empty
+  std::string store_error;  ///< of the last call to the lease store, if that failed
+  DiskHealth disk;
   std::vector<Member> members;         ///< from the cached cluster record
   std::optional<Duration> lease_left;  ///< set while leading, unless the lease is static
   std::uint64_t elections_won = 0;     ///< since the process started

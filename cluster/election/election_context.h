@@ -21,7 +21,8 @@ struct ElectionContext {
         jobs(threads),
         membership(store, threads.clock(), options.store_timeout, [this] { return node_id(); }),
         keeper(threads, {options.stop_time, [this](MonotonicTime deadline) { role.stop_writes(deadline); },
-                         [this] { jobs.notify(); }, options.note_lease}) {
+                         [this] { jobs.notify(); }, options.note_lease,
+                         [this](MonotonicTime deadline) { return must_yield(deadline); }}) {
     status.update([this](ElectionStatus& s) { s.candidate = options.candidate; });
   }
 
@@ -47,6 +48,9 @@ struct ElectionContext {
     retry_at = after(delay + random_up_to(delay));
     publish(state, epoch, error.message);
   }
+  /// True if this node cannot write its disk, and the other members can go on without it. The renewer calls
+  /// it, because the disk may be blocking the election thread.
+  bool must_yield(MonotonicTime deadline) const;
 
   Tasks& tasks;
   Leaser& leaser;
@@ -57,6 +61,8 @@ struct ElectionContext {
   unsigned failures = 0;  ///< consecutive
   MonotonicTime retry_at{};
   MonotonicTime forced_until{};  ///< when `sluice promote --force` expires
+  /// No quorum connected during this node's last epoch, and no candidate has reached the node since.
+  bool may_be_unreachable = false;
 
   JobQueue jobs;
   StatusBoard status;

@@ -40,6 +40,11 @@ void Follower::follow(const PrimaryInfo& primary) {
 std::optional<MonotonicTime> Follower::schedule_candidacy() {
   if (!ctx_.options.candidate && !ctx_.forced())
     return blocked(ElectionState::waiting, "the cluster has no primary, and this node is not a candidate");
+  if (const DiskHealth disk = ctx_.role.disk_health(); disk.state != DiskHealth::State::healthy) {
+    ctx_.publish(ElectionState::waiting, epoch(), disk.problem + ": this node cannot lead");
+    reset_timer();
+    return ctx_.after(ctx_.options.retry);
+  }
   if (!acquire_at_ || ctx_.now() >= *acquire_at_) {
     const NodeId preferred_before = ctx_.membership.record().preferred;
     if (const Result<void> loaded = ctx_.membership.read(); loaded.has_error()) {
@@ -75,6 +80,7 @@ Duration Follower::candidacy_delay(const Record& record) {
                           ? ctx_.role.newest_epoch() == Epoch(0)
                           : self == nullptr || !self->in_sync || self->url != ctx_.options.self.url;
   if (behind) delay += 4 * ctx_.options.jitter;
+  if (ctx_.may_be_unreachable) delay += ctx_.options.cut_off_timeout;
   return delay;
 }
 

@@ -14,6 +14,9 @@ constexpr std::chrono::seconds kLagBound{10};
 Leader::Leader(ElectionContext& context, Epoch lease_epoch, Origin origin)
     : ctx_(context), epoch_(lease_epoch), record_loaded_(origin == Origin::elected) {
   reset_timers();
+  // A node that leads by force, or as the only member, must wait until other nodes have joined it.
+  if (origin == Origin::elected && !ctx_.forced() && ctx_.membership.record().members.size() > 1)
+    quorum_expires_ = ctx_.after(2 * ctx_.options.cut_off_timeout);  // the former primary's demotion is slow
 }
 
 void Leader::reset_timers() {
@@ -30,7 +33,7 @@ void Leader::report_lost_lease() {
     LOG_WARN("the epoch of the previous process is over");
   else
     LOG_WARN("epoch {} is over: {}", epoch_,
-             superseded_ ? "a later epoch has begun" : "the lease was not renewed in time");
+             superseded_ ? "a later epoch has begun" : "the lease was not renewed in time, or was given up");
   if (!superseded_) ctx_.status.update([](ElectionStatus& s) { ++s.leases_lost; });
 }
 
@@ -60,13 +63,16 @@ Leader::NextStep Leader::load_record() {
   return std::nullopt;
 }
 
-// The timer starts with the first quorum, because members may need long to catch up and adopt the epoch.
+// Members may need long to catch up and adopt the epoch. Until they have, their connections count.
 bool Leader::quorum_lost() {
   const unsigned copies =
       copies_needed(static_cast<unsigned>(ctx_.membership.record().members.size()), ctx_.options.rules);
   if (copies <= 1) return false;
-  if (ctx_.role.adopted_members().size() + 1 >= copies)
-    quorum_expires_ = ctx_.after(ctx_.options.cut_off_timeout);
+  const bool has_quorum = ctx_.role.adopted_members().size() + 1 >= copies;
+  had_quorum_ |= has_quorum;
+  if (has_quorum || (!had_quorum_ && quorum_expires_ && ctx_.role.connected_members() + 1 >= copies))
+    quorum_expires_ = std::max(quorum_expires_.value_or(kLongAgo), ctx_.after(ctx_.options.cut_off_timeout));
+  ctx_.may_be_unreachable = !had_quorum_;
   return quorum_expires_ && ctx_.now() >= *quorum_expires_;
 }
 

@@ -47,7 +47,8 @@ class Leader {
   bool record_loaded_;  ///< false at first after a hot restart
   bool superseded_ = false;
   MonotonicTime record_due_{};
-  std::optional<MonotonicTime> quorum_expires_;  ///< unset until a quorum has adopted the epoch
+  std::optional<MonotonicTime> quorum_expires_;  ///< unset while this node may lead without a quorum
+  bool had_quorum_ = false;                      ///< a quorum has adopted the epoch
   std::map<NodeId, MonotonicTime> in_sync_since_;
   std::map<NodeId, MonotonicTime> in_sync_until_;
   std::map<NodeId, MonotonicTime> last_connected_;

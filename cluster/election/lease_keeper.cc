@@ -72,6 +72,14 @@ void LeaseKeeper::end() {
   note(nullptr);
 }
 
+void LeaseKeeper::lose(const std::shared_ptr<Lease>& lease) {
+  {
+    MutexLock lock(mutex_);
+    if (lease_ == lease) end();
+  }
+  watch_wakeup_->notify();
+}
+
 void LeaseKeeper::renew_until_stopped() {
   std::shared_ptr<Lease> renewed;
   MonotonicTime next{};
@@ -100,19 +108,18 @@ void LeaseKeeper::renew_until_stopped() {
     renewals_.observe(tasks_.clock().now() - now);
     if (done.has_value()) {
       next = now + interval;
-      MutexLock lock(mutex_);
-      if (lease_ == lease && !ended_) note(lease.get());
+      {
+        MutexLock lock(mutex_);
+        if (lease_ == lease && !ended_) note(lease.get());
+      }
+      if (options_.must_yield && options_.must_yield(next)) lose(lease);
       continue;
     }
     if (done.error().code == Errc::cancelled) {  // permanent, so the lease will expire
       next = now + kIdle;
     } else if (done.error().code == Errc::stale_epoch) {
       LOG_WARN("the lease is lost: {}", done.error().message);
-      {
-        MutexLock lock(mutex_);
-        if (lease_ == lease) end();
-      }
-      watch_wakeup_->notify();
+      lose(lease);
     } else {
       LOG_WARN("could not renew the lease, will retry: {}", done.error().message);
       next = tasks_.clock().now() + interval / 8;

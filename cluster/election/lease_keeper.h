@@ -21,6 +21,8 @@ struct LeaseKeeperOptions {
   /// Optional. Receives the lease on hold() and on each renewal, and nullptr before another node can acquire
   /// it. Runs under a lock, so it must be fast.
   std::function<void(const Lease* held)> note{};
+  /// Optional. The renewer calls it after each renewal. If it returns true, the lease ends as if it was lost.
+  std::function<bool(MonotonicTime deadline)> must_yield{};
 };
 
 /// Thread-safe.
@@ -44,6 +46,7 @@ class LeaseKeeper {
  private:
   void renew_until_stopped() EXCLUDES(mutex_);
   void watch_until_stopped() EXCLUDES(mutex_);
+  void lose(const std::shared_ptr<Lease>& lease) EXCLUDES(mutex_);
   void end() REQUIRES(mutex_);
   void note(const Lease* held) REQUIRES(mutex_) {
     if (options_.note) options_.note(held);

@@ -49,8 +49,23 @@ struct Promise {
   bool is_bound() const { return !databases.empty() || (!lineage.epochs.empty() && !lineage.is_static()); }
 };
 
-/// Only the election thread calls these methods, with exceptions: stop_writes() and lineage() may come from
-/// another thread at any time, and ask_promise() runs in parallel for several members.
+/// Whether a node can write its data directory.
+struct DiskHealth {
+  enum class State { healthy, full, broken };
+  State state = State::healthy;  ///< a broken disk fails or hangs
+  std::string problem{};         ///< for messages; empty if the disk is healthy
+};
+
+/// What a member could do in a new epoch.
+enum class Fitness {
+  none,  ///< it does not answer, or cannot write its disk
+  replica,
+  candidate,
+};
+
+/// Only the election thread calls these methods, with exceptions: stop_writes(), lineage(), disk_health() and
+/// ask_fitness() may come from another thread at any time, and ask_promise() runs in parallel for several
+/// members.
 class NodeRole {
  public:
   virtual ~NodeRole() = default;
@@ -66,6 +81,10 @@ class NodeRole {
   virtual Result<Promise> promise(Epoch epoch) = 0;
   /// Calls promise() on `member` over the network. Errc::unavailable, Errc::deadline: no response.
   virtual Result<Promise> ask_promise(const Member& member, Epoch epoch, MonotonicTime deadline) = 0;
+  /// Does no I/O.
+  virtual DiskHealth disk_health() const { return {}; }
+  /// Asks `member` over the network. Does not use this node's disk.
+  virtual Fitness ask_fitness(const Member& /*member*/, MonotonicTime /*deadline*/) { return Fitness::none; }
   /// Pulls `databases` from `member` up to at least the given positions. TXID 0 means that the member lacks
   /// the database, and the local copy is quarantined. The node must not be following a primary.
   /// Also takes the member's manifest if it is newer. Continues while the transfer makes progress. Calls
@@ -99,6 +118,8 @@ class NodeRole {
   /// On a primary, returns the connected members that have adopted its epoch. A member is in sync if it lags
   /// by at most a few seconds.
   virtual std::vector<Member> adopted_members() const = 0;
+  /// On a primary, the number of connected nodes that are or may become members, also if they still catch up.
+  virtual std::size_t connected_members() const = 0;
   /// On a primary that has stopped writes, makes every commit durable, so that backlogs() covers it. The
   /// error names a database for which that failed; the other databases are captured all the same.
   virtual Result<void> capture_last_commits() = 0;

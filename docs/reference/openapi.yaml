@@ -411,6 +411,7 @@ components:
             cluster_id: *string
             waits_for: *string
             store_error: *string
+            disk_error: *string
             lease_left_ms: *integer
             elections_won: *integer
             leases_lost: *integer

@@ -59,7 +59,8 @@ class Puller final : public UpstreamSession::Owner {
       TRY(may_continue());
       if (has_progressed_.exchange(false)) progressed = clock_.now();
       if (clock_.now() - progressed >= stall_limit)
-        return make_error(Errc::deadline, fmt::format("nothing was transferred for {} ms", stall_limit.count()));
+        return make_error(Errc::deadline,
+                          fmt::format("nothing was transferred for {} ms", stall_limit.count()));
     }
   }
 

@@ -56,6 +56,19 @@ cluster::Promise report_positions(storage::Store& store) {
   return promise;
 }
 
+Result<ApiClientOptions> client_options(const cluster::Member& member, const net::Credentials& credentials,
+                                        MonotonicTime deadline) {
+  const auto left =
+      std::chrono::duration_cast<std::chrono::milliseconds>(deadline - system_clock().now()).count();
+  if (left <= 0) return make_error(Errc::deadline, member.url + ": deadline passed before the request");
+  ApiClientOptions options;
+  options.url = member.url;
+  options.credentials = credentials;
+  options.connect_timeout_ms = options.transfer_timeout_ms = options.answer_timeout_ms =
+      static_cast<int>(std::min<std::int64_t>(left, 1 << 30));
+  return options;
+}
+
 }  // namespace
 
 Epoch newest_epoch(const storage::Store& store) {
@@ -143,14 +156,7 @@ Result<cluster::Promise> parse_promise(std::string_view text) {
 
 Result<cluster::Promise> ask_promise(const cluster::Member& member, const net::Credentials& credentials,
                                      Epoch epoch, MonotonicTime deadline) {
-  const auto left =
-      std::chrono::duration_cast<std::chrono::milliseconds>(deadline - system_clock().now()).count();
-  if (left <= 0) return make_error(Errc::deadline, member.url + ": deadline passed before the request");
-  ApiClientOptions options;
-  options.url = member.url;
-  options.credentials = credentials;
-  options.connect_timeout_ms = options.transfer_timeout_ms = options.answer_timeout_ms =
-      static_cast<int>(std::min<std::int64_t>(left, 1 << 30));
+  TRY_ASSIGN(ApiClientOptions options, client_options(member, credentials, deadline));
   TRY_ASSIGN(const net::HttpResponse reply,
              ApiClient(std::move(options)).post("/v1/promise?epoch=" + to_hex(epoch.value())));
   if (reply.status == 200) return parse_promise(reply.body);
@@ -160,8 +166,26 @@ Result<cluster::Promise> ask_promise(const cluster::Member& member, const net::C
   return with_context(member.url, make_error(stale ? Errc::stale_epoch : Errc::unavailable, refused.message));
 }
 
+cluster::Fitness ask_fitness(const cluster::Member& member, const net::Credentials& credentials,
+                             MonotonicTime deadline) {
+  auto options = client_options(member, credentials, deadline);
+  if (options.has_error()) return cluster::Fitness::none;
+  const auto reply = expect_ok(ApiClient(std::move(*options)).get("/v1/status"));
+  if (reply.has_error()) return cluster::Fitness::none;
+  try {
+    const json::value status = json::parse(reply->body);
+    if (std::string_view(status.at("node_id").as_string()) != to_hex(member.id.value()) ||
+        !status.at("election").at("disk_error").as_string().empty())
+      return cluster::Fitness::none;
+    return status.at("candidate").as_bool() ? cluster::Fitness::candidate : cluster::Fitness::replica;
+  } catch (const std::exception&) {
+    return cluster::Fitness::none;
+  }
+}
+
 Result<void> pull(const PullContext& context, const cluster::Member& member,
-                  const std::map<std::string, cluster::Holding>& databases, FunctionRef<Result<void>()> may_continue) {
+                  const std::map<std::string, cluster::Holding>& databases,
+                  FunctionRef<Result<void>()> may_continue) {
   const Epoch primary_epoch = context.store.epochs().promised();
   replication::SubscriberOptions source;
   source.primary_url = member.url;
@@ -170,7 +194,8 @@ Result<void> pull(const PullContext& context, const cluster::Member& member,
   source.credentials = [&context] { return context.credentials; };
   source.pull_for = primary_epoch;
   const auto fetch = [&](const std::vector<std::string>& names) {
-    return replication::pull_databases(context.replica, system_clock(), context.pool, source, names, may_continue);
+    return replication::pull_databases(context.replica, system_clock(), context.pool, source, names,
+                                       may_continue);
   };
   TRY(fetch({}));  // the manifest, with its renames
 

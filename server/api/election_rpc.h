@@ -34,6 +34,10 @@ Result<cluster::Promise> parse_promise(std::string_view json);
 Result<cluster::Promise> ask_promise(const cluster::Member& member, const net::Credentials& credentials,
                                      Epoch epoch, MonotonicTime deadline);
 
+/// Reads the member's /v1/status.
+cluster::Fitness ask_fitness(const cluster::Member& member, const net::Credentials& credentials,
+                             MonotonicTime deadline);
+
 struct PullContext {
   storage::Store& store;
   storage::Replica& replica;  ///< must have no active subscriber
@@ -45,7 +49,8 @@ struct PullContext {
 /// change sets go to lost+found, as does a database listed with TXID 0, which the cluster does not have.
 /// Waits and fails like replication::pull_databases().
 Result<void> pull(const PullContext& context, const cluster::Member& member,
-                  const std::map<std::string, cluster::Holding>& databases, FunctionRef<Result<void>()> may_continue);
+                  const std::map<std::string, cluster::Holding>& databases,
+                  FunctionRef<Result<void>()> may_continue);
 
 /// Returns the connected replicas that have adopted `epoch`.
 std::vector<cluster::Member> adopted_members(const replication::Publisher& publisher, Epoch epoch);

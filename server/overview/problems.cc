@@ -112,6 +112,11 @@ void add_replication_problems(ProblemList& list, const NodeStatus& status) {
 }
 
 void add_election_problems(ProblemList& list, const cluster::ElectionStatus& election) {
+  if (election.disk.state != cluster::DiskHealth::State::healthy)
+    list.add(Severity::error, election.disk.problem,
+             election.disk.state == cluster::DiskHealth::State::full
+                 ? "free space or enlarge the volume; the node then resumes"
+                 : "check the kernel log, and repair or replace the disk");
   if (!election.store_error.empty())
     list.add(Severity::error, "the lease store is NOT available: " + election.store_error,
              "without the store, writes stop when the lease expires; run `sluice doctor` with this node's "

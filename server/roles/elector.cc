@@ -227,8 +227,13 @@ Result<cluster::Promise> Elector::ask_promise(const cluster::Member& member, Epo
   return server::ask_promise(member, parts_.secrets.credentials(), epoch, deadline);
 }
 
+cluster::Fitness Elector::ask_fitness(const cluster::Member& member, MonotonicTime deadline) {
+  return server::ask_fitness(member, parts_.secrets.credentials(), deadline);
+}
+
 Result<void> Elector::pull(const cluster::Member& member,
-                           const std::map<std::string, cluster::Holding>& databases, FunctionRef<Result<void>()> may_continue) {
+                           const std::map<std::string, cluster::Holding>& databases,
+                           FunctionRef<Result<void>()> may_continue) {
   const auto replica = roles_.replica();
   if (replica == nullptr) return make_error(Errc::internal, "a primary cannot pull from other nodes");
   const PullContext context{parts_.store, *replica->databases(), parts_.pool, parts_.hostname,
@@ -240,6 +245,13 @@ std::vector<cluster::Member> Elector::adopted_members() const {
   const auto primary = roles_.primary();
   return primary != nullptr ? server::adopted_members(primary->publisher(), primary->epoch())
                             : std::vector<cluster::Member>{};
+}
+
+std::size_t Elector::connected_members() const {
+  const auto primary = roles_.primary();
+  if (primary == nullptr) return 0;
+  return static_cast<std::size_t>(
+      std::ranges::count_if(primary->publisher().replicas(), &replication::ReplicaStatus::is_member));
 }
 
 Result<void> Elector::capture_last_commits() {

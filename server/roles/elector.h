@@ -7,6 +7,7 @@
 
 #include "base/mutex.h"
 #include "cluster/election/election.h"
+#include "server/roles/disk_monitor.h"
 #include "server/roles/node_roles.h"
 
 namespace sluice::server {
@@ -55,9 +56,12 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   Result<cluster::Promise> promise(Epoch epoch) override;
   Result<cluster::Promise> ask_promise(const cluster::Member& member, Epoch epoch,
                                        MonotonicTime deadline) override;
+  cluster::DiskHealth disk_health() const override { return disk_.health(); }
+  cluster::Fitness ask_fitness(const cluster::Member& member, MonotonicTime deadline) override;
   Result<void> pull(const cluster::Member& member, const std::map<std::string, cluster::Holding>& databases,
-FunctionRef<Result<void>()> may_continue) override;
+                    FunctionRef<Result<void>()> may_continue) override;
   std::vector<cluster::Member> adopted_members() const override;
+  std::size_t connected_members() const override;
   Result<void> capture_last_commits() override;
   bool has_changes() const override;
   std::vector<Backlog> backlogs() override;
@@ -74,6 +78,7 @@ FunctionRef<Result<void>()> may_continue) override;
 
   const NodeParts& parts_;
   NodeRoles& roles_;
+  DiskMonitor disk_{cluster::real_tasks(), parts_.store};
   std::unique_ptr<cluster::Leaser> leaser_;
   std::unique_ptr<cluster::Election> election_;
   // Election thread: the sum of all TXIDs when the counter was last raised, and the time.

@@ -128,6 +128,7 @@ const DatabaseStatus* NodeStatus::find(std::string_view name) const {
 }
 
 std::string NodeStatus::not_ready_reason() const {
+  if (has_broken_disk()) return election->disk.problem;
   if (ready()) return {};
   if (!recovery.empty()) return recovery;
   if (primary_url.empty()) return "no primary is known";
@@ -203,6 +204,7 @@ static json::object election_json(const cluster::ElectionStatus& e) {
                    {"cluster_id", clean_utf8(e.cluster_id)},
                    {"waits_for", clean_utf8(e.waits_for)},
                    {"store_error", clean_utf8(e.store_error)},
+                   {"disk_error", clean_utf8(e.disk.problem)},
                    {"members", std::move(members)},
                    {"elections_won", e.elections_won},
                    {"leases_lost", e.leases_lost},

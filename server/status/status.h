@@ -81,9 +81,12 @@ struct NodeStatus {
   LatencyCounts quorum_latency{};  ///< primary, with `sync`
   std::string recovery{};          ///< the activity of a static primary that is still restoring its backup
 
+  bool has_broken_disk() const {
+    return election && election->disk.state == cluster::DiskHealth::State::broken;
+  }
   /// A replica that refuses its primary is ready: it has the best copy that it knows of.
   bool ready() const {
-    if (!recovery.empty()) return false;
+    if (!recovery.empty() || has_broken_disk()) return false;
     if (subscriber && !subscriber->refusal.empty()) return true;
     // Without the lease store, no node has a primary. Reads still work on a node that has the cluster's data.
     if (election && !election->store_error.empty() && epochs.adopted != Epoch(0)) return true;

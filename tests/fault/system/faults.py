@@ -562,7 +562,8 @@ def fail_disk(injector):
 @fault(Impact.DISK_LOSS, 3, needs={"elections"}, alone=True)
 def break_disk_until_failover(injector):
     machine = injector.primary()
-    kind = injector.random.choice((fill, hang, fail))
+    # A full disk can hold asynchronous commits that no replica has, so that primary keeps the lease.
+    kind = injector.random.choice((fill, hang, fail) if injector.has("quorum") else (hang, fail))
     injector.system.say(f"  {kind.__name__}")
     injector.end_after_failover(kind(injector, machine), machine, always=True)
 

@@ -21,7 +21,6 @@ HERE = os.path.dirname(os.path.abspath(__file__))
 sys.path.append(os.path.join(HERE, "..", "..", "support"))
 from cluster import FEATURES, VARIANTS, Cluster  # noqa: E402
 from faults import FAULTS, Impact, Injector  # noqa: E402
-from known_issues import KNOWN_ISSUES  # noqa: E402
 from nodes import IO_PATH, TestFailure, end_on_signals  # noqa: E402
 from oracle import Oracle, Round, WrongData, fail_if_any  # noqa: E402
 from users import USER  # noqa: E402
@@ -37,12 +36,10 @@ def plan_rounds(options):
     even with async. Every fault occurs before the next pass begins.
     """
     rng = random.Random(f"{options.seed} plan")
-    issues = [] if options.known_issues else [issue for issue in KNOWN_ISSUES if issue.affects(options.features)]
-    left_out = {name for issue in issues if not issue.workloads for name in issue.faults}
-    faults = [FAULTS[name] for name in options.faults if FAULTS[name].needs <= options.features and name not in left_out]
+    faults = [FAULTS[name] for name in options.faults if FAULTS[name].needs <= options.features]
     workloads = [WORKLOADS[name] for name in options.workloads if WORKLOADS[name].needs <= options.features]
     if not faults:
-        raise TestFailure("none of the faults is possible with these features and without --known-issues")
+        raise TestFailure("none of the faults is possible with these features")
     while True:
         deck = [fault for fault in faults for _ in range(fault.weight)]
         rng.shuffle(deck)
@@ -53,8 +50,7 @@ def plan_rounds(options):
                 deck.remove(fault)
             if lower := [fault for fault in faults if fault.impact < impact]:
                 chosen.insert(rng.randint(0, len(chosen)), rng.choice(lower))
-            paused = {name for issue in issues if any(fault.name in issue.faults for fault in chosen) for name in issue.workloads}
-            yield chosen, [workload for workload in workloads if workload.name not in paused]
+            yield chosen, workloads
 
 
 class System:
@@ -211,7 +207,6 @@ def parse_arguments():
                              " NAME adds one, and no_NAME removes one")
     parser.add_argument("--faults", **names_of(FAULTS))
     parser.add_argument("--workloads", **names_of(WORKLOADS))
-    parser.add_argument("--known-issues", action="store_true", help="also run the combinations in known_issues.py")
     parser.add_argument("--binary", default=os.environ.get("SLUICE_BINARY", os.path.join(HERE, "../../../build/release/sluice")),
                         help="default: SLUICE_BINARY, or the release build")
     parser.add_argument("--keep", action="store_true", help="keep the directory even after success")

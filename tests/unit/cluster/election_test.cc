@@ -217,6 +217,89 @@ TEST(Election, PrimaryWithoutQuorumStepsDown) {
   EXPECT_EQ(world.violation(), "");
 }
 
+TEST(Election, PrimaryThatNoMemberCanReachStepsDownForGood) {
+  for (std::uint64_t seed = 0; seed < 10; ++seed) {
+    World world(seed, {});
+    ASSERT_TRUE(world.wait(30s, [&] { return world.settled(); }));
+    world.simulation().sleep(3s);
+    const std::size_t old = *world.primary();
+    const std::size_t closed = (old + 1) % 3;
+    world.close_port(closed);
+    world.simulation()
+        .machine(old)
+        .start("api",
+               [&] {
+                 (void)world.election(old).hand_over("node" + std::to_string(closed), MonotonicTime::max());
+               })
+        .reset();
+    ASSERT_TRUE(world.wait(30s, [&] { return world.primary() == closed; })) << world.describe();
+    ASSERT_TRUE(world.wait(15s, [&] { return world.primary() && world.primary() != closed; }))
+        << world.describe();
+    EXPECT_EQ(world.status(closed).elections_won, 1u);
+    EXPECT_EQ(world.violation(), "");
+  }
+}
+
+class SickPrimary : public ::testing::Test {
+ protected:
+  using State = DiskHealth::State;
+
+  void start(WorldOptions options) {
+    world_.emplace(21, std::move(options));
+    ASSERT_TRUE(world_->wait(30s, [&] { return world_->settled(); }));
+    world_->simulation().sleep(3s);
+    sick_ = *world_->primary();
+  }
+  bool is_replaced(State state) {
+    world_->set_disk(sick_, state);
+    const bool replaced = world_->wait(20s, [&] { return world_->primary() != sick_; });
+    EXPECT_TRUE(world_->wait_for_primary(2s)) << world_->describe();
+    EXPECT_EQ(world_->violation(), "");
+    return replaced && world_->primary() != sick_;
+  }
+
+  std::optional<World> world_;
+  std::size_t sick_ = 0;
+};
+
+TEST_F(SickPrimary, StepsDownAndLeadsAgainOnlyWithAHealthyDisk) {
+  start({.copies = 1});
+  ASSERT_TRUE(is_replaced(State::broken));
+  world_->simulation().sleep(5s);
+  for (std::size_t i = 0; i < 3; ++i)
+    if (i != sick_) world_->kill(i);
+  EXPECT_FALSE(world_->wait_for_primary(30s));
+  EXPECT_EQ(world_->status(sick_).waits_for, "simulated fault: this node cannot lead");
+  world_->set_disk(sick_, State::healthy);
+  EXPECT_TRUE(world_->wait_for_primary(5s)) << world_->describe();
+}
+
+TEST_F(SickPrimary, StepsDownOnAFullDiskWithQuorumCommits) {
+  start({});
+  EXPECT_TRUE(is_replaced(State::full));
+}
+
+TEST_F(SickPrimary, KeepsAsynchronousCommitsOnAFullDisk) {
+  start({.copies = 1});
+  EXPECT_FALSE(is_replaced(State::full));
+}
+
+TEST_F(SickPrimary, StaysIfTheOtherMembersHaveNoQuorum) {
+  start({});
+  world_->set_disk((sick_ + 1) % 3, State::full);
+  EXPECT_FALSE(is_replaced(State::full));
+}
+
+TEST_F(SickPrimary, StaysIfNoOtherMemberIsACandidate) {
+  start({.not_candidates = {1, 2}});
+  EXPECT_FALSE(is_replaced(State::broken));
+}
+
+TEST_F(SickPrimary, StaysIfItIsAlone) {
+  start({.nodes = 1, .copies = 1});
+  EXPECT_FALSE(is_replaced(State::broken));
+}
+
 TEST(Election, HandoffIsFastAndReachesItsTarget) {
   for (std::uint64_t seed = 1; seed <= 10; ++seed) {
     World world(seed, {});

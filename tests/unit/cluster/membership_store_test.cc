@@ -42,7 +42,9 @@ class LineageOnlyRole final : public NodeRole {
   }
   Result<Promise> promise(Epoch) override { return own; }
   Result<Promise> ask_promise(const Member&, Epoch, MonotonicTime) override { return own; }
-  Result<void> pull(const Member&, const std::map<std::string, Holding>&, FunctionRef<Result<void>()>) override {
+  std::size_t connected_members() const override { return 0; }
+  Result<void> pull(const Member&, const std::map<std::string, Holding>&,
+                    FunctionRef<Result<void>()>) override {
     return {};
   }
   Result<void> follow(const std::optional<PrimaryInfo>&) override { return {}; }

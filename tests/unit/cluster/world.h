@@ -57,6 +57,11 @@ class World {
   /// Simulates a hot restart. The new process keeps the clients and the lease.
   void hot_restart(std::size_t node);
   void cut_off(std::size_t node, bool from_store, bool from_nodes);
+  /// Refuses the node's incoming connections. It can still connect to the others.
+  void close_port(std::size_t node) { nodes_[node]->has_closed_port = true; }
+  void set_disk(std::size_t node, DiskHealth::State state) {
+    nodes_[node]->disk_health = {state, state == DiskHealth::State::healthy ? "" : "simulated fault"};
+  }
   /// Keeps the node from noticing changes of the lease, as between two polls.
   void freeze_watch(std::size_t node, bool frozen) { nodes_[node]->watch_frozen = frozen; }
   /// Lets each replica copy one commit of each database per `interval`; zero removes the limit.
@@ -104,6 +109,8 @@ class World {
     bool dead = true;
     bool without_store = false;
     bool without_nodes = false;
+    bool has_closed_port = false;
+    DiskHealth disk_health;
     bool watch_frozen = false;
     int calls = 0;  ///< calls from other nodes in progress
   };

@@ -29,6 +29,8 @@ std::optional<std::size_t> World::Role::find(const std::string& url) const {
 
 Result<Promise> World::Role::promise(Epoch epoch) {
   if (epoch < disk().promised) return make_error(Errc::stale_epoch, "promised to a later epoch");
+  if (const DiskHealth health = disk_health(); !health.problem.empty())
+    return make_error(Errc::io, health.problem);
   if (writable_) stop_writes(world_.simulation_.machine(node_).clock().now() + 1s);
   simulation().sleep(simulation().random(100us, 3ms));
   disk().promised = epoch;
@@ -44,7 +46,7 @@ Result<Promise> World::Role::ask_promise(const Member& member, Epoch epoch, Mono
   simulation().sleep(simulation().random(100us, 3ms));
   if (!other || world_.nodes_[*other]->dead) return make_error(Errc::unavailable, "connection refused");
   Result<Promise> answer = make_error(Errc::deadline, "no answer");
-  if (world_.reachable(node_, *other)) {
+  if (can_connect_to(*other)) {
     Election* election = world_.nodes_[*other]->election.get();
     Tasks& there = world_.simulation_.machine(*other);
     const MonotonicTime until = there.clock().now() + (deadline - clock.now());
@@ -53,7 +55,7 @@ Result<Promise> World::Role::ask_promise(const Member& member, Epoch epoch, Mono
     there.start("api", [&] { answer = election->promise(epoch, until); }).reset();
     --world_.nodes_[*other]->calls;
     simulation().sleep(simulation().random(100us, 3ms));
-    if (world_.reachable(node_, *other) && clock.now() <= deadline) return answer;
+    if (can_connect_to(*other) && clock.now() <= deadline) return answer;
   }
   if (clock.now() < deadline) simulation().sleep(deadline - clock.now() + 1us);
   return make_error(Errc::deadline, "no answer");
@@ -67,12 +69,12 @@ void World::Role::replace(History& history, const History& with, std::size_t len
 }
 
 Result<void> World::Role::pull(const Member& member, const std::map<std::string, Holding>& databases,
-FunctionRef<Result<void>()> may_continue) {
+                               FunctionRef<Result<void>()> may_continue) {
   const auto other = find(member.url);
   for (const auto& [name, wanted] : databases) {
     simulation().sleep(simulation().random(100us, 5ms));
     TRY(may_continue());
-    if (!other || !world_.reachable(node_, *other)) return make_error(Errc::unavailable, "connection lost");
+    if (!other || !can_connect_to(*other)) return make_error(Errc::unavailable, "connection lost");
     const History theirs = world_.nodes_[*other]->disk.databases[name];
     const auto length = static_cast<std::size_t>(wanted.pos.txid.value());
     if (theirs.size() < length || (length > 0 && theirs[length - 1].id != wanted.pos.checksum.value()))
@@ -117,8 +119,7 @@ std::vector<Member> World::Role::adopted_members() const {
   std::vector<Member> members;
   for (std::size_t i = 0; i < world_.nodes_.size(); ++i) {
     const Node& node = *world_.nodes_[i];
-    if (i == node_ || !world_.reachable(node_, i) || node.disk.adopted != leads_ || !node.role->follows_)
-      continue;
+    if (i == node_ || !is_connected_from(i) || node.disk.adopted != leads_ || !node.role->follows_) continue;
     std::size_t behind = 0;
     for (const auto& [name, history] : disk().databases) {
       const auto theirs = node.disk.databases.find(name);
@@ -130,14 +131,28 @@ std::vector<Member> World::Role::adopted_members() const {
   return members;
 }
 
+std::size_t World::Role::connected_members() const {
+  std::size_t count = 0;
+  for (std::size_t i = 0; i < world_.nodes_.size(); ++i)
+    if (i != node_ && is_connected_from(i) && world_.nodes_[i]->role->follows_) ++count;
+  return count;
+}
+
+Fitness World::Role::ask_fitness(const Member& member, MonotonicTime) {
+  simulation().sleep(simulation().random(100us, 3ms));
+  const auto other = find(member.url);
+  if (!other || !can_connect_to(*other) || !world_.nodes_[*other]->disk_health.problem.empty())
+    return Fitness::none;
+  return world_.options_.not_candidates.contains(*other) ? Fitness::replica : Fitness::candidate;
+}
+
 std::vector<Backlog> World::Role::backlogs() {
   std::vector<Backlog> backlogs;
   for (std::size_t i = 0; i < world_.nodes_.size(); ++i) {
     Node& node = *world_.nodes_[i];
     // World::kill() has to stop the election. It cannot reach the store any more, and must not wait.
     if (world_.nodes_[node_]->dead) backlogs.push_back({node.disk.id, world_.url(i), "", 0});
-    if (i == node_ || !world_.reachable(node_, i) || !node.role->follows_ ||
-        node.role->follows_->epoch != leads_)
+    if (i == node_ || !is_connected_from(i) || !node.role->follows_ || node.role->follows_->epoch != leads_)
       continue;
     Backlog& backlog = backlogs.emplace_back(Backlog{node.disk.id, world_.url(i), "", 0});
     for (const auto& [name, history] : disk().databases) {
@@ -164,7 +179,7 @@ void World::Role::replicate() {
   if (!follows_ || simulation().now() < replicated_at_ + world_.replica_interval_) return;
   replicated_at_ = simulation().now();
   const auto other = find(follows_->url);
-  if (!other || !world_.reachable(node_, *other)) return;
+  if (!other || !can_connect_to(*other)) return;
   const Role& primary = *world_.nodes_[*other]->role;
   if (primary.leads_ != follows_->epoch || disk().promised > primary.leads_) return;
   disk().promised = primary.leads_;
@@ -193,8 +208,7 @@ unsigned World::Role::holders(const std::string& database, std::size_t length) c
   unsigned count = 1;
   for (std::size_t i = 0; i < world_.nodes_.size(); ++i) {
     const Disk& other = world_.nodes_[i]->disk;
-    if (i == node_ || !world_.reachable(node_, i) || other.adopted != leads_ || other.promised != leads_)
-      continue;
+    if (i == node_ || !is_connected_from(i) || other.adopted != leads_ || other.promised != leads_) continue;
     const auto found = other.databases.find(database);
     if (found != other.databases.end() && found->second.size() >= length) ++count;
   }

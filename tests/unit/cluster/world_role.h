@@ -20,11 +20,14 @@ class World::Role final : public NodeRole {
   Result<Promise> promise(Epoch epoch) override;
   Result<Promise> ask_promise(const Member& member, Epoch epoch, MonotonicTime deadline) override;
   Result<void> pull(const Member& member, const std::map<std::string, Holding>& databases,
-FunctionRef<Result<void>()> may_continue) override;
+                    FunctionRef<Result<void>()> may_continue) override;
   Result<void> follow(const std::optional<PrimaryInfo>& primary) override;
   Result<void> lead(Epoch epoch) override;
   void stop_writes(MonotonicTime deadline) override;
   std::vector<Member> adopted_members() const override;
+  std::size_t connected_members() const override;
+  DiskHealth disk_health() const override { return world_.nodes_[node_]->disk_health; }
+  Fitness ask_fitness(const Member& member, MonotonicTime deadline) override;
   Result<void> capture_last_commits() override { return {}; }
   bool has_changes() const override { return true; }
   std::vector<Backlog> backlogs() override;
@@ -52,6 +55,12 @@ FunctionRef<Result<void>()> may_continue) override;
  private:
   Disk& disk() const { return world_.nodes_[node_]->disk; }
   Simulation& simulation() const { return world_.simulation_; }
+  bool can_connect_to(std::size_t other) const {
+    return world_.reachable(node_, other) && !world_.nodes_[other]->has_closed_port;
+  }
+  bool is_connected_from(std::size_t other) const {
+    return world_.reachable(node_, other) && !world_.nodes_[node_]->has_closed_port;
+  }
   std::optional<std::size_t> find(const std::string& url) const;
   void replace(History& history, const History& with, std::size_t length);
 
