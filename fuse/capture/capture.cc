@@ -147,7 +147,6 @@ class CaptureImpl final : public Capture {
   Tailer tailer_;
   std::unique_ptr<ThreadPool> quorum_pool_;
   std::optional<TreeQuorum> tree_quorum_;
-  std::atomic<std::uint64_t> directory_renames_{0};
   Mutex adoption_mutex_;  ///< taken before all others; hand_over() and finish() wait for it
   Mutex rename_mutex_;    ///< taken before the commit locks, for a whole rename or removal
   Mutex opening_mutex_;   ///< taken before the commit lock of a new database
@@ -467,12 +466,7 @@ int CaptureImpl::run(const Op& op, FunctionRef<int()> perform) {
   if (const auto rc = limit_name_length(op, perform)) return *rc;
   const bool removes_database = op.kind == OpKind::unlink && op.file == FileKind::database;
   if (op.kind == OpKind::rename || removes_database) {
-    // The kernel does not lock the directories below one that is being renamed. After such a rename, the
-    // operation's paths may be outdated, and ESTALE makes the kernel repeat it.
-    const std::uint64_t renames = directory_renames_.load();
     MutexLock lock(rename_mutex_);
-    const auto exists = context_.store.fs().exists(context_.store.backing_path(std::string(op.path)));
-    if (renames != directory_renames_.load() && exists.has_value() && !*exists) return ESTALE;
     return removes_database ? run_on_database(op, perform) : rename(op, perform);
   }
   if (op.kind == OpKind::open || op.kind == OpKind::create) return may_open(op);
@@ -640,7 +634,6 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
     return rc;
   }
   renamed.freeze();
-  if (op.file == FileKind::directory) ++directory_renames_;
   context_.writers.renamed(from, to);
   if (op.file == FileKind::directory) context_.store.suspected_databases().directory_renamed(from, to);
   if (const auto done = discards_wal ? target->leftover_wal().discard() : Result<void>(); done.has_error())

@@ -25,6 +25,7 @@ struct NamespaceOps::Removal {
   FileKind kind = FileKind::plain;
   bool happened = false;  ///< before a hot restart; only the bookkeeping is left
   restart::Flight flight{};
+  std::string observed_path;  ///< as the observer knows it; empty unless the file is a database
 };
 
 struct NamespaceOps::Renaming {
@@ -38,6 +39,7 @@ struct NamespaceOps::Renaming {
   std::uint64_t kinds = 0;  ///< for restart::Flight::before(1)
   bool happened = false;    ///< see Removal
   restart::Flight flight{};
+  std::optional<std::pair<std::string, std::string>> observed_paths{};  ///< old and new, if it is observed
 };
 
 void NamespaceOps::lookup(Request request, InodeId parent, const char* name) {
@@ -194,6 +196,7 @@ void NamespaceOps::unlink(Request request, InodeId parent, const char* name) {
   }
   if (err != 0) return request.error(err);
   const FileKind kind = removal.kind;
+  if (kind == FileKind::database) removal.observed_path = path;
   auto perform = [this, parent, copy = std::string(name), removal] {
     const auto node = p_.hidden != nullptr ? p_.nodes.child(parent, copy) : std::nullopt;
     if (!node) return unlink_now(parent, copy, removal);
@@ -301,6 +304,7 @@ void NamespaceOps::rename(Request request, InodeId parent, const char* name, Ino
       renaming.directory || is_observed(op.file) || side_file(new_name).has_value() ||
       (op.replaces && (is_observed(op.replaced_kind) || op.replaced_kind == FileKind::directory));
   const bool happened = renaming.happened;
+  if (observed) renaming.observed_paths.emplace(path, new_path);
   std::vector<ChangedName> changed{{parent, name, path}, {new_parent, new_name, new_path}};
   auto perform = [this, renaming = std::move(renaming)] {
     const auto target =
@@ -458,6 +462,7 @@ int NamespaceOps::unlink_now(InodeId parent, const std::string& name, const Remo
     ObserverSwitch::Use(p_.observers)->entry_changed(*path);
     return 0;
   }
+  if (!removal.observed_path.empty() && *path != removal.observed_path) return ESTALE;  // see rename_now()
   removal.flight.begin(removal.ino, static_cast<std::uint64_t>(removal.kind));
   const bool hide = needs_hidden_name(node);
   const int rc = hide ? p_.hidden->hide(p_.tree, *path, node->id) : p_.tree.unlink(*path);
@@ -533,6 +538,9 @@ int NamespaceOps::rename_now(const Renaming& r) {
     ObserverSwitch::Use(p_.observers)->entry_changed(*from);
     return 0;
   }
+  // The kernel does not lock the directories below one that is being renamed, so the observer may have been
+  // given outdated paths. ESTALE makes the kernel repeat the request.
+  if (r.observed_paths && *r.observed_paths != std::pair(*from, *to)) return ESTALE;
   const auto target = p_.hidden != nullptr ? p_.nodes.child(r.new_parent, r.new_name) : std::nullopt;
   const bool hide = needs_hidden_name(target) && (!source || target->id != source->id);
   note_rename(r);
