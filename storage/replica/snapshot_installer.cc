@@ -94,9 +94,10 @@ Result<void> SnapshotInstaller::finish_deletion() {
 }
 
 Result<void> SnapshotInstaller::replace_by_incoming() {
-  TRY(replace_pages_by_incoming());
+  TRY(ManifestApplier(context_.placement()).prepare_overwrite(name_, applier_.incoming().head().pos.txid));
+  Result<void> replaced = replace_pages_by_incoming();
   ManifestApplier(context_.placement()).database_arrived(name_);
-  return {};
+  return replaced;
 }
 
 Result<void> SnapshotInstaller::replace_pages_by_incoming() {
@@ -210,6 +211,7 @@ Result<void> SnapshotInstaller::install(std::unique_ptr<SnapshotFiles>& owned, c
     TRY(divergence_.save_diverged());  // I8
     TRY_ASSIGN(const bool new_file, needs_new_file(snapshot, end));
     const bool append = files_.accepts_appends() && files_.writer().view().page_size == end.page_size;
+    if (!new_file) TRY(ManifestApplier(context_.placement()).prepare_overwrite(name_, end.pos.txid));
     installed = new_file ? install_as_new(snapshot, end)
                 : append ? install_by_append(owned, end)
                          : install_by_replacement(snapshot, end);

@@ -41,10 +41,17 @@ ManifestEntry private_entry() {
   return {EntryType::database, ::geteuid(), ::getegid(), 0600, {}};
 }
 
-/// The rights that both `entry` and the file with the attributes `st` grant.
-ManifestEntry common_rights(ManifestEntry entry, const struct stat& st) {
-  entry.mode &= st.st_mode;
-  return entry.uid == st.st_uid && entry.gid == st.st_gid ? entry : private_entry();
+/// Keeps the owner of the file with the attributes `st`, and excludes all other users.
+ManifestEntry owner_only(const struct stat& st) {
+  return {EntryType::database, st.st_uid, st.st_gid, st.st_mode & 0700, {}};
+}
+
+/// For a file with the attributes `st` that has not reached the name of `entry` yet. Its present directory
+/// may be more open than its new one, so no user but the owner gains a right.
+ManifestEntry before_rename(ManifestEntry entry, const struct stat& st) {
+  if (entry.type != EntryType::database) return owner_only(st);
+  entry.mode &= entry.uid == st.st_uid && entry.gid == st.st_gid ? st.st_mode : 0700;
+  return entry;
 }
 
 }  // namespace
@@ -63,10 +70,17 @@ void ManifestApplier::apply(const ManifestUpdate& update) {
   }
   place_all(update.entries);
   manifest.apply(update);
+  for (const Rename& rename : update.renames)
+    if (txid_of(rename.from) <= rename.last) place_renamed(rename.from);
 }
 
 void ManifestApplier::restore() {
   place_all(store_.manifest().subtree(""));
+}
+
+void ManifestApplier::database_arrived(const std::string& name) {
+  place_all(store_.manifest().subtree(name));
+  place_renamed(name);
 }
 
 void ManifestApplier::database_removed(const std::string& name) {
@@ -83,22 +97,46 @@ void ManifestApplier::database_removed(const std::string& name) {
     }
   }
   place_all(waiting);
+  if (lacks_space_)
+    LOG_ERROR("cannot create the primary's directory or link at '{}': the disk is full", name);
 }
 
-// The manifest's entry then describes another database than the file holds, perhaps that of another user.
-bool ManifestApplier::awaits_rename(const std::string& name, Side side) const {
-  const auto database = renames_->empty() ? nullptr : store_.find(name);
-  const Txid txid = database != nullptr ? database->pos().txid : Txid(0);
-  return std::ranges::any_of(*renames_, [&](const Rename& rename) {
-    return side == Side::source ? txid <= rename.last && rename.from == name
-                                : txid < rename.first.pos.txid && rename.to == name;
-  });
+Txid ManifestApplier::txid_of(const std::string& name) const {
+  const auto database = store_.find(name);
+  return database != nullptr ? database->pos().txid : Txid(0);
 }
 
-// If the primary has deleted or renamed the database since, its former permissions are unknown.
-ManifestEntry ManifestApplier::entry_for(const std::string& name) const {
-  ManifestEntry entry = store_.manifest().find(name);
-  return entry.type == EntryType::database && !awaits_rename(name, Side::source) ? entry : private_entry();
+// The manifest can be ahead of the files. Returns the primary's name for the database that `name` had at
+// `txid`, or "" if a rename has replaced that database. The entry of `name` may describe another user's
+// database.
+std::string ManifestApplier::present_name(const std::string& name, Txid txid) const {
+  const std::string* present = &name;
+  for (const Rename& rename : *renames_) {
+    if (txid <= rename.last && rename.from == *present) {
+      present = &rename.to;
+      txid = rename.first.pos.txid;
+    } else if (txid < rename.first.pos.txid && rename.to == *present) {
+      return {};
+    }
+  }
+  return *present;
+}
+
+// Takes a result of present_name().
+ManifestEntry ManifestApplier::entry_of(const std::string& name) const {
+  return name.empty() ? ManifestEntry() : store_.manifest().find(name);
+}
+
+Result<void> ManifestApplier::change_files(const std::string& name,
+                                           FunctionRef<ManifestEntry(const struct stat&)> wanted) {
+  for (const std::string suffix : {"", "-wal", "-shm"}) {
+    struct stat st {};
+    if (confined::stat_regular(locate(name + suffix), st) != 0) continue;
+    ManifestEntry entry = wanted(st);
+    if (!suffix.empty()) entry.mode &= 0666;
+    TRY(set_attributes(name + suffix, entry));
+  }
+  return {};
 }
 
 Result<void> ManifestApplier::prepare_directories(const std::string& name) {
@@ -112,15 +150,26 @@ Result<void> ManifestApplier::prepare_directories(const std::string& name) {
 
 Result<void> ManifestApplier::prepare_database(const std::string& name, const std::string& file) {
   TRY(prepare_directories(name));
-  return set_owner_and_mode(store_.fs().locate(file), entry_for(name));
+  const std::string present = present_name(name, txid_of(name));
+  ManifestEntry entry = entry_of(present);
+  if (entry.type != EntryType::database) entry = private_entry();  // the primary has deleted it since
+  if (present != name) entry.mode &= 0700;
+  return set_owner_and_mode(store_.fs().locate(file), entry);
 }
 
-// The target's log has not reached the rename yet, but it is beyond the earlier renames of its name.
 Result<void> ManifestApplier::prepare_move(const std::string& from, const std::string& to) {
   TRY(prepare_directories(to));
-  struct stat st {};
-  if (const int err = confined::stat_regular(locate(from), st)) return errno_error("stat " + from, err);
-  return set_attributes(from, common_rights(entry_for(to), st));
+  const ManifestEntry entry = entry_of(present_name(from, txid_of(from)));
+  return change_files(from, [&entry](const struct stat& st) { return before_rename(entry, st); });
+}
+
+Result<void> ManifestApplier::prepare_overwrite(const std::string& name, Txid txid) {
+  const std::string next = present_name(name, txid);
+  if (next == present_name(name, txid_of(name))) return {};
+  return change_files(name, [entry = entry_of(next)](const struct stat& st) {
+    const bool keeps_owner = entry.type != EntryType::database || entry.uid == st.st_uid;
+    return keeps_owner ? before_rename(entry, st) : private_entry();
+  });
 }
 
 // A user who may rename a private directory can make another one in its place. Until this replica has moved
@@ -129,11 +178,8 @@ Result<void> ManifestApplier::protect_renamed_databases(const std::string& direc
   for (const Rename& rename : *renames_) {
     const auto database = rename.from.starts_with(directory + "/") ? store_.find(rename.from) : nullptr;
     if (database == nullptr || database->pos().txid > rename.last.next()) continue;
-    for (const char* suffix : {"", "-wal", "-shm"}) {
-      struct stat st {};
-      if (confined::stat_regular(locate(rename.from + suffix), st) == 0 && holds_database(rename.from))
-        TRY(set_attributes(rename.from + suffix, private_entry()));
-    }
+    if (holds_database(rename.from))
+      TRY(change_files(rename.from, [](const struct stat& st) { return owner_only(st); }));
   }
   return {};
 }
@@ -184,17 +230,24 @@ Result<void> ManifestApplier::place(const std::string& path, const ManifestEntry
   return create(path, entry);
 }
 
-Result<void> ManifestApplier::place_database(const std::string& name, ManifestEntry entry) {
+Result<void> ManifestApplier::place_database(const std::string& name, const ManifestEntry& entry) {
   const auto database = store_.find(name);
   if (database == nullptr || database->deleted()) return {};  // a file of this name is a local file
-  const bool is_awaited = awaits_rename(name, Side::source) || awaits_rename(name, Side::target);
-  for (const char* suffix : {"", "-wal", "-shm"}) {
-    struct stat st {};
-    if (confined::stat_regular(locate(name + suffix), st) == 0)
-      TRY(set_attributes(name + suffix, is_awaited ? common_rights(entry, st) : entry));
-    entry.mode &= 0666;
-  }
-  return {};
+  if (present_name(name, database->pos().txid) != name) return {};
+  return change_files(name, [&entry](const struct stat&) { return entry; });
+}
+
+// The permissions of a database that awaits a rename are listed under its new name. They may be narrower.
+void ManifestApplier::place_renamed(const std::string& name) {
+  const auto database = store_.find(name);
+  if (database == nullptr || database->deleted()) return;
+  const std::string present = present_name(name, database->pos().txid);
+  const ManifestEntry entry = entry_of(present);
+  if (present == name || entry.type != EntryType::database) return;
+  const Result<void> placed =
+      change_files(name, [&entry](const struct stat& st) { return before_rename(entry, st); });
+  if (placed.has_error())
+    LOG_ERROR("cannot apply the primary's metadata to '{}': {}", name, placed.error().message);
 }
 
 // The rename makes the entry appear with its owner and mode, so that no client is refused in between. It also

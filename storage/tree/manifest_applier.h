@@ -22,9 +22,8 @@ class ManifestApplier {
   void apply(const ManifestUpdate& update);
   /// Applies the stored manifest again, after a restart or once there is space.
   void restore();
-  /// Gives the files of the database `name` the owner and mode that the manifest lists now. Call it when the
-  /// name has received another database: until then, a listed rename restricts the files.
-  void database_arrived(const std::string& name) { place_all(store_.manifest().subtree(name)); }
+  /// Gives the files of the database `name` the owner and mode that the manifest lists for their content.
+  void database_arrived(const std::string& name);
   /// Makes the changes that had to wait until the files of the database `name` were gone.
   void database_removed(const std::string& name);
   /// Sets the owner and mode of the listed directories above `name`, and of `file`, an absolute path that
@@ -34,19 +33,23 @@ class ManifestApplier {
   /// Like prepare_database(), for the file of the database `from` before it moves to `to`. The file gains no
   /// rights while it has its old name.
   Result<void> prepare_move(const std::string& from, const std::string& to);
-  /// True if a change of this object has failed because the disk is full.
+  /// Call before the files of `name` receive the content at `txid`, and call database_arrived() afterwards.
+  /// If a rename lies between, the files keep only the rights that both databases grant.
+  Result<void> prepare_overwrite(const std::string& name, Txid txid);
+  /// True if this applier could not change a path because the disk is full.
   bool lacks_space() const { return lacks_space_; }
 
  private:
-  enum class Side { source, target };
-
-  bool awaits_rename(const std::string& name, Side side) const;
-  ManifestEntry entry_for(const std::string& name) const;
+  Txid txid_of(const std::string& name) const;
+  std::string present_name(const std::string& name, Txid txid) const;
+  ManifestEntry entry_of(const std::string& name) const;
+  Result<void> change_files(const std::string& name, FunctionRef<ManifestEntry(const struct stat&)> wanted);
   Result<void> prepare_directories(const std::string& name);
   Result<void> protect_renamed_databases(const std::string& directory);
   void place_all(const ManifestEntries& entries);
   Result<void> place(const std::string& path, const ManifestEntry& entry);
-  Result<void> place_database(const std::string& name, ManifestEntry entry);
+  Result<void> place_database(const std::string& name, const ManifestEntry& entry);
+  void place_renamed(const std::string& name);
   Result<void> create(const std::string& path, const ManifestEntry& entry);
   void adopt_directory(const std::string& path);
   /// Removes `path` if it is a symbolic link or an empty directory. Returns true if it did.

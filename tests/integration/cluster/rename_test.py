@@ -251,6 +251,30 @@ class Failover(RenameCase):
         promoted = self.promote_with_the_manifest_alone("b.db", ("b.db", "c.db"), ("a.db", "b.db"))
         self.assert_has(promoted, {"a.db": ROWS, "b.db": ROWS + 1})
 
+    def test_lost_rename_leaves_the_permissions_of_its_target(self):
+        primary, replica = self.pair()
+        self.create(primary, "a.db")
+        self.create(primary, "b.db", ROWS + 1)
+        with as_root():
+            os.chown(primary.path("a.db"), OTHER_USER, OTHER_USER)
+        wait_same_position(primary, replica, "a.db")
+        wait_same_position(primary, replica, "b.db")
+        before = os.stat(replica.path("b.db"))
+        replica.stop()
+        with as_root():
+            self.insert(primary, "a.db")
+        self.rename(primary, "a.db", "b.db")
+        primary.stop()
+        with as_root():
+            shutil.copy(os.path.join(primary.data, "manifest"), replica.data)
+        replica.start()  # applies the manifest
+        replica.stop()
+        replica.primary_url = None
+        replica.start()
+        after = os.stat(replica.path("b.db"))
+        self.assertEqual((after.st_uid, after.st_mode), (before.st_uid, before.st_mode))
+        self.assertEqual(count(replica.path("b.db")), ROWS + 1)
+
 
 class Forwarded(RenameCase):
     def test_renames_are_complete_on_the_replica_when_they_return(self):
