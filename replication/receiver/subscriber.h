@@ -37,7 +37,7 @@ struct SubscriberOptions {
   int connect_timeout_ms = 3000;
   int heartbeat_ms = 1000;
   int peer_timeout_ms = 5000;
-  int stall_timeout_ms = 30'000;  ///< disconnect if the primary reads nothing for this long
+  int stall_timeout_ms = 30'000;  ///< for a primary that reads nothing, and a pull without progress
   int backoff_min_ms = 50;
   int backoff_max_ms = 2000;
   /// If set, the subscriber renews a duplicate node id there.

@@ -519,6 +519,9 @@ void UpstreamSession::handle_failure(Link& entry, const DatabaseFeed::Failure& f
   if (failure.error.code == Errc::stale_epoch) {
     return refuse(WireError::stale_epoch, with_context(name, failure.error));
   }
+  // The cluster has no primary during a pull, and another candidate may succeed.
+  constexpr int kMaxPullFailures = 7;  // the delays between them total 13 s
+  if (options_.pull_for && entry.failures >= kMaxPullFailures) return end(with_context(name, failure.error));
   LOG_WARN("{}: {}; resynchronising{}", name, failure.error.to_string(),
            failure.snapshot ? " by snapshot" : "");
   owner_.session_resync();
