@@ -16,6 +16,9 @@ std::optional<MonotonicTime> Follower::step() {
     if (ctx_.now() < ctx_.retry_at) return ctx_.after(kFollowerInterval);
     return blocked(ElectionState::waiting, "this node's previous lease must expire first");
   }
+  // The backoff after failed campaigns can be longer than a new primary waits for its quorum.
+  if (std::exchange(seen_, primary) != primary)
+    ctx_.retry_at = std::min(ctx_.retry_at, ctx_.after(ctx_.options.cut_off_timeout));
   if (following_ != primary && ctx_.now() >= ctx_.retry_at) follow(*primary);
   if (following_ != primary) return std::max(ctx_.retry_at, ctx_.after(std::chrono::milliseconds(10)));
   return ctx_.after(kFollowerInterval);

@@ -25,6 +25,7 @@ class Follower {
   MonotonicTime blocked(ElectionState state, const std::string& reason);
 
   ElectionContext& ctx_;
+  std::optional<PrimaryInfo> seen_;  ///< the last other holder of the lease
   std::optional<PrimaryInfo> following_;
   std::optional<MonotonicTime> acquire_at_;  ///< set when the lease becomes free
 };

@@ -14,9 +14,10 @@ constexpr std::chrono::seconds kLagBound{10};
 Leader::Leader(ElectionContext& context, Epoch lease_epoch, Origin origin)
     : ctx_(context), epoch_(lease_epoch), record_loaded_(origin == Origin::elected) {
   reset_timers();
-  // A node that leads by force, or as the only member, must wait until other nodes have joined it.
+  // A node that leads by force, or as the only member, must wait until other nodes have joined it. Otherwise
+  // the limit allows for the former primary, which connects only after its demotion.
   if (origin == Origin::elected && !ctx_.forced() && ctx_.membership.record().members.size() > 1)
-    quorum_expires_ = ctx_.after(2 * ctx_.options.cut_off_timeout);  // the former primary's demotion is slow
+    quorum_expires_ = ctx_.after(2 * ctx_.options.cut_off_timeout);
 }
 
 void Leader::reset_timers() {

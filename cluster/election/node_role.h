@@ -57,14 +57,14 @@ struct DiskHealth {
 };
 
 /// What a member could do in a new epoch.
-enum class Fitness {
+enum class Eligibility {
   none,  ///< it does not answer, or cannot write its disk
   replica,
   candidate,
 };
 
 /// Only the election thread calls these methods, with exceptions: stop_writes(), lineage(), disk_health() and
-/// ask_fitness() may come from another thread at any time, and ask_promise() runs in parallel for several
+/// ask_eligibility() may come from another thread at any time, and ask_promise() runs in parallel for several
 /// members.
 class NodeRole {
  public:
@@ -84,7 +84,9 @@ class NodeRole {
   /// Does no I/O.
   virtual DiskHealth disk_health() const { return {}; }
   /// Asks `member` over the network. Does not use this node's disk.
-  virtual Fitness ask_fitness(const Member& /*member*/, MonotonicTime /*deadline*/) { return Fitness::none; }
+  virtual Eligibility ask_eligibility(const Member& /*member*/, MonotonicTime /*deadline*/) {
+    return Eligibility::none;
+  }
   /// Pulls `databases` from `member` up to at least the given positions. TXID 0 means that the member lacks
   /// the database, and the local copy is quarantined. The node must not be following a primary.
   /// Also takes the member's manifest if it is newer. Continues while the transfer makes progress. Calls

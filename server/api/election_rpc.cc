@@ -166,20 +166,20 @@ Result<cluster::Promise> ask_promise(const cluster::Member& member, const net::C
   return with_context(member.url, make_error(stale ? Errc::stale_epoch : Errc::unavailable, refused.message));
 }
 
-cluster::Fitness ask_fitness(const cluster::Member& member, const net::Credentials& credentials,
-                             MonotonicTime deadline) {
+cluster::Eligibility ask_eligibility(const cluster::Member& member, const net::Credentials& credentials,
+                                     MonotonicTime deadline) {
   auto options = client_options(member, credentials, deadline);
-  if (options.has_error()) return cluster::Fitness::none;
+  if (options.has_error()) return cluster::Eligibility::none;
   const auto reply = expect_ok(ApiClient(std::move(*options)).get("/v1/status"));
-  if (reply.has_error()) return cluster::Fitness::none;
+  if (reply.has_error()) return cluster::Eligibility::none;
   try {
     const json::value status = json::parse(reply->body);
     if (std::string_view(status.at("node_id").as_string()) != to_hex(member.id.value()) ||
         !status.at("election").at("disk_error").as_string().empty())
-      return cluster::Fitness::none;
-    return status.at("candidate").as_bool() ? cluster::Fitness::candidate : cluster::Fitness::replica;
+      return cluster::Eligibility::none;
+    return status.at("candidate").as_bool() ? cluster::Eligibility::candidate : cluster::Eligibility::replica;
   } catch (const std::exception&) {
-    return cluster::Fitness::none;
+    return cluster::Eligibility::none;
   }
 }
 

@@ -35,8 +35,8 @@ Result<cluster::Promise> ask_promise(const cluster::Member& member, const net::C
                                      Epoch epoch, MonotonicTime deadline);
 
 /// Reads the member's /v1/status.
-cluster::Fitness ask_fitness(const cluster::Member& member, const net::Credentials& credentials,
-                             MonotonicTime deadline);
+cluster::Eligibility ask_eligibility(const cluster::Member& member, const net::Credentials& credentials,
+                                     MonotonicTime deadline);
 
 struct PullContext {
   storage::Store& store;

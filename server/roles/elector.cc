@@ -227,8 +227,8 @@ Result<cluster::Promise> Elector::ask_promise(const cluster::Member& member, Epo
   return server::ask_promise(member, parts_.secrets.credentials(), epoch, deadline);
 }
 
-cluster::Fitness Elector::ask_fitness(const cluster::Member& member, MonotonicTime deadline) {
-  return server::ask_fitness(member, parts_.secrets.credentials(), deadline);
+cluster::Eligibility Elector::ask_eligibility(const cluster::Member& member, MonotonicTime deadline) {
+  return server::ask_eligibility(member, parts_.secrets.credentials(), deadline);
 }
 
 Result<void> Elector::pull(const cluster::Member& member,

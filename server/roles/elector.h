@@ -57,7 +57,7 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   Result<cluster::Promise> ask_promise(const cluster::Member& member, Epoch epoch,
                                        MonotonicTime deadline) override;
   cluster::DiskHealth disk_health() const override { return disk_.health(); }
-  cluster::Fitness ask_fitness(const cluster::Member& member, MonotonicTime deadline) override;
+  cluster::Eligibility ask_eligibility(const cluster::Member& member, MonotonicTime deadline) override;
   Result<void> pull(const cluster::Member& member, const std::map<std::string, cluster::Holding>& databases,
                     FunctionRef<Result<void>()> may_continue) override;
   std::vector<cluster::Member> adopted_members() const override;

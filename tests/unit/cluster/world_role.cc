@@ -138,12 +138,12 @@ std::size_t World::Role::connected_members() const {
   return count;
 }
 
-Fitness World::Role::ask_fitness(const Member& member, MonotonicTime) {
+Eligibility World::Role::ask_eligibility(const Member& member, MonotonicTime) {
   simulation().sleep(simulation().random(100us, 3ms));
   const auto other = find(member.url);
   if (!other || !can_connect_to(*other) || !world_.nodes_[*other]->disk_health.problem.empty())
-    return Fitness::none;
-  return world_.options_.not_candidates.contains(*other) ? Fitness::replica : Fitness::candidate;
+    return Eligibility::none;
+  return world_.options_.not_candidates.contains(*other) ? Eligibility::replica : Eligibility::candidate;
 }
 
 std::vector<Backlog> World::Role::backlogs() {

@@ -27,7 +27,7 @@ class World::Role final : public NodeRole {
   std::vector<Member> adopted_members() const override;
   std::size_t connected_members() const override;
   DiskHealth disk_health() const override { return world_.nodes_[node_]->disk_health; }
-  Fitness ask_fitness(const Member& member, MonotonicTime deadline) override;
+  Eligibility ask_eligibility(const Member& member, MonotonicTime deadline) override;
   Result<void> capture_last_commits() override { return {}; }
   bool has_changes() const override { return true; }
   std::vector<Backlog> backlogs() override;
