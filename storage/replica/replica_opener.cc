@@ -121,7 +121,10 @@ Result<void> ReplicaOpener::adopt(LockedFiles held) {
     if (!health_.failed()) health_.set_applied(database_.pos());
     return {};
   }
-  if (database_.deleted()) return {};
+  if (database_.deleted()) {  // a client has an empty file of this name open
+    health_.set_applied(database_.pos());
+    return {};
+  }
   auto live = std::make_unique<OpenFiles>(std::move(held.files));
   TRY_ASSIGN(live->index, LiveIndex::create(*live->files, context_.wal_index_process));
   TRY(live->index->reserve(1));

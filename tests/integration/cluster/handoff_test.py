@@ -1,6 +1,7 @@
 """A planned stop or handoff loses nothing, even if the last commit takes long to reach another node."""
 
 import contextlib
+import os
 import signal
 import subprocess
 
@@ -44,6 +45,21 @@ class HandoffCase(ClusterCase):
         if "election" in status:
             return [member["in_sync"] for member in status["election"]["members"]] == [True, True]
         return "caught up to the start of epoch" in primary.log_tail(100)
+
+
+class FormerPrimary(ClusterCase):
+    def test_becomes_ready_although_a_client_has_an_empty_file_of_a_deleted_name_open(self):
+        primary, replica = self.elected_pair()
+        with contextlib.closing(connect(primary.path("a.db"))) as db:
+            fill(db, 1)
+        os.unlink(primary.path("a.db"))
+        client = self.connection_process(primary.path("a.db"))
+        for statement in ("PRAGMA cache_size=2", "BEGIN", "CREATE TABLE t AS SELECT randomblob(100000)", "ROLLBACK"):
+            client.execute(statement)
+        wait_until(lambda: HandoffCase.counts_on_replica(primary), 30, "the replica is in sync")
+        self.sluice("promote", "--url", replica.url)
+        primary.wait_ready(20)
+        self.assertFalse(primary.is_primary())
 
 
 class Elected(HandoffCase):
