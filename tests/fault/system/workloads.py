@@ -787,8 +787,9 @@ class Names(Workload):
             return self.renaming(root, state, source, target)
         if kind == "delete" and len(databases) > 1 and not (identity or "").startswith(LASTING):
             return Change("unlink", without(state, source), lambda: os.unlink(os.path.join(root, source)), removes=source)
-        if kind == "directory" and directory not in state and len(directories) < 2:
-            return Change("mkdir", {**state, directory: Entry(DIRECTORY, 0o755)}, lambda: os.mkdir(os.path.join(root, directory), 0o755))
+        if kind == "directory" and directory not in state and len(directories) < 2 and identity:
+            return Change("mkdir", {**state, directory: Entry(DIRECTORY, 0o755)},
+                          lambda: self.make_directory(os.path.join(root, directory), os.path.join(root, source)))
         if kind == "directory" and directory in state:
             if not any(path.startswith(directory + "/") for path in state):
                 return Change("rmdir", without(state, directory), lambda: os.rmdir(os.path.join(root, directory)))
@@ -831,6 +832,21 @@ class Names(Workload):
                  for path, entry in without(state, new).items()}
         operation = "rename directory" if state[old].content == DIRECTORY else "replace" if new in state else "rename"
         return Change(operation, after, lambda: os.rename(os.path.join(root, old), os.path.join(root, new)), removes=new)
+
+    def make_directory(self, path, database):
+        """Without forwarding, a node that has just become a replica makes a local directory. It also refuses a write lock."""
+        os.mkdir(path, 0o755)
+        if self.client.forwards:
+            return
+        try:
+            with contextlib.closing(connect(database, 1)) as db:
+                db.execute("BEGIN IMMEDIATE")
+                db.execute("UPDATE tenant SET version = version")
+                db.execute("ROLLBACK")
+        except sqlite3.Error as error:
+            with contextlib.suppress(OSError):
+                os.rmdir(path)
+            raise OSError(errno.EIO, "the directory may have been local") from error
 
     def change_mode(self, path, mode):
         os.chmod(path, mode)
