@@ -269,6 +269,10 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   // Log the cause now, because a failed unmount ends the process.
   if (serving.has_error() && mount_) LOG_WARN("unmounting: {}", serving.error().message);
   TRY(serving);
+  const std::shared_ptr<PrimaryRole> primary = roles_->primary();
+  const std::vector<std::string> held = primary != nullptr && plan.clients_connected
+                                            ? storage::find_held(*store_, mount_->access())
+                                            : std::vector<std::string>();
   maintenance_.start(*fence_, config_.retention_interval_ms, [this] {
     using Checkpoint = storage::Database::Checkpoint;
     Maintenance::run(*store_, store_->options().retention,
@@ -292,6 +296,9 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
                   });
   if (elector_ && is_hot_restart_) elector_->resume(inherited_lease_, role == Role::primary);
   if (elector_) elector_->start();
+  // A request that waits for the quorum locks its directory, so nothing above may wait for such a lock.
+  storage::refresh_held(*store_, mount_->access(), held);
+  if (primary != nullptr && (!elector_ || remains_primary_)) primary->start_forwarding(mount_->access());
   LOG_INFO("{} {} serves {} from {}, API on port {}", role == Role::primary ? "primary" : "replica",
            hostname_, config_.mountpoint, config_.data_dir, http_->port());
   return {};
@@ -522,12 +529,7 @@ Result<void> NodeImpl::start_primary(const storage::RecoveryPlan& plan) {
   TRY(role->recover());
   // Clients that are already connected may commit and checkpoint immediately.
   TRY(mount(role->observer(), [&role](storage::MountAccess& access) { return role->serve(access); }));
-  if (plan.clients_connected) {
-    storage::refresh_held(*store_, mount_->access());
-  } else {
-    TRY(role->serve(mount_->access()));
-  }
-  if (!elector_ || remains_primary_) role->start_forwarding(mount_->access());
+  if (!plan.clients_connected) TRY(role->serve(mount_->access()));
   return {};
 }
 

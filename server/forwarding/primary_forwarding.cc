@@ -1,5 +1,7 @@
 #include "server/forwarding/primary_forwarding.h"
 
+#include <thread>
+
 #include "server/forwarding/name_changer.h"
 #include "server/process/index_process.h"
 
@@ -113,6 +115,8 @@ void PrimaryForwarding::change_name_later(const replication::PeerPtr& peer,
   ++queued_name_changes_;
   const replication::NameReply read_only{request.serial, EROFS};
   const bool posted = name_changes_.post([this, peer, request, read_only] {
+    // Replicas can connect before start(). A demotion ends this wait too.
+    while (state_ == State::paused) std::this_thread::sleep_for(std::chrono::milliseconds(1));
     peer->send(state_ == State::serving ? change_name(writer_parts(), request) : read_only);
     --queued_name_changes_;
   });

@@ -379,10 +379,15 @@ Result<void> RoleChangeLocks::quarantine(const std::string& name) {
   return {};
 }
 
-void refresh_held(Store& store, MountAccess& access) {
-  for (const auto& database : store.list()) {
-    const std::string& name = database->name();
-    if (!LiveFiles::has_inherited_database(access, name)) continue;
+std::vector<std::string> find_held(const Store& store, MountAccess& access) {
+  std::vector<std::string> names;
+  for (const auto& database : store.list())
+    if (LiveFiles::has_inherited_database(access, database->name())) names.push_back(database->name());
+  return names;
+}
+
+void refresh_held(Store& store, MountAccess& access, const std::vector<std::string>& names) {
+  for (const std::string& name : names) {
     Placement{store, &access}.forget_all(name);
     access.invalidate(name, 0, 0);
   }

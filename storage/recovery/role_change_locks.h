@@ -95,9 +95,12 @@ class RoleChangeLocks {
   MonotonicTime demoted_at_ GUARDED_BY(mutex_) = system_clock().now();
 };
 
-/// After a primary's hot restart: invalidates the kernel's caches for databases that an interrupted role
-/// change may have modified in the backing tree. Call it before the inherited locks are released.
-void refresh_held(Store& store, MountAccess& access);
+/// After a primary's hot restart: the databases whose descriptors this process has inherited. An interrupted
+/// role change may have modified them in the backing tree.
+std::vector<std::string> find_held(const Store& store, MountAccess& access);
+/// Invalidates the kernel's caches for the result of find_held(). Call it before the inherited locks are
+/// released. Waits for the requests that have locked these databases' directories.
+void refresh_held(Store& store, MountAccess& access, const std::vector<std::string>& names);
 
 /// A replica's WAL is disposable (decision 0001), except for these first frames, which are durable but not
 /// yet backfilled. The content of Marker::retained_wal.

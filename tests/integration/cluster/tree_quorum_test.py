@@ -8,7 +8,7 @@ import shutil
 import stat
 import time
 
-from cases import BINARY, FORWARD, OTHER_USER, ClusterCase, as_root, connect, count, fill, wait_until
+from cases import BINARY, FORWARD, OTHER_USER, ClusterCase, as_root, connect, count, fill, wait_same_position, wait_until
 from nodes import SupervisedNode, detach, fill_disk, small_disk
 from proxy import Proxy
 
@@ -280,6 +280,25 @@ class HotRestart(TreeCase):
                 change.result()
                 self.assertTrue(shows(name, primary), name)
                 wait_until(lambda n=name: shows(n, replica), 30, f"the replica shows the {name}")
+
+    def test_start_does_not_wait_for_the_directory_of_a_waiting_change(self):
+        """The new worker inherits the files of a forwarded commit, and invalidates their entries."""
+        primary = SupervisedNode(BINARY, self.root, "primary", extra=[*self.flags("20s"), *FORWARD])
+        self.addCleanup(primary.close)
+        primary.start()
+        _, link, replica = self.linked_pair("20s", FORWARD, primary)
+        with contextlib.closing(connect(primary.path("forwarded.db"))) as db:
+            db.execute("PRAGMA journal_mode=wal")
+            fill(db, 1)
+        wait_same_position(primary, replica, "forwarded.db")
+        with contextlib.closing(connect(replica.path("forwarded.db"))) as db, concurrent.futures.ThreadPoolExecutor(1) as pool:
+            fill(db, 1, start=1)
+            link.stall()
+            change = pool.submit(os.mkdir, primary.path("waits"))
+            self.wait_waiting(primary)
+            primary.kill_worker()
+            link.heal()
+            change.result()
 
     def test_changes_of_the_manifest_keep_waiting(self):
         self.check(["mkdir", "chmod", "rename_link", "unlink_link", "rmdir"])
