@@ -166,8 +166,6 @@ inline acknowledge() {
 #define HOLDS_BACK false
 #elif defined(BROKEN_HOLD_BACK_WITHOUT_COPY)
 #define HOLDS_BACK (phase == catching_up || (had[node] & BIT(IDENTITY(first[r]))))
-#elif defined(BROKEN_FETCH_ORDER)
-#define HOLDS_BACK (phase != catching_up)
 #else
 #define HOLDS_BACK true
 #endif
