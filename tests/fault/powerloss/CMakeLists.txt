@@ -17,15 +17,14 @@ set(powerloss $<TARGET_FILE:powerloss>)
 sluice_command_test(powerloss.smoke CPU_BOUND COMMAND ${powerloss} --seed 1 --points 240 --steps 50)
 sluice_command_test(powerloss.fresh_seed FULL CPU_BOUND COMMAND ${SLUICE_WITH_FRESH_SEED} ${powerloss} --points 1200)
 
-# The suite must fail when the node's syncs of the paths that end in `suffix` are left out.
+# The suite must fail when the node's syncs of the paths that end in `suffix` are left out. A primary
+# rolls its files forward from its log, so only the syncs of that log qualify there.
 function(finds_missing_sync name suffix world seed)
   sluice_command_test(powerloss.finds_${name} FULL CPU_BOUND EXPECT "FAILED: "
     COMMAND ${powerloss} --seed ${seed} --points 1200 --world ${world} --forget ${suffix})
 endfunction()
-finds_missing_sync(names /data/fs primary 1)
+finds_missing_sync(primary_log .seg primary 1)
 finds_missing_sync(log .seg replica 1)
-finds_missing_sync(wal -wal primary 2)
-finds_missing_sync(journal -journal primary 1)
 finds_missing_sync(database fs/a.db replica 1)
 finds_missing_sync(checksums checksums/a.db replica 1)
 finds_missing_sync(install /data/install replica 1)
