@@ -2,10 +2,12 @@
 
 import os
 import shutil
+import subprocess
 
 from backup_case import add_rows
-from cases import BINARY, ROOT, ClusterCase, connect, wait_same_position, wait_until
+from cases import BINARY, ROOT, ClusterCase, as_root, connect, wait_same_position, wait_until
 from cluster_nodes import ClusterNode, Etcd, Loopback
+from nodes import detach
 from selenium import webdriver
 from selenium.webdriver.chrome.service import Service
 from selenium.webdriver.common.by import By
@@ -80,15 +82,20 @@ class Page(ClusterCase):
         for node in (first, third):
             wait_same_position(second, node, "w" * 200)
 
-        # The primary commits while its replicas are suspended, and dies.
+        # The primary commits while its replicas are suspended and its backup is read-only, and dies.
         for node in (first, third):
             node.suspend()
         wait_until(lambda: sum(member["in_sync"] for member in second.status()["election"]["members"]) == 1, 30, "the replicas are out of sync")
         wait_until(lambda: not second.status()["replicas"], 30, "their streams end")
+        backup = os.path.join(self.root, "backup")
+        with as_root():
+            subprocess.run(["mount", "-o", "bind,ro", backup, backup], check=True, timeout=30)
+        self.addCleanup(detach, backup)
         with connect(second.path(next(iter(HOSTILE)))) as db:
             db.execute("DELETE FROM t")
         db.close()
         second.kill()
+        detach(backup)
         for node in (first, third):
             node.resume()
         self.wait_for("#problems", "no primary")
