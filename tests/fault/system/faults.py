@@ -176,12 +176,21 @@ class Injector:
         def has_committed():
             if any(ack["began"] > began and ack["node"] in (member.name for member in others) for ack in self.system.round.acks(Bank)):
                 return True
+            if not self.has("quorum") and self.lacks_member_in_sync(others):
+                return True
             if not problems and time.monotonic() > began + SILENT_OUTAGE_SECONDS * PATIENCE:
                 problems.update(problem for problem in self.cluster.problems(others[0]) if "lost+found" not in problem)
                 if not problems:
                     raise TestFailure(f"no commit has succeeded for {time.monotonic() - began:.0f} s, and the status names no problem")
             return False
         self.wait(has_committed, "a commit succeeds" + (f" without {without.name}" if without else ""))
+
+    @staticmethod
+    def lacks_member_in_sync(members):
+        """After slow links, an asynchronous cluster rightly waits for the former primary."""
+        election = (members[0].status_or_none() or {}).get("election", {})
+        names = {member.name for member in members}
+        return election.get("state") == "stale" and not any(one["in_sync"] and one["hostname"] in names for one in election["members"])
 
     def commit(self, machine, size=100, workload=Large):
         """Commits about `size` bytes on this machine. Returns True if a commit of the workload has succeeded meanwhile."""
