@@ -83,10 +83,12 @@ Result<void> Quorum::wait_for_manifest(storage::Manifest::Cursor end, unsigned c
 Result<void> Quorum::block(Holdings& holdings, Waiter& waiter, FunctionRef<std::string()> what) {
   holdings.waiters.push_back(&waiter);
   ++waiting_;
+  // A node can become a member after its last acknowledgement, and the deadline may allow no poll.
+  const bool polls = options_.membership != nullptr;
+  if (polls && !holdings.satisfies(waiter)) count(holdings);
   while (!is_cancelled(waiter.change) && !holdings.satisfies(waiter)) {
     const MonotonicTime now = monotonic_now();
     if (now >= waiter.deadline) break;
-    const bool polls = options_.membership != nullptr;
     const MonotonicTime until =
         polls ? std::min(waiter.deadline, now + kMembershipPollInterval) : waiter.deadline;
     if (!waiter.woken.wait_until(mutex_, until) && polls) count(holdings);

@@ -74,6 +74,22 @@ TEST(Quorum, RemovedMemberDoesNotCountTowardPendingCommits) {
   EXPECT_EQ(quorum.wait("a.db", Txid(8), in(0ms)).error().code, Errc::deadline);
 }
 
+TEST(Quorum, ExpiredWaitCountsNodeThatBecameMemberAfterItsAcknowledgement) {
+  struct LateMembership final : Membership {
+    bool is_member(NodeId) override { return has_joined; }
+    bool has_moved(NodeId, const std::string&) const override { return false; }
+    std::optional<std::uint64_t> recorded_counter(NodeId, Epoch) const override { return std::nullopt; }
+    bool has_joined = false;
+  } membership;
+  QuorumOptions options = needing(2);
+  options.membership = &membership;
+  Quorum quorum(std::move(options));
+  quorum.record(kFirst, "a.db", Txid(1));
+  EXPECT_EQ(quorum.wait("a.db", Txid(1), in(0ms)).error().code, Errc::deadline);
+  membership.has_joined = true;
+  EXPECT_TRUE(quorum.wait("a.db", Txid(1), in(0ms)).has_value());
+}
+
 TEST(Quorum, WakesOnlyWaitersWhoseCommitReachedQuorum) {
   Quorum quorum(needing(2));
   std::atomic<int> done{0};
