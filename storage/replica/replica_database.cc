@@ -192,6 +192,7 @@ Result<void> LiveReplicaDatabase::begin_change_set(const ChangeSetHeader& head) 
   MutexLock lock(apply_mutex_);
   applier_.incoming().reset();
   TRY(check_running());
+  end_capture_hold();  // or the log would join the new record to the held one
   TRY(applier_.check_head(head));
   receiver_.reset();  // the stream continues from the log, so an interrupted snapshot is obsolete
   applier_.incoming().begin(head);
@@ -266,7 +267,14 @@ Result<void> LiveReplicaDatabase::apply_incoming() {
   return applier_.append_to_wal();
 }
 
+// A demotion can end capture while the log holds an uncertain commit back. That commit must not leave the
+// node while the content is unusable. Afterwards, the hold would stop all acknowledgements.
+void LiveReplicaDatabase::end_capture_hold() {
+  if (!health_.failed()) (void)database_->log().release_hold();
+}
+
 Result<Txid> LiveReplicaDatabase::sync() {
+  end_capture_hold();
   TRY(database_->sync());
   (void)context_.store.manifest_file().sync();  // an acknowledged database must keep its owner and mode
   return health_.failed() ? Txid(0) : database_->log().sendable();

@@ -91,6 +91,7 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
 
  private:
   Result<void> check_running() const REQUIRES(apply_mutex_);
+  void end_capture_hold();
   Result<void> apply_incoming() REQUIRES(apply_mutex_);
   /// Shows in the status which client keeps a change from being applied.
   void report_blocked(const Result<void>& outcome) REQUIRES(apply_mutex_);

@@ -83,6 +83,27 @@ TEST_F(ApplyResync, SendsOnlyDifferingPages) {
   EXPECT_EQ(file_content(node.path("app.db")), source.content());
 }
 
+TEST_F(ApplyResync, FormerPrimaryHoldsUncertainCommitBackOnlyUntilSnapshot) {
+  node.replica().stop();
+  node.store().find("app.db")->log().hold(source.pos().txid);  // a full disk has interrupted the capture
+  for (const char* name : {"app.db", "app.db-wal", "app.db-shm"}) std::filesystem::remove(node.path(name));
+  ThreadPool pool("disk", 2);
+  ReplicaOptions demoted = options();
+  demoted.start_wal_index_process = start_wal_index_process;
+  const auto replica = Replica::open(node.store(), node.access(), pool, demoted);
+  ASSERT_TRUE(replica.has_value()) << replica.error().to_string();
+  const auto database = (*replica)->database("app.db").value();
+  EXPECT_EQ(database->sync().value(), Txid(0));
+  EXPECT_LT(node.store().find("app.db")->log().sendable(), source.pos().txid);
+  commit_transfers(3);
+  EXPECT_TRUE(send_differences(*database, source.content(), source.end()).has_value());
+  transfer(source.sql(), ++number);
+  EXPECT_TRUE(apply_to(*database, source.next()).has_value());
+  EXPECT_EQ(database->sync().value(), source.pos().txid);
+  (*replica)->stop();
+  pool.stop();
+}
+
 TEST_F(ApplyResync, HandlesGrowthAndShrinkage) {
   source.sql().exec("CREATE TABLE big AS SELECT randomblob(300000) AS b");
   commit_transfers(1);
