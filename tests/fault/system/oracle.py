@@ -60,9 +60,10 @@ class Round:
         """Returns the records so far, in order."""
         with open(self.ledger, "rb") as ledger:
             ledger.seek(self._read_bytes)
-            lines = [line for line in ledger if line.endswith(b"\n")]
-        self._read_bytes += sum(map(len, lines))
-        self._records += map(json.loads, lines)
+            # A client's write can be visible in part. Iterating over the file would return its rest as a line.
+            complete, newline, _ = ledger.read().rpartition(b"\n")
+        self._read_bytes += len(complete + newline)
+        self._records += map(json.loads, complete.splitlines())
         return [record for record in self._records if workload is None or record["workload"] == workload.name]
 
     def acks(self, workload):
