@@ -348,8 +348,8 @@ class Node:
             make_mutable(self.data)
 
     @as_root()
-    def diagnose(self):
-        """Saves the status, metrics and (if gdb is installed) stacks of a running daemon next to its log."""
+    def save_status(self):
+        """Saves the status and metrics of a running daemon next to its log."""
         if self.process is None or self.process.poll() is not None:
             return
         base = self.log_path.removesuffix(".log")
@@ -357,7 +357,12 @@ class Node:
             code, body = self.get("/v1/status" if what == "status" else "/metrics", seconds=10)
             with open(f"{base}.{what}", "wb") as file:
                 file.write(body if code == 200 else b"no answer\n")
-        if shutil.which("gdb"):
+
+    def save_stacks(self):
+        """Saves the stacks of a running daemon next to its log, if gdb is installed. gdb stops the daemon for seconds, which
+        can end connections and leases, so save the status of all nodes first."""
+        if self.process is not None and self.process.poll() is None and shutil.which("gdb"):
+            base = self.log_path.removesuffix(".log")
             # gdb cannot stop a thread that waits for the node's own mount after it has stopped the FUSE workers.
             with open(f"{base}.stacks", "wb") as file, contextlib.suppress(subprocess.TimeoutExpired):
                 subprocess.run(["gdb", "-p", str(self.worker()), "-batch", "-ex", "thread apply all backtrace"],

@@ -166,8 +166,11 @@ class System:
         """Saves the state of the nodes and a copy of their disks, which are in memory."""
         for machine in self.cluster.machines:
             machine.disk.resume()
-            if with_stacks:
-                machine.diagnose()
+        if with_stacks:
+            for machine in self.cluster.machines:
+                machine.save_status()
+            for machine in self.cluster.machines:
+                machine.save_stacks()
         for machine in self.cluster.machines:
             subprocess.run(["cp", "-a", machine.data, machine.mount + "-kept"], check=False, capture_output=True, timeout=120)
 

@@ -354,7 +354,9 @@ def main():
     if failure is not None:
         torture.say(f"FAILED: {type(failure).__name__}: {failure}")
         for node in torture.nodes:
-            node.diagnose()
+            node.save_status()
+        for node in torture.nodes:
+            node.save_stacks()
     try:
         torture.close()
     except (TestFailure, OSError) as error:
