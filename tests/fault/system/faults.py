@@ -332,10 +332,14 @@ def kill_workers_in_a_handoff(injector):
 
 @fault(Impact.FAILOVER, needs={"hot_restart", "elections"})
 def hang_primarys_worker(injector):
-    """The supervisor must notice that the lease runs out."""
+    """The supervisor must notice that the lease runs out. Its next worker may win the election."""
     machine = injector.primary()
-    machine.kill_worker(signal.SIGSTOP)
-    injector.end_after_failover(machine.resume, machine)
+    hung = machine.kill_worker(signal.SIGSTOP)
+    if injector.is_alone and injector.random.random() < 0.5:
+        injector.wait(lambda: machine.worker() not in (None, hung), f"the supervisor of {machine.name} replaces the hung worker")
+        injector.expect_writes()
+    else:
+        injector.end_later(machine.resume, machine)
 
 
 # ---- planned stops and handoffs ----
@@ -392,7 +396,10 @@ def promote_storm(injector):
 
 
 def commit_ahead_of_replicas(injector):
-    """Makes a commit that takes seconds to reach some replicas, or all with async. Their links stay slow until the fault ends."""
+    """Makes a commit that takes seconds to reach some replicas, or all with async.
+
+    The workloads can write more than a slow link carries, so the links recover some time after that commit could have arrived.
+    """
     primary = injector.primary()
     injector.speed_up()
     replicas = [member for member in injector.cluster.members if member is not primary]
@@ -403,6 +410,7 @@ def commit_ahead_of_replicas(injector):
     size = injector.random.choice((1, 4, 6)) * 1_000_000
     injector.system.say(f"  {size} bytes at 4 Mbit/s to {', '.join(member.name for member in slow)}")
     injector.commit(primary, size)
+    injector.slow_until = time.monotonic() + size * 8 / 4_000_000 + 2 * LEASE_SECONDS
     return primary
 
 
