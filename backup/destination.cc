@@ -42,7 +42,8 @@ Destination::Destination(storage::Store& local, std::unique_ptr<ObjectStore> rem
           local.clock(),
           {local.tmp_dir(), [this] { return cancelled_.load(); }, policy_.compaction_intervals_ms[0],
            options.has_quorum_commits},
-          [this](const std::string& name, const RestorePoint& point) { return report_kept(name, point); }},
+          [this](const std::string& name, const RestorePoint& point) { return report_kept(name, point); },
+          [this](const std::string& name, Checksum checksum) { return was_recovered(name, checksum); }},
       board_(remote_->url(), local.clock()),
       uploads_(local, *remote_, context_, board_,
                {[this] { return prepare(); },
@@ -99,6 +100,14 @@ Result<void> Destination::report_kept(const std::string& name, const RestorePoin
   const KeptPoint kept{name, point.timestamp_ms, local_.clock().wall_ms()};
   board_.report_kept(kept);
   return add_kept_point(*remote_, kept);
+}
+
+Result<bool> Destination::was_recovered(const std::string& name, Checksum checksum) {
+  MutexLock lock(recovered_mutex_);
+  if (!recovered_) {
+    TRY_ASSIGN(recovered_, read_recovered_states(*remote_, *lineage_));
+  }
+  return recovered_->contains({storage::log_key(name), checksum});
 }
 
 std::vector<std::string> Destination::names_of(const std::string& name) const {

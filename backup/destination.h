@@ -6,6 +6,7 @@
 #include <memory>
 #include <string>
 
+#include "backup/archive/recovered_states.h"
 #include "backup/maintenance/maintainer.h"
 #include "backup/upload_queue.h"
 #include "storage/manifest/manifest.h"
@@ -60,6 +61,7 @@ class Destination {
   std::vector<std::string> names_of(const std::string& name) const;
   std::int64_t oldest_report_ms() const;
   Result<void> report_kept(const std::string& name, const RestorePoint& point);
+  Result<bool> was_recovered(const std::string& name, Checksum checksum) EXCLUDES(recovered_mutex_);
   Result<void> prepare() EXCLUDES(prepare_mutex_);
   Maintained& maintained(const std::string& name) EXCLUDES(maintained_mutex_);
   void schedule_maintenance(const std::string& name, std::int64_t wall_ms);
@@ -84,6 +86,9 @@ class Destination {
   Mutex prepare_mutex_;
   Result<void> prepared_ GUARDED_BY(prepare_mutex_) = make_error(Errc::unavailable, "");
   MonotonicTime prepare_again_ GUARDED_BY(prepare_mutex_){};
+
+  Mutex recovered_mutex_;
+  std::optional<RecoveredStates> recovered_ GUARDED_BY(recovered_mutex_);  ///< read on first use
 
   Mutex tree_mutex_;
   storage::Manifest::Cursor manifest_cursor_ GUARDED_BY(tree_mutex_) = 0;

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 
+#include "backup/archive/recovered_states.h"
 #include "backup/archive/tree.h"
 #include "backup/restore/partial_file.h"
 #include "base/log.h"
@@ -91,7 +92,8 @@ void Recovery::set_activity(std::string text) {
 void Recovery::run() {
   std::optional<Errc> last_code;
   for (unsigned attempt = 0;; ++attempt) {
-    const Result<void> done = download();
+    Result<void> done = download();
+    if (done.has_value()) done = record_states();
     MutexLock lock(mutex_);
     if (state_ == State::cancelled) return;
     if (done.has_value()) {
@@ -154,15 +156,31 @@ Result<void> Recovery::download() {
       missing.size() < kRequestsForOneDatabase ? kRequestsForOneDatabase : kRequestsForEachOfMany;
   Mutex staged_mutex;
   return for_each_in_parallel(missing.size(), [&](std::size_t i) -> Result<void> {
-    TRY_ASSIGN(const RestorePoint point, download_database(missing[i].first, missing[i].second, parallelism));
+    TRY_ASSIGN(const Replayed replayed, download_database(missing[i].first, missing[i].second, parallelism));
     MutexLock lock(staged_mutex);
-    staged_[missing[i].first] = point;
+    staged_[missing[i].first] = replayed;
     return {};
   });
 }
 
-Result<RestorePoint> Recovery::download_database(const std::string& name, const Sources& sources,
-                                                 std::size_t parallelism) {
+// Without the record, the primary may refuse to continue a backup. A full store must not keep it from
+// serving.
+Result<void> Recovery::record_states() {
+  RecoveredStates states;
+  for (const auto& [name, replayed] : staged_) states.emplace(storage::log_key(name), replayed.checksum);
+  if (states.empty()) return {};
+  for (const auto& remote : remotes_) {
+    const auto added = add_recovered_states(*remote, local_.node_id(), states, local_.clock().wall_ms());
+    if (added.has_value()) continue;
+    if (is_outage(added.error())) return with_context(remote->url(), added.error());
+    LOG_WARN("cannot record the recovery in {}, so its backups may need `sluice backup take-over`: {}",
+             remote->url(), added.error().message);
+  }
+  return {};
+}
+
+Result<Replayed> Recovery::download_database(const std::string& name, const Sources& sources,
+                                             std::size_t parallelism) {
   for (auto source = sources.begin();; ++source) {
     const Archive archive(*source->remote, name);
     PartialFile file(local_.fs(), staged_path(name), archive.url());
@@ -175,7 +193,7 @@ Result<RestorePoint> Recovery::download_database(const std::string& name, const 
       for (const Error& damage : replayed->damage)
         LOG_ERROR("{}; other objects have replaced it", damage.message);
       file.discard();
-      return replayed->point;
+      return replayed;
     }
     if (replayed.error().code != Errc::corrupt) return replayed.error();
     if (source + 1 == sources.end())
@@ -202,13 +220,13 @@ storage::ManifestEntries Recovery::entries() const {
   storage::ManifestEntries all = tree_;
   struct stat root {};
   (void)confined::stat(local_.fs().locate(local_.fs_dir()), root);
-  for (const auto& [name, point] : staged_) {
-    const Attributes attributes =
-        point.origin ? point.origin->attributes : Attributes{root.st_uid, root.st_gid, 0644};
+  for (const auto& [name, replayed] : staged_) {
+    const auto& origin = replayed.point.origin;
+    const Attributes attributes = origin ? origin->attributes : Attributes{root.st_uid, root.st_gid, 0644};
     all.erase(all.lower_bound(name + "/"), all.lower_bound(name + "0"));  // '0' follows '/'
     all[name] = {EntryType::database, attributes.uid, attributes.gid, attributes.mode};
   }
-  for (const auto& [name, point] : staged_) {
+  for (const auto& [name, replayed] : staged_) {
     const storage::ManifestEntry database = all[name];
     for (std::string path = storage::manifest_parent(name); !path.empty();
          path = storage::manifest_parent(path))
@@ -221,16 +239,16 @@ storage::ManifestEntries Recovery::entries() const {
 Result<void> Recovery::install(const storage::Placement& placement) {
   const storage::ManifestEntries all = entries();
   if (all.empty()) return {};
-  for (const auto& [name, point] : staged_)
+  for (const auto& [name, replayed] : staged_)
     if (!is_present(name)) TRY(placement.quarantine(name, "local"));  // an empty file, or leftover side files
   storage::ManifestApplier(placement).apply({local_.manifest().version(), false, all});
-  for (const auto& [name, point] : staged_) {
+  for (const auto& [name, replayed] : staged_) {
     if (all.at(name).type != storage::EntryType::database || is_present(name)) {
       LOG_ERROR("{} was not restored, because its path is in use; fetch it with `sluice restore`", name);
       continue;
     }
-    TRY(place_database(placement, name, staged_path(name), point.page_size));
-    LOG_INFO("{}: restored as of {}", name, format_utc(point.timestamp_ms));
+    TRY(place_database(placement, name, staged_path(name), replayed.point.page_size));
+    LOG_INFO("{}: restored as of {}", name, format_utc(replayed.point.timestamp_ms));
   }
   staged_.clear();
   remove_downloads(local_);

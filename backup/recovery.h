@@ -7,7 +7,7 @@
 #include <thread>
 #include <vector>
 
-#include "backup/archive/restore_point.h"
+#include "backup/restore/replay.h"
 #include "backup/store/object_store.h"
 #include "base/mutex.h"
 #include "storage/manifest/manifest_format.h"
@@ -48,8 +48,9 @@ class Recovery {
   void run() EXCLUDES(mutex_);
   Result<void> download();
   Result<std::map<std::string, Sources>> find_sources();
-  Result<RestorePoint> download_database(const std::string& name, const Sources& sources,
-                                         std::size_t parallelism);
+  Result<void> record_states();
+  Result<Replayed> download_database(const std::string& name, const Sources& sources,
+                                     std::size_t parallelism);
   bool is_present(const std::string& name) const;
   std::string staged_path(const std::string& name) const;
   storage::ManifestEntries entries() const;
@@ -64,7 +65,7 @@ class Recovery {
   std::string activity_ GUARDED_BY(mutex_) = "looking for a backup to restore";
   // The thread owns these two until the state is `downloaded`.
   storage::ManifestEntries tree_;
-  std::map<std::string, RestorePoint> staged_;
+  std::map<std::string, Replayed> staged_;
   std::thread thread_;
 };
 

@@ -199,6 +199,11 @@ Result<bool> Uploader::check_may_continue(const RestorePoint& point, Checksum ch
   // A database that was restored from the backup continues it.
   if (has_had_content(*database_, checksum)) return false;
   if (is_elected_in_cluster) return true;
+  if (relation == Relation::foreign) {
+    // A rename, a snapshot or retention may have removed the recovered state from the change log.
+    TRY_ASSIGN(const bool was_recovered, context_.was_recovered(database_->name(), checksum));
+    if (was_recovered) return false;
+  }
   const char* const cause = relation != Relation::foreign ? "has commits that this node lacks"
                             : point.origin
                                 ? "was last written by another node or cluster, and has other content"

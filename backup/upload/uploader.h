@@ -21,6 +21,10 @@ struct UploadContext {
   /// Receives a pinned point whose commits the cluster has lost. After an error, the upload fails and a later
   /// one reports the point again.
   std::function<Result<void>(const std::string& database, const RestorePoint&)> report_kept;
+  /// True if a primary of the lineage has recovered the database with this content from a backup.
+  std::function<Result<bool>(const std::string& database, Checksum)> was_recovered = [](const auto&, auto) {
+    return false;
+  };
 };
 
 struct UploadRequest {
