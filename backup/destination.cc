@@ -29,6 +29,16 @@ std::string verified_key() {
   return kInternalDirectory + "verified";
 }
 
+/// Appends a restore point without pages, which repeats the content of `previous`.
+Result<RestorePoint> repeat_point(const Archive& archive, RestorePoint previous, PointKind kind,
+                                  std::int64_t time_ms) {
+  previous.txid = previous.txid.next();
+  previous.timestamp_ms = time_ms;
+  previous.origin->kind = kind;
+  TRY(archive.write(0, previous.txid, previous, [](ltx::Encoder&) { return Result<void>(); }));
+  return previous;
+}
+
 }  // namespace
 
 Destination::Destination(storage::Store& local, std::unique_ptr<ObjectStore> remote, const Options& options)
@@ -139,7 +149,14 @@ Destination::Outcomes Destination::sync(const std::string& name, const UploadReq
     if (!outage && is_outage(head.error())) outage = head.error();
     outcomes.emplace(one, head.error().code == Errc::cancelled ? *outage : head.error());
   }
-  if (name.empty() && !outage) run_chore(Chore::save_tree);
+  if (!name.empty() || outage) return outcomes;
+  run_chore(Chore::save_tree);
+  if (!request.check || cancelled()) return outcomes;
+  // An upload of the previous primary can arrive after the search at the start of the term.
+  const auto stored = find_archives(*remote_);
+  auto absent = stored.has_value() ? settle_absent(*stored, request.take_over) : stored.error();
+  if (absent.has_value()) outcomes.merge(*absent);
+  if (absent.has_error() && absent.error().code != Errc::not_found) outcomes.emplace("", absent.error());
   return outcomes;
 }
 
@@ -247,30 +264,98 @@ Result<void> Destination::save_tree() {
   return {};
 }
 
-/// Looks for what only the store has. The backups of deleted databases must expire, even if this node has
-/// never had them. A backup that does not end in a deletion is kept for ever; a failover may have lost its
-/// database.
+/// Looks for what only the store has.
 Result<void> Destination::find_absent() {
   TRY_ASSIGN(const auto kept, read_kept_points(*remote_, oldest_report_ms()));
   for (const KeptPoint& point : kept) board_.report_kept(point);
-  TRY_ASSIGN(const auto names, find_archives(*remote_, [this](const std::string& name) {
-               return local_.find(name) != nullptr;
-             }));
-  for (const std::string& name : names) {
-    const Archive archive(*remote_, name);
-    TRY_ASSIGN(const Catalog catalog, archive.list());
-    if (catalog.empty()) continue;
-    const auto head = archive.read_point(*catalog.objects().rbegin());
-    if (head.has_error() && is_outage(head.error())) return head.error();
-    if (head.has_error()) continue;
-    if (head->is_deletion()) {
-      if (policy_.retention_ms != 0) schedule_maintenance(name, local_.clock().wall_ms());
-    } else if (head->origin && head->origin->cluster == lineage_->cluster &&
-               head->origin->epoch < lineage_->number() && head->timestamp_ms >= oldest_report_ms()) {
-      board_.report_kept({name, head->timestamp_ms, head->timestamp_ms});
-    }
+  TRY_ASSIGN(const auto names,
+             find_archives(*remote_, [this](const std::string& name) { return !is_absent(name); }));
+  TRY_ASSIGN(const Outcomes outcomes, settle_absent(names, false));
+  for (const auto& [name, outcome] : outcomes) {
+    if (outcome.has_value() || outcome.error().code == Errc::position) continue;
+    if (outcome.error().code != Errc::busy) return with_context(name, outcome.error());
+    schedule(Chore::find_absent, kChoreRetry);
   }
   return {};
+}
+
+/// True if no uploader is responsible for the name.
+bool Destination::is_absent(const std::string& name) const {
+  const auto database = local_.find(name);
+  return database == nullptr || database->pos().txid == Txid(0);
+}
+
+bool Destination::has_uploaded_inherited() const {
+  return local_.damaged().empty() && std::ranges::all_of(inherited_, [this](const std::string& name) {
+           return uploads_.has_succeeded(name);
+         });
+}
+
+/// Returns the outcomes of the absent databases among `names` that needed work, or the error of an outage.
+Result<Destination::Outcomes> Destination::settle_absent(const std::vector<std::string>& names,
+                                                         bool take_over) {
+  MutexLock lock(absent_mutex_);
+  Outcomes outcomes;
+  for (const std::string& name : names) {
+    if (!is_absent(name)) continue;
+    const auto deletion = settle_one(name, take_over);
+    if (deletion.has_error() && is_outage(deletion.error())) return deletion.error();
+    if (deletion.has_error() && is_absent(name)) outcomes.emplace(name, deletion.error());
+    if (deletion.has_value() && *deletion) outcomes.emplace(name, **deletion);
+  }
+  return outcomes;
+}
+
+/// If the cluster has lost the database, keeps its last state as a restore point, and appends and returns a
+/// deletion. Schedules the expiry of a deleted database. Leaves the backups of other writers alone.
+///   Errc::position  no election has discarded the database, so the operator must decide
+///   Errc::busy      the deletion must wait for other uploads
+Result<std::optional<RestorePoint>> Destination::settle_one(const std::string& name, bool take_over) {
+  const std::optional<RestorePoint> nothing;
+  const Archive archive(*remote_, name);
+  TRY_ASSIGN(const Catalog catalog, archive.list());
+  if (catalog.empty()) return nothing;
+  const auto read = archive.read_point(*catalog.objects().rbegin());
+  if (read.has_error() && is_outage(read.error())) return read.error();
+  // If the name appears after this check, its uploader competes for the same TXIDs (I15).
+  if (read.has_error() || !is_absent(name) || local_.is_damaged(name)) return nothing;
+  RestorePoint head = *read;
+  const std::int64_t now_ms = local_.clock().wall_ms();
+  if (head.is_deletion()) {
+    if (policy_.retention_ms != 0) schedule_maintenance(name, now_ms);
+    return nothing;
+  }
+
+  if (!head.origin) return nothing;
+  const Origin origin = *head.origin;
+  const bool is_earlier = origin.cluster == lineage_->cluster && origin.epoch < lineage_->number();
+  TRY_ASSIGN(const bool is_recovered, was_recovered(name, origin.checksum));
+  if (!is_earlier && !is_recovered) return nothing;
+  const bool is_discarded =
+      !lineage_->is_static() && (is_recovered || origin.epoch >= lineage_->epochs.front().number);
+  if (!is_discarded && !take_over) {
+    if (head.timestamp_ms >= oldest_report_ms())
+      board_.report_kept({name, head.timestamp_ms, head.timestamp_ms});
+    return make_error(Errc::position,
+                      fmt::format("the backup at {} has a database that this node lacks; restore it with "
+                                  "--in-place, or run `sluice backup take-over` to record its deletion",
+                                  archive.url()));
+  }
+
+  if (head.kind() == PointKind::change) {
+    TRY_ASSIGN(head, repeat_point(archive, head, PointKind::pinned, head.timestamp_ms + 1));
+  }
+  TRY(report_kept(name, head));
+  // I17: if the failover has undone a rename, the backup must first have the database under its old name.
+  if (!has_uploaded_inherited())
+    return make_error(Errc::busy,
+                      "the cluster has lost it, and may have it under a name that is not uploaded");
+  // No change log has this deletion. With the first TXID of a past epoch, it is newer than no node's copy.
+  head.origin->log_txid = Txid(1);
+  const std::int64_t time_ms = std::max(local_.clock().wall_ms(), head.timestamp_ms + 1);
+  TRY_ASSIGN(head, repeat_point(archive, head, PointKind::deletion, time_ms));
+  schedule_maintenance(name, now_ms);
+  return std::optional(head);
 }
 
 Result<void> Destination::verify_if_due() {

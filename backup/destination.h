@@ -38,7 +38,8 @@ class Destination {
   void manifest_changed();
 
   /// Uploads the commits of `name` now, or of all databases if it is empty, and waits. Gives up at the first
-  /// error that shows the store to be unavailable.
+  /// error that shows the store to be unavailable. A check of all databases includes those that only the
+  /// store has; if it cannot list them, the empty name has the error.
   Outcomes sync(const std::string& name, const UploadRequest& request, const Cancelled& cancelled);
   /// Restores `name`, or all databases, in memory. Damage is reported, and followed by a new snapshot.
   Outcomes verify(const std::string& name, const Cancelled& cancelled);
@@ -71,6 +72,11 @@ class Destination {
   void run_chore(Chore chore);
   Result<void> save_tree() EXCLUDES(tree_mutex_);
   Result<void> find_absent();
+  bool is_absent(const std::string& name) const;
+  bool has_uploaded_inherited() const;
+  Result<Outcomes> settle_absent(const std::vector<std::string>& names, bool take_over)
+      EXCLUDES(absent_mutex_);
+  Result<std::optional<RestorePoint>> settle_one(const std::string& name, bool take_over);
   Result<void> verify_if_due();
 
   storage::Store& local_;
@@ -81,6 +87,7 @@ class Destination {
   const RenameIndex renames_{local_};
   const UploadContext context_;
   const std::int64_t started_ms_ = local_.clock().wall_ms();
+  const std::vector<std::string> inherited_ = names_of("");  ///< the databases at the start of the term
   StatusBoard board_;
 
   Mutex prepare_mutex_;
@@ -89,6 +96,8 @@ class Destination {
 
   Mutex recovered_mutex_;
   std::optional<RecoveredStates> recovered_ GUARDED_BY(recovered_mutex_);  ///< read on first use
+
+  Mutex absent_mutex_;  ///< held while writing to the backups of absent databases
 
   Mutex tree_mutex_;
   storage::Manifest::Cursor manifest_cursor_ GUARDED_BY(tree_mutex_) = 0;

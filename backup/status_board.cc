@@ -44,7 +44,7 @@ void StatusBoard::report_kept(const KeptPoint& point) {
   MutexLock lock(mutex_);
   if (!kept_.try_emplace({point.database, point.timestamp_ms}, point).second) return;
   LOG_WARN(
-      "{}: the backup at {} has commits that the cluster lost in a failover; they are kept as the restore "
+      "{}: the backup at {} has changes that the cluster lost in a failover; they are kept as the restore "
       "point {}",
       point.database, status_.url, format_utc(point.timestamp_ms));
 }

@@ -134,11 +134,11 @@ void add_backup_problems(ProblemList& list, const backup::BackupStatus& backup) 
                                      failure.second);
                 });
   list.add_each(
-      backup.kept, Severity::warning, "restore points have commits that the cluster lacks",
+      backup.kept, Severity::warning, "restore points have changes that the cluster lacks",
       "inspect them with `sluice restore --timestamp TIME` before the backup's retention removes them",
       [&](const backup::KeptPoint& point) {
         return fmt::format(
-            "the backup of {} at {} has commits that the cluster lost in a failover, in "
+            "the backup of {} at {} has changes that the cluster lost in a failover, in "
             "the restore point {}",
             point.database, backup.url, format_utc(point.timestamp_ms));
       });
