@@ -7,6 +7,7 @@
 #include <filesystem>
 
 #include "backup/archive/tree.h"
+#include "backup/restore/selection.h"
 #include "base/temp_file.h"
 #include "base/timestamp.h"
 #include "net/url/url.h"
@@ -64,10 +65,10 @@ class RestoreRun {
                  : fmt::format("{} holds {} database(s); append a name such as /{}, or add --all",
                                store_.url(), names->size(), names->front()));
     }
-    if (a_.all) return restore_all(*names, output);
+    if (a_.all) return restore_all(output);
     TRY_ASSIGN(const std::string name,
                a_.in_place ? live_name_of(base) : output.substr(output.rfind('/') + 1));
-    TRY(restore_one(backup::Archive(store_, ""), parent_directory(output), name));
+    TRY(restore_one(backup::Archive(store_, ""), parent_directory(output), name, std::nullopt));
     return true;
   }
 
@@ -80,19 +81,20 @@ class RestoreRun {
     return true;
   }
 
-  Result<bool> restore_all(const std::vector<std::string>& names, const std::string& directory) {
+  Result<bool> restore_all(const std::string& directory) {
+    TRY_ASSIGN(const backup::Selection selection, backup::select_points(store_, options_.target));
     if (auto tree = backup::read_tree(store_); tree.has_value()) tree_ = std::move(*tree);
     bool succeeded = true;
     std::size_t found = 0;
-    for (const std::string& name : names) {
+    for (const auto& [name, selected] : selection) {
       const Result<void> done = is_kept(directory + "/" + name)
                                     ? Result<void>()
-                                    : restore_one(backup::Archive(store_, name), directory, name);
+                                    : restore_one(backup::Archive(store_, name), directory, name, selected);
       if (done.has_error() &&
           (done.error().code == Errc::unavailable || done.error().code == Errc::cancelled))
         return done.error();
       // The database may have been created after the requested time.
-      const bool is_too_new = done.has_error() && done.error().code == Errc::position;
+      const bool is_too_new = !selected && done.has_error() && done.error().code == Errc::position;
       if (done.has_error()) print_error(fmt::format("{} was not restored: {}", name, done.error().message));
       succeeded = succeeded && (done.has_value() || is_too_new);
       found += is_too_new ? 0 : 1;
@@ -102,24 +104,41 @@ class RestoreRun {
 
   /// Writes `name` below `directory`, or with --in-place replaces the live database `name`.
   Result<void> restore_one(const backup::Archive& archive, const std::string& directory,
-                           const std::string& name) {
-    TRY_ASSIGN(const backup::RestorePlan plan, backup::RestorePlanner(archive, options_.target).plan());
-    if (plan.point.is_deletion()) {
+                           const std::string& name, std::optional<backup::RestorePoint> selected) {
+    if (!selected) {
+      TRY_ASSIGN(const backup::RestorePlan plan, backup::RestorePlanner(archive, options_.target).plan());
+      selected = plan.point;
+    }
+    if (selected->is_deletion()) {
       const bool skips = a_.all || a_.if_replica_exists;
-      print_line(fmt::format("{} was deleted at {}; {}", archive.url(), format_utc(plan.point.timestamp_ms),
+      print_line(fmt::format("{} was deleted at {}; {}", archive.url(), format_utc(selected->timestamp_ms),
                              skips ? "it was not restored" : "restoring its last content"));
       if (skips) return {};
     }
-    if (a_.in_place) return rewind(archive, name);
+    if (a_.in_place) return rewind(archive, name, *selected);
     if (a_.all) TRY(real_file_system().make_directories(directory));
     const RestoredFile::Options output{directory, name, archive.url(), a_.force};
     TRY_ASSIGN(const auto file, RestoredFile::open(output, tree_));
-    TRY_ASSIGN(const backup::Replayed replayed, replay_with_progress(archive, options_, file->partial()));
+    TRY_ASSIGN(const backup::Replayed replayed, download(archive, *selected, file->partial()));
     const auto& origin = replayed.point.origin;
     TRY(file->publish(origin ? std::optional(origin->attributes) : std::nullopt));
     print_line(
         fmt::format("restored {}/{} as of {}", directory, name, format_utc(replayed.point.timestamp_ms)));
     return {};
+  }
+
+  /// Downloads the target, or `selected` if its database has lost the name since. The target comes first,
+  /// because compaction can remove a recent point during a long download.
+  Result<backup::Replayed> download(const backup::Archive& archive, const backup::RestorePoint& selected,
+                                    backup::PartialFile& file) const {
+    auto replayed = replay_with_progress(archive, options_, file);
+    if (replayed.has_error() || replayed->point.txid == selected.txid ||
+        backup::is_same_database(replayed->point, selected))
+      return replayed;
+    backup::ReplayOptions exact = options_;
+    exact.target = selected.txid;
+    file.discard();
+    return replay_with_progress(archive, exact, file);
   }
 
   /// The part of the URL after the primary's own backup URL, or else `fallback`.
@@ -157,11 +176,12 @@ class RestoreRun {
                           failure);
   }
 
-  Result<void> rewind(const backup::Archive& archive, const std::string& name) const {
+  Result<void> rewind(const backup::Archive& archive, const std::string& name,
+                      const backup::RestorePoint& selected) const {
     TRY_ASSIGN(const std::string tmp_dir, canonical_path(std::filesystem::temp_directory_path()));
     TRY_ASSIGN(const TempFile temporary, TempFile::create(tmp_dir, "sluice-restore-"));
     backup::PartialFile file(real_file_system(), temporary.path(), archive.url());
-    const auto replayed = replay_with_progress(archive, options_, file);
+    const auto replayed = download(archive, selected, file);
     file.discard();
     TRY(replayed);
     TRY_ASSIGN(const std::string undo, pin_current_state(name));

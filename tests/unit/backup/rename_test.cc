@@ -3,6 +3,7 @@
 
 #include <random>
 
+#include "backup/restore/selection.h"
 #include "backup/upload_queue.h"
 #include "base/log.h"
 #include "storage/ltx/checksum.h"
@@ -338,6 +339,75 @@ TEST_F(BackupRename, NextPrimaryCompletesARenameAndIgnoresThoseThatTheBackupHas)
   const std::uint64_t read_before = remote_.bytes_read();
   EXPECT_THAT(sync({"a", "c"}), ElementsAre("a", "d", "c"));
   EXPECT_LT(remote_.bytes_read() - read_before, 1000u);
+}
+
+/// Runs a function once, before a listing of one database's objects. `skipped` listings pass first.
+class InterruptedStore final : public ObjectStore {
+ public:
+  InterruptedStore(ObjectStore& store, const std::string& name, std::function<void()> interrupt,
+                   int skipped = 0)
+      : store_(store), directory_(name + "/"), interrupt_(std::move(interrupt)), skipped_(skipped) {}
+
+  Result<std::vector<ObjectInfo>> list(const std::string& directory, const std::string& after) override {
+    if (directory == directory_ && skipped_-- == 0) interrupt_();
+    return store_.list(directory, after);
+  }
+  const std::string& url() const override { return store_.url(); }
+  std::string level_directory(int level) const override { return store_.level_directory(level); }
+  Result<void> prepare_for_writing() override { return {}; }
+  Result<std::vector<std::string>> list_directories(const std::string& directory) override {
+    return store_.list_directories(directory);
+  }
+  Result<void> read(const std::string& key, std::uint64_t offset, ByteSpan out) override {
+    return store_.read(key, offset, out);
+  }
+  Result<std::unique_ptr<ObjectWriter>> create(const std::string&, std::int64_t, IfExists) override {
+    return make_error(Errc::unsupported, "a restore must not write");
+  }
+  Result<void> remove(const std::vector<std::string>&) override {
+    return make_error(Errc::unsupported, "a restore must not write");
+  }
+  void cancel() override {}
+  std::uint64_t requests() const override { return store_.requests(); }
+
+ private:
+  ObjectStore& store_;
+  const std::string directory_;
+  const std::function<void()> interrupt_;
+  std::atomic<int> skipped_;
+};
+
+TEST_F(BackupRename, RestoreFindsADatabaseThatIsRenamedWhileItReadsTheNames) {
+  const DatabaseId identity = write("a");
+  sync({"a"});
+  InterruptedStore store(remote_, "a", [this] {
+    rename("a", "b");
+    sync({"a"});
+  });
+  const Selection selection = select_points(store, Latest{}).value();
+  EXPECT_TRUE(selection.at("a")->is_deletion());
+  ASSERT_TRUE(selection.contains("b") && selection.at("b"));
+  EXPECT_EQ(selection.at("b")->origin->attributes.identity, identity);
+}
+
+// The second pass has listed the names when "a" gets another database. Only a third one finds the first.
+TEST_F(BackupRename, RestoreFindsADatabaseThatItsSecondPassDisplaces) {
+  const DatabaseId first = write("a");
+  sync({"a"});
+  DatabaseId second;
+  // Each pass lists a database twice: to recognise it, and to read its points.
+  InterruptedStore store(
+      remote_, "a",
+      [&] {
+        rename("a", "b");
+        second = write("a");
+        sync({"a"});
+      },
+      2);
+  const Selection selection = select_points(store, Latest{}).value();
+  EXPECT_EQ(selection.at("a")->origin->attributes.identity, second);
+  ASSERT_TRUE(selection.contains("b") && selection.at("b"));
+  EXPECT_EQ(selection.at("b")->origin->attributes.identity, first);
 }
 
 // No database returns to an earlier name, so no names are exchanged.

@@ -1,0 +1,22 @@
+// Chooses the restore points for a restore of all databases while a primary may be uploading.
+#pragma once
+
+#include <map>
+#include <string>
+
+#include "backup/restore/restore_plan.h"
+
+namespace sluice::backup {
+
+/// The restore point of each name in the store; nullopt if RestorePlanner::plan() finds none.
+using Selection = std::map<std::string, std::optional<RestorePoint>>;
+
+/// Selects for each name a point that was `target` at some time during the call. A database that the backup
+/// has throughout the call is in the selection under at least one name, however it is renamed (I17). `target`
+/// is not a TXID. Errc::busy if the renames do not allow a selection.
+Result<Selection> select_points(ObjectStore& store, const Target& target);
+
+/// True if both points have content, and it belongs to the same database.
+bool is_same_database(const RestorePoint& one, const RestorePoint& other);
+
+}  // namespace sluice::backup
