@@ -120,6 +120,7 @@ class TestNode final : public storage::PageSource {
   }
 
   const Image& image() const { return image_; }
+  const storage::Lineage& lineage() const { return lineage_; }
   storage::Database& database() { return *database_; }
   /// The points that the uploader has reported as kept.
   const std::vector<RestorePoint>& kept() const { return kept_; }
