@@ -30,11 +30,10 @@ int NameResolver::find_entry(InodeId parent, std::string_view name, EntryReply& 
     return 0;
   }
   p_.nodes.removed(parent, name);  // any node there has lost its backing file
-  // A replica creates the WAL before it renames a database to this name. The old name then disappears before
-  // the kernel can be told about the new one, so it must not cache the absence.
-  const bool is_arriving = !side_file(name) && p_.tree.stat(*path + "-wal", st) == 0;
-  reply.entry_timeout_s =
-      is_arriving || virtual_kind(*path) || must_see_lookups(parent, name) ? 0 : kLongTimeout_s;
+  // I17: a rename can give this name to a database or a directory before the kernel can be told, because an
+  // invalidation needs the directory's lock. The kernel may therefore cache only the absence of a side file.
+  const bool may_cache = side_file(name) && !virtual_kind(*path) && !must_see_lookups(parent, name);
+  reply.entry_timeout_s = may_cache ? kLongTimeout_s : 0;
   return ENOENT;
 }
 

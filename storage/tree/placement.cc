@@ -95,7 +95,7 @@ Result<void> Placement::prepare_move(const std::string& from, const std::string&
   TRY(clear_way(to));
   TRY(metadata.prepare_move(from, to));
   TRY(put_side_files(to, store.backing_path(from), page_size));
-  forget(to);  // from now on, the mount does not let the kernel cache its absence
+  forget(to);
   return {};
 }
 

@@ -239,7 +239,7 @@ TEST_F(LifecycleTest, FilesInstalledInBackingDirectoryAppear) {
   const UniqueFd old_file(::open(at("f").c_str(), O_RDWR));
   struct stat before {};
   ASSERT_EQ(::fstat(old_file.get(), &before), 0);
-  EXPECT_FALSE(std::filesystem::exists(at("fresh")));  // a negative entry
+  EXPECT_FALSE(std::filesystem::exists(at("fresh")));
   write_text(backing("tmp"), "new content");
   ASSERT_EQ(::rename(backing("tmp").c_str(), backing("f").c_str()), 0);
   write_text(backing("fresh"), "1");
