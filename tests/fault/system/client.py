@@ -27,6 +27,7 @@ class Client:
         self.mount = settings["mount"]
         self.is_edge = settings["is_edge"]
         self.forwards = "forward" in settings["features"]
+        self.has_quorum = "quorum" in settings["features"]
         self.api = settings["api"]  # (host, port)
         self.hosts = settings["hosts"]  # of all machines
         self.tls = tls_context(settings["certificates"], "node") if settings["certificates"] else None

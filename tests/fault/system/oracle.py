@@ -69,6 +69,13 @@ class Round:
     def acks(self, workload):
         return [record for record in self.records(workload) if record["kind"] == "ack"]
 
+    def has_quarantined(self, node, paths):
+        """True if the node has moved its copy of one of these databases to lost+found in this round, to fetch it again."""
+        began = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(self.began))
+        with open(os.path.join(os.path.dirname(self.ledger), f"{node}.log"), encoding="utf-8", errors="replace") as log:
+            return any(line >= began and f" {path}: " in line and "its copy was moved to " in line
+                       for line in log for path in paths)
+
     def excuse(self, loss, since=0, until=float("inf")):
         """Allows this loss for the commits that are acknowledged between two monotonic times."""
         self._excuses.append((loss, since, until))

@@ -868,6 +868,9 @@ class Names(Workload):
         with tempfile.NamedTemporaryFile() as template:
             self.create_tenant(template.name, content)
             shutil.copyfile(template.name, path)
+        if self.client.has_quorum:  # a copy does not wait for the quorum, but the next commit does
+            with contextlib.closing(connect(path, 2)) as db:
+                db.execute("PRAGMA user_version=1")
 
     @staticmethod
     def write_tenant(path):
@@ -910,7 +913,8 @@ class Names(Workload):
                 if found.get(area) not in states:
                     yield f"{cls.name}/{area} has {found.get(area)}, but the client left {' or '.join(map(str, states))}"
         for record in round_.records(cls):
-            if record["kind"] == "missing" and record["identity"] in protected:
+            if (record["kind"] == "missing" and record["identity"] in protected
+                    and not round_.has_quarantined(record["node"], record["names"])):
                 moment = time.gmtime(time.time() - time.monotonic() + record["at"])
                 yield (f"at {time.strftime('%H:%M:%S', moment)}, {record['node']} had the database {record['identity']}"
                        f" under none of its names; the next ones were {record['names'][:3]}")
