@@ -132,6 +132,9 @@ class Observer {
   virtual void ordinary_file_changed(const std::string& /*path*/) {}
   /// True if a client's lookup must not find the database's -wal (see WalKeeper). Does not block.
   virtual bool hides_wal(std::string_view /*database*/) { return false; }
+  /// True if clients have left commits in the database's -wal, which SQLite must not apply to another file.
+  /// Waits for the commit lock.
+  virtual bool has_client_wal(std::string_view /*database*/) { return false; }
 };
 
 /// Contents of the virtual files. Thread-safe; only position() may block.

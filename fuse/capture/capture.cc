@@ -107,6 +107,10 @@ class CaptureImpl final : public Capture {
     const DatabasePtr database = find(name);
     return database != nullptr && database->wal_keeper().is_hidden();
   }
+  bool has_client_wal(std::string_view name) override {
+    const DatabasePtr database = find(name);
+    return database != nullptr && database->leftover_wal().is_left_by_client();
+  }
 
  private:
   using DatabasePtr = std::shared_ptr<CapturedDatabase>;
@@ -638,6 +642,8 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
   if (op.file == FileKind::directory) context_.store.suspected_databases().directory_renamed(from, to);
   if (const auto done = discards_wal ? target->leftover_wal().discard() : Result<void>(); done.has_error())
     LOG_ERROR("{0}: {1}; remove {0}-wal, which belongs to the replaced file", to, done.error().message);
+  for (const RenamedDatabases::Move& move : renamed.moves())
+    move.target->leftover_wal().inherit_origin(move.source->leftover_wal().origin());
   if (const auto done = carries_wal ? source->leftover_wal().follow_rename(to) : Result<void>();
       done.has_error())
     LOG_ERROR("{0}: {1}; rename {2}-wal to {0}-wal, or its last commits are lost", to, done.error().message,

@@ -85,7 +85,8 @@ class ConnectionFence {
   bool has_unfinished_commit(const std::string& database) const;
   std::set<std::string> connected_below(const std::string& directory) const;
   int unlink(const Op& op, FunctionRef<int()> perform, std::vector<Fenced>& fenced);
-  int rename(const Op& op, FunctionRef<int()> perform, std::vector<Fenced>& fenced);
+  int rename(const ObserverSwitch::Use& observer, const Op& op, FunctionRef<int()> perform,
+             std::vector<Fenced>& fenced);
   int rename_directory(const Op& op, FunctionRef<int()> perform, std::vector<Fenced>& fenced);
   int truncate(const Op& op, FunctionRef<int()> perform, std::vector<Fenced>& fenced);
   Fenced begin(const std::string& database, Handles handles = Handles::clients);

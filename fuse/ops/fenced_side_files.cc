@@ -25,6 +25,12 @@ void FencedSideFiles::note(const std::string& database, const std::vector<NodeVi
   }
 }
 
+void FencedSideFiles::note_wal(const std::string& database) {
+  const std::string path = database + "-wal";
+  MutexLock lock(mutex_);
+  if (struct stat st{}; p_.tree.stat(path, st) == 0) leftovers_[path] = {FileStamp::of(st), 0};
+}
+
 void FencedSideFiles::remove(const std::string& database, ino_t arrived,
                              FunctionRef<void(const std::string&)> detach) {
   for (const std::string& path : {database + "-wal", database + "-journal"}) {
@@ -59,7 +65,7 @@ void FencedSideFiles::set_aside(const std::string& path, bool empty) {
     LOG_ERROR("{}; move it away before opening the database",
               errno_error("move " + path + ", which belongs to a replaced database", err).to_string());
   } else if (!empty) {
-    LOG_WARN("{} belongs to a database that was replaced while open: moved to {}", path, kept);
+    LOG_WARN("{} belongs to a database that was replaced: moved to {}", path, kept);
   }
   const std::size_t slash = path.rfind('/');
   if (const auto parent = p_.nodes.find_path(slash == std::string::npos ? "" : path.substr(0, slash)))

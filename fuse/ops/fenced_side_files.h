@@ -21,6 +21,8 @@ class FencedSideFiles {
   /// Records the WAL and journal among the fenced `nodes` of `database`. `renamed` is the database's inode if
   /// it was renamed, or 0 if it was removed.
   void note(const std::string& database, const std::vector<NodeView>& nodes, ino_t renamed) EXCLUDES(mutex_);
+  /// Records the WAL of a replaced `database`, although no connection has it open.
+  void note_wal(const std::string& database) EXCLUDES(mutex_);
   /// Moves the recorded, unchanged side files of `database` away, because SQLite would apply them to the new
   /// file, whose inode is `arrived` (0 if just created). Calls `detach` with each path first. Logs failures.
   void remove(const std::string& database, ino_t arrived, FunctionRef<void(const std::string&)> detach)

@@ -30,6 +30,23 @@ void LeftoverWal::set_origin(Origin origin) {
   if (saved.has_error()) LOG_WARN("{}: cannot record the origin of its WAL: {}", name, saved.error().message);
 }
 
+void LeftoverWal::inherit_origin(Origin source) {
+  if (source == Origin::node && origin_ != Origin::copied_in) set_origin(Origin::node);
+}
+
+void LeftoverWal::opened_by_sqlite() {
+  for (Origin expected : {Origin::copied_in, Origin::unknown})
+    origin_.compare_exchange_strong(expected, Origin::client);
+}
+
+bool LeftoverWal::is_left_by_client() {
+  MutexLock lock(pipeline_.mutex());
+  const DatabaseFiles& files = pipeline_.files();
+  if (origin_ != Origin::client || files.wal() == nullptr || exists_locked()) return false;
+  const auto size = files.wal()->size();
+  return size.has_value() && *size > sqlite::kWalHeaderSize;
+}
+
 bool LeftoverWal::exists() {
   MutexLock lock(pipeline_.mutex());
   return exists_locked();

@@ -16,7 +16,8 @@ class LeftoverWal {
   /// The reason for the WAL's existence, as far as the database's header does not tell.
   enum class Origin {
     unknown,
-    node,  ///< a forwarded write or the replica role; a marker preserves this across restarts
+    node,    ///< a forwarded write or the replica role; a marker preserves this across restarts
+    client,  ///< SQLite has opened it together with the database's present file
     copied_in,
   };
 
@@ -26,11 +27,15 @@ class LeftoverWal {
   void recover();
   /// The caller may hold the commit lock. Logs a failure to update the marker.
   void set_origin(Origin origin) EXCLUDES(origin_mutex_);
+  /// Call after a rename to this name, with the origin under the old one. A directory takes its WALs along.
+  /// And the node may still have a renamed file open, with a lock that keeps the last client from removing a
+  /// WAL.
+  void inherit_origin(Origin source);
+  Origin origin() const { return origin_; }
   /// A WAL that was copied in no longer waits for its database file.
-  void opened_by_sqlite() {
-    Origin expected = Origin::copied_in;
-    origin_.compare_exchange_strong(expected, Origin::unknown);
-  }
+  void opened_by_sqlite();
+  /// True if clients have left frames in a WAL that belongs to the present file, and exists() is false.
+  bool is_left_by_client() EXCLUDES(pipeline_.mutex());
   /// True if the database has such a WAL, with frames.
   bool exists() EXCLUDES(pipeline_.mutex());
   /// Copies its frames to the database file, unless a process has it open. The WAL stays valid, so this needs

@@ -2,6 +2,7 @@
 journal and locks alone (I10). Opening a database recovers it, so most tests read only the replica and an export."""
 
 import contextlib
+import glob
 import itertools
 import os
 import shutil
@@ -14,6 +15,7 @@ import time
 
 from cases import BINARY, ClusterCase, connect, fill, wait_same_position, wait_until
 from nodes import SupervisedNode
+from users import as_root
 
 CHANGED = "SELECT count(*), count(*) FILTER (WHERE text LIKE 'changed%') FROM t"
 # Spills to the file, and reuses free pages, which SQLite does not journal.
@@ -119,6 +121,22 @@ class LeftoverWal(FileSetCase):
                 self.create(self.primary.path("after-" + name))
                 self.expect("after-" + name, 0)
                 wait_until(lambda: not os.path.exists(self.replica.path(name)), 10, f"the replica removes {name}")
+
+    def test_wal_of_a_dead_client_is_not_applied_to_a_renamed_file(self):
+        path = self.with_wal(self.primary.path("a.db"))
+        self.expect("a.db", 50)
+        os.rename(self.create(self.primary.path("new.db"), "wal"), path)
+        self.expect("a.db", 0)
+        self.assertEqual(read(path), (300, 0))
+        with as_root():
+            self.assertEqual(len(glob.glob(os.path.join(self.primary.data, "lost+found", "a.db-wal-replaced-*"))), 1)
+
+    def test_wal_that_was_moved_first_stays_with_its_database(self):
+        path = self.with_wal(self.primary.path("a.db"))
+        source = self.with_wal(self.primary.path("new.db"), 20)
+        for suffix in ("-wal", ""):
+            os.rename(source + suffix, path + suffix)
+        self.expect("a.db", 20)
 
 
 class Journals(FileSetCase):
@@ -459,6 +477,27 @@ class Handoff(FileSetCase):
             restore(path)
             self.expect(f"{number}.db", 0)
             self.expect_writable(f"{number}.db")
+
+    def test_leftover_wal_in_a_renamed_directory_does_not_affect_the_single_file(self):
+        os.mkdir(self.primary.path("x"))
+        readers = []
+        for name in ("x/moved.db", "x/replaced.db"):
+            self.create(self.primary.path(name), "wal")
+            wait_same_position(self.primary, self.replica, name)
+            readers.append(self.connection_process(self.replica.path(name)))
+            readers[-1].execute(CHANGED)
+        self.hand_off()
+        self.replica.wait_ready()
+        for name in ("x/moved.db", "x/replaced.db"):
+            with contextlib.closing(connect(self.primary.path(name))) as db:
+                db.execute("UPDATE t SET text = 'changed' WHERE id < 40")
+        for reader in readers:
+            reader.close()
+        os.rename(self.primary.path("x"), self.primary.path("y"))
+        os.rename(self.primary.path("y/moved.db"), self.primary.path("moved.db"))
+        self.expect("moved.db", 40)
+        os.rename(self.create(self.primary.path("new.db"), "wal"), self.primary.path("y/replaced.db"))
+        self.expect("y/replaced.db", 0)
 
     def test_open_leftover_wal_moves_to_another_file_system(self):
         self.create(self.primary.path("a.db"))
