@@ -478,27 +478,6 @@ class Handoff(FileSetCase):
             self.expect(f"{number}.db", 0)
             self.expect_writable(f"{number}.db")
 
-    def test_leftover_wal_in_a_renamed_directory_does_not_affect_the_single_file(self):
-        os.mkdir(self.primary.path("x"))
-        readers = []
-        for name in ("x/moved.db", "x/replaced.db"):
-            self.create(self.primary.path(name), "wal")
-            wait_same_position(self.primary, self.replica, name)
-            readers.append(self.connection_process(self.replica.path(name)))
-            readers[-1].execute(CHANGED)
-        self.hand_off()
-        self.replica.wait_ready()
-        for name in ("x/moved.db", "x/replaced.db"):
-            with contextlib.closing(connect(self.primary.path(name))) as db:
-                db.execute("UPDATE t SET text = 'changed' WHERE id < 40")
-        for reader in readers:
-            reader.close()
-        os.rename(self.primary.path("x"), self.primary.path("y"))
-        os.rename(self.primary.path("y/moved.db"), self.primary.path("moved.db"))
-        self.expect("moved.db", 40)
-        os.rename(self.create(self.primary.path("new.db"), "wal"), self.primary.path("y/replaced.db"))
-        self.expect("y/replaced.db", 0)
-
     def test_open_leftover_wal_moves_to_another_file_system(self):
         self.create(self.primary.path("a.db"))
         wait_same_position(self.primary, self.replica, "a.db")

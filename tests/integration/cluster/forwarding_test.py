@@ -337,6 +337,27 @@ class Faults(ForwardingCase):
             os.unlink(leaf.path(DATABASE))
         self.expect_rows([primary, middle, leaf], 100)
 
+    def test_wal_of_a_forwarded_write_is_known_after_a_rename(self):
+        nodes = self.trio(None)
+        path = nodes[0].path
+        os.mkdir(path("x"))
+        names = ("x/replaced.db", "x/moved.db", "open.db")
+        for name in names:
+            shutil.copy(self.database_file(os.path.basename(name), 100, journal_mode="wal"), path(name))
+            self.expect_rows(nodes, 100, name)
+        for name in names:
+            query(nodes[1].path(name), "INSERT INTO t(text) VALUES('in the WAL')")
+        os.rename(path("x"), path("y"))
+        # The primary still has this file open for the replica, so the next client cannot remove its WAL.
+        os.rename(path("open.db"), path("renamed.db"))
+        query(path("renamed.db"), "INSERT INTO t(text) VALUES('under the new name')")
+        os.rename(path("renamed.db"), path("again.db"))
+        os.rename(path("y/moved.db"), path("moved.db"))
+        os.rename(shutil.copy(self.database_file("new.db", 7, journal_mode="wal"), path("new.db")), path("y/replaced.db"))
+        for name, rows in (("again.db", 102), ("moved.db", 101), ("y/replaced.db", 7)):
+            with self.subTest(name):
+                self.expect_rows(nodes, rows, name)
+
     def test_primary_replaces_a_database_that_a_replica_is_writing(self):
         nodes = self.trio()
         source = self.database_file("source.db", 7, journal_mode="wal")

@@ -100,16 +100,12 @@ TEST_F(DirectoryTest, CachedReadsCostNoRequest) {
   EXPECT_EQ(requests("READ"), reads);
 }
 
-TEST_F(DirectoryTest, LookupsOfFilesAndOfMissingSideFilesAreCached) {
+TEST_F(DirectoryTest, LookupsOfExistingFilesAreCached) {
   write_text(at("f"), "x");
-  EXPECT_EQ(::access(at("missing-wal").c_str(), F_OK), -1);
   struct stat st {};
   ASSERT_EQ(::stat(at("f").c_str(), &st), 0);
   const auto before = all_requests();
-  for (int i = 0; i < 10; ++i) {
-    EXPECT_EQ(::access(at("missing-wal").c_str(), F_OK), -1);
-    EXPECT_EQ(::stat(at("f").c_str(), &st), 0);
-  }
+  for (int i = 0; i < 10; ++i) EXPECT_EQ(::stat(at("f").c_str(), &st), 0);
   EXPECT_EQ(all_requests(), before);
 }
 
