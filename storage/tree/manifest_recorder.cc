@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cerrno>
+#include <set>
 
 #include "base/log.h"
 #include "storage/manifest/manifest_file.h"
@@ -37,8 +38,59 @@ std::optional<Renames> trim(const Renames& renames, std::int64_t oldest_ms) {
   return Renames(renames.end() - keep, renames.end());
 }
 
+/// The directories above the sources and the targets, including the root.
+std::set<std::string> directories_of(const Renames& renames) {
+  std::set<std::string> directories;
+  for (const Rename& rename : renames) {
+    for (std::string path : {rename.from, rename.to}) {
+      do {
+        path = manifest_parent(path);
+      } while (directories.insert(path).second);
+    }
+  }
+  return directories;
+}
+
+/// Describes the absolute path `backing`. Any regular file counts as a database.
+Result<ManifestEntry> describe_file(FileSystem& fs, const std::string& backing) {
+  const confined::Path file = fs.locate(backing);
+  ManifestEntry entry;
+  struct stat st {};
+  int err = confined::stat(file, st);
+  if (err == 0 && S_ISLNK(st.st_mode)) err = confined::read_symlink(file, entry.target);
+  if (err == ENOENT || err == ENOTDIR) return ManifestEntry{};
+  if (err != 0) return errno_error("stat " + backing, err);
+  if (S_ISDIR(st.st_mode)) {
+    entry.type = EntryType::directory;
+  } else if (S_ISLNK(st.st_mode)) {
+    entry.type = EntryType::symlink;
+  } else if (S_ISREG(st.st_mode)) {
+    entry.type = EntryType::database;
+  } else {
+    return ManifestEntry{};
+  }
+  entry.uid = st.st_uid;
+  entry.gid = st.st_gid;
+  entry.mode = st.st_mode & replicated_mode_bits(entry.type);
+  return entry;
+}
+
+/// False for a local file. The target of a rename is replicated from the moment the manifest lists the
+/// rename, which is before its log has content.
+bool is_replicated(Store& store, const std::string& name) {
+  const auto database = store.find(name);
+  if (database == nullptr) return store.is_damaged(name);
+  const DatabaseState state = database->state();
+  if (state.commit != 0) return true;
+  const auto renames = store.manifest().renames();
+  return std::ranges::any_of(
+      *renames, [&](const Rename& rename) { return rename.to == name && !rename.is_included_in(state); });
+}
+
 }  // namespace
 
+// I13: a successor may complete the renames with no later update, so this one also has the owners and modes
+// of the targets, and the directories that have moved with them.
 void ManifestRecorder::record_renames(Renames renames) const {
   if (renames.empty()) return;
   Manifest& manifest = store_.manifest();
@@ -47,9 +99,33 @@ void ManifestRecorder::record_renames(Renames renames) const {
     MutexLock lock(manifest.tree_mutex());
     const ManifestVersion before = manifest.version();
     ManifestUpdate update{{std::max(before.epoch, epoch_), before.sequence + 1}};
+    for (const std::string& directory : directories_of(renames)) {
+      if (update.entries.contains(directory)) continue;  // it has moved with a directory above
+      const auto entry = describe(directory);
+      const bool has_moved = entry.has_value() && entry->type != manifest.find(directory).type;
+      scan(directory, has_moved ? Depth::subtree : Depth::entry, update.entries);
+      if (!has_moved) continue;
+      for (const auto& [listed, old] : manifest.subtree(directory)) update.entries.try_emplace(listed);
+    }
+    for (const Rename& rename : renames) {
+      const auto entry = describe_file(store_.fs(), backing(rename.to));
+      const auto parent = update.entries.find(manifest_parent(rename.to));
+      if (entry.has_error()) {
+        LOG_WARN("cannot replicate the metadata of '{}': {}", rename.to, entry.error().message);
+      } else if (parent != update.entries.end() && parent->second.type == EntryType::directory) {
+        update.entries[rename.to] = *entry;
+      }
+    }
+    update.entries = manifest.difference(update);
+    drop_excess_entries(manifest, update.entries);
+
     const std::int64_t oldest_ms = store_.clock().wall_ms() - store_.options().retention.max_age_ms;
-    if (auto kept = trim(*manifest.renames(), oldest_ms))
-      update = {update.version, true, manifest.subtree(""), std::move(*kept)};
+    if (auto kept = trim(*manifest.renames(), oldest_ms)) {
+      update.complete = true;
+      update.renames = std::move(*kept);
+      update.entries.merge(manifest.subtree(""));  // the changes take precedence
+      std::erase_if(update.entries, [](const auto& entry) { return entry.second.type == EntryType::absent; });
+    }
     for (Rename& rename : renames) {
       rename.sequence = update.version.sequence;
       update.renames.push_back(std::move(rename));
@@ -113,26 +189,8 @@ void ManifestRecorder::scan(const std::string& path, Depth depth, ManifestEntrie
 
 Result<ManifestEntry> ManifestRecorder::describe(const std::string& path) const {
   if (path.size() > kMaxManifestPath) return make_error(Errc::too_large, "the path is too long");
-  const confined::Path file = store_.fs().locate(backing(path));
-  ManifestEntry entry;
-  struct stat st {};
-  int err = confined::stat(file, st);
-  if (err == 0 && S_ISLNK(st.st_mode)) err = confined::read_symlink(file, entry.target);
-  if (err == ENOENT || err == ENOTDIR) return ManifestEntry{};
-  if (err != 0) return errno_error("stat " + backing(path), err);
-  if (S_ISDIR(st.st_mode)) {
-    entry.type = EntryType::directory;
-  } else if (S_ISLNK(st.st_mode)) {
-    entry.type = EntryType::symlink;
-  } else {
-    const auto database = store_.find(path);
-    const bool replicated = database != nullptr ? !database->deleted() : store_.is_damaged(path);
-    if (!replicated || !S_ISREG(st.st_mode)) return ManifestEntry{};
-    entry.type = EntryType::database;
-  }
-  entry.uid = st.st_uid;
-  entry.gid = st.st_gid;
-  entry.mode = st.st_mode & replicated_mode_bits(entry.type);
+  TRY_ASSIGN(ManifestEntry entry, describe_file(store_.fs(), backing(path)));
+  if (entry.type == EntryType::database && !is_replicated(store_, path)) return ManifestEntry{};
   return entry;
 }
 

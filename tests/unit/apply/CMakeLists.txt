@@ -15,7 +15,7 @@ target_link_libraries(apply_worker PRIVATE apply_test_support)
 sluice_test(apply_test
   SOURCES apply_wal_test.cc apply_readers_test.cc apply_verify_test.cc apply_install_test.cc apply_recovery_test.cc apply_resync_test.cc
           apply_parts_test.cc apply_faults_test.cc apply_idle_test.cc apply_forwarding_test.cc forwarded_writer_test.cc
-          apply_components_test.cc gated_vfs.cc
+          apply_components_test.cc apply_tree_test.cc gated_vfs.cc
   LIBS apply_test_support sluice_test_support)
 target_compile_definitions(apply_test PRIVATE
   SLUICE_APPLY_READER="$<TARGET_FILE:apply_reader>" SLUICE_APPLY_WORKER="$<TARGET_FILE:apply_worker>")

@@ -1,0 +1,140 @@
+// Tests the directories and permissions that a replica has after renames and removals (I13).
+#include <gtest/gtest.h>
+
+#include <filesystem>
+#include <fstream>
+
+#include "storage/recovery/renames.h"
+#include "storage/tree/manifest_recorder.h"
+#include "storage/tree/placement.h"
+#include "tests/unit/apply/support.h"
+
+namespace sluice::storage::apply_test {
+namespace {
+
+namespace fs = std::filesystem;
+
+/// `primary` receives its databases like a replica. The tests change its tree and record that, as capture
+/// does.
+class ApplyTree : public testing::Test {
+ protected:
+  void create(const std::string& name, unsigned mode) {
+    Source source(dir.path() + "/source" + std::to_string(++sources), 4096, "WAL");
+    create_accounts(source.sql(), 10 * sources);
+    const ChangeSet change = source.next();
+    ASSERT_TRUE(primary.apply(name, change).has_value());
+    fs::permissions(primary.path(name), fs::perms(mode));
+    recorder.record_subtree("");
+    send_manifest();
+    ASSERT_TRUE(replica.apply(name, change).has_value());
+  }
+
+  void send_manifest() {
+    if (const auto update = primary.store().manifest().read(cursor)) {
+      ASSERT_TRUE(replica.replica().apply_manifest(*update, replica.store().epochs().promised()).has_value());
+    }
+  }
+
+  /// Lists the rename of a database whose file has moved. The primary fails before it logs the target.
+  void list_rename(const std::string& from, const std::string& to) {
+    Store& store = primary.store();
+    recorder.record_renames(
+        {describe_rename(*store.find(from), *store.open_database(to).value(), Epoch(1), 1)});
+  }
+
+  void move_database(const std::string& from, const std::string& to) {
+    fs::rename(primary.path(from), primary.path(to));
+    list_rename(from, to);
+  }
+
+  /// Makes the replica complete the renames and publish its tree, as a start in the primary's role does.
+  void promote() {
+    send_manifest();
+    replica.replica().stop();
+    ASSERT_TRUE(Replica::recover(replica.store()).has_value());
+    ASSERT_TRUE(complete_renames(replica.store()).has_value());
+    ManifestRecorder(replica.store(), Epoch(2)).record_subtree("");
+  }
+
+  void make_directory(const std::string& path) {
+    fs::create_directories(primary.path(path));
+    recorder.record_subtree("");
+    send_manifest();
+  }
+
+  void remove_directory(const std::string& path) {
+    fs::remove_all(primary.path(path));
+    recorder.record_subtree(path);
+    send_manifest();
+  }
+
+  void write_on_replica(const std::string& path) { std::ofstream(replica.path(path)) << "content"; }
+  ManifestEntry published(const std::string& path) { return replica.store().manifest().find(path); }
+
+  std::vector<std::string> lost_and_found() {
+    std::vector<std::string> names;
+    for (const auto& entry : fs::recursive_directory_iterator(replica.data_dir() + "/lost+found"))
+      if (entry.is_regular_file()) names.push_back(entry.path().filename());
+    return names;
+  }
+
+  TempDir dir;
+  ReplicaNode primary{dir.path() + "/primary"};
+  ReplicaNode replica{dir.path() + "/replica"};
+  ManifestRecorder recorder{primary.store(), Epoch(1)};
+  Manifest::Cursor cursor = 0;
+  int sources = 0;
+};
+
+TEST_F(ApplyTree, CompletedRenameKeepsTheMode) {
+  create("a.db", 0664);
+  move_database("a.db", "b.db");
+  promote();
+  EXPECT_EQ(published("b.db").mode, 0664u);
+}
+
+TEST_F(ApplyTree, CompletedRenameDoesNotTakeTheModeOfTheReplacedDatabase) {
+  create("a.db", 0640);
+  create("b.db", 0666);
+  move_database("a.db", "b.db");
+  promote();
+  EXPECT_EQ(published("a.db").type, EntryType::absent);
+  EXPECT_EQ(published("b.db").mode, 0640u);
+}
+
+TEST_F(ApplyTree, CompletedRenameOfADirectoryMovesAllOfIt) {
+  create("old/sub/a.db", 0664);
+  fs::permissions(primary.path("old"), fs::perms(0750));
+  make_directory("old/empty");
+  fs::rename(primary.path("old"), primary.path("new"));
+  list_rename("old/sub/a.db", "new/sub/a.db");
+  promote();
+  EXPECT_EQ(published("new").mode, 0750u);
+  EXPECT_EQ(published("new/sub/a.db").mode, 0664u);
+  EXPECT_EQ(published("new/empty").type, EntryType::directory);
+  EXPECT_EQ(published("old").type, EntryType::absent);
+}
+
+TEST_F(ApplyTree, ScanKeepsTheTargetOfARenameThatIsNotLoggedYet) {
+  create("a.db", 0664);
+  move_database("a.db", "b.db");
+  recorder.record_subtree("");
+  promote();
+  EXPECT_EQ(published("b.db").mode, 0664u);
+}
+
+TEST_F(ApplyTree, UpdateThatDropsOldRenamesListsTheTarget) {
+  create("old/a.db", 0664);
+  create("other.db", 0644);
+  Manifest& manifest = primary.store().manifest();
+  manifest.apply({manifest.version(), false, {}, Renames(600, {1, "x.db", Txid(1), "y.db", {}})});
+  fs::rename(primary.path("old"), primary.path("new"));
+  list_rename("old/a.db", "new/a.db");
+  EXPECT_LT(manifest.renames()->size(), 600u);
+  EXPECT_EQ(manifest.find("new/a.db").mode, 0664u);
+  EXPECT_EQ(manifest.find("other.db").mode, 0644u);
+  EXPECT_TRUE(manifest.subtree("old").empty());
+}
+
+}  // namespace
+}  // namespace sluice::storage::apply_test
