@@ -1,12 +1,15 @@
 #include "storage/tree/manifest_applier.h"
 
+#include <dirent.h>
 #include <unistd.h>
 
 #include <algorithm>
 #include <cerrno>
 #include <cstdio>
 #include <utility>
+#include <vector>
 
+#include "base/fd.h"
 #include "base/log.h"
 
 namespace sluice::storage {
@@ -52,6 +55,30 @@ ManifestEntry before_rename(ManifestEntry entry, const struct stat& st) {
   if (entry.type != EntryType::database) return owner_only(st);
   entry.mode &= entry.uid == st.st_uid && entry.gid == st.st_gid ? st.st_mode : 0700;
   return entry;
+}
+
+/// The database to which a side file named `path` belongs, or "" if `path` is not such a name.
+std::string database_of_side_file(const std::string& path) {
+  if (!path.ends_with("-wal") && !path.ends_with("-shm") && !path.ends_with("-journal")) return {};
+  return path.substr(0, path.rfind('-'));
+}
+
+/// The names in `directory`, or none unless all are names of side files. Stops at the first other name,
+/// because the caller comes back for each database that leaves the directory.
+std::vector<std::string> list_if_only_side_files(const confined::Path& directory) {
+  UniqueFd fd;
+  if (confined::open(directory, O_RDONLY | O_DIRECTORY, 0, fd) != 0) return {};
+  const DirPtr stream(::fdopendir(fd.get()));
+  if (stream == nullptr) return {};
+  (void)fd.release();
+  std::vector<std::string> names;
+  while (const dirent* entry = ::readdir(stream.get())) {
+    std::string name = entry->d_name;
+    if (name == "." || name == "..") continue;
+    if (database_of_side_file(name).empty()) return {};
+    names.push_back(std::move(name));
+  }
+  return names;
 }
 
 }  // namespace
@@ -279,15 +306,55 @@ bool ManifestApplier::remove(const std::string& path) {
   const confined::Path file = locate(path);
   struct stat st {};
   if (confined::stat(file, st) != 0) return false;
-  if ((S_ISLNK(st.st_mode) ? confined::unlink(file) : confined::remove_directory(file)) != 0) return false;
+  int err = S_ISLNK(st.st_mode) ? confined::unlink(file) : confined::remove_directory(file);
+  if (err == ENOTEMPTY) {
+    if (const Result<void> emptied = remove_leftovers(path); emptied.has_error())
+      LOG_ERROR("cannot remove the directory '{}': {}", path, emptied.error().message);
+    err = confined::remove_directory(file);
+  }
+  if (err != 0) return false;
   unsynced_.erase(store_.backing_path(path));
   entry_changed(path);
   return true;
 }
 
+// A client that deletes or renames a database on a primary can leave its side files behind. Once that node is
+// a replica, no stream removes them. They would keep the directory, and a promotion would publish it again.
+// Does nothing if the directory has other content.
+Result<void> ManifestApplier::remove_leftovers(const std::string& directory) {
+  std::vector<std::string> paths = list_if_only_side_files(locate(directory));
+  for (std::string& path : paths) path.insert(0, directory + "/");
+  if (!std::ranges::all_of(paths, [this](const std::string& path) { return is_leftover(path); })) return {};
+  for (const std::string& path : paths) {
+    if (store_.find(database_of_side_file(path)) == nullptr) {  // only its name says that it is a side file
+      TRY_ASSIGN(const std::string moved, placement_.quarantine(path, "local"));
+      LOG_WARN("{} has no database, and the primary has removed its directory: moved to {}", path, moved);
+      continue;
+    }
+    const auto unlink = [&] { return unlink_if_exists(store_.fs(), store_.backing_path(path)); };
+    TRY(placement_.access != nullptr ? placement_.access->displace(path, unlink) : unlink());
+    entry_changed(path);
+  }
+  return {};
+}
+
+// Takes the name of a side file whose database has no file.
+bool ManifestApplier::is_leftover(const std::string& path) const {
+  const std::string name = database_of_side_file(path);
+  struct stat st {};
+  if (confined::stat_regular(locate(path), st) != 0 || store_.is_damaged(name)) return false;
+  // Placement::prepare_move() creates the side files before the database arrives.
+  const auto is_arriving = [&](const Rename& rename) {
+    return rename.to == name && txid_of(rename.from) == rename.last;
+  };
+  if (std::ranges::any_of(*renames_, is_arriving)) return false;
+  const auto database = store_.find(name);
+  return database != nullptr ? database->deleted() : !path.ends_with("-journal");  // a user's "work-journal"
+}
+
 bool ManifestApplier::is_side_file(const std::string& path) const {
-  if (!path.ends_with("-wal") && !path.ends_with("-shm") && !path.ends_with("-journal")) return false;
-  const auto database = store_.find(path.substr(0, path.rfind('-')));
+  const std::string name = database_of_side_file(path);
+  const auto database = name.empty() ? nullptr : store_.find(name);
   return database != nullptr && !database->deleted();
 }
 

@@ -12,7 +12,8 @@ namespace sluice::storage {
 /// a FUSE handler or under a commit lock.
 ///
 /// It never creates or removes a database, and never deletes a local file. A path that cannot be changed is
-/// logged and tried again with the next complete update.
+/// logged and tried again with the next complete update. A directory that the primary has removed stays only
+/// while it holds a database or a local file.
 class ManifestApplier {
  public:
   explicit ManifestApplier(const Placement& placement)
@@ -52,8 +53,11 @@ class ManifestApplier {
   void place_renamed(const std::string& name);
   Result<void> create(const std::string& path, const ManifestEntry& entry);
   void adopt_directory(const std::string& path);
-  /// Removes `path` if it is a symbolic link or an empty directory. Returns true if it did.
+  /// Removes `path` if it is a symbolic link, or a directory that has at most leftover side files. Returns
+  /// true if it did.
   bool remove(const std::string& path);
+  Result<void> remove_leftovers(const std::string& directory);
+  bool is_leftover(const std::string& path) const;
   bool is_side_file(const std::string& path) const;
   bool holds_database(const std::string& path) const;
   Result<void> set_attributes(const std::string& path, const ManifestEntry& entry);

@@ -136,5 +136,51 @@ TEST_F(ApplyTree, UpdateThatDropsOldRenamesListsTheTarget) {
   EXPECT_TRUE(manifest.subtree("old").empty());
 }
 
+TEST_F(ApplyTree, LeftoverSideFilesDoNotKeepARemovedDirectory) {
+  make_directory("d/sub");
+  Source source(dir.path() + "/deleted.db", 4096, "WAL");
+  create_accounts(source.sql(), 10);
+  ASSERT_TRUE(replica.apply("d/sub/deleted.db", source.next()).has_value());
+  ASSERT_TRUE(replica.apply("d/sub/deleted.db", source.remove()).has_value());
+  for (const char* path : {"d/sub/deleted.db-wal", "d/sub/deleted.db-shm", "d/unknown.db-wal"})
+    write_on_replica(path);
+  remove_directory("d");
+  EXPECT_FALSE(exists(replica.path("d")));
+  EXPECT_EQ(lost_and_found(), std::vector<std::string>{"unknown.db-wal"});
+  promote();
+  EXPECT_EQ(published("d").type, EntryType::absent);
+}
+
+TEST_F(ApplyTree, LeftoverSideFilesDoNotKeepADirectoryThatItsLastDatabaseLeaves) {
+  create("old/a.db", 0644);
+  write_on_replica("old/unknown.db-shm");
+  fs::rename(primary.path("old"), primary.path("new"));
+  list_rename("old/a.db", "new/a.db");
+  recorder.record_subtree("");
+  send_manifest();
+  const Rename rename = replica.store().manifest().renames()->back();
+  ASSERT_TRUE(replica.replica().rename(rename.to, rename.first.pos).has_value());
+  EXPECT_FALSE(exists(replica.path("old")));
+}
+
+TEST_F(ApplyTree, LocalFilesKeepARemovedDirectory) {
+  make_directory("d/one");
+  make_directory("d/two");
+  const auto files = {"d/one/local.db", "d/one/local.db-wal", "d/two/work-journal"};
+  for (const char* path : files) write_on_replica(path);
+  remove_directory("d");
+  for (const char* path : files) EXPECT_TRUE(exists(replica.path(path))) << path;
+}
+
+TEST_F(ApplyTree, RemovedDirectoryKeepsTheSideFilesOfAnArrivingDatabase) {
+  create("a.db", 0644);
+  make_directory("d");
+  move_database("a.db", "d/a.db");
+  send_manifest();
+  ASSERT_TRUE((Placement{replica.store()}.prepare_move("a.db", "d/a.db", 4096).has_value()));
+  remove_directory("d");
+  EXPECT_TRUE(exists(replica.path("d/a.db-wal")));
+}
+
 }  // namespace
 }  // namespace sluice::storage::apply_test
