@@ -194,7 +194,8 @@ class Oracle:
                     yield f"{path}: {machine.name} is at {own.get(path)}, the primary {primary.name} at {wanted.get(path)}"
 
     def remove_leftovers(self, round_):
-        """Removes them through the primary. The file of an interrupted creation can also be local to any other node."""
+        """Removes them through the primary. The file of an interrupted creation can also be local to any other node, where
+        it keeps a directory that the primary has removed."""
         paths = [path for workload in round_.workloads for path in workload.leftovers(round_.records(workload))]
         if not paths:
             return
@@ -204,6 +205,10 @@ class Oracle:
                 for suffix in ("", *SIDE_FILES):
                     with contextlib.suppress(OSError):
                         os.unlink(machine.path(path) + suffix)
+            for directory in {os.path.dirname(path) for path in paths}:
+                with contextlib.suppress(OSError):
+                    if os.path.basename(directory) not in os.listdir(primary.path(os.path.dirname(directory))):
+                        os.rmdir(machine.path(directory))
 
     def finish_modes(self, round_):
         """A chmod that overlaps a demotion may have had only a local effect."""
