@@ -154,7 +154,7 @@ Destination::Outcomes Destination::sync(const std::string& name, const UploadReq
   if (!request.check || cancelled()) return outcomes;
   // An upload of the previous primary can arrive after the search at the start of the term.
   const auto stored = find_archives(*remote_);
-  auto absent = stored.has_value() ? settle_absent(*stored, request.take_over) : stored.error();
+  auto absent = stored.has_value() ? delete_lost(*stored, request.take_over) : stored.error();
   if (absent.has_value()) outcomes.merge(*absent);
   if (absent.has_error() && absent.error().code != Errc::not_found) outcomes.emplace("", absent.error());
   return outcomes;
@@ -264,17 +264,17 @@ Result<void> Destination::save_tree() {
   return {};
 }
 
-/// Looks for what only the store has.
+/// Records the deletion of lost databases, and schedules the expiry of deleted ones.
 Result<void> Destination::find_absent() {
   TRY_ASSIGN(const auto kept, read_kept_points(*remote_, oldest_report_ms()));
   for (const KeptPoint& point : kept) board_.report_kept(point);
   TRY_ASSIGN(const auto names,
              find_archives(*remote_, [this](const std::string& name) { return !is_absent(name); }));
-  TRY_ASSIGN(const Outcomes outcomes, settle_absent(names, false));
+  TRY_ASSIGN(const Outcomes outcomes, delete_lost(names, false));
   for (const auto& [name, outcome] : outcomes) {
     if (outcome.has_value() || outcome.error().code == Errc::position) continue;
     if (outcome.error().code != Errc::busy) return with_context(name, outcome.error());
-    schedule(Chore::find_absent, kChoreRetry);
+    schedule(Chore::find_absent, kChoreRetry * std::min(++absent_retries_, 60u));
   }
   return {};
 }
@@ -285,20 +285,20 @@ bool Destination::is_absent(const std::string& name) const {
   return database == nullptr || database->pos().txid == Txid(0);
 }
 
-bool Destination::has_uploaded_inherited() const {
-  return local_.damaged().empty() && std::ranges::all_of(inherited_, [this](const std::string& name) {
+bool Destination::has_uploaded_initial_databases() const {
+  return local_.damaged().empty() && std::ranges::all_of(initial_databases_, [this](const std::string& name) {
            return uploads_.has_succeeded(name);
          });
 }
 
 /// Returns the outcomes of the absent databases among `names` that needed work, or the error of an outage.
-Result<Destination::Outcomes> Destination::settle_absent(const std::vector<std::string>& names,
-                                                         bool take_over) {
+Result<Destination::Outcomes> Destination::delete_lost(const std::vector<std::string>& names,
+                                                       bool take_over) {
   MutexLock lock(absent_mutex_);
   Outcomes outcomes;
   for (const std::string& name : names) {
     if (!is_absent(name)) continue;
-    const auto deletion = settle_one(name, take_over);
+    const auto deletion = delete_if_lost(name, take_over);
     if (deletion.has_error() && is_outage(deletion.error())) return deletion.error();
     if (deletion.has_error() && is_absent(name)) outcomes.emplace(name, deletion.error());
     if (deletion.has_value() && *deletion) outcomes.emplace(name, **deletion);
@@ -307,10 +307,11 @@ Result<Destination::Outcomes> Destination::settle_absent(const std::vector<std::
 }
 
 /// If the cluster has lost the database, keeps its last state as a restore point, and appends and returns a
-/// deletion. Schedules the expiry of a deleted database. Leaves the backups of other writers alone.
+/// deletion, which never expires. Schedules the expiry of a deleted database. Leaves the backups of other
+/// writers alone.
 ///   Errc::position  no election has discarded the database, so the operator must decide
 ///   Errc::busy      the deletion must wait for other uploads
-Result<std::optional<RestorePoint>> Destination::settle_one(const std::string& name, bool take_over) {
+Result<std::optional<RestorePoint>> Destination::delete_if_lost(const std::string& name, bool take_over) {
   const std::optional<RestorePoint> nothing;
   const Archive archive(*remote_, name);
   TRY_ASSIGN(const Catalog catalog, archive.list());
@@ -326,7 +327,9 @@ Result<std::optional<RestorePoint>> Destination::settle_one(const std::string& n
     return nothing;
   }
 
-  if (!head.origin) return nothing;
+  // A file without a change log may be a recovered database that capture has not reached yet.
+  const auto has_file = local_.fs().exists(local_.backing_path(name));
+  if (!head.origin || (has_file.has_value() && *has_file && local_.find(name) == nullptr)) return nothing;
   const Origin origin = *head.origin;
   const bool is_earlier = origin.cluster == lineage_->cluster && origin.epoch < lineage_->number();
   TRY_ASSIGN(const bool is_recovered, was_recovered(name, origin.checksum));
@@ -347,14 +350,15 @@ Result<std::optional<RestorePoint>> Destination::settle_one(const std::string& n
   }
   TRY(report_kept(name, head));
   // I17: if the failover has undone a rename, the backup must first have the database under its old name.
-  if (!has_uploaded_inherited())
+  if (!has_uploaded_initial_databases())
     return make_error(Errc::busy,
-                      "the cluster has lost it, and may have it under a name that is not uploaded");
-  // No change log has this deletion. With the first TXID of a past epoch, it is newer than no node's copy.
+                      "this node lacks the database, and records its deletion once all other databases are "
+                      "uploaded; see `sluice status`");
+  // See RestorePoint::is_loss(). This TXID also keeps a candidate from applying the deletion to its own copy.
   head.origin->log_txid = Txid(1);
   const std::int64_t time_ms = std::max(local_.clock().wall_ms(), head.timestamp_ms + 1);
   TRY_ASSIGN(head, repeat_point(archive, head, PointKind::deletion, time_ms));
-  schedule_maintenance(name, now_ms);
+  CHECK(head.is_loss());
   return std::optional(head);
 }
 

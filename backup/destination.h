@@ -73,10 +73,9 @@ class Destination {
   Result<void> save_tree() EXCLUDES(tree_mutex_);
   Result<void> find_absent();
   bool is_absent(const std::string& name) const;
-  bool has_uploaded_inherited() const;
-  Result<Outcomes> settle_absent(const std::vector<std::string>& names, bool take_over)
-      EXCLUDES(absent_mutex_);
-  Result<std::optional<RestorePoint>> settle_one(const std::string& name, bool take_over);
+  bool has_uploaded_initial_databases() const;
+  Result<Outcomes> delete_lost(const std::vector<std::string>& names, bool take_over) EXCLUDES(absent_mutex_);
+  Result<std::optional<RestorePoint>> delete_if_lost(const std::string& name, bool take_over);
   Result<void> verify_if_due();
 
   storage::Store& local_;
@@ -87,7 +86,8 @@ class Destination {
   const RenameIndex renames_{local_};
   const UploadContext context_;
   const std::int64_t started_ms_ = local_.clock().wall_ms();
-  const std::vector<std::string> inherited_ = names_of("");  ///< the databases at the start of the term
+  const std::vector<std::string> initial_databases_ =
+      names_of("");  ///< the databases at the start of the term
   StatusBoard board_;
 
   Mutex prepare_mutex_;
@@ -98,6 +98,8 @@ class Destination {
   std::optional<RecoveredStates> recovered_ GUARDED_BY(recovered_mutex_);  ///< read on first use
 
   Mutex absent_mutex_;  ///< held while writing to the backups of absent databases
+
+  std::atomic<unsigned> absent_retries_{0};
 
   Mutex tree_mutex_;
   storage::Manifest::Cursor manifest_cursor_ GUARDED_BY(tree_mutex_) = 0;

@@ -163,8 +163,8 @@ Result<void> Recovery::download() {
   });
 }
 
-// Without the record, the primary may refuse to continue a backup. A full store must not keep it from
-// serving.
+// Without the record, the primary may refuse to continue a backup. The node starts even if the store
+// is full.
 Result<void> Recovery::record_states() {
   RecoveredStates states;
   for (const auto& [name, replayed] : staged_) states.emplace(storage::log_key(name), replayed.checksum);

@@ -24,7 +24,7 @@ Result<void> read_into(RecoveredStates& states, ObjectStore& store, NodeId node)
 
 Result<void> add_recovered_states(ObjectStore& store, NodeId node, RecoveredStates states,
                                   std::int64_t now_ms) {
-  TRY(read_into(states, store, node));  // an interrupted recovery has installed those
+  TRY(read_into(states, store, node));  // keeps the states of an earlier, interrupted recovery
   Bytes record(states.size() * kStateBytes);
   std::byte* at = record.data();
   for (const auto& [key, checksum] : states) {

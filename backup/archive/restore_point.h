@@ -52,6 +52,8 @@ struct RestorePoint {
 
   PointKind kind() const { return origin ? origin->kind : PointKind::change; }
   bool is_deletion() const { return kind() == PointKind::deletion; }
+  /// True for the deletion of a database that a primary lacked. No application has asked for it.
+  bool is_loss() const { return is_deletion() && origin->log_txid == Txid(1); }
   std::uint64_t size_bytes() const { return std::uint64_t{page_size} * pages; }
 };
 

@@ -183,6 +183,7 @@ Result<void> Maintainer::snapshot() {
 // ---- Retention ----
 
 std::vector<Expiry> Maintainer::current_expiries() const {
+  if (head_ && head_->is_loss()) return {};  // the backup may be the only copy
   return expiries(catalog_, head_ && head_->is_deletion(), policy_);
 }
 

@@ -127,8 +127,8 @@ class RestoreRun {
     return {};
   }
 
-  /// Downloads the target, or `selected` if its database has lost the name since. The target comes first,
-  /// because compaction can remove a recent point during a long download.
+  /// Downloads the requested point, or `selected` if that point is a deletion or another database. The
+  /// requested point comes first, because compaction can remove a recent point during a long download.
   Result<backup::Replayed> download(const backup::Archive& archive, const backup::RestorePoint& selected,
                                     backup::PartialFile& file) const {
     auto replayed = replay_with_progress(archive, options_, file);

@@ -147,13 +147,28 @@ TEST_F(BackupDestination, SyncDeletesALostDatabaseAndKeepsItsLastState) {
   EXPECT_EQ(destination_->status().kept.size(), 1u);
 }
 
+TEST_F(BackupDestination, BackupOfALostDatabaseNeverExpires) {
+  upload_earlier();
+  follow(earlier_.lineage());
+  lead();
+  EXPECT_EQ(sync(), "");
+  const AtTime kept{destination_->status().kept.at(0).timestamp_ms};
+  destination_.reset();
+  clock_.advance(3 * Policy().retention_ms);
+  ASSERT_TRUE(Maintainer(Archive(*remote_, kName), Policy(), clock_).run().has_value());
+  ImageConsumer last_content;
+  ASSERT_TRUE(replay(Archive(*remote_, kName), {Latest{}}, last_content).has_value());
+  EXPECT_TRUE(last_content.image == uploaded_);
+  EXPECT_TRUE(restored(kept) == uploaded_);
+}
+
 TEST_F(BackupDestination, LostDatabaseStaysUntilTheOtherNamesAreUploaded) {
   upload_earlier();
   follow(earlier_.lineage());
   create("old.db");
   ASSERT_TRUE(remote_->put("old.db", as_bytes("blocks the directory"), 0, IfExists::fail).has_value());
   lead();
-  EXPECT_THAT(sync(), HasSubstr("may have it under a name that is not uploaded"));
+  EXPECT_THAT(sync(), HasSubstr("once all other databases are uploaded"));
   EXPECT_TRUE(restored() == uploaded_);
   ASSERT_TRUE(remote_->remove({"old.db"}).has_value());
   EXPECT_EQ(sync(), "");
