@@ -268,7 +268,8 @@ Result<void> LiveReplicaDatabase::apply_incoming() {
 }
 
 // A demotion can end capture while the log holds an uncertain commit back. That commit must not leave the
-// node while the content is unusable. Afterwards, the hold would stop all acknowledgements.
+// node while the content is unusable. Once a snapshot has repaired the copy, the hold would only
+// block acknowledgements.
 void LiveReplicaDatabase::end_capture_hold() {
   if (!health_.failed()) (void)database_->log().release_hold();
 }

@@ -11,6 +11,7 @@
 
 #include "base/fd.h"
 #include "base/log.h"
+#include "storage/sqlite/wal_format.h"
 
 namespace sluice::storage {
 namespace {
@@ -326,7 +327,13 @@ Result<void> ManifestApplier::remove_leftovers(const std::string& directory) {
   for (std::string& path : paths) path.insert(0, directory + "/");
   if (!std::ranges::all_of(paths, [this](const std::string& path) { return is_leftover(path); })) return {};
   for (const std::string& path : paths) {
-    if (store_.find(database_of_side_file(path)) == nullptr) {  // only its name says that it is a side file
+    // A WAL or journal may have the last commits of a database that was renamed without it. For an unknown
+    // database, only the name says that this is a side file.
+    struct stat st {};
+    const bool has_no_data = path.ends_with("-shm") ||
+                             (confined::stat(locate(path), st) == 0 &&
+                              st.st_size <= (path.ends_with("-wal") ? off_t{sqlite::kWalHeaderSize} : 0));
+    if (!has_no_data || store_.find(database_of_side_file(path)) == nullptr) {
       TRY_ASSIGN(const std::string moved, placement_.quarantine(path, "local"));
       LOG_WARN("{} has no database, and the primary has removed its directory: moved to {}", path, moved);
       continue;
@@ -338,11 +345,12 @@ Result<void> ManifestApplier::remove_leftovers(const std::string& directory) {
   return {};
 }
 
-// Takes the name of a side file whose database has no file.
+// True if the replica may remove the side file `path`. The caller has checked that its database has no file.
 bool ManifestApplier::is_leftover(const std::string& path) const {
   const std::string name = database_of_side_file(path);
   struct stat st {};
-  if (confined::stat_regular(locate(path), st) != 0 || store_.is_damaged(name)) return false;
+  if (confined::stat_regular(locate(path), st) != 0 || store_.is_damaged(name) || holds_database(path))
+    return false;
   // Placement::prepare_move() creates the side files before the database arrives.
   const auto is_arriving = [&](const Rename& rename) {
     return rename.to == name && txid_of(rename.from) == rename.last;

@@ -11,9 +11,9 @@ namespace sluice::storage {
 /// Holds the manifest's tree mutex for its lifetime. It invalidates kernel caches, so it must not be used in
 /// a FUSE handler or under a commit lock.
 ///
-/// It never creates or removes a database, and never deletes a local file. A path that cannot be changed is
-/// logged and tried again with the next complete update. A directory that the primary has removed stays only
-/// while it holds a database or a local file.
+/// It never creates or removes a database, and deletes no local file that has data. A path that cannot be
+/// changed is logged and tried again with the next complete update. A directory that the primary has removed
+/// stays only while it holds a database or a local file.
 class ManifestApplier {
  public:
   explicit ManifestApplier(const Placement& placement)

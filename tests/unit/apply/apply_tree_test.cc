@@ -144,9 +144,12 @@ TEST_F(ApplyTree, LeftoverSideFilesDoNotKeepARemovedDirectory) {
   ASSERT_TRUE(replica.apply("d/sub/deleted.db", source.remove()).has_value());
   for (const char* path : {"d/sub/deleted.db-wal", "d/sub/deleted.db-shm", "d/unknown.db-wal"})
     write_on_replica(path);
+  fs::resize_file(replica.path("d/sub/deleted.db-wal"), 4152);  // one frame
   remove_directory("d");
   EXPECT_FALSE(exists(replica.path("d")));
-  EXPECT_EQ(lost_and_found(), std::vector<std::string>{"unknown.db-wal"});
+  std::vector<std::string> saved = lost_and_found();
+  std::ranges::sort(saved);
+  EXPECT_EQ(saved, (std::vector<std::string>{"deleted.db-wal", "unknown.db-wal"}));
   promote();
   EXPECT_EQ(published("d").type, EntryType::absent);
 }
