@@ -643,7 +643,8 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
   if (const auto done = discards_wal ? target->leftover_wal().discard() : Result<void>(); done.has_error())
     LOG_ERROR("{0}: {1}; remove {0}-wal, which belongs to the replaced file", to, done.error().message);
   for (const RenamedDatabases::Move& move : renamed.moves())
-    move.target->leftover_wal().inherit_origin(move.source->leftover_wal().origin());
+    move.target->leftover_wal().inherit_origin(move.source->leftover_wal().origin(),
+                                               op.file == FileKind::directory);
   if (const auto done = carries_wal ? source->leftover_wal().follow_rename(to) : Result<void>();
       done.has_error())
     LOG_ERROR("{0}: {1}; rename {2}-wal to {0}-wal, or its last commits are lost", to, done.error().message,

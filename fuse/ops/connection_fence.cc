@@ -166,14 +166,14 @@ int ConnectionFence::rename(const ObserverSwitch::Use& observer, const Op& op, F
   const bool replaces =
       op.replaces && (op.replaced_kind == FileKind::database || op.file == FileKind::database);
   if (leaves && has_unfinished_commit(from)) return EBUSY;
-  const bool leaves_wal = replaces && observer->has_client_wal(to);
+  const bool target_has_wal = replaces && observer->has_client_wal(to);
   // The source comes first, so that a WAL that was renamed ahead of it does not count as the target's.
   if (leaves) fenced.push_back(begin(from));
   if (replaces) fenced.push_back(begin(to));
   if (const int rc = perform(); rc != 0) return rc;
   if (leaves) side_files_.note(fenced.front().database, fenced.front().nodes, source.st_ino);
   if (replaces) side_files_.note(fenced.back().database, fenced.back().nodes, 0);
-  if (leaves_wal) side_files_.note_wal(to);
+  if (target_has_wal) side_files_.note_wal(to);
   remove_leftovers(to, source.st_ino);
   if (op.file != FileKind::database) return 0;
   fence_empty_predecessors(to);

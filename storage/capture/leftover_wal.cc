@@ -30,8 +30,8 @@ void LeftoverWal::set_origin(Origin origin) {
   if (saved.has_error()) LOG_WARN("{}: cannot record the origin of its WAL: {}", name, saved.error().message);
 }
 
-void LeftoverWal::inherit_origin(Origin source) {
-  if (source == Origin::node && origin_ != Origin::copied_in) set_origin(Origin::node);
+void LeftoverWal::inherit_origin(Origin source, bool with_wal) {
+  if (with_wal || (source == Origin::node && origin_ != Origin::copied_in)) set_origin(source);
 }
 
 void LeftoverWal::opened_by_sqlite() {

@@ -27,12 +27,12 @@ class LeftoverWal {
   void recover();
   /// The caller may hold the commit lock. Logs a failure to update the marker.
   void set_origin(Origin origin) EXCLUDES(origin_mutex_);
-  /// Call after a rename to this name, with the origin under the old one. A directory takes its WALs along.
-  /// And the node may still have a renamed file open, with a lock that keeps the last client from removing a
-  /// WAL.
-  void inherit_origin(Origin source);
+  /// Call after a rename to this name, with the origin under the old name. `with_wal`: a directory was
+  /// renamed, so the WAL has moved too. Otherwise only Origin::node passes on: the node may still have the
+  /// file open, and its lock then keeps the last client from removing the next WAL.
+  void inherit_origin(Origin source, bool with_wal);
   Origin origin() const { return origin_; }
-  /// A WAL that was copied in no longer waits for its database file.
+  /// Sets the origin to `client`, unless it is `node`.
   void opened_by_sqlite();
   /// True if clients have left frames in a WAL that belongs to the present file, and exists() is false.
   bool is_left_by_client() EXCLUDES(pipeline_.mutex());

@@ -131,6 +131,14 @@ class LeftoverWal(FileSetCase):
         with as_root():
             self.assertEqual(len(glob.glob(os.path.join(self.primary.data, "lost+found", "a.db-wal-replaced-*"))), 1)
 
+    def test_wal_of_a_dead_client_is_known_in_a_renamed_directory(self):
+        os.mkdir(self.primary.path("x"))
+        self.with_wal(self.primary.path("x/a.db"))
+        os.rename(self.primary.path("x"), self.primary.path("y"))
+        self.expect("y/a.db", 50)
+        os.rename(self.create(self.primary.path("new.db"), "wal"), self.primary.path("y/a.db"))
+        self.expect("y/a.db", 0)
+
     def test_wal_that_was_moved_first_stays_with_its_database(self):
         path = self.with_wal(self.primary.path("a.db"))
         source = self.with_wal(self.primary.path("new.db"), 20)
