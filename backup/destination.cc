@@ -331,7 +331,12 @@ Result<std::optional<RestorePoint>> Destination::delete_if_lost(const std::strin
   const auto has_file = local_.fs().exists(local_.backing_path(name));
   if (!head.origin || (has_file.has_value() && *has_file && local_.find(name) == nullptr)) return nothing;
   const Origin origin = *head.origin;
-  const bool is_earlier = origin.cluster == lineage_->cluster && origin.epoch < lineage_->number();
+  // A static primary that starts on an old disk repeats epoch numbers. An elected one has been deposed if it
+  // finds a later epoch.
+  const bool is_other_term =
+      lineage_->is_static() ? origin.epoch != lineage_->number() || origin.epoch_id != lineage_->current()->id
+                            : origin.epoch < lineage_->number();
+  const bool is_earlier = origin.cluster == lineage_->cluster && is_other_term;
   TRY_ASSIGN(const bool is_recovered, was_recovered(name, origin.checksum));
   if (!is_earlier && !is_recovered) return nothing;
   const bool is_discarded =

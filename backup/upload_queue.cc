@@ -184,8 +184,8 @@ Attributes UploadQueue::attributes_of(const storage::Database& database, const U
   if (entry.type == storage::EntryType::database && identity == database.identity())
     return {entry.uid, entry.gid, entry.mode, identity};
   const auto head = uploader.head();
-  const storage::ManifestEntry root = local_.manifest().find("");
-  return head && head->origin ? head->origin->attributes : Attributes{root.uid, root.gid, 0600, identity};
+  // The uploader may not have read its head yet. Without an identity, it uses the head's attributes.
+  return head && head->origin ? head->origin->attributes : Attributes{0, 0, 0600, DatabaseId()};
 }
 
 Duration UploadQueue::lag() const {

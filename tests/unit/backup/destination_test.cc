@@ -185,6 +185,31 @@ TEST_F(BackupDestination, StaticPrimaryDeletesAnAbsentDatabaseOnlyWithATakeOver)
   EXPECT_TRUE(restored() == Image{});
 }
 
+TEST_F(BackupDestination, StaticPrimaryOnAnOldDiskReportsADatabaseOfALaterEpoch) {
+  follow(earlier_.lineage());
+  earlier_.lead(Epoch(3), EpochStart::static_lease);
+  upload_earlier();
+  lead(EpochStart::static_lease);
+  EXPECT_THAT(sync(), HasSubstr("has a database that this node lacks"));
+  EXPECT_TRUE(restored() == uploaded_);
+}
+
+TEST_F(BackupDestination, NameThatTheManifestHasDroppedKeepsItsModeAfterARestart) {
+  storage::Manifest& manifest = local_->manifest();
+  create(kName);
+  manifest.apply({manifest.version(), false, {{kName, {storage::EntryType::database, 7, 8, 0644}}}});
+  lead();
+  EXPECT_EQ(sync(), "");
+  destination_.reset();
+  manifest.apply({manifest.version(), false, {{kName, {}}}});
+  destination_.emplace(*local_, open_remote(), Destination::Options{});
+  EXPECT_EQ(sync(), "");
+  ImageConsumer consumer;
+  const Attributes stored =
+      replay(Archive(*remote_, kName), {Latest{}}, consumer).value().point.origin->attributes;
+  EXPECT_EQ(stored, (Attributes{7, 8, 0644, stored.identity}));
+}
+
 TEST_F(BackupDestination, DatabaseOfAnotherClusterStays) {
   upload_earlier();
   lead();
