@@ -44,7 +44,6 @@ struct Transfer {
 
   const HttpRequest& request;
   const std::string shown;  ///< the URL for messages
-  CURL* easy = nullptr;
   std::size_t max_body = 0;
   const std::function<bool(std::string_view)>* line = nullptr;  ///< set by stream()
 
@@ -59,10 +58,11 @@ struct Transfer {
   bool too_large = false;
   bool line_ended_it = false;
   std::array<char, CURL_ERROR_SIZE> detail{};
+  const Easy easy{curl_easy_init()};  ///< last, because it points to the other members
 
   long status() const {
     long status = 0;
-    curl_easy_getinfo(easy, CURLINFO_RESPONSE_CODE, &status);
+    curl_easy_getinfo(easy.get(), CURLINFO_RESPONSE_CODE, &status);
     return status;
   }
 };
@@ -127,7 +127,7 @@ std::size_t on_body(char* data, std::size_t, std::size_t size, void* user) {
         write_full(fd, transfer.downloaded, std::as_bytes(std::span(data, size)), "the download");
     transfer.downloaded += size;
     curl_off_t total = 0;
-    curl_easy_getinfo(transfer.easy, CURLINFO_CONTENT_LENGTH_DOWNLOAD_T, &total);
+    curl_easy_getinfo(transfer.easy.get(), CURLINFO_CONTENT_LENGTH_DOWNLOAD_T, &total);
     if (transfer.request.progress)
       transfer.request.progress(transfer.downloaded,
                                 static_cast<std::uint64_t>(std::max<curl_off_t>(total, 0)));
@@ -228,17 +228,16 @@ class CurlClient final : public HttpClient {
     if (transfer.request.upload_fd >= 0) {
       TRY_ASSIGN(transfer.upload_size, file_size(transfer.request.upload_fd, "the upload"));
     }
-    const Easy easy(curl_easy_init());
+    CURL* const easy = transfer.easy.get();
     CHECK(easy != nullptr);
-    transfer.easy = easy.get();
     transfer.max_body = options_.max_body;
     const Headers headers = set_up(transfer, url, deadline);
 
     Multi multi = take_channel();
     if (multi == nullptr) return cancelled(transfer);
-    CHECK(curl_multi_add_handle(multi.get(), easy.get()) == CURLM_OK);
+    CHECK(curl_multi_add_handle(multi.get(), easy) == CURLM_OK);
     const CURLcode code = drive(multi.get(), transfer, deadline);
-    curl_multi_remove_handle(multi.get(), easy.get());
+    curl_multi_remove_handle(multi.get(), easy);
     const bool ended = cancelled_;
     give_back(std::move(multi));
     if (code == kDeadlinePassed && ended) return cancelled(transfer);
@@ -266,7 +265,7 @@ class CurlClient final : public HttpClient {
       int left = 0;
       if (const CURLMsg* message = curl_multi_info_read(multi, &left)) return message->data.result;
       const curl_off_t sent_before = sent_bytes;  // libcurl sends a body in memory without a callback
-      curl_easy_getinfo(transfer.easy, CURLINFO_SIZE_UPLOAD_T, &sent_bytes);
+      curl_easy_getinfo(transfer.easy.get(), CURLINFO_SIZE_UPLOAD_T, &sent_bytes);
       if (sent_bytes != sent_before) transfer.last_progress = monotonic_now();
       long wait_ms = curl_wait_ms(phase_deadline(transfer, deadline));
       if (wait_ms == 0) break;
@@ -285,7 +284,7 @@ class CurlClient final : public HttpClient {
 
   Headers set_up(Transfer& transfer, const Url& url, MonotonicTime deadline) const {
     const HttpRequest& request = transfer.request;
-    CURL* easy = transfer.easy;
+    CURL* easy = transfer.easy.get();
     const auto set = [easy](CURLoption option, auto value) {
       CHECK(curl_easy_setopt(easy, option, value) == CURLE_OK);
     };

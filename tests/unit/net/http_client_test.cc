@@ -3,6 +3,7 @@
 #include <fcntl.h>
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
+#include <malloc.h>
 #include <netinet/in.h>
 #include <sys/socket.h>
 
@@ -214,6 +215,16 @@ TEST_F(HttpClientTest, DoesNotRetryPossiblyExecutedWrite) {
   ASSERT_TRUE(send("GET", "/").has_value());
   server_.set_fault(HttpFault::lose_answer, 1);
   EXPECT_TRUE(send("GET", "/").has_value()) << "reading again does no harm";
+}
+
+// The sanitizers do not see what libcurl reads.
+TEST_F(HttpClientTest, DoesNotReadTheStatusFromFreedMemory) {
+  handler_ = [](const FakeRequest&) { return FakeResponse{412, "", {}, {}}; };
+  ::mallopt(M_PERTURB, 0x55);
+  const auto response = send("GET", "/");
+  ::mallopt(M_PERTURB, 0);
+  ASSERT_TRUE(response.has_value());
+  EXPECT_EQ(response->status, 412);
 }
 
 TEST_F(HttpClientTest, RejectsOversizedResponses) {
