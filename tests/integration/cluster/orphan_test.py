@@ -211,10 +211,11 @@ class Orphans(ClusterCase):
         for name in ("a.db", "b.db"):
             wal_database(node, name)
         orphan = Orphan(self, node.path("a.db"), 1000)
+        # The first commit syncs the WAL's header, which needs the node.
+        wait_until(lambda: len(orphan.acknowledged()) > 10, 30, "the client commits")
         worker = node.worker()
         node.kill()  # the supervisor
         wait_until(lambda: not os.path.exists(f"/proc/{worker}"), 30, "the worker ends with its supervisor")
-        wait_until(lambda: len(orphan.acknowledged()) > 10, 30, "the orphan commits")
         node.start()
         for round_number in range(2):
             status = {d["name"]: d for d in node.status()["databases"]}
