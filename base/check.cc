@@ -1,5 +1,9 @@
 #include "base/check.h"
 
+#include <execinfo.h>
+#include <unistd.h>
+
+#include <array>
 #include <cstdio>
 #include <cstdlib>
 
@@ -9,6 +13,9 @@ void check_failed(const char* expression, const char* file, int line) {
   std::fprintf(stderr, "sluice: CHECK failed: %s at %s:%d (this is a bug; please report it)\n", expression,
                file, line);
   std::fflush(stderr);
+  // One assertion can have many callers. addr2line resolves the offsets with a binary that has its symbols.
+  std::array<void*, 32> frames{};
+  ::backtrace_symbols_fd(frames.data(), ::backtrace(frames.data(), frames.size()), STDERR_FILENO);
   std::abort();
 }
 
