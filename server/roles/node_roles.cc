@@ -129,6 +129,7 @@ std::set<std::string> NodeRoles::unclean_databases() const {
 /// RoleChangeLocks::stuck() lists them.
 bool NodeRoles::hold_all(bool include_unclean) {
   for (;;) {
+    held_->release_superseded();
     std::set<std::string> names = mount_->databases_in_use();
     if (include_unclean) names.merge(unclean_databases());
     const bool all = std::count_if(names.begin(), names.end(), [this](const std::string& name) {
@@ -253,7 +254,8 @@ Result<void> NodeRoles::step_down(const std::optional<cluster::PrimaryInfo>& pri
   const auto before = primary();
   CHECK(before != nullptr);
   stop_writes(system_clock().now() + kGrace);
-  CHECK(!leading_);  // I6: capture ends only after the writers have stopped
+  CHECK(!leading_);                 // I6: capture ends only after the writers have stopped
+  mount_->hold_back_writers(true);  // waits for a rename that capture admitted before it refused commits
   {
     MutexLock lock(stop_mutex_);
     stop_by_ =

@@ -6,6 +6,7 @@
 #include <cstdio>
 #include <thread>
 
+#include "base/confined.h"
 #include "base/log.h"
 #include "base/os.h"
 #include "storage/recovery/containment.h"
@@ -67,6 +68,20 @@ Result<void> RoleChangeLocks::hold(const std::string& name, MonotonicTime deadli
   stuck_.erase(name);
   held_.insert_or_assign(name, std::move(*held));
   return {};
+}
+
+// Such a lock would block the file under its new name, and the replica would apply changes to the wrong file.
+void RoleChangeLocks::release_superseded() {
+  MutexLock lock(mutex_);
+  std::erase_if(held_, [this](const auto& one) {
+    const LiveFiles& files = *one.second.files;
+    struct stat locked {};
+    struct stat named {};
+    const int err = confined::stat_regular(store_.fs().locate(store_.backing_path(one.first)), named);
+    // The mount fences the files only if a client is connected.
+    return files.is_fenced() || err == ENOENT || err == ENOTDIR ||
+           (err == 0 && ::fstat(files.database(), &locked) == 0 && locked.st_ino != named.st_ino);
+  });
 }
 
 // The journal mode, and with it the lock to take, can change until a lock is held. To let readers continue,

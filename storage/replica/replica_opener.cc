@@ -115,14 +115,14 @@ Result<void> ReplicaOpener::continue_without_space(std::unique_ptr<LiveFiles> fi
 
 // Every commit of the former primary is in the log, and `held` locks its clients out.
 Result<void> ReplicaOpener::adopt(LockedFiles held) {
+  if (database_.deleted()) {  // a client has an empty file of this name open
+    health_.set_applied(database_.pos());
+    return {};
+  }
   if (held.lock == LockedFiles::Lock::exclusive) {
     TRY(files_.attach(std::move(held.files)));
     TRY(files_.live().downgrade());
     if (!health_.failed()) health_.set_applied(database_.pos());
-    return {};
-  }
-  if (database_.deleted()) {  // a client has an empty file of this name open
-    health_.set_applied(database_.pos());
     return {};
   }
   auto live = std::make_unique<OpenFiles>(std::move(held.files));

@@ -1,8 +1,10 @@
 """A rename moves a database on every node without sending its pages, and no failure loses it (decision 0024)."""
 
+import concurrent.futures
 import contextlib
 import os
 import shutil
+import sqlite3
 
 from cases import FORWARD, OTHER_USER, ClusterCase, as_root, as_user, connect, count, fill, integrity, wait_same_position, wait_until
 from handoff_test import HandoffCase, tc
@@ -207,6 +209,53 @@ class Failover(RenameCase):
         primary.kill()
         replica.wait_primary()
         self.assert_has(replica, rows)
+
+    def test_names_of_wal_databases_change_during_a_demotion(self):
+        self.change_names_during_a_demotion("wal")
+
+    def test_names_of_rollback_databases_change_during_a_demotion(self):
+        self.change_names_during_a_demotion("delete")
+
+    def test_names_of_closed_databases_change_during_a_demotion(self):
+        self.change_names_during_a_demotion("wal", close=True)
+
+    def change_names_during_a_demotion(self, journal_mode, close=False):
+        """The demotion locks the idle databases first. Their names can change while it waits for a transaction."""
+        primary, replica = self.elected_pair()
+        rows = {"replaced.db": 1, "new.db": 2, "moved.db": 3, "dir/inside.db": 4, "removed.db": 5, "busy.db": 6}
+        for name in rows:
+            self.create(primary, name, rows[name], journal_mode)
+        self.assert_replicated(primary, replica, rows)
+        connections = {name: connect(primary.path(name), timeout=10 if name == "busy.db" else 0) for name in rows}
+        for name, db in connections.items():
+            self.addCleanup(db.close)
+            db.execute("SELECT * FROM t").fetchall()
+        connections["busy.db"].execute("BEGIN IMMEDIATE")
+
+        def is_locked(name):
+            with contextlib.suppress(sqlite3.OperationalError):
+                connections[name].executescript("BEGIN IMMEDIATE; ROLLBACK")
+                return False
+            return True
+
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            promotion = pool.submit(self.sluice, "promote", "--url", replica.url)
+            wait_until(lambda: all(is_locked(name) for name in rows if name != "busy.db"), 30, "the demotion takes the locks")
+            for name in rows if close else ():
+                if name != "busy.db":
+                    connections[name].close()
+            self.rename(primary, "new.db", "replaced.db", "moved.db", "arrived.db", "dir", "other")
+            os.unlink(primary.path("removed.db"))
+            connections["busy.db"].execute("COMMIT")
+            promotion.result()
+        rows = {"replaced.db": 3, "arrived.db": 4, "other/inside.db": 5, "busy.db": 7}
+        for name in rows:
+            self.insert(replica, name)
+        for name in ("moved.db", "dir/inside.db", "removed.db"):
+            self.create(replica, name, 10)
+            rows[name] = 10
+        self.assert_replicated(replica, primary, rows)
+        self.assertNotIn(" error ", primary.log_tail(1000))
 
     def test_former_primary_keeps_a_lost_rename_until_it_has_the_old_name_again(self):
         primary, replica = self.pair()
