@@ -129,8 +129,9 @@ std::set<std::string> NodeRoles::unclean_databases() const {
 /// RoleChangeLocks::stuck() lists them.
 bool NodeRoles::hold_all(bool include_unclean) {
   for (;;) {
-    held_->release_superseded();
+    held_->release_renamed_or_removed();
     std::set<std::string> names = mount_->databases_in_use();
+    names.merge(held_->stuck());  // a client may have closed, renamed or removed it since
     if (include_unclean) names.merge(unclean_databases());
     const bool all = std::count_if(names.begin(), names.end(), [this](const std::string& name) {
                        return held_->hold(name, system_clock().now() + kSlice).has_error();
@@ -254,8 +255,10 @@ Result<void> NodeRoles::step_down(const std::optional<cluster::PrimaryInfo>& pri
   const auto before = primary();
   CHECK(before != nullptr);
   stop_writes(system_clock().now() + kGrace);
-  CHECK(!leading_);                 // I6: capture ends only after the writers have stopped
-  mount_->hold_back_writers(true);  // waits for a rename that capture admitted before it refused commits
+  CHECK(!leading_);  // I6: capture ends only after the writers have stopped
+  // Writers are held back already. This call waits for the renames that began before refuse_commits(), so
+  // that hold_all() sees the final names.
+  mount_->hold_back_writers(true);
   {
     MutexLock lock(stop_mutex_);
     stop_by_ =

@@ -70,16 +70,17 @@ Result<void> RoleChangeLocks::hold(const std::string& name, MonotonicTime deadli
   return {};
 }
 
-// Such a lock would block the file under its new name, and the replica would apply changes to the wrong file.
-void RoleChangeLocks::release_superseded() {
+// A lock on a renamed or removed file would block clients of the new name, and the replica would adopt the
+// wrong file.
+void RoleChangeLocks::release_renamed_or_removed() {
   MutexLock lock(mutex_);
   std::erase_if(held_, [this](const auto& one) {
     const LiveFiles& files = *one.second.files;
     struct stat locked {};
     struct stat named {};
     const int err = confined::stat_regular(store_.fs().locate(store_.backing_path(one.first)), named);
-    // The mount fences the files only if a client is connected.
-    return files.is_fenced() || err == ENOENT || err == ENOTDIR ||
+    // is_fenced() misses a database without clients, so compare the inodes too.
+    return files.is_fenced() || err == ENOENT ||
            (err == 0 && ::fstat(files.database(), &locked) == 0 && locked.st_ino != named.st_ino);
   });
 }

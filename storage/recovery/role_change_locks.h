@@ -52,7 +52,7 @@ class RoleChangeLocks {
   /// Errc::busy if a transaction is still open at `deadline`; the database is then stuck.
   Result<void> hold(const std::string& name, MonotonicTime deadline);
   /// Releases the locks on files that have been renamed, replaced or removed since hold().
-  void release_superseded() EXCLUDES(mutex_);
+  void release_renamed_or_removed() EXCLUDES(mutex_);
   /// The databases that an open transaction keeps from being locked or converted. take() retries them.
   std::set<std::string> stuck() const EXCLUDES(mutex_);
 

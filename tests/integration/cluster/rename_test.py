@@ -229,7 +229,8 @@ class Failover(RenameCase):
         connections = {name: connect(primary.path(name), timeout=10 if name == "busy.db" else 0) for name in rows}
         for name, db in connections.items():
             self.addCleanup(db.close)
-            db.execute("SELECT * FROM t").fetchall()
+            # The WAL of a database that is replaced under its client would go to lost+found.
+            db.execute("SELECT * FROM t" if name == "replaced.db" else "INSERT INTO t(text) VALUES('in the WAL')").fetchall()
         connections["busy.db"].execute("BEGIN IMMEDIATE")
 
         def is_locked(name):
@@ -248,7 +249,7 @@ class Failover(RenameCase):
             os.unlink(primary.path("removed.db"))
             connections["busy.db"].execute("COMMIT")
             promotion.result()
-        rows = {"replaced.db": 3, "arrived.db": 4, "other/inside.db": 5, "busy.db": 7}
+        rows = {"replaced.db": 4, "arrived.db": 5, "other/inside.db": 6, "busy.db": 8}
         for name in rows:
             self.insert(replica, name)
         for name in ("moved.db", "dir/inside.db", "removed.db"):
