@@ -58,7 +58,7 @@ struct Transfer {
   bool too_large = false;
   bool line_ended_it = false;
   std::array<char, CURL_ERROR_SIZE> detail{};
-  const Easy easy{curl_easy_init()};  ///< last, because it points to the other members
+  const Easy easy{curl_easy_init()};  ///< destroyed first, because libcurl points to the other members
 
   long status() const {
     long status = 0;

@@ -115,7 +115,7 @@ Result<void> ReplicaOpener::continue_without_space(std::unique_ptr<LiveFiles> fi
 
 // Every commit of the former primary is in the log, and `held` locks its clients out.
 Result<void> ReplicaOpener::adopt(LockedFiles held) {
-  if (database_.deleted()) {  // a client has an empty file of this name open
+  if (database_.deleted()) {  // the locked file is an empty one that a client has created
     health_.set_applied(database_.pos());
     return {};
   }

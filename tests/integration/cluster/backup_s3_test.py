@@ -64,8 +64,8 @@ class LitestreamCase(S3Case):
     def test_litestream_restores_our_backup(self):
         urls = [self.url("app.db"), f"file://{self.directory}/app.db"]
         # Compaction intervals start at multiples of their length, so one of 30 s can end at any moment and merge the history.
-        never = ["--backup-compaction-intervals", "36500d,36500d,36500d"]
-        node = self.backed_up(extra=[*FAST, "--backup", f"file://{self.directory}", *never])
+        no_compaction = ["--backup-compaction-intervals", "36500d,36500d,36500d"]
+        node = self.backed_up(extra=[*FAST, "--backup", f"file://{self.directory}", *no_compaction])
         execute(node.path("app.db"), LARGE.format(9))  # more than one part
         history = self.write_history(node, pause=0.35)
         time.sleep(0.7)  # Litestream refuses a time after the last upload, which SeaweedFS rounds down to a second
@@ -80,7 +80,7 @@ class LitestreamCase(S3Case):
                     self.expect_same_as_litestream(url, content, moment)
 
         check(history[1:])
-        node.extra[-len(never):] = COMPACTING[2:]
+        node.extra[-len(no_compaction):] = COMPACTING[2:]
         node.start()
         self.wait_compacted()
         check(history[1:])
