@@ -142,9 +142,8 @@ int ConnectionFence::run(const ObserverSwitch::Use& observer, const Op& op, Func
 int ConnectionFence::unlink(const Op& op, FunctionRef<int()> perform, std::vector<Fenced>& fenced) {
   if (op.file == FileKind::database) {
     fenced.push_back(begin(std::string(op.path)));
-    const int rc = perform();
-    if (rc == 0) side_files_.note(fenced.back().database, fenced.back().nodes, 0);
-    return rc;
+    side_files_.note(fenced.back().database, fenced.back().nodes, 0);
+    return perform();
   }
   auto wal = op.file == FileKind::wal ? node_at(op.path) : std::nullopt;
   if (!has_connections(wal, true)) return perform();
@@ -161,7 +160,11 @@ int ConnectionFence::rename(const ObserverSwitch::Use& observer, const Op& op, F
   const std::string from(op.path);
   const std::string to(op.new_path);
   struct stat source {};
-  if (p_.tree.stat(from, source) != 0) return perform();  // it was renamed before a hot restart
+  if (p_.tree.stat(from, source) != 0) {  // it was renamed before a hot restart
+    const int rc = perform();
+    if (rc == 0 && p_.tree.stat(to, source) == 0) remove_leftovers(to, source.st_ino);
+    return rc;
+  }
   const bool leaves = op.file == FileKind::database && has_connections(node_at(from));
   const bool replaces =
       op.replaces && (op.replaced_kind == FileKind::database || op.file == FileKind::database);
@@ -170,10 +173,10 @@ int ConnectionFence::rename(const ObserverSwitch::Use& observer, const Op& op, F
   // The source comes first, so that a WAL that was renamed ahead of it does not count as the target's.
   if (leaves) fenced.push_back(begin(from));
   if (replaces) fenced.push_back(begin(to));
-  if (const int rc = perform(); rc != 0) return rc;
   if (leaves) side_files_.note(fenced.front().database, fenced.front().nodes, source.st_ino);
   if (replaces) side_files_.note(fenced.back().database, fenced.back().nodes, 0);
   if (target_has_wal) side_files_.note_wal(to);
+  if (const int rc = perform(); rc != 0) return rc;
   remove_leftovers(to, source.st_ino);
   if (op.file != FileKind::database) return 0;
   fence_empty_predecessors(to);
@@ -427,7 +430,7 @@ void ConnectionFence::replace_index(const NodeView& index) {
 // ---- WALs and journals of fenced connections ----
 
 void ConnectionFence::file_created(const std::string& path) {
-  if (used_) remove_leftovers(path, 0);
+  if (used_ || !side_file(path)) remove_leftovers(path, 0);  // every rollback commit creates a side file
 }
 
 void ConnectionFence::remove_leftovers(const std::string& database, ino_t arrived) {

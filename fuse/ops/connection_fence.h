@@ -10,6 +10,7 @@
 #include <set>
 
 #include "base/clock.h"
+#include "fuse/files/file_stamp.h"
 #include "fuse/ops/fenced_side_files.h"
 #include "fuse/ops/node_revoker.h"
 

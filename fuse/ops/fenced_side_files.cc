@@ -1,5 +1,10 @@
 #include "fuse/ops/fenced_side_files.h"
 
+#include <fcntl.h>
+#include <sys/xattr.h>
+
+#include <array>
+
 #include "base/clock.h"
 #include "base/log.h"
 #include "storage/store.h"
@@ -7,46 +12,73 @@
 namespace sluice::fuse {
 namespace {
 
-/// Entries of missing files are dropped whenever the map's size is a multiple of this.
-constexpr std::size_t kLeftoverPruneStep = 64;
+/// Its value is the result of identify(), followed by the inode of the renamed database or by 0.
+constexpr const char* kMarkAttribute = "user.sluice.fenced";
 
 }  // namespace
 
-void FencedSideFiles::note(const std::string& database, const std::vector<NodeView>& nodes, ino_t renamed) {
-  MutexLock lock(mutex_);
+// Names the content and the directory entry, but not the directory's path.
+std::string FencedSideFiles::identify(const std::string& path, const struct stat& st) const {
+  const std::size_t slash = path.rfind('/');
+  struct stat directory {};
+  if (slash != std::string::npos) (void)p_.tree.stat(path.substr(0, slash), directory);
+  return fmt::format("{} {} {}.{} {}/{}/", st.st_ino, st.st_size, st.st_mtim.tv_sec, st.st_mtim.tv_nsec,
+                     directory.st_ino, path.substr(slash + 1));
+}
+
+void FencedSideFiles::mark(const std::string& path, ino_t renamed) {
   struct stat st {};
+  if (p_.tree.stat(path, st) != 0) return;
+  const std::string value = identify(path, st) + std::to_string(renamed);
+  UniqueFd file;
+  int err = p_.tree.open_file(path, O_RDONLY, 0, file);
+  if (err == 0 && ::fsetxattr(file.get(), kMarkAttribute, value.data(), value.size(), 0) != 0) err = errno;
+  if (err == 0) return;
+  LOG_WARN("{}; remove that file before a new database takes the name after a restart",
+           errno_error("mark " + path + " as left by its database", err).to_string());
+  MutexLock lock(mutex_);
+  std::erase_if(unsaved_, [&](const auto& entry) { return p_.tree.stat(entry.first, st) != 0; });
+  unsaved_[path] = value;
+}
+
+// Returns an empty string if the file has no mark.
+std::string FencedSideFiles::take_mark(const std::string& path) {
+  {
+    MutexLock lock(mutex_);
+    if (auto entry = unsaved_.extract(path)) return std::move(entry.mapped());
+  }
+  UniqueFd file;
+  std::array<char, 512> value{};
+  if (p_.tree.open_file(path, O_RDONLY, 0, file) != 0) return {};
+  const ssize_t size = ::fgetxattr(file.get(), kMarkAttribute, value.data(), value.size());
+  if (size <= 0) return {};
+  (void)::fremovexattr(file.get(), kMarkAttribute);
+  return {value.data(), static_cast<std::size_t>(size)};
+}
+
+void FencedSideFiles::note(const std::string& database, const std::vector<NodeView>& nodes, ino_t renamed) {
   for (const NodeView& node : nodes) {
     const std::string& path = node.names->path;
     if (path != database + "-wal" && path != database + "-journal") continue;
-    if (leftovers_.size() % kLeftoverPruneStep == 0)
-      std::erase_if(leftovers_, [&](const auto& entry) { return p_.tree.stat(entry.first, st) != 0; });
-    if (p_.tree.stat(path, st) == 0 && st.st_ino == node.backing_ino)
-      leftovers_[path] = {FileStamp::of(st), renamed};
+    if (struct stat st{}; p_.tree.stat(path, st) == 0 && st.st_ino == node.backing_ino) mark(path, renamed);
   }
 }
 
 void FencedSideFiles::note_wal(const std::string& database) {
-  const std::string path = database + "-wal";
-  MutexLock lock(mutex_);
-  if (struct stat st{}; p_.tree.stat(path, st) == 0) leftovers_[path] = {FileStamp::of(st), 0};
+  mark(database + "-wal", 0);
 }
 
 void FencedSideFiles::remove(const std::string& database, ino_t arrived,
                              FunctionRef<void(const std::string&)> detach) {
   for (const std::string& path : {database + "-wal", database + "-journal"}) {
-    Leftover left;
-    {
-      MutexLock lock(mutex_);
-      const auto entry = leftovers_.extract(path);
-      if (entry.empty()) continue;
-      left = entry.mapped();
-    }
-    const bool returned = arrived != 0 && arrived == left.database;
     struct stat st {};
-    if (!returned && p_.tree.stat(path, st) == 0 && FileStamp::of(st) == left.stamp) {
-      detach(path);
-      set_aside(path, st.st_size == 0);
-    }
+    if (p_.tree.stat(path, st) != 0 || !S_ISREG(st.st_mode)) continue;
+    const std::string mark = take_mark(path);
+    const std::string identity = identify(path, st);
+    const bool has_returned = arrived != 0 && mark == identity + std::to_string(arrived);
+    if (!mark.starts_with(identity) || has_returned) continue;
+    detach(path);
+    set_aside(path, st.st_size == 0);
   }
 }
 

@@ -1,12 +1,14 @@
 // The WALs and journals of fenced connections (decision 0014). Each keeps its name until another file takes
 // the database's name, because the user may still move or copy it to the database's new location.
+//
+// An extended attribute of the backing file marks it, so that the mark survives restarts and renames of its
+// directory. The mark no longer applies once the file has been written or renamed.
 #pragma once
 
 #include <map>
 #include <string>
 #include <vector>
 
-#include "fuse/files/file_stamp.h"
 #include "fuse/ops/parts.h"
 
 namespace sluice::fuse {
@@ -18,29 +20,28 @@ class FencedSideFiles {
 
   /// Call before the first request. See MountOptions::lost_found_dir.
   void set_lost_found(std::string directory) { lost_found_ = std::move(directory); }
-  /// Records the WAL and journal among the fenced `nodes` of `database`. `renamed` is the database's inode if
-  /// it was renamed, or 0 if it was removed.
+  /// Marks the WAL and journal among the fenced `nodes` of `database`. `renamed` is the database's inode if
+  /// the database is renamed, or 0 if it is removed. Call it before that operation, which the
+  /// process may not outlive.
   void note(const std::string& database, const std::vector<NodeView>& nodes, ino_t renamed) EXCLUDES(mutex_);
-  /// Records the WAL of a replaced `database`, although no connection has it open.
+  /// Marks the WAL of a `database` that is being replaced, although no connection has it open.
   void note_wal(const std::string& database) EXCLUDES(mutex_);
-  /// Moves the recorded, unchanged side files of `database` away, because SQLite would apply them to the new
-  /// file, whose inode is `arrived` (0 if just created). Calls `detach` with each path first. Logs failures.
+  /// Moves the marked side files of `database` away, because SQLite would apply them to the new file, whose
+  /// inode is `arrived` (0 if just created). Calls `detach` with each path first. Logs failures.
   void remove(const std::string& database, ino_t arrived, FunctionRef<void(const std::string&)> detach)
       EXCLUDES(mutex_);
 
  private:
-  /// A WAL or journal whose database has been removed or renamed.
-  struct Leftover {
-    FileStamp stamp;
-    ino_t database = 0;  ///< 0 if it was removed
-  };
-
+  std::string identify(const std::string& path, const struct stat& st) const;
+  void mark(const std::string& path, ino_t renamed) EXCLUDES(mutex_);
+  std::string take_mark(const std::string& path) EXCLUDES(mutex_);
   void set_aside(const std::string& path, bool empty);
 
   const OperationParts& p_;
   std::string lost_found_;
   Mutex mutex_;
-  std::map<std::string, Leftover> leftovers_ GUARDED_BY(mutex_);
+  /// By path, the marks that the backing file system could not store.
+  std::map<std::string, std::string> unsaved_ GUARDED_BY(mutex_);
 };
 
 }  // namespace sluice::fuse

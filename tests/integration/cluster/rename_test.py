@@ -326,6 +326,43 @@ class Failover(RenameCase):
         self.assertEqual(count(replica.path("b.db")), ROWS + 1)
 
 
+class LeftoverWal(RenameCase):
+    def test_renamed_database_keeps_the_commits_of_its_open_wal(self):
+        primary, replica = self.pair()
+        self.create(primary, "a.db", 1)
+        self.connection_process(primary.path("a.db")).execute("SELECT count(*) FROM t")
+        self.insert(primary, "a.db")
+        self.rename(primary, "a.db", "b.db")
+        self.assert_replicated(primary, replica, {"b.db": 2})
+
+    def test_wal_of_a_removed_database_is_not_applied_to_its_successor(self):
+        primary = self.node("primary", extra=FORWARD)
+        replica = self.node("replica", primary, FORWARD)
+        replica.wait_ready()
+        names = [f"{how}-{mode}.db" for how in ("moved", "created") for mode in ("wal", "delete")]
+        os.mkdir(primary.path("old"))
+        for name in names:
+            self.create(replica, "old/" + name, 1, name[:-3].split("-")[1])
+            self.insert(replica, "old/" + name)
+            os.unlink(primary.path("old/" + name))
+            self.assertGreater(os.path.getsize(primary.path(f"old/{name}-wal")), 32)
+        self.rename(primary, "old", "new")
+        primary.stop()
+        primary.start()
+        wait_until(lambda: os.path.isdir(replica.path("new")) and replica.status()["primary"]["connected"], 30, "the replica follows")
+        for name in names:
+            how, mode = name[:-3].split("-")
+            if how == "moved":
+                self.create(primary, "fresh.db", 300, mode)
+                self.rename(primary, "fresh.db", "new/" + name)
+            else:
+                self.create(replica, "new/" + name, 300, mode)
+        for name in names:
+            wait_same_position(primary, replica, "new/" + name)
+        for node in (primary, replica):
+            self.assert_has(node, {"new/" + name: 300 for name in names})
+
+
 class Forwarded(RenameCase):
     def test_renames_are_complete_on_the_replica_when_they_return(self):
         primary = self.node("primary", extra=FORWARD + ["--sync", "2"])
