@@ -616,7 +616,9 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
   const DatabasePtr receiver = owner_of_side_file(to);
   const DatabasePtr target = op.replaces ? find(to) : nullptr;
   const bool discards_wal = target != nullptr && target->leftover_wal().exists();
-  const bool carries_wal = op.file == FileKind::database && source->leftover_wal().exists();
+  // A plain directory leaves the clients' WAL behind, but here that would undo commits on every node.
+  const bool carries_wal = op.file == FileKind::database &&
+                           (source->leftover_wal().exists() || source->leftover_wal().is_left_by_client());
   if (carries_wal) {  // before the rename if possible, so that neither a crash nor a full disk separates the
                       // two
     const Result<void> copied = source->leftover_wal().backfill();
