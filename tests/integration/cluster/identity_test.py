@@ -266,11 +266,17 @@ class Move(IdentityCase):
         old.close()
         self.converged(primary, replica, "a.db", ["a old", "added", "added"])
 
-    def test_wal_of_replaced_database_is_saved(self):
+    def test_database_that_is_moved_away_keeps_the_commits_of_its_wal(self):
         primary = self.node("primary")
         self.open(build(primary.path("a.db"), "old", mode="wal"), WRITE)
         move_away_and_copy(self.backup(), primary.path("a.db"))
-        saved = shutil.copyfile(primary.path("a.db.old"), os.path.join(self.root, "saved"))
+        self.assertEqual(read(primary.path("a.db.old")), ["a old", "added"])
+
+    def test_wal_of_replaced_database_is_saved(self):
+        primary = self.node("primary")
+        self.open(build(primary.path("a.db"), "old", mode="wal"), WRITE)
+        saved = shutil.move(primary.path("a.db"), os.path.join(self.root, "saved"))
+        shutil.copyfile(self.backup(), primary.path("a.db"))
         with as_root():
             wal, = glob.glob(os.path.join(primary.data, "lost+found", "a.db-wal-replaced-*"))
             shutil.copyfile(wal, saved + "-wal")
