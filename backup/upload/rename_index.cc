@@ -36,4 +36,20 @@ RenameIndex::Trace RenameIndex::trace(const storage::Rename& rename) const {
   }
 }
 
+// The manifest has a rename before the logs do.
+std::optional<storage::ManifestEntry> RenameIndex::find_entry(const std::string& name,
+                                                              DatabaseId identity) const {
+  const storage::Rename* last = nullptr;
+  const auto renames = local_.manifest().renames();
+  for (const storage::Rename& rename : *renames)
+    if (rename.first.identity == identity) last = &rename;
+  const std::string& present = last != nullptr ? last->to : name;
+  const storage::ManifestEntry entry = local_.manifest().find(present);
+  const auto database = local_.find(present);
+  if (entry.type != storage::EntryType::database || database == nullptr) return std::nullopt;
+  const DatabaseState state = database->state();
+  const bool is_arriving = last != nullptr && !last->is_included_in(state);
+  return state.identity == identity || is_arriving ? std::optional(entry) : std::nullopt;
+}
+
 }  // namespace sluice::backup

@@ -30,6 +30,9 @@ class RenameIndex {
   };
   /// Follows the database of `rename` through the later renames.
   Trace trace(const storage::Rename& rename) const EXCLUDES(mutex_);
+  /// The manifest's entry for the database with this identity, which has or had `name`. nullopt if it has
+  /// been deleted or replaced.
+  std::optional<storage::ManifestEntry> find_entry(const std::string& name, DatabaseId identity) const;
 
  private:
   storage::Store& local_;

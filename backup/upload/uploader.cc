@@ -334,6 +334,8 @@ Attributes Uploader::attributes_of(const DatabaseState& state, const Attributes&
   if (state.identity == current.identity) return current;
   const auto& previous = head_->point ? head_->point->origin : std::nullopt;
   if (previous && previous->attributes.identity == state.identity) return previous->attributes;
+  if (const auto entry = context_.renames.find_entry(database_->name(), state.identity))
+    return {entry->uid, entry->gid, entry->mode, state.identity};
   return {0, 0, 0600, state.identity};
 }
 

@@ -204,6 +204,22 @@ class BackupRename : public ::testing::Test {
   std::optional<UploadQueue> queue_;
 };
 
+TEST_F(BackupRename, UploadDuringARenameHasThePermissionsOfItsDatabase) {
+  write("a.db");
+  const DatabaseState state = local_->find("a.db")->state();
+  ASSERT_TRUE(local_->open_database("b.db").has_value());
+  storage::ManifestUpdate update{{lineage_.number(), ++sequence_}};
+  update.entries["b.db"] = {storage::EntryType::database, 7, 8, 0640};
+  update.renames.push_back({sequence_, "a.db", state.pos.txid, "b.db", state});
+  local_->manifest().apply(update);
+  sync({"a.db"});
+  const Archive archive(remote_, "a.db");
+  const RestorePoint first = archive.read_point(archive.list().value().points().front()).value();
+  ASSERT_FALSE(first.is_deletion());
+  EXPECT_EQ(first.origin->attributes.uid, 7u);
+  EXPECT_EQ(first.origin->attributes.mode, 0640u);
+}
+
 TEST_F(BackupRename, SourceGetsItsLastCommitsAndThenWaitsForTheTarget) {
   write("a");
   sync({"a"});
