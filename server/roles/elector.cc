@@ -66,6 +66,7 @@ Result<std::unique_ptr<Elector>> Elector::create(const NodeParts& parts, NodeRol
   if (parts.config.lease.ttl_ms > 0)
     options.stop_time =
         std::min<Duration>(options.stop_time, std::chrono::milliseconds(parts.config.lease.ttl_ms / 5));
+  roles.set_lease_expiry(kLongAgo);  // a hot restart may have outlasted the previous process's lease
   options.note_lease = [&roles, lease_state = parts.lease_state](const cluster::Lease* held) {
     roles.set_lease_expiry(held != nullptr ? held->expires() : kLongAgo);
     if (lease_state != nullptr) lease_state->note(held);
