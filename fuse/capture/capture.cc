@@ -296,8 +296,9 @@ void CaptureImpl::finish() {
 
 void CaptureImpl::stop() {
   finish();
+  decltype(databases_) released;  // their destructors take the commit locks, which precede mutex_
   MutexLock lock(mutex_);
-  databases_.clear();
+  released.swap(databases_);
 }
 
 bool CaptureImpl::has_open_copy() {
