@@ -116,11 +116,13 @@ class Elected(HandoffCase):
         self.assertEqual(count(self.primary.path("app.db")), 2)
 
     def test_lagging_member_does_not_lead_if_the_stop_is_cut_short(self):
+        self.replica.suspend()  # otherwise the transfer can end before the status has crossed the slow link
         self.primary.process.send_signal(signal.SIGTERM)
         wait_until(lambda: not self.counts_on_replica(self.primary), 30, "the record shows the lag")
         self.assertEqual(self.primary.status()["election"]["state"], "stepping down")
         self.primary.kill()
         self.primary.detach_dead()
+        self.replica.resume()
         self.assert_replica_waits_for_the_former_primary()
 
 
