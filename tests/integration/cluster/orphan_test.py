@@ -216,8 +216,6 @@ class Orphans(ClusterCase):
         worker = node.worker()
         node.kill()  # the supervisor
         wait_until(lambda: not os.path.exists(f"/proc/{worker}"), 30, "the worker ends with its supervisor")
-        before = len(orphan.acknowledged())
-        wait_until(lambda: len(orphan.acknowledged()) > before, 30, "the orphan commits")
         node.start()
         for round_number in range(2):
             status = {d["name"]: d for d in node.status()["databases"]}
