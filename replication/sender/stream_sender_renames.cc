@@ -3,6 +3,7 @@
 //   source   change sets up to Rename::last | held back until the target is synced | deletion
 //   target   held back until the source is applied | Rename frame, or else a snapshot | change sets
 #include <algorithm>
+#include <tuple>
 
 #include "base/check.h"
 #include "base/log.h"
@@ -192,8 +193,11 @@ void StreamSender::break_cycle(Stream& stream) {
   }
   // Prefers a snapshot for a target that waits for its source. Otherwise releases the source of the oldest
   // rename. Its target is the source of a later one, which has waited for a quorum to have that target.
+  // An implied rename comes last, because its source is certainly the replica's only copy of the database.
   const Stream* const first = std::ranges::min(path, {}, [](const Stream* one) {
-    return std::pair(one->wait.action == Step::Action::await_target, one->wait.rename->sequence);
+    const Rename& awaited = *one->wait.rename;
+    return std::tuple(one->wait.action == Step::Action::await_target, RenameIndex::is_implied(awaited),
+                      awaited.sequence);
   });
   const Rename& rename = *first->wait.rename;
   (first->wait.action == Step::Action::await_source ? no_rename_frame_ : unordered_)

@@ -259,7 +259,18 @@ class Failover(RenameCase):
         self.assertNotIn(" error ", primary.log_tail(1000))
 
     def test_former_primary_keeps_a_lost_rename_until_it_has_the_old_name_again(self):
+        self.undo_a_lost_rename(*self.pair())
+
+    def test_former_primary_undoes_a_lost_rename_between_names_that_an_earlier_one_used(self):
         primary, replica = self.pair()
+        self.create(primary, "a.db", 1)
+        self.rename(primary, "a.db", "c.db")
+        wait_same_position(primary, replica, "c.db")
+        os.unlink(primary.path("c.db"))
+        self.assert_has(replica, {})
+        self.undo_a_lost_rename(primary, replica)
+
+    def undo_a_lost_rename(self, primary, replica):
         self.create(primary, "a.db")
         wait_same_position(primary, replica, "a.db")
         replica.stop()
