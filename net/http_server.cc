@@ -257,8 +257,11 @@ asio::awaitable<void> HttpServer::Impl::connection(tcp::socket socket) {
 
 asio::awaitable<bool> HttpServer::Impl::accept_tls(Client& client) {
   client.expire_after(options.header_timeout_ms);
-  const auto [closed] = co_await client.socket.tcp_socket().async_wait(tcp::socket::wait_read, kUseTuple);
-  if (closed || client.socket.peek() != kTlsHandshake) co_return !closed;
+  // A wait for readability could end without data, so this reads the first byte, without consuming it.
+  char first = 0;
+  const auto [closed, peeked] = co_await client.socket.tcp_socket().async_receive(
+      asio::buffer(&first, 1), tcp::socket::message_peek, kUseTuple);
+  if (closed || first != kTlsHandshake) co_return !closed;
   TlsSession session = options.tls()->accept(client.socket.tcp_socket().native_handle());
   const auto [ec, n] = co_await client.socket.async_handshake(std::move(session), kUseTuple);
   if (ec == boost::system::errc::protocol_error) log_refusal(client, client.socket.describe(ec));

@@ -94,12 +94,6 @@ Socket::Attempt Socket::failed_attempt(int result) {
   }
 }
 
-std::optional<char> Socket::peek() {
-  char byte = 0;
-  if (::recv(tcp_.native_handle(), &byte, 1, MSG_PEEK | MSG_DONTWAIT) != 1) return std::nullopt;
-  return byte;
-}
-
 bool Socket::has_peer_closed() {
   pollfd polled{tcp_.native_handle(), POLLRDHUP, 0};
   return ::poll(&polled, 1, 0) > 0;

@@ -61,8 +61,6 @@ class Socket {
     return start([this, buffers] { return write_gathered(buffers); }, std::forward<Token>(token));
   }
 
-  /// Returns the first byte that has arrived, without consuming it. Ignores TLS.
-  std::optional<char> peek();
   /// True if the connection is open and nothing has arrived, not even the end of the data.
   bool is_quiet();
   /// True if the peer has closed the connection, or its sending half.
