@@ -54,3 +54,36 @@ renames_finds(completion_after_drop ROTATION -D ASYNC -D BROKEN_COMPLETION_AFTER
 renames_finds(gap_in_cycle SWAP -D STRICT_CYCLE)
 renames_finds(second_copy_after_two_failovers SINGLE -D EPOCHS=3 -D STRICT_ONCE)
 renames_finds(second_copy CHAIN -D ASYNC -D STRICT_ONCE)
+
+# Takeover and failsafe (decision 0026).
+model_test(lease --model lease)
+model_test(lease_async --model lease -D ASYNC)
+model_test(lease_join --model lease -D ASYNC -D JOIN)
+foreach(rule TAKEOVER_MAJORITY TAKEOVER_SAME_EPOCH TAKEOVER_CONDITION CREATE_CONDITION VOUCH_AFTER_PROMISE
+             ACK_AFTER_PROMISE CONFIRMATION_QUORUM)
+  string(TOLOWER ${rule} name)
+  model_test(lease_finds_${name} --model lease --finds -D BROKEN_${rule})
+endforeach()
+foreach(rule TAKEOVER_WHEN_ASYNC VOUCHES_OF_MAJORITY RESTART_WAIT TERM_WAIT EXTENSION_FROM_ANSWER
+             LAST_PRIMARY_FROM_LINEAGE LAST_PRIMARY_BEFORE_WAIT)
+  string(TOLOWER ${rule} name)
+  model_test(lease_finds_${name} --model lease --finds -D ASYNC -D BROKEN_${rule})
+endforeach()
+foreach(rule ONLY_MEMBERS_LEAD JOIN_DURING_EXTENSION)
+  string(TOLOWER ${rule} name)
+  model_test(lease_finds_${name} --model lease --finds -D ASYNC -D JOIN -D BROKEN_${rule})
+endforeach()
+
+# Membership changes (decision 0027).
+model_test(members --model members)
+model_test(members_fixed --model members -D FIXED)
+model_test(members_two_failovers --model members -D N=3 -D EPOCHS=3 -D CHANGES=2)
+model_test(members_rules --model members -D N=5 -D RULES -D CHANGES=1)
+foreach(rule JOINT_QUORUM OLD_QUORUM WAIT GIVE_UP HOT_RESTART SAVE_ORDER SAME_VERSION)
+  string(TOLOWER ${rule} name)
+  model_test(members_finds_${name} --model members --finds -D N=3 -D BROKEN_${rule})
+endforeach()
+# A switch from W = 2 to a majority lowers R only with five or more members.
+set(five_members --model members -D N=5 -D RULES -D EPOCHS=3 -D CHANGES=0)
+model_test(members_rules_at_election ${five_members})
+model_test(members_finds_rules_at_election ${five_members} --finds -D BROKEN_RULES_AT_ELECTION)
