@@ -54,8 +54,8 @@ lease:
   ## The remaining lease keys apply to an elected primary.
   # candidate: true                  # false: this node never becomes the primary
   # key: sluice                      # unique for each cluster in the store
-  # ttl: 10s                         # a failed primary is replaced after about this time
-  # members: "http://node-1:20202,http://node-2:20202,http://node-3:20202"   # for a first start with sync: quorum
+  # ttl: 10s                         # without quorum commits, a failover takes about this time
+  # members: "http://node-1:20202,http://node-2:20202,http://node-3:20202"   # the first election waits for these
   # ca-file: /etc/sluice/store-ca.pem # certificate authority of the store
   # cert-file: /etc/sluice/store.pem # client certificate for the store
   # key-file: /etc/sluice/store.key
@@ -80,7 +80,6 @@ replica:
                                      # or commits through the primary (forward; set it on all nodes)
 
 sync: async                  # a commit waits for no other node (async), a majority (quorum) or N nodes
-# sync-members: 3            # number of nodes, including the primary; required for quorum
 sync-timeout: 5s             # an unacknowledged commit fails after this time
 sync-databases: ""           # per-database overrides: "cache/*=async,payments.db=3"
 

@@ -55,7 +55,7 @@ bool TreeQuorum::waits_for(const std::string& path, const Permissions& wanted) c
 }
 
 int TreeQuorum::await_manifest(const std::vector<std::string>& paths) {
-  return conclude(paths, replicate_manifest(paths, copies_of(paths)));
+  return conclude(paths, replicate_manifest(paths, mode_of(paths)));
 }
 
 int TreeQuorum::run(const Op& op, bool happened, FunctionRef<int()> perform) {
@@ -63,9 +63,9 @@ int TreeQuorum::run(const Op& op, bool happened, FunctionRef<int()> perform) {
   std::vector<std::string> paths{std::string(op.path)};
   if (op.kind == OpKind::rename) paths.emplace_back(op.new_path);
   std::vector<Affected> affected = affected_by(op, happened);
-  unsigned copies = copies_of(paths);
-  for (const Affected& database : affected) copies = std::max(copies, database.copies);
-  if (copies <= 1) return perform();
+  storage::SyncMode mode = mode_of(paths);
+  for (const Affected& database : affected) mode = mode | database.mode;
+  if (!mode.waits()) return perform();
 
   std::uint64_t old_sequence = 0;
   bool changes_manifest = true;
@@ -83,7 +83,7 @@ int TreeQuorum::run(const Op& op, bool happened, FunctionRef<int()> perform) {
 
   Result<void> outcome = replicate_changes(affected, old_sequence);
   if (outcome.has_value() && (changes_manifest || is_replicated(paths.back())))
-    outcome = replicate_manifest(paths, copies);
+    outcome = replicate_manifest(paths, mode);
   return conclude(paths, outcome);
 }
 
@@ -93,10 +93,10 @@ std::vector<TreeQuorum::Affected> TreeQuorum::affected_by(const Op& op, bool hap
   const std::string to(op.new_path);
   std::vector<Affected> affected;
   const auto add = [&](const std::string& name, const std::string& new_name) {
-    const unsigned copies = new_name.empty() ? quorum_.needed(name) : copies_of({name, new_name});
-    if (copies <= 1) return;
-    affected.push_back({name, copies, new_name});
-    if (!new_name.empty()) affected.push_back({new_name, copies});
+    const storage::SyncMode mode = new_name.empty() ? quorum_.needed(name) : mode_of({name, new_name});
+    if (!mode.waits()) return;
+    affected.push_back({name, mode, new_name});
+    if (!new_name.empty()) affected.push_back({new_name, mode});
   };
   if (op.file == FileKind::directory) {
     // Not from the manifest, which lacks the copies that have not been captured yet.
@@ -147,7 +147,7 @@ Result<void> TreeQuorum::replicate_sources(const std::vector<Affected>& affected
   for (const Affected& source : affected) {
     const auto database = source.new_name.empty() ? nullptr : store_.find(source.name);
     if (database == nullptr || database->deleted()) continue;
-    TRY(quorum_.wait_for_database(source.name, database->log().sendable(), source.copies));
+    TRY(quorum_.wait_for_database(source.name, database->log().sendable(), source.mode));
   }
   return {};
 }
@@ -171,20 +171,21 @@ Result<void> TreeQuorum::replicate_changes(const std::vector<Affected>& affected
     if (rename != nullptr && rename->to == database.new_name && rename->last.next() == txid &&
         store_.find(database.name)->log().position_at(rename->last) == rename->source()) {
       TRY(capture(rename->to, Moment::after_change));
-      TRY(quorum_.wait_for_database(database.name, rename->last, database.copies));
+      TRY(quorum_.wait_for_database(database.name, rename->last, database.mode));
       targets.insert(rename->to);
     } else if (txid != database.before) {
       // The deletion of a source follows its target (I17), and only the target's wait sees that progress.
       if (rename != nullptr)
-        TRY(quorum_.wait_for_database(rename->to, rename->first.pos.txid, database.copies));
-      TRY(quorum_.wait_for_database(database.name, txid, database.copies));
+        TRY(quorum_.wait_for_database(rename->to, rename->first.pos.txid, database.mode));
+      TRY(quorum_.wait_for_database(database.name, txid, database.mode));
     }
   }
   return {};
 }
 
 // A primary that restarts publishes its backing tree, so a power failure must not undo the change there.
-Result<void> TreeQuorum::replicate_manifest(const std::vector<std::string>& paths, unsigned copies) const {
+Result<void> TreeQuorum::replicate_manifest(const std::vector<std::string>& paths,
+                                            storage::SyncMode mode) const {
   const storage::Manifest::Cursor end = store_.manifest().end();
   std::set<std::string> inodes;
   for (const std::string& path : paths) {
@@ -194,7 +195,7 @@ Result<void> TreeQuorum::replicate_manifest(const std::vector<std::string>& path
   }
   for (const std::string& path : inodes) TRY(sync_inode(path));
   TRY(store_.manifest_file().sync());
-  return quorum_.wait_for_manifest(end, copies);
+  return quorum_.wait_for_manifest(end, mode);
 }
 
 Result<void> TreeQuorum::sync_inode(const std::string& path) const {
@@ -206,10 +207,10 @@ Result<void> TreeQuorum::sync_inode(const std::string& path) const {
   return ::fsync(file.get()) == 0 ? Result<void>() : errno_error("fsync " + backing, errno);
 }
 
-unsigned TreeQuorum::copies_of(const std::vector<std::string>& paths) const {
-  unsigned copies = 1;
-  for (const std::string& path : paths) copies = std::max(copies, quorum_.needed(path));
-  return copies;
+storage::SyncMode TreeQuorum::mode_of(const std::vector<std::string>& paths) const {
+  storage::SyncMode mode;
+  for (const std::string& path : paths) mode = mode | quorum_.needed(path);
+  return mode;
 }
 
 int TreeQuorum::conclude(const std::vector<std::string>& paths, const Result<void>& outcome) {

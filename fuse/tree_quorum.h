@@ -55,7 +55,7 @@ class TreeQuorum {
   /// A database whose content an operation can change.
   struct Affected {
     std::string name;
-    unsigned copies = 0;
+    storage::SyncMode mode;
     std::string new_name{};  ///< not empty if the operation moves the database
     Txid before{};           ///< 0 after a hot restart
   };
@@ -65,9 +65,9 @@ class TreeQuorum {
   Result<void> capture(const std::string& database, Moment moment) const;
   Result<void> replicate_sources(const std::vector<Affected>& affected) const;
   Result<void> replicate_changes(const std::vector<Affected>& affected, std::uint64_t old_sequence) const;
-  Result<void> replicate_manifest(const std::vector<std::string>& paths, unsigned copies) const;
+  Result<void> replicate_manifest(const std::vector<std::string>& paths, storage::SyncMode mode) const;
   Result<void> sync_inode(const std::string& path) const;
-  unsigned copies_of(const std::vector<std::string>& paths) const;
+  storage::SyncMode mode_of(const std::vector<std::string>& paths) const;
   int conclude(const std::vector<std::string>& paths, const Result<void>& outcome) EXCLUDES(mutex_);
 
   storage::Store& store_;

@@ -53,6 +53,9 @@ class ProxyNode {
   virtual ~ProxyNode() = default;
   /// True while the local application can write.
   virtual bool is_leading() const = 0;
+  /// While it is leading, true if no other node can have become the primary before `time`. Otherwise the node
+  /// finds that out in the background.
+  virtual bool is_confirmed_at(MonotonicTime /*time*/) { return true; }
   virtual Upstream upstream() const = 0;
   /// The latest watermark that this node has reached.
   virtual Watermark watermark() const = 0;

@@ -109,7 +109,7 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
 
  private:
   // Membership. The roles need it before elector_ exists.
-  bool is_member(NodeId node) override { return elector_->is_member(node); }
+  std::shared_ptr<const Voters> voters() const override { return elector_->voters(); }
   bool has_moved(NodeId node, const std::string& url) const override {
     return elector_->has_moved(node, url);
   }
@@ -288,7 +288,7 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   if (role == Role::replica) backup_->check_access();
   roles_->serve(*mount_);
   notifier_.start(mount_->access());
-  if (proxy_) proxy_->serve(*roles_);
+  if (proxy_) proxy_->serve(*roles_, elector_.get());
   if (!std::exchange(serves_http_, true)) http_->serve(api_);
   scrubber_.start(*store_, {config_.scrub_interval_ms, config_.scrub_rate},
                   [this](const std::string& name, const VerifyReport& report) {

@@ -2,6 +2,7 @@
 // commit. replication/sender/quorum.h implements it.
 #pragma once
 
+#include <algorithm>
 #include <string>
 #include <string_view>
 
@@ -12,29 +13,45 @@
 
 namespace sluice::storage {
 
+/// The members, including the primary, that must have a change on disk before it succeeds.
+struct SyncMode {
+  unsigned copies = 1;    ///< at least this many
+  bool majority = false;  ///< and a majority of the cluster's members
+
+  /// False for `async`. A majority waits also while the primary is the only member, because others can join.
+  bool waits() const { return majority || copies > 1; }
+  std::size_t copies_of(std::size_t members) const {
+    return std::max<std::size_t>(copies, majority ? members / 2 + 1 : 1);
+  }
+  /// The mode that satisfies both.
+  SyncMode operator|(SyncMode other) const {
+    return {std::max(copies, other.copies), majority || other.majority};
+  }
+  bool operator==(const SyncMode&) const = default;
+};
+
 /// Thread-safe.
 class QuorumWaiter {
  public:
   virtual ~QuorumWaiter() = default;
 
-  /// The number of members, including the primary, that must store a change of `path`. Constant while the
-  /// node runs.
-  virtual unsigned needed(std::string_view path) const = 0;
+  /// The members that must store a change of `path`. Constant while the node runs.
+  virtual SyncMode needed(std::string_view path) const = 0;
   /// True if commits to this database wait for other members.
-  bool needs_quorum(std::string_view database) const { return needed(database) > 1; }
+  bool needs_quorum(std::string_view database) const { return needed(database).waits(); }
   /// How long one commit may wait.
   virtual Duration timeout() const = 0;
   /// Blocks until enough members have synced the database up to `txid`, or until `deadline`. The caller must
   /// have synced the local copy. After an error, other members may or may not have the commit.
   virtual Result<void> wait(const std::string& database, Txid txid, MonotonicTime deadline) = 0;
 
-  // The remaining functions serve changes of the tree (fuse/tree_quorum.h). `copies` includes the primary's.
+  // The remaining functions serve changes of the tree (fuse/tree_quorum.h).
 
   /// Like wait(), for any database. Errc::deadline once no member that lacks `txid` has received any part of
   /// the database for timeout().
-  virtual Result<void> wait_for_database(const std::string& database, Txid txid, unsigned copies) = 0;
-  /// Blocks until `copies` members have synced the manifest up to `end`, for at most timeout().
-  virtual Result<void> wait_for_manifest(Manifest::Cursor end, unsigned copies) = 0;
+  virtual Result<void> wait_for_database(const std::string& database, Txid txid, SyncMode mode) = 0;
+  /// Blocks until enough members have synced the manifest up to `end`, for at most timeout().
+  virtual Result<void> wait_for_manifest(Manifest::Cursor end, SyncMode mode) = 0;
   /// True once these two waits fail with Errc::cancelled, because the node is stepping down or stopping.
   virtual bool are_tree_changes_cancelled() const = 0;
 };

@@ -10,6 +10,10 @@ Result<void> Candidate::campaign() {
   CHECK(epoch_ != Epoch(0));
   TRY(ctx_.membership.claim(epoch_, ctx_.role, [this] { return check_lease(); }));
   CHECK(ctx_.membership.record().epoch == epoch_);  // older primaries can no longer change the members
+  // The earlier primaries may have had other settings.
+  const QuorumRules rules =
+      ctx_.membership.record().members.empty() ? options.rules : ctx_.membership.record().rules;
+  const MonotonicTime vouch_ends = ctx_.vouch.stop(epoch_);
   TRY(ctx_.role.follow(std::nullopt));
   std::vector<Answer> answers;
   TRY_ASSIGN(Promise own, ctx_.role.promise(epoch_));
@@ -18,7 +22,7 @@ Result<void> Candidate::campaign() {
   TRY(collect_promises(answers, silent));
   TRY(check_lease());
 
-  CatchUpPlan plan = plan_catch_up(ctx_.membership.record(), options.rules, answers, silent);
+  CatchUpPlan plan = plan_catch_up(ctx_.membership.record(), rules, answers, silent);
   const bool starts_over = plan.all_empty && ctx_.role.can_recover();
   if (!starts_over && !ctx_.forced() && ctx_.membership.record().excludes(ctx_.node_id()))
     return make_error(Errc::position, kNotAMember);
@@ -40,25 +44,42 @@ Result<void> Candidate::campaign() {
   TRY(ctx_.role.take_lineage(plan.lineage));
   if (plan.lineage.number() >= epoch_)
     return make_error(Errc::stale_epoch, fmt::format("a static primary has used epoch {} already", epoch_));
-  const std::string cluster_id = cluster_id_of(plan.lineage);
+  if (!rules.is_synchronous()) TRY(outlast_vouch(vouch_ends, answers));
   if (!plan.lacking.empty()) ctx_.publish(ElectionState::catching_up, epoch_);
   for (const Lacking& lacking : plan.lacking) TRY(fetch(lacking));
   if (ctx_.role.can_recover()) {
     TRY(recover_from_backup());
-    TRY(ctx_.membership.begin_alone(cluster_id, answers.front().member));
+    TRY(ctx_.membership.begin_alone(cluster_id_of(plan.lineage), answers.front().member, options.rules));
   } else {
-    if (!plan.is_handoff && (!plan.has_quorum_commits || options.rules.has_async)) {
+    const bool has_quorum_commits = plan.has_quorum_commits && rules == options.rules;
+    if (!plan.is_handoff && (!has_quorum_commits || rules.has_async)) {
       TRY_ASSIGN(const bool changed,
-                 ctx_.role.catch_up_from_backup(plan.has_quorum_commits, [this] { return run_jobs(); }));
+                 ctx_.role.catch_up_from_backup(has_quorum_commits, [this] { return run_jobs(); }));
       if (changed) plan.complete = {answers.front().promise.id};
     }
-    TRY(ctx_.membership.begin_epoch(cluster_id, answers, plan.complete));
+    TRY(ctx_.membership.begin_epoch(answers, plan, options.rules));
   }
   ctx_.status.update([this](ElectionStatus& s) {
     s.last_resort = ctx_.forced() || ctx_.membership.record().members.size() == 1;
   });
+  TRY(ctx_.membership.save(ctx_.role));
+  ctx_.set_voters(epoch_, {ctx_.membership.record().members});
   TRY(check_lease());
   return ctx_.role.lead(epoch_);
+}
+
+// I6. The last primary may still accept writes on this node's vouch, unless it has promised.
+Result<void> Candidate::outlast_vouch(MonotonicTime ends, const std::vector<Answer>& answers) {
+  const NodeId last = ctx_.membership.record().primary;
+  const auto is_last = [&](const Answer& a) {
+    return a.promise.id == last && ctx_.membership.record().lists(last, a.url());
+  };
+  if (last == NodeId(0) || std::ranges::any_of(answers, is_last)) return {};
+  while (ctx_.now() < ends) {
+    TRY(check_lease());
+    ctx_.jobs.wait_until(ends);
+  }
+  return {};
 }
 
 Result<void> Candidate::check_lease() const {
@@ -85,13 +106,17 @@ std::vector<Member> Candidate::members_to_ask() const {
   // DNS can take longer than the lease lasts, and the record suffices unless a member's address has changed.
   if (ctx_.membership.record().members.empty() || ctx_.failures > 0)
     for (const std::string& url : resolve_members(ctx_.options.members)) add({NodeId(0), "", url, false});
+  if (ctx_.membership.record().members.empty())  // the store may have lost its record
+    for (const std::vector<Member>& list : MembershipStore::saved(ctx_.role))
+      std::ranges::for_each(list, add);
   return members;
 }
 
 // Asks all members in parallel. This thread keeps running jobs, because a member may request a promise too.
 Result<void> Candidate::collect_promises(std::vector<Answer>& answers, std::vector<Member>& silent) {
   const std::vector<Member> members = members_to_ask();
-  const MonotonicTime deadline = ctx_.after(ctx_.options.ask_timeout);
+  // On a distant or slow member, the connection and the list of databases can take longer than one timeout.
+  const MonotonicTime deadline = ctx_.after(ctx_.options.ask_timeout * (1 + std::min(ctx_.failures, 4U)));
   Mutex mutex;
   std::size_t left = members.size();
   std::optional<Error> outdated;
@@ -99,7 +124,9 @@ Result<void> Candidate::collect_promises(std::vector<Answer>& answers, std::vect
   std::vector<std::unique_ptr<Tasks::Task>> tasks;
   for (std::size_t i = 0; i < members.size(); ++i) {
     tasks.push_back(ctx_.tasks.start("ask-promise", [&, i] {
-      Result<Promise> promise = ctx_.role.ask_promise(members[i], epoch_, deadline);
+      Result<Promise> promise = members[i].url == replaced_url_
+                                    ? make_error(Errc::unavailable, "the members have lost it")
+                                    : ctx_.role.ask_promise(members[i], epoch_, deadline);
       if (promise.has_error()) LOG_INFO("no promise from {}: {}", members[i].url, promise.error().message);
       {
         MutexLock lock(mutex);

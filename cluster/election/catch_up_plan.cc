@@ -210,7 +210,7 @@ std::set<NodeId> counted_answers(const Record& record, const std::vector<Answer>
   return answered.size() >= record.members.size() ? answered : confirmed;
 }
 
-/// With asynchronous replication, one in-sync member must respond, or else all members.
+/// One in-sync member must respond, or else all members. Without members, all known nodes must.
 void judge_in_sync(const Record& record, const std::vector<Answer>& answers,
                    const std::vector<Member>& silent, CatchUpPlan& result) {
   if (record.members.empty()) {
@@ -234,33 +234,16 @@ void judge_in_sync(const Record& record, const std::vector<Answer>& answers,
 }
 
 void judge_quorum(const Record& record, const QuorumRules& rules, const std::vector<Answer>& answers,
-                  const std::vector<Member>& silent, CatchUpPlan& result) {
-  const unsigned members = std::max(rules.members, static_cast<unsigned>(record.members.size()));
-  const unsigned needed = answers_needed(members, rules);
-  const std::set<NodeId> counted = counted_answers(record, answers);
-  // Only recorded members acknowledge commits, so the answers of all of them suffice while a cluster grows.
-  result.enough =
-      counted.size() >= needed || (!record.members.empty() && counted.size() >= record.members.size());
+                  CatchUpPlan& result) {
+  const std::size_t needed = rules.answers_needed(record.members.size());
+  const std::size_t counted = counted_answers(record, answers).size();
+  result.enough = counted >= needed;
   if (!result.enough)
-    result.waits_for =
-        fmt::format("{} of {} members have to answer, {} did; missing: {}", needed, members, counted.size(),
-                    record.members.empty() ? names(silent) : missing_members(record, answers));
+    result.waits_for = fmt::format("{} of {} members have to answer, {} did; missing: {}", needed,
+                                   record.members.size(), counted, missing_members(record, answers));
 }
 
 }  // namespace
-
-unsigned copies_needed(unsigned members, const QuorumRules& rules) {
-  const unsigned configured = rules.members != 0 ? rules.members : members;
-  return rules.copies != 0 ? rules.copies : configured / 2 + 1;
-}
-
-unsigned answers_needed(unsigned members, const QuorumRules& rules) {
-  const unsigned copies = copies_needed(members, rules);
-  const unsigned answers = std::max(members + 1 - std::min(copies, members), members / 2 + 1);
-  CHECK(answers + copies > members);  // I7: the answers overlap every commit's quorum
-  CHECK(2 * answers > members);       // and those of every other election
-  return answers;
-}
 
 CatchUpPlan plan_catch_up(const Record& record, const QuorumRules& rules, std::vector<Answer> answers,
                           std::vector<Member> silent) {
@@ -273,16 +256,23 @@ CatchUpPlan plan_catch_up(const Record& record, const QuorumRules& rules, std::v
   result.all_empty =
       !record.members.empty() && silent.empty() &&
       std::ranges::all_of(answers, [](const Answer& a) { return a.promise.databases.empty(); });
-  if (rules.copies == 1)
+  // Without a record, any silent node may be the only one with data.
+  if (!rules.uses_quorum() || record.members.empty())
     judge_in_sync(record, answers, silent, result);
   else
-    judge_quorum(record, rules, answers, silent, result);
-  // No quorum protects the commits of static primaries, and a silent node may have become one.
-  const auto is_from_static = [](const Answer& a) { return a.promise.lineage.is_static(); };
-  if (result.enough && record.members.empty() && std::ranges::any_of(answers, is_from_static))
-    judge_in_sync(record, answers, silent, result);
+    judge_quorum(record, rules, answers, result);
+  // A cluster that is moving to elections must not begin with fewer copies of its commits than it had.
+  const auto elected =
+      std::ranges::count_if(answers, [](const Answer& a) { return a.promise.lease == LeaseKind::elected; });
+  if (const std::size_t needed = rules.copies_needed(answers.size());
+      result.enough && record.members.empty() &&
+      static_cast<std::size_t>(elected) < std::min(needed, answers.size())) {
+    result.enough = false;
+    result.waits_for =
+        fmt::format("commits need {} nodes, and only {} have moved to elections", needed, elected);
+  }
   // A quorum may lack asynchronous commits. A failure may lose them, but a handoff must not.
-  if (result.enough && rules.copies != 1 && rules.has_async && record.preferred != NodeId(0)) {
+  if (result.enough && rules.uses_quorum() && rules.has_async && record.preferred != NodeId(0)) {
     result.enough = false;
     judge_in_sync(record, answers, silent, result);
   }

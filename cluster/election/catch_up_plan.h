@@ -37,17 +37,6 @@ struct CatchUpPlan {
   std::set<NodeId> complete;  ///< this node, and the elected nodes that have the epoch's initial data
 };
 
-struct QuorumRules {
-  unsigned members = 0;  ///< configured N; 0 means the number in the cluster record
-  /// W: 1 if every database is `async`, else the minimum over the others. 0 means a majority of N.
-  unsigned copies = 1;
-  bool has_async = false;  ///< the commits of some databases need no quorum
-};
-/// W: how many of `members` hold a commit before it is acknowledged.
-unsigned copies_needed(unsigned members, const QuorumRules& rules);
-/// How many of `members` (N, or more that have joined) have to promise.
-unsigned answers_needed(unsigned members, const QuorumRules& rules);
-
 /// `answers` begins with this node's own. `silent` lists the members that did not respond. Nodes of other
 /// clusters count as silent, and so do nodes with a static lease once the record has members.
 CatchUpPlan plan_catch_up(const Record& record, const QuorumRules& rules, std::vector<Answer> answers,

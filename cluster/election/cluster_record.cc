@@ -53,7 +53,14 @@ std::string encode_record(const Record& record) {
   json::object object{
       {"version", kVersion}, {"cluster_id", record.cluster_id}, {"epoch", record.epoch.value()}};
   if (record.preferred != NodeId(0)) object["preferred"] = to_hex(record.preferred.value());
+  if (record.primary != NodeId(0)) object["primary"] = to_hex(record.primary.value());
+  object["sync"] = json::object{{"copies", record.rules.copies},
+                                {"majority", record.rules.majority},
+                                {"has_async", record.rules.has_async}};
   object["members"] = std::move(members);
+  json::array forgotten;
+  for (const NodeId id : record.forgotten) forgotten.emplace_back(to_hex(id.value()));
+  if (!forgotten.empty()) object["forgotten"] = std::move(forgotten);
   return json::serialize(object);
 }
 
@@ -70,6 +77,12 @@ Result<Record> parse_record(std::string_view input) {
     record.epoch = Epoch(object.at("epoch").to_number<std::uint64_t>());
     if (const json::value* preferred = object.if_contains("preferred"))
       record.preferred = node_id(*preferred);
+    if (const json::value* primary = object.if_contains("primary")) record.primary = node_id(*primary);
+    if (const json::value* sync = object.if_contains("sync"))
+      record.rules = {std::max(sync->at("copies").to_number<unsigned>(), 1U), sync->at("has_async").as_bool(),
+                      sync->at("majority").as_bool()};
+    if (const json::value* forgotten = object.if_contains("forgotten"))
+      for (const json::value& id : forgotten->as_array()) record.forgotten.push_back(node_id(id));
     for (const json::value& entry : object.at("members").as_array()) {
       const json::object& m = entry.as_object();
       const NodeId id = node_id(m.at("id"));

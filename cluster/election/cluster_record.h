@@ -7,6 +7,7 @@
 
 #include "base/errors.h"
 #include "cluster/election/node_role.h"
+#include "cluster/election/quorum_rules.h"
 
 namespace sluice::cluster {
 
@@ -15,6 +16,9 @@ struct Record {
   Epoch epoch;                  ///< the newest claimed epoch; older primaries no longer change the record
   NodeId preferred;             ///< the handoff target, which acquires the free lease first; 0 if none
   std::vector<Member> members;  ///< unique by id; only these count in elections
+  NodeId primary{};             ///< the last node that began an epoch; 0 after its planned stop
+  QuorumRules rules{};          ///< they hold for all commits so far
+  std::vector<NodeId> forgotten{};  ///< removed nodes that may still run, and must not join again
   /// True if `id` is a member and recorded at `url`.
   bool lists(NodeId id, std::string_view url) const;
   /// True if the cluster has members, and `id` is not one of them.

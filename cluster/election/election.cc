@@ -1,6 +1,7 @@
 #include "cluster/election/election.h"
 
 #include <array>
+#include <atomic>
 #include <variant>
 
 #include "base/check.h"
@@ -29,7 +30,7 @@ class Election::Machine {
   void resume(std::shared_ptr<Lease> lease, bool leads) {
     if (lease == nullptr && !leads) return;
     const Epoch epoch = lease != nullptr ? lease->epoch() : Epoch(0);
-    transition<Candidate>(epoch);
+    transition<Candidate>(epoch, std::string());
     if (lease != nullptr) ctx_.keeper.hold(std::move(lease));
     if (!leads) return;
     transition<Leader>(epoch, Leader::Origin::hot_restart);
@@ -57,7 +58,51 @@ class Election::Machine {
     return snapshot;
   }
 
-  /// Runs `job` on the election thread, as the four methods below require.
+  PeerState peer_state() const {
+    const ElectionStatus status = ctx_.status.snapshot(ctx_.keeper, ctx_.tasks.clock());
+    PeerState state{ctx_.node_id(), Eligibility::none, std::nullopt, ctx_.watch.lost()};
+    if (ctx_.role.disk_health().state == DiskHealth::State::healthy)
+      state.eligibility = status.candidate ? Eligibility::candidate : Eligibility::replica;
+    if (status.state != ElectionState::starting) state.held = held_;
+    return state;
+  }
+
+  Result<Duration> vouch(const PrimaryInfo& primary, Duration term) {
+    const bool had_vouch = ctx_.vouch.current().has_value();
+    Result<Duration> granted = ctx_.vouch.grant(primary, term, ctx_.role.newest_epoch());
+    if (!had_vouch && ctx_.vouch.current()) ctx_.jobs.notify();
+    return granted;
+  }
+
+  void observe(const PrimaryInfo& holder) {
+    if (ctx_.status.observe_later(holder)) ctx_.jobs.notify();
+  }
+
+  // Without a takeover, no other node leads before this node's lease has ended (I6).
+  bool is_confirmed_at(MonotonicTime time) {
+    return !ctx_.options.rules.is_synchronous() || ctx_.failsafe.is_confirmed_at(time);
+  }
+
+  // Waits on the caller's thread, so that the election thread can complete the change.
+  Result<void> forget(const std::string& node, MonotonicTime deadline) {
+    const std::unique_ptr<Wakeup> timer = ctx_.tasks.make_wakeup();
+    std::optional<NodeId> removing;
+    const auto advance = [&]() -> Result<bool> {
+      TRY(check_primary());
+      auto& leader = std::get<Leader>(state_);
+      if (removing) return leader.is_removed(*removing);
+      TRY_ASSIGN(removing, leader.begin_removal(node));
+      return false;
+    };
+    for (; ctx_.now() < deadline; timer->wait_until(ctx_.after(std::chrono::milliseconds(50)))) {
+      const Result<bool> is_done = call<bool>(advance, deadline);
+      if (is_done.has_error() && is_done.error().code != Errc::deadline) return is_done.error();
+      if (is_done.has_value() && *is_done) return {};
+    }
+    return make_error(Errc::deadline, "the removal has not completed yet; see `sluice status`");
+  }
+
+  /// Runs `job` on the election thread, as the three methods below require.
   template <class T>
   Result<T> call(FunctionRef<Result<T>()> job, MonotonicTime deadline) {
     Result<T> result = make_error(Errc::internal, "the job did not run");
@@ -85,11 +130,6 @@ class Election::Machine {
     TRY(check_primary());
     TRY_ASSIGN(const Member next, std::get<Leader>(state_).choose_successor(node));
     return resign(node.empty() ? std::nullopt : std::optional(next), ElectionState::waiting);
-  }
-
-  Result<void> forget(const std::string& node) {
-    TRY(check_primary());
-    return std::get<Leader>(state_).forget(node);
   }
 
   Result<void> force() {
@@ -123,6 +163,8 @@ class Election::Machine {
     const std::size_t from = state_.index();
     state_.template emplace<Next>(ctx_, args...);
     CHECK(from < 3 && kTransitions[from][state_.index()]);
+    held_ = is<Follower>() ? Epoch(0) : current_epoch();
+    ctx_.watch.watch(std::nullopt);
   }
 
   Epoch current_epoch() const {
@@ -168,12 +210,13 @@ class Election::Machine {
     CHECK(!ctx_.keeper.valid());  // I6: a follower holds no lease
     if (follower.epoch() != Epoch(0)) last_handoff_ = {};
     if (const auto next = follower.step()) return ctx_.jobs.wait_until(*next);
-    if (auto lease = follower.acquire_lease()) campaign(std::move(lease));
+    const std::string replaced_url = follower.replaced() ? follower.replaced()->url : std::string();
+    if (auto lease = follower.acquire_lease()) campaign(std::move(lease), replaced_url);
   }
 
-  void campaign(std::shared_ptr<Lease> lease) {
+  void campaign(std::shared_ptr<Lease> lease, const std::string& replaced_url) {
     const Epoch epoch = lease->epoch();
-    transition<Candidate>(epoch);
+    transition<Candidate>(epoch, replaced_url);
     ctx_.keeper.hold(std::move(lease));
     LOG_INFO("acquired the lease, epoch {}", epoch);
     if (const Result<void> won = std::get<Candidate>(state_).campaign(); won.has_error()) {
@@ -252,7 +295,7 @@ class Election::Machine {
         store_wakeup_->wait_until(ctx_.after(ctx_.options.retry));
         continue;
       }
-      ctx_.status.observe(*primary);
+      ctx_.status.observe(last.primary, *primary);
       if (!last.known || *primary != last.primary) ctx_.jobs.notify();
     }
   }
@@ -260,6 +303,7 @@ class Election::Machine {
   ElectionContext ctx_;
   std::variant<Follower, Candidate, Leader> state_;  ///< election thread only
   Result<void> last_handoff_;                        ///< likewise; an error lasts until the next epoch
+  std::atomic<Epoch> held_{};  ///< the epoch of a Candidate or Leader; it ends only after the writes
   const std::unique_ptr<Wakeup> store_wakeup_;
   std::unique_ptr<Tasks::Task> thread_;
   std::unique_ptr<Tasks::Task> store_thread_;
@@ -289,7 +333,19 @@ Result<void> Election::hand_over(const std::string& node, MonotonicTime deadline
   return machine_->call<void>([&] { return machine_->hand_over(node); }, deadline);
 }
 Result<void> Election::forget(const std::string& node, MonotonicTime deadline) {
-  return machine_->call<void>([&] { return machine_->forget(node); }, deadline);
+  return machine_->forget(node, deadline);
+}
+PeerState Election::peer_state() const {
+  return machine_->peer_state();
+}
+Result<Duration> Election::vouch(const PrimaryInfo& primary, Duration term) {
+  return machine_->vouch(primary, term);
+}
+void Election::observe(const PrimaryInfo& holder) {
+  machine_->observe(holder);
+}
+bool Election::is_confirmed_at(MonotonicTime time) {
+  return machine_->is_confirmed_at(time);
 }
 Result<void> Election::force(MonotonicTime deadline) {
   return machine_->call<void>([&] { return machine_->force(); }, deadline);

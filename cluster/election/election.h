@@ -32,6 +32,9 @@ struct ElectionOptions {
   Duration handoff_timeout = std::chrono::seconds(2);   ///< for writers to end; the successor's head start
   Duration cut_off_timeout = std::chrono::seconds(5);   ///< a primary without a quorum then steps down
   Duration retry = std::chrono::milliseconds(500);      ///< backoff; doubles up to 16 times this value
+  /// A member of a synchronous cluster has lost a primary that is silent for this long (decision 0026).
+  Duration loss_timeout = std::chrono::milliseconds(1250);
+  Duration vouch_term = std::chrono::seconds(5);        ///< half of the lease time
   std::function<void(const Lease* held)> note_lease{};  ///< see LeaseKeeperOptions::note
   /// If set, overrides `node_id`: a clone takes a new id while it follows a primary.
   std::function<NodeId()> current_node_id{};
@@ -90,13 +93,26 @@ class Election {
   /// Handles a candidate's request for a promise. A primary or candidate of an older epoch steps down. Fails
   /// like NodeRole::promise(), or with Errc::deadline.
   Result<Promise> promise(Epoch epoch, MonotonicTime deadline);
+  /// Does not block.
+  PeerState peer_state() const;
+  /// Handles the request of a primary that cannot renew its lease (decision 0026), and returns the granted
+  /// part of `term`. A term of zero only confirms the epoch. Errc::stale_epoch: this node has promised a
+  /// later one. Does not wait for the election thread.
+  Result<Duration> vouch(const PrimaryInfo& primary, Duration term);
+  /// Reports a holder of the lease that the caller has read from the store, so that this node follows it
+  /// before its next poll.
+  void observe(const PrimaryInfo& holder);
+  /// On a primary, true if no other node can have become the primary before `time`. Otherwise it asks the
+  /// members in the background, and the caller tries again.
+  bool is_confirmed_at(MonotonicTime time);
   /// Hands the lease to `node` (16 hex digit id, hostname or URL; empty for any in-sync member) and returns
   /// when it has every commit and may acquire the lease. `deadline` limits only the wait for the start.
   /// Errc::read_only: this node is not the primary. Errc::not_found: no member is in sync. Errc::busy: `node`
   /// is disconnected or behind. After any other error of the transfer, the node has stepped down.
   Result<void> hand_over(const std::string& node, MonotonicTime deadline);
-  /// On the primary, removes `node` from the cluster, so that elections no longer wait for it. Errc::busy: it
-  /// is connected, or too few other members have its commits. Also Errc::read_only and Errc::not_found.
+  /// On the primary, removes `node` from the members, whether or not it runs (decision 0027). Errc::busy: too
+  /// few other members are up to date. After Errc::deadline the removal may still complete. Also
+  /// Errc::read_only and Errc::not_found.
   Result<void> forget(const std::string& node, MonotonicTime deadline);
   /// Implements `sluice promote --force`: the node acquires the free lease even if too few members respond,
   /// which can lose commits. Returns before the promotion; see status(). Errc::busy: a primary exists.

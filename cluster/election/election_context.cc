@@ -1,39 +1,49 @@
 #include "cluster/election/election_context.h"
 
+#include "cluster/election/members.h"
+
 namespace sluice::cluster {
 
 bool ElectionContext::must_yield(MonotonicTime deadline) const {
   const DiskHealth disk = role.disk_health();
+  const QuorumRules& rules = options.rules;
   if (disk.state == DiskHealth::State::healthy) return false;
-  const bool uses_quorum = options.rules.copies != 1;
   // On a full disk, asynchronous commits can wait in the WAL for space in the log. A failover would lose
   // them.
-  if (disk.state == DiskHealth::State::full && (!uses_quorum || options.rules.has_async)) return false;
+  if (disk.state == DiskHealth::State::full && !rules.is_synchronous()) return false;
 
-  const std::vector<Member> members = status.snapshot(keeper, tasks.clock()).members;
-  std::vector<Eligibility> answers(members.size(), Eligibility::none);
-  std::vector<std::unique_ptr<Tasks::Task>> requests;
-  for (std::size_t i = 0; i < members.size(); ++i) {
-    if (members[i].id == node_id()) continue;
-    requests.push_back(
-        tasks.start("ask-eligibility", [&, i] { answers[i] = role.ask_eligibility(members[i], deadline); }));
-  }
-  requests.clear();  // joins the threads, which return by the deadline
-
-  unsigned eligible = 0;
-  bool is_one_in_sync = false;
-  for (std::size_t i = 0; i < members.size(); ++i) {
-    if (answers[i] == Eligibility::none) continue;
-    ++eligible;
-    is_one_in_sync |= members[i].in_sync;
-  }
-  const unsigned all = std::max(options.rules.members, static_cast<unsigned>(members.size()));
-  const bool can_elect = uses_quorum ? eligible >= std::max(answers_needed(all, options.rules),
-                                                            copies_needed(all, options.rules))
-                                     : is_one_in_sync;
-  if (!can_elect || std::ranges::count(answers, Eligibility::candidate) == 0) return false;
+  std::vector<Member> others = status.snapshot(keeper, tasks.clock()).members;
+  const std::size_t all = others.size();
+  std::erase_if(others, [this](const Member& member) { return member.id == node_id(); });
+  std::vector<PeerState> eligible = ask_states(others, deadline);
+  std::erase_if(eligible, [](const PeerState& state) { return state.eligibility == Eligibility::none; });
+  const auto is_in_sync = [&others](const PeerState& state) {
+    return std::ranges::find(others, state.id, &Member::id)->in_sync;
+  };
+  const bool can_elect =
+      rules.uses_quorum() ? eligible.size() >= std::max(rules.answers_needed(all), rules.copies_needed(all))
+                          : std::ranges::any_of(eligible, is_in_sync);
+  if (!can_elect || std::ranges::count(eligible, Eligibility::candidate, &PeerState::eligibility) == 0)
+    return false;
   LOG_ERROR("{}; giving up the lease, so that another member can lead", disk.problem);
   return true;
+}
+
+std::vector<PeerState> ElectionContext::ask_states(const std::vector<Member>& members,
+                                                   MonotonicTime deadline) const {
+  Mutex mutex;
+  std::vector<PeerState> states;
+  ask_all(tasks, members, [&](const Member& member) {
+    const Result<PeerState> state = role.ask_state(member, deadline);
+    MutexLock lock(mutex);
+    if (state.has_value() && state->id == member.id) states.push_back(*state);
+  });
+  return states;
+}
+
+void ElectionContext::set_voters(Epoch epoch, const MemberLists& lists) {
+  role.set_voters(lists);
+  failsafe.set_voters({epoch, node_id(), lists, options.rules.is_synchronous()});
 }
 
 }  // namespace sluice::cluster

@@ -5,6 +5,7 @@
 
 #include "cluster/election/job_queue.h"
 #include "cluster/election/membership_store.h"
+#include "cluster/election/primary_watch.h"
 #include "cluster/election/status_board.h"
 
 namespace sluice::cluster {
@@ -20,9 +21,12 @@ struct ElectionContext {
         rng(options.node_id.value()),
         jobs(threads),
         membership(store, threads.clock(), options.store_timeout, [this] { return node_id(); }),
+        vouch(threads.clock(), options.vouch_term),
+        watch(threads, node, vouch, options, [this] { jobs.notify(); }),
         keeper(threads, {options.stop_time, [this](MonotonicTime deadline) { role.stop_writes(deadline); },
                          [this] { jobs.notify(); }, options.note_lease,
-                         [this](MonotonicTime deadline) { return must_yield(deadline); }}) {
+                         [this](MonotonicTime deadline) { return must_yield(deadline); }}),
+        failsafe(threads, node, keeper, options) {
     status.update([this](ElectionStatus& s) { s.candidate = options.candidate; });
   }
 
@@ -51,6 +55,10 @@ struct ElectionContext {
   /// True if this node cannot write its disk, and the other members can go on without it. The renewer calls
   /// it, because the disk may be blocking the election thread.
   bool must_yield(MonotonicTime deadline) const;
+  /// Asks `members` at the same time, and returns the states of those that answer under their id.
+  std::vector<PeerState> ask_states(const std::vector<Member>& members, MonotonicTime deadline) const;
+  /// Tells the node and the failsafe whose acknowledgements count in `epoch`.
+  void set_voters(Epoch epoch, const MemberLists& lists);
 
   Tasks& tasks;
   Leaser& leaser;
@@ -67,7 +75,11 @@ struct ElectionContext {
   JobQueue jobs;
   StatusBoard status;
   MembershipStore membership;
-  LeaseKeeper keeper;  // last, because its threads use the other members
+  Vouch vouch;
+  // These come last, because their threads use the other members.
+  PrimaryWatch watch;
+  LeaseKeeper keeper;
+  Failsafe failsafe;
 };
 
 }  // namespace sluice::cluster

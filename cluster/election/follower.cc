@@ -6,36 +6,92 @@ constexpr Duration kFollowerInterval = std::chrono::seconds(5);  // between step
 constexpr std::uint64_t kEpochsLeftToStaticPrimaries = 100;
 
 std::optional<MonotonicTime> Follower::step() {
-  const auto [known, primary] = ctx_.status.observation();
-  if (!known) return ctx_.after(kFollowerInterval);
-  const PrimaryInfo& self = ctx_.options.self;
-  const bool own = primary && primary->url == self.url && primary->hostname == self.hostname;
+  auto [known, primary] = ctx_.status.observation();
+  const std::optional<Vouch::Current> vouched = ctx_.vouch.current();
+  const bool is_vouched_for = vouched && (!primary || primary->epoch <= vouched->primary.epoch);
+  if (is_vouched_for) primary = vouched->primary;
+  replaced_.reset();
+  if (!known && !primary) return ctx_.after(kFollowerInterval);
   if (!primary) return schedule_candidacy();
+  if (following_ == primary) {
+    const std::optional<MonotonicTime> next = keep_following();
+    return next && is_vouched_for ? std::min(*next, vouched->ends) : next;
+  }
   reset_timer();
-  if (own) {  // this node held the lease before a restart, or has just released it
+  const PrimaryInfo& self = ctx_.options.self;
+  if (primary->url == self.url && primary->hostname == self.hostname) {
+    // This node held the lease before a restart, or has just released it.
     if (ctx_.now() < ctx_.retry_at) return ctx_.after(kFollowerInterval);
     return blocked(ElectionState::waiting, "this node's previous lease must expire first");
   }
   // The backoff after failed campaigns can be longer than a new primary waits for its quorum.
   if (std::exchange(seen_, primary) != primary)
     ctx_.retry_at = std::min(ctx_.retry_at, ctx_.after(ctx_.options.cut_off_timeout));
-  if (following_ != primary && ctx_.now() >= ctx_.retry_at) follow(*primary);
-  if (following_ != primary) return std::max(ctx_.retry_at, ctx_.after(std::chrono::milliseconds(10)));
-  return ctx_.after(kFollowerInterval);
+  if (ctx_.now() >= ctx_.retry_at) follow(*primary, is_vouched_for);
+  return std::max(ctx_.retry_at, ctx_.after(std::chrono::milliseconds(10)));
 }
 
-void Follower::follow(const PrimaryInfo& primary) {
-  const Result<void> joined = ctx_.membership.join(ctx_.role);
+std::optional<MonotonicTime> Follower::keep_following() {
+  const bool is_lost = ctx_.watch.lost() == epoch();
+  if (is_lost && !lost_at_) refresh_at_ = {};
+  lost_at_ = is_lost ? std::optional(lost_at_.value_or(ctx_.now())) : std::nullopt;
+  refresh_record();
+  if (is_lost && have_members_lost_primary()) {
+    replaced_ = following_;
+    return schedule_candidacy();
+  }
+  reset_timer();
+  const bool is_forgotten = std::ranges::count(ctx_.membership.record().forgotten, ctx_.node_id()) != 0;
+  ctx_.publish(ElectionState::following, epoch(),
+               is_forgotten ? "`sluice forget` has removed this node from the members; stop it" : "");
+  if (!lost_at_) return std::max(refresh_at_, ctx_.after(ctx_.options.retry));
+  // The members lose a dead primary at about the same time. If they have not, this node's link is at fault.
+  return ctx_.after(
+      std::clamp<Duration>((ctx_.now() - *lost_at_) / 4, std::chrono::milliseconds(20), ctx_.options.retry));
+}
+
+// The saved members matter only if the store loses its data, so a failure to save them is no obstacle.
+void Follower::refresh_record() {
+  if (ctx_.now() < refresh_at_ || ctx_.status.is_store_failing()) return;
+  const bool is_read = ctx_.membership.read().has_value();
+  if (is_read) (void)ctx_.membership.save(ctx_.role);
+  const bool is_settled = is_read && ctx_.membership.record().find(ctx_.node_id()) != nullptr;
+  refresh_at_ = ctx_.after(is_settled ? kFollowerInterval : kFollowerInterval / 2);
+}
+
+// Decision 0026. The members that count here are also enough for the election.
+bool Follower::have_members_lost_primary() {
+  const Record& record = ctx_.membership.record();
+  if (!ctx_.options.candidate || !record.rules.is_synchronous() || record.epoch != epoch() ||
+      record.find(ctx_.node_id()) == nullptr || ctx_.status.is_store_failing())
+    return false;
+  std::vector<Member> others = record.members;
+  std::erase_if(others, [&](const Member& m) { return m.id == ctx_.node_id() || m.url == following_->url; });
+  const auto agreeing = std::ranges::count_if(
+      ctx_.ask_states(others, ctx_.after(ctx_.options.ask_timeout)), [this](const PeerState& state) {
+        return state.lost == epoch() && state.eligibility != Eligibility::none;
+      });
+  return 1 + static_cast<std::size_t>(agreeing) >= record.rules.answers_needed(record.members.size()) &&
+         ctx_.watch.lost() == epoch();
+}
+
+// A node vouches only for a primary of its own cluster, and the store is probably unavailable then.
+void Follower::follow(const PrimaryInfo& primary, bool is_vouched_for) {
+  const Result<void> joined = is_vouched_for ? Result<void>() : ctx_.membership.join(ctx_.role);
   if (joined.has_error()) {
     const bool foreign = joined.error().code == Errc::invalid_argument;
     return ctx_.back_off(joined.error(), foreign ? ElectionState::foreign : ElectionState::waiting, epoch());
   }
+  ctx_.watch.watch(std::nullopt);
   const Result<void> followed = ctx_.role.follow(primary);
   following_.reset();
   if (followed.has_error())
     return ctx_.back_off(with_context("following " + primary.hostname, followed.error()),
                          ElectionState::waiting, epoch());
   following_ = primary;
+  ctx_.watch.watch(primary);
+  lost_at_.reset();
+  refresh_at_ = ctx_.after(2 * ctx_.options.retry);  // the holder may still be a candidate
   ctx_.failures = 0;
   ctx_.publish(ElectionState::following, epoch());
 }
@@ -99,8 +155,18 @@ std::unique_ptr<Lease> Follower::acquire_lease() {
   // lower epoch when it joins later.
   if (const auto lineage = ctx_.role.lineage(); lineage->is_static())
     newest = std::max(newest, Epoch(lineage->number().value() + kEpochsLeftToStaticPrimaries));
-  auto lease = ctx_.leaser.acquire(ctx_.options.self, newest, ctx_.after(ctx_.options.store_timeout));
+  if (replaced_) LOG_WARN("the members have lost {}; taking over its lease", replaced_->hostname);
+  auto lease = ctx_.leaser.take_over(ctx_.options.self, newest, replaced_ ? replaced_->epoch : Epoch(0),
+                                     ctx_.after(ctx_.options.store_timeout));
   if (lease.has_value()) return std::move(*lease);
+  // The winner of a race needs this node for its quorum, so a backoff would delay its first commit.
+  if (lease.error().code == Errc::busy) {
+    const auto holder = ctx_.leaser.primary(ctx_.after(ctx_.options.store_timeout));
+    if (holder.has_value() && *holder && (*holder)->epoch > epoch()) {
+      ctx_.status.observe_later(**holder);
+      if (ctx_.status.observation().primary == *holder) return nullptr;
+    }
+  }
   ctx_.back_off(with_context("acquiring the lease", lease.error()), ElectionState::waiting, epoch());
   return nullptr;
 }

@@ -4,7 +4,8 @@
 
 namespace sluice::cluster {
 
-/// The state without a lease: follows the primary, or waits for its turn to acquire the free lease.
+/// The state without a lease: follows the primary, or waits for its turn to acquire a lease that is free or
+/// whose holder the members have lost.
 class Follower {
  public:
   explicit Follower(ElectionContext& context) : ctx_(context) {}
@@ -15,10 +16,15 @@ class Follower {
   std::optional<MonotonicTime> step();
   /// Backs off and returns nullptr on failure.
   std::unique_ptr<Lease> acquire_lease();
+  /// The primary whose lease acquire_lease() takes over, if any.
+  const std::optional<PrimaryInfo>& replaced() const { return replaced_; }
   void reset_timer() { acquire_at_.reset(); }
 
  private:
-  void follow(const PrimaryInfo& primary);
+  void follow(const PrimaryInfo& primary, bool is_vouched_for);
+  std::optional<MonotonicTime> keep_following();
+  void refresh_record();
+  bool have_members_lost_primary();
   std::optional<MonotonicTime> schedule_candidacy();
   Duration candidacy_delay(const Record& record);
   /// Publishes why the node cannot proceed and returns the time of the next step.
@@ -27,6 +33,9 @@ class Follower {
   ElectionContext& ctx_;
   std::optional<PrimaryInfo> seen_;  ///< the last other holder of the lease
   std::optional<PrimaryInfo> following_;
+  std::optional<PrimaryInfo> replaced_;
+  MonotonicTime refresh_at_{};               ///< when to read the cluster record again
+  std::optional<MonotonicTime> lost_at_;     ///< set while this node has lost the followed primary
   std::optional<MonotonicTime> acquire_at_;  ///< set when the lease becomes free
 };
 

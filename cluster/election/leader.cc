@@ -6,14 +6,36 @@
 namespace sluice::cluster {
 
 constexpr Duration kRecordInterval = std::chrono::seconds(1);
+constexpr Duration kChangeInterval = std::chrono::milliseconds(100);  // replaces it during a change
 // A member stays in sync in the record for this long, so that short interruptions cause no write.
 constexpr Duration kInSyncGrace = std::chrono::seconds(3);
-// Exceeds the lag of any in-sync member, which therefore has every commit that is older than this.
-constexpr std::chrono::seconds kLagBound{10};
+// A removed node may join again after it has been away for this long, because somebody has restarted it.
+constexpr Duration kForgottenTime = std::chrono::seconds(10);
+
+namespace {
+
+/// The entry of `list` that has the id and the URL of `member`, or nullptr.
+const Member* find_same(const std::vector<Member>& list, const Member& member) {
+  const auto found =
+      std::ranges::find_if(list, [&](const Member& m) { return m.id == member.id && m.url == member.url; });
+  return found == list.end() ? nullptr : &*found;
+}
+
+bool has_id(const std::vector<Member>& list, NodeId id) {
+  return std::ranges::count(list, id, &Member::id) != 0;
+}
+
+}  // namespace
 
 Leader::Leader(ElectionContext& context, Epoch lease_epoch, Origin origin)
     : ctx_(context), epoch_(lease_epoch), record_loaded_(origin == Origin::elected) {
   reset_timers();
+  if (origin == Origin::hot_restart) {
+    // The store may be unavailable, or may yet receive the previous process's write of a change.
+    const MemberLists lists = MembershipStore::saved(ctx_.role);
+    if (lists.size() > 1) next_members_ = lists.back();
+    ctx_.set_voters(epoch_, lists);
+  }
   // A node that leads by force, or as the only member, must wait until other nodes have joined it. Otherwise
   // the limit allows for the former primary, which connects only after its demotion.
   if (origin == Origin::elected && !ctx_.forced() && ctx_.membership.record().members.size() > 1)
@@ -22,11 +44,11 @@ Leader::Leader(ElectionContext& context, Epoch lease_epoch, Origin origin)
 
 void Leader::reset_timers() {
   record_due_ = ctx_.now();
-  in_sync_since_.clear();
   in_sync_until_.clear();
   last_connected_.clear();
   for (const Member& member : ctx_.membership.record().members)
     if (member.in_sync) in_sync_until_[member.id] = ctx_.after(kInSyncGrace);
+  for (const NodeId id : ctx_.membership.record().forgotten) last_connected_[id] = ctx_.now();
 }
 
 void Leader::report_lost_lease() {
@@ -43,19 +65,21 @@ Result<Leader::NextStep> Leader::step() {
   if (ctx_.now() >= record_due_) {
     if (quorum_lost())
       return make_error(Errc::unavailable, "stepped down: too few members are connected for a commit");
-    update_record();
-    record_due_ = ctx_.after(kRecordInterval);
+    if (!ctx_.status.is_store_failing()) update_record();
+    record_due_ = ctx_.after(next_members_.empty() ? kRecordInterval : kChangeInterval);
   }
   return superseded_ ? NextStep() : NextStep(record_due_);
 }
 
 Leader::NextStep Leader::load_record() {
+  if (ctx_.status.is_store_failing()) return ctx_.after(ctx_.options.retry);
   if (const Result<void> loaded = ctx_.membership.read(); loaded.has_error()) {
     LOG_WARN("could not read the cluster record, will retry: {}", loaded.error().message);
     return ctx_.after(ctx_.options.retry / 4);
   }
   record_loaded_ = true;
   if (ctx_.membership.record().epoch != epoch_) supersede();
+  if (next_members_.empty()) ctx_.set_voters(epoch_, {ctx_.membership.record().members});
   reset_timers();
   // Assume that every member had adopted the epoch and was connected to the previous process until now.
   quorum_expires_ = ctx_.after(ctx_.options.cut_off_timeout);
@@ -66,10 +90,15 @@ Leader::NextStep Leader::load_record() {
 
 // Members may need long to catch up and adopt the epoch. Until they have, their connections count.
 bool Leader::quorum_lost() {
-  const unsigned copies =
-      copies_needed(static_cast<unsigned>(ctx_.membership.record().members.size()), ctx_.options.rules);
-  if (copies <= 1) return false;
-  const bool has_quorum = ctx_.role.adopted_members().size() + 1 >= copies;
+  const Record& record = ctx_.membership.record();
+  const std::size_t copies = ctx_.options.rules.copies_needed(record.members.size());
+  if (copies <= 1) {
+    quorum_expires_.reset();
+    return false;
+  }
+  std::vector<Member> connected = ctx_.role.adopted_members();
+  std::erase_if(connected, [&](const Member& m) { return std::ranges::count(record.forgotten, m.id) != 0; });
+  const bool has_quorum = connected.size() + 1 >= copies;
   had_quorum_ |= has_quorum;
   if (has_quorum || (!had_quorum_ && quorum_expires_ && ctx_.role.connected_members() + 1 >= copies))
     quorum_expires_ = std::max(quorum_expires_.value_or(kLongAgo), ctx_.after(ctx_.options.cut_off_timeout));
@@ -78,12 +107,100 @@ bool Leader::quorum_lost() {
 }
 
 void Leader::update_record() {
+  const std::vector<Member> connected = ctx_.role.adopted_members();
+  if (next_members_.empty()) begin_wanted_change(connected);
   Record record = ctx_.membership.record();
-  record.preferred = NodeId(0);  // left by a failed handoff
-  update_members(record);
-  CHECK(record.members.size() >= ctx_.membership.record().members.size());  // I7: only forget() removes one
-  if (encode_record(record) == encode_record(ctx_.membership.record())) return;
-  if (write_record(record).has_value()) ctx_.publish(ElectionState::leading, epoch_);
+  record.preferred = NodeId(0);                      // left by a failed handoff
+  record.rules = record.rules | ctx_.options.rules;  // a hot restart may have changed the settings
+  const ChangeState change =
+      next_members_.empty() ? ChangeState::waiting : change_state(next_members_, connected);
+  if (change == ChangeState::ready) apply_change(record);
+  update_members(record, connected);
+  // A failed change ends with a write too, because that invalidates its earlier writes.
+  const bool ends_change = change != ChangeState::waiting;
+  if (!ends_change && encode_record(record) == encode_record(ctx_.membership.record())) return;
+  if (write_record(record).has_error()) return;
+  if (change == ChangeState::failed)
+    LOG_WARN("gave up a change of the members, because a node has fallen behind");
+  if (ends_change) next_members_.clear();
+  if (next_members_.empty()) {
+    (void)ctx_.membership.save(ctx_.role);      // after a failure, a hot restart only repeats the change
+    ctx_.set_voters(epoch_, {record.members});  // also for a member that has moved
+  }
+  ctx_.publish(ElectionState::leading, epoch_);
+}
+
+// Adds the nodes that may join now. Stricter `sync` settings need the same steps, because the earlier commits
+// have too few copies for them.
+void Leader::begin_wanted_change(const std::vector<Member>& connected) {
+  const Record& record = ctx_.membership.record();
+  std::vector<Member> members = record.members;
+  bool has_changed = record.rules != ctx_.options.rules;
+  for (const Member& seen : connected) {
+    if (!seen.in_sync || seen.id == NodeId(0) || has_id(members, seen.id) ||
+        std::ranges::count(record.forgotten, seen.id) != 0)
+      continue;
+    // A member at the same URL has a new disk, unless it is still connected.
+    const auto old = seen.url.empty() ? members.end() : std::ranges::find(members, seen.url, &Member::url);
+    if (old == members.end())
+      members.push_back(seen);
+    else if (old->id != ctx_.node_id() && !has_id(connected, old->id))
+      *old = seen;
+    else
+      continue;
+    has_changed = true;
+  }
+  if (!has_changed || change_state(members, connected) == ChangeState::failed) return;
+  if (const Result<void> begun = begin_change(std::move(members)); begun.has_error())
+    LOG_WARN("cannot change the members: {}", begun.error().message);
+}
+
+Result<void> Leader::begin_change(std::vector<Member> next) {
+  CHECK(next_members_.empty() && has_id(next, ctx_.node_id()));
+  // I6: a new member has not vouched, so it would not wait for an extension of the lease.
+  const std::optional<LeaseKeeper::Stored> lease = ctx_.keeper.stored();
+  if (!lease || lease->expires - ctx_.options.vouch_term < ctx_.now())
+    return make_error(Errc::deadline, "the renewal of the lease is late");
+  TRY(ctx_.membership.save(ctx_.role, next));
+  next_members_ = std::move(next);
+  ctx_.set_voters(epoch_, {ctx_.membership.record().members, next_members_});
+  return {};
+}
+
+// I7: W of the next members must hold the commits that needed only a quorum of the present ones.
+Leader::ChangeState Leader::change_state(const std::vector<Member>& next,
+                                         const std::vector<Member>& connected) const {
+  const std::vector<Member> holders = ctx_.role.members_with_earlier_commits();
+  std::size_t in_sync = 1;  // this node
+  std::size_t complete = 1;
+  for (const Member& member : next) {
+    if (member.id == ctx_.node_id()) continue;
+    const Member* const seen = find_same(connected, member);
+    if (seen != nullptr && seen->in_sync)
+      ++in_sync;
+    else if (ctx_.membership.record().find(member.id) == nullptr)
+      return ChangeState::failed;  // a new node
+    if (find_same(holders, member) != nullptr) ++complete;
+  }
+  const std::size_t size = next.size();
+  const std::size_t needed = std::min(ctx_.options.rules.copies_needed(size), size);
+  if (in_sync < needed) return ChangeState::failed;
+  return complete >= needed ? ChangeState::ready : ChangeState::waiting;
+}
+
+void Leader::apply_change(Record& record) {
+  record.rules = ctx_.options.rules;
+  std::erase_if(record.members, [&](const Member& member) {
+    if (has_id(next_members_, member.id)) return false;
+    LOG_INFO("removing the member {} ({})", member.hostname, member.url);
+    record.forgotten.push_back(member.id);
+    return true;
+  });
+  for (const Member& member : next_members_) {
+    if (record.find(member.id) != nullptr) continue;
+    LOG_INFO("adding the member {} ({})", member.hostname, member.url);
+    record.members.push_back(member);
+  }
 }
 
 Result<void> Leader::write_record(const Record& record) {
@@ -104,40 +221,28 @@ bool Leader::may_move(const Member& seen, const std::vector<Member>& connected) 
          ctx_.now() - last->second >= kInSyncGrace + kRecordInterval;
 }
 
-void Leader::update_members(Record& record) {
+void Leader::update_members(Record& record, const std::vector<Member>& connected) {
   const NodeId self = ctx_.node_id();
-  std::map<NodeId, MonotonicTime> since;
-  const std::vector<Member> connected = ctx_.role.adopted_members();
   for (const Member& seen : connected) {
     if (seen.id == self || seen.id == NodeId(0)) continue;
     if (record.find(seen.id) != nullptr && !record.lists(seen.id, seen.url) && !may_move(seen, connected))
       continue;
     last_connected_[seen.id] = ctx_.now();
-    if (seen.in_sync) {
-      const auto known = in_sync_since_.find(seen.id);
-      since[seen.id] = known != in_sync_since_.end() ? known->second : ctx_.now();
-      in_sync_until_[seen.id] = ctx_.after(kInSyncGrace);
-    }
+    if (seen.in_sync) in_sync_until_[seen.id] = ctx_.after(kInSyncGrace);
     if (Member* member = record.find(seen.id)) {
       member->hostname = seen.hostname;
       member->url = seen.url;
-      continue;
-    }
-    const auto old = std::find_if(record.members.begin(), record.members.end(),
-                                  [&](const Member& m) { return !seen.url.empty() && m.url == seen.url; });
-    if (old == record.members.end()) {
-      if (seen.in_sync) record.members.push_back(seen);
-    } else if (seen.in_sync && ctx_.now() - since[seen.id] >= kLagBound) {
-      *old = seen;  // the node's new disk now has every commit that its old disk had
     }
   }
-  in_sync_since_ = std::move(since);
+  std::erase_if(record.forgotten, [&](NodeId id) {
+    const auto last = last_connected_.find(id);
+    return last == last_connected_.end() || ctx_.now() - last->second >= kForgottenTime;
+  });
   for (Member& member : record.members) {
     const auto until = in_sync_until_.find(member.id);
     member.in_sync = member.id == self || (until != in_sync_until_.end() && ctx_.now() < until->second);
-    const auto is_this_member = [&](const Member& m) { return m.id == member.id && m.url == member.url; };
-    const auto seen = std::find_if(connected.begin(), connected.end(), is_this_member);
-    if (member.id != self && seen == connected.end()) continue;
+    const Member* const seen = find_same(connected, member);
+    if (member.id != self && seen == nullptr) continue;
     // A member on an old copy of its disk reports a lower counter until it has caught up.
     member.counter = std::max(member.adopted == epoch_ ? member.counter : 0,
                               member.id == self ? ctx_.role.advance_counter() : seen->counter);
@@ -185,6 +290,8 @@ Result<void> Leader::record_backlogs(const std::vector<Backlog>& backlogs, NodeI
   Record record = ctx_.membership.record();
   if (record.epoch != epoch_) return make_error(Errc::stale_epoch, "a later epoch has begun");
   record.preferred = preferred;
+  if (ctx_.jobs.stopping())
+    record.primary = NodeId(0);  // its successor cannot ask it whether writes have stopped
   for (Member& member : record.members) {
     const auto is_complete = [&](const Backlog& b) { return b.id == member.id && b.is_empty(); };
     member.in_sync = member.id == ctx_.node_id() || std::ranges::any_of(backlogs, is_complete);
@@ -261,36 +368,36 @@ Result<void> Leader::send_last_commits(const std::optional<Member>& successor) {
   return {};
 }
 
-// No acknowledged commit may depend on the removed member. Once it has been disconnected for kLagBound, every
-// in-sync member has all commits that it acknowledged, so any W in-sync members replace the original quorum.
-Result<void> Leader::forget(const std::string& node) {
-  update_record();
-  if (superseded_) return make_error(Errc::read_only, "a later epoch has begun; retry on the new primary");
-  Record record = ctx_.membership.record();
-  const auto member = std::find_if(record.members.begin(), record.members.end(),
-                                   [&](const Member& m) { return has_name(m, node); });
-  if (member == record.members.end())
+Result<NodeId> Leader::begin_removal(const std::string& node) {
+  if (!record_loaded_ || ctx_.status.is_store_failing())
+    return make_error(Errc::unavailable, "the lease store is not available; try again when it is");
+  if (!next_members_.empty())
+    return make_error(Errc::deadline, "another change of the members is in progress");
+  std::vector<Member> next = ctx_.membership.record().members;
+  const auto is_named = [&node](const Member& member) { return has_name(member, node); };
+  const auto member = std::ranges::find_if(next, is_named);
+  if (member == next.end())
     return make_error(Errc::not_found, "the cluster has no member " + node + "; see `sluice status --json`");
+  if (std::ranges::count_if(next, is_named) > 1)
+    return make_error(Errc::invalid_argument,
+                      "several members have the name " + node + "; give the id or the URL");
   if (member->id == ctx_.node_id())
     return make_error(Errc::invalid_argument, node + " is the primary: promote another node first");
-  const auto connected = last_connected_.find(member->id);
-  if (connected != last_connected_.end() && ctx_.now() - connected->second < kLagBound)
-    return make_error(
-        Errc::busy, fmt::format("{} is connected, or was a moment ago: shut it down and try again after {} s",
-                                node, kLagBound.count()));
-  const Member removed = *member;
-  record.members.erase(member);
-  const auto up_to_date =
-      std::count_if(record.members.begin(), record.members.end(), [](const Member& m) { return m.in_sync; });
-  const unsigned needed = copies_needed(static_cast<unsigned>(record.members.size()), ctx_.options.rules);
-  if (up_to_date < needed)
-    return make_error(Errc::busy, fmt::format("{} members besides {} are up to date, but commits need {}",
-                                              up_to_date, node, needed));
-  TRY(write_record(record));
-  in_sync_until_.erase(removed.id);
-  LOG_INFO("removed member {} ({}) from the cluster", removed.hostname, removed.url);
-  ctx_.publish(ElectionState::leading, epoch_);
-  return {};
+  const NodeId removed = member->id;
+  next.erase(member);
+  if (ctx_.options.rules.copies > next.size())
+    return make_error(Errc::busy,
+                      fmt::format("commits need {} members, and only {} would remain; lower `sync` first",
+                                  ctx_.options.rules.copies, next.size()));
+  TRY(begin_change(std::move(next)));
+  record_due_ = ctx_.now();
+  return removed;
+}
+
+Result<bool> Leader::is_removed(NodeId node) const {
+  if (!next_members_.empty() && !has_id(next_members_, node)) return false;
+  if (ctx_.membership.record().find(node) == nullptr) return true;
+  return make_error(Errc::busy, "too few of the remaining members are up to date; see `sluice status`");
 }
 
 }  // namespace sluice::cluster

@@ -4,7 +4,8 @@
 
 namespace sluice::cluster {
 
-/// The state of the primary: keeps the member list in the cluster record up to date.
+/// The state of the primary: adds and removes members, and keeps their entries in the cluster record up to
+/// date.
 class Leader {
  public:
   enum class Origin { elected, hot_restart };
@@ -26,8 +27,11 @@ class Leader {
   /// member will do. The caller then steps down, also after an error, which names the data that no other
   /// member has. In that case the record keeps the other members from leading without this node.
   Result<void> send_last_commits(const std::optional<Member>& successor);
-  /// See Election::forget().
-  Result<void> forget(const std::string& node);
+  /// Begins the removal of a member for Election::forget(), and returns its id. Errc::deadline: another
+  /// change is in progress; try again.
+  Result<NodeId> begin_removal(const std::string& node);
+  /// True once `node` is removed. Errc::busy: the primary has given up the change.
+  Result<bool> is_removed(NodeId node) const;
 
  private:
   void reset_timers();
@@ -35,7 +39,12 @@ class Leader {
   bool quorum_lost();
   void update_record();
   Result<void> write_record(const Record& record);
-  void update_members(Record& record);
+  void begin_wanted_change(const std::vector<Member>& connected);
+  Result<void> begin_change(std::vector<Member> next);
+  enum class ChangeState { waiting, ready, failed };
+  ChangeState change_state(const std::vector<Member>& next, const std::vector<Member>& connected) const;
+  void apply_change(Record& record);
+  void update_members(Record& record, const std::vector<Member>& connected);
   bool may_move(const Member& seen, const std::vector<Member>& connected) const;
   Result<Member> find_successor(const std::string& node) const;
   std::vector<Backlog> member_backlogs() const;
@@ -49,7 +58,7 @@ class Leader {
   MonotonicTime record_due_{};
   std::optional<MonotonicTime> quorum_expires_;  ///< unset while this node may lead without a quorum
   bool had_quorum_ = false;                      ///< a quorum has adopted the epoch
-  std::map<NodeId, MonotonicTime> in_sync_since_;
+  std::vector<Member> next_members_;             ///< not empty during a change (decision 0027)
   std::map<NodeId, MonotonicTime> in_sync_until_;
   std::map<NodeId, MonotonicTime> last_connected_;
 };

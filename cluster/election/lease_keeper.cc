@@ -1,6 +1,7 @@
 #include "cluster/election/lease_keeper.h"
 
 #include <algorithm>
+#include <atomic>
 
 #include "base/check.h"
 #include "base/log.h"
@@ -12,6 +13,26 @@ constexpr Duration kIdle = std::chrono::minutes(1);
 constexpr Duration kStopInterval = std::chrono::milliseconds(20);  // between calls of stop_writes()
 
 }  // namespace
+
+/// A store's lease that lasts for at least as long as the members have vouched for it (decision 0026).
+class LeaseKeeper::ExtendedLease final : public Lease {
+ public:
+  explicit ExtendedLease(std::shared_ptr<Lease> stored) : stored_(std::move(stored)) {}
+
+  Epoch epoch() const override { return stored_->epoch(); }
+  MonotonicTime expires() const override { return std::max(stored_->expires(), extended_.load()); }
+  Duration renew_interval() const override { return stored_->renew_interval(); }
+  Result<void> renew(MonotonicTime deadline) override { return stored_->renew(deadline); }
+  Result<void> release(MonotonicTime deadline) override { return stored_->release(deadline); }
+  std::string identity() const override { return stored_->identity(); }
+
+  const Lease& stored() const { return *stored_; }
+  void extend(MonotonicTime time) { extended_ = std::max(extended_.load(), time); }
+
+ private:
+  const std::shared_ptr<Lease> stored_;
+  std::atomic<MonotonicTime> extended_{kLongAgo};  ///< changes under the keeper's mutex
+};
 
 LeaseKeeper::LeaseKeeper(Tasks& tasks, LeaseKeeperOptions options)
     : tasks_(tasks),
@@ -37,7 +58,7 @@ void LeaseKeeper::hold(std::shared_ptr<Lease> lease) {
   {
     MutexLock lock(mutex_);
     CHECK(lease != nullptr && lease_ == nullptr);  // I6: the previous epoch has ended
-    lease_ = std::move(lease);
+    lease_ = std::make_shared<ExtendedLease>(std::move(lease));
     ended_ = false;
     renew_until_ = MonotonicTime::max();
     note(lease_.get());
@@ -48,7 +69,32 @@ void LeaseKeeper::hold(std::shared_ptr<Lease> lease) {
 
 bool LeaseKeeper::valid() const {
   MutexLock lock(mutex_);
+  return is_valid();
+}
+
+bool LeaseKeeper::is_valid() const {
   return lease_ != nullptr && !ended_ && tasks_.clock().now() < lease_->expires() - options_.stop_time;
+}
+
+std::optional<LeaseKeeper::Stored> LeaseKeeper::stored() const {
+  MutexLock lock(mutex_);
+  if (!is_valid() || tasks_.clock().now() >= renew_until_) return std::nullopt;
+  return Stored{lease_->epoch(), lease_->stored().expires()};
+}
+
+void LeaseKeeper::extend(Epoch epoch, MonotonicTime time) {
+  MutexLock lock(mutex_);
+  if (!is_valid() || lease_->epoch() != epoch) return;
+  lease_->extend(time);
+  note(lease_.get());
+}
+
+void LeaseKeeper::give_up(Epoch epoch) {
+  {
+    MutexLock lock(mutex_);
+    if (lease_ != nullptr && lease_->epoch() == epoch) end();
+  }
+  watch_wakeup_->notify();
 }
 
 MonotonicTime LeaseKeeper::ends() const {
@@ -72,17 +118,10 @@ void LeaseKeeper::end() {
   note(nullptr);
 }
 
-void LeaseKeeper::lose(const std::shared_ptr<Lease>& lease) {
-  {
-    MutexLock lock(mutex_);
-    if (lease_ == lease) end();
-  }
-  watch_wakeup_->notify();
-}
-
 void LeaseKeeper::renew_until_stopped() {
   std::shared_ptr<Lease> renewed;
   MonotonicTime next{};
+  bool is_failing = false;
   for (;;) {
     std::shared_ptr<Lease> lease;
     {
@@ -106,22 +145,24 @@ void LeaseKeeper::renew_until_stopped() {
     }
     const Result<void> done = lease->renew(std::min(lease->expires(), now + interval));
     renewals_.observe(tasks_.clock().now() - now);
+    const bool was_failing = std::exchange(is_failing, done.has_error());
     if (done.has_value()) {
+      if (was_failing) LOG_INFO("renewed the lease");
       next = now + interval;
       {
         MutexLock lock(mutex_);
         if (lease_ == lease && !ended_) note(lease.get());
       }
-      if (options_.must_yield && options_.must_yield(next)) lose(lease);
+      if (options_.must_yield && options_.must_yield(next)) give_up(lease->epoch());
       continue;
     }
     if (done.error().code == Errc::cancelled) {  // permanent, so the lease will expire
       next = now + kIdle;
     } else if (done.error().code == Errc::stale_epoch) {
       LOG_WARN("the lease is lost: {}", done.error().message);
-      lose(lease);
+      give_up(lease->epoch());
     } else {
-      LOG_WARN("could not renew the lease, will retry: {}", done.error().message);
+      if (!was_failing) LOG_WARN("could not renew the lease, will retry: {}", done.error().message);
       next = tasks_.clock().now() + interval / 8;
     }
   }

@@ -36,6 +36,17 @@ class LeaseKeeper {
   bool valid() const EXCLUDES(mutex_);
   /// The expiry time without further renewals; in the past if no lease is held.
   MonotonicTime ends() const EXCLUDES(mutex_);
+  struct Stored {
+    Epoch epoch;
+    MonotonicTime expires;  ///< without extensions
+  };
+  /// The lease as the store knows it; nullopt unless it is valid and being renewed.
+  std::optional<Stored> stored() const EXCLUDES(mutex_);
+  /// Keeps the lease of `epoch` valid until `time` without a renewal. Has no effect on a lease that has
+  /// ended.
+  void extend(Epoch epoch, MonotonicTime time) EXCLUDES(mutex_);
+  /// Ends the lease of `epoch` as if the store had reported its loss.
+  void give_up(Epoch epoch) EXCLUDES(mutex_);
   /// Lets the current lease expire if it is still held at `time`.
   void stop_renewing_at(MonotonicTime time) EXCLUDES(mutex_);
   /// Stops renewing and watching, and returns the lease or nullptr. The caller must have stopped writes.
@@ -44,9 +55,11 @@ class LeaseKeeper {
   LatencyCounts renewals() const { return renewals_.counts(); }
 
  private:
+  class ExtendedLease;
+
+  bool is_valid() const REQUIRES(mutex_);
   void renew_until_stopped() EXCLUDES(mutex_);
   void watch_until_stopped() EXCLUDES(mutex_);
-  void lose(const std::shared_ptr<Lease>& lease) EXCLUDES(mutex_);
   void end() REQUIRES(mutex_);
   void note(const Lease* held) REQUIRES(mutex_) {
     if (options_.note) options_.note(held);
@@ -58,7 +71,7 @@ class LeaseKeeper {
   const std::unique_ptr<Wakeup> watch_wakeup_;
   LatencyHistogram renewals_;
   mutable Mutex mutex_;
-  std::shared_ptr<Lease> lease_ GUARDED_BY(mutex_);
+  std::shared_ptr<ExtendedLease> lease_ GUARDED_BY(mutex_);
   MonotonicTime renew_until_ GUARDED_BY(mutex_){};
   bool ended_ GUARDED_BY(mutex_) = false;
   bool stopping_ GUARDED_BY(mutex_) = false;

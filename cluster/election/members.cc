@@ -47,4 +47,11 @@ std::vector<std::string> resolve_members(const std::vector<std::string>& urls) {
   return members;
 }
 
+void ask_all(Tasks& tasks, const std::vector<Member>& members, FunctionRef<void(const Member&)> ask) {
+  std::vector<std::unique_ptr<Tasks::Task>> requests;  // the destructors join the threads
+  requests.reserve(members.size());
+  for (const Member& member : members)
+    requests.push_back(tasks.start("ask-member", [&ask, &member] { ask(member); }));
+}
+
 }  // namespace sluice::cluster

@@ -1,5 +1,7 @@
 #include "cluster/election/membership_store.h"
 
+#include <sstream>
+
 #include "base/check.h"
 
 namespace sluice::cluster {
@@ -42,13 +44,21 @@ Result<void> MembershipStore::claim(Epoch epoch, NodeRole& role, FunctionRef<Res
   }
 }
 
-Result<void> MembershipStore::begin_epoch(const std::string& cluster_id, const std::vector<Answer>& answers,
-                                          const std::set<NodeId>& complete) {
+Result<void> MembershipStore::begin_epoch(const std::vector<Answer>& answers, const CatchUpPlan& plan,
+                                          const QuorumRules& rules) {
+  const std::string cluster_id = cluster_id_of(plan.lineage);
+  const std::set<NodeId>& complete = plan.complete;
   CHECK(record_.members.empty() || record_.cluster_id == cluster_id);
   Record updated = record_;
   updated.cluster_id = cluster_id;
   updated.preferred = NodeId(0);
+  updated.primary = self_();
   const bool first = updated.members.empty();
+  updated.rules = first ? rules : updated.rules | rules;
+  std::erase_if(updated.members, [&](const Member& member) {
+    const auto is_its_answer = [&member](const Answer& answer) { return answer.promise.id == member.id; };
+    return !plan.enough && std::ranges::none_of(answers, is_its_answer);
+  });
   for (const Answer& answer : answers) {
     const NodeId id = answer.promise.id;
     if (updated.find(id) == nullptr && (id == self_() || (first && complete.contains(id))))
@@ -63,13 +73,43 @@ Result<void> MembershipStore::begin_epoch(const std::string& cluster_id, const s
   return write(updated);
 }
 
-Result<void> MembershipStore::begin_alone(const std::string& cluster_id, Member self) {
+Result<void> MembershipStore::begin_alone(const std::string& cluster_id, Member self,
+                                          const QuorumRules& rules) {
   Record updated = record_;
+  updated.primary = self.id;
+  updated.rules = rules;
   updated.cluster_id = cluster_id;
   updated.preferred = NodeId(0);
   self.in_sync = true;
   updated.members = {std::move(self)};
   return write(updated);
+}
+
+// Each list is a line with a cluster record that has only the members' names, so that it rarely changes.
+Result<void> MembershipStore::save(NodeRole& role, const std::vector<Member>& next) {
+  std::string text;
+  for (const std::vector<Member>* list : {&std::as_const(record_.members), &next}) {
+    Record names{record_.cluster_id, Epoch(0), NodeId(0), {}};
+    for (const Member& member : *list) names.members.push_back({member.id, member.hostname, member.url});
+    if (!list->empty()) text += encode_record(names) + '\n';
+  }
+  if (saved_.empty()) saved_ = role.load_members();
+  if (text.empty() || text == saved_) return {};
+  saved_.clear();  // a failed write may have replaced the file
+  TRY(role.save_members(text));
+  saved_ = std::move(text);
+  return {};
+}
+
+MemberLists MembershipStore::saved(const NodeRole& role) {
+  MemberLists lists;
+  std::istringstream text(role.load_members());
+  for (std::string line; std::getline(text, line);) {
+    Result<Record> names = parse_record(line);
+    if (names.has_error() || names->cluster_id != cluster_id_of(*role.lineage())) return {};
+    lists.push_back(std::move(names->members));
+  }
+  return lists;
 }
 
 Result<void> MembershipStore::check_cluster_id(NodeRole& role) const {

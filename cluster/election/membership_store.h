@@ -25,13 +25,19 @@ class MembershipStore {
   /// Writes `epoch` into the record, so that older primaries can no longer change it. Calls `may_continue`
   /// before each attempt. Errc::stale_epoch, or as join().
   Result<void> claim(Epoch epoch, NodeRole& role, FunctionRef<Result<void>()> may_continue);
-  /// Names the cluster and marks exactly the `complete` members as in sync. Must precede the first commit of
-  /// the epoch.
-  Result<void> begin_epoch(const std::string& cluster_id, const std::vector<Answer>& answers,
-                           const std::set<NodeId>& complete);
+  /// Names the cluster and its primary, and marks exactly the complete members as in sync. If the plan has
+  /// too few answers, removes the members that did not answer. Must precede the first commit of the epoch.
+  Result<void> begin_epoch(const std::vector<Answer>& answers, const CatchUpPlan& plan,
+                           const QuorumRules& rules);
   /// Replaces begin_epoch() after a restore from the backup. The other nodes join again once they have the
   /// data.
-  Result<void> begin_alone(const std::string& cluster_id, Member self);
+  Result<void> begin_alone(const std::string& cluster_id, Member self, const QuorumRules& rules);
+
+  /// Saves the record's members on this node's disk, unless they are there already. `next` is the list of a
+  /// change in progress, or empty.
+  Result<void> save(NodeRole& role, const std::vector<Member>& next = {});
+  /// The lists of the last save() for the node's present cluster, also by an earlier process.
+  static MemberLists saved(const NodeRole& role);
 
  private:
   Result<void> check_cluster_id(NodeRole& role) const;
@@ -42,6 +48,7 @@ class MembershipStore {
   const std::function<NodeId()> self_;
   Record record_;
   std::string version_;
+  std::string saved_;  ///< the text of the last save()
 };
 
 }  // namespace sluice::cluster

@@ -25,6 +25,10 @@ struct Member {
   std::uint64_t counter = 0;  ///< a value that it has stored for that epoch; see storage::EpochNumbers
 };
 
+/// The lists of members of which a commit needs a quorum each: the record's, and during a change also the
+/// next one (decision 0027).
+using MemberLists = std::vector<std::vector<Member>>;
+
 /// The state of one database on one node.
 struct Holding {
   Pos pos;
@@ -63,9 +67,16 @@ enum class Eligibility {
   candidate,
 };
 
-/// Only the election thread calls these methods, with exceptions: stop_writes(), lineage(), disk_health() and
-/// ask_eligibility() may come from another thread at any time, and ask_promise() runs in parallel for several
-/// members.
+/// A node's part in the election, as it reports it to the other members.
+struct PeerState {
+  NodeId id;
+  Eligibility eligibility = Eligibility::none;
+  std::optional<Epoch> held{};  ///< the epoch of its lease, or 0; nullopt while it starts
+  Epoch lost{};                 ///< the epoch of the primary that it has lost, or 0 (decision 0026)
+};
+
+/// Only the election thread calls these methods, with exceptions that may come from any thread at any time:
+/// stop_writes(), newest_epoch(), lineage(), disk_health(), reads_from_primary() and the ask_ methods.
 class NodeRole {
  public:
   virtual ~NodeRole() = default;
@@ -83,10 +94,18 @@ class NodeRole {
   virtual Result<Promise> ask_promise(const Member& member, Epoch epoch, MonotonicTime deadline) = 0;
   /// Does no I/O.
   virtual DiskHealth disk_health() const { return {}; }
-  /// Asks `member` over the network. Does not use this node's disk.
-  virtual Eligibility ask_eligibility(const Member& /*member*/, MonotonicTime /*deadline*/) {
-    return Eligibility::none;
-  }
+  /// Calls Election::peer_state() on `member` over the network. Does not use this node's disk.
+  virtual Result<PeerState> ask_state(const Member& member, MonotonicTime deadline) = 0;
+  /// Likewise for Election::vouch(). Fails if another node answers at the member's URL.
+  virtual Result<Duration> ask_vouch(const Member& member, const PrimaryInfo& self, Duration term,
+                                     MonotonicTime deadline) = 0;
+  /// A number that changes whenever bytes arrive from the followed primary; nullopt while the node is not
+  /// connected to a primary. Does not block.
+  virtual std::optional<std::uint64_t> reads_from_primary() const = 0;
+  /// Durably replaces the text that load_members() returns.
+  virtual Result<void> save_members(const std::string& text) = 0;
+  /// Empty if the node has saved none.
+  virtual std::string load_members() const = 0;
   /// Pulls `databases` from `member` up to at least the given positions. TXID 0 means that the member lacks
   /// the database, and the local copy is quarantined. The node must not be following a primary.
   /// Also takes the member's manifest if it is newer. Continues while the transfer makes progress. Calls
@@ -117,6 +136,11 @@ class NodeRole {
   /// process.
   virtual void stop_writes(MonotonicTime deadline) = 0;
 
+  /// Makes every later commit wait for a quorum of each list.
+  virtual void set_voters(const MemberLists& lists) = 0;
+  /// On a primary, returns those of adopted_members() that durably hold everything that this node had logged
+  /// at the last set_voters().
+  virtual std::vector<Member> members_with_earlier_commits() const = 0;
   /// On a primary, returns the connected members that have adopted its epoch. A member is in sync if it lags
   /// by at most a few seconds.
   virtual std::vector<Member> adopted_members() const = 0;

@@ -21,12 +21,27 @@ class StatusBoard {
     MutexLock lock(mutex_);
     return {primary_known_, status_.primary};
   }
-  void observe(const std::optional<PrimaryInfo>& primary) EXCLUDES(mutex_) {
+  /// Records the store's answer to a request that began when the board had `before`. An answer that
+  /// observe_later() has overtaken is dropped.
+  void observe(const std::optional<PrimaryInfo>& before, const std::optional<PrimaryInfo>& primary)
+      EXCLUDES(mutex_) {
     MutexLock lock(mutex_);
     primary_known_ = true;
-    status_.primary = primary;
+    if (status_.primary == before) status_.primary = primary;
     if (!status_.store_error.empty()) LOG_INFO("the lease store answers again");
     status_.store_error.clear();
+  }
+  /// Records `holder` if the board has not had its epoch yet, and returns true then.
+  bool observe_later(const PrimaryInfo& holder) EXCLUDES(mutex_) {
+    MutexLock lock(mutex_);
+    if (holder.epoch <= (status_.primary ? status_.primary->epoch : status_.epoch)) return false;
+    primary_known_ = true;
+    status_.primary = holder;
+    return true;
+  }
+  bool is_store_failing() const EXCLUDES(mutex_) {
+    MutexLock lock(mutex_);
+    return !status_.store_error.empty();
   }
   void update(FunctionRef<void(ElectionStatus&)> change) EXCLUDES(mutex_) {
     MutexLock lock(mutex_);

@@ -253,13 +253,25 @@ class DocumentLeaser final : public Leaser {
 
   std::string type() const override { return access_->store().type(); }
 
-  Result<std::unique_ptr<Lease>> acquire(const PrimaryInfo& self, Epoch above,
-                                         MonotonicTime deadline) override {
-    TRY(check_store(deadline));
+  Result<void> check(MonotonicTime deadline) override EXCLUDES(mutex_) {
+    TRY(access_->check_cancelled());
+    {
+      const MutexLock lock(mutex_);
+      if (checked_) return {};
+    }
+    TRY(access_->store().check(deadline));
+    const MutexLock lock(mutex_);
+    checked_ = true;
+    return {};
+  }
+
+  Result<std::unique_ptr<Lease>> take_over(const PrimaryInfo& self, Epoch above, Epoch replaced,
+                                           MonotonicTime deadline) override {
+    TRY(check(deadline));
     TRY_ASSIGN(Document there, access_->store().read(DocumentName::lease, access_->attempt(deadline)));
     for (;;) {
       TRY_ASSIGN(const Sighting seen, observe(there));
-      if (!seen.free) {
+      if (!seen.free && (replaced == Epoch(0) || seen.lease.epoch != replaced)) {
         return make_error(Errc::busy, name_of(seen.lease) + " has the lease in epoch " +
                                           std::to_string(seen.lease.epoch.value()));
       }
@@ -344,7 +356,7 @@ class DocumentLeaser final : public Leaser {
       return make_error(Errc::too_large, "the cluster record would have " +
                                              std::to_string(record.text.size()) + " bytes; " +
                                              std::to_string(kLongestRecord) + " is the limit");
-    TRY(check_store(deadline));
+    TRY(check(deadline));
     const Document next{std::string(kRecordMark) + random_nonce() + "\n" + record.text, record.version};
     TRY_ASSIGN(Access::Outcome outcome, access_->swap(DocumentName::record, next, nullptr, deadline));
     if (!outcome.written) return make_error(Errc::busy, "another node has changed the cluster record");
@@ -397,18 +409,6 @@ class DocumentLeaser final : public Leaser {
     static_cast<void>(access_->store().watch(see, until));
     if (present.has_value() && *present == known) access_->pause(access_->options().poll_interval, until);
     return present;
-  }
-
-  Result<void> check_store(MonotonicTime deadline) EXCLUDES(mutex_) {
-    TRY(access_->check_cancelled());
-    {
-      const MutexLock lock(mutex_);
-      if (checked_) return {};
-    }
-    TRY(access_->store().check(deadline));
-    const MutexLock lock(mutex_);
-    checked_ = true;
-    return {};
   }
 
   const std::shared_ptr<Access> access_;

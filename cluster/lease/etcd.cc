@@ -3,6 +3,7 @@
 #include <charconv>
 #include <utility>
 
+#include "base/bytes.h"
 #include "cluster/lease/etcd_client.h"
 #include "cluster/lease/key_value_text.h"
 #include "net/url/url.h"
@@ -126,22 +127,44 @@ struct EtcdClients {
 class EtcdLease final : public Lease {
  public:
   struct Terms {
-    Epoch epoch;
+    PrimaryInfo holder;
     std::int64_t id = 0;  ///< the etcd lease id
     Duration ttl{};
     Duration margin{};
   };
   EtcdLease(EtcdClients clients, std::string key, Terms terms, MonotonicTime expires)
-      : clients_(std::move(clients)), key_(std::move(key)), terms_(terms), expires_(expires) {}
+      : clients_(std::move(clients)), key_(std::move(key)), terms_(std::move(terms)), expires_(expires) {}
 
-  Epoch epoch() const override { return terms_.epoch; }
+  Epoch epoch() const override { return terms_.holder.epoch; }
   MonotonicTime expires() const override { return expires_; }
   Duration renew_interval() const override { return terms_.ttl / 3; }
 
+  /// A lease that ends although etcd has answered every renewal was revoked or replaced, and stays lost.
+  Result<void> renew(MonotonicTime deadline) override {
+    Result<void> renewed = keep_alive(deadline);
+    const bool has_ended = renewed.has_error() && renewed.error().code == Errc::stale_epoch;
+    if (has_ended && has_missed_renewal_ && !is_released_) {
+      TRY(create_again(deadline));
+      renewed = keep_alive(deadline);
+    }
+    if (renewed.has_value() || renewed.error().code != Errc::stale_epoch) has_missed_renewal_ = !renewed;
+    return renewed;
+  }
+
+  Result<void> release(MonotonicTime deadline) override {
+    is_released_ = true;
+    return revoke(*clients_.parting, terms_.id, deadline);
+  }
+
+  std::string identity() const override {
+    return std::to_string(terms_.id) + ' ' + encode_primary(terms_.holder);
+  }
+
+ private:
   /// A deposed etcd leader may still confirm renewals that its successor never sees (etcd issue 15247). A
   /// renewal therefore counts only if a later quorum read has the same term. The read also detects a deleted
   /// key.
-  Result<void> renew(MonotonicTime deadline) override {
+  Result<void> keep_alive(MonotonicTime deadline) {
     for (int attempt = 0; attempt < kEtcdAttempts; ++attempt) {
       const MonotonicTime begin = monotonic_now();
       TRY_ASSIGN(const json::object answer,
@@ -160,22 +183,35 @@ class EtcdLease final : public Lease {
     return make_error(Errc::unavailable, "the etcd leader keeps changing; check the health of etcd");
   }
 
-  Result<void> release(MonotonicTime deadline) override {
-    return revoke(*clients_.parting, terms_.id, deadline);
+  /// Undoes an expiry, unless another node has acquired the lease since. The etcd lease keeps its id, so that
+  /// identity() stays valid.
+  Result<void> create_again(MonotonicTime deadline) {
+    const std::string epoch_key = key_ + "/epoch";
+    TRY_ASSIGN(const Outcome present, read(*clients_.working, {key_, epoch_key}, deadline));
+    if (present.keys[0].revision != 0 || present.keys[1].value != encode_epoch(epoch())) return {};
+    TRY(revoke(*clients_.working, terms_.id, deadline));  // an earlier attempt may have granted it
+    const json::object grant{
+        {"ID", std::to_string(terms_.id)},
+        {"TTL", std::to_string(std::chrono::duration_cast<seconds>(terms_.ttl).count())}};
+    TRY(clients_.working->call("lease/grant", grant, deadline));
+    const json::object transaction = {
+        {"compare", list_of({unchanged(key_, 0), unchanged(epoch_key, present.keys[1].revision)})},
+        {"success", list_of({put(key_, encode_primary(terms_.holder), terms_.id)})}};
+    TRY(transact(*clients_.working, transaction, deadline));
+    return {};
   }
 
-  std::string identity() const override { return std::to_string(terms_.id); }
-
- private:
   Error lost() const {
-    return make_error(Errc::stale_epoch,
-                      "the lease of epoch " + std::to_string(terms_.epoch.value()) + " has ended in etcd");
+    return make_error(Errc::stale_epoch, "the lease of epoch " + std::to_string(terms_.holder.epoch.value()) +
+                                             " has ended in etcd");
   }
 
   const EtcdClients clients_;
   const std::string key_;
   const Terms terms_;
   std::atomic<MonotonicTime> expires_;
+  std::atomic<bool> has_missed_renewal_{false};
+  std::atomic<bool> is_released_{false};
 };
 
 class EtcdLeaser final : public Leaser {
@@ -188,11 +224,12 @@ class EtcdLeaser final : public Leaser {
 
   std::string type() const override { return "etcd"; }
 
-  Result<std::unique_ptr<Lease>> acquire(const PrimaryInfo& self, Epoch above,
-                                         MonotonicTime deadline) override {
+  Result<std::unique_ptr<Lease>> take_over(const PrimaryInfo& self, Epoch above, Epoch replaced,
+                                           MonotonicTime deadline) override {
     for (int attempt = 0; attempt < kEtcdAttempts; ++attempt) {
       TRY_ASSIGN(const Outcome present, read(client(), {options_.key, epoch_key_}, deadline));
-      if (present.keys[0].revision != 0) return held_by(present.keys[0]);
+      TRY_ASSIGN(const std::optional<PrimaryInfo> held, holder(present.keys[0]));
+      if (held && (replaced == Epoch(0) || held->epoch != replaced)) return held_by(present.keys[0]);
       const KeyValue& highest = present.keys[1];
       Epoch epoch{0};
       if (highest.revision != 0) {
@@ -200,7 +237,7 @@ class EtcdLeaser final : public Leaser {
       }
       PrimaryInfo info = self;
       info.epoch = next_epoch(epoch, above);
-      TRY_ASSIGN(auto lease, take(info, highest.revision, deadline));
+      TRY_ASSIGN(auto lease, take(info, present.keys[0].revision, highest.revision, deadline));
       if (lease != nullptr) return lease;
     }
     return make_error(Errc::busy, "other nodes keep acquiring and releasing the lease");
@@ -208,10 +245,12 @@ class EtcdLeaser final : public Leaser {
 
   Result<std::unique_ptr<Lease>> resume(const std::string& identity, Epoch epoch,
                                         MonotonicTime expires) override {
-    EtcdLease::Terms terms{epoch, 0, options_.ttl, options_.margin};
-    const char* const end = identity.data() + identity.size();
-    if (identity.empty() || std::from_chars(identity.data(), end, terms.id).ptr != end)
-      return make_error(Errc::invalid_argument, "invalid etcd lease id: " + identity);
+    const std::size_t space = identity.find(' ');
+    const auto id = parse_integer<std::int64_t>(std::string_view(identity).substr(0, space));
+    const auto info = parse_primary(options_.key, identity.substr(space + 1));
+    if (!id || info.has_error() || info->epoch != epoch)
+      return make_error(Errc::invalid_argument, "invalid etcd lease identity: " + identity);
+    const EtcdLease::Terms terms{*info, *id, options_.ttl, options_.margin};
     return std::unique_ptr<Lease>(std::make_unique<EtcdLease>(clients_, options_.key, terms, expires));
   }
 
@@ -274,24 +313,23 @@ class EtcdLeaser final : public Leaser {
     return make_error(Errc::busy, info->hostname + " (" + info->url + ") holds the lease");
   }
 
-  /// Writes the lease and its epoch if the lease is free. Returns nullptr if the epoch key has changed since
-  /// `highest_revision`.
-  Result<std::unique_ptr<Lease>> take(const PrimaryInfo& info, std::int64_t highest_revision,
-                                      MonotonicTime deadline) {
+  /// Writes the lease and its epoch. Returns nullptr if one of the two keys has changed since its revision.
+  Result<std::unique_ptr<Lease>> take(const PrimaryInfo& info, std::int64_t lease_revision,
+                                      std::int64_t highest_revision, MonotonicTime deadline) {
     const MonotonicTime begin = monotonic_now();
     const std::int64_t ttl_s = std::chrono::duration_cast<seconds>(options_.ttl).count();
     TRY_ASSIGN(const json::object granted,
                client().call("lease/grant", {{"TTL", std::to_string(ttl_s)}}, deadline));
-    const EtcdLease::Terms terms{info.epoch, number(granted, "ID"), seconds(number(granted, "TTL")),
+    const EtcdLease::Terms terms{info, number(granted, "ID"), seconds(number(granted, "TTL")),
                                  options_.margin};
     if (terms.id == 0 || terms.ttl < options_.ttl)
       return make_error(Errc::protocol, "etcd did not grant a lease with the requested TTL");
 
-    json::object transaction = {
-        {"compare", list_of({unchanged(options_.key, 0), unchanged(epoch_key_, highest_revision)})},
-        {"success", list_of({put(options_.key, encode_primary(info), terms.id),
-                             put(epoch_key_, encode_epoch(info.epoch))})},
-        {"failure", list_of({get(options_.key)})}};
+    json::object transaction = {{"compare", list_of({unchanged(options_.key, lease_revision),
+                                                     unchanged(epoch_key_, highest_revision)})},
+                                {"success", list_of({put(options_.key, encode_primary(info), terms.id),
+                                                     put(epoch_key_, encode_epoch(info.epoch))})},
+                                {"failure", list_of({get(options_.key)})}};
     const Result<Outcome> outcome = transact(client(), transaction, deadline);
     // A retry on another member sees the effect of the first attempt.
     const bool mine = outcome.has_value() &&
@@ -302,7 +340,6 @@ class EtcdLeaser final : public Leaser {
     // After a lost response the write may still take effect, but not once the etcd lease has ended.
     static_cast<void>(revoke(client(), terms.id, deadline));
     if (outcome.has_error()) return outcome.error();
-    if (!outcome->keys.empty() && outcome->keys[0].revision != 0) return held_by(outcome->keys[0]);
     return std::unique_ptr<Lease>();
   }
 

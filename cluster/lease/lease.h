@@ -40,7 +40,7 @@ class Lease {
   /// Zero if the lease needs no renewal.
   virtual Duration renew_interval() const = 0;
   /// Returns by `deadline`. Errc::stale_epoch: the lease is lost. Errc::unavailable, Errc::deadline: the
-  /// outcome is unknown; retry before expires().
+  /// outcome is unknown; retry. A lease that has expired can be renewed until the store issues a later epoch.
   virtual Result<void> renew(MonotonicTime deadline) = 0;
   /// Lets other nodes acquire the lease at once. Succeeds if the lease was already lost.
   virtual Result<void> release(MonotonicTime deadline) = 0;
@@ -59,10 +59,17 @@ class Leaser {
  public:
   virtual ~Leaser() = default;
   virtual std::string type() const = 0;  ///< "etcd", "s3", …
-  /// Acquires the lease with an epoch greater than `above`, even if the store has lost its data. Errc::busy:
-  /// the lease is held. If the response is lost, the unused lease expires within its TTL.
-  virtual Result<std::unique_ptr<Lease>> acquire(const PrimaryInfo& self, Epoch above,
-                                                 MonotonicTime deadline) = 0;
+  /// Tests whether the store can keep a lease, without changing the lease. Errc::unsupported: it cannot.
+  virtual Result<void> check(MonotonicTime /*deadline*/) { return {}; }
+  /// Acquires the lease with an epoch greater than `above`, even if the store has lost its data. The lease
+  /// must be free, or held in the epoch `replaced`, whose holder then loses it at once (decision 0026).
+  /// Errc::busy otherwise. If the response is lost, the unused lease expires within its TTL.
+  virtual Result<std::unique_ptr<Lease>> take_over(const PrimaryInfo& self, Epoch above, Epoch replaced,
+                                                   MonotonicTime deadline) = 0;
+  /// Like take_over(), for a free lease only.
+  Result<std::unique_ptr<Lease>> acquire(const PrimaryInfo& self, Epoch above, MonotonicTime deadline) {
+    return take_over(self, above, Epoch(0), deadline);
+  }
   /// Resumes a lease that the previous process held and no longer renews. `expires` is its last expiry, from
   /// the same boot. Does not contact the store: the next renewal detects a lost lease.
   virtual Result<std::unique_ptr<Lease>> resume(const std::string& /*identity*/, Epoch /*epoch*/,

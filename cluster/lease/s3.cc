@@ -183,7 +183,7 @@ Result<std::unique_ptr<Leaser>> make_s3_leaser(S3LeaseOptions options) {
   if (!is_plain(framed, "-_./") || framed.find("/./") != std::string::npos ||
       framed.find("/../") != std::string::npos)
     return make_error(Errc::invalid_argument,
-                      "the lease's path in S3 may have letters, digits and \"-_./\" only");
+                      "the lease's path in S3 may have letters, digits and \"-_./\" only; set --lease-key");
   const DocumentLeaserOptions timing{options.ttl, options.margin, options.poll_interval};
   const auto connect = [&]() -> Result<std::unique_ptr<DocumentStore>> {
     TRY_ASSIGN(auto client, net::S3Client::create(bucket));

@@ -45,8 +45,7 @@ asio::awaitable<Router::Route> Router::route(const ProxyRequest& request, Socket
     Choice choice = Choice::local;
     if (request.kind == Kind::write) choice = choose_for_write(request, destination.ticket);
     if (request.kind == Kind::read)
-      choice =
-          choose_for_read(request, monotonic_now() - arrived, application_failed, !forward_error.empty());
+      choice = choose_for_read(request, arrived, application_failed, !forward_error.empty());
 
     if (choice == Choice::replay) {
       // Not 200, which a client that bypasses Fly's proxy would take for success.
@@ -100,14 +99,18 @@ Duration Router::longest_wait(const ProxyRequest& request) const {
              : std::max(options_.primary_timeout, options_.position_timeout);
 }
 
-Router::Choice Router::choose_for_read(const ProxyRequest& request, Duration waited, bool application_failed,
-                                       bool forward_failed) {
-  if (node_.is_leading()) return Choice::local;
+Router::Choice Router::choose_for_read(const ProxyRequest& request, MonotonicTime arrived,
+                                       bool application_failed, bool forward_failed) {
+  if (node_.is_leading()) {
+    // A position of a later epoch is forged or from another cluster, unless this node has been replaced.
+    const bool is_later = request.position && request.position->epoch > node_.watermark().epoch;
+    return !is_later || node_.is_confirmed_at(arrived) ? Choice::local : Choice::wait;
+  }
   // Without a primary, old data is better than none, as long as it includes the client's own writes.
   if (!is_ahead(request))
     return (application_failed || lags()) && !forward_failed && can_forward(request) ? Choice::forward
                                                                                      : Choice::local;
-  const bool is_overdue = lags() || waited >= options_.position_timeout;
+  const bool is_overdue = lags() || monotonic_now() - arrived >= options_.position_timeout;
   return is_overdue && can_forward(request) ? Choice::forward : Choice::wait;
 }
 

@@ -42,7 +42,7 @@ class Router {
  private:
   enum class Choice { local, forward, replay, wait };
 
-  Choice choose_for_read(const ProxyRequest& request, Duration waited, bool application_failed,
+  Choice choose_for_read(const ProxyRequest& request, MonotonicTime arrived, bool application_failed,
                          bool forward_failed);
   Choice choose_for_write(const ProxyRequest& request, WriteBarrier::Ticket& ticket);
   Duration longest_wait(const ProxyRequest& request) const;

@@ -51,6 +51,10 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
 
   SubscriberStatus status() const override EXCLUDES(mutex_);
   Upstream upstream() const override EXCLUDES(mutex_);
+  std::optional<std::uint64_t> reads_from_primary() const override EXCLUDES(mutex_) {
+    MutexLock lock(mutex_);
+    return status_.connected && status_.path.size() == 1 ? std::optional(reads_.load()) : std::nullopt;
+  }
   void request_resync(const std::string& name, const std::string& reason) override;
   void refresh(const std::string& name) override EXCLUDES(mutex_);
   Result<void> force_follow() override EXCLUDES(mutex_);
@@ -86,6 +90,7 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
   void session_adopted(const StreamOrigin& origin, const Result<void>& noted);
   void session_heartbeat(const Heartbeat& heartbeat) override EXCLUDES(mutex_);
   void session_resync() override EXCLUDES(mutex_);
+  void session_read() override { ++reads_; }
   std::optional<std::string> wanted_resync(const std::string& name) override;
   void session_ended(const Error& error) override;
 
@@ -117,6 +122,7 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
   std::string logged_error_;
   std::minstd_rand random_{std::random_device{}()};
 
+  std::atomic<std::uint64_t> reads_{0};
   mutable Mutex mutex_;
   Feeds feeds_ GUARDED_BY(mutex_);  // changed on the loop thread only
   bool stopped_ GUARDED_BY(mutex_) = false;

@@ -75,6 +75,8 @@ class Subscriber {
   virtual SubscriberStatus status() const = 0;
   /// The upstream state, for a publisher on the same node.
   virtual Upstream upstream() const = 0;
+  /// Counts the reads from the network. nullopt unless the node is connected to the primary itself.
+  virtual std::optional<std::uint64_t> reads_from_primary() const = 0;
   /// Requests a page-by-page comparison with the primary, now or on the next connection. This repairs pages
   /// that storage::ReplicaDatabase has marked as damaged.
   virtual void request_resync(const std::string& name, const std::string& reason) = 0;

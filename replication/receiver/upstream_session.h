@@ -36,6 +36,8 @@ class UpstreamSession : public Connection::Handler {
     /// The upstream node has begun to stream, or has taken another epoch. The owner must store `lineage`
     /// durably, then call `done` on the loop's thread.
     virtual void session_lineage(storage::Lineage lineage, std::function<void(const Result<void>&)> done) = 0;
+    /// Bytes have arrived.
+    virtual void session_read() {}
     /// The handshake is done.
     virtual void session_welcomed(const Welcome& welcome) = 0;
     /// Connected and caught up with every database since connecting.
@@ -100,6 +102,7 @@ class UpstreamSession : public Connection::Handler {
   };
 
   void on_frame(Frame& frame) override;
+  void on_read() override { owner_.session_read(); }
   void on_written() override {}
   void on_broken(const Error& error) override;
   void on_closed(const Error& error) override;

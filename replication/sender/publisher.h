@@ -44,9 +44,10 @@ struct PublisherOptions {
   std::uint32_t chunk_bytes = 256 * 1024;  ///< most bytes that one database sends per turn
   std::uint64_t window_bytes = 8u << 20;   ///< unacknowledged bytes a database may have in flight
   int heartbeat_ms = 1000;
-  int peer_timeout_ms = 5000;     ///< disconnect a peer that is silent for this long
-  int stall_timeout_ms = 30'000;  ///< limit for a blocked socket or an unacknowledged snapshot
-  Quorum* quorum = nullptr;       ///< primary only: receives acknowledgements; must outlive the publisher
+  int member_heartbeat_ms = 1000;  ///< applies to members, if it is shorter
+  int peer_timeout_ms = 5000;      ///< disconnect a peer that is silent for this long
+  int stall_timeout_ms = 30'000;   ///< limit for a blocked socket or an unacknowledged snapshot
+  Quorum* quorum = nullptr;        ///< primary only: receives acknowledgements; must outlive the publisher
   ForwardingHandler* forwarding = nullptr;  ///< primary only; must outlive the publisher
   int stop_wait_ms = 3000;                  ///< how long stop() waits for final acknowledgements
 };
@@ -71,7 +72,8 @@ struct ReplicaStatus {
   std::uint64_t bytes_received = 0;
   /// The replica has synced every commit that was durable here at this time. Advances with its heartbeats.
   std::optional<MonotonicTime> confirmed{};
-  bool is_member = true;      ///< see ReplicaSession::is_member()
+  storage::Manifest::Cursor manifest_held = 0;  ///< it has synced the manifest up to here; likewise
+  bool is_member = true;                        ///< see ReplicaSession::is_member()
   std::string holder{};       ///< ReplicaRights::holder; empty if the credential has the role member
   std::uint64_t counter = 0;  ///< the value that the replica has stored for `adopted`
 };

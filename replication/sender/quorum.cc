@@ -4,6 +4,8 @@
 
 #include <algorithm>
 
+#include "base/check.h"
+
 namespace sluice::replication {
 
 namespace {
@@ -13,10 +15,26 @@ constexpr auto kMembershipPollInterval =
 
 }  // namespace
 
-bool Quorum::Holdings::satisfies(const Waiter& waiter) const {
-  if (waiter.copies <= 1 || waiter.position == 0) return true;
-  const std::size_t others = waiter.copies - 1;
-  return held.size() >= others && held[others - 1] >= waiter.position;
+std::size_t Quorum::copies_needed(std::string_view database) const {
+  std::size_t members = 1;
+  if (options_.membership != nullptr) {
+    const auto voters = options_.membership->voters();
+    for (const std::vector<NodeId>& others : *voters) members = std::max(members, others.size() + 1);
+  }
+  return needed(database).copies_of(members);
+}
+
+// A position that had its quorum before a change of the members keeps it: the change waits until the next
+// members hold that position too.
+bool Quorum::is_satisfied(const Holdings& holdings, const Waiter& waiter) const {
+  if (waiter.position == 0) return true;
+  const std::size_t others = waiter.mode.copies - 1;
+  if (others > 0 && (holdings.held.size() < others || holdings.held[others - 1] < waiter.position))
+    return false;
+  if (!waiter.mode.majority || holdings.held_by_majority >= waiter.position) return true;
+  CHECK(options_.membership != nullptr);
+  const auto voters = options_.membership->voters();
+  return !voters->empty() && std::ranges::all_of(*voters, &std::vector<NodeId>::empty);  // the only member
 }
 
 // Asynchronous databases are recorded too, because a rename can give them a name that needs a quorum.
@@ -44,15 +62,35 @@ void Quorum::note_progress(NodeId member, const std::string& database) {
 }
 
 void Quorum::count(Holdings& holdings) {
-  std::vector<Position> sorted;
-  sorted.reserve(holdings.members.size());
-  for (const auto& [node, held] : holdings.members)
-    if (options_.membership == nullptr || options_.membership->is_member(node)) sorted.push_back(held);
-  std::ranges::sort(sorted, std::greater<>());
-  holdings.held.resize(std::max(holdings.held.size(), sorted.size()));
-  for (std::size_t i = 0; i < sorted.size(); ++i) holdings.held[i] = std::max(holdings.held[i], sorted[i]);
+  Membership::Voters everyone;
+  const auto voters = options_.membership != nullptr ? options_.membership->voters() : nullptr;
+  if (voters == nullptr) {
+    everyone.emplace_back();
+    for (const auto& [node, held] : holdings.members) everyone.back().push_back(node);
+  }
+  // Each is the lowest position over all lists.
+  std::optional<std::vector<Position>> held;
+  std::optional<Position> held_by_majority;
+  for (const std::vector<NodeId>& others : voters != nullptr ? *voters : everyone) {
+    std::vector<Position> sorted;
+    sorted.reserve(others.size());
+    for (const NodeId node : others) {
+      const auto found = holdings.members.find(node);
+      sorted.push_back(found != holdings.members.end() ? found->second : 0);
+    }
+    std::ranges::sort(sorted, std::greater<>());
+    if (!sorted.empty())
+      held_by_majority = std::min(held_by_majority.value_or(UINT64_MAX), sorted[(sorted.size() + 1) / 2 - 1]);
+    if (held) sorted.resize(std::min(sorted.size(), held->size()));
+    for (std::size_t i = 0; held && i < sorted.size(); ++i) sorted[i] = std::min(sorted[i], (*held)[i]);
+    held = std::move(sorted);
+  }
+  if (!held) return;
+  holdings.held.resize(std::max(holdings.held.size(), held->size()));
+  for (std::size_t i = 0; i < held->size(); ++i) holdings.held[i] = std::max(holdings.held[i], (*held)[i]);
+  holdings.held_by_majority = std::max(holdings.held_by_majority, held_by_majority.value_or(0));
   for (Waiter* const waiter : holdings.waiters)
-    if (holdings.satisfies(*waiter)) waiter->woken.notify_one();
+    if (is_satisfied(holdings, *waiter)) waiter->woken.notify_one();
 }
 
 void Quorum::forget(NodeId member) {
@@ -63,19 +101,19 @@ void Quorum::forget(NodeId member) {
 
 Result<void> Quorum::wait(const std::string& database, Txid txid, MonotonicTime deadline) {
   Waiter waiter{Change::commit, txid.value(), options_.needed(database), deadline};
-  if (waiter.copies <= 1) return {};
+  if (!waiter.mode.waits()) return {};
   MutexLock lock(mutex_);
   return block(databases_[database], waiter, [&] { return fmt::format("commit {} of {}", txid, database); });
 }
 
-Result<void> Quorum::wait_for_database(const std::string& database, Txid txid, unsigned copies) {
-  Waiter waiter{Change::tree, txid.value(), copies, deadline_in(options_.timeout)};
+Result<void> Quorum::wait_for_database(const std::string& database, Txid txid, storage::SyncMode mode) {
+  Waiter waiter{Change::tree, txid.value(), mode, deadline_in(options_.timeout)};
   MutexLock lock(mutex_);
   return block(databases_[database], waiter, [&] { return fmt::format("commit {} of {}", txid, database); });
 }
 
-Result<void> Quorum::wait_for_manifest(storage::Manifest::Cursor end, unsigned copies) {
-  Waiter waiter{Change::tree, end, copies, deadline_in(options_.timeout)};
+Result<void> Quorum::wait_for_manifest(storage::Manifest::Cursor end, storage::SyncMode mode) {
+  Waiter waiter{Change::tree, end, mode, deadline_in(options_.timeout)};
   MutexLock lock(mutex_);
   return block(manifest_, waiter, [] { return std::string("the change of the manifest"); });
 }
@@ -85,8 +123,8 @@ Result<void> Quorum::block(Holdings& holdings, Waiter& waiter, FunctionRef<std::
   ++waiting_;
   // A node can become a member after its last acknowledgement, and the deadline may allow no poll.
   const bool polls = options_.membership != nullptr;
-  if (polls && !holdings.satisfies(waiter)) count(holdings);
-  while (!is_cancelled(waiter.change) && !holdings.satisfies(waiter)) {
+  if (polls && !is_satisfied(holdings, waiter)) count(holdings);
+  while (!is_cancelled(waiter.change) && !is_satisfied(holdings, waiter)) {
     const MonotonicTime now = monotonic_now();
     if (now >= waiter.deadline) break;
     const MonotonicTime until =
@@ -95,12 +133,11 @@ Result<void> Quorum::block(Holdings& holdings, Waiter& waiter, FunctionRef<std::
   }
   --waiting_;
   std::erase(holdings.waiters, &waiter);
-  if (holdings.satisfies(waiter)) return {};
+  if (is_satisfied(holdings, waiter)) return {};
   if (is_cancelled(waiter.change))
     return make_error(Errc::cancelled, "the node is stopping, and too few members have confirmed " + what());
-  return make_error(
-      Errc::deadline,
-      fmt::format("fewer than {} members confirmed {} in time; check the replicas", waiter.copies, what()));
+  return make_error(Errc::deadline,
+                    fmt::format("too few members confirmed {} in time; check the replicas", what()));
 }
 
 void Quorum::advance_to(State state) {

@@ -4,6 +4,7 @@
 #include <atomic>
 #include <functional>
 #include <map>
+#include <memory>
 #include <optional>
 #include <string>
 #include <unordered_map>
@@ -19,9 +20,10 @@ namespace sluice::replication {
 class Membership {
  public:
   virtual ~Membership() = default;
-  /// Only the nodes that the next primary consults may count towards a quorum (decision 0009). Once true for
-  /// a node, it must stay true.
-  virtual bool is_member(NodeId node) = 0;
+  /// For each list of members of which a commit needs a quorum, the members other than the primary
+  /// (decision 0027). Never nullptr. Without a list, no commit has a quorum.
+  using Voters = std::vector<std::vector<NodeId>>;
+  virtual std::shared_ptr<const Voters> voters() const = 0;
   /// True if the record lists `node` at another URL. It may then be a clone, whose acknowledgements do not
   /// count.
   virtual bool has_moved(NodeId node, const std::string& url) const = 0;
@@ -31,9 +33,8 @@ class Membership {
 };
 
 struct QuorumOptions {
-  /// The number of members, including the primary, that must store a commit to this database. With 0 or 1,
-  /// commits do not wait. The result for a database must never change.
-  std::function<unsigned(std::string_view database)> needed;
+  /// The result for a database must never change. A majority needs `membership`.
+  std::function<storage::SyncMode(std::string_view database)> needed;
   Duration timeout = std::chrono::seconds(5);
   Membership* membership = nullptr;  ///< nullptr with a static lease, where all nodes count
 };
@@ -52,14 +53,17 @@ class Quorum final : public storage::QuorumWaiter {
   /// Drops a disconnected member's acknowledgements. Commits that already reached a quorum are unaffected.
   void forget(NodeId member) EXCLUDES(mutex_);
 
-  unsigned needed(std::string_view path) const override { return options_.needed(path); }
+  storage::SyncMode needed(std::string_view path) const override { return options_.needed(path); }
   Duration timeout() const override { return options_.timeout; }
   Result<void> wait(const std::string& database, Txid txid, MonotonicTime deadline) override EXCLUDES(mutex_);
-  Result<void> wait_for_database(const std::string& database, Txid txid, unsigned copies) override
+  Result<void> wait_for_database(const std::string& database, Txid txid, storage::SyncMode mode) override
       EXCLUDES(mutex_);
-  Result<void> wait_for_manifest(storage::Manifest::Cursor end, unsigned copies) override EXCLUDES(mutex_);
+  Result<void> wait_for_manifest(storage::Manifest::Cursor end, storage::SyncMode mode) override
+      EXCLUDES(mutex_);
   bool are_tree_changes_cancelled() const override { return is_cancelled(Change::tree); }
 
+  /// How many members, including the primary, a commit to `database` needs now.
+  std::size_t copies_needed(std::string_view database) const;
   /// The number of commits and changes of the tree that are waiting.
   std::size_t waiting() const { return waiting_.load(std::memory_order_relaxed); }
   /// Makes current and future waits for changes of the tree fail with Errc::cancelled.
@@ -74,7 +78,7 @@ class Quorum final : public storage::QuorumWaiter {
   struct Waiter {
     Change change;
     Position position;
-    unsigned copies;
+    storage::SyncMode mode;
     MonotonicTime deadline;
     CondVar woken{};
   };
@@ -82,11 +86,11 @@ class Quorum final : public storage::QuorumWaiter {
   struct Holdings {
     std::map<NodeId, Position> members;
     std::vector<Position> held;  ///< [i]: the highest position that i + 1 members have had; never decreases
+    Position held_by_majority = 0;  ///< likewise
     std::vector<Waiter*> waiters;
-
-    bool satisfies(const Waiter& waiter) const;
   };
 
+  bool is_satisfied(const Holdings& holdings, const Waiter& waiter) const;
   void count(Holdings& holdings) REQUIRES(mutex_);
   /// `what` names the change in the error.
   Result<void> block(Holdings& holdings, Waiter& waiter, FunctionRef<std::string()> what) REQUIRES(mutex_);

@@ -536,6 +536,7 @@ void ReplicaSession::handle_heartbeat(const Heartbeat& heartbeat) {
     MutexLock lock(status_mutex_);
     status_.promised = heartbeat.promised;
     status_.confirmed = confirmed;
+    status_.manifest_held = sender_->manifest_held();
     status_.counter = heartbeat.counter;
     if (!is_member()) return;
     if (phase_ != Phase::streaming || adopted_ || heartbeat.adopted != own || heartbeat.adopted == Epoch(0))
@@ -618,7 +619,10 @@ void ReplicaSession::heartbeat() {
   }
   if (!send_heartbeat()) return;
   if (needs_full_watermark_) send_watermark({});
-  heartbeat_timer_.start(std::chrono::milliseconds(context_.options.heartbeat_ms), [this] { heartbeat(); });
+  const PublisherOptions& options = context_.options;
+  const int interval_ms =
+      is_member() ? std::min(options.heartbeat_ms, options.member_heartbeat_ms) : options.heartbeat_ms;
+  heartbeat_timer_.start(std::chrono::milliseconds(interval_ms), [this] { heartbeat(); });
   const auto resyncing = sender_->resyncing();
   MutexLock lock(status_mutex_);
   for (auto& [name, database] : databases_) database.resync = {};

@@ -63,6 +63,7 @@ void Connection::read() {
     impl.reader.commit(*bytes);
     impl.received += *bytes;
     impl.heard = monotonic_now();
+    impl.handler->on_read();
     self->deliver_and_read();
   });
 }

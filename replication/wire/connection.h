@@ -24,6 +24,8 @@ class Connection : public std::enable_shared_from_this<Connection> {
     virtual ~Handler() = default;
     /// May call send and close.
     virtual void on_frame(Frame& frame) = 0;
+    /// Bytes have arrived, which may be only a part of a frame.
+    virtual void on_read() {}
     /// Something was written: queued_bytes() went down.
     virtual void on_written() = 0;
     /// The peer sent an invalid frame, and reading has stopped. Must call close() or close_after().

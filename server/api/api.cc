@@ -180,6 +180,8 @@ const Api::Endpoint* Api::find_endpoint(const net::ServerRequest& request) {
       {"GET", "/v1/stream", {replica, true}, with_role, reply, &Api::stream},
       {"GET", "/v1/proxy", {replica, true}, with_role, reply, &Api::tunnel},
       {"POST", "/v1/promise", {member, true}, with_role, control, &Api::promise},
+      {"GET", "/v1/election", {member, true}, with_role, probe, &Api::election},
+      {"POST", "/v1/vouch", {member, true}, with_role, control, &Api::vouch},
       {"POST", "/v1/promote", {member}, with_role, control, &Api::promote},  // replicas pass it on
       {"POST", "/v1/forget", {member}, with_role, control, &Api::forget},    // likewise
       {"POST", "/v1/halt", {member}, with_role, control, &Api::halt},
@@ -384,6 +386,31 @@ Api::Response Api::promise(const Call& call) {
     return text_response(promise_json(report_static_node(node_.store(), call.role->role())));
   TRY_ASSIGN(const cluster::Promise promised, node_.election()->promise_to(Epoch(*epoch)));
   return text_response(promise_json(promised));
+}
+
+Api::Response Api::election(const Call&) {
+  if (node_.election() == nullptr)
+    return make_error(Errc::unsupported, "this node does not take part in elections");
+  return text_response(peer_state_json(node_.election()->peer_state()));
+}
+
+Api::Response Api::vouch(const Call& call) {
+  if (node_.election() == nullptr)
+    return make_error(Errc::unsupported, "this node does not take part in elections");
+  const auto member = parse_hex(call.request.parameter("node"));
+  const auto cluster = parse_hex(call.request.parameter("cluster"));
+  const auto epoch = parse_hex(call.request.parameter("epoch"));
+  const auto term_ms = parse_integer<std::uint32_t>(call.request.parameter("term-ms"));
+  const std::string url = call.request.parameter("url");
+  if (!member || !cluster || !epoch || *epoch == 0 || !term_ms || !net::parse_url(url))
+    return make_error(Errc::invalid_argument,
+                      "expected the parameters node, cluster, epoch, hostname, url and term-ms");
+  const VouchRequest request{NodeId(*member),
+                             *cluster,
+                             {clean_utf8(call.request.parameter("hostname")), url, Epoch(*epoch)},
+                             std::chrono::milliseconds(*term_ms)};
+  TRY_ASSIGN(const Duration granted, node_.election()->vouch_for(request));
+  return text_response(fmt::format("{{\"term_ms\":{}}}\n", granted / std::chrono::milliseconds(1)));
 }
 
 Api::Response Api::promote(const Call& call) {

@@ -41,12 +41,16 @@ class ApiRole {
   virtual HaltApi* halts() = 0;
 };
 
+struct VouchRequest;
+
 /// The API's view of the election; see server/roles/elector.h. Thread-safe; the calls block. `passed_on` is
 /// true if another node has forwarded the request.
 class ApiElection {
  public:
   virtual ~ApiElection() = default;
   virtual Result<cluster::Promise> promise_to(Epoch epoch) = 0;
+  virtual cluster::PeerState peer_state() const = 0;
+  virtual Result<Duration> vouch_for(const VouchRequest& request) = 0;
   virtual Result<void> promote(const std::string& node, bool force, bool passed_on) = 0;
   virtual Result<void> forget(const std::string& node, bool passed_on) = 0;
 };
@@ -118,6 +122,8 @@ class Api final : public net::HttpHandler {
   Response stream(const Call& call);
   Response tunnel(const Call& call);
   Response promise(const Call& call);
+  Response election(const Call& call);
+  Response vouch(const Call& call);
   Response promote(const Call& call);
   Response forget(const Call& call);
   Response follow(const Call& call);

@@ -23,6 +23,9 @@ constexpr Duration kInSync = std::chrono::seconds(3);
 /// By cluster::LeaseKind.
 constexpr std::array<std::string_view, 3> kLeaseKinds = {"elected", "static replica", "static primary"};
 
+/// By cluster::Eligibility.
+constexpr std::array<std::string_view, 3> kEligibilities = {"none", "replica", "candidate"};
+
 bool is_at(storage::Replica& replica, const storage::Database* database, const Pos& wanted) {
   if (database == nullptr || database->pos() != wanted) return database == nullptr && wanted.txid == Txid(0);
   const auto opened = replica.database(database->name());
@@ -56,8 +59,9 @@ cluster::Promise report_positions(storage::Store& store) {
   return promise;
 }
 
-Result<ApiClientOptions> client_options(const cluster::Member& member, const net::Credentials& credentials,
-                                        MonotonicTime deadline) {
+/// Returns the body of a successful response. Errc::stale_epoch is passed on from the member.
+Result<std::string> call(const cluster::Member& member, const net::Credentials& credentials, bool is_post,
+                         const std::string& target, MonotonicTime deadline) {
   const auto left =
       std::chrono::duration_cast<std::chrono::milliseconds>(deadline - system_clock().now()).count();
   if (left <= 0) return make_error(Errc::deadline, member.url + ": deadline passed before the request");
@@ -66,7 +70,13 @@ Result<ApiClientOptions> client_options(const cluster::Member& member, const net
   options.credentials = credentials;
   options.connect_timeout_ms = options.transfer_timeout_ms = options.answer_timeout_ms =
       static_cast<int>(std::min<std::int64_t>(left, 1 << 30));
-  return options;
+  const ApiClient client(std::move(options));
+  TRY_ASSIGN(net::HttpResponse reply, is_post ? client.post(target) : client.get(target));
+  if (reply.status == 200) return std::move(reply.body);
+  const Error refused = expect_ok(reply).error();
+  const bool stale =
+      reply.body.find("\"" + std::string(errc_name(Errc::stale_epoch)) + "\"") != std::string::npos;
+  return with_context(member.url, make_error(stale ? Errc::stale_epoch : Errc::unavailable, refused.message));
 }
 
 }  // namespace
@@ -156,30 +166,50 @@ Result<cluster::Promise> parse_promise(std::string_view text) {
 
 Result<cluster::Promise> ask_promise(const cluster::Member& member, const net::Credentials& credentials,
                                      Epoch epoch, MonotonicTime deadline) {
-  TRY_ASSIGN(ApiClientOptions options, client_options(member, credentials, deadline));
-  TRY_ASSIGN(const net::HttpResponse reply,
-             ApiClient(std::move(options)).post("/v1/promise?epoch=" + to_hex(epoch.value())));
-  if (reply.status == 200) return parse_promise(reply.body);
-  const Error refused = expect_ok(reply).error();
-  const bool stale =
-      reply.body.find("\"" + std::string(errc_name(Errc::stale_epoch)) + "\"") != std::string::npos;
-  return with_context(member.url, make_error(stale ? Errc::stale_epoch : Errc::unavailable, refused.message));
+  TRY_ASSIGN(const std::string body,
+             call(member, credentials, true, "/v1/promise?epoch=" + to_hex(epoch.value()), deadline));
+  return parse_promise(body);
 }
 
-cluster::Eligibility ask_eligibility(const cluster::Member& member, const net::Credentials& credentials,
+std::string peer_state_json(const cluster::PeerState& state) {
+  return json::serialize(
+             json::object{{"node_id", to_hex(state.id.value())},
+                          {"eligibility", kEligibilities.at(static_cast<std::size_t>(state.eligibility))},
+                          {"held", state.held ? json::value(state.held->value()) : json::value()},
+                          {"lost", state.lost.value()}}) +
+         "\n";
+}
+
+Result<cluster::PeerState> ask_state(const cluster::Member& member, const net::Credentials& credentials,
                                      MonotonicTime deadline) {
-  auto options = client_options(member, credentials, deadline);
-  if (options.has_error()) return cluster::Eligibility::none;
-  const auto reply = expect_ok(ApiClient(std::move(*options)).get("/v1/status"));
-  if (reply.has_error()) return cluster::Eligibility::none;
+  TRY_ASSIGN(const std::string body, call(member, credentials, false, "/v1/election", deadline));
   try {
-    const json::value status = json::parse(reply->body);
-    if (std::string_view(status.at("node_id").as_string()) != to_hex(member.id.value()) ||
-        !status.at("election").at("disk_error").as_string().empty())
-      return cluster::Eligibility::none;
-    return status.at("candidate").as_bool() ? cluster::Eligibility::candidate : cluster::Eligibility::replica;
-  } catch (const std::exception&) {
-    return cluster::Eligibility::none;
+    const json::value value = json::parse(body);
+    cluster::PeerState state{NodeId(parse_hex(std::string_view(value.at("node_id").as_string())).value())};
+    const auto eligibility =
+        std::ranges::find(kEligibilities, std::string_view(value.at("eligibility").as_string()));
+    if (eligibility != kEligibilities.end())
+      state.eligibility = static_cast<cluster::Eligibility>(eligibility - kEligibilities.begin());
+    if (!value.at("held").is_null()) state.held = Epoch(value.at("held").to_number<std::uint64_t>());
+    state.lost = Epoch(value.at("lost").to_number<std::uint64_t>());
+    return state;
+  } catch (const std::exception& e) {
+    return make_error(Errc::protocol, member.url + " reports an invalid state: " + e.what());
+  }
+}
+
+Result<Duration> ask_vouch(const cluster::Member& member, const net::Credentials& credentials,
+                           const VouchRequest& request, MonotonicTime deadline) {
+  const std::string target =
+      fmt::format("/v1/vouch?node={}&cluster={}&epoch={}&hostname={}&url={}&term-ms={}",
+                  to_hex(request.member.value()), to_hex(request.cluster),
+                  to_hex(request.primary.epoch.value()), net::percent_encode(request.primary.hostname),
+                  net::percent_encode(request.primary.url), request.term / std::chrono::milliseconds(1));
+  TRY_ASSIGN(const std::string body, call(member, credentials, true, target, deadline));
+  try {
+    return Duration(std::chrono::milliseconds(json::parse(body).at("term_ms").to_number<std::uint32_t>()));
+  } catch (const std::exception& e) {
+    return make_error(Errc::protocol, member.url + " has sent an invalid vouch: " + e.what());
   }
 }
 

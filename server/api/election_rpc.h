@@ -34,9 +34,22 @@ Result<cluster::Promise> parse_promise(std::string_view json);
 Result<cluster::Promise> ask_promise(const cluster::Member& member, const net::Credentials& credentials,
                                      Epoch epoch, MonotonicTime deadline);
 
-/// Reads the member's /v1/status.
-cluster::Eligibility ask_eligibility(const cluster::Member& member, const net::Credentials& credentials,
+/// Encodes the response of GET /v1/election.
+std::string peer_state_json(const cluster::PeerState& state);
+/// Requests and decodes that response.
+Result<cluster::PeerState> ask_state(const cluster::Member& member, const net::Credentials& credentials,
                                      MonotonicTime deadline);
+
+/// The parameters of POST /v1/vouch (decision 0026).
+struct VouchRequest {
+  NodeId member;              ///< the node that is asked
+  std::uint64_t cluster = 0;  ///< the primary's
+  cluster::PrimaryInfo primary;
+  Duration term{};
+};
+/// Returns the term that `member` has granted. Errc::stale_epoch: it has promised a later epoch.
+Result<Duration> ask_vouch(const cluster::Member& member, const net::Credentials& credentials,
+                           const VouchRequest& request, MonotonicTime deadline);
 
 struct PullContext {
   storage::Store& store;

@@ -249,7 +249,7 @@ void add_cluster_commands(CLI::App& app, const std::vector<std::string>& applica
   command->add_flag("--force", adoption->force, "if the file is missing, delete the database on all nodes");
   on_selected(command, adoption, selected, adopt);
 
-  command = app.add_subcommand("forget", "Remove a permanently lost node from the cluster");
+  command = app.add_subcommand("forget", "Remove a node from the members of the cluster");
   auto forgotten = std::make_shared<ForgetArguments>();
   add_node_options(command, *forgotten);
   command->add_option("NODE", forgotten->node, "host name, URL or id of the node")->required();

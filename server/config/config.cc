@@ -81,13 +81,6 @@ Message set_sync(Config& c, const std::string& v) {
   return std::nullopt;
 }
 
-Message set_sync_members(Config& c, const std::string& v) {
-  const auto members = parse_sync_mode(v);
-  if (!members || members->majority || v == "async") return "'" + v + "' is not a number of nodes";
-  c.sync.members = members->members;
-  return std::nullopt;
-}
-
 Message set_sync_databases(Config& c, const std::string& v) {
   auto rules = parse_sync_rules(v);
   if (!rules) return "'" + v + "' is not PATTERN=MODE[,PATTERN=MODE…] (MODE: async, quorum or N)";
@@ -346,8 +339,6 @@ const std::vector<ConfigKey>& node_keys() {
        "number of nodes, including the primary, that must have a commit on disk before it succeeds, and "
        "likewise a change of a name, owner or mode: async (default) is 1, quorum is a majority",
        set_sync},
-      {"sync-members", "--sync-members", "N",
-       "number of data nodes, including the primary; required for quorum", set_sync_members},
       {"sync-timeout", "--sync-timeout", "DURATION",
        "fail commits and changes that are not acknowledged within this time (default 5s)",
        [](Config& c, const std::string& v) { return set_duration(c.sync.timeout_ms, v); }},
@@ -439,7 +430,8 @@ std::vector<ConfigError> finish_config(Config& config) {
   finish_proxy(config, errors);
   choose_automatic_settings(config);
   finish_backup(config, errors);
-  if (const auto mistake = config.sync.validate()) errors.push_back({0, "sync", *mistake});
+  if (const auto mistake = config.sync.validate(config.lease.elects()))
+    errors.push_back({0, "sync", *mistake});
   if (config.unmount_wait_ms < 0) errors.push_back({0, "unmount-wait", "must not be negative"});
   return errors;
 }

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 
+#include "backup/store/object_store.h"
 #include "net/url/url.h"
 #include "server/config/config.h"
 
@@ -47,6 +48,24 @@ Message set_list(Config& c, const std::string& v) {
   return std::nullopt;
 }
 
+// The lease lives among the backup's own objects, so clusters with different backups cannot share one.
+void take_bucket_from_backup(Config& config) {
+  const auto has_bucket = [](const backup::Location& location) { return !location.bucket.empty(); };
+  const auto backup = std::ranges::find_if(config.backup.locations, has_bucket);
+  if (backup == config.backup.locations.end()) return;
+  LeaseConfig& lease = config.lease;
+  const auto default_to = [](std::string& setting, std::string value) {
+    if (setting.empty()) setting = std::move(value);
+  };
+  lease.s3_bucket = backup->bucket;
+  default_to(lease.key, backup->path + "/" + backup::kInternalDirectory + "election");
+  default_to(lease.s3_region, backup->option("region"));
+  default_to(lease.s3_endpoint, backup->option("endpoint"));
+  default_to(lease.ca_file, backup->option("ca-file"));
+  if (const std::string style = backup->option("force-path-style"); !style.empty())
+    lease.s3_path_style = style == "true";
+}
+
 }  // namespace
 
 const std::vector<ConfigKey>& lease_keys() {
@@ -58,7 +77,8 @@ const std::vector<ConfigKey>& lease_keys() {
       {"lease.ttl", "--lease-ttl", "DURATION",
        "time after its last lease renewal at which a primary is replaced (default 10s; s3: 30s)",
        set_time<&LeaseConfig::ttl_ms>},
-      {"lease.members", "--members", "URL,…", "other nodes of the cluster; needed only for the first start",
+      {"lease.members", "--members", "URL,…",
+       "nodes that the first election waits for; later nodes join without it",
        set_list<&LeaseConfig::members>},
       {"lease.ca-file", "--lease-ca-file", "FILE", "certificate authority of the store, PEM",
        set_text<&LeaseConfig::ca_file>},
@@ -80,7 +100,8 @@ const std::vector<ConfigKey>& lease_keys() {
       {"lease.kubernetes.namespace", "--kubernetes-namespace", "NAME", "Lease namespace (default: the pod's)",
        set_text<&LeaseConfig::kubernetes_namespace>},
       {"lease.s3.bucket", "--s3-bucket", "NAME",
-       "S3 bucket of the lease; credentials are found as for --backup", set_text<&LeaseConfig::s3_bucket>},
+       "S3 bucket of the lease (default: the bucket, region and endpoint of --backup)",
+       set_text<&LeaseConfig::s3_bucket>},
       {"lease.s3.region", "--s3-region", "NAME", "S3 region (default as for --backup: AWS_REGION)",
        set_text<&LeaseConfig::s3_region>},
       {"lease.s3.endpoint", "--s3-endpoint", "URL",
@@ -96,8 +117,9 @@ void finish_lease(Config& config, std::vector<ConfigError>& errors) {
   if (!config.primary_url.empty())
     wrong("lease.primary-url",
           "the primary is elected, through lease.type " + config.lease.type + ": remove it");
+  if (config.lease.type == "s3" && config.lease.s3_bucket.empty()) take_bucket_from_backup(config);
   if (config.lease.type == "s3" && config.lease.s3_bucket.empty())
-    wrong("lease.s3.bucket", "is missing (--s3-bucket)");
+    wrong("lease.s3.bucket", "is missing; set --backup s3://BUCKET/PREFIX, or --s3-bucket");
   const auto listen = net::parse_host_port(config.listen);
   if (!config.advertise_url.empty() || listen.has_error()) return;
   const bool wildcard = listen->host.find_first_not_of("0.:") == std::string::npos;  // empty, 0.0.0.0 or ::

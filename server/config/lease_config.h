@@ -1,8 +1,10 @@
 // Configuration of the lease store that elects the primary.
 #pragma once
 
+#include <algorithm>
 #include <cstdint>
 #include <memory>
+#include <optional>
 #include <string>
 #include <vector>
 
@@ -32,7 +34,15 @@ struct LeaseConfig {
   std::string s3_bucket;
   std::string s3_region;
   std::string s3_endpoint;
+  std::optional<bool> s3_path_style;  ///< from the backup's URL
 
+  Duration ttl() const {
+    return std::chrono::milliseconds(ttl_ms > 0 ? ttl_ms : type == "s3" ? 30'000 : 10'000);
+  }
+  /// How long a primary of a synchronous cluster may be silent (decision 0026).
+  Duration loss_timeout() const {
+    return std::chrono::milliseconds(std::max<std::int64_t>(ttl_ms, 10'000) / 8);
+  }
   /// True if the primary is elected rather than configured.
   bool elects() const { return type != "static"; }
 };
@@ -40,7 +50,7 @@ struct LeaseConfig {
 /// The lease settings; a subset of config_keys().
 const std::vector<ConfigKey>& lease_keys();
 
-/// Checks the settings of a node that takes part in elections and fills in a default advertise_url.
+/// Checks the settings of a node that takes part in elections and fills in their defaults.
 void finish_lease(Config& config, std::vector<ConfigError>& errors);
 
 /// Creates a client of the configured store. Errc::invalid_argument: an invalid setting or a static lease.

@@ -17,10 +17,8 @@ using Store = Result<std::unique_ptr<cluster::Leaser>>;
 // Copies the options that all stores share.
 template <class Options>
 void set_common(const LeaseConfig& config, Options& options) {
-  if (config.ttl_ms > 0) {
-    options.ttl = std::chrono::milliseconds(config.ttl_ms);
-    options.margin = std::min<Duration>(options.margin, options.ttl / 10);
-  }
+  options.ttl = config.ttl();
+  options.margin = std::min<Duration>(options.margin, options.ttl / 10);
   if constexpr (requires { options.poll_interval; })
     options.poll_interval = std::min<Duration>(options.poll_interval, options.ttl / 2);
   options.ca_file = config.ca_file;
@@ -75,6 +73,7 @@ Store s3(const LeaseConfig& config) {
   if (!config.key.empty()) options.path = config.key;
   options.region = config.s3_region;
   options.endpoint = config.s3_endpoint;
+  options.path_style = config.s3_path_style;
   return cluster::make_s3_leaser(std::move(options));
 }
 

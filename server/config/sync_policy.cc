@@ -15,10 +15,10 @@ constexpr unsigned kMaxMembers = 100;
 
 std::optional<SyncMode> parse_sync_mode(std::string_view text) {
   if (text == "async") return SyncMode{};
-  if (text == "quorum") return SyncMode{true, 0};
+  if (text == "quorum") return SyncMode{.majority = true};
   const unsigned members = parse_integer<unsigned>(text).value_or(0U);
   if (members == 0 || members > kMaxMembers) return std::nullopt;
-  return SyncMode{false, members};
+  return SyncMode{members};
 }
 
 std::optional<std::vector<SyncPolicy::Rule>> parse_sync_rules(std::string_view text) {
@@ -38,34 +38,33 @@ std::optional<std::vector<SyncPolicy::Rule>> parse_sync_rules(std::string_view t
 
 std::string to_string(const SyncMode& mode) {
   if (mode.majority) return "quorum";
-  return mode.members == 1 ? "async" : std::to_string(mode.members);
+  return mode.copies == 1 ? "async" : std::to_string(mode.copies);
 }
 
-unsigned SyncPolicy::needed(std::string_view database) const {
+SyncMode SyncPolicy::needed(std::string_view database) const {
   const std::string name(database);
   const auto rule = std::find_if(databases.begin(), databases.end(), [&name](const Rule& r) {
     return ::fnmatch(r.pattern.c_str(), name.c_str(), 0) == 0;
   });
-  const SyncMode& chosen = rule == databases.end() ? mode : rule->mode;
-  return chosen.majority ? members / 2 + 1 : chosen.members;
+  return rule == databases.end() ? mode : rule->mode;
 }
 
-bool SyncPolicy::waits() const {
-  const auto more_than_one = [](const SyncMode& m) { return m.majority || m.members > 1; };
-  return more_than_one(mode) || std::any_of(databases.begin(), databases.end(),
-                                            [&](const Rule& r) { return more_than_one(r.mode); });
+cluster::QuorumRules SyncPolicy::rules() const {
+  cluster::QuorumRules rules;
+  const auto add = [&rules](const SyncMode& one) {
+    rules.has_async |= !one.waits();
+    rules.majority |= one.majority;
+    if (one.copies > 1 && (rules.copies == 1 || one.copies < rules.copies)) rules.copies = one.copies;
+  };
+  add(mode);
+  for (const Rule& rule : databases) add(rule.mode);
+  return rules;
 }
 
-std::optional<std::string> SyncPolicy::validate() const {
-  std::vector<SyncMode> modes{mode};
-  for (const Rule& rule : databases) modes.push_back(rule.mode);
-  for (const SyncMode& m : modes) {
-    if (m.majority && members == 0) return "quorum requires the number of data nodes; set sync-members";
-    if (members != 0 && m.members > members) {
-      return std::to_string(m.members) + " members are required, but there are only " +
-             std::to_string(members) + " (sync-members)";
-    }
-  }
+std::optional<std::string> SyncPolicy::validate(bool elects) const {
+  if (rules().majority && !elects)
+    return "quorum needs a lease store, which lists the members; with a static primary, give a number such "
+           "as 2";
   if (timeout_ms <= 0) return "sync-timeout must be positive";
   return std::nullopt;
 }

@@ -7,13 +7,12 @@
 #include <string_view>
 #include <vector>
 
+#include "cluster/election/quorum_rules.h"
+#include "storage/quorum_waiter.h"
+
 namespace sluice::server {
 
-/// The number of members, including the primary, that must have a commit on disk before it succeeds.
-struct SyncMode {
-  bool majority = false;  ///< require a majority of all members
-  unsigned members = 1;   ///< used unless `majority`; 1 means `async`
-};
+using storage::SyncMode;
 
 struct SyncPolicy {
   SyncMode mode;
@@ -22,14 +21,15 @@ struct SyncPolicy {
     SyncMode mode;
   };
   std::vector<Rule> databases;  ///< the first match applies
-  unsigned members = 0;         ///< number of data nodes; 0: not configured
   std::int64_t timeout_ms = 5000;
 
-  unsigned needed(std::string_view database) const;
+  SyncMode needed(std::string_view database) const;
+  /// The summary for elections.
+  cluster::QuorumRules rules() const;
   /// True if commits to any database wait for other nodes.
-  bool waits() const;
-  /// Returns an error message if the settings are inconsistent.
-  std::optional<std::string> validate() const;
+  bool waits() const { return rules().uses_quorum(); }
+  /// Returns an error message if the settings are inconsistent. `elects`: the cluster has a lease store.
+  std::optional<std::string> validate(bool elects) const;
 };
 
 /// "async", "quorum" or a number.

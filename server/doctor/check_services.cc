@@ -67,10 +67,12 @@ Result<void> check_upstream(const std::string& url, const net::Credentials& cred
 Findings check_lease_store(const Config& config, const net::Credentials& credentials) {
   const auto holder = [&]() -> Result<std::optional<cluster::PrimaryInfo>> {
     TRY_ASSIGN(const auto leaser, make_leaser(config.lease));
+    TRY(leaser->check(deadline_in(std::chrono::milliseconds(kServiceLimit_ms))));
     return leaser->primary(deadline_in(std::chrono::milliseconds(kServiceLimit_ms)));
   }();
-  Findings findings{
-      finding_of("lease store", holder, config.lease.type + " answers, and the lease can be read")};
+  Findings findings{finding_of("lease store", holder,
+                               config.lease.type + " answers, and the lease can be read" +
+                                   (config.lease.type == "s3" ? "; conditional writes work" : ""))};
   if (holder.has_value() && *holder && (*holder)->url != config.advertise_url)
     findings.push_back(finding_of("primary", check_upstream((*holder)->url, credentials),
                                   (*holder)->url + " accepts this node"));

@@ -90,7 +90,8 @@ void add_replication_problems(ProblemList& list, const NodeStatus& status) {
   for (const DatabaseStatus& database : status.databases) needed = std::max(needed, database.members_needed);
   const auto counts = [&](const replication::ReplicaStatus& replica) {
     if (!replica.is_member) return false;
-    return !status.election ||
+    // After a hot restart, the node may not have read the members yet.
+    return !status.election || status.election->members.empty() ||
            std::ranges::count(status.election->members, replica.node_id, &cluster::Member::id) != 0;
   };
   if (const auto connected = std::ranges::count_if(status.replicas, counts); needed > connected + 1)
@@ -98,6 +99,9 @@ void add_replication_problems(ProblemList& list, const NodeStatus& status) {
              fmt::format("commits fail, because they need {} replica(s) and {} are connected", needed - 1,
                          connected),
              "start the missing members");
+  if (status.sync == "quorum" && status.election && status.election->members.size() == 1)
+    list.add(Severity::warning, "this node is the only member, so each quorum commit is on one disk only",
+             "start two more nodes");
   if (!status.subscriber || status.primary_url.empty()) return;
   if (!status.subscriber->refusal.empty())
     list.add(Severity::error, "the replica refuses its primary: " + status.subscriber->refusal, "");
@@ -119,8 +123,8 @@ void add_election_problems(ProblemList& list, const cluster::ElectionStatus& ele
                  : "check the kernel log, and repair or replace the disk");
   if (!election.store_error.empty())
     list.add(Severity::error, "the lease store is NOT available: " + election.store_error,
-             "without the store, writes stop when the lease expires; run `sluice doctor` with this node's "
-             "settings");
+             "writes continue while the members vouch for the primary, but no failover is possible; run "
+             "`sluice doctor` with this node's settings");
   else if (!election.waits_for.empty())
     list.add(Severity::warning,
              fmt::format("the election is {}: {}", to_string(election.state), election.waits_for), "");

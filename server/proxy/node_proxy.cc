@@ -21,8 +21,9 @@ Result<std::unique_ptr<NodeProxy>> NodeProxy::bind(const net::ProxyOptions& opti
   return node;
 }
 
-void NodeProxy::serve(const NodeRoles& roles) {
+void NodeProxy::serve(const NodeRoles& roles, Elector* elector) {
   roles_ = &roles;
+  elector_ = elector;
   proxy_->serve(*this);
 }
 

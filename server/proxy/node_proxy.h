@@ -5,7 +5,7 @@
 #include "base/mutex.h"
 #include "base/thread_pool.h"
 #include "net/proxy.h"
-#include "server/roles/node_roles.h"
+#include "server/roles/elector.h"
 
 namespace sluice::server {
 
@@ -20,7 +20,8 @@ class NodeProxy final : private net::ProxyNode {
 
   net::Proxy& proxy() { return *proxy_; }
   /// Call after the first set_role(). `roles` must outlive stop().
-  void serve(const NodeRoles& roles);
+  /// `elector` is nullptr with a static lease.
+  void serve(const NodeRoles& roles, Elector* elector);
   /// Call whenever the role, or a replica's primary, changes.
   void set_role(const std::shared_ptr<ServingRole>& role) EXCLUDES(mutex_);
   /// This node, a replica, has reached `watermark`.
@@ -32,6 +33,9 @@ class NodeProxy final : private net::ProxyNode {
   explicit NodeProxy(const SecretStore& secrets) : secrets_(secrets) {}
 
   bool is_leading() const override { return roles_->is_leading(); }
+  bool is_confirmed_at(MonotonicTime time) override {
+    return elector_ == nullptr || elector_->is_confirmed_at(time);
+  }
   Upstream upstream() const override EXCLUDES(mutex_);
   Watermark watermark() const override EXCLUDES(mutex_);
   Watermark issue_watermark() override EXCLUDES(mutex_);
@@ -40,6 +44,7 @@ class NodeProxy final : private net::ProxyNode {
 
   const SecretStore& secrets_;
   const NodeRoles* roles_ = nullptr;
+  Elector* elector_ = nullptr;
   mutable Mutex mutex_;
   std::shared_ptr<PrimaryRole> primary_ GUARDED_BY(mutex_);  ///< at most one of the two is set
   std::shared_ptr<ReplicaRole> replica_ GUARDED_BY(mutex_);

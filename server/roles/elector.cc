@@ -33,21 +33,8 @@ class WritePause {
   net::Proxy* const proxy_;
 };
 
-// Computes the minimum number of copies of an acknowledged commit. Asynchronous databases are ignored because
-// they allow any up-to-date node to lead.
-cluster::QuorumRules rules(const SyncPolicy& sync) {
-  cluster::QuorumRules rules;
-  rules.members = sync.members;
-  unsigned least = 0;
-  const auto consider = [&](const SyncMode& mode) {
-    const unsigned copies = mode.majority ? sync.members / 2 + 1 : mode.members;
-    if (copies <= 1) rules.has_async = true;
-    if (copies > 1 && (least == 0 || copies < least)) least = copies;
-  };
-  consider(sync.mode);
-  for (const SyncPolicy::Rule& rule : sync.databases) consider(rule.mode);
-  rules.copies = least == 0 ? 1 : least;
-  return rules;
+std::string members_path(const storage::Store& store) {
+  return store.data_dir() + "/members";
 }
 
 }  // namespace
@@ -62,10 +49,10 @@ Result<std::unique_ptr<Elector>> Elector::create(const NodeParts& parts, NodeRol
   options.current_node_id = [&store = parts.store] { return store.node_id(); };
   options.candidate = parts.config.is_candidate();
   options.members = parts.config.lease.members;
-  options.rules = rules(parts.config.sync);
-  if (parts.config.lease.ttl_ms > 0)
-    options.stop_time =
-        std::min<Duration>(options.stop_time, std::chrono::milliseconds(parts.config.lease.ttl_ms / 5));
+  options.rules = parts.config.sync.rules();
+  options.stop_time = std::min(options.stop_time, parts.config.lease.ttl() / 5);
+  options.loss_timeout = parts.config.lease.loss_timeout();
+  options.vouch_term = parts.config.lease.ttl() / 2;
   roles.set_lease_expiry(kLongAgo);  // a hot restart may have outlasted the previous process's lease
   options.note_lease = [&roles, lease_state = parts.lease_state](const cluster::Lease* held) {
     roles.set_lease_expiry(held != nullptr ? held->expires() : kLongAgo);
@@ -106,6 +93,7 @@ Result<void> Elector::check_issued(Epoch epoch) const {
                                election_->status().primary.value_or(cluster::PrimaryInfo{}).epoch);
   if (epoch <= known) return {};
   const auto holder = leaser_->primary(system_clock().now() + kStoreLimit);
+  if (holder.has_value() && *holder) election_->observe(**holder);
   if (holder.has_value() && *holder && epoch <= (*holder)->epoch) return {};
   // A member that is cut off from the store must still hand its commits to the next primary.
   if (holder.has_error() && epoch.value() - known.value() <= kMaxUnverifiedGap) return {};
@@ -115,6 +103,13 @@ Result<void> Elector::check_issued(Epoch epoch) const {
 Result<cluster::Promise> Elector::promise_to(Epoch epoch) {
   TRY(check_issued(epoch));
   return election_->promise(epoch, system_clock().now() + kPromiseLimit);
+}
+
+Result<Duration> Elector::vouch_for(const VouchRequest& request) {
+  if (request.member != parts_.store.node_id() || request.cluster != lineage()->cluster)
+    return make_error(Errc::invalid_argument, "this node is not the member that the request names");
+  TRY(check_issued(request.primary.epoch));
+  return election_->vouch(request.primary, request.term);
 }
 
 Result<void> Elector::promote(const std::string& node, bool force, bool passed_on) {
@@ -147,11 +142,7 @@ Result<void> Elector::promote(const std::string& node, bool force, bool passed_o
 Result<void> Elector::forget(const std::string& node, bool passed_on) {
   if (roles_.primary() == nullptr)
     return ask_primary("/v1/forget?node=" + net::percent_encode(node), passed_on);
-  TRY(election_->forget(node, system_clock().now() + kHandoverLimit));
-  MutexLock lock(members_mutex_);
-  members_.clear();
-  looked_ = {};
-  return {};
+  return election_->forget(node, system_clock().now() + kHandoverLimit);
 }
 
 // Forwards a request to the primary, at most once: during a change two nodes may each name the other.
@@ -176,18 +167,9 @@ Result<void> Elector::pass_on(const std::string& url, const std::string& target)
   return {};
 }
 
-bool Elector::is_member(NodeId node) {
-  // Cache absence briefly so that a new member counts promptly. A replaced member may count a little longer.
-  constexpr auto kAbsent = std::chrono::milliseconds(20);
-  constexpr auto kPresent = std::chrono::seconds(1);
-  MutexLock lock(members_mutex_);
-  const MonotonicTime now = system_clock().now();
-  if (now - looked_ < (members_.contains(node) ? Duration(kPresent) : Duration(kAbsent)))
-    return members_.contains(node);
-  looked_ = now;
-  members_.clear();
-  for (const cluster::Member& member : election_->status().members) members_.insert(member.id);
-  return members_.contains(node);
+std::shared_ptr<const replication::Membership::Voters> Elector::voters() const {
+  MutexLock lock(voters_mutex_);
+  return voters_;
 }
 
 bool Elector::has_moved(NodeId node, const std::string& url) const {
@@ -228,8 +210,57 @@ Result<cluster::Promise> Elector::ask_promise(const cluster::Member& member, Epo
   return server::ask_promise(member, parts_.secrets.credentials(), epoch, deadline);
 }
 
-cluster::Eligibility Elector::ask_eligibility(const cluster::Member& member, MonotonicTime deadline) {
-  return server::ask_eligibility(member, parts_.secrets.credentials(), deadline);
+Result<cluster::PeerState> Elector::ask_state(const cluster::Member& member, MonotonicTime deadline) {
+  return server::ask_state(member, parts_.secrets.credentials(), deadline);
+}
+
+Result<Duration> Elector::ask_vouch(const cluster::Member& member, const cluster::PrimaryInfo& self,
+                                    Duration term, MonotonicTime deadline) {
+  return server::ask_vouch(member, parts_.secrets.credentials(), {member.id, lineage()->cluster, self, term},
+                           deadline);
+}
+
+std::optional<std::uint64_t> Elector::reads_from_primary() const {
+  const auto replica = roles_.replica();
+  return replica != nullptr ? replica->reads_from_primary() : std::nullopt;
+}
+
+Result<void> Elector::save_members(const std::string& text) {
+  return write_file_atomically(parts_.store.fs(), members_path(parts_.store), as_bytes(text));
+}
+
+std::string Elector::load_members() const {
+  const auto text = read_file(parts_.store.fs(), members_path(parts_.store), std::size_t{1} << 20);
+  if (text.has_error() && text.error().code != Errc::not_found) LOG_WARN("{}", text.error().message);
+  return text.has_value() ? std::string(as_text(*text)) : std::string();
+}
+
+void Elector::set_voters(const cluster::MemberLists& lists) {
+  auto voters = std::make_shared<replication::Membership::Voters>();
+  for (const std::vector<cluster::Member>& list : lists) {
+    std::vector<NodeId>& others = voters->emplace_back();
+    for (const cluster::Member& member : list)
+      if (member.id != parts_.store.node_id()) others.push_back(member.id);
+  }
+  {
+    MutexLock lock(voters_mutex_);
+    voters_ = std::move(voters);
+  }
+  // Whatever is logged after this point waits for the new lists.
+  manifest_when_voters_set_ = parts_.store.manifest().end();
+  voters_set_at_ = system_clock().now();
+}
+
+std::vector<cluster::Member> Elector::members_with_earlier_commits() const {
+  std::vector<cluster::Member> members;
+  const auto primary = roles_.primary();
+  if (primary == nullptr) return members;
+  for (const replication::ReplicaStatus& replica : primary->publisher().replicas()) {
+    if (replica.adopted == primary->epoch() && replica.confirmed > voters_set_at_ &&
+        replica.manifest_held >= manifest_when_voters_set_)
+      members.push_back({replica.node_id, replica.hostname, replica.url});
+  }
+  return members;
 }
 
 Result<void> Elector::pull(const cluster::Member& member,
@@ -301,7 +332,7 @@ Result<bool> Elector::catch_up_from_backup(bool has_quorum_commits,
   if (replica == nullptr) return make_error(Errc::internal, "a primary cannot catch up from its backup");
   const SyncPolicy& sync = parts_.config.sync;
   const auto is_wanted = [&sync, has_quorum_commits](const std::string& name) {
-    return !has_quorum_commits || sync.needed(name) <= 1;
+    return !has_quorum_commits || !sync.needed(name).waits();
   };
   return parts_.backup->catch_up(*replica->databases(), is_wanted, may_continue);
 }

@@ -2,7 +2,6 @@
 #pragma once
 
 #include <memory>
-#include <set>
 #include <string>
 
 #include "base/mutex.h"
@@ -28,9 +27,14 @@ class Elector final : public ApiElection, private cluster::NodeRole {
 
   cluster::ElectionStatus status() const { return election_->status(); }
   /// Removes `node` from the cluster (cluster::Election::forget). A replica forwards this to the primary.
-  Result<void> forget(const std::string& node, bool passed_on) override EXCLUDES(members_mutex_);
-  /// True if `node` is in the membership record. The result may be up to one second old.
-  bool is_member(NodeId node) EXCLUDES(members_mutex_);
+  Result<void> forget(const std::string& node, bool passed_on) override;
+  /// See replication::Membership.
+  std::shared_ptr<const replication::Membership::Voters> voters() const EXCLUDES(voters_mutex_);
+  /// See cluster::Election::is_confirmed_at().
+  bool is_confirmed_at(MonotonicTime time) { return election_->is_confirmed_at(time); }
+  cluster::PeerState peer_state() const override { return election_->peer_state(); }
+  /// Handles POST /v1/vouch. Errc::invalid_argument if the request is for another node or cluster.
+  Result<Duration> vouch_for(const VouchRequest& request) override;
   /// True if the record lists `node` at a URL other than `url`.
   bool has_moved(NodeId node, const std::string& url) const;
   /// See replication::Membership.
@@ -57,7 +61,14 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   Result<cluster::Promise> ask_promise(const cluster::Member& member, Epoch epoch,
                                        MonotonicTime deadline) override;
   cluster::DiskHealth disk_health() const override { return disk_.health(); }
-  cluster::Eligibility ask_eligibility(const cluster::Member& member, MonotonicTime deadline) override;
+  Result<cluster::PeerState> ask_state(const cluster::Member& member, MonotonicTime deadline) override;
+  Result<Duration> ask_vouch(const cluster::Member& member, const cluster::PrimaryInfo& self, Duration term,
+                             MonotonicTime deadline) override;
+  std::optional<std::uint64_t> reads_from_primary() const override;
+  Result<void> save_members(const std::string& text) override;
+  std::string load_members() const override;
+  void set_voters(const cluster::MemberLists& lists) override EXCLUDES(voters_mutex_);
+  std::vector<cluster::Member> members_with_earlier_commits() const override;
   Result<void> pull(const cluster::Member& member, const std::map<std::string, cluster::Holding>& databases,
                     FunctionRef<Result<void>()> may_continue) override;
   std::vector<cluster::Member> adopted_members() const override;
@@ -79,14 +90,17 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   const NodeParts& parts_;
   NodeRoles& roles_;
   DiskMonitor disk_{cluster::real_tasks(), parts_.store};
-  std::unique_ptr<cluster::Leaser> leaser_;
-  std::unique_ptr<cluster::Election> election_;
   // Election thread: the sum of all TXIDs when the counter was last raised, and the time.
   std::optional<std::uint64_t> counted_changes_;
   MonotonicTime counted_at_{};
-  Mutex members_mutex_;
-  std::set<NodeId> members_ GUARDED_BY(members_mutex_);
-  MonotonicTime looked_ GUARDED_BY(members_mutex_){};
+  // Election thread: the time of the last set_voters(), and the end of the manifest then.
+  MonotonicTime voters_set_at_{};
+  storage::Manifest::Cursor manifest_when_voters_set_ = 0;
+  mutable Mutex voters_mutex_;
+  std::shared_ptr<const replication::Membership::Voters> voters_ GUARDED_BY(voters_mutex_) =
+      std::make_shared<const replication::Membership::Voters>();
+  std::unique_ptr<cluster::Leaser> leaser_;
+  std::unique_ptr<cluster::Election> election_;  // last, because its threads use the other members
 };
 
 }  // namespace sluice::server

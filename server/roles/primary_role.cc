@@ -29,6 +29,9 @@ PrimaryRole::PrimaryRole(const NodeParts& parts, Epoch epoch, bool connected) : 
   publisher_options.hostname = parts_.hostname;
   publisher_options.epoch = epoch_;
   publisher_options.membership = parts_.membership;
+  if (parts_.membership != nullptr && parts_.config.sync.rules().is_synchronous())  // decision 0026
+    publisher_options.member_heartbeat_ms =
+        static_cast<int>(parts_.config.lease.loss_timeout() / std::chrono::milliseconds(5));
   if (parts_.config.sync.waits()) {
     replication::QuorumOptions quorum_options;
     quorum_options.needed = [&sync = parts_.config.sync](std::string_view database) {
@@ -130,7 +133,8 @@ void PrimaryRole::add_databases(NodeStatus& status) const {
   status.forwarding = forwarding_->status();
   status.capture = capture_numbers(capture_->counters());
   if (quorum_ == nullptr) return;
-  for (DatabaseStatus& one : status.databases) one.members_needed = parts_.config.sync.needed(one.name);
+  for (DatabaseStatus& one : status.databases)
+    one.members_needed = static_cast<unsigned>(quorum_->copies_needed(one.name));
   status.sync = to_string(parts_.config.sync.mode);
   status.quorum_latency = capture_->counters().quorum_commits.counts();
   status.waiting_commits = quorum_->waiting();

@@ -45,7 +45,7 @@ bool ReplicaRole::is_locked(std::string_view name) const {
 }
 
 bool ReplicaRole::uses_quorum(std::string_view name) const {
-  return parts_.config.lease.elects() && parts_.config.sync.waits() && parts_.config.sync.needed(name) > 1;
+  return parts_.config.lease.elects() && parts_.config.sync.needed(name).waits();
 }
 
 void ReplicaRole::serve_connected(storage::MountAccess* inherited_locks) {
@@ -141,6 +141,11 @@ std::optional<cluster::PrimaryInfo> ReplicaRole::followed() const {
 bool ReplicaRole::connected() const {
   const auto known = subscriber();
   return known != nullptr && known->status().connected;
+}
+
+std::optional<std::uint64_t> ReplicaRole::reads_from_primary() const {
+  const auto known = subscriber();
+  return known != nullptr ? known->reads_from_primary() : std::nullopt;
 }
 
 Result<void> ReplicaRole::hand_over(storage::RoleChangeLocks& held, storage::Incomplete incomplete) {

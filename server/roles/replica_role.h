@@ -31,6 +31,8 @@ class ReplicaRole final : public ServingRole,
   /// The argument of the last follow().
   std::optional<cluster::PrimaryInfo> followed() const EXCLUDES(mutex_);
   bool connected() const;
+  /// See replication::Subscriber::reads_from_primary().
+  std::optional<std::uint64_t> reads_from_primary() const;
   /// Returns nullptr before serve().
   storage::Replica* databases() const { return live_; }
   /// Stops local clients from writing. Call before a new epoch begins.

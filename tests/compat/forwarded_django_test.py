@@ -87,7 +87,7 @@ class Django(forwarding_test.ForwardingCase):
         self.manage(nodes[2], "createsuperuser", "--no-input", "--username=admin", "--email=admin@example.com")
 
     def test_no_request_or_job_fails_during_handoffs(self):
-        nodes = self.elected_trio("--sync", "quorum", "--sync-members", "3")
+        nodes = self.elected_trio("--sync", "quorum")
         self.addCleanup(lambda: [print(f"---- {node.name}\n{node.log_tail(25)}", file=sys.stderr) for node in nodes])
         self.install(nodes)
         workers = [self.start(node, "jobs.worker", node.name) for node in nodes]

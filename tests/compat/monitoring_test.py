@@ -58,7 +58,7 @@ class Monitoring(ProxyCase):
     def test_dashboard_and_alerts_on_a_cluster(self):
         nodes = primary, replica = self.elected_pair(["--backup", f"file://{self.root}/backup"], ttl="4s", node_class=ProxiedNode)
         replica.stop()  # the first election could not have had a quorum
-        replica.extra += ["--sync", "quorum", "--sync-members", "2"]
+        replica.extra += ["--sync", "2"]
         replica.start()
         replica.promote()
         primary, replica = replica, primary

@@ -253,7 +253,7 @@ class WebTests:
         self.assert_each_write_stored_once(load)
 
     def test_no_write_is_lost_or_doubled_when_the_primary_is_killed(self):
-        self.start_cluster("--sync", "quorum", "--sync-members", "3", "--lease-ttl", "5s")
+        self.start_cluster("--sync", "quorum", "--lease-ttl", "5s")
         with Load(self.nodes) as load:
             for _ in range(KILLS):
                 load.wait_for_reads(200)

@@ -78,6 +78,10 @@ class ClusterNode(Node):
         self.extra += ["--insecure", "--hostname", self.name, "--advertise-url", self.url,
                        "--lease", "etcd", "--etcd", store.url]
 
+    def status_or_none(self):
+        code, body = self.get("/v1/status", seconds=5)
+        return json.loads(body) if code == 200 else None
+
     def is_primary(self, seconds=5):
         code, body = self.get("/v1/status", seconds=seconds)
         return code == 200 and json.loads(body)["role"] == "primary"

@@ -1,7 +1,10 @@
 """Real Consul agents and a real Kubernetes API server on loopback. tests/support/install_servers installs them."""
 
+import contextlib
 import json
 import os
+import pathlib
+import shutil
 import ssl
 import subprocess
 import urllib.request
@@ -17,10 +20,11 @@ class Server:
     headers = {}
     context = None
 
-    def __init__(self, root, name, scheme="http"):
+    def __init__(self, root, name, scheme="http", host="127.0.0.1"):
         self.directory = os.path.join(root, name)
+        self.host = host
         self.port = free_port()
-        self.url = f"{scheme}://127.0.0.1:{self.port}"
+        self.url = f"{scheme}://{host}:{self.port}"
         self.process = None
 
     def request(self, method, path, body=None):
@@ -56,8 +60,8 @@ class Server:
 class Consul(Server):
     """A server or, with `server`, a client agent. With `token`, every request needs that token."""
 
-    def __init__(self, root, name="consul", server=None, token=None):
-        super().__init__(root, name)
+    def __init__(self, root, name="consul", server=None, token=None, host="127.0.0.1"):
+        super().__init__(root, name, host=host)
         self.gossip_port = free_port()
         self.options = ["-node", name, "-server-port", str(free_port())]
         self.options += ["-retry-join", f"127.0.0.1:{server.gossip_port}"] if server else ["-server", "-bootstrap-expect", "1"]
@@ -66,8 +70,8 @@ class Consul(Server):
             self.options += ["-hcl", f'primary_datacenter="dc1" acl{{enabled=true default_policy="deny" tokens{{master="{token}"}}}}']
 
     def command(self):
-        return [program("consul", "consul"), "agent", "-bind", "127.0.0.1", "-data-dir", "data", "-http-port", str(self.port),
-                "-serf-lan-port", str(self.gossip_port), "-serf-wan-port", "-1", "-dns-port", "-1",
+        return [program("consul", "consul"), "agent", "-bind", "127.0.0.1", "-client", self.host, "-data-dir", "data",
+                "-http-port", str(self.port), "-serf-lan-port", str(self.gossip_port), "-serf-wan-port", "-1", "-dns-port", "-1",
                 "-hcl", "disable_update_check=true", "-hcl", "performance{raft_multiplier=1}", *self.options]
 
     def is_ready(self):
@@ -79,8 +83,8 @@ class KubernetesApi(Server):
     headers = {"Authorization": "Bearer " + token}
     context = ssl._create_unverified_context()  # pylint: disable=protected-access
 
-    def __init__(self, root, etcd):
-        super().__init__(root, "kubernetes", "https")
+    def __init__(self, root, etcd, host="127.0.0.1"):
+        super().__init__(root, "kubernetes", "https", host)
         self.etcd = etcd
         self.ca_file = self.directory + "/certs/apiserver.crt"
 
@@ -89,10 +93,25 @@ class KubernetesApi(Server):
         with open(self.directory + "/tokens.csv", "w", encoding="ascii") as tokens:
             tokens.write(f"{self.token},admin,1,system:masters\n")
         return [program("kubernetes-server", "kube-apiserver"), "--etcd-servers", self.etcd.url, "--cert-dir", "certs",
-                "--bind-address", "127.0.0.1", "--secure-port", str(self.port), "--advertise-address", "10.99.0.1",
+                "--bind-address", self.host, "--secure-port", str(self.port), "--advertise-address", "10.99.0.1",
                 "--endpoint-reconciler-type", "none", "--token-auth-file", "tokens.csv", "--service-account-key-file", "sa.key",
                 "--service-account-signing-key-file", "sa.key", "--service-account-issuer", "https://kubernetes.default.svc",
                 "--service-cluster-ip-range", "10.96.0.0/24"]
 
     def is_ready(self):
         return self.request("GET", "/readyz") and self.request("GET", "/api/v1/namespaces/default")
+
+    @contextlib.contextmanager
+    def as_in_a_pod(self):
+        """Lets child processes find the server as they do in a pod. The caller must have its own mount namespace."""
+        subprocess.run(["mount", "--mkdir", "-t", "tmpfs", "tmpfs", "/run/secrets"], check=True, timeout=30)
+        try:
+            account = pathlib.Path("/run/secrets/kubernetes.io/serviceaccount")
+            account.mkdir(parents=True)
+            shutil.copy(self.ca_file, account / "ca.crt")
+            (account / "token").write_text(self.token, encoding="ascii")
+            (account / "namespace").write_text("default", encoding="ascii")
+            os.environ.update(KUBERNETES_SERVICE_HOST=self.host, KUBERNETES_SERVICE_PORT=str(self.port))
+            yield
+        finally:
+            subprocess.run(["umount", "-l", "/run/secrets"], check=True, timeout=30)

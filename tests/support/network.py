@@ -16,11 +16,11 @@ STORE_TABLE = 100
 
 
 def own_network():
-    """Runs the program again in a network namespace of its own, unless it is in one."""
+    """Runs the program again in network and mount namespaces of its own, unless it is in them."""
     if os.environ.pop("SLUICE_OWN_NETWORK", None):
         return
     os.environ["SLUICE_OWN_NETWORK"] = "yes"
-    os.execvp("unshare", ["unshare", "--net", sys.executable, "-B", *sys.argv])
+    os.execvp("unshare", ["unshare", "--net", "--mount", sys.executable, "-B", *sys.argv])
 
 
 def ip(*arguments, namespace=None):

@@ -20,5 +20,4 @@ lease:
 backup:
   url: s3://sluice/backup?endpoint=http://bucket:9000
 sync: quorum
-sync-members: 3
 exec: setpriv --reuid 65534 --regid 65534 --clear-groups gunicorn --threads 4 --bind 127.0.0.1:8000 notes.wsgi

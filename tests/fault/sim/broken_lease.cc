@@ -28,9 +28,9 @@ class BrokenLeaser final : public cluster::Leaser {
  public:
   explicit BrokenLeaser(std::unique_ptr<cluster::Leaser> real) : real_(std::move(real)) {}
   std::string type() const override { return real_->type(); }
-  Result<std::unique_ptr<cluster::Lease>> acquire(const PrimaryInfo& self, Epoch above,
-                                                  MonotonicTime deadline) override {
-    TRY_ASSIGN(auto lease, real_->acquire(self, above, deadline));
+  Result<std::unique_ptr<cluster::Lease>> take_over(const PrimaryInfo& self, Epoch above, Epoch replaced,
+                                                    MonotonicTime deadline) override {
+    TRY_ASSIGN(auto lease, real_->take_over(self, above, replaced, deadline));
     return std::unique_ptr<cluster::Lease>(std::make_unique<EndlessLease>(std::move(lease)));
   }
   Result<std::optional<PrimaryInfo>> primary(MonotonicTime deadline) override {

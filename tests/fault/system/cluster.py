@@ -68,10 +68,6 @@ class Machine(ClusterNode):
             file.write(f"{offset_seconds:+d}\n")
         os.rename(self.clock + ".new", self.clock)
 
-    def status_or_none(self):
-        code, body = self.get("/v1/status", seconds=5)
-        return json.loads(body) if code == 200 else None
-
     def signal_node(self, number):
         """Signals the supervisor and the worker."""
         worker = self.worker()
@@ -194,7 +190,7 @@ class Cluster:
                       "--members", ",".join(member.url for member in self.members)]
         elif machine is not first:
             flags += ["--primary-url", first.url]
-        flags += ["--sync", "quorum" if has("quorum") else "async", "--sync-members", str(self.member_count)]
+        flags += ["--sync", "quorum" if has("quorum") else "async"]
         flags += ["--replica-writes", "forward"] if has("forward") else []
         flags += ["--backup", self.backup_url, "--backup-compaction-intervals", "10s,30s,90s"] if has("backup") else []
         return flags

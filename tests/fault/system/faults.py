@@ -486,7 +486,32 @@ def isolate_replica(injector):
 def cut_stores_from_primary(injector):
     machine = injector.primary()
     injector.network.cut(machine.number, injector.network.store)
-    injector.end_after_failover(injector.network.heal, without=machine)
+    injector.end_later(injector.network.heal, seconds=(1, 6, 9))
+
+
+@fault(Impact.NONE, needs={"elections"}, alone=True)
+def outlast_lease_store(injector):
+    """The members vouch for the primary for longer than its lease lasts."""
+    machine = injector.primary()
+    injector.speed_up()
+    epoch = machine.status()["epoch"]
+    injector.cluster.etcd.process.send_signal(signal.SIGSTOP)
+    try:
+        injector.pause(2 * LEASE_SECONDS)
+        injector.expect_writes()
+    finally:
+        injector.cluster.etcd.process.send_signal(signal.SIGCONT)
+    if injector.wait(injector.cluster.primary_if_whole, "the cluster heals").status()["epoch"] != epoch:
+        raise TestFailure(f"an outage of the lease store has ended epoch {epoch}\n{machine.log_tail()}")
+
+
+@fault(Impact.NONE, needs={"elections"}, alone=True)
+def forget_and_rejoin(injector):
+    """The cluster shrinks by one running member, which joins again after a stop."""
+    primary, machine = injector.primary(), injector.replica()
+    injector.wait(lambda: injector.cluster.sluice("forget", machine.name, "--url", primary.url) is None, "the member is removed")
+    stop(injector, machine)
+    injector.end_later(machine.start, machine, (12,))
 
 
 @fault(Impact.FAILOVER, 3)

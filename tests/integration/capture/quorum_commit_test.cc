@@ -18,7 +18,7 @@ class Members final : public storage::QuorumWaiter {
  public:
   enum class Answer { yes, no, later };
 
-  unsigned needed(std::string_view path) const override { return path == "free.db" ? 1 : 2; }
+  storage::SyncMode needed(std::string_view path) const override { return {path == "free.db" ? 1u : 2u}; }
   Duration timeout() const override { return 60s; }
   Result<void> wait(const std::string& database, Txid txid, MonotonicTime deadline) override {
     MutexLock lock(mutex_);
@@ -33,8 +33,8 @@ class Members final : public storage::QuorumWaiter {
                                          "the test says no"));
   }
   // tests/integration/cluster/tree_quorum_test.py covers the changes of the tree.
-  Result<void> wait_for_database(const std::string&, Txid, unsigned) override { return {}; }
-  Result<void> wait_for_manifest(storage::Manifest::Cursor, unsigned) override { return {}; }
+  Result<void> wait_for_database(const std::string&, Txid, storage::SyncMode) override { return {}; }
+  Result<void> wait_for_manifest(storage::Manifest::Cursor, storage::SyncMode) override { return {}; }
   bool are_tree_changes_cancelled() const override { return false; }
 
   void say(Answer answer) {

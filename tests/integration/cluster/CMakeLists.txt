@@ -12,7 +12,7 @@ execute_process(COMMAND ${SLUICE_PYTHON} -B "${CMAKE_SOURCE_DIR}/tests/support/l
                 WORKING_DIRECTORY "${CMAKE_CURRENT_SOURCE_DIR}" COMMAND_ERROR_IS_FATAL ANY)
 
 # These cases handle a gigabyte, or wait ten seconds or more for a timer to expire.
-set(slow become_idle beyond_the_lock_page orphans_in_every_state lost_member_can_be_removed halt_expires halt_ends
+set(slow become_idle beyond_the_lock_page orphans_in_every_state lost_member_can_be_removed follows_during_an_outage halt_expires halt_ends
          holder_worker_is_killed holder_becomes_the_primary frozen_node block_a_demoted_node LeaseLoss.*by_default
          through_a_long_wal LeaseLossWithoutImmutableFiles.test_writers repeated_halts also_the_lease_store share_one_timeout
          quorum_cluster_recovers AtEveryStep no_longer_in_sync down_for_a_while without_a_quorum_steps_down after_a_failed_promotion handoff_test.Static
@@ -25,7 +25,7 @@ set(everyday_use backup confinement containment file_sets formats identity metad
 list(JOIN everyday_use "|" everyday_use)
 set(also_plain "^(${everyday_use}|replication|full_disk|halt|role|forwarding)_test|^hot_restart_test[.](Primary|Replica|Ends)[.]|^quorum_test[.]Quorum")
 # These cases also run with nodes that are built with a sanitizer.
-set(also_sanitized "^(access|proxy|tls|backup|replication|command_line|events|role|file_sets|identity|metadata|rename|forwarding|tree_quorum)_test|^halt_test[.]Commits|^quorum_test[.]Quorum|^handoff_test")
+set(also_sanitized "^(access|proxy|tls|backup|replication|command_line|events|role|file_sets|identity|metadata|rename|forwarding|tree_quorum)_test|^halt_test[.]Commits|^quorum_test[.]Quorum|^handoff_test|^healing_test")
 
 set(env SLUICE_BINARY=$<TARGET_FILE:sluice> SLUICE_LEASE_TESTS=$<TARGET_FILE:test_lease_stores>
         SLUICE_ROLE_NODE=$<TARGET_FILE:role_node> SLUICE_KILL_AT_STEP=$<TARGET_FILE:kill_at_step>

@@ -352,7 +352,7 @@ class Recovery(BackupCase):
         store = Etcd(network, self.root)
         self.addCleanup(store.kill)
         store.start()
-        flags = ["--backup", self.url(), *FAST, "--lease-ttl", "2s", "--sync", "quorum", "--sync-members", "3"]
+        flags = ["--backup", self.url(), *FAST, "--lease-ttl", "2s", "--sync", "quorum"]
         nodes = [ClusterNode(BINARY, self.root, network, store, number, flags) for number in range(3)]
         for node in nodes:
             self.addCleanup(node.close)

@@ -50,7 +50,7 @@ class ElectedCase(HotRestartCase):
         self.addCleanup(self.store.kill)
         self.store.start()
         members = ",".join(f"http://{network.address(number)}:{PORT}" for number in range(nodes))
-        extra = ["--members", members, "--sync", sync, "--sync-members", str(nodes), "--lease-ttl", ttl, "--replica-writes", "wait", *extra]
+        extra = ["--members", members, "--sync", sync, "--lease-ttl", ttl, "--replica-writes", "wait", *extra]
         self.nodes = [SupervisedClusterNode(BINARY, self.root, network, self.store, number, extra) for number in range(nodes)]
         for node in self.nodes:
             self.addCleanup(node.close)
@@ -301,11 +301,8 @@ class Members(ElectedCase):
             return {member["hostname"] for member in primary.status()["election"]["members"]}
 
         wait_until(lambda: len(members()) == 3, 60, "all have joined")
-        self.assertIn("is connected", self.sluice("forget", gone.name, *url, code=1)[1])
         gone.stop()
-        self.assertIn("a moment ago", self.sluice("forget", gone.name, *url, code=1)[1])
-        self.assertIn("no member nobody", self.sluice("forget", "nobody", *url, code=1)[1])
-        time.sleep(11)
+        time.sleep(11)  # a node that was connected more recently is kept from joining again
         self.sluice("forget", gone.name, *url)
         self.assertEqual(members(), {primary.name, other.name})
         gone.start()  # a removed member can join again

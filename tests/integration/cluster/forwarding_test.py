@@ -467,10 +467,10 @@ class Elected(ForwardingCase):
         self.check_handoffs("wal")
 
     def test_no_commit_fails_during_handoffs_with_a_quorum(self):
-        self.check_handoffs("delete", "--sync", "quorum", "--sync-members", "3")
+        self.check_handoffs("delete", "--sync", "quorum")
 
     def test_quorum_includes_the_writing_replica(self):
-        nodes = self.elected_trio("--sync", "quorum", "--sync-members", "3")
+        nodes = self.elected_trio("--sync", "quorum")
         nodes[2].stop()
         with contextlib.closing(connect(nodes[1].path(DATABASE), timeout=60)) as db:
             fill(db, 100)

@@ -3,9 +3,7 @@
 import contextlib
 import json
 import os
-import shutil
 import signal
-import sqlite3
 import subprocess
 import time
 
@@ -86,13 +84,29 @@ class EveryStore:
         self.assert_elapsed_below(elapsed, TTL_S + 2)
         self.assertEqual(count(successor.path("a.db")), 10)
 
-    def test_nodes_serve_reads_during_an_outage(self):
+    def test_primary_commits_during_an_outage_and_keeps_its_epoch(self):
         nodes = self.cluster()
+        epoch = nodes[0].status()["epoch"]
         self.store.kill()
-        wait_until(lambda: not nodes[0].is_primary(), 30, "the primary steps down")
+        time.sleep(TTL_S + 1)
+        with contextlib.closing(connect(nodes[0].path("a.db"))) as db:
+            fill(db, 10, start=10)
         for node in nodes:
             wait_until(lambda: "cannot use the lease store" in node.log_tail(1000), 15, node.log_tail)
             self.assertEqual(node.get("/v1/ready")[0], 200)
+            wait_until(lambda: count(node.path("a.db")) == 20, 30, node.log_tail)
+        self.store.start()
+        wait_until(lambda: "renewed the lease" in nodes[0].log_tail(1000), 60, nodes[0].log_tail)
+        self.assertEqual((nodes[0].status()["role"], nodes[0].status()["epoch"]), ("primary", epoch))
+
+    def test_nodes_serve_reads_during_an_outage_without_a_primary(self):
+        nodes = self.cluster()
+        self.store.kill()
+        nodes[2].stop()  # an asynchronous cluster needs every member
+        wait_until(lambda: not nodes[0].is_primary(), 30, "the primary steps down")
+        nodes[2].start()
+        for node in nodes:
+            node.wait_ready()
             self.assertEqual(count(node.path("a.db")), 10)
             self.assertTrue(os.path.exists(node.path(".primary")))
             self.assertNotIn("became primary", node.log_tail(1000))
@@ -111,13 +125,12 @@ class OnEtcd(EveryStore, StoreCase):
     def test_store_that_hangs_is_reported_and_nodes_become_ready_again(self):
         nodes = self.cluster()
         self.store.process.send_signal(signal.SIGSTOP)
-        wait_until(lambda: not nodes[0].is_primary(), 30, "the primary steps down")
         for node in nodes:
             wait_until(lambda: node.status()["election"]["store_error"], 10, node.log_tail)
             self.assertEqual(node.get("/v1/ready")[0], 200)
         self.assertIn("the lease store is NOT available", self.sluice("status", "--url", nodes[1].url)[0])
         self.store.process.send_signal(signal.SIGCONT)
-        wait_until(lambda: "No problems." in self.sluice("status", "--url", nodes[1].url)[0], 60, "an election", interval=0.2)
+        wait_until(lambda: "No problems." in self.sluice("status", "--url", nodes[1].url)[0], 60, "the store is back", interval=0.2)
 
 
 class OnConsul(Conformance, EveryStore, StoreCase):
@@ -127,15 +140,18 @@ class OnConsul(Conformance, EveryStore, StoreCase):
         self.flags = ["--lease", "consul", "--consul", self.store.url]
         self.settings = {"TYPE": "consul", "URL": self.store.url}
 
-    def test_primary_stops_writes_before_a_successor_starts_when_its_agent_leaves(self):
+    def test_primary_outlasts_its_agent(self):
         agent = self.started(Consul(self.root, "agent", self.store))
         nodes = self.cluster(["--lease", "consul", "--consul", agent.url])
         with contextlib.closing(connect(nodes[0].path("a.db"), timeout=0)) as db:
             agent.request("PUT", "/v1/agent/leave")  # a new agent sometimes logs SIGTERM and keeps running
             wait_until(lambda: not agent.is_ready(), 30, "the agent leaves")
-            wait_until(lambda: any(node.is_primary() for node in nodes[1:]), 60, "a failover")
-            with self.assertRaises(sqlite3.Error):
-                db.execute("INSERT INTO t VALUES(100, 'late')")
+            time.sleep(TTL_S + 1)
+            db.execute("INSERT INTO t VALUES(100, 'without the store')")
+            self.assertEqual([node.is_primary() for node in nodes], [True, False, False])
+        nodes[0].stop()
+        successor = wait_until(lambda: next((node for node in nodes[1:] if node.is_primary()), None), 60, "a failover")
+        self.assertEqual(count(successor.path("a.db")), 11)
 
     def test_token_from_the_environment(self):
         flags = ["--lease", "consul", "--consul", self.started(Consul(self.root, "guarded", token="secret")).url]
@@ -153,6 +169,15 @@ class OnMinio(Conformance, EveryStore, StoreCase):
         self.flags = ["--lease", "s3", "--s3-endpoint", self.store.endpoint, "--s3-bucket", BUCKET]
         self.settings = {"TYPE": "s3", "URL": self.store.endpoint, "BUCKET": BUCKET}
 
+    def test_backup_url_is_enough_for_a_cluster(self):
+        self.flags = ["--lease", "s3", "--backup", self.store.url("app")]
+        nodes = self.cluster()
+        nodes[1].promote()
+        self.sluice("backup", "sync", "--url", nodes[1].url)
+        self.sluice("backup", "verify", "--url", nodes[1].url)
+        report = self.sluice("doctor", "--data", self.root + "/other", "--listen", "127.0.0.1:20299", *self.flags, self.root + "/mount")[0]
+        self.assertIn("conditional writes work", report)
+
     def test_wrong_settings_are_logged_at_once(self):
         self.expect_complaint(0, [*self.flags[:-1], "missing"], "NoSuchBucket")
         self.expect_complaint(1, ["--lease", "s3", "--s3-endpoint", "http://127.0.0.1:1", "--s3-bucket", BUCKET], "check the address")
@@ -166,15 +191,7 @@ class OnKubernetes(Conformance, EveryStore, StoreCase):
         self.store = self.started(KubernetesApi(self.root, self.started(Etcd(Loopback(3), self.root))))
         self.flags = ["--lease", "kubernetes"]
         self.settings = {"TYPE": "kubernetes", "URL": self.store.url, "TOKEN": self.store.token, "CA_FILE": self.store.ca_file}
-        # The nodes find the server as they do in a pod. The test has its own mount namespace.
-        subprocess.run(["mount", "-t", "tmpfs", "tmpfs", "/run"], check=True, timeout=30)
-        self.addCleanup(subprocess.run, ["umount", "-l", "/run"], check=True, timeout=30)
-        account = "/run/secrets/kubernetes.io/serviceaccount"
-        os.makedirs(account)
-        shutil.copy(self.store.ca_file, account + "/ca.crt")
-        self.file(account + "/token", self.store.token)
-        self.file(account + "/namespace", "default")
-        os.environ.update(KUBERNETES_SERVICE_HOST="127.0.0.1", KUBERNETES_SERVICE_PORT=str(self.store.port))
+        self.enterContext(self.store.as_in_a_pod())
 
     def test_primary_points_its_service_at_itself(self):
         slices = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices"

@@ -120,7 +120,7 @@ class Asynchronous(ClusterCase):
 
 
 class Quorum(Asynchronous):
-    SYNC = ["--sync", "quorum", "--sync-members", "3", "--sync-timeout", "30s"]
+    SYNC = ["--sync", "quorum", "--sync-timeout", "30s"]
 
 
 if __name__ == "__main__":

@@ -43,12 +43,12 @@ TEST(CatchUpPlan, FirstElectionWaitsForTheStaticPrimary) {
   const storage::Lineage lineage = static_lineage({});
   for (const unsigned copies : {1u, 2u}) {
     std::vector<Answer> answers{static_answer(2, lineage, 3), static_answer(3, lineage, 4)};
-    EXPECT_FALSE(plan_catch_up({}, {3, copies}, answers, {}).enough);
+    EXPECT_FALSE(plan_catch_up({}, {copies}, answers, {}).enough);
     answers.push_back(static_answer(1, static_lineage({{2, 1}}), 6));
     answers[2].promise.lease = LeaseKind::static_primary;
-    EXPECT_FALSE(plan_catch_up({}, {3, copies}, answers, {}).enough);
+    EXPECT_FALSE(plan_catch_up({}, {copies}, answers, {}).enough);
     answers[2].promise.lease = LeaseKind::elected;
-    const CatchUpPlan plan = plan_catch_up({}, {3, copies}, answers, {});
+    const CatchUpPlan plan = plan_catch_up({}, {copies}, answers, {});
     EXPECT_TRUE(plan.enough) << plan.waits_for;
     EXPECT_EQ(plan.lacking.at(0).member.id, NodeId(1));
     EXPECT_EQ(plan.lineage, answers[2].promise.lineage);
@@ -58,8 +58,8 @@ TEST(CatchUpPlan, FirstElectionWaitsForTheStaticPrimary) {
 TEST(CatchUpPlan, FirstElectionOfAStaticClusterWaitsForEveryListedNode) {
   const std::vector<Answer> answers{static_answer(1, static_lineage({}), 3),
                                     static_answer(3, static_lineage({}), 3)};
-  EXPECT_TRUE(plan_catch_up({}, {3, 2}, answers, {}).enough);
-  EXPECT_FALSE(plan_catch_up({}, {3, 2}, answers, {member(2)}).enough);
+  EXPECT_TRUE(plan_catch_up({}, {2}, answers, {}).enough);
+  EXPECT_FALSE(plan_catch_up({}, {2}, answers, {member(2)}).enough);
 }
 
 TEST(CatchUpPlan, StaticReplicaSuppliesDataButDoesNotCount) {
@@ -67,17 +67,17 @@ TEST(CatchUpPlan, StaticReplicaSuppliesDataButDoesNotCount) {
   std::vector<Answer> answers{static_answer(1, static_lineage({{2, 1}, {3, 1}}), 5),
                               static_answer(2, static_lineage({}), 9)};
   answers[1].promise.lease = LeaseKind::static_replica;
-  const CatchUpPlan plan = plan_catch_up({}, {2, 1}, answers, {});
+  const CatchUpPlan plan = plan_catch_up({}, {1}, answers, {});
   EXPECT_TRUE(plan.enough) << plan.waits_for;
   EXPECT_EQ(plan.lacking.at(0).databases.at("a").pos.txid, Txid(9));
   EXPECT_EQ(plan.complete, std::set<NodeId>{NodeId(1)});
-  EXPECT_FALSE(plan_catch_up({}, {3, 2}, answers, {}).enough);
+  EXPECT_FALSE(plan_catch_up({}, {2}, answers, {}).enough);
 }
 
 TEST(CatchUpPlan, DivergedStaticCopiesNeedTheOperator) {
   const CatchUpPlan plan = plan_catch_up(
-      {}, {2, 1},
-      {static_answer(2, static_lineage({{2, 2}}), 6), static_answer(1, static_lineage({{4, 1}}), 8)}, {});
+      {}, {1}, {static_answer(2, static_lineage({{2, 2}}), 6), static_answer(1, static_lineage({{4, 1}}), 8)},
+      {});
   EXPECT_FALSE(plan.enough);
   EXPECT_TRUE(plan.lacking.empty()) << "a forced candidate keeps its own copy";
 }
@@ -98,7 +98,7 @@ TEST(CatchUpPlan, NodeOfAnotherClusterCountsAsSilent) {
   std::vector<Answer> answers{static_answer(1, static_lineage({}), 3),
                               static_answer(2, static_lineage({{2, 2}}), 9)};
   answers[1].promise.lineage.cluster = 8;
-  const CatchUpPlan plan = plan_catch_up({}, {2, 1}, answers, {});
+  const CatchUpPlan plan = plan_catch_up({}, {1}, answers, {});
   EXPECT_FALSE(plan.enough);
   EXPECT_TRUE(plan.lacking.empty());
 }
@@ -106,12 +106,12 @@ TEST(CatchUpPlan, NodeOfAnotherClusterCountsAsSilent) {
 TEST(CatchUpPlan, AnyTwoQuorumsIntersect) {
   for (unsigned members = 1; members <= 7; ++members) {
     for (unsigned copies = 0; copies <= members; ++copies) {
-      const unsigned w = copies == 0 ? members / 2 + 1 : copies;
-      const unsigned r = answers_needed(members, {members, copies});
+      const QuorumRules rules{.copies = std::max(copies, 1U), .majority = copies == 0};
+      const std::size_t w = copies == 0 ? members / 2 + 1 : copies;
+      const std::size_t r = rules.answers_needed(members);
       EXPECT_GT(r + w, members);
       EXPECT_GT(2 * r, members);
       EXPECT_LE(r, members);
-      EXPECT_GT(answers_needed(members + 1, {members, copies}) + w, members + 1) << "one more has joined";
     }
   }
 }
@@ -120,7 +120,7 @@ TEST(CatchUpPlan, UnfinishedHandoffBlocksAQuorumOnlyIfItMayLackAsynchronousCommi
   Record record = record_of({member(1, false), member(2, false), member(3, true)});
   const std::vector<Answer> answers{answer(1, 5, {}), answer(2, 5, {})};
   const auto may_lead = [&](bool has_async) {
-    return plan_catch_up(record, {3, 2, has_async}, answers, {member(3)}).enough;
+    return plan_catch_up(record, {2, has_async}, answers, {member(3)}).enough;
   };
   EXPECT_TRUE(may_lead(true)) << "the primary has failed";
   record.preferred = record.members[0].id;
@@ -134,7 +134,7 @@ TEST(CatchUpPlan, RestoredDiskCountsOnlyIfAllMembersAnswer) {
   Record record = record_of({member(1, true), member(2), member(3)});
   record.members[0].adopted = Epoch(5);
   for (const unsigned copies : {1u, 2u}) {
-    const QuorumRules rules{3, copies};
+    const QuorumRules rules{copies};
     std::vector<Answer> answers{answer(1, 5, {}), answer(2, 4, {})};
     EXPECT_TRUE(plan_catch_up(record, rules, answers, {member(3)}).enough);
     answers[0].promise.adopted = Epoch(4);
@@ -157,7 +157,7 @@ TEST(CatchUpPlan, CounterShowsARestoredDiskWithinOneEpoch) {
     std::vector<Answer> answers{answer(1, one.adopted, {}), answer(2, 4, {})};
     answers[0].promise.counter = one.counter;
     for (const unsigned copies : {1u, 2u})
-      EXPECT_EQ(plan_catch_up(record, {3, copies}, answers, {member(3)}).enough, one.counts)
+      EXPECT_EQ(plan_catch_up(record, {copies}, answers, {member(3)}).enough, one.counts)
           << one.adopted << "/" << one.counter;
   }
 }
@@ -165,7 +165,7 @@ TEST(CatchUpPlan, CounterShowsARestoredDiskWithinOneEpoch) {
 TEST(CatchUpPlan, MemberWithoutADeletedDatabaseIsComplete) {
   const Holding deleted{{Txid(9)}, Epoch(4)};
   const auto result =
-      plan_catch_up(record_of({}), {3, 2},
+      plan_catch_up(record_of({}), {2},
                     {answer(1, 4, {{"a", deleted}}), answer(2, 5, {}), answer(3, 4, {{"a", at(8, 4)}})}, {});
   EXPECT_TRUE(result.lacking.empty());
   EXPECT_EQ(result.complete, (std::set<NodeId>{NodeId(1), NodeId(2)}));
@@ -176,7 +176,7 @@ TEST(CatchUpPlan, FetchesTheNewestManifest) {
   answers[0].promise.manifest = {Epoch(4), 90};
   answers[1].promise.manifest = {Epoch(5), 8};
   answers[2].promise.manifest = {Epoch(5), 7};
-  const auto result = plan_catch_up(record_of({}), {3, 2}, answers, {});
+  const auto result = plan_catch_up(record_of({}), {2}, answers, {});
   ASSERT_EQ(result.lacking.size(), 1u);
   EXPECT_EQ(result.lacking[0].member.id, NodeId(2));
 }
@@ -184,7 +184,7 @@ TEST(CatchUpPlan, FetchesTheNewestManifest) {
 TEST(CatchUpPlan, NodeAtANewUrlCountsOnlyIfAllMembersAnswer) {
   const Record record = record_of({member(1, true), member(2), member(3)});
   for (const unsigned copies : {1U, 2U}) {
-    const QuorumRules rules{3, copies};
+    const QuorumRules rules{copies};
     std::vector<Answer> answers{answer(1, 1, {}), answer(2, 1, {})};
     EXPECT_TRUE(plan_catch_up(record, rules, answers, {}).enough);
     answers[0].promise.url = "http://clone";
@@ -196,7 +196,7 @@ TEST(CatchUpPlan, NodeAtANewUrlCountsOnlyIfAllMembersAnswer) {
 
 TEST(CatchUpPlan, PrefersNewestEpochThenHighestTxid) {
   const auto result = plan_catch_up(
-      record_of({member(1, true), member(2, true), member(3, true)}), {3, 2},
+      record_of({member(1, true), member(2, true), member(3, true)}), {2},
       {answer(1, 4, {{"a", at(9, 4)}, {"b", at(3, 2)}, {"c", at(1, 1)}}),  // old, and further in a
        answer(2, 5, {{"a", at(7, 5)}, {"b", at(3, 2)}}), answer(3, 5, {{"a", at(8, 5)}, {"b", at(2, 2)}})},
       {});
@@ -210,7 +210,7 @@ TEST(CatchUpPlan, PrefersNewestEpochThenHighestTxid) {
 }
 
 TEST(CatchUpPlan, IncludesCommitsOfUnadoptedEpoch) {
-  const auto result = plan_catch_up(record_of({member(1, true), member(2, true)}), {2, 1},
+  const auto result = plan_catch_up(record_of({member(1, true), member(2, true)}), {1},
                                     {answer(1, 2, {{"a", at(3, 1)}}), answer(2, 1, {{"a", at(4, 2)}})}, {});
   ASSERT_EQ(result.lacking.size(), 1u);
   EXPECT_EQ(result.lacking[0].databases.at("a").pos.txid, Txid(4));
@@ -218,9 +218,9 @@ TEST(CatchUpPlan, IncludesCommitsOfUnadoptedEpoch) {
 
 TEST(CatchUpPlan, NodeWithNewDiskDoesNotCountAsFormerMember) {
   const Record record = record_of({member(1, true), member(2, true), member(3, true)});
-  EXPECT_TRUE(plan_catch_up(record, {3, 2}, {answer(1, 1, {}), answer(2, 1, {})}, {}).enough);
+  EXPECT_TRUE(plan_catch_up(record, {2}, {answer(1, 1, {}), answer(2, 1, {})}, {}).enough);
   const auto result =
-      plan_catch_up(record, {3, 2}, {answer(1, 1, {}), {member(2), {NodeId(99), Epoch(0), {}}}}, {member(3)});
+      plan_catch_up(record, {2}, {answer(1, 1, {}), {member(2), {NodeId(99), Epoch(0), {}}}}, {member(3)});
   EXPECT_FALSE(result.enough);
   EXPECT_EQ(result.waits_for,
             "2 of 3 members have to answer, 1 did; missing: node2 (its disk was replaced), node3");
@@ -228,17 +228,19 @@ TEST(CatchUpPlan, NodeWithNewDiskDoesNotCountAsFormerMember) {
 
 TEST(CatchUpPlan, AsyncModeRequiresAnswerFromInSyncMember) {
   const Record record = record_of({member(1, true), member(2, false), member(3, true)});
-  EXPECT_TRUE(plan_catch_up(record, {3, 1}, {answer(2, 1, {}), answer(3, 1, {})}, {member(1)}).enough);
-  const auto alone = plan_catch_up(record, {3, 1}, {answer(2, 1, {})}, {member(1), member(3)});
+  EXPECT_TRUE(plan_catch_up(record, {1}, {answer(2, 1, {}), answer(3, 1, {})}, {member(1)}).enough);
+  const auto alone = plan_catch_up(record, {1}, {answer(2, 1, {})}, {member(1), member(3)});
   EXPECT_FALSE(alone.enough);
   EXPECT_NE(alone.waits_for.find("node1, node3"), std::string::npos) << alone.waits_for;
-  EXPECT_TRUE(plan_catch_up(record_of({member(2, false)}), {3, 1}, {answer(2, 1, {})}, {}).enough)
+  EXPECT_TRUE(plan_catch_up(record_of({member(2, false)}), {1}, {answer(2, 1, {})}, {}).enough)
       << "no other member can be ahead";
 }
 
 TEST(CatchUpPlan, EmptyRecordRequiresAllConfiguredMembers) {
-  EXPECT_TRUE(plan_catch_up({}, {0, 1}, {answer(1, 0, {})}, {}).enough);
-  EXPECT_FALSE(plan_catch_up({}, {0, 1}, {answer(1, 0, {})}, {member(2)}).enough);
+  for (const QuorumRules rules : {QuorumRules{}, QuorumRules{.majority = true}}) {
+    EXPECT_TRUE(plan_catch_up({}, rules, {answer(1, 0, {})}, {}).enough);
+    EXPECT_FALSE(plan_catch_up({}, rules, {answer(1, 0, {}), answer(2, 0, {})}, {member(3)}).enough);
+  }
 }
 
 }  // namespace

@@ -64,7 +64,7 @@ TEST(Election, ExpiredLeaseIsNotResumed) {
   World world(13, {});
   ASSERT_TRUE(world.wait(30s, [&] { return world.settled(); })) << world.describe();
   const std::size_t old = *world.primary();
-  world.cut_off(old, true, false);
+  world.cut_off(old, true, true);
   ASSERT_TRUE(world.wait(3s, [&] { return !world.commit(old); }));
   world.hot_restart(old);
   EXPECT_FALSE(world.commit(old));
@@ -74,12 +74,14 @@ TEST(Election, ExpiredLeaseIsNotResumed) {
 }
 
 // I6 must hold regardless of the store's behaviour.
-TEST(Election, WritesStopWhenTheLeaseStoreHangs) {
+TEST(Election, WritesStopWhenTheLeaseStoreHangsAndNoMemberAnswers) {
   World world(3, {});
   ASSERT_TRUE(world.wait(30s, [&] { return world.settled(); })) << world.describe();
   const std::size_t old = *world.primary();
   world.store_hangs(true);
+  world.cut_off(old, false, true);
   ASSERT_TRUE(world.wait(3s, [&] { return !world.commit(old); }));
+  world.cut_off(old, false, false);
   EXPECT_TRUE(world.wait(3s, [&] { return world.status(old).state != ElectionState::leading; }));
   world.simulation().sleep(20s);
   EXPECT_FALSE(world.primary());
@@ -105,6 +107,7 @@ TEST(Election, SuspendedPrimaryCannotCommitAfterResuming) {
 TEST(Election, BrokenFenceIsDetected) {
   WorldOptions options;
   options.broken_fence = true;
+  options.copies = 1;
   World world(5, options);
   ASSERT_TRUE(world.wait_for_primary());
   world.cut_off(*world.primary(), true, true);
@@ -184,6 +187,9 @@ TEST(Election, ForceProceedsWithoutOtherMembers) {
       .start("api", [&] { forced = world.election(2).force(MonotonicTime::max()); })
       .reset();
   EXPECT_TRUE(forced.has_error()) << "there is a primary";
+  EXPECT_EQ(world.status(2).members.size(), 1u);
+  const std::size_t before = world.acknowledged().size();
+  EXPECT_TRUE(world.wait(1s, [&] { return world.acknowledged().size() > before; }));
 }
 
 TEST(Election, ForceIsAcceptedWhileTheCandidateHoldsTheLease) {
@@ -327,40 +333,204 @@ TEST(Election, HandoffIsFastAndReachesItsTarget) {
   }
 }
 
-// Three machines, of which one was replaced by another under a new name.
-TEST(Election, RemovedMemberNoLongerBlocksElections) {
-  for (const bool forgotten : {false, true}) {
-    WorldOptions options;
-    options.nodes = 4;
-    options.members = 3;
-    World world(13, options);
-    ASSERT_TRUE(world.wait(30s, [&] { return world.settled(); })) << world.describe();
-    ASSERT_TRUE(world.wait(30s, [&] { return world.status(*world.primary()).members.size() == 4; }))
-        << world.describe();
-    const std::size_t primary = *world.primary();
-    const std::string gone = "node" + std::to_string((primary + 1) % 4);
-    const auto forget = [&] {
-      Result<void> done;
-      world.simulation()
-          .machine(primary)
-          .start("api", [&] { done = world.election(primary).forget(gone, MonotonicTime::max()); })
-          .reset();
-      return done;
-    };
-    EXPECT_TRUE(forget().has_error()) << "it is connected";
-    world.kill((primary + 1) % 4);
-    world.simulation().sleep(2s);
-    EXPECT_TRUE(forget().has_error()) << "what it acknowledged last may not be everywhere";
-    world.simulation().sleep(10s);
-    if (forgotten) {
-      const auto done = forget();
-      ASSERT_TRUE(done) << done.error().message;
-      EXPECT_EQ(world.status(primary).members.size(), 3u);
-    }
-    world.kill(primary);
-    EXPECT_EQ(world.wait_for_primary(30s), forgotten) << world.describe();
-    EXPECT_EQ(world.violation(), "");
+std::size_t count_lost(World& world) {
+  std::set<std::uint64_t> lost = world.acknowledged();
+  for (const auto& [name, history] : world.disk(*world.primary()).databases)
+    for (const Commit& commit : history) lost.erase(commit.id);
+  return lost.size();
+}
+
+Result<void> forget(World& world, std::size_t primary, std::size_t node) {
+  Result<void> done;
+  Tasks& machine = world.simulation().machine(primary);
+  machine
+      .start("api",
+             [&] {
+               done =
+                   world.election(primary).forget("node" + std::to_string(node), machine.clock().now() + 5s);
+             })
+      .reset();
+  return done;
+}
+
+/// A cluster with the default lease time, whose nodes all follow the primary.
+class Healing : public ::testing::Test {
+ protected:
+  void start(std::uint64_t seed, WorldOptions options) {
+    options.lease_time = 10s;
+    const std::size_t started = options.nodes - options.not_started.size();
+    world_.emplace(seed, std::move(options));
+    ASSERT_TRUE(world_->wait_for_primary()) << world_->describe();
+    world_->simulation().sleep(6s);
+    old_ = *world_->primary();
+    ASSERT_EQ(world_->status(old_).members.size(), started);
+    epoch_ = world_->status(old_).epoch;
   }
+  void TearDown() override { EXPECT_EQ(world_->violation(), ""); }
+
+  bool commits_within(Duration limit) {
+    const std::uint64_t before = world_->last_commit();
+    return world_->wait(
+        limit, [&] { return !world_->acknowledged().empty() && *world_->acknowledged().rbegin() > before; });
+  }
+  /// True if the first primary keeps its epoch for `time`, and commits all the while.
+  bool keeps_committing(Duration time) {
+    for (const Duration end = world_->simulation().now() + time; world_->simulation().now() < end;)
+      if (!commits_within(300ms) || world_->status(old_).epoch != epoch_) return false;
+    return true;
+  }
+  bool has_members(std::size_t count) {
+    return world_->wait(
+        10s, [&] { return world_->primary() && world_->status(*world_->primary()).members.size() == count; });
+  }
+  std::size_t other(std::size_t distance) const { return (old_ + distance) % 3; }
+
+  std::optional<World> world_;
+  std::size_t old_ = 0;
+  Epoch epoch_;
+};
+
+TEST_F(Healing, MajorityReplacesALostPrimaryWithinTwoSeconds) {
+  for (std::uint64_t seed = 0; seed < 8; ++seed) {
+    ASSERT_NO_FATAL_FAILURE(start(seed, {.nodes = seed < 4 ? 3u : 5u}));
+    if (seed % 2 == 0)
+      world_->cut_off(old_, false, true);
+    else
+      world_->kill(old_);
+    EXPECT_TRUE(commits_within(2s)) << "seed " << seed << "\n" << world_->describe();
+    EXPECT_EQ(count_lost(*world_), 0u);
+    EXPECT_EQ(world_->violation(), "");
+  }
+}
+
+TEST_F(Healing, AsynchronousClusterWaitsForTheLeaseToExpire) {
+  ASSERT_NO_FATAL_FAILURE(start(1, {.copies = 1}));
+  world_->kill(old_);
+  EXPECT_FALSE(world_->wait_for_primary(7s));
+  EXPECT_TRUE(world_->wait_for_primary(4s)) << world_->describe();
+}
+
+TEST_F(Healing, MinorityWithBadLinksDeposesNoPrimary) {
+  ASSERT_NO_FATAL_FAILURE(start(2, {.nodes = 5}));
+  world_->cut_link(old_, (old_ + 1) % 5);
+  world_->cut_link(old_, (old_ + 2) % 5);
+  EXPECT_TRUE(keeps_committing(30s)) << world_->describe();
+}
+
+TEST_F(Healing, PauseOfAllMembersDeposesNoPrimary) {
+  ASSERT_NO_FATAL_FAILURE(start(3, {}));
+  for (const std::size_t distance : {1u, 2u}) world_->simulation().stop_machine(other(distance), 3s);
+  world_->simulation().sleep(3100ms);
+  EXPECT_TRUE(keeps_committing(5s)) << world_->describe();
+}
+
+TEST_F(Healing, ReplacedPrimaryCannotConfirmItsEpoch) {
+  ASSERT_NO_FATAL_FAILURE(start(4, {}));
+  const auto is_confirmed_within = [&](Duration limit) {
+    const MonotonicTime now = world_->simulation().machine(old_).clock().now();
+    return world_->wait(limit, [&] { return world_->election(old_).is_confirmed_at(now); });
+  };
+  EXPECT_TRUE(is_confirmed_within(100ms));
+  world_->cut_off(old_, true, true);
+  ASSERT_TRUE(commits_within(2s));
+  world_->cut_off(old_, true, false);
+  ASSERT_EQ(world_->status(old_).state, ElectionState::leading);
+  EXPECT_FALSE(is_confirmed_within(500ms));
+  EXPECT_NE(world_->status(old_).state, ElectionState::leading);
+}
+
+TEST_F(Healing, StoreOutageStopsNoWrites) {
+  for (const unsigned copies : {0u, 1u}) {
+    ASSERT_NO_FATAL_FAILURE(start(5, {.copies = copies}));
+    world_->store_hangs(true);
+    EXPECT_TRUE(keeps_committing(20s)) << world_->describe();
+    world_->hot_restart(old_);
+    EXPECT_TRUE(keeps_committing(15s)) << world_->describe();
+    world_->kill(other(1));
+    world_->start(other(1));
+    EXPECT_TRUE(keeps_committing(15s)) << world_->describe();
+    EXPECT_TRUE(world_->settled()) << "the restarted node follows without the store";
+    world_->store_hangs(false);
+    EXPECT_TRUE(keeps_committing(20s)) << world_->describe();
+  }
+}
+
+TEST_F(Healing, OnlyASynchronousClusterOutlastsTheStoreAndAMember) {
+  for (const unsigned copies : {0u, 1u}) {
+    ASSERT_NO_FATAL_FAILURE(start(6, {.copies = copies}));
+    world_->store_hangs(true);
+    world_->cut_off(other(1), false, true);
+    EXPECT_EQ(keeps_committing(20s), copies == 0) << world_->describe();
+  }
+}
+
+TEST_F(Healing, RestartedMemberOutlastsTheVouchOfItsPreviousProcess) {
+  ASSERT_NO_FATAL_FAILURE(start(7, {.copies = 1}));
+  world_->cut_off(old_, true, false);
+  ASSERT_TRUE(keeps_committing(15s));
+  world_->cut_off(old_, true, true);
+  world_->kill(other(1));
+  world_->start(other(1));
+  EXPECT_TRUE(world_->wait(10s, [&] { return world_->primary() && world_->primary() != old_; }))
+      << world_->describe();
+}
+
+TEST_F(Healing, GrowsAndShrinksWithoutAnElection) {
+  ASSERT_NO_FATAL_FAILURE(start(8, {.nodes = 5, .not_started = {1, 2, 3, 4}}));
+  for (const std::size_t node : {1u, 2u, 3u, 4u}) {
+    world_->start(node);
+    EXPECT_TRUE(keeps_committing(3s)) << world_->describe();
+    EXPECT_EQ(world_->status(0).members.size(), node + 1);
+  }
+  for (const std::size_t node : {4u, 3u, 2u, 1u}) {
+    const Result<void> removed = forget(*world_, 0, node);
+    ASSERT_TRUE(removed) << removed.error().message;
+    EXPECT_TRUE(keeps_committing(12s)) << world_->describe();
+    EXPECT_EQ(world_->status(0).members.size(), node) << "the running node does not join again";
+    world_->kill(node);
+  }
+  EXPECT_TRUE(keeps_committing(12s)) << world_->describe();
+  world_->start(1);
+  EXPECT_TRUE(has_members(2));
+}
+
+TEST_F(Healing, NewMembersCountOnlyOnceTheyHaveTheEarlierCommits) {
+  ASSERT_NO_FATAL_FAILURE(start(9, {.clients = false, .not_started = {1, 2}}));
+  world_->slow_replicas(200ms);
+  for (int i = 0; i < 25; ++i) ASSERT_TRUE(world_->commit(0));  // few enough for a new node to be in sync
+  world_->start(1);
+  world_->start(2);
+  ASSERT_TRUE(has_members(3)) << world_->describe();
+  world_->kill(0);
+  ASSERT_TRUE(world_->wait_for_primary()) << world_->describe();
+  EXPECT_EQ(world_->acknowledged().size(), 25u);
+  EXPECT_EQ(count_lost(*world_), 0u);
+}
+
+TEST_F(Healing, RemovalIsRefusedIfTheOtherMembersHaveNoQuorum) {
+  ASSERT_NO_FATAL_FAILURE(start(10, {}));
+  world_->kill(other(1));
+  EXPECT_EQ(forget(*world_, old_, other(2)).error().code, Errc::busy);
+  EXPECT_TRUE(forget(*world_, old_, other(1)));
+  EXPECT_TRUE(keeps_committing(3s)) << world_->describe();
+}
+
+TEST_F(Healing, NodeWithoutSeedsWaitsForItsMembersIfTheStoreLosesItsRecord) {
+  ASSERT_NO_FATAL_FAILURE(start(11, {.not_started = {1, 2}}));
+  world_->start(1);
+  world_->start(2);
+  ASSERT_TRUE(has_members(3));
+  world_->kill(0);
+  world_->simulation().sleep(5s);
+  ASSERT_TRUE(commits_within(1s));
+  for (const std::size_t node : {1u, 2u}) world_->kill(node);
+  world_->wipe_store();
+  world_->start(0);
+  EXPECT_FALSE(world_->wait_for_primary(20s)) << world_->describe();
+  world_->start(1);
+  world_->start(2);
+  ASSERT_TRUE(world_->wait_for_primary()) << world_->describe();
+  EXPECT_EQ(count_lost(*world_), 0u);
 }
 
 Result<void> hand_over(World& world, std::size_t from, std::size_t to) {
@@ -432,7 +602,9 @@ class LaggingReplicas : public ::testing::Test {
   void expect_wait_for_former_primary() {
     world_.slow_replicas(Duration(0));
     EXPECT_FALSE(world_.wait_for_primary()) << world_.describe();
-    EXPECT_NE(world_.status((old_ + 1) % 3).waits_for.find("node" + std::to_string(old_)), std::string::npos);
+    EXPECT_TRUE(world_.wait(1s, [&] {  // the reason is empty during each attempt
+      return world_.status((old_ + 1) % 3).waits_for.find("node" + std::to_string(old_)) != std::string::npos;
+    })) << world_.describe();
     world_.start(old_);
     expect_primary_with_all_commits();
   }
@@ -504,7 +676,7 @@ TEST(Election, NodeOfAnotherClusterIsRejected) {
 void disturb(World& world, unsigned copies) {
   Simulation& simulation = world.simulation();
   const auto node = static_cast<std::size_t>(simulation.random(3));
-  switch (simulation.random(11)) {
+  switch (simulation.random(12)) {
     case 0:
       if (world.running(node)) world.kill(node);
       break;
@@ -530,7 +702,7 @@ void disturb(World& world, unsigned copies) {
     case 8: {
       const auto primary = world.primary();
       if (!primary || simulation.stopped(*primary)) break;
-      if (copies > 1 && simulation.random(2) == 0) {
+      if (copies != 1 && simulation.random(2) == 0) {
         (void)world.stop(*primary);
       } else {
         simulation.machine(*primary)
@@ -542,6 +714,10 @@ void disturb(World& world, unsigned copies) {
     case 9:
     case 10:
       if (world.running(node)) world.hot_restart(node);
+      break;
+    case 11:
+      if (const auto primary = world.primary(); primary && !simulation.stopped(*primary) && copies == 0)
+        (void)forget(world, *primary, node);
       break;
   }
   simulation.sleep(simulation.random(10ms, 4s));
@@ -591,7 +767,7 @@ void run_all(unsigned copies) {
 }
 
 TEST(ElectionAtRandom, QuorumModeLosesNoAcknowledgedCommit) {
-  run_all(2);
+  run_all(0);
 }
 
 TEST(ElectionAtRandom, AsyncModeSavesLostCommits) {

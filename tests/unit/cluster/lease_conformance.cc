@@ -212,6 +212,40 @@ TEST_P(LeaseConformance, ExpiredLeaseIsLost) {
   EXPECT_EQ((*primary)->hostname, "b");
 }
 
+TEST_P(LeaseConformance, TakeoverReplacesOnlyTheNamedEpoch) {
+  const auto first = store_->leaser(kLongTtl);
+  const auto second = store_->leaser(kLongTtl);
+  const auto old = acquire_at_last(*first, node("a"));
+  const auto next = second->take_over(node("b"), Epoch(0), old->epoch(), in(kPatience));
+  ASSERT_TRUE(next.has_value()) << next.error().message;
+  EXPECT_GT((*next)->epoch(), old->epoch());
+  EXPECT_EQ(first->take_over(node("c"), Epoch(0), old->epoch(), in(kPatience)).error().code, Errc::busy);
+  EXPECT_FALSE(renew_at_last(*old));
+  EXPECT_TRUE(old->release(in(kPatience)).has_value());
+  EXPECT_TRUE(renew_at_last(**next));
+}
+
+TEST_P(LeaseConformance, LeaseThatExpiredDuringAnOutageIsRenewedUnlessAnotherEpochHasBegun) {
+  const auto first = store_->leaser(store_->shortest_ttl());
+  const auto second = store_->leaser(kLongTtl);
+  const auto lease = acquire_at_last(*first, node("a"));
+  const auto expire = [&] {
+    store_->door().set_fault(HttpFault::refuse);
+    EXPECT_TRUE(lease->renew(in(milliseconds(200))).has_error());
+    store_->door().set_fault(HttpFault::none);
+    for (const MonotonicTime end = in(kPatience); now() < end; std::this_thread::sleep_for(milliseconds(50)))
+      if (const auto primary = second->primary(end); primary.has_value() && !*primary) return true;
+    return false;
+  };
+  ASSERT_TRUE(expire());
+  ASSERT_TRUE(renew_at_last(*lease));
+  ASSERT_TRUE(expire());
+  const auto next = acquire_at_last(*second, node("b"));
+  EXPECT_EQ(next->epoch(), lease->epoch().next());
+  ASSERT_TRUE(next->release(in(kPatience)).has_value());
+  EXPECT_FALSE(renew_at_last(*lease));
+}
+
 TEST_P(LeaseConformance, ToleratesLostAcquireResponses) {
   const auto first = store_->leaser(store_->shortest_ttl());
   const auto second = store_->leaser(kLongTtl);

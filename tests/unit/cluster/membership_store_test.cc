@@ -8,7 +8,7 @@ namespace {
 class RecordOnlyLeaser final : public Leaser {
  public:
   std::string type() const override { return "record-only"; }
-  Result<std::unique_ptr<Lease>> acquire(const PrimaryInfo&, Epoch, MonotonicTime) override {
+  Result<std::unique_ptr<Lease>> take_over(const PrimaryInfo&, Epoch, Epoch, MonotonicTime) override {
     return make_error(Errc::unsupported, "no lease");
   }
   Result<std::optional<PrimaryInfo>> primary(MonotonicTime) override { return std::optional<PrimaryInfo>(); }
@@ -55,7 +55,21 @@ class LineageOnlyRole final : public NodeRole {
   bool has_changes() const override { return false; }
   std::vector<Backlog> backlogs() override { return {}; }
 
+  Result<PeerState> ask_state(const Member&, MonotonicTime) override { return PeerState{}; }
+  Result<Duration> ask_vouch(const Member&, const PrimaryInfo&, Duration term, MonotonicTime) override {
+    return term;
+  }
+  std::optional<std::uint64_t> reads_from_primary() const override { return std::nullopt; }
+  Result<void> save_members(const std::string& text) override {
+    saved = text;
+    return {};
+  }
+  std::string load_members() const override { return saved; }
+  void set_voters(const MemberLists&) override {}
+  std::vector<Member> members_with_earlier_commits() const override { return {}; }
+
   Promise own{};
+  std::string saved;
 };
 
 class MembershipStoreTest : public ::testing::Test {
@@ -98,7 +112,7 @@ TEST_F(MembershipStoreTest, ClusterIdIsFinalOnceThereAreMembers) {
     ASSERT_TRUE(claim(store, cluster).has_value());
     EXPECT_EQ(store.record().cluster_id, to_hex(cluster));
   }
-  ASSERT_TRUE(store.begin_alone(to_hex(2), {NodeId(1), "", ""}).has_value());
+  ASSERT_TRUE(store.begin_alone(to_hex(2), {NodeId(1), "", ""}, {}).has_value());
   role_.own.lineage = {1};
   EXPECT_EQ(claim(store, 3).error().code, Errc::invalid_argument);
   EXPECT_EQ(store.join(role_).error().code, Errc::invalid_argument);
@@ -114,14 +128,34 @@ TEST_F(MembershipStoreTest, OnlyCompleteNodesBecomeMembersOrStayInSync) {
     answers[i].member.id = answers[i].promise.id = NodeId(i + 1);
   MembershipStore store = make_store();
   ASSERT_TRUE(claim(store, 1).has_value());
-  ASSERT_TRUE(store.begin_epoch("c", answers, {NodeId(1), NodeId(2)}).has_value());
+  CatchUpPlan plan;
+  plan.enough = true;
+  plan.lineage = {12};
+  plan.complete = {NodeId(1), NodeId(2)};
+  ASSERT_TRUE(store.begin_epoch(answers, plan, {}).has_value());
   ASSERT_EQ(store.record().members.size(), 2U);
   EXPECT_TRUE(store.record().members[1].in_sync);
-  EXPECT_EQ(store.record().cluster_id, "c");
+  EXPECT_EQ(store.record().cluster_id, to_hex(12));
 
-  ASSERT_TRUE(store.begin_epoch("c", answers, {NodeId(1), NodeId(3)}).has_value());
+  plan.complete = {NodeId(1), NodeId(3)};
+  ASSERT_TRUE(store.begin_epoch(answers, plan, {}).has_value());
   ASSERT_EQ(store.record().members.size(), 2U);
   EXPECT_FALSE(store.record().members[1].in_sync);
+}
+
+TEST_F(MembershipStoreTest, SavedMembersCountOnlyInTheirCluster) {
+  MembershipStore store = make_store();
+  ASSERT_TRUE(claim(store, 1).has_value());
+  const Member self{NodeId(1), "a", "http://a"};
+  ASSERT_TRUE(store.begin_alone(to_hex(2), self, {}).has_value());
+  ASSERT_TRUE(store.save(role_, {self, {NodeId(2), "b", "http://b"}}).has_value());
+  role_.own.lineage = {2};
+  const MemberLists lists = MembershipStore::saved(role_);
+  ASSERT_EQ(lists.size(), 2U);
+  EXPECT_EQ(lists[0].size(), 1U);
+  EXPECT_EQ(lists[1].at(1).url, "http://b");
+  role_.own.lineage = {3};
+  EXPECT_TRUE(MembershipStore::saved(role_).empty());
 }
 
 }  // namespace

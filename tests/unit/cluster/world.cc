@@ -52,15 +52,16 @@ void World::start(std::size_t index, const Left* left) {
   options.self = {"node" + std::to_string(index), url(index), Epoch(0)};
   options.node_id = node.disk.id;
   options.candidate = !options_.not_candidates.contains(index);
-  options.rules = {options_.members != 0 ? options_.members : static_cast<unsigned>(options_.nodes),
-                   options_.copies};
+  options.rules = {std::max(options_.copies, 1U), options_.copies == 1, options_.copies == 0};
+  options.vouch_term = options_.lease_time / 2;
   options.stop_time = 200ms;
   options.store_timeout = 1s;
   options.note_lease = [&node](const cluster::Lease* held) {
     node.left.lease = held != nullptr ? held->epoch() : Epoch(0);
     if (held != nullptr) node.left.expires = held->expires();
   };
-  for (std::size_t i = 0; i < options_.nodes; ++i) options.members.push_back(url(i));
+  for (std::size_t i = 0; i < options_.nodes; ++i)
+    if (!options_.not_started.contains(i)) options.members.push_back(url(i));
   node.election = std::make_unique<Election>(machine, *node.leaser, *node.role, options);
   if (left != nullptr) {
     const bool good = left->lease != Epoch(0) && left->lease >= node.disk.promised;
@@ -111,7 +112,7 @@ bool World::reachable(std::size_t from, std::size_t to) const {
   const Node& a = *nodes_[from];
   const Node& b = *nodes_[to];
   return !a.dead && !b.dead && !a.without_nodes && !b.without_nodes && !simulation_.stopped(to) && b.role &&
-         b.election;
+         b.election && !cut_links_.contains({from, to});
 }
 
 bool World::commit(std::size_t node, const std::string& database) {
@@ -130,7 +131,7 @@ void World::acknowledge(std::size_t index) {
     for (std::size_t length = history.size(); length > 0; --length) {
       const Commit& commit = history[length - 1];
       if (commit.epoch != node.role->leads() || acknowledged_.contains(commit.id)) break;
-      if (node.role->holders(name, length) < options_.copies) continue;
+      if (!node.role->has_quorum(name, length)) continue;
       for (std::size_t i = length;
            i > 0 && history[i - 1].epoch == commit.epoch && acknowledged_.insert(history[i - 1].id).second;
            --i) {
@@ -145,7 +146,7 @@ void World::check_at_rest() {
   int count = 0;
   for (std::size_t i = 0; i < nodes_.size(); ++i) {
     const Node& node = *nodes_[i];
-    if (node.dead || !node.role || !node.role->writable()) continue;
+    if (node.dead || !node.role || !node.role->writable() || !node.role->has_quorum("", 0)) continue;
     if (simulation_.stopped(i) ||
         (simulation_.resumed_at(i) > Duration(0) && simulation_.now() < simulation_.resumed_at(i) + kMaxOpen))
       continue;
@@ -157,13 +158,15 @@ void World::check_at_rest() {
 }
 
 std::optional<std::size_t> World::primary() const {
+  std::optional<std::size_t> newest;
   for (std::size_t i = 0; i < nodes_.size(); ++i) {
     const Node& node = *nodes_[i];
     if (!node.dead && node.role && node.role->writable() && node.election &&
-        node.election->status().state == ElectionState::leading)
-      return i;
+        node.election->status().state == ElectionState::leading &&
+        (!newest || node.role->leads() > nodes_[*newest]->role->leads()))
+      newest = i;
   }
-  return std::nullopt;
+  return newest;
 }
 
 bool World::wait(Duration limit, const std::function<bool()>& condition) {

@@ -28,16 +28,17 @@ struct Disk {
   Epoch adopted;
   std::map<std::string, History> databases;
   std::set<std::uint64_t> lost_and_found;
+  std::string members{};
 };
 
 struct WorldOptions {
   std::size_t nodes = 3;
-  unsigned members = 0;       ///< configured member count (N); 0 means the number of nodes
-  unsigned copies = 2;        ///< write quorum (W)
+  unsigned copies = 0;        ///< write quorum (W); 0 means a majority
   bool broken_fence = false;  ///< stop_writes() does nothing
   bool clients = true;
   std::set<std::size_t> not_candidates{};
-  std::set<std::size_t> not_started{};
+  std::set<std::size_t> not_started{};  ///< the other nodes do not list these
+  Duration lease_time = std::chrono::seconds(2);
 };
 
 class World {
@@ -57,6 +58,8 @@ class World {
   /// Simulates a hot restart. The new process keeps the clients and the lease.
   void hot_restart(std::size_t node);
   void cut_off(std::size_t node, bool from_store, bool from_nodes);
+  /// Cuts only the link between two nodes.
+  void cut_link(std::size_t a, std::size_t b) { cut_links_.insert({{a, b}, {b, a}}); }
   /// Refuses the node's incoming connections. It can still connect to the others.
   void close_port(std::size_t node) { nodes_[node]->has_closed_port = true; }
   void set_disk(std::size_t node, DiskHealth::State state) {
@@ -68,6 +71,7 @@ class World {
   void slow_replicas(Duration interval) { replica_interval_ = interval; }
   /// Changes the record's version, as a write does whose answer is lost.
   void touch_record() { ++store_.version; }
+  void wipe_store() { store_ = {}; }
   void store_hangs(bool hangs) { store_.hangs = hangs; }
   void lose_answers(unsigned percent) { store_.lost_percent = percent; }
   /// Runs one transaction on `node`. Returns false if it is refused.
@@ -85,7 +89,7 @@ class World {
   bool acknowledged(std::uint64_t id) const { return acknowledged_.contains(id); }
   const std::set<std::uint64_t>& acknowledged() const { return acknowledged_; }
   std::uint64_t last_commit() const { return commits_; }
-  /// Empty unless two nodes accepted commits at the same time.
+  /// Empty unless two nodes could complete commits at the same time.
   const std::string& violation() const { return violation_; }
   std::string describe() const;
 
@@ -137,6 +141,7 @@ class World {
   Simulation simulation_;
   StoreState store_;
   std::vector<std::unique_ptr<Node>> nodes_;
+  std::set<std::pair<std::size_t, std::size_t>> cut_links_;
   Duration replica_interval_{};
   std::uint64_t commits_ = 0;
   std::set<std::uint64_t> acknowledged_;

@@ -40,25 +40,66 @@ Result<Promise> World::Role::promise(Epoch epoch) {
   return promise;
 }
 
-Result<Promise> World::Role::ask_promise(const Member& member, Epoch epoch, MonotonicTime deadline) {
+template <class T>
+Result<T> World::Role::call(const std::string& url, MonotonicTime deadline,
+                            const std::function<Result<T>(Node&, MonotonicTime)>& handler) {
   Clock& clock = world_.simulation_.machine(node_).clock();
-  const auto other = find(member.url);
+  const auto other = find(url);
   simulation().sleep(simulation().random(100us, 3ms));
   if (!other || world_.nodes_[*other]->dead) return make_error(Errc::unavailable, "connection refused");
-  Result<Promise> answer = make_error(Errc::deadline, "no answer");
+  Result<T> answer = make_error(Errc::deadline, "no answer");
   if (can_connect_to(*other)) {
-    Election* election = world_.nodes_[*other]->election.get();
     Tasks& there = world_.simulation_.machine(*other);
     const MonotonicTime until = there.clock().now() + (deadline - clock.now());
     // The call runs on the target machine, so that it pauses when that machine is suspended.
     ++world_.nodes_[*other]->calls;
-    there.start("api", [&] { answer = election->promise(epoch, until); }).reset();
+    there.start("api", [&] { answer = handler(*world_.nodes_[*other], until); }).reset();
     --world_.nodes_[*other]->calls;
     simulation().sleep(simulation().random(100us, 3ms));
     if (can_connect_to(*other) && clock.now() <= deadline) return answer;
   }
   if (clock.now() < deadline) simulation().sleep(deadline - clock.now() + 1us);
   return make_error(Errc::deadline, "no answer");
+}
+
+Result<Promise> World::Role::ask_promise(const Member& member, Epoch epoch, MonotonicTime deadline) {
+  return call<Promise>(member.url, deadline,
+                       [&](Node& node, MonotonicTime until) { return node.election->promise(epoch, until); });
+}
+
+Result<PeerState> World::Role::ask_state(const Member& member, MonotonicTime deadline) {
+  return call<PeerState>(member.url, deadline,
+                         [](Node& node, MonotonicTime) { return node.election->peer_state(); });
+}
+
+Result<Duration> World::Role::ask_vouch(const Member& member, const PrimaryInfo& self, Duration term,
+                                        MonotonicTime deadline) {
+  return call<Duration>(member.url, deadline, [&](Node& node, MonotonicTime) -> Result<Duration> {
+    if (node.disk.id != member.id) return make_error(Errc::unavailable, "another node");
+    return node.election->vouch(self, term);
+  });
+}
+
+std::optional<std::uint64_t> World::Role::reads_from_primary() const {
+  const auto other = follows_ ? find(follows_->url) : std::nullopt;
+  if (!other || !can_connect_to(*other) || world_.nodes_[*other]->role->leads_ != follows_->epoch)
+    return std::nullopt;
+  return static_cast<std::uint64_t>(simulation().now() / 250ms);  // heartbeats
+}
+
+void World::Role::set_voters(const MemberLists& lists) {
+  voters_ = lists;
+  for (const auto& [name, history] : disk().databases) lengths_when_voters_set_[name] = history.size();
+}
+
+std::vector<Member> World::Role::members_with_earlier_commits() const {
+  std::vector<Member> members = adopted_members();
+  std::erase_if(members, [this](const Member& member) {
+    return !std::ranges::all_of(lengths_when_voters_set_, [&](const auto& one) {
+      return holds(*find(member.url), one.first, one.second);
+    });
+  });
+  return members;
 }
 
 void World::Role::replace(History& history, const History& with, std::size_t length) {
@@ -138,14 +179,6 @@ std::size_t World::Role::connected_members() const {
   return count;
 }
 
-Eligibility World::Role::ask_eligibility(const Member& member, MonotonicTime) {
-  simulation().sleep(simulation().random(100us, 3ms));
-  const auto other = find(member.url);
-  if (!other || !can_connect_to(*other) || !world_.nodes_[*other]->disk_health.problem.empty())
-    return Eligibility::none;
-  return world_.options_.not_candidates.contains(*other) ? Eligibility::replica : Eligibility::candidate;
-}
-
 std::vector<Backlog> World::Role::backlogs() {
   std::vector<Backlog> backlogs;
   for (std::size_t i = 0; i < world_.nodes_.size(); ++i) {
@@ -204,15 +237,24 @@ void World::Role::replicate() {
   if (whole) disk().adopted = primary.leads_;
 }
 
-unsigned World::Role::holders(const std::string& database, std::size_t length) const {
-  unsigned count = 1;
-  for (std::size_t i = 0; i < world_.nodes_.size(); ++i) {
-    const Disk& other = world_.nodes_[i]->disk;
-    if (i == node_ || !is_connected_from(i) || other.adopted != leads_ || other.promised != leads_) continue;
-    const auto found = other.databases.find(database);
-    if (found != other.databases.end() && found->second.size() >= length) ++count;
-  }
-  return count;
+bool World::Role::holds(std::size_t other, const std::string& database, std::size_t length) const {
+  const Disk& theirs = world_.nodes_[other]->disk;
+  if (!is_connected_from(other) || theirs.adopted != leads_ || theirs.promised != leads_) return false;
+  const auto found = theirs.databases.find(database);
+  return (found != theirs.databases.end() ? found->second.size() : 0) >= length;
+}
+
+bool World::Role::has_quorum(const std::string& database, std::size_t length) const {
+  const std::size_t copies = world_.options_.copies;
+  return copies == 1 ||
+         (!voters_.empty() && std::ranges::all_of(voters_, [&](const std::vector<Member>& list) {
+           const auto holders = std::ranges::count_if(list, [&](const Member& member) {
+             const std::size_t other = *find(member.url);
+             return member.id == world_.nodes_[other]->disk.id &&
+                    (other == node_ || holds(other, database, length));
+           });
+           return static_cast<std::size_t>(holders) >= (copies == 0 ? list.size() / 2 + 1 : copies);
+         }));
 }
 
 }  // namespace sluice::cluster

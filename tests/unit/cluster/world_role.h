@@ -27,7 +27,17 @@ class World::Role final : public NodeRole {
   std::vector<Member> adopted_members() const override;
   std::size_t connected_members() const override;
   DiskHealth disk_health() const override { return world_.nodes_[node_]->disk_health; }
-  Eligibility ask_eligibility(const Member& member, MonotonicTime deadline) override;
+  Result<PeerState> ask_state(const Member& member, MonotonicTime deadline) override;
+  Result<Duration> ask_vouch(const Member& member, const PrimaryInfo& self, Duration term,
+                             MonotonicTime deadline) override;
+  std::optional<std::uint64_t> reads_from_primary() const override;
+  Result<void> save_members(const std::string& text) override {
+    disk().members = text;
+    return {};
+  }
+  std::string load_members() const override { return disk().members; }
+  void set_voters(const MemberLists& lists) override;
+  std::vector<Member> members_with_earlier_commits() const override;
   Result<void> capture_last_commits() override { return {}; }
   bool has_changes() const override { return true; }
   std::vector<Backlog> backlogs() override;
@@ -49,8 +59,8 @@ class World::Role final : public NodeRole {
   void replicate();
   /// Returns the number of commits in the database when this node's epoch began.
   std::size_t starting(const std::string& database) const;
-  /// Members that hold this commit and have adopted the epoch.
-  unsigned holders(const std::string& database, std::size_t length) const;
+  /// True if a quorum of each list of voters has adopted the epoch and holds the database up to `length`.
+  bool has_quorum(const std::string& database, std::size_t length) const;
 
  private:
   Disk& disk() const { return world_.nodes_[node_]->disk; }
@@ -62,6 +72,11 @@ class World::Role final : public NodeRole {
     return world_.reachable(node_, other) && !world_.nodes_[node_]->has_closed_port;
   }
   std::optional<std::size_t> find(const std::string& url) const;
+  bool holds(std::size_t other, const std::string& database, std::size_t length) const;
+  /// Runs `handler` on the node at `url`, as a request over the network.
+  template <class T>
+  Result<T> call(const std::string& url, MonotonicTime deadline,
+                 const std::function<Result<T>(Node&, MonotonicTime)>& handler);
   void replace(History& history, const History& with, std::size_t length);
 
   World& world_;
@@ -72,6 +87,8 @@ class World::Role final : public NodeRole {
   unsigned stops_ = 0;
   Duration replicated_at_{};
   std::map<std::string, std::size_t> starting_;
+  MemberLists voters_;
+  std::map<std::string, std::size_t> lengths_when_voters_set_;
 };
 
 }  // namespace sluice::cluster

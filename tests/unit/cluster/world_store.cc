@@ -3,14 +3,7 @@
 #include <algorithm>
 
 namespace sluice::cluster {
-namespace {
-
 using namespace std::chrono_literals;
-
-constexpr Duration kTtl = 2s;
-constexpr Duration kMargin = 200ms;  // for clocks that differ by 4 %
-
-}  // namespace
 
 class World::Store::HeldLease final : public cluster::Lease {
  public:
@@ -18,17 +11,17 @@ class World::Store::HeldLease final : public cluster::Lease {
       : store_(store), epoch_(epoch), expires_(expires) {}
   Epoch epoch() const override { return epoch_; }
   MonotonicTime expires() const override { return expires_; }
-  Duration renew_interval() const override { return kTtl / 4; }
+  Duration renew_interval() const override { return store_.ttl() / 4; }
   Result<void> renew(MonotonicTime deadline) override {
     const MonotonicTime sent = store_.now();
     bool ours = false;
     TRY(store_.call(deadline, [&] {
       auto& lease = store_.world_.store_.lease;
-      ours = lease && lease->info.epoch == epoch_ && lease->until > store_.world_.simulation_.now();
-      if (ours) lease->until = store_.world_.simulation_.now() + kTtl;
+      ours = lease && lease->info.epoch == epoch_;
+      if (ours) lease->until = store_.world_.simulation_.now() + store_.ttl();
     }));
     if (!ours) return make_error(Errc::stale_epoch, "another node holds the lease");
-    expires_ = sent + kTtl - kMargin;
+    expires_ = sent + store_.ttl() * 9 / 10;  // the clocks differ by 4 %
     return {};
   }
   Result<void> release(MonotonicTime deadline) override {
@@ -75,23 +68,23 @@ std::optional<PrimaryInfo> World::Store::present() const {
   return lease->info;
 }
 
-Result<std::unique_ptr<cluster::Lease>> World::Store::acquire(const PrimaryInfo& self, Epoch above,
-                                                              MonotonicTime deadline) {
+Result<std::unique_ptr<cluster::Lease>> World::Store::take_over(const PrimaryInfo& self, Epoch above,
+                                                                Epoch replaced, MonotonicTime deadline) {
   const MonotonicTime sent = now();
   std::optional<Epoch> epoch;
   TRY(call(deadline, [&] {
     StoreState& store = world_.store_;
-    if (present()) return;
+    if (present() && present()->epoch != replaced) return;
     store.epoch = std::max(store.epoch, above).next();
     epoch = store.epoch;
     PrimaryInfo info = self;
     info.epoch = store.epoch;
-    store.lease = World::Lease{node_, info, world_.simulation_.now() + kTtl};
+    store.lease = World::Lease{node_, info, world_.simulation_.now() + ttl()};
     for (auto& node : world_.nodes_)
       if (node->leaser) node->leaser->notify();
   }));
   if (!epoch) return make_error(Errc::busy, "held by another node");
-  return std::unique_ptr<cluster::Lease>(std::make_unique<HeldLease>(*this, *epoch, sent + kTtl - kMargin));
+  return std::unique_ptr<cluster::Lease>(std::make_unique<HeldLease>(*this, *epoch, sent + ttl() * 9 / 10));
 }
 
 Result<std::unique_ptr<cluster::Lease>> World::Store::resume(const std::string&, Epoch epoch,
@@ -117,7 +110,8 @@ Result<std::optional<PrimaryInfo>> World::Store::await_change(const std::optiona
     if (now() >= deadline) return make_error(Errc::deadline, "no answer from the lease store");
     // The store sends no notification when the lease expires.
     const auto& lease = world_.store_.lease;
-    const Duration left = lease && connected() ? lease->until - world_.simulation_.now() : Duration(100ms);
+    const Duration left =
+        present() && connected() ? lease->until - world_.simulation_.now() : Duration(100ms);
     changed_->wait_until(std::min(deadline, now() + std::max<Duration>(left, 1ms)));
   }
 }

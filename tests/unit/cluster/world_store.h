@@ -10,8 +10,8 @@ class World::Store final : public Leaser {
   Store(World& world, std::size_t node) : world_(world), node_(node), changed_(machine().make_wakeup()) {}
 
   std::string type() const override { return "simulated"; }
-  Result<std::unique_ptr<cluster::Lease>> acquire(const PrimaryInfo& self, Epoch above,
-                                                  MonotonicTime deadline) override;
+  Result<std::unique_ptr<cluster::Lease>> take_over(const PrimaryInfo& self, Epoch above, Epoch replaced,
+                                                    MonotonicTime deadline) override;
   Result<std::unique_ptr<cluster::Lease>> resume(const std::string& identity, Epoch epoch,
                                                  MonotonicTime expires) override;
   Result<std::optional<PrimaryInfo>> primary(MonotonicTime deadline) override;
@@ -29,6 +29,7 @@ class World::Store final : public Leaser {
   MonotonicTime now() { return machine().clock().now(); }
   /// Simulates a round trip. `body` runs between the request and the response, or not at all.
   Result<void> call(MonotonicTime deadline, const std::function<void()>& body);
+  Duration ttl() const { return world_.options_.lease_time; }
   bool connected() const;
   std::optional<PrimaryInfo> present() const;
 

@@ -28,7 +28,7 @@ class EpochStream : public ::testing::Test {
 
   TempDir dir{TempDir::memory_parent()};
   std::unique_ptr<storage::EpochStore> epochs = open_epochs("epochs");
-  Quorum quorum{{[](std::string_view) { return 2u; }}};
+  Quorum quorum{{[](std::string_view) { return storage::SyncMode{2}; }}};
 };
 
 TEST_F(EpochStream, CaughtUpReplicaAdoptsEpochAndCountsTowardQuorum) {

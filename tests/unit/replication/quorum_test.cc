@@ -20,7 +20,7 @@ MonotonicTime in(Duration time) {
 
 QuorumOptions needing(unsigned members) {
   QuorumOptions options;
-  options.needed = [members](std::string_view) { return members; };
+  options.needed = [members](std::string_view) { return storage::SyncMode{members}; };
   return options;
 }
 
@@ -49,7 +49,7 @@ TEST(Quorum, CountsMembersNotAcknowledgements) {
 
 TEST(Quorum, DatabasesHaveTheirOwnCounts) {
   QuorumOptions options;
-  options.needed = [](std::string_view name) { return name == "free.db" ? 1u : 2u; };
+  options.needed = [](std::string_view name) { return storage::SyncMode{name == "free.db" ? 1u : 2u}; };
   Quorum quorum(std::move(options));
   quorum.record(kFirst, "a.db", Txid(9));
   EXPECT_EQ(quorum.wait("b.db", Txid(1), in(0ms)).error().code, Errc::deadline);
@@ -74,20 +74,64 @@ TEST(Quorum, RemovedMemberDoesNotCountTowardPendingCommits) {
   EXPECT_EQ(quorum.wait("a.db", Txid(8), in(0ms)).error().code, Errc::deadline);
 }
 
-TEST(Quorum, ExpiredWaitCountsNodeThatBecameMemberAfterItsAcknowledgement) {
-  struct LateMembership final : Membership {
-    bool is_member(NodeId) override { return has_joined; }
-    bool has_moved(NodeId, const std::string&) const override { return false; }
-    std::optional<std::uint64_t> recorded_counter(NodeId, Epoch) const override { return std::nullopt; }
-    bool has_joined = false;
-  } membership;
-  QuorumOptions options = needing(2);
-  options.membership = &membership;
-  Quorum quorum(std::move(options));
-  quorum.record(kFirst, "a.db", Txid(1));
-  EXPECT_EQ(quorum.wait("a.db", Txid(1), in(0ms)).error().code, Errc::deadline);
-  membership.has_joined = true;
-  EXPECT_TRUE(quorum.wait("a.db", Txid(1), in(0ms)).has_value());
+class QuorumOfMembers : public ::testing::Test, private Membership {
+ protected:
+  bool has_quorum(std::uint64_t txid) { return quorum_.wait("a.db", Txid(txid), in(0ms)).has_value(); }
+  void acknowledge(NodeId member, std::uint64_t txid) { quorum_.record(member, "a.db", Txid(txid)); }
+
+  Voters voters_;
+  storage::SyncMode mode_{.majority = true};
+
+ private:
+  std::shared_ptr<const Voters> voters() const override { return std::make_shared<const Voters>(voters_); }
+  bool has_moved(NodeId, const std::string&) const override { return false; }
+  std::optional<std::uint64_t> recorded_counter(NodeId, Epoch) const override { return std::nullopt; }
+
+  Quorum quorum_{{[this](std::string_view) { return mode_; }, kLong, this}};
+};
+
+TEST_F(QuorumOfMembers, ExpiredWaitCountsNodeThatBecameMemberAfterItsAcknowledgement) {
+  mode_ = {2};
+  voters_ = {{}};
+  acknowledge(kFirst, 1);
+  EXPECT_FALSE(has_quorum(1));
+  voters_ = {{kFirst}};
+  EXPECT_TRUE(has_quorum(1));
+}
+
+TEST_F(QuorumOfMembers, OnlyMemberIsAMajorityUntilAnotherBeginsToJoin) {
+  EXPECT_FALSE(has_quorum(1)) << "the members are unknown";
+  voters_ = {{}};
+  EXPECT_TRUE(has_quorum(1));
+  voters_ = {{}, {kFirst}};
+  EXPECT_FALSE(has_quorum(2));
+  acknowledge(kFirst, 2);
+  EXPECT_TRUE(has_quorum(2));
+}
+
+TEST_F(QuorumOfMembers, MajorityGrowsWithTheMembers) {
+  voters_ = {{kFirst, kSecond}};
+  acknowledge(kFirst, 1);
+  EXPECT_TRUE(has_quorum(1));
+  voters_ = {{kFirst, kSecond, kThird}};
+  acknowledge(kFirst, 2);
+  EXPECT_FALSE(has_quorum(2));
+  acknowledge(kThird, 2);
+  EXPECT_TRUE(has_quorum(2));
+}
+
+TEST_F(QuorumOfMembers, CommitNeedsAQuorumOfBothListsDuringAChange) {
+  voters_ = {{kFirst, kSecond}, {kFirst, kThird}};
+  std::uint64_t txid = 0;
+  for (const storage::SyncMode mode : {storage::SyncMode{.majority = true}, storage::SyncMode{2}}) {
+    mode_ = mode;
+    for (const auto& [one, other] : {std::pair(kSecond, kThird), std::pair(kThird, kSecond)}) {
+      acknowledge(one, ++txid);
+      EXPECT_FALSE(has_quorum(txid));
+      acknowledge(other, txid);
+      EXPECT_TRUE(has_quorum(txid));
+    }
+  }
 }
 
 TEST(Quorum, WakesOnlyWaitersWhoseCommitReachedQuorum) {
@@ -118,14 +162,14 @@ TEST(Quorum, TreeChangesChooseTheirNumberOfCopies) {
   quorum.record(kFirst, "a.db", Txid(5));
   quorum.record(kSecond, "a.db", Txid(4));
   quorum.record_manifest(kFirst, 7);
-  EXPECT_TRUE(quorum.wait_for_database("a.db", Txid(5), 2).has_value());
-  EXPECT_TRUE(quorum.wait_for_database("a.db", Txid(4), 3).has_value());
-  EXPECT_EQ(quorum.wait_for_database("a.db", Txid(5), 3).error().code, Errc::deadline);
-  EXPECT_TRUE(quorum.wait_for_manifest(7, 2).has_value());
-  EXPECT_EQ(quorum.wait_for_manifest(8, 2).error().code, Errc::deadline);
+  EXPECT_TRUE(quorum.wait_for_database("a.db", Txid(5), {2}).has_value());
+  EXPECT_TRUE(quorum.wait_for_database("a.db", Txid(4), {3}).has_value());
+  EXPECT_EQ(quorum.wait_for_database("a.db", Txid(5), {3}).error().code, Errc::deadline);
+  EXPECT_TRUE(quorum.wait_for_manifest(7, {2}).has_value());
+  EXPECT_EQ(quorum.wait_for_manifest(8, {2}).error().code, Errc::deadline);
   quorum.forget(kFirst);
   quorum.record_manifest(kSecond, 7);
-  EXPECT_EQ(quorum.wait_for_manifest(7, 3).error().code, Errc::deadline);
+  EXPECT_EQ(quorum.wait_for_manifest(7, {3}).error().code, Errc::deadline);
 }
 
 TEST(Quorum, MemberThatHasThePositionDoesNotExtendTheWait) {
@@ -135,7 +179,7 @@ TEST(Quorum, MemberThatHasThePositionDoesNotExtendTheWait) {
   quorum.record(kFirst, "a.db", Txid(5));
   std::atomic<bool> ended{false};
   std::thread waiting([&] {
-    EXPECT_EQ(quorum.wait_for_database("a.db", Txid(5), 3).error().code, Errc::deadline);
+    EXPECT_EQ(quorum.wait_for_database("a.db", Txid(5), {3}).error().code, Errc::deadline);
     ended = true;
   });
   for (const MonotonicTime limit = in(kLong); !ended && monotonic_now() < limit;) {
@@ -151,7 +195,7 @@ TEST(Quorum, CancellingTreeChangesSparesCommits) {
   options.timeout = kLong;
   Quorum quorum(std::move(options));
   std::thread commit([&] { EXPECT_TRUE(quorum.wait("a.db", Txid(1), in(kLong)).has_value()); });
-  std::thread change([&] { EXPECT_EQ(quorum.wait_for_manifest(1, 2).error().code, Errc::cancelled); });
+  std::thread change([&] { EXPECT_EQ(quorum.wait_for_manifest(1, {2}).error().code, Errc::cancelled); });
   while (quorum.waiting() < 2) std::this_thread::yield();
   quorum.cancel_tree_changes();
   change.join();

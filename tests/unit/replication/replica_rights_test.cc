@@ -31,7 +31,7 @@ class CompromisedReplica : public ::testing::Test {
     return peer.read_until<ErrorFrame>().value_or(ErrorFrame{}).text;
   }
 
-  Quorum quorum_{{[](std::string_view) { return 2u; }}};
+  Quorum quorum_{{[](std::string_view) { return storage::SyncMode{2}; }}};
   TestPrimary primary_{options()};
 };
 

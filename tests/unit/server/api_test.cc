@@ -73,6 +73,8 @@ class ApiTest : public ::testing::Test, public ApiNode, public ApiElection {
   ApiElection* election() override { return this; }
   net::Proxy* proxy() override { return nullptr; }
   Result<cluster::Promise> promise_to(Epoch) override { return cluster::Promise{}; }
+  cluster::PeerState peer_state() const override { return {}; }
+  Result<Duration> vouch_for(const VouchRequest&) override { return Duration::zero(); }
   Result<void> forget(const std::string&, bool) override { return {}; }
   Result<void> promote(const std::string&, bool, bool passed_on) override {
     promotions_passed_on_.push_back(passed_on);

@@ -64,8 +64,7 @@ lease:
 replica:
   writes: wait
 skip-sync: true
-sync: quorum
-sync-members: 3
+sync: 2
 sync-timeout: 2s
 sync-databases: "cache/*=async,money.db=3"
 hot-restart: true
@@ -91,9 +90,9 @@ exec: "app --flag 'two words'"
   EXPECT_EQ(c.replica_writes, ReplicaWrites::wait);
   EXPECT_TRUE(c.skip_sync);
   EXPECT_EQ(c.sync.timeout_ms, 2000);
-  EXPECT_EQ(c.sync.needed("a.db"), 2u);
-  EXPECT_EQ(c.sync.needed("cache/b/c.db"), 1u);
-  EXPECT_EQ(c.sync.needed("money.db"), 3u);
+  EXPECT_EQ(c.sync.needed("a.db").copies, 2u);
+  EXPECT_EQ(c.sync.needed("cache/b/c.db").copies, 1u);
+  EXPECT_EQ(c.sync.needed("money.db").copies, 3u);
   EXPECT_EQ(c.hot_restart, true);
   EXPECT_EQ(c.unmount_wait_ms, 9000);
   EXPECT_TRUE(c.log_json);
@@ -316,13 +315,24 @@ TEST(SyncPolicy, Modes) {
   EXPECT_FALSE(policy.waits());
   policy.databases = *parse_sync_rules("a=b.db=2");
   EXPECT_TRUE(policy.waits());
-  EXPECT_EQ(policy.needed("a=b.db"), 2u);
-  EXPECT_EQ(policy.needed("b.db"), 1u);
+  EXPECT_EQ(policy.needed("a=b.db").copies, 2u);
+  EXPECT_EQ(policy.needed("b.db").copies, 1u);
   policy.mode = *parse_sync_mode("quorum");
-  for (const auto& [members, majority] : {std::pair{1u, 1u}, {2u, 2u}, {3u, 2u}, {4u, 3u}, {5u, 3u}}) {
-    policy.members = members;
-    EXPECT_EQ(policy.needed("b.db"), majority);
-  }
+  for (const auto& [members, majority] : {std::pair{1u, 1u}, {2u, 2u}, {3u, 2u}, {4u, 3u}, {5u, 3u}})
+    EXPECT_EQ(policy.needed("b.db").copies_of(members), majority);
+  EXPECT_FALSE(policy.validate(true));
+  EXPECT_TRUE(policy.validate(false)) << "a static cluster does not know its members";
+}
+
+TEST(LeaseConfig, S3StoreDefaultsToTheBackupsBucket) {
+  Config config = load_ok(
+      "fuse: {dir: /m}\ndata: {dir: /d}\nlease: {type: s3}\n"
+      "backup: {url: 's3://bucket/app?endpoint=http://minio:9000&region=eu'}");
+  EXPECT_THAT(format_errors("", finish_config(config)), IsEmpty());
+  EXPECT_EQ(config.lease.s3_bucket, "bucket");
+  EXPECT_EQ(config.lease.key, "app/.sluice/election");
+  EXPECT_EQ(config.lease.s3_endpoint, "http://minio:9000");
+  EXPECT_EQ(config.lease.s3_region, "eu");
 }
 
 // deploy/sluice.yml is valid, states the defaults, and names every setting.

@@ -51,7 +51,6 @@ args:
   - --lease-key={{ .Release.Name }}
   - --lease-ttl={{ .Values.lease.ttl }}
   - --sync={{ .Values.sync }}
-  - --sync-members={{ .Values.replicas }}
   - --replica-writes={{ .Values.replicaWrites }}
   - --hot-restart={{ .Values.hotRestart }}
   - --token-file=$(SLUICE_TOKEN_FILE)

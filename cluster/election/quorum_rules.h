@@ -1,0 +1,43 @@
+// The sizes of the quorums of commits and of elections (decision 0009). N is the number of members.
+#pragma once
+
+#include <algorithm>
+
+#include "base/check.h"
+
+namespace sluice::cluster {
+
+/// A summary of the `sync` settings of all databases.
+struct QuorumRules {
+  unsigned copies = 1;     ///< the lowest number above 1 that a setting has; 1 if there is none
+  bool has_async = false;  ///< the commits of some databases need no quorum
+  bool majority = false;   ///< a setting is `quorum`
+
+  bool operator==(const QuorumRules&) const = default;
+  bool uses_quorum() const { return copies > 1 || majority; }
+  /// True if every commit waits for a quorum.
+  bool is_synchronous() const { return uses_quorum() && !has_async; }
+
+  /// The rules that hold for the commits of both.
+  QuorumRules operator|(const QuorumRules& other) const {
+    const unsigned lowest = std::min(copies, other.copies);
+    return {lowest > 1 ? lowest : std::max(copies, other.copies), has_async || other.has_async,
+            majority || other.majority};
+  }
+
+  /// W: how many of `members` hold each commit that has waited.
+  std::size_t copies_needed(std::size_t members) const {
+    if (!majority) return copies;
+    return copies == 1 ? members / 2 + 1 : std::min<std::size_t>(copies, members / 2 + 1);
+  }
+  /// R: how many of `members` have to promise.
+  std::size_t answers_needed(std::size_t members) const {
+    const std::size_t holders = copies_needed(members);
+    const std::size_t answers = std::max(members + 1 - std::min(holders, members), members / 2 + 1);
+    CHECK(answers + holders > members);  // I7: the answers overlap every commit's quorum
+    CHECK(2 * answers > members);        // and those of every other election
+    return answers;
+  }
+};
+
+}  // namespace sluice::cluster
