@@ -154,6 +154,7 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   bool is_primary() const;
 
   const Config config_;
+  SyncSettings sync_{config_.sync};
   const std::unique_ptr<SecretStore> secrets_;
   const AccessControl access_;
   DescriptorStore* const descriptors_;
@@ -250,8 +251,8 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   const Role role = plan.role;
   observe_store();
   files_ = std::make_unique<NodeFiles>(file_sources());
-  parts_ = std::make_unique<NodeParts>(
-      NodeParts{config_, hostname_, *secrets_, descriptors_, *store_, pool_, *fence_, observer_, stopping_});
+  parts_ = std::make_unique<NodeParts>(NodeParts{config_, sync_, hostname_, *secrets_, descriptors_, *store_,
+                                                 pool_, *fence_, observer_, stopping_});
   parts_->backup = backup_.get();
   parts_->lease_state = lease_state_.get();
   parts_->apply_latency = &apply_latency_;
@@ -347,7 +348,7 @@ void NodeImpl::observe_store() {
 void NodeImpl::role_changed(const std::shared_ptr<ServingRole>& role) {
   if (role->role() == Role::primary) {
     // After a hot restart without the lease, the node may be about to step down from an epoch it never began.
-    if (store_->epochs().lineage()->current() != nullptr) backup_->begin_term(config_.sync.waits());
+    if (store_->epochs().lineage()->current() != nullptr) backup_->begin_term(sync_.policy().waits());
   } else if (!stopping_) {  // stop() still uploads the last commits
     backup_->end_term();
   }
@@ -568,6 +569,8 @@ NodeStatus NodeImpl::basic_status() const {
   s.data_dir = config_.data_dir;
   s.epochs = store_->epochs().numbers();
   s.candidate = config_.is_candidate();
+  s.configured_sync = config_.sync.mode;
+  s.cluster_sync = sync_.cluster_mode();
   s.subscription = config_.databases.patterns;
   if (const auto tls = secrets_->credentials().tls) s.certificate_expires_ms = tls->certificate().expires_ms;
   if (proxy_) s.proxy = proxy_->proxy().status();

@@ -2,7 +2,6 @@
 // commit. replication/sender/quorum.h implements it.
 #pragma once
 
-#include <algorithm>
 #include <string>
 #include <string_view>
 
@@ -10,25 +9,9 @@
 #include "base/errors.h"
 #include "storage/manifest/manifest.h"
 #include "storage/types/ids.h"
+#include "storage/types/sync_mode.h"
 
 namespace sluice::storage {
-
-/// The members, including the primary, that must have a change on disk before it succeeds.
-struct SyncMode {
-  unsigned copies = 1;    ///< at least this many
-  bool majority = false;  ///< and a majority of the cluster's members
-
-  /// False for `async`. A majority waits also while the primary is the only member, because others can join.
-  bool waits() const { return majority || copies > 1; }
-  std::size_t copies_of(std::size_t members) const {
-    return std::max<std::size_t>(copies, majority ? members / 2 + 1 : 1);
-  }
-  /// The mode that satisfies both.
-  SyncMode operator|(SyncMode other) const {
-    return {std::max(copies, other.copies), majority || other.majority};
-  }
-  bool operator==(const SyncMode&) const = default;
-};
 
 /// Thread-safe.
 class QuorumWaiter {

@@ -10,11 +10,12 @@ Result<void> Candidate::campaign() {
   CHECK(epoch_ != Epoch(0));
   TRY(ctx_.membership.claim(epoch_, ctx_.role, [this] { return check_lease(); }));
   CHECK(ctx_.membership.record().epoch == epoch_);  // older primaries can no longer change the members
-  // The earlier primaries may have had other settings.
-  const QuorumRules rules =
-      ctx_.membership.record().members.empty() ? options.rules : ctx_.membership.record().rules;
   const MonotonicTime vouch_ends = ctx_.vouch.stop(epoch_);
   TRY(ctx_.role.follow(std::nullopt));
+  ctx_.adopt_sync_mode();
+  // The earlier primaries may have had other settings.
+  const QuorumRules rules =
+      ctx_.membership.record().members.empty() ? ctx_.role.rules() : ctx_.membership.record().rules;
   std::vector<Answer> answers;
   TRY_ASSIGN(Promise own, ctx_.role.promise(epoch_));
   answers.push_back({{ctx_.node_id(), options.self.hostname, options.self.url, false}, std::move(own)});
@@ -49,15 +50,15 @@ Result<void> Candidate::campaign() {
   for (const Lacking& lacking : plan.lacking) TRY(fetch(lacking));
   if (ctx_.role.can_recover()) {
     TRY(recover_from_backup());
-    TRY(ctx_.membership.begin_alone(cluster_id_of(plan.lineage), answers.front().member, options.rules));
+    TRY(ctx_.membership.begin_alone(cluster_id_of(plan.lineage), answers.front().member, ctx_.role));
   } else {
-    const bool has_quorum_commits = plan.has_quorum_commits && rules == options.rules;
+    const bool has_quorum_commits = plan.has_quorum_commits && rules == ctx_.role.rules();
     if (!plan.is_handoff && (!has_quorum_commits || rules.has_async)) {
       TRY_ASSIGN(const bool changed,
                  ctx_.role.catch_up_from_backup(has_quorum_commits, [this] { return run_jobs(); }));
       if (changed) plan.complete = {answers.front().promise.id};
     }
-    TRY(ctx_.membership.begin_epoch(answers, plan, options.rules));
+    TRY(ctx_.membership.begin_epoch(answers, plan, ctx_.role));
   }
   ctx_.status.update([this](ElectionStatus& s) {
     s.last_resort = ctx_.forced() || ctx_.membership.record().members.size() == 1;
@@ -65,6 +66,8 @@ Result<void> Candidate::campaign() {
   TRY(ctx_.membership.save(ctx_.role));
   ctx_.set_voters(epoch_, {ctx_.membership.record().members});
   TRY(check_lease());
+  if (std::string obstacle = ctx_.role.obstacle(); !obstacle.empty())
+    return make_error(Errc::unavailable, std::move(obstacle));
   return ctx_.role.lead(epoch_);
 }
 

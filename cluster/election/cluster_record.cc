@@ -57,6 +57,8 @@ std::string encode_record(const Record& record) {
   object["sync"] = json::object{{"copies", record.rules.copies},
                                 {"majority", record.rules.majority},
                                 {"has_async", record.rules.has_async}};
+  if (const auto& mode = record.sync_mode)
+    object["sync_mode"] = json::object{{"copies", mode->copies}, {"majority", mode->majority}};
   object["members"] = std::move(members);
   json::array forgotten;
   for (const NodeId id : record.forgotten) forgotten.emplace_back(to_hex(id.value()));
@@ -81,6 +83,9 @@ Result<Record> parse_record(std::string_view input) {
     if (const json::value* sync = object.if_contains("sync"))
       record.rules = {std::max(sync->at("copies").to_number<unsigned>(), 1U), sync->at("has_async").as_bool(),
                       sync->at("majority").as_bool()};
+    if (const json::value* mode = object.if_contains("sync_mode"))
+      record.sync_mode = {std::max(mode->at("copies").to_number<unsigned>(), 1U),
+                          mode->at("majority").as_bool()};
     if (const json::value* forgotten = object.if_contains("forgotten"))
       for (const json::value& id : forgotten->as_array()) record.forgotten.push_back(node_id(id));
     for (const json::value& entry : object.at("members").as_array()) {

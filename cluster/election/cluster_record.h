@@ -19,6 +19,7 @@ struct Record {
   NodeId primary{};             ///< the last node that began an epoch; 0 after its planned stop
   QuorumRules rules{};          ///< they hold for all commits so far
   std::vector<NodeId> forgotten{};  ///< removed nodes that may still run, and must not join again
+  std::optional<storage::SyncMode> sync_mode{};  ///< from `sluice sync-mode`, for the following epochs
   /// True if `id` is a member and recorded at `url`.
   bool lists(NodeId id, std::string_view url) const;
   /// True if the cluster has members, and `id` is not one of them.

@@ -62,7 +62,8 @@ class Election::Machine {
     const ElectionStatus status = ctx_.status.snapshot(ctx_.keeper, ctx_.tasks.clock());
     PeerState state{ctx_.node_id(), Eligibility::none, std::nullopt, ctx_.watch.lost()};
     if (ctx_.role.disk_health().state == DiskHealth::State::healthy)
-      state.eligibility = status.candidate ? Eligibility::candidate : Eligibility::replica;
+      state.eligibility =
+          status.candidate && ctx_.role.obstacle().empty() ? Eligibility::candidate : Eligibility::replica;
     if (status.state != ElectionState::starting) state.held = held_;
     return state;
   }
@@ -80,12 +81,10 @@ class Election::Machine {
 
   // Without a takeover, no other node leads before this node's lease has ended (I6).
   bool is_confirmed_at(MonotonicTime time) {
-    return !ctx_.options.rules.is_synchronous() || ctx_.failsafe.is_confirmed_at(time);
+    return !ctx_.role.rules().is_synchronous() || ctx_.failsafe.is_confirmed_at(time);
   }
 
-  // Waits on the caller's thread, so that the election thread can complete the change.
   Result<void> forget(const std::string& node, MonotonicTime deadline) {
-    const std::unique_ptr<Wakeup> timer = ctx_.tasks.make_wakeup();
     std::optional<NodeId> removing;
     const auto advance = [&]() -> Result<bool> {
       TRY(check_primary());
@@ -94,12 +93,34 @@ class Election::Machine {
       TRY_ASSIGN(removing, leader.begin_removal(node));
       return false;
     };
+    return call_until_done(advance, deadline);
+  }
+
+  Result<void> set_sync_mode(storage::SyncMode mode, MonotonicTime deadline) {
+    bool is_recorded = false;
+    const auto advance = [&]() -> Result<bool> {
+      if (!is_recorded) {
+        TRY(check_primary());
+        TRY(std::get<Leader>(state_).record_sync_mode(mode));
+        is_recorded = true;
+      }
+      const Record& record = ctx_.membership.record();
+      return !is<Candidate>() && current_epoch() == record.epoch && ctx_.role.sync_mode() == mode &&
+             record.rules == ctx_.role.rules();
+    };
+    return call_until_done(advance, deadline);
+  }
+
+  /// Repeats `job` on the election thread until it returns true, or an error other than Errc::deadline. Waits
+  /// on the caller's thread, so that the election thread can complete the change.
+  Result<void> call_until_done(FunctionRef<Result<bool>()> job, MonotonicTime deadline) {
+    const std::unique_ptr<Wakeup> timer = ctx_.tasks.make_wakeup();
     for (; ctx_.now() < deadline; timer->wait_until(ctx_.after(std::chrono::milliseconds(50)))) {
-      const Result<bool> is_done = call<bool>(advance, deadline);
+      const Result<bool> is_done = call<bool>(job, deadline);
       if (is_done.has_error() && is_done.error().code != Errc::deadline) return is_done.error();
       if (is_done.has_value() && *is_done) return {};
     }
-    return make_error(Errc::deadline, "the removal has not completed yet; see `sluice status`");
+    return make_error(Errc::deadline, "the change has not completed yet; see `sluice status`");
   }
 
   /// Runs `job` on the election thread, as the three methods below require.
@@ -239,6 +260,10 @@ class Election::Machine {
       leader.report_lost_lease();
       return step_down(ElectionState::waiting);
     }
+    if (leader.has_old_sync_mode()) {
+      LOG_INFO("beginning a new epoch for the new sync mode");
+      return step_down(ElectionState::waiting);
+    }
     const Result<Leader::NextStep> next = leader.step();
     if (next.has_error()) {
       step_down(ElectionState::waiting);
@@ -334,6 +359,9 @@ Result<void> Election::hand_over(const std::string& node, MonotonicTime deadline
 }
 Result<void> Election::forget(const std::string& node, MonotonicTime deadline) {
   return machine_->forget(node, deadline);
+}
+Result<void> Election::set_sync_mode(storage::SyncMode mode, MonotonicTime deadline) {
+  return machine_->set_sync_mode(mode, deadline);
 }
 PeerState Election::peer_state() const {
   return machine_->peer_state();

@@ -24,7 +24,6 @@ struct ElectionOptions {
   /// Seed URLs (http://host:port), possibly including this node; a host name stands for all its addresses.
   /// Needed only until the cluster record lists the members.
   std::vector<std::string> members;
-  QuorumRules rules;                                    ///< from the `sync` setting
   Duration jitter = std::chrono::milliseconds(200);     ///< longest random delay before a candidacy
   Duration ask_timeout = std::chrono::seconds(1);       ///< for the members' promises
   Duration store_timeout = std::chrono::seconds(3);     ///< for one call to the lease store
@@ -114,6 +113,10 @@ class Election {
   /// few other members are up to date. After Errc::deadline the removal may still complete. Also
   /// Errc::read_only and Errc::not_found.
   Result<void> forget(const std::string& node, MonotonicTime deadline);
+  /// On the primary, records `mode` for all nodes, and begins a new epoch with it (decision 0027). Returns
+  /// once it holds for the earlier commits too. Errc::busy: too few members are up to date for it. After
+  /// Errc::deadline the change may still complete. Also Errc::read_only.
+  Result<void> set_sync_mode(storage::SyncMode mode, MonotonicTime deadline);
   /// Implements `sluice promote --force`: the node acquires the free lease even if too few members respond,
   /// which can lose commits. Returns before the promotion; see status(). Errc::busy: a primary exists.
   Result<void> force(MonotonicTime deadline);

@@ -6,7 +6,7 @@ namespace sluice::cluster {
 
 bool ElectionContext::must_yield(MonotonicTime deadline) const {
   const DiskHealth disk = role.disk_health();
-  const QuorumRules& rules = options.rules;
+  const QuorumRules rules = role.rules();
   if (disk.state == DiskHealth::State::healthy) return false;
   // On a full disk, asynchronous commits can wait in the WAL for space in the log. A failover would lose
   // them.
@@ -43,7 +43,12 @@ std::vector<PeerState> ElectionContext::ask_states(const std::vector<Member>& me
 
 void ElectionContext::set_voters(Epoch epoch, const MemberLists& lists) {
   role.set_voters(lists);
-  failsafe.set_voters({epoch, node_id(), lists, options.rules.is_synchronous()});
+  failsafe.set_voters({epoch, node_id(), lists, role.rules().is_synchronous()});
+}
+
+void ElectionContext::adopt_sync_mode() {
+  if (const auto& mode = membership.record().sync_mode; mode && mode != role.sync_mode())
+    role.set_sync_mode(*mode);
 }
 
 }  // namespace sluice::cluster

@@ -59,6 +59,8 @@ struct ElectionContext {
   std::vector<PeerState> ask_states(const std::vector<Member>& members, MonotonicTime deadline) const;
   /// Tells the node and the failsafe whose acknowledgements count in `epoch`.
   void set_voters(Epoch epoch, const MemberLists& lists);
+  /// Gives the node the mode of the cached record. The node must belong to that cluster, and must not lead.
+  void adopt_sync_mode();
 
   Tasks& tasks;
   Leaser& leaser;

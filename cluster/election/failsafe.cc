@@ -133,7 +133,7 @@ bool Failsafe::are_enough(const Voters& voters, const std::set<NodeId>& vouching
   return !voters.lists.empty() && std::ranges::all_of(voters.lists, [&](const std::vector<Member>& list) {
     const auto is_missing = [&](const Member& member) { return !vouching.contains(member.id); };
     const auto missing = static_cast<std::size_t>(std::ranges::count_if(list, is_missing));
-    return voters.is_synchronous ? missing < options_.rules.answers_needed(list.size()) : missing == 0;
+    return voters.is_synchronous ? missing < role_.rules().answers_needed(list.size()) : missing == 0;
   });
 }
 

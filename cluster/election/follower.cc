@@ -43,18 +43,25 @@ std::optional<MonotonicTime> Follower::keep_following() {
   reset_timer();
   const bool is_forgotten = std::ranges::count(ctx_.membership.record().forgotten, ctx_.node_id()) != 0;
   ctx_.publish(ElectionState::following, epoch(),
-               is_forgotten ? "`sluice forget` has removed this node from the members; stop it" : "");
+               is_forgotten ? "`sluice forget` has removed this node from the members; stop it" : obstacle());
   if (!lost_at_) return std::max(refresh_at_, ctx_.after(ctx_.options.retry));
   // The members lose a dead primary at about the same time. If they have not, this node's link is at fault.
   return ctx_.after(
       std::clamp<Duration>((ctx_.now() - *lost_at_) / 4, std::chrono::milliseconds(20), ctx_.options.retry));
 }
 
-// The saved members matter only if the store loses its data, so a failure to save them is no obstacle.
+std::string Follower::obstacle() const {
+  return ctx_.options.candidate || ctx_.forced() ? ctx_.role.obstacle() : std::string();
+}
+
+// The node can follow without the saved members, so it ignores a failure to save them.
 void Follower::refresh_record() {
   if (ctx_.now() < refresh_at_ || ctx_.status.is_store_failing()) return;
   const bool is_read = ctx_.membership.read().has_value();
-  if (is_read) (void)ctx_.membership.save(ctx_.role);
+  if (is_read && ctx_.membership.record().cluster_id == cluster_id_of(*ctx_.role.lineage())) {
+    ctx_.adopt_sync_mode();
+    (void)ctx_.membership.save(ctx_.role);
+  }
   const bool is_settled = is_read && ctx_.membership.record().find(ctx_.node_id()) != nullptr;
   refresh_at_ = ctx_.after(is_settled ? kFollowerInterval : kFollowerInterval / 2);
 }
@@ -82,6 +89,7 @@ void Follower::follow(const PrimaryInfo& primary, bool is_vouched_for) {
     const bool foreign = joined.error().code == Errc::invalid_argument;
     return ctx_.back_off(joined.error(), foreign ? ElectionState::foreign : ElectionState::waiting, epoch());
   }
+  if (!is_vouched_for) ctx_.adopt_sync_mode();
   ctx_.watch.watch(std::nullopt);
   const Result<void> followed = ctx_.role.follow(primary);
   following_.reset();
@@ -99,8 +107,11 @@ void Follower::follow(const PrimaryInfo& primary, bool is_vouched_for) {
 std::optional<MonotonicTime> Follower::schedule_candidacy() {
   if (!ctx_.options.candidate && !ctx_.forced())
     return blocked(ElectionState::waiting, "the cluster has no primary, and this node is not a candidate");
-  if (const DiskHealth disk = ctx_.role.disk_health(); disk.state != DiskHealth::State::healthy) {
-    ctx_.publish(ElectionState::waiting, epoch(), disk.problem + ": this node cannot lead");
+  const DiskHealth disk = ctx_.role.disk_health();
+  const bool is_healthy = disk.state == DiskHealth::State::healthy;
+  if (const std::string reason = is_healthy ? obstacle() : disk.problem + ": this node cannot lead";
+      !reason.empty()) {
+    ctx_.publish(ElectionState::waiting, epoch(), reason);
     reset_timer();
     return ctx_.after(ctx_.options.retry);
   }
@@ -111,6 +122,8 @@ std::optional<MonotonicTime> Follower::schedule_candidacy() {
       reset_timer();
       return ctx_.retry_at;
     }
+    // I6: the earlier copy of the record may have had the rules of the epoch before.
+    if (replaced_ && !ctx_.membership.record().rules.is_synchronous()) return ctx_.after(ctx_.options.retry);
     // Another node may have led and begun a handoff between two polls of the store. The delay then starts
     // again, so that the target of that handoff acquires the lease first.
     const NodeId preferred = ctx_.membership.record().preferred;

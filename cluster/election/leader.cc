@@ -91,7 +91,7 @@ Leader::NextStep Leader::load_record() {
 // Members may need long to catch up and adopt the epoch. Until they have, their connections count.
 bool Leader::quorum_lost() {
   const Record& record = ctx_.membership.record();
-  const std::size_t copies = ctx_.options.rules.copies_needed(record.members.size());
+  const std::size_t copies = ctx_.role.rules().copies_needed(record.members.size());
   if (copies <= 1) {
     quorum_expires_.reset();
     return false;
@@ -110,8 +110,7 @@ void Leader::update_record() {
   const std::vector<Member> connected = ctx_.role.adopted_members();
   if (next_members_.empty()) begin_wanted_change(connected);
   Record record = ctx_.membership.record();
-  record.preferred = NodeId(0);                      // left by a failed handoff
-  record.rules = record.rules | ctx_.options.rules;  // a hot restart may have changed the settings
+  record.preferred = NodeId(0);  // left by a failed handoff
   const ChangeState change =
       next_members_.empty() ? ChangeState::waiting : change_state(next_members_, connected);
   if (change == ChangeState::ready) apply_change(record);
@@ -135,7 +134,7 @@ void Leader::update_record() {
 void Leader::begin_wanted_change(const std::vector<Member>& connected) {
   const Record& record = ctx_.membership.record();
   std::vector<Member> members = record.members;
-  bool has_changed = record.rules != ctx_.options.rules;
+  bool has_changed = record.rules != ctx_.role.rules();
   for (const Member& seen : connected) {
     if (!seen.in_sync || seen.id == NodeId(0) || has_id(members, seen.id) ||
         std::ranges::count(record.forgotten, seen.id) != 0)
@@ -183,13 +182,13 @@ Leader::ChangeState Leader::change_state(const std::vector<Member>& next,
     if (find_same(holders, member) != nullptr) ++complete;
   }
   const std::size_t size = next.size();
-  const std::size_t needed = std::min(ctx_.options.rules.copies_needed(size), size);
+  const std::size_t needed = std::min(ctx_.role.rules().copies_needed(size), size);
   if (in_sync < needed) return ChangeState::failed;
   return complete >= needed ? ChangeState::ready : ChangeState::waiting;
 }
 
 void Leader::apply_change(Record& record) {
-  record.rules = ctx_.options.rules;
+  record.rules = ctx_.role.rules();
   std::erase_if(record.members, [&](const Member& member) {
     if (has_id(next_members_, member.id)) return false;
     LOG_INFO("removing the member {} ({})", member.hostname, member.url);
@@ -217,7 +216,7 @@ bool Leader::may_move(const Member& seen, const std::vector<Member>& connected) 
   const auto is_twin = [&](const Member& other) { return other.id == seen.id && other.url != seen.url; };
   if (!seen.in_sync || std::any_of(connected.begin(), connected.end(), is_twin)) return false;
   const auto last = last_connected_.find(seen.id);
-  return ctx_.options.rules.copies == 1 || last == last_connected_.end() ||
+  return ctx_.role.rules().copies == 1 || last == last_connected_.end() ||
          ctx_.now() - last->second >= kInSyncGrace + kRecordInterval;
 }
 
@@ -368,11 +367,16 @@ Result<void> Leader::send_last_commits(const std::optional<Member>& successor) {
   return {};
 }
 
-Result<NodeId> Leader::begin_removal(const std::string& node) {
+Result<void> Leader::check_can_change() const {
   if (!record_loaded_ || ctx_.status.is_store_failing())
     return make_error(Errc::unavailable, "the lease store is not available; try again when it is");
   if (!next_members_.empty())
     return make_error(Errc::deadline, "another change of the members is in progress");
+  return {};
+}
+
+Result<NodeId> Leader::begin_removal(const std::string& node) {
+  TRY(check_can_change());
   std::vector<Member> next = ctx_.membership.record().members;
   const auto is_named = [&node](const Member& member) { return has_name(member, node); };
   const auto member = std::ranges::find_if(next, is_named);
@@ -385,10 +389,10 @@ Result<NodeId> Leader::begin_removal(const std::string& node) {
     return make_error(Errc::invalid_argument, node + " is the primary: promote another node first");
   const NodeId removed = member->id;
   next.erase(member);
-  if (ctx_.options.rules.copies > next.size())
+  if (ctx_.role.rules().copies > next.size())
     return make_error(Errc::busy,
                       fmt::format("commits need {} members, and only {} would remain; lower `sync` first",
-                                  ctx_.options.rules.copies, next.size()));
+                                  ctx_.role.rules().copies, next.size()));
   TRY(begin_change(std::move(next)));
   record_due_ = ctx_.now();
   return removed;
@@ -398,6 +402,35 @@ Result<bool> Leader::is_removed(NodeId node) const {
   if (!next_members_.empty() && !has_id(next_members_, node)) return false;
   if (ctx_.membership.record().find(node) == nullptr) return true;
   return make_error(Errc::busy, "too few of the remaining members are up to date; see `sluice status`");
+}
+
+Result<void> Leader::record_sync_mode(storage::SyncMode mode) {
+  TRY(check_can_change());
+  Record record = ctx_.membership.record();
+  if (record.sync_mode == mode) return {};
+  const std::vector<Member> connected = ctx_.role.adopted_members();
+  const auto is_ready = [&](const Member& member) {
+    const Member* const seen = find_same(connected, member);
+    return member.id == ctx_.node_id() || (seen != nullptr && seen->in_sync);
+  };
+  const auto ready = static_cast<std::size_t>(std::ranges::count_if(record.members, is_ready));
+  // The new epoch begins with an election under the present rules.
+  const std::size_t size = record.members.size();
+  const std::size_t needed =
+      std::max(mode.copies_of(size), record.rules.uses_quorum() ? record.rules.answers_needed(size) : 1);
+  if (ready < needed)
+    return make_error(Errc::busy,
+                      fmt::format("the change needs {} members that are up to date, and the "
+                                  "cluster has {}; start more nodes, or forget those that are gone",
+                                  needed, ready));
+  record.sync_mode = mode;
+  record.preferred = ctx_.node_id();
+  return write_record(record);
+}
+
+bool Leader::has_old_sync_mode() const {
+  const auto& recorded = ctx_.membership.record().sync_mode;
+  return record_loaded_ && recorded && recorded != ctx_.role.sync_mode();
 }
 
 }  // namespace sluice::cluster

@@ -32,10 +32,15 @@ class Leader {
   Result<NodeId> begin_removal(const std::string& node);
   /// True once `node` is removed. Errc::busy: the primary has given up the change.
   Result<bool> is_removed(NodeId node) const;
+  /// Records `mode` for Election::set_sync_mode(). Errc::deadline as above.
+  Result<void> record_sync_mode(storage::SyncMode mode);
+  /// True if the record has another sync mode than this epoch. The caller must step down.
+  bool has_old_sync_mode() const;
 
  private:
   void reset_timers();
   NextStep load_record();
+  Result<void> check_can_change() const;
   bool quorum_lost();
   void update_record();
   Result<void> write_record(const Record& record);

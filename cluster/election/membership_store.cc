@@ -45,7 +45,7 @@ Result<void> MembershipStore::claim(Epoch epoch, NodeRole& role, FunctionRef<Res
 }
 
 Result<void> MembershipStore::begin_epoch(const std::vector<Answer>& answers, const CatchUpPlan& plan,
-                                          const QuorumRules& rules) {
+                                          const NodeRole& role) {
   const std::string cluster_id = cluster_id_of(plan.lineage);
   const std::set<NodeId>& complete = plan.complete;
   CHECK(record_.members.empty() || record_.cluster_id == cluster_id);
@@ -54,7 +54,8 @@ Result<void> MembershipStore::begin_epoch(const std::vector<Answer>& answers, co
   updated.preferred = NodeId(0);
   updated.primary = self_();
   const bool first = updated.members.empty();
-  updated.rules = first ? rules : updated.rules | rules;
+  updated.rules = first ? role.rules() : updated.rules | role.rules();
+  updated.sync_mode = role.sync_mode();  // the store may have lost it
   std::erase_if(updated.members, [&](const Member& member) {
     const auto is_its_answer = [&member](const Answer& answer) { return answer.promise.id == member.id; };
     return !plan.enough && std::ranges::none_of(answers, is_its_answer);
@@ -73,11 +74,11 @@ Result<void> MembershipStore::begin_epoch(const std::vector<Answer>& answers, co
   return write(updated);
 }
 
-Result<void> MembershipStore::begin_alone(const std::string& cluster_id, Member self,
-                                          const QuorumRules& rules) {
+Result<void> MembershipStore::begin_alone(const std::string& cluster_id, Member self, const NodeRole& role) {
   Record updated = record_;
   updated.primary = self.id;
-  updated.rules = rules;
+  updated.rules = role.rules();
+  updated.sync_mode = role.sync_mode();
   updated.cluster_id = cluster_id;
   updated.preferred = NodeId(0);
   self.in_sync = true;
@@ -85,11 +86,13 @@ Result<void> MembershipStore::begin_alone(const std::string& cluster_id, Member 
   return write(updated);
 }
 
-// Each list is a line with a cluster record that has only the members' names, so that it rarely changes.
+// Each list is a line with a cluster record that has only the members' names and the sync mode, so that it
+// rarely changes.
 Result<void> MembershipStore::save(NodeRole& role, const std::vector<Member>& next) {
   std::string text;
   for (const std::vector<Member>* list : {&std::as_const(record_.members), &next}) {
     Record names{record_.cluster_id, Epoch(0), NodeId(0), {}};
+    names.sync_mode = role.sync_mode();
     for (const Member& member : *list) names.members.push_back({member.id, member.hostname, member.url});
     if (!list->empty()) text += encode_record(names) + '\n';
   }
@@ -110,6 +113,13 @@ MemberLists MembershipStore::saved(const NodeRole& role) {
     lists.push_back(std::move(names->members));
   }
   return lists;
+}
+
+std::optional<storage::SyncMode> MembershipStore::saved_sync_mode(const NodeRole& role) {
+  const std::string text = role.load_members();
+  const Result<Record> first = parse_record(std::string_view(text).substr(0, text.find('\n')));
+  if (first.has_error() || first->cluster_id != cluster_id_of(*role.lineage())) return std::nullopt;
+  return first->sync_mode;
 }
 
 Result<void> MembershipStore::check_cluster_id(NodeRole& role) const {

@@ -27,17 +27,18 @@ class MembershipStore {
   Result<void> claim(Epoch epoch, NodeRole& role, FunctionRef<Result<void>()> may_continue);
   /// Names the cluster and its primary, and marks exactly the complete members as in sync. If the plan has
   /// too few answers, removes the members that did not answer. Must precede the first commit of the epoch.
-  Result<void> begin_epoch(const std::vector<Answer>& answers, const CatchUpPlan& plan,
-                           const QuorumRules& rules);
+  Result<void> begin_epoch(const std::vector<Answer>& answers, const CatchUpPlan& plan, const NodeRole& role);
   /// Replaces begin_epoch() after a restore from the backup. The other nodes join again once they have the
   /// data.
-  Result<void> begin_alone(const std::string& cluster_id, Member self, const QuorumRules& rules);
+  Result<void> begin_alone(const std::string& cluster_id, Member self, const NodeRole& role);
 
   /// Saves the record's members on this node's disk, unless they are there already. `next` is the list of a
   /// change in progress, or empty.
   Result<void> save(NodeRole& role, const std::vector<Member>& next = {});
   /// The lists of the last save() for the node's present cluster, also by an earlier process.
   static MemberLists saved(const NodeRole& role);
+  /// Likewise, the node's NodeRole::sync_mode() at that time.
+  static std::optional<storage::SyncMode> saved_sync_mode(const NodeRole& role);
 
  private:
   Result<void> check_cluster_id(NodeRole& role) const;

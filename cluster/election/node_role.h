@@ -8,10 +8,12 @@
 #include <vector>
 
 #include "base/function_ref.h"
+#include "cluster/election/quorum_rules.h"
 #include "cluster/lease/lease.h"
 #include "storage/lineage.h"
 #include "storage/manifest/manifest_version.h"
 #include "storage/types/backlog.h"
+#include "storage/types/sync_mode.h"
 
 namespace sluice::cluster {
 
@@ -76,7 +78,8 @@ struct PeerState {
 };
 
 /// Only the election thread calls these methods, with exceptions that may come from any thread at any time:
-/// stop_writes(), newest_epoch(), lineage(), disk_health(), reads_from_primary() and the ask_ methods.
+/// stop_writes(), newest_epoch(), lineage(), rules(), obstacle(), disk_health(), reads_from_primary() and the
+/// ask_ methods.
 class NodeRole {
  public:
   virtual ~NodeRole() = default;
@@ -92,6 +95,14 @@ class NodeRole {
   virtual Result<Promise> promise(Epoch epoch) = 0;
   /// Calls promise() on `member` over the network. Errc::unavailable, Errc::deadline: no response.
   virtual Result<Promise> ask_promise(const Member& member, Epoch epoch, MonotonicTime deadline) = 0;
+  /// The summary of the node's `sync` settings. Constant while the node is the primary.
+  virtual QuorumRules rules() const = 0;
+  /// The mode that replaces the node's `sync` setting, if `sluice sync-mode` has chosen one.
+  virtual std::optional<storage::SyncMode> sync_mode() const = 0;
+  /// The node must not be the primary.
+  virtual void set_sync_mode(storage::SyncMode mode) = 0;
+  /// Why the node's clients keep it from leading under rules(), with the remedy; empty if they do not.
+  virtual std::string obstacle() const { return {}; }
   /// Does no I/O.
   virtual DiskHealth disk_health() const { return {}; }
   /// Calls Election::peer_state() on `member` over the network. Does not use this node's disk.

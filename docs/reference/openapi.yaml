@@ -88,6 +88,13 @@ paths:
       x-role: member
       parameters: [{name: node, in: query, required: true, schema: *string}]
       responses: *ok
+  /v1/sync-mode:
+    post:
+      operationId: setSyncMode
+      summary: Changes when the cluster's commits succeed
+      x-role: member
+      parameters: [{name: mode, in: query, required: true, schema: *string, description: "async, quorum or a number"}]
+      responses: *ok
   /v1/follow:
     post:
       operationId: follow
@@ -372,6 +379,7 @@ components:
         databases: {type: array, items: {$ref: "#/components/schemas/Database"}}
         suspected_databases: {type: array, items: {type: object, properties: {name: *string}}}
         diverged: *reports
+        sync_mode: *string
         sync: {type: object, properties: {mode: *string, waiting: *integer, refused: *integer}}
         write_tokens:
           type: array

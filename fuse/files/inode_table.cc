@@ -124,6 +124,16 @@ std::optional<InodeId> InodeTable::find_path(std::string_view path) const {
   return at;
 }
 
+std::set<std::string> InodeTable::passthrough_wals() const {
+  MutexLock lock(mutex_);
+  std::set<std::string> databases;
+  for (const std::unique_ptr<Node>& node : nodes_) {
+    if (node && node->used && node->linked && node->kind == FileKind::wal && node->open.backing_id != 0)
+      databases.insert(names_of(*node)->database);
+  }
+  return databases;
+}
+
 std::optional<std::string> InodeTable::child_path(InodeId parent, std::string_view name) const {
   MutexLock lock(mutex_);
   const Node* node = get(parent);

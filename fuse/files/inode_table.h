@@ -77,6 +77,8 @@ class InodeTable {
   std::optional<NodeView> child(InodeId parent, std::string_view name) const EXCLUDES(mutex_);
   /// The linked node at `path` ("" is the root), if the kernel has looked it up.
   std::optional<InodeId> find_path(std::string_view path) const EXCLUDES(mutex_);
+  /// The databases whose -wal is open with passthrough.
+  std::set<std::string> passthrough_wals() const EXCLUDES(mutex_);
   /// Path of `name` in `parent`; nullopt if `parent` is unknown or was removed.
   std::optional<std::string> child_path(InodeId parent, std::string_view name) const EXCLUDES(mutex_);
 

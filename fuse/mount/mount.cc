@@ -114,6 +114,10 @@ class MountImpl final : public Mount {
     if (hold) observers_.drain(deadline);
   }
   std::set<std::string> databases_in_use() const override { return operations_.files.databases_in_use(); }
+  void allow_wal_passthrough(bool allow) override { operations_.open_nodes.allow_wal_passthrough(allow); }
+  std::set<std::string> passthrough_wals() const override {
+    return operations_.parts.nodes.passthrough_wals();
+  }
   void invalidate_virtual(const std::string& path) override;
   std::map<std::string, std::uint64_t> request_counts() const override { return session_->request_counts(); }
   LatencyCounts request_latency() const override { return session_->request_latency(); }

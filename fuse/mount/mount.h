@@ -115,6 +115,11 @@ class Mount {
   virtual void hold_back_writers(bool hold, MonotonicTime deadline = MonotonicTime::max()) = 0;
   /// Returns the databases whose main file or side files clients have open.
   virtual std::set<std::string> databases_in_use() const = 0;
+  /// With false, no -wal begins to use passthrough. One that uses it continues until its last close.
+  /// Returns after the opens that have already chosen their path.
+  virtual void allow_wal_passthrough(bool allow) = 0;
+  /// Returns the databases whose -wal is open with passthrough. Their commits cannot wait for a quorum.
+  virtual std::set<std::string> passthrough_wals() const = 0;
 
   /// Drops the kernel's cache of .primary, .lag or X-pos after its content changed.
   virtual void invalidate_virtual(const std::string& path) = 0;

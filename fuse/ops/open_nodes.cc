@@ -176,23 +176,26 @@ int OpenNodes::register_open(InodeId id, FileKind kind, std::shared_ptr<const Ba
                              OpenState& state) {
   state = OpenState{std::move(file), 0};
   if (is_side_file(kind)) io_path_.wait(IoPath::automatic);
-  bool passthrough = is_side_file(kind) && io_path_.load() == IoPath::native;
-  if (passthrough && kind == FileKind::wal) {
-    const auto node = p_.nodes.find(id);
-    const ObserverSwitch::Use observer(p_.observers);
-    const bool may_forward = p_.serves_locks && p_.direct_wal;  // now, or after a demotion
-    passthrough = !may_forward && (!node || !observer->needs_wal_writes(node->names->database));
-  }
-  if (passthrough) {
-    const auto backing_id = open_backing_id(device_fd_, state.file->fd.get());
-    if (!backing_id) {
-      LOG_ERROR("{}", backing_id.error().to_string());
-      return EIO;
+  const auto enter = [&](bool passthrough) {
+    if (passthrough) {
+      const auto backing_id = open_backing_id(device_fd_, state.file->fd.get());
+      if (!backing_id) {
+        LOG_ERROR("{}", backing_id.error().to_string());
+        return EIO;
+      }
+      state.backing_id = *backing_id;
     }
-    state.backing_id = *backing_id;
-  }
-  p_.nodes.first_open(id, state);
-  return 0;
+    p_.nodes.first_open(id, state);
+    return 0;
+  };
+  const bool passthrough = is_side_file(kind) && io_path_.load() == IoPath::native;
+  if (!passthrough || kind != FileKind::wal) return enter(passthrough);
+  const auto node = p_.nodes.find(id);
+  const bool may_forward = p_.serves_locks && p_.direct_wal;  // now, or after a demotion
+  const ObserverSwitch::Use observer(p_.observers);
+  MutexLock lock(wal_mutex_);
+  return enter(allows_wal_passthrough_ && !may_forward &&
+               (!node || !observer->needs_wal_writes(node->names->database)));
 }
 
 int OpenNodes::open_first(InodeId id, bool write, OpenState& state) {

@@ -20,6 +20,11 @@ class OpenNodes {
     io_path_.store(path);
     io_path_.notify_all();
   }
+  /// See Mount::allow_wal_passthrough().
+  void allow_wal_passthrough(bool allow) EXCLUDES(wal_mutex_) {
+    MutexLock lock(wal_mutex_);
+    allows_wal_passthrough_ = allow;
+  }
   /// Returns the inode, with its file if it is open.
   std::optional<NodeView> find_node(InodeId id);
   int stat_node(InodeId id, struct stat& st, FileKind& kind);
@@ -44,6 +49,8 @@ class OpenNodes {
   NameResolver& names_;
   int device_fd_ = -1;
   std::atomic<IoPath> io_path_{IoPath::automatic};  ///< automatic: not known yet
+  Mutex wal_mutex_;                                 ///< held during the first open of a -wal
+  bool allows_wal_passthrough_ GUARDED_BY(wal_mutex_) = true;
 };
 
 }  // namespace sluice::fuse

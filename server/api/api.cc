@@ -12,6 +12,7 @@
 #include "server/api/election_rpc.h"
 #include "server/backup/backup_api.h"
 #include "server/config/config.h"
+#include "server/config/sync_policy.h"
 #include "server/maintenance/database_files.h"
 #include "server/overview/local_view.h"
 #include "server/overview/merge_views.h"
@@ -184,6 +185,7 @@ const Api::Endpoint* Api::find_endpoint(const net::ServerRequest& request) {
       {"POST", "/v1/vouch", {member, true}, with_role, control, &Api::vouch},
       {"POST", "/v1/promote", {member}, with_role, control, &Api::promote},  // replicas pass it on
       {"POST", "/v1/forget", {member}, with_role, control, &Api::forget},    // likewise
+      {"POST", "/v1/sync-mode", {member}, with_role, control, &Api::sync_mode},
       {"POST", "/v1/halt", {member}, with_role, control, &Api::halt},
       {"DELETE", "/v1/halt", {member}, with_role, control, &Api::halt},
       {"POST", "/v1/follow", {admin}, with_role, control, &Api::follow},
@@ -433,6 +435,19 @@ Api::Response Api::forget(const Call& call) {
   const std::string node = call.request.parameter("node");
   if (node.empty()) return make_error(Errc::invalid_argument, "expected parameter node=NODE");
   TRY(node_.election()->forget(node, flag(call.request, "passed-on")));
+  return ok_response();
+}
+
+Api::Response Api::sync_mode(const Call& call) {
+  if (node_.election() == nullptr)
+    return make_error(
+        Errc::unsupported,
+        "a static primary (lease.type static) has no cluster record; change `sync` and restart it");
+  const std::optional<SyncMode> mode = parse_sync_mode(call.request.parameter("mode"));
+  if (!mode) return make_error(Errc::invalid_argument, "the mode must be async, quorum or a number of nodes");
+  TRY(flag(call.request, "prepare")
+          ? node_.election()->prepare_sync_mode(*mode)
+          : node_.election()->change_sync_mode(*mode, flag(call.request, "passed-on")));
   return ok_response();
 }
 

@@ -53,6 +53,8 @@ class ApiElection {
   virtual Result<Duration> vouch_for(const VouchRequest& request) = 0;
   virtual Result<void> promote(const std::string& node, bool force, bool passed_on) = 0;
   virtual Result<void> forget(const std::string& node, bool passed_on) = 0;
+  virtual Result<void> change_sync_mode(storage::SyncMode mode, bool passed_on) = 0;
+  virtual Result<void> prepare_sync_mode(storage::SyncMode mode) = 0;
 };
 
 /// The API's view of the parts that last as long as the node. Thread-safe. Until Api::set_role(), the API
@@ -126,6 +128,7 @@ class Api final : public net::HttpHandler {
   Response vouch(const Call& call);
   Response promote(const Call& call);
   Response forget(const Call& call);
+  Response sync_mode(const Call& call);
   Response follow(const Call& call);
   Response adopt(const Call& call);
   Response halt(const Call& call);

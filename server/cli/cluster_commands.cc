@@ -1,4 +1,4 @@
-// The subcommands promote, follow, adopt, forget and run.
+// The subcommands promote, follow, adopt, forget, sync-mode and run.
 #include <unistd.h>
 
 #include <CLI/CLI.hpp>
@@ -34,6 +34,9 @@ struct AdoptArguments : NodeArguments {
 };
 struct ForgetArguments : NodeArguments {
   std::string node;
+};
+struct SyncModeArguments : NodeArguments {
+  std::string mode;
 };
 struct RunArguments : NodeArguments {
   std::string halt;
@@ -138,6 +141,13 @@ Result<void> forget(const ForgetArguments& a) {
   TRY_ASSIGN(ApiClient client, make_client(a));
   TRY(expect_ok(client.post("/v1/forget?node=" + net::percent_encode(a.node))));
   std::printf("%s is no longer a member of the cluster\n", a.node.c_str());
+  return {};
+}
+
+Result<void> set_sync_mode(const SyncModeArguments& a) {
+  TRY_ASSIGN(ApiClient client, make_client(a));
+  TRY(expect_ok(client.post("/v1/sync-mode?mode=" + net::percent_encode(a.mode))));
+  std::printf("the cluster's sync mode is %s, whatever the nodes' `sync` settings say\n", a.mode.c_str());
   return {};
 }
 
@@ -254,6 +264,14 @@ void add_cluster_commands(CLI::App& app, const std::vector<std::string>& applica
   add_node_options(command, *forgotten);
   command->add_option("NODE", forgotten->node, "host name, URL or id of the node")->required();
   on_selected(command, forgotten, selected, forget);
+
+  command = app.add_subcommand("sync-mode", "Change when the commits of a running cluster succeed");
+  auto sync = std::make_shared<SyncModeArguments>();
+  add_node_options(command, *sync);
+  command
+      ->add_option("MODE", sync->mode, "async, quorum or a number of nodes; it replaces every node's --sync")
+      ->required();
+  on_selected(command, sync, selected, set_sync_mode);
 
   command = app.add_subcommand("run", "Run PROGRAM (after --) once this node is in the right role");
   auto arguments = std::make_shared<RunArguments>();

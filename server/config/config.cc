@@ -458,7 +458,7 @@ WriteModes Config::write_modes() const {
   const bool forwards = replica_writes == ReplicaWrites::forward;
   // A replica writes WALs behind the kernel's back. Their cache must be off if clients' writes to them reach
   // the node, now or after a role change.
-  const bool direct_wal = lease.elects() ? forwards || sync.waits() : forwards && is_replica();
+  const bool direct_wal = lease.elects() || (forwards && is_replica());
   return {forwards, direct_wal, replica_writes != ReplicaWrites::reject};
 }
 

@@ -7,8 +7,9 @@
 #include <string_view>
 #include <vector>
 
+#include "base/mutex.h"
 #include "cluster/election/quorum_rules.h"
-#include "storage/quorum_waiter.h"
+#include "storage/types/sync_mode.h"
 
 namespace sluice::server {
 
@@ -30,6 +31,30 @@ struct SyncPolicy {
   bool waits() const { return rules().uses_quorum(); }
   /// Returns an error message if the settings are inconsistent. `elects`: the cluster has a lease store.
   std::optional<std::string> validate(bool elects) const;
+};
+
+/// A node's present policy: the configured one, with the mode from `sluice sync-mode` if the cluster has one.
+/// Thread-safe.
+class SyncSettings {
+ public:
+  explicit SyncSettings(SyncPolicy configured) : configured_(std::move(configured)) {}
+
+  SyncPolicy policy() const { return with_mode(cluster_mode().value_or(configured_.mode)); }
+  /// The policy that the node would have under `mode`.
+  SyncPolicy with_mode(SyncMode mode) const { return {mode, configured_.databases, configured_.timeout_ms}; }
+  std::optional<SyncMode> cluster_mode() const EXCLUDES(mutex_) {
+    MutexLock lock(mutex_);
+    return cluster_mode_;
+  }
+  void set_cluster_mode(SyncMode mode) EXCLUDES(mutex_) {
+    MutexLock lock(mutex_);
+    cluster_mode_ = mode;
+  }
+
+ private:
+  const SyncPolicy configured_;
+  mutable Mutex mutex_;
+  std::optional<SyncMode> cluster_mode_ GUARDED_BY(mutex_);
 };
 
 /// "async", "quorum" or a number.

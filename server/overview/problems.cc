@@ -4,6 +4,8 @@
 
 #include <algorithm>
 
+#include "server/config/sync_policy.h"
+
 namespace sluice::server {
 namespace {
 
@@ -102,6 +104,13 @@ void add_replication_problems(ProblemList& list, const NodeStatus& status) {
   if (status.sync == "quorum" && status.election && status.election->members.size() == 1)
     list.add(Severity::warning, "this node is the only member, so each quorum commit is on one disk only",
              "start two more nodes");
+  const std::size_t members = status.election ? status.election->members.size() : 1;
+  if (const auto& mode = status.cluster_sync;
+      mode && mode->copies_of(members) < status.configured_sync.copies_of(members))
+    list.add(Severity::warning,
+             fmt::format("this node has the setting `sync: {}`, but the cluster's sync mode is {}",
+                         to_string(status.configured_sync), to_string(*mode)),
+             "run `sluice sync-mode " + to_string(status.configured_sync) + "`, or change the setting");
   if (!status.subscriber || status.primary_url.empty()) return;
   if (!status.subscriber->refusal.empty())
     list.add(Severity::error, "the replica refuses its primary: " + status.subscriber->refusal, "");

@@ -3,8 +3,10 @@
 #include <algorithm>
 #include <chrono>
 
+#include "base/check.h"
 #include "base/log.h"
 #include "base/os.h"
+#include "cluster/election/membership_store.h"
 #include "net/url/url.h"
 #include "server/api/election_rpc.h"
 #include "server/backup/node_backup.h"
@@ -42,6 +44,8 @@ std::string members_path(const storage::Store& store) {
 Result<std::unique_ptr<Elector>> Elector::create(const NodeParts& parts, NodeRoles& roles) {
   std::unique_ptr<Elector> elector(new Elector(parts, roles));
   TRY_ASSIGN(elector->leaser_, make_leaser(parts.config.lease));
+  if (const auto mode = cluster::MembershipStore::saved_sync_mode(*elector))
+    parts.sync.set_cluster_mode(*mode);
   cluster::ElectionOptions options;
   options.self.hostname = parts.hostname;
   options.self.url = parts.config.advertise_url;
@@ -49,7 +53,6 @@ Result<std::unique_ptr<Elector>> Elector::create(const NodeParts& parts, NodeRol
   options.current_node_id = [&store = parts.store] { return store.node_id(); };
   options.candidate = parts.config.is_candidate();
   options.members = parts.config.lease.members;
-  options.rules = parts.config.sync.rules();
   options.stop_time = std::min(options.stop_time, parts.config.lease.ttl() / 5);
   options.loss_timeout = parts.config.lease.loss_timeout();
   options.vouch_term = parts.config.lease.ttl() / 2;
@@ -145,6 +148,45 @@ Result<void> Elector::forget(const std::string& node, bool passed_on) {
   return election_->forget(node, system_clock().now() + kHandoverLimit);
 }
 
+Result<void> Elector::change_sync_mode(SyncMode mode, bool passed_on) {
+  const std::string target = "/v1/sync-mode?mode=" + to_string(mode);
+  if (roles_.primary() == nullptr) return ask_primary(target, passed_on);
+  // Every member prepares, also after an obstacle, so that one round of restarts removes all obstacles.
+  std::string obstacles;
+  for (const cluster::Member& member : mode.waits() ? status().members : std::vector<cluster::Member>()) {
+    const Result<void> prepared = member.id == parts_.store.node_id()
+                                      ? prepare_sync_mode(mode)
+                                      : pass_on(member.url, target + "&prepare=1");
+    // A member that does not answer reports its obstacle later, in its status.
+    if (prepared.has_error() && prepared.error().code != Errc::unavailable &&
+        prepared.error().code != Errc::deadline)
+      obstacles += prepared.error().message + ". ";
+  }
+  if (!obstacles.empty())
+    return make_error(Errc::busy, obstacles + "The mode is unchanged; run this command again afterwards");
+  const WritePause pause(parts_.proxy);
+  return election_->set_sync_mode(mode, system_clock().now() + kHandoverLimit);
+}
+
+Result<void> Elector::prepare_sync_mode(SyncMode mode) {
+  if (!parts_.config.is_candidate() && roles_.primary() == nullptr) return {};
+  roles_.mount().allow_wal_passthrough(false);
+  std::string obstacle = find_obstacle(parts_.sync.with_mode(mode));
+  return obstacle.empty() ? Result<void>() : make_error(Errc::busy, std::move(obstacle));
+}
+
+// I7: the node does not see a commit that reaches its WAL through passthrough, so it cannot delay it.
+std::string Elector::find_obstacle(const SyncPolicy& policy) const {
+  if (!policy.waits()) return {};
+  std::set<std::string> names = roles_.mount().passthrough_wals();
+  std::erase_if(names, [&policy](const std::string& name) { return !policy.needed(name).waits(); });
+  if (names.empty()) return {};
+  return fmt::format(
+      "{} cannot lead with quorum commits while its connections to {}{} use passthrough; close them all "
+      "once, for example by restarting the application there",
+      parts_.hostname, *names.begin(), names.size() > 1 ? fmt::format(" and {} more", names.size() - 1) : "");
+}
+
 // Forwards a request to the primary, at most once: during a change two nodes may each name the other.
 Result<void> Elector::ask_primary(const std::string& target, bool passed_on) const {
   if (passed_on) return make_error(Errc::unavailable, "this node is not the primary; try again later");
@@ -197,6 +239,13 @@ std::shared_ptr<const storage::Lineage> Elector::lineage() const {
 
 Result<void> Elector::take_lineage(const storage::Lineage& taken) {
   return parts_.store.epochs().follow(taken, storage::EpochStore::Follower::member);
+}
+
+void Elector::set_sync_mode(SyncMode mode) {
+  CHECK(roles_.primary() == nullptr);
+  LOG_INFO("the cluster's sync mode is {}", to_string(mode));
+  parts_.sync.set_cluster_mode(mode);
+  roles_.mount().allow_wal_passthrough(true);  // the role decides again, and obstacle() is final
 }
 
 Result<cluster::Promise> Elector::promise(Epoch epoch) {
@@ -330,7 +379,7 @@ Result<bool> Elector::catch_up_from_backup(bool has_quorum_commits,
                                            FunctionRef<Result<void>()> may_continue) {
   const auto replica = roles_.replica();
   if (replica == nullptr) return make_error(Errc::internal, "a primary cannot catch up from its backup");
-  const SyncPolicy& sync = parts_.config.sync;
+  const SyncPolicy sync = parts_.sync.policy();
   const auto is_wanted = [&sync, has_quorum_commits](const std::string& name) {
     return !has_quorum_commits || !sync.needed(name).waits();
   };

@@ -28,6 +28,11 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   cluster::ElectionStatus status() const { return election_->status(); }
   /// Removes `node` from the cluster (cluster::Election::forget). A replica forwards this to the primary.
   Result<void> forget(const std::string& node, bool passed_on) override;
+  /// Implements `sluice sync-mode` (cluster::Election::set_sync_mode). A replica forwards this to the
+  /// primary. Errc::busy if prepare_sync_mode() fails on a member.
+  Result<void> change_sync_mode(SyncMode mode, bool passed_on) override;
+  /// Makes later connections able to wait for a quorum. Errc::busy while earlier ones cannot.
+  Result<void> prepare_sync_mode(SyncMode mode) override;
   /// See replication::Membership.
   std::shared_ptr<const replication::Membership::Voters> voters() const EXCLUDES(voters_mutex_);
   /// See cluster::Election::is_confirmed_at().
@@ -50,6 +55,7 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   Elector(const NodeParts& parts, NodeRoles& roles) : parts_(parts), roles_(roles) {}
 
   Result<void> check_issued(Epoch epoch) const;
+  std::string find_obstacle(const SyncPolicy& policy) const;
   Result<void> pass_on(const std::string& url, const std::string& target) const;
   Result<void> ask_primary(const std::string& target, bool passed_on) const;
 
@@ -60,6 +66,10 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   Result<cluster::Promise> promise(Epoch epoch) override;
   Result<cluster::Promise> ask_promise(const cluster::Member& member, Epoch epoch,
                                        MonotonicTime deadline) override;
+  cluster::QuorumRules rules() const override { return parts_.sync.policy().rules(); }
+  std::optional<SyncMode> sync_mode() const override { return parts_.sync.cluster_mode(); }
+  void set_sync_mode(SyncMode mode) override;
+  std::string obstacle() const override { return find_obstacle(parts_.sync.policy()); }
   cluster::DiskHealth disk_health() const override { return disk_.health(); }
   Result<cluster::PeerState> ask_state(const cluster::Member& member, MonotonicTime deadline) override;
   Result<Duration> ask_vouch(const cluster::Member& member, const cluster::PrimaryInfo& self, Duration term,

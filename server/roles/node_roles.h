@@ -38,6 +38,7 @@ class NodeRoles {
   std::shared_ptr<ReplicaRole> replica() const;
 
   storage::MountAccess& access() const { return mount_->access(); }
+  fuse::Mount& mount() const { return *mount_; }
 
   /// Stops the commits of this node's clients, so that the positions in a promise are final.
   void stop_commits();

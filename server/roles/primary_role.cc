@@ -29,15 +29,13 @@ PrimaryRole::PrimaryRole(const NodeParts& parts, Epoch epoch, bool connected) : 
   publisher_options.hostname = parts_.hostname;
   publisher_options.epoch = epoch_;
   publisher_options.membership = parts_.membership;
-  if (parts_.membership != nullptr && parts_.config.sync.rules().is_synchronous())  // decision 0026
+  if (parts_.membership != nullptr && sync_.rules().is_synchronous())  // decision 0026
     publisher_options.member_heartbeat_ms =
         static_cast<int>(parts_.config.lease.loss_timeout() / std::chrono::milliseconds(5));
-  if (parts_.config.sync.waits()) {
+  if (sync_.waits()) {
     replication::QuorumOptions quorum_options;
-    quorum_options.needed = [&sync = parts_.config.sync](std::string_view database) {
-      return sync.needed(database);
-    };
-    quorum_options.timeout = std::chrono::milliseconds(parts_.config.sync.timeout_ms);
+    quorum_options.needed = [this](std::string_view database) { return sync_.needed(database); };
+    quorum_options.timeout = std::chrono::milliseconds(sync_.timeout_ms);
     quorum_options.membership = parts_.membership;
     quorum_ = std::make_unique<replication::Quorum>(std::move(quorum_options));
   }
@@ -135,7 +133,7 @@ void PrimaryRole::add_databases(NodeStatus& status) const {
   if (quorum_ == nullptr) return;
   for (DatabaseStatus& one : status.databases)
     one.members_needed = static_cast<unsigned>(quorum_->copies_needed(one.name));
-  status.sync = to_string(parts_.config.sync.mode);
+  status.sync = to_string(sync_.mode);
   status.quorum_latency = capture_->counters().quorum_commits.counts();
   status.waiting_commits = quorum_->waiting();
   status.refused_commits = capture_->counters().refused_commits;

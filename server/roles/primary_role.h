@@ -70,6 +70,7 @@ class PrimaryRole final : public ServingRole {
 
   const NodeParts parts_;
   const Epoch epoch_;
+  const SyncPolicy sync_ = parts_.sync.policy();
   const std::shared_ptr<const storage::ManifestRecorder> recorder_ =
       std::make_shared<storage::ManifestRecorder>(parts_.store, epoch_);
   std::unique_ptr<replication::Quorum> quorum_;  ///< nullptr if all commits are asynchronous

@@ -45,7 +45,7 @@ bool ReplicaRole::is_locked(std::string_view name) const {
 }
 
 bool ReplicaRole::uses_quorum(std::string_view name) const {
-  return parts_.config.lease.elects() && parts_.config.sync.needed(name).waits();
+  return parts_.config.lease.elects() && parts_.sync.policy().needed(name).waits();
 }
 
 void ReplicaRole::serve_connected(storage::MountAccess* inherited_locks) {

@@ -26,6 +26,7 @@ class NodeBackup;
 
 struct NodeParts {
   const Config& config;
+  SyncSettings& sync;  ///< replaces `config.sync`
   const std::string& hostname;
   const SecretStore& secrets;
   DescriptorStore* descriptors;

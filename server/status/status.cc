@@ -9,6 +9,7 @@
 #include "base/log.h"
 #include "base/utf8.h"
 #include "net/url/url.h"
+#include "server/config/sync_policy.h"
 #include "storage/sqlite/database_format.h"
 
 namespace sluice::server {
@@ -266,6 +267,7 @@ std::string status_json(const NodeStatus& s) {
   out["candidate"] = s.candidate;
   if (s.refused_upgrades != 0) out["refused_upgrades"] = s.refused_upgrades;
   if (s.election) out["election"] = election_json(*s.election);
+  if (s.cluster_sync) out["sync_mode"] = to_string(*s.cluster_sync);
   if (!s.sync.empty())
     out["sync"] =
         json::object{{"mode", s.sync}, {"waiting", s.waiting_commits}, {"refused", s.refused_commits}};

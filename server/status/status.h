@@ -63,16 +63,18 @@ struct NodeStatus {
   std::vector<DatabaseStatus> databases;                    ///< sorted by name
   std::vector<replication::ReplicaStatus> replicas;         ///< primary
   std::optional<replication::SubscriberStatus> subscriber;  ///< replica
-  std::string sync;                                         ///< primary: SyncPolicy::mode
-  std::uint64_t waiting_commits = 0;                        ///< primary: awaiting acknowledgements
-  std::uint64_t refused_commits = 0;                        ///< since the node started
-  std::map<std::string, std::uint64_t> fuse_requests;       ///< by opcode
-  std::vector<storage::Diverged> diverged;                  ///< reports in lost+found
-  std::map<std::string, std::uint64_t> capture;             ///< primary: storage/capture/counters.h, by name
-  std::vector<std::string> suspected_databases{};           ///< primary: storage::SuspectedDatabases
-  std::vector<backup::BackupStatus> backups{};              ///< primary
-  std::vector<std::string> subscription{};                  ///< a partial replica's patterns
-  std::optional<std::int64_t> certificate_expires_ms{};     ///< with TLS; since 1970
+  storage::SyncMode configured_sync;
+  std::optional<storage::SyncMode> cluster_sync;       ///< from `sluice sync-mode`; replaces configured_sync
+  std::string sync;                                    ///< primary: SyncPolicy::mode
+  std::uint64_t waiting_commits = 0;                   ///< primary: awaiting acknowledgements
+  std::uint64_t refused_commits = 0;                   ///< since the node started
+  std::map<std::string, std::uint64_t> fuse_requests;  ///< by opcode
+  std::vector<storage::Diverged> diverged;             ///< reports in lost+found
+  std::map<std::string, std::uint64_t> capture;        ///< primary: storage/capture/counters.h, by name
+  std::vector<std::string> suspected_databases{};      ///< primary: storage::SuspectedDatabases
+  std::vector<backup::BackupStatus> backups{};         ///< primary
+  std::vector<std::string> subscription{};             ///< a partial replica's patterns
+  std::optional<std::int64_t> certificate_expires_ms{};  ///< with TLS; since 1970
   std::optional<net::ProxyStatus> proxy{};
   ForwardingStatus forwarding{};
   LatencyCounts fuse_latency{};

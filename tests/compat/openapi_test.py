@@ -80,6 +80,7 @@ class OpenApi(ClusterCase):
         self.call(first, "POST", "/v1/upgrade", 409)
         self.call(first, "POST", "/v1/follow?force=true", 400)
         self.call(first, "POST", "/v1/forget?node=none", 404)
+        self.call(first, "POST", "/v1/sync-mode?mode=fast", 400)
         second.promote()
         self.call(second, "POST", "/v1/promote?node=" + second.status()["node_id"])
 

@@ -1,6 +1,7 @@
 """A cluster replaces a lost primary, outlasts its lease store, and changes its members under load (decisions 0026 and 0027)."""
 
 import contextlib
+import os
 import signal
 import sqlite3
 import threading
@@ -141,6 +142,65 @@ class StoreOutage(HealingCase):
         wait_until(lambda: count(self.nodes[2].path("a.db")) > before, 60, self.nodes[2].log_tail)
         self.nodes[2].wait_ready()
         self.end_outage()
+
+
+class SyncMode(HealingCase):
+    def set_mode(self, mode, code=0):
+        return "".join(self.sluice("sync-mode", mode, "--url", self.nodes[-1].url, code=code))
+
+    def expect_a_commit_without_replicas(self, primary, succeeds):
+        with contextlib.ExitStack() as stack, contextlib.closing(connect(primary.path("a.db"))) as db:
+            for node in self.nodes:
+                if node is not primary:
+                    worker = node.status()["process"]
+                    os.kill(worker, signal.SIGSTOP)
+                    stack.callback(os.kill, worker, signal.SIGCONT)
+            with contextlib.nullcontext() if succeeds else self.assertRaisesRegex(sqlite3.OperationalError, "disk I/O error"):
+                db.execute("INSERT INTO t(text) VALUES('alone')")
+
+    def test_mode_changes_under_load_and_survives_restarts(self):
+        self.begin(Loopback(3), "--replica-writes", "forward", "--sync-timeout", "2s")
+        self.assertIn("needs 2 members", self.set_mode("2", code=1))
+        self.grow(3)
+        for mode in ("quorum", "async", "3", "3", "quorum"):
+            self.set_mode(mode)
+            self.expect_commits()
+        self.writer.end()
+        self.assertEqual(self.writer.errors, [])
+        self.first.wait_worker(after=self.first.kill_worker())
+        self.expect_a_commit_without_replicas(self.first, succeeds=False)
+        for node in self.nodes:
+            node.kill()
+        for node in self.nodes[1:]:
+            node.start()
+        self.assertEqual(self.nodes[1].status()["sync_mode"], "quorum")
+        successor = wait_until(lambda: next((node for node in self.nodes[1:] if node.is_primary()), None), 60, "an election")
+        self.assertEqual(successor.status()["sync"]["mode"], "quorum")
+        self.assertGreaterEqual(count(successor.path("a.db")), self.writer.commits)
+
+    def test_weaker_mode_than_the_setting_is_a_problem(self):
+        self.begin(Loopback(3), "--sync", "quorum")
+        self.grow(3)
+        self.set_mode("async")
+        self.expect_a_commit_without_replicas(self.first, succeeds=True)
+        self.assertIn("the cluster's sync mode is async", self.sluice("status", "--url", self.first.url)[0])
+
+    def test_connections_with_passthrough_must_close_once(self):
+        self.begin(Loopback(3), "--sync-timeout", "2s")
+        if self.first.status()["io"] != "native":
+            self.skipTest("needs FUSE passthrough")
+        self.grow(3)
+        reader = connect(self.nodes[1].path("a.db"))
+        self.addCleanup(reader.close)
+        reader.execute("SELECT count(*) FROM t").fetchall()
+        refusal = self.set_mode("quorum", code=1)
+        self.assertEqual([node.name in refusal for node in self.nodes], [True, True, False], refusal)
+        self.expect_no_interruption()
+        reader.close()
+        with contextlib.closing(connect(self.first.path("a.db"))) as db:
+            db.execute("INSERT INTO t(text) VALUES('reopened')")
+            self.set_mode("quorum")
+            self.expect_a_commit_without_replicas(self.first, succeeds=False)
 
 
 class Membership(HealingCase):

@@ -340,17 +340,18 @@ std::size_t count_lost(World& world) {
   return lost.size();
 }
 
-Result<void> forget(World& world, std::size_t primary, std::size_t node) {
+/// Runs `request` on a thread of `node`, with a deadline.
+Result<void> on_node(World& world, std::size_t node, FunctionRef<Result<void>(MonotonicTime)> request) {
   Result<void> done;
-  Tasks& machine = world.simulation().machine(primary);
-  machine
-      .start("api",
-             [&] {
-               done =
-                   world.election(primary).forget("node" + std::to_string(node), machine.clock().now() + 5s);
-             })
-      .reset();
+  Tasks& machine = world.simulation().machine(node);
+  machine.start("api", [&] { done = request(machine.clock().now() + 10s); }).reset();
   return done;
+}
+
+Result<void> forget(World& world, std::size_t primary, std::size_t node) {
+  return on_node(world, primary, [&](MonotonicTime deadline) {
+    return world.election(primary).forget("node" + std::to_string(node), deadline);
+  });
 }
 
 /// A cluster with the default lease time, whose nodes all follow the primary.
@@ -492,6 +493,24 @@ TEST_F(Healing, GrowsAndShrinksWithoutAnElection) {
   EXPECT_TRUE(keeps_committing(12s)) << world_->describe();
   world_->start(1);
   EXPECT_TRUE(has_members(2));
+}
+
+TEST_F(Healing, StricterSyncModeHoldsForEarlierCommitsAndLaterPrimaries) {
+  ASSERT_NO_FATAL_FAILURE(start(21, {.copies = 1, .clients = false}));
+  const std::size_t first = *world_->primary();
+  world_->slow_replicas(200ms);
+  for (int i = 0; i < 25; ++i) ASSERT_TRUE(world_->commit(first));
+  const Result<void> changed = on_node(*world_, first, [&](MonotonicTime deadline) {
+    return world_->election(first).set_sync_mode({.majority = true}, deadline);
+  });
+  ASSERT_TRUE(changed) << changed.error().message;
+  EXPECT_EQ(world_->primary(), first);
+  world_->kill(first);
+  ASSERT_TRUE(world_->wait_for_primary()) << world_->describe();
+  EXPECT_EQ(count_lost(*world_), 0u);
+  world_->slow_replicas(1h);
+  ASSERT_TRUE(world_->commit(*world_->primary()));
+  EXPECT_FALSE(world_->acknowledged(world_->last_commit()));
 }
 
 TEST_F(Healing, NewMembersCountOnlyOnceTheyHaveTheEarlierCommits) {

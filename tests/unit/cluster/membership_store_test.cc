@@ -65,6 +65,9 @@ class LineageOnlyRole final : public NodeRole {
     return {};
   }
   std::string load_members() const override { return saved; }
+  QuorumRules rules() const override { return {}; }
+  std::optional<storage::SyncMode> sync_mode() const override { return std::nullopt; }
+  void set_sync_mode(storage::SyncMode) override {}
   void set_voters(const MemberLists&) override {}
   std::vector<Member> members_with_earlier_commits() const override { return {}; }
 
@@ -112,7 +115,7 @@ TEST_F(MembershipStoreTest, ClusterIdIsFinalOnceThereAreMembers) {
     ASSERT_TRUE(claim(store, cluster).has_value());
     EXPECT_EQ(store.record().cluster_id, to_hex(cluster));
   }
-  ASSERT_TRUE(store.begin_alone(to_hex(2), {NodeId(1), "", ""}, {}).has_value());
+  ASSERT_TRUE(store.begin_alone(to_hex(2), {NodeId(1), "", ""}, role_).has_value());
   role_.own.lineage = {1};
   EXPECT_EQ(claim(store, 3).error().code, Errc::invalid_argument);
   EXPECT_EQ(store.join(role_).error().code, Errc::invalid_argument);
@@ -132,13 +135,13 @@ TEST_F(MembershipStoreTest, OnlyCompleteNodesBecomeMembersOrStayInSync) {
   plan.enough = true;
   plan.lineage = {12};
   plan.complete = {NodeId(1), NodeId(2)};
-  ASSERT_TRUE(store.begin_epoch(answers, plan, {}).has_value());
+  ASSERT_TRUE(store.begin_epoch(answers, plan, role_).has_value());
   ASSERT_EQ(store.record().members.size(), 2U);
   EXPECT_TRUE(store.record().members[1].in_sync);
   EXPECT_EQ(store.record().cluster_id, to_hex(12));
 
   plan.complete = {NodeId(1), NodeId(3)};
-  ASSERT_TRUE(store.begin_epoch(answers, plan, {}).has_value());
+  ASSERT_TRUE(store.begin_epoch(answers, plan, role_).has_value());
   ASSERT_EQ(store.record().members.size(), 2U);
   EXPECT_FALSE(store.record().members[1].in_sync);
 }
@@ -147,7 +150,7 @@ TEST_F(MembershipStoreTest, SavedMembersCountOnlyInTheirCluster) {
   MembershipStore store = make_store();
   ASSERT_TRUE(claim(store, 1).has_value());
   const Member self{NodeId(1), "a", "http://a"};
-  ASSERT_TRUE(store.begin_alone(to_hex(2), self, {}).has_value());
+  ASSERT_TRUE(store.begin_alone(to_hex(2), self, role_).has_value());
   ASSERT_TRUE(store.save(role_, {self, {NodeId(2), "b", "http://b"}}).has_value());
   role_.own.lineage = {2};
   const MemberLists lists = MembershipStore::saved(role_);

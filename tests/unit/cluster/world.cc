@@ -52,7 +52,6 @@ void World::start(std::size_t index, const Left* left) {
   options.self = {"node" + std::to_string(index), url(index), Epoch(0)};
   options.node_id = node.disk.id;
   options.candidate = !options_.not_candidates.contains(index);
-  options.rules = {std::max(options_.copies, 1U), options_.copies == 1, options_.copies == 0};
   options.vouch_term = options_.lease_time / 2;
   options.stop_time = 200ms;
   options.store_timeout = 1s;
@@ -119,14 +118,14 @@ bool World::commit(std::size_t node, const std::string& database) {
   Role* role = nodes_[node]->role.get();
   if (nodes_[node]->dead || !role || !role->writable()) return false;
   role->commit(database, ++commits_);
-  if (options_.copies == 1) acknowledged_.insert(commits_);
+  if (role->copies() == 1) acknowledged_.insert(commits_);
   return true;
 }
 
 // With a quorum a commit succeeds when enough members have it, and this node may still say so.
 void World::acknowledge(std::size_t index) {
   const Node& node = *nodes_[index];
-  if (options_.copies == 1 || node.dead || !node.role->writable()) return;
+  if (node.dead || node.role->copies() == 1 || !node.role->writable()) return;
   for (const auto& [name, history] : node.disk.databases) {
     for (std::size_t length = history.size(); length > 0; --length) {
       const Commit& commit = history[length - 1];

@@ -245,7 +245,7 @@ bool World::Role::holds(std::size_t other, const std::string& database, std::siz
 }
 
 bool World::Role::has_quorum(const std::string& database, std::size_t length) const {
-  const std::size_t copies = world_.options_.copies;
+  const std::size_t copies = this->copies();
   return copies == 1 ||
          (!voters_.empty() && std::ranges::all_of(voters_, [&](const std::vector<Member>& list) {
            const auto holders = std::ranges::count_if(list, [&](const Member& member) {

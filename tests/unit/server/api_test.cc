@@ -76,6 +76,8 @@ class ApiTest : public ::testing::Test, public ApiNode, public ApiElection {
   cluster::PeerState peer_state() const override { return {}; }
   Result<Duration> vouch_for(const VouchRequest&) override { return Duration::zero(); }
   Result<void> forget(const std::string&, bool) override { return {}; }
+  Result<void> change_sync_mode(storage::SyncMode, bool) override { return {}; }
+  Result<void> prepare_sync_mode(storage::SyncMode) override { return {}; }
   Result<void> promote(const std::string&, bool, bool passed_on) override {
     promotions_passed_on_.push_back(passed_on);
     return {};
@@ -89,7 +91,7 @@ TEST_F(ApiTest, ProbesAndControlRequestsShareNoThreadsWithFileIo) {
   };
   EXPECT_EQ(kind("GET", {"v1", "health"}), reply);
   for (const char* name : {"ready", "primary"}) EXPECT_EQ(kind("GET", {"v1", name}), probe) << name;
-  for (const char* name : {"promote", "promise", "forget", "halt", "follow"})
+  for (const char* name : {"promote", "promise", "forget", "sync-mode", "halt", "follow"})
     EXPECT_EQ(kind("POST", {"v1", name}), control) << name;
   EXPECT_EQ(kind("GET", {"metrics"}), quick);
   EXPECT_EQ(kind("POST", {"v1", "backup", "sync"}), slow);
