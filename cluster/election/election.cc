@@ -242,6 +242,7 @@ class Election::Machine {
     LOG_INFO("acquired the lease, epoch {}", epoch);
     if (const Result<void> won = std::get<Candidate>(state_).campaign(); won.has_error()) {
       step_down(ElectionState::waiting);  // another node may have newer data, so let it go first
+      ctx_.campaign_error = won.error().message;
       ElectionState state = ElectionState::waiting;
       if (won.error().code == Errc::invalid_argument) state = ElectionState::foreign;
       if (won.error().code == Errc::position) state = ElectionState::stale;
@@ -249,6 +250,7 @@ class Election::Machine {
     }
     transition<Leader>(epoch, Leader::Origin::elected);
     last_handoff_ = {};
+    ctx_.campaign_error.clear();
     ctx_.failures = 0;
     ctx_.forced_until = {};
     ctx_.status.update([](ElectionStatus& s) { ++s.elections_won; });
@@ -263,6 +265,10 @@ class Election::Machine {
     if (leader.has_old_sync_mode()) {
       LOG_INFO("beginning a new epoch for the new sync mode");
       return step_down(ElectionState::waiting);
+    }
+    if (const std::optional<Member> successor = leader.successor_for_full_disk()) {
+      (void)resign(successor, ElectionState::waiting);  // it logs its error
+      return;
     }
     const Result<Leader::NextStep> next = leader.step();
     if (next.has_error()) {

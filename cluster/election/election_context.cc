@@ -6,12 +6,15 @@ namespace sluice::cluster {
 
 bool ElectionContext::must_yield(MonotonicTime deadline) const {
   const DiskHealth disk = role.disk_health();
-  const QuorumRules rules = role.rules();
   if (disk.state == DiskHealth::State::healthy) return false;
-  // On a full disk, asynchronous commits can wait in the WAL for space in the log. A failover would lose
-  // them.
-  if (disk.state == DiskHealth::State::full && !rules.is_synchronous()) return false;
+  if (disk.state == DiskHealth::State::full && !role.rules().is_synchronous()) return false;  // see Leader
+  if (!can_others_lead(deadline)) return false;
+  LOG_ERROR("{}; giving up the lease, so that another member can lead", disk.problem);
+  return true;
+}
 
+bool ElectionContext::can_others_lead(MonotonicTime deadline) const {
+  const QuorumRules rules = role.rules();
   std::vector<Member> others = status.snapshot(keeper, tasks.clock()).members;
   const std::size_t all = others.size();
   std::erase_if(others, [this](const Member& member) { return member.id == node_id(); });
@@ -23,10 +26,7 @@ bool ElectionContext::must_yield(MonotonicTime deadline) const {
   const bool can_elect =
       rules.uses_quorum() ? eligible.size() >= std::max(rules.answers_needed(all), rules.copies_needed(all))
                           : std::ranges::any_of(eligible, is_in_sync);
-  if (!can_elect || std::ranges::count(eligible, Eligibility::candidate, &PeerState::eligibility) == 0)
-    return false;
-  LOG_ERROR("{}; giving up the lease, so that another member can lead", disk.problem);
-  return true;
+  return can_elect && std::ranges::count(eligible, Eligibility::candidate, &PeerState::eligibility) != 0;
 }
 
 std::vector<PeerState> ElectionContext::ask_states(const std::vector<Member>& members,

@@ -55,6 +55,8 @@ struct ElectionContext {
   /// True if this node cannot write its disk, and the other members can go on without it. The renewer calls
   /// it, because the disk may be blocking the election thread.
   bool must_yield(MonotonicTime deadline) const;
+  /// Asks the other members whether they could elect one of them, and commit without this node.
+  bool can_others_lead(MonotonicTime deadline) const;
   /// Asks `members` at the same time, and returns the states of those that answer under their id.
   std::vector<PeerState> ask_states(const std::vector<Member>& members, MonotonicTime deadline) const;
   /// Tells the node and the failsafe whose acknowledgements count in `epoch`.
@@ -70,6 +72,7 @@ struct ElectionContext {
   std::mt19937_64 rng;
   unsigned failures = 0;  ///< consecutive
   MonotonicTime retry_at{};
+  std::string campaign_error;    ///< of this node's last campaign, until the cluster has had a primary
   MonotonicTime forced_until{};  ///< when `sluice promote --force` expires
   /// No quorum connected during this node's last epoch, and no candidate has reached the node since.
   bool may_be_unreachable = false;

@@ -12,7 +12,11 @@ std::optional<MonotonicTime> Follower::step() {
   if (is_vouched_for) primary = vouched->primary;
   replaced_.reset();
   if (!known && !primary) return ctx_.after(kFollowerInterval);
-  if (!primary) return schedule_candidacy();
+  if (!primary) {
+    if (ctx_.status.snapshot(ctx_.keeper, ctx_.tasks.clock()).state == ElectionState::following)
+      ctx_.publish(ElectionState::waiting, epoch(), ctx_.campaign_error);
+    return schedule_candidacy();
+  }
   if (following_ == primary) {
     const std::optional<MonotonicTime> next = keep_following();
     return next && is_vouched_for ? std::min(*next, vouched->ends) : next;
@@ -35,6 +39,7 @@ std::optional<MonotonicTime> Follower::keep_following() {
   const bool is_lost = ctx_.watch.lost() == epoch();
   if (is_lost && !lost_at_) refresh_at_ = {};
   lost_at_ = is_lost ? std::optional(lost_at_.value_or(ctx_.now())) : std::nullopt;
+  if (ctx_.role.reads_from_primary()) ctx_.campaign_error.clear();
   refresh_record();
   if (is_lost && have_members_lost_primary()) {
     replaced_ = following_;

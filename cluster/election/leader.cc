@@ -260,6 +260,23 @@ Result<Member> Leader::find_successor(const std::string& node) const {
   return make_error(Errc::busy, reason);
 }
 
+std::optional<Member> Leader::successor_for_full_disk() {
+  const DiskHealth disk = ctx_.role.disk_health();
+  if (disk.state != DiskHealth::State::full || ctx_.role.rules().is_synchronous() ||
+      ctx_.status.is_store_failing() || !ctx_.can_others_lead(ctx_.after(ctx_.options.ask_timeout)) ||
+      ctx_.role.capture_last_commits().has_error())
+    return std::nullopt;
+  for (const PeerState& state :
+       ctx_.ask_states(ctx_.role.adopted_members(), ctx_.after(ctx_.options.ask_timeout))) {
+    if (state.eligibility != Eligibility::candidate) continue;
+    if (Result<Member> next = choose_successor(to_hex(state.id.value())); next.has_value()) {
+      LOG_ERROR("{}; another member takes over", disk.problem);
+      return std::move(*next);
+    }
+  }
+  return std::nullopt;
+}
+
 Result<Member> Leader::choose_successor(const std::string& node) {
   if (!record_loaded_) load_record();
   if (!record_loaded_) return make_error(Errc::unavailable, "cannot read the cluster record; try again");

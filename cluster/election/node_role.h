@@ -157,8 +157,8 @@ class NodeRole {
   virtual std::vector<Member> adopted_members() const = 0;
   /// On a primary, the number of connected nodes that are or may become members, also if they still catch up.
   virtual std::size_t connected_members() const = 0;
-  /// On a primary that has stopped writes, makes every commit durable, so that backlogs() covers it. The
-  /// error names a database for which that failed; the other databases are captured all the same.
+  /// On a primary, makes every commit so far durable, so that backlogs() covers it. The error names a
+  /// database for which that failed; the other databases are captured all the same.
   virtual Result<void> capture_last_commits() = 0;
   /// On a primary, true if the data has changed in its epoch.
   virtual bool has_changes() const = 0;

@@ -24,11 +24,16 @@ class DiskMonitor {
 
   /// The result of the latest probe. Does no I/O.
   cluster::DiskHealth health() const EXCLUDES(mutex_);
+  /// The monitor keeps some disk space allocated, so that a primary can log its last commits and become a
+  /// replica on a full disk. This call frees it, until the disk has much more space than that.
+  void release_reserve() EXCLUDES(mutex_);
 
  private:
   void run() EXCLUDES(mutex_);
   cluster::DiskHealth probe();
   Result<void> write_block();
+  Result<std::shared_ptr<File>> open_unlinked() const;
+  void keep_reserve() EXCLUDES(mutex_);
 
   cluster::Tasks& tasks_;
   const storage::Store& store_;
@@ -37,6 +42,7 @@ class DiskMonitor {
   mutable Mutex mutex_;
   cluster::DiskHealth health_ GUARDED_BY(mutex_);
   std::optional<MonotonicTime> probing_since_ GUARDED_BY(mutex_);
+  std::shared_ptr<File> reserve_ GUARDED_BY(mutex_);
   bool stopping_ GUARDED_BY(mutex_) = false;
   std::unique_ptr<cluster::Tasks::Task> thread_;
 };

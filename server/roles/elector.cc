@@ -11,6 +11,7 @@
 #include "server/api/election_rpc.h"
 #include "server/backup/node_backup.h"
 #include "server/client/api_client.h"
+#include "server/roles/role_change.h"
 
 namespace sluice::server {
 namespace {
@@ -336,6 +337,7 @@ std::size_t Elector::connected_members() const {
 }
 
 Result<void> Elector::capture_last_commits() {
+  if (!has_space(parts_.store.data_dir())) disk_.release_reserve();
   return roles_.primary()->capture().capture_all();
 }
 

@@ -505,6 +505,14 @@ def outlast_lease_store(injector):
         raise TestFailure(f"an outage of the lease store has ended epoch {epoch}\n{machine.log_tail()}")
 
 
+@fault(Impact.HANDOFF, needs={"elections", "quorum"}, alone=True)
+def change_sync_mode(injector):
+    """Later faults must lose none of the commits that had the other mode. Without forwarding, `async` would turn passthrough on."""
+    for mode in ("async" if injector.has("forward") else str(len(injector.cluster.members)), "quorum"):
+        injector.wait(lambda mode=mode: injector.cluster.sluice("sync-mode", mode, "--url", injector.replica().url) is None, f"the mode is {mode}")
+        injector.expect_writes()
+
+
 @fault(Impact.NONE, needs={"elections"}, alone=True)
 def forget_and_rejoin(injector):
     """The cluster shrinks by one running member, which joins again after a stop."""
@@ -604,7 +612,7 @@ def fail_disk(injector):
 @fault(Impact.DISK_LOSS, 3, needs={"elections"}, alone=True)
 def break_disk_until_failover(injector):
     machine = injector.primary()
-    # A full disk can hold asynchronous commits that no replica has, so that primary keeps the lease.
+    # A full disk can hold more asynchronous commits than its reserve can log. That primary keeps the lease.
     kind = injector.random.choice((fill, hang, fail) if injector.has("quorum") else (hang, fail))
     injector.system.say(f"  {kind.__name__}")
     injector.end_after_failover(kind(injector, machine), machine, always=True)

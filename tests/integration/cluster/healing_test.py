@@ -10,6 +10,7 @@ import time
 from cases import BINARY, ROOT, ClusterCase, connect, count, fill, wait_same_position, wait_until
 from cluster_nodes import Etcd, Loopback, SupervisedClusterNode
 from network import Network
+from nodes import detach, fill_disk, small_disk
 
 
 class Writer(threading.Thread):
@@ -111,6 +112,24 @@ class Takeover(HealingCase):
         network.cut(0, 2)
         self.expect_takeover()
         network.heal()
+
+
+class FullDisk(HealingCase):
+    def test_asynchronous_primary_hands_over_every_commit_and_follows_again(self):
+        data = os.path.join(self.root, "node0-data")
+        small_disk(data, 64)
+        self.addCleanup(detach, data)
+        self.begin(Loopback(3))
+        self.grow(3)
+        filler = fill_disk(data)
+        successor = wait_until(lambda: next((node for node in self.nodes[1:] if node.is_primary()), None), 60, self.first.log_tail)
+        self.writer.end()
+        self.assertEqual(count(successor.path("a.db")), self.writer.commits)
+        os.unlink(filler)
+        with contextlib.closing(connect(successor.path("a.db"))) as db:
+            db.execute("INSERT INTO t(text) VALUES('successor')")
+        wait_same_position(successor, self.first, "a.db")
+        wait_until(lambda: "No problems." in self.sluice("status", "--url", self.first.url)[0], 30, self.first.log_tail, interval=0.2)
 
 
 class StoreOutage(HealingCase):

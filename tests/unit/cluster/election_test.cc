@@ -285,8 +285,15 @@ TEST_F(SickPrimary, StepsDownOnAFullDiskWithQuorumCommits) {
   EXPECT_TRUE(is_replaced(State::full));
 }
 
-TEST_F(SickPrimary, KeepsAsynchronousCommitsOnAFullDisk) {
+TEST_F(SickPrimary, HandsItsAsynchronousCommitsOverOnAFullDisk) {
   start({.copies = 1});
+  EXPECT_TRUE(is_replaced(State::full));
+  EXPECT_EQ(world_->status(sick_).handoffs, 1u);
+}
+
+TEST_F(SickPrimary, StaysIfItCannotLogItsAsynchronousCommits) {
+  start({.copies = 1});
+  world_->fill_logs();
   EXPECT_FALSE(is_replaced(State::full));
 }
 

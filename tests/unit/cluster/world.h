@@ -65,6 +65,8 @@ class World {
   void set_disk(std::size_t node, DiskHealth::State state) {
     nodes_[node]->disk_health = {state, state == DiskHealth::State::healthy ? "" : "simulated fault"};
   }
+  /// Makes the primaries unable to log their last commits.
+  void fill_logs() { has_full_logs_ = true; }
   /// Keeps the node from noticing changes of the lease, as between two polls.
   void freeze_watch(std::size_t node, bool frozen) { nodes_[node]->watch_frozen = frozen; }
   /// Lets each replica copy one commit of each database per `interval`; zero removes the limit.
@@ -142,6 +144,7 @@ class World {
   StoreState store_;
   std::vector<std::unique_ptr<Node>> nodes_;
   std::set<std::pair<std::size_t, std::size_t>> cut_links_;
+  bool has_full_logs_ = false;
   Duration replica_interval_{};
   std::uint64_t commits_ = 0;
   std::set<std::uint64_t> acknowledged_;

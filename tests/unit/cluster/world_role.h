@@ -48,7 +48,9 @@ class World::Role final : public NodeRole {
   }
   void set_voters(const MemberLists& lists) override;
   std::vector<Member> members_with_earlier_commits() const override;
-  Result<void> capture_last_commits() override { return {}; }
+  Result<void> capture_last_commits() override {
+    return world_.has_full_logs_ ? make_error(Errc::no_space, "simulated fault") : Result<void>();
+  }
   bool has_changes() const override { return true; }
   std::vector<Backlog> backlogs() override;
 
