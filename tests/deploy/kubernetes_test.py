@@ -68,8 +68,8 @@ class Chart(unittest.TestCase):
             self.writer = NoteWriter(get("service/notes")["spec"]["clusterIP"])
             self.writer.start()
             self.check_cluster()
-            for step in (self.check_isolation, self.roll, self.delete_primary, self.kill_primary_sidecar, self.delete_pod_with_dead_mount,
-                         self.lose_one_volume, self.lose_all_volumes):
+            for step in (self.check_isolation, self.roll, self.grow_and_shrink, self.delete_primary, self.kill_primary_sidecar,
+                         self.delete_pod_with_dead_mount, self.lose_one_volume, self.lose_all_volumes):
                 step()
                 self.check_cluster()
                 print(f"{step.__name__}: {len(self.writer.acknowledged)} writes, {len(self.writer.errors)} errors so far", flush=True)
@@ -123,6 +123,17 @@ class Chart(unittest.TestCase):
         for name, pod in pods().items():
             self.assertNotEqual(pod["metadata"]["uid"], before[name]["metadata"]["uid"])
         self.assertEqual(get("secret/notes-token")["data"], token)
+        self.assertEqual(self.writer.errors[errors:], [])
+
+    def grow_and_shrink(self):
+        def members():
+            return json.loads(run(f"kubectl exec {primary()} -c sluice -- sluice status --json"))["election"]["members"]
+        before, errors = pods(), len(self.writer.errors)
+        self.follow("Add nodes")
+        eventually(lambda: len(members()) == 5, "the cluster has five members")
+        self.follow("Remove nodes")
+        self.assertEqual(len(members()), 3)
+        self.assertEqual([pods()[name]["metadata"]["uid"] for name in PODS], [before[name]["metadata"]["uid"] for name in PODS])
         self.assertEqual(self.writer.errors[errors:], [])
 
     def delete_primary(self):

@@ -12,13 +12,6 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{ if .Values.tls.secretName }}https{{ else }}http{{ end }}
 {{- end }}
 
-{{/* The nodes' URLs, separated by commas. */}}
-{{- define "sluice.members" -}}
-{{- range $i := until (int .Values.replicas) -}}
-{{ if $i }},{{ end }}{{ include "sluice.scheme" $ }}://{{ $.Release.Name }}-{{ $i }}.{{ include "sluice.domain" $ }}:20202
-{{- end }}
-{{- end }}
-
 {{/* The pod's port for the application's clients. */}}
 {{- define "sluice.clientPort" -}}
 {{ ternary .Values.proxy.port .Values.app.port .Values.proxy.enabled }}

@@ -46,7 +46,7 @@ args:
   - --listen=:20202
   - --hostname=$(POD_NAME).{{ include "sluice.domain" . }}
   - --advertise-url=$(NODE_URL)
-  - --members={{ include "sluice.members" . }}
+  - --members=$(NODE_URLS)
   - --lease=kubernetes
   - --lease-key={{ .Release.Name }}
   - --lease-ttl={{ .Values.lease.ttl }}
@@ -82,6 +82,7 @@ env:
   - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
   - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
   - {name: NODE_URL, value: "{{ include "sluice.scheme" . }}://$(POD_NAME).{{ include "sluice.domain" . }}:20202"}
+  - {name: NODE_URLS, valueFrom: {configMapKeyRef: {name: {{ .Release.Name }}-members, key: urls}}}
   # The commands that `kubectl exec` runs read these too.
   - {name: SLUICE_TOKEN_FILE, value: /run/secrets/token/token}
   {{- if .Values.tls.secretName }}
@@ -121,13 +122,14 @@ lifecycle:
         - sh
         - -c
         - |
-          for url in {{ include "sluice.members" . | replace "," " " }}; do
+          for url in `tr , ' ' < /run/members/urls`; do
             [ ! -e /sluice/databases/.primary ] || break
             [ "$url" = "$NODE_URL" ] || ! timeout 10 sluice promote "$url" || break
           done
 volumeMounts:
   - {name: mount, mountPath: /sluice, mountPropagation: Bidirectional}
   - {name: data, mountPath: /var/lib/sluice}
+  - {name: members, mountPath: /run/members, readOnly: true}
   - {name: token, mountPath: /run/secrets/token, readOnly: true}
   - {name: service-account, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
   {{- if .Values.tls.secretName }}

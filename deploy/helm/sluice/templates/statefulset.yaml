@@ -74,6 +74,8 @@ spec:
         # Sluice mounts a subdirectory, because a dead mount on the volume itself would keep containers from starting.
         - name: mount
           emptyDir: {}
+        - name: members
+          configMap: {name: {{ .Release.Name }}-members}
         - name: token
           secret: {secretName: {{ .Values.token.secretName | default (print .Release.Name "-token") | quote }}, defaultMode: 256}
         {{- with .Values.tls.secretName }}
