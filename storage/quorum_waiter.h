@@ -18,7 +18,7 @@ class QuorumWaiter {
  public:
   virtual ~QuorumWaiter() = default;
 
-  /// The members that must store a change of `path`. Constant while the node runs.
+  /// The members that must store a change of `path`. Constant during one epoch.
   virtual SyncMode needed(std::string_view path) const = 0;
   /// True if commits to this database wait for other members.
   bool needs_quorum(std::string_view database) const { return needed(database).waits(); }

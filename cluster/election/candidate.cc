@@ -66,7 +66,7 @@ Result<void> Candidate::campaign() {
   TRY(ctx_.membership.save(ctx_.role));
   ctx_.set_voters(epoch_, {ctx_.membership.record().members});
   TRY(check_lease());
-  if (std::string obstacle = ctx_.role.obstacle(); !obstacle.empty())
+  if (std::string obstacle = ctx_.role.passthrough_conflict(); !obstacle.empty())
     return make_error(Errc::unavailable, std::move(obstacle));
   return ctx_.role.lead(epoch_);
 }
@@ -127,9 +127,10 @@ Result<void> Candidate::collect_promises(std::vector<Answer>& answers, std::vect
   std::vector<std::unique_ptr<Tasks::Task>> tasks;
   for (std::size_t i = 0; i < members.size(); ++i) {
     tasks.push_back(ctx_.tasks.start("ask-promise", [&, i] {
-      Result<Promise> promise = members[i].url == replaced_url_
-                                    ? make_error(Errc::unavailable, "the members have lost it")
-                                    : ctx_.role.ask_promise(members[i], epoch_, deadline);
+      Result<Promise> promise =
+          silent_urls_.contains(members[i].url)
+              ? make_error(Errc::unavailable, "not asked, because it was silent just now")
+              : ctx_.role.ask_promise(members[i], epoch_, deadline);
       if (promise.has_error()) LOG_INFO("no promise from {}: {}", members[i].url, promise.error().message);
       {
         MutexLock lock(mutex);

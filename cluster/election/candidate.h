@@ -7,9 +7,9 @@ namespace sluice::cluster {
 /// The election state in which the node holds the lease but does not accept writes yet.
 class Candidate {
  public:
-  /// `replaced_url` names the lost primary whose lease this node has taken over, or is empty.
-  Candidate(ElectionContext& context, Epoch lease_epoch, std::string replaced_url)
-      : ctx_(context), epoch_(lease_epoch), replaced_url_(std::move(replaced_url)) {}
+  /// The candidate does not ask the nodes at `silent_urls`; see Follower::silent_urls().
+  Candidate(ElectionContext& context, Epoch lease_epoch, std::set<std::string> silent_urls)
+      : ctx_(context), epoch_(lease_epoch), silent_urls_(std::move(silent_urls)) {}
 
   Epoch epoch() const { return epoch_; }
   /// Records that another node has begun a later epoch.
@@ -29,7 +29,7 @@ class Candidate {
 
   ElectionContext& ctx_;
   Epoch epoch_;
-  const std::string replaced_url_;
+  const std::set<std::string> silent_urls_;
   bool superseded_ = false;
 };
 

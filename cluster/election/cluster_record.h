@@ -17,7 +17,7 @@ struct Record {
   NodeId preferred;             ///< the handoff target, which acquires the free lease first; 0 if none
   std::vector<Member> members;  ///< unique by id; only these count in elections
   NodeId primary{};             ///< the last node that began an epoch; 0 after its planned stop
-  QuorumRules rules{};          ///< they hold for all commits so far
+  QuorumRules rules{};          ///< the weakest `sync` settings that an existing commit has had
   std::vector<NodeId> forgotten{};  ///< removed nodes that may still run, and must not join again
   std::optional<storage::SyncMode> sync_mode{};  ///< from `sluice sync-mode`, for the following epochs
   /// True if `id` is a member and recorded at `url`.

@@ -30,7 +30,7 @@ class Election::Machine {
   void resume(std::shared_ptr<Lease> lease, bool leads) {
     if (lease == nullptr && !leads) return;
     const Epoch epoch = lease != nullptr ? lease->epoch() : Epoch(0);
-    transition<Candidate>(epoch, std::string());
+    transition<Candidate>(epoch, std::set<std::string>());
     if (lease != nullptr) ctx_.keeper.hold(std::move(lease));
     if (!leads) return;
     transition<Leader>(epoch, Leader::Origin::hot_restart);
@@ -63,7 +63,9 @@ class Election::Machine {
     PeerState state{ctx_.node_id(), Eligibility::none, std::nullopt, ctx_.watch.lost()};
     if (ctx_.role.disk_health().state == DiskHealth::State::healthy)
       state.eligibility =
-          status.candidate && ctx_.role.obstacle().empty() ? Eligibility::candidate : Eligibility::replica;
+          status.candidate && status.store_error.empty() && ctx_.role.passthrough_conflict().empty()
+              ? Eligibility::candidate
+              : Eligibility::replica;
     if (status.state != ElectionState::starting) state.held = held_;
     return state;
   }
@@ -115,12 +117,14 @@ class Election::Machine {
   /// on the caller's thread, so that the election thread can complete the change.
   Result<void> call_until_done(FunctionRef<Result<bool>()> job, MonotonicTime deadline) {
     const std::unique_ptr<Wakeup> timer = ctx_.tasks.make_wakeup();
+    std::string delay = "see `sluice status`";
     for (; ctx_.now() < deadline; timer->wait_until(ctx_.after(std::chrono::milliseconds(50)))) {
       const Result<bool> is_done = call<bool>(job, deadline);
       if (is_done.has_error() && is_done.error().code != Errc::deadline) return is_done.error();
       if (is_done.has_value() && *is_done) return {};
+      if (is_done.has_error()) delay = is_done.error().message;
     }
-    return make_error(Errc::deadline, "the change has not completed yet; see `sluice status`");
+    return make_error(Errc::deadline, "the change has not completed yet: " + delay);
   }
 
   /// Runs `job` on the election thread, as the three methods below require.
@@ -231,13 +235,13 @@ class Election::Machine {
     CHECK(!ctx_.keeper.valid());  // I6: a follower holds no lease
     if (follower.epoch() != Epoch(0)) last_handoff_ = {};
     if (const auto next = follower.step()) return ctx_.jobs.wait_until(*next);
-    const std::string replaced_url = follower.replaced() ? follower.replaced()->url : std::string();
-    if (auto lease = follower.acquire_lease()) campaign(std::move(lease), replaced_url);
+    const std::set<std::string> silent_urls = follower.silent_urls();
+    if (auto lease = follower.acquire_lease()) campaign(std::move(lease), silent_urls);
   }
 
-  void campaign(std::shared_ptr<Lease> lease, const std::string& replaced_url) {
+  void campaign(std::shared_ptr<Lease> lease, const std::set<std::string>& silent_urls) {
     const Epoch epoch = lease->epoch();
-    transition<Candidate>(epoch, replaced_url);
+    transition<Candidate>(epoch, silent_urls);
     ctx_.keeper.hold(std::move(lease));
     LOG_INFO("acquired the lease, epoch {}", epoch);
     if (const Result<void> won = std::get<Candidate>(state_).campaign(); won.has_error()) {
@@ -267,6 +271,7 @@ class Election::Machine {
       return step_down(ElectionState::waiting);
     }
     if (const std::optional<Member> successor = leader.successor_for_full_disk()) {
+      leader.stop_writes_until_logged();
       (void)resign(successor, ElectionState::waiting);  // it logs its error
       return;
     }

@@ -22,7 +22,7 @@ struct ElectionContext {
         jobs(threads),
         membership(store, threads.clock(), options.store_timeout, [this] { return node_id(); }),
         vouch(threads.clock(), options.vouch_term),
-        watch(threads, node, vouch, options, [this] { jobs.notify(); }),
+        watch(threads, node, vouch, status, options, [this] { jobs.notify(); }),
         keeper(threads, {options.stop_time, [this](MonotonicTime deadline) { role.stop_writes(deadline); },
                          [this] { jobs.notify(); }, options.note_lease,
                          [this](MonotonicTime deadline) { return must_yield(deadline); }}),

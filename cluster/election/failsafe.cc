@@ -62,7 +62,7 @@ bool Failsafe::is_confirmed_at(MonotonicTime time) {
   {
     MutexLock lock(mutex_);
     if (confirmed_at_ >= time) return true;
-    wanted_at_ = std::max(wanted_at_, time);
+    wants_confirmation_ = true;
   }
   wakeup_->notify();
   return false;
@@ -79,7 +79,7 @@ void Failsafe::run() {
       MutexLock lock(mutex_);
       if (stopping_) return;
       voters = voters_;
-      wants_confirmation = wanted_at_ > std::max(confirmed_at_, asked_at);
+      wants_confirmation = wants_confirmation_;
     }
     const MonotonicTime now = tasks_.clock().now();
     const std::optional<LeaseKeeper::Stored> lease = keeper_.stored();
@@ -103,6 +103,11 @@ void Failsafe::ask_members(const Voters& voters, Duration term) {
   const MonotonicTime began = tasks_.clock().now();
   PrimaryInfo self = options_.self;
   self.epoch = voters.epoch;
+  {
+    MutexLock lock(mutex_);
+    wants_confirmation_ = false;
+  }
+  std::optional<Error> refusal;
   std::set<NodeId> vouching;
   Duration shortest = term;
   const auto count = [&](NodeId member, Duration granted) {
@@ -122,11 +127,12 @@ void Failsafe::ask_members(const Voters& voters, Duration term) {
   ask_all(tasks_, others, [&](const Member& member) {
     const Result<Duration> granted = role_.ask_vouch(member, self, term, began + options_.vouch_term / 4);
     if (granted.has_value()) count(member.id, *granted);
-    if (granted.has_error() && granted.error().code == Errc::stale_epoch) {
-      LOG_WARN("a later epoch has begun: {}", granted.error().message);
-      keeper_.give_up(voters.epoch);
-    }
+    MutexLock lock(mutex_);
+    if (granted.has_error() && granted.error().code == Errc::stale_epoch) refusal = granted.error();
   });
+  if (!refusal || are_enough(voters, vouching)) return;  // one member deposes no primary that has a quorum
+  LOG_WARN("a later epoch has begun: {}", refusal->message);
+  keeper_.give_up(voters.epoch);
 }
 
 bool Failsafe::are_enough(const Voters& voters, const std::set<NodeId>& vouching) const {

@@ -72,7 +72,7 @@ class Failsafe {
   Mutex mutex_;
   Voters voters_ GUARDED_BY(mutex_);
   MonotonicTime confirmed_at_ GUARDED_BY(mutex_) = kLongAgo;  ///< the start of the last successful round
-  MonotonicTime wanted_at_ GUARDED_BY(mutex_) = kLongAgo;     ///< the latest time that a caller asked about
+  bool wants_confirmation_ GUARDED_BY(mutex_) = false;  ///< a caller has asked since the last round began
   bool stopping_ GUARDED_BY(mutex_) = false;
   std::unique_ptr<Tasks::Task> thread_;
 };

@@ -37,7 +37,10 @@ std::optional<MonotonicTime> Follower::step() {
 
 std::optional<MonotonicTime> Follower::keep_following() {
   const bool is_lost = ctx_.watch.lost() == epoch();
-  if (is_lost && !lost_at_) refresh_at_ = {};
+  if (is_lost && !lost_at_) {
+    refresh_at_ = {};
+    silent_urls_.clear();
+  }
   lost_at_ = is_lost ? std::optional(lost_at_.value_or(ctx_.now())) : std::nullopt;
   if (ctx_.role.reads_from_primary()) ctx_.campaign_error.clear();
   refresh_record();
@@ -48,15 +51,16 @@ std::optional<MonotonicTime> Follower::keep_following() {
   reset_timer();
   const bool is_forgotten = std::ranges::count(ctx_.membership.record().forgotten, ctx_.node_id()) != 0;
   ctx_.publish(ElectionState::following, epoch(),
-               is_forgotten ? "`sluice forget` has removed this node from the members; stop it" : obstacle());
+               is_forgotten ? "`sluice forget` has removed this node from the members; stop it"
+                            : passthrough_conflict());
   if (!lost_at_) return std::max(refresh_at_, ctx_.after(ctx_.options.retry));
   // The members lose a dead primary at about the same time. If they have not, this node's link is at fault.
   return ctx_.after(
       std::clamp<Duration>((ctx_.now() - *lost_at_) / 4, std::chrono::milliseconds(20), ctx_.options.retry));
 }
 
-std::string Follower::obstacle() const {
-  return ctx_.options.candidate || ctx_.forced() ? ctx_.role.obstacle() : std::string();
+std::string Follower::passthrough_conflict() const {
+  return ctx_.options.candidate || ctx_.forced() ? ctx_.role.passthrough_conflict() : std::string();
 }
 
 // The node can follow without the saved members, so it ignores a failure to save them.
@@ -78,13 +82,25 @@ bool Follower::have_members_lost_primary() {
       record.find(ctx_.node_id()) == nullptr || ctx_.status.is_store_failing())
     return false;
   std::vector<Member> others = record.members;
-  std::erase_if(others, [&](const Member& m) { return m.id == ctx_.node_id() || m.url == following_->url; });
-  const auto agreeing = std::ranges::count_if(
-      ctx_.ask_states(others, ctx_.after(ctx_.options.ask_timeout)), [this](const PeerState& state) {
-        return state.lost == epoch() && state.eligibility != Eligibility::none;
-      });
-  return 1 + static_cast<std::size_t>(agreeing) >= record.rules.answers_needed(record.members.size()) &&
-         ctx_.watch.lost() == epoch();
+  silent_urls_.insert(following_->url);
+  std::erase_if(others,
+                [&](const Member& m) { return m.id == ctx_.node_id() || silent_urls_.contains(m.url); });
+  // A member that is down must not delay the failover for long. Distant members get more time at each
+  // attempt.
+  const Duration timeout = ctx_.options.ask_timeout;
+  const Duration lost_for = ctx_.now() - *lost_at_;
+  const std::vector<PeerState> states =
+      ctx_.ask_states(others, ctx_.after(std::min(timeout, timeout / 4 + 2 * lost_for)));
+  const auto agreeing = std::ranges::count_if(states, [this](const PeerState& state) {
+    return state.lost == epoch() && state.eligibility != Eligibility::none;
+  });
+  const std::size_t needed = record.rules.answers_needed(record.members.size());
+  const bool have_lost = 1 + static_cast<std::size_t>(agreeing) >= needed && ctx_.watch.lost() == epoch();
+  for (const Member& member : others)
+    if (std::ranges::count(states, member.id, &PeerState::id) == 0) silent_urls_.insert(member.url);
+  const bool may_agree_soon = 1 + states.size() >= needed && lost_for < timeout;
+  if (!have_lost && !may_agree_soon) silent_urls_.clear();
+  return have_lost;
 }
 
 // A node vouches only for a primary of its own cluster, and the store is probably unavailable then.
@@ -114,7 +130,8 @@ std::optional<MonotonicTime> Follower::schedule_candidacy() {
     return blocked(ElectionState::waiting, "the cluster has no primary, and this node is not a candidate");
   const DiskHealth disk = ctx_.role.disk_health();
   const bool is_healthy = disk.state == DiskHealth::State::healthy;
-  if (const std::string reason = is_healthy ? obstacle() : disk.problem + ": this node cannot lead";
+  if (const std::string reason =
+          is_healthy ? passthrough_conflict() : disk.problem + ": this node cannot lead";
       !reason.empty()) {
     ctx_.publish(ElectionState::waiting, epoch(), reason);
     reset_timer();

@@ -16,15 +16,16 @@ class Follower {
   std::optional<MonotonicTime> step();
   /// Backs off and returns nullptr on failure.
   std::unique_ptr<Lease> acquire_lease();
-  /// The primary whose lease acquire_lease() takes over, if any.
-  const std::optional<PrimaryInfo>& replaced() const { return replaced_; }
+  /// If acquire_lease() takes a lease over, the URLs of its holder and of the members that have not answered.
+  /// The other members are enough for the election.
+  std::set<std::string> silent_urls() const { return replaced_ ? silent_urls_ : std::set<std::string>(); }
   void reset_timer() { acquire_at_.reset(); }
 
  private:
   void follow(const PrimaryInfo& primary, bool is_vouched_for);
   std::optional<MonotonicTime> keep_following();
   void refresh_record();
-  std::string obstacle() const;
+  std::string passthrough_conflict() const;
   bool have_members_lost_primary();
   std::optional<MonotonicTime> schedule_candidacy();
   Duration candidacy_delay(const Record& record);
@@ -35,6 +36,7 @@ class Follower {
   std::optional<PrimaryInfo> seen_;  ///< the last other holder of the lease
   std::optional<PrimaryInfo> following_;
   std::optional<PrimaryInfo> replaced_;
+  std::set<std::string> silent_urls_;
   MonotonicTime refresh_at_{};               ///< when to read the cluster record again
   std::optional<MonotonicTime> lost_at_;     ///< set while this node has lost the followed primary
   std::optional<MonotonicTime> acquire_at_;  ///< set when the lease becomes free

@@ -6,10 +6,10 @@
 namespace sluice::cluster {
 
 constexpr Duration kRecordInterval = std::chrono::seconds(1);
-constexpr Duration kChangeInterval = std::chrono::milliseconds(100);  // replaces it during a change
+constexpr Duration kChangeInterval = std::chrono::milliseconds(100);  // while the members change
 // A member stays in sync in the record for this long, so that short interruptions cause no write.
 constexpr Duration kInSyncGrace = std::chrono::seconds(3);
-// A removed node may join again after it has been away for this long, because somebody has restarted it.
+// A removed node may join again after it has been disconnected for this long.
 constexpr Duration kForgottenTime = std::chrono::seconds(10);
 
 namespace {
@@ -193,6 +193,7 @@ void Leader::apply_change(Record& record) {
     if (has_id(next_members_, member.id)) return false;
     LOG_INFO("removing the member {} ({})", member.hostname, member.url);
     record.forgotten.push_back(member.id);
+    last_connected_[member.id] = ctx_.now();
     return true;
   });
   for (const Member& member : next_members_) {
@@ -205,7 +206,8 @@ void Leader::apply_change(Record& record) {
 Result<void> Leader::write_record(const Record& record) {
   Result<void> written = ctx_.membership.write(record);
   // The response was lost, or another node has changed the record. Further writes need its new version.
-  if (written.has_error() && ctx_.membership.read().has_value() && ctx_.membership.record().epoch > epoch_)
+  // A record that the store has lost has epoch 0, and the next election restores it.
+  if (written.has_error() && ctx_.membership.read().has_value() && ctx_.membership.record().epoch != epoch_)
     supersede();
   return written;
 }
@@ -216,7 +218,7 @@ bool Leader::may_move(const Member& seen, const std::vector<Member>& connected) 
   const auto is_twin = [&](const Member& other) { return other.id == seen.id && other.url != seen.url; };
   if (!seen.in_sync || std::any_of(connected.begin(), connected.end(), is_twin)) return false;
   const auto last = last_connected_.find(seen.id);
-  return ctx_.role.rules().copies == 1 || last == last_connected_.end() ||
+  return !ctx_.role.rules().uses_quorum() || last == last_connected_.end() ||
          ctx_.now() - last->second >= kInSyncGrace + kRecordInterval;
 }
 
@@ -232,6 +234,10 @@ void Leader::update_members(Record& record, const std::vector<Member>& connected
       member->hostname = seen.hostname;
       member->url = seen.url;
     }
+  }
+  for (const Backlog& backlog : record.forgotten.empty() ? std::vector<Backlog>() : ctx_.role.backlogs()) {
+    const bool is_forgotten = std::ranges::count(record.forgotten, backlog.id) != 0;
+    if (is_forgotten && backlog.is_connected()) last_connected_[backlog.id] = ctx_.now();  // it may lag
   }
   std::erase_if(record.forgotten, [&](NodeId id) {
     const auto last = last_connected_.find(id);
@@ -263,8 +269,7 @@ Result<Member> Leader::find_successor(const std::string& node) const {
 std::optional<Member> Leader::successor_for_full_disk() {
   const DiskHealth disk = ctx_.role.disk_health();
   if (disk.state != DiskHealth::State::full || ctx_.role.rules().is_synchronous() ||
-      ctx_.status.is_store_failing() || !ctx_.can_others_lead(ctx_.after(ctx_.options.ask_timeout)) ||
-      ctx_.role.capture_last_commits().has_error())
+      ctx_.status.is_store_failing() || !ctx_.can_others_lead(ctx_.after(ctx_.options.ask_timeout)))
     return std::nullopt;
   for (const PeerState& state :
        ctx_.ask_states(ctx_.role.adopted_members(), ctx_.after(ctx_.options.ask_timeout))) {
@@ -275,6 +280,18 @@ std::optional<Member> Leader::successor_for_full_disk() {
     }
   }
   return std::nullopt;
+}
+
+// A demotion would move the commits that are not in the log to lost+found.
+void Leader::stop_writes_until_logged() {
+  ctx_.role.stop_writes(std::min(ctx_.keeper.ends(), ctx_.after(ctx_.options.handoff_timeout)));
+  const std::unique_ptr<Wakeup> timer = ctx_.tasks.make_wakeup();
+  while (has_lease() && !ctx_.jobs.stopping()) {
+    const Result<void> captured = ctx_.role.capture_last_commits();
+    if (captured.has_value() || captured.error().code != Errc::no_space) return;
+    ctx_.publish(ElectionState::stepping_down, epoch_, "the last commits need disk space before the handoff");
+    timer->wait_until(ctx_.after(ctx_.options.retry));
+  }
 }
 
 Result<Member> Leader::choose_successor(const std::string& node) {
@@ -306,8 +323,9 @@ Result<void> Leader::record_backlogs(const std::vector<Backlog>& backlogs, NodeI
   Record record = ctx_.membership.record();
   if (record.epoch != epoch_) return make_error(Errc::stale_epoch, "a later epoch has begun");
   record.preferred = preferred;
-  if (ctx_.jobs.stopping())
-    record.primary = NodeId(0);  // its successor cannot ask it whether writes have stopped
+  // Writes have stopped, and this process will not answer the next candidate, which therefore need not wait
+  // for its vouch to end.
+  if (ctx_.jobs.stopping()) record.primary = NodeId(0);
   for (Member& member : record.members) {
     const auto is_complete = [&](const Backlog& b) { return b.id == member.id && b.is_empty(); };
     member.in_sync = member.id == ctx_.node_id() || std::ranges::any_of(backlogs, is_complete);
@@ -406,10 +424,10 @@ Result<NodeId> Leader::begin_removal(const std::string& node) {
     return make_error(Errc::invalid_argument, node + " is the primary: promote another node first");
   const NodeId removed = member->id;
   next.erase(member);
-  if (ctx_.role.rules().copies > next.size())
+  if (ctx_.role.most_copies() > next.size())
     return make_error(Errc::busy,
                       fmt::format("commits need {} members, and only {} would remain; lower `sync` first",
-                                  ctx_.role.rules().copies, next.size()));
+                                  ctx_.role.most_copies(), next.size()));
   TRY(begin_change(std::move(next)));
   record_due_ = ctx_.now();
   return removed;

@@ -24,6 +24,8 @@ class Leader {
   /// Returns a member that can take over without a loss, if this node's disk is full and some commits are
   /// asynchronous. A failover would lose those that wait in a WAL for space in the log.
   std::optional<Member> successor_for_full_disk();
+  /// Call before send_last_commits() on a full disk. Waits for space for as long as this node has the lease.
+  void stop_writes_until_logged();
   /// Chooses the successor for Election::hand_over(), and records it. An error leaves the primary unchanged.
   Result<Member> choose_successor(const std::string& node);
   /// Stops writes, and waits while there is progress until `successor` has every commit; without one, any

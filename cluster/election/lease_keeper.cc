@@ -153,10 +153,7 @@ void LeaseKeeper::renew_until_stopped() {
         MutexLock lock(mutex_);
         if (lease_ == lease && !ended_) note(lease.get());
       }
-      if (options_.must_yield && options_.must_yield(next)) give_up(lease->epoch());
-      continue;
-    }
-    if (done.error().code == Errc::cancelled) {  // permanent, so the lease will expire
+    } else if (done.error().code == Errc::cancelled) {  // permanent, so the lease will expire
       next = now + kIdle;
     } else if (done.error().code == Errc::stale_epoch) {
       LOG_WARN("the lease is lost: {}", done.error().message);
@@ -165,6 +162,9 @@ void LeaseKeeper::renew_until_stopped() {
       if (!was_failing) LOG_WARN("could not renew the lease, will retry: {}", done.error().message);
       next = tasks_.clock().now() + interval / 8;
     }
+    // Also after a failure, because the members may be extending the lease.
+    if (options_.must_yield && valid() && options_.must_yield(tasks_.clock().now() + interval))
+      give_up(lease->epoch());
   }
 }
 

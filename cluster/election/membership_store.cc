@@ -62,7 +62,11 @@ Result<void> MembershipStore::begin_epoch(const std::vector<Answer>& answers, co
   });
   for (const Answer& answer : answers) {
     const NodeId id = answer.promise.id;
-    if (updated.find(id) == nullptr && (id == self_() || (first && complete.contains(id))))
+    // A node that merely lags must count from the start, or commits would have too few copies until it joins.
+    const bool only_lags = answer.promise.lease == LeaseKind::elected && answer.promise.adopted != Epoch(0) &&
+                           answer.promise.lineage.cluster == plan.lineage.cluster &&
+                           answer.promise.adopted == plan.lineage.number();
+    if (updated.find(id) == nullptr && (id == self_() || (first && (complete.contains(id) || only_lags))))
       updated.members.push_back(answer.member);
     // A node at a new URL may be an outdated clone, so it takes the member's place only if it is complete.
     Member* const member = updated.find(id);

@@ -78,8 +78,8 @@ struct PeerState {
 };
 
 /// Only the election thread calls these methods, with exceptions that may come from any thread at any time:
-/// stop_writes(), newest_epoch(), lineage(), rules(), obstacle(), disk_health(), reads_from_primary() and the
-/// ask_ methods.
+/// stop_writes(), newest_epoch(), lineage(), rules(), passthrough_conflict(), disk_health(),
+/// reads_from_primary() and the ask_ methods.
 class NodeRole {
  public:
   virtual ~NodeRole() = default;
@@ -97,12 +97,14 @@ class NodeRole {
   virtual Result<Promise> ask_promise(const Member& member, Epoch epoch, MonotonicTime deadline) = 0;
   /// The summary of the node's `sync` settings. Constant while the node is the primary.
   virtual QuorumRules rules() const = 0;
+  /// The highest number of members that one of those settings names.
+  virtual unsigned most_copies() const { return rules().copies; }
   /// The mode that replaces the node's `sync` setting, if `sluice sync-mode` has chosen one.
   virtual std::optional<storage::SyncMode> sync_mode() const = 0;
   /// The node must not be the primary.
   virtual void set_sync_mode(storage::SyncMode mode) = 0;
-  /// Why the node's clients keep it from leading under rules(), with the remedy; empty if they do not.
-  virtual std::string obstacle() const { return {}; }
+  /// An error message if a database that needs a quorum has its WAL open with passthrough; otherwise empty.
+  virtual std::string passthrough_conflict() const { return {}; }
   /// Does no I/O.
   virtual DiskHealth disk_health() const { return {}; }
   /// Calls Election::peer_state() on `member` over the network. Does not use this node's disk.
@@ -157,8 +159,8 @@ class NodeRole {
   virtual std::vector<Member> adopted_members() const = 0;
   /// On a primary, the number of connected nodes that are or may become members, also if they still catch up.
   virtual std::size_t connected_members() const = 0;
-  /// On a primary, makes every commit so far durable, so that backlogs() covers it. The error names a
-  /// database for which that failed; the other databases are captured all the same.
+  /// On a primary that has stopped writes, makes every commit durable, so that backlogs() covers it. The
+  /// error names a database for which that failed; the other databases are captured all the same.
   virtual Result<void> capture_last_commits() = 0;
   /// On a primary, true if the data has changed in its epoch.
   virtual bool has_changes() const = 0;

@@ -2,11 +2,12 @@
 
 namespace sluice::cluster {
 
-PrimaryWatch::PrimaryWatch(Tasks& tasks, NodeRole& role, Vouch& vouch, const ElectionOptions& options,
-                           std::function<void()> changed)
+PrimaryWatch::PrimaryWatch(Tasks& tasks, NodeRole& role, Vouch& vouch, const StatusBoard& status,
+                           const ElectionOptions& options, std::function<void()> changed)
     : tasks_(tasks),
       role_(role),
       vouch_(vouch),
+      status_(status),
       options_(options),
       changed_(std::move(changed)),
       wakeup_(tasks.make_wakeup()) {
@@ -56,7 +57,8 @@ void PrimaryWatch::run() {
   }
 }
 
-// The requests must fail for a time of their own, so that a pause of this node does not count as silence.
+// The primary counts as lost only after direct requests have failed for `request_time`, so that a pause of
+// this process does not count.
 void PrimaryWatch::watch_until_replaced(const PrimaryInfo& primary) {
   const Clock& clock = tasks_.clock();
   const Duration timeout = options_.loss_timeout;
@@ -92,7 +94,8 @@ bool PrimaryWatch::holds_lease(const PrimaryInfo& primary, MonotonicTime deadlin
   const Result<PeerState> state = role_.ask_state({NodeId(0), primary.hostname, primary.url}, deadline);
   if (state.has_error() || !state->held) return false;
   if (*state->held == primary.epoch) return true;
-  if (vouched && vouched->primary == primary) {
+  // I6: another node may have taken the URL of a primary that still runs.
+  if (vouched && vouched->primary == primary && status_.lists(state->id, primary.url)) {
     vouch_.cancel(primary.epoch);
     changed_();
   }

@@ -4,6 +4,7 @@
 #include <optional>
 
 #include "cluster/election/failsafe.h"
+#include "cluster/election/status_board.h"
 
 namespace sluice::cluster {
 
@@ -12,8 +13,8 @@ namespace sluice::cluster {
 class PrimaryWatch {
  public:
   /// The references must outlive it. `changed` runs on its thread when lost() or the vouch has changed.
-  PrimaryWatch(Tasks& tasks, NodeRole& role, Vouch& vouch, const ElectionOptions& options,
-               std::function<void()> changed);
+  PrimaryWatch(Tasks& tasks, NodeRole& role, Vouch& vouch, const StatusBoard& status,
+               const ElectionOptions& options, std::function<void()> changed);
   ~PrimaryWatch();
 
   /// Call whenever the node begins or ceases to follow a primary.
@@ -32,6 +33,7 @@ class PrimaryWatch {
   Tasks& tasks_;
   NodeRole& role_;
   Vouch& vouch_;
+  const StatusBoard& status_;
   const ElectionOptions& options_;
   const std::function<void()> changed_;
   const std::unique_ptr<Wakeup> wakeup_;

@@ -18,7 +18,7 @@ struct QuorumRules {
   /// True if every commit waits for a quorum.
   bool is_synchronous() const { return uses_quorum() && !has_async; }
 
-  /// The rules that hold for the commits of both.
+  /// Returns the weaker rules, which the commits under either operand satisfy.
   QuorumRules operator|(const QuorumRules& other) const {
     const unsigned lowest = std::min(copies, other.copies);
     return {lowest > 1 ? lowest : std::max(copies, other.copies), has_async || other.has_async,

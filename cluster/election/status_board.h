@@ -39,6 +39,11 @@ class StatusBoard {
     status_.primary = holder;
     return true;
   }
+  /// True if the cached record has the member `id` at `url`.
+  bool lists(NodeId id, std::string_view url) const EXCLUDES(mutex_) {
+    MutexLock lock(mutex_);
+    return std::ranges::any_of(status_.members, [&](const Member& m) { return m.id == id && m.url == url; });
+  }
   bool is_store_failing() const EXCLUDES(mutex_) {
     MutexLock lock(mutex_);
     return !status_.store_error.empty();

@@ -62,7 +62,7 @@ groups:
         expr: increase(sluice_leases_lost_total[10m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} stopped writes because it could not renew its lease"
+          summary: "{{ $labels.instance }} stopped writes because it has lost its lease"
           description: "Check the lease store and the network."
       - alert: SluiceCommitsRefused
         expr: increase(sluice_refused_commits_total[10m]) > 0

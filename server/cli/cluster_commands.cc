@@ -265,7 +265,7 @@ void add_cluster_commands(CLI::App& app, const std::vector<std::string>& applica
   command->add_option("NODE", forgotten->node, "host name, URL or id of the node")->required();
   on_selected(command, forgotten, selected, forget);
 
-  command = app.add_subcommand("sync-mode", "Change when the commits of a running cluster succeed");
+  command = app.add_subcommand("sync-mode", "Set how many nodes must store a commit before it succeeds");
   auto sync = std::make_shared<SyncModeArguments>();
   add_node_options(command, *sync);
   command

@@ -75,7 +75,8 @@ const std::vector<ConfigKey>& lease_keys() {
       {"lease.key", "--lease-key", "NAME", "name of the lease; unique per cluster",
        set_text<&LeaseConfig::key>},
       {"lease.ttl", "--lease-ttl", "DURATION",
-       "time after its last lease renewal at which a primary is replaced (default 10s; s3: 30s)",
+       "time after its last lease renewal at which a primary is replaced; with quorum commits, the members "
+       "replace it sooner (default 10s; s3: 30s)",
        set_time<&LeaseConfig::ttl_ms>},
       {"lease.members", "--members", "URL,…",
        "nodes that the first election waits for; later nodes join without it",

@@ -61,6 +61,12 @@ cluster::QuorumRules SyncPolicy::rules() const {
   return rules;
 }
 
+unsigned SyncPolicy::most_copies() const {
+  unsigned most = mode.copies;
+  for (const Rule& rule : databases) most = std::max(most, rule.mode.copies);
+  return most;
+}
+
 std::optional<std::string> SyncPolicy::validate(bool elects) const {
   if (rules().majority && !elects)
     return "quorum needs a lease store, which lists the members; with a static primary, give a number such "

@@ -27,6 +27,8 @@ struct SyncPolicy {
   SyncMode needed(std::string_view database) const;
   /// The summary for elections.
   cluster::QuorumRules rules() const;
+  /// The highest number of members that a setting names.
+  unsigned most_copies() const;
   /// True if commits to any database wait for other nodes.
   bool waits() const { return rules().uses_quorum(); }
   /// Returns an error message if the settings are inconsistent. `elects`: the cluster has a lease store.

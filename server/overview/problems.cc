@@ -132,8 +132,8 @@ void add_election_problems(ProblemList& list, const cluster::ElectionStatus& ele
                  : "check the kernel log, and repair or replace the disk");
   if (!election.store_error.empty())
     list.add(Severity::error, "the lease store is NOT available: " + election.store_error,
-             "writes continue while the members vouch for the primary, but no failover is possible; run "
-             "`sluice doctor` with this node's settings");
+             "writes continue while the primary reaches enough members, but this node cannot be elected; run "
+             "`sluice doctor` with its settings");
   else if (!election.waits_for.empty())
     list.add(Severity::warning,
              fmt::format("the election is {}: {}", to_string(election.state), election.waits_for), "");

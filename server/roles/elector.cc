@@ -165,6 +165,7 @@ Result<void> Elector::change_sync_mode(SyncMode mode, bool passed_on) {
   }
   if (!obstacles.empty())
     return make_error(Errc::busy, obstacles + "The mode is unchanged; run this command again afterwards");
+  TRY(roles_.check_writers_can_stop());
   const WritePause pause(parts_.proxy);
   return election_->set_sync_mode(mode, system_clock().now() + kHandoverLimit);
 }
@@ -172,12 +173,12 @@ Result<void> Elector::change_sync_mode(SyncMode mode, bool passed_on) {
 Result<void> Elector::prepare_sync_mode(SyncMode mode) {
   if (!parts_.config.is_candidate() && roles_.primary() == nullptr) return {};
   roles_.mount().allow_wal_passthrough(false);
-  std::string obstacle = find_obstacle(parts_.sync.with_mode(mode));
+  std::string obstacle = find_passthrough_conflict(parts_.sync.with_mode(mode));
   return obstacle.empty() ? Result<void>() : make_error(Errc::busy, std::move(obstacle));
 }
 
 // I7: the node does not see a commit that reaches its WAL through passthrough, so it cannot delay it.
-std::string Elector::find_obstacle(const SyncPolicy& policy) const {
+std::string Elector::find_passthrough_conflict(const SyncPolicy& policy) const {
   if (!policy.waits()) return {};
   std::set<std::string> names = roles_.mount().passthrough_wals();
   std::erase_if(names, [&policy](const std::string& name) { return !policy.needed(name).waits(); });
@@ -246,7 +247,7 @@ void Elector::set_sync_mode(SyncMode mode) {
   CHECK(roles_.primary() == nullptr);
   LOG_INFO("the cluster's sync mode is {}", to_string(mode));
   parts_.sync.set_cluster_mode(mode);
-  roles_.mount().allow_wal_passthrough(true);  // the role decides again, and obstacle() is final
+  roles_.mount().allow_wal_passthrough(true);  // new opens follow the new mode
 }
 
 Result<cluster::Promise> Elector::promise(Epoch epoch) {

@@ -55,7 +55,7 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   Elector(const NodeParts& parts, NodeRoles& roles) : parts_(parts), roles_(roles) {}
 
   Result<void> check_issued(Epoch epoch) const;
-  std::string find_obstacle(const SyncPolicy& policy) const;
+  std::string find_passthrough_conflict(const SyncPolicy& policy) const;
   Result<void> pass_on(const std::string& url, const std::string& target) const;
   Result<void> ask_primary(const std::string& target, bool passed_on) const;
 
@@ -67,9 +67,12 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   Result<cluster::Promise> ask_promise(const cluster::Member& member, Epoch epoch,
                                        MonotonicTime deadline) override;
   cluster::QuorumRules rules() const override { return parts_.sync.policy().rules(); }
+  unsigned most_copies() const override { return parts_.sync.policy().most_copies(); }
   std::optional<SyncMode> sync_mode() const override { return parts_.sync.cluster_mode(); }
   void set_sync_mode(SyncMode mode) override;
-  std::string obstacle() const override { return find_obstacle(parts_.sync.policy()); }
+  std::string passthrough_conflict() const override {
+    return find_passthrough_conflict(parts_.sync.policy());
+  }
   cluster::DiskHealth disk_health() const override { return disk_.health(); }
   Result<cluster::PeerState> ask_state(const cluster::Member& member, MonotonicTime deadline) override;
   Result<Duration> ask_vouch(const cluster::Member& member, const cluster::PrimaryInfo& self, Duration term,

@@ -165,8 +165,8 @@ void add_election(Families& m, const cluster::ElectionStatus& e) {
             std::chrono::duration<double>(*e.lease_left).count());
   m.counter("sluice_elections_won_total", "Times that this node became the primary since it started.", {},
             e.elections_won);
-  m.counter("sluice_leases_lost_total",
-            "Times that this node stopped writers because its lease was not renewed.", {}, e.leases_lost);
+  m.counter("sluice_leases_lost_total", "Times that this node stopped writers because it had lost its lease.",
+            {}, e.leases_lost);
   m.counter("sluice_handoffs_total", "Times that this node handed off the primary role.", {}, e.handoffs);
 }
 

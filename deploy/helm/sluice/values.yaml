@@ -24,7 +24,7 @@ replicaWrites: wait          # forward lets the application write on every pod, 
 hotRestart: auto             # on with Linux 6.9 or later; also true or false
 
 lease:
-  ttl: 10s                   # a failed primary is replaced after about this time
+  ttl: 10s                   # with `sync: async`, a failed primary is replaced after about this time
 
 proxy:
   enabled: true              # sends HTTP writes to the primary

@@ -291,10 +291,20 @@ TEST_F(SickPrimary, HandsItsAsynchronousCommitsOverOnAFullDisk) {
   EXPECT_EQ(world_->status(sick_).handoffs, 1u);
 }
 
-TEST_F(SickPrimary, StaysIfItCannotLogItsAsynchronousCommits) {
+TEST_F(SickPrimary, KeepsTheLeaseUntilItHasLoggedItsAsynchronousCommits) {
   start({.copies = 1});
-  world_->fill_logs();
-  EXPECT_FALSE(is_replaced(State::full));
+  world_->fill_logs(true);
+  world_->set_disk(sick_, State::full);
+  world_->simulation().sleep(20s);
+  EXPECT_EQ(world_->primary(), std::nullopt);
+  world_->fill_logs(false);
+  EXPECT_TRUE(is_replaced(State::full));
+}
+
+TEST_F(SickPrimary, StepsDownAlthoughTheMembersVouchForIt) {
+  start({});
+  world_->cut_off(sick_, true, false);
+  EXPECT_TRUE(is_replaced(State::broken));
 }
 
 TEST_F(SickPrimary, StaysIfTheOtherMembersHaveNoQuorum) {
@@ -518,6 +528,24 @@ TEST_F(Healing, StricterSyncModeHoldsForEarlierCommitsAndLaterPrimaries) {
   world_->slow_replicas(1h);
   ASSERT_TRUE(world_->commit(*world_->primary()));
   EXPECT_FALSE(world_->acknowledged(world_->last_commit()));
+}
+
+TEST_F(Healing, SecondLostMemberDoesNotDelayATakeover) {
+  ASSERT_NO_FATAL_FAILURE(start(22, {.nodes = 5}));
+  world_->cut_off(old_, true, true);
+  world_->cut_off((old_ + 1) % 5, true, true);
+  EXPECT_TRUE(commits_within(2500ms)) << world_->describe();
+}
+
+TEST_F(Healing, DeletedRecordIsRestored) {
+  ASSERT_NO_FATAL_FAILURE(start(23, {}));
+  world_->delete_record();
+  world_->kill((old_ + 1) % 3);  // the primary writes the record
+  world_->simulation().sleep(6s);
+  world_->start((old_ + 1) % 3);
+  EXPECT_TRUE(commits_within(30s)) << world_->describe();
+  EXPECT_TRUE(has_members(3));
+  EXPECT_EQ(count_lost(*world_), 0u);
 }
 
 TEST_F(Healing, NewMembersCountOnlyOnceTheyHaveTheEarlierCommits) {

@@ -66,13 +66,17 @@ class World {
     nodes_[node]->disk_health = {state, state == DiskHealth::State::healthy ? "" : "simulated fault"};
   }
   /// Makes the primaries unable to log their last commits.
-  void fill_logs() { has_full_logs_ = true; }
+  void fill_logs(bool full) { has_full_logs_ = full; }
   /// Keeps the node from noticing changes of the lease, as between two polls.
   void freeze_watch(std::size_t node, bool frozen) { nodes_[node]->watch_frozen = frozen; }
   /// Lets each replica copy one commit of each database per `interval`; zero removes the limit.
   void slow_replicas(Duration interval) { replica_interval_ = interval; }
   /// Changes the record's version, as a write does whose answer is lost.
   void touch_record() { ++store_.version; }
+  void delete_record() {
+    store_.record.clear();
+    touch_record();
+  }
   void wipe_store() { store_ = {}; }
   void store_hangs(bool hangs) { store_.hangs = hangs; }
   void lose_answers(unsigned percent) { store_.lost_percent = percent; }
