@@ -93,7 +93,7 @@ void CatchUp::cancel() {
 }
 
 CatchUp::Progress CatchUp::progress() const {
-  const std::uint64_t steps = remote_->requests() + received_.load();
+  const std::uint64_t steps = remote_->activity() + received_.load();
   MutexLock lock(mutex_);
   return {!is_running_ && downloaded_.empty(), downloading_ + downloaded_.size(), steps, error_};
 }

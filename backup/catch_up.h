@@ -55,8 +55,6 @@ class CatchUp {
   Progress progress() const EXCLUDES(mutex_);
   /// Returns the next download, or nullopt at `deadline` or when the work has finished.
   std::optional<NewerState> take(MonotonicTime deadline) EXCLUDES(mutex_);
-  /// Begins no further comparisons. The downloads continue.
-  void stop_comparing() { is_comparing_ = false; }
   /// Ends all work without waiting for it.
   void cancel() EXCLUDES(mutex_);
   const std::string& url() const { return remote_->url(); }

@@ -138,6 +138,9 @@ std::size_t on_body(char* data, std::size_t, std::size_t size, void* user) {
     return 0;
   }
   transfer.response.body.append(data, size);
+  if (const HttpRequest& request = transfer.request;
+      request.progress && request.upload_fd < 0 && request.download_fd < 0)
+    request.progress(transfer.response.body.size(), 0);
   if (transfer.line == nullptr || transfer.status() != 200) return size;
   transfer.line_ended_it = !give_lines(transfer);
   return transfer.line_ended_it ? 0 : size;

@@ -39,8 +39,8 @@ struct HttpRequest {
   std::string body;
   int upload_fd = -1;    ///< a regular file to send instead of `body`
   int download_fd = -1;  ///< an empty regular file that receives the body of a 200 response
-  /// Optional. Called with the bytes transferred from `upload_fd` or to `download_fd`. `total` is 0 if
-  /// unknown.
+  /// Optional. Called with the bytes transferred from `upload_fd` or to `download_fd`; without either, with
+  /// those of the response's body. `total` is 0 if unknown.
   std::function<void(std::uint64_t done, std::uint64_t total)> progress{};
 };
 

@@ -61,6 +61,8 @@ class ObjectStore {
 
   /// The number of requests since the store was opened, including retries.
   virtual std::uint64_t requests() const = 0;
+  /// Grows with each request, and while a long response arrives. The unit is arbitrary.
+  virtual std::uint64_t activity() const { return requests(); }
 
   /// Creates a small object in one call.
   Result<void> put(const std::string& key, ByteView content, std::int64_t timestamp_ms, IfExists if_exists);

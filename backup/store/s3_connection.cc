@@ -18,6 +18,7 @@ constexpr auto kLongestRequest = std::chrono::minutes(30);
 
 Result<net::HttpResponse> S3Connection::attempt(net::S3Request& request) {
   ++requests_;
+  request.progress = [this](std::uint64_t, std::uint64_t) { ++received_; };
   TRY_ASSIGN(net::HttpResponse response, client_->send(request, deadline_in(kLongestRequest)));
   // CompleteMultipartUpload can report an error after it has sent status 200.
   const bool success = response.status / 100 == 2;

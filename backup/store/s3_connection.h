@@ -23,6 +23,8 @@ class S3Connection {
   void post_part(std::function<void()> upload) EXCLUDES(mutex_);
   void cancel() EXCLUDES(mutex_);
   std::uint64_t requests() const { return requests_; }
+  /// See ObjectStore::activity().
+  std::uint64_t activity() const { return requests_ + received_; }
 
  private:
   static constexpr std::size_t kConcurrentParts = 4;
@@ -31,6 +33,7 @@ class S3Connection {
   const std::unique_ptr<net::S3Client> client_;
   const int attempts_;
   std::atomic<std::uint64_t> requests_{0};
+  std::atomic<std::uint64_t> received_{0};  ///< pieces of responses
   Mutex mutex_;
   CondVar changed_;
   bool cancelled_ GUARDED_BY(mutex_) = false;

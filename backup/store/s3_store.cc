@@ -115,6 +115,7 @@ class S3Store final : public ObjectStore {
 
   void cancel() override { connection_.cancel(); }
   std::uint64_t requests() const override { return connection_.requests(); }
+  std::uint64_t activity() const override { return connection_.activity(); }
 
  private:
   /// Calls `visit` for each element of each page of a ListObjectsV2 result.

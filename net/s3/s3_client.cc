@@ -92,6 +92,7 @@ Result<HttpResponse> S3Client::send(S3Request& request, MonotonicTime deadline) 
 
   HttpRequest http;
   http.method = request.method;
+  http.progress = request.progress;
   http.url =
       fmt::format("{}://{}{}{}{}", scheme_, host_, sign.path, sign.query.empty() ? "" : "?", sign.query);
   for (const auto& [name, value] : sign.headers) http.headers.push_back(fmt::format("{}: {}", name, value));

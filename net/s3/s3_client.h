@@ -28,6 +28,7 @@ struct S3Request {
   std::map<std::string, std::string> query{};
   std::map<std::string, std::string> headers{};  ///< names in lower case
   std::string body{};
+  decltype(HttpRequest::progress) progress{};
 };
 
 /// Signs and sends requests to one bucket. Thread-safe.

@@ -9,11 +9,11 @@ namespace {
 constexpr int kAttemptsPerRequest = 3;
 constexpr std::size_t kBackupThreads = 3;
 
-// These limit how long a store can delay an election. Commits that the candidate then lacks stay in the
-// backup as a pinned restore point, so no data depends on them.
+// These limit how long a store can delay an election without delivering newer data. Commits that the
+// candidate then lacks stay in the backup as a pinned restore point, so no data depends on them.
 constexpr auto kCatchUpSilence = std::chrono::seconds(1);
 constexpr auto kCatchUpComparisons = std::chrono::seconds(2);
-constexpr auto kCatchUpDownloads = std::chrono::seconds(15);
+constexpr auto kCatchUpStall = std::chrono::seconds(5);  // replaces kCatchUpSilence during a download
 constexpr auto kCatchUpSlice = std::chrono::milliseconds(50);
 
 }  // namespace
@@ -110,11 +110,13 @@ Result<bool> NodeBackup::catch_up_from(backup::CatchUp& source, storage::Replica
     const backup::CatchUp::Progress progress = source.progress();
     const MonotonicTime now = monotonic_now();
     if (std::exchange(steps, progress.steps) != progress.steps) heard = now;
+    const bool is_downloading = progress.downloading != 0;
+    if (is_downloading) found = now;
     const bool has_compared = now - found > kCatchUpComparisons;
-    if (has_compared) source.stop_comparing();
-    const bool is_late = now - began > kCatchUpDownloads || (has_compared && progress.downloading == 0);
     if (progress.is_finished && !progress.error) return changed;
-    if (!progress.is_finished && !is_late && now - heard < kCatchUpSilence) continue;
+    if (!progress.is_finished && !has_compared &&
+        now - heard < (is_downloading ? kCatchUpStall : kCatchUpSilence))
+      continue;
     LOG_WARN("leading without all of {}: {}", source.url(),
              progress.error ? progress.error->message : "the store has not answered in time");
     return changed;

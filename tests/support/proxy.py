@@ -13,6 +13,8 @@ class Proxy:
 
     def __init__(self, target_port, seed=1):
         self.stream_delay_s = 0  # applies to the primary's data on replication connections, not to API responses
+        self.bytes_per_s = None  # limits the target's data on each connection
+        self.drop_after = None  # drops each connection after this many bytes from the target
         self.target_port = target_port
         self.random = random.Random(seed)
         self.lock = threading.Lock()
@@ -92,14 +94,20 @@ class Proxy:
             threading.Thread(target=self._pump, args=(server, client, True), daemon=True).start()
 
     def _pump(self, source, sink, from_primary):
+        received = 0
         try:
-            while data := source.recv(1 << 18):
+            while data := source.recv(1 << 16 if self.bytes_per_s else 1 << 18):
                 self.open_gate.wait()
                 if not from_primary and data.startswith(b"GET /v1/stream"):
                     self.streams.add(source)
                 if sink in self.streams and self.stream_delay_s:
                     time.sleep(self.stream_delay_s)
                 if from_primary:
+                    received += len(data)
+                    if self.drop_after and received > self.drop_after:
+                        break
+                    if rate := self.bytes_per_s:
+                        time.sleep(len(data) / rate)
                     data = self._maybe_corrupt(data)
                 if self.recording is not None:
                     self.recording += data

@@ -2,6 +2,7 @@
 
 import glob
 import os
+import time
 import unittest
 
 import backup_s3_test
@@ -96,6 +97,22 @@ class ReachableStore(LaggingCandidateCase):
         self.sync(self.replica)
         [point] = [one for one in self.backup_status(self.replica)["kept"] if one["name"] == "app.db"]
         self.assertEqual((self.restored("app.db", "--timestamp", point["time"]), self.restored()), (content, before))
+
+
+class SlowStore(LaggingCandidateCase, backup_s3_test.S3Case):
+    def prepare_server(self):
+        self.link = self.proxy()
+
+    def test_candidate_downloads_for_as_long_as_bytes_arrive(self):
+        execute(self.primary.path("app.db"), "CREATE TABLE large AS SELECT randomblob(3000000)")
+        content = dump(self.primary.path("app.db"))
+        self.sync(self.primary)
+        self.link.bytes_per_s = 170_000
+        began = time.monotonic()
+        self.fail_over()
+        self.assertNotIn("leading without", self.replica.log_tail())
+        self.assertGreater(time.monotonic() - began, 15)
+        self.assertEqual(dump(self.replica.path("app.db")), content)
 
 
 class HungStore(LaggingCandidateCase, backup_s3_test.S3Case):
