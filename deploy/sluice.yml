@@ -80,7 +80,7 @@ replica:
                                      # or commits through the primary (forward; set it on all nodes)
 
 sync: async                  # a commit waits for no other node (async), a majority (quorum) or N nodes
-sync-timeout: 5s             # an unacknowledged commit fails after this time
+sync-timeout: 5s             # a commit fails if its quorum makes no progress for this time
 sync-databases: ""           # per-database overrides: "cache/*=async,payments.db=3"
 
 skip-sync: false             # true: start the application before a replica has caught up

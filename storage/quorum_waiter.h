@@ -22,16 +22,19 @@ class QuorumWaiter {
   virtual SyncMode needed(std::string_view path) const = 0;
   /// True if commits to this database wait for other members.
   bool needs_quorum(std::string_view database) const { return needed(database).waits(); }
-  /// How long one commit may wait.
+  /// How long a change may wait without progress.
   virtual Duration timeout() const = 0;
   /// Blocks until enough members have synced the database up to `txid`, or until `deadline`. The caller must
   /// have synced the local copy. After an error, other members may or may not have the commit.
   virtual Result<void> wait(const std::string& database, Txid txid, MonotonicTime deadline) = 0;
+  /// The time until which the members' progress extends a wait for `txid`: timeout() after the last moment at
+  /// which enough members either had it or were receiving the database. In the past if too few are, or if
+  /// nothing is missing. Does not block.
+  virtual MonotonicTime progress_deadline(const std::string& database, Txid txid) = 0;
 
   // The remaining functions serve changes of the tree (fuse/tree_quorum.h).
 
-  /// Like wait(), for any database. Errc::deadline once no member that lacks `txid` has received any part of
-  /// the database for timeout().
+  /// Like wait(), for any database. Waits for timeout(), and then as long as progress_deadline() allows.
   virtual Result<void> wait_for_database(const std::string& database, Txid txid, SyncMode mode) = 0;
   /// Blocks until enough members have synced the manifest up to `end`, for at most timeout().
   virtual Result<void> wait_for_manifest(Manifest::Cursor end, SyncMode mode) = 0;

@@ -1,6 +1,7 @@
 #include "cluster/election/final_transfer.h"
 
 #include <algorithm>
+#include <utility>
 
 #include "base/check.h"
 #include "base/log.h"
@@ -8,17 +9,12 @@
 namespace sluice::cluster {
 
 Result<void> FinalTransfer::wait(const std::vector<Backlog>& awaited) {
-  // A new connection repeats the unfinished change set. On a link that always breaks before the end of it,
-  // that would look like progress for ever.
-  constexpr unsigned kMaxRestarts = 3;
   constexpr auto kLogInterval = std::chrono::seconds(5);
   const MonotonicTime now = tasks_.clock().now();
   for (const Backlog& backlog : awaited) {
     CHECK(!backlog.is_empty());
-    Seen& seen = seen_[backlog.id];
-    if (backlog.progress < seen.progress) ++seen.restarts;
-    if (backlog.progress > seen.progress && seen.restarts <= kMaxRestarts) progressed_ = now;
-    seen.progress = backlog.progress;
+    const std::uint64_t before = std::exchange(progress_[backlog.id], backlog.progress);
+    if (backlog.progress != before && backlog.progress != 0) progressed_ = now;
   }
   const auto connected = std::ranges::find_if(awaited, &Backlog::is_connected);
   if (!awaited.empty()) {

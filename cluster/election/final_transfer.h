@@ -28,18 +28,13 @@ class FinalTransfer {
   Result<void> wait(const std::vector<Backlog>& awaited);
 
  private:
-  struct Seen {
-    std::uint64_t progress = 0;
-    unsigned restarts = 0;
-  };
-
   Tasks& tasks_;
   const std::unique_ptr<Wakeup> pause_;
   const MonotonicTime began_ = tasks_.clock().now();
   MonotonicTime progressed_ = began_;
   MonotonicTime connected_ = began_;  ///< the last time that an awaited replica was
   MonotonicTime logged_ = began_;
-  std::map<NodeId, Seen> seen_;
+  std::map<NodeId, std::uint64_t> progress_;  ///< at the last poll
   std::string last_state_ = "no other member is known to have them";
 };
 

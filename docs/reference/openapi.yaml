@@ -393,7 +393,8 @@ components:
           type: object
           properties:
             {url: *string, hostname: *string, via: *string, connected: *boolean, synced: *boolean, adopted: *boolean, refusal: *string,
-             last_error: *string, lag_ms: &lag {type: [integer, "null"]}, resyncs: *integer, bytes_received: *integer, bytes_sent: *integer}
+             last_error: *string, lag_ms: &lag {type: [integer, "null"]}, resyncs: *integer, bytes_received: *integer, bytes_sent: *integer,
+             partial_bytes: *integer}
         replicas:
           type: array
           items:

@@ -99,7 +99,10 @@ void TokenHolder::end_transaction(const std::string& name) {
 
 void TokenHolder::notify(const std::string& name) {
   MutexLock lock(mutex_);
-  if (const auto it = tokens_.find(name); it != tokens_.end()) it->second->changed.notify_all();
+  const auto it = tokens_.find(name);
+  if (it == tokens_.end()) return;
+  it->second->progressed_at = monotonic_now();
+  it->second->changed.notify_all();
 }
 
 // ---- commits ----
@@ -166,10 +169,13 @@ Result<void> TokenHolder::await(const std::string& name, std::uint64_t bytes, Fu
 
 Result<void> TokenHolder::wait_for(Token& token, std::uint64_t bytes, FunctionRef<bool()> done) {
   constexpr std::uint64_t kSlowestBytesPerMs = 5'000;
-  const MonotonicTime deadline =
-      deadline_in(options_.commit_timeout + std::chrono::milliseconds(bytes / kSlowestBytesPerMs));
+  // A node reports no progress while it writes the commit to its disk.
+  const Duration limit = options_.commit_timeout + std::chrono::milliseconds(bytes / kSlowestBytesPerMs);
+  token.progressed_at = monotonic_now();
   while (!done()) {
-    if (monotonic_now() >= deadline) release(token, make_error(Errc::deadline, "the commit took too long"));
+    const MonotonicTime deadline = token.progressed_at + limit;
+    if (monotonic_now() >= deadline)
+      release(token, make_error(Errc::deadline, "the commit made no progress"));
     if (token.state == State::ended) return token.why_ended;
     token.changed.wait_until(mutex_, deadline);
   }
@@ -309,6 +315,7 @@ void TokenHolder::handle(Token& token, const TokenFrame& frame) {
       [[fallthrough]];
     case Step::received:
       if (token.unanswered > 0) --token.unanswered;
+      token.progressed_at = now;
       return;
     case Step::refused:
       return end(token, make_error(Errc::read_only, "the primary refused: " + frame.reason));

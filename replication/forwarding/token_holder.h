@@ -31,7 +31,7 @@ struct TokenHolderOptions {
   unsigned slice_transactions = 4;
   Duration next_transaction_wait = std::chrono::milliseconds(1);
   Duration idle = std::chrono::seconds(1);             ///< an unused token is returned after this time
-  Duration commit_timeout = std::chrono::seconds(30);  ///< for each reply; extended for large commits
+  Duration commit_timeout = std::chrono::seconds(30);  ///< without progress; extended for large commits
 };
 
 /// Lets one client at a time use a database's token, from begin_transaction() to end_transaction(). A recall
@@ -58,7 +58,7 @@ class TokenHolder final : public ForwardingHandler {
   Result<void> await(const std::string& name, std::uint64_t bytes, FunctionRef<bool()> done) EXCLUDES(mutex_);
   /// During a transaction: returns the token at once, so that the node catches up before the next one.
   void abandon(const std::string& name) EXCLUDES(mutex_);
-  /// Announces that the database's position may have changed.
+  /// Announces that the database's position may have changed, or that more of a commit has arrived.
   void notify(const std::string& name) EXCLUDES(mutex_);
 
   /// Fetches the token and ignores recalls until unpin(). Errors as for begin_transaction().
@@ -98,6 +98,7 @@ class TokenHolder final : public ForwardingHandler {
     MonotonicTime pin_waits_until{};  ///< pin() is waiting for this node to catch up
     std::optional<MonotonicTime> slice_ends{};
     unsigned transactions = 0;       ///< excludes those with an outdated snapshot
+    MonotonicTime progressed_at{};   ///< the last Step::received or notify()
     std::size_t unanswered = 0;      ///< CommitFrames
     std::optional<Pos> committed{};  ///< the reply to the current commit
     Error why_ended{};

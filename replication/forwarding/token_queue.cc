@@ -49,7 +49,15 @@ void TokenQueue::disconnected(const PeerPtr& peer) {
 
 void TokenQueue::timer_due(const std::string& name) {
   MutexLock lock(mutex_);
-  if (const auto it = tokens_.find(name); it != tokens_.end()) advance(it->second);
+  const auto it = tokens_.find(name);
+  if (it == tokens_.end()) return;
+  Token& token = it->second;
+  if (token.committing && token.holder) {
+    if (options_.is_replicating(name))
+      token.holder->peer->send(TokenFrame{TokenFrame::Step::received, name, token.holder->serial});
+    timer_.reschedule(name, deadline_in(options_.report_interval));
+  }
+  advance(token);
 }
 
 void TokenQueue::request(const Claim& claim, const std::string& name) {
@@ -193,6 +201,8 @@ void TokenQueue::commit_piece(Token& token) {
   const Claim claim = token.holder.value_or(Claim{});
   const Piece piece = std::move(token.pieces.front());
   token.pieces.pop_front();
+  token.committing = piece.frame.last;
+  if (token.committing) timer_.reschedule(token.name, deadline_in(options_.report_interval));
   Result<Pos> pos = Pos{};
   unlocked([&, writer = token.writer] {
     if (!token.commit) token.commit.emplace(Commit{{store_, token.name}});
@@ -201,17 +211,20 @@ void TokenQueue::commit_piece(Token& token) {
     // An image that exceeds kMaxPayload is in a file.
     token.commit->memory = memory_.charge(std::min<std::size_t>(image.size(), kMaxPayload));
     if (pos.has_value() && piece.frame.last) pos = writer->commit(image, piece.frame.creation);
-    if (pos.has_error()) return;
-    const auto step = piece.frame.last ? TokenFrame::Step::committed : TokenFrame::Step::received;
-    claim.peer->send(TokenFrame{step, token.name, claim.serial, *pos});
-    if (!piece.frame.last) return;
+  });
+  token.committing = false;  // a later report would pass for the answer to a piece of the next commit
+  if (pos.has_error()) {
+    LOG_WARN("{}: a commit from {} failed: {}", token.name, claim.peer->name(), pos.error().message);
+    refuse(token, claim, pos.error().message);
+    return close_writer(token);
+  }
+  const auto step = piece.frame.last ? TokenFrame::Step::committed : TokenFrame::Step::received;
+  claim.peer->send(TokenFrame{step, token.name, claim.serial, *pos});
+  if (!piece.frame.last) return;
+  unlocked([&, writer = token.writer] {
     token.commit.reset();
     writer->checkpoint_if_due();
   });
-  if (pos.has_value()) return;
-  LOG_WARN("{}: a commit from {} failed: {}", token.name, claim.peer->name(), pos.error().message);
-  refuse(token, claim, pos.error().message);
-  close_writer(token);
 }
 
 void TokenQueue::unlock_writer(Token& token) {

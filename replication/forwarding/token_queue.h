@@ -23,6 +23,10 @@ struct TokenQueueOptions {
   PeerPtr local{};
   int keep_open_ms = 1000;  ///< a writer stays open this long after a replica's token, if there is a `local`
   Duration lock_timeout = std::chrono::seconds(10);  ///< a request is refused if SQLite's locks stay busy
+  /// True while members receive the database's last commit at a pace that extends the wait for its quorum.
+  /// Called with a lock held, so it must not block.
+  std::function<bool(const std::string& name)> is_replicating = [](const std::string&) { return false; };
+  Duration report_interval = std::chrono::seconds(1);  ///< at which the committing replica learns of that
 };
 
 struct TokenStatus {
@@ -84,6 +88,7 @@ class TokenQueue final : public ForwardingHandler {
     std::deque<Waiter> waiting{};
     std::deque<Piece> pieces{};  ///< from the holder
     bool working = false;
+    bool committing = false;  ///< the task has all pieces of the holder's commit, and has not answered
     MonotonicTime close_at{};
     std::shared_ptr<storage::ForwardedWriter> writer{};
     // Only for the task.

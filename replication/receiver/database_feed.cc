@@ -43,6 +43,7 @@ DatabaseFeed::DatabaseFeed(FeedContext& context, std::string name,
   status_.logged = database_->logged();
   status_.applied = database_->applied().txid;
   status_.epoch = database_->epoch();
+  status_.partial = partial_ = database_->partial_change_set();
   status_.unsynced = true;  // the durable TXID is unknown until the first sync
 }
 
@@ -119,6 +120,11 @@ DatabaseFeed::Status DatabaseFeed::status() {
   return status;
 }
 
+std::uint64_t DatabaseFeed::partial_bytes() const {
+  MutexLock lock(mutex_);
+  return status_.partial_bytes();
+}
+
 std::optional<MonotonicTime> DatabaseFeed::pending_since() const {
   MutexLock lock(mutex_);
   if (failing_since_) return failing_since_;  // older than any queued frame
@@ -139,7 +145,7 @@ void DatabaseFeed::schedule() {
 }
 
 // After its time slice, the task makes room for other databases. Once the group is closed, it finishes
-// instead, which aborts any partial transfer.
+// instead, which interrupts any partial transfer.
 void DatabaseFeed::drain(ThreadPool& pool) {
   const MonotonicTime until = context_.clock.now() + kSlice;
   while (drain_one()) {
@@ -177,7 +183,7 @@ bool DatabaseFeed::drain_one() {
       notify();
       return false;
     case Step::abort:
-      abort_open();
+      interrupt_open();
       return true;
     case Step::summary:
       continue_summary();
@@ -197,11 +203,16 @@ void DatabaseFeed::process_item(Item item) {
       std::holds_alternative<SnapshotDone>(item.message) || std::holds_alternative<RenameFrame>(item.message);
   Result<void> result = handle(item);
   item.memory.reset();  // before notify(), on which the session may read again
-  if (result.has_error()) abort_open();
+  if (result.has_error()) {
+    abort_open();
+    snapshot_bytes_ = 0;  // its pages may have to be sent again, which is no progress
+  }
   bool awaited = false;
   {
     MutexLock lock(mutex_);
     shared_ = database_;
+    status_.partial = partial_;
+    status_.snapshot_bytes = snapshot_bytes_;
     if (database_) {
       status_.logged = database_->logged();
       status_.applied = database_->applied().txid;
@@ -349,6 +360,7 @@ Result<void> DatabaseFeed::handle(const Item& item) {
     // A locked database has announced no position. A snapshot could not tell whether it has diverged (I8).
     if (!was_open && m->from == Pos{} && database_->logged() != Pos{})
       return make_error(Errc::unavailable, "it was opened after the stream was requested");
+    if (partial_.pos.txid > m->newest.txid) abort_open();  // a failover has lost that change set
     const auto from = m->snapshot ? std::nullopt : std::optional(m->from);
     database_->follow({m->origin.primary_epoch, m->origin.primary, from, m->newest, m->history_samples});
     return {};
@@ -364,6 +376,7 @@ Result<void> DatabaseFeed::handle(const Item& item) {
   if (const auto* m = std::get_if<RenameFrame>(&message)) {
     if (open_ == Open::change_set) return broken("received a rename inside a change set");
     abort_open();
+    snapshot_bytes_ = 0;
     return context_.replica.rename(name_, m->pos);
   }
   if (std::holds_alternative<SnapshotAbort>(message)) {
@@ -379,12 +392,17 @@ Result<void> DatabaseFeed::discard(const DatabaseUnknown& unknown) {
   // On failure the database remains, and the next connection announces it again.
   TRY(context_.replica.discard(name_, {unknown.origin.primary_epoch, unknown.origin.primary, {}, {}, {}}));
   database_ = nullptr;
+  snapshot_bytes_ = 0;
   return {};
 }
 
 void DatabaseFeed::abort_open() {
+  if (std::exchange(partial_, {}).pos != Pos{}) database_->abort_change_set();
+  interrupt_open();
+}
+
+void DatabaseFeed::interrupt_open() {
   CHECK(open_ == Open::nothing || database_ != nullptr);
-  if (open_ == Open::change_set) database_->abort_change_set();
   if (open_ == Open::snapshot) database_->abort_snapshot();
   set_phase(ResyncProgress::Phase::none, 0);
   open_ = Open::nothing;
@@ -405,30 +423,33 @@ Result<void> DatabaseFeed::change_set(const ChangeSet& head, ByteView image) {
 
 Result<void> DatabaseFeed::begin_change_set(const ChangeSet& head) {
   if (open_ != Open::nothing) return broken("received a change set inside another change set or a snapshot");
-  TRY(database_->begin_change_set(head));
+  TRY(head.offset == 0 ? database_->begin_change_set(head) : database_->resume_change_set(head, head.offset));
   open_ = Open::change_set;
   head_ = head;
-  received_ = 0;
+  partial_ = {head.pos, head.offset};
+  snapshot_bytes_ = 0;
   return {};
 }
 
 Result<void> DatabaseFeed::change_set_data(std::uint64_t offset, ByteView bytes) {
   if (open_ != Open::change_set) return broken("received data for a change set that did not begin");
-  if (offset != received_)
-    return broken(fmt::format("received change set data at offset {}, expected {}", offset, received_));
-  CHECK(received_ <= head_.length);
-  if (bytes.size() > head_.length - received_) return broken("change set exceeds its announced length");
+  const std::uint64_t received = partial_.bytes;
+  if (offset != received)
+    return broken(fmt::format("received change set data at offset {}, expected {}", offset, received));
+  CHECK(received <= head_.length);
+  if (bytes.size() > head_.length - received) return broken("change set exceeds its announced length");
   TRY(database_->change_set_bytes(bytes));
-  received_ += bytes.size();
+  partial_.bytes += bytes.size();
   return {};
 }
 
 Result<void> DatabaseFeed::end_change_set(Txid txid) {
   if (open_ != Open::change_set) return broken("received the end of a change set that did not begin");
-  if (received_ != head_.length || txid != head_.pos.txid)
+  if (partial_.bytes != head_.length || txid != head_.pos.txid)
     return broken("change set ended early or with the wrong TXID");
   // finish_change_set() cleans up on failure, so no abort is needed.
   open_ = Open::nothing;
+  partial_ = {};
   return database_->finish_change_set();
 }
 
@@ -483,6 +504,7 @@ Result<void> DatabaseFeed::snapshot_pages(const SnapshotPages& pages, ByteView p
   for (std::size_t i = 0; i < pages.pgnos.size(); ++i) {
     TRY(database_->snapshot_page(pages.pgnos[i], content.subspan(i * page_size_, page_size_)));
   }
+  snapshot_bytes_ += pages.raw_length;
   count_pages(pages.pgnos.size(), payload.size());
   return {};
 }
@@ -491,6 +513,7 @@ Result<void> DatabaseFeed::snapshot_end(const SnapshotDone& end) {
   if (open_ != Open::snapshot) return broken("received SnapshotEnd outside a snapshot");
   if (end.commit != 0 && end.page_size != page_size_) return broken("page size changed during a snapshot");
   open_ = Open::nothing;
+  snapshot_bytes_ = 0;
   const Result<void> finished = database_->finish_snapshot(end);
   set_phase(ResyncProgress::Phase::none, 0);
   return finished;

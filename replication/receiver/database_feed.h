@@ -48,13 +48,17 @@ class DatabaseFeed : public std::enable_shared_from_this<DatabaseFeed> {
     Txid applied;
     Txid durable;
     Epoch epoch;
-    DatabaseId identity;             ///< as of the last refresh()
-    std::uint64_t generation = 1;    ///< restart() increments it and resets the two counters
-    std::uint64_t consumed = 0;      ///< window bytes processed
-    std::uint64_t installed = 0;     ///< change sets and snapshots applied
-    bool busy = false;               ///< work is queued or running
-    bool unsynced = false;           ///< some applied changes are not yet durable
-    std::optional<Failure> failure;  ///< if set, the rest of this generation is ignored
+    DatabaseId identity;               ///< as of the last refresh()
+    std::uint64_t generation = 1;      ///< restart() increments it and resets the two counters
+    std::uint64_t consumed = 0;        ///< window bytes processed
+    std::uint64_t installed = 0;       ///< change sets and snapshots applied
+    PartialChangeSet partial;          ///< of the unfinished change set; restart() keeps it
+    std::uint64_t snapshot_bytes = 0;  ///< of the unfinished snapshot's pages; likewise
+    bool busy = false;                 ///< work is queued or running
+    bool unsynced = false;             ///< some applied changes are not yet durable
+    std::optional<Failure> failure;    ///< if set, the rest of this generation is ignored
+
+    std::uint64_t partial_bytes() const { return partial.bytes + snapshot_bytes; }
   };
 
   /// `database`: nullptr when the replica does not have it yet.
@@ -62,7 +66,8 @@ class DatabaseFeed : public std::enable_shared_from_this<DatabaseFeed> {
 
   const std::string& name() const { return name_; }
 
-  /// Drops queued frames, aborts any partial change set or snapshot, and returns the new generation.
+  /// Drops queued frames and returns the new generation. The database keeps what it has received of a change
+  /// set or snapshot, so that the next stream can continue it.
   std::uint64_t restart() EXCLUDES(mutex_);
   /// Queues a frame about this database (DatabaseStart, ChangeSet…, Snapshot…, DatabaseUnknown), with a copy
   /// of its payload. Returns the window bytes now queued.
@@ -73,6 +78,8 @@ class DatabaseFeed : public std::enable_shared_from_this<DatabaseFeed> {
   void refresh() EXCLUDES(mutex_);
   /// Also re-arms FeedContext::status_changed.
   Status status() EXCLUDES(mutex_);
+  /// Status::partial_bytes(), without the side effect of status().
+  std::uint64_t partial_bytes() const EXCLUDES(mutex_);
   /// Progress of the current resynchronisation; Phase::none if there is none.
   ResyncProgress progress() const EXCLUDES(mutex_);
   /// A Summary or PageSums reply for the primary. The caller fills in its id and attempt. take_outgoing()
@@ -108,6 +115,7 @@ class DatabaseFeed : public std::enable_shared_from_this<DatabaseFeed> {
   void sync(storage::ReplicaDatabase& database, std::uint64_t lineage) EXCLUDES(mutex_);
   void continue_summary() EXCLUDES(mutex_);
   void fail(const Error& error, std::uint64_t generation, MonotonicTime arrived) REQUIRES(mutex_);
+  void interrupt_open();
   void abort_open();
   void notify() EXCLUDES(mutex_);
 
@@ -134,8 +142,9 @@ class DatabaseFeed : public std::enable_shared_from_this<DatabaseFeed> {
   std::shared_ptr<storage::ReplicaDatabase> database_;
   Open open_ = Open::nothing;
   ChangeSet head_;
-  std::uint64_t received_ = 0;   // bytes of the open change set
-  std::uint32_t page_size_ = 0;  // of the open snapshot
+  PartialChangeSet partial_;          // of the open or interrupted change set
+  std::uint64_t snapshot_bytes_ = 0;  // of the open or interrupted snapshot
+  std::uint32_t page_size_ = 0;       // of the open snapshot
   Bytes scratch_;
   storage::ChecksumSummary summary_;  // while open_ is summary
   std::uint64_t summary_generation_ = 0;

@@ -428,6 +428,7 @@ SubscriberStatus SubscriberImpl::status() const {
   for (const auto& [name, feed] : feeds_) {
     const ResyncProgress progress = feed->progress();
     if (progress.phase != ResyncProgress::Phase::none) status.resyncing[name] = progress;
+    status.partial_bytes += feed->partial_bytes();
   }
   if (const auto* epochs = context_.replica.epochs();
       epochs != nullptr && status.connected && !status.path.empty()) {

@@ -60,9 +60,10 @@ struct SubscriberStatus {
   /// Replication lag behind the primary; nullopt until the replica first catches up.
   std::optional<std::int64_t> lag_ms;
   std::uint64_t bytes_received = 0;
-  std::uint64_t bytes_sent = 0;  ///< mostly page checksums for resynchronisation
-  bool adopted = false;          ///< connected, and durably caught up to the start of the primary's epoch
-  std::uint64_t resyncs = 0;     ///< resynchronisations requested after a failure
+  std::uint64_t bytes_sent = 0;     ///< mostly page checksums for resynchronisation
+  std::uint64_t partial_bytes = 0;  ///< received of unfinished change sets and snapshots
+  bool adopted = false;             ///< connected, and durably caught up to the start of the primary's epoch
+  std::uint64_t resyncs = 0;        ///< resynchronisations requested after a failure
   std::map<std::string, ResyncProgress> resyncing;  ///< by database
 };
 

@@ -78,11 +78,11 @@ void UpstreamSession::greet() {
     const auto status = feed->status();
     const Epoch epoch = is_fenced ? status.epoch : Epoch(0);
     newest_epoch_ = std::max(newest_epoch_, epoch);
-    if (!status.busy && status.logged.txid == Txid(0) && !hello.pull) continue;
+    if (!status.busy && status.logged.txid == Txid(0) && status.partial.bytes == 0 && !hello.pull) continue;
     Link& entry = link(name);
     entry.was_busy = status.busy;
     entry.generation = status.generation;
-    positions.databases.push_back({name, status.logged, epoch, status.busy, status.identity});
+    positions.databases.push_back({name, status.logged, epoch, status.busy, status.identity, status.partial});
     if (positions.databases.size() < kPositionsPerFrame) continue;
     connection_->send(positions);
     positions.databases.clear();
@@ -421,7 +421,7 @@ void UpstreamSession::acknowledge(Link& entry, const DatabaseFeed::Status& statu
   // A durable TXID from a different history must not be acknowledged.
   Txid durable = may_be_diverged(entry, status) ? Txid(0) : status.durable;
   if (is_counter_outdated_) durable = std::min(durable, entry.acknowledged.durable);
-  const Ack ack{entry.id, entry.attempt, durable, status.applied, status.consumed};
+  const Ack ack{entry.id, entry.attempt, durable, status.applied, status.consumed, status.partial_bytes()};
   const Ack& last = entry.acknowledged;
   CHECK(entry.listening && status.generation == entry.generation);  // I5: it concerns this attempt's history
   CHECK(!status.failure && ack.consumed >= last.consumed);
@@ -543,7 +543,9 @@ void UpstreamSession::request_resync(const std::string& name, bool snapshot, con
   ResyncRequest request;
   request.name = name;
   request.attempt = entry.attempt;
-  request.pos = entry.feed->status().logged;
+  const DatabaseFeed::Status status = entry.feed->status();
+  request.pos = status.logged;
+  request.partial = status.partial;
   request.snapshot = snapshot;
   request.reason = reason.substr(0, kMaxText);
   connection_->send(request);
@@ -648,7 +650,7 @@ void leave_upstream(EventLoop& loop, const std::string& reason,
   closed.get_future().wait();
 }
 
-// Drops queued frames and aborts partial transfers. The next connection resumes from the logged position.
+// Drops queued frames. The next connection continues after the frames that the databases have processed.
 void UpstreamSession::finish() {
   CHECK(!ended_);
   ended_ = true;

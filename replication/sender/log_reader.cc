@@ -78,22 +78,24 @@ class Reader {
     const std::uint64_t length = handle->info.length;
     if (length <= kMaxPiece && length + kFrameCost <= left_) {
       TRY(read(*handle, 0, length));
-      begin(handle->info, sendable, true, scratch_);
+      begin({handle->info, id_, true}, sendable, scratch_);
       finish(handle->info);
       return true;
     }
     // The batch is not empty, so defer this change set: the next batch may fit it in one frame.
     if (length <= kMaxPiece && !piece_.frames.empty()) return budget_used();
-    begin(handle->info, sendable, false, {});
+    const bool resumes = cursor.partial.pos == handle->info.pos && cursor.partial.bytes <= length;
+    cursor.offset = resumes ? cursor.partial.bytes : 0;
+    begin({handle->info, id_, false, cursor.offset}, sendable, {});
     cursor.current = std::move(*handle);
-    cursor.offset = 0;
     return true;
   }
 
-  void begin(const storage::RecordInfo& info, Txid sendable, bool whole, ByteView payload) {
-    CHECK(info.pos.txid <= sendable);  // I2: only durable change sets leave the node
+  void begin(const ChangeSet& head, Txid sendable, ByteView payload) {
+    CHECK(head.pos.txid <= sendable);  // I2: only durable change sets leave the node
     CHECK(!piece_.cursor.current);
-    append(ChangeSet{info, id_, whole}, payload);
+    piece_.cursor.partial = {};
+    append(head, payload);
   }
 
   bool budget_used() {

@@ -6,6 +6,7 @@
 
 #include "base/bytes.h"
 #include "storage/database.h"
+#include "storage/types/partial_change_set.h"
 
 namespace sluice::replication {
 
@@ -16,6 +17,7 @@ struct Cursor {
   std::optional<storage::ChangeLog::Handle> current;
   std::uint64_t offset = 0;            ///< bytes of `current` already sent
   std::int64_t sent_timestamp_ms = 0;  ///< of the last change set sent completely
+  PartialChangeSet partial{};          ///< what the replica has of the next change set
 };
 
 /// The result of one read_log() call. Contains only whole frames.

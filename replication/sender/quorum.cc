@@ -3,6 +3,7 @@
 #include <fmt/format.h>
 
 #include <algorithm>
+#include <utility>
 
 #include "base/check.h"
 
@@ -12,6 +13,9 @@ namespace {
 
 constexpr auto kMembershipPollInterval =
     std::chrono::milliseconds(50);  // polled: membership has no change event
+/// The lowest speed at which a member is expected to verify, log and sync what it has received.
+constexpr std::uint64_t kSlowestAppliedBytesPerMs = 20'000;
+constexpr std::uint64_t kLongestApplyMs = 3'600'000;
 
 }  // namespace
 
@@ -41,7 +45,8 @@ bool Quorum::is_satisfied(const Holdings& holdings, const Waiter& waiter) const 
 void Quorum::record(NodeId member, const std::string& database, Txid txid) {
   MutexLock lock(mutex_);
   Holdings& holdings = databases_[database];
-  holdings.members[member] = txid.value();
+  const Position before = std::exchange(holdings.members[member], txid.value());
+  if (before != 0 && before < txid.value()) end_apply_time(holdings, member);
   count(holdings);
 }
 
@@ -51,14 +56,44 @@ void Quorum::record_manifest(NodeId member, storage::Manifest::Cursor end) {
   count(manifest_);
 }
 
-void Quorum::note_progress(NodeId member, const std::string& database) {
+void Quorum::note_progress(NodeId member, const std::string& database, std::uint64_t partial_bytes) {
+  const std::chrono::milliseconds apply(std::min(partial_bytes / kSlowestAppliedBytesPerMs, kLongestApplyMs));
   MutexLock lock(mutex_);
-  Holdings& holdings = databases_[database];
-  for (Waiter* const waiter : holdings.waiters) {
-    // New commits keep a member busy that has the position already.
-    if (waiter->change == Change::tree && holdings.members[member] < waiter->position)
-      waiter->deadline = deadline_in(options_.timeout);
+  MonotonicTime& busy_until = databases_[database].busy_until[member];
+  busy_until = std::max(busy_until, deadline_in(apply));
+}
+
+void Quorum::end_apply_time(Holdings& holdings, NodeId member) {
+  if (const auto busy = holdings.busy_until.find(member); busy != holdings.busy_until.end())
+    busy->second = std::min(busy->second, monotonic_now());
+}
+
+MonotonicTime Quorum::progress_deadline(const std::string& database, Txid txid) {
+  const storage::SyncMode mode = options_.needed(database);
+  MutexLock lock(mutex_);
+  return progress_deadline(databases_[database], txid.value(), mode);
+}
+
+// The slowest of the members that the change needs decides. The progress of the others cannot complete it.
+MonotonicTime Quorum::progress_deadline(const Holdings& holdings, Position position,
+                                        storage::SyncMode mode) const {
+  constexpr MonotonicTime kHasPosition = MonotonicTime::max();
+  std::map<NodeId, MonotonicTime> busy_until = holdings.busy_until;
+  for (const auto& [node, held] : holdings.members)
+    if (held >= position) busy_until[node] = kHasPosition;
+  const Membership::Voters everyone(1);
+  const auto voters = options_.membership != nullptr ? options_.membership->voters() : nullptr;
+  MonotonicTime slowest = kHasPosition;
+  for (const std::vector<NodeId>& others : voters != nullptr ? *voters : everyone) {
+    std::vector<MonotonicTime> times;
+    for (const auto& [node, time] : busy_until)
+      if (voters == nullptr || std::ranges::count(others, node) != 0) times.push_back(time);
+    const std::size_t needed = mode.copies_of(others.size() + 1) - 1;
+    if (needed > times.size()) return kLongAgo;
+    std::ranges::sort(times, std::greater<>());
+    if (needed != 0) slowest = std::min(slowest, times[needed - 1]);
   }
+  return slowest == kHasPosition ? kLongAgo : slowest + options_.timeout;
 }
 
 void Quorum::count(Holdings& holdings) {
@@ -95,7 +130,10 @@ void Quorum::count(Holdings& holdings) {
 
 void Quorum::forget(NodeId member) {
   MutexLock lock(mutex_);
-  for (auto& [name, holdings] : databases_) holdings.members.erase(member);
+  for (auto& [name, holdings] : databases_) {
+    holdings.members.erase(member);
+    end_apply_time(holdings, member);  // it has one timeout to connect again and continue
+  }
   manifest_.members.erase(member);
 }
 
@@ -109,7 +147,16 @@ Result<void> Quorum::wait(const std::string& database, Txid txid, MonotonicTime 
 Result<void> Quorum::wait_for_database(const std::string& database, Txid txid, storage::SyncMode mode) {
   Waiter waiter{Change::tree, txid.value(), mode, deadline_in(options_.timeout)};
   MutexLock lock(mutex_);
-  return block(databases_[database], waiter, [&] { return fmt::format("commit {} of {}", txid, database); });
+  Holdings& holdings = databases_[database];
+  for (;;) {
+    Result<void> waited =
+        block(holdings, waiter, [&] { return fmt::format("commit {} of {}", txid, database); });
+    if (waited.has_value() || waited.error().code != Errc::deadline) return waited;
+    // A disconnection can shorten the extension.
+    waiter.deadline =
+        std::min(progress_deadline(holdings, txid.value(), mode), deadline_in(options_.timeout));
+    if (monotonic_now() >= waiter.deadline) return waited;
+  }
 }
 
 Result<void> Quorum::wait_for_manifest(storage::Manifest::Cursor end, storage::SyncMode mode) {

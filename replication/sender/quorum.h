@@ -35,8 +35,8 @@ class Membership {
 struct QuorumOptions {
   /// The result for a database must never change. A majority needs `membership`.
   std::function<storage::SyncMode(std::string_view database)> needed;
-  Duration timeout = std::chrono::seconds(5);
-  Membership* membership = nullptr;  ///< nullptr with a static lease, where all nodes count
+  Duration timeout = std::chrono::seconds(5);  ///< without progress
+  Membership* membership = nullptr;            ///< nullptr with a static lease, where all nodes count
 };
 
 /// Counts the other members' acknowledgements. The caller syncs the primary's own copy. Thread-safe.
@@ -48,14 +48,17 @@ class Quorum final : public storage::QuorumWaiter {
   void record(NodeId member, const std::string& database, Txid txid) EXCLUDES(mutex_);
   /// Records that `member` has synced the manifest up to `end`.
   void record_manifest(NodeId member, storage::Manifest::Cursor end) EXCLUDES(mutex_);
-  /// Records that `member` has received more of `database`, which extends wait_for_database().
-  void note_progress(NodeId member, const std::string& database) EXCLUDES(mutex_);
+  /// Records that `member` has got further with `database`; see TransferProgress. It has yet to apply
+  /// `partial_bytes`, and acknowledges nothing while it does, so it gets more time for them.
+  void note_progress(NodeId member, const std::string& database, std::uint64_t partial_bytes)
+      EXCLUDES(mutex_);
   /// Drops a disconnected member's acknowledgements. Commits that already reached a quorum are unaffected.
   void forget(NodeId member) EXCLUDES(mutex_);
 
   storage::SyncMode needed(std::string_view path) const override { return options_.needed(path); }
   Duration timeout() const override { return options_.timeout; }
   Result<void> wait(const std::string& database, Txid txid, MonotonicTime deadline) override EXCLUDES(mutex_);
+  MonotonicTime progress_deadline(const std::string& database, Txid txid) override EXCLUDES(mutex_);
   Result<void> wait_for_database(const std::string& database, Txid txid, storage::SyncMode mode) override
       EXCLUDES(mutex_);
   Result<void> wait_for_manifest(storage::Manifest::Cursor end, storage::SyncMode mode) override
@@ -85,12 +88,16 @@ class Quorum final : public storage::QuorumWaiter {
   /// Of one database, or of the manifest.
   struct Holdings {
     std::map<NodeId, Position> members;
+    std::map<NodeId, MonotonicTime> busy_until;  ///< each member's last progress, plus its time to apply
     std::vector<Position> held;  ///< [i]: the highest position that i + 1 members have had; never decreases
     Position held_by_majority = 0;  ///< likewise
     std::vector<Waiter*> waiters;
   };
 
   bool is_satisfied(const Holdings& holdings, const Waiter& waiter) const;
+  MonotonicTime progress_deadline(const Holdings& holdings, Position position, storage::SyncMode mode) const
+      REQUIRES(mutex_);
+  static void end_apply_time(Holdings& holdings, NodeId member);
   void count(Holdings& holdings) REQUIRES(mutex_);
   /// `what` names the change in the error.
   Result<void> block(Holdings& holdings, Waiter& waiter, FunctionRef<std::string()> what) REQUIRES(mutex_);

@@ -132,7 +132,8 @@ void ReplicaSession::on_frame(Frame& frame) {
     // A database that was busy at the handshake reports its position.
     auto* request = std::get_if<ResyncRequest>(&message);
     if (request != nullptr && announced_.contains(request->name)) {
-      early_requests_[request->name] = {request->name, request->attempt, request->pos, request->snapshot, {}};
+      early_requests_[request->name] = {
+          request->name, request->attempt, request->pos, request->snapshot, {}, request->partial};
       return;
     }
   } else if (phase_ == Phase::streaming) {
@@ -367,23 +368,27 @@ void ReplicaSession::begin_streams() {
     if (!is_subscribed(*tracked->database)) continue;
     if (tracked->database->pos().txid == Txid(0) && is_unserved(unserved, name)) continue;
     Pos pos;
+    PartialChangeSet partial;
     bool busy = false;
     const auto it = announced_.find(name);
     // A replica without a copy must not get the pages of a deleted database. wake() handles a re-creation.
     const Txid txid = tracked->database->pos().txid;
-    if (it == announced_.end() && (pull_ || (is_gone(*tracked->database) && !sender_->is_renamed(name)))) {
+    const bool has_no_copy =
+        it == announced_.end() || (!pull_ && !it->second.busy && it->second.pos == Pos{});
+    if (has_no_copy && (pull_ || (is_gone(*tracked->database) && !sender_->is_renamed(name)))) {
       skipped_[name] = txid;
       continue;
     }
     if (it != announced_.end()) {
       ++known;
       pos = it->second.pos;
+      partial = it->second.partial;
       busy = it->second.busy;
       MutexLock lock(status_mutex_);
       databases_[it->first] = {it->first, Txid(0), pos.txid};
       announced_.erase(it);
     }
-    sender_->add(tracked, pos, busy);
+    sender_->add(tracked, pos, partial, busy);
   }
   if (pull_) {
     LOG_INFO("node {} is becoming the primary and fetches {} databases from this node", name_, known);
@@ -424,27 +429,31 @@ std::optional<Backlog> ReplicaSession::backlog(const Databases& databases,
   std::string missing = names.empty() ? "" : fmt::format("the last commits of {}", fmt::join(names, ", "));
   if (missing.empty() && sender_->manifest_held() < manifest_end.value_or(context_.store.manifest().end()))
     missing = "changes of owners, modes, directories or links";
-  return Backlog{node_id_, hello_.url, std::move(missing), sender_->progress()};
+  return Backlog{node_id_, hello_.url, std::move(missing), progress_};
 }
 
 void ReplicaSession::handle_ack(const Ack& ack) {
-  const std::uint64_t progress = sender_->progress();
+  const std::string* const name = sender_->name_of(ack.id);
+  const Txid held_before = name != nullptr ? sender_->held(*name) : Txid(0);
   const auto accepted = sender_->acknowledge(ack);
   if (accepted.has_error()) return refuse(WireError::protocol, accepted.error().message);
-  if (!*accepted) return;
-  const std::string* const name = sender_->name_of(ack.id);
-  if (name == nullptr) return;
+  if (!*accepted || name == nullptr) return;
+  bool has_advanced = false;
   {
     MutexLock lock(status_mutex_);
     ReplicaDatabaseStatus& database = databases_[*name];
     if (database.name.empty()) database.name = *name;
     if (std::exchange(database.durable, ack.durable) != ack.durable) counter_.note_change();
-    database.applied = ack.applied;
+    has_advanced = std::exchange(database.applied, ack.applied) < ack.applied;
   }
+  if (!is_member()) return;
+  const Txid held = sender_->held(*name);
+  has_advanced |= context_.progress.advance(node_id_, *name, held_before, held, ack.partial_bytes);
+  if (has_advanced) ++progress_;
   Quorum* const quorum = counting_quorum();
   if (quorum == nullptr) return;
-  if (sender_->progress() != progress) quorum->note_progress(node_id_, *name);
-  quorum->record(node_id_, *name, sender_->held(*name));
+  if (has_advanced) quorum->note_progress(node_id_, *name, ack.partial_bytes);
+  quorum->record(node_id_, *name, held);
 }
 
 void ReplicaSession::handle_manifest_ack() {

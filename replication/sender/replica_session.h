@@ -134,6 +134,7 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   bool needs_full_watermark_ = true;  // the next watermark must list all databases
   Hello hello_;
   MemberCounter counter_;
+  std::uint64_t progress_ = 0;          // see Backlog::progress
   storage::LineageEpoch sent_epoch_{};  // the current epoch of the last lineage sent
   std::unordered_map<std::string, Positions::Entry> announced_;
   std::vector<MemoryBudget::Charge> announced_memory_;   // until the replies to announced_ have been sent

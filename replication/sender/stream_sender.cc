@@ -34,7 +34,8 @@ void StreamSender::cancel() {
     if (stream.snapshot) stream.snapshot->cancel();
 }
 
-void StreamSender::add(std::shared_ptr<Tracked> tracked, const Pos& pos, bool busy, std::uint32_t attempt) {
+void StreamSender::add(std::shared_ptr<Tracked> tracked, const Pos& pos, const PartialChangeSet& partial,
+                       bool busy, std::uint32_t attempt) {
   const std::uint32_t id = tracked->id;
   CHECK(filter_.matches(tracked->database->name()));  // I16
   CHECK(!streams_.contains(id));
@@ -43,6 +44,7 @@ void StreamSender::add(std::shared_ptr<Tracked> tracked, const Pos& pos, bool bu
   Stream& stream = streams_[id];
   stream.tracked = std::move(tracked);
   stream.cursor.sent = pos;
+  stream.cursor.partial = partial;
   stream.attempt = attempt;
   stream.target = stream.tracked->database->log().sendable();
   // A replica without a copy must not get the pages of a deleted database.
@@ -137,7 +139,7 @@ void StreamSender::wake(const std::shared_ptr<Tracked>& tracked) {
       attempt = removed->second;
       removed_.erase(removed);
     }
-    add(tracked, pos, waiting, attempt);
+    add(tracked, pos, {}, waiting, attempt);
     streams_.at(tracked->id).counted = counted;  // Ready waits for this one instead
     return;
   }
@@ -336,7 +338,7 @@ StreamSender::ReadResult StreamSender::read_start(const PublisherContext& contex
     from = Pos{};
   }
   const bool snapshot = stream.want_snapshot || stream.log_damaged || !can_continue(database, from) ||
-                        snapshot_is_cheaper(database, from);
+                        (stream.cursor.partial.bytes == 0 && snapshot_is_cheaper(database, from));
   const Pos newest = database.log().position_at(database.log().sendable()).value_or(database.pos());
   DatabaseStart start{stream.tracked->id, database.name(), stream.attempt, from, snapshot, newest};
   // History samples let the replica find where it diverged. A replica with unusable content announces no
@@ -353,6 +355,7 @@ StreamSender::ReadResult StreamSender::read_start(const PublisherContext& contex
     Stream at = stream;
     at.cursor = Cursor{};
     at.cursor.sent = from;
+    at.cursor.partial = stream.cursor.partial;
     result = read(at, budget, limit);
     frames.insert(frames.end(), result.piece.frames.begin(), result.piece.frames.end());
   }
@@ -426,12 +429,6 @@ Result<bool> StreamSender::acknowledge(const Ack& ack) {
   if (ack.consumed > stream.sent || ack.consumed < stream.acknowledged) {
     return make_error(Errc::protocol, "an acknowledgement of bytes that were not sent");
   }
-  // A replica with a full disk receives the same bytes again and again.
-  const bool has_synced_more = stream.durable != Txid(0) && ack.durable > stream.durable;
-  if (ack.consumed > stream.furthest || has_synced_more) {
-    stream.furthest = ack.consumed;
-    ++progress_;
-  }
   remove_in_flight(stream, ack.consumed);
   stream.durable = ack.durable;
   if (ack.consumed >= stream.same_history_from) stream.held = ack.durable;
@@ -460,6 +457,7 @@ void StreamSender::resync(const ResyncRequest& request) {
   stream.want_snapshot = request.snapshot;
   stream.cursor = Cursor{};
   stream.cursor.sent = request.pos;
+  stream.cursor.partial = request.partial;
   restart(stream);
 }
 

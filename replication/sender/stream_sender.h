@@ -19,6 +19,7 @@
 #include "replication/sender/publisher.h"
 #include "replication/sender/rename_index.h"
 #include "replication/sender/snapshot_sender.h"
+#include "replication/sender/transfer_progress.h"
 #include "replication/task_group.h"
 #include "replication/wire/connection.h"
 #include "storage/manifest/manifest.h"
@@ -51,6 +52,7 @@ struct PublisherContext {
   const PublisherOptions& options;
   TaskGroup& tasks;
   MemoryBudget memory{64u << 20};  ///< for unknown databases in handshakes, and for snapshots
+  TransferProgress progress{};     ///< of members
 };
 
 class StreamSender : public std::enable_shared_from_this<StreamSender> {
@@ -74,7 +76,8 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   void send_unknown(const std::string& name);
   bool has_stream(const std::string& name) const { return numbers_.contains(name); }
   /// Starts a database's stream from `pos`. If `busy`, waits for the replica to send its position.
-  void add(std::shared_ptr<Tracked> tracked, const Pos& pos, bool busy, std::uint32_t attempt = 0);
+  void add(std::shared_ptr<Tracked> tracked, const Pos& pos, const PartialChangeSet& partial, bool busy,
+           std::uint32_t attempt = 0);
   /// Marks the end of the initial add() calls. Ready follows once those databases have been sent.
   void all_added();
   /// Call when the database has new durable change sets, or was created or replaced.
@@ -104,8 +107,6 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   storage::Manifest::Cursor manifest_held() const { return manifest_held_; }
   /// Errc::protocol if no update is unacknowledged.
   Result<void> acknowledge_manifest();
-  /// See Backlog::progress.
-  std::uint64_t progress() const { return progress_; }
   /// Stops sending and cancels running snapshots.
   void cancel();
 
@@ -156,9 +157,8 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
     Cursor cursor;
     std::uint64_t sent = 0;  // window counters of this attempt
     std::uint64_t acknowledged = 0;
-    std::uint64_t furthest = 0;  // of `acknowledged`, in all attempts since `durable` last grew
-    Txid durable;                // on the replica's disk
-    Txid held;                   // `durable`, once it is known to refer to this node's history
+    Txid durable;  // on the replica's disk
+    Txid held;     // `durable`, once it is known to refer to this node's history
     std::uint64_t same_history_from = UINT64_MAX;  // Ack::consumed value from which that is known
     std::shared_ptr<SnapshotSender> snapshot;
     bool is_snapshot_obsolete = false;  // it would pass a rename
@@ -236,7 +236,6 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   storage::Manifest::Cursor manifest_held_ = 0;
   storage::Manifest::Cursor manifest_awaited_ = 0;  // held after awaited_manifests_ more acknowledgements
   std::uint64_t awaited_manifests_ = 0;
-  std::uint64_t progress_ = 0;
   DatabaseFilter filter_;
   ManifestFilter manifest_filter_;
   bool is_pull_ = false;

@@ -30,6 +30,15 @@ void to_wire(const Pos& pos, stream::Pos* out) {
   out->set_checksum(pos.checksum.value());
 }
 
+PartialChangeSet from_wire(const stream::PartialChangeSet& partial) {
+  return {from_wire(partial.post()), partial.bytes()};
+}
+void partial_to_wire(const PartialChangeSet& partial, auto* out) {
+  if (partial.bytes == 0) return;
+  to_wire(partial.pos, out->mutable_partial()->mutable_post());
+  out->mutable_partial()->set_bytes(partial.bytes);
+}
+
 // --- encoding ---
 
 void put(const Unknown&, stream::Frame&) {
@@ -62,6 +71,7 @@ void put(const Positions& m, stream::Frame& f) {
     e->set_epoch(entry.epoch.value());
     e->set_busy(entry.busy);
     e->set_identity(entry.identity.value());
+    partial_to_wire(entry.partial, e);
   }
 }
 void put(const WatermarkFrame& m, stream::Frame& f) {
@@ -156,6 +166,7 @@ void put(const ChangeSet& m, stream::Frame& f) {
   to_wire(m.pos, out->mutable_post());
   state_to_wire(m, out);
   out->set_length(m.length);
+  out->set_offset(m.offset);
 }
 void put(const ChangeSetData& m, stream::Frame& f) {
   f.mutable_change_set_data()->set_id(m.id);
@@ -210,6 +221,7 @@ void put(const Ack& m, stream::Frame& f) {
   out->set_durable(m.durable.value());
   out->set_applied(m.applied.value());
   out->set_consumed(m.consumed);
+  out->set_partial_bytes(m.partial_bytes);
 }
 void put(const ResyncRequest& m, stream::Frame& f) {
   auto* out = f.mutable_resync_request();
@@ -218,6 +230,7 @@ void put(const ResyncRequest& m, stream::Frame& f) {
   to_wire(m.pos, out->mutable_pos());
   out->set_snapshot(m.snapshot);
   out->set_reason(m.reason);
+  partial_to_wire(m.partial, out);
 }
 void put(const SummaryRequest& m, stream::Frame& f) {
   f.mutable_summary_request()->set_id(m.id);
@@ -299,8 +312,8 @@ Result<Message> decode_positions(const stream::Positions& m) {
   out.databases.reserve(static_cast<std::size_t>(m.databases_size()));
   for (const auto& e : m.databases()) {
     TRY(check_name(e.name()));
-    out.databases.push_back(
-        {e.name(), from_wire(e.pos()), Epoch(e.epoch()), e.busy(), DatabaseId(e.identity())});
+    out.databases.push_back({e.name(), from_wire(e.pos()), Epoch(e.epoch()), e.busy(),
+                             DatabaseId(e.identity()), from_wire(e.partial())});
   }
   return Message(std::move(out));
 }
@@ -355,11 +368,12 @@ Result<Message> decode_change_set(const stream::ChangeSet& m, bool whole, std::s
   TRY(check_id(m.id()));
   if (m.identity() > kMaxDatabaseId) return bad("invalid database identity");
   const ChangeSet out{
-      {state_from_wire(m, from_wire(m.post())), from_wire(m.pre()), m.length()}, m.id(), whole};
+      {state_from_wire(m, from_wire(m.post())), from_wire(m.pre()), m.length()}, m.id(), whole, m.offset()};
   if (!valid_page_size(out.page_size))
     return bad(fmt::format("a change set with page size {}", out.page_size));
   if (out.length == 0) return bad("a change set without an image");
   if (out.pos.txid <= out.pre.txid) return bad("a change set does not advance the TXID");
+  if (out.offset > (whole ? 0 : out.length)) return bad("a change set continues at an impossible offset");
   if (whole && out.length != payload) return bad("change set length differs from its payload length");
   if (!whole && payload != 0) return bad("unexpected payload at the start of a split change set");
   return Message(out);
@@ -515,13 +529,15 @@ Result<Message> decode_general(const stream::Frame& f) {
       return Message(Ready{});
     case stream::Frame::kAck: {
       const auto& m = f.ack();
-      return Message(Ack{m.id(), m.attempt(), Txid(m.durable()), Txid(m.applied()), m.consumed()});
+      return Message(
+          Ack{m.id(), m.attempt(), Txid(m.durable()), Txid(m.applied()), m.consumed(), m.partial_bytes()});
     }
     case stream::Frame::kResyncRequest: {
       const auto& m = f.resync_request();
       TRY(check_name(m.name()));
       TRY(check_text(m.reason(), "a reason"));
-      return Message(ResyncRequest{m.name(), m.attempt(), from_wire(m.pos()), m.snapshot(), m.reason()});
+      return Message(ResyncRequest{m.name(), m.attempt(), from_wire(m.pos()), m.snapshot(), m.reason(),
+                                   from_wire(m.partial())});
     }
     case stream::Frame::kHeartbeat: {
       const auto& m = f.heartbeat();

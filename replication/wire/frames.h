@@ -18,6 +18,7 @@
 #include "storage/lineage.h"
 #include "storage/replica/commit_image.h"
 #include "storage/types/database_state.h"
+#include "storage/types/partial_change_set.h"
 
 namespace sluice::replication {
 
@@ -59,6 +60,7 @@ struct Positions {
     Epoch epoch;
     bool busy = false;
     DatabaseId identity{};  ///< 0 if the database is deleted
+    PartialChangeSet partial{};
   };
   std::vector<Entry> databases;
   bool last = false;
@@ -93,6 +95,7 @@ struct DatabaseUnknown {
 struct ChangeSet : ChangeSetHeader {
   std::uint32_t id = 0;
   bool whole = false;
+  std::uint64_t offset = 0;  ///< of the first ChangeSetData
 };
 struct ChangeSetData {
   std::uint32_t id = 0;
@@ -141,6 +144,7 @@ struct Ack {
   Txid durable;
   Txid applied;
   std::uint64_t consumed = 0;
+  std::uint64_t partial_bytes = 0;
 };
 struct ResyncRequest {
   std::string name;
@@ -148,6 +152,7 @@ struct ResyncRequest {
   Pos pos;
   bool snapshot = false;
   std::string reason;
+  PartialChangeSet partial{};
 };
 struct SummaryRequest {
   std::uint32_t id = 0;

@@ -340,7 +340,7 @@ const std::vector<ConfigKey>& node_keys() {
        "likewise a change of a name, owner or mode: async (default) is 1, quorum is a majority",
        set_sync},
       {"sync-timeout", "--sync-timeout", "DURATION",
-       "fail commits and changes that are not acknowledged within this time (default 5s)",
+       "fail a commit or change whose quorum has made no progress for this time (default 5s)",
        [](Config& c, const std::string& v) { return set_duration(c.sync.timeout_ms, v); }},
       {"sync-databases", "--sync-databases", "PATTERN=MODE,…",
        "sync mode by database name; the first matching pattern applies", set_sync_databases},

@@ -58,8 +58,15 @@ replication::TokenQueueOptions PrimaryForwarding::queue_options(Epoch epoch) {
     local_->delivery.post([this, frame] { local_->holder.received(nullptr, frame, {}); });
   };
   if (local_ != nullptr) local_peer_ = std::make_shared<CallbackPeer>(parts_.hostname, epoch, deliver);
-  return {[this](const std::string& name) { return storage::make_forwarded_writer(writer_parts(), name); },
-          local_peer_};
+  replication::TokenQueueOptions options{
+      [this](const std::string& name) { return storage::make_forwarded_writer(writer_parts(), name); },
+      local_peer_};
+  options.is_replicating = [this](const std::string& name) {
+    const auto database = quorum_ != nullptr ? parts_.store.find(name) : nullptr;
+    return database != nullptr &&
+           monotonic_now() < quorum_->progress_deadline(name, database->log().sendable());
+  };
+  return options;
 }
 
 storage::ForwardedWriterParts PrimaryForwarding::writer_parts() const {

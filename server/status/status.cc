@@ -309,6 +309,7 @@ std::string status_json(const NodeStatus& s) {
       primary["last_error"] = clean_utf8(s.subscriber->last_error);
       primary["bytes_received"] = s.subscriber->bytes_received;
       primary["bytes_sent"] = s.subscriber->bytes_sent;
+      primary["partial_bytes"] = s.subscriber->partial_bytes;
       primary["resyncs"] = s.subscriber->resyncs;
       if (s.subscriber->lag_ms)
         primary["lag_ms"] = *s.subscriber->lag_ms;

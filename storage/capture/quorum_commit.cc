@@ -17,17 +17,36 @@ Result<std::uint32_t> QuorumCommit::commit_frame(std::uint64_t offset, ByteView 
   return sqlite::commit_ended_by(*wal, offset, data);
 }
 
-// Captures, syncs and waits for the quorum. Holds no lock while it waits.
-Result<void> QuorumCommit::replicate(CapturePipeline::Step capture, MonotonicTime deadline) {
+Result<void> QuorumCommit::await_quorum(Txid txid, MonotonicTime& deadline, std::optional<Duration> slice) {
+  QuorumWaiter& quorum = *context_.options.quorum;
+  const MonotonicTime slice_ends = slice ? deadline_in(*slice) : MonotonicTime::max();
   for (;;) {
+    Result<void> waited = quorum.wait(pipeline_.name(), txid, std::min(deadline, slice_ends));
+    if (waited.has_value() || waited.error().code != Errc::deadline) return waited;
+    // One timeout at a time, because a disconnection can shorten the extension.
+    const MonotonicTime extended = quorum.progress_deadline(pipeline_.name(), txid);
+    deadline = std::max(deadline, std::min(extended, deadline_in(quorum.timeout())));
+    const MonotonicTime now = monotonic_now();
+    if (now >= deadline) return quorum.wait(pipeline_.name(), txid, now);  // it may just have arrived
+    if (now >= slice_ends) return waited;
+  }
+}
+
+// Captures, syncs and waits for the quorum. Holds no lock while it waits.
+Result<void> QuorumCommit::replicate(CapturePipeline::Step capture, MonotonicTime& deadline,
+                                     std::optional<Duration> slice) {
+  const MonotonicTime busy_limit = slice ? std::min(deadline, deadline_in(*slice)) : deadline;
+  for (;;) {
+    const MonotonicTime began = monotonic_now();
     pipeline_.open_index();
+    Pos before;
     Pos pos;
     std::uint64_t changes = 0;
     Result<void> captured;
     {
       MutexLock lock(pipeline_.mutex());
       TRY(pipeline_.check_health());
-      const Pos before = pipeline_.database().pos();
+      before = pipeline_.database().pos();
       captured = pipeline_.capture(capture);
       if (pipeline_.database().pos() != before) pipeline_.mark_tentative();
       if (captured.has_value()) captured = pipeline_.format_.check_replicated();  // I14
@@ -39,12 +58,14 @@ Result<void> QuorumCommit::replicate(CapturePipeline::Step capture, MonotonicTim
       }
     }
     if (captured.has_error()) {
-      if (captured.error().code != Errc::busy || system_clock().now() >= deadline) return captured;
+      if (captured.error().code != Errc::busy || monotonic_now() >= busy_limit) return captured;
       std::this_thread::sleep_for(std::chrono::milliseconds(1));  // a client is connecting
       continue;
     }
     TRY(pipeline_.make_durable());
-    TRY(context_.options.quorum->wait(pipeline_.name(), pos.txid, deadline));
+    if (pos != before)
+      deadline += monotonic_now() - began;  // no member could receive the change set until now
+    TRY(await_quorum(pos.txid, deadline, slice));
     MutexLock lock(pipeline_.mutex());
     if (pipeline_.database().pos() != pos) continue;  // another change set has altered the transaction's base
     pipeline_.confirm(pos.txid);
@@ -57,7 +78,7 @@ Result<void> QuorumCommit::replicate(CapturePipeline::Step capture, MonotonicTim
 // write(2) holds the inode lock in the kernel, and a client that connects as root needs that lock to chown
 // the WAL. A long wait is therefore interrupted with EINTR, and SQLite repeats the write at once.
 Result<int> QuorumCommit::write_wal(std::uint64_t offset, ByteView data, FunctionRef<int()> perform) {
-  constexpr auto kLongestWrite = std::chrono::milliseconds(100);
+  constexpr Duration kLongestWrite = std::chrono::milliseconds(100);
   TRY_ASSIGN(const std::uint32_t frame, commit_frame(offset, data));
   if (frame == 0) {
     commit_offset_.store(0, std::memory_order_relaxed);
@@ -78,13 +99,16 @@ Result<int> QuorumCommit::write_wal(std::uint64_t offset, ByteView data, Functio
   }
   const MonotonicTime now = system_clock().now();
   // A repeated write, including the rest of one that the kernel has split, keeps its deadline.
-  if (commit_offset_.exchange(offset, std::memory_order_relaxed) != offset)
+  if (commit_offset_.exchange(offset, std::memory_order_relaxed) != offset) {
+    commit_began_.store(now);
     commit_deadline_.store(now + context_.options.quorum->timeout());
-  const MonotonicTime deadline = commit_deadline_.load();
+  }
+  MonotonicTime deadline = commit_deadline_.load();
   const auto capture = [frame](WalCapture& wal, JournalCapture&) { return wal.capture_unpublished(frame); };
-  const auto outcome = replicate(capture, may_repeat ? std::min(deadline, now + kLongestWrite) : deadline);
+  const auto outcome = replicate(capture, deadline, may_repeat ? std::optional(kLongestWrite) : std::nullopt);
+  commit_deadline_.store(deadline);
   const bool timed_out = outcome.has_error() && outcome.error().code == Errc::deadline;
-  const bool repeat = may_repeat && timed_out && system_clock().now() < deadline;
+  const bool repeat = may_repeat && timed_out && monotonic_now() < deadline;
   const Result<void> invalidated =
       outcome.has_error() && !repeat ? invalidate_frame(offset, data) : Result<void>();
   MutexLock lock(pipeline_.mutex());
@@ -92,8 +116,7 @@ Result<int> QuorumCommit::write_wal(std::uint64_t offset, ByteView data, Functio
   if (context_.stopping.load(std::memory_order_relaxed)) pipeline_.files().set_index(nullptr);
   if (invalidated.has_error()) pipeline_.fail(invalidated.error());
   if (repeat) return EINTR;
-  const MonotonicTime first_attempt = deadline - context_.options.quorum->timeout();
-  context_.counters.quorum_commits.observe(system_clock().now() - first_attempt);
+  context_.counters.quorum_commits.observe(system_clock().now() - commit_began_.load());
   if (!outcome.has_error()) return 0;
   context_.counters.refused_commits.fetch_add(1, std::memory_order_relaxed);
   return outcome.error();
@@ -118,7 +141,8 @@ Result<void> QuorumCommit::commit_unjournaled() {
   }
   const LatencyTimer timer(&context_.counters.quorum_commits);
   const auto nothing = [](WalCapture&, JournalCapture&) { return Result<void>(); };
-  Result<void> outcome = replicate(nothing, system_clock().now() + context_.options.quorum->timeout());
+  MonotonicTime deadline = deadline_in(context_.options.quorum->timeout());
+  Result<void> outcome = replicate(nothing, deadline);
   if (outcome.has_error()) context_.counters.refused_commits.fetch_add(1, std::memory_order_relaxed);
   return outcome;
 }
@@ -135,7 +159,8 @@ Result<void> QuorumCommit::commit_journal() {
   }
   const LatencyTimer timer(&context_.counters.quorum_commits);
   const auto capture = [](WalCapture&, JournalCapture& journal) { return journal.capture(); };
-  Result<void> outcome = replicate(capture, system_clock().now() + context_.options.quorum->timeout());
+  MonotonicTime deadline = deadline_in(context_.options.quorum->timeout());
+  Result<void> outcome = replicate(capture, deadline);
   if (!outcome.has_error()) return outcome;
   context_.counters.refused_commits.fetch_add(1, std::memory_order_relaxed);
   MutexLock lock(pipeline_.mutex());

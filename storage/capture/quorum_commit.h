@@ -1,5 +1,7 @@
 #pragma once
 
+#include <optional>
+
 #include "storage/capture/capture_pipeline.h"
 
 namespace sluice::storage {
@@ -28,12 +30,17 @@ class QuorumCommit {
   Result<void> commit_unjournaled();
 
  private:
-  Result<void> replicate(CapturePipeline::Step capture, MonotonicTime deadline);
+  /// Postpones `deadline` while there is progress. With a `slice`, Errc::deadline can also mean that only
+  /// the slice has ended.
+  Result<void> replicate(CapturePipeline::Step capture, MonotonicTime& deadline,
+                         std::optional<Duration> slice = std::nullopt);
+  Result<void> await_quorum(Txid txid, MonotonicTime& deadline, std::optional<Duration> slice);
   Result<void> invalidate_frame(std::uint64_t offset, ByteView data);
 
   CaptureContext& context_;
   CapturePipeline& pipeline_;
   std::atomic<std::uint64_t> commit_offset_{0};  ///< of the last committing write, while SQLite can repeat it
+  std::atomic<MonotonicTime> commit_began_{};
   std::atomic<MonotonicTime> commit_deadline_{};
 };
 

@@ -25,6 +25,16 @@ void Incoming::begin(const ChangeSetHeader& head) {
   in_memory_ = head.length <= kAlwaysInMemory || take_space();
 }
 
+// Another node may send the rest. If its image differs, decode() finds a wrong file checksum.
+bool Incoming::resume(const ChangeSetHeader& head, std::uint64_t offset) {
+  const bool is_same = static_cast<const DatabaseState&>(head) == static_cast<const DatabaseState&>(head_) &&
+                       head.pre == head_.pre && head.length == head_.length;
+  if (!active_ || !is_same || offset > received_) return false;
+  received_ = offset;
+  if (in_memory_) memory_.resize(offset);
+  return true;
+}
+
 bool Incoming::take_space() {
   std::uint64_t taken = budget_used.load(std::memory_order_relaxed);
   do {

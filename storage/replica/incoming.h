@@ -22,6 +22,9 @@ class Incoming {
   Incoming& operator=(const Incoming&) = delete;
 
   void begin(const ChangeSetHeader& head);
+  /// Continues the unfinished image after its first `offset` bytes. Returns false if it has another header
+  /// or fewer bytes.
+  bool resume(const ChangeSetHeader& head, std::uint64_t offset);
   /// Errc::corrupt when more bytes come than were announced.
   Result<void> add(ByteView bytes);
   void reset();
@@ -29,6 +32,7 @@ class Incoming {
 
   bool active() const { return active_; }
   const ChangeSetHeader& head() const { return head_; }
+  std::uint64_t received() const { return received_; }
 
   /// Passes each page to `visit`, and only then verifies the image against head(). Errc::corrupt.
   Result<void> decode(ltx::PageVisitor visit);

@@ -15,6 +15,7 @@
 #include "storage/replica/locked_databases.h"
 #include "storage/snapshot/snapshot.h"
 #include "storage/store.h"
+#include "storage/types/partial_change_set.h"
 #include "storage/wal/wal_index_process.h"
 
 namespace sluice::storage {
@@ -30,8 +31,8 @@ class ReplicaListener {
   virtual ~ReplicaListener() = default;
   /// Readers of `name` can see a new position. Must not block.
   virtual void on_applied(const std::string& /*name*/) {}
-  /// A deletion has been logged, or the commit of a local client has been logged, applied or abandoned. Must
-  /// not block.
+  /// A deletion has been logged, or the commit of a local client has been received in part, logged, applied
+  /// or abandoned. Must not block.
   virtual void on_progress(const std::string& /*name*/) {}
   /// The first change set of `name` is logged. Returns when its file may be created.
   virtual void before_creating(const std::string& /*name*/) {}
@@ -77,6 +78,12 @@ class ReplicaDatabase {
   /// I4. Errc::position if `pre` is not logged() or readers would go back in time. Errc::stale_epoch if a
   /// later epoch has been promised; this is checked again when the change set is logged.
   virtual Result<void> begin_change_set(const ChangeSetHeader& head) = 0;
+  /// The change set that was begun, and neither finished nor aborted. It outlasts the connection. Any other
+  /// change set, a summary, a rename and a promotion discard it.
+  virtual PartialChangeSet partial_change_set() = 0;
+  /// Like begin_change_set(), but keeps the first `offset` bytes of the partial change set.
+  /// Errc::unavailable, which discards it, if it has another header or fewer bytes.
+  virtual Result<void> resume_change_set(const ChangeSetHeader& head, std::uint64_t offset) = 0;
   virtual Result<void> change_set_bytes(ByteView bytes) = 0;
   /// Verifies, logs and applies the change set. After Errc::corrupt or Errc::position, resynchronize. After
   /// any other error (Errc::busy if a client keeps a write lock, a full disk), retry later. An error

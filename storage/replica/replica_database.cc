@@ -188,15 +188,35 @@ void LiveReplicaDatabase::follow(const History& history) {
   divergence_.follow(history);
 }
 
-Result<void> LiveReplicaDatabase::begin_change_set(const ChangeSetHeader& head) {
-  MutexLock lock(apply_mutex_);
-  applier_.incoming().reset();
+Result<void> LiveReplicaDatabase::admit_change_set(const ChangeSetHeader& head) {
   TRY(check_running());
   end_capture_hold();  // or the log would join the new record to the held one
   TRY(applier_.check_head(head));
   receiver_.reset();  // the stream continues from the log, so an interrupted snapshot is obsolete
+  return {};
+}
+
+Result<void> LiveReplicaDatabase::begin_change_set(const ChangeSetHeader& head) {
+  MutexLock lock(apply_mutex_);
+  applier_.incoming().reset();
+  TRY(admit_change_set(head));
   applier_.incoming().begin(head);
   return {};
+}
+
+PartialChangeSet LiveReplicaDatabase::partial_change_set() {
+  MutexLock lock(apply_mutex_);
+  const Incoming& incoming = applier_.incoming();
+  return incoming.active() ? PartialChangeSet{incoming.head().pos, incoming.received()} : PartialChangeSet{};
+}
+
+Result<void> LiveReplicaDatabase::resume_change_set(const ChangeSetHeader& head, std::uint64_t offset) {
+  MutexLock lock(apply_mutex_);
+  Result<void> resumed = admit_change_set(head);
+  if (resumed.has_value() && !applier_.incoming().resume(head, offset))
+    resumed = make_error(Errc::unavailable, name_ + ": this node lacks the beginning of the change set");
+  if (resumed.has_error()) applier_.incoming().reset();
+  return resumed;
 }
 
 Result<void> LiveReplicaDatabase::change_set_bytes(ByteView bytes) {
@@ -208,6 +228,7 @@ Result<void> LiveReplicaDatabase::change_set_bytes(ByteView bytes) {
     database_->note_attempt(added);
     forwarder_.fail_sent_commit();
   }
+  if (forwarder_.local_commit() == LocalCommitState::sent) context_.options.listener->on_progress(name_);
   return added;
 }
 
@@ -363,6 +384,7 @@ Result<void> LiveReplicaDatabase::rename_from(LiveReplicaDatabase& source,
     return make_error(Errc::position, fmt::format("{} is not at {}", source.name_, rename.source()));
   applier_.incoming().reset();
   receiver_.reset();
+  source.applier_.incoming().reset();
   source.receiver_.reset();
   if (source.forwarder_.active()) source.forwarder_.refuse_commits();  // as for a deletion
 

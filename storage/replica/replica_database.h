@@ -36,6 +36,9 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
 
   void follow(const History& history) override EXCLUDES(apply_mutex_);
   Result<void> begin_change_set(const ChangeSetHeader& head) override EXCLUDES(apply_mutex_);
+  PartialChangeSet partial_change_set() override EXCLUDES(apply_mutex_);
+  Result<void> resume_change_set(const ChangeSetHeader& head, std::uint64_t offset) override
+      EXCLUDES(apply_mutex_);
   Result<void> change_set_bytes(ByteView bytes) override EXCLUDES(apply_mutex_);
   Result<void> finish_change_set() override EXCLUDES(apply_mutex_);
   void abort_change_set() override EXCLUDES(apply_mutex_);
@@ -92,6 +95,7 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
  private:
   Result<void> check_running() const REQUIRES(apply_mutex_);
   void end_capture_hold();
+  Result<void> admit_change_set(const ChangeSetHeader& head) REQUIRES(apply_mutex_);
   Result<void> apply_incoming() REQUIRES(apply_mutex_);
   /// Shows in the status which client keeps a change from being applied.
   void report_blocked(const Result<void>& outcome) REQUIRES(apply_mutex_);

@@ -16,7 +16,8 @@ struct Backlog {
   NodeId id;
   std::string url;      ///< as the replica advertises it
   std::string missing;  ///< names the data, for messages; empty if the replica has everything
-  /// Grows while the replica receives data, and restarts with each connection. The unit is arbitrary.
+  /// Grows while the replica gets further than ever before, and restarts with each connection. The unit is
+  /// arbitrary.
   std::uint64_t progress = 0;
   Link link = Link::connected;
 

@@ -32,6 +32,7 @@ class Members final : public storage::QuorumWaiter {
                : Result<void>(make_error(answer_ == Answer::no ? Errc::unavailable : Errc::deadline,
                                          "the test says no"));
   }
+  MonotonicTime progress_deadline(const std::string&, Txid) override { return kLongAgo; }
   // tests/integration/cluster/tree_quorum_test.py covers the changes of the tree.
   Result<void> wait_for_database(const std::string&, Txid, storage::SyncMode) override { return {}; }
   Result<void> wait_for_manifest(storage::Manifest::Cursor, storage::SyncMode) override { return {}; }

@@ -151,6 +151,35 @@ TEST_F(ApplyVerify, AbortDiscardsReceivedBytes) {
   expect_still_works();
 }
 
+TEST_F(ApplyVerify, ResumesOnlyTheSameChangeSetAndVerifiesTheKeptBytes) {
+  const auto receive_part = [this](ByteView part) {
+    ASSERT_TRUE(database().begin_change_set(second.head).has_value());
+    ASSERT_TRUE(database().change_set_bytes(part).has_value());
+    ASSERT_EQ(database().partial_change_set().bytes, part.size());
+  };
+  const ByteView image = second.image;
+  ChangeSetHeader other = second.head;
+  ++other.timestamp_ms;
+  receive_part(image.first(200));
+  EXPECT_EQ(database().resume_change_set(other, 200).error().code, Errc::unavailable);
+  EXPECT_EQ(database().partial_change_set().bytes, 0u);
+  receive_part(image.first(200));
+  EXPECT_EQ(database().resume_change_set(second.head, 201).error().code, Errc::unavailable);
+
+  Bytes wrong(image.begin(), image.begin() + 200);
+  wrong.back() ^= std::byte{1};
+  receive_part(wrong);
+  ASSERT_TRUE(database().resume_change_set(second.head, 200).has_value());
+  ASSERT_TRUE(database().change_set_bytes(image.subspan(200)).has_value());
+  EXPECT_EQ(database().finish_change_set().error().code, Errc::corrupt);
+
+  receive_part(wrong);
+  ASSERT_TRUE(database().resume_change_set(second.head, 199).has_value());
+  ASSERT_TRUE(database().change_set_bytes(image.subspan(199)).has_value());
+  ASSERT_TRUE(database().finish_change_set().has_value());
+  EXPECT_EQ(database().applied(), second.head.pos);
+}
+
 TEST_F(ApplyVerify, FullDiskChangesNothing) {
   source.sql().exec(
       "CREATE TABLE big(b); WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM c WHERE i<20000) "

@@ -4,6 +4,6 @@ sluice_test(test_replication
           stream_truth_test.cc replica_rights_test.cc watermark_test.cc
           stream_speed_test.cc test_primary.cc test_proxy.cc
   LIBS sluice_replication FULL "StreamSpeed.*")
-sluice_test(test_epochs SOURCES epoch_test.cc fake_replica.cc test_primary.cc LIBS sluice_replication)
+sluice_test(test_epochs SOURCES epoch_test.cc fake_replica.cc test_primary.cc test_proxy.cc LIBS sluice_replication)
 sluice_test(quorum_test SOURCES quorum_test.cc LIBS sluice_replication)
 sluice_test(token_test SOURCES token_test.cc LIBS sluice_replication sluice_test_support)

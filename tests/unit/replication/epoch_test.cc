@@ -4,6 +4,7 @@
 
 #include "replication/receiver/puller.h"
 #include "tests/unit/replication/stream_fixture.h"
+#include "tests/unit/replication/test_proxy.h"
 
 namespace sluice::replication::testing {
 namespace {
@@ -164,6 +165,27 @@ TEST_F(EpochStream, NewPrimaryPullsRequestedDatabasesFromMember) {
   ASSERT_TRUE(epochs->promise(Epoch(10)).has_value());  // another candidate has a later epoch
   member.database("a.db").commit(20, 1);
   EXPECT_TRUE(pull_databases(here, system_clock(), pool, source, {"a.db"}, go_on).has_error());
+}
+
+TEST(Pull, RepeatedPullContinuesAChangeSet) {
+  TestPrimary member(quick());
+  const Pos pos = member.database("a.db").commit(800, 0);
+  const std::uint64_t size = member.database("a.db").database().log().find(pos.txid)->info.length;
+  ASSERT_GT(size, 1'500'000u);
+  TestProxy proxy(member.port());
+  proxy.cut_after(size * 2 / 3);
+  FakeReplica here;
+  ThreadPool pool("pull", 2);
+  SubscriberOptions source;
+  source.primary_url = proxy.url();
+  source.node_id = NodeId(5);
+  source.pull_for = Epoch(9);
+  const auto pull = [&] {
+    return pull_databases(here, system_clock(), pool, source, {"a.db"}, [] { return Result<void>(); });
+  };
+  EXPECT_TRUE(pull().has_error());
+  EXPECT_TRUE(eventually([&] { return pull().has_value(); }));  // no connection carries the whole change set
+  EXPECT_EQ(here.find("a.db")->pos(), pos);
 }
 
 }  // namespace

@@ -120,6 +120,15 @@ Result<void> FakeDatabase::begin_change_set(const ChangeSetHeader& head) {
   return {};
 }
 
+Result<void> FakeDatabase::resume_change_set(const ChangeSetHeader& head, std::uint64_t offset) {
+  Bytes kept = std::exchange(image_, {});
+  if (head.pos != head_.pos || offset > kept.size()) return make_error(Errc::unavailable, "it was not kept");
+  TRY(begin_change_set(head));
+  kept.resize(offset);
+  image_ = std::move(kept);
+  return {};
+}
+
 Result<void> FakeDatabase::change_set_bytes(ByteView bytes) {
   enter();
   image_.insert(image_.end(), bytes.begin(), bytes.end());
@@ -132,13 +141,14 @@ Result<void> FakeDatabase::finish_change_set() {
   MutexLock lock(mutex_);
   wait_while_held();
   leave();
+  const Bytes image = std::exchange(image_, {});
   if (fail_times_ > 0) {
     --fail_times_;
     return make_error(fail_code_, "made to fail by the test");
   }
   Pages pages;
   auto decoded =
-      ltx::decode(ltx::memory_source(image_), image_.size(), [&](Pgno pgno, ByteView page) -> Result<void> {
+      ltx::decode(ltx::memory_source(image), image.size(), [&](Pgno pgno, ByteView page) -> Result<void> {
         pages[pgno.value()] = Bytes(page.begin(), page.end());
         return {};
       });

@@ -27,6 +27,10 @@ class FakeDatabase final : public storage::ReplicaDatabase {
   void follow(const storage::History& history) override EXCLUDES(mutex_);
   storage::History history() const EXCLUDES(mutex_);
   Result<void> begin_change_set(const ChangeSetHeader& head) override;
+  PartialChangeSet partial_change_set() override {
+    return {image_.empty() ? Pos{} : head_.pos, image_.size()};
+  }
+  Result<void> resume_change_set(const ChangeSetHeader& head, std::uint64_t offset) override;
   Result<void> change_set_bytes(ByteView bytes) override;
   Result<void> finish_change_set() override;
   void abort_change_set() override;

@@ -6,6 +6,7 @@
 #include <thread>
 
 #include "replication/sender/member_counter.h"
+#include "replication/sender/transfer_progress.h"
 
 namespace sluice::replication {
 namespace {
@@ -78,6 +79,9 @@ class QuorumOfMembers : public ::testing::Test, private Membership {
  protected:
   bool has_quorum(std::uint64_t txid) { return quorum_.wait("a.db", Txid(txid), in(0ms)).has_value(); }
   void acknowledge(NodeId member, std::uint64_t txid) { quorum_.record(member, "a.db", Txid(txid)); }
+  void receive(NodeId member, std::uint64_t bytes = 0) { quorum_.note_progress(member, "a.db", bytes); }
+  void disconnect(NodeId member) { quorum_.forget(member); }
+  MonotonicTime deadline(std::uint64_t txid) { return quorum_.progress_deadline("a.db", Txid(txid)); }
 
   Voters voters_;
   storage::SyncMode mode_{.majority = true};
@@ -107,6 +111,50 @@ TEST_F(QuorumOfMembers, OnlyMemberIsAMajorityUntilAnotherBeginsToJoin) {
   EXPECT_FALSE(has_quorum(2));
   acknowledge(kFirst, 2);
   EXPECT_TRUE(has_quorum(2));
+}
+
+TEST_F(QuorumOfMembers, OnlyProgressThatCanLeadToAQuorumExtendsAWait) {
+  voters_ = {{kFirst, kSecond, NodeId(20), NodeId(21)}};
+  receive(kFirst);
+  receive(kThird);
+  EXPECT_EQ(deadline(1), kLongAgo) << "one member is too few, and the other node is no member";
+  const MonotonicTime between = in(kLong);
+  receive(kSecond);
+  EXPECT_GT(deadline(1), monotonic_now());
+  EXPECT_LE(deadline(1), between) << "the slower member decides";
+  acknowledge(kFirst, 1);
+  EXPECT_GE(deadline(1), between);
+  voters_.push_back({NodeId(20)});
+  EXPECT_EQ(deadline(1), kLongAgo) << "each list needs its quorum";
+}
+
+TEST_F(QuorumOfMembers, ConnectedMemberGetsTimeToApplyALargeCommit) {
+  voters_ = {{kFirst}};
+  acknowledge(kFirst, 1);
+  receive(kFirst, 1'000'000'000);
+  receive(kFirst);  // it has applied the commit, and syncs it
+  EXPECT_GT(deadline(2), in(kLong + 40s));
+  acknowledge(kFirst, 2);
+  const MonotonicTime after_sync = deadline(3);
+  EXPECT_LE(after_sync, in(kLong));
+  receive(kFirst, 1'000'000'000);
+  disconnect(kFirst);
+  const MonotonicTime shortened = deadline(3);
+  EXPECT_LE(shortened, in(kLong));
+  EXPECT_GT(shortened, monotonic_now());
+}
+
+TEST(TransferProgress, RepeatedBytesAreNoProgress) {
+  TransferProgress progress;
+  EXPECT_TRUE(progress.advance(kFirst, "a.db", Txid(4), Txid(4), 100));
+  EXPECT_TRUE(progress.advance(kFirst, "a.db", Txid(4), Txid(4), 200));
+  // The member has failed, and begins again on a new stream.
+  EXPECT_FALSE(progress.advance(kFirst, "a.db", Txid(0), Txid(4), 0));
+  EXPECT_FALSE(progress.advance(kFirst, "a.db", Txid(4), Txid(4), 200));
+  EXPECT_TRUE(progress.advance(kSecond, "a.db", Txid(4), Txid(4), 100));
+  EXPECT_TRUE(progress.advance(kFirst, "a.db", Txid(4), Txid(4), 201));
+  EXPECT_TRUE(progress.advance(kFirst, "a.db", Txid(4), Txid(5), 0));
+  EXPECT_TRUE(progress.advance(kFirst, "a.db", Txid(5), Txid(5), 1)) << "the next change set";
 }
 
 TEST_F(QuorumOfMembers, MajorityGrowsWithTheMembers) {
@@ -183,7 +231,7 @@ TEST(Quorum, MemberThatHasThePositionDoesNotExtendTheWait) {
     ended = true;
   });
   for (const MonotonicTime limit = in(kLong); !ended && monotonic_now() < limit;) {
-    quorum.note_progress(kFirst, "a.db");
+    quorum.note_progress(kFirst, "a.db", 0);
     std::this_thread::sleep_for(1ms);
   }
   EXPECT_TRUE(ended);

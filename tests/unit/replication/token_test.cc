@@ -49,6 +49,7 @@ struct WriterState {
   std::atomic<bool> busy{false};
   std::atomic<bool> locked{false};
   std::atomic<bool> fails{false};
+  std::atomic<bool> awaits_quorum{false};
   std::atomic<std::uint64_t> committed_bytes{0};
 };
 
@@ -63,6 +64,7 @@ class FakeWriter final : public storage::ForwardedWriter {
   }
   void unlock() override { state_.locked = false; }
   Result<Pos> commit(const storage::CommitImage& image, const std::optional<storage::NewDatabase>&) override {
+    EXPECT_TRUE(test::eventually([this] { return !state_.awaits_quorum; }));
     if (state_.fails) return make_error(Errc::no_space, "the disk is full");
     state_.committed_bytes += image.size();
     return kGrantedPos;
@@ -155,6 +157,24 @@ TEST_F(TokenQueueTest, CommitsOnlyCompleteImagesOfTheHolder) {
   EXPECT_EQ(two_->next_step(), TokenStep::received);
   EXPECT_EQ(two_->next_step(), TokenStep::committed);
   EXPECT_EQ(writer_.committed_bytes, 20u);
+}
+
+TEST_F(TokenQueueTest, ReportsProgressOnlyWhileMembersReceiveTheCommit) {
+  std::atomic<int> asked{0};
+  TokenQueueOptions options{[this](const std::string&) { return std::make_unique<FakeWriter>(writer_); },
+                            local_};
+  options.is_replicating = [&asked](const std::string&) { return ++asked <= 2; };
+  options.report_interval = 1ms;
+  TokenQueue queue(*store_, std::move(options));
+  queue.start();
+  queue.received(one_, TokenFrame{TokenStep::request, kTokenDatabase, 1}, {});
+  ASSERT_EQ(one_->next_step(), TokenStep::grant);
+  writer_.awaits_quorum = true;
+  queue.received(one_, CommitFrame{kTokenDatabase, 1, true}, Bytes(10));
+  EXPECT_TRUE(test::eventually([&asked] { return asked > 3; }));
+  writer_.awaits_quorum = false;
+  for (const TokenStep step : {TokenStep::received, TokenStep::received, TokenStep::committed})
+    EXPECT_EQ(one_->next_step(), step);
 }
 
 TEST_F(TokenQueueTest, FailedCommitEndsTheToken) {
@@ -326,6 +346,19 @@ TEST_F(TokenHolderTest, LargeCommitStaysWithinTheWindow) {
   EXPECT_EQ(committed.wait_for(20ms), std::future_status::timeout);
   reply(TokenStep::committed);
   EXPECT_TRUE(committed.get().has_value());
+}
+
+TEST_F(TokenHolderTest, CommitTimesOutOnlyWithoutProgress) {
+  start([](TokenHolderOptions& options) { options.commit_timeout = 1s; });
+  begin();
+  auto committed = commit_later(10);
+  const auto progress_for_longer_than_the_timeout = [&committed](const std::function<void()>& report) {
+    for (const MonotonicTime end = deadline_in(1200ms); monotonic_now() < end; report())
+      ASSERT_EQ(committed.wait_for(10ms), std::future_status::timeout);
+  };
+  progress_for_longer_than_the_timeout([this] { reply(TokenStep::received); });
+  progress_for_longer_than_the_timeout([this] { holder_->notify(kTokenDatabase); });
+  EXPECT_EQ(committed.get().error().code, Errc::deadline);
 }
 
 TEST_F(TokenHolderTest, CommitFailsWithItsConnectionAndALaterTokenDoesNotReviveTheTransaction) {
