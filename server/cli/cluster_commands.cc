@@ -20,7 +20,7 @@ namespace sluice::server {
 namespace {
 
 namespace json = boost::json;
-constexpr auto kPromoteLimit = std::chrono::seconds(60);
+constexpr auto kPromoteLimit = std::chrono::seconds(60);  // without progress
 constexpr auto kFollowLimit = std::chrono::seconds(10);
 constexpr auto kStatusPoll = std::chrono::milliseconds(20);
 
@@ -63,6 +63,36 @@ enum class Promotion {
   force,
 };
 
+/// Recognises in successive statuses that a node is catching up.
+class CatchUpWatch {
+ public:
+  bool has_advanced(const json::object& status) {
+    // Only a candidate that restores a backup reports what it waits for, including the bytes so far.
+    const std::string activity = election_field(status, "waits_for");
+    const bool is_restoring = election_field(status, "state") == "catching up" && !activity.empty() &&
+                              std::exchange(activity_, activity) != activity;
+    const json::value* const primary = status.if_contains("primary");
+    if (primary == nullptr || !primary->as_object().contains("partial_bytes")) return is_restoring;
+    // A replica with a full disk receives the same bytes again and again.
+    const auto bytes = primary->at("partial_bytes").to_number<std::uint64_t>();
+    std::uint64_t txids = 0;
+    for (const json::value& database : status.at("databases").as_array())
+      txids += parse_hex(std::string_view(database.at("txid").as_string())).value_or(0);
+    const bool has_applied = txids > txids_;
+    // A replica that keeps up applies commits too.
+    const bool has_advanced =
+        bytes > bytes_ || (has_applied && (bytes < bytes_ || !primary->at("synced").as_bool()));
+    bytes_ = has_applied && bytes < bytes_ ? bytes : std::max(bytes_, bytes);
+    txids_ = std::max(txids_, txids);
+    return is_restoring || has_advanced;
+  }
+
+ private:
+  std::string activity_;
+  std::uint64_t txids_ = 0;
+  std::uint64_t bytes_ = 0;
+};
+
 // Repeats the request: a node that has just started is not a member yet, and another node may win the lease.
 Result<void> become_primary(ApiClient& client, Promotion kind) {
   constexpr auto kRepeat = std::chrono::milliseconds(200);
@@ -71,15 +101,23 @@ Result<void> become_primary(ApiClient& client, Promotion kind) {
   bool has_handed_over = false;
   std::string obstacle = "see `sluice status`";
   TRY_ASSIGN(json::object status, get_status(client));
-  for (; monotonic_now() < deadline; std::this_thread::sleep_for(kStatusPoll)) {
-    if (auto fresh = get_status(client)) status = std::move(*fresh);  // fails during a hot restart
+  CatchUpWatch watch;
+  for (MonotonicTime polled = monotonic_now(); polled < deadline; std::this_thread::sleep_for(kStatusPoll)) {
+    auto fresh = get_status(client);  // fails during a hot restart
+    if (fresh) status = std::move(*fresh);
+    const Duration interval = monotonic_now() - polled;
+    polled += interval;
     const std::string state = election_field(status, "state");
+    const bool campaigns = state == "candidate" || state == "catching up";
+    // A campaign ends by itself when its transfers stall. Only the time between failed campaigns counts.
+    if (fresh && campaigns && election_field(status, "waits_for").empty()) deadline += interval;
+    if (watch.has_advanced(status)) deadline = std::max(deadline, polled + kPromoteLimit);
     if (status.at("role").as_string() == "primary" && (state.empty() || state == "leading")) return {};
     if (state == "foreign") return make_error(Errc::invalid_argument, election_field(status, "waits_for"));
     if (!state.empty() && kind != Promotion::force && !status.at("candidate").as_bool())
       return make_error(Errc::invalid_argument, "this node cannot be promoted: lease.candidate is false");
     if (const std::string reason = election_field(status, "waits_for"); !reason.empty()) obstacle = reason;
-    if (monotonic_now() < request_at) continue;
+    if (monotonic_now() < request_at || (campaigns && has_handed_over)) continue;
     const std::string query =
         kind == Promotion::force ? "force=1" : "node=" + std::string(status.at("node_id").as_string());
     const auto asked = expect_ok(client.post("/v1/promote?" + query));
@@ -88,7 +126,7 @@ Result<void> become_primary(ApiClient& client, Promotion kind) {
       // The request has waited for the transfer of the last commits, however long that took.
       if (!std::exchange(has_handed_over, true)) deadline = monotonic_now() + kPromoteLimit;
       // Every handoff interrupts writes, so a node that cannot lead must not request them in a row.
-      request_at = kind == Promotion::force ? deadline : monotonic_now() + kPromoteLimit / 3;
+      request_at = kind == Promotion::force ? MonotonicTime::max() : monotonic_now() + kPromoteLimit / 3;
       continue;
     }
     const bool behind = asked.error().code == Errc::exists && kind != Promotion::force;  // status 409
