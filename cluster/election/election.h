@@ -33,7 +33,7 @@ struct ElectionOptions {
   Duration retry = std::chrono::milliseconds(500);      ///< backoff; doubles up to 16 times this value
   /// A member of a synchronous cluster has lost a primary that is silent for this long (decision 0026).
   Duration loss_timeout = std::chrono::milliseconds(1250);
-  Duration vouch_term = std::chrono::seconds(5);        ///< half of the lease time
+  Duration vouch_term = std::chrono::seconds(10);  ///< the lease time; a renewal is late after half of it
   std::function<void(const Lease* held)> note_lease{};  ///< see LeaseKeeperOptions::note
   /// If set, overrides `node_id`: a clone takes a new id while it follows a primary.
   std::function<NodeId()> current_node_id{};

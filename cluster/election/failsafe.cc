@@ -84,10 +84,10 @@ void Failsafe::run() {
     const MonotonicTime now = tasks_.clock().now();
     const std::optional<LeaseKeeper::Stored> lease = keeper_.stored();
     const bool leads = lease && lease->epoch == voters.epoch;
-    const bool is_late = leads && lease->expires - term < now;
-    const MonotonicTime due = asked_at + (wants_confirmation ? kShortestInterval : term / 10);
+    const bool is_late = leads && lease->expires - term / 2 < now;
+    const MonotonicTime due = asked_at + (wants_confirmation ? kShortestInterval : term / 20);
     if (!leads || (!is_late && !wants_confirmation)) {
-      wakeup_->wait_until(now + term / 10);
+      wakeup_->wait_until(now + term / 20);
     } else if (now < due) {
       wakeup_->wait_until(due);
     } else {

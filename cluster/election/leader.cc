@@ -158,7 +158,7 @@ Result<void> Leader::begin_change(std::vector<Member> next) {
   CHECK(next_members_.empty() && has_id(next, ctx_.node_id()));
   // I6: a new member has not vouched, so it would not wait for an extension of the lease.
   const std::optional<LeaseKeeper::Stored> lease = ctx_.keeper.stored();
-  if (!lease || lease->expires - ctx_.options.vouch_term < ctx_.now())
+  if (!lease || lease->expires - ctx_.options.vouch_term / 2 < ctx_.now())
     return make_error(Errc::deadline, "the renewal of the lease is late");
   TRY(ctx_.membership.save(ctx_.role, next));
   next_members_ = std::move(next);

@@ -56,7 +56,7 @@ Result<std::unique_ptr<Elector>> Elector::create(const NodeParts& parts, NodeRol
   options.members = parts.config.lease.members;
   options.stop_time = std::min(options.stop_time, parts.config.lease.ttl() / 5);
   options.loss_timeout = parts.config.lease.loss_timeout();
-  options.vouch_term = parts.config.lease.ttl() / 2;
+  options.vouch_term = parts.config.lease.ttl();
   roles.set_lease_expiry(kLongAgo);  // a hot restart may have outlasted the previous process's lease
   options.note_lease = [&roles, lease_state = parts.lease_state](const cluster::Lease* held) {
     roles.set_lease_expiry(held != nullptr ? held->expires() : kLongAgo);

@@ -52,7 +52,7 @@ void World::start(std::size_t index, const Left* left) {
   options.self = {"node" + std::to_string(index), url(index), Epoch(0)};
   options.node_id = node.disk.id;
   options.candidate = !options_.not_candidates.contains(index);
-  options.vouch_term = options_.lease_time / 2;
+  options.vouch_term = options_.lease_time;
   options.stop_time = 200ms;
   options.store_timeout = 1s;
   options.note_lease = [&node](const cluster::Lease* held) {
