@@ -216,7 +216,9 @@ void judge_in_sync(const Record& record, const std::vector<Answer>& answers,
   if (record.members.empty()) {
     result.enough = silent.empty();
     if (!result.enough)
-      result.waits_for = "the lease store lists no members, and there is no answer from " + names(silent);
+      result.waits_for =
+          "the lease store lists no members, and these nodes are down or belong to another cluster: " +
+          names(silent);
     return;
   }
   std::vector<Member> missing;

@@ -284,8 +284,9 @@ class Election::Machine {
   }
 
   // A leader stops writes (I6) and becomes a replica before it releases the lease, so that it can answer its
-  // successor at once. A demotion that hangs, for example on a full disk, lets the lease expire. After
-  // send_last_commits() that is safe, because the record says which members have every commit.
+  // successor at once. A demotion that hangs lets the lease expire. After
+  // send_last_commits() that is safe, because the record says which members have every commit. A node that
+  // knows its disk to be unusable releases the lease first.
   void step_down(ElectionState state) {
     CHECK(!is<Follower>());
     ctx_.publish(ElectionState::stepping_down, current_epoch());
@@ -297,7 +298,8 @@ class Election::Machine {
       const Result<void> followed = ctx_.role.follow(std::nullopt);
       if (followed.has_error()) LOG_ERROR("the node could not step down: {}", followed.error().message);
     };
-    if (was_leader) {
+    const bool demotes_first = was_leader && ctx_.role.disk_health().state == DiskHealth::State::healthy;
+    if (demotes_first) {
       constexpr Duration kHungDemotion = std::chrono::seconds(20);  // its waits for clients total 10 s
       ctx_.keeper.stop_renewing_at(ctx_.after(kHungDemotion));
       become_replica();
@@ -307,6 +309,7 @@ class Election::Machine {
       if (released.has_error())
         LOG_INFO("could not release the lease, so it will expire: {}", released.error().message);
     }
+    if (was_leader && !demotes_first) become_replica();
     transition<Follower>();
     if (!was_leader && state != ElectionState::stopped) become_replica();
     ctx_.publish(state, Epoch(0));

@@ -65,8 +65,9 @@ struct ElectionStatus {
   DiskHealth disk;
   std::vector<Member> members;         ///< from the cached cluster record
   std::optional<Duration> lease_left;  ///< set while leading, unless the lease is static
-  std::uint64_t elections_won = 0;     ///< since the process started
-  std::uint64_t leases_lost = 0;       ///< epochs ended by an expired or revoked lease
+  bool holds_lease = false;
+  std::uint64_t elections_won = 0;  ///< since the process started
+  std::uint64_t leases_lost = 0;    ///< epochs ended by an expired or revoked lease
   std::uint64_t handoffs = 0;
   LatencyCounts renewals{};
   bool last_resort = false;  ///< the latest candidacy was forced, or this node was the only member

@@ -73,7 +73,9 @@ void PrimaryWatch::watch_until_replaced(const PrimaryInfo& primary) {
   while (is_watching(primary)) {
     const MonotonicTime now = clock.now();
     bool is_heard = has_new_data();
-    const bool may_lose = last_reads && role_.rules().is_synchronous();
+    // Until the primary has served this node, it may be a candidate that is still changing the rules.
+    const bool has_served = last_reads || role_.lineage()->number() == primary.epoch;
+    const bool may_lose = has_served && role_.rules().is_synchronous();
     const Duration patience = role_.reads_from_primary() ? timeout - request_time : timeout / 10;
     if (!is_heard && now - heard_at >= patience && (may_lose || vouch_.current())) {
       is_heard = holds_lease(primary, now + request_time) || has_new_data();

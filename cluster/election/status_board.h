@@ -59,6 +59,7 @@ class StatusBoard {
     ElectionStatus status = status_;
     status.renewals = keeper.renewals();
     const MonotonicTime ends = keeper.ends();
+    status.holds_lease = clock.now() < ends;
     if (status.state == ElectionState::leading && ends != MonotonicTime::max())
       status.lease_left = std::max(ends - clock.now(), Duration::zero());
     return status;

@@ -310,7 +310,7 @@ Api::Response Api::ready(const Call& call) {
 Api::Response Api::primary(const Call&) {
   const NodeStatus summary = node_.summary();
   const bool here = summary.role == storage::Role::primary;
-  if (!here && summary.primary_url.empty())
+  if (here ? summary.has_lost_lease() : summary.primary_url.empty())
     return make_error(Errc::unavailable, "no primary is known; try again later");
   return json_response({{"is_primary", here},
                         {"hostname", clean_utf8(here ? summary.hostname : summary.primary_hostname)},
@@ -386,7 +386,8 @@ Api::Response Api::promise(const Call& call) {
     return make_error(Errc::unsupported, "this node does not take part in elections");
   if (node_.election() == nullptr)  // its cluster is moving to elections
     return text_response(promise_json(report_static_node(node_.store(), call.role->role())));
-  TRY_ASSIGN(const cluster::Promise promised, node_.election()->promise_to(Epoch(*epoch)));
+  const std::uint64_t cluster = parse_hex(call.request.parameter("cluster")).value_or(0);
+  TRY_ASSIGN(const cluster::Promise promised, node_.election()->promise_to(Epoch(*epoch), cluster));
   return text_response(promise_json(promised));
 }
 

@@ -48,7 +48,7 @@ struct VouchRequest;
 class ApiElection {
  public:
   virtual ~ApiElection() = default;
-  virtual Result<cluster::Promise> promise_to(Epoch epoch) = 0;
+  virtual Result<cluster::Promise> promise_to(Epoch epoch, std::uint64_t cluster) = 0;
   virtual cluster::PeerState peer_state() const = 0;
   virtual Result<Duration> vouch_for(const VouchRequest& request) = 0;
   virtual Result<void> promote(const std::string& node, bool force, bool passed_on) = 0;

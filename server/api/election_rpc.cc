@@ -165,9 +165,10 @@ Result<cluster::Promise> parse_promise(std::string_view text) {
 }
 
 Result<cluster::Promise> ask_promise(const cluster::Member& member, const net::Credentials& credentials,
-                                     Epoch epoch, MonotonicTime deadline) {
+                                     std::uint64_t cluster, Epoch epoch, MonotonicTime deadline) {
   TRY_ASSIGN(const std::string body,
-             call(member, credentials, true, "/v1/promise?epoch=" + to_hex(epoch.value()), deadline));
+             call(member, credentials, true,
+                  "/v1/promise?epoch=" + to_hex(epoch.value()) + "&cluster=" + to_hex(cluster), deadline));
   return parse_promise(body);
 }
 

@@ -32,7 +32,7 @@ Result<cluster::Promise> parse_promise(std::string_view json);
 /// Requests a promise from `member`. Errc::stale_epoch: it has promised a later epoch. After
 /// Errc::unavailable or Errc::deadline the member may or may not have promised.
 Result<cluster::Promise> ask_promise(const cluster::Member& member, const net::Credentials& credentials,
-                                     Epoch epoch, MonotonicTime deadline);
+                                     std::uint64_t cluster, Epoch epoch, MonotonicTime deadline);
 
 /// Encodes the response of GET /v1/election.
 std::string peer_state_json(const cluster::PeerState& state);

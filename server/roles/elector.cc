@@ -90,7 +90,7 @@ Result<void> Elector::stop() {
 }
 
 // A promise cannot be undone, and no primary could ever follow a promise of the highest epoch.
-Result<void> Elector::check_issued(Epoch epoch) const {
+Result<void> Elector::check_issued(Epoch epoch, std::uint64_t cluster) const {
   constexpr auto kStoreLimit = std::chrono::milliseconds(300);  // the candidate waits for one second
   constexpr std::uint64_t kMaxUnverifiedGap = 1000;
   const Epoch known = std::max(parts_.store.epochs().promised(),
@@ -100,19 +100,24 @@ Result<void> Elector::check_issued(Epoch epoch) const {
   if (holder.has_value() && *holder) election_->observe(**holder);
   if (holder.has_value() && *holder && epoch <= (*holder)->epoch) return {};
   // A member that is cut off from the store must still hand its commits to the next primary.
-  if (holder.has_error() && epoch.value() - known.value() <= kMaxUnverifiedGap) return {};
+  if (holder.has_error() && cluster == lineage()->cluster &&
+      epoch.value() - known.value() <= kMaxUnverifiedGap)
+    return {};
   return make_error(Errc::invalid_argument, fmt::format("no node holds a lease of epoch {}", epoch));
 }
 
-Result<cluster::Promise> Elector::promise_to(Epoch epoch) {
-  TRY(check_issued(epoch));
+Result<cluster::Promise> Elector::promise_to(Epoch epoch, std::uint64_t cluster) {
+  TRY(check_issued(epoch, cluster));
   return election_->promise(epoch, system_clock().now() + kPromiseLimit);
 }
 
 Result<Duration> Elector::vouch_for(const VouchRequest& request) {
   if (request.member != parts_.store.node_id() || request.cluster != lineage()->cluster)
     return make_error(Errc::invalid_argument, "this node is not the member that the request names");
-  TRY(check_issued(request.primary.epoch));
+  TRY(check_issued(request.primary.epoch, request.cluster));
+  if (const auto holder = status().primary;
+      holder && holder->epoch == request.primary.epoch && *holder != request.primary)
+    return make_error(Errc::invalid_argument, "the lease store names another holder for that epoch");
   return election_->vouch(request.primary, request.term);
 }
 
@@ -258,7 +263,7 @@ Result<cluster::Promise> Elector::promise(Epoch epoch) {
 
 Result<cluster::Promise> Elector::ask_promise(const cluster::Member& member, Epoch epoch,
                                               MonotonicTime deadline) {
-  return server::ask_promise(member, parts_.secrets.credentials(), epoch, deadline);
+  return server::ask_promise(member, parts_.secrets.credentials(), lineage()->cluster, epoch, deadline);
 }
 
 Result<cluster::PeerState> Elector::ask_state(const cluster::Member& member, MonotonicTime deadline) {
@@ -387,6 +392,11 @@ Result<bool> Elector::catch_up_from_backup(bool has_quorum_commits,
     return !has_quorum_commits || !sync.needed(name).waits();
   };
   return parts_.backup->catch_up(*replica->databases(), is_wanted, may_continue);
+}
+
+Result<void> Elector::follow(const std::optional<cluster::PrimaryInfo>& primary) {
+  if (roles_.primary() != nullptr && !has_space(parts_.store.data_dir())) disk_.release_reserve();
+  return roles_.follow(primary);
 }
 
 // If no other node can lead instead, one incomplete database must not keep the others from being served.

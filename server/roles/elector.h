@@ -45,8 +45,8 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   /// See replication::Membership.
   std::optional<std::uint64_t> recorded_counter(NodeId node, Epoch epoch) const;
   /// Handles POST /v1/promise from another node. Errc::invalid_argument if the lease store has not issued
-  /// `epoch`.
-  Result<cluster::Promise> promise_to(Epoch epoch) override;
+  /// `epoch`. If the store does not answer, `cluster` must be this node's.
+  Result<cluster::Promise> promise_to(Epoch epoch, std::uint64_t cluster) override;
   /// Makes `node` (id, host name or URL) the next primary. Empty means this node or, on the primary, the best
   /// other member. Without a primary, `force` promotes the node with the data of the reachable members.
   Result<void> promote(const std::string& node, bool force, bool passed_on) override;
@@ -54,7 +54,7 @@ class Elector final : public ApiElection, private cluster::NodeRole {
  private:
   Elector(const NodeParts& parts, NodeRoles& roles) : parts_(parts), roles_(roles) {}
 
-  Result<void> check_issued(Epoch epoch) const;
+  Result<void> check_issued(Epoch epoch, std::uint64_t cluster) const;
   std::string find_passthrough_conflict(const SyncPolicy& policy) const;
   Result<void> pass_on(const std::string& url, const std::string& target) const;
   Result<void> ask_primary(const std::string& target, bool passed_on) const;
@@ -94,9 +94,7 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   Result<void> recover_from_backup(MonotonicTime deadline) override;
   Result<bool> catch_up_from_backup(bool has_quorum_commits,
                                     FunctionRef<Result<void>()> may_continue) override;
-  Result<void> follow(const std::optional<cluster::PrimaryInfo>& primary) override {
-    return roles_.follow(primary);
-  }
+  Result<void> follow(const std::optional<cluster::PrimaryInfo>& primary) override;
   Result<void> lead(Epoch epoch) override;
   void stop_writes(MonotonicTime deadline) override { roles_.stop_writes(deadline); }
 

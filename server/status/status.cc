@@ -129,6 +129,7 @@ const DatabaseStatus* NodeStatus::find(std::string_view name) const {
 }
 
 std::string NodeStatus::not_ready_reason() const {
+  if (has_lost_lease()) return "this node has lost its lease, and is becoming a replica";
   if (has_broken_disk()) return election->disk.problem;
   if (ready()) return {};
   if (!recovery.empty()) return recovery;

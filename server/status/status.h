@@ -86,9 +86,14 @@ struct NodeStatus {
   bool has_broken_disk() const {
     return election && election->disk.state == cluster::DiskHealth::State::broken;
   }
+  /// True on a primary whose demotion outlasts its lease. Another node may be the primary already.
+  bool has_lost_lease() const {
+    return role == storage::Role::primary && election &&
+           election->state == cluster::ElectionState::stepping_down && !election->holds_lease;
+  }
   /// A replica that refuses its primary is ready: it has the best copy that it knows of.
   bool ready() const {
-    if (!recovery.empty() || has_broken_disk()) return false;
+    if (!recovery.empty() || has_broken_disk() || has_lost_lease()) return false;
     if (subscriber && !subscriber->refusal.empty()) return true;
     // Without the lease store, no node has a primary. Reads still work on a node that has the cluster's data.
     if (election && !election->store_error.empty() && epochs.adopted != Epoch(0)) return true;

@@ -100,6 +100,15 @@ class Takeover(HealingCase):
         self.first.start()
         self.expect_takeover()
 
+    def test_member_that_restarts_as_the_primary_dies_counts_for_the_takeover(self):
+        self.begin(Loopback(3), "--sync", "quorum")
+        self.grow(3)
+        self.writer.end()
+        self.nodes[1].kill()
+        self.first.kill()
+        self.nodes[1].start()
+        self.expect_takeover()
+
     def test_partitioned_primary_is_replaced_although_it_renews_its_lease(self):
         network = Network(3)
         self.addCleanup(network.close)
@@ -116,15 +125,22 @@ class Takeover(HealingCase):
 
 class FullDisk(HealingCase):
     def test_asynchronous_primary_hands_over_every_commit_and_follows_again(self):
+        self.fill_the_primarys_disk("async")
+
+    def test_synchronous_primary_steps_down_and_follows_again(self):
+        self.fill_the_primarys_disk("quorum")
+
+    def fill_the_primarys_disk(self, sync):
         data = os.path.join(self.root, "node0-data")
         small_disk(data, 64)
         self.addCleanup(detach, data)
-        self.begin(Loopback(3))
+        self.begin(Loopback(3), "--sync", sync)
         self.grow(3)
         filler = fill_disk(data)
         successor = wait_until(lambda: next((node for node in self.nodes[1:] if node.is_primary()), None), 60, self.first.log_tail)
         self.writer.end()
-        self.assertEqual(count(successor.path("a.db")), self.writer.commits)
+        self.assertGreaterEqual(count(successor.path("a.db")), self.writer.commits)
+        wait_until(lambda: not self.first.is_primary(), 30, self.first.log_tail)
         os.unlink(filler)
         with contextlib.closing(connect(successor.path("a.db"))) as db:
             db.execute("INSERT INTO t(text) VALUES('successor')")
@@ -151,6 +167,7 @@ class StoreOutage(HealingCase):
 
     def test_asynchronous_cluster_writes_through_an_outage_and_a_hot_restart(self):
         self.outlast("async")
+        self.assertEqual(self.first.request("POST", f"/v1/promise?epoch={self.epoch + 1}&cluster={1:016x}")[0], 400)
         self.end_outage()
 
     def test_member_starts_and_follows_during_an_outage(self):

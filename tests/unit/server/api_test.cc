@@ -72,7 +72,7 @@ class ApiTest : public ::testing::Test, public ApiNode, public ApiElection {
   const NodeBackup& backup() override { throw std::logic_error("no backup"); }
   ApiElection* election() override { return this; }
   net::Proxy* proxy() override { return nullptr; }
-  Result<cluster::Promise> promise_to(Epoch) override { return cluster::Promise{}; }
+  Result<cluster::Promise> promise_to(Epoch, std::uint64_t) override { return cluster::Promise{}; }
   cluster::PeerState peer_state() const override { return {}; }
   Result<Duration> vouch_for(const VouchRequest&) override { return Duration::zero(); }
   Result<void> forget(const std::string&, bool) override { return {}; }
