@@ -8,7 +8,7 @@ namespace sluice::cluster {
 Result<void> Candidate::campaign() {
   const ElectionOptions& options = ctx_.options;
   CHECK(epoch_ != Epoch(0));
-  TRY(ctx_.membership.claim(epoch_, ctx_.role, [this] { return check_lease(); }));
+  TRY(ctx_.membership.claim(epoch_, options.self.url, ctx_.role, [this] { return check_lease(); }));
   CHECK(ctx_.membership.record().epoch == epoch_);  // older primaries can no longer change the members
   const MonotonicTime vouch_ends = ctx_.vouch.stop(epoch_);
   TRY(ctx_.role.follow(std::nullopt));
@@ -106,6 +106,7 @@ std::vector<Member> Candidate::members_to_ask() const {
     if (urls.insert(member.url).second) members.push_back(member);
   };
   for (const Member& member : ctx_.membership.record().members) add(member);
+  for (const std::string& url : ctx_.membership.record().nodes_with_data) add({NodeId(0), "", url, false});
   // DNS can take longer than the lease lasts, and the record suffices unless a member's address has changed.
   if (ctx_.membership.record().members.empty() || ctx_.failures > 0)
     for (const std::string& url : resolve_members(ctx_.options.members)) add({NodeId(0), "", url, false});

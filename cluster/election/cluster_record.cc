@@ -63,6 +63,8 @@ std::string encode_record(const Record& record) {
   json::array forgotten;
   for (const NodeId id : record.forgotten) forgotten.emplace_back(to_hex(id.value()));
   if (!forgotten.empty()) object["forgotten"] = std::move(forgotten);
+  if (const auto& urls = record.nodes_with_data; !urls.empty())
+    object["nodes_with_data"] = json::array(urls.begin(), urls.end());
   return json::serialize(object);
 }
 
@@ -88,6 +90,8 @@ Result<Record> parse_record(std::string_view input) {
                           mode->at("majority").as_bool()};
     if (const json::value* forgotten = object.if_contains("forgotten"))
       for (const json::value& id : forgotten->as_array()) record.forgotten.push_back(node_id(id));
+    if (const json::value* urls = object.if_contains("nodes_with_data"))
+      for (const json::value& url : urls->as_array()) record.nodes_with_data.emplace(url.as_string());
     for (const json::value& entry : object.at("members").as_array()) {
       const json::object& m = entry.as_object();
       const NodeId id = node_id(m.at("id"));

@@ -1,6 +1,7 @@
 // The cluster record (decision 0009): the members and their in-sync flags, kept as JSON in the lease store.
 #pragma once
 
+#include <set>
 #include <string>
 #include <string_view>
 #include <vector>
@@ -18,8 +19,10 @@ struct Record {
   std::vector<Member> members;  ///< unique by id; only these count in elections
   NodeId primary{};             ///< the last node that began an epoch; 0 after its planned stop
   QuorumRules rules{};          ///< the weakest `sync` settings that an existing commit has had
-  std::vector<NodeId> forgotten{};  ///< removed nodes that may still run, and must not join again
+  std::vector<NodeId> forgotten{};  ///< the last removed nodes; they join again only after a restart
   std::optional<storage::SyncMode> sync_mode{};  ///< from `sluice sync-mode`, for the following epochs
+  /// Until there are members: the URLs of candidates that have data. The first election waits for them.
+  std::set<std::string> nodes_with_data{};
   /// True if `id` is a member and recorded at `url`.
   bool lists(NodeId id, std::string_view url) const;
   /// True if the cluster has members, and `id` is not one of them.

@@ -60,7 +60,8 @@ class Election::Machine {
 
   PeerState peer_state() const {
     const ElectionStatus status = ctx_.status.snapshot(ctx_.keeper, ctx_.tasks.clock());
-    PeerState state{ctx_.node_id(), Eligibility::none, std::nullopt, ctx_.watch.lost()};
+    PeerState state{ctx_.node_id(), Eligibility::none, std::nullopt, ctx_.watch.lost(),
+                    ctx_.now() - started_};
     if (ctx_.role.disk_health().state == DiskHealth::State::healthy)
       state.eligibility =
           status.candidate && status.store_error.empty() && ctx_.role.passthrough_conflict().empty()
@@ -158,12 +159,14 @@ class Election::Machine {
   }
 
   Result<void> force() {
-    if (is<Leader>()) return make_error(Errc::busy, "this node is already the primary");
+    if (is<Leader>() && std::get<Leader>(state_).reaches_quorum()) return {};
+    if (is<Leader>()) step_down(ElectionState::waiting);  // only an election removes the missing members
     // The store also names this node during a campaign, and briefly after a failed one.
     const auto holder = ctx_.status.observation().primary;
     if (holder && holder->url != ctx_.options.self.url)
-      return make_error(Errc::busy,
-                        holder->hostname + " holds the lease; a primary can hand over without force");
+      return make_error(Errc::busy, holder->hostname +
+                                        " holds the lease. If it is down, repeat this command when its lease "
+                                        "has expired. A running primary hands over without --force");
     ctx_.forced_until = ctx_.after(std::chrono::minutes(1));  // it must not take effect days later
     ctx_.retry_at = {};
     ctx_.failures = 0;
@@ -340,6 +343,7 @@ class Election::Machine {
   }
 
   ElectionContext ctx_;
+  const MonotonicTime started_ = ctx_.now();
   std::variant<Follower, Candidate, Leader> state_;  ///< election thread only
   Result<void> last_handoff_;                        ///< likewise; an error lasts until the next epoch
   std::atomic<Epoch> held_{};  ///< the epoch of a Candidate or Leader; it ends only after the writes

@@ -119,7 +119,8 @@ class Election {
   /// Errc::deadline the change may still complete. Also Errc::read_only.
   Result<void> set_sync_mode(storage::SyncMode mode, MonotonicTime deadline);
   /// Implements `sluice promote --force`: the node acquires the free lease even if too few members respond,
-  /// which can lose commits. Returns before the promotion; see status(). Errc::busy: a primary exists.
+  /// which can lose commits. Returns before the promotion; see status(). A primary without a quorum
+  /// steps down first. Errc::busy: another node holds the lease.
   Result<void> force(MonotonicTime deadline);
 
  private:

@@ -9,8 +9,7 @@ constexpr Duration kRecordInterval = std::chrono::seconds(1);
 constexpr Duration kChangeInterval = std::chrono::milliseconds(100);  // while the members change
 // A member stays in sync in the record for this long, so that short interruptions cause no write.
 constexpr Duration kInSyncGrace = std::chrono::seconds(3);
-// A removed node may join again after it has been disconnected for this long.
-constexpr Duration kForgottenTime = std::chrono::seconds(10);
+constexpr std::size_t kMaxForgotten = 32;
 
 namespace {
 
@@ -48,7 +47,7 @@ void Leader::reset_timers() {
   last_connected_.clear();
   for (const Member& member : ctx_.membership.record().members)
     if (member.in_sync) in_sync_until_[member.id] = ctx_.after(kInSyncGrace);
-  for (const NodeId id : ctx_.membership.record().forgotten) last_connected_[id] = ctx_.now();
+  for (const NodeId id : ctx_.membership.record().forgotten) forgotten_at_[id] = ctx_.now();
 }
 
 void Leader::report_lost_lease() {
@@ -106,6 +105,14 @@ bool Leader::quorum_lost() {
   return quorum_expires_ && ctx_.now() >= *quorum_expires_;
 }
 
+bool Leader::reaches_quorum() const {
+  std::vector<Member> others = ctx_.membership.record().members;
+  const std::size_t copies = ctx_.role.rules().copies_needed(others.size());
+  std::erase_if(others, [this](const Member& member) { return member.id == ctx_.node_id(); });
+  return others.empty() || copies == 1 ||
+         ctx_.ask_states(others, ctx_.after(ctx_.options.ask_timeout)).size() + 1 >= copies;
+}
+
 void Leader::update_record() {
   const std::vector<Member> connected = ctx_.role.adopted_members();
   if (next_members_.empty()) begin_wanted_change(connected);
@@ -122,6 +129,9 @@ void Leader::update_record() {
   if (change == ChangeState::failed)
     LOG_WARN("gave up a change of the members, because a node has fallen behind");
   if (ends_change) next_members_.clear();
+  // The new members may be gone before the next step sees them as a quorum.
+  if (change == ChangeState::ready && record.members.size() >= ctx_.role.rules().copies)
+    quorum_expires_ = ctx_.after(ctx_.options.cut_off_timeout);
   if (next_members_.empty()) {
     (void)ctx_.membership.save(ctx_.role);      // after a failure, a hot restart only repeats the change
     ctx_.set_voters(epoch_, {record.members});  // also for a member that has moved
@@ -193,9 +203,10 @@ void Leader::apply_change(Record& record) {
     if (has_id(next_members_, member.id)) return false;
     LOG_INFO("removing the member {} ({})", member.hostname, member.url);
     record.forgotten.push_back(member.id);
-    last_connected_[member.id] = ctx_.now();
+    forgotten_at_[member.id] = ctx_.now();
     return true;
   });
+  while (record.forgotten.size() > kMaxForgotten) record.forgotten.erase(record.forgotten.begin());
   for (const Member& member : next_members_) {
     if (record.find(member.id) != nullptr) continue;
     LOG_INFO("adding the member {} ({})", member.hostname, member.url);
@@ -235,14 +246,12 @@ void Leader::update_members(Record& record, const std::vector<Member>& connected
       member->url = seen.url;
     }
   }
-  for (const Backlog& backlog : record.forgotten.empty() ? std::vector<Backlog>() : ctx_.role.backlogs()) {
-    const bool is_forgotten = std::ranges::count(record.forgotten, backlog.id) != 0;
-    if (is_forgotten && backlog.is_connected()) last_connected_[backlog.id] = ctx_.now();  // it may lag
-  }
-  std::erase_if(record.forgotten, [&](NodeId id) {
-    const auto last = last_connected_.find(id);
-    return last == last_connected_.end() || ctx_.now() - last->second >= kForgottenTime;
-  });
+  // Nodes join by starting, so a removed node may join again after a restart.
+  std::vector<Member> removed = connected;
+  std::erase_if(removed, [&](const Member& m) { return std::ranges::count(record.forgotten, m.id) == 0; });
+  const MonotonicTime asked_at = ctx_.now();
+  for (const PeerState& state : ctx_.ask_states(removed, asked_at + ctx_.options.ask_timeout))
+    if (state.uptime < asked_at - forgotten_at_[state.id]) std::erase(record.forgotten, state.id);
   for (Member& member : record.members) {
     const auto until = in_sync_until_.find(member.id);
     member.in_sync = member.id == self || (until != in_sync_until_.end() && ctx_.now() < until->second);
@@ -260,6 +269,9 @@ Result<Member> Leader::find_successor(const std::string& node) const {
   for (const Member& member : ctx_.role.adopted_members()) {
     if (member.id == ctx_.node_id() || (!node.empty() && !has_name(member, node))) continue;
     if (member.in_sync && ctx_.membership.record().lists(member.id, member.url)) return member;
+    if (!node.empty() && std::ranges::count(ctx_.membership.record().forgotten, member.id) != 0)
+      return make_error(Errc::not_found,
+                        "`sluice forget` has removed that node; restart it, so that it joins again");
     reason = node + " is not up to date yet";
   }
   if (node.empty()) return make_error(Errc::not_found, "no other member is up to date");
@@ -271,10 +283,8 @@ std::optional<Member> Leader::successor_for_full_disk() {
   if (disk.state != DiskHealth::State::full || ctx_.role.rules().is_synchronous() ||
       ctx_.status.is_store_failing() || !ctx_.can_others_lead(ctx_.after(ctx_.options.ask_timeout)))
     return std::nullopt;
-  for (const PeerState& state :
-       ctx_.ask_states(ctx_.role.adopted_members(), ctx_.after(ctx_.options.ask_timeout))) {
-    if (state.eligibility != Eligibility::candidate) continue;
-    if (Result<Member> next = choose_successor(to_hex(state.id.value())); next.has_value()) {
+  for (const Member& member : ctx_.role.adopted_members()) {
+    if (Result<Member> next = choose_successor(to_hex(member.id.value())); next.has_value()) {
       LOG_ERROR("{}; another member takes over", disk.problem);
       return std::move(*next);
     }
@@ -301,6 +311,12 @@ Result<Member> Leader::choose_successor(const std::string& node) {
   if (superseded_) return make_error(Errc::read_only, "a later epoch has begun; retry on the new primary");
   TRY_ASSIGN(Member next, find_successor(node));
   CHECK(next.in_sync && next.id != ctx_.node_id());
+  if (!node.empty()) {
+    const Result<PeerState> state = ctx_.role.ask_state(next, ctx_.after(ctx_.options.ask_timeout));
+    if (state.has_value() && state->eligibility != Eligibility::candidate)
+      return make_error(Errc::invalid_argument,
+                        next.hostname + " cannot lead now; see `sluice status` there");
+  }
   Record record = ctx_.membership.record();
   record.preferred = next.id;
   TRY(write_record(record));

@@ -21,6 +21,8 @@ class Leader {
   using NextStep = std::optional<MonotonicTime>;
   /// Errc::unavailable: the quorum is lost, and the caller must step down.
   Result<NextStep> step();
+  /// Asks the members. False if too few of them answer for a commit.
+  bool reaches_quorum() const;
   /// Returns a member that can take over without a loss, if this node's disk is full and some commits are
   /// asynchronous. A failover would lose those that wait in a WAL for space in the log.
   std::optional<Member> successor_for_full_disk();
@@ -71,6 +73,7 @@ class Leader {
   std::vector<Member> next_members_;             ///< not empty during a change (decision 0027)
   std::map<NodeId, MonotonicTime> in_sync_until_;
   std::map<NodeId, MonotonicTime> last_connected_;
+  std::map<NodeId, MonotonicTime> forgotten_at_;  ///< or when this node began to lead, if that is later
 };
 
 }  // namespace sluice::cluster

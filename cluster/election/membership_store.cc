@@ -25,7 +25,8 @@ Result<void> MembershipStore::join(NodeRole& role) {
   return check_cluster_id(role);
 }
 
-Result<void> MembershipStore::claim(Epoch epoch, NodeRole& role, FunctionRef<Result<void>()> may_continue) {
+Result<void> MembershipStore::claim(Epoch epoch, const std::string& url, NodeRole& role,
+                                    FunctionRef<Result<void>()> may_continue) {
   constexpr int kClaimAttempts = 5;
   for (int attempt = 1;; ++attempt) {
     TRY(may_continue());
@@ -36,6 +37,8 @@ Result<void> MembershipStore::claim(Epoch epoch, NodeRole& role, FunctionRef<Res
     // A candidate that never leads must not keep out the nodes that have data.
     if (record_.members.empty()) {
       claimed.cluster_id = cluster_id_of(*role.lineage());
+      TRY_ASSIGN(const Promise own, role.promise(role.newest_epoch()));
+      if (own.is_bound()) claimed.nodes_with_data.insert(url);
     } else {
       TRY(check_cluster_id(role));
     }
@@ -52,6 +55,7 @@ Result<void> MembershipStore::begin_epoch(const std::vector<Answer>& answers, co
   Record updated = record_;
   updated.cluster_id = cluster_id;
   updated.preferred = NodeId(0);
+  updated.nodes_with_data.clear();
   updated.primary = self_();
   const bool first = updated.members.empty();
   updated.rules = first ? role.rules() : updated.rules | role.rules();
@@ -85,6 +89,7 @@ Result<void> MembershipStore::begin_alone(const std::string& cluster_id, Member 
   updated.sync_mode = role.sync_mode();
   updated.cluster_id = cluster_id;
   updated.preferred = NodeId(0);
+  updated.nodes_with_data.clear();
   self.in_sync = true;
   updated.members = {std::move(self)};
   return write(updated);
@@ -134,6 +139,8 @@ Result<void> MembershipStore::check_cluster_id(NodeRole& role) const {
   if (!record_.members.empty() && (recorded == 0 || to_hex(recorded) != record_.cluster_id))
     return make_error(Errc::corrupt,
                       "the cluster record in the lease store has no valid cluster_id; remove the record");
+  // A candidate may never lead. An empty node that took its cluster id could then lead in its place.
+  if (!own.is_bound() && record_.members.empty()) return role.take_lineage({});
   // A member has no cluster id if the operator has removed DATA/epochs.
   if (!own.is_bound() || (id.empty() && record_.find(self_()) != nullptr))
     return role.take_lineage({recorded});

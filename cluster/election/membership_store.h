@@ -23,8 +23,10 @@ class MembershipStore {
   /// Errc::invalid_argument: the local data belongs to another cluster.
   Result<void> join(NodeRole& role);
   /// Writes `epoch` into the record, so that older primaries can no longer change it. Calls `may_continue`
-  /// before each attempt. Errc::stale_epoch, or as join().
-  Result<void> claim(Epoch epoch, NodeRole& role, FunctionRef<Result<void>()> may_continue);
+  /// before each attempt. Before the first election, it lists this node's `url` if the node has data.
+  /// Errc::stale_epoch, or as join().
+  Result<void> claim(Epoch epoch, const std::string& url, NodeRole& role,
+                     FunctionRef<Result<void>()> may_continue);
   /// Names the cluster and its primary, and marks exactly the complete members as in sync. If the plan has
   /// too few answers, removes the members that did not answer. Must precede the first commit of the epoch.
   Result<void> begin_epoch(const std::vector<Answer>& answers, const CatchUpPlan& plan, const NodeRole& role);

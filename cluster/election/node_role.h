@@ -75,6 +75,7 @@ struct PeerState {
   Eligibility eligibility = Eligibility::none;
   std::optional<Epoch> held{};  ///< the epoch of its lease, or 0; nullopt while it starts
   Epoch lost{};                 ///< the epoch of the primary that it has lost, or 0 (decision 0026)
+  Duration uptime{};            ///< of its process
 };
 
 /// Only the election thread calls these methods, with exceptions that may come from any thread at any time:

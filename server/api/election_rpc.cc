@@ -177,7 +177,8 @@ std::string peer_state_json(const cluster::PeerState& state) {
              json::object{{"node_id", to_hex(state.id.value())},
                           {"eligibility", kEligibilities.at(static_cast<std::size_t>(state.eligibility))},
                           {"held", state.held ? json::value(state.held->value()) : json::value()},
-                          {"lost", state.lost.value()}}) +
+                          {"lost", state.lost.value()},
+                          {"uptime_ms", state.uptime / std::chrono::milliseconds(1)}}) +
          "\n";
 }
 
@@ -193,6 +194,9 @@ Result<cluster::PeerState> ask_state(const cluster::Member& member, const net::C
       state.eligibility = static_cast<cluster::Eligibility>(eligibility - kEligibilities.begin());
     if (!value.at("held").is_null()) state.held = Epoch(value.at("held").to_number<std::uint64_t>());
     state.lost = Epoch(value.at("lost").to_number<std::uint64_t>());
+    constexpr std::uint64_t kLongestUptimeMs = std::uint64_t{1} << 40;
+    state.uptime = std::chrono::milliseconds(
+        std::min(value.at("uptime_ms").to_number<std::uint64_t>(), kLongestUptimeMs));
     return state;
   } catch (const std::exception& e) {
     return make_error(Errc::protocol, member.url + " reports an invalid state: " + e.what());

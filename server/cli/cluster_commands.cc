@@ -112,7 +112,8 @@ Result<void> become_primary(ApiClient& client, Promotion kind) {
     // A campaign ends by itself when its transfers stall. Only the time between failed campaigns counts.
     if (fresh && campaigns && election_field(status, "waits_for").empty()) deadline += interval;
     if (watch.has_advanced(status)) deadline = std::max(deadline, polled + kPromoteLimit);
-    if (status.at("role").as_string() == "primary" && (state.empty() || state == "leading")) return {};
+    const bool leads = state == "leading" && (kind != Promotion::force || has_handed_over);
+    if (status.at("role").as_string() == "primary" && (state.empty() || leads)) return {};
     if (state == "foreign") return make_error(Errc::invalid_argument, election_field(status, "waits_for"));
     if (!state.empty() && kind != Promotion::force && !status.at("candidate").as_bool())
       return make_error(Errc::invalid_argument, "this node cannot be promoted: lease.candidate is false");

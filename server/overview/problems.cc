@@ -100,7 +100,7 @@ void add_replication_problems(ProblemList& list, const NodeStatus& status) {
     list.add(Severity::error,
              fmt::format("commits fail, because they need {} replica(s) and {} are connected", needed - 1,
                          connected),
-             "start the missing members");
+             "start the missing members, or lower the sync mode");
   if (status.sync == "quorum" && status.election && status.election->members.size() == 1)
     list.add(Severity::warning, "this node is the only member, so each quorum commit is on one disk only",
              "start two more nodes");

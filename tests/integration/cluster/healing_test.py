@@ -255,6 +255,15 @@ class Membership(HealingCase):
             node.stop()
         self.expect_no_interruption()
 
+    def test_forced_primary_removes_the_lost_members(self):
+        self.begin(Loopback(3), "--sync", "quorum")
+        self.grow(3)
+        for node in self.nodes[1:]:
+            node.kill()
+        self.sluice("promote", "--force", "--url", self.first.url)
+        self.assertEqual(self.members(), {self.first.name})
+        self.expect_commits()
+
     def test_forced_survivor_of_a_lost_majority_commits_and_takes_new_members(self):
         self.begin(Loopback(5), "--sync", "quorum", "--lease-ttl", "2s")
         self.grow(3)

@@ -118,6 +118,16 @@ class Asynchronous(ClusterCase):
         self.move(*self.nodes)
         self.assert_all_are_members(10)
 
+    def test_empty_node_without_the_list_of_members_waits_for_a_candidate_with_data(self):
+        self.move(self.first)
+        self.assert_waits([self.first], "is still a static primary")
+        self.spare.extra += self.lease[:self.lease.index("--members")]
+        self.spare.start()
+        self.assert_waits([self.spare], "static primary")
+        self.spare.stop()
+        self.move(self.primary, self.second)
+        self.assert_all_are_members(10)
+
 
 class Quorum(Asynchronous):
     SYNC = ["--sync", "quorum", "--sync-timeout", "30s"]

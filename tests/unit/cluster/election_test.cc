@@ -186,7 +186,8 @@ TEST(Election, ForceProceedsWithoutOtherMembers) {
       .machine(2)
       .start("api", [&] { forced = world.election(2).force(MonotonicTime::max()); })
       .reset();
-  EXPECT_TRUE(forced.has_error()) << "there is a primary";
+  EXPECT_TRUE(forced);
+  EXPECT_EQ(world.primary(), 2u) << "a primary that can commit stays";
   EXPECT_EQ(world.status(2).members.size(), 1u);
   const std::size_t before = world.acknowledged().size();
   EXPECT_TRUE(world.wait(1s, [&] { return world.acknowledged().size() > before; }));
@@ -546,6 +547,28 @@ TEST_F(Healing, DeletedRecordIsRestored) {
   EXPECT_TRUE(commits_within(30s)) << world_->describe();
   EXPECT_TRUE(has_members(3));
   EXPECT_EQ(count_lost(*world_), 0u);
+}
+
+TEST_F(Healing, ForgottenNodeJoinsAgainAfterARestartButNotAfterAPartition) {
+  ASSERT_NO_FATAL_FAILURE(start(24, {.clients = false}));
+  const std::size_t node = (old_ + 1) % 3;
+  ASSERT_TRUE(forget(*world_, old_, node));
+  world_->cut_off(node, true, true);
+  world_->simulation().sleep(15s);
+  world_->cut_off(node, false, false);
+  world_->simulation().sleep(10s);
+  EXPECT_EQ(world_->status(old_).members.size(), 2u);
+  world_->kill(node);
+  world_->start(node);
+  EXPECT_TRUE(has_members(3));
+}
+
+TEST_F(Healing, PrimaryStepsDownIfItsNewMembersDieAtOnce) {
+  ASSERT_NO_FATAL_FAILURE(start(25, {.clients = false, .not_started = {1, 2}}));
+  world_->start(1);
+  ASSERT_TRUE(has_members(2));
+  world_->kill(1);
+  EXPECT_TRUE(world_->wait(10s, [&] { return !world_->primary(); })) << world_->describe();
 }
 
 TEST_F(Healing, NewMembersCountOnlyOnceTheyHaveTheEarlierCommits) {

@@ -82,7 +82,7 @@ class MembershipStoreTest : public ::testing::Test {
                            [] { return NodeId(1); });
   }
   Result<void> claim(MembershipStore& store, std::uint64_t epoch) {
-    return store.claim(Epoch(epoch), role_, [] { return Result<void>(); });
+    return store.claim(Epoch(epoch), "http://self", role_, [] { return Result<void>(); });
   }
 
   RecordOnlyLeaser leaser_;
