@@ -66,6 +66,7 @@ class Supervisor {
     bool too_slow = false;                     ///< killed because startup or its core dump timed out
     std::optional<Clock::time_point> dying;    ///< when it was seen killed or crashed, yet not exited
     std::optional<Clock::time_point> dumping;  ///< when its core dump was first seen
+    Clock::time_point checked{};               ///< the last check_dying_worker()
     bool late = false;                         ///< killed because it did not stop writers in time
     bool aborted = false;
     std::uint64_t beats = 0;
@@ -442,7 +443,9 @@ void Supervisor::check_lease_deadline(Clock::time_point now) {
 // holds a directory's lock. The next worker then starts beside it. That is safe, because the thread will
 // never return to user space, and the next worker serves its system call like that of any client.
 void Supervisor::check_dying_worker(Clock::time_point now) {
-  if (!worker_.dying) worker_.dying = now;
+  // A hung disk may have blocked this process together with the worker, which then needs its time afresh.
+  if (!worker_.dying || now - worker_.checked > kAbortAfter / 4) worker_.dying = now;
+  worker_.checked = now;
   if (now - *worker_.dying < kStuck) return;
   const pid_t pid = worker_.pid;
   const ExitBlocker blocker = exit_blocker(pid, config_.mountpoint);
