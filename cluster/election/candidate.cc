@@ -16,6 +16,9 @@ Result<void> Candidate::campaign() {
   // The earlier primaries may have had other settings.
   const QuorumRules rules =
       ctx_.membership.record().members.empty() ? ctx_.role.rules() : ctx_.membership.record().rules;
+  // In a synchronous cluster, any quorum of the other members has every successful commit too.
+  if (const std::string url = std::exchange(ctx_.failed_source, ""); rules.is_synchronous() && !ctx_.forced())
+    silent_urls_.insert(url);
   std::vector<Answer> answers;
   TRY_ASSIGN(Promise own, ctx_.role.promise(epoch_));
   answers.push_back({{ctx_.node_id(), options.self.hostname, options.self.url, false}, std::move(own)});
@@ -130,7 +133,7 @@ Result<void> Candidate::collect_promises(std::vector<Answer>& answers, std::vect
     tasks.push_back(ctx_.tasks.start("ask-promise", [&, i] {
       Result<Promise> promise =
           silent_urls_.contains(members[i].url)
-              ? make_error(Errc::unavailable, "not asked, because it was silent just now")
+              ? make_error(Errc::unavailable, "not asked, because it has just failed to answer")
               : ctx_.role.ask_promise(members[i], epoch_, deadline);
       if (promise.has_error()) LOG_INFO("no promise from {}: {}", members[i].url, promise.error().message);
       {
@@ -189,9 +192,9 @@ Result<void> Candidate::fetch(const Lacking& lacking) {
   TRY(check_lease());
   const Result<void> pulled =
       ctx_.role.pull(lacking.member, lacking.databases, [this] { return run_jobs(); });
-  if (pulled.has_error())
-    return with_context("fetching missing data from " + lacking.member.url, pulled.error());
-  return {};
+  if (pulled.has_value()) return {};
+  ctx_.failed_source = lacking.member.url;
+  return with_context("fetching missing data from " + lacking.member.url, pulled.error());
 }
 
 }  // namespace sluice::cluster

@@ -64,6 +64,7 @@ struct ElectionStatus {
   std::string store_error;  ///< of the last call to the lease store, if that failed
   DiskHealth disk;
   std::vector<Member> members;         ///< from the cached cluster record
+  bool is_synchronous = false;         ///< likewise
   std::optional<Duration> lease_left;  ///< set while leading, unless the lease is static
   bool holds_lease = false;
   std::uint64_t elections_won = 0;  ///< since the process started

@@ -25,7 +25,8 @@ struct ElectionContext {
         watch(threads, node, vouch, status, options, [this] { jobs.notify(); }),
         keeper(threads, {options.stop_time, [this](MonotonicTime deadline) { role.stop_writes(deadline); },
                          [this] { jobs.notify(); }, options.note_lease,
-                         [this](MonotonicTime deadline) { return must_yield(deadline); }}),
+                         [this](MonotonicTime deadline) { return must_yield(deadline); },
+                         [this] { return status.is_synchronous() && role.rules().is_synchronous(); }}),
         failsafe(threads, node, keeper, options) {
     status.update([this](ElectionStatus& s) { s.candidate = options.candidate; });
   }
@@ -43,6 +44,7 @@ struct ElectionContext {
       s.epoch = epoch;
       s.waits_for = waits_for;
       s.members = membership.record().members;
+      s.is_synchronous = membership.record().rules.is_synchronous();
     });
   }
   /// Publishes `error` and delays the next attempt to follow or to acquire the lease.
@@ -72,8 +74,10 @@ struct ElectionContext {
   std::mt19937_64 rng;
   unsigned failures = 0;  ///< consecutive
   MonotonicTime retry_at{};
-  std::string campaign_error;    ///< of this node's last campaign, until the cluster has had a primary
-  MonotonicTime forced_until{};  ///< when `sluice promote --force` expires
+  std::string campaign_error;         ///< of this node's last campaign, until the cluster has had a primary
+  MonotonicTime stands_back_until{};  ///< no candidacy before then, unless it is forced or handed over
+  MonotonicTime forced_until{};       ///< when `sluice promote --force` expires
+  std::string failed_source;          ///< the URL of the member whose data the last campaign could not fetch
   /// No quorum connected during this node's last epoch, and no candidate has reached the node since.
   bool may_be_unreachable = false;
 

@@ -158,6 +158,7 @@ std::optional<MonotonicTime> Follower::schedule_candidacy() {
     if (record.excludes(ctx_.node_id()) && !ctx_.forced() && !ctx_.role.can_recover())
       return blocked(ElectionState::stale, kNotAMember);
     acquire_at_ = preferred ? ctx_.now() : std::max(ctx_.after(delay), ctx_.retry_at);
+    if (!preferred && !ctx_.forced()) acquire_at_ = std::max(*acquire_at_, ctx_.stands_back_until);
   }
   const MonotonicTime due = acquire_at_.value_or(ctx_.retry_at);
   if (ctx_.now() < due) return due;

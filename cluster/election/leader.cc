@@ -9,6 +9,8 @@ constexpr Duration kRecordInterval = std::chrono::seconds(1);
 constexpr Duration kChangeInterval = std::chrono::milliseconds(100);  // while the members change
 // A member stays in sync in the record for this long, so that short interruptions cause no write.
 constexpr Duration kInSyncGrace = std::chrono::seconds(3);
+// For the other members to find out that they cannot fetch from this node, and to elect one of them.
+constexpr Duration kStandBackTime = std::chrono::seconds(30);
 constexpr std::size_t kMaxForgotten = 32;
 
 namespace {
@@ -64,6 +66,11 @@ Result<Leader::NextStep> Leader::step() {
   if (ctx_.now() >= record_due_) {
     if (quorum_lost())
       return make_error(Errc::unavailable, "stepped down: too few members are connected for a commit");
+    if (commits_reach_no_quorum() && ctx_.can_others_lead(ctx_.after(ctx_.options.ask_timeout))) {
+      ctx_.stands_back_until = ctx_.after(kStandBackTime);
+      return make_error(Errc::unavailable,
+                        "stepped down: commits fail, because the members receive none of them");
+    }
     if (!ctx_.status.is_store_failing()) update_record();
     record_due_ = ctx_.after(next_members_.empty() ? kRecordInterval : kChangeInterval);
   }
@@ -103,6 +110,32 @@ bool Leader::quorum_lost() {
     quorum_expires_ = std::max(quorum_expires_.value_or(kLongAgo), ctx_.after(ctx_.options.cut_off_timeout));
   ctx_.may_be_unreachable = !had_quorum_;
   return quorum_expires_ && ctx_.now() >= *quorum_expires_;
+}
+
+// A network can carry the heartbeats and drop the larger packets, so connections prove too little.
+bool Leader::commits_reach_no_quorum() {
+  const std::size_t copies = ctx_.role.rules().copies_needed(ctx_.membership.record().members.size());
+  const std::vector<Member> connected = ctx_.role.adopted_members();
+  bool has_progressed =
+      static_cast<std::size_t>(std::ranges::count_if(connected, &Member::in_sync)) + 1 >= copies;
+  for (const Backlog& backlog : has_progressed ? std::vector<Backlog>() : member_backlogs()) {
+    const std::uint64_t before = std::exchange(progress_[backlog.id], backlog.progress);
+    has_progressed |= backlog.progress != before && backlog.progress != 0;
+  }
+  if (has_progressed) {
+    progressed_at_ = ctx_.now();
+    refused_commits_ = ctx_.role.refused_commits();
+  }
+  const Duration stalled_for = ctx_.now() - progressed_at_;
+  // Until a quorum has adopted the epoch, clients may not even get to a commit.
+  const bool fails =
+      (stalled_for >= ctx_.options.cut_off_timeout && ctx_.role.refused_commits() > refused_commits_) ||
+      (stalled_for >= FinalTransfer::kStallLimit && !had_quorum_);
+  ctx_.status.update([fails](ElectionStatus& s) {
+    s.waits_for =
+        fails ? "commits fail, because too few members receive them; check their disks and the network" : "";
+  });
+  return fails;
 }
 
 bool Leader::reaches_quorum() const {

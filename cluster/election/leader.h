@@ -49,6 +49,7 @@ class Leader {
   NextStep load_record();
   Result<void> check_can_change() const;
   bool quorum_lost();
+  bool commits_reach_no_quorum();
   void update_record();
   Result<void> write_record(const Record& record);
   void begin_wanted_change(const std::vector<Member>& connected);
@@ -71,6 +72,10 @@ class Leader {
   std::optional<MonotonicTime> quorum_expires_;  ///< unset while this node may lead without a quorum
   bool had_quorum_ = false;                      ///< a quorum has adopted the epoch
   std::vector<Member> next_members_;             ///< not empty during a change (decision 0027)
+  // The last time that a quorum was in sync or made progress, and the counters then.
+  MonotonicTime progressed_at_ = ctx_.now();
+  std::uint64_t refused_commits_ = 0;
+  std::map<NodeId, std::uint64_t> progress_;
   std::map<NodeId, MonotonicTime> in_sync_until_;
   std::map<NodeId, MonotonicTime> last_connected_;
   std::map<NodeId, MonotonicTime> forgotten_at_;  ///< or when this node began to lead, if that is later

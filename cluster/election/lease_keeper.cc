@@ -163,8 +163,10 @@ void LeaseKeeper::renew_until_stopped() {
       next = tasks_.clock().now() + interval / 8;
     }
     // Also after a failure, because the members may be extending the lease.
-    if (options_.must_yield && valid() && options_.must_yield(tasks_.clock().now() + interval))
-      give_up(lease->epoch());
+    if (!options_.must_yield || !valid() || !options_.must_yield(tasks_.clock().now() + interval)) continue;
+    give_up(lease->epoch());
+    if (options_.may_release_early && options_.may_release_early())
+      (void)lease->release(tasks_.clock().now() + interval);  // otherwise it expires
   }
 }
 

@@ -21,8 +21,10 @@ struct LeaseKeeperOptions {
   /// Optional. Receives the lease on hold() and on each renewal, and nullptr before another node can acquire
   /// it. Runs under a lock, so it must be fast.
   std::function<void(const Lease* held)> note{};
-  /// Optional. The renewer calls it after each renewal. If it returns true, the lease ends as if it was lost.
+  /// Optional. The renewer calls it after each attempt. If it returns true, the lease ends as if it was lost.
   std::function<bool(MonotonicTime deadline)> must_yield{};
+  /// Optional. True if the renewer may then release the lease, although writes may not have stopped yet.
+  std::function<bool()> may_release_early{};
 };
 
 /// Thread-safe.

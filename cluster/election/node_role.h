@@ -163,6 +163,8 @@ class NodeRole {
   /// On a primary that has stopped writes, makes every commit durable, so that backlogs() covers it. The
   /// error names a database for which that failed; the other databases are captured all the same.
   virtual Result<void> capture_last_commits() = 0;
+  /// On a primary, the number of commits in its epoch that have failed for want of a quorum.
+  virtual std::uint64_t refused_commits() const { return 0; }
   /// On a primary, true if the data has changed in its epoch.
   virtual bool has_changes() const = 0;
   /// On a primary, returns the known backlogs of the members.

@@ -44,6 +44,11 @@ class StatusBoard {
     MutexLock lock(mutex_);
     return std::ranges::any_of(status_.members, [&](const Member& m) { return m.id == id && m.url == url; });
   }
+  /// True if the cached record allows a takeover (decision 0026).
+  bool is_synchronous() const EXCLUDES(mutex_) {
+    MutexLock lock(mutex_);
+    return status_.is_synchronous;
+  }
   bool is_store_failing() const EXCLUDES(mutex_) {
     MutexLock lock(mutex_);
     return !status_.store_error.empty();

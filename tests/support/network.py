@@ -142,6 +142,11 @@ class Network:
         self._qdisc("replace", sender, receiver, "tbf", "rate", f"{megabits}mbit", "burst", "16k", "latency", "100ms")
         self.limits.add((sender, receiver))
 
+    def drop_large_packets(self, sender, receiver):
+        """Drops the packets over 1,000 bytes from `sender` to `receiver`, until remove_limits()."""
+        self._qdisc("replace", sender, receiver, "tbf", "rate", "1gbit", "burst", "1000", "limit", "1000000")
+        self.limits.add((sender, receiver))
+
     def remove_limits(self):
         for sender, receiver in self.limits:
             self._qdisc("del", sender, receiver)

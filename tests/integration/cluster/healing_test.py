@@ -123,6 +123,25 @@ class Takeover(HealingCase):
         network.heal()
 
 
+class LargePacketsAreLost(HealingCase):
+    def test_primary_whose_commits_reach_no_member_is_replaced(self):
+        network = Network(3)
+        self.addCleanup(network.close)
+        self.begin(network, "--sync", "quorum", "--sync-timeout", "2s")
+        self.grow(3)
+        self.writer.end()
+        for replica in (1, 2):
+            network.drop_large_packets(0, replica)
+        for _ in range(3):
+            with contextlib.closing(connect(self.first.path("a.db"), timeout=0)) as db, self.assertRaises(sqlite3.OperationalError):
+                db.execute("INSERT INTO t(text) VALUES(randomblob(3000))")
+        successor = wait_until(lambda: next((node for node in self.nodes[1:] if node.is_primary()), None), 60, self.first.log_tail)
+        with contextlib.closing(connect(successor.path("a.db"))) as db:
+            db.execute("INSERT INTO t(text) VALUES(randomblob(3000))")
+        self.assertEqual(count(successor.path("a.db")), self.writer.commits + 1)
+        network.remove_limits()
+
+
 class FullDisk(HealingCase):
     def test_asynchronous_primary_hands_over_every_commit_and_follows_again(self):
         self.fill_the_primarys_disk("async")
