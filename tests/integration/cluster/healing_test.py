@@ -205,6 +205,7 @@ class SyncMode(HealingCase):
 
     def expect_a_commit_without_replicas(self, primary, succeeds):
         with contextlib.ExitStack() as stack, contextlib.closing(connect(primary.path("a.db"))) as db:
+            db.execute("INSERT INTO t(text) VALUES('with the replicas')")  # they may be reconnecting
             for node in self.nodes:
                 if node is not primary:
                     worker = node.status()["process"]

@@ -231,7 +231,7 @@ TEST(Config, WriteModesFollowTheLeaseAndReplicaWrites) {
       {"replica: {writes: reject}\nsync: 2", {false, false, false}},
       {replica + "replica: {writes: wait}", {false, false, true}},
       {replica + "replica: {writes: forward}", {true, true, true}},
-      {elected + "replica: {writes: wait}", {false, false, true}},
+      {elected + "replica: {writes: wait}", {false, true, true}},
       {elected + "replica: {writes: reject}\nsync: 2", {false, true, false}},
       {elected + "replica: {writes: forward}", {true, true, true}},
   };
