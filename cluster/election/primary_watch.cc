@@ -85,8 +85,9 @@ void PrimaryWatch::watch_until_replaced(const PrimaryInfo& primary) {
       heard_at = clock.now();
       failing_since = MonotonicTime::max();
     }
-    report(primary,
-           may_lose && clock.now() - heard_at >= timeout && clock.now() - request_time >= failing_since);
+    // A request can time out slightly early, and a second one would double the wait.
+    const MonotonicTime soon = clock.now() + timeout / 50;
+    report(primary, may_lose && soon - heard_at >= timeout && soon - request_time >= failing_since);
     wakeup_->wait_until(clock.now() + timeout / 12);
   }
 }

@@ -635,7 +635,9 @@ void UpstreamSession::end(const Error& error) {
 void UpstreamSession::close(const std::string& reason, std::function<void()> closed) {
   constexpr auto kGoodbyeLimit = std::chrono::milliseconds(250);  // a role change waits for it
   if (ended_) return closed();
-  connection_->close_after(Goodbye{reason}, kGoodbyeLimit, std::move(closed));
+  const bool is_silent = clock_.now() - connection_->last_heard() > 4 * kGoodbyeLimit;  // as in a failover
+  connection_->close_after(Goodbye{reason}, is_silent ? kGoodbyeLimit / 25 : kGoodbyeLimit,
+                           std::move(closed));
   finish();
 }
 
