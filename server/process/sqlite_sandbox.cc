@@ -3,9 +3,11 @@
 #include <grp.h>
 #include <linux/capability.h>
 #include <linux/landlock.h>
+#include <linux/magic.h>
 #include <sqlite3.h>
 #include <sys/prctl.h>
 #include <sys/syscall.h>
+#include <sys/vfs.h>
 #include <unistd.h>
 
 #include <array>
@@ -144,6 +146,10 @@ Result<void> enter_for_writing(const std::string& mountpoint, const std::string&
   UniqueFd directory;
   if (const int err = confined::open({AT_FDCWD, mountpoint, true}, O_PATH | O_DIRECTORY, 0, directory))
     return errno_error("open " + mountpoint, err);
+  // This process can outlive its node, and must not write into the directory that the mount has covered.
+  if (struct statfs mount{}; ::fstatfs(directory.get(), &mount) != 0 || mount.f_type != FUSE_SUPER_MAGIC)
+    return make_error(Errc::unavailable,
+                      mountpoint + " is no longer mounted; start the node and repeat the import");
   std::string rest = name;
   TRY(descend(directory, rest, false));
   struct stat owner {};

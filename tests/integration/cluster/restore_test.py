@@ -169,6 +169,14 @@ class OtherPageSize(RestoreCase):
 class ImportHelper(ClusterCase):
     user = ROOT
 
+    def test_helper_of_a_stopped_node_leaves_the_mount_point_empty(self):
+        node = self.node("primary")
+        node.stop()
+        with open(self.database_file("new.db"), "rb") as source:
+            helper = subprocess.run([BINARY, "internal-restore", node.mount, "dir/a.db"], stdin=source, capture_output=True, check=False)
+        self.assertIn(b"no longer mounted", helper.stderr)
+        self.assertEqual(os.listdir(node.mount), [])
+
     def test_helper_is_not_root_if_the_owner_cannot_write(self):
         node = self.node("primary", extra=["--allow-other"])
         path = shutil.copyfile(self.database_file("old.db", rows=5), node.path("a.db"))
