@@ -16,9 +16,6 @@ Result<void> Candidate::campaign() {
   // The earlier primaries may have had other settings.
   const QuorumRules rules =
       ctx_.membership.record().members.empty() ? ctx_.role.rules() : ctx_.membership.record().rules;
-  // In a synchronous cluster, any quorum of the other members has every successful commit too.
-  if (const std::string url = std::exchange(ctx_.failed_source, ""); rules.is_synchronous() && !ctx_.forced())
-    silent_urls_.insert(url);
   std::vector<Answer> answers;
   TRY_ASSIGN(Promise own, ctx_.role.promise(epoch_));
   answers.push_back({{ctx_.node_id(), options.self.hostname, options.self.url, false}, std::move(own)});
@@ -26,6 +23,15 @@ Result<void> Candidate::campaign() {
   TRY(collect_promises(answers, silent));
   TRY(check_lease());
 
+  // In a synchronous cluster, any quorum has every successful commit, also one without a member that has
+  // failed to send its data.
+  if (const std::string url = std::exchange(ctx_.failed_source, ""); !url.empty() && rules.is_synchronous()) {
+    std::vector<Answer> others = answers;
+    std::erase_if(others, [&url](const Answer& answer) { return answer.member.url == url; });
+    if (!ctx_.membership.record().members.empty() &&
+        plan_catch_up(ctx_.membership.record(), rules, others, silent).enough && !ctx_.role.can_recover())
+      answers = std::move(others);
+  }
   CatchUpPlan plan = plan_catch_up(ctx_.membership.record(), rules, answers, silent);
   const bool starts_over = plan.all_empty && ctx_.role.can_recover();
   if (!starts_over && !ctx_.forced() && ctx_.membership.record().excludes(ctx_.node_id()))

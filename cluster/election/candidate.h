@@ -29,7 +29,7 @@ class Candidate {
 
   ElectionContext& ctx_;
   Epoch epoch_;
-  std::set<std::string> silent_urls_;
+  const std::set<std::string> silent_urls_;
   bool superseded_ = false;
 };
 

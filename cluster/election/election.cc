@@ -62,11 +62,13 @@ class Election::Machine {
     const ElectionStatus status = ctx_.status.snapshot(ctx_.keeper, ctx_.tasks.clock());
     PeerState state{ctx_.node_id(), Eligibility::none, std::nullopt, ctx_.watch.lost(),
                     ctx_.now() - started_};
-    if (ctx_.role.disk_health().state == DiskHealth::State::healthy)
-      state.eligibility =
-          status.candidate && status.store_error.empty() && ctx_.role.passthrough_conflict().empty()
-              ? Eligibility::candidate
-              : Eligibility::replica;
+    if (ctx_.role.disk_health().state == DiskHealth::State::healthy) {
+      // The holder's answer shows that it is alive, so it must not wait for the list of databases.
+      const bool has_obstacle = held_.load() == Epoch(0) &&
+                                (ctx_.role.waits_for_space() || !ctx_.role.passthrough_conflict().empty());
+      const bool can_lead = status.candidate && status.store_error.empty() && !has_obstacle;
+      state.eligibility = can_lead ? Eligibility::candidate : Eligibility::replica;
+    }
     if (status.state != ElectionState::starting) state.held = held_;
     return state;
   }

@@ -108,6 +108,8 @@ class NodeRole {
   virtual std::string passthrough_conflict() const { return {}; }
   /// Does no I/O.
   virtual DiskHealth disk_health() const { return {}; }
+  /// True if a database waits for disk space, although the disk may have some. Does no I/O. Any thread.
+  virtual bool waits_for_space() const { return false; }
   /// Calls Election::peer_state() on `member` over the network. Does not use this node's disk.
   virtual Result<PeerState> ask_state(const Member& member, MonotonicTime deadline) = 0;
   /// Likewise for Election::vouch(). Fails if another node answers at the member's URL.

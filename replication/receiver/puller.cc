@@ -1,5 +1,6 @@
 #include "replication/receiver/puller.h"
 
+#include <algorithm>
 #include <atomic>
 #include <utility>
 
@@ -35,6 +36,7 @@ class Puller final : public UpstreamSession::Owner {
     for (const std::string& name : databases) {
       const auto it = known.find(name);
       feeds_[name] = std::make_shared<DatabaseFeed>(context_, name, it == known.end() ? nullptr : it->second);
+      at_start_.emplace_back(feeds_[name], feeds_[name]->status());
     }
     loop_.post([this] { connect(); });
     TRY(await_outcome(may_continue));
@@ -43,6 +45,15 @@ class Puller final : public UpstreamSession::Owner {
       TRY(database->sync());
     }
     return {};
+  }
+
+  /// True if run() has brought a database further than it was.
+  bool has_advanced() const {
+    return std::ranges::any_of(at_start_, [](const auto& entry) {
+      const auto& [feed, before] = entry;
+      const DatabaseFeed::Status now = feed->status();
+      return now.logged.txid > before.logged.txid || now.partial_bytes() > before.partial_bytes();
+    });
   }
 
  private:
@@ -129,6 +140,7 @@ class Puller final : public UpstreamSession::Owner {
   TaskGroup tasks_;
   FeedContext context_;
   ManifestFeed manifest_feed_{context_, loop_, ManifestFeed::Accept::newer};
+  std::vector<std::pair<std::shared_ptr<DatabaseFeed>, DatabaseFeed::Status>> at_start_;
   // Loop thread only, once run() has posted connect().
   Feeds feeds_;
   std::unique_ptr<net::Dialer> dialer_;
@@ -144,7 +156,13 @@ class Puller final : public UpstreamSession::Owner {
 Result<void> pull_databases(storage::Replica& replica, Clock& clock, ThreadPool& pool,
                             const SubscriberOptions& source, const std::vector<std::string>& databases,
                             FunctionRef<Result<void>()> may_continue) {
-  return Puller(replica, clock, pool, source).run(databases, may_continue);
+  for (;;) {
+    Puller puller(replica, clock, pool, source);
+    Result<void> pulled = puller.run(databases, may_continue);
+    if (pulled.has_value() || !puller.has_advanced()) return pulled;
+    TRY(may_continue());
+    LOG_INFO("continuing the fetch from {}: {}", source.primary_url, pulled.error().message);
+  }
 }
 
 }  // namespace sluice::replication

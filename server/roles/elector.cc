@@ -266,6 +266,11 @@ Result<cluster::Promise> Elector::ask_promise(const cluster::Member& member, Epo
   return server::ask_promise(member, parts_.secrets.credentials(), lineage()->cluster, epoch, deadline);
 }
 
+bool Elector::waits_for_space() const {
+  return std::ranges::any_of(parts_.store.list(),
+                             [](const auto& database) { return !database->waiting().empty(); });
+}
+
 Result<cluster::PeerState> Elector::ask_state(const cluster::Member& member, MonotonicTime deadline) {
   return server::ask_state(member, parts_.secrets.credentials(), deadline);
 }

@@ -74,6 +74,7 @@ class Elector final : public ApiElection, private cluster::NodeRole {
     return find_passthrough_conflict(parts_.sync.policy());
   }
   cluster::DiskHealth disk_health() const override { return disk_.health(); }
+  bool waits_for_space() const override;
   Result<cluster::PeerState> ask_state(const cluster::Member& member, MonotonicTime deadline) override;
   Result<Duration> ask_vouch(const cluster::Member& member, const cluster::PrimaryInfo& self, Duration term,
                              MonotonicTime deadline) override;

@@ -361,8 +361,6 @@ class Recovery(BackupCase):
             nodes[0].start()
             wait_until(lambda: nodes[0].status()["election"]["state"] == "stale", 60, nodes[0].log_tail)
 
-        start_first_alone()
-        nodes[0].stop()
         nodes[0].extra += ["--members", ",".join(node.url for node in nodes)]
         for recovering in (False, True):
             start_first_alone()

@@ -48,7 +48,8 @@ class LeaseLossWithoutImmutableFiles(ClusterCase):
         return old, new, writers
 
     def lose_lease(self, node_class):
-        old, _, writers = self.start_writers("native", node_class)
+        old, new, writers = self.start_writers("native", node_class)
+        new.kill()  # it would vouch for the primary
         self.assertIn("--io native is unsafe", old.log_tail(200))
         self.store.kill()
         wait_until(lambda: "ending the process" in old.log_tail(200), 30, old.log_tail)
@@ -66,7 +67,8 @@ class LeaseLossWithoutImmutableFiles(ClusterCase):
             self.assertEqual(count(node.path(name)), 1, name)
 
     def test_node_survives_the_loss_by_default(self):
-        old, _, writers = self.start_writers("auto")
+        old, new, writers = self.start_writers("auto")
+        new.kill()
         self.store.kill()
         wait_until(lambda: "this node is a replica now" in old.log_tail(200), 30, old.log_tail)
         writers["idle.db"].execute("SELECT * FROM t")
