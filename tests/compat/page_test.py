@@ -99,10 +99,10 @@ class Page(ClusterCase):
         for node in (first, third):
             node.resume()
         self.wait_for("#problems", "no primary")
-        wait_until(lambda: first.request("POST", "/v1/promote?force=1")[0] == 200 or first.is_primary(), 30, "the forced promotion")
-        self.wait_for("#changes", "unknown until node1 rejoins")
         self.wait_for("#problems", "node1: the node is unreachable")
         self.screenshot("unreachable")
+        wait_until(lambda: first.request("POST", "/v1/promote?force=1")[0] == 200 or first.is_primary(), 30, "the forced promotion")
+        self.wait_for("#changes", "unknown until node1 rejoins")
         second.start()
         self.wait_for("#changes", "1 change set")
         self.wait_for("#problems", "<img src=x onerror=alert(1)>.db: lost+found has 1 change set")
