@@ -3,6 +3,17 @@
 #include "storage/sqlite/database_format.h"
 
 namespace sluice::fuse {
+namespace {
+
+/// True if page 1 is a leaf without cells. The database then has no tables, so no other page has data.
+bool has_empty_schema(ByteView page) {
+  constexpr std::size_t kTypeAt = 100;
+  constexpr std::size_t kCellCountAt = 103;
+  constexpr std::byte kTableLeaf{13};
+  return page[kTypeAt] == kTableLeaf && all_zero(page.subspan(kCellCountAt, 2));
+}
+
+}  // namespace
 
 // A commit writes ascending pages from page 1. Only cache spills precede it, and they never include page 1.
 // The write that first reaches the size in page 1 is therefore the last. If a spill has already reached that
@@ -15,8 +26,12 @@ FirstCommitWrite judge_first_commit_write(std::uint64_t offset, ByteView data, B
     return FirstCommitWrite::proceed;
   if (offset != 0 && all_zero(head)) return FirstCommitWrite::proceed;
   const auto format = sqlite::describe_database(header, header.size(), 0);
-  // The count is 0 if the header is encrypted, or if SQLite before 3.7.0 has written it.
-  if (format.has_error() || format->claimed_pages == 0) return FirstCommitWrite::refuse;
+  if (format.has_error()) return FirstCommitWrite::refuse;
+  // The count is 0 if the header is encrypted, or if Turso or SQLite before 3.7.0 has written it.
+  if (format->claimed_pages == 0) {
+    const bool is_only_page = offset == 0 && file_bytes == 0 && data.size() == format->page_size;
+    return is_only_page && has_empty_schema(data) ? FirstCommitWrite::commit : FirstCommitWrite::refuse;
+  }
   const std::uint64_t claimed_bytes = std::uint64_t{format->claimed_pages} * format->page_size;
   if (offset + data.size() >= claimed_bytes && (offset == 0 || file_bytes < claimed_bytes))
     return FirstCommitWrite::commit;
