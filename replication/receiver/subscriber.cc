@@ -38,11 +38,11 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
         context_{replica, pool, clock, tasks_,
                  [this](std::shared_ptr<DatabaseFeed> feed) { on_status_changed(std::move(feed)); }},
         reconnect_timer_(loop_) {
-    {
+    for (const auto& database : replica.list()) {
+      // A feed locks its database, and a database calls this object with that lock held.
+      auto feed = std::make_shared<DatabaseFeed>(context_, database->name(), database);
       MutexLock lock(mutex_);
-      for (const auto& database : replica.list()) {
-        feeds_[database->name()] = std::make_shared<DatabaseFeed>(context_, database->name(), database);
-      }
+      feeds_[database->name()] = std::move(feed);
     }
     loop_.post([this] { connect(); });
   }
