@@ -118,9 +118,11 @@ bool Leader::commits_reach_no_quorum() {
   const std::vector<Member> connected = ctx_.role.adopted_members();
   bool has_progressed =
       static_cast<std::size_t>(std::ranges::count_if(connected, &Member::in_sync)) + 1 >= copies;
-  for (const Backlog& backlog : has_progressed ? std::vector<Backlog>() : member_backlogs()) {
-    const std::uint64_t before = std::exchange(progress_[backlog.id], backlog.progress);
-    has_progressed |= backlog.progress != before && backlog.progress != 0;
+  if (!has_progressed) {
+    // A member can have two connections for a while, and each one counts from 0.
+    std::uint64_t progress = 0;
+    for (const Backlog& backlog : member_backlogs()) progress += backlog.progress;
+    has_progressed = progress > std::exchange(progress_, progress);
   }
   if (has_progressed) {
     progressed_at_ = ctx_.now();

@@ -75,7 +75,7 @@ class Leader {
   // The last time that a quorum was in sync or made progress, and the counters then.
   MonotonicTime progressed_at_ = ctx_.now();
   std::uint64_t refused_commits_ = 0;
-  std::map<NodeId, std::uint64_t> progress_;
+  std::uint64_t progress_ = 0;
   std::map<NodeId, MonotonicTime> in_sync_until_;
   std::map<NodeId, MonotonicTime> last_connected_;
   std::map<NodeId, MonotonicTime> forgotten_at_;  ///< or when this node began to lead, if that is later
