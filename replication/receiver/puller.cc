@@ -57,6 +57,12 @@ class Puller final : public UpstreamSession::Owner {
   }
 
  private:
+  // After a failure, the feeds still store the frames that have arrived. has_advanced() must count them.
+  bool has_ended() const REQUIRES(mutex_) {
+    const auto is_busy = [](const auto& entry) { return entry.first->status().busy; };
+    return outcome_ && (outcome_->has_value() || std::ranges::none_of(at_start_, is_busy));
+  }
+
   // The session notices a member that is gone. This limit is for one that only sends heartbeats.
   Result<void> await_outcome(FunctionRef<Result<void>()> may_continue) EXCLUDES(mutex_) {
     constexpr auto kPollInterval = std::chrono::milliseconds(50);
@@ -64,8 +70,8 @@ class Puller final : public UpstreamSession::Owner {
     for (MonotonicTime progressed = clock_.now();;) {
       {
         MutexLock lock(mutex_);
-        if (!outcome_) changed_.wait_until(mutex_, clock_.now() + kPollInterval);
-        if (outcome_) return *outcome_;
+        if (!has_ended()) changed_.wait_until(mutex_, clock_.now() + kPollInterval);
+        if (has_ended()) return *outcome_;
       }
       TRY(may_continue());
       if (has_progressed_.exchange(false)) progressed = clock_.now();

@@ -18,8 +18,9 @@ namespace sluice::replication {
 /// member's URL, `source.pull_for` the new epoch. No subscriber may use `replica` concurrently.
 /// Also takes the member's manifest if it is newer, even if `databases` is empty.
 /// Calls `may_continue` regularly, and returns its error.
-/// Errors: Errc::deadline if nothing progresses for `source.stall_timeout_ms`; Errc::unavailable if the
-/// connection fails (a retry resumes); Errc::not_found if the member lacks a database; Errc::stale_epoch if
+/// If a connection fails after it has delivered something, the next connection continues the transfer.
+/// Errors: Errc::deadline if nothing progresses for `source.stall_timeout_ms`; Errc::unavailable if a
+/// connection fails without progress; Errc::not_found if the member lacks a database; Errc::stale_epoch if
 /// this node has promised a later epoch.
 Result<void> pull_databases(storage::Replica& replica, Clock& clock, ThreadPool& pool,
                             const SubscriberOptions& source, const std::vector<std::string>& databases,

@@ -167,7 +167,7 @@ TEST_F(EpochStream, NewPrimaryPullsRequestedDatabasesFromMember) {
   EXPECT_TRUE(pull_databases(here, system_clock(), pool, source, {"a.db"}, go_on).has_error());
 }
 
-TEST(Pull, RepeatedPullContinuesAChangeSet) {
+TEST(Pull, ContinuesAChangeSetThatNoConnectionCarriesWhole) {
   TestPrimary member(quick());
   const Pos pos = member.database("a.db").commit(800, 0);
   const std::uint64_t size = member.database("a.db").database().log().find(pos.txid)->info.length;
@@ -180,11 +180,10 @@ TEST(Pull, RepeatedPullContinuesAChangeSet) {
   source.primary_url = proxy.url();
   source.node_id = NodeId(5);
   source.pull_for = Epoch(9);
-  const auto pull = [&] {
-    return pull_databases(here, system_clock(), pool, source, {"a.db"}, [] { return Result<void>(); });
-  };
-  EXPECT_TRUE(pull().has_error());
-  EXPECT_TRUE(eventually([&] { return pull().has_value(); }));  // no connection carries the whole change set
+  const auto pulled =
+      pull_databases(here, system_clock(), pool, source, {"a.db"}, [] { return Result<void>(); });
+  ASSERT_TRUE(pulled.has_value()) << pulled.error().message;
+  EXPECT_GE(proxy.connections(), 2u);
   EXPECT_EQ(here.find("a.db")->pos(), pos);
 }
 
