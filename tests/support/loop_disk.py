@@ -17,7 +17,9 @@ EXT4_IOC_SHUTDOWN, WITHOUT_FLUSH = 0x8004587D, 2
 
 
 def run(*command):
-    subprocess.run(command, check=True, capture_output=True, timeout=120)
+    result = subprocess.run(command, check=False, capture_output=True, text=True, timeout=120)
+    if result.returncode != 0:
+        raise RuntimeError(f"{' '.join(command)} exited with {result.returncode}: {result.stderr}")
 
 
 class LoopDisk:
@@ -35,6 +37,9 @@ class LoopDisk:
     def format(self):
         """Mounts a new, empty file system."""
         self.unmount()
+        # A mount namespace that is being destroyed can still write the old file system into the old image.
+        with contextlib.suppress(FileNotFoundError):
+            os.unlink(self.image)
         with open(self.image, "wb") as image:
             image.truncate(self.megabytes << 20)
         run("mkfs.ext4", "-q", "-m0", "-b4096", "-I256", "-E", "lazy_itable_init=1,lazy_journal_init=1", self.image)
