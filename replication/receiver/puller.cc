@@ -25,6 +25,7 @@ class Puller final : public UpstreamSession::Owner {
       dialer_ = nullptr;
       return std::move(session_);
     });
+    for (const auto& [feed, before] : at_start_) feed->restart();
     tasks_.close();
     tasks_.wait();
     loop_.stop();

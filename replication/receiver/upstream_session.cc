@@ -665,7 +665,7 @@ void UpstreamSession::finish() {
   for (DatabaseFeed* const feed : sync_due_) feed->request_sync();
   for (auto& [name, entry] : links_) {
     entry.retry.reset();
-    entry.feed->restart();
+    if (!options_.pull_for) entry.feed->restart();  // a fetch first stores the frames that have arrived
   }
 }
 

@@ -48,6 +48,13 @@ void TestProxy::pump(Link& link) {
     if (fds[1].revents != 0 && !forward(link.primary.get(), link.replica.get(), true, down)) break;
     if (fds[0].revents != 0 && !forward(link.replica.get(), link.primary.get(), false, up)) break;
   }
+  if (cut_after_ != 0 && down >= cut_after_) {
+    // Input on a closed socket causes a reset, which would discard the bytes that are still on their way.
+    ::shutdown(link.replica.get(), SHUT_WR);
+    std::byte ignored[4096];
+    while (::recv(link.replica.get(), ignored, sizeof ignored, 0) > 0) {  // cut() ends it too
+    }
+  }
   ::shutdown(link.replica.get(), SHUT_RDWR);
   ::shutdown(link.primary.get(), SHUT_RDWR);
 }
