@@ -209,9 +209,12 @@ Result<void> SnapshotInstaller::install(std::unique_ptr<SnapshotFiles>& owned, c
       return make_error(Errc::corrupt, "page size changed at the end");
     TRY(complete_snapshot(snapshot, end));
     TRY(divergence_.save_diverged());  // I8
-    TRY_ASSIGN(const bool new_file, needs_new_file(snapshot, end));
+    TRY_ASSIGN(bool new_file, needs_new_file(snapshot, end));
+    if (!new_file) {
+      TRY(ManifestApplier(context_.placement()).prepare_overwrite(name_, end.pos.txid));
+      new_file = !may_keep_descriptors(end);  // the file has the permissions of its next content only now
+    }
     const bool append = files_.accepts_appends() && files_.writer().view().page_size == end.page_size;
-    if (!new_file) TRY(ManifestApplier(context_.placement()).prepare_overwrite(name_, end.pos.txid));
     installed = new_file ? install_as_new(snapshot, end)
                 : append ? install_by_append(owned, end)
                          : install_by_replacement(snapshot, end);
@@ -229,7 +232,7 @@ Result<void> SnapshotInstaller::install(std::unique_ptr<SnapshotFiles>& owned, c
 
 Result<bool> SnapshotInstaller::needs_new_file(SnapshotFiles& snapshot, const DatabaseState& end) {
   TRY_ASSIGN(const bool unfinished, context_.store.markers().exists(Marker::new_file, name_));
-  if (unfinished || !files_.is_open() || !may_keep_descriptors(end)) return true;
+  if (unfinished || !files_.is_open()) return true;
   const auto read = [&](Pgno pgno, ByteSpan out) {
     return snapshot.collected(pgno) != Checksum{} ? snapshot.image().read(pgno, out)
                                                   : local_.read_verified(pgno, out);

@@ -14,6 +14,7 @@ import threading
 from cases import BINARY, OTHER_USER, ROOT, ClusterCase, as_root, as_user, connect, wait_same_position, wait_until
 from connection_process import ConnectionProcess, python_client
 from nodes import SupervisedNode
+from proxy import Proxy
 
 RESERVED_BYTE = 0x40000001
 READ = "SELECT x FROM a"
@@ -496,18 +497,38 @@ class EarlyConnection(IdentityCase):
         for descriptor in (writer, reader, path):
             self.assertNotIn(b"a old", content_behind(descriptor))
 
-    def test_old_descriptor_does_not_read_a_private_successor(self):
-        primary, replica = self.pair()
+    def check_private_successor(self, primary, replica, while_renaming):
         self.replicated(primary, replica)
         with as_user(OTHER_USER):
             descriptors = [os.open(replica.path("a.db" + suffix), os.O_RDONLY) for suffix in ("", "-wal")]
         for descriptor in descriptors:
             self.addCleanup(os.close, descriptor)
         os.close(os.open(primary.path("next"), os.O_CREAT, 0o600))
-        os.rename(build(primary.path("next"), "secret"), primary.path("a.db"))
+        build(primary.path("next"), "secret")
+        with while_renaming:
+            os.rename(primary.path("next"), primary.path("a.db"))
         self.converged(primary, replica, "a.db", ["a secret"])
         for descriptor in descriptors:
             self.assertNotIn(b"secret", content_behind(descriptor))
+
+    def test_old_descriptor_does_not_read_a_private_successor(self):
+        self.check_private_successor(*self.pair(), contextlib.nullcontext())
+
+    def test_old_descriptor_does_not_read_a_private_successor_after_a_reconnection(self):
+        """The replica then learns of the new mode only together with the rename."""
+        primary = self.node("primary")
+        link = Proxy(primary.port)
+        self.addCleanup(link.close)
+        replica = self.node("replica", extra=["--primary-url", f"http://127.0.0.1:{link.port}"])
+        replica.wait_ready()
+
+        @contextlib.contextmanager
+        def disconnected():
+            link.cut()
+            yield
+            link.heal()
+
+        self.check_private_successor(primary, replica, disconnected())
 
     def test_private_side_file_does_not_join_a_database_of_another_user(self):
         primary, replica = self.pair()
