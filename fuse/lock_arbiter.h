@@ -25,6 +25,10 @@ struct SqliteLock {
   bool read_only = false;   ///< the client has the file open only for reading
   /// For Kind::write. Without a read transaction, the client recovers the wal-index or checkpoints.
   bool in_read_transaction = true;
+
+  bool begins_write_transaction() const {
+    return kind == Kind::reserved || (kind == Kind::write && in_read_transaction);
+  }
 };
 
 /// A change of names. Paths are relative to the mount.

@@ -59,8 +59,11 @@ class ProxyNode {
   virtual Upstream upstream() const = 0;
   /// The latest watermark that this node has reached.
   virtual Watermark watermark() const = 0;
-  /// Returns a watermark that covers every commit so far, and has it sent to the replicas.
+  /// Returns a watermark that covers every commit of this node's clients so far. A primary has it sent to the
+  /// replicas.
   virtual Watermark issue_watermark() = 0;
+  /// With write forwarding, counts the write transactions that this node's clients have ended.
+  virtual std::uint64_t ended_writes() const { return 0; }
   virtual Credentials credentials() const = 0;
 };
 

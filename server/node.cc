@@ -261,6 +261,8 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   if (proxy_) {
     parts_->proxy = &proxy_->proxy();
     parts_->on_watermark = [this](Watermark watermark) { proxy_->reached(watermark); };
+    parts_->issue_watermark = [this] { return proxy_->issue_watermark(); };
+    parts_->on_forwarded_commit = [this](Watermark watermark) { proxy_->note_forwarded_commit(watermark); };
   }
   roles_ = std::make_unique<NodeRoles>(*parts_);
   if (config_.lease.elects()) {

@@ -73,7 +73,16 @@ int LockTable::set(const Owner& owner, HandleId handle, int file, struct flock l
   for (std::size_t mark = 0; mark < it->second.read_marks.size(); ++mark)
     if (covers(lock, static_cast<std::uint64_t>(sqlite::ShmLock::read0) + mark))
       it->second.read_marks[mark] = lock.l_type != F_UNLCK;
+  if (auto& byte = it->second.write_byte; byte && lock.l_type == F_UNLCK && covers(lock, *byte)) {
+    byte.reset();
+    ++ended_writes_;
+  }
   return 0;
+}
+
+void LockTable::mark_writer(const Owner& owner, std::uint64_t byte) {
+  MutexLock lock(mutex_);
+  if (const auto it = entries_.find(owner); it != entries_.end()) it->second.write_byte = byte;
 }
 
 bool LockTable::may_hold_read_mark(const Owner& owner) {
@@ -126,6 +135,7 @@ std::vector<LockTable::Transaction> LockTable::release(InodeId node,
     }
     unlock_whole_file(entry.file.get());
     if (store_ != nullptr) store_->drop(lock_label(owner, entry.handle));
+    if (entry.write_byte) ++ended_writes_;
     if (entry.transaction) transactions.push_back(std::move(*entry.transaction));
     it = entries_.erase(it);
   }

@@ -6,6 +6,7 @@
 
 #include <fcntl.h>
 
+#include <atomic>
 #include <bitset>
 #include <compare>
 #include <map>
@@ -48,6 +49,11 @@ class LockTable {
   /// False if the owner holds none of the five locks that SQLite's readers take in a wal-index.
   bool may_hold_read_mark(const Owner& owner) EXCLUDES(mutex_);
 
+  /// Records that the owner's lock on `byte` is the lock of a SQLite write transaction.
+  void mark_writer(const Owner& owner, std::uint64_t byte) EXCLUDES(mutex_);
+  /// The number of marked locks that have been released. Does not take the mutex.
+  std::uint64_t ended_writes() const { return ended_writes_.load(); }
+
   /// False if the owner has closed the file meanwhile, or already has a transaction on it.
   bool attach_transaction(const Owner& owner, Transaction transaction) EXCLUDES(mutex_);
   /// Removes and returns the owner's transaction if the range of `unlocked` covers its byte.
@@ -65,12 +71,14 @@ class LockTable {
     HandleId handle;  ///< through which the owner took its first lock
     std::optional<Transaction> transaction{};
     bool may_hold_locks = true;
-    std::bitset<5> read_marks{0b11111};  ///< those of a previous process are unknown
+    std::bitset<5> read_marks{0b11111};         ///< those of a previous process are unknown
+    std::optional<std::uint64_t> write_byte{};  ///< see mark_writer()
   };
 
   Mutex mutex_;
   DescriptorStore* store_ GUARDED_BY(mutex_) = nullptr;
   std::map<Owner, Entry> entries_ GUARDED_BY(mutex_);
+  std::atomic<std::uint64_t> ended_writes_{0};
 };
 
 }  // namespace sluice::fuse

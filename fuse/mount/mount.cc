@@ -113,6 +113,7 @@ class MountImpl final : public Mount {
     operations_.files.hold_back_writers(hold);
     if (hold) observers_.drain(deadline);
   }
+  std::uint64_t ended_writes() const override { return operations_.locks.ended_writes(); }
   std::set<std::string> databases_in_use() const override { return operations_.files.databases_in_use(); }
   void allow_wal_passthrough(bool allow) override { operations_.open_nodes.allow_wal_passthrough(allow); }
   std::set<std::string> passthrough_wals() const override {

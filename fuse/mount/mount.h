@@ -113,6 +113,9 @@ class Mount {
   /// While `hold` is true, opening a database for writing fails with EINTR, which SQLite retries. Returns
   /// when the opens already in progress have finished, or at the deadline.
   virtual void hold_back_writers(bool hold, MonotonicTime deadline = MonotonicTime::max()) = 0;
+  /// Counts the clients' write transactions that have ended, each before its COMMIT or ROLLBACK returns.
+  /// Always 0 without MountOptions::serves_locks. Does not block.
+  virtual std::uint64_t ended_writes() const = 0;
   /// Returns the databases whose main file or side files clients have open.
   virtual std::set<std::string> databases_in_use() const = 0;
   /// With false, no -wal begins to use passthrough. One that uses it continues until its last close.

@@ -72,7 +72,10 @@ int LockOps::try_set(const LockRequest& wanted) {
 }
 
 void LockOps::set_directly(Request& request, const LockRequest& wanted) {
-  const int err = try_set(wanted);
+  answer_or_block(request, wanted, try_set(wanted));
+}
+
+void LockOps::answer_or_block(Request& request, const LockRequest& wanted, int err) {
   if (err != EAGAIN || !wanted.blocks) return request.error(err);
   MutexLock lock(mutex_);
   if (stopped_) return request.error(ENOLCK);
@@ -99,9 +102,11 @@ void LockOps::carry_out(Request& request, const LockRequest& wanted, const Sqlit
                         LockArbiter::Verdict verdict) {
   if (verdict == LockArbiter::Verdict::refuse) return request.error(EAGAIN);
   request.flight().begin();
-  if (verdict == LockArbiter::Verdict::allow) return set_directly(request, wanted);
-  const LockTable::Transaction transaction = transaction_of(lock, wanted.lock, verdict);
   const int err = try_set(wanted);
+  if (err == 0 && lock.begins_write_transaction())
+    table_.mark_writer(wanted.owner, static_cast<std::uint64_t>(wanted.lock.l_start));
+  if (verdict == LockArbiter::Verdict::allow) return answer_or_block(request, wanted, err);
+  const LockTable::Transaction transaction = transaction_of(lock, wanted.lock, verdict);
   if (err == 0 && table_.attach_transaction(wanted.owner, transaction)) return request.error(0);
   end_transactions({transaction}, std::move(request), err != 0 ? err : EAGAIN);
 }

@@ -30,6 +30,8 @@ class LockOps {
   void flush(Request request, const LockTable::Owner& owner);
   /// Releases the locks that belong to an open file description (F_OFD_SETLK).
   void handle_released(InodeId node, HandleId handle);
+  /// See Mount::ended_writes().
+  std::uint64_t ended_writes() const { return table_.ended_writes(); }
   /// Fails the requests that still wait in F_SETLKW.
   void stop() EXCLUDES(mutex_);
 
@@ -41,6 +43,7 @@ class LockOps {
 
   int try_set(const LockRequest& wanted);
   void set_directly(Request& request, const LockRequest& wanted) EXCLUDES(mutex_);
+  void answer_or_block(Request& request, const LockRequest& wanted, int err) EXCLUDES(mutex_);
   void set_through_arbiter(ObserverSwitch::Use observer, Request request, const LockRequest& wanted,
                            SqliteLock lock);
   void carry_out(Request& request, const LockRequest& wanted, const SqliteLock& lock,

@@ -111,7 +111,9 @@ Exchange::Outcome Exchange::fail(unsigned status, const std::string& cause) {
 /// An application commits before it responds. Returns the position for the response, if it needs one.
 std::optional<Watermark> Exchange::end_write() {
   std::optional<Watermark> position;
-  if (destination_.issues_position) position = context_.node.issue_watermark();
+  const auto before = destination_.ended_writes;
+  if (destination_.issues_position || (before && *before != context_.node.ended_writes()))
+    position = context_.node.issue_watermark();
   destination_.ticket.reset();
   return position;
 }

@@ -56,6 +56,9 @@ asio::awaitable<Router::Route> Router::route(const ProxyRequest& request, Socket
       // A new position replaces a forged one, which would otherwise delay every read on a replica.
       destination.issues_position =
           request.kind == Kind::write || (request.kind == Kind::read && is_ahead(request));
+      // With write forwarding, any request can write. A cookie would keep caches from storing static files.
+      if (request.kind == Kind::read || !request.is_repeatable())
+        destination.ended_writes = node_.ended_writes();
       auto connected = co_await connector_.to_application();
       if (connected.has_value()) {
         destination.backend = std::move(*connected);

@@ -15,6 +15,8 @@ struct Destination {
   std::optional<std::uint64_t> tunnel_epoch{};  ///< set if the connection leads to another node
   WriteBarrier::Ticket ticket{};                ///< set for a write to the local application
   bool issues_position = false;                 ///< the response carries a new position
+  /// ProxyNode::ended_writes() before the request. If it changes, the response carries a new position too.
+  std::optional<std::uint64_t> ended_writes{};
 };
 
 /// Chooses between the local application and the upstream node, and holds a request while neither can take

@@ -312,6 +312,8 @@ void TokenHolder::handle(Token& token, const TokenFrame& frame) {
       return;
     case Step::committed:
       token.committed = frame.pos.value_or(Pos{});
+      if (frame.watermark_us != 0 && options_.on_committed)
+        options_.on_committed({primary_->epoch().value(), frame.watermark_us});
       [[fallthrough]];
     case Step::received:
       if (token.unanswered > 0) --token.unanswered;

@@ -10,6 +10,7 @@
 #include "base/latency_histogram.h"
 #include "base/mutex.h"
 #include "base/scheduler.h"
+#include "base/watermark.h"
 #include "replication/forwarding/forwarding_peer.h"
 
 namespace sluice::replication {
@@ -32,6 +33,8 @@ struct TokenHolderOptions {
   Duration next_transaction_wait = std::chrono::milliseconds(1);
   Duration idle = std::chrono::seconds(1);             ///< an unused token is returned after this time
   Duration commit_timeout = std::chrono::seconds(30);  ///< without progress; extended for large commits
+  /// Receives a watermark that covers a commit, before commit() returns. Optional; same rules as `position`.
+  std::function<void(Watermark)> on_committed{};
 };
 
 /// Lets one client at a time use a database's token, from begin_transaction() to end_transaction(). A recall

@@ -204,6 +204,7 @@ void TokenQueue::commit_piece(Token& token) {
   token.committing = piece.frame.last;
   if (token.committing) timer_.reschedule(token.name, deadline_in(options_.report_interval));
   Result<Pos> pos = Pos{};
+  Watermark watermark;
   unlocked([&, writer = token.writer] {
     if (!token.commit) token.commit.emplace(Commit{{store_, token.name}});
     storage::CommitImage& image = token.commit->image;
@@ -211,6 +212,8 @@ void TokenQueue::commit_piece(Token& token) {
     // An image that exceeds kMaxPayload is in a file.
     token.commit->memory = memory_.charge(std::min<std::size_t>(image.size(), kMaxPayload));
     if (pos.has_value() && piece.frame.last) pos = writer->commit(image, piece.frame.creation);
+    if (pos.has_value() && piece.frame.last && options_.issue_watermark)
+      watermark = options_.issue_watermark();
   });
   token.committing = false;  // a later report would pass for the answer to a piece of the next commit
   if (pos.has_error()) {
@@ -219,7 +222,7 @@ void TokenQueue::commit_piece(Token& token) {
     return close_writer(token);
   }
   const auto step = piece.frame.last ? TokenFrame::Step::committed : TokenFrame::Step::received;
-  claim.peer->send(TokenFrame{step, token.name, claim.serial, *pos});
+  claim.peer->send(TokenFrame{step, token.name, claim.serial, *pos, {}, watermark.time_us});
   if (!piece.frame.last) return;
   unlocked([&, writer = token.writer] {
     token.commit.reset();

@@ -10,6 +10,7 @@
 #include "base/mutex.h"
 #include "base/scheduler.h"
 #include "base/thread_pool.h"
+#include "base/watermark.h"
 #include "replication/forwarding/forwarding_peer.h"
 #include "replication/memory_budget.h"
 #include "storage/forwarding/forwarded_writer.h"
@@ -27,6 +28,8 @@ struct TokenQueueOptions {
   /// Called with a lock held, so it must not block.
   std::function<bool(const std::string& name)> is_replicating = [](const std::string&) { return false; };
   Duration report_interval = std::chrono::seconds(1);  ///< at which the committing replica learns of that
+  /// Returns a watermark that covers all commits so far. Empty if the node has no proxy.
+  std::function<Watermark()> issue_watermark{};
 };
 
 struct TokenStatus {

@@ -92,6 +92,7 @@ void put(const TokenFrame& m, stream::Frame& f) {
   out->set_serial(m.serial);
   if (m.pos) to_wire(*m.pos, out->mutable_pos());
   out->set_reason(m.reason.substr(0, kMaxText));
+  out->set_watermark_us(m.watermark_us);
 }
 void put(const CommitFrame& m, stream::Frame& f) {
   auto* out = f.mutable_commit();
@@ -334,7 +335,7 @@ Result<Message> decode_token(const stream::Token& m) {
   TRY(check_name(m.name()));
   TRY(check_text(m.reason(), "a reason"));
   return Message(TokenFrame{static_cast<TokenFrame::Step>(m.step()), m.name(), m.serial(), from_wire(m.pos()),
-                            m.reason()});
+                            m.reason(), m.watermark_us()});
 }
 
 Result<Message> decode_commit(const stream::Commit& m) {

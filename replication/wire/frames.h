@@ -198,6 +198,7 @@ struct TokenFrame {
   std::uint64_t serial = 0;
   std::optional<Pos> pos{};  ///< absent in a grant to the primary's own clients, which never lag
   std::string reason{};
+  std::uint64_t watermark_us = 0;  ///< with `committed`: see Watermark::time_us; 0 if the primary issues none
 };
 /// Payload: the next piece of a storage::CommitImage.
 struct CommitFrame {

@@ -1,8 +1,10 @@
 #pragma once
 
+#include <functional>
 #include <string>
 
 #include "base/descriptor_store.h"
+#include "base/watermark.h"
 #include "server/config/config.h"
 #include "storage/store.h"
 
@@ -14,6 +16,10 @@ struct ForwardingParts {
   const std::string& hostname;
   DescriptorStore* descriptors;  ///< nullptr without hot restart
   storage::Store& store;
+  /// See replication::TokenQueueOptions::issue_watermark and TokenHolderOptions::on_committed. Both are empty
+  /// without a proxy.
+  std::function<Watermark()> issue_watermark;
+  std::function<void(Watermark)> on_forwarded_commit;
 };
 
 }  // namespace sluice::server

@@ -66,6 +66,7 @@ replication::TokenQueueOptions PrimaryForwarding::queue_options(Epoch epoch) {
     return database != nullptr &&
            monotonic_now() < quorum_->progress_deadline(name, database->log().sendable());
   };
+  options.issue_watermark = parts_.issue_watermark;
   return options;
 }
 

@@ -8,8 +8,9 @@ namespace sluice::server {
 
 ReplicaForwarding::ReplicaForwarding(const ForwardingParts& parts)
     : parts_(parts),
-      tokens_({[this](const std::string& name) { return position(name); },
-               [this](const std::string& name) { halts_.end_soon(name); }}),
+      tokens_({.position = [this](const std::string& name) { return position(name); },
+               .on_unpinned = [this](const std::string& name) { halts_.end_soon(name); },
+               .on_committed = parts.on_forwarded_commit}),
       halts_(tokens_, [this](const std::string& name) { return position(name); }) {}
 
 void ReplicaForwarding::serve(storage::Replica& replica, storage::MountAccess& access) {

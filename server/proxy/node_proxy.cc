@@ -49,6 +49,11 @@ void NodeProxy::reached(Watermark watermark) {
   proxy_->node_changed();
 }
 
+void NodeProxy::note_forwarded_commit(Watermark watermark) {
+  MutexLock lock(mutex_);
+  forwarded_ = std::max(forwarded_, watermark);
+}
+
 void NodeProxy::stop() {
   if (proxy_) proxy_->stop();
   publisher_.stop();
@@ -79,8 +84,12 @@ Watermark NodeProxy::watermark() const {
 
 Watermark NodeProxy::issue_watermark() {
   MutexLock lock(mutex_);
-  // The node was demoted during the write, so only a later primary can cover it.
-  if (primary_ == nullptr) return {last_primary_epoch_.value(), std::numeric_limits<std::uint64_t>::max()};
+  if (primary_ == nullptr) {
+    const Watermark known = std::max(watermark_, forwarded_);
+    if (last_primary_epoch_ == Epoch(0)) return known;
+    // If the node was demoted during the write, only a later primary can cover it.
+    return std::max(known, Watermark{last_primary_epoch_.value(), std::numeric_limits<std::uint64_t>::max()});
+  }
   // The monotonic clock continues across a hot restart, and a start after a reboot begins a new epoch.
   const auto uptime =
       std::chrono::duration_cast<std::chrono::microseconds>(monotonic_now().time_since_epoch());

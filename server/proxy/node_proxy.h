@@ -26,6 +26,9 @@ class NodeProxy final : private net::ProxyNode {
   void set_role(const std::shared_ptr<ServingRole>& role) EXCLUDES(mutex_);
   /// This node, a replica, has reached `watermark`.
   void reached(Watermark watermark) EXCLUDES(mutex_);
+  /// `watermark` covers a commit that this node, a replica, has sent to the primary.
+  void note_forwarded_commit(Watermark watermark) EXCLUDES(mutex_);
+  Watermark issue_watermark() override EXCLUDES(mutex_);
   /// Call before the mount stops. Idempotent.
   void stop() EXCLUDES(mutex_);
 
@@ -38,7 +41,7 @@ class NodeProxy final : private net::ProxyNode {
   }
   Upstream upstream() const override EXCLUDES(mutex_);
   Watermark watermark() const override EXCLUDES(mutex_);
-  Watermark issue_watermark() override EXCLUDES(mutex_);
+  std::uint64_t ended_writes() const override { return roles_->mount().ended_writes(); }
   net::Credentials credentials() const override { return secrets_.credentials(); }
   void publish() EXCLUDES(mutex_);
 
@@ -49,6 +52,7 @@ class NodeProxy final : private net::ProxyNode {
   std::shared_ptr<PrimaryRole> primary_ GUARDED_BY(mutex_);  ///< at most one of the two is set
   std::shared_ptr<ReplicaRole> replica_ GUARDED_BY(mutex_);
   Watermark watermark_ GUARDED_BY(mutex_);  ///< the last one issued or reached
+  Watermark forwarded_ GUARDED_BY(mutex_);  ///< covers the commits that this node has forwarded
   Epoch last_primary_epoch_ GUARDED_BY(mutex_);
   bool is_publish_queued_ GUARDED_BY(mutex_) = false;
   ThreadPool publisher_{"watermark", 1};

@@ -44,8 +44,13 @@ struct NodeParts {
   std::function<void(Watermark)> on_watermark{};
   LatencyHistogram* apply_latency = nullptr;  ///< see storage::ReplicaOptions
   net::Proxy* proxy = nullptr;                ///< if the node has one
+  /// See ForwardingParts. Optional; set before creating a role.
+  std::function<Watermark()> issue_watermark{};
+  std::function<void(Watermark)> on_forwarded_commit{};
 
-  ForwardingParts for_forwarding() const { return {config, hostname, descriptors, store}; }
+  ForwardingParts for_forwarding() const {
+    return {config, hostname, descriptors, store, issue_watermark, on_forwarded_commit};
+  }
 };
 
 /// Thread-safe after serve(), except for the calls that start and stop the role. Callers share ownership, so

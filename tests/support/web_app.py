@@ -35,11 +35,11 @@ class Handler(http.server.BaseHTTPRequestHandler):
         if self.command != "HEAD":
             self.wfile.write(body)
 
-    def rows(self, database="app.db", pause="0"):
-        """POST adds a row. The response counts the rows."""
+    def rows(self, database="app.db", pause="0", write=""):
+        """POST, or any request with `write`, adds a row. The response counts the rows."""
         time.sleep(float(pause))
         with contextlib.closing(sqlite3.connect(f"{MOUNT}/{database}", timeout=20, isolation_level=None)) as db:
-            if self.command == "POST":
+            if self.command == "POST" or write:
                 db.executescript("PRAGMA journal_mode=wal; CREATE TABLE IF NOT EXISTS t(x); INSERT INTO t VALUES(1)")
             self.reply(rows=db.execute("SELECT count(*) FROM t").fetchone()[0])
 

@@ -11,7 +11,7 @@ import subprocess
 import time
 import urllib.parse
 
-from cases import ClusterCase, as_root, script_command, wait_until
+from cases import FORWARD, ClusterCase, as_root, script_command, wait_until
 from cluster_nodes import ClusterNode
 from nodes import DIE_WITH_PARENT, Supervised, free_port
 from proxy import Proxy
@@ -168,6 +168,19 @@ class ReadYourWrites(ProxyCase):
             self.assertEqual((read["node"], read["rows"]), ("replica", 1))
         position = {"Sluice-Position": self.send(replica, "POST", "/rows?database=0.db").getheader("Sluice-Position")}
         self.assertEqual(self.send(replica, "GET", "/rows?database=0.db", position).json["rows"], 2)
+
+    def test_get_that_writes_with_write_forwarding_gets_a_position(self):
+        options = [*FORWARD, "--proxy-position-timeout", "60s"]
+        primary, distant = self.proxied_pair(*options)
+        near = self.proxied("near", primary.url, options)
+        self.send(distant, "GET", "/rows", cookie_of(self.send(primary, "POST", "/rows")))
+        for rows, node in enumerate((near, primary), start=2):
+            self.link.stream_delay_s = 0.2
+            written = self.send(node, "GET", "/rows?write=1")
+            self.assertEqual(written.json["node"], node.name)
+            read = self.send(distant, "GET", "/rows", cookie_of(written)).json
+            self.assertEqual((read["node"], read["rows"]), ("replica", rows))
+            self.assertIsNone(self.send(node, "GET", "/rows").getheader("Sluice-Position"))
 
     def test_lagging_replica_forwards_the_read(self):
         primary, replica = self.proxied_pair("--proxy-position-timeout", "50ms")
