@@ -45,7 +45,8 @@ proxy:                       # sends HTTP writes to the primary; set addr and ta
   fly-replay: auto           # true, false; auto: only on Fly
 
 lease:
-  promote: false             # true: at its start, a candidate takes the primary role over before it runs exec
+  promote: false             # true: at its start, a candidate takes the primary role over before it runs exec;
+                             # it waits until the primary has begun its own last command
   type: static               # static: roles are configured; etcd, consul, kubernetes, s3: the primary is elected
   # hostname: node-1                 # default: the machine's
   # advertise-url: http://node-1:20202

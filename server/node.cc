@@ -1,5 +1,6 @@
 #include "server/node.h"
 
+#include <poll.h>
 #include <signal.h>
 #include <sys/eventfd.h>
 #include <unistd.h>
@@ -81,11 +82,13 @@ bool has_member_certificate(const net::Credentials& credentials) {
 
 class NodeImpl final : public Node, private ApiNode, private replication::Membership {
  public:
-  NodeImpl(Config config, std::unique_ptr<SecretStore> secrets, DescriptorStore* descriptors)
+  NodeImpl(Config config, std::unique_ptr<SecretStore> secrets, DescriptorStore* descriptors,
+           UniqueFd preparation)
       : config_(std::move(config)),
         secrets_(std::move(secrets)),
         access_(*secrets_, access_options(config_)),
         descriptors_(descriptors),
+        preparation_(std::move(preparation)),
         is_hot_restart_(fuse::Mount::is_hot_restart(descriptors)) {}
   ~NodeImpl() override {
     const auto stopped = stop();
@@ -121,6 +124,7 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   StatusHistory history() override { return sampler_.history(); }
   net::Credentials credentials() const override { return secrets_->credentials(); }
   Result<void> upgrade() override;
+  bool prepares_application() const override;
   const std::string& mountpoint() const override { return config_.mountpoint; }
   storage::Store& store() override { return *store_; }
   EventHub& events() override { return *events_; }
@@ -158,6 +162,7 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   const std::unique_ptr<SecretStore> secrets_;
   const AccessControl access_;
   DescriptorStore* const descriptors_;
+  const UniqueFd preparation_;
   const bool is_hot_restart_;
   const MonotonicTime started_ = system_clock().now();
   std::string hostname_;
@@ -549,6 +554,11 @@ Result<void> NodeImpl::start_replica(const storage::RecoveryPlan& plan) {
   return {};
 }
 
+bool NodeImpl::prepares_application() const {
+  pollfd pipe{preparation_.get(), 0, 0};
+  return preparation_ && ::poll(&pipe, 1, 0) <= 0;  // POLLHUP once the supervisor has closed its end
+}
+
 // The main thread handles SIGUSR2.
 Result<void> NodeImpl::upgrade() {
   if (descriptors_ == nullptr)
@@ -682,13 +692,13 @@ Result<void> NodeImpl::stop() {
 }  // namespace
 
 Result<std::unique_ptr<Node>> Node::start(const Config& config, DescriptorStore* descriptors,
-                                          const std::function<bool()>& keep_waiting) {
+                                          const std::function<bool()>& keep_waiting, UniqueFd preparation) {
   TRY_ASSIGN(auto secrets, SecretStore::open(config.secrets));
   if (config.is_candidate() && !has_member_certificate(secrets->credentials()))
     return make_error(Errc::invalid_argument,
                       "this node's certificate lacks the role member, so the node cannot be the primary; set "
                       "--primary-url, or use another certificate");
-  auto node = std::make_unique<NodeImpl>(config, std::move(secrets), descriptors);
+  auto node = std::make_unique<NodeImpl>(config, std::move(secrets), descriptors, std::move(preparation));
   TRY(node->start(keep_waiting));
   return std::unique_ptr<Node>(std::move(node));
 }

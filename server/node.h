@@ -23,8 +23,12 @@ class Node {
   ///
   /// A static primary with an empty disk first restores its backup, however long that takes. Meanwhile it
   /// calls `keep_waiting` several times a second, and fails with Errc::cancelled if that returns false.
+  ///
+  /// `preparation` is the pipe that kPreparationName describes, if there is one. While it is open, the node
+  /// refuses the handoff that another node requests for `lease.promote`.
   static Result<std::unique_ptr<Node>> start(const Config& config, DescriptorStore* descriptors = nullptr,
-                                             const std::function<bool()>& keep_waiting = {});
+                                             const std::function<bool()>& keep_waiting = {},
+                                             UniqueFd preparation = {});
   virtual ~Node() = default;
 
   virtual NodeStatus status() const = 0;

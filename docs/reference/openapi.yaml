@@ -80,6 +80,7 @@ paths:
       parameters:
         - {name: node, in: query, schema: *string, description: "Host name, URL or id; by default this node"}
         - {name: force, in: query, schema: *boolean, description: Leads without enough members. This can lose commits}
+        - {name: at-start, in: query, schema: *boolean, description: Fails with 409 until the node has begun its last exec command}
       responses: &ok {"200": {$ref: "#/components/responses/Ok"}, default: *error}
   /v1/forget:
     post:

@@ -422,6 +422,9 @@ Api::Response Api::promote(const Call& call) {
         Errc::unsupported,
         "the primary is fixed (lease.type static); stop the nodes and start them in their new roles");
   }
+  if (flag(call.request, "at-start") && node_.prepares_application())
+    return make_error(Errc::in_use, node_.summary().hostname +
+                                        " has not finished the commands that precede its application");
   std::string node = call.request.parameter("node");
   const bool force = flag(call.request, "force");
   // To a primary's election, an empty name means any other member.

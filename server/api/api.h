@@ -71,6 +71,8 @@ class ApiNode {
   /// Requests a hot restart into the installed executable, without blocking. Errc::unsupported without hot
   /// restart.
   virtual Result<void> upgrade() = 0;
+  /// True until the node begins the last of several `exec` commands. Does not block.
+  virtual bool prepares_application() const { return false; }
   virtual const std::string& mountpoint() const = 0;
   virtual storage::Store& store() = 0;
   virtual EventHub& events() = 0;

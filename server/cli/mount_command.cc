@@ -147,10 +147,12 @@ int run_worker(const Config& config, DescriptorLink& link) {
   const bool is_hot_restart = fuse::Mount::is_hot_restart(&link);
   auto node = [&] {
     const PriorityBoost priority(is_hot_restart);
-    return Node::start(config, *config.hot_restart ? &link : nullptr, [&] {
+    const auto keep_waiting = [&] {
       link.notify("EXTEND_TIMEOUT_USEC=30000000");  // for systemd
       return !was_told_to_stop(*signals);
-    });
+    };
+    return Node::start(config, *config.hot_restart ? &link : nullptr, keep_waiting,
+                       link.take(kPreparationName));
   }();
   if (node.has_error()) return report_failed_start(node.error());
   die_with_supervisor(link);  // the search for orphans has changed the fsuid, which clears the setting

@@ -70,17 +70,20 @@ Result<net::HttpResponse> ApiClient::download(const std::string& target, int fd,
 Result<net::HttpResponse> expect_ok(Result<net::HttpResponse> reply) {
   if (reply.has_error() || reply->status == 200) return reply;
   std::string message = "the node answered with status " + std::to_string(reply->status);
+  bool is_in_use = false;
   boost::system::error_code ec;
   const auto value = boost::json::parse(reply->body, ec);
   if (!ec && value.is_object()) {
     if (const auto* text = value.as_object().if_contains("message"); text != nullptr && text->is_string()) {
       message = text->as_string();
     }
+    if (const auto* name = value.as_object().if_contains("code"); name != nullptr && name->is_string())
+      is_in_use = std::string_view(name->get_string()) == errc_name(Errc::in_use);
   }
   Errc code = Errc::internal;
   if (reply->status == 400) code = Errc::invalid_argument;
   if (reply->status == 404) code = Errc::not_found;
-  if (reply->status == 409) code = Errc::exists;
+  if (reply->status == 409) code = is_in_use ? Errc::in_use : Errc::exists;
   if (reply->status == 422) code = Errc::corrupt;
   if (reply->status == 503) code = Errc::unavailable;
   return make_error(code, message);

@@ -325,7 +325,8 @@ const std::vector<ConfigKey>& node_keys() {
          return message;
        }},
       {"lease.promote", "--promote", "",
-       "at its start, a candidate takes the primary role over before it runs APP",
+       "at its start, a candidate takes the primary role over before it runs APP; it waits until the primary "
+       "has begun its own last exec command",
        [](Config& c, const std::string& v) { return set_bool(c.promote, v); }},
       {"exit-on-error", "--exit-on-error", "true|false",
        "false: after a failed start, wait for a stop signal, so that the machine can be inspected",

@@ -148,6 +148,10 @@ Result<void> Elector::promote(const std::string& node, bool force, bool passed_o
   return ask_primary("/v1/promote?node=" + net::percent_encode(wanted), passed_on);
 }
 
+Result<void> Elector::promote_at_start() const {
+  return ask_primary("/v1/promote?at-start=1&node=" + to_hex(parts_.store.node_id().value()), false);
+}
+
 Result<void> Elector::forget(const std::string& node, bool passed_on) {
   if (roles_.primary() == nullptr)
     return ask_primary("/v1/forget?node=" + net::percent_encode(node), passed_on);

@@ -50,6 +50,9 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   /// Makes `node` (id, host name or URL) the next primary. Empty means this node or, on the primary, the best
   /// other member. Without a primary, `force` promotes the node with the data of the reachable members.
   Result<void> promote(const std::string& node, bool force, bool passed_on) override;
+  /// Asks the primary to hand over to this node, for `lease.promote`. Errc::in_use while the primary prepares
+  /// its own application (ApiNode::prepares_application).
+  Result<void> promote_at_start() const;
 
  private:
   Elector(const NodeParts& parts, NodeRoles& roles) : parts_(parts), roles_(roles) {}

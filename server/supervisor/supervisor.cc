@@ -121,6 +121,7 @@ class Supervisor {
   std::optional<int> code_;  ///< exit with this code once the worker and the application have exited
   std::vector<const ExecCommand*> commands_;
   std::size_t next_command_ = 0;
+  UniqueFd preparation_;  ///< see kPreparationName
   std::optional<Child> application_;
   std::optional<int> signal_after_drain_;  ///< for the application, once the worker has drained or died
   bool interrupted_ = false;
@@ -145,6 +146,11 @@ Result<void> Supervisor::prepare(std::string_view config_text) {
   worker_socket_ = UniqueFd(ends[1]);
   for (const ExecCommand& command : config_.exec)
     if (!command.if_candidate || config_.is_candidate()) commands_.push_back(&command);
+  if (commands_.size() > 1) {
+    if (::pipe2(ends.data(), O_CLOEXEC) != 0) return errno_error("pipe", errno);
+    kept_.keep(kPreparationName, UniqueFd(ends[0]));
+    preparation_ = UniqueFd(ends[1]);
+  }
   return {};
 }
 
@@ -480,6 +486,7 @@ void Supervisor::check_dying_worker(Clock::time_point now) {
 void Supervisor::run_application() {
   if (application_ || next_command_ >= commands_.size() || code_ || stop_) return;
   if (!served_ || (!synced_ && !config_.skip_sync)) return;
+  if (next_command_ + 1 == commands_.size()) preparation_.reset();
   const ExecCommand& command = *commands_[next_command_];
   auto child = Child::start(command.argv);
   if (child.has_error()) {

@@ -15,6 +15,9 @@ namespace sluice::server {
 
 /// The stored descriptor from which a worker reads the text of the configuration file.
 inline constexpr const char* kConfigName = "config";
+/// The stored read end of a pipe. The supervisor closes the write end when only the last `exec` command
+/// remains. The earlier commands prepare the application, for example with a migration.
+inline constexpr const char* kPreparationName = "exec-preparation";
 
 /// Runs until the node stops and returns the exit code. The process must be single-threaded. `config_text` is
 /// the content of the configuration file, if there is one.

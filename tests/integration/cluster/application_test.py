@@ -1,5 +1,6 @@
 """Tests `sluice mount ... -- APP`: start when ready, signal forwarding and the exit status."""
 
+import json
 import os
 import signal
 import subprocess
@@ -7,6 +8,7 @@ import sys
 import unittest
 
 from cases import BINARY, ClusterCase, as_root, connect, fill, wait_until
+from cluster_nodes import Etcd, Loopback, SupervisedClusterNode
 from nodes import SupervisedNode, free_port, is_mounted, user_prefix
 
 
@@ -121,6 +123,32 @@ exec:
 
 class WithoutHotRestart(Application):
     supervision = ["--hot-restart=false"]
+
+
+class PromotionAtStart(ClusterCase):
+    def test_node_waits_for_the_migration_of_the_primary(self):
+        network = Loopback(2)
+        store = Etcd(network, self.root)
+        self.addCleanup(store.kill)
+        store.start()
+        nodes = first, second = [SupervisedClusterNode(BINARY, self.root, network, store, number) for number in range(2)]
+        for node in nodes:
+            self.addCleanup(node.close)
+            migration = f"sh -c 'until [ -e {self.root}/migrated ]; do sleep 0.02; done; mkdir {node.path(node.name)}'"
+            config = {"lease": {"promote": True}, "replica": {"writes": "wait"}, "exec": [{"cmd": migration}, {"cmd": "sleep 600"}]}
+            node.extra += ["--config", self.file(node.name + ".yml", json.dumps(config))]
+        first.start()
+        wait_until(lambda: "started sh" in first.log_tail(100), 60, first.log_tail)
+        second.start()
+        wait_until(lambda: "lease.promote: waiting" in second.log_tail(100) or second.is_primary(), 60, second.log_tail)
+        self.assertTrue(first.is_primary())
+        self.file("migrated")
+        wait_until(lambda: "started sleep" in second.log_tail(100), 60, second.log_tail)
+        self.assertTrue(second.is_primary())
+        self.assertEqual(sorted(name for name in os.listdir(second.mount) if name.startswith("node")), ["node0", "node1"])
+        for node in nodes:
+            node.process.terminate()  # kill() would leave the application running
+            node.process.wait(60)
 
 
 if __name__ == "__main__":
