@@ -13,6 +13,7 @@
 #include <vector>
 
 #include "base/clock.h"
+#include "base/descriptor_store.h"
 #include "base/latency_histogram.h"
 #include "base/watermark.h"
 #include "net/credentials.h"
@@ -78,17 +79,24 @@ struct ProxyStatus {
 /// Thread-safe.
 class Proxy {
  public:
-  /// How long a handoff or a stop waits for running writes.
+  /// How long a handoff, a stop or an upgrade waits for running writes.
   static constexpr auto kDrainLimit = std::chrono::seconds(5);
 
   /// Connections wait until serve(). Long request bodies go to temporary files in `spool_dir`. Fails like
-  /// HttpServer::bind().
-  static Result<std::unique_ptr<Proxy>> bind(ProxyOptions options, std::string spool_dir);
+  /// HttpServer::bind(). `descriptors`, unless it is nullptr, keeps the listening socket across a hot
+  /// restart, and must outlive the proxy.
+  static Result<std::unique_ptr<Proxy>> bind(ProxyOptions options, std::string spool_dir,
+                                             DescriptorStore* descriptors = nullptr);
   virtual ~Proxy() = default;
 
   /// `node` outlives stop().
   virtual void serve(ProxyNode& node) = 0;
   virtual std::uint16_t port() const = 0;
+  /// The descriptor of the listening socket. Call it before serve().
+  virtual int listening_socket() = 0;
+  /// Call before telling another node that its tunnel is accepted, and keep the result until accept_tunnel()
+  /// has returned. Returns nullptr once hand_over() has begun.
+  virtual std::shared_ptr<void> admit_tunnel() = 0;
   /// Serves the requests that another node's proxy sends through an authenticated connection. Members
   /// have their own limit of connections.
   virtual void accept_tunnel(Transport transport, bool is_member) = 0;
@@ -99,6 +107,10 @@ class Proxy {
   virtual void pause_writes(MonotonicTime deadline) = 0;
   virtual void resume_writes() = 0;
   virtual ProxyStatus status() const = 0;
+  /// Prepares a hot restart, and needs `descriptors`. Leaves new connections to the next process, and stores
+  /// the idle ones for it. Blocks until the running requests have finished, except WebSockets and event
+  /// streams. At `deadline`, it treats the remaining ones like stop(). The process must exit afterwards.
+  virtual void hand_over(MonotonicTime deadline) = 0;
   /// Closes the port, refuses waiting requests, and gives the others a few seconds to finish. Idempotent.
   virtual void stop() = 0;
 };

@@ -107,6 +107,7 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   Result<void> reload_secrets() override { return secrets_->reload(); }
   bool prepare_for_application() override;
   void drain() override;
+  void prepare_upgrade() override;
   NodeRoles& role() override { return *roles_; }
   Result<void> stop() override;
 
@@ -239,7 +240,8 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   }
   TRY(check_subscription());
   TRY(listen());
-  if (descriptors_ != nullptr) TRY(keep_exclusive(*descriptors_, store_->lock_fd()));
+  if (descriptors_ != nullptr)
+    TRY(keep_exclusive(*descriptors_, store_->lock_fd(), proxy_ ? proxy_->proxy().listening_socket() : -1));
   if (config_.lease.elects() && descriptors_ != nullptr) {
     TRY_ASSIGN(lease_state_, SharedLeaseState::open(*descriptors_));
     TRY(resume_lease());
@@ -322,7 +324,7 @@ Result<void> NodeImpl::listen() {
   TRY_ASSIGN(http_, net::HttpServer::bind(std::move(options)));
   secrets_->on_reload([this] { http_->recheck_access(); });
   if (config_.proxy.enabled()) {
-    TRY_ASSIGN(proxy_, NodeProxy::bind(config_.proxy.options, store_->tmp_dir(), *secrets_));
+    TRY_ASSIGN(proxy_, NodeProxy::bind(config_.proxy.options, store_->tmp_dir(), *secrets_, descriptors_));
   }
   return {};
 }
@@ -655,6 +657,11 @@ void NodeImpl::drain() {
       LOG_INFO("stopping the application without a handoff: {}", handed.error().message);
   }
   proxy_->proxy().pause_writes(deadline);
+}
+
+void NodeImpl::prepare_upgrade() {
+  LOG_INFO("preparing for the upgrade");
+  if (proxy_) proxy_->proxy().hand_over(deadline_in(net::Proxy::kDrainLimit));
 }
 
 // Graceful stop, after the application has exited: stop API requests, close the role's files in the mount,

@@ -48,6 +48,9 @@ class Node {
   /// Call before the application is told to stop. With the proxy, lets its writes finish, sends it no more,
   /// and hands the primary role over if possible. Blocks while the last commits are transferred.
   virtual void drain() = 0;
+  /// Lets the work finish that a hot restart would fail, and begins no more of it. Blocks for several seconds
+  /// at most. The process must then end without stop(). Needs hot restart.
+  virtual void prepare_upgrade() = 0;
   /// Changes the role as an election would; for tests. Valid while the node runs.
   virtual NodeRoles& role() = 0;
   /// Stops serving, unmounts, and captures or applies pending changes. Idempotent. Continues after an error

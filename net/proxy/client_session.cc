@@ -15,11 +15,13 @@ ClientSession::ClientSession(const Exchange::Context& context, RequestCounts& co
       source_{is_tunnel, address_.to_string()},
       slot_(table, client_.socket(), address_) {}
 
-asio::awaitable<void> ClientSession::run() {
-  if (!slot_.admitted())
-    co_return context_.router.log_failure("too many connections (--proxy-max-connections)");
+asio::awaitable<UniqueFd> ClientSession::run(bool is_new) {
+  if (!slot_.admitted()) {
+    context_.router.log_failure("too many connections (--proxy-max-connections)");
+    co_return UniqueFd();
+  }
   Next next = Next::request;
-  for (bool is_first = true; next == Next::request; is_first = false) {
+  for (bool is_first = is_new; next == Next::request; is_first = false) {
     // Closing an idle tunnel could fail a write that is on its way.
     slot_.set_evictable(!source_.is_tunnel);
     const Result<bool> has_request = co_await read_head(is_first);
@@ -36,15 +38,19 @@ asio::awaitable<void> ClientSession::run() {
       // The forwarding proxy may already have sent a write, and reads this refusal as its response. That
       // proxy does not read idle tunnels, so a lingering close would only delay the stop.
       if (is_ending_tunnel()) co_await send_reply(Router::tunnel_refusal(), false);
-      co_return;
+      // Closing a client's connection could likewise fail a request that is on its way.
+      if (moves_to_next_process()) co_return client_.socket().release({}).socket;
+      co_return UniqueFd();
     }
   }
   slot_.set_evictable(true);
+  is_closing_ = true;
   co_await lingering_close();
+  co_return UniqueFd();
 }
 
 void ClientSession::notice_stop() {
-  if (awaits_head_ && is_ending_tunnel()) client_.socket().cancel();
+  if (awaits_head_ && (is_ending_tunnel() || moves_to_next_process())) client_.socket().cancel();
 }
 
 /// Returns false if the connection has ended or must end.
@@ -59,7 +65,7 @@ asio::awaitable<Result<bool>> ClientSession::read_head(bool is_first) {
     if (size.has_error()) co_return size.error();
     client_.consume(*size);
     if (*size != 0) co_return true;
-    if (is_ending_tunnel()) co_return false;
+    if (is_ending_tunnel() || moves_to_next_process()) co_return false;
     Duration timeout = idle;
     if (!client_.input().empty() && options.header_timeout != Duration::zero()) {
       if (!started) started = monotonic_now();
@@ -96,7 +102,9 @@ asio::awaitable<ClientSession::Next> ClientSession::serve_request() {
     }
     CHECK(request_parser_.is_done());
     Exchange exchange(context_, client_, request, body, *destination);
+    exchange_ = &exchange;
     const Exchange::Outcome outcome = co_await exchange.run(request.is_repeatable() && attempt == 1);
+    exchange_ = nullptr;
     if (outcome == Exchange::Outcome::failed) {
       reply = exchange.failure();
     } else if (outcome != Exchange::Outcome::not_executed) {

@@ -27,15 +27,23 @@ class ClientSession {
  public:
   ClientSession(const Exchange::Context& context, RequestCounts& counts, ConnectionTable& table,
                 Socket socket, ByteView unread, bool is_tunnel);
-  /// Ends when the connection does.
-  asio::awaitable<void> run();
-  /// Call after Router::stop(). Makes an idle tunnel send Router::tunnel_refusal() and end.
+  /// Ends when the connection does. After Router::prepare_restart(), it also ends when a client is between
+  /// two requests, and then returns that client's socket. `is_new` is false for a socket from such a call.
+  asio::awaitable<UniqueFd> run(bool is_new);
+  /// Call after Router::stop() or prepare_restart(). Makes an idle tunnel send Router::tunnel_refusal() and
+  /// end. Before a restart, an idle client's session ends too.
   void notice_stop();
+  bool is_tunnel() const { return source_.is_tunnel; }
+  /// False if the session has sent its last response, or relays one that need never end.
+  bool delays_restart() const { return !is_closing_ && (exchange_ == nullptr || !exchange_->is_endless()); }
 
  private:
   enum class Next { request, close };
 
-  bool is_ending_tunnel() const { return source_.is_tunnel && context_.router.is_stopping(); }
+  bool is_ending_tunnel() const { return source_.is_tunnel && context_.router.refuses_tunnels(); }
+  bool moves_to_next_process() const {
+    return !source_.is_tunnel && context_.router.is_restarting() && client_.input().empty();
+  }
   asio::awaitable<Result<bool>> read_head(bool is_first);
   asio::awaitable<Next> serve_request();
   asio::awaitable<std::optional<ProxyReply>> receive_body(RequestBody& body);
@@ -49,6 +57,8 @@ class ClientSession {
   const RequestSource source_;
   ConnectionTable::Slot slot_;
   bool awaits_head_ = false;
+  bool is_closing_ = false;
+  const Exchange* exchange_ = nullptr;  ///< while one runs
   MessageParser request_parser_;
 };
 

@@ -39,7 +39,9 @@ asio::awaitable<Exchange::Outcome> Exchange::run(bool may_repeat) {
   bool is_reusable = false;
   if (!outcome) {
     if (!destination_.tunnel_epoch) context_.connector.set_application_failure({});
-    if (response_parser_.head().status == 101)
+    const MessageHead& head = response_parser_.head();
+    is_endless_ = head.status == 101 || head.find("Content-Type").starts_with("text/event-stream");
+    if (head.status == 101)
       outcome = co_await relay_websocket();
     else
       outcome = co_await relay_response();

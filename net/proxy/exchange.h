@@ -35,6 +35,8 @@ class Exchange {
   /// With `may_repeat`, a connection that ends without any response gives Outcome::not_executed.
   asio::awaitable<Outcome> run(bool may_repeat);
   const ProxyReply& failure() const { return failure_; }
+  /// True once the response has turned out to be a WebSocket or an event stream.
+  bool is_endless() const { return is_endless_; }
 
  private:
   enum class Phase { awaiting_response, relaying_response, finished };
@@ -64,6 +66,7 @@ class Exchange {
   std::string output_;
   bool is_sending_ = false;  ///< send_spooled_body() is running
   bool is_sent_ = false;     ///< the destination has accepted the whole request
+  bool is_endless_ = false;
   Phase phase_ = Phase::awaiting_response;
   ProxyReply failure_;
   int helpers_ = 0;

@@ -1,9 +1,12 @@
 #include "net/proxy.h"
 
+#include <algorithm>
 #include <random>
 #include <set>
 #include <thread>
 
+#include "base/check.h"
+#include "base/function_ref.h"
 #include "base/log.h"
 #include "net/proxy/client_session.h"
 #include "net/socket/listener.h"
@@ -11,15 +14,35 @@
 namespace sluice::net {
 namespace {
 
+// Names in the descriptor store.
+constexpr const char* kListenerName = "proxy-listener";
+constexpr const char* kClientPrefix = "proxy-client-";
+
+/// For running requests, once the proxy refuses the waiting ones.
+constexpr auto kGrace = std::chrono::seconds(3);
+
+/// Polling is acceptable once, at the end of the process.
+bool poll_until(MonotonicTime deadline, FunctionRef<bool()> is_done) {
+  while (!is_done()) {
+    if (monotonic_now() >= deadline) return false;
+    std::this_thread::sleep_for(std::chrono::milliseconds(1));
+  }
+  return true;
+}
+
 class ProxyImpl final : public Proxy {
  public:
-  ProxyImpl(ProxyOptions options, std::string spool_dir)
-      : options_(std::move(options)), spool_{std::move(spool_dir)} {}
+  ProxyImpl(ProxyOptions options, std::string spool_dir, DescriptorStore* descriptors)
+      : options_(std::move(options)), descriptors_(descriptors), spool_{std::move(spool_dir)} {}
   ~ProxyImpl() override { stop(); }
 
   Result<void> listen() {
     Result<void> bound;
-    loop_.run([&] { bound = listener_.bind(options_.listen, "--proxy-listen"); });
+    UniqueFd inherited = descriptors_ != nullptr ? descriptors_->take(kListenerName) : UniqueFd();
+    loop_.run([&] {
+      bound = inherited ? listener_.adopt(std::move(inherited))
+                        : listener_.bind(options_.listen, "--proxy-listen");
+    });
     return bound;
   }
 
@@ -28,8 +51,28 @@ class ProxyImpl final : public Proxy {
       router_.emplace(loop_, options_, node, connector_, barrier_);
       context_.emplace(Exchange::Context{loop_, options_, node, connector_, *router_, spool_, id_});
       listener_.start(
-          [this](tcp::socket socket) { return serve_client(Socket(std::move(socket)), {}, clients_); });
+          [this](tcp::socket socket) { return begin_session(Socket(std::move(socket)), {}, clients_); });
     });
+    if (descriptors_ == nullptr) return;
+    keep(kListenerName, listening_socket());
+    for (const std::string& name : descriptors_->list(kClientPrefix)) {
+      Transport client{descriptors_->take(name)};
+      descriptors_->drop(name);
+      loop_.run([&] {
+        spawn(loop_.context(), begin_session(Socket(loop_.context(), client), {}, clients_, false));
+      });
+    }
+  }
+
+  int listening_socket() override {
+    int fd = -1;
+    loop_.run([&] { fd = listener_.fd(); });
+    return fd;
+  }
+
+  std::shared_ptr<void> admit_tunnel() override {
+    MutexLock lock(admission_mutex_);
+    return tunnel_admission_;
   }
 
   std::uint16_t port() const override { return listener_.port(); }
@@ -39,7 +82,7 @@ class ProxyImpl final : public Proxy {
       if (!router_) return;
       Socket socket(loop_.context(), *tunnel);
       ConnectionTable& table = is_member ? member_tunnels_ : other_tunnels_;
-      spawn(loop_.context(), serve_client(std::move(socket), std::move(tunnel->unread), table));
+      spawn(loop_.context(), begin_session(std::move(socket), std::move(tunnel->unread), table));
     });
   }
 
@@ -70,17 +113,42 @@ class ProxyImpl final : public Proxy {
             connector_.application_failure()};
   }
 
-  void stop() override {
-    constexpr auto kGrace = std::chrono::seconds(3);
-    if (stopped_.exchange(true)) return;
+  void hand_over(MonotonicTime deadline) override {
+    CHECK(descriptors_ != nullptr);
+    std::weak_ptr<void> admission;
+    {
+      MutexLock lock(admission_mutex_);
+      admission = std::exchange(tunnel_admission_, nullptr);
+    }
     loop_.run([this] {
       listener_.close();
-      if (router_) router_->stop();
-      for (ClientSession* tunnel : tunnels_) tunnel->notice_stop();
+      router_->prepare_restart();
+      for (ClientSession* session : sessions_) session->notice_stop();
     });
-    // Polling is acceptable once, at shutdown.
-    for (const MonotonicTime end = deadline_in(kGrace); is_busy() && monotonic_now() < end;)
-      std::this_thread::sleep_for(std::chrono::milliseconds(5));
+    const auto is_done = [&] { return admission.expired() && !has_session(&ClientSession::delays_restart); };
+    if (!poll_until(deadline, is_done)) {
+      loop_.run([this] { router_->stop(); });
+      if (!poll_until(deadline_in(kGrace), is_done))
+        LOG_WARN("proxy: the upgrade interrupts running requests");
+    }
+    std::vector<UniqueFd> idle;
+    loop_.run([&] { idle.swap(idle_clients_); });
+    for (std::size_t i = 0; i < idle.size(); ++i) keep(kClientPrefix + std::to_string(i), idle[i].get());
+  }
+
+  void stop() override {
+    if (stopped_.exchange(true)) return;
+    bool has_served = false;
+    loop_.run([&] {
+      listener_.close();
+      has_served = router_.has_value();
+      if (router_) router_->stop();
+      for (ClientSession* session : sessions_) session->notice_stop();
+    });
+    // After a failed hot restart, the connections wait for the next process.
+    if (has_served && descriptors_ != nullptr) descriptors_->drop(kListenerName);
+    poll_until(deadline_in(kGrace),
+               [this] { return counts_.active == 0 && !has_session(&ClientSession::is_tunnel); });
     loop_.run([this] {
       for (ConnectionTable* table : {&clients_, &member_tunnels_, &other_tunnels_}) table->close_all();
     });
@@ -89,24 +157,41 @@ class ProxyImpl final : public Proxy {
   }
 
  private:
-  asio::awaitable<void> serve_client(Socket socket, Bytes unread, ConnectionTable& table) {
-    const bool is_tunnel = &table != &clients_;
-    ClientSession session(*context_, counts_, table, std::move(socket), unread, is_tunnel);
-    const auto forget = [this](ClientSession* tunnel) { tunnels_.erase(tunnel); };
-    const std::unique_ptr<ClientSession, decltype(forget)> registration(&session, forget);
-    if (is_tunnel) tunnels_.insert(&session);
-    co_await session.run();
+  // A coroutine starts only later, so this counts the connection until then.
+  asio::awaitable<void> begin_session(Socket socket, Bytes unread, ConnectionTable& table,
+                                      bool is_new = true) {
+    ++starting_sessions_;
+    return serve_client(std::move(socket), std::move(unread), table, is_new);
   }
 
-  bool is_busy() {
-    bool busy = false;
-    loop_.run([&] { busy = counts_.active != 0 || !tunnels_.empty(); });
-    return busy;
+  asio::awaitable<void> serve_client(Socket socket, Bytes unread, ConnectionTable& table, bool is_new) {
+    --starting_sessions_;
+    ClientSession session(*context_, counts_, table, std::move(socket), unread, &table != &clients_);
+    const auto forget = [this](ClientSession* ended) { sessions_.erase(ended); };
+    const std::unique_ptr<ClientSession, decltype(forget)> registration(&session, forget);
+    sessions_.insert(&session);
+    UniqueFd idle = co_await session.run(is_new);
+    if (idle) idle_clients_.push_back(std::move(idle));
+  }
+
+  /// Also true while a session is starting.
+  bool has_session(bool (ClientSession::*matches)() const) {
+    bool found = false;
+    loop_.run([&] { found = starting_sessions_ != 0 || std::ranges::any_of(sessions_, matches); });
+    return found;
+  }
+
+  void keep(const std::string& name, int socket) {
+    if (const Result<void> kept = descriptors_->keep(name, socket); kept.has_error())
+      LOG_WARN("proxy: a socket will not survive a hot restart: {}", kept.error().message);
   }
 
   const ProxyOptions options_;
+  DescriptorStore* const descriptors_;
   const std::string id_ = fmt::format("sluice-{:08x}", std::random_device()());
   std::atomic<bool> stopped_{false};
+  Mutex admission_mutex_;
+  std::shared_ptr<void> tunnel_admission_ GUARDED_BY(admission_mutex_) = std::make_shared<char>();
   // The loop destroys the unfinished sessions, whose destructors use these.
   RequestCounts counts_;
   Spool spool_;
@@ -114,7 +199,10 @@ class ProxyImpl final : public Proxy {
   ConnectionTable clients_{options_.max_connections};
   ConnectionTable member_tunnels_{options_.max_connections};
   ConnectionTable other_tunnels_{options_.max_connections};
-  std::set<ClientSession*> tunnels_;  ///< loop thread only
+  // Loop thread only.
+  std::set<ClientSession*> sessions_;
+  std::size_t starting_sessions_ = 0;
+  std::vector<UniqueFd> idle_clients_;  ///< for the next process
 
   EventLoop loop_{"proxy"};
   Listener listener_{loop_.context()};
@@ -125,8 +213,9 @@ class ProxyImpl final : public Proxy {
 
 }  // namespace
 
-Result<std::unique_ptr<Proxy>> Proxy::bind(ProxyOptions options, std::string spool_dir) {
-  auto proxy = std::make_unique<ProxyImpl>(std::move(options), std::move(spool_dir));
+Result<std::unique_ptr<Proxy>> Proxy::bind(ProxyOptions options, std::string spool_dir,
+                                           DescriptorStore* descriptors) {
+  auto proxy = std::make_unique<ProxyImpl>(std::move(options), std::move(spool_dir), descriptors);
   TRY(proxy->listen());
   return std::unique_ptr<Proxy>(std::move(proxy));
 }

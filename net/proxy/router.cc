@@ -40,7 +40,7 @@ asio::awaitable<Router::Route> Router::route(const ProxyRequest& request, Socket
   bool application_failed = false;
   for (;;) {
     // This proxy may exit before the request finishes, but the forwarding proxy can choose another node.
-    if (stopping_ && request.source.is_tunnel) co_return tunnel_refusal();
+    if (refuses_tunnels() && request.source.is_tunnel) co_return tunnel_refusal();
     Destination destination;
     Choice choice = Choice::local;
     if (request.kind == Kind::write) choice = choose_for_write(request, destination.ticket);
@@ -185,6 +185,11 @@ void Router::wake() {
 
 void Router::stop() {
   stopping_ = true;
+  wake();
+}
+
+void Router::prepare_restart() {
+  restarting_ = true;
   wake();
 }
 

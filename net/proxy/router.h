@@ -36,6 +36,10 @@ class Router {
   /// From now on, requests are refused instead of held.
   void stop();
   bool is_stopping() const { return stopping_; }
+  /// From now on, requests from tunnels are refused. The others go on.
+  void prepare_restart();
+  bool is_restarting() const { return restarting_; }
+  bool refuses_tunnels() const { return stopping_ || restarting_; }
   /// A stopping proxy's last response in a tunnel. The forwarding proxy routes the request again.
   static ProxyReply tunnel_refusal();
   /// Logs why a request failed, unless that would flood the log.
@@ -65,6 +69,7 @@ class Router {
   ProxyNode::Upstream upstream_;  ///< cached, because its cost grows with the number of databases
   MonotonicTime upstream_expires_ = kLongAgo;
   bool stopping_ = false;
+  bool restarting_ = false;
   LogLimiter failures_;
 };
 

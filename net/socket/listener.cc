@@ -56,13 +56,26 @@ Result<void> Listener::bind(const HostPort& address, std::string_view flag) {
   return {};
 }
 
+Result<void> Listener::adopt(UniqueFd socket) {
+  tcp::endpoint endpoint;
+  auto size = static_cast<socklen_t>(endpoint.capacity());
+  if (::getsockname(socket.get(), endpoint.data(), &size) != 0) return errno_error("getsockname", errno);
+  error_code error;
+  acceptor_.assign(endpoint.protocol(), socket.get(), error);
+  if (error) return make_error(Errc::unavailable, "cannot take over a listening socket: " + error.message());
+  socket.release();
+  port_ = endpoint.port();
+  return {};
+}
+
 void Listener::start(Serve serve) {
   spawn(io_, accept_all(std::move(serve)));
 }
 
 void Listener::close() {
+  // Asio's close() would leave the socket in the epoll set while another process has it open.
   error_code ignored;
-  acceptor_.close(ignored);
+  const UniqueFd socket(acceptor_.release(ignored));
 }
 
 asio::awaitable<void> Listener::accept_all(Serve serve) {

@@ -19,9 +19,14 @@ class Listener {
   /// `flag` names the setting in errors. Errc::in_use: another program has the port. Errc::unavailable: the
   /// host is not an address of this machine, or not yet.
   Result<void> bind(const HostPort& address, std::string_view flag);
+  /// Instead of bind(): takes over a socket that another process has bound.
+  Result<void> adopt(UniqueFd socket);
   /// Connections wait in the kernel until this call.
   void start(Serve serve);
+  /// The port stays open if another process has the socket too.
   void close();
+  /// -1 after close().
+  int fd() { return acceptor_.native_handle(); }
   std::uint16_t port() const { return port_; }
 
  private:

@@ -370,10 +370,11 @@ Api::Response Api::tunnel(const Call& call) {
   if (proxy == nullptr)
     return make_error(Errc::unsupported,
                       "this node has no proxy; start it with --proxy-listen and --proxy-target");
+  const std::shared_ptr<void> admission = proxy->admit_tunnel();
+  if (admission == nullptr) return make_error(Errc::unavailable, "this node is being upgraded");
   net::ServerResponse response;
-  response.upgrade = [proxy, is_member = call.grant.includes(AccessRole::member)](net::Transport transport) {
-    proxy->accept_tunnel(std::move(transport), is_member);
-  };
+  response.upgrade = [proxy, admission, is_member = call.grant.includes(AccessRole::member)](
+                         net::Transport transport) { proxy->accept_tunnel(std::move(transport), is_member); };
   return response;
 }
 

@@ -67,6 +67,11 @@ int serve(const Config& config, Signals& signals, Node& node, const DescriptorLi
       node.drain();
       link.notify("DRAINED=1");
     }
+    if (signal.number == kUpgradeSignal && signal.sender == ::getppid()) {
+      node.prepare_upgrade();
+      link.notify("UPGRADING=1");
+      ::raise(SIGKILL);  // the next worker resumes as after a crash
+    }
     if (!synced && node.prepare_for_application()) {
       synced = true;
       link.notify("SYNCED=1");

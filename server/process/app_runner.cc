@@ -17,8 +17,8 @@
 namespace sluice::server {
 namespace {
 
-constexpr std::array kHandled = {SIGTERM, SIGINT,  SIGQUIT, SIGWINCH, SIGALRM,
-                                 SIGHUP,  SIGUSR1, SIGUSR2, SIGCHLD,  kDrainSignal};
+constexpr std::array kHandled = {SIGTERM, SIGINT,  SIGQUIT, SIGWINCH,     SIGALRM,       SIGHUP,
+                                 SIGUSR1, SIGUSR2, SIGCHLD, kDrainSignal, kUpgradeSignal};
 
 }  // namespace
 

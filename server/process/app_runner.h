@@ -22,6 +22,9 @@ inline bool is_stop(int number) {
 
 /// The supervisor sends it to ask its worker for Node::drain(). The worker answers "DRAINED=1".
 inline constexpr int kDrainSignal = SIGPWR;
+/// The supervisor sends it to ask its worker for Node::prepare_upgrade(). The worker answers "UPGRADING=1"
+/// and kills itself.
+inline constexpr int kUpgradeSignal = SIGURG;
 
 class Signals;
 /// For `exit-on-error: false`. Returns when a stop signal arrives.

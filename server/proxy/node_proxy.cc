@@ -15,9 +15,10 @@ constexpr auto kPublishInterval = std::chrono::milliseconds(2);
 }  // namespace
 
 Result<std::unique_ptr<NodeProxy>> NodeProxy::bind(const net::ProxyOptions& options,
-                                                   const std::string& spool_dir, const SecretStore& secrets) {
+                                                   const std::string& spool_dir, const SecretStore& secrets,
+                                                   DescriptorStore* descriptors) {
   std::unique_ptr<NodeProxy> node(new NodeProxy(secrets));
-  TRY_ASSIGN(node->proxy_, net::Proxy::bind(options, spool_dir));
+  TRY_ASSIGN(node->proxy_, net::Proxy::bind(options, spool_dir, descriptors));
   return node;
 }
 

@@ -13,9 +13,10 @@ namespace sluice::server {
 /// Thread-safe.
 class NodeProxy final : private net::ProxyNode {
  public:
-  /// `secrets` must outlive it. Fails like net::Proxy::bind().
+  /// `secrets` must outlive it. See net::Proxy::bind() for the other arguments and the errors.
   static Result<std::unique_ptr<NodeProxy>> bind(const net::ProxyOptions& options,
-                                                 const std::string& spool_dir, const SecretStore& secrets);
+                                                 const std::string& spool_dir, const SecretStore& secrets,
+                                                 DescriptorStore* descriptors);
   ~NodeProxy() override { stop(); }
 
   net::Proxy& proxy() { return *proxy_; }

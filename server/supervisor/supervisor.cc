@@ -102,6 +102,7 @@ class Supervisor {
   const ServiceManager manager_;
   std::string path_;     ///< path of the program
   UniqueFd executable_;  ///< the program that workers run
+  UniqueFd upgraded_;    ///< the new program, while the worker prepares for the upgrade
   UniqueFd fallback_;    ///< the program before an upgrade, until the new one is ready
   UniqueFd socket_;
   UniqueFd worker_socket_;
@@ -235,9 +236,12 @@ void Supervisor::handle(std::string_view message, UniqueFd fd) {
     worker_.stopping = true;
     kept_.drop_exclusive(false);  // the ports must close when the worker closes them
     manager_.notify("STOPPING=1");
+  } else if (message == "UPGRADING=1" && upgraded_) {
+    upgrading_ = true;
+    fallback_ = std::exchange(executable_, std::exchange(upgraded_, UniqueFd()));
   } else if (message == "UPGRADE=1") {
     upgrade();
-    if (!upgrading_ && worker_.pid >= 0) ::kill(worker_.pid, SIGUSR1);  // reports the refusal
+    if (!upgraded_ && !upgrading_ && worker_.pid >= 0) ::kill(worker_.pid, SIGUSR1);  // reports the refusal
   }
 }
 
@@ -260,7 +264,7 @@ void Supervisor::handle_signals() {
     const auto received = signals_.wait(0);
     if (received.has_error() || !*received) return;
     const int number = (*received)->number;
-    if (number == SIGCHLD) continue;
+    if (number == SIGCHLD || number == kUpgradeSignal) continue;
     if (number == SIGUSR2 && commands_.empty()) {  // an application has its own use for the signal
       upgrade();
       continue;
@@ -311,6 +315,8 @@ void Supervisor::worker_ended(int status) {
   death_ = Clock::now();
   kept_.drop_exclusive(true);
   end_drain();
+  if (std::exchange(upgraded_, UniqueFd()))
+    LOG_WARN("no upgrade: process {} has ended before it was prepared", ended.pid);
   const int code = shell_exit_code(status);
   if (ended.stopping && WIFEXITED(status)) {
     // An application that the stop signal has killed must not hide a failed stop.
@@ -522,7 +528,7 @@ void Supervisor::check_application() {
 // Replaces the worker with the program now installed at path_, if that accepts the hot restart state.
 void Supervisor::upgrade() {
   if (!*config_.hot_restart) return LOG_ERROR("no upgrade: hot restart is off; restart the node instead");
-  if (!worker_.ready || worker_.stopping || upgrading_ || stop_) {
+  if (!worker_.ready || worker_.stopping || upgraded_ || upgrading_ || stop_) {
     LOG_WARN("no upgrade now: the node is starting or stopping");
     return;
   }
@@ -535,9 +541,8 @@ void Supervisor::upgrade() {
     return LOG_ERROR("no upgrade: a new process could not start: {}", secrets.error().message);
   if (!can_hot_restart()) return;
   LOG_INFO("upgrading to {}", path_);
-  upgrading_ = true;
-  fallback_ = std::exchange(executable_, std::move(fresh));
-  ::kill(worker_.pid, SIGKILL);
+  upgraded_ = std::move(fresh);
+  ::kill(worker_.pid, kUpgradeSignal);  // if the worker hangs, check_heartbeat() ends it
 }
 
 }  // namespace

@@ -145,9 +145,9 @@ void KeptDescriptors::make_inheritable() const {
   for (const auto& [name, kept] : kept_) ::fcntl(kept.get(), F_SETFD, 0);
 }
 
-Result<void> keep_exclusive(DescriptorStore& descriptors, int directory_lock) {
+Result<void> keep_exclusive(DescriptorStore& descriptors, int directory_lock, int inheritable) {
   for (const int fd : list_proc("/proc/self/fd")) {
-    if (fd == directory_lock || socket_option(fd, SO_ACCEPTCONN) != 0)
+    if (fd == directory_lock || (fd != inheritable && socket_option(fd, SO_ACCEPTCONN) != 0))
       TRY(descriptors.keep(fmt::format("{}{}", kExclusivePrefix, fd), fd));
   }
   return {};
@@ -232,7 +232,8 @@ void close_connections(pid_t process) {
                .starts_with("socket:"))
         continue;
       const UniqueFd copy(static_cast<int>(::syscall(SYS_pidfd_getfd, thread.get(), fd, 0)));
-      if (fd > STDERR_FILENO && socket_option(copy.get(), SO_PROTOCOL) == IPPROTO_TCP)
+      if (fd > STDERR_FILENO && socket_option(copy.get(), SO_PROTOCOL) == IPPROTO_TCP &&
+          socket_option(copy.get(), SO_ACCEPTCONN) == 0)
         ::shutdown(copy.get(), SHUT_RDWR);
     }
   }

@@ -64,8 +64,9 @@ bool is_dying(pid_t process);
 /// Names the descriptors of the resources that two workers cannot have at once: the lock of the data
 /// directory and the listening sockets. The supervisor can take these from a dead worker that cannot exit.
 inline constexpr std::string_view kExclusivePrefix = "exclusive-";
-/// Stores `directory_lock` and this process's listening sockets under such names.
-Result<void> keep_exclusive(DescriptorStore& descriptors, int directory_lock);
+/// Stores `directory_lock` and this process's listening sockets under such names, except `inheritable`, which
+/// the next worker takes over.
+Result<void> keep_exclusive(DescriptorStore& descriptors, int directory_lock, int inheritable);
 
 /// The name of fuse::Mount::open_abort_file in the descriptor store.
 inline constexpr const char* kAbortName = "fuse-abort";

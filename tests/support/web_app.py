@@ -35,8 +35,10 @@ class Handler(http.server.BaseHTTPRequestHandler):
         if self.command != "HEAD":
             self.wfile.write(body)
 
-    def rows(self, database="app.db", pause="0", write=""):
-        """POST, or any request with `write`, adds a row. The response counts the rows."""
+    def rows(self, database="app.db", pause="0", write="", after=""):
+        """POST, or any request with `write`, adds a row. The response counts the rows. It first waits for the file `after`."""
+        while after and not os.path.exists(after):
+            time.sleep(0.005)
         time.sleep(float(pause))
         with contextlib.closing(sqlite3.connect(f"{MOUNT}/{database}", timeout=20, isolation_level=None)) as db:
             if self.command == "POST" or write:

@@ -6,6 +6,7 @@ import http.client
 import json
 import os
 import shlex
+import signal
 import socket
 import subprocess
 import time
@@ -13,7 +14,7 @@ import urllib.parse
 
 from cases import FORWARD, ClusterCase, as_root, script_command, wait_until
 from cluster_nodes import ClusterNode
-from nodes import DIE_WITH_PARENT, Supervised, free_port
+from nodes import DIE_WITH_PARENT, Supervised, free_port, has_exited
 from proxy import Proxy
 
 
@@ -46,9 +47,11 @@ class ProxyCase(ClusterCase):
         self.addCleanup(node.app.kill)
         wait_until(lambda: accepts_connections(node.host, node.app_port), 30, "the application listens")
 
-    def proxied(self, name, upstream_url=None, extra=(), certificates=None):
+    def proxied(self, name, upstream_url=None, extra=(), certificates=None, hot_restart=False):
         node = self.node(name, extra=["--hostname", name, *extra], start=False)
         node.primary_url = upstream_url
+        if hot_restart:
+            node.supervision = []
         add_proxy(node)
         if certificates:
             node.use_tls(certificates)
@@ -371,6 +374,45 @@ class Failures(ProxyCase):
         self.assertEqual(running.result().json["node"], old.name)
         self.send(old, "GET", "/rows", cookie_of(running.result()))
         self.assertEqual(self.send(old, "POST", "/rows").json["rows"], rows + 1)
+
+
+class HotRestart(ProxyCase):
+    def test_port_stays_open_without_a_worker_and_closes_at_the_stop(self):
+        node = self.proxied("primary", hot_restart=True)
+        node.process.send_signal(signal.SIGSTOP)  # the supervisor cannot start the next worker
+        worker = node.kill_worker()
+        wait_until(lambda: has_exited(worker), 30, "the worker exits")
+        client = self.raw(node, b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+        node.process.send_signal(signal.SIGCONT)
+        self.assertIn(b" 200 ", self.read_until(client, b"\r\n"))
+        client.close()
+        self.send(node, "POST", "/rows")
+        node.stop()
+        self.assertFalse(accepts_connections(node.host, node.proxy_port))
+
+    def test_upgrade_keeps_running_requests_and_idle_connections(self):
+        primary = self.proxied("primary", hot_restart=True)
+        replica = self.proxied("replica", primary.url, hot_restart=True)
+        for rows, node in enumerate((primary, replica), start=1):
+            idle = self.connection(node)
+            idle.request("GET", "/")
+            idle.getresponse().read()
+            self.read_until(self.raw(node, b"GET /events HTTP/1.1\r\nHost: a\r\n\r\n"), b"data: first\n\n")
+            worker, released = node.worker(), f"{self.root}/released-{rows}"
+            with concurrent.futures.ThreadPoolExecutor() as pool:
+                running = pool.submit(self.send, replica, "POST", "/rows?after=" + released)
+                wait_until(lambda: self.requests_of(primary).count("POST /rows") == rows, 30, "the write reaches the application")
+                node.process.send_signal(signal.SIGUSR2)
+                wait_until(lambda: "preparing for the upgrade" in node.log_tail() or node.worker() != worker, 30, node.log_tail)
+                later = [pool.submit(self.send, entry, "POST", "/") for entry in (primary, replica)]
+                self.file(released)
+                self.assertEqual(running.result().json["rows"], rows)
+                for request in later:
+                    request.result()
+            node.wait_worker(after=worker)
+            idle.request("POST", "/")
+            self.assertEqual(idle.getresponse().status, 200)
+            self.assertNotIn("interrupts running requests", node.log_tail())
 
 
 class Protocol(ProxyCase):
