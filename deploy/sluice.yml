@@ -79,6 +79,7 @@ replica:
   ## The default is wait on a node that can be elected, and otherwise reject.
   # writes: reject                   # a write on a replica gets SQLITE_READONLY (reject) or SQLITE_BUSY (wait),
                                      # or commits through the primary (forward; set it on all nodes)
+  write-wait: 15s            # with forward, how long a write waits for a handoff, an upgrade or an election
 
 sync: async                  # a commit waits for no other node (async), a majority (quorum) or N nodes
 sync-timeout: 5s             # a commit fails if its quorum makes no progress for this time

@@ -56,6 +56,9 @@ class LockArbiter {
     /// For Kind::shared: like begin_transaction, but only the release of SHARED ends the transaction.
     begin_transaction_until_unlocked,
     refuse,  ///< the request fails with EAGAIN, which SQLite reports as SQLITE_BUSY
+    /// No primary can take the write now. The mount asks again, and refuses the request after
+    /// MountOptions::write_wait.
+    wait,
   };
   virtual ~LockArbiter() = default;
 
@@ -68,7 +71,8 @@ class LockArbiter {
 
   /// True if the primary must make this change. Runs on a FUSE worker.
   virtual bool forwards(const NameChange& /*change*/) { return false; }
-  /// Runs on waiting_pool(). Returns 0 once the backing tree shows the change, or an errno.
+  /// Runs on waiting_pool(). Returns 0 once the backing tree shows the change, or an errno. ENOTCONN is like
+  /// Verdict::wait, and means that the change has not been made.
   virtual int forward(const NameChange& /*change*/) { return 0; }
 
   virtual ThreadPool& waiting_pool() = 0;

@@ -44,6 +44,8 @@ namespace {
 using storage::Role;
 constexpr std::size_t kPoolThreads = 8;
 constexpr std::uint64_t kSmallestSegment = 64 * 1024;
+/// How long an upgrade waits for running write transactions.
+constexpr auto kUpgradeWriteLimit = std::chrono::seconds(5);
 
 storage::RetentionPolicy retention(const Config& config) {
   storage::RetentionPolicy policy;
@@ -488,6 +490,7 @@ Result<void> NodeImpl::mount(fuse::Observer& observer,
   options.history = backup_->history();
   options.alone_since = alone_since_;
   options.serves_locks = config_.write_modes().serves_locks;
+  options.write_wait = std::chrono::milliseconds(config_.write_wait_ms);
   options.direct_wal = config_.write_modes().direct_wal;
   options.hold_back_writers =
       roles_->now()->role() == Role::primary && elector_ && !remains_primary_;  // until it is a replica
@@ -662,6 +665,12 @@ void NodeImpl::drain() {
 void NodeImpl::prepare_upgrade() {
   LOG_INFO("preparing for the upgrade");
   if (proxy_) proxy_->proxy().hand_over(deadline_in(net::Proxy::kDrainLimit));
+  // The transactions of the primary's own clients survive a hot restart. Forwarded ones end with the
+  // connection.
+  const MonotonicTime deadline = deadline_in(kUpgradeWriteLimit);
+  const std::shared_ptr<PrimaryRole> primary = roles_->primary();
+  if (!(primary != nullptr ? primary->finish_forwarded_writes(deadline) : mount_->finish_writes(deadline)))
+    LOG_WARN("the upgrade interrupts a forwarded write that is still running");
 }
 
 // Graceful stop, after the application has exited: stop API requests, close the role's files in the mount,

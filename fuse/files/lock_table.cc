@@ -1,5 +1,6 @@
 #include "fuse/files/lock_table.h"
 
+#include <algorithm>
 #include <cerrno>
 #include <cinttypes>
 #include <cstdio>
@@ -83,6 +84,17 @@ int LockTable::set(const Owner& owner, HandleId handle, int file, struct flock l
 void LockTable::mark_writer(const Owner& owner, std::uint64_t byte) {
   MutexLock lock(mutex_);
   if (const auto it = entries_.find(owner); it != entries_.end()) it->second.write_byte = byte;
+}
+
+bool LockTable::has_writers() {
+  MutexLock lock(mutex_);
+  return std::ranges::any_of(entries_, [](const auto& one) { return one.second.write_byte.has_value(); });
+}
+
+bool LockTable::is_writer(std::uint64_t id) {
+  MutexLock lock(mutex_);
+  return std::ranges::any_of(entries_,
+                             [id](const auto& one) { return one.first.id == id && one.second.write_byte; });
 }
 
 bool LockTable::may_hold_read_mark(const Owner& owner) {

@@ -51,6 +51,10 @@ class LockTable {
 
   /// Records that the owner's lock on `byte` is the lock of a SQLite write transaction.
   void mark_writer(const Owner& owner, std::uint64_t byte) EXCLUDES(mutex_);
+  /// True if any owner holds a marked lock.
+  bool has_writers() EXCLUDES(mutex_);
+  /// True if the kernel's lock owner `id` holds a marked lock on any file.
+  bool is_writer(std::uint64_t id) EXCLUDES(mutex_);
   /// The number of marked locks that have been released. Does not take the mutex.
   std::uint64_t ended_writes() const { return ended_writes_.load(); }
 

@@ -96,7 +96,7 @@ class MountImpl final : public Mount {
         operations_({tree_, nodes_, handles_, observers_, virtual_files, pool, own_threads_, invalidator_,
                      entries_, hot_restart_.state.get(),
                      hot_restart_.hidden ? &*hot_restart_.hidden : nullptr, options.direct_wal,
-                     options.history, options.serves_locks}),
+                     options.history, options.serves_locks, options.write_wait}),
         access_(operations_.parts, operations_.fence) {}
   ~MountImpl() override;
 
@@ -113,6 +113,7 @@ class MountImpl final : public Mount {
     operations_.files.hold_back_writers(hold);
     if (hold) observers_.drain(deadline);
   }
+  bool finish_writes(MonotonicTime deadline) override;
   std::uint64_t ended_writes() const override { return operations_.locks.ended_writes(); }
   std::set<std::string> databases_in_use() const override { return operations_.files.databases_in_use(); }
   void allow_wal_passthrough(bool allow) override { operations_.open_nodes.allow_wal_passthrough(allow); }
@@ -319,6 +320,7 @@ void MountImpl::end_session() {
 Result<void> MountImpl::stop(int wait_ms) {
   stopping_.store(true);
   MutexLock lock(stop_mutex_);
+  operations_.waiting_writes.stop();  // their clients keep the mount busy
   if (!std::exchange(mounted_, false)) return boost::system::in_place_value;
   // From here on, killing the process ends the mount instead of causing a hot restart.
   if (descriptors_ != nullptr)
@@ -337,6 +339,17 @@ Result<void> MountImpl::stop(int wait_ms) {
   }
   end_session();
   return unmounted;
+}
+
+// A request keeps its ticket until the lock table has its transaction, so the tickets are tested first.
+// Polling is acceptable once, at the end of the process.
+bool MountImpl::finish_writes(MonotonicTime deadline) {
+  operations_.waiting_writes.pause();
+  while (operations_.waiting_writes.has_tickets() || operations_.locks.has_write_transactions()) {
+    if (monotonic_now() >= deadline) return false;
+    std::this_thread::sleep_for(std::chrono::milliseconds(1));
+  }
+  return true;
 }
 
 void MountImpl::beat() {

@@ -45,6 +45,8 @@ struct MountOptions {
   /// Makes the node serve POSIX locks instead of the kernel, so that Observer::lock_arbiter() can delay them.
   /// Together with `direct_wal`, it disables passthrough for -wal files.
   bool serves_locks = false;
+  /// With `serves_locks`: how long a write waits for a role change, an upgrade or a primary (decision 0028).
+  Duration write_wait{};
   bool hold_back_writers = false;  ///< initial state of Mount::hold_back_writers()
   /// With hot restart, holds files unlinked while open. Must be on the same file system as `backing_dir`.
   std::string hidden_dir;
@@ -110,9 +112,14 @@ class Mount {
   /// Directs new operations to `next` and notifies it of the open files. Returns once the old observer is
   /// unused. Calls must not overlap or come from a mount or pool thread.
   virtual void exchange_observer(Observer& next) = 0;
-  /// While `hold` is true, opening a database for writing fails with EINTR, which SQLite retries. Returns
-  /// when the opens already in progress have finished, or at the deadline.
+  /// While `hold` is true, opening a database for writing fails with EINTR, which SQLite retries. With
+  /// MountOptions::serves_locks, new write transactions wait too. Returns when the opens already in progress
+  /// have finished, or at the deadline.
   virtual void hold_back_writers(bool hold, MonotonicTime deadline = MonotonicTime::max()) = 0;
+  /// Prepares a hot restart: new write transactions and forwarded changes of names wait for the next process.
+  /// Blocks until the running ones have ended, and returns false if some have not by `deadline`. Has no
+  /// effect without MountOptions::serves_locks.
+  virtual bool finish_writes(MonotonicTime deadline) = 0;
   /// Counts the clients' write transactions that have ended, each before its COMMIT or ROLLBACK returns.
   /// Always 0 without MountOptions::serves_locks. Does not block.
   virtual std::uint64_t ended_writes() const = 0;

@@ -4,6 +4,8 @@ namespace sluice::fuse {
 
 /// For restart::Flight::begin(). A local change stores a flag or an inode number there.
 constexpr std::uint64_t kForwarded = ~std::uint64_t{0};
+/// For WaitingWrites. No database has this name.
+constexpr const char* kAllNameChanges = "";
 
 bool ForwardedOps::mkdir(Request& request, InodeId parent, const char* name, mode_t mode) {
   return forward(request, {.kind = NameChange::Kind::mkdir, .path = {}, .mode = mode & 07777}, parent, name);
@@ -38,16 +40,32 @@ bool ForwardedOps::forward(Request& request, NameChange change, InodeId parent, 
     request.error(EROFS);
     return true;
   }
+  const WaitingWrites::Ticket ticket = waiting_.enter();
+  if (waiting_.is_paused()) {
+    wait_for_primary(request, change, parent, name);
+    return true;
+  }
   request.flight().begin(kForwarded);
   const auto parked =
       std::make_shared<std::pair<ObserverSwitch::Use, Request>>(std::move(observer), std::move(request));
   dispatcher_.post(
-      [this, parked, arbiter, parent, wanted = std::move(change), entry = std::string(name)] {
+      [this, parked, ticket, arbiter, parent, wanted = std::move(change), entry = std::string(name)] {
         const EntryInvalidator::Deferral deferral(p_.entries);
-        answer(parked->second, arbiter->forward(wanted), wanted.kind, parent, entry);
+        const int err = arbiter->forward(wanted);
+        if (err == ENOTCONN) return wait_for_primary(parked->second, wanted, parent, entry);
+        waiting_.end_outage(kAllNameChanges);
+        answer(parked->second, err, wanted.kind, parent, entry);
       },
       &arbiter->waiting_pool());
   return true;
+}
+
+void ForwardedOps::wait_for_primary(Request& request, const NameChange& change, InodeId parent,
+                                    const std::string& name) {
+  request.flight().cancel();
+  waiting_.wait(kAllNameChanges, std::move(request), EROFS, [this, change, parent, name](Request again) {
+    if (!forward(again, change, parent, name.c_str())) again.error(EROFS);  // the role has changed
+  });
 }
 
 void ForwardedOps::answer(Request& request, int err, NameChange::Kind kind, InodeId parent,

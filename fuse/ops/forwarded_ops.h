@@ -2,6 +2,7 @@
 
 #include "fuse/ops/file_ops.h"
 #include "fuse/ops/name_resolver.h"
+#include "fuse/ops/waiting_writes.h"
 
 namespace sluice::fuse {
 
@@ -10,8 +11,9 @@ namespace sluice::fuse {
 /// the change is local.
 class ForwardedOps {
  public:
-  ForwardedOps(const OperationParts& parts, Dispatcher& dispatcher, NameResolver& names, const FileOps& files)
-      : p_(parts), dispatcher_(dispatcher), names_(names), files_(files) {}
+  ForwardedOps(const OperationParts& parts, Dispatcher& dispatcher, NameResolver& names, const FileOps& files,
+               WaitingWrites& waiting)
+      : p_(parts), dispatcher_(dispatcher), names_(names), files_(files), waiting_(waiting) {}
 
   bool mkdir(Request& request, InodeId parent, const char* name, mode_t mode);
   bool remove(Request& request, NameChange::Kind kind, InodeId parent, const char* name);
@@ -20,12 +22,14 @@ class ForwardedOps {
 
  private:
   bool forward(Request& request, NameChange change, InodeId parent, const char* name);
+  void wait_for_primary(Request& request, const NameChange& change, InodeId parent, const std::string& name);
   void answer(Request& request, int err, NameChange::Kind kind, InodeId parent, const std::string& name);
 
   const OperationParts& p_;
   Dispatcher& dispatcher_;
   NameResolver& names_;
   const FileOps& files_;
+  WaitingWrites& waiting_;
 };
 
 }  // namespace sluice::fuse

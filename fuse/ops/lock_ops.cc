@@ -12,8 +12,8 @@ constexpr auto kBlockedRetryPause = std::chrono::milliseconds(5);
 }  // namespace
 
 LockOps::LockOps(const OperationParts& parts, Dispatcher& dispatcher, ConnectionFence& fence,
-                 OpenNodes& open_nodes)
-    : p_(parts), dispatcher_(dispatcher), open_nodes_(open_nodes) {
+                 OpenNodes& open_nodes, const FileOps& files, WaitingWrites& waiting)
+    : p_(parts), dispatcher_(dispatcher), open_nodes_(open_nodes), files_(files), waiting_(waiting) {
   // I11: a fenced connection may share its backing file with new ones, and must not block them.
   if (p_.serves_locks) fence.on_stale([this](InodeId node) { release_all(node); });
 }
@@ -86,13 +86,20 @@ void LockOps::answer_or_block(Request& request, const LockRequest& wanted, int e
 
 void LockOps::set_through_arbiter(ObserverSwitch::Use observer, Request request, const LockRequest& wanted,
                                   SqliteLock lock) {
+  WaitingWrites::Ticket ticket;
+  if (lock.kind == SqliteLock::Kind::write && lock.in_read_transaction) {
+    ticket = waiting_.enter();
+    // A running transaction may need a further database before it can finish.
+    if ((waiting_.is_paused() || files_.holds_back_writers()) && !table_.is_writer(lock.owner))
+      return wait_for_primary(request, wanted, lock);
+  }
   LockArbiter* const arbiter = observer->lock_arbiter();
   const auto verdict = arbiter != nullptr ? arbiter->try_admit(lock) : LockArbiter::Verdict::allow;
   if (verdict) return carry_out(request, wanted, lock, *verdict);
   const auto parked =
       std::make_shared<std::pair<ObserverSwitch::Use, Request>>(std::move(observer), std::move(request));
   dispatcher_.post(
-      [this, parked, arbiter, wanted, asked = std::move(lock)] {
+      [this, parked, ticket, arbiter, wanted, asked = std::move(lock)] {
         carry_out(parked->second, wanted, asked, arbiter->admit(asked));
       },
       &arbiter->waiting_pool());
@@ -101,14 +108,33 @@ void LockOps::set_through_arbiter(ObserverSwitch::Use observer, Request request,
 void LockOps::carry_out(Request& request, const LockRequest& wanted, const SqliteLock& lock,
                         LockArbiter::Verdict verdict) {
   if (verdict == LockArbiter::Verdict::refuse) return request.error(EAGAIN);
+  if (verdict == LockArbiter::Verdict::wait) return wait_for_primary(request, wanted, lock);
   request.flight().begin();
+  const bool was_held_back = files_.holds_back_writers();
   const int err = try_set(wanted);
-  if (err == 0 && lock.begins_write_transaction())
+  if (err == 0 && lock.begins_write_transaction()) {
     table_.mark_writer(wanted.owner, static_cast<std::uint64_t>(wanted.lock.l_start));
-  if (verdict == LockArbiter::Verdict::allow) return answer_or_block(request, wanted, err);
+    waiting_.end_outage(lock.database);
+  }
+  if (verdict == LockArbiter::Verdict::allow) {
+    // A role change takes SQLite's locks, and EXCLUSIVE for a database that no client has read yet.
+    const bool changes_role = was_held_back || files_.holds_back_writers();
+    if (err == EAGAIN && changes_role && !wanted.blocks) return wait_for_primary(request, wanted, lock);
+    return answer_or_block(request, wanted, err);
+  }
   const LockTable::Transaction transaction = transaction_of(lock, wanted.lock, verdict);
   if (err == 0 && table_.attach_transaction(wanted.owner, transaction)) return request.error(0);
   end_transactions({transaction}, std::move(request), err != 0 ? err : EAGAIN);
+}
+
+// The other requests must not wait. A client that asks for RESERVED holds SHARED, which a role change needs,
+// and SQLite itself repeats the recovery of a wal-index.
+void LockOps::wait_for_primary(Request& request, const LockRequest& wanted, const SqliteLock& lock) {
+  using Kind = SqliteLock::Kind;
+  if (lock.kind != Kind::shared && !(lock.kind == Kind::write && lock.in_read_transaction))
+    return request.error(EAGAIN);
+  waiting_.wait(lock.database, std::move(request), EAGAIN,
+                [this, wanted](Request again) { set(std::move(again), wanted); });
 }
 
 void LockOps::flush(Request request, const LockTable::Owner& owner) {

@@ -4,7 +4,9 @@
 
 #include "fuse/files/lock_table.h"
 #include "fuse/ops/dispatcher.h"
+#include "fuse/ops/file_ops.h"
 #include "fuse/ops/open_nodes.h"
+#include "fuse/ops/waiting_writes.h"
 
 namespace sluice::fuse {
 
@@ -20,7 +22,8 @@ struct LockRequest {
 /// LockArbiter before it grants one of SQLite's locks.
 class LockOps {
  public:
-  LockOps(const OperationParts& parts, Dispatcher& dispatcher, ConnectionFence& fence, OpenNodes& open_nodes);
+  LockOps(const OperationParts& parts, Dispatcher& dispatcher, ConnectionFence& fence, OpenNodes& open_nodes,
+          const FileOps& files, WaitingWrites& waiting);
 
   /// See LockTable::persist_in().
   void persist_in(DescriptorStore& store);
@@ -32,6 +35,7 @@ class LockOps {
   void handle_released(InodeId node, HandleId handle);
   /// See Mount::ended_writes().
   std::uint64_t ended_writes() const { return table_.ended_writes(); }
+  bool has_write_transactions() { return table_.has_writers(); }
   /// Fails the requests that still wait in F_SETLKW.
   void stop() EXCLUDES(mutex_);
 
@@ -48,6 +52,7 @@ class LockOps {
                            SqliteLock lock);
   void carry_out(Request& request, const LockRequest& wanted, const SqliteLock& lock,
                  LockArbiter::Verdict verdict);
+  void wait_for_primary(Request& request, const LockRequest& wanted, const SqliteLock& lock);
   void release_all(InodeId node);
   /// Answers `request`, if there is one, with `result` after the transactions have ended.
   void end_transactions(std::vector<LockTable::Transaction> transactions, std::optional<Request> request,
@@ -57,6 +62,8 @@ class LockOps {
   const OperationParts& p_;
   Dispatcher& dispatcher_;
   OpenNodes& open_nodes_;
+  const FileOps& files_;
+  WaitingWrites& waiting_;
   LockTable table_;
 
   Mutex mutex_;

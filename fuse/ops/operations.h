@@ -24,8 +24,9 @@ struct Operations {
   OpenNodes open_nodes{parts, resolver};
   NamespaceOps names{parts, dispatcher, resolver, open_nodes};
   FileOps files{parts, dispatcher, resolver, open_nodes};
-  LockOps locks{parts, dispatcher, fence, open_nodes};
-  ForwardedOps forwarded{parts, dispatcher, resolver, files};
+  WaitingWrites waiting_writes{parts.write_wait};
+  LockOps locks{parts, dispatcher, fence, open_nodes, files, waiting_writes};
+  ForwardedOps forwarded{parts, dispatcher, resolver, files, waiting_writes};
   OwnDirectory own_directory{parts, resolver};
   HistoryOps history{parts.history, parts.tree, dispatcher};
 };

@@ -33,6 +33,7 @@ struct OperationParts {
   bool direct_wal = false;           ///< see MountOptions
   HistorySource* history = nullptr;  ///< see MountOptions
   bool serves_locks = false;         ///< see MountOptions
+  Duration write_wait{};             ///< see MountOptions
 };
 
 }  // namespace sluice::fuse

@@ -26,6 +26,10 @@ void Flight::begin(std::uint64_t before0, std::uint64_t before1) const {
   in_order();
 }
 
+void Flight::cancel() const {
+  if (record_ != nullptr) record_->phase.store(Phase::taken, std::memory_order_release);
+}
+
 void Flight::done(int result, std::uint64_t node) const {
   if (record_ == nullptr) return;
   in_order();

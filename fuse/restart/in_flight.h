@@ -43,6 +43,8 @@ class Flight {
   void require_quorum() const;
   /// Call immediately before the change.
   void begin(std::uint64_t before0 = 0, std::uint64_t before1 = 0) const;
+  /// Undoes begin(), if the change has certainly not been made.
+  void cancel() const;
   /// Call after the change and its bookkeeping.
   void done(int result, std::uint64_t node = 0) const;
   /// Frees the record. Call after the reply.

@@ -1,6 +1,9 @@
 #include "fuse/session/request.h"
 
 #include <cerrno>
+#include <csignal>
+#include <cstdlib>
+#include <fstream>
 
 #include "fuse/protocol.h"
 #include "fuse/session/lowlevel.h"
@@ -51,6 +54,18 @@ gid_t Request::gid() const {
 
 bool Request::is_interrupted() const {
   return fuse_req_interrupted(req_) != 0;
+}
+
+// The kernel turns every fatal signal that dumps no core into a pending SIGKILL for each thread.
+bool Request::is_being_killed() const {
+  if (!is_interrupted()) return false;
+  constexpr std::string_view kField = "SigPnd:";
+  std::ifstream status("/proc/" + std::to_string(thread_id()) + "/status");
+  for (std::string line; std::getline(status, line);) {
+    if (line.starts_with(kField))
+      return (std::strtoull(line.c_str() + kField.size(), nullptr, 16) >> (SIGKILL - 1) & 1) != 0;
+  }
+  return false;
 }
 
 void Request::error(int err) {

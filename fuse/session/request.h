@@ -55,6 +55,8 @@ class Request {
 
   /// True if the caller has received a signal. Only a mount that serves locks learns of this.
   bool is_interrupted() const;
+  /// True if /proc shows that such a signal is fatal. The caller cannot exit until it has the reply.
+  bool is_being_killed() const;
 
   /// The request's hot restart record.
   const restart::Flight& flight() const { return flight_; }

@@ -60,6 +60,10 @@ Result<TokenHolder::TokenPtr> TokenHolder::fetch(const std::string& name,
     if (token->state == State::ended) return token->why_ended;
     const MonotonicTime until = deadline.value_or(token->requested_at + options_.max_wait);
     if (monotonic_now() >= until) {
+      if (!deadline && token->state == State::requested && !token->queued)
+        return make_error(Errc::unavailable, "the primary has not answered the request for the write token");
+      if (!deadline && token->state == State::catching_up && options_.position(name) == Pos{})
+        return make_error(Errc::unavailable, "this node does not have the database yet");
       return make_error(Errc::busy, token->state == State::requested
                                         ? name + ": another node is writing or has halted it"
                                         : name + ": this node has not caught up with the primary");
@@ -316,11 +320,13 @@ void TokenHolder::handle(Token& token, const TokenFrame& frame) {
         options_.on_committed({primary_->epoch().value(), frame.watermark_us});
       [[fallthrough]];
     case Step::received:
+      token.queued |= frame.queued;
       if (token.unanswered > 0) --token.unanswered;
       token.progressed_at = now;
       return;
     case Step::refused:
-      return end(token, make_error(Errc::read_only, "the primary refused: " + frame.reason));
+      return end(token, make_error(frame.temporary ? Errc::unavailable : Errc::read_only,
+                                   "the primary refused: " + frame.reason));
     case Step::request:
     case Step::release:
       return;

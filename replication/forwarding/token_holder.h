@@ -44,9 +44,9 @@ class TokenHolder final : public ForwardingHandler {
   explicit TokenHolder(TokenHolderOptions options);
 
   /// Fetches the token, waits until this node has caught up, and begins a transaction. Returns the primary's
-  /// epoch. Errc::busy if another client is in a transaction, or if the token has not arrived within
-  /// `max_wait` of its request; the request then stays in the queue. Errc::unavailable without a primary;
-  /// Errc::read_only if the primary refuses.
+  /// epoch. Gives up `max_wait` after the token's request, which then stays in the queue. Errc::busy if
+  /// another client is writing, or has written what this node lacks. Errc::unavailable if there is no
+  /// primary, or it is silent, stepping down or restarting. Errc::read_only if it refuses for another reason.
   Result<Epoch> begin_transaction(const std::string& name) EXCLUDES(mutex_);
   /// Like begin_transaction(), but returns false instead of waiting.
   bool try_begin_transaction(const std::string& name) EXCLUDES(mutex_);
@@ -94,6 +94,7 @@ class TokenHolder final : public ForwardingHandler {
     State state = State::requested;
     MonotonicTime requested_at{};
     Pos start{};
+    bool queued = false;  ///< behind another writer
     bool recalled = false;
     bool pinned = false;
     MonotonicTime keep_until{};  ///< despite a recall

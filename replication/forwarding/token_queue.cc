@@ -11,8 +11,14 @@ namespace {
 
 /// One attempt to take SQLite's locks. In rollback mode, it blocks new readers.
 constexpr auto kLockAttempt = std::chrono::milliseconds(100);
-constexpr const char* kSteppingDown = "it is stepping down";
+constexpr const char* kSteppingDown = "it is stepping down or restarting";
 constexpr const char* kOverloaded = "too many databases are being written; try again";
+
+TokenFrame refusal(const std::string& name, std::uint64_t serial, const std::string& reason) {
+  TokenFrame frame{TokenFrame::Step::refused, name, serial, {}, reason};
+  frame.temporary = reason == kSteppingDown;
+  return frame;
+}
 
 }  // namespace
 
@@ -63,7 +69,7 @@ void TokenQueue::timer_due(const std::string& name) {
 void TokenQueue::request(const Claim& claim, const std::string& name) {
   if (state_ >= State::draining || memory_.is_exhausted()) {
     const char* reason = state_ >= State::draining ? kSteppingDown : kOverloaded;
-    return claim.peer->send(TokenFrame{TokenFrame::Step::refused, name, claim.serial, {}, reason});
+    return claim.peer->send(refusal(name, claim.serial, reason));
   }
   const auto [entry, is_new] = tokens_.try_emplace(name);
   Token& token = entry->second;
@@ -105,7 +111,7 @@ void TokenQueue::withdraw(Token& token, const PeerPtr& peer) {
 
 // Always sends the refusal. Withdraws the claim only if it still holds or awaits the token.
 void TokenQueue::refuse(Token& token, Claim claim, const std::string& reason) {
-  claim.peer->send(TokenFrame{TokenFrame::Step::refused, token.name, claim.serial, {}, reason});
+  claim.peer->send(refusal(token.name, claim.serial, reason));
   const auto is_claim = [&claim](const Waiter& waiter) { return waiter.claim == claim; };
   if (token.holder == claim || std::ranges::any_of(token.waiting, is_claim)) withdraw(token, claim.peer);
 }
@@ -117,6 +123,13 @@ void TokenQueue::advance(Token& token) {
   if (token.holder && !token.recalled && (!token.waiting.empty() || options_.local == nullptr)) {
     token.recalled = true;
     token.holder->peer->send(TokenFrame{TokenFrame::Step::recall, token.name, token.holder->serial});
+  }
+  for (Waiter& waiter : token.waiting) {
+    if ((token.holder || waiter.blocked_since) && !std::exchange(waiter.knows_of_writer, true))
+      waiter.claim.peer->send(TokenFrame{.step = TokenFrame::Step::received,
+                                         .name = token.name,
+                                         .serial = waiter.claim.serial,
+                                         .queued = true});
   }
   if (token.working) return;
   if (next_work(token) != nullptr) {

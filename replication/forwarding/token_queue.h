@@ -71,6 +71,7 @@ class TokenQueue final : public ForwardingHandler {
   struct Waiter {
     Claim claim;
     std::optional<MonotonicTime> blocked_since{};  ///< by a lock of a client that has no token
+    bool knows_of_writer = false;                  ///< it has been sent TokenFrame::queued
   };
   struct Piece {
     CommitFrame frame;

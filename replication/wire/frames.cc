@@ -93,6 +93,8 @@ void put(const TokenFrame& m, stream::Frame& f) {
   if (m.pos) to_wire(*m.pos, out->mutable_pos());
   out->set_reason(m.reason.substr(0, kMaxText));
   out->set_watermark_us(m.watermark_us);
+  out->set_queued(m.queued);
+  out->set_temporary(m.temporary);
 }
 void put(const CommitFrame& m, stream::Frame& f) {
   auto* out = f.mutable_commit();
@@ -335,7 +337,7 @@ Result<Message> decode_token(const stream::Token& m) {
   TRY(check_name(m.name()));
   TRY(check_text(m.reason(), "a reason"));
   return Message(TokenFrame{static_cast<TokenFrame::Step>(m.step()), m.name(), m.serial(), from_wire(m.pos()),
-                            m.reason(), m.watermark_us()});
+                            m.reason(), m.watermark_us(), m.queued(), m.temporary()});
 }
 
 Result<Message> decode_commit(const stream::Commit& m) {

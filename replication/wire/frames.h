@@ -199,6 +199,8 @@ struct TokenFrame {
   std::optional<Pos> pos{};  ///< absent in a grant to the primary's own clients, which never lag
   std::string reason{};
   std::uint64_t watermark_us = 0;  ///< with `committed`: see Watermark::time_us; 0 if the primary issues none
+  bool queued = false;             ///< with `received`: the request has to wait for another writer
+  bool temporary = false;          ///< with `refused`: the primary is stepping down or restarting
 };
 /// Payload: the next piece of a storage::CommitImage.
 struct CommitFrame {

@@ -336,6 +336,15 @@ const std::vector<ConfigKey>& node_keys() {
        "(forward; set it on the primary too); the default is wait on a node that can be elected, otherwise "
        "reject",
        set_replica_writes},
+      {"replica.write-wait", "--write-wait", "DURATION",
+       "with forward, how long a write waits for a handoff, an upgrade or an election before it gets "
+       "SQLITE_BUSY (default 15s)",
+       [](Config& c, const std::string& v) {
+         constexpr std::int64_t kDay_ms = 24 * 3'600'000;
+         const Message message = set_duration(c.write_wait_ms, v);
+         c.write_wait_ms = std::clamp<std::int64_t>(c.write_wait_ms, 0, kDay_ms);
+         return message;
+       }},
       {"sync", "--sync", "async|quorum|N",
        "number of nodes, including the primary, that must have a commit on disk before it succeeds, and "
        "likewise a change of a name, owner or mode: async (default) is 1, quorum is a majority",

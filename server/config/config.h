@@ -61,6 +61,7 @@ struct Config {
   std::string primary_url;
   std::optional<bool> candidate;  ///< may become the primary; with a static lease, is the primary
   ReplicaWrites replica_writes = ReplicaWrites::automatic;
+  std::int64_t write_wait_ms = 15'000;  ///< see fuse::MountOptions::write_wait
   SyncPolicy sync;
   bool allow_other = false;
   bool immutable_mount_point = false;

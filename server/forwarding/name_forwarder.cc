@@ -13,7 +13,6 @@ namespace {
 
 using ChangeKind = fuse::NameChange::Kind;
 
-constexpr auto kPrimaryWait = std::chrono::seconds(5);
 constexpr auto kReplyWait = std::chrono::seconds(30);
 constexpr auto kArrivalWait = std::chrono::seconds(10);
 constexpr auto kDeletionWait = std::chrono::seconds(1);
@@ -100,11 +99,8 @@ int NameForwarder::forward(const fuse::NameChange& change) {
 replication::NameReply NameForwarder::ask(const fuse::NameChange& change) {
   MutexLock lock(mutex_);
   const std::uint64_t generation = generation_;
-  const MonotonicTime connected_by = deadline_in(kPrimaryWait);
-  while (primary_ == nullptr && generation_ == generation && changed_.wait_until(mutex_, connected_by)) {
-  }
   const replication::PeerPtr primary = primary_;
-  if (primary == nullptr) return {0, EROFS};
+  if (primary == nullptr || is_primary_leaving_) return {0, ENOTCONN};
   const std::uint64_t serial = ++last_serial_;
   const std::optional<replication::NameReply>& reply = replies_[serial];
   primary->send(request_for(change, serial));
@@ -130,7 +126,7 @@ bool NameForwarder::has_arrived(const fuse::NameChange& change, const replicatio
 bool NameForwarder::pause(std::uint64_t generation) {
   MutexLock lock(mutex_);
   changed_.wait_until(mutex_, deadline_in(std::chrono::milliseconds(1)));
-  return generation_ == generation && primary_ != nullptr;
+  return generation_ == generation;
 }
 
 void NameForwarder::cancel_all() {
@@ -142,6 +138,7 @@ void NameForwarder::cancel_all() {
 void NameForwarder::connected(const replication::PeerPtr& peer) {
   MutexLock lock(mutex_);
   primary_ = peer;
+  is_primary_leaving_ = false;
   changed_.notify_all();
 }
 
@@ -154,6 +151,8 @@ void NameForwarder::received(const replication::PeerPtr& /*peer*/, const replica
   const auto* reply = std::get_if<replication::NameReply>(&message);
   if (reply == nullptr) return;
   MutexLock lock(mutex_);
+  if (reply->error == ENOTCONN && !std::exchange(is_primary_leaving_, true))
+    LOG_INFO("changes of names have to wait: the primary is stepping down or restarting");
   if (const auto it = replies_.find(reply->serial); it != replies_.end()) it->second = *reply;
   changed_.notify_all();
 }

@@ -21,7 +21,7 @@ class NameForwarder final : public replication::ForwardingHandler {
 
   /// See fuse::LockArbiter.
   bool forwards(const fuse::NameChange& change) const;
-  /// EROFS if there is no primary; EIO if the outcome is unknown, or if the change does not arrive here.
+  /// ENOTCONN if there is no primary; EIO if the outcome is unknown, or if the change does not arrive here.
   int forward(const fuse::NameChange& change) EXCLUDES(mutex_);
   /// Ends the calls that are waiting, so that the role can change.
   void cancel_all() EXCLUDES(mutex_);
@@ -46,6 +46,8 @@ class NameForwarder final : public replication::ForwardingHandler {
   Mutex mutex_;
   CondVar changed_;
   replication::PeerPtr primary_ GUARDED_BY(mutex_);
+  /// The connection is about to end, which would leave the outcome of a further request unknown.
+  bool is_primary_leaving_ GUARDED_BY(mutex_) = false;
   std::uint64_t generation_ GUARDED_BY(mutex_) = 0;  ///< counts cancel_all()
   std::uint64_t last_serial_ GUARDED_BY(mutex_) = 0;
   std::map<std::uint64_t, std::optional<replication::NameReply>> replies_ GUARDED_BY(mutex_);

@@ -92,6 +92,13 @@ bool PrimaryForwarding::drain(FunctionRef<MonotonicTime()> deadline) {
   return queue_.drain(deadline);
 }
 
+bool PrimaryForwarding::finish_writes(MonotonicTime deadline) {
+  (void)drain([deadline] { return deadline; });
+  while (queued_name_changes_ != 0 && monotonic_now() < deadline)
+    std::this_thread::sleep_for(std::chrono::milliseconds(1));
+  return monotonic_now() < deadline;
+}
+
 void PrimaryForwarding::refuse_all() {
   queue_.refuse_all();
   state_ = State::ended;
@@ -121,14 +128,14 @@ void PrimaryForwarding::change_name_later(const replication::PeerPtr& peer,
   constexpr unsigned kMaxQueued = 1024;
   if (queued_name_changes_ >= kMaxQueued) return peer->send(replication::NameReply{request.serial, EBUSY});
   ++queued_name_changes_;
-  const replication::NameReply read_only{request.serial, EROFS};
-  const bool posted = name_changes_.post([this, peer, request, read_only] {
+  const replication::NameReply not_primary{request.serial, ENOTCONN};
+  const bool posted = name_changes_.post([this, peer, request, not_primary] {
     // Replicas can connect before start(). A demotion ends this wait too.
     while (state_ == State::paused) std::this_thread::sleep_for(std::chrono::milliseconds(1));
-    peer->send(state_ == State::serving ? change_name(writer_parts(), request) : read_only);
+    peer->send(state_ == State::serving ? change_name(writer_parts(), request) : not_primary);
     --queued_name_changes_;
   });
-  if (!posted) peer->send(read_only);
+  if (!posted) peer->send(not_primary);
 }
 
 // ---- local clients ----
@@ -179,7 +186,7 @@ std::optional<fuse::LockArbiter::Verdict> PrimaryForwarding::try_admit(const fus
   using Kind = fuse::SqliteLock::Kind;
   if (lock.kind == Kind::checkpoint) return Verdict::allow;
   if (state_ == State::ended)
-    return lock.kind == Kind::shared || is_on_quorum(lock, kLongAgo) ? Verdict::allow : Verdict::refuse;
+    return lock.kind == Kind::shared || is_on_quorum(lock, kLongAgo) ? Verdict::allow : Verdict::wait;
   // The client holds SHARED, which blocks the replica's grant. Waiting would deadlock, so refuse RESERVED;
   // SQLite then releases SHARED and retries.
   if (lock.kind == Kind::reserved) {
@@ -191,7 +198,7 @@ std::optional<fuse::LockArbiter::Verdict> PrimaryForwarding::try_admit(const fus
   // The transaction that creates a database begins with its first read; see NewDatabases.
   if (lock.kind == Kind::shared)
     return is_empty_file(lock.database) ? std::nullopt : std::optional(Verdict::allow);
-  if (state_ == State::draining) return Verdict::refuse;
+  if (state_ == State::draining) return Verdict::wait;
   if (!local_->holder.try_begin_transaction(lock.database)) return std::nullopt;
   if (is_on_quorum(lock, kLongAgo)) return Verdict::begin_transaction;
   local_->holder.end_transaction(lock.database);
@@ -201,12 +208,13 @@ std::optional<fuse::LockArbiter::Verdict> PrimaryForwarding::try_admit(const fus
 fuse::LockArbiter::Verdict PrimaryForwarding::admit(const fuse::SqliteLock& lock) {
   using Kind = fuse::SqliteLock::Kind;
   if (lock.kind == Kind::reserved) return reaches_quorum(lock) ? Verdict::allow : Verdict::refuse;
-  if (local_->holder.begin_transaction(lock.database).has_error()) return Verdict::refuse;
+  if (const Result<Epoch> begun = local_->holder.begin_transaction(lock.database); begun.has_error())
+    return begun.error().code == Errc::unavailable ? Verdict::wait : Verdict::refuse;
   if (lock.kind == Kind::write ? reaches_quorum(lock) : is_empty_file(lock.database))
     return Verdict::begin_transaction;
   local_->holder.end_transaction(lock.database);
-  if (lock.kind == Kind::write) return Verdict::refuse;  // the quorum does not have the current position
-  return Verdict::allow;                                 // a replica has created the database meanwhile
+  if (lock.kind == Kind::write) return Verdict::wait;  // the quorum does not have the current position
+  return Verdict::allow;                               // a replica has created the database meanwhile
 }
 
 // This may end another client's use of the token. That is safe: SQLite's lock excludes forwarded commits.

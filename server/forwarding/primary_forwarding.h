@@ -30,6 +30,9 @@ class PrimaryForwarding final : public replication::ForwardingHandler, public fu
   bool drain(FunctionRef<MonotonicTime()> deadline);
   void refuse_all();
   void stop();
+  /// Prepares a hot restart: like drain(), and also waits for the replicas' changes of names. Returns false
+  /// if it has waited until `deadline`.
+  bool finish_writes(MonotonicTime deadline);
   ForwardingStatus status() const;
   /// nullptr unless the mount serves locks.
   HaltApi* halts() { return local_ != nullptr ? &local_->halts : nullptr; }

@@ -144,7 +144,7 @@ fuse::LockArbiter::Verdict ReplicaForwarding::refuse(const std::string& name, co
   MutexLock lock(log_mutex_);
   if (why.code != Errc::busy && refusals_.admits(name + why.message))
     LOG_WARN("{}: a client has to wait: {}", name, why.message);
-  return Verdict::refuse;
+  return why.code == Errc::unavailable || why.code == Errc::stale_epoch ? Verdict::wait : Verdict::refuse;
 }
 
 void ReplicaForwarding::end_transaction(const std::string& database, std::uint64_t owner) {

@@ -32,6 +32,8 @@ class PrimaryRole final : public ServingRole {
   void start_forwarding(storage::MountAccess& access) { forwarding_->start(access); }
   /// Takes the write tokens back. Their holders can finish their transactions until `deadline`.
   void end_forwarding(FunctionRef<MonotonicTime()> deadline);
+  /// See PrimaryForwarding::finish_writes().
+  bool finish_forwarded_writes(MonotonicTime deadline) { return forwarding_->finish_writes(deadline); }
   /// Fails all current and future changes of the tree that wait for a quorum.
   void cancel_tree_changes() {
     if (quorum_) quorum_->cancel_tree_changes();

@@ -99,7 +99,8 @@ class SimMount final : public Mount, private Observer {
     hold_back_ = hold;
     if (hold) observers_.drain(deadline);
   }
-  std::uint64_t ended_writes() const override { return 0; }  // the simulator has no proxy
+  bool finish_writes(MonotonicTime) override { return true; }  // the simulator upgrades no node
+  std::uint64_t ended_writes() const override { return 0; }    // the simulator has no proxy
   std::set<std::string> databases_in_use() const override {
     std::set<std::string> names;
     AppMount::instance().for_each_open(mountpoint_, [&](const Op& op) {

@@ -44,7 +44,7 @@ int ServedLocks::set(const AppFile& file, const struct flock& wanted) {
   fuse::LockArbiter* const gate = observer->lock_arbiter();
   const auto at_once = gate != nullptr ? gate->try_admit(*lock) : Verdict::allow;
   const Verdict verdict = at_once ? *at_once : gate->admit(*lock);
-  if (verdict == Verdict::refuse) return EAGAIN;
+  if (verdict == Verdict::refuse || verdict == Verdict::wait) return EAGAIN;
   const int err = try_set(file, wanted);
   if (verdict == Verdict::allow) return err;
   const LockTable::Transaction transaction = fuse::transaction_of(*lock, wanted, verdict);

@@ -59,11 +59,11 @@ class ForwardingCase(ClusterCase):
             node.wait_ready()
         return sorted(nodes, key=lambda node: not node.is_primary())
 
-    def behind_proxy(self):
+    def behind_proxy(self, *replica_extra):
         primary = self.node("primary", extra=FORWARD)
         link = Proxy(primary.port)
         self.addCleanup(link.close)
-        replica = self.node("replica", extra=[*FORWARD, "--primary-url", f"http://127.0.0.1:{link.port}"])
+        replica = self.node("replica", extra=[*FORWARD, "--primary-url", f"http://127.0.0.1:{link.port}", *replica_extra])
         replica.wait_ready()
         self.create([primary, replica])
         return primary, link, replica
@@ -252,7 +252,7 @@ class Contention(ForwardingCase):
 
 class Faults(ForwardingCase):
     def test_writes_are_busy_without_a_primary_and_then_resume(self):
-        primary, link, replica = self.behind_proxy()
+        primary, link, replica = self.behind_proxy("--write-wait", "0")
         db = self.open(replica, timeout=0.1)
         link.cut()
         wait_until(lambda: not replica.status()["primary"]["connected"], 30, "the replica notices")
@@ -500,7 +500,7 @@ class Elected(ForwardingCase):
 
     def check_answer_waits_for_the_quorum(self, journal_mode):
         """The third member may get the refused commit, but not its reversal."""
-        nodes = self.elected_trio("--sync", "3", "--sync-timeout", "1s")
+        nodes = self.elected_trio("--sync", "3", "--sync-timeout", "1s", "--write-wait", "0")
         self.create(nodes, journal_mode)
         check = "BEGIN IMMEDIATE; COMMIT"
         db = self.open(nodes[0], timeout=60)
@@ -518,7 +518,7 @@ class Elected(ForwardingCase):
         self.check_answer_waits_for_the_quorum("wal")
 
     def test_no_write_transaction_begins_while_a_primary_without_a_quorum_steps_down(self):
-        nodes = self.elected_trio("--sync", "3", "--sync-timeout", "1s")
+        nodes = self.elected_trio("--sync", "3", "--sync-timeout", "1s", "--write-wait", "0")
         self.create(nodes)
         db = self.open(nodes[0], timeout=60)
         db.execute("INSERT INTO t(text) VALUES('on the quorum')")

@@ -23,7 +23,11 @@ class Mailbox final : public ForwardingPeer {
   explicit Mailbox(std::string name) : ForwardingPeer(std::move(name), Epoch(3)) {}
   void send(const Message& message, ByteView /*payload*/) override {
     MutexLock lock(mutex_);
-    frames_.push_back(message);
+    const auto* token = std::get_if<TokenFrame>(&message);
+    if (token != nullptr && token->queued)
+      ++queued_notices;
+    else
+      frames_.push_back(message);
   }
   bool empty() {
     MutexLock lock(mutex_);
@@ -39,6 +43,9 @@ class Mailbox final : public ForwardingPeer {
     return frame;
   }
   TokenStep next_step() { return take<TokenFrame>().step; }
+
+  /// Counts the frames with TokenFrame::queued, which take() does not return.
+  std::atomic<int> queued_notices{0};
 
  private:
   Mutex mutex_;
@@ -199,8 +206,11 @@ TEST_F(TokenQueueTest, DrainLetsTheHolderCommitAndRefusesTheOthers) {
   grant_to(one_);
   send(two_, TokenStep::request);
   EXPECT_EQ(one_->next_step(), TokenStep::recall);
+  EXPECT_EQ(one_->queued_notices, 0);
+  EXPECT_EQ(two_->queued_notices, 1);
   auto drained = std::async([this] { return queue_.drain([] { return deadline_in(1h); }); });
-  EXPECT_EQ(two_->next_step(), TokenStep::refused);
+  const auto refusal = two_->take<TokenFrame>();
+  EXPECT_TRUE(refusal.step == TokenStep::refused && refusal.temporary);
   EXPECT_EQ(one_->next_step(), TokenStep::revoke);
   send_piece(one_, true);
   EXPECT_EQ(one_->next_step(), TokenStep::committed);
@@ -316,9 +326,14 @@ TEST_F(TokenHolderTest, TransactionWaitsForThePositionAndAnOutdatedClientGetsASe
 
 TEST_F(TokenHolderTest, RequestKeepsItsPlaceAfterATimeout) {
   start([](TokenHolderOptions& options) { options.max_wait = 1ms; });
+  EXPECT_EQ(holder_->begin_transaction(kTokenDatabase).error().code, Errc::unavailable);  // no answer yet
+  serial_ = primary_->take<TokenFrame>().serial;
+  holder_->received(
+      primary_,
+      TokenFrame{.step = TokenStep::received, .name = kTokenDatabase, .serial = serial_, .queued = true}, {});
   for (int attempt = 0; attempt < 3; ++attempt)
     EXPECT_EQ(holder_->begin_transaction(kTokenDatabase).error().code, Errc::busy);
-  grant();
+  reply(TokenStep::grant);
   EXPECT_TRUE(holder_->begin_transaction(kTokenDatabase).has_value());
   EXPECT_TRUE(primary_->empty());
 }
