@@ -59,7 +59,12 @@ Result<void> Candidate::campaign() {
   for (const Lacking& lacking : plan.lacking) TRY(fetch(lacking));
   if (ctx_.role.can_recover()) {
     TRY(recover_from_backup());
-    TRY(ctx_.membership.begin_alone(cluster_id_of(plan.lineage), answers.front().member, ctx_.role));
+    // Only this node has the restored data. If the backup was empty, the members still have everything.
+    const bool keeps_members =
+        ctx_.role.can_recover() && plan.enough && ctx_.membership.record().find(ctx_.node_id()) != nullptr;
+    TRY(keeps_members
+            ? ctx_.membership.begin_epoch(answers, plan, ctx_.role)
+            : ctx_.membership.begin_alone(cluster_id_of(plan.lineage), answers.front().member, ctx_.role));
   } else {
     const bool has_quorum_commits = plan.has_quorum_commits && rules == ctx_.role.rules();
     if (!plan.is_handoff && (!has_quorum_commits || rules.has_async)) {

@@ -33,6 +33,16 @@ class LaggingCandidateCase(BackupCase):
         self.replica.wait_primary()
 
 
+class EmptyCluster(BackupCase):
+    def test_handoff_keeps_the_members(self):
+        """The new primary looks for a backup to recover from. Commits would have one copy if it then led alone."""
+        first, second = self.elected_pair(["--backup", self.url(), "--sync", "quorum"])
+        wait_until(lambda: len(members(first)) == 2, 20, "both nodes are members")
+        second.promote()
+        self.assertEqual(len(members(second)), 2)
+        self.assertNotIn("adding the member", second.log_tail(1000))
+
+
 class ReachableStore(LaggingCandidateCase):
     def test_candidate_catches_up_before_it_leads(self):
         for _ in range(3):
