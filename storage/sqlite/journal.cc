@@ -20,6 +20,14 @@ bool is_magic(ByteView in) {
   return std::memcmp(in.data(), kJournalMagic.data(), kJournalMagic.size()) == 0;
 }
 
+// pager_cksum(): every 200th byte, counted from the page's end; byte 0 is never one of them.
+std::uint32_t record_checksum(std::uint32_t nonce, ByteView page) {
+  std::uint32_t sum = nonce;
+  for (std::size_t i = page.size() - 200; i > 0; i = i > 200 ? i - 200 : 0)
+    sum += std::to_integer<std::uint32_t>(page[i]);
+  return sum;
+}
+
 // A sparse set of page numbers. Memory grows with their count, not their magnitude.
 class PageSet {
  public:
@@ -118,21 +126,12 @@ class JournalScanner {
     // Skipped by playback before it looks at the checksum.
     if (pgno > summary_.first.original_pages || seen_.contains(pgno)) return true;
     if (n < record_.size()) return false;
-    if (checksum(nonce) != load_be<std::uint32_t>(&record_[page_size + 4])) return false;
+    const ByteView page = ByteView(record_).subspan(4, page_size);
+    if (record_checksum(nonce, page) != load_be<std::uint32_t>(&record_[page_size + 4])) return false;
     seen_.insert(pgno);
     ++summary_.records;
     visit_(Pgno(pgno), offset_ - record_.size() + 4);
     return true;
-  }
-
-  // pager_cksum(): every 200th byte, counted from the page's end; byte 0 is never one of them.
-  std::uint32_t checksum(std::uint32_t nonce) const {
-    const ByteView page = ByteView(record_).subspan(4, record_.size() - 8);
-    std::uint32_t sum = nonce;
-    for (std::size_t i = page.size() - 200; i > 0; i = i > 200 ? i - 200 : 0) {
-      sum += std::to_integer<std::uint32_t>(page[i]);
-    }
-    return sum;
   }
 
   const File& journal_;
@@ -160,12 +159,27 @@ Result<std::uint32_t> journal_page_size(const File& journal) {
   return header && valid_page_size(page_size) ? page_size : std::uint32_t{0};
 }
 
+Bytes encode_journal_header(const JournalHeader& header, bool is_complete) {
+  Bytes sector(kAssumedSectorSize);
+  if (is_complete) std::memcpy(sector.data(), kJournalMagic.data(), kJournalMagic.size());
+  store_be<std::uint32_t>(&sector[8], header.record_count);
+  store_be<std::uint32_t>(&sector[12], header.nonce);
+  store_be<std::uint32_t>(&sector[16], header.original_pages);
+  store_be<std::uint32_t>(&sector[20], kAssumedSectorSize);
+  store_be<std::uint32_t>(&sector[24], header.page_size);
+  return sector;
+}
+
+void append_journal_record(Bytes& out, std::uint32_t nonce, Pgno pgno, ByteView page) {
+  const std::size_t at = out.size();
+  out.resize(at + page.size() + 8);
+  store_be<std::uint32_t>(&out[at], pgno.value());
+  std::memcpy(&out[at + 4], page.data(), page.size());
+  store_be<std::uint32_t>(&out[at + 4 + page.size()], record_checksum(nonce, page));
+}
+
 Bytes journal_of_empty_database(std::uint32_t page_size) {
-  Bytes journal(kAssumedSectorSize);
-  std::memcpy(journal.data(), kJournalMagic.data(), kJournalMagic.size());
-  store_be<std::uint32_t>(&journal[20], kAssumedSectorSize);
-  store_be<std::uint32_t>(&journal[24], page_size);
-  return journal;
+  return encode_journal_header({.page_size = page_size}, true);
 }
 
 Result<JournalSummary> scan_journal(const File& journal, FunctionRef<void(Pgno)> visit) {

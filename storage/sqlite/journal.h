@@ -36,6 +36,11 @@ Result<bool> journal_has_content(const File& journal);
 /// The page size in the first header, even if that is not synced yet; 0 if the journal has ended.
 Result<std::uint32_t> journal_page_size(const File& journal);
 
+/// The first sector of a journal; `header.sector_size` is ignored. Unless `is_complete`, it lacks the magic
+/// string, so that SQLite does not play the journal back.
+Bytes encode_journal_header(const JournalHeader& header, bool is_complete);
+/// Appends the record that restores `page` to `out`.
+void append_journal_record(Bytes& out, std::uint32_t nonce, Pgno pgno, ByteView page);
 /// A journal whose rollback empties the database.
 Bytes journal_of_empty_database(std::uint32_t page_size);
 
