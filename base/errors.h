@@ -58,6 +58,12 @@ Error errno_error(std::string_view what, int err);
 /// `error` with "context: " in front of its message.
 Error with_context(std::string_view context, Error error);
 
+/// The value of `result`, or `fallback` after any error.
+template <class T>
+T value_or(Result<T> result, std::type_identity_t<T> fallback) {
+  return result.has_value() ? std::move(*result) : std::move(fallback);
+}
+
 }  // namespace sluice
 
 // TRY(expr) returns from the enclosing function with the error if the Result `expr` failed.

@@ -7,6 +7,7 @@
 #include <optional>
 #include <string>
 
+#include "base/function_ref.h"
 #include "base/thread_pool.h"
 
 namespace sluice::fuse {
@@ -18,6 +19,7 @@ struct SqliteLock {
     reserved,    ///< begins a write transaction in rollback mode
     write,       ///< begins a write transaction in WAL mode
     checkpoint,  ///< begins a checkpoint
+    exclusive,   ///< on the database file: precedes a commit in rollback mode, and the close of a WAL
   };
   Kind kind{};
   std::string database;
@@ -25,22 +27,25 @@ struct SqliteLock {
   bool read_only = false;   ///< the client has the file open only for reading
   /// For Kind::write. Without a read transaction, the client recovers the wal-index or checkpoints.
   bool in_read_transaction = true;
+  bool is_only_client = false;  ///< for Kind::exclusive: no other handle has the database open
 
   bool begins_write_transaction() const {
     return kind == Kind::reserved || (kind == Kind::write && in_read_transaction);
   }
 };
 
-/// A change of names. Paths are relative to the mount.
+/// A change of a name, an owner or a mode. Paths are relative to the mount.
 struct NameChange {
-  enum class Kind { mkdir, rmdir, unlink, rename };
+  enum class Kind { mkdir, rmdir, unlink, rename, symlink, chmod, chown };
   Kind kind{};
   std::string path;
-  std::string new_path{};
+  std::string new_path{};  ///< or the target of a symbolic link
   unsigned rename_flags = 0;
   uid_t uid = 0;  ///< of the client
   gid_t gid = 0;
-  mode_t mode = 0;  ///< for mkdir
+  mode_t mode = 0;                       ///< for mkdir and chmod
+  uid_t owner = static_cast<uid_t>(-1);  ///< for chown
+  gid_t group = static_cast<gid_t>(-1);
 };
 
 /// Decides when a client may take one of SQLite's locks. A *transaction* here is the period in which one
@@ -68,6 +73,12 @@ class LockArbiter {
   virtual Verdict admit(const SqliteLock& lock) = 0;
   /// Runs on finishing_pool(), if there is one. The previous role's arbiter may have begun the transaction.
   virtual void end_transaction(const std::string& database, std::uint64_t owner) = 0;
+
+  /// True if the node itself writes this database under EXCLUSIVE, for moments that a reader should wait for
+  /// instead of failing. Runs on a FUSE worker.
+  virtual bool locks_out_readers(const std::string& /*database*/) { return false; }
+  /// Runs on waiting_pool(), and calls `action` between two such moments.
+  virtual void between_writes(const std::string& /*database*/, FunctionRef<void()> action) { action(); }
 
   /// True if the primary must make this change. Runs on a FUSE worker.
   virtual bool forwards(const NameChange& /*change*/) { return false; }

@@ -3,6 +3,7 @@
 #pragma once
 
 #include <cstdint>
+#include <memory>
 #include <string>
 #include <string_view>
 
@@ -10,6 +11,10 @@
 #include "base/function_ref.h"
 #include "base/thread_pool.h"
 #include "fuse/lock_arbiter.h"
+
+namespace sluice::storage {
+class PendingFile;
+}
 
 namespace sluice::fuse {
 
@@ -56,13 +61,18 @@ struct Op {
   std::string_view new_path;
   FileKind replaced_kind = FileKind::plain;
   bool replaces = false;         ///< rename: new_path existed
-  bool database_in_use = false;  ///< unlink of a -wal: another client also has the database open
+  bool database_in_use = false;  ///< unlink of a -wal, truncate of a database: another client has it open
   bool write_access = false;     ///< open, create: O_WRONLY or O_RDWR
   bool write_only = false;       ///< open, create: O_WRONLY (cp, dd: never SQLite)
   bool unlinked = false;         ///< the file has no name any more; path is its last one
   bool own = false;              ///< issued by this process through its own mount (MountAccess)
   bool parked = false;           ///< running on a pool thread, which may send requests to the mount
-  std::uint64_t handle = 0;      ///< identifies the open file in write, fsync, opened() and released()
+  bool closes = false;           ///< fsync: stands for close(2) of a PendingFile's copier
+  /// Identifies the open file in write, fsync, opened() and released(). For a truncation of a database to
+  /// nothing, it is the caller's if that is known.
+  std::uint64_t handle = 0;
+  uid_t uid = 0;  ///< write, truncate: the user who opened `handle`
+  gid_t gid = 0;
 };
 
 /// True if this operation on a journal is the commit point of journal_mode DELETE, TRUNCATE or PERSIST.
@@ -116,6 +126,11 @@ class Observer {
   virtual ThreadPool* pool_for(const Op& /*op*/) { return nullptr; }
   /// Used only if the mount serves locks. With nullptr, the mount delays no lock request.
   virtual LockArbiter* lock_arbiter() { return nullptr; }
+  /// The content that the mount shows in place of the database's file, or nullptr. run() has stored the
+  /// writes there instead of calling `perform`. Used only if the mount serves locks. Does not block.
+  virtual std::shared_ptr<const storage::PendingFile> pending_file(std::string_view /*database*/) {
+    return nullptr;
+  }
   /// With nullptr, no change of a name, an owner or a mode waits for other nodes.
   virtual TreeQuorum* tree_quorum() { return nullptr; }
 
@@ -132,6 +147,9 @@ class Observer {
   virtual void ordinary_file_changed(const std::string& /*path*/) {}
   /// True if a client's lookup must not find the database's -wal (see WalKeeper). Does not block.
   virtual bool hides_wal(std::string_view /*database*/) { return false; }
+  /// True if listings omit the database's -wal and -shm while no client uses them, because the node keeps
+  /// these files where SQLite would have removed them. Does not block.
+  virtual bool hides_unused_side_files(std::string_view /*database*/) { return false; }
   /// True if clients have left commits in the database's -wal, which SQLite must not apply to another file.
   /// Waits for the commit lock.
   virtual bool has_client_wal(std::string_view /*database*/) { return false; }

@@ -218,6 +218,7 @@ Result<void> NodeImpl::open_store() {
   TRY(storage::check_data_directory(*data_files_, options.data_dir));
   options.retention = retention(config_);
   options.keep_root_owner = config_.owner.has_value();
+  options.keep_rollback_mode = config_.write_modes().serves_locks;
   const std::uint64_t segment = std::max(config_.log_segment_bytes, kSmallestSegment);
   options.database.log.segment_size = segment;
   options.database.log.sync_latency = &log_sync_latency_;

@@ -16,6 +16,7 @@ enum class Marker {
   new_file,          ///< a replica is installing content that its connected clients must not see (I11)
   leftover_wal,      ///< forwarding or the replica role may keep SQLite from removing the WAL (decision 0013)
   rename,            ///< for the name "": the two paths of a primary's rename that is not logged yet
+  client_journal,    ///< the journal is a replica client's, whose writes never reached the database file
 };
 
 /// One file per kind and database, named "<kind>-<escaped database name>". Thread-safe, but callers serialize

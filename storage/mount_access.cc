@@ -12,7 +12,9 @@
 #include <set>
 #include <sstream>
 
+#include "base/confined.h"
 #include "base/mutex.h"
+#include "storage/sqlite/wal_index.h"
 
 namespace sluice::storage {
 namespace {
@@ -86,6 +88,21 @@ Result<bool> ofd_is_locked(int fd, std::uint64_t start, std::uint64_t length) {
   if (::fcntl(fd, F_OFD_GETLK, &lock) != 0)
     return errno_error("test lock on " + range_text(start, length), errno);
   return lock.l_type != F_UNLCK;
+}
+
+static bool has_write_lock(const std::string& path, std::uint64_t byte) {
+  UniqueFd file;
+  struct flock lock = make_lock(F_RDLCK, byte, 1);
+  return confined::open_regular(confined::absolute(path), O_RDONLY, 0, file) == 0 &&
+         ::fcntl(file.get(), F_OFD_GETLK, &lock) == 0 && lock.l_type != F_UNLCK;
+}
+
+bool has_pending_lock(const std::string& path) {
+  return has_write_lock(path, sqlite::kPendingByte);
+}
+
+bool has_reserved_lock(const std::string& path) {
+  return has_write_lock(path, sqlite::kReservedByte);
 }
 
 std::string lock_holders(int fd, std::uint64_t start, std::uint64_t length) {

@@ -71,6 +71,12 @@ class MountAccess {
   /// Whether any process, including this one, has `path` open through the mount. A file can count as open
   /// briefly after close(2). Issues no FUSE request, and may be called with a commit lock held.
   virtual FileUse file_use(const std::string& /*path*/) const { return FileUse::unknown; }
+  /// True if another process may have `path` open through the mount. The same rules apply.
+  virtual bool has_clients(const std::string& /*path*/) const { return true; }
+  /// True if another process is known to have `path` open for reading and writing.
+  virtual bool has_writers(const std::string& /*path*/) const { return false; }
+  /// True if the mount shows a PendingFile in place of the database file `name`. Issues no FUSE request.
+  virtual bool shows_pending_file(const std::string& /*name*/) const { return false; }
   /// The store that keeps descriptors from open(), and their locks, across a hot restart; or nullptr.
   virtual DescriptorStore* descriptors() { return nullptr; }
   /// Absolute path of `path` in the backing tree.
@@ -91,6 +97,10 @@ Result<void> ofd_lock(int fd, short type, std::uint64_t start, std::uint64_t len
 Result<void> ofd_lock_wait(int fd, short type, std::uint64_t start, std::uint64_t length, int deadline_ms);
 /// True if another owner holds any lock on the range. Uses F_OFD_GETLK; issues no FUSE request.
 Result<bool> ofd_is_locked(int fd, std::uint64_t start, std::uint64_t length);
+/// True if another owner holds a write lock on SQLite's PENDING byte or RESERVED byte of the database file at
+/// the absolute `path`. For a mount that serves locks. False if the file cannot be opened.
+bool has_pending_lock(const std::string& path);
+bool has_reserved_lock(const std::string& path);
 /// Process ids that hold conflicting locks on the file's range (from /proc/locks), for messages.
 std::string lock_holders(int fd, std::uint64_t start, std::uint64_t length);
 

@@ -35,6 +35,8 @@ struct StoreOptions {
   Database::Options database;
   RetentionPolicy retention;
   bool keep_root_owner = false;  ///< the primary's owner and group do not apply to DATA/fs itself
+  /// As a replica, the node adds no WAL to a rollback-mode database (decision 0029). Needs served locks.
+  bool keep_rollback_mode = false;
 };
 
 /// The directory's layout is described in docs/internals/formats.md. Thread-safe.

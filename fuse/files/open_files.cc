@@ -11,7 +11,7 @@ namespace {
 std::uint8_t flags_of(const OpenFile& file) {
   return static_cast<std::uint8_t>((file.write_access ? restart::kWriteAccess : 0) |
                                    (file.write_only ? restart::kWriteOnly : 0) |
-                                   (file.own ? restart::kOwn : 0));
+                                   (file.own ? restart::kOwn : 0) | (file.copying ? restart::kCopying : 0));
 }
 
 HandleId id_of(std::uint32_t slot, std::uint32_t generation) {
@@ -38,6 +38,7 @@ OpenFiles::OpenFiles(restart::State* state) : state_(state) {
                  (record.flags & restart::kWriteOnly) != 0, (record.flags & restart::kOwn) != 0, nullptr};
     entry.file.uid = record.uid;
     entry.file.gid = record.gid;
+    entry.file.copying = (record.flags & restart::kCopying) != 0;
     by_node_.emplace(entry.file.node, slot);
     if (record.unique != 0) restored_[record.unique] = id_of(slot, entry.generation);
   }
@@ -100,8 +101,10 @@ std::vector<OpenFile> OpenFiles::list() const {
 std::vector<OpenFile> OpenFiles::of_node(InodeId node) const {
   MutexLock lock(mutex_);
   std::vector<OpenFile> files;
-  for (auto it = by_node_.lower_bound({node, 0u}); it != by_node_.end() && it->first == node; ++it)
+  for (auto it = by_node_.lower_bound({node, 0u}); it != by_node_.end() && it->first == node; ++it) {
     files.push_back(slots_[it->second].file);
+    files.back().id = id_of(it->second, slots_[it->second].generation);
+  }
   return files;
 }
 
@@ -115,6 +118,14 @@ std::optional<OpenFile> OpenFiles::find(HandleId id) const {
 void OpenFiles::set_content(HandleId id, std::shared_ptr<const std::string> content) {
   MutexLock lock(mutex_);
   if (const Slot* slot = get(id)) const_cast<Slot*>(slot)->file.content = std::move(content);
+}
+
+void OpenFiles::set_copying(HandleId id, bool copying) {
+  MutexLock lock(mutex_);
+  auto* slot = const_cast<Slot*>(get(id));
+  if (slot == nullptr) return;
+  slot->file.copying = copying;
+  if (state_ != nullptr) state_->open(static_cast<std::uint32_t>(id.value())).flags = flags_of(slot->file);
 }
 
 std::optional<OpenFile> OpenFiles::remove(HandleId id) {

@@ -27,10 +27,13 @@ struct OpenFile {
   /// Virtual files: the content as of the last read at offset 0.
   std::shared_ptr<const std::string> content;
   unsigned told = 0;  ///< ObserverSwitch generation notified of this open; 0: none in this process
-  HandleId id{};      ///< set by OpenFiles::list()
+  HandleId id{};      ///< set by OpenFiles::list() and of_node()
   /// The opener, and the group through which it has access to the file.
   uid_t uid = static_cast<uid_t>(-1);
   gid_t gid = static_cast<gid_t>(-1);
+  /// It has written a copy that the primary does not have yet. If a hot restart or a role change loses the
+  /// PendingFile, this makes the further writes and close(2) fail.
+  bool copying = false;
 };
 
 /// Thread-safe; every call is short.
@@ -47,6 +50,7 @@ class OpenFiles {
   std::vector<OpenFile> of_node(InodeId node) const EXCLUDES(mutex_);
   std::optional<OpenFile> find(HandleId id) const EXCLUDES(mutex_);
   void set_content(HandleId id, std::shared_ptr<const std::string> content) EXCLUDES(mutex_);
+  void set_copying(HandleId id, bool copying) EXCLUDES(mutex_);
   /// Returns nullopt if the handle was already removed.
   std::optional<OpenFile> remove(HandleId id) EXCLUDES(mutex_);
 

@@ -24,6 +24,8 @@ std::optional<SqliteLock> sqlite_lock_of(FileKind kind, std::string_view path, s
     if (is_first && wanted.l_type == F_RDLCK && wanted.l_start == static_cast<off_t>(sqlite::kSharedFirst))
       return named(Kind::shared, path);
     if (is(F_WRLCK, sqlite::kReservedByte)) return named(Kind::reserved, path);
+    if (wanted.l_type == F_WRLCK && wanted.l_start == static_cast<off_t>(sqlite::kSharedFirst))
+      return named(Kind::exclusive, path);
   }
   return std::nullopt;
 }

@@ -3,6 +3,7 @@
 #include <fcntl.h>
 #include <unistd.h>
 
+#include <algorithm>
 #include <cerrno>
 #include <utility>
 
@@ -122,6 +123,21 @@ storage::FileUse ClientLocks::file_use(const std::string& path) const {
   const auto id = p_.nodes.find_path(path);
   const auto node = id ? p_.nodes.find(*id) : std::nullopt;
   return node && node->opens > 0 ? storage::FileUse::open : storage::FileUse::closed;
+}
+
+bool ClientLocks::has_clients(const std::string& path) const {
+  const auto id = p_.nodes.find_path(path);
+  return id && std::ranges::any_of(p_.handles.of_node(*id), [](const OpenFile& file) { return !file.own; });
+}
+
+bool ClientLocks::has_writers(const std::string& path) const {
+  const auto id = p_.nodes.find_path(path);
+  const auto writes = [](const OpenFile& file) { return !file.own && file.write_access && !file.write_only; };
+  return id && std::ranges::any_of(p_.handles.of_node(*id), writes);
+}
+
+bool ClientLocks::shows_pending_file(const std::string& name) const {
+  return ObserverSwitch::Use(p_.observers)->pending_file(name) != nullptr;
 }
 
 std::string ClientLocks::backing_path(const std::string& path) const {

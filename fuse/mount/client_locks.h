@@ -35,6 +35,9 @@ class ClientLocks : public storage::MountAccess {
   void mark_database(const std::string& name) override;
   void invalidate_entry(const std::string& path) override;
   storage::FileUse file_use(const std::string& path) const override;
+  bool has_clients(const std::string& path) const override;
+  bool has_writers(const std::string& path) const override;
+  bool shows_pending_file(const std::string& name) const override;
   std::string backing_path(const std::string& path) const override;
   bool passthrough() const override { return path_ == IoPath::native; }
   bool is_same_file(std::uint64_t shown, std::uint64_t inode) const override;

@@ -69,8 +69,9 @@ struct Handlers {
   static void setattr(fuse_req_t req, fuse_ino_t ino, struct stat* attr, int to_set, fuse_file_info* info) {
     call(req, [&](Operations& ops, Request r) {
       if (HistoryOps::owns(InodeId(ino))) return r.error(EROFS);
-
-      ops.files.setattr(std::move(r), InodeId(ino), AttrChange{to_set, *attr, info != nullptr});
+      const AttrChange change{to_set, *attr, info != nullptr};
+      if (ops.forwarded.setattr(r, InodeId(ino), change)) return;
+      ops.files.setattr(std::move(r), InodeId(ino), change);
     });
   }
   static void readlink(fuse_req_t req, fuse_ino_t ino) {
@@ -92,6 +93,7 @@ struct Handlers {
   static void symlink(fuse_req_t req, const char* target, fuse_ino_t parent, const char* name) {
     call(req, [&](Operations& ops, Request r) {
       if (ops.history.owns(InodeId(parent), name)) return r.error(EROFS);
+      if (ops.forwarded.symlink(r, target, InodeId(parent), name)) return;
       ops.names.symlink(std::move(r), target, InodeId(parent), name);
     });
   }
@@ -194,6 +196,7 @@ struct Handlers {
   static void flush(fuse_req_t req, fuse_ino_t ino, fuse_file_info* fi) {
     call(req, [&](Operations& ops, Request r) {
       if (!ops.parts.serves_locks) return r.error(ENOSYS);  // the kernel then sends no further FLUSH
+      if (ops.files.finish_copy(r, InodeId(ino), HandleId(fi->fh))) return;
       ops.locks.flush(std::move(r), {InodeId(ino), fi->lock_owner});
     });
   }

@@ -62,12 +62,14 @@ bool ConnectionFence::has_connections(const std::optional<NodeView>& node, bool 
   return std::ranges::any_of(files, is_connection) || writes_for_replicas(node->names->database);
 }
 
-// A primary that commits for its replicas uses the WAL and the wal-index as a connection does.
+// A primary that commits for its replicas uses the WAL or the journal as a connection does.
 bool ConnectionFence::writes_for_replicas(const std::string& database) const {
   if (database.empty() || ObserverSwitch::Use(p_.observers)->changes_side_files()) return false;
-  const auto wal = node_at(database + "-wal");
-  return wal && std::ranges::any_of(p_.handles.of_node(wal->id),
-                                    [](const OpenFile& file) { return file.own && file.write_access; });
+  return std::ranges::any_of(std::array{"-wal", "-journal"}, [&](const char* suffix) {
+    const auto side = node_at(database + suffix);
+    return side && std::ranges::any_of(p_.handles.of_node(side->id),
+                                       [](const OpenFile& file) { return file.own && file.write_access; });
+  });
 }
 
 bool ConnectionFence::clients_have_rights(const std::string& name, const struct stat* former) const {

@@ -12,6 +12,7 @@
 #include "fuse/ops/tree_change.h"
 #include "fuse/protocol.h"
 #include "fuse/session/lowlevel.h"
+#include "storage/replica/pending_file.h"
 
 namespace sluice::fuse {
 namespace {
@@ -154,6 +155,7 @@ void FileOps::release(Request request, InodeId id, HandleId handle) {
   node->file.reset();  // so that open_nodes_.close_node() closes it
   open_nodes_.close_node(id);
   observer->released(with_handle(op_of_open(*node, *file), handle));
+  relist_side_files(observer, op_of_open(*node, *file));
   if (file->write_only && fence_.take_overwrite(id)) dispatcher_.post([this, id] { fence_.disconnect(id); });
   request.error(0);
 }
@@ -169,7 +171,14 @@ void FileOps::read(Request request, InodeId id, HandleId handle, std::size_t siz
   if (!node->accessed) p_.nodes.set_accessed(id);
   const ByteSpan buffer = read_buffer(size);
   std::size_t done = 0;
-  const int err = read_all(node->file->fd.get(), offset, buffer, done);
+  int err = 0;
+  if (const auto pending = names_.pending_file(node->kind, node->names->path, node->backing_ino)) {
+    const Result<std::size_t> length = pending->read(offset, buffer);
+    err = length.has_error() ? EIO : 0;
+    done = value_or(length, 0);
+  } else {
+    err = read_all(node->file->fd.get(), offset, buffer, done);
+  }
   if (fence_.is_stale(id) && !fence_.is_intact(*node)) return request.error(ESTALE);
   if (err != 0)
     request.error(err);
@@ -181,6 +190,8 @@ void FileOps::write(Request request, InodeId id, HandleId handle, ByteView data,
   auto node = open_nodes_.find_node(id);
   if (!node || !node->file || !node->file->writable) return request.error(node ? EBADF : ESTALE);
   if (node->stale && node->kind != FileKind::shm) return request.error(ESTALE);  // I11
+  const auto file = p_.handles.find(handle);
+  if (file && has_lost_copy(*node, handle, *file)) return request.error(EIO);
   if (!node->accessed) p_.nodes.set_accessed(id);
   if (!hard_links::allows_write(*node, offset, data)) return request.error(EPERM);
   if (node->kind == FileKind::plain && offset == 0 &&
@@ -198,8 +209,9 @@ void FileOps::write(Request request, InodeId id, HandleId handle, ByteView data,
       request.written(done);
     return;
   }
-  const auto file = p_.handles.find(handle);
   Op op = op_on(*node, OpKind::write);
+  op.uid = file ? file->uid : request.uid();
+  op.gid = request.gid();
   op.offset = offset;
   op.data = data;
   op.handle = handle.value();
@@ -210,11 +222,13 @@ void FileOps::write(Request request, InodeId id, HandleId handle, ByteView data,
   dispatcher_.observe(
       std::move(request), op,
       [this, id, backing = node->file](const ObserverSwitch::Use& observer, Request& r, const Op& o) {
-        std::size_t done = 0;
+        std::size_t done = o.data.size();  // if the observer stores the data itself
         const int err = observer->run(o, [&] {
           if (o.file == FileKind::database && fence_.is_stale(id)) return ESTALE;  // fenced while it waited
+          done = 0;
           return write_all(backing->fd.get(), o.offset, o.data, done);
         });
+        if (err == 0 && o.offset == 0) note_copier(observer, o);
         if (err == 0) {
           if (o.file == FileKind::database) p_.invalidator.after_write(id, o.offset, done);
           r.written(done);
@@ -239,13 +253,51 @@ void FileOps::fsync(Request request, InodeId id, HandleId handle, bool data_only
     return (data_only ? ::fdatasync(fd) : ::fsync(fd)) == 0 ? 0 : errno;
   };
   if (node->kind != FileKind::database && node->kind != FileKind::wal) return request.error(perform());
+  sync_observed(std::move(request), *node, with_handle(op_on(*node, OpKind::fsync), handle), perform);
+}
+
+void FileOps::sync_observed(Request request, const NodeView& node, Op op, std::function<int()> perform) {
+  const HandleId handle(op.handle);
   const auto file = p_.handles.find(handle);
-  Op op = with_handle(op_on(*node, OpKind::fsync), handle);
+  if (file && has_lost_copy(node, handle, *file)) return request.error(EIO);
   op.own = (file && file->own) || p_.own_threads.contains(request.thread_id());
+  const bool is_copy = file && file->copying;
   dispatcher_.observe(std::move(request), op,
-                      [perform](const ObserverSwitch::Use& observer, Request& r, const Op& o) {
-                        r.error(observer->run(o, perform));
+                      [this, is_copy, sync = std::move(perform)](const ObserverSwitch::Use& observer,
+                                                                 Request& r, const Op& o) {
+                        // A promotion may have exchanged the observer since the check above.
+                        if (is_copy && observer->pending_file(o.path) == nullptr) return r.error(EIO);
+                        const int err = observer->run(o, sync);
+                        if (err == 0 && is_copy) note_copier(observer, o);
+                        r.error(err);
                       });
+}
+
+// ---- copies that a replica forwards (decision 0029) ----
+
+bool FileOps::finish_copy(Request& request, InodeId id, HandleId handle) {
+  const auto file = p_.handles.find(handle);
+  const auto node = file && file->copying ? open_nodes_.find_node(id) : std::nullopt;
+  if (!node) return false;
+  Op op = with_handle(op_on(*node, OpKind::fsync), handle);
+  op.closes = true;
+  sync_observed(std::move(request), *node, op, [] { return 0; });
+  return true;
+}
+
+void FileOps::note_copier(const ObserverSwitch::Use& observer, const Op& op) {
+  if (!p_.serves_locks || op.file != FileKind::database || op.handle == 0) return;
+  const auto pending = observer->pending_file(op.path);
+  p_.handles.set_copying(HandleId(op.handle), pending != nullptr && pending->copier() == op.handle);
+}
+
+bool FileOps::has_lost_copy(const NodeView& node, HandleId handle, const OpenFile& file) const {
+  if (!file.copying) return false;
+  const auto pending = names_.pending_file(node.kind, node.names->path, node.backing_ino);
+  if (pending != nullptr && pending->copier() == handle.value() && node.linked) return false;
+  LOG_WARN("{}: a copy has failed, because this node or the file's name changed meanwhile; copy it again",
+           node.names->path);
+  return true;
 }
 
 // Capture must see every change of a database. On EOPNOTSUPP, glibc's posix_fallocate() writes instead.
@@ -320,6 +372,15 @@ void FileOps::observe_truncate(Request request, const NodeView& node, const Attr
   Op op = op_on(node, OpKind::truncate);
   op.size = static_cast<std::uint64_t>(change.attr.st_size);
   op.own = p_.own_threads.contains(request.thread_id());
+  if (p_.serves_locks && op.file == FileKind::database && op.size == 0 && !op.own) {
+    // The request for O_TRUNC names no handle, so only a lone client's is known.
+    std::vector<OpenFile> clients = p_.handles.of_node(id);
+    std::erase_if(clients, [](const OpenFile& file) { return file.own; });
+    op.database_in_use = clients.size() > 1 && !change.by_handle;
+    if (clients.size() == 1 && clients.front().write_access) op.handle = clients.front().id.value();
+    op.uid = request.uid();
+    op.gid = request.gid();
+  }
   dispatcher_.observe(std::move(request), op,
                       [this, id, change](const ObserverSwitch::Use& observer, Request& r, const Op& o) {
                         const auto perform = [&] { return open_nodes_.truncate_node(id, o.size); };
@@ -329,6 +390,7 @@ void FileOps::observe_truncate(Request request, const NodeView& node, const Attr
                         // ESTALE makes the kernel repeat the call on the file's new node.
                         if (err == 0 && fence_.is_stale(id)) return r.error(ESTALE);
                         if (err != 0) return r.error(err);
+                        note_copier(observer, o);
                         if (o.file == FileKind::shm && !o.own) drop_cached_wal(o.database);
                         finish_setattr(std::move(r), id, change);
                       });
@@ -380,7 +442,18 @@ HandleId FileOps::add_handle(const ObserverSwitch::Use& observer, const Request&
                       HandleId{}, request.uid(),   gid};
   const HandleId handle = p_.handles.add(file, request.flight().unique());
   observer->opened(with_handle(op, handle));
+  relist_side_files(observer, op);
   return handle;
+}
+
+// The kernel caches listings. See Observer::hides_unused_side_files().
+void FileOps::relist_side_files(const ObserverSwitch::Use& observer, const Op& op) {
+  if (!p_.serves_locks || op.file != FileKind::wal || op.own ||
+      !observer->hides_unused_side_files(op.database))
+    return;
+  const std::size_t slash = op.path.rfind('/');
+  if (const auto parent = p_.nodes.find_path(slash == std::string_view::npos ? "" : op.path.substr(0, slash)))
+    p_.invalidator.post(*parent);
 }
 
 void FileOps::open_virtual(Request& request, InodeId id, int flags) {

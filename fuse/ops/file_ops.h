@@ -27,6 +27,9 @@ class FileOps {
   void read(Request request, InodeId id, HandleId handle, std::size_t size, std::uint64_t offset);
   void write(Request request, InodeId id, HandleId handle, ByteView data, std::uint64_t offset);
   void fsync(Request request, InodeId id, HandleId handle, bool data_only);
+  /// Answers the FLUSH of a handle that is writing a copy, once the primary has the file. Returns false, and
+  /// leaves `request` unanswered, for any other handle.
+  bool finish_copy(Request& request, InodeId id, HandleId handle);
   void fallocate(Request request, InodeId id, int mode, off_t offset, off_t length);
   /// Supports no command.
   void ioctl(Request request, InodeId id, HandleId handle, unsigned command);
@@ -47,6 +50,11 @@ class FileOps {
   HandleId add_handle(const ObserverSwitch::Use& observer, const Request& request, InodeId node,
                       const Op& op);
   bool needs_fallback(const Op& op) const;
+  /// Brings OpenFile::copying up to date after `op`.
+  void note_copier(const ObserverSwitch::Use& observer, const Op& op);
+  bool has_lost_copy(const NodeView& node, HandleId handle, const OpenFile& file) const;
+  void sync_observed(Request request, const NodeView& node, Op op, std::function<int()> perform);
+  void relist_side_files(const ObserverSwitch::Use& observer, const Op& op);
   void open_virtual(Request& request, InodeId id, int flags);
   void read_virtual(Request request, const NodeView& node, HandleId handle, std::size_t size,
                     std::uint64_t offset);

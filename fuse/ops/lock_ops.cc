@@ -1,8 +1,10 @@
 #include "fuse/ops/lock_ops.h"
 
+#include <algorithm>
 #include <cerrno>
 
 #include "fuse/files/sqlite_lock.h"
+#include "storage/mount_access.h"
 
 namespace sluice::fuse {
 namespace {
@@ -56,6 +58,8 @@ void LockOps::set(Request request, const LockRequest& wanted) {
   if (!lock) return set_directly(request, wanted);
   const auto handle = p_.handles.find(wanted.handle);
   lock->read_only = handle && !handle->write_access;
+  if (lock->kind == SqliteLock::Kind::exclusive)
+    lock->is_only_client = std::ranges::count(p_.handles.of_node(node->id), false, &OpenFile::own) == 1;
   lock->in_read_transaction = table_.may_hold_read_mark(wanted.owner);
   set_through_arbiter(ObserverSwitch::Use(p_.observers), std::move(request), wanted, std::move(*lock));
 }
@@ -87,7 +91,7 @@ void LockOps::answer_or_block(Request& request, const LockRequest& wanted, int e
 void LockOps::set_through_arbiter(ObserverSwitch::Use observer, Request request, const LockRequest& wanted,
                                   SqliteLock lock) {
   WaitingWrites::Ticket ticket;
-  if (lock.kind == SqliteLock::Kind::write && lock.in_read_transaction) {
+  if (lock.begins_write_transaction()) {
     ticket = waiting_.enter();
     // A running transaction may need a further database before it can finish.
     if ((waiting_.is_paused() || files_.holds_back_writers()) && !table_.is_writer(lock.owner))
@@ -95,12 +99,23 @@ void LockOps::set_through_arbiter(ObserverSwitch::Use observer, Request request,
   }
   LockArbiter* const arbiter = observer->lock_arbiter();
   const auto verdict = arbiter != nullptr ? arbiter->try_admit(lock) : LockArbiter::Verdict::allow;
-  if (verdict) return carry_out(request, wanted, lock, *verdict);
+  const bool may_wait_for_node = arbiter != nullptr && lock.kind == SqliteLock::Kind::shared;
+  if (verdict == LockArbiter::Verdict::allow && may_wait_for_node) {
+    request.flight().begin();
+    const int err = try_set(wanted);
+    if (err != EAGAIN) return request.error(err);
+    if (!arbiter->locks_out_readers(lock.database)) return carry_out(request, wanted, lock, *verdict);
+  } else if (verdict) {
+    return carry_out(request, wanted, lock, *verdict);
+  }
   const auto parked =
       std::make_shared<std::pair<ObserverSwitch::Use, Request>>(std::move(observer), std::move(request));
   dispatcher_.post(
-      [this, parked, ticket, arbiter, wanted, asked = std::move(lock)] {
-        carry_out(parked->second, wanted, asked, arbiter->admit(asked));
+      [this, parked, ticket, arbiter, wanted, verdict, asked = std::move(lock)] {
+        const LockArbiter::Verdict decided = verdict ? *verdict : arbiter->admit(asked);
+        const auto finish = [&] { carry_out(parked->second, wanted, asked, decided); };
+        const bool reads = asked.kind == SqliteLock::Kind::shared && decided == LockArbiter::Verdict::allow;
+        reads ? arbiter->between_writes(asked.database, finish) : finish();
       },
       &arbiter->waiting_pool());
 }
@@ -127,11 +142,13 @@ void LockOps::carry_out(Request& request, const LockRequest& wanted, const Sqlit
   end_transactions({transaction}, std::move(request), err != 0 ? err : EAGAIN);
 }
 
-// The other requests must not wait. A client that asks for RESERVED holds SHARED, which a role change needs,
-// and SQLite itself repeats the recovery of a wal-index.
+// A client that asks for RESERVED holds SHARED, so it must give way to a writer that has PENDING. The other
+// requests must not wait at all: SQLite itself repeats the recovery of a wal-index.
 void LockOps::wait_for_primary(Request& request, const LockRequest& wanted, const SqliteLock& lock) {
   using Kind = SqliteLock::Kind;
-  if (lock.kind != Kind::shared && !(lock.kind == Kind::write && lock.in_read_transaction))
+  const bool is_in_the_way =
+      lock.kind == Kind::reserved && storage::has_pending_lock(p_.tree.directory() + "/" + lock.database);
+  if (is_in_the_way || (lock.kind != Kind::shared && !lock.begins_write_transaction()))
     return request.error(EAGAIN);
   waiting_.wait(lock.database, std::move(request), EAGAIN,
                 [this, wanted](Request again) { set(std::move(again), wanted); });

@@ -10,6 +10,7 @@
 #include "fuse/files/kind.h"
 #include "fuse/files/shown_inode.h"
 #include "fuse/ops/hard_links.h"
+#include "storage/replica/pending_file.h"
 
 namespace sluice::fuse {
 
@@ -146,6 +147,21 @@ void NameResolver::detect_database(InodeId id) {
   }
 }
 
+std::shared_ptr<const storage::PendingFile> NameResolver::pending_file(FileKind kind, const std::string& path,
+                                                                       ino_t inode) const {
+  if (!p_.serves_locks || kind != FileKind::database) return nullptr;
+  auto pending = ObserverSwitch::Use(p_.observers)->pending_file(path);
+  return pending != nullptr && pending->inode() == inode ? pending : nullptr;
+}
+
+void NameResolver::show_pending_size(FileKind kind, const std::string& path, ino_t inode,
+                                     struct stat& st) const {
+  const auto pending = pending_file(kind, path, inode);
+  if (pending == nullptr) return;
+  st.st_size = static_cast<off_t>(value_or(pending->size(), 0));
+  st.st_blocks = (st.st_size + 511) / 512;  // cp and tar take a file without blocks for a hole
+}
+
 // Virtual files change constantly. The kernel sees clients' changes to -wal and -shm, even with passthrough.
 double NameResolver::attr_timeout_s(FileKind kind, const struct stat& st) const {
   const bool side_file = kind == FileKind::wal || kind == FileKind::shm;
@@ -209,6 +225,7 @@ int NameResolver::enter(InodeId parent, std::string_view name, const std::string
   if (!node) return ESTALE;
   reply = EntryReply{*node, st, must_see_lookups(parent, name) ? 0 : entry_timeout_s(kind),
                      attr_timeout_s(kind, st)};
+  show_pending_size(kind, path, st.st_ino, reply.attr);
   // A replica changes permissions in the backing tree. An invalidation can overtake this reply, and then
   // finds no inode. The kernel does order it with the GETATTR that follows.
   const bool is_replicated = kind == FileKind::directory || kind == FileKind::database;

@@ -66,6 +66,11 @@ class NameResolver {
   bool before_lookup(InodeId parent, std::string_view name);
   /// Call after an ordinary file was written or renamed, which can make it a database.
   void detect_database(InodeId id);
+  /// See Observer::pending_file(); nullptr unless it belongs to the backing file `inode`.
+  std::shared_ptr<const storage::PendingFile> pending_file(FileKind kind, const std::string& path,
+                                                           ino_t inode) const;
+  /// Replaces the size in `st` with that of such a file.
+  void show_pending_size(FileKind kind, const std::string& path, ino_t inode, struct stat& st) const;
   double attr_timeout_s(FileKind kind, const struct stat& st) const;
 
   // For these, the caller holds tree_mutex(). `path` is the path of `name` in `parent`.

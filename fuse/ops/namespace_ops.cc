@@ -336,6 +336,18 @@ void NamespaceOps::rename(Request request, InodeId parent, const char* name, Ino
       });
 }
 
+// `mv X*` and a recursive removal would list these files, and then miss them: they go with their database.
+bool NamespaceOps::is_unused_side_file(const NodeView& directory, const std::string& name) const {
+  const auto side = p_.serves_locks ? side_file(name) : std::nullopt;
+  if (!side || (side->kind != FileKind::wal && side->kind != FileKind::shm)) return false;
+  const std::string base(side->base);
+  const std::string& path = directory.names->path;
+  if (!ObserverSwitch::Use(p_.observers)->hides_unused_side_files(path.empty() ? base : path + "/" + base))
+    return false;
+  const auto wal = p_.nodes.child(directory.id, base + "-wal");
+  return !wal || std::ranges::all_of(p_.handles.of_node(wal->id), &OpenFile::own);
+}
+
 // OPENDIR is not implemented, which saves two requests per directory sync. Listings therefore have no handle
 // and use the backing file system's offsets, which stay valid while entries change.
 // Virtual files are not listed, so that recursive tools skip them (decision 0002).
@@ -357,7 +369,8 @@ void NamespaceOps::readdir(Request request, InodeId id, std::size_t size, std::i
       if (err = p_.tree.list(node->names->path, at, entries); err != 0) break;
       at_end = entries.empty();
       for (const DirectoryEntry& entry : entries) {
-        if (!listing.add(entry.name, request.shown_inode(entry.ino), static_cast<mode_t>(DTTOIF(entry.type)),
+        if (!is_unused_side_file(*node, entry.name) &&
+            !listing.add(entry.name, request.shown_inode(entry.ino), static_cast<mode_t>(DTTOIF(entry.type)),
                          entry.next)) {
           full = true;
           break;

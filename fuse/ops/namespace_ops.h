@@ -29,6 +29,7 @@ class NamespaceOps {
   void statfs(Request request);
 
  private:
+  bool is_unused_side_file(const NodeView& directory, const std::string& name) const;
   struct Removal;
   struct Renaming;
 

@@ -32,6 +32,7 @@ int OpenNodes::stat_node(InodeId id, struct stat& st, FileKind& kind) {
     // The hidden name does not count.
     if (node->hidden && node->shared && st.st_nlink > 0) --st.st_nlink;
     if (node->hidden && !node->shared && !node->linked) st.st_nlink = 0;
+    names_.show_pending_size(kind, path, node->backing_ino, st);
     st.st_ino ^= incarnation_mask(node->incarnation);
     return 0;
   }

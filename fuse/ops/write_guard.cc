@@ -8,11 +8,13 @@ namespace sluice::fuse {
 
 int WriteGuard::run(const Op& op, FunctionRef<int()> perform) {
   if (op.own) return perform();
+  if (options_.forwarding != nullptr && !op.unlinked)
+    if (const auto result = options_.forwarding->run_pending(op, perform)) return *result;
   // Tests the delegation before and after ends_commit. If the delegation begins or ends in between, one test
   // fails, so the guard never writes a commit frame that it has not forwarded.
-  const bool forwarded = is_creating(op) || (op.file == FileKind::wal && is_forwarding(op));
-  const bool ends_commit = ends_forwarded_commit(op);
-  if (const int err = is_creating(op) ? 0 : refuse(op)) return err;
+  const bool forwarded = op.file == FileKind::wal && is_forwarding(op);
+  const bool ends_commit = op.file == FileKind::wal && ends_forwarded_commit(op);
+  if (const int err = refuse(op)) return err;
   if (op.kind == OpKind::write && op.file == FileKind::wal && !forwarded) return EROFS;
   if (op.kind == OpKind::fsync && forwarded) return 0;  // the primary makes the commit durable
   const int err = ends_commit ? options_.forwarding->before_commit(op) : 0;

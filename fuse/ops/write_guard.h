@@ -13,15 +13,24 @@ namespace sluice::fuse {
 class WriteForwarding {
  public:
   virtual ~WriteForwarding() = default;
-  /// True if clients may open the database for writing. Does not block.
+  /// True if clients may write the database's WAL. Does not block.
   virtual bool may_write(std::string_view database) const = 0;
-  /// True if `op` belongs to the first transaction of a new database. Fast enough for a FUSE worker.
-  virtual bool may_create(const Op& /*op*/) const { return false; }
-  /// True if this operation on a -wal or journal completes a transaction. Fast enough for a FUSE worker.
+  /// True if `op` completes a transaction or a copy, or may block for another reason. Fast enough for a FUSE
+  /// worker.
   virtual bool ends_commit(const Op& op) const = 0;
-  /// Runs on pool() before such an operation and waits for the primary. Returns 0, or an errno to fail the
-  /// commit.
+  /// Runs on pool() before such a write to a -wal, and waits for the primary. Returns 0, or an errno to fail
+  /// the commit.
   virtual int before_commit(const Op& op) = 0;
+  /// Runs an operation of a transaction in rollback mode or of a copy (decision 0029), on pool() if it
+  /// ends_commit(). Returns 0 or an errno, or nullopt if `op` belongs to neither.
+  virtual std::optional<int> run_pending(const Op& /*op*/, FunctionRef<int()> /*perform*/) {
+    return std::nullopt;
+  }
+  /// See Observer for these two.
+  virtual std::shared_ptr<const storage::PendingFile> pending_file(std::string_view /*database*/) const {
+    return nullptr;
+  }
+  virtual void released(const Op& /*op*/) {}
   virtual ThreadPool& pool() = 0;
 };
 
@@ -62,8 +71,14 @@ class WriteGuard final : public Observer {
   bool can_run_inline(const Op& op) override { return !ends_forwarded_commit(op); }
   int run(const Op& op, FunctionRef<int()> perform) override;
   void opened(const Op&) override {}
-  void released(const Op&) override {}
+  void released(const Op& op) override {
+    if (options_.forwarding != nullptr) options_.forwarding->released(op);
+  }
+  std::shared_ptr<const storage::PendingFile> pending_file(std::string_view database) override {
+    return options_.forwarding != nullptr ? options_.forwarding->pending_file(database) : nullptr;
+  }
   bool may_remove(const std::string& path) const override { return !names_.is_replicated_entry(path); }
+  bool hides_unused_side_files(std::string_view database) override { return names_.is_replicated(database); }
   bool writable() const override { return options_.allow_write_opens; }
   bool needs_wal_writes(std::string_view database) override { return names_.uses_quorum(database); }
   History history(const std::string& name) override {
@@ -81,9 +96,6 @@ class WriteGuard final : public Observer {
   int refuse_rename(const Op& op) const;
   bool is_forwarding(const Op& op) const {
     return options_.forwarding != nullptr && options_.forwarding->may_write(op.database);
-  }
-  bool is_creating(const Op& op) const {
-    return options_.forwarding != nullptr && options_.forwarding->may_create(op);
   }
   bool ends_forwarded_commit(const Op& op) const {
     return options_.forwarding != nullptr && !op.own && !op.unlinked && options_.forwarding->ends_commit(op);

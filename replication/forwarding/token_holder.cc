@@ -23,11 +23,12 @@ TokenHolder::TokenHolder(TokenHolderOptions options)
 
 // ---- transactions ----
 
-Result<Epoch> TokenHolder::begin_transaction(const std::string& name) {
+Result<Epoch> TokenHolder::begin_transaction(const std::string& name,
+                                             const std::function<bool()>& is_in_the_way) {
   MutexLock lock(mutex_);
   if (transactions_.contains(name)) return other_client_writes(name);
   const Pos snapshot = options_.position(name);
-  TRY_ASSIGN(const TokenPtr token, fetch(name, std::nullopt));
+  TRY_ASSIGN(const TokenPtr token, fetch(name, std::nullopt, is_in_the_way));
   if (transactions_.contains(name)) return other_client_writes(name);
   start_transaction(token, options_.position(name) != snapshot);
   return primary_->epoch();
@@ -44,7 +45,9 @@ bool TokenHolder::try_begin_transaction(const std::string& name) {
 // Only pin() passes a deadline. The default counts from the token's request: SQLite's busy timeout counts
 // only its own sleeps, so a wait in every retry would multiply that timeout.
 Result<TokenHolder::TokenPtr> TokenHolder::fetch(const std::string& name,
-                                                 std::optional<MonotonicTime> deadline) {
+                                                 std::optional<MonotonicTime> deadline,
+                                                 const std::function<bool()>& is_in_the_way) {
+  constexpr auto kPollInterval = std::chrono::milliseconds(1);
   if (primary_ == nullptr) return make_error(Errc::unavailable, "this node is not connected to a primary");
   TokenPtr& entry = tokens_[name];
   if (entry == nullptr) {
@@ -59,6 +62,8 @@ Result<TokenHolder::TokenPtr> TokenHolder::fetch(const std::string& name,
   while (!try_mark_held(*token)) {
     if (token->state == State::ended) return token->why_ended;
     const MonotonicTime until = deadline.value_or(token->requested_at + options_.max_wait);
+    if (is_in_the_way && is_in_the_way())
+      return make_error(Errc::busy, name + ": another node's commit is waiting");
     if (monotonic_now() >= until) {
       if (!deadline && token->state == State::requested && !token->queued)
         return make_error(Errc::unavailable, "the primary has not answered the request for the write token");
@@ -68,7 +73,7 @@ Result<TokenHolder::TokenPtr> TokenHolder::fetch(const std::string& name,
                                         ? name + ": another node is writing or has halted it"
                                         : name + ": this node has not caught up with the primary");
     }
-    token->changed.wait_until(mutex_, until);
+    token->changed.wait_until(mutex_, is_in_the_way ? deadline_in(kPollInterval) : until);
   }
   return token;
 }
@@ -118,8 +123,8 @@ Result<TokenHolder::TokenPtr> TokenHolder::token_of_transaction(const std::strin
   return it->second.token;
 }
 
-Result<void> TokenHolder::commit(const std::string& name, const storage::CommitImage& image,
-                                 const std::optional<storage::NewDatabase>& creation) {
+Result<Pos> TokenHolder::commit(const std::string& name, const storage::CommitImage& image,
+                                const std::optional<storage::NewDatabase>& creation) {
   const LatencyTimer timer(&commit_latency_);
   TokenPtr token;
   {
@@ -131,19 +136,10 @@ Result<void> TokenHolder::commit(const std::string& name, const storage::CommitI
   MutexLock lock(mutex_);
   if (sent.has_error()) {
     release(*token, sent.error());
-    return sent;
+    return sent.error();
   }
   TRY(wait_for(*token, image.size(), [&token] { return token->committed.has_value(); }));
-  // The local file is emptied after this transaction, so the next one must wait until replication has
-  // delivered it.
-  if (creation && token->state != State::ended) {
-    token->state = State::catching_up;
-    token->start = token->committed.value_or(Pos{});
-    token->requested_at = monotonic_now();
-    if (const auto transaction = transactions_.find(name); transaction != transactions_.end())
-      transaction->second.outdated = true;
-  }
-  return {};
+  return token->committed.value_or(Pos{});
 }
 
 Result<void> TokenHolder::send_pieces(Token& token, const storage::CommitImage& image,
@@ -151,18 +147,18 @@ Result<void> TokenHolder::send_pieces(Token& token, const storage::CommitImage& 
   constexpr std::uint64_t kPieceBytes = 256 << 10;
   const ltx::Source source = image.source();
   Bytes piece;
-  for (std::uint64_t offset = 0; offset < image.size(); offset += piece.size()) {
+  for (std::uint64_t offset = 0;; offset += piece.size()) {  // an empty copy has one empty piece
     piece.resize(std::min(kPieceBytes, image.size() - offset));
-    TRY(source(offset, piece));
+    if (!piece.empty()) TRY(source(offset, piece));
+    const bool is_last = offset + piece.size() == image.size();
     MutexLock lock(mutex_);
     TRY(wait_for(token, 0, [&token] { return token.unanswered < kCommitWindow; }));
     if (token.state == State::ended) return token.why_ended;
     CHECK(primary_ != nullptr && token.unanswered < kCommitWindow);
     ++token.unanswered;
-    primary_->send(CommitFrame{token.name, token.serial, offset + piece.size() == image.size(), creation},
-                   piece);
+    primary_->send(CommitFrame{token.name, token.serial, is_last, creation}, piece);
+    if (is_last) return {};
   }
-  return {};
 }
 
 Result<void> TokenHolder::await(const std::string& name, std::uint64_t bytes, FunctionRef<bool()> done) {
@@ -236,6 +232,21 @@ void TokenHolder::abandon(const std::string& name) {
     release(**token, make_error(Errc::busy, name + ": this node has returned the write token"));
 }
 
+void TokenHolder::release_if_unused(const std::string& name) {
+  MutexLock lock(mutex_);
+  const auto it = tokens_.find(name);
+  if (it == tokens_.end()) return;
+  if (it->second->pinned || transactions_.contains(name)) return;
+  it->second->closes = true;
+  it->second->keep_until = it->second->idle_at = monotonic_now();
+  release_when_due(name);
+}
+
+bool TokenHolder::has_token(const std::string& name) const {
+  MutexLock lock(mutex_);
+  return tokens_.contains(name);
+}
+
 void TokenHolder::release_all() {
   MutexLock lock(mutex_);
   for (const auto& [name, token] : std::map(tokens_))
@@ -245,7 +256,8 @@ void TokenHolder::release_all() {
 void TokenHolder::release(Token& token, Error why) {
   if (token.state == State::ended) return;
   CHECK(primary_ != nullptr);  // a disconnection ends every token
-  primary_->send(TokenFrame{Step::release, token.name, token.serial});
+  primary_->send(
+      TokenFrame{.step = Step::release, .name = token.name, .serial = token.serial, .closes = token.closes});
   end(token, std::move(why));
 }
 

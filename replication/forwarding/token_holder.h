@@ -47,14 +47,17 @@ class TokenHolder final : public ForwardingHandler {
   /// epoch. Gives up `max_wait` after the token's request, which then stays in the queue. Errc::busy if
   /// another client is writing, or has written what this node lacks. Errc::unavailable if there is no
   /// primary, or it is silent, stepping down or restarting. Errc::read_only if it refuses for another reason.
-  Result<Epoch> begin_transaction(const std::string& name) EXCLUDES(mutex_);
+  /// The wait also ends with Errc::busy once `is_in_the_way`, which is polled and must not block, returns
+  /// true: the client holds a lock that another node's commit needs.
+  Result<Epoch> begin_transaction(const std::string& name, const std::function<bool()>& is_in_the_way = {})
+      EXCLUDES(mutex_);
   /// Like begin_transaction(), but returns false instead of waiting.
   bool try_begin_transaction(const std::string& name) EXCLUDES(mutex_);
   void end_transaction(const std::string& name) EXCLUDES(mutex_);
-  /// During a transaction: returns once the primary has committed `image`. Any error ends the token, and
-  /// leaves the outcome unknown.
-  Result<void> commit(const std::string& name, const storage::CommitImage& image,
-                      const std::optional<storage::NewDatabase>& creation) EXCLUDES(mutex_);
+  /// During a transaction: returns the primary's position once it has committed `image`. Any error ends the
+  /// token, and leaves the outcome unknown.
+  Result<Pos> commit(const std::string& name, const storage::CommitImage& image,
+                     const std::optional<storage::NewDatabase>& creation) EXCLUDES(mutex_);
   /// During a transaction: waits until `done` holds. Errors as for commit(). `done` is called like
   /// TokenHolderOptions::position, and again after each notify(). `bytes`, the commit's size, extends the
   /// timeout.
@@ -68,9 +71,13 @@ class TokenHolder final : public ForwardingHandler {
   Result<Epoch> pin(const std::string& name, MonotonicTime deadline) EXCLUDES(mutex_);
   bool is_pinned(const std::string& name) const EXCLUDES(mutex_);
   void unpin(const std::string& name) EXCLUDES(mutex_);
+  /// Returns the token now, unless a transaction or a halt is using it, and asks the primary to close its
+  /// files.
+  void release_if_unused(const std::string& name) EXCLUDES(mutex_);
   /// Gives up all tokens and requests at once. Commits in progress fail.
   void release_all() EXCLUDES(mutex_);
 
+  bool has_token(const std::string& name) const EXCLUDES(mutex_);
   /// The databases whose tokens are here.
   std::vector<std::string> held() const EXCLUDES(mutex_);
   /// From a request to its grant.
@@ -97,6 +104,7 @@ class TokenHolder final : public ForwardingHandler {
     bool queued = false;  ///< behind another writer
     bool recalled = false;
     bool pinned = false;
+    bool closes = false;         ///< see TokenFrame::closes
     MonotonicTime keep_until{};  ///< despite a recall
     MonotonicTime idle_at{};
     MonotonicTime pin_waits_until{};  ///< pin() is waiting for this node to catch up
@@ -114,7 +122,8 @@ class TokenHolder final : public ForwardingHandler {
     bool outdated = false;  ///< the client's snapshot is older than the lock, so SQLite will try again
   };
 
-  Result<TokenPtr> fetch(const std::string& name, std::optional<MonotonicTime> deadline) REQUIRES(mutex_);
+  Result<TokenPtr> fetch(const std::string& name, std::optional<MonotonicTime> deadline,
+                         const std::function<bool()>& is_in_the_way = {}) REQUIRES(mutex_);
   bool try_mark_held(Token& token) REQUIRES(mutex_);
   void start_transaction(const TokenPtr& token, bool outdated) REQUIRES(mutex_);
   Result<TokenPtr> token_of_transaction(const std::string& name) const REQUIRES(mutex_);

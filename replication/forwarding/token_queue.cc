@@ -41,6 +41,7 @@ void TokenQueue::received(const PeerPtr& peer, const Message& message, ByteView 
   const auto it = tokens_.find(frame->name);
   if (frame->step != TokenFrame::Step::release || it == tokens_.end()) return;
   withdraw(it->second, peer);
+  if (frame->closes) it->second.close_at = monotonic_now();
   advance(it->second);
 }
 
@@ -232,6 +233,7 @@ void TokenQueue::commit_piece(Token& token) {
   if (pos.has_error()) {
     LOG_WARN("{}: a commit from {} failed: {}", token.name, claim.peer->name(), pos.error().message);
     refuse(token, claim, pos.error().message);
+    token.has_failed = true;
     return close_writer(token);
   }
   const auto step = piece.frame.last ? TokenFrame::Step::committed : TokenFrame::Step::received;
@@ -251,7 +253,12 @@ void TokenQueue::unlock_writer(Token& token) {
 
 void TokenQueue::close_writer(Token& token) {
   auto writer = std::exchange(token.writer, nullptr);
+  // As SQLite's last connection does, it leaves a complete file. A waiting writer or a handoff comes first.
+  const bool is_idle = options_.local != nullptr && state_ == State::granting && !token.holder &&
+                       token.waiting.empty() && !token.has_failed;
+  token.has_failed = false;
   unlocked([&] {
+    if (is_idle) writer->checkpoint_before_close();
     writer.reset();
     token.commit.reset();
   });
@@ -307,14 +314,6 @@ void TokenQueue::stop() {
   timer_.join();
   MutexLock lock(mutex_);
   while (!tokens_.empty()) changed_.wait(mutex_);  // every task has a deadline, or waits only for the disk
-}
-
-bool TokenQueue::is_wanted_by_replica(const std::string& name) const {
-  MutexLock lock(mutex_);
-  const auto it = tokens_.find(name);
-  if (it == tokens_.end()) return false;
-  const auto waits = [this](const Waiter& waiter) { return is_replica(waiter.claim); };
-  return is_replica(it->second.holder) || std::ranges::any_of(it->second.waiting, waits);
 }
 
 std::vector<TokenStatus> TokenQueue::status() const {

@@ -54,8 +54,6 @@ class TokenQueue final : public ForwardingHandler {
   /// Calls refuse_all(), and waits until all files are closed.
   void stop() EXCLUDES(mutex_);
 
-  /// True if a replica has or wants the token.
-  bool is_wanted_by_replica(const std::string& name) const EXCLUDES(mutex_);
   std::vector<TokenStatus> status() const EXCLUDES(mutex_);
 
   void received(const PeerPtr& peer, const Message& message, ByteView payload) override EXCLUDES(mutex_);
@@ -97,6 +95,7 @@ class TokenQueue final : public ForwardingHandler {
     std::shared_ptr<storage::ForwardedWriter> writer{};
     // Only for the task.
     bool locked = false;
+    bool has_failed = false;  ///< the writer must only be destroyed
     std::optional<Commit> commit{};
   };
 

@@ -95,6 +95,7 @@ void put(const TokenFrame& m, stream::Frame& f) {
   out->set_watermark_us(m.watermark_us);
   out->set_queued(m.queued);
   out->set_temporary(m.temporary);
+  out->set_closes(m.closes);
 }
 void put(const CommitFrame& m, stream::Frame& f) {
   auto* out = f.mutable_commit();
@@ -106,6 +107,9 @@ void put(const CommitFrame& m, stream::Frame& f) {
   out->mutable_creation()->set_uid(m.creation->uid);
   out->mutable_creation()->set_gid(m.creation->gid);
   out->mutable_creation()->set_mode(m.creation->mode);
+  if (!m.creation->copier) return;
+  out->mutable_creation()->mutable_copier()->set_uid(m.creation->copier->uid);
+  out->mutable_creation()->mutable_copier()->set_gid(m.creation->copier->gid);
 }
 void put(const NameRequest& m, stream::Frame& f) {
   auto* out = f.mutable_name_request();
@@ -117,6 +121,8 @@ void put(const NameRequest& m, stream::Frame& f) {
   out->set_uid(m.uid);
   out->set_gid(m.gid);
   out->set_mode(m.mode);
+  out->set_owner(m.owner);
+  out->set_group(m.group);
 }
 void put(const ManifestAck&, stream::Frame& f) {
   f.mutable_manifest_ack();
@@ -337,15 +343,16 @@ Result<Message> decode_token(const stream::Token& m) {
   TRY(check_name(m.name()));
   TRY(check_text(m.reason(), "a reason"));
   return Message(TokenFrame{static_cast<TokenFrame::Step>(m.step()), m.name(), m.serial(), from_wire(m.pos()),
-                            m.reason(), m.watermark_us(), m.queued(), m.temporary()});
+                            m.reason(), m.watermark_us(), m.queued(), m.temporary(), m.closes()});
 }
 
 Result<Message> decode_commit(const stream::Commit& m) {
   TRY(check_name(m.name()));
   CommitFrame out{m.name(), m.serial(), m.last()};
   const auto& creation = m.creation();
-  if (m.has_creation())
-    out.creation = {creation.page_size(), creation.uid(), creation.gid(), creation.mode()};
+  storage::NewDatabase file{creation.page_size(), creation.uid(), creation.gid(), creation.mode()};
+  if (creation.has_copier()) file.copier = {creation.copier().uid(), creation.copier().gid()};
+  if (m.has_creation()) out.creation = file;
   return Message(std::move(out));
 }
 
@@ -354,7 +361,7 @@ Result<Message> decode_name_request(const stream::NameRequest& m) {
   TRY(check_text(m.path(), "a path"));
   TRY(check_text(m.new_path(), "a path"));
   return Message(NameRequest{m.serial(), static_cast<NameRequest::Operation>(m.operation()), m.path(),
-                             m.new_path(), m.no_replace(), m.uid(), m.gid(), m.mode()});
+                             m.new_path(), m.no_replace(), m.uid(), m.gid(), m.mode(), m.owner(), m.group()});
 }
 
 Result<Message> decode_name_reply(const stream::NameReply& m) {

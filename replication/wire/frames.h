@@ -201,6 +201,7 @@ struct TokenFrame {
   std::uint64_t watermark_us = 0;  ///< with `committed`: see Watermark::time_us; 0 if the primary issues none
   bool queued = false;             ///< with `received`: the request has to wait for another writer
   bool temporary = false;          ///< with `refused`: the primary is stepping down or restarting
+  bool closes = false;             ///< with `release`: the replica's clients have closed the database
 };
 /// Payload: the next piece of a storage::CommitImage.
 struct CommitFrame {
@@ -210,7 +211,7 @@ struct CommitFrame {
   std::optional<storage::NewDatabase> creation{};
 };
 struct NameRequest {
-  enum class Operation { mkdir, rmdir, unlink, rename };
+  enum class Operation { mkdir, rmdir, unlink, rename, symlink, chmod, chown };
   std::uint64_t serial = 0;
   Operation operation{};
   std::string path;
@@ -219,6 +220,8 @@ struct NameRequest {
   std::uint32_t uid = 0;
   std::uint32_t gid = 0;
   std::uint32_t mode = 0;
+  std::uint32_t owner = 0;
+  std::uint32_t group = 0;
 };
 struct ManifestAck {};
 struct NameReply {

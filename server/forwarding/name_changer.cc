@@ -30,6 +30,11 @@ class NameChanger {
         return unlink(request);
       case NameRequest::Operation::rename:
         return rename(request);
+      case NameRequest::Operation::symlink:
+        return as_client(request, [&] { return confined::make_symlink(request.new_path, at(request.path)); });
+      case NameRequest::Operation::chmod:
+      case NameRequest::Operation::chown:
+        return set_attributes(request);
     }
     return EINVAL;
   }
@@ -57,6 +62,15 @@ class NameChanger {
     return confined::chmod(at(request.path), request.mode | (st.st_mode & S_ISGID));  // overrides the umask
   }
 
+  int set_attributes(const NameRequest& request) const {
+    if (type_of(request.path) == EntryType::absent) return ENOENT;
+    return as_client(request, [&] {
+      return request.operation == NameRequest::Operation::chmod
+                 ? confined::chmod(at(request.path), request.mode & 07777)
+                 : confined::chown(at(request.path), request.owner, request.group);
+    });
+  }
+
   int unlink(const NameRequest& request) const {
     const EntryType type = type_of(request.path);
     if (type == EntryType::absent) return ENOENT;
@@ -78,20 +92,46 @@ class NameChanger {
     const EntryType type = type_of(request.path);
     if (type == EntryType::absent) return ENOENT;
     if (type_of(request.new_path) == EntryType::absent && is_local_content(request.new_path)) return EEXIST;
+    // The replica's client cannot see these side files, so it cannot move or remove them.
     std::unique_ptr<storage::ForwardedWriter> writer;
-    if (type == EntryType::database && exists(request.path + "-wal")) {
+    if (type == EntryType::database && has_side_files(request.path)) {
       writer = storage::make_forwarded_writer(parts_, request.path);
-      if (!move_wal_into_file(*writer)) return EBUSY;
+      if (!complete_file(*writer)) return EBUSY;
     }
+    if (const int err = type == EntryType::database ? clear_target(request) : 0; err != 0) return err;
     const unsigned flags = request.no_replace ? RENAME_NOREPLACE : 0;
-    const bool takes_new_name = type == EntryType::database && type_of(request.new_path) != type;
-    const int err = as_client(request, [&] {
-      const int refused = takes_new_name ? storage::check_side_files(root_, request.new_path) : 0;
-      return refused != 0 ? refused : confined::rename(at(request.path), at(request.new_path), flags);
-    });
+    const int err =
+        as_client(request, [&] { return confined::rename(at(request.path), at(request.new_path), flags); });
     writer.reset();
     if (err == 0 && type == EntryType::database) remove_side_files(request);
     return err;
+  }
+
+  bool has_side_files(const std::string& database) const {
+    return exists(database + "-wal") || exists(database + "-journal");
+  }
+
+  // SQLite would apply the target's WAL or journal to the renamed database. If they are in use, the mount
+  // removes them when it fences their connections.
+  int clear_target(const NameRequest& request) const {
+    const std::string& target = request.new_path;
+    if (type_of(target) != EntryType::database) {
+      const int err = as_client(request, [&] { return storage::check_side_files(root_, target); });
+      if (err != 0 || exists(target)) return err;
+    } else {
+      const auto is_open = [&](const char* suffix) {
+        return parts_.access.file_use(target + suffix) == storage::FileUse::open;
+      };
+      if (request.no_replace || target == request.path || !has_side_files(target) || is_open("-wal") ||
+          is_open("-journal"))
+        return 0;
+      // The rename can still fail, so the target has to stay whole.
+      if (!complete_file(*storage::make_forwarded_writer(parts_, target))) return EBUSY;
+    }
+    return as_client(request, [&] {
+      for (const char* suffix : {"-wal", "-shm", "-journal"}) (void)confined::unlink(at(target + suffix));
+      return 0;
+    });
   }
 
   bool is_local_content(const std::string& path) const {
@@ -99,8 +139,9 @@ class NameChanger {
     return confined::stat(at(path), st) == 0 && st.st_size != 0;
   }
 
-  // The writer keeps its locks, so the file alone stays complete.
-  static bool move_wal_into_file(storage::ForwardedWriter& writer) {
+  // Rolls a hot journal back, or backfills the WAL. The writer keeps a WAL's locks, so the file alone stays
+  // complete.
+  static bool complete_file(storage::ForwardedWriter& writer) {
     const MonotonicTime deadline = deadline_in(kCheckpointWait);
     if (writer.lock(deadline).has_error()) return false;
     while (!writer.checkpoint()) {
@@ -125,7 +166,7 @@ replication::NameReply change_name(const storage::ForwardedWriterParts& parts, c
   if (root.has_error()) return {request.serial, EIO};
   replication::NameReply reply{request.serial, NameChanger(parts, root->get()).run(request)};
   // The reply follows the syncs, and names the state that the replica has to wait for.
-  for (const std::string& path : {request.path, request.new_path}) {
+  for (const std::string& path : {request.path, renames ? request.new_path : std::string()}) {
     const Result<void> captured = path.empty() ? Result<void>() : parts.capture(path);
     if (reply.error == 0 && captured.has_error() && captured.error().code != Errc::not_found)
       reply.error = EIO;

@@ -17,14 +17,20 @@ constexpr auto kReplyWait = std::chrono::seconds(30);
 constexpr auto kArrivalWait = std::chrono::seconds(10);
 constexpr auto kDeletionWait = std::chrono::seconds(1);
 
+bool frees_name(const fuse::NameChange& change) {
+  return change.kind == ChangeKind::rmdir || change.kind == ChangeKind::unlink ||
+         change.kind == ChangeKind::rename;
+}
+
 replication::NameRequest request_for(const fuse::NameChange& change, std::uint64_t serial) {
   using Operation = replication::NameRequest::Operation;
-  const Operation operation = change.kind == ChangeKind::mkdir    ? Operation::mkdir
-                              : change.kind == ChangeKind::rmdir  ? Operation::rmdir
-                              : change.kind == ChangeKind::unlink ? Operation::unlink
-                                                                  : Operation::rename;
+  static_assert(static_cast<int>(ChangeKind::chown) == static_cast<int>(Operation::chown));  // the same list
   const bool no_replace = (change.rename_flags & RENAME_NOREPLACE) != 0;
-  return {serial, operation, change.path, change.new_path, no_replace, change.uid, change.gid, change.mode};
+  return {serial,       static_cast<Operation>(change.kind),
+          change.path,  change.new_path,
+          no_replace,   change.uid,
+          change.gid,   change.mode,
+          change.owner, change.group};
 }
 
 }  // namespace
@@ -49,8 +55,12 @@ bool NameForwarder::is_listed(const std::string& path) const {
 }
 
 bool NameForwarder::forwards(const fuse::NameChange& change) const {
-  if (change.kind == ChangeKind::mkdir || is_database(change.path)) return true;
-  if (change.kind == ChangeKind::unlink && is_side_file(change.path)) return true;
+  if (change.path.empty()) return false;  // each node has its own `--owner`
+  if (change.kind == ChangeKind::mkdir || change.kind == ChangeKind::symlink || is_database(change.path))
+    return true;
+  // The removal of a journal is a commit.
+  if (change.kind == ChangeKind::unlink && is_side_file(change.path))
+    return !change.path.ends_with("-journal");
   const storage::EntryType type = store_.manifest().find(change.path).type;
   return type == storage::EntryType::directory || type == storage::EntryType::symlink;
 }
@@ -91,7 +101,8 @@ int NameForwarder::forward(const fuse::NameChange& change) {
   // The old name is free once replication has also logged the deletion. That waits for a running checkpoint,
   // which may need the inode lock that this request holds, so this wait must not fail the change.
   const MonotonicTime logged_by = deadline_in(kDeletionWait);
-  while (!is_listed(change.path) && position_(change.path) != Pos{} && monotonic_now() < logged_by)
+  while (frees_name(change) && !is_listed(change.path) && position_(change.path) != Pos{} &&
+         monotonic_now() < logged_by)
     if (!pause(generation)) break;
   return reply.error;
 }
@@ -114,10 +125,16 @@ replication::NameReply NameForwarder::ask(const fuse::NameChange& change) {
 // Also after an error: a client that gets EEXIST expects to find the directory.
 bool NameForwarder::has_arrived(const fuse::NameChange& change, const replication::NameReply& reply) const {
   if (store_.manifest().version().sequence < reply.manifest) return false;
-  if (reply.error != 0 || change.kind == ChangeKind::mkdir) return true;
+  if (reply.error != 0 || !frees_name(change)) return true;
   // Another node may have reused the old name, or removed the new one, since the change.
   if (!is_listed(change.path) && exists(change.path)) return false;
-  if (reply.txid == Txid(0) || !is_listed(change.new_path)) return true;
+  if (!is_listed(change.new_path)) return true;
+  if (store_.manifest().find(change.new_path).type == storage::EntryType::symlink) {
+    struct stat st {};  // a database of that name has to go first
+    return confined::stat(store_.fs().locate(store_.backing_path(change.new_path)), st) == 0 &&
+           S_ISLNK(st.st_mode);
+  }
+  if (reply.txid == Txid(0)) return true;
   // Not position_(): replication opens the new file through the mount, which has to wait for this request.
   const auto target = store_.find(change.new_path);
   return target != nullptr && target->pos().txid >= reply.txid && exists(change.new_path);

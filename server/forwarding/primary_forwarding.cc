@@ -184,18 +184,11 @@ bool PrimaryForwarding::reaches_quorum(const fuse::SqliteLock& lock) {
 
 std::optional<fuse::LockArbiter::Verdict> PrimaryForwarding::try_admit(const fuse::SqliteLock& lock) {
   using Kind = fuse::SqliteLock::Kind;
-  if (lock.kind == Kind::checkpoint) return Verdict::allow;
+  if (lock.kind == Kind::checkpoint || lock.kind == Kind::exclusive) return Verdict::allow;
   if (state_ == State::ended)
     return lock.kind == Kind::shared || is_on_quorum(lock, kLongAgo) ? Verdict::allow : Verdict::wait;
-  // The client holds SHARED, which blocks the replica's grant. Waiting would deadlock, so refuse RESERVED;
-  // SQLite then releases SHARED and retries.
-  if (lock.kind == Kind::reserved) {
-    const bool yields = queue_.is_wanted_by_replica(lock.database) && !is_empty_file(lock.database) &&
-                        !local_->holder.is_pinned(lock.database);
-    if (yields) return Verdict::refuse;
-    return is_on_quorum(lock, kLongAgo) ? std::optional(Verdict::allow) : std::nullopt;
-  }
-  // The transaction that creates a database begins with its first read; see NewDatabases.
+  // The transaction that creates a database begins with its first read; see JournalTransactions.
+  if (lock.kind == Kind::reserved && is_empty_file(lock.database)) return Verdict::allow;
   if (lock.kind == Kind::shared)
     return is_empty_file(lock.database) ? std::nullopt : std::optional(Verdict::allow);
   if (state_ == State::draining) return Verdict::wait;
@@ -207,14 +200,21 @@ std::optional<fuse::LockArbiter::Verdict> PrimaryForwarding::try_admit(const fus
 
 fuse::LockArbiter::Verdict PrimaryForwarding::admit(const fuse::SqliteLock& lock) {
   using Kind = fuse::SqliteLock::Kind;
-  if (lock.kind == Kind::reserved) return reaches_quorum(lock) ? Verdict::allow : Verdict::refuse;
-  if (const Result<Epoch> begun = local_->holder.begin_transaction(lock.database); begun.has_error())
-    return begun.error().code == Errc::unavailable ? Verdict::wait : Verdict::refuse;
-  if (lock.kind == Kind::write ? reaches_quorum(lock) : is_empty_file(lock.database))
+  const std::string& name = lock.database;
+  // A client that asks for RESERVED holds SHARED, which blocks a replica's grant and its commit. After a
+  // refusal, SQLite releases SHARED and tries again.
+  const auto blocks_replica = [path = parts_.store.backing_path(name)] {
+    return storage::has_pending_lock(path);
+  };
+  const Result<Epoch> begun = lock.kind == Kind::reserved
+                                  ? local_->holder.begin_transaction(name, blocks_replica)
+                                  : local_->holder.begin_transaction(name);
+  if (begun.has_error()) return begun.error().code == Errc::unavailable ? Verdict::wait : Verdict::refuse;
+  if (lock.kind == Kind::shared ? is_empty_file(name) : reaches_quorum(lock))
     return Verdict::begin_transaction;
-  local_->holder.end_transaction(lock.database);
-  if (lock.kind == Kind::write) return Verdict::wait;  // the quorum does not have the current position
-  return Verdict::allow;                               // a replica has created the database meanwhile
+  local_->holder.end_transaction(name);
+  // Either a replica has created the database meanwhile, or the quorum does not have the current position.
+  return lock.kind == Kind::shared ? Verdict::allow : Verdict::wait;
 }
 
 // This may end another client's use of the token. That is safe: SQLite's lock excludes forwarded commits.

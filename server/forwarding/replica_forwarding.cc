@@ -1,7 +1,5 @@
 #include "server/forwarding/replica_forwarding.h"
 
-#include <thread>
-
 #include "base/log.h"
 
 namespace sluice::server {
@@ -14,8 +12,7 @@ ReplicaForwarding::ReplicaForwarding(const ForwardingParts& parts)
       halts_(tokens_, [this](const std::string& name) { return position(name); }) {}
 
 void ReplicaForwarding::serve(storage::Replica& replica, storage::MountAccess& access) {
-  access_ = &access;
-  replica_ = &replica;
+  databases_.serve(replica, access);
 }
 
 void ReplicaForwarding::release_tokens() {
@@ -25,11 +22,19 @@ void ReplicaForwarding::release_tokens() {
   names_.cancel_all();
 }
 
+void ReplicaForwarding::end_pending_writes() {
+  constexpr auto kClientWait =
+      std::chrono::seconds(1);  // short: the cluster accepts no writes during a promotion
+  copies_.cancel_all();
+  transactions_.end_all(deadline_in(kClientWait));
+}
+
 void ReplicaForwarding::stop() {
+  copies_.cancel_all();
   release_tokens();
   halts_.stop();
   delegations_.stop();
-  replica_ = nullptr;
+  databases_.stop();
 }
 
 ForwardingStatus ReplicaForwarding::status() const {
@@ -42,17 +47,6 @@ ReplicaForwarding::Pools& ReplicaForwarding::pools() {
   MutexLock lock(pools_mutex_);
   if (pools_ == nullptr) pools_ = std::make_unique<Pools>();
   return *pools_;
-}
-
-std::shared_ptr<storage::ReplicaDatabase> ReplicaForwarding::find(const std::string& name) const {
-  const storage::Replica* const replica = replica_;
-  return replica != nullptr ? replica->find_open(name) : nullptr;
-}
-
-Pos ReplicaForwarding::position(const std::string& name) const {
-  const auto database = find(name);
-  const Pos applied = database != nullptr ? database->applied() : Pos{};
-  return applied.checksum == kEmptyChecksum ? Pos{} : applied;  // deleted
 }
 
 // ---- the connection ----
@@ -75,58 +69,106 @@ void ReplicaForwarding::disconnected(const replication::PeerPtr& peer) {
 
 // ---- locks ----
 
+bool ReplicaForwarding::has_pending_writes(const std::string& name) const {
+  return transactions_.has_written(name) || copies_.pending_file(name) != nullptr;
+}
+
 // True while a client would read an empty database, or a file that replication is still filling.
 bool ReplicaForwarding::needs_token_to_read(const std::string& name) const {
   if (position(name) != Pos{}) return false;
-  if (new_databases_.is_empty(name)) return true;
+  if (databases_.is_empty(name)) return true;
   // A copy that needs a snapshot has no position either, and stays readable.
   const auto database = find(name);
-  return database != nullptr && database->logged() != Pos{} && new_databases_.is_arriving(name);
+  return database != nullptr && database->logged() != Pos{} && databases_.is_logged(name);
 }
 
 std::optional<fuse::LockArbiter::Verdict> ReplicaForwarding::try_admit(const fuse::SqliteLock& lock) {
   using Kind = fuse::SqliteLock::Kind;
-  if (lock.kind == Kind::shared && !needs_token_to_read(lock.database)) return Verdict::allow;
-  if (lock.kind != Kind::reserved) return std::nullopt;
-  if (new_databases_.has_committed(lock.database))
-    return Verdict::refuse;  // the client has created it, and must wait for the replicated copy
-  // A replicated database has a WAL, which the client will find on its next attempt.
-  const bool replicated = !new_databases_.is_creating(lock.database) && position(lock.database) != Pos{};
-  return replicated ? Verdict::refuse : Verdict::allow;
+  const std::string& name = lock.database;
+  const auto database = databases_.find_forwarding(name);
+  switch (lock.kind) {
+    case Kind::shared:
+      if (has_pending_writes(name) || (database != nullptr && database->is_half_written()))
+        return Verdict::refuse;
+      if (needs_token_to_read(name) || (database == nullptr && databases_.is_logged(name)))
+        return std::nullopt;
+      return Verdict::allow;
+    case Kind::reserved:
+      if (transactions_.is_owner(name, lock.owner) || !databases_.is_logged(name)) return Verdict::allow;
+      // If the database has a WAL, the client will find it on its next attempt.
+      if (database == nullptr || !database->uses_journal() || has_pending_writes(name))
+        return Verdict::refuse;
+      return std::nullopt;
+    case Kind::exclusive:
+      // The last client of a WAL is closing. If it has written, SQLite would now complete the file.
+      if (database == nullptr || database->uses_journal() || !lock.is_only_client) return Verdict::allow;
+      return tokens_.has_token(name) ? std::nullopt : std::optional(Verdict::allow);
+    case Kind::write:
+    case Kind::checkpoint:
+      break;
+  }
+  return std::nullopt;
 }
 
 fuse::LockArbiter::Verdict ReplicaForwarding::admit(const fuse::SqliteLock& lock) {
   using Kind = fuse::SqliteLock::Kind;
   if (lock.kind == Kind::shared) {
-    const Result<Verdict> verdict = begin_creation_transaction(lock);
+    const Result<Verdict> verdict = begin_reading(lock);
     return verdict.has_value() ? *verdict : refuse(lock.database, verdict.error());
   }
-  if (lock.kind == Kind::write) {
-    const Result<void> begun = begin_writing(lock.database, lock.owner);
+  if (lock.kind == Kind::write || lock.kind == Kind::reserved) {
+    const Result<void> begun = lock.kind == Kind::write
+                                   ? begin_writing(lock.database, lock.owner)
+                                   : begin_journal_transaction(lock.database, lock.owner);
     return begun.has_value() ? Verdict::begin_transaction : refuse(lock.database, begun.error());
   }
+  if (lock.kind == Kind::exclusive) tokens_.release_if_unused(lock.database);
   // Only the node may backfill. The client holds no read mark now, so this is also the moment to restart the
   // WAL.
-  if (const auto database = std::dynamic_pointer_cast<storage::ForwardingDatabase>(find(lock.database)))
-    database->checkpoint();
-  return Verdict::refuse;
+  if (const auto database = databases_.find_forwarding(lock.database)) database->checkpoint();
+  return lock.kind == Kind::exclusive ? Verdict::allow : Verdict::refuse;
 }
 
-Result<fuse::LockArbiter::Verdict> ReplicaForwarding::begin_creation_transaction(
-    const fuse::SqliteLock& lock) {
+Result<fuse::LockArbiter::Verdict> ReplicaForwarding::begin_reading(const fuse::SqliteLock& lock) {
   const std::string& name = lock.database;
-  const Result<Epoch> transaction = tokens_.begin_transaction(name);
-  if (position(name) != Pos{}) {  // it has arrived meanwhile
-    if (transaction.has_value()) tokens_.end_transaction(name);
-    return Verdict::allow;
+  if (find(name) == nullptr && databases_.is_logged(name)) {
+    // After a hot restart, the kernel may cache the writes of a transaction that can no longer commit.
+    databases_.try_open(name);
+    const bool is_clean = find(name) != nullptr || !databases_.has_journal_content(name);
+    if (!is_clean) return Verdict::refuse;
   }
-  if (transaction.has_error()) return transaction.error();
+  if (!needs_token_to_read(name)) return Verdict::allow;
+  const Result<Epoch> epoch = tokens_.begin_transaction(name);
+  if (position(name) != Pos{}) {  // it has arrived meanwhile
+    if (epoch.has_value()) tokens_.end_transaction(name);
+    return has_pending_writes(name) ? Verdict::refuse : Verdict::allow;
+  }
+  TRY(epoch);
   if (lock.read_only) {  // it cannot create the database, and must not keep other nodes from doing so
     tokens_.end_transaction(name);
     return Verdict::allow;
   }
-  TRY(new_databases_.begin(name, lock.owner, *access_));
-  return Verdict::begin_transaction_until_unlocked;  // until then, the process must see its first commit
+  TRY(transactions_.begin(name, lock.owner, *epoch));
+  return Verdict::begin_transaction_until_unlocked;
+}
+
+// The client holds SHARED, so this node cannot catch up meanwhile. After a refusal, SQLite releases SHARED
+// and tries again.
+Result<void> ReplicaForwarding::begin_journal_transaction(const std::string& name, std::uint64_t owner) {
+  const auto blocks_backfill = [path = parts_.store.backing_path(name)] {
+    return storage::has_pending_lock(path);
+  };
+  TRY_ASSIGN(const Epoch epoch, tokens_.begin_transaction(name, blocks_backfill));
+  return transactions_.begin(name, owner, epoch);
+}
+
+bool ReplicaForwarding::locks_out_readers(const std::string& database) {
+  return position(database) != Pos{} && !has_pending_writes(database);
+}
+
+void ReplicaForwarding::between_writes(const std::string& database, FunctionRef<void()> action) {
+  const auto open = databases_.find_forwarding(database);
+  open != nullptr ? open->between_backfills(action) : action();
 }
 
 Result<void> ReplicaForwarding::begin_writing(const std::string& name, std::uint64_t owner) {
@@ -149,31 +191,62 @@ fuse::LockArbiter::Verdict ReplicaForwarding::refuse(const std::string& name, co
 
 void ReplicaForwarding::end_transaction(const std::string& database, std::uint64_t owner) {
   constexpr int kReaderWaitMs = 100;  // a client with a read-only -shm can hold WRITE for a moment
-  const bool created = new_databases_.has_committed(database);
-  if (!new_databases_.end(database, owner)) return delegations_.reclaim(database, owner, kReaderWaitMs);
-  // Until replication has filled the file, a rename or removal would change only this node's empty file. The
-  // client therefore waits. Polls, because creations are rare.
-  const MonotonicTime deadline = deadline_in(std::chrono::seconds(5));
-  while (created && replica_ != nullptr && position(database) == Pos{} && monotonic_now() < deadline)
-    std::this_thread::sleep_for(std::chrono::milliseconds(1));
+  if (!transactions_.end(database, owner)) delegations_.reclaim(database, owner, kReaderWaitMs);
+}
+
+// While this node has the token, the primary holds locks on the file that would delay its new name.
+int ReplicaForwarding::forward(const fuse::NameChange& change) {
+  if (change.kind == fuse::NameChange::Kind::rename) tokens_.release_if_unused(change.path);
+  const int err = names_.forward(change);
+  // A rename over a database arrives in that database's WAL.
+  const auto target =
+      change.kind == fuse::NameChange::Kind::rename ? databases_.find_forwarding(change.new_path) : nullptr;
+  if (err == 0 && target != nullptr) target->backfill();
+  return err;
+}
+
+// SQLite reads the WAL, but a program that opens the file only for reading may be copying it.
+std::shared_ptr<storage::ForwardingDatabase> ReplicaForwarding::incomplete_source(const fuse::Op& op) const {
+  if (op.kind != fuse::OpKind::open || op.file != fuse::FileKind::database || op.write_access) return nullptr;
+  auto database = databases_.find_forwarding(std::string(op.path));
+  return database != nullptr && !database->uses_journal() && database->has_backlog() ? database : nullptr;
 }
 
 // ---- commits ----
 
 bool ReplicaForwarding::ends_commit(const fuse::Op& op) const {
-  if (op.file != fuse::FileKind::wal) return new_databases_.ends_commit(op);
+  if (op.file != fuse::FileKind::wal)
+    return serves_locks_ &&
+           (transactions_.ends_commit(op) || copies_.may_block(op) || incomplete_source(op) != nullptr);
   return op.kind == fuse::OpKind::write && delegations_.ends_commit(op.database, op.offset, op.data);
 }
 
 int ReplicaForwarding::before_commit(const fuse::Op& op) {
   const std::string name(op.database);
-  const Result<void> committed = op.file == fuse::FileKind::wal
-                                     ? delegations_.commit(name, op.offset, op.data)
-                                     : new_databases_.commit(name);
+  const Result<void> committed = delegations_.commit(name, op.offset, op.data);
   if (committed.has_value()) return 0;
   LOG_WARN("{}: a forwarded commit failed, and may or may not take effect: {}", name,
            committed.error().message);
   return EIO;
+}
+
+std::optional<int> ReplicaForwarding::run_pending(const fuse::Op& op, FunctionRef<int()> perform) {
+  if (!serves_locks_) return std::nullopt;
+  if (const auto source = op.parked ? incomplete_source(op) : nullptr) source->backfill();
+  if (copies_.is_copier(op)) return copies_.run(op);
+  const std::optional<int> result = transactions_.run(op, perform);
+  if (result || transactions_.has_written(op.database)) return result;
+  return copies_.run(op);
+}
+
+std::shared_ptr<const storage::PendingFile> ReplicaForwarding::pending_file(std::string_view database) const {
+  if (auto file = transactions_.pending_file(database)) return file;
+  return copies_.pending_file(database);
+}
+
+void ReplicaForwarding::released(const fuse::Op& op) {
+  if (const auto name = copies_.name_of(op.handle))
+    pool().post([this, copied = *name] { copies_.released(copied); });
 }
 
 }  // namespace sluice::server

@@ -1,15 +1,14 @@
 // Write forwarding on a replica (decision 0023). It connects the mount and the halt API to the write tokens.
 #pragma once
 
-#include <atomic>
-
 #include "base/log_limiter.h"
 #include "fuse/ops/write_guard.h"
+#include "server/forwarding/copies.h"
 #include "server/forwarding/forwarding_parts.h"
 #include "server/forwarding/halts.h"
+#include "server/forwarding/journal_transactions.h"
 #include "server/forwarding/lock_delegations.h"
 #include "server/forwarding/name_forwarder.h"
-#include "server/forwarding/new_databases.h"
 #include "server/status/forwarding_status.h"
 
 namespace sluice::server {
@@ -27,13 +26,20 @@ class ReplicaForwarding final : public replication::ForwardingHandler,
   /// Gives up all tokens and halts before the primary changes. Commits in progress fail, and a client with an
   /// open transaction keeps SQLite's lock. Clients can request new tokens afterwards.
   void release_tokens();
+  /// Call before a promotion, after release_tokens(): ends the transactions and copies whose writes are
+  /// pending.
+  void end_pending_writes();
+  /// Lets the copies that wait for a primary fail, because the promotion waits for their requests.
+  void cancel_copies() { copies_.cancel_all(); }
   void stop();
   /// nullptr unless the mount serves locks.
-  HaltApi* halts() { return parts_.config.write_modes().serves_locks ? &halts_ : nullptr; }
+  HaltApi* halts() { return serves_locks_ ? &halts_ : nullptr; }
   ForwardingStatus status() const;
   /// For storage::ReplicaOptions.
   void position_changed(const std::string& name) { tokens_.notify(name); }
-  void await_creation(const std::string& name) { new_databases_.await_end(name); }
+  bool awaits_commit(const std::string& name, const Pos& pos) const {
+    return transactions_.awaits_commit(name, pos);
+  }
 
   // replication::ForwardingHandler
   void connected(const replication::PeerPtr& peer) override;
@@ -46,15 +52,19 @@ class ReplicaForwarding final : public replication::ForwardingHandler,
   Verdict admit(const fuse::SqliteLock& lock) override;
   void end_transaction(const std::string& database, std::uint64_t owner) override;
   bool forwards(const fuse::NameChange& change) override { return names_.forwards(change); }
-  int forward(const fuse::NameChange& change) override { return names_.forward(change); }
+  int forward(const fuse::NameChange& change) override;
+  bool locks_out_readers(const std::string& database) override;
+  void between_writes(const std::string& database, FunctionRef<void()> action) override;
   ThreadPool& waiting_pool() override { return pools().waiting; }
   ThreadPool* finishing_pool() override { return &pools().finishing; }
 
   // fuse::WriteForwarding
   bool may_write(std::string_view database) const override { return delegations_.may_write(database); }
-  bool may_create(const fuse::Op& op) const override { return new_databases_.allows(op); }
   bool ends_commit(const fuse::Op& op) const override;
   int before_commit(const fuse::Op& op) override;
+  std::optional<int> run_pending(const fuse::Op& op, FunctionRef<int()> perform) override;
+  std::shared_ptr<const storage::PendingFile> pending_file(std::string_view database) const override;
+  void released(const fuse::Op& op) override;
   ThreadPool& pool() override { return pools().committing; }
 
  private:
@@ -65,21 +75,27 @@ class ReplicaForwarding final : public replication::ForwardingHandler,
     ThreadPool finishing{"token-finish", 8};
   };
   Pools& pools();
-  std::shared_ptr<storage::ReplicaDatabase> find(const std::string& name) const;
-  Pos position(const std::string& name) const;
+  std::shared_ptr<storage::ReplicaDatabase> find(const std::string& name) const {
+    return databases_.find(name);
+  }
+  Pos position(const std::string& name) const { return databases_.position(name); }
+  std::shared_ptr<storage::ForwardingDatabase> incomplete_source(const fuse::Op& op) const;
+  bool has_pending_writes(const std::string& name) const;
   bool needs_token_to_read(const std::string& name) const;
   Result<void> begin_writing(const std::string& name, std::uint64_t owner);
-  Result<Verdict> begin_creation_transaction(const fuse::SqliteLock& lock);
+  Result<Verdict> begin_reading(const fuse::SqliteLock& lock);
+  Result<void> begin_journal_transaction(const std::string& name, std::uint64_t owner);
   Verdict refuse(const std::string& name, const Error& why) EXCLUDES(log_mutex_);
 
   const ForwardingParts parts_;
-  std::atomic<storage::MountAccess*> access_{nullptr};
-  std::atomic<storage::Replica*> replica_{nullptr};
+  const bool serves_locks_ = parts_.config.write_modes().serves_locks;
+  ReplicaDatabases databases_{parts_.store};
   Mutex log_mutex_;
   LogLimiter refusals_ GUARDED_BY(log_mutex_);
   replication::TokenHolder tokens_;
   LockDelegations delegations_{tokens_};
-  NewDatabases new_databases_{parts_.store, tokens_};
+  JournalTransactions transactions_{databases_, tokens_};
+  Copies copies_{databases_, tokens_};
   NameForwarder names_{parts_.store, [this](const std::string& name) { return position(name); }};
   Halts halts_;
   Mutex pools_mutex_;

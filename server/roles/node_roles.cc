@@ -11,6 +11,7 @@
 #include "fuse/files/virtual_file.h"
 #include "server/backup/node_backup.h"
 #include "server/roles/role_change.h"
+#include "storage/manifest/manifest_format.h"
 #include "storage/sqlite/wal_format.h"
 #include "storage/wal/write_stop.h"
 
@@ -314,7 +315,8 @@ Result<void> NodeRoles::step_up(Epoch epoch, storage::Incomplete incomplete) {
   const auto before = replica();
   CHECK(before != nullptr && !leading_);
   const unsigned stops = stops_.load();
-  before->end_forwarding();  // the next call waits for requests that wait for the primary
+  before->end_forwarding();  // hold_back_writers() waits for requests that wait for the primary
+  before->cancel_copies();
   mount_->hold_back_writers(true);
   const Result<void> handed = before->hand_over(*held_, incomplete);
   if (handed.has_error()) {
@@ -335,6 +337,12 @@ Result<void> NodeRoles::step_up(Epoch epoch, storage::Incomplete incomplete) {
   }();
   if (changed.has_error()) give_up("the node cannot become the primary", changed.error());
   next->capture_new_databases();
+  if (parts_.config.write_modes().serves_locks) {  // the replica's listings omitted unused side files
+    std::set<std::string> directories;
+    for (const auto& database : parts_.store.list())
+      directories.insert(storage::manifest_parent(database->name()));
+    for (const std::string& directory : directories) mount_->access().invalidate(directory, 0, 0);
+  }
   become(next);
   before->end();
   MutexLock lock(stop_mutex_);

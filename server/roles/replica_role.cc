@@ -91,9 +91,8 @@ void ReplicaRole::on_applied(const std::string& name) {
   forwarding_->position_changed(name);
 }
 
-void ReplicaRole::before_creating(const std::string& name) {
-  on_progress(name);  // the creating client may be waiting for a quorum that includes this node
-  forwarding_->await_creation(name);
+bool ReplicaRole::awaits_commit(const std::string& name, const Pos& pos) {
+  return forwarding_->awaits_commit(name, pos);
 }
 
 void ReplicaRole::on_progress(const std::string& name) {
@@ -150,6 +149,7 @@ std::optional<std::uint64_t> ReplicaRole::reads_from_primary() const {
 
 Result<void> ReplicaRole::hand_over(storage::RoleChangeLocks& held, storage::Incomplete incomplete) {
   follow(std::nullopt);
+  forwarding_->end_pending_writes();
   return storage::hand_over(*replica_, held, incomplete);
 }
 

@@ -37,6 +37,8 @@ class ReplicaRole final : public ServingRole,
   storage::Replica* databases() const { return live_; }
   /// Stops local clients from writing. Call before a new epoch begins.
   void end_forwarding() { forwarding_->release_tokens(); }
+  /// See ReplicaForwarding::cancel_copies().
+  void cancel_copies() { forwarding_->cancel_copies(); }
   /// Stops the publisher. Call after hand_over(), once the new role's publisher is running.
   void end() { publisher_->stop(); }
 
@@ -77,7 +79,7 @@ class ReplicaRole final : public ServingRole,
   bool uses_quorum(std::string_view name) const override;
   void on_applied(const std::string& name) override;
   void on_progress(const std::string& name) override;
-  void before_creating(const std::string& name) override;
+  bool awaits_commit(const std::string& name, const Pos& pos) override;
   Result<void> ask_for_pages(const std::string& name, const std::vector<Pgno>& pages);
 
   const NodeParts parts_;

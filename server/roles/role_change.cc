@@ -12,6 +12,7 @@
 #include "storage/recovery/unlogged_commits.h"
 #include "storage/replica/replica.h"
 #include "storage/sqlite/journal.h"
+#include "storage/tree/placement.h"
 
 namespace sluice::server {
 
@@ -42,14 +43,16 @@ Result<bool> roll_back(storage::Store& store, const std::string& path) {
   return true;
 }
 
-// A replica has a journal only if a client had it open from the demotion until the node ended (see
-// RoleChangeLocks). It is either inactive (journal_mode=PERSIST) or hot.
+// A replica has a primary's journal only if a client had it open from the demotion until the node ended (see
+// RoleChangeLocks). It is either inactive (journal_mode=PERSIST) or hot. The replay removes the journals of
+// the replica's own clients.
 Result<void> roll_back_journals(storage::Store& store) {
   FileSystem& fs = store.fs();
   for (const auto& database : store.list()) {
     const std::string path = store.backing_path(database->name());
     TRY_ASSIGN(const bool journal, file_exists(fs, path + "-journal"));
-    if (!journal || database->deleted()) continue;
+    if (!journal || database->deleted() || storage::Placement{store}.has_client_journal(database->name()))
+      continue;
     const Result<bool> done = roll_back(store, path);
     if (done.has_error()) LOG_WARN("{}: {}", database->name(), done.error().message);
     if (done.has_error() || !*done) continue;  // the replay quarantines the database
@@ -105,7 +108,10 @@ Result<void> run_step(storage::Store& store, storage::RecoveryStep step, storage
       return make_error(Errc::no_space, store.data_dir() + " is full");
     case Step::record_role:
       storage::end_rename(store);  // a demotion has set aside the files of a rename that was not logged
-      if (role == storage::Role::primary) storage::drop_incomplete_renames(store);
+      if (role == storage::Role::primary) {
+        storage::drop_incomplete_renames(store);
+        TRY(store.markers().remove_all(storage::Marker::client_journal));  // a primary plays journals back
+      }
       return store.set_last_role(role);
   }
   return make_error(Errc::internal, "unknown recovery step");

@@ -1,12 +1,18 @@
 #include "storage/forwarding/forwarded_writer.h"
 
+#include <array>
+#include <thread>
+
 #include "base/check.h"
 #include "base/log.h"
 #include "base/os.h"
 #include "storage/forwarding/first_commit.h"
+#include "storage/forwarding/forwarded_copy.h"
+#include "storage/forwarding/journaled_commit.h"
 #include "storage/ltx/checksum.h"
 #include "storage/recovery/file_set.h"
 #include "storage/replica/post_check.h"
+#include "storage/sqlite/database_format.h"
 #include "storage/wal/fresh_wal.h"
 #include "storage/wal/live_files.h"
 #include "storage/wal/live_index.h"
@@ -47,16 +53,27 @@ class MountWriter final : public ForwardedWriter {
   Result<Pos> commit(const CommitImage& image, const std::optional<NewDatabase>& creation) override;
   bool checkpoint() override;
   void checkpoint_if_due() override;
+  void checkpoint_before_close() override;
   void refuse_commits() override EXCLUDES(publish_mutex_);
 
  private:
+  /// True if the files are open without a WAL.
+  bool uses_journal() const { return files_ != nullptr && index_ == nullptr; }
+  /// Like lock(), but keeps EXCLUSIVE in rollback mode.
+  Result<Pos> lock_for_commit(MonotonicTime deadline);
+  void admit_readers();
   Result<void> open_locked(MonotonicTime deadline);
+  std::array<std::byte, sqlite::kHeadSize> read_head() const;
   Result<void> add_wal();
   Result<void> relock(MonotonicTime deadline);
   Result<void> join_wal();
   void close();
   Result<Pos> create(const CommitImage& image, const NewDatabase& creation) EXCLUDES(publish_mutex_);
   Result<void> publish(const CommitImage& image, const ChangeSetHeader& head) EXCLUDES(publish_mutex_);
+  Result<Pos> copy(const CommitImage& image, const NewDatabase& file) EXCLUDES(publish_mutex_);
+  Result<void> write_with_journal(const CommitImage& image, const ChangeSetHeader& head)
+      EXCLUDES(publish_mutex_);
+  Result<void> check_not_ended() EXCLUDES(publish_mutex_);
   Error ended() const { return make_error(Errc::stale_epoch, name_ + ": the primary has stopped writes"); }
 
   const ForwardedWriterParts parts_;
@@ -72,6 +89,17 @@ class MountWriter final : public ForwardedWriter {
 };
 
 Result<Pos> MountWriter::lock(MonotonicTime deadline) {
+  Result<Pos> pos = lock_for_commit(deadline);
+  admit_readers();
+  return pos;
+}
+
+void MountWriter::admit_readers() {
+  if (uses_journal() && (parts_.access.serves_locks() || files_->downgrade_to_reserved().has_error()))
+    close();
+}
+
+Result<Pos> MountWriter::lock_for_commit(MonotonicTime deadline) {
   if (files_ != nullptr && files_->is_fenced()) close();
   if (writer_ != nullptr) return database_->pos();
   // Capture first: it reverts a refused commit only while no writer holds the lock.
@@ -94,7 +122,7 @@ Result<Pos> MountWriter::lock(MonotonicTime deadline) {
   if (locked.has_value() && database_->is_tentative())
     locked = make_error(Errc::busy, name_ + ": a refused commit has not been reverted yet");
   if (locked.has_value()) locked = await_quorum();
-  CHECK(locked.has_error() || writer_ != nullptr);
+  CHECK(locked.has_error() || writer_ != nullptr || uses_journal());
   if (locked.has_value()) return database_->pos();
   close();
   return locked.error();
@@ -112,12 +140,24 @@ Result<void> MountWriter::open_locked(MonotonicTime deadline) {
     TRY(files_->lock(ShmLock::read0, 1, ms_until(deadline, kLockWaitMs)));
   TRY(parts_.capture(name_));
   TRY(files_->write_as_client());
+  if (held->lock == LockedFiles::Lock::reserved && sqlite::is_rollback_database(read_head())) {
+    TRY_ASSIGN(const bool has_journal,
+               file_exists(parts_.store.fs(), parts_.store.backing_path(name_) + "-journal"));
+    if (has_journal) TRY(merge_file_set_through_mount(parts_.store, parts_.access, name_));
+    if (sqlite::is_rollback_database(read_head())) return {};
+  }
   if (held->lock != LockedFiles::Lock::live) return add_wal();
   TRY_ASSIGN(index_, LiveIndex::create(*files_, parts_.wal_index_process));
   return join_wal();
 }
 
-// Gives the database a WAL (decision 0001), so that forwarded commits do not block readers.
+std::array<std::byte, sqlite::kHeadSize> MountWriter::read_head() const {
+  std::array<std::byte, sqlite::kHeadSize> head{};
+  (void)read_full(files_->database(), 0, head, name_);  // a shorter file is not in rollback mode
+  return head;
+}
+
+// For a WAL-mode database without connections, and for the exceptions of decision 0029.
 Result<void> MountWriter::add_wal() {
   TRY(merge_file_set_through_mount(parts_.store, parts_.access, name_));
   TRY(parts_.capture(name_));
@@ -132,6 +172,7 @@ Result<void> MountWriter::add_wal() {
 }
 
 Result<void> MountWriter::relock(MonotonicTime deadline) {
+  if (uses_journal()) return files_->lock_exclusive(ms_until(deadline, kLockWaitMs));
   TRY(files_->lock(ShmLock::write, 1, ms_until(deadline, kLockWaitMs)));
   TRY(files_->lock(ShmLock::checkpoint, 1, ms_until(deadline, kLockWaitMs)));
   return join_wal();
@@ -158,6 +199,7 @@ Result<void> MountWriter::join_wal() {
 }
 
 void MountWriter::unlock() {
+  if (uses_journal()) close();
   if (writer_ == nullptr) return;
   writer_.reset();
   files_->unlock(ShmLock::write, 2);
@@ -175,9 +217,10 @@ void MountWriter::refuse_commits() {
 }
 
 Result<Pos> MountWriter::commit(const CommitImage& image, const std::optional<NewDatabase>& creation) {
-  // The locks are held already, unless a client has replaced the database.
-  TRY_ASSIGN(const Pos pos, lock(deadline_in(std::chrono::milliseconds(kLockWaitMs))));
-  const bool exists = writer_ != nullptr;
+  if (creation && creation->copier) return copy(image, *creation);
+  // With a WAL, the locks are held already, unless a client has replaced the database.
+  TRY_ASSIGN(const Pos pos, lock_for_commit(deadline_in(std::chrono::milliseconds(kLockWaitMs))));
+  const bool exists = files_ != nullptr;
   if (creation)
     return exists ? make_error(Errc::exists, name_ + " exists already") : create(image, *creation);
   if (!exists) return make_error(Errc::not_found, name_ + " has been deleted");
@@ -188,26 +231,76 @@ Result<Pos> MountWriter::commit(const CommitImage& image, const std::optional<Ne
   }
   if (head.page_size != database_->page_size())
     return make_error(Errc::corrupt, name_ + ": the change set has another page size");
-  TRY(publish(image, head));
+  if (uses_journal() && parts_.access.has_clients(name_)) {
+    // Only a WAL makes connections drop their caches after a commit that leaves the change counter alone.
+    const auto decode = [&](ltx::PageVisitor visit) -> Result<void> {
+      TRY(ltx::decode(image.source(), head.length, visit));
+      return {};
+    };
+    if (!sqlite::advances_change_counter(read_head(), peek_page_one(decode))) TRY(add_wal());
+  }
+  TRY(uses_journal() ? write_with_journal(image, head) : publish(image, head));
   TRY(parts_.capture(name_));
-  if (database_->pos() == head.pos) return head.pos;
+  const bool is_captured = database_->pos() == head.pos;
+  if (uses_journal() && !sqlite::is_rollback_database(read_head())) close();  // the commit has set WAL mode
+  admit_readers();
+  if (is_captured) return head.pos;
   return make_error(Errc::position, name_ + " was replaced during the commit");
 }
 
-Result<Pos> MountWriter::create(const CommitImage& image, const NewDatabase& creation) {
+Result<void> MountWriter::check_not_ended() {
+  MutexLock lock(publish_mutex_);
+  return ended_ ? ended() : Result<void>();
+}
+
+Result<void> MountWriter::write_with_journal(const CommitImage& image, const ChangeSetHeader& head) {
+  std::vector<Database::PageSum> sums;
+  TRY(ltx::decode(image.source(), head.length, [&](Pgno pgno, ByteView page) -> Result<void> {
+    sums.push_back({pgno, ltx::page_checksum(pgno, page)});
+    return {};
+  }));
+  if (sums.empty()) return make_error(Errc::corrupt, "the change set has no pages");
   {
-    MutexLock lock(publish_mutex_);
-    if (ended_) return ended();
+    MutexLock lock(database_->commit_mutex());
+    TRY(check_post(*database_, head, sums, scratch_));
   }
+  TRY(check_not_ended());  // Capture::refuse_commits() can stop it later
+  return write_journaled_commit(parts_.store, *files_, image, head, sums);
+}
+
+Result<Pos> MountWriter::copy(const CommitImage& image, const NewDatabase& file) {
+  TRY(check_not_ended());
+  close();
+  TRY_ASSIGN(const Checksum checksum, write_copy(parts_.store, parts_.access, name_, image, file));
+  // Capture reads a copy after its RELEASE, which the kernel sends some time after close(2).
+  for (const MonotonicTime deadline = deadline_in(std::chrono::milliseconds(kLockWaitMs));;) {
+    const bool is_late = monotonic_now() >= deadline;
+    TRY(parts_.capture(name_));
+    const auto database = parts_.store.find(name_);
+    const Pos pos = database != nullptr ? database->pos() : Pos{};
+    if (pos.checksum == checksum) {
+      if (parts_.quorum != nullptr && parts_.quorum->needs_quorum(name_))
+        TRY(parts_.quorum->wait_for_database(name_, pos.txid, parts_.quorum->needed(name_)));
+      return pos;
+    }
+    if (is_late)
+      return make_error(Errc::position, name_ + " has changed during the copy, or is not replicated");
+    std::this_thread::sleep_for(std::chrono::milliseconds(1));
+  }
+}
+
+Result<Pos> MountWriter::create(const CommitImage& image, const NewDatabase& creation) {
+  TRY(check_not_ended());
   TRY(write_first_commit(parts_.store, parts_.access, name_, image,
                          creation));  // Capture::refuse_commits() can stop it
   TRY(parts_.capture(name_));
   const auto database = parts_.store.find(name_);
   if (database == nullptr || database->deleted())
     return make_error(Errc::unsupported, name_ + " is not replicated; see `sluice status` on the primary");
+  const Pos pos = database->pos();
   // The replica keeps the token. If the locks are busy, its next commit tries again.
-  const Result<Pos> locked = lock(deadline_in(std::chrono::seconds(1)));
-  return locked.has_value() ? *locked : database->pos();
+  if (!parts_.access.serves_locks()) (void)lock(deadline_in(std::chrono::seconds(1)));
+  return pos;
 }
 
 Result<void> MountWriter::publish(const CommitImage& image, const ChangeSetHeader& head) {
@@ -233,6 +326,11 @@ Result<void> MountWriter::publish(const CommitImage& image, const ChangeSetHeade
 
 void MountWriter::checkpoint_if_due() {
   if (writer_ != nullptr && writer_->view().header.mx_frame >= kCheckpointFrames) checkpoint();
+}
+
+void MountWriter::checkpoint_before_close() {
+  if (index_ == nullptr || files_->is_fenced() || database_->is_tentative()) return;
+  if (writer_ != nullptr || relock(monotonic_now()).has_value()) checkpoint();
 }
 
 bool MountWriter::checkpoint() {

@@ -1,6 +1,6 @@
 // Commits the transactions of replicas' clients on the primary (decision 0023).
 //
-// It acts as an ordinary SQLite connection: it takes the write locks, appends to the WAL and runs
+// It acts as an ordinary SQLite connection: it takes the write locks, writes the WAL or a journal, and runs
 // checkpoints, all through the mount. Capture, quorums and crash recovery therefore need no special case.
 #pragma once
 
@@ -25,18 +25,21 @@ class ForwardedWriter {
 
   /// Takes the write locks and returns the position, or Pos{} if the database does not exist. Waits for write
   /// transactions to end, for a quorum to have the position and, in rollback mode, for readers too.
-  /// Errc::busy or Errc::deadline on timeout.
+  /// Errc::busy or Errc::deadline on timeout. In rollback mode, a mount that serves locks keeps none until
+  /// the commit, because its own clients wait for the token.
   virtual Result<Pos> lock(MonotonicTime deadline) = 0;
   /// Releases the write locks, and keeps the files open.
   virtual void unlock() = 0;
-  /// Commits a change set, or creates the database. Returns the new position once the commit is durable, on a
-  /// quorum if `sync` requires one. After an error the commit may or may not exist, and the writer must be
-  /// destroyed.
+  /// Commits a change set, or writes a whole database. Returns the new position once the commit is durable,
+  /// on a quorum if `sync` requires one. After an error the commit may or may not exist, and the writer must
+  /// be destroyed.
   virtual Result<Pos> commit(const CommitImage& image, const std::optional<NewDatabase>& creation) = 0;
   /// Backfills the WAL as far as readers allow. True if the database file is complete. Needs the locks.
   virtual bool checkpoint() = 0;
   /// The same, if the WAL has grown enough. The primary may have no local writer that would do it.
   virtual void checkpoint_if_due() = 0;
+  /// Like checkpoint(), but takes the locks if they are free.
+  virtual void checkpoint_before_close() {}
   /// Refuses further commits. Waits only for one that is past its point of no return.
   virtual void refuse_commits() = 0;
 };

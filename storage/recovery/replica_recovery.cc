@@ -35,6 +35,7 @@ class Recovery {
     if (!from_) TRY(find_start());
     if (database_.pos().txid == Txid(0)) return result_;  // nothing has been replicated yet
     if (!database_.deleted()) TRY(placement_.clear_side_names(database_.name()));
+    if (placement_.has_client_journal(database_.name())) TRY(placement_.drop_journal(database_.name()));
     TRY_ASSIGN(const bool journal, file_exists(fs_, path_ + "-journal"));
     if (journal) return quarantine("there is a rollback journal beside it");
     TRY(check_checkpoint());
@@ -291,7 +292,7 @@ class Recovery {
       TRY(file->sync_data());
       TRY(fs_.sync_directory(parent_directory(path_)));
     }
-    TRY(placement_.reset_wal(database_.name(), page_size));
+    TRY(placement_.reset_side_files(database_.name(), page_size));
     TRY(move_checkpoint());
     result_.present = true;
     return {};
@@ -391,11 +392,13 @@ Result<bool> is_recorded(const Store& store, Database& database) {
   return size == std::uint64_t{state.page_count} * state.page_size;
 }
 
-Result<bool> is_recovered(const Store& store, Database& database) {
+Result<bool> is_recovered(Store& store, Database& database) {
   TRY_ASSIGN(const bool recorded, is_recorded(store, database));
   if (!recorded) return false;
-  const auto wal = store.fs().open(store.backing_path(database.name()) + "-wal", {});
-  if (wal.has_error()) return wal.error().code == Errc::not_found ? Result<bool>(false) : wal.error();
+  const std::string path = store.backing_path(database.name());
+  const auto wal = store.fs().open(path + "-wal", {});
+  if (wal.has_error() && wal.error().code == Errc::not_found) return Placement{store}.needs_no_wal(path);
+  TRY(wal);
   TRY_ASSIGN(const std::uint64_t wal_size, (*wal)->size());
   return wal_size == sqlite::kWalHeaderSize;
 }

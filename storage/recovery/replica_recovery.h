@@ -24,7 +24,7 @@ ltx::Source record_source(const ChangeLog::Handle& record);
 std::string install_directory(const Store& store);
 
 /// True if is_recorded() and the WAL has no frames, so that recover_database() is not needed.
-Result<bool> is_recovered(const Store& store, Database& database);
+Result<bool> is_recovered(Store& store, Database& database);
 /// True if the database file is complete and durable at the logged position, which makes the WAL redundant.
 Result<bool> is_recorded(const Store& store, Database& database);
 

@@ -117,6 +117,14 @@ Result<LockedFiles> RoleChangeLocks::hold_file(const std::string& name, Monotoni
   // No WAL can appear or disappear now. If forwarding created one meanwhile, this lock does not stop writers.
   TRY_ASSIGN(const bool has_wal_now, file_exists(store_.fs(), store_.backing_path(name) + "-wal"));
   if (has_wal_now != has_wal) return make_error(Errc::busy, name + ": its journal mode has just changed");
+  // A process loses its long-term locks when it closes any descriptor of these files, as PocketBase's backup
+  // does. Its connections still use the wal-index, and lock it for each transaction.
+  if (has_wal && access_.serves_locks() && access_.file_use(name + "-wal") == FileUse::open &&
+      access_.has_writers(name + "-shm")) {
+    TRY(held.files->join_index(0));
+    TRY(held.files->downgrade());
+    return join_clients(name, std::move(held.files), deadline);
+  }
   // I10: a client that takes no POSIX locks still keeps its journal or WAL open while it uses it.
   for (const char* suffix : {"-journal", "-wal"}) {
     if (access_.file_use(name + suffix) == FileUse::open)
@@ -133,10 +141,17 @@ Result<LockedFiles> RoleChangeLocks::hold_live(const std::string& name, Monotoni
     TRY_ASSIGN(const bool connected, ofd_is_locked(shm.get(), static_cast<std::uint64_t>(ShmLock::dms), 1));
     if (!connected) return make_error(Errc::not_found, name + ": no client is connected");
   }
-  LockedFiles held;
-  TRY_ASSIGN(held.files, LiveFiles::open(access_, name));
+  TRY_ASSIGN(auto files, LiveFiles::open(access_, name));
+  TRY(files->lock_shared(ms_until(deadline, kExclusiveWaitMs)));
+  return join_clients(name, std::move(files), deadline);
+}
+
+// `files` hold SHARED.
+Result<LockedFiles> RoleChangeLocks::join_clients(const std::string& name, std::unique_ptr<LiveFiles> files,
+                                                  MonotonicTime deadline) {
   constexpr int kMaxMs = 60'000;
-  TRY(held.files->lock_shared(ms_until(deadline, kExclusiveWaitMs)));
+  LockedFiles held;
+  held.files = std::move(files);
   TRY(held.files->join_index(ms_until(deadline, kExclusiveWaitMs)));
   TRY(held.files->exclude_writers(ShmLock::write, ms_until(deadline, kMaxMs)));
   TRY(held.files->exclude_writers(ShmLock::checkpoint, ms_until(deadline, kMaxMs)));
@@ -175,6 +190,7 @@ void RoleChangeLocks::find_stuck() {
   for (const auto& database : store_.list()) {
     const std::string& name = database->name();
     if (database->deleted() || LiveFiles::has_inherited_write_locks(access_, name)) continue;
+    if (Placement{store_}.has_client_journal(name)) continue;
     const auto retained = retained_wal(store_, name);
     const auto journal = file_exists(store_.fs(), store_.backing_path(name) + "-journal");
     if ((retained.has_value() && !*retained) && (journal.has_value() && !*journal)) continue;
@@ -223,6 +239,11 @@ Result<void> RoleChangeLocks::become_replica(const std::string& name, LockedFile
   const auto database = store_.find(name);
   if (held.converted || database == nullptr || database->deleted()) return {};
   if (held.lock == LockedFiles::Lock::unindexed) return convert_unindexed(*database, held, wait_ms);
+  if (held.lock == LockedFiles::Lock::reserved && Placement{store_, &access_}.stays_without_wal(name) &&
+      !value_or(file_exists(store_.fs(), store_.backing_path(name) + "-journal"), true)) {
+    held.converted = true;  // no file changes, so the readers can continue
+    return {};
+  }
   if (held.lock != LockedFiles::Lock::live) {
     if (held.lock == LockedFiles::Lock::reserved) TRY(held.files->lock_exclusive(wait_ms));
     held.lock = LockedFiles::Lock::exclusive;
@@ -252,6 +273,7 @@ Result<void> RoleChangeLocks::convert_exclusive(Database& database, LockedFiles&
   const std::string path = store_.backing_path(name);
   const Placement placement{store_, &access_};
   TRY(placement.clear_side_names(name));
+  const bool had_wal = value_or(file_exists(store_.fs(), path + "-wal"), true);
   const auto wal = store_.fs().open(path + "-wal", {});
   std::uint64_t wal_size = 0;
   if (wal.has_value()) {
@@ -265,8 +287,10 @@ Result<void> RoleChangeLocks::convert_exclusive(Database& database, LockedFiles&
     TRY(store_.fs().sync_directory(parent_directory(path)));
     access_.invalidate(name, 0, 0);
   }
-  TRY(placement.reset_wal_only(name, database.page_size()));
-  TRY(placement.empty_wal_index(name));
+  if (had_wal || !placement.needs_no_wal(path)) {
+    TRY(placement.reset_wal_only(name, database.page_size()));
+    TRY(placement.empty_wal_index(name));
+  }
   held.converted = true;
   return {};
 }

@@ -77,6 +77,8 @@ class RoleChangeLocks {
   Result<LockedFiles> try_hold(const std::string& name, MonotonicTime deadline);
   Result<LockedFiles> hold_file(const std::string& name, MonotonicTime deadline);
   Result<LockedFiles> hold_live(const std::string& name, MonotonicTime deadline);
+  Result<LockedFiles> join_clients(const std::string& name, std::unique_ptr<LiveFiles> files,
+                                   MonotonicTime deadline);
   Result<LockedFiles> hold_unindexed(const std::string& name, std::unique_ptr<LiveFiles> files);
   Result<void> become_replica(const std::string& name, LockedFiles& held, int wait_ms);
   Result<void> resolve_stuck(const std::string& name) EXCLUDES(mutex_);

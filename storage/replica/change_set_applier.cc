@@ -59,7 +59,6 @@ Result<void> ChangeSetApplier::append_to_wal() {
     return appended;
   }
   CHECK(database_.pos() == head.pos);  // I4: readers see only what the log has
-  health_.set_applied(head.pos);
   checkpointer_.after_append();
   return {};
 }

@@ -1,14 +1,20 @@
 #include "storage/replica/checkpointer.h"
 
 #include <algorithm>
+#include <array>
 
 #include "base/log.h"
+#include "base/os.h"
+#include "storage/sqlite/database_header.h"
 
 namespace sluice::storage {
 namespace {
 
 constexpr auto kPinReportInterval = std::chrono::seconds(60);
 constexpr std::uint32_t kFullCheckpointFactor = 4;
+/// One attempt to get EXCLUSIVE for a private WAL. New readers wait that long.
+constexpr int kBackfillAttemptMs = 25;
+constexpr auto kBlockedReportDelay = std::chrono::seconds(5);
 
 }  // namespace
 
@@ -36,17 +42,115 @@ Result<BackfillResult> Checkpointer::run_locked(Record record) {
   BackfillResult nothing;
   nothing.complete = true;
   if (!files_.accepts_appends() || health_.failed()) return nothing;
+  TRY_ASSIGN(const BackfillResult result,
+             files_.has_private_wal() ? backfill_private_wal() : backfill_frames());
+  // In this order, so that a concurrent after_append() either comes later or is counted.
+  if (result.complete) has_backlog_ = false;
+  if (!value_or(backlog(), {}).complete) has_backlog_ = true;
+  const auto mark = files_.writer().reached(result.backfilled);
+  if (mark && files_.has_private_wal() && mark->pos != health_.applied()) {
+    health_.set_applied(mark->pos);
+    context_.options.listener->on_progress(name_);
+  }
+  if (mark && (record == Record::now || recording_due(*mark))) TRY(record_backfilled(*mark));
+  report_pinned(result);
+  return result;
+}
+
+Result<BackfillResult> Checkpointer::backfill_frames() {
   const auto logged = [this](Pgno pgno) {
     MutexLock lock(database_.commit_mutex());
     return database_.checksums().get(pgno);
   };
-  TRY_ASSIGN(const BackfillResult result, backfill(
-                                              files_.live(), files_.index(), files_.writer(), buffers_,
-                                              [this] { return database_.sync(); }, logged));
-  const auto mark = files_.writer().reached(result.backfilled);
-  if (mark && (record == Record::now || recording_due(*mark))) TRY(record_backfilled(*mark));
-  report_pinned(result);
+  return backfill(
+      files_.live(), files_.index(), files_.writer(), buffers_, [this] { return database_.sync(); }, logged);
+}
+
+Result<BackfillResult> Checkpointer::backlog() const {
+  const std::uint32_t frames = files_.writer().view().header.mx_frame;
+  TRY_ASSIGN(const sqlite::CheckpointInfo info, files_.index().checkpoint_info());
+  return BackfillResult{info.backfilled, frames, info.backfilled >= frames};
+}
+
+Result<BackfillResult> Checkpointer::backfill_private_wal() {
+  TRY_ASSIGN(const BackfillResult before, backlog());
+  if (before.complete) return before;
+  // The slow step and the one that a full disk fails come before the lock.
+  LiveFiles& files = files_.live();
+  TRY(database_.sync());
+  const WalWriter::View view = files_.writer().view();
+  const std::uint64_t needed = std::uint64_t{view.header.page_count} * view.page_size;
+  TRY_ASSIGN(const std::uint64_t size, file_size(files.database(), name_));
+  if (size < needed) TRY(allocate(files.database(), size, needed - size, name_));
+
+  const Result<void> locked = readers_excluded_ ? Result<void>() : files.lock_exclusive(kBackfillAttemptMs);
+  if (locked.has_error() && locked.error().code == Errc::busy) {
+    context_.blocked(name_);
+    return before;
+  }
+  TRY(locked);
+  Result<BackfillResult> result = backfill_frames();
+  is_half_written_ = result.has_error();
+  // After an error the lock stays, so that a hot restart keeps the readers out too.
+  if (result.has_value() && !readers_excluded_) TRY(files.downgrade());
   return result;
+}
+
+Result<void> Checkpointer::append_for_client(FunctionRef<Result<void>()> append) {
+  {
+    MutexLock lock(mutex_);
+    readers_excluded_ = true;
+  }
+  Result<void> appended = append();
+  MutexLock lock(mutex_);
+  const auto result = run_locked(Record::if_due);
+  readers_excluded_ = false;
+  if (result.has_error()) LOG_WARN("{}: checkpoint: {}", name_, result.error().to_string());
+  return appended;
+}
+
+// The client that has just set WAL mode keeps SHARED, but it reads no further page without the WAL.
+bool Checkpointer::may_have_rollback_readers() const {
+  std::array<std::byte, sqlite::kDatabaseHeaderSize> head{};
+  if (read_full(files_.live().database(), 0, head, name_).has_error()) return true;
+  const auto header = sqlite::parse_database_header(head);
+  return header.has_error() || !header->is_wal() || !value_or(backlog(), {}).complete;
+}
+
+Result<std::unique_ptr<LiveFiles>> Checkpointer::release_for_switch(int wait_ms,
+                                                                    FunctionRef<Result<void>()> prepare) {
+  MutexLock lock(mutex_);
+  TRY(may_have_rollback_readers() || !files_.has_private_wal() ? files_.live().lock_exclusive(wait_ms)
+                                                               : files_.live().lock_shared(wait_ms));
+  readers_excluded_ = true;
+  const auto result = run_locked(Record::if_due);
+  readers_excluded_ = false;
+  Result<void> ready = result.has_error() ? Result<void>(result.error()) : Result<void>();
+  if (ready.has_value() && (!result->complete || retained_))
+    ready = make_error(Errc::busy, name_ + ": a reader still needs its WAL");
+  if (ready.has_value()) ready = prepare();
+  if (ready.has_error()) {
+    if (!is_half_written_) TRY(files_.live().downgrade());
+    return ready.error();
+  }
+  std::unique_ptr<LiveFiles> files = files_.release(ReplicaFiles::State::closed);
+  files->close_wal();
+  reset_thresholds();
+  return files;
+}
+
+Result<void> Checkpointer::shrink_wal() {
+  const std::uint64_t usual_size =
+      sqlite::frame_offset(database_.page_size(), 2 * context_.options.checkpoint_frames);
+  TRY_ASSIGN(const std::uint64_t size, file_size(files_.live().wal(), files_.live().wal_name()));
+  if (size <= usual_size) return {};
+  TRY(files_.begin_append(false));
+  Result<void> shrunk = restart_wal_if_due();
+  // After a restart, readers use only the database file.
+  if (shrunk.has_value() && files_.writer().view().header.mx_frame == 0)
+    shrunk = files_.live().resize_wal(sqlite::kWalHeaderSize);
+  files_.writer().cancel();
+  return shrunk;
 }
 
 bool Checkpointer::recording_due(const AppliedMark& mark) {
@@ -102,14 +206,25 @@ Result<void> Checkpointer::record_position() {
 }
 
 void Checkpointer::report_pinned(const BackfillResult& result) {
-  if (result.complete || result.mx_frame < context_.options.max_wal_frames) {
+  const MonotonicTime now = context_.store.clock().now();
+  const bool is_blocked = files_.has_private_wal() && !result.complete;
+  if (!is_blocked || blocked_since_ == MonotonicTime{}) blocked_since_ = is_blocked ? now : MonotonicTime{};
+  const bool is_pinned = is_blocked ? now - blocked_since_ >= kBlockedReportDelay
+                                    : !result.complete && result.mx_frame >= context_.options.max_wal_frames;
+  if (!is_pinned) {
     if (pin_reported_ != MonotonicTime{}) (void)database_.set_warning({});
     pin_reported_ = {};
     return;
   }
-  const MonotonicTime now = context_.store.clock().now();
   if (pin_reported_ != MonotonicTime{} && now - pin_reported_ < kPinReportInterval) return;
   pin_reported_ = now;
+  if (is_blocked) {
+    constexpr const char* kBlocked =
+        "a long transaction keeps this node's clients from seeing newer commits; end it, or use WAL mode";
+    LOG_WARN("{}: {}", name_, kBlocked);
+    (void)database_.set_warning(kBlocked);
+    return;
+  }
   const std::string readers = files_.live().readers();
   LOG_WARN("{}: the WAL has {} frames and cannot start over: a long read transaction of process {} needs it",
            name_, result.mx_frame, readers.empty() ? "unknown" : readers);
@@ -119,6 +234,13 @@ void Checkpointer::report_pinned(const BackfillResult& result) {
 }
 
 void Checkpointer::after_append() {
+  has_backlog_ = true;
+  if (files_.has_private_wal() && !value_or(backlog(), BackfillResult{}).complete) {
+    context_.options.listener->on_progress(name_);  // the acknowledgement does not wait for readers
+    run_in_background();
+  } else {
+    health_.set_applied(database_.pos());
+  }
   const std::uint32_t frames = files_.writer().view().header.mx_frame;
   if (frames < background_at_) return;
   const ReplicaOptions& options = context_.options;
@@ -191,13 +313,23 @@ Result<LockedFiles> Checkpointer::release_for_promotion() {
   MutexLock checkpoint_lock(mutex_);
   LiveFiles& files = files_.live();
   TRY_ASSIGN(const BackfillResult done, run_locked(Record::now));
+  if (files_.has_private_wal()) {
+    // The locks are not needed: the primary serves no write lock before the promotion has ended.
+    if (!done.complete) return make_error(Errc::internal, name_ + ": its file lacks logged commits");
+    return LockedFiles();
+  }
   // Read-only clients never delete the WAL, and SQLite would apply its frames to a restored database file.
   WalWriter& writer = files_.writer();
-  if (done.complete && !retained_ && !pending_snapshot_ && writer.begin(false).has_value()) {
-    MutexLock lock(database_.commit_mutex());
-    const Result<void> restarted = writer.try_restart();
-    writer.cancel();
-    if (restarted.has_error()) return restarted.error();
+  // A restart would outdate the snapshot of a client that holds READ0 and waits for the write lock.
+  if (done.complete && !retained_ && !pending_snapshot_ && files.try_lock(sqlite::ShmLock::read0, 1)) {
+    Result<void> restarted;
+    if (writer.begin(false).has_value()) {
+      MutexLock lock(database_.commit_mutex());
+      restarted = writer.try_restart();
+      writer.cancel();
+    }
+    files.unlock(sqlite::ShmLock::read0, 1);
+    TRY(restarted);
   }
   TRY(files.lock(sqlite::ShmLock::write, 1, kReplicaLockWaitMs));
   TRY(files.lock(sqlite::ShmLock::checkpoint, 1, kReplicaLockWaitMs));

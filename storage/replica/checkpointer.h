@@ -10,6 +10,9 @@ namespace sluice::storage {
 
 /// Backfills a replica's WAL into the database file, records the position from which recovery must replay the
 /// log, and restarts the WAL. The run methods are thread-safe; the others need the apply mutex.
+///
+/// Clients cannot read a private WAL, so each of its commits is backfilled at once, under SQLite's EXCLUSIVE
+/// lock. The applied position advances only then.
 class Checkpointer {
  public:
   /// Runs a task in the background and keeps the Checkpointer alive meanwhile. False if it cannot.
@@ -27,8 +30,23 @@ class Checkpointer {
   Result<BackfillResult> run(Record record) EXCLUDES(mutex_);
   /// Like run(), but logs errors. True if nothing is left to backfill.
   bool try_run(Record record) EXCLUDES(mutex_);
-  /// Runs or schedules a checkpoint if the WAL has grown enough.
+  /// Call when the WAL or the file has the content at the logged position. Reports that position as applied
+  /// once clients can see it, and runs or schedules a checkpoint if one is due.
   void after_append() EXCLUDES(mutex_);
+  /// Calls `append` and backfills its commit, for a client that holds EXCLUSIVE and waits for that commit.
+  Result<void> append_for_client(FunctionRef<Result<void>()> append) EXCLUDES(mutex_);
+  /// True if the file alone may lack published commits. Thread-safe.
+  bool has_backlog() const { return has_backlog_; }
+  /// True from a failed backfill of a private WAL until a later one succeeds. Clients must not read
+  /// meanwhile. Thread-safe.
+  bool is_half_written() const { return is_half_written_; }
+  /// Backfills everything, and gives up the files locked against readers and with the WAL closed. `prepare`
+  /// runs just before that, and can still fail without effect. Errc::busy if a client keeps its lock for
+  /// `wait_ms`.
+  Result<std::unique_ptr<LiveFiles>> release_for_switch(int wait_ms, FunctionRef<Result<void>()> prepare)
+      EXCLUDES(mutex_);
+  /// Gives the space of an oversized WAL back to the file system, if no reader needs its frames.
+  Result<void> shrink_wal() EXCLUDES(mutex_);
   /// Call between WalWriter::begin() and the first frame.
   Result<void> restart_wal_if_due() EXCLUDES(mutex_);
   /// Records that the database file, or its absence, is durable at the logged position.
@@ -48,6 +66,10 @@ class Checkpointer {
 
  private:
   Result<BackfillResult> run_locked(Record record) REQUIRES(mutex_);
+  Result<BackfillResult> backfill_frames() REQUIRES(mutex_);
+  Result<BackfillResult> backfill_private_wal() REQUIRES(mutex_);
+  Result<BackfillResult> backlog() const;
+  bool may_have_rollback_readers() const;
   void run_in_background();
   bool recording_due(const AppliedMark& mark) REQUIRES(mutex_);
   Result<void> record_backfilled(const AppliedMark& mark) REQUIRES(mutex_);
@@ -62,6 +84,8 @@ class Checkpointer {
   const std::string& name_ = database_.name();
   const Executor executor_;
   std::atomic<bool> posted_{false};
+  std::atomic<bool> is_half_written_{false};
+  std::atomic<bool> has_backlog_{true};
   // WAL lengths, in frames, that trigger a checkpoint. A background checkpoint never reaches the end of a WAL
   // that grows without pause, so the applying thread sometimes backfills the remainder.
   std::uint32_t background_at_ = 0;
@@ -71,6 +95,9 @@ class Checkpointer {
   BackfillBuffers buffers_ GUARDED_BY(mutex_);
   std::unique_ptr<SnapshotFiles> pending_snapshot_ GUARDED_BY(mutex_);
   bool retained_ GUARDED_BY(mutex_) = false;
+  bool readers_excluded_ GUARDED_BY(mutex_) =
+      false;  ///< a backfill of a private WAL needs no lock of its own
+  MonotonicTime blocked_since_ GUARDED_BY(mutex_){};  ///< of a private WAL, by readers
   std::uint64_t log_bytes_recorded_ GUARDED_BY(mutex_) = 0;
   MonotonicTime pin_reported_ GUARDED_BY(mutex_){};
 };

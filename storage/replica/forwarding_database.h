@@ -9,11 +9,15 @@
 //
 // Readers therefore never see a commit that is not in the log. If the client does not publish a logged
 // commit, the node does.
+//
+// A database with a private WAL has no delegation (decision 0029). Its client writes a PendingFile, and the
+// node backfills the commit while that client still holds EXCLUSIVE.
 #pragma once
 
 #include <memory>
 
 #include "storage/replica/commit_image.h"
+#include "storage/replica/pending_file.h"
 
 namespace sluice::storage {
 
@@ -24,8 +28,13 @@ enum class LocalCommitState {
   logged,
 };
 
-/// Implemented by a Replica's databases. Thread-safe. Only ends_commit() and local_commit() may be called on
-/// a FUSE worker.
+/// A transaction in rollback mode, as a change set.
+struct JournalCommit {
+  std::shared_ptr<const CommitImage> image;  ///< nullptr if the transaction has changed nothing
+  Pos pos;
+};
+
+/// Implemented by a Replica's databases. Thread-safe. Only the const methods may be called on a FUSE worker.
 class ForwardingDatabase {
  public:
   virtual ~ForwardingDatabase() = default;
@@ -48,6 +57,27 @@ class ForwardingDatabase {
   virtual Result<void> reclaim_write_lock(int wait_ms) = 0;
   /// Backfills the WAL and restarts it, as far as readers allow. Does nothing during a delegation.
   virtual void checkpoint() = 0;
+  /// Like checkpoint(), but leaves the WAL alone, and does not wait for a change that is being applied.
+  virtual void backfill() = 0;
+  /// True if the file alone may lack commits that clients can see, or that wait in a private WAL.
+  virtual bool has_backlog() const = 0;
+
+  /// True if clients use the database in rollback mode, without a WAL.
+  virtual bool uses_journal() const = 0;
+  /// True while clients must not read the file, because a backfill has failed.
+  virtual bool is_half_written() const = 0;
+  /// Runs `action` at a moment when the node is not taking or holding EXCLUSIVE for a backfill.
+  virtual void between_backfills(FunctionRef<void()> action) = 0;
+  /// Returns the position that a transaction in rollback mode reads. Errc::busy if the file is behind the log
+  /// or has a WAL; otherwise the errors of delegate_write_lock().
+  virtual Result<Pos> begin_journal_transaction(Epoch epoch) = 0;
+  /// Errc::position if the database is no longer at `base`; Errc::unsupported for another page size.
+  virtual Result<JournalCommit> make_journal_commit(const PendingFile& file, const Pos& base,
+                                                    Epoch epoch) = 0;
+  /// Waits for a backfill on the client's behalf, and adds the WAL that its commit may have asked for.
+  virtual void end_journal_transaction() = 0;
+  /// Makes the open connections fail (I11), and keeps the content.
+  virtual Result<void> disconnect() = 0;
 };
 
 }  // namespace sluice::storage

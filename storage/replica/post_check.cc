@@ -42,4 +42,13 @@ Result<void> check_post(Database& database, const ChangeSetHeader& head,
   return {};
 }
 
+Bytes peek_page_one(FunctionRef<Result<void>(ltx::PageVisitor)> decode) {
+  Bytes page_one;
+  (void)decode([&page_one](Pgno pgno, ByteView page) -> Result<void> {
+    if (pgno == Pgno(1)) page_one.assign(page.begin(), page.end());
+    return make_error(Errc::cancelled, "only the first page is needed");
+  });
+  return page_one;
+}
+
 }  // namespace sluice::storage

@@ -4,6 +4,7 @@
 #include <span>
 
 #include "storage/database.h"
+#include "storage/ltx/decoder.h"
 #include "storage/replica/replica.h"
 
 namespace sluice::storage {
@@ -13,5 +14,9 @@ namespace sluice::storage {
 Result<void> check_post(Database& database, const ChangeSetHeader& head,
                         std::span<const Database::PageSum> sums, Bytes& scratch)
     REQUIRES(database.commit_mutex());
+
+/// Page 1 of the change set that `decode` decodes, without any verification; empty if it has none. Stops at
+/// the first page.
+Bytes peek_page_one(FunctionRef<Result<void>(ltx::PageVisitor)> decode);
 
 }  // namespace sluice::storage

@@ -27,7 +27,10 @@ unsigned Replacement::lock_count() const {
 Result<void> Replacement::lock(int wait_ms) {
   if (locked_) return {};
   TRY(writer_.begin(true));
-  const Result<void> locked = files_.lock_each(first_lock(), lock_count(), wait_ms);
+  // The readers of a database with a private WAL lock only the database file.
+  const Result<void> locked = files_.has_private_wal()
+                                  ? files_.lock_exclusive(wait_ms)
+                                  : files_.lock_each(first_lock(), lock_count(), wait_ms);
   if (locked.has_error()) {
     writer_.cancel();
     return locked;
@@ -47,7 +50,7 @@ Result<void> Replacement::write(ImageFile& image, std::uint32_t commit) {
   TRY(files_.write_wal(0, fresh.bytes));
   TRY(files_.resize_wal(sqlite::kWalHeaderSize));
   const std::uint64_t size = std::uint64_t{commit} * page_size_;
-  TRY(files_.resize_database(size));
+  TRY(files_.resize_for_backfill(size));
   Bytes piece(kCopySize);
   for (std::uint64_t at = 0; at < size;) {
     const auto n = static_cast<std::size_t>(std::min<std::uint64_t>(piece.size(), size - at));
@@ -68,6 +71,7 @@ Result<void> Replacement::publish(std::uint32_t commit, const Pos& pos) {
 void Replacement::unlock() {
   if (!locked_) return;
   files_.unlock(first_lock(), lock_count());
+  if (files_.has_private_wal()) (void)files_.downgrade();
   writer_.cancel();
   locked_ = false;
 }

@@ -22,6 +22,8 @@ namespace {
 
 /// A backfill that readers hold back is tried again after this many idle times.
 constexpr int kRetryFactor = 5;
+/// The same for a private WAL, whose commits no client sees until then.
+constexpr auto kBlockedPause = std::chrono::milliseconds(25);
 
 /// An unconverted primary's WALs may hold commits that are not in the log.
 Result<void> quarantine_primary_files(const Placement& placement) {
@@ -59,7 +61,9 @@ Result<void> recover_one(const Placement& placement, Database& database, bool ma
   TRY_ASSIGN(const bool unlogged,
              placement.store.markers().exists(Marker::unlogged_commits, database.name()));
   TRY_ASSIGN(const bool done, unlogged ? Result<bool>(false) : is_recorded(placement.store, database));
-  if (done) {
+  if (done && placement.stays_without_wal(database.name())) {
+    TRY(placement.remove_wal(database.name()));
+  } else if (done) {
     if (!has_idle_wal(placement.store, database))
       TRY(placement.reset_wal_only(database.name(), database.page_size()));
     TRY(placement.empty_wal_index(database.name()));
@@ -90,7 +94,8 @@ class StoreReplica final : public Replica, private RenameCompleter {
                  wal_index_process_.get(),
                  held,
                  open_databases_,
-                 [this](const std::string& name) { timer_->reschedule(name, deadline_in(idle_time_)); }},
+                 [this](const std::string& name) { timer_->reschedule(name, deadline_in(idle_time_)); },
+                 [this](const std::string& name) { timer_->schedule(name, deadline_in(kBlockedPause)); }},
         timer_(std::make_shared<Scheduler>(
             "idle-checkpoint", 1, [this](const std::string& name) { post_idle_checkpoint(name); })) {}
 

@@ -31,11 +31,13 @@ class ReplicaListener {
   virtual ~ReplicaListener() = default;
   /// Readers of `name` can see a new position. Must not block.
   virtual void on_applied(const std::string& /*name*/) {}
-  /// A deletion has been logged, or the commit of a local client has been received in part, logged, applied
-  /// or abandoned. Must not block.
+  /// A change has been logged ahead of the files or applied later, or the commit of a local client has been
+  /// received in part or abandoned. Must not block.
   virtual void on_progress(const std::string& /*name*/) {}
-  /// The first change set of `name` is logged. Returns when its file may be created.
-  virtual void before_creating(const std::string& /*name*/) {}
+  /// True if a client holds EXCLUSIVE on `name`, and waits for its own commit, which leads to `pos`. No
+  /// client reads the file then until ForwardingDatabase::end_journal_transaction() has returned. Must not
+  /// block.
+  virtual bool awaits_commit(const std::string& /*name*/, const Pos& /*pos*/) { return false; }
 };
 
 struct ReplicaOptions {

@@ -7,6 +7,8 @@
 #include "base/log.h"
 #include "storage/manifest/manifest_file.h"
 #include "storage/recovery/replica_recovery.h"
+#include "storage/replica/journal_commit.h"
+#include "storage/replica/post_check.h"
 #include "storage/replica/replica_opener.h"
 
 namespace sluice::storage {
@@ -34,7 +36,9 @@ LiveReplicaDatabase::~LiveReplicaDatabase() {
 Result<void> LiveReplicaDatabase::open() {
   MutexLock lock(apply_mutex_);
   context_.open_databases->add(&files_, weak_from_this());
-  return ReplicaOpener(files_, checkpointer_, installer_).open();
+  TRY(ReplicaOpener(files_, checkpointer_, installer_).open());
+  if (!settle_wal()) context_.changed(name_);
+  return {};
 }
 
 Result<void> LiveReplicaDatabase::check_running() const {
@@ -48,7 +52,23 @@ bool LiveReplicaDatabase::idle_checkpoint() {
     if (files_.accepts_appends()) files_.writer().release_deferred();
     apply_mutex_.unlock();
   }
-  return checkpointer_.try_run(Checkpointer::Record::now) && quiet;
+  if (!checkpointer_.try_run(Checkpointer::Record::now) || !quiet || !apply_mutex_.try_lock()) return false;
+  const bool settled = settle_wal();
+  if (!stopped_ && !forwarder_.active() && files_.accepts_appends() && !health_.failed()) {
+    if (const Result<void> shrunk = checkpointer_.shrink_wal(); shrunk.has_error())
+      LOG_WARN("{}: cannot shrink its WAL: {}", name_, shrunk.error().message);
+  }
+  apply_mutex_.unlock();
+  return settled;
+}
+
+bool LiveReplicaDatabase::settle_wal() {
+  if (stopped_) return true;
+  if (forwarder_.active()) return !context_.store.options().keep_rollback_mode;
+  const bool had_shared_wal = !files_.has_private_wal();
+  const bool settled = wal_switch_.settle();
+  if (had_shared_wal && files_.has_private_wal()) forwarder_.abandon();
+  return settled;
 }
 
 bool LiveReplicaDatabase::try_become_idle() {
@@ -122,6 +142,13 @@ Result<void> LiveReplicaDatabase::take_write_locks() {
   if (health_.failed()) return {};  // the promotion refuses or withholds this copy
   TRY(ended);
   if (!files_.accepts_appends()) return {};
+  if (files_.has_private_wal()) {  // it cannot be handed over, so the file has to get its commits
+    for (const MonotonicTime deadline = deadline_in(std::chrono::milliseconds(kClientWaitMs));;) {
+      TRY_ASSIGN(const BackfillResult done, checkpointer_.run(Checkpointer::Record::if_due));
+      if (done.complete) return {};
+      if (monotonic_now() >= deadline) return make_error(Errc::busy, name_ + " is still being read");
+    }
+  }
   TRY(files_.hold_write_locks(kClientWaitMs));
   // These locks must be exclusive: a reader's shared lock would block the new primary's writers.
   return files_.live().lock(sqlite::ShmLock::write, 2, kClientWaitMs);
@@ -131,8 +158,22 @@ Result<void> LiveReplicaDatabase::take_write_locks() {
 // completes the database file. Recovery needs exclusive access, so new opens wait.
 Result<void> LiveReplicaDatabase::fence_and_recover() {
   MutexLock lock(apply_mutex_);
-  Store& store = context_.store;
   stop_receiving();
+  return recover_without_clients();
+}
+
+Result<void> LiveReplicaDatabase::disconnect() {
+  MutexLock lock(apply_mutex_);
+  TRY(check_running());
+  if (!files_.accepts_appends() || health_.failed())
+    return make_error(Errc::unavailable, name_ + ": its content is not usable here now");
+  TRY(forwarder_.reclaim(kOtherWriterWaitMs));
+  TRY(health_.fail_on_error(recover_without_clients()));
+  return health_.fail_on_error(ReplicaOpener(files_, checkpointer_, installer_).open());
+}
+
+Result<void> LiveReplicaDatabase::recover_without_clients() {
+  Store& store = context_.store;
   {
     MutexLock checkpoint_lock(checkpointer_.mutex());
     if (files_.is_open()) files_.set_blocked(true);
@@ -171,10 +212,10 @@ Result<void> LiveReplicaDatabase::hand_over(RoleChangeLocks& held) {
   Result<void> kept;
   if (files_.is_open()) {
     auto locked = checkpointer_.release_for_promotion();
-    if (locked.has_value()) {
-      held.put(name_, std::move(*locked));
-    } else {
+    if (locked.has_error()) {
       kept = locked.error();
+    } else if (locked->files != nullptr) {
+      held.put(name_, std::move(*locked));
     }
   }
   close();
@@ -252,6 +293,7 @@ Result<void> LiveReplicaDatabase::finish_change_set() {
     return with_context(name_, std::move(finished).error());
   }
   if (files_.is_open()) context_.open_databases->used(&files_);
+  if (!files_.has_private_wal()) (void)settle_wal();
   context_.changed(name_);
   return {};
 }
@@ -284,8 +326,18 @@ Result<void> LiveReplicaDatabase::apply_incoming() {
   if (!files_.is_open()) return make_error(Errc::internal, "the database file is not open");
   if (head.page_size != database_->page_size() || head.identity != database_->identity())
     return installer_.replace_by_incoming();
+  if (files_.has_private_wal()) return append_in_rollback_mode();
   files_.writer().defer_release();
   return applier_.append_to_wal();
+}
+
+Result<void> LiveReplicaDatabase::append_in_rollback_mode() {
+  ChangeSetApplier& applier = applier_;
+  if (context_.options.listener->awaits_commit(name_, applier.incoming().head().pos))
+    return checkpointer_.append_for_client([&applier] { return applier.append_to_wal(); });
+  const auto decode = [&applier](ltx::PageVisitor visit) { return applier.incoming().decode(visit); };
+  TRY(wal_switch_.prepare(peek_page_one(decode)));
+  return applier.append_to_wal();
 }
 
 // A demotion can end capture while the log holds an uncertain commit back. That commit must not leave the
@@ -350,6 +402,7 @@ Result<void> LiveReplicaDatabase::finish_snapshot(const DatabaseState& end) {
   if (!files_.is_open()) forwarder_.abandon();
   report_blocked(finished);
   TRY(finished);
+  if (!files_.has_private_wal()) (void)settle_wal();
   context_.changed(name_);
   return {};
 }
@@ -441,6 +494,7 @@ Result<void> LiveReplicaDatabase::delete_source(const Rename& rename) {
 Result<void> LiveReplicaDatabase::delegate_write_lock(Epoch epoch) {
   MutexLock lock(apply_mutex_);
   TRY(check_running());
+  if (files_.has_private_wal()) return make_error(Errc::busy, name_ + " has no WAL");
   return forwarder_.delegate(epoch);
 }
 
@@ -456,6 +510,37 @@ void LiveReplicaDatabase::checkpoint() {
   if (!checkpointer_.try_run(Checkpointer::Record::if_due) || files_.begin_append(false).has_error()) return;
   (void)checkpointer_.restart_wal_if_due();  // an error fails the database
   files_.writer().cancel();
+}
+
+// ---- write forwarding in rollback mode ----
+
+void LiveReplicaDatabase::between_backfills(FunctionRef<void()> action) {
+  MutexLock lock(checkpointer_.mutex());
+  action();
+}
+
+Result<Pos> LiveReplicaDatabase::begin_journal_transaction(Epoch epoch) {
+  MutexLock lock(apply_mutex_);
+  TRY(check_running());
+  if (health_.failed() || !files_.accepts_appends())
+    return make_error(Errc::unavailable, name_ + ": its content is not usable here now");
+  if (const auto pass = divergence_.admit(epoch); pass.has_error()) return pass.error();
+  if (!files_.has_private_wal() || health_.applied() != database_->pos())
+    return make_error(Errc::busy, name_ + " has changed since the client read it");
+  return database_->pos();
+}
+
+Result<JournalCommit> LiveReplicaDatabase::make_journal_commit(const PendingFile& file, const Pos& base,
+                                                               Epoch epoch) {
+  MutexLock lock(database_->commit_mutex());
+  if (!files_.has_private_wal() || files_.logged() != base)
+    return make_error(Errc::position, name_ + " has changed during the transaction");
+  return encode_journal_commit(files_, file, epoch);
+}
+
+void LiveReplicaDatabase::end_journal_transaction() {
+  MutexLock lock(apply_mutex_);
+  if (!settle_wal()) context_.blocked(name_);
 }
 
 }  // namespace sluice::storage

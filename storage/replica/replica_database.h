@@ -65,6 +65,16 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
   void refuse_commits() override { forwarder_.refuse_commits(); }
   Result<void> reclaim_write_lock(int wait_ms) override EXCLUDES(apply_mutex_);
   void checkpoint() override EXCLUDES(apply_mutex_);
+  void backfill() override { checkpointer_.try_run(Checkpointer::Record::if_due); }
+  bool has_backlog() const override { return checkpointer_.has_backlog(); }
+
+  bool uses_journal() const override { return files_.has_private_wal(); }
+  bool is_half_written() const override { return checkpointer_.is_half_written() && uses_journal(); }
+  void between_backfills(FunctionRef<void()> action) override;
+  Result<Pos> begin_journal_transaction(Epoch epoch) override EXCLUDES(apply_mutex_);
+  Result<JournalCommit> make_journal_commit(const PendingFile& file, const Pos& base, Epoch epoch) override;
+  void end_journal_transaction() override EXCLUDES(apply_mutex_);
+  Result<void> disconnect() override EXCLUDES(apply_mutex_);
 
   /// See Replica::rename(). This database is the target.
   Result<void> rename_from(LiveReplicaDatabase& source, const Rename& rename) EXCLUDES(apply_mutex_);
@@ -97,6 +107,10 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
   void end_capture_hold();
   Result<void> admit_change_set(const ChangeSetHeader& head) REQUIRES(apply_mutex_);
   Result<void> apply_incoming() REQUIRES(apply_mutex_);
+  Result<void> append_in_rollback_mode() REQUIRES(apply_mutex_);
+  /// See WalSwitch::settle().
+  bool settle_wal() REQUIRES(apply_mutex_);
+  Result<void> recover_without_clients() REQUIRES(apply_mutex_);
   /// Shows in the status which client keeps a change from being applied.
   void report_blocked(const Result<void>& outcome) REQUIRES(apply_mutex_);
   Result<void> copy_from(LiveReplicaDatabase& source, const Rename& rename)
@@ -120,7 +134,9 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
   ChangeSetApplier applier_ GUARDED_BY(apply_mutex_){files_, checkpointer_, divergence_};
   LocalChecksums local_ GUARDED_BY(apply_mutex_){files_};
   SnapshotReceiver receiver_ GUARDED_BY(apply_mutex_){files_, local_};
-  SnapshotInstaller installer_ GUARDED_BY(apply_mutex_){files_, checkpointer_, divergence_, applier_, local_};
+  WalSwitch wal_switch_ GUARDED_BY(apply_mutex_){files_, checkpointer_};
+  SnapshotInstaller installer_ GUARDED_BY(apply_mutex_){files_,   checkpointer_, divergence_,
+                                                        applier_, local_,        wal_switch_};
   WriteForwarder forwarder_{files_, checkpointer_, divergence_, applier_};
 };
 

@@ -24,20 +24,33 @@ void ReplicaFiles::transition(State to) {
   CHECK(can_transition(state_, to));
   CHECK(is_open() == (to == State::open || to == State::blocked));
   state_ = to;
+  has_private_wal_ = is_open() && live().has_private_wal();
 }
 
 Result<void> ReplicaFiles::open() {
   TRY_ASSIGN(auto files, LiveFiles::open(context_.access, name_, LiveFiles::Lookup::direct));
   TRY(files->lock_shared(kReplicaLockWaitMs));
-  return attach(std::move(files));
+  TRY(attach(std::move(files)));
+  return live().downgrade();
 }
 
 Result<void> ReplicaFiles::attach(std::unique_ptr<LiveFiles> files) {
+  if (context_.placement().stays_without_wal(name_)) return attach_privately(std::move(files));
+  TRY(files->open_wal_as_writer(database_.page_size(), kReplicaLockWaitMs));
+  files->unlock_rest(true);
+  if (!context_.options.hold_write_locks) files->unlock(sqlite::ShmLock::checkpoint, 1);
+  return attach_writer(std::move(files));
+}
+
+Result<void> ReplicaFiles::attach_privately(std::unique_ptr<LiveFiles> files) {
+  TRY(files->open_private_wal(context_.store.tmp_dir() + "/" + escape_name(name_) + ".frames",
+                              database_.page_size()));
+  return attach_writer(std::move(files));
+}
+
+Result<void> ReplicaFiles::attach_writer(std::unique_ptr<LiveFiles> files) {
   CHECK(!is_open());
   auto opened = std::make_unique<OpenFiles>(std::move(files));
-  TRY(opened->files->open_wal_as_writer(database_.page_size(), kReplicaLockWaitMs));
-  opened->files->unlock_rest(true);
-  if (!context_.options.hold_write_locks) opened->files->unlock(sqlite::ShmLock::checkpoint, 1);
   TRY_ASSIGN(opened->index, LiveIndex::create(*opened->files, context_.wal_index_process));
   TRY_ASSIGN(opened->writer,
              WalWriter::attach(*opened->files, *opened->index, database_.page_size(), database_.page_count(),

@@ -27,6 +27,8 @@ struct ReplicaContext {
   RoleChangeLocks* held;               ///< see open_replica(); nullptr unless the node was just demoted
   std::shared_ptr<OpenDatabases> open_databases;
   std::function<void(const std::string& name)> changed;  ///< schedules the idle checkpoint
+  /// Schedules it soon, because readers have kept a private WAL from being backfilled.
+  std::function<void(const std::string& name)> blocked;
 
   Placement placement() const { return {store, &access}; }
   /// False if clients can open databases for writing: only the replica's locks stop their commits.
@@ -66,6 +68,8 @@ class ReplicaFiles final : public PageSource {
   bool accepts_appends() const { return state_ == State::open; }
   bool idle() const { return state_ == State::idle; }
   bool blocked() const { return state_ == State::blocked; }
+  /// True if the WAL is private: clients use the database in rollback mode (decision 0029). Thread-safe.
+  bool has_private_wal() const { return has_private_wal_; }
   /// See ReplicaDatabase::logged().
   Pos logged() const { return health_.failed() ? Pos{} : database_.pos(); }
   // These three require is_open().
@@ -75,8 +79,11 @@ class ReplicaFiles final : public PageSource {
 
   /// Opens a database file that is complete at the logged position.
   Result<void> open();
-  /// The same, if the caller already holds SHARED or EXCLUSIVE on `files`.
+  /// The same, if the caller already holds SHARED or EXCLUSIVE on `files`. It calls LiveFiles::downgrade()
+  /// afterwards.
   Result<void> attach(std::unique_ptr<LiveFiles> files);
+  /// Like attach(), but with a private WAL in any journal mode, and without a need for locks.
+  Result<void> attach_privately(std::unique_ptr<LiveFiles> files);
   /// Starts to serve `files` in the state open or blocked. May make another database idle.
   void activate(std::unique_ptr<OpenFiles> files, State state);
   void start_idle();
@@ -101,6 +108,7 @@ class ReplicaFiles final : public PageSource {
 
  private:
   void transition(State to);
+  Result<void> attach_writer(std::unique_ptr<LiveFiles> files);
   Result<void> read_while_idle(Pgno pgno, ByteSpan out);
 
   ReplicaContext& context_;
@@ -110,6 +118,7 @@ class ReplicaFiles final : public PageSource {
   const std::shared_ptr<OpenDatabases> open_databases_ = context_.open_databases;
   Mutex checkpoint_mutex_;
   std::atomic<State> state_{State::closed};
+  std::atomic<bool> has_private_wal_{false};
   std::unique_ptr<OpenFiles> open_;
   // Guarded by the commit lock.
   std::unique_ptr<File> idle_file_;  ///< for page reads while idle

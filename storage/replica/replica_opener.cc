@@ -55,6 +55,10 @@ Result<void> ReplicaOpener::recover_live() {
   if (files) {
     const int max_ms = context_.options.resume ? kHotRestartWaitMs : context_.options.exclusive_wait_ms;
     const Result<void> alone = files->lock_exclusive(max_ms);
+    // Without a WAL, the clients are in a transaction. The caller tries again.
+    const bool has_wal =
+        value_or(file_exists(context_.store.fs(), context_.store.backing_path(name_) + "-wal"), true);
+    if (alone.has_error() && !has_wal && context_.store.options().keep_rollback_mode) return alone;
     if (alone.has_error()) {
       // Readers are using a state that was once committed but may not match the log. Replay would change the
       // file under them, whereas a snapshot can be appended.
@@ -87,7 +91,7 @@ Result<void> ReplicaOpener::recover_live() {
     }
     // Downgrade only once the write locks are held: after a hot restart, clients may be able to write.
     TRY(files_.attach(std::move(files)));
-    if (alone) TRY(files_.live().downgrade());
+    TRY(files_.live().downgrade());
   }
   if (!health_.failed()) health_.set_applied(database_.pos());
   return {};
@@ -119,12 +123,14 @@ Result<void> ReplicaOpener::adopt(LockedFiles held) {
     health_.set_applied(database_.pos());
     return {};
   }
-  if (held.lock == LockedFiles::Lock::exclusive) {
+  if (held.lock == LockedFiles::Lock::exclusive || held.lock == LockedFiles::Lock::reserved) {
     TRY(files_.attach(std::move(held.files)));
     TRY(files_.live().downgrade());
     if (!health_.failed()) health_.set_applied(database_.pos());
     return {};
   }
+  // The header stays as the clients wrote it, which recovery would take for a sign of unlogged commits.
+  if (context_.access.serves_locks()) TRY(context_.store.markers().create(Marker::forwarded_commit, name_));
   auto live = std::make_unique<OpenFiles>(std::move(held.files));
   TRY_ASSIGN(live->index, LiveIndex::create(*live->files, context_.wal_index_process));
   TRY(live->index->reserve(1));
@@ -152,8 +158,10 @@ Result<void> ReplicaOpener::adopt(LockedFiles held) {
 
 // The caller holds EXCLUSIVE, and the database file is complete.
 Result<void> ReplicaOpener::open_checkpointed(std::unique_ptr<LiveFiles> files) {
-  TRY(context_.placement().reset_wal_only(name_, database_.page_size()));
-  TRY(context_.placement().empty_wal_index(name_));
+  if (!context_.placement().stays_without_wal(name_)) {
+    TRY(context_.placement().reset_wal_only(name_, database_.page_size()));
+    TRY(context_.placement().empty_wal_index(name_));
+  }
   health_.set_applied(database_.pos());
   if (context_.options.start_idle && context_.allows_idle()) {
     files_.start_idle();

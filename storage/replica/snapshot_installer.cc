@@ -121,6 +121,9 @@ Result<void> SnapshotInstaller::replace_pages_by_incoming() {
                          [&](Pgno pgno, ByteView page) { return image->write(pgno, page); }));
     return log_and_place(*image);
   }
+  Bytes page_one(present(Pgno(1)) ? head.page_size : 0);
+  if (!page_one.empty()) TRY(image->read(Pgno(1), page_one));
+  TRY(wal_switch_.prepare(page_one));
   if (head.page_size == database_.page_size()) return applier_.append_to_wal();
   const auto replaced = replace_content(*image, head.commit, [&]() -> Result<void> {
     TRY(applier_.verify_and_log([this] { files_.set_replacing(true); }));
@@ -214,6 +217,11 @@ Result<void> SnapshotInstaller::install(std::unique_ptr<SnapshotFiles>& owned, c
       TRY(ManifestApplier(context_.placement()).prepare_overwrite(name_, end.pos.txid));
       new_file = !may_keep_descriptors(end);  // the file has the permissions of its next content only now
     }
+    if (!new_file) {
+      Bytes page_one(snapshot.collected(Pgno(1)) != Checksum{} ? end.page_size : 0);
+      if (!page_one.empty()) TRY(snapshot.image().read(Pgno(1), page_one));
+      TRY(wal_switch_.prepare(page_one));
+    }
     const bool append = files_.accepts_appends() && files_.writer().view().page_size == end.page_size;
     installed = new_file ? install_as_new(snapshot, end)
                 : append ? install_by_append(owned, end)
@@ -224,7 +232,7 @@ Result<void> SnapshotInstaller::install(std::unique_ptr<SnapshotFiles>& owned, c
   CHECK(database_.pos() == end.pos && database_.page_count() == end.commit);  // I3
   ManifestApplier(context_.placement()).database_arrived(name_);
   divergence_.snapshot_installed();
-  health_.set_applied(end.pos);
+  if (!files_.has_private_wal()) health_.set_applied(end.pos);
   health_.clear_failure(failures_before);
   if (files_.is_open()) checkpointer_.after_append();
   return {};
@@ -570,7 +578,7 @@ Result<void> SnapshotInstaller::put_in_place(const std::string& image, std::uint
     TRY(replaced);
   } else {
     files_.close();
-    context_.options.listener->before_creating(name_);
+    context_.options.listener->on_progress(name_);  // its creator may be waiting for a quorum with this node
     TRY_ASSIGN(const bool filled, fill_empty_file(image));
     if (!filled) TRY(context_.placement().put(name_, image, page_size));
   }
@@ -589,21 +597,28 @@ Result<bool> SnapshotInstaller::fill_empty_file(const std::string& image) {
   const std::string path = context_.store.backing_path(name_);
   struct stat st {};
   if (confined::stat_regular(fs.locate(path), st) != 0 || st.st_size != 0 || st.st_nlink != 1) return false;
+  const Placement placement = context_.placement();
   TRY_ASSIGN(const bool journal, fs.exists(path + "-journal"));
-  if (journal) return false;
+  if (journal && !placement.has_client_journal(name_)) return false;
+  const bool for_client = context_.options.listener->awaits_commit(name_, database_.pos());
   auto live = LiveFiles::open(context_.access, name_, LiveFiles::Lookup::direct);
-  if (live.has_error() || (*live)->lock_exclusive(kEmptyFileWaitMs).has_error()) return false;
+  if (live.has_error() || (!for_client && (*live)->lock_exclusive(kEmptyFileWaitMs).has_error()))
+    return false;
   const auto fill = [&]() -> Result<void> {
-    TRY((*live)->resize_database(std::uint64_t{database_.page_count()} * database_.page_size()));
-    return context_.placement().fill(name_, image, database_.page_size());
+    if (journal && !for_client) TRY(placement.drop_journal(name_));
+    TRY((*live)->resize_for_backfill(std::uint64_t{database_.page_count()} * database_.page_size()));
+    TRY(placement.fill(name_, image, for_client));
+    TRY(placement.remove_wal(name_));
+    return for_client ? Result<void>() : placement.reset_side_files(name_, database_.page_size());
   };
   if (const Result<void> filled = fill(); filled.has_error()) {
     LOG_WARN("{}: cannot fill the empty file: {}; replacing it", name_, filled.error().message);
     TRY(context_.placement().remove(name_));
     return false;
   }
-  // The clients have writable descriptors, so they stay locked out until the write locks are held.
-  TRY(files_.attach(std::move(*live)));
+  // The clients have writable descriptors, so they stay locked out until the write locks are held. A shared
+  // WAL needs SHARED, so it has to wait for the end of the creator's transaction.
+  TRY(for_client ? files_.attach_privately(std::move(*live)) : files_.attach(std::move(*live)));
   TRY(files_.live().downgrade());
   return true;
 }

@@ -3,6 +3,7 @@
 #include "storage/manifest/manifest_format.h"
 #include "storage/replica/change_set_applier.h"
 #include "storage/replica/local_checksums.h"
+#include "storage/replica/wal_switch.h"
 #include "storage/sqlite/schema_version.h"
 
 namespace sluice::storage {
@@ -12,12 +13,13 @@ namespace sluice::storage {
 class SnapshotInstaller {
  public:
   SnapshotInstaller(ReplicaFiles& files, Checkpointer& checkpointer, DivergenceTracker& divergence,
-                    ChangeSetApplier& applier, LocalChecksums& local)
+                    ChangeSetApplier& applier, LocalChecksums& local, WalSwitch& wal_switch)
       : files_(files),
         checkpointer_(checkpointer),
         divergence_(divergence),
         applier_(applier),
-        local_(local) {}
+        local_(local),
+        wal_switch_(wal_switch) {}
 
   /// Verifies and installs a snapshot. On success, takes ownership of it if it still has to be backfilled.
   Result<void> install(std::unique_ptr<SnapshotFiles>& owned, const DatabaseState& end);
@@ -81,6 +83,7 @@ class SnapshotInstaller {
   DivergenceTracker& divergence_;
   ChangeSetApplier& applier_;
   LocalChecksums& local_;
+  WalSwitch& wal_switch_;
   ReplicaContext& context_ = files_.context();
   Database& database_ = files_.database();
   ReplicaHealth& health_ = files_.health();

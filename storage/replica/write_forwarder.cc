@@ -343,7 +343,6 @@ Result<void> WriteForwarder::publish_for_client() {
 }
 
 void WriteForwarder::report_applied() {
-  health_.set_applied(database_.pos());
   checkpointer_.after_append();
   context_.options.listener->on_progress(name_);
 }

@@ -371,9 +371,10 @@ bool ManifestApplier::holds_database(const std::string& path) const {
   struct stat st {};
   if (confined::stat(locate(path), st) != 0) return false;
   if (S_ISREG(st.st_mode)) {
-    // A deletion is logged before the files are removed. A local file has no WAL.
+    // A deletion is logged before the files are removed. A local file has no WAL and no database header.
     const auto database = store_.find(path);
-    return database != nullptr && (!database->deleted() || confined::stat(locate(path + "-wal"), st) == 0);
+    return database != nullptr && (!database->deleted() || confined::stat(locate(path + "-wal"), st) == 0 ||
+                                   placement_.needs_no_wal(store_.backing_path(path)));
   }
   if (!S_ISDIR(st.st_mode)) return false;
   const auto children = store_.fs().list(store_.backing_path(path));

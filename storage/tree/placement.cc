@@ -2,10 +2,12 @@
 
 #include <sys/stat.h>
 
+#include <array>
 #include <vector>
 
 #include "base/log.h"
 #include "base/os.h"
+#include "storage/sqlite/database_format.h"
 #include "storage/tree/manifest_applier.h"
 #include "storage/wal/fresh_wal.h"
 
@@ -42,6 +44,22 @@ bool is_path_reused(const Manifest& manifest, const std::string& name) {
   return manifest.find(name).type == EntryType::directory;
 }
 
+bool Placement::needs_no_wal(const std::string& path) const {
+  if (!store.options().keep_rollback_mode) return false;
+  std::array<std::byte, sqlite::kHeadSize> head{};
+  const auto file = store.fs().open(path, {});
+  return file.has_value() && (*file)->read_at(0, head).has_value() && sqlite::is_rollback_database(head);
+}
+
+bool Placement::stays_without_wal(const std::string& name) const {
+  const std::string path = store.backing_path(name);
+  return needs_no_wal(path) && (access == nullptr || !value_or(file_exists(store.fs(), path + "-wal"), true));
+}
+
+bool Placement::has_client_journal(const std::string& name) const {
+  return value_or(store.markers().exists(Marker::client_journal, name), false);
+}
+
 void Placement::forget(const std::string& path) const {
   if (access != nullptr) access->invalidate_entry(path);
 }
@@ -49,7 +67,7 @@ void Placement::forget(const std::string& path) const {
 void Placement::forget_all(const std::string& name) const {
   for (std::size_t slash = name.find('/'); slash != std::string::npos; slash = name.find('/', slash + 1))
     forget(name.substr(0, slash));
-  for (const char* suffix : {"", "-wal", "-shm"}) forget(name + suffix);
+  for (const char* suffix : {"", "-wal", "-shm", "-journal"}) forget(name + suffix);
 }
 
 Result<void> Placement::displace(const std::string& name, FunctionRef<Result<void>()> change) const {
@@ -83,6 +101,7 @@ Result<void> Placement::put(const std::string& name, const std::string& image,
 
 Result<void> Placement::put_side_files(const std::string& name, const std::string& model,
                                        std::uint32_t page_size) const {
+  if (needs_no_wal(model)) return remove_wal(name);
   const std::string wal = store.tmp_dir() + "/" + escape_name(name) + ".wal";
   TRY(write_fresh_wal(store.fs(), wal, model, page_size));
   TRY(put_wal_index(name, model));
@@ -105,6 +124,7 @@ Result<void> Placement::move(const std::string& from, const std::string& to) con
     TRY(supersede(from,
                   [&] { return supersede(to, [&] { return rename_to(to, store.backing_path(from)); }); }));
     forget(from);
+    TRY(remove_wal(from));  // under the same lock, or another database's removal would take it for a leftover
     metadata.database_arrived(to);
   }
   return sync_parent(to);
@@ -123,23 +143,28 @@ Result<void> Placement::replace(const std::string& name, const std::string& imag
 Result<void> Placement::rename_into_place(const std::string& name, const std::string& image,
                                           std::uint32_t page_size) const {
   const std::string staged = store.tmp_dir() + "/" + escape_name(name);
-  TRY(write_fresh_wal(store.fs(), staged + ".wal", image, page_size));
-  TRY(write_empty_index(store.fs(), staged + ".shm", image));
+  const bool has_wal = !needs_no_wal(image);
+  if (has_wal) TRY(write_fresh_wal(store.fs(), staged + ".wal", image, page_size));
+  if (has_wal) TRY(write_empty_index(store.fs(), staged + ".shm", image));
+  // Without `from`, it removes `to`.
   const auto move_in = [&](const std::string& from, const std::string& to) {
-    const auto change = [&] { return store.fs().rename(from, store.backing_path(to)); };
+    const std::string path = store.backing_path(to);
+    const auto change = [&] {
+      return from.empty() ? unlink_if_exists(store.fs(), path) : store.fs().rename(from, path);
+    };
     return access != nullptr ? access->displace(to, change) : change();
   };
   Result<void> moved = supersede(name, [&]() -> Result<void> {
-    TRY(move_in(staged + ".shm", name + "-shm"));
-    TRY(move_in(staged + ".wal", name + "-wal"));
+    if (has_client_journal(name)) TRY(move_in("", name + "-journal"));
+    TRY(move_in(has_wal ? staged + ".shm" : "", name + "-shm"));
+    TRY(move_in(has_wal ? staged + ".wal" : "", name + "-wal"));
     return move_in(image, name);
   });
-  for (const char* suffix : {"-shm", "-wal", ""}) forget(name + suffix);
+  for (const char* suffix : {"-journal", "-shm", "-wal", ""}) forget(name + suffix);
   return moved;
 }
 
-Result<void> Placement::fill(const std::string& name, const std::string& image,
-                             std::uint32_t page_size) const {
+Result<void> Placement::fill(const std::string& name, const std::string& image, bool is_its_own) const {
   FileSystem& fs = store.fs();
   const std::string path = store.backing_path(name);
   TRY_ASSIGN(const auto from, fs.open(image, {}));
@@ -149,7 +174,10 @@ Result<void> Placement::fill(const std::string& name, const std::string& image,
     struct stat former {};
     if (::fstat(to->fd(), &former) != 0) return errno_error("stat " + path, errno);
     TRY(metadata.prepare_database(name, path));
-    if (access != nullptr && !access->clients_have_rights(name, &former))
+    struct stat now {};
+    const bool keeps_rights = is_its_own && ::fstat(to->fd(), &now) == 0 && now.st_uid == former.st_uid &&
+                              now.st_gid == former.st_gid && now.st_mode == former.st_mode;
+    if (access != nullptr && !keeps_rights && !access->clients_have_rights(name, &former))
       return make_error(Errc::in_use, "a user has it open with rights that the database does not grant");
   }
   Bytes piece(std::size_t{1} << 20);
@@ -161,7 +189,6 @@ Result<void> Placement::fill(const std::string& name, const std::string& image,
   }
   TRY(to->sync_data());
   if (access != nullptr) access->invalidate(name, 0, 0);
-  TRY(reset_wal(name, page_size));
   return sync_parent(name);
 }
 
@@ -233,10 +260,12 @@ Result<void> Placement::remove(const std::string& name) const {
   {
     MutexLock lock(store.manifest().tree_mutex());  // put() may be clearing the same path
     TRY(supersede(name, [&] { return unlink_if_there(name); }));
-    for (const char* suffix : {"-wal", "-shm"}) TRY(unlink_if_there(name + suffix));
+    TRY(remove_wal(name));
+    if (has_client_journal(name)) TRY(drop_journal(name));
   }
   TRY(sync_parent(name));
   ManifestApplier(*this).database_removed(name);
+  TRY(store.markers().remove_unsynced(Marker::client_journal, name));
   return store.markers().remove_unsynced(Marker::forwarded_commit, name);
 }
 
@@ -279,6 +308,15 @@ Result<std::string> Placement::quarantine(const std::string& name, const std::st
 Result<void> Placement::reset_wal(const std::string& name, std::uint32_t page_size) const {
   TRY(put_wal_index(name, store.backing_path(name)));
   return reset_wal_only(name, page_size);
+}
+
+Result<void> Placement::remove_wal(const std::string& name) const {
+  TRY(unlink_if_there(name + "-wal"));
+  return unlink_if_there(name + "-shm");
+}
+
+Result<void> Placement::reset_side_files(const std::string& name, std::uint32_t page_size) const {
+  return stays_without_wal(name) ? remove_wal(name) : reset_wal(name, page_size);
 }
 
 Result<void> Placement::empty_wal_index(const std::string& name) const {

@@ -20,12 +20,13 @@ struct Placement {
   MountAccess* access = nullptr;
 
   /// Durably renames the synced `image` to the database `name`, quarantining any local file in the way.
-  /// Creates the WAL first: without one, SQLite would read in rollback mode and race with backfills.
-  /// Errc::position if the manifest gives the path to a directory or to another database.
+  /// Unless needs_no_wal(), it creates the WAL first: without one, SQLite would read in rollback mode and
+  /// race with backfills. Errc::position if the manifest gives the path to a directory or to another
+  /// database.
   Result<void> put(const std::string& name, const std::string& image, std::uint32_t page_size) const;
   /// These two rename the complete file of the database `from` to the unused name `to`. The first one does
   /// all that is likely to fail, and leaves `from` as it is. The second one fences its connections, and
-  /// leaves its side files to remove(). Durable.
+  /// removes its -wal and -shm. Durable.
   Result<void> prepare_move(const std::string& from, const std::string& to, std::uint32_t page_size) const;
   Result<void> move(const std::string& from, const std::string& to) const;
   /// Creates an empty file with the permissions of the database `name`, for recovery to fill. Not durable.
@@ -33,8 +34,11 @@ struct Placement {
   /// Like put(), over the database's previous file. Its connections fail, and the name is never missing
   /// (I11).
   Result<void> replace(const std::string& name, const std::string& image, std::uint32_t page_size) const;
-  /// Like put(), but copies `image` into the existing file. The caller has resized it and holds EXCLUSIVE.
-  Result<void> fill(const std::string& name, const std::string& image, std::uint32_t page_size) const;
+  /// Durably copies `image` into the existing file, and gives that its permissions. The caller has resized it
+  /// and excludes readers. `is_its_own`: a client is committing this very file, so its descriptors keep their
+  /// rights unless the permissions change. Errc::in_use if another descriptor has rights that the database
+  /// lacks.
+  Result<void> fill(const std::string& name, const std::string& image, bool is_its_own) const;
   /// Unlinks the database, then -wal and -shm (in this order: never a database without its WAL). Durable.
   Result<void> remove(const std::string& name) const;
   /// Quarantines any directory, link, FIFO or socket that has the name of a side file of the database.
@@ -53,6 +57,18 @@ struct Placement {
   Result<void> drop_journal(const std::string& name) const { return unlink_if_there(name + "-journal"); }
   /// Like reset_wal_only(), and replaces -shm with an empty file.
   Result<void> reset_wal(const std::string& name, std::uint32_t page_size) const;
+  /// Removes -wal and -shm. Not durable.
+  Result<void> remove_wal(const std::string& name) const;
+  /// remove_wal() if stays_without_wal(), and otherwise reset_wal().
+  Result<void> reset_side_files(const std::string& name, std::uint32_t page_size) const;
+
+  /// True if this replica shows the database file at the absolute `path` in rollback mode (decision 0029).
+  bool needs_no_wal(const std::string& path) const;
+  /// The same for the database `name`, unless it has a WAL on which connected clients may rely.
+  bool stays_without_wal(const std::string& name) const;
+  /// True if a journal beside `name` can only be that of a replica's client. Such a journal must not be
+  /// played back.
+  bool has_client_journal(const std::string& name) const;
 
   /// Invalidates the kernel's entries for the database, including negative ones. Before a hot restart, the
   /// previous process may have died between changing a name and invalidating it.

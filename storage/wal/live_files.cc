@@ -5,6 +5,7 @@
 
 #include <chrono>
 
+#include "base/check.h"
 #include "base/log.h"
 #include "base/os.h"
 #include "storage/types/ids.h"
@@ -34,6 +35,12 @@ std::string label_of(const char* kind, const std::string& name) {
   return kind + to_hex(hash);
 }
 
+Result<void> resize_private_file(const UniqueFd& file, std::uint64_t size) {
+  if (::ftruncate(file.get(), static_cast<off_t>(size)) != 0)
+    return errno_error("resize a private WAL", errno);
+  return {};
+}
+
 }  // namespace
 
 bool LiveFiles::has_inherited_files(MountAccess& access, const std::string& name) {
@@ -57,14 +64,30 @@ bool LiveFiles::has_inherited_write_locks(MountAccess& access, const std::string
 LiveFiles::~LiveFiles() {
   DescriptorStore* const descriptors = access_.descriptors();
   if (descriptors == nullptr) return;
-  if (shm_locks()) {
-    unlock(ShmLock::write, 9);  // DMS, too
-    if (shm_kept_as_ != nullptr) descriptors->drop(label_of(shm_kept_as_, name_));
-  }
+  close_wal();
   if (database_locks()) {
     (void)ofd_lock(database_locks().get(), F_UNLCK, sqlite::kPendingByte, 2 + sqlite::kSharedSize);
     descriptors->drop(label_of(kDatabaseLabel, name_));
   }
+}
+
+void LiveFiles::close_wal() {
+  if (shm_locks()) unlock(ShmLock::write, 9);  // DMS, too
+  end_with_process();
+  for (UniqueFd* file : {&restart_lock_, &shm_, &wal_, &mount_wal_, &mount_shm_}) file->reset();
+  has_private_wal_ = inherited_shm_ = false;
+  lookup_ = Lookup::direct;  // a forwarded request may lock the directory while it waits for the next WAL
+}
+
+Result<void> LiveFiles::open_private_wal(const std::string& path, std::uint32_t page_size) {
+  CHECK(access_.serves_locks() && !wal_);  // with the kernel's locks, nothing would stop clients' commits
+  for (UniqueFd* file : {&wal_, &shm_}) {
+    int err = confined::open_regular(confined::absolute(path), O_RDWR | O_CREAT | O_TRUNC, 0600, *file);
+    if (err == 0) err = confined::unlink(confined::absolute(path));
+    if (err != 0) return errno_error("create " + path, err);
+  }
+  has_private_wal_ = true;
+  return write_wal(0, make_idle_wal_header(page_size).bytes);
 }
 
 UniqueFd LiveFiles::take_inherited(const std::string& label, int backing) const {
@@ -107,7 +130,7 @@ Result<void> LiveFiles::fence_clients() {
 
 void LiveFiles::retain_locks(bool write_locks_held) {
   const char* const kind = write_locks_held ? kLockedShmLabel : kShmLabel;
-  if (access_.descriptors() == nullptr || shm_kept_as_ == kind) return;
+  if (access_.descriptors() == nullptr || shm_kept_as_ == kind || has_private_wal_) return;
   keep(label_of(kind, name_), shm_locks().get());
   if (shm_kept_as_ != nullptr) access_.descriptors()->drop(label_of(shm_kept_as_, name_));
   shm_kept_as_ = kind;
@@ -185,8 +208,15 @@ Result<void> LiveFiles::lock_exclusive(int wait_ms) {
 
 Result<void> LiveFiles::downgrade() {
   const int fd = database_locks().get();
+  if (has_private_wal_) return ofd_lock(fd, F_UNLCK, sqlite::kPendingByte, 2 + sqlite::kSharedSize);
   TRY(ofd_lock(fd, F_RDLCK, sqlite::kSharedFirst, sqlite::kSharedSize));
   return ofd_lock(fd, F_UNLCK, sqlite::kPendingByte, 2);
+}
+
+Result<void> LiveFiles::downgrade_to_reserved() {
+  const int fd = database_locks().get();
+  TRY(ofd_lock(fd, F_RDLCK, sqlite::kSharedFirst, sqlite::kSharedSize));
+  return ofd_lock(fd, F_UNLCK, sqlite::kPendingByte, 1);
 }
 
 Result<UniqueFd> LiveFiles::open_beside(const std::string& path, UniqueFd* through_mount) {
@@ -360,6 +390,7 @@ Result<void> LiveFiles::resize_for_backfill(std::uint64_t size) {
   if (!access_.serves_locks() || writes_as_client_ || size == 0) return resize_database(size);
   if (::ftruncate(database_.get(), static_cast<off_t>(size)) != 0)
     return errno_error("resize " + name_, errno);
+  if (access_.shows_pending_file(name_)) return {};  // the kernel learns the size when that file is discarded
   for (int reads = 0; reads < kMaxReads; ++reads) {
     access_.invalidate(name_, size, 0);
     char last = 0;
@@ -371,11 +402,12 @@ Result<void> LiveFiles::resize_for_backfill(std::uint64_t size) {
 }
 
 Result<void> LiveFiles::resize_shm(std::uint64_t size) {
-  return access_.truncate(mount_shm_.get(), size);
+  return has_private_wal_ ? resize_private_file(shm_, size) : access_.truncate(mount_shm_.get(), size);
 }
 
 Result<void> LiveFiles::resize_wal(std::uint64_t size) {
-  TRY_ASSIGN(const UniqueFd mounted, access_.open(wal_name(), O_RDWR));
+  if (has_private_wal_) return resize_private_file(wal_, size);
+  TRY_ASSIGN(const UniqueFd mounted, access_.open_directly(wal_name(), O_RDWR));
   return access_.truncate(mounted.get(), size);
 }
 

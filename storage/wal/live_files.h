@@ -40,8 +40,18 @@ class LiveFiles {
   Result<void> lock_reserved(int wait_ms);
   /// Takes EXCLUSIVE, which excludes WAL connections and rollback readers. Errc::busy names the holders.
   Result<void> lock_exclusive(int wait_ms);
-  /// EXCLUSIVE -> SHARED without a gap.
+  /// EXCLUSIVE -> SHARED without a gap. With a private WAL it releases SHARED too, because clients need
+  /// EXCLUSIVE to commit.
   Result<void> downgrade();
+  /// EXCLUSIVE -> RESERVED without a gap.
+  Result<void> downgrade_to_reserved();
+
+  /// Uses two unlinked files, made at the absolute `path`, in place of -wal and -shm. Clients then see a
+  /// change only after its backfill (decision 0029).
+  Result<void> open_private_wal(const std::string& path, std::uint32_t page_size);
+  bool has_private_wal() const { return has_private_wal_; }
+  /// Closes the WAL and the wal-index, and keeps the locks on the database file.
+  void close_wal();
 
   /// Opens or creates -wal (writing a header for `page_size` if it is empty) and -shm. Takes SQLite's DMS
   /// lock, which stops clients from truncating -shm. Requires SHARED.
@@ -144,6 +154,7 @@ class LiveFiles {
   Lookup lookup_ = Lookup::by_name;
   bool wal_through_mount_ = false;
   bool writes_as_client_ = false;
+  bool has_private_wal_ = false;
   bool inherited_database_ = false;
   bool inherited_shm_ = false;
   const char* shm_kept_as_ = nullptr;

@@ -8,7 +8,8 @@
 namespace sluice::storage {
 
 Result<std::unique_ptr<LiveIndex>> LiveIndex::create(LiveFiles& files, WalIndexProcess* helper) {
-  if (files.access().passthrough()) return std::unique_ptr<LiveIndex>(std::make_unique<WalIndexMap>(files));
+  if (files.access().passthrough() || files.has_private_wal())
+    return std::unique_ptr<LiveIndex>(std::make_unique<WalIndexMap>(files));
   if (helper == nullptr) return make_error(Errc::internal, "no process to map wal-indexes was configured");
   return std::unique_ptr<LiveIndex>(std::make_unique<RemoteWalIndex>(files, *helper));
 }

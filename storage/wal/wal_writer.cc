@@ -74,10 +74,15 @@ Result<void> WalWriter::init_index(std::uint32_t page_size, std::uint32_t page_c
   published_.page_count = page_count;
   published_.page_size_code = sqlite::encode_page_size(page_size);
   published_.big_endian_checksums = 0;
-  published_.salts = random_salts();
-  ++published_.change;
-  if (state != sqlite::HeaderState::valid) TRY(init_checkpoint_info());
-  TRY(index_.publish(1, {}, published_, kFallbackMark));
+  if (state == sqlite::HeaderState::valid && keeps_snapshots()) {
+    needs_salts_ = true;
+    TRY(index_.store(kFallbackMark));
+  } else {
+    published_.salts = random_salts();
+    ++published_.change;
+    if (state != sqlite::HeaderState::valid) TRY(init_checkpoint_info());
+    TRY(index_.publish(1, {}, published_, kFallbackMark));
+  }
   MutexLock lock(mutex_);
   view_ = {published_, page_size};
   base_ = AppliedMark{0, pos, page_count};
@@ -161,6 +166,7 @@ Result<void> WalWriter::try_restart() {
   files_.unlock(ShmLock::read1, 4);
   TRY(restarted);
   ++sequence_;
+  needs_salts_ = false;
   published_ = next;
   MutexLock lock(mutex_);
   view_.header = published_;
@@ -176,7 +182,8 @@ Result<void> WalWriter::start_frames() {
   used_ = 0;
   frame_open_ = false;
   if (published_.mx_frame == 0) {
-    const FreshWalHeader fresh = make_wal_header(page_size_, sequence_, published_.salts);
+    const FreshWalHeader fresh =
+        make_wal_header(page_size_, sequence_, needs_salts_ ? random_salts() : published_.salts);
     wal_ = fresh.header;
     checksum_ = wal_.checksum;
     if (files_.writes_as_client()) {
@@ -368,7 +375,8 @@ Result<void> WalWriter::repair_index() {
     return make_error(Errc::corrupt, files_.shm_name() + " has no valid header");
   // Republish a header that clients wrote, to mark it as the node's (storage/recovery/unlogged_commits.h).
   const bool ours = found.unused != 0 && !sqlite::published_by_others(found);
-  if (state == sqlite::HeaderState::torn || !ours) TRY(index_.publish(found.mx_frame + 1, {}, found, {}));
+  if (state == sqlite::HeaderState::torn || (!ours && !keeps_snapshots()))
+    TRY(index_.publish(found.mx_frame + 1, {}, found, {}));
   if (found.mx_frame != 0) {
     TRY(index_.reserve(found.mx_frame));
     return adopt_header(found);

@@ -107,6 +107,9 @@ class WalWriter {
 
  private:
   WalWriter(LiveFiles& files, LiveIndex& index, const WalWriterOptions& options);
+  /// True if a client may be waiting for the write lock. Any change of the header would outdate its snapshot,
+  /// so the header changes only with the content.
+  bool keeps_snapshots() const { return files_.access().serves_locks(); }
   Result<void> repair_index();
   Result<void> init_index(std::uint32_t page_size, std::uint32_t page_count, const Pos& pos);
   Result<void> init_checkpoint_info();
@@ -129,6 +132,7 @@ class WalWriter {
   bool locked_ = false;
   bool release_deferred_ = false;
   bool started_ = false;
+  bool needs_salts_ = false;  ///< the empty WAL's salts may be those of frames that are still in the file
   sqlite::WalHeader wal_;
   sqlite::WalChecksum checksum_;  ///< after the last finished frame
   Bytes buffer_;                  ///< frames not yet written; the last is not finished

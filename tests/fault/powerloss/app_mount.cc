@@ -12,6 +12,7 @@
 #include <set>
 
 #include "base/os.h"
+#include "storage/replica/pending_file.h"
 #include "tests/fault/powerloss/trace.h"
 
 namespace sluice::powerloss {
@@ -174,6 +175,22 @@ int app_close(int fd) {
   return rc;
 }
 
+std::shared_ptr<const storage::PendingFile> pending_file(int fd) {
+  const auto found = files.find(fd);
+  if (found == files.end() || found->second.kind != FileKind::database || found->second.fenced)
+    return nullptr;
+  fuse::Observer* const observer = found->second.mount->observer;
+  return observer != nullptr ? observer->pending_file(found->second.path) : nullptr;
+}
+
+ssize_t app_pread(int fd, void* out, std::size_t n, off_t offset) {
+  const auto pending = pending_file(fd);
+  if (pending == nullptr) return ::pread(fd, out, n, offset);
+  const auto length = pending->read(static_cast<std::uint64_t>(offset), {static_cast<std::byte*>(out), n});
+  errno = EIO;
+  return length.has_value() ? static_cast<ssize_t>(*length) : -1;
+}
+
 ssize_t app_pwrite(int fd, const void* data, std::size_t n, off_t offset) {
   if (is_fenced(fd)) return -1;
   const auto found = files.find(fd);
@@ -252,6 +269,7 @@ int app_stat(const char* path, struct stat* st) {
 int app_fstat(int fd, struct stat* st) {
   if (is_fenced(fd) || ::fstat(fd, st) != 0) return -1;
   if (const auto found = files.find(fd); found != files.end()) change_device(found->second, *st);
+  if (const auto pending = pending_file(fd)) st->st_size = static_cast<off_t>(value_or(pending->size(), 0));
   return 0;
 }
 int app_lstat(const char* path, struct stat* st) {
@@ -310,6 +328,8 @@ void AppMount::install() {
   sqlite3_initialize();
   replace("open", app_open);
   replace("close", app_close);
+  replace("pread", app_pread);
+  replace("pread64", app_pread);
   replace("pwrite", app_pwrite);
   replace("pwrite64", app_pwrite);
   replace("ftruncate", app_ftruncate);

@@ -272,7 +272,7 @@ std::string Cluster::compare() {
   }
   for (std::size_t i = 0; i < kNodes; ++i) {
     for (const Database& database : kDatabases) {
-      // After a power failure, the replica would discard its copy.
+      // After a power failure, the replica would discard its copy, unless the journal is its own client's.
       if (i != primary() && nodes_[i]->has_journal(database.name))
         return fmt::format("node {} is a replica, and has a journal beside {}", i, database.name);
       const std::string question = fmt::format("/v1/databases/{}/verify", database.name);

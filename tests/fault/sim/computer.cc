@@ -188,7 +188,8 @@ std::string Computer::audit(const std::string& database) {
 }
 
 bool Computer::has_journal(const std::string& database) const {
-  return std::filesystem::exists(data_ + "/fs/" + database + "-journal");
+  return std::filesystem::exists(data_ + "/fs/" + database + "-journal") &&
+         !std::filesystem::exists(data_ + "/state/client-journal-" + database);
 }
 
 std::vector<std::string> Computer::quarantine(const std::string& database) const {

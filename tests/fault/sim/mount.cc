@@ -53,6 +53,12 @@ class OwnAccess final : public storage::MountAccess {
     AppMount::instance().fence(mountpoint_, name);
     return change();
   }
+  bool has_clients(const std::string& path) const override {
+    bool found = false;
+    AppMount::instance().for_each_open(mountpoint_,
+                                       [&](const Op& op) { found |= !op.own && op.path == path; });
+    return found;
+  }
   void invalidate(const std::string&, std::uint64_t, std::uint64_t) override {}
   void invalidate_entry(const std::string&) override {}
   std::string backing_path(const std::string& path) const override { return directory_.backing_path(path); }
@@ -139,6 +145,9 @@ class SimMount final : public Mount, private Observer {
           late.database = database;
           ObserverSwitch::Use(observers_)->released(late);
         });
+  }
+  std::shared_ptr<const storage::PendingFile> pending_file(std::string_view database) override {
+    return ObserverSwitch::Use(observers_)->pending_file(database);
   }
   bool writable() const override { return true; }
   bool needs_wal_writes(std::string_view database) override {

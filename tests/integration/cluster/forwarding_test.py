@@ -578,14 +578,13 @@ class Names(ForwardingCase):
         query(replica.path(DATABASE), "INSERT INTO t VALUES(1)")
         self.expect_rows([primary, replica], 1)
 
-    def test_second_commit_is_busy_until_the_new_database_has_arrived(self):
+    def test_second_commit_succeeds_while_the_creator_keeps_its_read_lock(self):
         primary, replica, _ = self.trio(None)
         db = self.open(replica)
         cursor = db.execute("SELECT 1 FROM sqlite_schema UNION ALL VALUES(1), (2), (3)")
         db.execute("CREATE TABLE t(x)")
-        self.assertRaisesRegex(sqlite3.OperationalError, "locked", db.execute, "INSERT INTO t VALUES(1)")
-        cursor.close()
         db.execute("INSERT INTO t VALUES(1)")
+        cursor.close()
         self.expect_rows([primary, replica], 1)
 
     def test_reading_or_rolling_back_creates_nothing(self):
@@ -601,7 +600,7 @@ class Names(ForwardingCase):
         primary, replica, _ = self.trio(None)
         with self.assertRaises(sqlite3.OperationalError):
             self.open(replica).executescript("PRAGMA journal_mode=OFF; CREATE TABLE t(x)")
-        self.assertIn("only with a journal on disk", replica.log_tail())
+        self.assertIn("needs a journal on disk", replica.log_tail())
         self.assertEqual(os.listdir(primary.mount), [])
 
     def test_replica_renames_a_database_with_the_commits_in_its_wal(self):

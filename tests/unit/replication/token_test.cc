@@ -190,7 +190,6 @@ TEST_F(TokenQueueTest, FailedCommitEndsTheToken) {
   send_piece(one_, true);
   EXPECT_EQ(one_->take<TokenFrame>().reason, "the disk is full");
   EXPECT_TRUE(test::eventually([this] { return !writer_.locked; }));
-  EXPECT_FALSE(queue_.is_wanted_by_replica(kTokenDatabase));
 }
 
 TEST_F(TokenQueueTest, LocalClientsOvertakeAReplicaThatTheirLocksBlock) {

@@ -1,0 +1,192 @@
+#include "server/forwarding/copies.h"
+
+#include <array>
+#include <thread>
+
+#include "base/log.h"
+#include "storage/sqlite/database_format.h"
+
+namespace sluice::server {
+namespace {
+
+using fuse::FileKind;
+using fuse::OpKind;
+
+bool empties_database(const fuse::Op& op) {
+  return op.file == FileKind::database && op.kind == OpKind::truncate && op.size == 0;
+}
+
+/// True if the file has all the pages that its header announces.
+bool is_whole_database(const storage::PendingFile& file) {
+  std::array<std::byte, sqlite::kHeadSize> head{};
+  const std::uint64_t size = value_or(file.size(), 0);
+  if (file.read(0, head).has_error()) return false;
+  const auto format = sqlite::describe_database(head, size, 0);
+  return format.has_value() &&
+         size >= std::uint64_t{std::max(format->pages, format->claimed_pages)} * format->page_size;
+}
+
+}  // namespace
+
+std::shared_ptr<storage::PendingFile> Copies::pending_file(std::string_view name) const {
+  MutexLock lock(mutex_);
+  const auto it = copies_.find(name);
+  return it != copies_.end() ? it->second.file : nullptr;
+}
+
+bool Copies::is_copier(const fuse::Op& op) const {
+  const auto file = pending_file(op.path);
+  return file != nullptr && file->copier() == op.handle;
+}
+
+std::optional<std::string> Copies::name_of(std::uint64_t handle) const {
+  MutexLock lock(mutex_);
+  for (const auto& [name, copy] : copies_)
+    if (copy.file->copier() == handle) return name;
+  return std::nullopt;
+}
+
+bool Copies::may_block(const fuse::Op& op) const {
+  return empties_database(op) || (op.kind == OpKind::fsync && is_copier(op));
+}
+
+std::optional<int> Copies::run(const fuse::Op& op) {
+  if (op.file != FileKind::database) return std::nullopt;
+  const auto file = pending_file(op.path);
+  if (file == nullptr) return begin(op);
+  if (op.kind == OpKind::fsync) return is_copier(op) ? sync(op, *file) : 0;
+  if (op.kind == OpKind::write || empties_database(op)) return is_copier(op) ? store(op, *file) : EBUSY;
+  return op.kind == OpKind::truncate ? std::optional(store(op, *file)) : std::nullopt;
+}
+
+std::optional<int> Copies::begin(const fuse::Op& op) {
+  if (!empties_database(op) && (op.kind != OpKind::write || op.offset != 0)) return std::nullopt;
+  const std::string name(op.path);
+  const bool is_empty = databases_.is_empty(name);
+  if (is_empty && op.kind == OpKind::truncate) return 0;
+  if (op.kind == OpKind::write ? !is_empty : !databases_.is_logged(name)) return std::nullopt;
+  // A client with a lock is SQLite, whose transaction a hot restart has lost.
+  if (!databases_.is_serving() || storage::has_reserved_lock(databases_.store().backing_path(name)))
+    return EBUSY;
+  if (op.database_in_use) {
+    // As on the primary, the connections fail. The kernel then repeats the open on the file's new node.
+    const auto database = databases_.find_forwarding(name);
+    return database != nullptr && database->disconnect().has_value() ? 0 : EBUSY;
+  }
+  if (op.handle == 0 || !databases_.has_replicated_directory(name)) return EROFS;
+  const auto file = storage::PendingFile::open(databases_.store(), name, op.handle);
+  if (file.has_error()) return EIO;
+  {
+    MutexLock lock(mutex_);
+    if (!copies_.emplace(name, Copy{*file, {op.uid, op.gid}}).second) return EBUSY;
+  }
+  return store(op, **file);
+}
+
+int Copies::store(const fuse::Op& op, storage::PendingFile& file) {
+  const std::string name(op.path);
+  const bool is_write = op.kind == OpKind::write;
+  Result<void> stored;
+  if (is_write && op.offset == 0 && op.data.size() >= sqlite::kMagic.size() &&
+      !sqlite::looks_like_database(op.data)) {
+    stored = make_error(Errc::read_only,
+                        "only an unencrypted database can replace it here; copy the file on the primary");
+  } else {
+    stored = is_write ? file.write(op.offset, op.data) : file.truncate(op.size);
+  }
+  if (stored.has_value()) return 0;
+  LOG_WARN("{}: {}", name, stored.error().message);
+  // The kernel waits for this write with its pages locked, so released() has to invalidate them.
+  MutexLock lock(mutex_);
+  if (const auto it = copies_.find(name); it != copies_.end()) it->second.has_failed = true;
+  return stored.error().code == Errc::no_space    ? ENOSPC
+         : stored.error().code == Errc::read_only ? EROFS
+                                                  : EIO;
+}
+
+// Every close(2) of a duplicate descriptor also comes here, for example a shell's before it starts the
+// program.
+int Copies::sync(const fuse::Op& op, const storage::PendingFile& file) {
+  if (is_whole_database(file) && (op.closes || file.is_overwritten())) return finish(std::string(op.path));
+  if (!op.closes || value_or(file.size(), 1) == 0) return 0;
+  LOG_WARN("{}: a program has closed its copy before the database was whole", op.path);
+  return EIO;
+}
+
+void Copies::released(const std::string& name) {
+  const auto file = pending_file(name);
+  if (file != nullptr && value_or(file->size(), 1) == 0)
+    (void)finish(name);  // the program has only emptied it
+  discard(name);
+}
+
+int Copies::finish(const std::string& name) {
+  Copy copy;
+  {
+    MutexLock lock(mutex_);
+    const auto it = copies_.find(name);
+    if (it == copies_.end() || it->second.has_failed) return EIO;
+    copy = it->second;
+  }
+  Result<void> sent = await_token(name);
+  if (sent.has_value()) {
+    sent = send(name, copy);
+    tokens_.abandon(name);  // the primary has released its locks for the copy
+    tokens_.end_transaction(name);
+  }
+  // With a WAL, the file alone has the copy only after a backfill.
+  if (const auto database = databases_.find_forwarding(name); database != nullptr && sent.has_value())
+    database->backfill();
+  discard(name);
+  if (sent.has_value()) return 0;
+  LOG_WARN("{}: a forwarded copy failed, and may or may not take effect: {}", name, sent.error().message);
+  return EIO;
+}
+
+// The program has no busy handler that would try again.
+Result<void> Copies::await_token(const std::string& name) {
+  constexpr auto kTokenWait = std::chrono::seconds(30);
+  for (const MonotonicTime deadline = deadline_in(kTokenWait);;) {
+    const Result<Epoch> begun = tokens_.begin_transaction(name);
+    if (begun.has_value()) return {};
+    if (begun.error().code == Errc::read_only || monotonic_now() >= deadline || pending_file(name) == nullptr)
+      return begun.error();
+    std::this_thread::sleep_for(std::chrono::milliseconds(10));
+  }
+}
+
+Result<void> Copies::send(const std::string& name, const Copy& copy) {
+  TRY_ASSIGN(storage::NewDatabase attributes, copy.file->attributes());
+  attributes.copier = copy.copier;
+  storage::CommitImage image(databases_.store(), name);
+  TRY(copy.file->copy_to(image));
+  TRY_ASSIGN(const Pos pos, tokens_.commit(name, image, attributes));
+  return tokens_.await(name, image.size(), [&] {
+    const auto database = databases_.find(name);
+    return database != nullptr && database->applied().txid >= pos.txid;
+  });
+}
+
+// Readers stay out until the kernel has dropped the pages of the copy.
+void Copies::discard(const std::string& name) {
+  const auto file = pending_file(name);
+  if (file == nullptr) return;
+  file->clear();
+  databases_.access()->invalidate(name, 0, 0);
+  MutexLock lock(mutex_);
+  if (const auto it = copies_.find(name); it != copies_.end() && it->second.file == file) copies_.erase(it);
+}
+
+void Copies::cancel_all() {
+  std::vector<std::string> names;
+  {
+    MutexLock lock(mutex_);
+    for (auto& [name, copy] : copies_) {
+      copy.has_failed = true;
+      names.push_back(name);
+    }
+  }
+  for (const std::string& name : names) discard(name);
+}
+
+}  // namespace sluice::server

@@ -1,0 +1,374 @@
+"""Tests decision 0029: with write forwarding, rollback mode and whole files work on a replica as on the primary."""
+
+import contextlib
+import errno
+import os
+import shutil
+import sqlite3
+import stat
+import subprocess
+
+import forwarding_test
+from cases import BINARY, FORWARD, ROOT, as_root, connect, count, fill, integrity, wait_same_position, wait_until
+from forwarding_test import DATABASE, query
+from nodes import SupervisedNode
+
+SPILL = "INSERT INTO t(text) SELECT hex(randomblob(2000)) FROM t"  # more than a cache of ten pages holds
+
+
+def content(path):
+    with open(path, "rb") as file:
+        return file.read()
+
+
+class FilesCase(forwarding_test.ForwardingCase):
+    def duo(self, journal_mode="delete", extra=()):
+        primary = self.node("primary", extra=[*FORWARD, *extra])
+        replica = self.node("replica", primary, FORWARD)
+        replica.wait_ready()
+        if journal_mode:
+            self.create([primary, replica], journal_mode)
+        return primary, replica
+
+    def supervised_duo(self):
+        primary = self.node("primary", extra=FORWARD)
+        replica = SupervisedNode(BINARY, self.root, "replica", primary.url, FORWARD)
+        self.addCleanup(replica.close)
+        replica.start()
+        replica.wait_ready()
+        self.create([primary, replica], "delete")
+        return primary, replica
+
+    @staticmethod
+    def restart_worker(node):
+        worker = node.worker()
+        node.kill_worker()
+        node.wait_worker(after=worker)
+
+    def run_program(self, *command):
+        done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False, cwd=self.root)
+        self.assertEqual(done.returncode, 0, f"{command}: {done.stderr}")
+
+    def rows_in_copy(self, node, database=DATABASE):
+        """Copies the file alone. The copy runs in another process, because closing a file drops this one's locks."""
+        copy = os.path.join(self.root, "copy.db")
+        self.run_program("cp", node.path(database), copy)
+        self.assertEqual(integrity(copy), "ok")
+        rows = count(copy)
+        os.unlink(copy)
+        return rows
+
+    def expect_no_wal(self, nodes):
+        for node in nodes:
+            self.assertFalse(os.path.exists(node.path(DATABASE + "-wal")), node.name)
+
+
+class Rollback(FilesCase):
+    def test_no_node_adds_a_wal(self):
+        nodes = self.trio("delete")
+        connections = [self.open(node) for node in nodes]
+        for rows, (node, db) in enumerate(zip(nodes, connections), 101):
+            db.execute("INSERT INTO t(text) VALUES('more')")
+            self.assertEqual(self.rows_in_copy(node), rows)
+            self.assertEqual(self.rows_in_copy(nodes[0]), rows)
+        self.expect_rows(nodes, 103)
+        for db in connections:
+            self.assertEqual(db.execute("PRAGMA journal_mode").fetchall(), [("delete",)])
+            self.assertEqual(db.execute("SELECT count(*) FROM t").fetchall(), [(103,)])
+        self.expect_no_wal(nodes)
+
+    def test_each_journal_mode_and_sync_setting_commits(self):
+        nodes = self.duo(extra=["--sync", "2"])
+        db = self.open(nodes[1])
+        for mode in ("delete", "truncate", "persist"):
+            for synchronous in ("off", "full"):
+                db.executescript(f"PRAGMA journal_mode={mode}; PRAGMA synchronous={synchronous}; INSERT INTO t(text) VALUES('x')")
+        self.expect_rows(nodes, 106)
+
+    def test_write_without_a_journal_is_refused(self):
+        nodes = self.duo()
+        db = self.open(nodes[1])
+        db.execute("PRAGMA journal_mode=memory")
+        self.assertRaises(sqlite3.OperationalError, db.execute, "DELETE FROM t")
+        self.expect_rows(nodes, 100)
+
+    def test_transaction_reads_and_rolls_back_its_spilled_pages(self):
+        nodes = self.duo()
+        db = self.open(nodes[1])
+        before = nodes[0].position(DATABASE)
+        db.executescript(f"PRAGMA cache_size=10; BEGIN; {SPILL}")
+        self.assertEqual(db.execute("PRAGMA integrity_check").fetchall(), [("ok",)])
+        db.execute("ROLLBACK")
+        self.assertEqual(nodes[0].position(DATABASE), before)
+        db.execute(SPILL)
+        self.expect_rows(nodes, 200)
+
+    def test_vacuum_shrinks_the_file_on_every_node(self):
+        nodes = self.trio("delete")
+        self.open(nodes[1]).executescript(f"{SPILL}; DELETE FROM t WHERE id >= 10; VACUUM")
+        self.expect_rows(nodes, 10)
+        for node in nodes:
+            self.assertEqual(os.stat(node.path(DATABASE)).st_size, 2 * 4096, node.name)
+
+    def test_killed_client_leaves_nothing(self):
+        nodes = self.duo()
+        client = self.connection_process(nodes[1].path(DATABASE))
+        client.execute("PRAGMA cache_size=10", "BEGIN", "UPDATE t SET text = 'changed'", SPILL)
+        client.kill()
+        self.assertEqual(query(f"file:{nodes[1].path(DATABASE)}?mode=ro", "SELECT count(*) FROM t WHERE text != 'changed'", uri=True), [(100,)])
+        self.assertEqual(self.rows_in_copy(nodes[1]), 100)
+        self.expect_rows(nodes, 100)
+
+    def test_killed_node_recovers_without_the_open_transaction(self):
+        primary, replica = self.duo()
+        client = self.connection_process(replica.path(DATABASE))
+        client.execute("INSERT INTO t(text) VALUES('kept')", "PRAGMA cache_size=10", "BEGIN", SPILL)
+        replica.kill()
+        client.kill()
+        replica.start()
+        replica.wait_ready()
+        self.expect_rows([primary, replica], 101)
+        self.assertEqual(replica.list_data("lost+found"), [])
+
+    def test_commit_fails_after_a_hot_restart_has_lost_its_writes(self):
+        primary, replica = self.supervised_duo()
+        client = self.connection_process(replica.path(DATABASE))
+        client.execute("PRAGMA cache_size=10", "BEGIN", SPILL)
+        self.restart_worker(replica)
+        self.assertRaises(sqlite3.OperationalError, client.execute, "COMMIT")
+        client.execute("INSERT INTO t(text) VALUES('later')")
+        self.expect_rows([primary, replica], 101)
+
+    def test_reader_keeps_its_snapshot_and_delays_no_quorum_commit(self):
+        primary, replica = self.duo(extra=["--sync", "2"])
+        reader = self.connection_process(replica.path(DATABASE))
+        self.assertEqual(reader.execute("BEGIN", "SELECT count(*) FROM t"), [(100,)])
+        fill(self.open(primary), 500, 100)
+        self.assertEqual(reader.execute("PRAGMA integrity_check", "SELECT count(*) FROM t"), [(100,)])
+        self.assertEqual(query(replica.path(DATABASE), "SELECT count(*) FROM t", timeout=0), [(100,)])
+        reader.execute("COMMIT")
+        self.expect_rows([primary, replica], 600)
+
+    def test_reader_needs_no_busy_timeout_for_replicated_commits(self):
+        primary, replica = self.duo()
+        writer, reader = self.open(primary), self.open(replica, timeout=0)
+        for rows in range(101, 131):
+            writer.execute("INSERT INTO t(text) VALUES('x')")
+            wait_until(lambda: reader.execute("SELECT count(*) FROM t").fetchone()[0] == rows, 30, "the row arrives", interval=0)
+
+    def test_exclusive_migration_on_a_replica_reaches_cached_connections(self):
+        nodes = self.trio("delete")
+        readers = [self.open(nodes[0]), self.open(nodes[2])]
+        migration = self.connection_process(nodes[1].path(DATABASE))
+        migration.execute("PRAGMA locking_mode=EXCLUSIVE")
+        for step in ("one", "two", "six"):
+            migration.execute(f"UPDATE t SET text = '{step}' WHERE id = 50")
+            wait_same_position(nodes[0], nodes[2], DATABASE)
+            for db in readers:
+                self.assertEqual(db.execute("SELECT text FROM t WHERE id = 50").fetchall(), [(step,)])
+        migration.close()
+        self.expect_rows(nodes, 100)
+        self.expect_no_wal(nodes)
+
+    def test_exclusive_migration_on_the_primary_reaches_cached_connections(self):
+        """Its later commits keep the change counter, so the replica needs a WAL until its connections have closed."""
+        primary, replica = self.duo()
+        reader = self.connection_process(replica.path(DATABASE))
+        migration = self.connection_process(primary.path(DATABASE))
+        migration.execute("PRAGMA locking_mode=EXCLUSIVE")
+        for step in ("one", "two", "six"):
+            migration.execute(f"UPDATE t SET text = '{step}' WHERE id = 50")
+            wait_same_position(primary, replica, DATABASE)
+            self.assertEqual(reader.value("SELECT text FROM t WHERE id = 50"), step)
+        migration.close()
+        reader.close()
+        wait_until(lambda: not os.path.exists(replica.path(DATABASE + "-wal")), 30, "the replica removes the WAL")
+        self.expect_rows([primary, replica], 100)
+
+    def test_replica_converts_a_database_to_wal_mode(self):
+        nodes = self.trio("delete")
+        db = self.open(nodes[1])
+        self.assertEqual(db.execute("PRAGMA journal_mode=WAL").fetchall(), [("wal",)])
+        db.execute("INSERT INTO t(text) VALUES('x')")
+        self.expect_rows(nodes, 101)
+        for node in nodes:
+            self.assertEqual(query(node.path(DATABASE), "PRAGMA journal_mode"), [("wal",)])
+
+    def test_attached_databases_commit_with_a_super_journal(self):
+        nodes = self.duo()
+        self.create(nodes, "delete", "other.db")
+        db = self.open(nodes[1])
+        db.execute("ATTACH ? AS other", (nodes[1].path("other.db"),))
+        db.executescript("BEGIN; DELETE FROM main.t WHERE id = 1; DELETE FROM other.t WHERE id < 2; COMMIT")
+        self.expect_rows(nodes, 99)
+        self.expect_rows(nodes, 98, "other.db")
+        self.assertEqual(sorted(os.listdir(nodes[1].path(""))), [DATABASE, "other.db"])
+
+    def test_connections_stay_in_rollback_mode_through_a_handoff(self):
+        nodes = self.elected_pair(FORWARD)
+        self.create(nodes, "delete")
+        clients = [self.connection_process(node.path(DATABASE), timeout=60) for node in nodes]
+        for client in clients:
+            client.execute("INSERT INTO t(text) VALUES('before')")
+        self.sluice("promote", "--url", nodes[1].url)
+        for client in clients:
+            client.execute("PRAGMA journal_mode=DELETE", "INSERT INTO t(text) VALUES('after')")
+        self.expect_rows(nodes[::-1], 104)
+        self.expect_no_wal(nodes)
+
+    def test_promotion_does_not_commit_a_transaction_without_its_pending_writes(self):
+        nodes = self.elected_pair(FORWARD)
+        self.create(nodes, "delete")
+        client = self.connection_process(nodes[1].path(DATABASE))
+        client.execute("PRAGMA cache_size=10", "BEGIN", SPILL)
+        self.sluice("promote", "--url", nodes[1].url)
+        self.assertRaises(sqlite3.OperationalError, client.execute, "COMMIT")
+        self.open(nodes[1]).execute("INSERT INTO t(text) VALUES('after')")
+        self.expect_rows(nodes[::-1], 101)
+
+
+class Completion(FilesCase):
+    def test_closed_database_is_complete_in_both_journal_modes(self):
+        _, replica = self.duo(None)
+        for mode in ("delete", "wal"):
+            with contextlib.closing(connect(replica.path(f"{mode}.db"))) as db:
+                db.execute(f"PRAGMA journal_mode={mode}")
+                fill(db, 100)
+            self.assertEqual(self.rows_in_copy(replica, f"{mode}.db"), 100)
+
+    def test_copy_of_a_wal_database_has_the_commits_of_other_nodes(self):
+        primary, replica = self.duo("wal")
+        self.assertEqual(self.rows_in_copy(replica), 100)
+        query(replica.path(DATABASE), "INSERT INTO t(text) VALUES('x')")
+        wait_until(lambda: self.rows_in_copy(primary) == 101, 30, "the primary completes its file")
+
+    def test_file_has_the_database_that_was_renamed_over_it(self):
+        nodes = self.duo("wal")
+        self.run_program("cp", self.database_file("source.db", 7, journal_mode="wal"), nodes[1].path("new"))
+        os.rename(nodes[1].path("new"), nodes[1].path(DATABASE))
+        self.assertEqual(self.rows_in_copy(nodes[1]), 7)
+        self.expect_rows(nodes, 7)
+
+    def test_rename_does_not_apply_the_wal_of_its_target(self):
+        nodes = self.duo("delete")
+        source = self.connection_process(os.path.join(self.root, "source.db"))
+        source.execute("PRAGMA journal_mode=WAL", "CREATE TABLE t(x)", "INSERT INTO t VALUES(1)")
+        source.kill()
+        for suffix in ("-wal", ""):
+            shutil.copy(os.path.join(self.root, "source.db" + suffix), nodes[0].path("target.db" + suffix))
+        wait_until(lambda: os.path.exists(nodes[1].path("target.db")), 30, "the target arrives")
+        wait_same_position(*nodes, "target.db")
+        os.rename(nodes[1].path(DATABASE), nodes[1].path("target.db"))
+        self.expect_rows(nodes, 100, "target.db")
+
+    def test_rename_rolls_back_the_hot_journal_of_its_source(self):
+        nodes = self.duo("delete")
+        client = self.connection_process(nodes[0].path(DATABASE))
+        client.execute("PRAGMA cache_size=10", "BEGIN", "UPDATE t SET text = 'changed'", SPILL)
+        client.kill()
+        os.rename(nodes[1].path(DATABASE), nodes[1].path("moved.db"))
+        self.expect_rows(nodes, 100, "moved.db")
+        self.assertEqual(os.listdir(nodes[0].mount), ["moved.db"])
+
+    def test_side_files_are_listed_only_while_a_client_uses_them(self):
+        primary, replica = self.duo(None)
+        os.mkdir(replica.path("d"))
+        self.create([primary, replica], "wal", "d/a.db")
+        client = self.connection_process(replica.path("d/a.db"))
+        client.execute("SELECT count(*) FROM t")
+        wait_until(lambda: len(os.listdir(replica.path("d"))) == 3, 30, "the side files appear")
+        client.close()
+        wait_until(lambda: os.listdir(replica.path("d")) == ["a.db"], 30, "the side files disappear")
+        shutil.rmtree(replica.path("d"))
+        self.assertEqual(os.listdir(primary.mount), [])
+
+    def test_backups_are_complete_and_can_be_removed_at_once(self):
+        primary, replica = self.duo("wal")
+        for statement in (f"VACUUM INTO '{replica.path('backup.db')}'", f".backup {replica.path('backup.db')}"):
+            self.run_program("sqlite3", "-cmd", ".timeout 10000", replica.path(DATABASE), statement)
+            self.assertEqual(self.rows_in_copy(replica, "backup.db"), 100)
+            self.expect_rows([primary, replica], 100, "backup.db")
+            os.unlink(replica.path("backup.db"))
+            self.assertFalse(os.path.exists(primary.path("backup.db")))
+
+    def test_replica_writes_after_a_process_on_the_primary_has_copied_its_own_files(self):
+        """Closing the copied files drops that process's locks, but its connection stays in use."""
+        nodes = self.duo(None)
+        db = self.open(nodes[0])
+        db.execute("PRAGMA journal_mode=WAL")
+        fill(db, 100)
+        for suffix in ("", "-shm"):
+            content(nodes[0].path(DATABASE + suffix))
+        wait_same_position(*nodes, DATABASE)
+        self.connection_process(nodes[1].path(DATABASE)).execute("INSERT INTO t(text) VALUES('replica')")
+        db.execute("INSERT INTO t(text) VALUES('primary')")
+        self.expect_rows(nodes, 102)
+
+    def test_replica_shrinks_an_oversized_wal(self):
+        primary, replica = self.pair()
+        self.create([primary, replica])
+        self.open(primary).execute("CREATE TABLE large AS SELECT zeroblob(10000000)")
+        wait_same_position(primary, replica, DATABASE)
+        wait_until(lambda: os.stat(replica.path(DATABASE + "-wal")).st_size < 100_000, 30, "the WAL shrinks")
+        fill(self.open(primary), 1, 100)
+        self.expect_rows([primary, replica], 101)
+
+
+class Copies(FilesCase):
+    def test_programs_put_new_databases_in_place(self):
+        nodes = self.trio(None, ["--sync", "2"])
+        source = self.database_file("source.db", 300)
+        os.chmod(source, 0o640)
+        self.run_program("tar", "-cf", "source.tar", "source.db")
+        self.run_program("tar", "-xf", "source.tar", "-C", nodes[1].path(""))
+        self.run_program("cp", source, nodes[1].path("cp.db"))
+        self.run_program("sh", "-c", f"cat {source} > {nodes[1].path('new')} && mv {nodes[1].path('new')} {nodes[1].path('cat.db')}")
+        self.run_program("mv", source, nodes[1].path("mv.db"))
+        for name in ("source.db", "cp.db", "cat.db", "mv.db"):
+            self.assertEqual(self.rows_in_copy(nodes[1], name), 300)
+            self.expect_rows(nodes, 300, name)
+        self.assertEqual(stat.S_IMODE(os.stat(nodes[2].path("mv.db")).st_mode), 0o640)
+
+    def check_replacement(self, old_mode, new_mode, page_size):
+        nodes = self.trio(old_mode)
+        client = self.connection_process(nodes[1].path(DATABASE))
+        client.execute("INSERT INTO t(text) VALUES('old')")
+        self.run_program("cp", self.database_file("source.db", 7, page_size, new_mode), nodes[1].path(DATABASE))
+        self.assertEqual(self.rows_in_copy(nodes[1]), 7)
+        self.assertRaises(sqlite3.OperationalError, client.execute, "INSERT INTO t(text) VALUES('fenced')")
+        self.open(nodes[1]).execute("INSERT INTO t(text) VALUES('new')")
+        self.expect_rows(nodes, 8)
+
+    def test_cp_replaces_a_rollback_database(self):
+        self.check_replacement("delete", "wal", 4096)
+
+    def test_cp_replaces_a_wal_database(self):
+        self.check_replacement("wal", "delete", 1024)
+
+    def test_unfinished_or_foreign_copy_changes_nothing(self):
+        nodes = self.duo()
+        whole = content(self.database_file("source.db", 300))
+        for data in (whole[:8192], b"not a database, but long enough to tell"):
+            with self.assertRaises(OSError), open(nodes[1].path(DATABASE), "wb") as file:
+                file.write(data)
+            self.expect_rows(nodes, 100)
+
+    def test_close_fails_after_a_hot_restart_has_lost_the_copy(self):
+        primary, replica = self.supervised_duo()
+        descriptor = os.open(replica.path(DATABASE), os.O_WRONLY | os.O_TRUNC)
+        os.write(descriptor, content(self.database_file("source.db", 7)))
+        self.restart_worker(replica)
+        with self.assertRaises(OSError) as raised:
+            os.close(descriptor)
+        self.assertEqual(raised.exception.errno, errno.EIO)
+        self.expect_rows([primary, replica], 100)
+
+    def test_modes_owners_and_links_are_forwarded(self):
+        primary, replica = self.duo()
+        os.chmod(replica.path(DATABASE), 0o660)
+        os.symlink(DATABASE, replica.path("link"))
+        with as_root():
+            os.chown(replica.path(DATABASE), ROOT, -1)
+        for node in (primary, replica):
+            found = os.stat(node.path("link"))
+            self.assertEqual((found.st_uid, stat.S_IMODE(found.st_mode)), (ROOT, 0o660), node.name)
