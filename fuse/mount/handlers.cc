@@ -69,7 +69,7 @@ struct Handlers {
   static void setattr(fuse_req_t req, fuse_ino_t ino, struct stat* attr, int to_set, fuse_file_info* info) {
     call(req, [&](Operations& ops, Request r) {
       if (HistoryOps::owns(InodeId(ino))) return r.error(EROFS);
-      const AttrChange change{to_set, *attr, info != nullptr};
+      const AttrChange change{to_set, *attr, info != nullptr, ops.locks.has_owner(InodeId(ino))};
       if (ops.forwarded.setattr(r, InodeId(ino), change)) return;
       ops.files.setattr(std::move(r), InodeId(ino), change);
     });

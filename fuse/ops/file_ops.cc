@@ -219,26 +219,30 @@ void FileOps::write(Request request, InodeId id, HandleId handle, ByteView data,
   op.write_only = file && file->write_only;
   if (op.write_only) fence_.note_overwrite(*node);
   op.own = (file && file->own) || p_.own_threads.contains(request.thread_id());
-  dispatcher_.observe(
-      std::move(request), op,
-      [this, id, backing = node->file](const ObserverSwitch::Use& observer, Request& r, const Op& o) {
-        std::size_t done = o.data.size();  // if the observer stores the data itself
-        const int err = observer->run(o, [&] {
-          if (o.file == FileKind::database && fence_.is_stale(id)) return ESTALE;  // fenced while it waited
-          done = 0;
-          return write_all(backing->fd.get(), o.offset, o.data, done);
-        });
-        if (err == 0 && o.offset == 0) note_copier(observer, o);
-        if (err == 0) {
-          if (o.file == FileKind::database) p_.invalidator.after_write(id, o.offset, done);
-          r.written(done);
-          return;
-        }
-        // Linux 7, unlike 6.18, keeps the data of a failed write in its cache. After EINTR, SQLite repeats
-        // the write (see QuorumCommit). Journals are not cached.
-        if (err != EINTR && o.file != FileKind::journal) p_.invalidator.drop(id, o.offset, o.data.size());
-        r.error(err);
-      });
+  dispatcher_.observe(std::move(request), op,
+                      [this, id, backing = node->file, is_copy = file && file->copying](
+                          const ObserverSwitch::Use& observer, Request& r, const Op& o) {
+                        if (is_copy && observer->pending_file(o.path) == nullptr)
+                          return r.error(EIO);             // see sync_observed()
+                        std::size_t done = o.data.size();  // if the observer stores the data itself
+                        const int err = observer->run(o, [&] {
+                          if (o.file == FileKind::database && fence_.is_stale(id))
+                            return ESTALE;  // fenced while it waited
+                          done = 0;
+                          return write_all(backing->fd.get(), o.offset, o.data, done);
+                        });
+                        if (err == 0 && o.offset == 0) note_copier(observer, o);
+                        if (err == 0) {
+                          if (o.file == FileKind::database) p_.invalidator.after_write(id, o.offset, done);
+                          r.written(done);
+                          return;
+                        }
+                        // Linux 7, unlike 6.18, keeps the data of a failed write in its cache. After EINTR,
+                        // SQLite repeats the write (see QuorumCommit). Journals are not cached.
+                        if (err != EINTR && o.file != FileKind::journal)
+                          p_.invalidator.drop(id, o.offset, o.data.size());
+                        r.error(err);
+                      });
 }
 
 void FileOps::fsync(Request request, InodeId id, HandleId handle, bool data_only) {
@@ -373,11 +377,13 @@ void FileOps::observe_truncate(Request request, const NodeView& node, const Attr
   op.size = static_cast<std::uint64_t>(change.attr.st_size);
   op.own = p_.own_threads.contains(request.thread_id());
   if (p_.serves_locks && op.file == FileKind::database && op.size == 0 && !op.own) {
-    // The request for O_TRUNC names no handle, so only a lone client's is known.
+    // The request for O_TRUNC names no handle, so only a lone client's is known. A client with locks is a
+    // connection, and another process has called truncate(2).
     std::vector<OpenFile> clients = p_.handles.of_node(id);
     std::erase_if(clients, [](const OpenFile& file) { return file.own; });
     op.database_in_use = clients.size() > 1 && !change.by_handle;
-    if (clients.size() == 1 && clients.front().write_access) op.handle = clients.front().id.value();
+    if (clients.size() == 1 && clients.front().write_access && (change.by_handle || !change.has_lock_owner))
+      op.handle = clients.front().id.value();
     op.uid = request.uid();
     op.gid = request.gid();
   }

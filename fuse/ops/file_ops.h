@@ -12,7 +12,8 @@ namespace sluice::fuse {
 struct AttrChange {
   int what = 0;
   struct stat attr {};
-  bool by_handle = false;  ///< ftruncate(2), as opposed to truncate(2) or O_TRUNC
+  bool by_handle = false;       ///< ftruncate(2), as opposed to truncate(2) or O_TRUNC
+  bool has_lock_owner = false;  ///< a client that still has the file open has locked it, as SQLite does
 };
 
 /// Handles the FUSE requests on file handles, content and attributes.

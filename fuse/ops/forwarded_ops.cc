@@ -100,7 +100,9 @@ bool ForwardedOps::forward(Request& request, std::vector<NameChange> changes, An
 void ForwardedOps::wait_for_primary(Request& request, const std::vector<NameChange>& changes,
                                     const Answer& answer) {
   request.flight().cancel();
-  waiting_.wait(kAllNameChanges, std::move(request), EROFS, [this, changes, answer](Request again) {
+  // The request keeps its directory locked, and the replica may have to open files there before it connects.
+  const auto deferral = std::make_shared<EntryInvalidator::Deferral>(p_.entries);
+  waiting_.wait(kAllNameChanges, std::move(request), EROFS, [this, deferral, changes, answer](Request again) {
     if (!forward(again, changes, answer)) again.error(EROFS);  // the role has changed
   });
 }

@@ -142,8 +142,9 @@ void LockOps::carry_out(Request& request, const LockRequest& wanted, const Sqlit
   end_transactions({transaction}, std::move(request), err != 0 ? err : EAGAIN);
 }
 
-// A client that asks for RESERVED holds SHARED, so it must give way to a writer that has PENDING. The other
-// requests must not wait at all: SQLite itself repeats the recovery of a wal-index.
+// A client that asks for RESERVED holds SHARED, so it must give way to a writer that has PENDING. Requests
+// for CKPT or EXCLUSIVE do not wait, nor for WRITE outside a read transaction: SQLite itself repeats the
+// recovery of a wal-index.
 void LockOps::wait_for_primary(Request& request, const LockRequest& wanted, const SqliteLock& lock) {
   using Kind = SqliteLock::Kind;
   const bool is_in_the_way =

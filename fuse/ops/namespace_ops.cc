@@ -246,7 +246,7 @@ void NamespaceOps::observe_unlink(Request request, InodeId parent, std::string_v
   dispatcher_.observe(std::move(request), op,
                       [this, parent, kind, perform, happened = removal.happened, copy = std::string(name)](
                           const ObserverSwitch::Use& observer, Request& r, const Op& o) {
-                        // On a replica, a parked UNLINK commits a new database and waits for the primary.
+                        // On a replica, a parked UNLINK of a journal commits, and waits for the primary.
                         std::optional<EntryInvalidator::Deferral> deferral;
                         if (o.parked && observer->changes_side_files()) deferral.emplace(p_.entries);
                         const auto remove = [&] {

@@ -126,7 +126,7 @@ void TokenQueue::advance(Token& token) {
     token.holder->peer->send(TokenFrame{TokenFrame::Step::recall, token.name, token.holder->serial});
   }
   for (Waiter& waiter : token.waiting) {
-    if ((token.holder || waiter.blocked_since) && !std::exchange(waiter.knows_of_writer, true))
+    if ((token.holder || waiter.is_locked_out) && !std::exchange(waiter.knows_of_writer, true))
       waiter.claim.peer->send(TokenFrame{.step = TokenFrame::Step::received,
                                          .name = token.name,
                                          .serial = waiter.claim.serial,
@@ -187,6 +187,7 @@ void TokenQueue::grant_to_replica(Token& token) {
   if (pos.has_value()) return grant(token, *pos);
   Waiter waiter = token.waiting.front();
   if (!waiter.blocked_since) waiter.blocked_since = monotonic_now();
+  waiter.is_locked_out |= pos.error().code == Errc::busy;
   if (!busy || monotonic_now() - *waiter.blocked_since >= options_.lock_timeout)
     return refuse(token, claim, pos.error().message);
   // A local client holds SQLite's lock and may be waiting for the token. Move the replica behind it.

@@ -68,7 +68,8 @@ class TokenQueue final : public ForwardingHandler {
   };
   struct Waiter {
     Claim claim;
-    std::optional<MonotonicTime> blocked_since{};  ///< by a lock of a client that has no token
+    bool is_locked_out = false;                    ///< by a lock of a client that has no token
+    std::optional<MonotonicTime> blocked_since{};  ///< by such a lock, or by the wait for a quorum
     bool knows_of_writer = false;                  ///< it has been sent TokenFrame::queued
   };
   struct Piece {

@@ -1,5 +1,6 @@
 #include "server/forwarding/copies.h"
 
+#include <algorithm>
 #include <array>
 #include <thread>
 
@@ -37,13 +38,6 @@ std::shared_ptr<storage::PendingFile> Copies::pending_file(std::string_view name
 bool Copies::is_copier(const fuse::Op& op) const {
   const auto file = pending_file(op.path);
   return file != nullptr && file->copier() == op.handle;
-}
-
-std::optional<std::string> Copies::name_of(std::uint64_t handle) const {
-  MutexLock lock(mutex_);
-  for (const auto& [name, copy] : copies_)
-    if (copy.file->copier() == handle) return name;
-  return std::nullopt;
 }
 
 bool Copies::may_block(const fuse::Op& op) const {
@@ -108,16 +102,37 @@ int Copies::store(const fuse::Op& op, storage::PendingFile& file) {
 // program.
 int Copies::sync(const fuse::Op& op, const storage::PendingFile& file) {
   if (is_whole_database(file) && (op.closes || file.is_overwritten())) return finish(std::string(op.path));
+  if (has_failed(op.path)) return EIO;
   if (!op.closes || value_or(file.size(), 1) == 0) return 0;
   LOG_WARN("{}: a program has closed its copy before the database was whole", op.path);
   return EIO;
 }
 
-void Copies::released(const std::string& name) {
-  const auto file = pending_file(name);
-  if (file != nullptr && value_or(file->size(), 1) == 0)
-    (void)finish(name);  // the program has only emptied it
-  discard(name);
+bool Copies::has_failed(std::string_view name) const {
+  MutexLock lock(mutex_);
+  const auto it = copies_.find(name);
+  return it == copies_.end() || it->second.has_failed;
+}
+
+void Copies::released(std::uint64_t handle, const std::function<ThreadPool&()>& pool) {
+  MutexLock lock(mutex_);
+  const auto copy = std::ranges::find_if(
+      copies_, [handle](const auto& entry) { return entry.second.file->copier() == handle; });
+  if (copy == copies_.end()) return;
+  const bool is_posted = pool().post([this, name = copy->first, file = copy->second.file] {
+    // A program that has only emptied the file cannot learn of an error any more.
+    if (file == pending_file(name) && value_or(file->size(), 1) == 0) (void)finish(name);
+    discard(name, file);
+    MutexLock ending(mutex_);
+    --releases_;
+    changed_.notify_all();
+  });
+  if (is_posted) ++releases_;
+}
+
+void Copies::await_releases() {
+  MutexLock lock(mutex_);
+  while (releases_ != 0) changed_.wait(mutex_);
 }
 
 int Copies::finish(const std::string& name) {
@@ -137,7 +152,7 @@ int Copies::finish(const std::string& name) {
   // With a WAL, the file alone has the copy only after a backfill.
   if (const auto database = databases_.find_forwarding(name); database != nullptr && sent.has_value())
     database->backfill();
-  discard(name);
+  discard(name, copy.file);
   if (sent.has_value()) return 0;
   LOG_WARN("{}: a forwarded copy failed, and may or may not take effect: {}", name, sent.error().message);
   return EIO;
@@ -168,9 +183,8 @@ Result<void> Copies::send(const std::string& name, const Copy& copy) {
 }
 
 // Readers stay out until the kernel has dropped the pages of the copy.
-void Copies::discard(const std::string& name) {
-  const auto file = pending_file(name);
-  if (file == nullptr) return;
+void Copies::discard(const std::string& name, const std::shared_ptr<storage::PendingFile>& file) {
+  if (file != pending_file(name)) return;
   file->clear();
   databases_.access()->invalidate(name, 0, 0);
   MutexLock lock(mutex_);
@@ -178,15 +192,13 @@ void Copies::discard(const std::string& name) {
 }
 
 void Copies::cancel_all() {
-  std::vector<std::string> names;
+  std::map<std::string, Copy, std::less<>> cancelled;
   {
     MutexLock lock(mutex_);
-    for (auto& [name, copy] : copies_) {
-      copy.has_failed = true;
-      names.push_back(name);
-    }
+    for (auto& [name, copy] : copies_) copy.has_failed = true;
+    cancelled = copies_;
   }
-  for (const std::string& name : names) discard(name);
+  for (const auto& [name, copy] : cancelled) discard(name, copy.file);
 }
 
 }  // namespace sluice::server

@@ -22,16 +22,16 @@ class Copies {
 
   /// See fuse::WriteForwarding::run_pending().
   std::optional<int> run(const fuse::Op& op) EXCLUDES(mutex_);
-  /// Call after the release of the copier's handle. Blocks.
-  void released(const std::string& name) EXCLUDES(mutex_);
+  /// Ends the copy of a released handle, if it has one, on the pool that `pool` returns. Does not block.
+  void released(std::uint64_t handle, const std::function<ThreadPool&()>& pool) EXCLUDES(mutex_);
+  /// Waits for that work. It ends soon after cancel_all() and TokenHolder::release_all().
+  void await_releases() EXCLUDES(mutex_);
   /// Discards every copy. Their programs get an error.
   void cancel_all() EXCLUDES(mutex_);
 
   // These are fast enough for a FUSE worker.
   bool may_block(const fuse::Op& op) const EXCLUDES(mutex_);
   bool is_copier(const fuse::Op& op) const EXCLUDES(mutex_);
-  /// The name under which `handle` began its copy, if it has one.
-  std::optional<std::string> name_of(std::uint64_t handle) const EXCLUDES(mutex_);
   /// nullptr unless the database is being copied.
   std::shared_ptr<storage::PendingFile> pending_file(std::string_view name) const EXCLUDES(mutex_);
 
@@ -49,11 +49,14 @@ class Copies {
   int finish(const std::string& name) EXCLUDES(mutex_);
   Result<void> send(const std::string& name, const Copy& copy) EXCLUDES(mutex_);
   Result<void> await_token(const std::string& name) EXCLUDES(mutex_);
-  void discard(const std::string& name) EXCLUDES(mutex_);
+  bool has_failed(std::string_view name) const EXCLUDES(mutex_);
+  void discard(const std::string& name, const std::shared_ptr<storage::PendingFile>& file) EXCLUDES(mutex_);
 
   const ReplicaDatabases& databases_;
   replication::TokenHolder& tokens_;
   mutable Mutex mutex_;
+  CondVar changed_;
+  unsigned releases_ GUARDED_BY(mutex_) = 0;  ///< tasks of released()
   std::map<std::string, Copy, std::less<>> copies_ GUARDED_BY(mutex_);
 };
 

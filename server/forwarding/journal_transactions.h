@@ -6,8 +6,7 @@
 //   2. It writes its journal as usual. Its writes to the database go to a PendingFile.
 //   3. At its sync of the database, or else at the end of its journal, the node sends the commit.
 //   4. The commit returns on the stream. The node logs it and writes it to the file, under the client's
-//   EXCLUSIVE
-//      lock, and then lets the client continue.
+//      EXCLUSIVE lock, and then lets the client continue.
 //   5. The client releases its lock. The node discards any writes that were not committed, and their journal.
 #pragma once
 

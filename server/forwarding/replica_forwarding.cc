@@ -32,6 +32,7 @@ void ReplicaForwarding::end_pending_writes() {
 void ReplicaForwarding::stop() {
   copies_.cancel_all();
   release_tokens();
+  copies_.await_releases();
   halts_.stop();
   delegations_.stop();
   databases_.stop();
@@ -94,7 +95,9 @@ std::optional<fuse::LockArbiter::Verdict> ReplicaForwarding::try_admit(const fus
         return std::nullopt;
       return Verdict::allow;
     case Kind::reserved:
-      if (transactions_.is_owner(name, lock.owner) || !databases_.is_logged(name)) return Verdict::allow;
+      if (transactions_.is_owner(name, lock.owner)) return Verdict::allow;
+      // After a hot restart, the creator of a database has to begin again with SHARED.
+      if (!databases_.is_logged(name)) return databases_.is_empty(name) ? Verdict::refuse : Verdict::allow;
       // If the database has a WAL, the client will find it on its next attempt.
       if (database == nullptr || !database->uses_journal() || has_pending_writes(name))
         return Verdict::refuse;
@@ -245,8 +248,7 @@ std::shared_ptr<const storage::PendingFile> ReplicaForwarding::pending_file(std:
 }
 
 void ReplicaForwarding::released(const fuse::Op& op) {
-  if (const auto name = copies_.name_of(op.handle))
-    pool().post([this, copied = *name] { copies_.released(copied); });
+  copies_.released(op.handle, [this]() -> ThreadPool& { return pool(); });
 }
 
 }  // namespace sluice::server

@@ -246,7 +246,7 @@ Result<void> NodeRoles::lead(Epoch epoch, storage::Incomplete incomplete) {
   return step_up(epoch, incomplete);
 }
 
-// Readers continue throughout; writers get SQLITE_BUSY.
+// Readers continue throughout; writers get SQLITE_BUSY, or wait if the mount serves locks.
 //   1. Take SQLite's write locks (stop_writes).
 //   2. Switch the mount to the write guard.
 //   3. Capture, sync and send the remaining commits.
@@ -303,7 +303,7 @@ Result<void> NodeRoles::make_replicas(std::set<std::string> unclean) {
   }
 }
 
-// Readers continue throughout; until the last step, writers get SQLITE_BUSY or wait in open().
+// Readers continue throughout; until the last step, writers get SQLITE_BUSY or wait.
 //   1. The replica applies all received changes, syncs its files and write-locks the open databases.
 //   2. Record the role and the epoch.
 //   3. Recover capture and switch the mount to it.

@@ -62,6 +62,8 @@ Result<void> write_journaled_commit(Store& store, LiveFiles& files, const Commit
   TRY_ASSIGN(const bool has_old_journal, file_exists(store.fs(), store.backing_path(journal_name)));
   if (has_old_journal) TRY(unlink_journal(files));
   TRY_ASSIGN(const UniqueFd journal, files.access().open(journal_name, O_RDWR | O_CREAT | O_EXCL, 0600));
+  inherit_owner(journal.get(), store.backing_path(files.name()),
+                0666);  // after a crash, clients roll it back
 
   const auto commit = [&]() -> Result<void> {
     TRY(check_name(store, files));

@@ -321,7 +321,8 @@ Result<LockedFiles> Checkpointer::release_for_promotion() {
   // Read-only clients never delete the WAL, and SQLite would apply its frames to a restored database file.
   WalWriter& writer = files_.writer();
   // A restart would outdate the snapshot of a client that holds READ0 and waits for the write lock.
-  if (done.complete && !retained_ && !pending_snapshot_ && files.try_lock(sqlite::ShmLock::read0, 1)) {
+  if (done.complete && !retained_ && !pending_snapshot_ &&
+      (!context_.access.serves_locks() || files.try_lock(sqlite::ShmLock::read0, 1))) {
     Result<void> restarted;
     if (writer.begin(false).has_value()) {
       MutexLock lock(database_.commit_mutex());

@@ -46,13 +46,20 @@ Result<void> LiveReplicaDatabase::check_running() const {
 }
 
 bool LiveReplicaDatabase::idle_checkpoint() {
-  // Release first: a change set can arrive during the checkpoint.
-  const bool quiet = forwarder_.local_commit() == LocalCommitState::none && apply_mutex_.try_lock();
-  if (quiet) {
-    if (files_.accepts_appends()) files_.writer().release_deferred();
-    apply_mutex_.unlock();
-  }
-  if (!checkpointer_.try_run(Checkpointer::Record::now) || !quiet || !apply_mutex_.try_lock()) return false;
+  const bool quiet = release_write_lock_if_quiet();  // first: a change set can arrive during the checkpoint
+  return checkpointer_.try_run(Checkpointer::Record::now) && quiet && tidy_wal_if_quiet();
+}
+
+bool LiveReplicaDatabase::release_write_lock_if_quiet() {
+  if (forwarder_.local_commit() != LocalCommitState::none) return false;
+  if (!apply_mutex_.try_lock()) return false;
+  if (files_.accepts_appends()) files_.writer().release_deferred();
+  apply_mutex_.unlock();
+  return true;
+}
+
+bool LiveReplicaDatabase::tidy_wal_if_quiet() {
+  if (!apply_mutex_.try_lock()) return false;
   const bool settled = settle_wal();
   if (!stopped_ && !forwarder_.active() && files_.accepts_appends() && !health_.failed()) {
     if (const Result<void> shrunk = checkpointer_.shrink_wal(); shrunk.has_error())

@@ -108,6 +108,8 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
   Result<void> admit_change_set(const ChangeSetHeader& head) REQUIRES(apply_mutex_);
   Result<void> apply_incoming() REQUIRES(apply_mutex_);
   Result<void> append_in_rollback_mode() REQUIRES(apply_mutex_);
+  bool release_write_lock_if_quiet() EXCLUDES(apply_mutex_);
+  bool tidy_wal_if_quiet() EXCLUDES(apply_mutex_);
   /// See WalSwitch::settle().
   bool settle_wal() REQUIRES(apply_mutex_);
   Result<void> recover_without_clients() REQUIRES(apply_mutex_);

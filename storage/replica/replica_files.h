@@ -28,7 +28,7 @@ struct ReplicaContext {
   std::shared_ptr<OpenDatabases> open_databases;
   std::function<void(const std::string& name)> changed;  ///< schedules the idle checkpoint
   /// Schedules it soon, because readers have kept a private WAL from being backfilled.
-  std::function<void(const std::string& name)> blocked;
+  std::function<void(const std::string& name)> blocked = [](const std::string&) {};
 
   Placement placement() const { return {store, &access}; }
   /// False if clients can open databases for writing: only the replica's locks stop their commits.

@@ -48,7 +48,7 @@ Result<void> ReplicaOpener::open() {
 Result<void> ReplicaOpener::recover_live() {
   std::unique_ptr<LiveFiles> files;
   if (database_.page_count() != 0) {
-    auto opened = LiveFiles::open(context_.access, name_);
+    auto opened = LiveFiles::open(context_.access, name_, LiveFiles::Lookup::direct);
     if (opened.has_error() && opened.error().code != Errc::not_found) return std::move(opened).error();
     if (opened.has_value()) files = std::move(*opened);
   }
@@ -86,7 +86,7 @@ Result<void> ReplicaOpener::recover_live() {
     if (alone) {
       context_.access.invalidate(name_, 0, 0);
     } else {
-      TRY_ASSIGN(files, LiveFiles::open(context_.access, name_));
+      TRY_ASSIGN(files, LiveFiles::open(context_.access, name_, LiveFiles::Lookup::direct));
       TRY(files->lock_shared(kReplicaLockWaitMs));
     }
     // Downgrade only once the write locks are held: after a hot restart, clients may be able to write.
@@ -178,7 +178,7 @@ Result<void> ReplicaOpener::open_checkpointed(std::unique_ptr<LiveFiles> files) 
 Result<bool> ReplicaOpener::resume() {
   if (database_.page_count() == 0 || !LiveFiles::has_inherited_files(context_.access, name_))
     return false;  // the database was idle
-  auto files = LiveFiles::open(context_.access, name_);
+  auto files = LiveFiles::open(context_.access, name_, LiveFiles::Lookup::direct);
   if (files.has_error()) {
     if (files.error().code == Errc::not_found) return false;
     return files.error();

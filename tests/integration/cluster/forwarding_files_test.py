@@ -239,8 +239,8 @@ class Completion(FilesCase):
     def test_copy_of_a_wal_database_has_the_commits_of_other_nodes(self):
         primary, replica = self.duo("wal")
         self.assertEqual(self.rows_in_copy(replica), 100)
-        query(replica.path(DATABASE), "INSERT INTO t(text) VALUES('x')")
-        wait_until(lambda: self.rows_in_copy(primary) == 101, 30, "the primary completes its file")
+        query(replica.path(DATABASE), "INSERT INTO t(text) VALUES('forwarded')")
+        wait_until(lambda: b"forwarded" in content(primary.path(DATABASE)), 30, "the primary completes its file")
 
     def test_file_has_the_database_that_was_renamed_over_it(self):
         nodes = self.duo("wal")
@@ -352,6 +352,14 @@ class Copies(FilesCase):
             with self.assertRaises(OSError), open(nodes[1].path(DATABASE), "wb") as file:
                 file.write(data)
             self.expect_rows(nodes, 100)
+
+    def test_truncation_without_a_handle_is_refused(self):
+        nodes = self.duo()
+        db = self.open(nodes[1])
+        db.execute("SELECT count(*) FROM t").fetchall()
+        self.assertRaisesRegex(OSError, "Read-only", os.truncate, nodes[1].path(DATABASE), 0)
+        db.close()
+        self.expect_rows(nodes, 100)
 
     def test_close_fails_after_a_hot_restart_has_lost_the_copy(self):
         primary, replica = self.supervised_duo()

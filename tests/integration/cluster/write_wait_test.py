@@ -18,13 +18,15 @@ TRANSACTIONS = ([INSERT], ["BEGIN", "SELECT count(*) FROM t", INSERT, "COMMIT"],
 
 class WaitingCase(ForwardingCase):
     @contextlib.contextmanager
-    def writers(self, nodes, writing, suffix=".db"):
+    def writers(self, nodes, writing, suffix=".db", journal_mode="wal"):
         """Runs a client without a busy timeout on each node of `writing`, with its own database. The first of `nodes` is the
         primary. Yields a function that waits until each client has made further commits. Checks the rows at the end."""
         names = [node.name + suffix for node in writing]
         for name in names:
-            self.create(nodes, database=name)
-        clients = [self.connection_process(node.path(name), timeout=0) for node, name in zip(writing, names)]
+            self.create(nodes, journal_mode, name)
+        clients = [self.connection_process(node.path(name), timeout=60) for node, name in zip(writing, names)]
+        for client in clients:  # the primary has the token at first
+            client.execute("BEGIN IMMEDIATE", "COMMIT", "PRAGMA busy_timeout=0")
         commits = [0] * len(clients)
         stopping = threading.Event()
 
@@ -58,15 +60,16 @@ class WaitingCase(ForwardingCase):
 class WithoutAPrimary(WaitingCase):
     def cut_off_replica(self, write_wait):
         primary, link, replica = self.behind_proxy("--write-wait", write_wait)
+        self.create([primary, replica], "delete", "rollback.db")
         link.cut()
         wait_until(lambda: not replica.status()["primary"]["connected"], 30, "the replica notices")
         return primary, link, replica
 
-    def waiting_client(self, replica):
-        client = self.connection_process(replica.path(DATABASE), timeout=0)
+    def waiting_client(self, replica, database=DATABASE):
+        client = self.connection_process(replica.path(database), timeout=0)
         client.execute("BEGIN", "SELECT count(*) FROM t")
         client.send(INSERT)
-        wait_until(lambda: "a client has to wait" in replica.log_tail(), 30, replica.log_tail)
+        wait_until(lambda: f"{database}: a client has to wait" in replica.log_tail(), 30, replica.log_tail)
         return client
 
     def test_deferred_transaction_waits_and_other_processes_read(self):
@@ -78,10 +81,18 @@ class WithoutAPrimary(WaitingCase):
         client.execute("COMMIT")
         self.expect_rows([primary, replica], 101)
 
+    def test_deferred_transaction_waits_in_rollback_mode(self):
+        primary, link, replica = self.cut_off_replica("1h")
+        client = self.waiting_client(replica, "rollback.db")
+        link.heal()
+        client.receive()
+        client.execute("COMMIT")
+        self.expect_rows([primary, replica], 101, "rollback.db")
+
     def test_waiting_client_can_be_killed_and_does_not_delay_the_stop(self):
         _, _, replica = self.cut_off_replica("1h")
         self.waiting_client(replica).kill()
-        self.waiting_client(replica)
+        self.waiting_client(replica, "rollback.db")
         replica.stop()
 
     def test_attempts_within_a_busy_timeout_share_one_limit(self):
@@ -142,7 +153,7 @@ class Handoff(WaitingCase):
 
 
 class RollingChanges(WaitingCase):
-    def check_changes(self, *extra):
+    def check_changes(self, *extra, journal_mode="wal"):
         network = Loopback(3)
         store = Etcd(network, self.root)
         self.addCleanup(store.kill)
@@ -155,15 +166,15 @@ class RollingChanges(WaitingCase):
         for node in nodes:
             node.wait_ready()
         nodes.sort(key=lambda node: not node.is_primary())
-        with self.writers(nodes, nodes) as await_commits:
+        with self.writers(nodes, nodes, journal_mode=journal_mode) as await_commits:
             for successor in nodes[1:] + nodes[:1]:
                 successor.promote()
                 await_commits()
                 for node in nodes:
-                    self.sluice("upgrade", "--url", node.url)
-                    await_commits()
-        nodes[0].promote()  # with a quorum, a slow upgrade causes a failover
-        with self.writers(nodes, nodes[1:], suffix="-stop.db"):
+                    if node is not successor or "quorum" not in extra:  # a slow restart would cause a failover
+                        self.sluice("upgrade", "--url", node.url)
+                        await_commits()
+        with self.writers(nodes, nodes[1:], "-stop.db", journal_mode):
             nodes[0].stop()
 
     def test_no_write_fails_during_handoffs_upgrades_and_a_stop(self):
@@ -171,3 +182,6 @@ class RollingChanges(WaitingCase):
 
     def test_no_write_fails_during_handoffs_upgrades_and_a_stop_with_a_quorum(self):
         self.check_changes("--sync", "quorum")
+
+    def test_no_write_fails_during_handoffs_upgrades_and_a_stop_in_rollback_mode(self):
+        self.check_changes(journal_mode="delete")

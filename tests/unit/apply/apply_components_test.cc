@@ -80,7 +80,8 @@ class ReplicaComponents : public testing::Test {
   ChangeSetApplier applier_{files_, checkpointer_, divergence_};
   LocalChecksums local_{files_};
   SnapshotReceiver receiver_{files_, local_};
-  SnapshotInstaller installer_{files_, checkpointer_, divergence_, applier_, local_};
+  WalSwitch wal_switch_{files_, checkpointer_};
+  SnapshotInstaller installer_{files_, checkpointer_, divergence_, applier_, local_, wal_switch_};
 };
 
 TEST_F(ReplicaComponents, HealthKeepsAFailureThatHappensDuringARepair) {

@@ -254,7 +254,7 @@ class TokenHolderTest : public TokenTest {
     grant();
     ASSERT_EQ(*begun.get(), Epoch(3));
   }
-  std::future<Result<void>> commit_later(std::size_t bytes) {
+  std::future<Result<Pos>> commit_later(std::size_t bytes) {
     EXPECT_TRUE(image_.append(Bytes(bytes)).has_value());
     return std::async([this] { return holder_->commit(kTokenDatabase, image_, std::nullopt); });
   }
