@@ -196,8 +196,11 @@ struct Handlers {
   static void flush(fuse_req_t req, fuse_ino_t ino, fuse_file_info* fi) {
     call(req, [&](Operations& ops, Request r) {
       if (!ops.parts.serves_locks) return r.error(ENOSYS);  // the kernel then sends no further FLUSH
-      if (ops.files.finish_copy(r, InodeId(ino), HandleId(fi->fh))) return;
-      ops.locks.flush(std::move(r), {InodeId(ino), fi->lock_owner});
+      const LockTable::Owner owner{InodeId(ino), fi->lock_owner};
+      const auto file = ops.parts.handles.find(HandleId(fi->fh));
+      if (!file || !file->copying) return ops.locks.flush(std::move(r), owner);
+      ops.locks.flush(std::nullopt, owner);  // the node needs the locks to put the copy in place
+      ops.files.finish_copy(std::move(r), InodeId(ino), HandleId(fi->fh));
     });
   }
   static void opendir(fuse_req_t req, fuse_ino_t, fuse_file_info*) { fuse_reply_err(req, ENOSYS); }

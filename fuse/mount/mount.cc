@@ -345,7 +345,8 @@ Result<void> MountImpl::stop(int wait_ms) {
 // Polling is acceptable once, at the end of the process.
 bool MountImpl::finish_writes(MonotonicTime deadline) {
   operations_.waiting_writes.pause();
-  while (operations_.waiting_writes.has_tickets() || operations_.locks.has_write_transactions()) {
+  while (operations_.waiting_writes.has_tickets() || operations_.locks.has_write_transactions() ||
+         std::ranges::any_of(handles_.list(), &OpenFile::copying)) {
     if (monotonic_now() >= deadline) return false;
     std::this_thread::sleep_for(std::chrono::milliseconds(1));
   }

@@ -211,7 +211,7 @@ void FileOps::write(Request request, InodeId id, HandleId handle, ByteView data,
   }
   Op op = op_on(*node, OpKind::write);
   op.uid = file ? file->uid : request.uid();
-  op.gid = request.gid();
+  op.gid = file ? file->gid : request.gid();
   op.offset = offset;
   op.data = data;
   op.handle = handle.value();
@@ -279,14 +279,12 @@ void FileOps::sync_observed(Request request, const NodeView& node, Op op, std::f
 
 // ---- copies that a replica forwards (decision 0029) ----
 
-bool FileOps::finish_copy(Request& request, InodeId id, HandleId handle) {
-  const auto file = p_.handles.find(handle);
-  const auto node = file && file->copying ? open_nodes_.find_node(id) : std::nullopt;
-  if (!node) return false;
+void FileOps::finish_copy(Request request, InodeId id, HandleId handle) {
+  const auto node = open_nodes_.find_node(id);
+  if (!node) return request.error(ESTALE);
   Op op = with_handle(op_on(*node, OpKind::fsync), handle);
   op.closes = true;
   sync_observed(std::move(request), *node, op, [] { return 0; });
-  return true;
 }
 
 void FileOps::note_copier(const ObserverSwitch::Use& observer, const Op& op) {
@@ -385,7 +383,7 @@ void FileOps::observe_truncate(Request request, const NodeView& node, const Attr
     if (clients.size() == 1 && clients.front().write_access && (change.by_handle || !change.has_lock_owner))
       op.handle = clients.front().id.value();
     op.uid = request.uid();
-    op.gid = request.gid();
+    op.gid = op.handle != 0 ? clients.front().gid : request.gid();
   }
   dispatcher_.observe(std::move(request), op,
                       [this, id, change](const ObserverSwitch::Use& observer, Request& r, const Op& o) {

@@ -28,9 +28,8 @@ class FileOps {
   void read(Request request, InodeId id, HandleId handle, std::size_t size, std::uint64_t offset);
   void write(Request request, InodeId id, HandleId handle, ByteView data, std::uint64_t offset);
   void fsync(Request request, InodeId id, HandleId handle, bool data_only);
-  /// Answers the FLUSH of a handle that is writing a copy, once the primary has the file. Returns false, and
-  /// leaves `request` unanswered, for any other handle.
-  bool finish_copy(Request& request, InodeId id, HandleId handle);
+  /// Answers the FLUSH of a handle that is writing a copy, once the primary has the file.
+  void finish_copy(Request request, InodeId id, HandleId handle);
   void fallocate(Request request, InodeId id, int mode, off_t offset, off_t length);
   /// Supports no command.
   void ioctl(Request request, InodeId id, HandleId handle, unsigned command);

@@ -65,7 +65,8 @@ bool ForwardedOps::forward(Request& request, std::vector<NameChange> changes, An
   }
   for (NameChange& change : changes) {
     change.uid = request.uid();
-    change.gid = request.gid();
+    // The kernel has checked that the user is a member of a file's new group.
+    change.gid = change.group != static_cast<gid_t>(-1) ? change.group : request.gid();
   }
   ObserverSwitch::Use observer(p_.observers);
   LockArbiter* const arbiter = observer->lock_arbiter();

@@ -155,7 +155,7 @@ void LockOps::wait_for_primary(Request& request, const LockRequest& wanted, cons
                 [this, wanted](Request again) { set(std::move(again), wanted); });
 }
 
-void LockOps::flush(Request request, const LockTable::Owner& owner) {
+void LockOps::flush(std::optional<Request> request, const LockTable::Owner& owner) {
   const auto is_owner = [&owner](std::uint64_t id, HandleId) { return id == owner.id; };
   end_transactions(table_.release(owner.node, is_owner), std::move(request));
 }

@@ -30,7 +30,8 @@ class LockOps {
   void test(Request request, const LockTable::Owner& owner, struct flock lock);
   void set(Request request, const LockRequest& wanted);
   /// A process has closed a descriptor of the file, or has exited. POSIX releases all its locks on the file.
-  void flush(Request request, const LockTable::Owner& owner);
+  /// Answers `request`, if there is one, when the transactions of those locks have ended.
+  void flush(std::optional<Request> request, const LockTable::Owner& owner);
   /// Releases the locks that belong to an open file description (F_OFD_SETLK).
   void handle_released(InodeId node, HandleId handle);
   /// See Mount::ended_writes().

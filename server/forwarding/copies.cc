@@ -2,10 +2,12 @@
 
 #include <algorithm>
 #include <array>
+#include <set>
 #include <thread>
 
 #include "base/log.h"
 #include "storage/sqlite/database_format.h"
+#include "storage/sqlite/freelist.h"
 
 namespace sluice::server {
 namespace {
@@ -17,14 +19,30 @@ bool empties_database(const fuse::Op& op) {
   return op.file == FileKind::database && op.kind == OpKind::truncate && op.size == 0;
 }
 
-/// True if the file has all the pages that its header announces.
+/// True if the program has written every page that the database uses. The size proves nothing, because a
+/// program can set it first. SQLite itself leaves holes, at the lock page and at free pages.
 bool is_whole_database(const storage::PendingFile& file) {
   std::array<std::byte, sqlite::kHeadSize> head{};
   const std::uint64_t size = value_or(file.size(), 0);
   if (file.read(0, head).has_error()) return false;
   const auto format = sqlite::describe_database(head, size, 0);
-  return format.has_value() &&
-         size >= std::uint64_t{std::max(format->pages, format->claimed_pages)} * format->page_size;
+  if (format.has_error()) return false;
+  const std::uint32_t pages = std::max(format->pages, format->claimed_pages);
+  const std::uint64_t page_size = format->page_size;
+  if (size < pages * page_size) return false;
+  if (file.has_written(0, pages * page_size)) return true;
+
+  Bytes page(page_size);
+  const auto read = [&](Pgno pgno) -> Result<ByteView> {
+    TRY(file.read((pgno.value() - 1) * page_size, page));
+    return ByteView(page);
+  };
+  std::set<Pgno> unused{lock_page(format->page_size)};
+  if (sqlite::visit_free_leaves("", pages, read, [&](Pgno leaf) { unused.insert(leaf); }).has_error())
+    return false;
+  for (std::uint32_t index = 0; index < pages; ++index)
+    if (!file.has_written(index * page_size, page_size) && !unused.contains(Pgno(index + 1))) return false;
+  return true;
 }
 
 }  // namespace
@@ -72,7 +90,7 @@ std::optional<int> Copies::begin(const fuse::Op& op) {
   if (file.has_error()) return EIO;
   {
     MutexLock lock(mutex_);
-    if (!copies_.emplace(name, Copy{*file, {op.uid, op.gid}}).second) return EBUSY;
+    if (!copies_.emplace(name, Copy{*file, {op.uid, op.gid}, is_empty}).second) return EBUSY;
   }
   return store(op, **file);
 }
@@ -101,10 +119,12 @@ int Copies::store(const fuse::Op& op, storage::PendingFile& file) {
 // Every close(2) of a duplicate descriptor also comes here, for example a shell's before it starts the
 // program.
 int Copies::sync(const fuse::Op& op, const storage::PendingFile& file) {
-  if (is_whole_database(file) && (op.closes || file.is_overwritten())) return finish(std::string(op.path));
+  const bool may_be_done = op.closes || file.has_written(0, value_or(file.size(), 0));
+  if (may_be_done && is_whole_database(file)) return finish(std::string(op.path));
   if (has_failed(op.path)) return EIO;
   if (!op.closes || value_or(file.size(), 1) == 0) return 0;
-  LOG_WARN("{}: a program has closed its copy before the database was whole", op.path);
+  LOG_WARN("{}: a program has closed its copy before writing every page; if it skips zeros, turn that off",
+           op.path);
   return EIO;
 }
 
@@ -143,6 +163,13 @@ int Copies::finish(const std::string& name) {
     if (it == copies_.end() || it->second.has_failed) return EIO;
     copy = it->second;
   }
+  // A WAL or journal that was copied first is a local file. Replication would overwrite it.
+  if (!databases_.is_logged(name) &&
+      (!databases_.is_empty(name + "-wal") || databases_.has_journal_content(name))) {
+    LOG_WARN("{}: a replica cannot forward a copy with its WAL or journal; copy both on the primary", name);
+    discard(name, copy.file);
+    return EROFS;
+  }
   Result<void> sent = await_token(name);
   if (sent.has_value()) {
     sent = send(name, copy);
@@ -154,6 +181,7 @@ int Copies::finish(const std::string& name) {
     database->backfill();
   discard(name, copy.file);
   if (sent.has_value()) return 0;
+  if (sent.error().code == Errc::exists) return EEXIST;
   LOG_WARN("{}: a forwarded copy failed, and may or may not take effect: {}", name, sent.error().message);
   return EIO;
 }
@@ -171,6 +199,9 @@ Result<void> Copies::await_token(const std::string& name) {
 }
 
 Result<void> Copies::send(const std::string& name, const Copy& copy) {
+  // The program may rely on O_EXCL. With the token, this node has the other nodes' creations.
+  if (copy.is_new && databases_.is_logged(name))
+    return make_error(Errc::exists, "another node has created the database meanwhile");
   TRY_ASSIGN(storage::NewDatabase attributes, copy.file->attributes());
   attributes.copier = copy.copier;
   storage::CommitImage image(databases_.store(), name);

@@ -39,6 +39,7 @@ class Copies {
   struct Copy {
     std::shared_ptr<storage::PendingFile> file;
     storage::NewDatabase::Copier copier{};
+    bool is_new = false;      ///< the database did not exist when the copy began
     bool has_failed = false;  ///< it lacks a write, and must not be sent
   };
 

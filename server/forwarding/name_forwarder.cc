@@ -78,6 +78,7 @@ bool NameForwarder::has_local_files(const std::string& directory) const {
 int NameForwarder::forward(const fuse::NameChange& change) {
   // The node needs these files and removes them with their database. `rm -r` may reach them first.
   if (change.kind == ChangeKind::unlink && is_side_file(change.path)) return 0;
+  if (change.kind == ChangeKind::symlink && is_side_file(change.path)) return EROFS;
   if ((change.rename_flags & ~static_cast<unsigned>(RENAME_NOREPLACE)) != 0) return EINVAL;
   if (change.kind == ChangeKind::rmdir && has_local_files(change.path)) return ENOTEMPTY;
   if (change.kind == ChangeKind::rename && has_local_files(change.path)) {

@@ -53,6 +53,12 @@ Result<UniqueFd> open_target(const Store& store, MountAccess& access, const std:
     if (::fchown(target.get(), file.uid, file.gid) != 0 && errno != EPERM) err = errno;
     if (err == 0 && ::fchmod(target.get(), file.mode & 0777) != 0) err = errno;
   } else if (err == EEXIST) {
+    // The replica cannot see a file that the log lacks, so its program has not asked to replace it.
+    struct stat st {};
+    const auto database = store.find(name);
+    if ((database == nullptr || database->deleted()) && confined::stat_regular(path, st) == 0 &&
+        st.st_size != 0)
+      return make_error(Errc::exists, name + " exists on the primary as an ordinary file");
     err = confined::open_regular(path, O_WRONLY | O_TRUNC, 0, target);
   }
   if (err != 0) return errno_error("write " + name + " on the primary", err);

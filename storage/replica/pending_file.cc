@@ -74,9 +74,10 @@ bool PendingFile::is_dirty() const {
   return spool_ != nullptr;
 }
 
-bool PendingFile::is_overwritten() const {
+bool PendingFile::has_written(std::uint64_t offset, std::uint64_t length) const {
   MutexLock lock(mutex_);
-  return written_.size() == 1 && written_.begin()->first == 0 && written_.begin()->second == size_;
+  const auto next = written_.upper_bound(offset);
+  return next != written_.begin() && std::prev(next)->second >= offset + length;
 }
 
 Result<std::uint64_t> PendingFile::size() const {

@@ -33,8 +33,8 @@ class PendingFile {
 
   /// True if there has been a write or a truncation since open() or clear().
   bool is_dirty() const EXCLUDES(mutex_);
-  /// True if every byte has been written.
-  bool is_overwritten() const EXCLUDES(mutex_);
+  /// True if each of the `length` bytes from `offset` on has been written.
+  bool has_written(std::uint64_t offset, std::uint64_t length) const EXCLUDES(mutex_);
   /// In bytes.
   Result<std::uint64_t> size() const EXCLUDES(mutex_);
   /// Like File::read_at().

@@ -49,23 +49,28 @@ Result<void> visit_free_leaves_before(const File& database, const File& journal,
                                       FunctionRef<void(Pgno)> visit) {
   PagesBefore pages(database, journal);
   TRY_ASSIGN(const JournalHeader header, pages.load());
-  if (header.original_pages == 0) return {};
+  const auto read = [&pages](Pgno pgno) { return pages.read(pgno.value()); };
+  return visit_free_leaves(database.path(), header.original_pages, read, visit);
+}
+
+Result<void> visit_free_leaves(const std::string& name, std::uint32_t pages, PageReader read,
+                               FunctionRef<void(Pgno)> visit) {
+  if (pages == 0) return {};
   const auto bad = [&](std::uint32_t trunk) {
-    return make_error(Errc::corrupt, fmt::format("{}: freelist page {} is invalid", database.path(), trunk));
+    return make_error(Errc::corrupt, fmt::format("{}: freelist page {} is invalid", name, trunk));
   };
-  TRY_ASSIGN(const ByteView first, pages.read(1));
-  if (looks_encrypted(first))
-    return make_error(Errc::corrupt, database.path() + ": the freelist is encrypted");
+  TRY_ASSIGN(const ByteView first, read(Pgno(1)));
+  if (looks_encrypted(first)) return make_error(Errc::corrupt, name + ": the freelist is encrypted");
   auto trunk = load_be<std::uint32_t>(&first[kFirstTrunkAt]);
   std::unordered_set<std::uint32_t> seen;
   while (trunk != 0) {
-    if (trunk > header.original_pages || !seen.insert(trunk).second) return bad(trunk);
-    TRY_ASSIGN(const ByteView page, pages.read(trunk));
+    if (trunk > pages || !seen.insert(trunk).second) return bad(trunk);
+    TRY_ASSIGN(const ByteView page, read(Pgno(trunk)));
     const auto leaves = load_be<std::uint32_t>(&page[4]);
     if (leaves > (page.size() - kTrunkHeader) / 4) return bad(trunk);
     for (std::uint32_t i = 0; i < leaves; ++i) {
       const auto leaf = load_be<std::uint32_t>(&page[kTrunkHeader + std::size_t{4} * i]);
-      if (leaf == 0 || leaf > header.original_pages) return bad(trunk);
+      if (leaf == 0 || leaf > pages) return bad(trunk);
       visit(Pgno(leaf));
     }
     trunk = load_be<std::uint32_t>(page.data());

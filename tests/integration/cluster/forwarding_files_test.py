@@ -1,7 +1,9 @@
 """Tests decision 0029: with write forwarding, rollback mode and whole files work on a replica as on the primary."""
 
+import concurrent.futures
 import contextlib
 import errno
+import fcntl
 import os
 import shutil
 import sqlite3
@@ -353,6 +355,62 @@ class Copies(FilesCase):
                 file.write(data)
             self.expect_rows(nodes, 100)
 
+    def test_preallocated_copy_is_not_sent_before_it_is_whole(self):
+        nodes = self.duo()
+        whole = content(self.database_file("source.db", 300))
+        with open(nodes[1].path(DATABASE), "wb", buffering=0) as file:
+            file.truncate(len(whole))
+            file.write(whole[:8192])
+            self.assertRaises(OSError, os.close, os.dup(file.fileno()))
+            self.assertEqual(self.rows_in_copy(nodes[0]), 100)
+            file.write(whole[8192:])
+        self.expect_rows(nodes, 300)
+
+    def test_copy_may_have_holes_at_free_pages(self):
+        nodes = self.duo()
+        source = self.database_file("source.db", 300)
+        with contextlib.closing(sqlite3.connect(source)) as db:
+            db.executescript("PRAGMA secure_delete=ON; CREATE TABLE big AS SELECT randomblob(100000); DROP TABLE big")
+        whole = content(source)
+        pages = [(at, whole[at : at + 4096]) for at in range(0, len(whole), 4096)]
+        used = [(at, page) for at, page in pages if any(page)]
+        self.assertLess(len(used), len(pages))
+        with open(nodes[1].path(DATABASE), "wb", buffering=0) as file:
+            for at, page in used:
+                os.pwrite(file.fileno(), page, at)
+            file.truncate(len(whole))
+        self.expect_rows(nodes, 300)
+
+    def test_copy_is_refused_if_its_wal_came_first(self):
+        primary, replica = self.duo()
+        with open(replica.path("new.db-wal"), "wb") as file:
+            file.write(b"frames")
+        with self.assertRaisesRegex(OSError, "Read-only"), open(replica.path("new.db"), "wb") as file:
+            file.write(content(self.database_file("source.db", 7)))
+        self.assertEqual(content(replica.path("new.db-wal")), b"frames")
+        self.assertFalse(os.path.exists(primary.path("new.db")))
+
+    def test_new_copy_replaces_no_file_that_its_program_could_not_see(self):
+        primary, replica = self.duo(None)
+        whole = content(self.database_file("source.db", 7))
+        with self.assertRaises(OSError), open(replica.path(DATABASE), "xb", buffering=0) as file:
+            file.write(whole)
+            shutil.copyfile(self.database_file("first.db", 100), primary.path(DATABASE))
+            self.assertEqual(count(primary.path(DATABASE)), 100)
+        self.expect_rows([primary, replica], 100)
+        with open(primary.path("secret"), "wb") as file:
+            file.write(b"only on the primary")
+        with self.assertRaises(OSError), open(replica.path("secret"), "xb") as file:
+            file.write(whole)
+        self.assertEqual(content(primary.path("secret")), b"only on the primary")
+
+    def test_close_releases_the_locks_of_a_copy(self):
+        nodes = self.duo()
+        with open(nodes[1].path(DATABASE), "wb") as file:
+            fcntl.lockf(file, fcntl.LOCK_EX)
+            file.write(content(self.database_file("source.db", 7)))
+        self.expect_rows(nodes, 7)
+
     def test_truncation_without_a_handle_is_refused(self):
         nodes = self.duo()
         db = self.open(nodes[1])
@@ -370,6 +428,20 @@ class Copies(FilesCase):
             os.close(descriptor)
         self.assertEqual(raised.exception.errno, errno.EIO)
         self.expect_rows([primary, replica], 100)
+
+    def test_upgrade_waits_for_a_copy(self):
+        primary, replica = self.supervised_duo()
+        whole = content(self.database_file("source.db", 300))
+        worker = replica.worker()
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            with open(replica.path(DATABASE), "wb", buffering=0) as file:
+                file.write(whole[:8192])
+                upgrade = pool.submit(self.sluice, "upgrade", "--url", replica.url)
+                wait_until(lambda: "preparing for the upgrade" in replica.log_tail(), 30, replica.log_tail)
+                file.write(whole[8192:])
+            upgrade.result()
+        self.assertNotEqual(replica.worker(), worker)
+        self.expect_rows([primary, replica], 300)
 
     def test_modes_owners_and_links_are_forwarded(self):
         primary, replica = self.duo()
