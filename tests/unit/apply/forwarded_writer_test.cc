@@ -1,4 +1,5 @@
-// Tests the primary's writer of forwarded commits. The test acts as both the replica and capture.
+// Tests the primary's writer of forwarded commits in WAL mode. The test acts as both the replica and capture.
+// Rollback mode needs a mount; see forwarding_files_test.py.
 #include "storage/forwarding/forwarded_writer.h"
 
 #include <gtest/gtest.h>
@@ -17,8 +18,8 @@ constexpr std::uint32_t kPageSize = 1024;
 class ForwardedWriterTest : public testing::Test {
  protected:
   ForwardedWriterTest()
-      : source_(dir_.path() + "/source", kPageSize, "DELETE"),
-        fork_(dir_.path() + "/fork", kPageSize, "DELETE") {
+      : source_(dir_.path() + "/source", kPageSize, "WAL"),
+        fork_(dir_.path() + "/fork", kPageSize, "WAL") {
     create_accounts(source_.sql(), 50);
     create_accounts(fork_.sql(), 50);
     source_.next();
