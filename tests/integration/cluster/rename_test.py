@@ -350,12 +350,16 @@ class LeftoverWal(RenameCase):
         primary = self.node("primary", extra=FORWARD)
         replica = self.node("replica", primary, FORWARD)
         replica.wait_ready()
-        names = [f"{how}-{mode}.db" for how in ("moved", "created") for mode in ("wal", "delete")]
+        names = [f"{how}-{mode}.db" for how in ("moved", "created", "orphaned") for mode in ("wal", "delete")]
         os.mkdir(primary.path("old"))
         for name in names:
-            self.create(replica, "old/" + name, 1, name[:-3].split("-")[1])
-            self.insert(replica, "old/" + name)
+            self.create(primary, "old/" + name, 1, "wal")
+            client = self.connection_process(primary.path("old/" + name))
+            client.execute("CREATE TABLE old(x)")
+            if name.startswith("orphaned"):  # the mount does not mark a WAL that nobody has open
+                client.kill()
             os.unlink(primary.path("old/" + name))
+            client.kill()
             self.assertGreater(os.path.getsize(primary.path(f"old/{name}-wal")), 32)
         self.rename(primary, "old", "new")
         primary.stop()
