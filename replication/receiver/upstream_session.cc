@@ -448,7 +448,8 @@ void UpstreamSession::send_outgoing(Link& entry) {
 }
 
 void UpstreamSession::check_synced(Link& entry, const DatabaseFeed::Status& status) {
-  // A fetch only has to log the commits. Readers can delay their backfill, which the promotion then completes.
+  // A fetch only has to log the commits. Readers can delay their backfill, which the promotion then
+  // completes.
   const Txid reached = options_.pull_for ? std::max(status.applied, status.logged.txid) : status.applied;
   if (entry.target && reached >= *entry.target && !may_be_diverged(entry, status)) clear_target(entry);
 }

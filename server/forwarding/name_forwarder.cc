@@ -42,7 +42,7 @@ bool NameForwarder::is_database(const std::string& path) const {
 
 bool NameForwarder::is_side_file(const std::string& path) const {
   const auto side = fuse::side_file(path);
-  return side && fuse::is_side_file(side->kind) && is_database(std::string(side->base));
+  return side && side->kind != fuse::FileKind::super_journal && is_database(std::string(side->base));
 }
 
 bool NameForwarder::exists(const std::string& path) const {

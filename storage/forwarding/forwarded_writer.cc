@@ -13,6 +13,7 @@
 #include "storage/recovery/file_set.h"
 #include "storage/replica/post_check.h"
 #include "storage/sqlite/database_format.h"
+#include "storage/sqlite/journal.h"
 #include "storage/wal/fresh_wal.h"
 #include "storage/wal/live_files.h"
 #include "storage/wal/live_index.h"
@@ -141,9 +142,10 @@ Result<void> MountWriter::open_locked(MonotonicTime deadline) {
   TRY(parts_.capture(name_));
   TRY(files_->write_as_client());
   if (held->lock == LockedFiles::Lock::reserved && sqlite::is_rollback_database(read_head())) {
-    TRY_ASSIGN(const bool has_journal,
-               file_exists(parts_.store.fs(), parts_.store.backing_path(name_) + "-journal"));
-    if (has_journal) TRY(merge_file_set_through_mount(parts_.store, parts_.access, name_));
+    const auto journal = parts_.store.fs().open(parts_.store.backing_path(name_) + "-journal", {});
+    if (journal.has_error() && journal.error().code != Errc::not_found) return journal.error();
+    if (journal.has_value() && value_or(sqlite::journal_has_content(**journal), true))
+      TRY(merge_file_set_through_mount(parts_.store, parts_.access, name_));
     if (sqlite::is_rollback_database(read_head())) return {};
   }
   if (held->lock != LockedFiles::Lock::live) return add_wal();

@@ -277,23 +277,23 @@ class IdleConnections(FormatCase):
         self.header = Path(self.path).read_bytes()[:100]
         self.assert_replicated("a.db")
 
-    def update_under_halt(self):
-        self.start()
-        self.restart_with_forwarding(self.replica)
+    def update_on_another_primary(self):
+        self.primary, self.replica = self.elected_pair()
         self.connect_idle()
-        self.sluice("run", "--url", self.replica.url, "--halt", "a.db", "--",
-                    "sqlite3", self.replica.path("a.db"), "UPDATE t SET x = 'new'")
+        self.hand_off()
+        self.connection_process(self.primary.path("a.db")).execute("UPDATE t SET x = 'new'")
+        self.hand_off()
+        self.assertEqual(Path(self.path).read_bytes()[:100], self.header)
         return self.connection_process(self.path)
 
     def assert_idle_connection_is_current(self):
-        self.assertEqual(Path(self.path).read_bytes()[:100], self.header)
         self.assertEqual(self.idle.value("SELECT x FROM t"), "new")
         self.idle.execute("INSERT INTO t VALUES('more')")
         self.assert_replicated("a.db")
         self.assertEqual(count(self.replica.path("a.db")), 2)
 
     def test_other_connection_closes(self):
-        other = self.update_under_halt()
+        other = self.update_on_another_primary()
         other.execute(COUNT)
         other.close()
         self.assert_idle_connection_is_current()
@@ -301,20 +301,20 @@ class IdleConnections(FormatCase):
         self.assertFalse(os.path.exists(self.path + "-wal"))
 
     def test_other_connection_sets_the_journal_mode(self):
-        self.assertEqual(self.update_under_halt().value("PRAGMA journal_mode=delete"), "delete")
+        self.assertEqual(self.update_on_another_primary().value("PRAGMA journal_mode=delete"), "delete")
         self.assert_idle_connection_is_current()
 
     def test_other_connection_truncates_the_wal(self):
-        self.update_under_halt().execute(COUNT, "PRAGMA wal_checkpoint(truncate)")
+        self.update_on_another_primary().execute(COUNT, "PRAGMA wal_checkpoint(truncate)")
         self.assert_idle_connection_is_current()
 
-    def test_handoff_and_back(self):
-        self.primary, self.replica = self.elected_pair()
+    def test_forwarded_update_advances_the_counter(self):
+        self.start()
+        self.restart_with_forwarding(self.replica)
         self.connect_idle()
-        self.hand_off()
-        self.connection_process(self.primary.path("a.db")).execute("UPDATE t SET x = 'new'")
-        self.hand_off()
-        self.assertEqual(count(self.path), 1)
+        self.sluice("run", "--url", self.replica.url, "--halt", "a.db", "--",
+                    "sqlite3", self.replica.path("a.db"), "UPDATE t SET x = 'new'")
+        self.assertNotEqual(Path(self.path).read_bytes()[:100], self.header)
         self.assert_idle_connection_is_current()
 
 

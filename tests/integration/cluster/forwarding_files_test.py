@@ -218,6 +218,21 @@ class Rollback(FilesCase):
         self.expect_rows(nodes[::-1], 104)
         self.expect_no_wal(nodes)
 
+    def test_candidate_fetches_a_commit_without_waiting_for_its_backfill(self):
+        second, first = self.elected_pair(FORWARD)
+        first.promote()  # now both are members
+        self.create([first, second], "delete")
+        second.stop()
+        query(first.path(DATABASE), "INSERT INTO t(text) VALUES('missed')")
+        first.stop()
+        first.extra += ["--candidate", "false"]
+        first.start()
+        second.start()
+        second.promote()
+        self.assertIn("fetching 1 databases", second.log_tail(200))
+        self.assertNotIn("nothing was transferred", second.log_tail(200))
+        self.expect_rows([second, first], 101)
+
     def test_promotion_does_not_commit_a_transaction_without_its_pending_writes(self):
         nodes = self.elected_pair(FORWARD)
         self.create(nodes, "delete")
@@ -271,6 +286,17 @@ class Completion(FilesCase):
         os.rename(nodes[1].path(DATABASE), nodes[1].path("moved.db"))
         self.expect_rows(nodes, 100, "moved.db")
         self.assertEqual(os.listdir(nodes[0].mount), ["moved.db"])
+
+    def test_inactive_journal_moves_with_its_directory(self):
+        nodes = self.duo(None)
+        os.mkdir(nodes[1].path("old"))
+        self.create(nodes, "delete", "old/" + DATABASE)
+        client = self.connection_process(nodes[1].path("old/" + DATABASE))
+        client.execute("PRAGMA journal_mode=PERSIST", "INSERT INTO t(text) VALUES('x')")
+        client.close()
+        os.rename(nodes[1].path("old"), nodes[1].path("new"))
+        self.expect_rows(nodes, 101, "new/" + DATABASE)
+        self.assertEqual(os.listdir(nodes[1].path("")), ["new"])
 
     def test_side_files_are_listed_only_while_a_client_uses_them(self):
         primary, replica = self.duo(None)

@@ -18,8 +18,7 @@ constexpr std::uint32_t kPageSize = 1024;
 class ForwardedWriterTest : public testing::Test {
  protected:
   ForwardedWriterTest()
-      : source_(dir_.path() + "/source", kPageSize, "WAL"),
-        fork_(dir_.path() + "/fork", kPageSize, "WAL") {
+      : source_(dir_.path() + "/source", kPageSize, "WAL"), fork_(dir_.path() + "/fork", kPageSize, "WAL") {
     create_accounts(source_.sql(), 50);
     create_accounts(fork_.sql(), 50);
     source_.next();
