@@ -61,7 +61,7 @@ class Connection:
 
     def replaced(self):
         """Call before the database is replaced, moved or deleted."""
-        if self.state is State.EARLY and not self.on_primary:
+        if self.state is State.EARLY and not self.on_primary and self.node is not self._oracle.node:
             return
         self.state = State.STALE
         self._kill_twin()
@@ -98,7 +98,7 @@ class Connection:
             expect(self, actual, *([snapshot] if snapshot else self._history))
 
     def write(self, script):
-        """Runs the script on a current connection of the primary."""
+        """Runs the script on a current connection that can write."""
         if self._twin is None:
             self._twin = Process(self.user)
             self._twin.call(sql.connect, self._oracle.path(self.name))
@@ -106,17 +106,24 @@ class Connection:
         self._twin.call(sql.read)
         expected = self._twin.attempt(sql.execute, script)
         actual = self._process.attempt(sql.execute, script)
-        if self._was_on_replica and actual == Error("SQLITE_READONLY"):
-            self.open()  # a replica opens databases read-only, so a pool reconnects after a promotion
+        if actual == Error("SQLITE_READONLY") and self._may_reconnect():
+            self.open()
             actual = self._process.attempt(sql.execute, script)
         expect(f"{script} on {self}", actual, expected)
 
+    def _may_reconnect(self):
+        """A replica opens databases read-only, so a pool reconnects after a promotion."""
+        return self._was_on_replica
+
+    def _may_commit(self):
+        return self.on_primary
+
     def write_misdirected(self, script):
-        """Runs a script that changes the database on a replica, or on a stale connection."""
+        """Runs a script that changes the database on a connection that cannot write, or on a stale connection."""
         self.end_transaction()
         if isinstance(self._process.attempt(sql.execute_without_waiting, script), Error):
             return
-        if not self.on_primary:
+        if not self._may_commit():
             raise TestFailure(f"a commit succeeded on {self}")
         # The commit went to a deleted file, as in a plain directory, or it is a correct commit to an existing database.
         oracle = self._oracle

@@ -18,10 +18,10 @@ from hypothesis.stateful import run_state_machine_as_test
 
 import nodes
 from cluster_nodes import Etcd, Loopback
+from forwarding import ForwardingMachine
 from machine import RULES, Machine
 from oracle import CHECKS
 from process import UIDS
-from world import World
 
 
 class Finished(BaseException):
@@ -39,10 +39,10 @@ class Example:
         self.world = None
         self._search = search
 
-    def create_world(self, lease, hot_restart, flags):
+    def create_world(self, world_class, lease, hot_restart, flags):
         root = tempfile.mkdtemp(prefix="example-", dir=self._search.root)
         os.chmod(root, 0o755)
-        self.world = World(self.options, root, self._search.etcd if lease == "etcd" else None, hot_restart, flags)
+        self.world = world_class(self.options, root, self._search.etcd if lease == "etcd" else None, hot_restart, flags)
         return self.world
 
     @contextlib.contextmanager
@@ -91,6 +91,7 @@ class Search:
         self.etcd = Etcd(Loopback(0), self.root)
         self.durations = collections.defaultdict(list)  # rule -> seconds of each successful step
         self.failed = None  # the shortest example that failed
+        self._machine_class = ForwardingMachine if options.replica_writes == "forward" else Machine
         self._deadline = time.monotonic() + options.seconds
 
     def record(self, example):
@@ -112,7 +113,7 @@ class Search:
         def new_machine():
             if self._is_finished():
                 raise Finished
-            return Machine(Example(self))
+            return self._machine_class(Example(self))
 
         set_hypothesis_home_dir(os.path.join(self.root, "hypothesis"))
         settings = hypothesis.settings(
@@ -129,7 +130,7 @@ class Search:
                 return
 
     def replay(self, lines):
-        machine = Machine(Example(self))
+        machine = self._machine_class(Example(self))
         try:
             for number, name, arguments in (line.split(" ", 2) for line in lines if line.strip()):
                 machine.example.step_number = int(number) - 1  # deleting lines does not change the other steps
@@ -144,6 +145,7 @@ def parse_options():
                                      epilog=f"Rules: {' '.join(RULES)}. Checks: {' '.join(CHECKS)}.")
     parser.add_argument("--binary", default=os.path.join(os.path.dirname(__file__), "../../../build/release/sluice"))
     parser.add_argument("--io", choices=["native", "plain"], default=nodes.IO_PATH, help="the I/O path of both nodes")
+    parser.add_argument("--replica-writes", choices=["forward"], help="run each step on a random node; default: on the primary")
     parser.add_argument("--seed", type=int, default=random.randrange(10**9), help="default: a fresh seed")
     limit = parser.add_mutually_exclusive_group()
     limit.add_argument("--seconds", type=float, default=60, help="start no example after this time (default 60)")

@@ -6,6 +6,7 @@ import shutil
 import socket
 import stat
 import subprocess
+import tempfile
 
 SIDE_FILES = ("-wal", "-journal", "-shm")
 SUFFIXES = ("", *SIDE_FILES)
@@ -28,7 +29,7 @@ def remove(name, suffixes):
             os.unlink(name + suffix)
 
 
-def transfer(tool, source, target, suffixes):
+def transfer(tool, source, target, suffixes, match=True):
     """Copies or moves the files of a database in the order of `suffixes`.
 
     The target's side files are removed first, because SQLite would apply them to the new database.
@@ -43,8 +44,26 @@ def transfer(tool, source, target, suffixes):
             os.rename(temporary, target + suffix)
         else:
             shutil.copyfile(source + suffix, target + suffix)
-    if tool == "cp":
+    if tool == "cp" and match:
         match_side_files(target)
+
+
+def transfer_main_file(tool, source, target, suffixes):
+    """Like transfer(), but leaves out the source's side files."""
+    remove(target, [suffix for suffix in suffixes if suffix])
+    transfer(tool, source, target, [""], match=False)
+
+
+def put_in_place(tool, source, target):
+    """Replaces `target` with a private copy of the closed database `source`, by running a real tool."""
+    remove(target, SIDE_FILES)
+    with tempfile.TemporaryDirectory() as outside:
+        copy = shutil.copyfile(source, os.path.join(outside, os.path.basename(target)))
+        os.chmod(copy, 0o640)
+        if tool != "tar":
+            return command(*tool.split(), copy, target)
+        subprocess.run(["tar", "-C", outside, "-cf", copy + ".tar", os.path.basename(target)], check=True)
+        return command("tar", "-C", os.path.dirname(target) or ".", "-xf", copy + ".tar")
 
 
 def copy_permissions(info, name):
@@ -52,8 +71,8 @@ def copy_permissions(info, name):
     os.chmod(name, stat.S_IMODE(info.st_mode))
 
 
-def match_side_files(name):
-    for suffix in present(name, SIDE_FILES):
+def match_side_files(name, suffixes=SIDE_FILES):
+    for suffix in present(name, suffixes):
         copy_permissions(os.stat(name), name + suffix)
 
 
@@ -68,10 +87,25 @@ def may_write(name):
     return os.access(os.path.dirname(name), os.W_OK) and (os.access(name, os.W_OK) or not os.path.exists(name))
 
 
+def in_wal_mode(name):
+    with open(name, "rb") as file:
+        return file.read(20)[18:] == b"\2\2"
+
+
+def has_wal(name):
+    return in_wal_mode(name) or os.path.exists(name + "-wal")
+
+
 def may_need_writer(name):
     """True if the database is in WAL mode or has a journal."""
-    with open(name, "rb") as file:
-        return file.read(20)[18:] == b"\2\2" or os.path.exists(name + "-journal")
+    return in_wal_mode(name) or os.path.exists(name + "-journal")
+
+
+def has_content(side_file):
+    """True if the WAL or journal exists and begins with a header. SQLite zeroes the header of a finished journal."""
+    with contextlib.suppress(FileNotFoundError), open(side_file, "rb") as file:
+        return any(file.read(8))
+    return False
 
 
 def page_size(name):

@@ -3,22 +3,20 @@
 import json
 import os
 import pathlib
-import shutil
 
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule
 
 import files
 import sql
-from connection import State
 from oracle import NAMES, expect
 from process import GROUP, OTHER_GROUP, UIDS, Process
-from world import run_writer
+from world import World, run_writer
 
 DIRECTORIES = ("d", "e")
 LINK = "current.db"
 DISK_JOURNALS = ("wal", "delete", "truncate", "persist")
-RULES = {}  # name -> one copy of the rule per unit of weight
+RULES = {}  # name -> a function that returns one copy of the rule per unit of weight
 
 
 def one_of(*values):
@@ -105,55 +103,72 @@ def step(when=lambda machine: True, weight=1, uses_replica=False, **arguments):
         def available(machine):
             return method.__name__ in machine.example.options.rules and all(each(machine) for each in (when, *lists.values()))
 
-        def make_rule(number):
+        def make_rule(number, more_strategies):
             def run(machine, **values):
                 with machine.example.step(method.__name__, values):
-                    machine.prepare(uses_replica)
+                    machine.prepare(uses_replica, values.pop("node", "primary"))
                     method(machine, **values)
                     machine.world.compare(machine.config["wait_for_replica"])
             run.__name__ = f"{method.__name__}_{number}"
-            return precondition(available)(rule(**strategies)(run))
+            return precondition(available)(rule(**strategies, **more_strategies)(run))
 
-        RULES[method.__name__] = [make_rule(number) for number in range(weight)]
-        return RULES[method.__name__][0]
+        RULES[method.__name__] = lambda **more_strategies: [make_rule(number, more_strategies) for number in range(weight)]
+        return method
     return declare
 
 
-def weighted(machine_class):
-    """Adds the further copies of each rule, because Hypothesis has no weights."""
-    for copies in RULES.values():
-        for copy in copies[1:]:
+def with_rules(machine_class):
+    """Turns the steps into rules. Adds further copies of a rule, because Hypothesis has no weights."""
+    for name, make_copies in RULES.items():
+        first, *others = make_copies(**machine_class.more_strategies(name))
+        setattr(machine_class, name, first)
+        for copy in others:
             setattr(machine_class, copy.__name__, copy)
     return machine_class
 
 
-@weighted
+def configuration(*replica_writes):
+    return initialize(lease=one_of("static", "etcd", "etcd"), sync=one_of("async", "async", "2"), replica_writes=one_of(*replica_writes),
+                      hot_restart=one_of(False, False, True), wait_for_replica=st.booleans(), _padding=PADDING)
+
+
+@with_rules
 class Machine(RuleBasedStateMachine):
+    world_class = World
+
+    @staticmethod
+    def more_strategies(_rule_name):
+        return {}
+
     def __init__(self, example):
         super().__init__()
         self.example = example
         self.config = self.world = self.oracle = self.pair = None
 
-    @initialize(lease=one_of("static", "etcd", "etcd"), sync=one_of("async", "async", "2"), replica_writes=one_of("reject", "wait"),
-                hot_restart=one_of(False, False, True), wait_for_replica=st.booleans(), _padding=PADDING)
+    @configuration("reject", "wait")
     def configure(self, _padding=None, **config):
+        self._configure(config)
+
+    def _configure(self, config):
         with self.example.step("configure", config):
             self.config = config
-            self.world = self.example.create_world(config["lease"], config["hot_restart"],
+            self.world = self.example.create_world(self.world_class, config["lease"], config["hot_restart"],
                                                    ["--sync", config["sync"], "--replica-writes", config["replica_writes"]])
             self.oracle, self.pair = self.world.oracle, self.world.pair
 
-    def prepare(self, uses_replica):
+    def prepare(self, uses_replica, role):
         if not self.pair.running:
             self.world.start()  # not in configure(), because Hypothesis tries many examples without a step
-        if uses_replica and not self.config["wait_for_replica"]:
-            self.world.compare()
+        if (uses_replica or role == "replica") and not self.config["wait_for_replica"]:
+            self.world.catch_up()
+        self.world.use(getattr(self.pair, role))
 
     def teardown(self):
         self.example.finish(self._check_everything)
 
     def _check_everything(self):
         self.pair.start()
+        self.world.use(self.pair.primary)
         self.world.compare()
         for connection in self.world.connections.values():
             connection.read()
@@ -182,7 +197,7 @@ class Machine(RuleBasedStateMachine):
     @step(user=USERS, name=databases)
     def read(self, user, name):
         # SQLite needs write permission to create a WAL or to recover.
-        if any(self.oracle.root.call(files.may_need_writer, place.path(name)) for place in (self.oracle, self.pair.primary)):
+        if any(self.oracle.root.call(files.may_need_writer, place.path(name)) for place in (self.oracle, self.oracle.node)):
             user = self.world.writer(user, name)
         self.oracle.on_both(user, sql.session, name)
 
@@ -190,18 +205,18 @@ class Machine(RuleBasedStateMachine):
     def kill_writer(self, user, name, journal, change, ending):
         script = self.world.journal_pragma(name, journal) + self._statement(change)
         user = self.world.writer(user, name)
-        expect(script, run_writer(user, self.pair.primary.path(name), script, ending),
+        expect(script, run_writer(user, self.oracle.node.path(name), script, ending),
                run_writer(user, self.oracle.path(name), script, ending))
 
     @step(user=USERS, name=databases, journal=journals, change=CHANGES)
     def write_exclusively(self, user, name, journal, change):
-        """The commit must reach the replica while the connection still holds its lock."""
-        self.world.disconnect(lambda each: each in self.world.open_on_primary(name))
+        """The commit must reach the other node while the connection still holds its lock."""
+        self.world.prepare_exclusive_lock(name, journal)
         script = "PRAGMA locking_mode = EXCLUSIVE;" + self.world.journal_pragma(name, journal) + self._statement(change)
         with Process(self.world.writer(user, name)) as process:
-            process.call(sql.connect, self.pair.primary.path(name))
+            process.call(sql.connect, self.oracle.node.path(name))
             expect(script, process.attempt(sql.execute, script), run_writer(process.user, self.oracle.path(name), script, "closed"))
-            self.world.compare()
+            self.world.compare_other_node(name)
             process.call(sql.close)
 
     # Long-lived connections
@@ -211,7 +226,7 @@ class Machine(RuleBasedStateMachine):
         connection = self.world.connect(self.example.step_number, getattr(self.pair, role), user, name)
         if then != "idle":
             connection.read()
-        if then == "begin" and role == "replica":
+        if then == "begin" and role == "replica" and self.world.may_keep_reading(name):
             connection.begin()
 
     @step(when=replica_runs, user=USERS, name=free_top_names, uses_replica=True)
@@ -225,13 +240,7 @@ class Machine(RuleBasedStateMachine):
 
     @step(key=connections, change=CHANGES, weight=4, uses_replica=True)
     def write_connection(self, key, change):
-        connection = self.world.connections[key]
-        if connection.on_primary and connection.state is State.CURRENT:
-            connection.write(self._statement(change))
-        elif not connection.on_primary or connection.state is State.STALE:
-            connection.write_misdirected(self._statement(("insert", *change[1:])))
-            # The oracle does not follow the commits to a deleted file.
-            self.world.disconnect(lambda each: connection.on_primary and each.on_primary and each.state is State.STALE)
+        self.world.write(self.world.connections[key], self._statement(change), self._statement(("insert", *change[1:])))
 
     @step(key=connections, kill=st.booleans())
     def disconnect(self, key, kill):
@@ -256,9 +265,9 @@ class Machine(RuleBasedStateMachine):
     def restore_during_transaction(self, user, tool, name, layout, order, end):
         """The transaction may fail or succeed, but must not change the restored database."""
         with Process(self.world.writer(user, name)) as process:
-            process.call(sql.connect, self.pair.primary.path(name))
+            process.call(sql.connect, self.oracle.node.path(name))
             process.call(sql.leave_unfinished)
-            self.world.transfer(user, tool, self.world.build_backup(self._schema(layout), "killed after a commit"), name, order)
+            self.world.transfer_during_transaction(user, tool, self.world.build_backup(self._schema(layout), "killed after a commit"), name, order)
             process.attempt(sql.end_transaction, end)
             process.call(sql.close)
 
@@ -278,8 +287,7 @@ class Machine(RuleBasedStateMachine):
 
     @step(user=USERS, name=directories)
     def rm_directory(self, user, name):
-        self.world.replacing(f"{name}/a.db")
-        self.oracle.on_both(self.world.writer(user, f"{name}/a.db"), shutil.rmtree, name)
+        self.world.remove_directory(user, name)
 
     @step(user=USERS, name=entries, mode=one_of("664", "644", "660", "640", "600", "666"))
     def chmod(self, user, name, mode):
@@ -287,16 +295,17 @@ class Machine(RuleBasedStateMachine):
         if name in DIRECTORIES:
             bits |= (bits & 0o444) >> 2  # readers may search
         self.oracle.on_both(user, os.chmod, name, bits)
-        self.oracle.on_both("root", files.match_side_files, name)
+        self.world.match_side_files(name)
 
     @step(name=entries, owner=USERS, group=one_of(GROUP, OTHER_GROUP))
     def chown(self, name, owner, group):
         self.oracle.on_both("root", os.chown, name, UIDS[owner], group)
-        self.oracle.on_both("root", files.match_side_files, name)
+        self.world.match_side_files(name)
 
     @step(when=databases, owner=USERS)
     def chown_recursively(self, owner):
         self.oracle.on_both("root", files.command, "chown", "-R", f"{UIDS[owner]}:{GROUP}", ".")
+        self.world.match_other_side_files(databases(self))
 
     @step(user=USERS, name=databases, change=CHANGES)
     def symlink(self, user, name, change):
@@ -338,6 +347,7 @@ class Machine(RuleBasedStateMachine):
         if not existed:  # a plain directory does not define the owner of an imported database
             files.copy_permissions(self.oracle.root.call(os.stat, self.pair.primary.path(name)), path)
             files.match_side_files(path)
+        self.world.imported(name)
 
     @step(role=roles, name=databases, uses_replica=True)
     def export_and_verify(self, role, name):
@@ -355,7 +365,7 @@ class Machine(RuleBasedStateMachine):
         # The crash of an elected primary would cost the lifetime of its lease. The whole-system test covers it.
         self.pair.stop(node, crash and (role == "replica" or self.config["lease"] == "static"))
         self.pair.start()
-        self.oracle.adopt_empty_files()
+        self.oracle.adopt_empty_files(self.pair.primary)
 
     @step(when=lambda machine: databases(machine) and machine.config["hot_restart"], role=roles)
     def upgrade(self, role):
@@ -372,4 +382,5 @@ class Machine(RuleBasedStateMachine):
     @step(when=lambda machine: databases(machine) and replica_runs(machine) and machine.config["lease"] == "etcd", weight=3)
     def promote(self):
         self.pair.promote()
-        self.oracle.adopt_empty_files()
+        self.world.use(self.pair.primary)
+        self.oracle.adopt_empty_files(self.pair.primary)

@@ -1,6 +1,7 @@
 """Compares the nodes with the plain directory."""
 
 import os
+import shutil
 
 import files
 import sql
@@ -8,7 +9,8 @@ from nodes import TestFailure, wait_until
 from process import UIDS, Error, Process
 
 NAMES = ("a.db", "b.db", "d/a.db", "e/a.db")
-CHECKS = ("names", "permissions")  # these can be turned off; SQL results are always compared
+# These can be turned off; SQL results are always compared. The last two apply to write forwarding.
+CHECKS = ("names", "permissions", "copies", "journal_modes")
 REPLICATION_SECONDS = 10
 
 
@@ -36,6 +38,7 @@ class Oracle:
 
     def __init__(self, root, pair, users, checks):
         self.pair = pair
+        self.node = pair.primary  # runs the current step
         self.plain = os.path.join(root, "plain")
         self.shells = {user: Process(user) for user in UIDS}
         self.root = self.shells["root"]
@@ -43,7 +46,7 @@ class Oracle:
         self._on_replica = {}  # name -> the content that the replica last returned, unless the database was replaced since
         self._scratch = os.path.join(root, "scratch.db")
         self._users = users
-        self._checks = checks
+        self.checks = checks
         os.mkdir(self.plain)
 
     def close(self):
@@ -59,21 +62,24 @@ class Oracle:
     def may_write(self, user, name):
         return self.shells[user].call(files.may_write, self.path(name))
 
-    def on_both(self, user, function, *arguments):
-        """Runs the function in the plain directory and on the primary. The results, or the errors, must be equal."""
-        expected, actual = (self.shells[user].attempt(files.within, directory, function, *arguments)
-                            for directory in (self.plain, self.pair.primary.mount))
-        expect(f"{function.__name__}{arguments} by {user} on the primary", actual, expected)
+    def on_both(self, user, function, *arguments, on_node=None):
+        """Runs the function in the plain directory and on the step's node. The results, or the errors, must be equal.
+
+        The node runs `on_node` instead of the function, if that is given.
+        """
+        expected = self.shells[user].attempt(files.within, self.plain, function, *arguments)
+        actual = self.shells[user].attempt(files.within, self.node.mount, on_node or function, *arguments)
+        expect(f"{function.__name__}{arguments} by {user} on the {self.pair.role(self.node)}", actual, expected)
 
     def replaced(self, name):
         """Allows any result on the replica until the new database arrives, because a copy is not atomic."""
         self._on_replica.pop(name, None)
 
-    def adopt_empty_files(self):
-        """Gives the plain directory the empty files that connections created on the primary while it was a replica."""
+    def adopt_empty_files(self, node):
+        """Gives the plain directory the node's empty files, which connections created there while it was a replica."""
         for name in set(NAMES) - set(self.contents):
             files.remove(self.path(name), [""])
-            info = self.root.attempt(os.stat, self.pair.primary.path(name))
+            info = self.root.attempt(os.stat, node.path(name))
             if not isinstance(info, Error) and info.st_size == 0:
                 os.mknod(self.path(name))
                 files.copy_permissions(info, self.path(name))
@@ -86,11 +92,9 @@ class Oracle:
         for node in self.pair.running:
             if not node.alive():
                 raise TestFailure(f"{node.name} ended with status {node.process.returncode}")
-        entries = files.tree(self.plain, False)
-        self.contents = {name: self._read_copy(name) for name in NAMES if entries.get(name) == "-"}
+        self.read_plain()
         with_replica = with_replica and self.pair.replica in self.pair.running
-        if "names" in self._checks:
-            self._compare_names(with_replica)
+        self.compare_names(with_replica)
         if with_replica:
             for name in self.contents:
                 self._compare_replica(name)
@@ -98,29 +102,46 @@ class Oracle:
         else:
             self._on_replica = {}
 
+    def read_plain(self):
+        entries = files.tree(self.plain, False)
+        self.contents = {name: self._read_copy(name) for name in NAMES if entries.get(name) == "-"}
+
     def _read_copy(self, name):
         files.transfer("rm+cp", self.path(name), self._scratch, files.SUFFIXES)
         return self.root.call(sql.session, self._scratch, "PRAGMA synchronous = OFF")
 
-    def _compare_names(self, with_replica):
+    def read_main_file(self, path):
+        """Returns the content of a copy of the database that lacks the side files."""
+        files.remove(self._scratch, files.SUFFIXES)
+        self.root.call(shutil.copyfile, path, self._scratch)
+        return self.root.attempt(sql.session, self._scratch, "PRAGMA synchronous = OFF")
+
+    def compare_names(self, with_replica):
+        """The primary and the step's node must already have the names. Waits for any other node."""
         def tree(directory):
-            return self.root.attempt(files.tree, directory, "permissions" in self._checks)
+            return self.root.attempt(files.tree, directory, "permissions" in self.checks)
+        if "names" not in self.checks:
+            return
         expected = tree(self.plain)
         expect("the files on the primary", tree(self.pair.primary.mount), expected)
+        if self.node is not self.pair.primary:
+            expect("the files on the replica, which ran the step", tree(self.node.mount), expected)
         if with_replica:
             expect_soon("the files on the replica", lambda: tree(self.pair.replica.mount), expected)
+
+    def wait_for_position(self, name):
+        paths = self.pair.primary.path(name), self.pair.replica.path(name)
+        expect_soon(f"whether the positions of {name} are equal", lambda: self.root.attempt(files.same_position, *paths), True)
 
     def _compare_replica(self, name):
         path = self.pair.replica.path(name)
         readers = [user for user in self._users if self.may_read(user, name)] or ["root"]
         expect_soon(f"{name} for {readers[-1]} on the replica", lambda: self.shells[readers[-1]].attempt(sql.session, path),
                     self.contents[name], meanwhile=self._on_replica.get(name))
-        # Reading a position triggers a capture, so the content had to arrive without it.
-        expect_soon(f"whether the positions of {name} are equal",
-                    lambda: self.root.attempt(files.same_position, self.pair.primary.path(name), path), True)
+        self.wait_for_position(name)  # reading a position triggers a capture, so the content had to arrive without it
         for user in self._users:
             if user in readers:
                 expect(f"{name} for {user} on the replica", self.shells[user].attempt(sql.session, path), self.contents[name])
-            elif user not in readers and "permissions" in self._checks:
+            elif user not in readers and "permissions" in self.checks:
                 leaked = [suffix for suffix in files.SUFFIXES if self.shells[user].call(os.access, path + suffix, os.R_OK)]
                 expect(f"the files of the private database {name} that {user} can read on the replica", leaked, [])

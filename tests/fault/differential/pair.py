@@ -22,6 +22,9 @@ class Pair:
         if etcd is None:
             self.replica.primary_url = self.primary.url
 
+    def role(self, node):
+        return "primary" if node is self.primary else "replica"
+
     def start(self):
         """Starts the nodes that are not running, and gives each its previous role."""
         for node in (self.primary, self.replica):

@@ -1,5 +1,6 @@
 """The SQL that a Process runs. A process has at most one connection, so connections share no locks or caches."""
 
+import contextlib
 import sqlite3
 import zlib
 
@@ -103,6 +104,19 @@ def read():
         return content
     finally:
         _connection.rollback()
+
+
+def back_up(method, source, target):
+    """Copies a database with VACUUM INTO or with the backup API, which the shell's .backup uses."""
+    connect(source, "rw")
+    try:
+        if method == "VACUUM INTO":
+            _connection.execute("VACUUM INTO ?", [target])
+        else:
+            with contextlib.closing(sqlite3.connect(target, timeout=10)) as copy:
+                _connection.backup(copy)
+    finally:
+        close()
 
 
 def session(path, script="", mode="rw"):

@@ -1,6 +1,7 @@
 """The state of one example: two new nodes, a plain directory and the open connections."""
 
 import os
+import shutil
 
 import files
 import sql
@@ -12,6 +13,8 @@ from process import GROUP, UIDS, Process
 
 class World:
     """Keeps the steps within the uses of SQLite that have a defined result in a plain directory."""
+
+    connection_class = Connection
 
     def __init__(self, options, root, etcd, hot_restart, flags):
         self.root = root
@@ -32,6 +35,18 @@ class World:
             connection.kill()
         self.oracle.close()
 
+    def use(self, node):
+        """Selects the node that runs the step."""
+        self.oracle.node = node
+
+    def catch_up(self):
+        """Waits until the replica has the primary's changes."""
+        self.compare()
+
+    def compare_other_node(self, _name):
+        """Compares while a client on the step's node has locked the database."""
+        self.compare()
+
     def compare(self, with_replica=True):
         """Compares the nodes with the plain directory, and updates the connections."""
         self.oracle.compare(with_replica)
@@ -45,6 +60,10 @@ class World:
             return self.oracle.may_write(user, name)
         return self.oracle.may_read(user, name)
 
+    def may_keep_reading(self, _name):
+        """True if a read transaction on the replica may last while other steps write the database."""
+        return True
+
     def writer(self, user, *names):
         """Returns `user` if that user may write all the databases, and otherwise a user that may."""
         return next((each for each in (user, *UIDS) if all(self.oracle.may_write(each, name) for name in names)), "root")
@@ -52,9 +71,18 @@ class World:
     def connect(self, key, node, user, name):
         if not self.may_connect(node, user, name):
             user = self.writer(user, name)
-        connection = self.connections[key] = Connection(self.oracle, node, user, name)
+        connection = self.connections[key] = self.connection_class(self.oracle, node, user, name)
         connection.open()
         return connection
+
+    def write(self, connection, script, insert):
+        """Runs `script` on the connection, or `insert` if the connection must not be able to change the database."""
+        if connection.on_primary and connection.state is State.CURRENT:
+            connection.write(script)
+        elif not connection.on_primary or connection.state is State.STALE:
+            connection.write_misdirected(insert)
+            # The oracle does not follow the commits to a deleted file.
+            self.disconnect(lambda each: connection.on_primary and each.on_primary and each.state is State.STALE)
 
     def disconnect(self, condition, kill=False):
         for key, connection in list(self.connections.items()):
@@ -71,6 +99,19 @@ class World:
     def journal_pragma(self, name, journal):
         """Returns SQL that sets the journal mode, unless an open connection could prevent the change."""
         return "" if journal is None or self.open_on_primary(name) else f"PRAGMA journal_mode = {journal};"
+
+    def prepare_exclusive_lock(self, name, _journal):
+        self.disconnect(lambda each: each in self.open_on_primary(name))
+
+    def match_side_files(self, name):
+        """Gives the side files the database's owner and mode, as an administrator must after chmod or chown."""
+        self.oracle.on_both("root", files.match_side_files, name)
+
+    def match_other_side_files(self, names):
+        """Does the same on the node that did not run the step. Without forwarding, clients create no side files there."""
+
+    def imported(self, name):
+        """Call after `sluice import`."""
 
     def replacing(self, name, moved_to=None):
         """Call before a database is replaced, moved or deleted."""
@@ -91,7 +132,7 @@ class World:
         return True
 
     def transfer(self, user, tool, source, target, order):
-        """Copies or moves a database on the primary. `source` is a name, or an absolute path outside the mount."""
+        """Copies or moves a database. `source` is a name, or an absolute path outside the mount."""
         user = self.writer(user, target) if os.path.isabs(source) else self.writer(user, source, target)
         if tool == "cp" and os.path.exists(self.oracle.path(target)):
             user = "root"  # the file keeps its owner, and only root can give that owner the side files
@@ -99,7 +140,17 @@ class World:
         self.replacing(target)
         if tool == "mv":
             self.replacing(source, moved_to=target)
-        self.oracle.on_both(user, files.transfer, tool, source, target, order)
+        self._transfer_files(user, tool, source, target, order)
+
+    def transfer_during_transaction(self, user, tool, *arguments):
+        self.transfer(user, tool, *arguments)
+
+    def _transfer_files(self, user, *arguments):
+        self.oracle.on_both(user, files.transfer, *arguments)
+
+    def remove_directory(self, user, name):
+        self.replacing(f"{name}/a.db")
+        self.oracle.on_both(self.writer(user, f"{name}/a.db"), shutil.rmtree, name)
 
     def build_backup(self, script, ending):
         """Creates a database outside the mount, and returns its path."""

@@ -1,0 +1,37 @@
+"""What a client on a replica cannot do with write forwarding. Such a step runs on the primary instead.
+
+docs/internals/testing.md has the same list. Every other difference between a replica and the plain directory is a failure.
+"""
+
+
+def can_set_journal_mode(uses_wal, journal):
+    """To leave WAL mode, SQLite must be the only user of the WAL, but the replica uses it too.
+
+    Without a journal on disk, the replica could not report a failed commit, so it refuses the write.
+    """
+    return journal in (None, "wal") or not (uses_wal or journal in ("memory", "off"))
+
+
+def can_lock_exclusively(uses_wal, journal):
+    """With locking_mode = EXCLUSIVE, SQLite must be the only user of the WAL too."""
+    return journal != "wal" and not uses_wal
+
+
+def can_back_up(changes_page_size):
+    """A transaction cannot change the page size."""
+    return not changes_page_size
+
+
+def can_copy(needs_side_files):
+    """A client cannot copy a -wal, -shm or -journal file into the mount. It copies or moves only the main file."""
+    return not needs_side_files
+
+
+def can_replace_during_transaction(tool):
+    """Overwriting a database in place fails with EBUSY while a client of the same replica is writing it."""
+    return tool != "cp"
+
+
+def can_remove_listed_files(wal_is_open):
+    """The -wal and -shm of an open database vanish with it, so a program that has listed them gets ENOENT."""
+    return not wal_is_open
