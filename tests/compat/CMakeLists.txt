@@ -1,5 +1,6 @@
 # Programs from outside the project on a primary and a replica: drivers, applications, and SQLite's own test programs.
-set(env SLUICE_BINARY=$<TARGET_FILE:sluice> "PYTHONPATH=${CMAKE_CURRENT_SOURCE_DIR}:${CMAKE_SOURCE_DIR}/tests/integration/cluster")
+set(env SLUICE_BINARY=$<TARGET_FILE:sluice>
+  "PYTHONPATH=${CMAKE_CURRENT_SOURCE_DIR}:${CMAKE_SOURCE_DIR}/tests/integration/cluster:${CMAKE_SOURCE_DIR}/tests/support")
 foreach(suite applications drivers engines)
   sluice_command_test(compat.${suite} FULL CPU_BOUND TIMEOUT 900 ENV ${env} COMMAND ${SLUICE_PYTHON} -m unittest ${suite}_test)
 endforeach()
@@ -15,3 +16,9 @@ foreach(suite forwarded_django monitoring openapi page web_servers)
   sluice_command_test(compat.${suite} FULL CPU_BOUND ENV ${env} COMMAND ${SLUICE_PYTHON} -m unittest ${suite}_test)
 endforeach()
 sluice_command_test(compat.web.example FULL ENV ${env} COMMAND "${CMAKE_SOURCE_DIR}/deploy/examples/django/run")
+file(GLOB unmodified_tests CONFIGURE_DEPENDS RELATIVE "${CMAKE_CURRENT_SOURCE_DIR}" unmodified_*_test.py)
+foreach(file IN LISTS unmodified_tests)
+  string(REGEX REPLACE "^unmodified_(.*)_test[.]py$" "\\1" application "${file}")
+  sluice_command_test(compat.unmodified.${application} FULL CPU_BOUND TIMEOUT 900 ENV ${env}
+    COMMAND ${SLUICE_PYTHON} -m unittest unmodified_${application}_test)
+endforeach()

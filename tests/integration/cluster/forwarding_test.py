@@ -44,16 +44,16 @@ class ForwardingCase(ClusterCase):
             self.create(nodes, journal_mode)
         return nodes
 
-    def elected_trio(self, *extra):
-        """Returns three nodes, the primary first."""
+    def elected_trio(self, *extra, node_class=ClusterNode, add_flags=lambda node: []):
+        """Returns three nodes, the primary first. add_flags(node) returns the flags that differ between the nodes."""
         network = Loopback(3)
         store = Etcd(network, self.root)
         self.addCleanup(store.kill)
         store.start()
-        nodes = [ClusterNode(BINARY, self.root, network, store, number, [*FORWARD, *extra]) for number in range(3)]
+        nodes = [node_class(BINARY, self.root, network, store, number, [*FORWARD, *extra]) for number in range(3)]
         for node in nodes:
             self.addCleanup(node.close)
-            node.extra += ["--members", ",".join(member.url for member in nodes)]
+            node.extra += ["--members", ",".join(member.url for member in nodes), *add_flags(node)]
             node.start()
         for node in nodes:
             node.wait_ready()
