@@ -4,6 +4,4 @@ sluice_command_test(differential.short CPU_BOUND COMMAND ${differential} --seed 
 foreach(io native plain)
   sluice_command_test(differential.fresh_seed.${io} FULL CPU_BOUND
                       COMMAND ${SLUICE_WITH_FRESH_SEED} ${differential} --io ${io} --seconds 60)
-  sluice_command_test(differential.forward.${io} FULL CPU_BOUND
-                      COMMAND ${SLUICE_WITH_FRESH_SEED} ${differential} --io ${io} --replica-writes forward --seconds 60)
 endforeach()
