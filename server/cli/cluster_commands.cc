@@ -118,6 +118,12 @@ Result<void> become_primary(ApiClient& client, Promotion kind) {
     if (!state.empty() && kind != Promotion::force && !status.at("candidate").as_bool())
       return make_error(Errc::invalid_argument, "this node cannot be promoted: lease.candidate is false");
     if (const std::string reason = election_field(status, "waits_for"); !reason.empty()) obstacle = reason;
+    // A node can follow the primary before it has tried the lease store again. It cannot lead until then.
+    if (const std::string failure = election_field(status, "store_error");
+        kind == Promotion::await_election && !failure.empty()) {
+      obstacle = failure;
+      continue;
+    }
     if (monotonic_now() < request_at || (campaigns && has_handed_over)) continue;
     const std::string query =
         kind == Promotion::force ? "force=1" : "node=" + std::string(status.at("node_id").as_string());
