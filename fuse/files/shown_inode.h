@@ -31,4 +31,9 @@ inline bool shows_inode(ino_t shown, ino_t inode) {
   return ((shown ^ inode) & ((std::uint64_t{1} << kAboveInodes) - 1)) == 0;
 }
 
+/// True if the mount `device` shows the file with the number `inode` as `shown`.
+inline bool is_shown_inode(std::uint64_t shown, std::uint64_t inode, dev_t device) {
+  return ((shown ^ inode ^ inode_mask_of(device)) & ~incarnation_mask(kMaxIncarnation)) == 0;
+}
+
 }  // namespace sluice::fuse
