@@ -54,7 +54,9 @@ class LockArbiter {
  public:
   enum class Verdict {
     allow,  ///< the request proceeds as on any file system
-    /// The same, and the mount calls end_transaction() when the client no longer has the lock. For
+    /// The same, but the node may hold the lock to open the database. A conflict counts as Verdict::wait.
+    allow_or_wait,
+    /// Like Verdict::allow, and the mount calls end_transaction() when the client no longer has the lock. For
     /// Kind::shared, the end of a write transaction suffices, because a WAL connection keeps SHARED until it
     /// closes.
     begin_transaction,

@@ -672,6 +672,8 @@ void NodeImpl::prepare_upgrade() {
   const std::shared_ptr<PrimaryRole> primary = roles_->primary();
   if (!(primary != nullptr ? primary->finish_forwarded_writes(deadline) : mount_->finish_writes(deadline)))
     LOG_WARN("the upgrade interrupts a forwarded write that is still running");
+  if (const auto replica = roles_->replica(); replica != nullptr && replica->databases() != nullptr)
+    replica->databases()->record_positions();
 }
 
 // Graceful stop, after the application has exited: stop API requests, close the role's files in the mount,

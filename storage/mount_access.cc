@@ -105,6 +105,10 @@ bool has_reserved_lock(const std::string& path) {
   return has_write_lock(path, sqlite::kReservedByte);
 }
 
+bool has_wal_write_lock(const std::string& path) {
+  return has_write_lock(path + "-shm", static_cast<std::uint64_t>(sqlite::ShmLock::write));
+}
+
 std::string lock_holders(int fd, std::uint64_t start, std::uint64_t length) {
   struct stat st {};
   if (::fstat(fd, &st) != 0) return {};

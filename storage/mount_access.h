@@ -57,6 +57,15 @@ class MountAccess {
   virtual Result<void> supersede(const std::string& /*name*/, FunctionRef<Result<void>()> change) {
     return change();
   }
+  /// Call after a database got the unused name `name` without supersede(). Makes the connections fail whose
+  /// empty file had that name.
+  virtual void fence_empty_predecessors(const std::string& /*name*/) {}
+  /// Runs `change`, which writes the database `name` under EXCLUSIVE, and makes the connections in rollback
+  /// mode drop their caches afterwards (storage/sqlite/change_counter.h). Returns the result of `change`.
+  virtual Result<void> advance_change_counter(const std::string& /*name*/,
+                                              FunctionRef<Result<void>()> change) {
+    return change();
+  }
   /// True if every client that has the database `name` or a side file open could open it in the same way now.
   /// The owner in `former`, if set, may have an O_PATH descriptor, and must be able to search its
   /// directories.
@@ -101,6 +110,8 @@ Result<bool> ofd_is_locked(int fd, std::uint64_t start, std::uint64_t length);
 /// the absolute `path`. For a mount that serves locks. False if the file cannot be opened.
 bool has_pending_lock(const std::string& path);
 bool has_reserved_lock(const std::string& path);
+/// The same for the WRITE lock in the database's -shm.
+bool has_wal_write_lock(const std::string& path);
 /// Process ids that hold conflicting locks on the file's range (from /proc/locks), for messages.
 std::string lock_holders(int fd, std::uint64_t start, std::uint64_t length);
 

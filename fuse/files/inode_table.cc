@@ -94,7 +94,8 @@ NodeView InodeTable::view(InodeId id, const Node& node) const {
                   node.stale,
                   node.incarnation,
                   node.links == Links::shared,
-                  node.accessed};
+                  node.accessed,
+                  node.shown_counter};
 }
 
 std::optional<NodeView> InodeTable::find(InodeId id) const {
@@ -408,6 +409,14 @@ void InodeTable::set_accessed(InodeId id) {
   if (Node* node = get(id)) node->accessed = true;
 }
 
+void InodeTable::show_counter(InodeId id, std::uint32_t counter) {
+  MutexLock lock(mutex_);
+  Node* node = get(id);
+  if (node == nullptr) return;
+  node->shown_counter = counter;
+  if (auto* stored = records_.find(slot_of(id))) stored->shown_counter = counter;
+}
+
 void InodeTable::set_stale(InodeId id) {
   MutexLock lock(mutex_);
   Node* node = get(id);
@@ -487,6 +496,7 @@ void InodeTable::load(std::uint32_t slot) {
   node.accessed = true;  // the record lacks this flag, so assume an access
   node.stale = from.stale != 0;
   node.incarnation = from.incarnation;
+  node.shown_counter = from.shown_counter;
   node.linked = from.linked != 0 && !node.stale;
   node.links = static_cast<Links>(from.links);
   node.kind = static_cast<FileKind>(from.kind);

@@ -49,10 +49,11 @@ struct NodeView {
   std::shared_ptr<const BackingFile> file;  ///< null while the node is closed; see also OpenState
   int backing_id = 0;
   bool hidden = false;
-  bool stale = false;            ///< fenced by ConnectionFence
-  std::uint8_t incarnation = 0;  ///< see incarnation_mask()
-  bool shared = false;           ///< has or had hard links; `names` is any one of its names
-  bool accessed = false;         ///< see InodeTable::set_accessed()
+  bool stale = false;               ///< fenced by ConnectionFence
+  std::uint8_t incarnation = 0;     ///< see incarnation_mask()
+  bool shared = false;              ///< has or had hard links; `names` is any one of its names
+  bool accessed = false;            ///< see InodeTable::set_accessed()
+  std::uint32_t shown_counter = 0;  ///< see InodeTable::show_counter()
 };
 
 /// State shared by all opens of a node. `backing_id` is 0 without passthrough. After a hot restart, `file` is
@@ -125,6 +126,9 @@ class InodeTable {
 
   /// Records the node's first READ or WRITE. Until then, neither the kernel nor a client has cached content.
   void set_accessed(InodeId id) EXCLUDES(mutex_);
+  /// Sets the change counter that reads of a database show instead of the stored one, or 0 for none
+  /// (storage/sqlite/change_counter.h).
+  void show_counter(InodeId id, std::uint32_t counter) EXCLUDES(mutex_);
   /// Marks the node as fenced for the rest of its life. The caller must follow with lost_name().
   void set_stale(InodeId id) EXCLUDES(mutex_);
   /// The stale nodes that are open.
@@ -157,6 +161,7 @@ class InodeTable {
     bool accessed = false;
     std::uint8_t incarnation = 0;
     FileKind kind = FileKind::plain;
+    std::uint32_t shown_counter = 0;
     InodeId parent;
     std::string name;
     ino_t backing_ino = 0;

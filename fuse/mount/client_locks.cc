@@ -9,6 +9,7 @@
 
 #include "fuse/files/shown_inode.h"
 #include "fuse/ops/own_directory.h"
+#include "storage/sqlite/change_counter.h"
 #include "storage/types/ids.h"
 
 namespace sluice::fuse {
@@ -21,7 +22,7 @@ void ClientLocks::set_mount(std::string mountpoint, dev_t device, IoPath path) {
 
 bool ClientLocks::is_same_file(std::uint64_t shown, std::uint64_t inode) const {
   if (serves_locks()) return shown == inode;  // the descriptors that hold locks are backing files
-  return ((shown ^ inode ^ inode_mask_of(device_)) & ~incarnation_mask(kMaxIncarnation)) == 0;
+  return is_shown_inode(shown, inode, device_);
 }
 
 void ClientLocks::mark_database(const std::string& name) {
@@ -65,6 +66,7 @@ Result<UniqueFd> ClientLocks::open_directly(const std::string& path, int flags) 
     UniqueFd fd;
     if (confined::open_regular({root.get(), alias}, flags, 0, fd) == 0) return fd;
   }
+  if (struct stat st{}; p_.tree.stat(path, st) == ENOENT) return errno_error("open " + path, ENOENT);
   return open(path, flags, 0);
 }
 
@@ -106,6 +108,25 @@ Result<void> ClientLocks::displace(const std::string& path, FunctionRef<Result<v
     p_.nodes.set_hidden(*id);
     p_.nodes.lost_name(*id);
   }
+  return changed;
+}
+
+// The counter is set first, so that it also covers a change that a hot restart interrupts.
+Result<void> ClientLocks::advance_change_counter(const std::string& name,
+                                                 FunctionRef<Result<void>()> change) {
+  const auto id = p_.nodes.find_path(name);
+  const auto node = id ? p_.nodes.find(*id) : std::nullopt;
+  const bool has_caches = has_clients(name);
+  if (!node || (!has_caches && node->shown_counter == 0)) return change();
+  const auto file = open_backing(name, O_RDONLY, 0);
+  if (file.has_error() && file.error().code == Errc::not_found) return change();
+  TRY(file);
+  std::uint32_t shown = has_caches ? sqlite::next_change_counter(file->get(), node->shown_counter) : 0;
+  p_.nodes.show_counter(*id, shown);
+  Result<void> changed = change();
+  if (changed.has_value() && sqlite::has_reached_change_counter(file->get(), shown)) shown = 0;
+  p_.nodes.show_counter(*id, shown);
+  if (shown != 0 || node->shown_counter != 0) p_.invalidator.inode(*id, 0, sqlite::kMaxPageSize);
   return changed;
 }
 

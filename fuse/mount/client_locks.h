@@ -29,6 +29,8 @@ class ClientLocks : public storage::MountAccess {
   Result<void> supersede(const std::string& name, FunctionRef<Result<void>()> change) override {
     return fence_.supersede(name, change);
   }
+  void fence_empty_predecessors(const std::string& name) override { fence_.fence_empty_predecessors(name); }
+  Result<void> advance_change_counter(const std::string& name, FunctionRef<Result<void>()> change) override;
   bool clients_have_rights(const std::string& name, const struct stat* former) override {
     return fence_.clients_have_rights(name, former);
   }

@@ -181,6 +181,14 @@ int ConnectionFence::rename(const ObserverSwitch::Use& observer, const Op& op, F
   if (const int rc = perform(); rc != 0) return rc;
   remove_leftovers(to, source.st_ino);
   if (op.file != FileKind::database) return 0;
+  // replace_index() has made an empty -shm, which the new database's users must be able to write.
+  const auto is_index = [&to](const NodeView& node) {
+    return node.linked && node.names->path == to + "-shm";
+  };
+  if (replaces && std::ranges::any_of(fenced.back().nodes, is_index)) {
+    (void)p_.tree.chown(to + "-shm", source.st_uid, source.st_gid);
+    (void)p_.tree.chmod(to + "-shm", source.st_mode & 0666);
+  }
   fence_empty_predecessors(to);
   if (!replaces) fenced.push_back({to});  // the observer must not take a leftover -shm for one in use
   return 0;

@@ -13,6 +13,7 @@
 #include "fuse/protocol.h"
 #include "fuse/session/lowlevel.h"
 #include "storage/replica/pending_file.h"
+#include "storage/sqlite/change_counter.h"
 
 namespace sluice::fuse {
 namespace {
@@ -172,13 +173,16 @@ void FileOps::read(Request request, InodeId id, HandleId handle, std::size_t siz
   const ByteSpan buffer = read_buffer(size);
   std::size_t done = 0;
   int err = 0;
-  if (const auto pending = names_.pending_file(node->kind, node->names->path, node->backing_ino)) {
+  const auto pending = names_.pending_file(node->kind, node->names->path, node->backing_ino);
+  if (pending != nullptr) {
     const Result<std::size_t> length = pending->read(offset, buffer);
     err = length.has_error() ? EIO : 0;
     done = value_or(length, 0);
   } else {
     err = read_all(node->file->fd.get(), offset, buffer, done);
   }
+  if (node->shown_counter != 0 && (pending == nullptr || !pending->has_written(0, 1)))
+    sqlite::show_change_counter(node->file->fd.get(), node->shown_counter, offset, buffer.first(done));
   if (fence_.is_stale(id) && !fence_.is_intact(*node)) return request.error(ESTALE);
   if (err != 0)
     request.error(err);
@@ -219,8 +223,11 @@ void FileOps::write(Request request, InodeId id, HandleId handle, ByteView data,
   op.write_only = file && file->write_only;
   if (op.write_only) fence_.note_overwrite(*node);
   op.own = (file && file->own) || p_.own_threads.contains(request.thread_id());
+  const bool ends_shown_counter =
+      node->shown_counter != 0 && offset == 0 && !op.own &&
+      (op.write_only || sqlite::continues_change_counter(data, node->shown_counter));
   dispatcher_.observe(std::move(request), op,
-                      [this, id, backing = node->file, is_copy = file && file->copying](
+                      [this, id, backing = node->file, is_copy = file && file->copying, ends_shown_counter](
                           const ObserverSwitch::Use& observer, Request& r, const Op& o) {
                         if (is_copy && observer->pending_file(o.path) == nullptr)
                           return r.error(EIO);             // see sync_observed()
@@ -229,7 +236,9 @@ void FileOps::write(Request request, InodeId id, HandleId handle, ByteView data,
                           if (o.file == FileKind::database && fence_.is_stale(id))
                             return ESTALE;  // fenced while it waited
                           done = 0;
-                          return write_all(backing->fd.get(), o.offset, o.data, done);
+                          const int rc = write_all(backing->fd.get(), o.offset, o.data, done);
+                          if (rc == 0 && ends_shown_counter) p_.nodes.show_counter(id, 0);
+                          return rc;
                         });
                         if (err == 0 && o.offset == 0) note_copier(observer, o);
                         if (err == 0) {

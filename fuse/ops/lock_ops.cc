@@ -131,10 +131,11 @@ void LockOps::carry_out(Request& request, const LockRequest& wanted, const Sqlit
     table_.mark_writer(wanted.owner, static_cast<std::uint64_t>(wanted.lock.l_start));
     waiting_.end_outage(lock.database);
   }
-  if (verdict == LockArbiter::Verdict::allow) {
+  if (verdict == LockArbiter::Verdict::allow || verdict == LockArbiter::Verdict::allow_or_wait) {
     // A role change takes SQLite's locks, and EXCLUSIVE for a database that no client has read yet.
-    const bool changes_role = was_held_back || files_.holds_back_writers();
-    if (err == EAGAIN && changes_role && !wanted.blocks) return wait_for_primary(request, wanted, lock);
+    const bool may_be_node =
+        verdict == LockArbiter::Verdict::allow_or_wait || was_held_back || files_.holds_back_writers();
+    if (err == EAGAIN && may_be_node && !wanted.blocks) return wait_for_primary(request, wanted, lock);
     return answer_or_block(request, wanted, err);
   }
   const LockTable::Transaction transaction = transaction_of(lock, wanted.lock, verdict);

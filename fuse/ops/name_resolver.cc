@@ -64,6 +64,7 @@ int NameResolver::make_node(const Creation& creation, EntryReply& entry, UniqueF
   struct stat st {};
   const restart::Flight& flight = creation.flight;
   const bool existed = existed_before(flight, *path);
+  const auto former = p_.nodes.child(creation.parent, creation.name);
   flight.begin(existed ? 1 : 0);
   int err = 0;
   {
@@ -87,7 +88,8 @@ int NameResolver::make_node(const Creation& creation, EntryReply& entry, UniqueF
   }
   fence_.file_created(*path);
   promote_base(creation.parent, creation.name, *path);
-  return enter(creation.parent, creation.name, *path, st, !made_before, entry);
+  // A replica may have looked the new file up meanwhile (OwnDirectory). The client must share that node.
+  return enter(creation.parent, creation.name, *path, st, !made_before && former, entry);
 }
 
 // The lookup has been counted, and must not be counted again after a hot restart.

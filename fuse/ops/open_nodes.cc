@@ -55,7 +55,9 @@ int OpenNodes::truncate_node(InodeId id, std::uint64_t size) {
     FileKind kind{};
     if (const int err = open_backing(*node, true, file, kind); err != 0) return err;
   }
-  return ::ftruncate(file->fd.get(), static_cast<off_t>(size)) == 0 ? 0 : errno;
+  if (::ftruncate(file->fd.get(), static_cast<off_t>(size)) != 0) return errno;
+  if (size == 0 && node->shown_counter != 0) p_.nodes.show_counter(id, 0);
+  return 0;
 }
 
 int OpenNodes::open_node(InodeId id, bool write, OpenState& state) {

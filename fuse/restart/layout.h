@@ -11,7 +11,7 @@
 namespace sluice::fuse::restart {
 
 inline constexpr std::uint64_t kMagic = 0x31454741'54535546;  // "FUSTAGE1" in memory
-inline constexpr std::uint32_t kLayoutVersion = 1;
+inline constexpr std::uint32_t kLayoutVersion = 2;
 
 inline constexpr std::uint32_t kMaxNodes = 1u << 20;
 inline constexpr std::uint32_t kMaxOpens = 1u << 18;
@@ -41,8 +41,10 @@ struct NodeRecord {
   NameRecord name;
   std::uint8_t stale;
   std::uint8_t incarnation;
+  std::uint32_t shown_counter;
+  std::uint32_t padding;
 };
-static_assert(sizeof(NodeRecord) == 296);
+static_assert(sizeof(NodeRecord) == 304);
 
 /// An open file. The open counts of nodes are rebuilt from these records.
 struct OpenRecord {

@@ -98,9 +98,9 @@ std::optional<fuse::LockArbiter::Verdict> ReplicaForwarding::try_admit(const fus
       if (transactions_.is_owner(name, lock.owner)) return Verdict::allow;
       // After a hot restart, the creator of a database has to begin again with SHARED.
       if (!databases_.is_logged(name)) return databases_.is_empty(name) ? Verdict::refuse : Verdict::allow;
+      if (database == nullptr) return databases_.is_serving() ? Verdict::refuse : Verdict::wait;
       // If the database has a WAL, the client will find it on its next attempt.
-      if (database == nullptr || !database->uses_journal() || has_pending_writes(name))
-        return Verdict::refuse;
+      if (!database->uses_journal() || has_pending_writes(name)) return Verdict::refuse;
       return std::nullopt;
     case Kind::exclusive:
       // The last client of a WAL is closing. If it has written, SQLite would now complete the file.
@@ -137,8 +137,8 @@ Result<fuse::LockArbiter::Verdict> ReplicaForwarding::begin_reading(const fuse::
   if (find(name) == nullptr && databases_.is_logged(name)) {
     // After a hot restart, the kernel may cache the writes of a transaction that can no longer commit.
     databases_.try_open(name);
-    const bool is_clean = find(name) != nullptr || !databases_.has_journal_content(name);
-    if (!is_clean) return Verdict::refuse;
+    if (find(name) == nullptr && databases_.has_journal_content(name)) return Verdict::refuse;
+    if (!databases_.is_serving() && !databases_.is_empty(name)) return Verdict::allow_or_wait;
   }
   if (!needs_token_to_read(name)) return Verdict::allow;
   const Result<Epoch> epoch = tokens_.begin_transaction(name);

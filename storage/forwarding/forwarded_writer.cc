@@ -159,7 +159,7 @@ std::array<std::byte, sqlite::kHeadSize> MountWriter::read_head() const {
   return head;
 }
 
-// For a WAL-mode database without connections, and for the exceptions of decision 0029.
+// For a WAL-mode database without connections, and for an encrypted one.
 Result<void> MountWriter::add_wal() {
   TRY(merge_file_set_through_mount(parts_.store, parts_.access, name_));
   TRY(parts_.capture(name_));
@@ -233,14 +233,6 @@ Result<Pos> MountWriter::commit(const CommitImage& image, const std::optional<Ne
   }
   if (head.page_size != database_->page_size())
     return make_error(Errc::corrupt, name_ + ": the change set has another page size");
-  if (uses_journal() && parts_.access.has_clients(name_)) {
-    // Only a WAL makes connections drop their caches after a commit that leaves the change counter alone.
-    const auto decode = [&](ltx::PageVisitor visit) -> Result<void> {
-      TRY(ltx::decode(image.source(), head.length, visit));
-      return {};
-    };
-    if (!sqlite::advances_change_counter(read_head(), peek_page_one(decode))) TRY(add_wal());
-  }
   TRY(uses_journal() ? write_with_journal(image, head) : publish(image, head));
   TRY(parts_.capture(name_));
   const bool is_captured = database_->pos() == head.pos;
@@ -267,13 +259,18 @@ Result<void> MountWriter::write_with_journal(const CommitImage& image, const Cha
     TRY(check_post(*database_, head, sums, scratch_));
   }
   TRY(check_not_ended());  // Capture::refuse_commits() can stop it later
-  return write_journaled_commit(parts_.store, *files_, image, head, sums);
+  return parts_.access.advance_change_counter(
+      name_, [&] { return write_journaled_commit(parts_.store, *files_, image, head, sums); });
 }
 
 Result<Pos> MountWriter::copy(const CommitImage& image, const NewDatabase& file) {
   TRY(check_not_ended());
+  if (image.size() == 0) close();
+  // Otherwise the files stay open during the copy, so that the mount treats the old WAL as in use and removes
+  // it.
+  const Result<Checksum> written = write_copy(parts_.store, parts_.access, name_, image, file);
   close();
-  TRY_ASSIGN(const Checksum checksum, write_copy(parts_.store, parts_.access, name_, image, file));
+  TRY_ASSIGN(const Checksum checksum, written);
   // Capture reads a copy after its RELEASE, which the kernel sends some time after close(2).
   for (const MonotonicTime deadline = deadline_in(std::chrono::milliseconds(kLockWaitMs));;) {
     const bool is_late = monotonic_now() >= deadline;

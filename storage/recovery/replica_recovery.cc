@@ -10,6 +10,7 @@
 #include "storage/ltx/decoder.h"
 #include "storage/snapshot/snapshot_files.h"
 #include "storage/sqlite/database_format.h"
+#include "storage/sqlite/journal.h"
 
 namespace sluice::storage {
 namespace {
@@ -369,7 +370,7 @@ std::string install_directory(const Store& store) {
   return store.data_dir() + "/install";
 }
 
-Result<bool> is_recorded(const Store& store, Database& database) {
+static Result<bool> has_recorded_file(const Store& store, Database& database) {
   FileSystem& fs = store.fs();
   const std::string path = store.backing_path(database.name());
   TRY_ASSIGN(const bool marked,
@@ -384,18 +385,27 @@ Result<bool> is_recorded(const Store& store, Database& database) {
       state.page_count != database.page_count() || database.page_count() == 0) {
     return false;
   }
-  TRY_ASSIGN(const bool journal, fs.exists(path + "-journal"));
-  if (journal) return false;
   const auto file = fs.open(path, {});
   if (file.has_error()) return file.error().code == Errc::not_found ? Result<bool>(false) : file.error();
   TRY_ASSIGN(const std::uint64_t size, (*file)->size());
   return size == std::uint64_t{state.page_count} * state.page_size;
 }
 
+Result<bool> is_recorded(const Store& store, Database& database) {
+  TRY_ASSIGN(const bool journal, store.fs().exists(store.backing_path(database.name()) + "-journal"));
+  return journal ? Result<bool>(false) : has_recorded_file(store, database);
+}
+
 Result<bool> is_recovered(Store& store, Database& database) {
-  TRY_ASSIGN(const bool recorded, is_recorded(store, database));
+  TRY_ASSIGN(const bool recorded, has_recorded_file(store, database));
   if (!recorded) return false;
   const std::string path = store.backing_path(database.name());
+  // A client with journal_mode TRUNCATE or PERSIST keeps its journal between transactions.
+  const auto journal = store.fs().open(path + "-journal", {});
+  if (journal.has_error() && journal.error().code != Errc::not_found) return journal.error();
+  if (journal.has_value() && (!Placement{store}.has_client_journal(database.name()) ||
+                              value_or(sqlite::journal_has_content(**journal), true)))
+    return false;
   const auto wal = store.fs().open(path + "-wal", {});
   if (wal.has_error() && wal.error().code == Errc::not_found) return Placement{store}.needs_no_wal(path);
   TRY(wal);

@@ -239,6 +239,7 @@ Result<void> RoleChangeLocks::become_replica(const std::string& name, LockedFile
   const auto database = store_.find(name);
   if (held.converted || database == nullptr || database->deleted()) return {};
   if (held.lock == LockedFiles::Lock::unindexed) return convert_unindexed(*database, held, wait_ms);
+  if (held.lock != LockedFiles::Lock::live) TRY((Placement{store_, &access_}.clear_side_names(name)));
   if (held.lock == LockedFiles::Lock::reserved && Placement{store_, &access_}.stays_without_wal(name) &&
       !value_or(file_exists(store_.fs(), store_.backing_path(name) + "-journal"), true)) {
     held.converted = true;  // no file changes, so the readers can continue
@@ -272,7 +273,6 @@ Result<void> RoleChangeLocks::convert_exclusive(Database& database, LockedFiles&
   const std::string& name = database.name();
   const std::string path = store_.backing_path(name);
   const Placement placement{store_, &access_};
-  TRY(placement.clear_side_names(name));
   const bool had_wal = value_or(file_exists(store_.fs(), path + "-wal"), true);
   const auto wal = store_.fs().open(path + "-wal", {});
   std::uint64_t wal_size = 0;

@@ -89,10 +89,16 @@ Result<BackfillResult> Checkpointer::backfill_private_wal() {
     return before;
   }
   TRY(locked);
-  Result<BackfillResult> result = backfill_frames();
-  is_half_written_ = result.has_error();
+  BackfillResult result;
+  const Result<void> written =
+      context_.access.advance_change_counter(name_, [&]() NO_THREAD_SAFETY_ANALYSIS -> Result<void> {
+        TRY_ASSIGN(result, backfill_frames());
+        return {};
+      });
+  is_half_written_ = written.has_error();
   // After an error the lock stays, so that a hot restart keeps the readers out too.
-  if (result.has_value() && !readers_excluded_) TRY(files.downgrade());
+  TRY(written);
+  if (!readers_excluded_) TRY(files.downgrade());
   return result;
 }
 

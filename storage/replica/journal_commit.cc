@@ -3,22 +3,9 @@
 #include <algorithm>
 
 #include "storage/change_set_writer.h"
-#include "storage/sqlite/checksum_vfs.h"
 #include "storage/sqlite/database_format.h"
 
 namespace sluice::storage {
-namespace {
-
-// With locking_mode=EXCLUSIVE, SQLite advances the counter only in a connection's first commit, because no
-// other connection can read until it closes. The connections on other nodes can.
-void advance_change_counter(ByteView old_page_one, Bytes& page_one) {
-  if (!sqlite::is_rollback_database(old_page_one) || !sqlite::is_rollback_database(page_one)) return;
-  if (sqlite::advances_change_counter(old_page_one, page_one)) return;
-  sqlite::set_change_counter(page_one, sqlite::parse_database_header(old_page_one)->change_counter + 1);
-  if (sqlite::uses_checksum_vfs(page_one)) sqlite::set_vfs_checksum(page_one);
-}
-
-}  // namespace
 
 Result<JournalCommit> encode_journal_commit(ReplicaFiles& files, const PendingFile& pending, Epoch epoch) {
   Database& database = files.database();
@@ -38,7 +25,6 @@ Result<JournalCommit> encode_journal_commit(ReplicaFiles& files, const PendingFi
     return ByteView(old_page);
   };
   const auto read = [&](Pgno pgno) -> Result<ByteView> {
-    if (pgno == Pgno(1)) return ByteView(page_one);
     std::ranges::fill(page, std::byte{0});
     TRY(pending.read(std::uint64_t{pgno.value() - 1} * page_size, page));
     return ByteView(page);
@@ -53,9 +39,7 @@ Result<JournalCommit> encode_journal_commit(ReplicaFiles& files, const PendingFi
   }
   if (!differs) return JournalCommit{nullptr, database.pos()};
 
-  TRY(read_old(Pgno(1)));
-  advance_change_counter(old_page, page_one);
-  if (pages.empty() || pages.front() != Pgno(1)) pages.insert(pages.begin(), Pgno(1));
+  if (pages.empty()) pages.push_back(Pgno(1));  // a change set has at least one page
   Store& store = files.context().store;
   const auto image = std::make_shared<CommitImage>(store, database.name());
   const CommitInput input{page_size, format.pages, pages, read, read_old, {}};

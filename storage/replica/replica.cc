@@ -1,11 +1,14 @@
 #include "storage/replica/replica.h"
 
+#include <fcntl.h>
+
 #include <algorithm>
 #include <map>
 
 #include "base/check.h"
 #include "base/log.h"
 #include "base/name_locks.h"
+#include "base/os.h"
 #include "base/parallel.h"
 #include "base/scheduler.h"
 #include "storage/manifest/manifest_file.h"
@@ -263,6 +266,13 @@ class StoreReplica final : public Replica, private RenameCompleter {
     return for_each_in_parallel(all.size(), [&](std::size_t i) { return all[i]->hand_over(held); });
   }
 
+  void record_positions() override {
+    for (const auto& listed : list()) {
+      auto& database = static_cast<LiveReplicaDatabase&>(*listed);
+      if (database.uses_journal()) (void)database.idle_checkpoint();
+    }
+  }
+
   void stop() override {
     timer_->join();
     std::vector<std::shared_ptr<LiveReplicaDatabase>> all;
@@ -397,6 +407,9 @@ Result<std::unique_ptr<Replica>> open_with(Store& store, MountAccess& access, Th
     TRY(store.set_last_role(Role::replica));
   }
   TRY(replace_damaged({store, &access}));
+  // The first direct open needs the root's lock in the kernel. Later, a forwarded rename can hold that lock
+  // while it waits for this replica.
+  if (access.serves_locks()) (void)access.open_directly(to_hex(random_u64()), O_RDONLY);
   auto replica = std::make_unique<StoreReplica>(store, access, pool, options, held);
   TRY(replica->open_all());
   return std::unique_ptr<Replica>(std::move(replica));

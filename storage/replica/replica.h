@@ -159,6 +159,9 @@ class Replica {
   /// Runs a last checkpoint, releases the locks and stops the timers. With hold_write_locks, connected
   /// clients can no longer begin transactions; the caller must keep new clients out.
   virtual void stop() = 0;
+  /// Records the positions of the rollback-mode databases, as far as their readers allow. After a hot
+  /// restart, the next process then needs no EXCLUSIVE lock to recover them.
+  virtual void record_positions() {}
 };
 
 /// Replica::open() after a demotion: adopts the files in `held`, which must outlive the replica.

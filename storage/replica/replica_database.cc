@@ -148,6 +148,7 @@ Result<void> LiveReplicaDatabase::take_write_locks() {
   const Result<void> ended = forwarder_.reclaim(kClientWaitMs);
   if (health_.failed()) return {};  // the promotion refuses or withholds this copy
   TRY(ended);
+  if (!files_.has_private_wal()) (void)settle_wal();  // a primary would keep a WAL that is no longer needed
   if (!files_.accepts_appends()) return {};
   if (files_.has_private_wal()) {  // it cannot be handed over, so the file has to get its commits
     for (const MonotonicTime deadline = deadline_in(std::chrono::milliseconds(kClientWaitMs));;) {
@@ -175,6 +176,22 @@ Result<void> LiveReplicaDatabase::disconnect() {
   if (!files_.accepts_appends() || health_.failed())
     return make_error(Errc::unavailable, name_ + ": its content is not usable here now");
   TRY(forwarder_.reclaim(kOtherWriterWaitMs));
+  return reopen_without_clients();
+}
+
+// A replacement has fenced the primary's connections, so it need not wait for this node's either.
+Result<bool> LiveReplicaDatabase::end_local_transaction(const DatabaseState& next) {
+  const Result<void> reclaimed = forwarder_.reclaim(kOtherWriterWaitMs);
+  if (reclaimed.has_value()) return false;
+  if (reclaimed.error().code != Errc::busy || health_.failed() || next.identity == database_->identity())
+    return reclaimed.error();
+  LOG_WARN("{}: it has been replaced during a client's write transaction; fencing the connections", name_);
+  forwarder_.refuse_commits();
+  TRY(reopen_without_clients());
+  return true;
+}
+
+Result<void> LiveReplicaDatabase::reopen_without_clients() {
   TRY(health_.fail_on_error(recover_without_clients()));
   return health_.fail_on_error(ReplicaOpener(files_, checkpointer_, installer_).open());
 }
@@ -322,7 +339,7 @@ Result<void> LiveReplicaDatabase::apply_incoming() {
   if (forwarder_.active()) {
     TRY_ASSIGN(const bool local, forwarder_.log_if_local());
     if (local) return {};
-    TRY(forwarder_.reclaim(kOtherWriterWaitMs));
+    TRY(end_local_transaction(head));
   }
   if (health_.failed()) {
     receiver_.reset();
@@ -403,7 +420,8 @@ Result<void> LiveReplicaDatabase::finish_snapshot(const DatabaseState& end) {
         applier_.incoming().reset();
         TRY(check_running());
         TRY(files_.reopen_if_idle());
-        TRY(forwarder_.reclaim(kOtherWriterWaitMs));
+        TRY_ASSIGN(const bool is_fenced, end_local_transaction(end));
+        if (is_fenced) return make_error(Errc::position, "its recovery has removed the received pages");
         return installer_.install(snapshot, end);
       });
   if (!files_.is_open()) forwarder_.abandon();
@@ -469,6 +487,7 @@ Result<void> LiveReplicaDatabase::rename_from(LiveReplicaDatabase& source,
 Result<void> LiveReplicaDatabase::copy_from(LiveReplicaDatabase& source,
                                             const Rename& rename) NO_THREAD_SAFETY_ANALYSIS {
   const DatabaseState& first = rename.first;
+  TRY(end_local_transaction(first));
   TRY(receiver_.begin(first.page_size));
   Bytes page(first.page_size);
   for (std::uint64_t p = 1; p <= first.commit; ++p) {
@@ -479,7 +498,6 @@ Result<void> LiveReplicaDatabase::copy_from(LiveReplicaDatabase& source,
   }
   TRY(receiver_.finish([&](auto& snapshot) NO_THREAD_SAFETY_ANALYSIS -> Result<void> {
     TRY(files_.reopen_if_idle());
-    TRY(forwarder_.reclaim(kOtherWriterWaitMs));
     return installer_.install(snapshot, first);
   }));
   const Result<void> deleted = source.installer_.delete_source(rename);

@@ -112,7 +112,11 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
   bool tidy_wal_if_quiet() EXCLUDES(apply_mutex_);
   /// See WalSwitch::settle().
   bool settle_wal() REQUIRES(apply_mutex_);
+  /// Takes the write lock back from a client before the database goes to the state `next`. Returns true
+  /// if it had to fence the connections and recover the file.
+  Result<bool> end_local_transaction(const DatabaseState& next) REQUIRES(apply_mutex_);
   Result<void> recover_without_clients() REQUIRES(apply_mutex_);
+  Result<void> reopen_without_clients() REQUIRES(apply_mutex_);
   /// Shows in the status which client keeps a change from being applied.
   void report_blocked(const Result<void>& outcome) REQUIRES(apply_mutex_);
   Result<void> copy_from(LiveReplicaDatabase& source, const Rename& rename)

@@ -15,6 +15,7 @@ Result<void> ReplicaOpener::open() {
   if (context_.held != nullptr) {
     TRY_ASSIGN(const auto held, context_.held->take(name_));
     if (held) return adopt(std::move(*held));
+    if (!database_.deleted()) TRY(context_.placement().clear_side_names(name_));
   }
   TRY_ASSIGN(const bool disconnected, installer_.resume_new_file());
   if (disconnected) {
@@ -34,7 +35,10 @@ Result<void> ReplicaOpener::open() {
     context_.access.invalidate(name_, 0, 0);
   }
   TRY_ASSIGN(const bool recovered, is_recovered(context_.store, database_));
-  if (!recovered) return recover_live();
+  // A client can keep EXCLUSIVE across a hot restart. recover_live() waits for it only briefly.
+  const bool is_locked = context_.options.resume && context_.access.serves_locks() &&
+                         has_pending_lock(context_.store.backing_path(name_));
+  if (!recovered || is_locked) return recover_live();
   if (context_.options.start_idle && context_.allows_idle()) {
     files_.start_idle();
     health_.set_applied(database_.pos());
@@ -73,7 +77,11 @@ Result<void> ReplicaOpener::recover_live() {
       if (whole) return open_checkpointed(std::move(files));
     }
   }
-  TRY_ASSIGN(const Recovered recovered, recover_database(context_.placement(), database_));
+  Recovered recovered;
+  TRY(context_.access.advance_change_counter(name_, [&]() -> Result<void> {
+    TRY_ASSIGN(recovered, recover_database(context_.placement(), database_));
+    return {};
+  }));
   if (recovered.lacks_space) return continue_without_space(std::move(files), recovered.why);
   if (recovered.change_sets != 0)
     LOG_INFO("{}: replayed {} change sets from the log", name_, recovered.change_sets);

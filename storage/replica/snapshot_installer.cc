@@ -8,6 +8,7 @@
 #include "storage/recovery/renames.h"
 #include "storage/recovery/replica_recovery.h"
 #include "storage/replica/replacement.h"
+#include "storage/sqlite/database_format.h"
 #include "storage/tree/manifest_applier.h"
 
 namespace sluice::storage {
@@ -542,6 +543,11 @@ bool SnapshotInstaller::may_keep_descriptors(const DatabaseState& next) const {
 // schema is encrypted or damaged.
 std::optional<bool> SnapshotInstaller::readers_can_follow(std::uint32_t page_size, std::uint32_t pages,
                                                           sqlite::ReadPage read) {
+  // Connections would keep the former content's WAL, and thereby store WAL mode again (decision 0029).
+  Bytes page_one(page_size);
+  if (context_.store.options().keep_rollback_mode && !files_.has_private_wal() &&
+      read(Pgno(1), page_one).has_value() && sqlite::is_rollback_database(page_one))
+    return false;
   const auto read_local = [this](Pgno pgno, ByteSpan out) { return local_.read_verified(pgno, out); };
   const auto before = sqlite::read_schema_version(database_.page_size(), database_.page_count(), read_local);
   const auto after = sqlite::read_schema_version(page_size, pages, read);
@@ -579,8 +585,11 @@ Result<void> SnapshotInstaller::put_in_place(const std::string& image, std::uint
   } else {
     files_.close();
     context_.options.listener->on_progress(name_);  // its creator may be waiting for a quorum with this node
-    TRY_ASSIGN(const bool filled, fill_empty_file(image));
-    if (!filled) TRY(context_.placement().put(name_, image, page_size));
+    TRY_ASSIGN(bool placed, context_.placement().put_if_absent(name_, image, page_size));
+    if (!placed) {
+      TRY_ASSIGN(placed, fill_empty_file(image));
+    }
+    if (!placed) TRY(context_.placement().put(name_, image, page_size));
   }
   const MarkerStore& markers = context_.store.markers();
   checkpointer_.set_wal_retained(false);
@@ -657,7 +666,9 @@ Result<bool> SnapshotInstaller::replace_content(ImageFile& image, std::uint32_t 
   // Point of no return: the log or the marker has it. After an error, readers get BUSY until a snapshot
   // arrives.
   files_.set_blocked(true);
-  TRY(health_.fail_on_error(replacement.write(image, commit)));
+  const auto write = [&] { return replacement.write(image, commit); };
+  TRY(health_.fail_on_error(files_.has_private_wal() ? context_.access.advance_change_counter(name_, write)
+                                                     : write()));
   {
     MutexLock lock(database_.commit_mutex());
     TRY(health_.fail_on_error(replacement.publish(commit, database_.pos())));

@@ -13,7 +13,7 @@ Bytes WalSwitch::logged_page_one() const {
 
 Result<void> WalSwitch::prepare(ByteView page_one) {
   if (!files_.has_private_wal() || !files_.accepts_appends()) return {};
-  return sqlite::advances_change_counter(logged_page_one(), page_one) ? Result<void>() : share_wal();
+  return page_one.empty() || sqlite::is_rollback_database(page_one) ? Result<void>() : share_wal();
 }
 
 bool WalSwitch::settle() {

@@ -6,9 +6,8 @@ namespace sluice::storage {
 
 /// Switches an open replica database between a private WAL and one that its clients share (decision 0029).
 ///
-/// The WAL is shared if the header asks for WAL mode or is encrypted. It is also shared from a change that
-/// does not advance the change counter until the last client has closed the file: a connection would keep
-/// outdated pages in its cache, but it drops them when it finds a WAL. The caller holds the apply mutex.
+/// The WAL is shared if the header asks for WAL mode or is encrypted. After a change to rollback mode, it
+/// stays shared until the last client has closed the file. The caller holds the apply mutex.
 class WalSwitch {
  public:
   WalSwitch(ReplicaFiles& files, Checkpointer& checkpointer) : files_(files), checkpointer_(checkpointer) {}

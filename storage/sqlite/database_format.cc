@@ -70,16 +70,6 @@ bool is_rollback_database(ByteView head) {
   return format.has_value() && format->journaling == Journaling::rollback && !format->encrypted;
 }
 
-bool advances_change_counter(ByteView before, ByteView after) {
-  return is_rollback_database(before) && is_rollback_database(after) &&
-         parse_database_header(after)->change_counter > parse_database_header(before)->change_counter;
-}
-
-void set_change_counter(ByteSpan page, std::uint32_t counter) {
-  store_be<std::uint32_t>(&page[24], counter);
-  store_be<std::uint32_t>(&page[92], counter);
-}
-
 std::uint32_t max_pages(std::uint64_t file_size, std::uint32_t page_size, std::uint32_t frames) {
   constexpr std::uint64_t kLockPageBytes = 65536;  // that page is never written
   return pages_in_bytes(file_size + kLockPageBytes + std::uint64_t{frames} * page_size, page_size);

@@ -49,11 +49,6 @@ Result<DatabaseFormat> describe_database(const File& file, std::uint32_t known_p
 
 /// True if the header is readable and asks for a rollback journal.
 bool is_rollback_database(ByteView head);
-/// True if both are rollback-mode databases, and `after` has the higher change counter. A connection without
-/// a WAL keeps its cache for as long as it finds the counter that it saw last (sqlite3PagerSharedLock()).
-bool advances_change_counter(ByteView before, ByteView after);
-/// Stores `counter` in page 1, as pager_write_changecounter() does.
-void set_change_counter(ByteSpan page, std::uint32_t counter);
 
 /// The largest database, in pages, that a file and `frames` WAL frames can hold. SQLite's walCheckpoint()
 /// treats a commit frame that claims more as corrupt.

@@ -3,6 +3,7 @@
 #include <sys/stat.h>
 
 #include <array>
+#include <cstdio>
 #include <vector>
 
 #include "base/log.h"
@@ -97,6 +98,28 @@ Result<void> Placement::put(const std::string& name, const std::string& image,
     TRY(supersede(name, [&] { return rename_to(name, image); }));  // a client may just have created it
   }
   return sync_parent(name);
+}
+
+Result<bool> Placement::put_if_absent(const std::string& name, const std::string& image,
+                                      std::uint32_t page_size) const {
+  FileSystem& fs = store.fs();
+  const std::string path = store.backing_path(name);
+  {
+    ManifestApplier metadata(*this);
+    TRY(make_parents(name));
+    for (const std::string& file : {path, path + "-journal"})
+      if (struct stat st{}; confined::stat(fs.locate(file), st) != ENOENT) return false;
+    TRY(clear_side_names(name));
+    TRY(metadata.prepare_database(name, image));
+    TRY(put_side_files(name, image, page_size));
+    const int err = confined::rename(fs.locate(image), fs.locate(path), RENAME_NOREPLACE);
+    if (err == EEXIST) return false;
+    if (err != 0) return errno_error("rename " + image, err);
+    if (access != nullptr) access->fence_empty_predecessors(name);
+    forget(name);
+  }
+  TRY(sync_parent(name));
+  return true;
 }
 
 Result<void> Placement::put_side_files(const std::string& name, const std::string& model,
@@ -219,8 +242,8 @@ Result<void> Placement::sync_parent(const std::string& name) const {
   return sync_parent(manifest_parent(name));
 }
 
-/// Creates the parent directories of `name`, and quarantines local files that are in the way.
-Result<void> Placement::clear_way(const std::string& name) const {
+// Quarantines local files that are in the way.
+Result<void> Placement::make_parents(const std::string& name) const {
   if (is_path_reused(store.manifest(), name))  // the resulting snapshot skips to the deletion
     return make_error(Errc::position, "the primary has deleted this database and reused its path");
   FileSystem& fs = store.fs();
@@ -236,6 +259,13 @@ Result<void> Placement::clear_way(const std::string& name) const {
     TRY(fs.sync_directory(parent_directory(store.backing_path(directory))));
     forget(directory);
   }
+  return {};
+}
+
+/// Creates the parent directories of `name`, and quarantines local files that are in the way.
+Result<void> Placement::clear_way(const std::string& name) const {
+  TRY(make_parents(name));
+  FileSystem& fs = store.fs();
   TRY_ASSIGN(const bool exists, fs.exists(store.backing_path(name)));
   TRY_ASSIGN(const bool journal, fs.exists(store.backing_path(name) + "-journal"));
   if (exists || journal) {

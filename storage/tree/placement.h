@@ -24,6 +24,10 @@ struct Placement {
   /// race with backfills. Errc::position if the manifest gives the path to a directory or to another
   /// database.
   Result<void> put(const std::string& name, const std::string& image, std::uint32_t page_size) const;
+  /// Like put(), but returns false if the name or its journal exists, or if a client creates the file
+  /// meanwhile.
+  Result<bool> put_if_absent(const std::string& name, const std::string& image,
+                             std::uint32_t page_size) const;
   /// These two rename the complete file of the database `from` to the unused name `to`. The first one does
   /// all that is likely to fail, and leaves `from` as it is. The second one fences its connections, and
   /// removes its -wal and -shm. Durable.
@@ -86,6 +90,7 @@ struct Placement {
   /// See MountAccess::supersede().
   Result<void> supersede(const std::string& name, FunctionRef<Result<void>()> change) const;
   Result<void> clear_way(const std::string& name) const;
+  Result<void> make_parents(const std::string& name) const;
   Result<std::string> make_directory(const std::string& name, const std::string& tag) const;
   /// See MountAccess::displace(); the mount is told afterwards.
   Result<void> displace(const std::string& name, FunctionRef<Result<void>()> change) const;

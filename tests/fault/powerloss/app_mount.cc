@@ -13,6 +13,7 @@
 
 #include "base/os.h"
 #include "storage/replica/pending_file.h"
+#include "storage/sqlite/change_counter.h"
 #include "tests/fault/powerloss/trace.h"
 
 namespace sluice::powerloss {
@@ -185,7 +186,13 @@ std::shared_ptr<const storage::PendingFile> pending_file(int fd) {
 
 ssize_t app_pread(int fd, void* out, std::size_t n, off_t offset) {
   const auto pending = pending_file(fd);
-  if (pending == nullptr) return ::pread(fd, out, n, offset);
+  if (pending == nullptr) {
+    const ssize_t length = ::pread(fd, out, n, offset);
+    if (const auto found = files.find(fd); found != files.end() && length > 0)
+      sqlite::show_change_counter(fd, found->second.shown_counter, static_cast<std::uint64_t>(offset),
+                                  {static_cast<std::byte*>(out), static_cast<std::size_t>(length)});
+    return length;
+  }
   const auto length = pending->read(static_cast<std::uint64_t>(offset), {static_cast<std::byte*>(out), n});
   errno = EIO;
   return length.has_value() ? static_cast<ssize_t>(*length) : -1;
@@ -201,8 +208,12 @@ ssize_t app_pwrite(int fd, const void* data, std::size_t n, off_t offset) {
   FuseOp op = operation(OpKind::write, found->second);
   op.offset = static_cast<std::uint64_t>(offset);
   op.data = ByteView(static_cast<const std::byte*>(data), n);
-  const int rc = ask(found->second, op,
-                     [&] { return real_pwrite(fd, data, n, offset) == static_cast<ssize_t>(n) ? 0 : EIO; });
+  const int rc = ask(found->second, op, [&] {
+    if (real_pwrite(fd, data, n, offset) != static_cast<ssize_t>(n)) return EIO;
+    std::uint32_t& shown = found->second.shown_counter;
+    if (offset == 0 && sqlite::continues_change_counter(op.data, shown)) shown = 0;
+    return 0;
+  });
   return rc == 0 ? static_cast<ssize_t>(n) : -1;
 }
 
@@ -384,6 +395,20 @@ void AppMount::fence(const std::string& prefix, const std::string& database) {
     if (has_served_locks(file)) fenced.push_back(file);
   }
   for (const AppFile& file : fenced) file.mount->locks->release(file);
+}
+
+// Each descriptor has its own counter here, because there is no shared page cache.
+Result<void> AppMount::advance_change_counter(const std::string& prefix, const std::string& database,
+                                              FunctionRef<Result<void>()> change) {
+  const auto is_client = [&](const AppFile& file) {
+    return file.mount->prefix == prefix && file.path == database && !file.own;
+  };
+  for (auto& [fd, file] : files)
+    if (is_client(file)) file.shown_counter = sqlite::next_change_counter(fd, file.shown_counter);
+  TRY(change());
+  for (auto& [fd, file] : files)
+    if (is_client(file) && sqlite::has_reached_change_counter(fd, file.shown_counter)) file.shown_counter = 0;
+  return {};
 }
 
 void AppMount::kill_client(const std::string& path) {

@@ -14,6 +14,7 @@
 #include <functional>
 #include <string>
 
+#include "base/errors.h"
 #include "fuse/observer.h"
 
 namespace sluice::powerloss {
@@ -29,9 +30,10 @@ struct AppFile {
   std::string database;
   bool write_access = false;
   bool write_only = false;
-  bool own = false;        ///< see AppMount::adopt()
-  bool asked_wal = false;  ///< a -wal whose writes all go through the observer
-  bool fenced = false;     ///< see AppMount::fence()
+  bool own = false;                 ///< see AppMount::adopt()
+  bool asked_wal = false;           ///< a -wal whose writes all go through the observer
+  bool fenced = false;              ///< see AppMount::fence()
+  std::uint32_t shown_counter = 0;  ///< see AppMount::advance_change_counter()
 };
 
 /// Receives the applications' POSIX lock requests, as a mount that serves locks does.
@@ -66,6 +68,9 @@ class AppMount {
   /// Makes fstat and writes fail on the open files of `database`, as the mount does when it is replaced
   /// (I11).
   void fence(const std::string& prefix, const std::string& database);
+  /// Emulates MountAccess::advance_change_counter().
+  Result<void> advance_change_counter(const std::string& prefix, const std::string& database,
+                                      FunctionRef<Result<void>()> change);
   /// Emulates the death of the process that is connected to the database at `path`: closes its files, and
   /// keeps later connections from sharing SQLite's state with it. The caller must leak the connection.
   void kill_client(const std::string& path);

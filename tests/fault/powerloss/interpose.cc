@@ -213,7 +213,11 @@ int unlinkat(int directory, const char* name, int flags) noexcept {
 }
 int renameat2(int directory, const char* name, int new_directory, const char* new_name,
               unsigned flags) noexcept {
-  if (flags != 0) std::abort();  // not in the model
+  if ((flags & ~static_cast<unsigned>(RENAME_NOREPLACE)) != 0) std::abort();  // not in the model
+  if (struct stat st{}; flags != 0 && ::fstatat(new_directory, new_name, &st, AT_SYMLINK_NOFOLLOW) == 0) {
+    errno = EEXIST;
+    return -1;
+  }
   return rename(pl::full_path(directory, name).c_str(), pl::full_path(new_directory, new_name).c_str());
 }
 int mkdirat(int directory, const char* name, mode_t mode) noexcept {

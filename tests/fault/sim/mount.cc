@@ -53,6 +53,9 @@ class OwnAccess final : public storage::MountAccess {
     AppMount::instance().fence(mountpoint_, name);
     return change();
   }
+  Result<void> advance_change_counter(const std::string& name, FunctionRef<Result<void>()> change) override {
+    return AppMount::instance().advance_change_counter(mountpoint_, name, change);
+  }
   bool has_clients(const std::string& path) const override {
     bool found = false;
     AppMount::instance().for_each_open(mountpoint_,

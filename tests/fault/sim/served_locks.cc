@@ -46,7 +46,7 @@ int ServedLocks::set(const AppFile& file, const struct flock& wanted) {
   const Verdict verdict = at_once ? *at_once : gate->admit(*lock);
   if (verdict == Verdict::refuse || verdict == Verdict::wait) return EAGAIN;
   const int err = try_set(file, wanted);
-  if (verdict == Verdict::allow) return err;
+  if (verdict == Verdict::allow || verdict == Verdict::allow_or_wait) return err;
   const LockTable::Transaction transaction = fuse::transaction_of(*lock, wanted, verdict);
   if (err == 0 && table_.attach_transaction(owner_of(file), transaction)) return 0;
   end_transaction(transaction);
