@@ -59,11 +59,30 @@ bool Copies::is_copier(const fuse::Op& op) const {
 }
 
 bool Copies::may_block(const fuse::Op& op) const {
-  return empties_database(op) || (op.kind == OpKind::fsync && is_copier(op));
+  return empties_database(op) || (op.kind == OpKind::fsync && is_copier(op)) || opens_emptied_file(op);
+}
+
+bool Copies::opens_emptied_file(const fuse::Op& op) const {
+  const auto file = op.kind == OpKind::open ? pending_file(op.path) : nullptr;
+  return file != nullptr && value_or(file->size(), 1) == 0;
+}
+
+// After `: > db`, the next open can overtake the RELEASE that sends the empty file.
+void Copies::await_release(std::string_view name) {
+  const MonotonicTime release_is_due = deadline_in(std::chrono::milliseconds(200));
+  MutexLock lock(mutex_);
+  for (auto it = copies_.find(name); it != copies_.end(); it = copies_.find(name)) {
+    if (it->second.is_released) {
+      changed_.wait(mutex_);
+    } else if (!changed_.wait_until(mutex_, release_is_due)) {
+      return;
+    }
+  }
 }
 
 std::optional<int> Copies::run(const fuse::Op& op) {
   if (op.file != FileKind::database) return std::nullopt;
+  if (op.parked && opens_emptied_file(op)) await_release(op.path);
   const auto file = pending_file(op.path);
   if (file == nullptr) return begin(op);
   if (op.kind == OpKind::fsync) return is_copier(op) ? sync(op, *file) : 0;
@@ -148,6 +167,8 @@ void Copies::released(std::uint64_t handle, const std::function<ThreadPool&()>& 
     changed_.notify_all();
   });
   if (is_posted) ++releases_;
+  copy->second.is_released = is_posted;
+  changed_.notify_all();
 }
 
 void Copies::await_releases() {
@@ -188,12 +209,14 @@ int Copies::finish(const std::string& name) {
 
 // The program has no busy handler that would try again.
 Result<void> Copies::await_token(const std::string& name) {
-  constexpr auto kTokenWait = std::chrono::seconds(30);
-  for (const MonotonicTime deadline = deadline_in(kTokenWait);;) {
+  const MonotonicTime writers_deadline = deadline_in(std::chrono::seconds(30));
+  for (MonotonicTime primary_deadline = deadline_in(write_wait_);;) {
     const Result<Epoch> begun = tokens_.begin_transaction(name);
     if (begun.has_value()) return {};
-    if (begun.error().code == Errc::read_only || monotonic_now() >= deadline || pending_file(name) == nullptr)
-      return begun.error();
+    const Errc why = begun.error().code;
+    if (why == Errc::busy) primary_deadline = deadline_in(write_wait_);
+    const bool is_late = monotonic_now() >= (why == Errc::busy ? writers_deadline : primary_deadline);
+    if (why == Errc::read_only || is_late || pending_file(name) == nullptr) return begun.error();
     std::this_thread::sleep_for(std::chrono::milliseconds(10));
   }
 }

@@ -17,8 +17,9 @@ namespace sluice::server {
 /// Thread-safe.
 class Copies {
  public:
-  Copies(const ReplicaDatabases& databases, replication::TokenHolder& tokens)
-      : databases_(databases), tokens_(tokens) {}
+  /// A copy waits for a primary for up to `write_wait`.
+  Copies(const ReplicaDatabases& databases, replication::TokenHolder& tokens, Duration write_wait)
+      : databases_(databases), tokens_(tokens), write_wait_(write_wait) {}
 
   /// See fuse::WriteForwarding::run_pending().
   std::optional<int> run(const fuse::Op& op) EXCLUDES(mutex_);
@@ -39,8 +40,9 @@ class Copies {
   struct Copy {
     std::shared_ptr<storage::PendingFile> file;
     storage::NewDatabase::Copier copier{};
-    bool is_new = false;      ///< the database did not exist when the copy began
-    bool has_failed = false;  ///< it lacks a write, and must not be sent
+    bool is_new = false;       ///< the database did not exist when the copy began
+    bool has_failed = false;   ///< it lacks a write, and must not be sent
+    bool is_released = false;  ///< the program has closed the file
   };
 
   std::optional<int> begin(const fuse::Op& op) EXCLUDES(mutex_);
@@ -50,11 +52,14 @@ class Copies {
   int finish(const std::string& name) EXCLUDES(mutex_);
   Result<void> send(const std::string& name, const Copy& copy) EXCLUDES(mutex_);
   Result<void> await_token(const std::string& name) EXCLUDES(mutex_);
+  bool opens_emptied_file(const fuse::Op& op) const EXCLUDES(mutex_);
+  void await_release(std::string_view name) EXCLUDES(mutex_);
   bool has_failed(std::string_view name) const EXCLUDES(mutex_);
   void discard(const std::string& name, const std::shared_ptr<storage::PendingFile>& file) EXCLUDES(mutex_);
 
   const ReplicaDatabases& databases_;
   replication::TokenHolder& tokens_;
+  const Duration write_wait_;
   mutable Mutex mutex_;
   CondVar changed_;
   unsigned releases_ GUARDED_BY(mutex_) = 0;  ///< tasks of released()

@@ -75,17 +75,17 @@ class NameChanger {
     const EntryType type = type_of(request.path);
     if (type == EntryType::absent) return ENOENT;
     const int err = as_client(request, [&] { return confined::unlink(at(request.path)); });
-    if (err == 0 && type == EntryType::database) remove_side_files(request);
+    if (err == 0 && type == EntryType::database) remove_side_files(request, request.path);
     return err;
   }
 
   // A replica ignores its clients' unlink of these files, so the primary removes them, unless a new database
   // has taken the name. A file that the client may not remove stays.
-  void remove_side_files(const NameRequest& request) const {
-    const std::string& database = request.path;
+  void remove_side_files(const NameRequest& request, const std::string& database) const {
     const storage::ActingUser client(parts_.store, request.uid, request.gid, {database});
     for (const char* suffix : {"-wal", "-shm", "-journal"})
-      if (!exists(database)) (void)confined::unlink(at(database + suffix));
+      if (struct stat st{}; confined::stat_regular(at(database), st) != 0)
+        (void)confined::unlink(at(database + suffix));
   }
 
   int rename(const NameRequest& request) const {
@@ -99,11 +99,14 @@ class NameChanger {
       if (!complete_file(*writer)) return EBUSY;
     }
     if (const int err = type == EntryType::database ? clear_target(request) : 0; err != 0) return err;
+    const bool removes_target =
+        type != EntryType::database && type_of(request.new_path) == EntryType::database;
     const unsigned flags = request.no_replace ? RENAME_NOREPLACE : 0;
     const int err =
         as_client(request, [&] { return confined::rename(at(request.path), at(request.new_path), flags); });
     writer.reset();
-    if (err == 0 && type == EntryType::database) remove_side_files(request);
+    if (err == 0 && type == EntryType::database) remove_side_files(request, request.path);
+    if (err == 0 && removes_target) remove_side_files(request, request.new_path);
     return err;
   }
 

@@ -95,7 +95,7 @@ class ReplicaForwarding final : public replication::ForwardingHandler,
   replication::TokenHolder tokens_;
   LockDelegations delegations_{tokens_};
   JournalTransactions transactions_{databases_, tokens_};
-  Copies copies_{databases_, tokens_};
+  Copies copies_{databases_, tokens_, std::chrono::milliseconds(parts_.config.write_wait_ms)};
   NameForwarder names_{parts_.store, [this](const std::string& name) { return position(name); }};
   Halts halts_;
   Mutex pools_mutex_;

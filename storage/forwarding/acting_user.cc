@@ -38,10 +38,13 @@ std::vector<gid_t> needed_groups(const Store& store, uid_t uid, const std::vecto
 
 }  // namespace
 
-ActingUser::ActingUser(const Store& store, uid_t uid, gid_t gid, const std::vector<std::string>& paths)
+ActingUser::ActingUser(const Store& store, uid_t uid, gid_t gid, const std::vector<std::string>& paths,
+                       std::optional<gid_t> group)
     : own_groups_(static_cast<std::size_t>(::getgroups(0, nullptr))) {
   if (::getgroups(static_cast<int>(own_groups_.size()), own_groups_.data()) < 0) own_groups_.clear();
-  set_thread_groups(needed_groups(store, uid, paths));
+  std::vector<gid_t> groups = needed_groups(store, uid, paths);
+  if (group) groups.push_back(*group);
+  set_thread_groups(groups);
   ::setfsgid(gid);
   ::setfsuid(uid);
 }
@@ -56,7 +59,8 @@ int check_side_files(int root, const std::string& name) {
   for (const char* suffix : {"-wal", "-shm", "-journal"}) {
     UniqueFd file;
     const int err = confined::open_regular({root, name + suffix}, O_RDWR, 0, file);
-    if (err != 0 && err != ENOENT && err != ENAMETOOLONG) return err;
+    // The mount answers ESTALE for a fenced file, but only after the kernel has checked the rights.
+    if (err != 0 && err != ENOENT && err != ENAMETOOLONG && err != ESTALE) return err;
   }
   return 0;
 }

@@ -2,6 +2,7 @@
 
 #include <sys/types.h>
 
+#include <optional>
 #include <string>
 #include <vector>
 
@@ -14,8 +15,10 @@ namespace sluice::storage {
 /// unprivileged node. The thread must start no other thread meanwhile.
 class ActingUser {
  public:
-  /// `paths` has the name that the operation creates or removes, or the two names of a rename.
-  ActingUser(const Store& store, uid_t uid, gid_t gid, const std::vector<std::string>& paths);
+  /// `paths` has the name that the operation creates or removes, or the two names of a rename. `group` is an
+  /// additional group; the replica's kernel has checked that the client may assign it.
+  ActingUser(const Store& store, uid_t uid, gid_t gid, const std::vector<std::string>& paths,
+             std::optional<gid_t> group = std::nullopt);
   ~ActingUser();
   ActingUser(const ActingUser&) = delete;
   ActingUser& operator=(const ActingUser&) = delete;
