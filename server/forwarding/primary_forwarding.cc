@@ -176,10 +176,22 @@ bool PrimaryForwarding::reaches_quorum(const fuse::SqliteLock& lock) {
     if (wait.txid != txid) wait = {txid, deadline_in(kLongestWait)};
     deadline = wait.deadline;
   }
-  if (!is_on_quorum(lock, deadline)) return false;
+  if (!is_on_quorum(lock, deadline)) {
+    ++refused_writes_;
+    return false;
+  }
   MutexLock waits_lock(quorum_waits_mutex_);
   quorum_waits_.erase(lock.database);
   return true;
+}
+
+// Outside a read transaction, SQLite takes WRITE to rebuild the wal-index or to checkpoint, and commits
+// nothing. A forwarded commit waits for that wal-index, so the client must not wait for the write token. If
+// WRITE is held, however, the node may be keeping it for a replica, and only a request for the token ends
+// that.
+bool PrimaryForwarding::needs_no_token(const fuse::SqliteLock& lock) const {
+  return lock.kind == fuse::SqliteLock::Kind::write && !lock.in_read_transaction &&
+         !storage::has_wal_write_lock(parts_.store.backing_path(lock.database));
 }
 
 std::optional<fuse::LockArbiter::Verdict> PrimaryForwarding::try_admit(const fuse::SqliteLock& lock) {
@@ -192,6 +204,7 @@ std::optional<fuse::LockArbiter::Verdict> PrimaryForwarding::try_admit(const fus
   if (lock.kind == Kind::shared)
     return is_empty_file(lock.database) ? std::nullopt : std::optional(Verdict::allow);
   if (state_ == State::draining) return Verdict::wait;
+  if (needs_no_token(lock)) return Verdict::allow;
   if (!local_->holder.try_begin_transaction(lock.database)) return std::nullopt;
   if (is_on_quorum(lock, kLongAgo)) return Verdict::begin_transaction;
   local_->holder.end_transaction(lock.database);
@@ -203,13 +216,15 @@ fuse::LockArbiter::Verdict PrimaryForwarding::admit(const fuse::SqliteLock& lock
   const std::string& name = lock.database;
   // A client that asks for RESERVED holds SHARED, which blocks a replica's grant and its commit. After a
   // refusal, SQLite releases SHARED and tries again.
-  const auto blocks_replica = [path = parts_.store.backing_path(name)] {
-    return storage::has_pending_lock(path);
+  const auto ends_wait = [this, lock] {
+    return lock.kind == Kind::reserved ? storage::has_pending_lock(parts_.store.backing_path(lock.database))
+                                       : needs_no_token(lock);
   };
-  const Result<Epoch> begun = lock.kind == Kind::reserved
-                                  ? local_->holder.begin_transaction(name, blocks_replica)
-                                  : local_->holder.begin_transaction(name);
-  if (begun.has_error()) return begun.error().code == Errc::unavailable ? Verdict::wait : Verdict::refuse;
+  const bool may_end = lock.kind == Kind::reserved || !lock.in_read_transaction;
+  const Result<Epoch> begun =
+      may_end ? local_->holder.begin_transaction(name, ends_wait) : local_->holder.begin_transaction(name);
+  if (begun.has_error() && begun.error().code == Errc::unavailable) return Verdict::wait;
+  if (begun.has_error()) return needs_no_token(lock) ? Verdict::allow : Verdict::refuse;
   if (lock.kind == Kind::shared ? is_empty_file(name) : reaches_quorum(lock))
     return Verdict::begin_transaction;
   local_->holder.end_transaction(name);

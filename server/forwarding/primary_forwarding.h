@@ -34,6 +34,8 @@ class PrimaryForwarding final : public replication::ForwardingHandler, public fu
   /// if it has waited until `deadline`.
   bool finish_writes(MonotonicTime deadline);
   ForwardingStatus status() const;
+  /// How often a local client has not got the write lock because a quorum lacked the database's position.
+  std::uint64_t refused_writes() const { return refused_writes_; }
   /// nullptr unless the mount serves locks.
   HaltApi* halts() { return local_ != nullptr ? &local_->halts : nullptr; }
 
@@ -63,6 +65,7 @@ class PrimaryForwarding final : public replication::ForwardingHandler, public fu
   std::unique_ptr<LocalClients> make_local_clients() const;
   replication::TokenQueueOptions queue_options(Epoch epoch);
   storage::ForwardedWriterParts writer_parts() const;
+  bool needs_no_token(const fuse::SqliteLock& lock) const;
   bool is_empty_file(const std::string& name) const;
   bool is_on_quorum(const fuse::SqliteLock& lock, MonotonicTime deadline) const;
   bool reaches_quorum(const fuse::SqliteLock& lock) EXCLUDES(quorum_waits_mutex_);
@@ -80,6 +83,7 @@ class PrimaryForwarding final : public replication::ForwardingHandler, public fu
   const std::unique_ptr<LocalClients> local_ = make_local_clients();
   replication::PeerPtr local_peer_;  ///< the local clients, as the queue sees them
   replication::TokenQueue queue_;
+  std::atomic<std::uint64_t> refused_writes_{0};
   std::atomic<unsigned> queued_name_changes_{0};
   ThreadPool name_changes_{"name-change", 1};
 };

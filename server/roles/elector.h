@@ -91,9 +91,7 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   std::vector<cluster::Member> adopted_members() const override;
   std::size_t connected_members() const override;
   Result<void> capture_last_commits() override;
-  std::uint64_t refused_commits() const override {
-    return roles_.primary()->capture().counters().refused_commits;
-  }
+  std::uint64_t refused_commits() const override { return roles_.primary()->refused_writes(); }
   bool has_changes() const override;
   std::vector<Backlog> backlogs() override;
   std::uint64_t advance_counter() override;

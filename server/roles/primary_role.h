@@ -34,6 +34,11 @@ class PrimaryRole final : public ServingRole {
   void end_forwarding(FunctionRef<MonotonicTime()> deadline);
   /// See PrimaryForwarding::finish_writes().
   bool finish_forwarded_writes(MonotonicTime deadline) { return forwarding_->finish_writes(deadline); }
+  /// Counts the commits that missed their quorum. With write forwarding, the next writers then fail before
+  /// they commit, so they count too.
+  std::uint64_t refused_writes() const {
+    return capture_->counters().refused_commits + forwarding_->refused_writes();
+  }
   /// Fails all current and future changes of the tree that wait for a quorum.
   void cancel_tree_changes() {
     if (quorum_) quorum_->cancel_tree_changes();
