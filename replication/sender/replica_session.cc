@@ -377,6 +377,7 @@ void ReplicaSession::begin_streams() {
         it == announced_.end() || (!pull_ && !it->second.busy && it->second.pos == Pos{});
     if (has_no_copy && (pull_ || (is_gone(*tracked->database) && !sender_->is_renamed(name)))) {
       skipped_[name] = txid;
+      if (!pull_ && txid != Txid(0)) sender_->skip_deleted(name);
       continue;
     }
     if (it != announced_.end()) {

@@ -50,6 +50,7 @@ void StreamSender::add(std::shared_ptr<Tracked> tracked, const Pos& pos, const P
   // A replica without a copy must not get the pages of a deleted database.
   stream.want_snapshot = !all_added_ && pos == Pos{} && stream.tracked->database->deleted() &&
                          is_renamed(stream.tracked->database->name());
+  stream.was_skipped = skipped_.erase(stream.tracked->database->name()) != 0;
   if (!all_added_) {
     stream.counted = true;
     ++unready_;
@@ -337,7 +338,12 @@ StreamSender::ReadResult StreamSender::read_start(const PublisherContext& contex
     append_frame(frames, DatabaseUnknown{database.name()});
     from = Pos{};
   }
+  const Quorum* const quorum = context.options.quorum;
+  const bool is_awaited = quorum != nullptr && quorum->needs_quorum(database.name());
+  // A snapshot cannot read a first commit that is waiting for its quorum.
+  const bool skips_history = stream.was_skipped && from == Pos{} && !is_awaited;
   const bool snapshot = stream.want_snapshot || stream.log_damaged || !can_continue(database, from) ||
+                        skips_history ||
                         (stream.cursor.partial.bytes == 0 && snapshot_is_cheaper(database, from));
   const Pos newest = database.log().position_at(database.log().sendable()).value_or(database.pos());
   DatabaseStart start{stream.tracked->id, database.name(), stream.attempt, from, snapshot, newest};
@@ -346,8 +352,7 @@ StreamSender::ReadResult StreamSender::read_start(const PublisherContext& contex
   if (snapshot && from != Pos{}) start.history_samples = storage::history_samples(database, from.txid);
   if (snapshot && from == Pos{} && stream.want_snapshot)
     start.history_samples = storage::history_samples(database, newest.txid);
-  const Quorum* const quorum = context.options.quorum;
-  start.awaited = quorum != nullptr && quorum->needs_quorum(database.name());
+  start.awaited = is_awaited;
   append_frame(frames, start);
 
   ReadResult result;

@@ -78,6 +78,9 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   /// Starts a database's stream from `pos`. If `busy`, waits for the replica to send its position.
   void add(std::shared_ptr<Tracked> tracked, const Pos& pos, const PartialChangeSet& partial, bool busy,
            std::uint32_t attempt = 0);
+  /// Instead of add(), for a deleted database that the replica never had. If the name is used again, the
+  /// replica gets a snapshot instead of the deleted database's history, unless commits need a quorum.
+  void skip_deleted(const std::string& name) { skipped_.insert(name); }
   /// Marks the end of the initial add() calls. Ready follows once those databases have been sent.
   void all_added();
   /// Call when the database has new durable change sets, or was created or replaced.
@@ -148,6 +151,7 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
     State state = State::idle;
     bool start = true;            // DatabaseStart goes first
     bool want_snapshot = false;   // the replica asked for one
+    bool was_skipped = false;     ///< see skip_deleted()
     bool snapshot_again = false;  // the log cannot continue, and the last snapshot failed or had to wait
     bool log_damaged = false;     // the log is corrupt at the cursor; a snapshot is needed
     bool again = false;           // woken while reading
@@ -247,6 +251,7 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   std::unordered_map<std::uint32_t, Stream> streams_;       // by number
   std::unordered_map<std::string, std::uint32_t> numbers_;  // by name
   std::unordered_map<std::string, std::uint32_t> removed_;  // name to attempt
+  std::set<std::string> skipped_;                           ///< see skip_deleted()
   std::uint32_t highest_number_ = 0;
   std::deque<std::uint32_t> runnable_;
   std::unordered_set<std::uint32_t> busy_;
