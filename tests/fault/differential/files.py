@@ -1,6 +1,7 @@
 """The file operations that a Process runs. Relative paths start at the directory given to within()."""
 
 import contextlib
+import fcntl
 import os
 import shutil
 import socket
@@ -90,6 +91,15 @@ def may_write(name):
 def in_wal_mode(name):
     with open(name, "rb") as file:
         return file.read(20)[18:] == b"\2\2"
+
+
+def is_locked(path):
+    with open(path, "r+b") as file:
+        try:
+            fcntl.lockf(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except OSError:
+            return True
+    return False
 
 
 def has_wal(name):

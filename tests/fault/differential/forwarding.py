@@ -44,6 +44,19 @@ class ForwardingWorld(World):
     def use(self, node):
         super().use(node)
         self.oracle.adopt_empty_files(node)
+        for name in self.oracle.contents:
+            if not limits.can_write(self._in_wal_mode(name), self._uses_wal(name)):
+                self.disconnect(lambda each, name=name: each in self._open_on(node, name))
+                if node is self.pair.primary:  # a read-only connection leaves its WAL behind
+                    self.oracle.root.call(sql.session, node.path(name))
+                self._compare_journal_modes(node)
+
+    def writer(self, user, *names):
+        self._use_primary_unless(limits.can_create(any(map(self._is_empty_on_primary, names))))
+        return super().writer(user, *names)
+
+    def _is_empty_on_primary(self, name):
+        return name not in self.oracle.contents and self.oracle.root.call(os.path.isfile, self.pair.primary.path(name))
 
     def _use_primary_unless(self, replica_can):
         if not replica_can:
@@ -81,6 +94,9 @@ class ForwardingWorld(World):
         for name, content in self.oracle.contents.items():
             if content != before.get(name):
                 self._compare_main_file(name)
+        # The replica fences a writable descriptor whose user may not write the database that arrives.
+        self.disconnect(lambda each: each.state is State.EARLY and each.name in self.oracle.contents and
+                        not self.oracle.may_write(each.user, each.name))
         super().compare(with_replica)
         for node in self.pair.running if with_replica else [self.pair.primary]:
             self._compare_journal_modes(node)
@@ -116,6 +132,8 @@ class ForwardingWorld(World):
 
     def write(self, connection, script, insert):
         self.use(connection.node)
+        if connection not in self.connections.values():
+            return
         if connection.state is State.CURRENT and not connection.read_only:
             if self.oracle.may_write(connection.user, connection.name):
                 connection.write(script)
@@ -130,11 +148,24 @@ class ForwardingWorld(World):
             return ""
         for connection in self._open_on(self.pair.replica, name):
             connection.end_transaction()
+        if journal != "wal":
+            self._await_unlocked(name)
         return f"PRAGMA journal_mode = {journal};"
+
+    def _await_unlocked(self, name):
+        """The primary keeps a WAL open for two seconds after a replica's last write, unless that replica's last client closes it."""
+        if self._in_wal_mode(name) and not self._open_on(self.pair.primary, name):
+            path = os.path.join(self.pair.primary.data, "fs", name)
+            expect_soon(f"whether {name} is locked on the primary", lambda: self.oracle.root.call(files.is_locked, path), False)
 
     def prepare_exclusive_lock(self, name, journal):
         self._use_primary_unless(limits.can_lock_exclusively(self._uses_wal(name), journal))
         self.disconnect(lambda each: each in self._open_on(self.oracle.node, name))
+        self._await_unlocked(name)
+
+    def prepare_leaving_wal_mode(self, name):
+        super().prepare_leaving_wal_mode(name)
+        self._await_unlocked(name)
 
     # Files
 

@@ -339,7 +339,7 @@ class Machine(RuleBasedStateMachine):
         path = self.oracle.path(name)
         existed = os.path.exists(path)
         if self.world.prepare_page_size(backup, name):
-            self.world.disconnect(lambda each: each in self.world.open_on_primary(name))  # SQLite must leave WAL mode
+            self.world.prepare_leaving_wal_mode(name)
         self.world.replacing(name)
         files.transfer("cp", backup, path, files.SUFFIXES)
         self.oracle.root.call(sql.session, path)

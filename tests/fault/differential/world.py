@@ -131,6 +131,9 @@ class World:
                 connection.end_transaction()
         return True
 
+    def prepare_leaving_wal_mode(self, name):
+        self.disconnect(lambda each: each in self.open_on_primary(name))
+
     def transfer(self, user, tool, source, target, order):
         """Copies or moves a database. `source` is a name, or an absolute path outside the mount."""
         user = self.writer(user, target) if os.path.isabs(source) else self.writer(user, source, target)

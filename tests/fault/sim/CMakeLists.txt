@@ -10,7 +10,7 @@ set_target_properties(sim PROPERTIES ENABLE_EXPORTS ON)
 
 set(sim $<TARGET_FILE:sim>)
 foreach(sync quorum async)
-  sluice_command_test(sim.short_${sync} CPU_BOUND COMMAND ${sim} --sync ${sync} --count 20)
+  sluice_command_test(sim.short_${sync} CPU_BOUND COMMAND ${sim} --sync ${sync} --count 8)
   sluice_command_test(sim.replays_${sync} CPU_BOUND COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/replay_test" ${sim} ${sync})
   sluice_command_test(sim.${sync} FULL CPU_BOUND TIMEOUT 1500 COMMAND ${sim} --sync ${sync} --count 500)
   sluice_command_test(sim.fresh_seeds_${sync} FULL CPU_BOUND COMMAND ${SLUICE_WITH_FRESH_SEED} ${sim} --sync ${sync} --count 50)

@@ -20,6 +20,13 @@ set(slow become_idle beyond_the_lock_page orphans_in_every_state lost_member_can
          # These need programs that only --full installs, or move a hundred megabytes.
          lease_stores_test litefs_test.Fly NewestLitestream Seaweed restore_resumes snapshot_in_parts server_side_encryption)
 list(JOIN slow "|" slow)
+# These cases take about ten seconds or more. Unlike the slow ones, they also run with sanitizers.
+set(long hands_over_before_it_stops healing_test.FullDisk healing_test.StoreOutage OldLitestream lags_in_one_database handoff_test.Elected.test_stop
+         lagging_member_does_not_lead WithoutQuorum.test_removals HungStore.test_newer_state mode_changes_under_load old_clone_does_not_lead
+         moves_to_new_addresses Forwarded.test_changes_fail an_epoch_that_it_missed clone_acknowledges fences_a_reader_that_stays
+         delays_its_demotion idle_node_has_few_threads from_an_earlier_epoch forced_survivor grows_and_shrinks_under_load
+         open_journal_without_posix_locks_is_not encrypted_databases_are_replicated_after kills_under_load_with_a_quorum)
+list(JOIN long "|" long)
 # --full repeats these cases on the plain I/O path.
 set(everyday_use backup confinement containment file_sets formats identity metadata name_races names ordinary_files replica_clients
                  rename restore tree_quorum unjournaled users volume)
@@ -40,6 +47,8 @@ foreach(case ${cases})
   set(scope "")
   if(case MATCHES "${slow}")
     set(scope FULL TIMEOUT 900)
+  elseif(case MATCHES "${long}")
+    set(scope FULL)
   endif()
   sluice_command_test(cluster.${case} ${scope} ENV ${env} COMMAND ${SLUICE_PYTHON} -m unittest ${case})
   if(case MATCHES "${also_plain}" AND NOT SLUICE_SANITIZE)

@@ -6,4 +6,5 @@ sluice_test(test_lease_stores SOURCES lease_conformance.cc consul_test.cc etcd_c
             kubernetes_test.cc real_stores.cc relay.cc s3_test.cc LIBS sluice_cluster sluice_test_support Boost::json)
 # Whole elections in simulated time. SLUICE_SEEDS=N sets the number of seeds for the randomised tests.
 sluice_test(test_election SOURCES election_test.cc simulation.cc world.cc world_role.cc world_store.cc
-            LIBS sluice_cluster TIMEOUT 300)
+            LIBS sluice_cluster TIMEOUT 300
+            FULL "Election.PrimaryThatNoMemberCanReach*:Healing.StoreOutageStopsNoWrites:Healing.GrowsAndShrinks*")
