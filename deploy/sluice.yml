@@ -76,7 +76,7 @@ backup:
   stop-timeout: 30s          # how long a stopping node tries to upload its last commits
 
 replica:
-  ## The default is wait on a node that can be elected, and otherwise reject.
+  ## The default is forward on a node that can be elected, and otherwise reject.
   # writes: reject                   # a write on a replica gets SQLITE_READONLY (reject) or SQLITE_BUSY (wait),
                                      # or commits through the primary (forward; set it on all nodes)
   write-wait: 15s            # with forward, how long a write waits for a handoff, an upgrade or an election

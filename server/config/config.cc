@@ -333,7 +333,8 @@ const std::vector<ConfigKey>& node_keys() {
        [](Config& c, const std::string& v) { return set_bool(c.exit_on_error, v); }},
       {"replica.writes", "--replica-writes", "reject|wait|forward",
        "writes on a replica fail immediately (reject), get SQLITE_BUSY (wait) or commit through the primary "
-       "(forward; set it on the primary too); the default is wait on a node that can be elected, otherwise "
+       "(forward; set it on the primary too); the default is forward on a node that can be elected, "
+       "otherwise "
        "reject",
        set_replica_writes},
       {"replica.write-wait", "--write-wait", "DURATION",
@@ -371,10 +372,10 @@ const std::vector<ConfigKey>& node_keys() {
 
 void choose_automatic_settings(Config& config) {
   if (!config.hot_restart) config.hot_restart = kernel_is_at_least(6, 9);  // FUSE_NOTIFY_RESEND
-  // With `reject`, a connection pool would stay read-only after its node is promoted.
+  // An application must be able to start on any node that can be elected, and most write when they start.
   if (config.replica_writes == ReplicaWrites::automatic)
     config.replica_writes =
-        config.lease.elects() && config.is_candidate() ? ReplicaWrites::wait : ReplicaWrites::reject;
+        config.lease.elects() && config.is_candidate() ? ReplicaWrites::forward : ReplicaWrites::reject;
 }
 
 }  // namespace

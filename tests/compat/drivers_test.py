@@ -157,8 +157,8 @@ class Drivers(CompatCase):
         self.each(Application.write, second)
         self.rejoin_and_stop(second, first)
 
-    def test_default_settings(self):
-        first, second = self.start()
+    def test_replica_writes_wait(self):
+        first, second = self.start("--replica-writes", "wait")
         self.each(Application.expect_busy, second)
         second.promote()
         self.replicate(second, first)

@@ -206,10 +206,9 @@ class ChartWithoutOptions(unittest.TestCase):
         run("helm uninstall --namespace other plain --cascade foreground --wait")
 
     def test_every_pod_writes_with_forwarding(self):
-        values = {**self.VALUES, "replicaWrites": "forward"}
         kubectl = "kubectl --namespace forward"
         run(f"""kubectl create namespace forward
-                helm install --namespace forward any {TOP}/deploy/helm/sluice --values - <<<'{json.dumps(values)}'
+                helm install --namespace forward any {TOP}/deploy/helm/sluice --values - <<<'{json.dumps(self.VALUES)}'
                 {kubectl} rollout status statefulset/any
                 {kubectl} exec any-0 -c sluice -- sluice promote
                 {kubectl} exec any-1 -- python3 -m django migrate""", seconds=300)

@@ -20,7 +20,7 @@ sluice:
 
 replicas: 3
 sync: quorum                 # or async, or a number of nodes
-replicaWrites: wait          # forward lets the application write on every pod, with or without the proxy
+replicaWrites: forward       # the application can write on every pod; wait is faster if all writes pass the proxy
 hotRestart: auto             # on with Linux 6.9 or later; also true or false
 
 lease:

@@ -38,7 +38,7 @@ class LeaseLossWithoutImmutableFiles(ClusterCase):
 
     def start_writers(self, io, node_class=WithoutImmutableFiles):
         """Returns the primary, the replica and the primary's connections. Each database has one committed row."""
-        old, new = self.elected_pair(extra=["--io", io], ttl="5s", node_class=node_class)
+        old, new = self.elected_pair(extra=["--io", io, "--replica-writes", "wait"], ttl="5s", node_class=node_class)
         wait_until(lambda: len(old.status()["election"]["members"]) == 2, 30, "two members")  # a sole member needs no store
         writers = {name: self.connection_process(old.path(name), timeout=0) for name in self.NAMES}
         writers["exclusive.db"].execute("PRAGMA locking_mode=EXCLUSIVE")

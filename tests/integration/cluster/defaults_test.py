@@ -17,20 +17,19 @@ class Defaults(ClusterCase):
         node.start()
         return node
 
-    def test_connection_survives_a_crash_and_writes_after_a_promotion(self):
+    def test_connection_writes_on_a_replica_and_survives_a_crash_and_a_promotion(self):
         primary, replica = self.elected_pair(node_class=SupervisedClusterNode)
         db = connect(primary.path("a.db"))
         db.execute("PRAGMA journal_mode=WAL")
         fill(db, 10)
         db.close()
         wait_same_position(primary, replica, "a.db")
-        pooled = connect(replica.path("a.db"), timeout=0.1)
+        pooled = connect(replica.path("a.db"), timeout=10)
         self.addCleanup(pooled.close)
-        self.assertRaisesRegex(sqlite3.OperationalError, "locked", pooled.execute, "DELETE FROM t")
+        fill(pooled, 5, start=10)
         replica.wait_worker(after=replica.kill_worker())
         replica.promote()
-        pooled.execute("PRAGMA busy_timeout=10000")
-        fill(pooled, 10, start=10)
+        fill(pooled, 5, start=15)
         wait_same_position(replica, primary, "a.db")
         self.assertEqual(count(primary.path("a.db")), 20)
 

@@ -395,7 +395,7 @@ class HotRestart(FileSetCase):
 
 class Handoff(FileSetCase):
     def start_nodes(self):
-        return self.elected_pair()
+        return self.elected_pair(["--replica-writes", "wait"])  # these tests need the WAL that a promotion leaves
 
     def hand_off(self):
         self.replica.promote()

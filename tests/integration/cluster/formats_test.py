@@ -278,7 +278,7 @@ class IdleConnections(FormatCase):
         self.assert_replicated("a.db")
 
     def update_on_another_primary(self):
-        self.primary, self.replica = self.elected_pair()
+        self.primary, self.replica = self.elected_pair(["--replica-writes", "wait"])
         self.connect_idle()
         self.hand_off()
         self.connection_process(self.primary.path("a.db")).execute("UPDATE t SET x = 'new'")

@@ -9,11 +9,13 @@ import shutil
 import sqlite3
 import stat
 import subprocess
+import time
 
 import forwarding_test
 from cases import BINARY, FORWARD, ROOT, as_root, connect, count, fill, integrity, wait_same_position, wait_until
 from forwarding_test import DATABASE, query
 from nodes import SupervisedNode
+from users import OTHER_USER, USER
 
 SPILL = "INSERT INTO t(text) SELECT hex(randomblob(2000)) FROM t"  # more than a cache of ten pages holds
 
@@ -172,10 +174,8 @@ class Rollback(FilesCase):
         self.expect_rows(nodes, 100)
         self.expect_no_wal(nodes)
 
-    def test_exclusive_migration_on_the_primary_reaches_cached_connections(self):
-        """Its later commits keep the change counter, so the replica needs a WAL until its connections have closed."""
-        primary, replica = self.duo()
-        reader = self.connection_process(replica.path(DATABASE))
+    def migrate_exclusively(self, primary, replica, reader):
+        """Only the first of these commits advances the stored change counter."""
         migration = self.connection_process(primary.path(DATABASE))
         migration.execute("PRAGMA locking_mode=EXCLUSIVE")
         for step in ("one", "two", "six"):
@@ -183,9 +183,55 @@ class Rollback(FilesCase):
             wait_same_position(primary, replica, DATABASE)
             self.assertEqual(reader.value("SELECT text FROM t WHERE id = 50"), step)
         migration.close()
-        reader.close()
-        wait_until(lambda: not os.path.exists(replica.path(DATABASE + "-wal")), 30, "the replica removes the WAL")
-        self.expect_rows([primary, replica], 100)
+
+    def test_exclusive_migration_on_the_primary_reaches_cached_connections(self):
+        primary, replica = self.duo()
+        reader = self.connection_process(replica.path(DATABASE))
+        self.migrate_exclusively(primary, replica, reader)
+        self.expect_no_wal([primary, replica])
+        self.assertEqual(self.rows_in_copy(replica), 100)
+        self.assertEqual(reader.value("PRAGMA journal_mode=TRUNCATE"), "truncate")
+        reader.execute("VACUUM")
+        for node in primary, replica:
+            self.assertEqual(query(node.path(DATABASE), "PRAGMA journal_mode"), [("delete",)])
+
+    def test_shown_change_counter_wraps(self):
+        primary, replica = self.duo()
+        header = (2**32 - 3).to_bytes(4, "big")
+        whole = content(self.database_file("source.db", 100))
+        with open(primary.path(DATABASE), "wb") as file:
+            file.write(whole[:24] + header + whole[28:92] + header + whole[96:])
+        wait_same_position(primary, replica, DATABASE)
+        idle = self.connection_process(replica.path(DATABASE))
+        migration = self.connection_process(primary.path(DATABASE))
+        migration.execute("PRAGMA locking_mode=EXCLUSIVE")
+        for step in range(4):
+            migration.execute(f"UPDATE t SET text = 'step {step}' WHERE id = 50")
+            wait_same_position(primary, replica, DATABASE)
+            if step != 2:
+                self.assertEqual(idle.value("SELECT text FROM t WHERE id = 50"), f"step {step}")
+
+    def test_change_counter_that_a_replica_has_shown_does_not_return_after_a_hot_restart(self):
+        primary, replica = self.supervised_duo()
+        idle = self.connection_process(replica.path(DATABASE))
+        self.migrate_exclusively(primary, replica, idle)
+        self.restart_worker(replica)
+        writer = self.connection_process(primary.path(DATABASE))
+        for step in ("ten", "end"):  # the stored counter now reaches the one that the connection has cached
+            writer.execute(f"UPDATE t SET text = '{step}' WHERE id = 50")
+            wait_same_position(primary, replica, DATABASE)
+        self.assertEqual(idle.value("SELECT text FROM t WHERE id = 50"), "end")
+
+    def test_connections_see_each_others_commits_after_a_promotion_with_a_shown_counter(self):
+        primary, replica = self.elected_pair()
+        self.create([primary, replica], "delete")
+        idle, other = (self.connection_process(replica.path(DATABASE)) for _ in range(2))
+        self.migrate_exclusively(primary, replica, idle)
+        replica.promote()
+        for step, writer in enumerate([other, self.connection_process(primary.path(DATABASE)), other, other]):
+            writer.execute(f"UPDATE t SET text = 'step {step}' WHERE id = 50")
+            self.assertEqual(idle.value("SELECT text FROM t WHERE id = 50"), f"step {step}")
+        self.expect_no_wal([primary, replica])
 
     def test_replica_converts_a_database_to_wal_mode(self):
         nodes = self.trio("delete")
@@ -265,6 +311,18 @@ class Completion(FilesCase):
         os.rename(nodes[1].path("new"), nodes[1].path(DATABASE))
         self.assertEqual(self.rows_in_copy(nodes[1]), 7)
         self.expect_rows(nodes, 7)
+
+    def test_former_primary_renames_over_an_open_database(self):
+        former, primary = self.elected_pair()
+        self.create([former, primary], "wal")
+        self.run_program("cp", self.database_file("source.db", 7, 512, "delete"), former.path("new.db"))
+        self.connection_process(former.path("new.db")).execute("SELECT count(*) FROM t")
+        self.connection_process(former.path(DATABASE)).execute("SELECT count(*) FROM t")
+        primary.promote()
+        former.wait_ready()
+        os.rename(former.path("new.db"), former.path(DATABASE))
+        self.expect_rows([primary, former], 7)
+        self.expect_no_wal([former])
 
     def test_rename_does_not_apply_the_wal_of_its_target(self):
         nodes = self.duo("delete")
@@ -372,6 +430,62 @@ class Copies(FilesCase):
 
     def test_cp_replaces_a_wal_database(self):
         self.check_replacement("wal", "delete", 1024)
+
+    def test_crash_of_the_primary_during_a_copy_keeps_the_old_database(self):
+        primary, replica = self.duo()
+        source = self.database_file("source.db", 100_000)
+        copy = subprocess.Popen(["cp", source, replica.path(DATABASE)], stderr=subprocess.DEVNULL)
+        self.addCleanup(copy.wait, 60)
+        directory = os.path.join(primary.data, "fs")
+        size = os.path.getsize(primary.path(DATABASE))
+        with as_root():
+            deadline = time.monotonic() + 60
+            while [os.path.getsize(os.path.join(directory, name)) for name in os.listdir(directory)] == [size]:
+                self.assertLess(time.monotonic(), deadline, "the primary begins to write the copy")
+        primary.kill()
+        copy.wait(60)
+        primary.start()
+        wait_same_position(primary, replica, DATABASE)
+        for node in primary, replica:
+            self.assertEqual(integrity(node.path(DATABASE)), "ok")
+            self.assertIn(count(node.path(DATABASE)), (100, 100_000))
+
+    def test_emptied_database_can_be_filled_at_once(self):
+        nodes = self.duo()
+        source, target = self.database_file("source.db", 7, journal_mode="wal"), nodes[1].path(DATABASE)
+        for fill_it in (f"cat {source} >> {target}", f"sqlite3 {source} .dump | sqlite3 {target}", f"cp {source} {target}") * 2:
+            self.run_program("sh", "-ec", f": > {target}; {fill_it}")
+            self.expect_rows(nodes, 7)
+
+    def test_cp_can_preserve_a_read_only_mode(self):
+        nodes = self.duo("wal")
+        source = self.database_file("source.db", 7)
+        os.chmod(source, 0o444)
+        self.run_program("cp", "-p", source, nodes[1].path(DATABASE))
+        self.expect_rows(nodes, 7)
+        self.assertEqual(stat.S_IMODE(os.stat(nodes[0].path(DATABASE)).st_mode), 0o444)
+
+    def test_replacement_fences_a_write_transaction_on_a_replica(self):
+        primary, replica = self.duo("wal")
+        client = self.connection_process(replica.path(DATABASE))
+        client.execute("BEGIN IMMEDIATE", "INSERT INTO t(text) VALUES('open')")
+        self.run_program("cp", self.database_file("source.db", 7, journal_mode="wal"), primary.path("new.db"))
+        self.run_program("mv", primary.path("new.db"), primary.path(DATABASE))
+        self.expect_rows([primary, replica], 7)
+        self.assertRaises(sqlite3.OperationalError, client.execute, "COMMIT")
+        self.open(replica).execute("INSERT INTO t(text) VALUES('new')")
+        self.expect_rows([primary, replica], 8)
+
+    def test_files_keep_a_supplementary_group(self):
+        primary, replica = self.duo()
+        source = self.database_file("source.db", 7)
+        member = ["setpriv", f"--reuid={USER}", f"--regid={USER}", f"--groups={OTHER_USER}"]
+        with as_root():
+            os.chown(source, USER, OTHER_USER)
+            self.run_program(*member, "chgrp", str(OTHER_USER), replica.path(DATABASE))
+            self.run_program(*member, "mv", source, replica.path("moved.db"))
+        for name in DATABASE, "moved.db":
+            self.assertEqual(os.stat(primary.path(name)).st_gid, OTHER_USER, name)
 
     def test_unfinished_or_foreign_copy_changes_nothing(self):
         nodes = self.duo()

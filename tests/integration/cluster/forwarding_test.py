@@ -567,6 +567,31 @@ class Names(ForwardingCase):
             in_parallel(run, nodes)
             self.expect_rows(nodes, 3, f"tenants/{attempt}/app.db")
 
+    def test_client_that_opens_a_database_while_it_arrives_gets_no_error(self):
+        """The clients drift apart, so that a replica's client creates some files just as they arrive."""
+        nodes = self.trio(None)
+        program = ("import sqlite3, sys\n"
+                   "for number in range(150):\n"
+                   "    db = sqlite3.connect(f'{sys.argv[1]}/{number}.db', timeout=60)\n"
+                   "    db.executescript('BEGIN IMMEDIATE; CREATE TABLE IF NOT EXISTS t(x); INSERT INTO t VALUES(1); COMMIT')\n"
+                   "    db.close()\n")
+        clients = [subprocess.Popen([sys.executable, "-c", program, node.mount]) for node in nodes]
+        for client in clients:
+            self.addCleanup(client.wait)
+            self.addCleanup(client.kill)
+        wait_until(lambda: any(client.poll() for client in clients) or all(client.poll() == 0 for client in clients), 120, "the clients end")
+        self.assertEqual([client.poll() for client in clients], [0, 0, 0])
+
+    def test_new_replica_creates_a_database_whose_name_was_used_before(self):
+        primary = self.node("primary", extra=FORWARD)
+        self.create([primary], "delete")
+        os.unlink(primary.path(DATABASE))
+        wait_until(lambda: all(entry["pages"] == 0 for entry in primary.status()["databases"]), 30, "the deletion")
+        replica = self.node("replica", primary, FORWARD)
+        replica.wait_ready()
+        fill(self.open(replica), 7)
+        self.expect_rows([primary, replica], 7)
+
     def test_process_that_keeps_its_read_lock_after_creating_a_database_does_not_keep_the_token(self):
         """A process keeps SHARED if another of its connections begins to read during the first commit."""
         primary, replica, _ = self.trio(None)

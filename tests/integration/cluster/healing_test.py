@@ -242,7 +242,7 @@ class SyncMode(HealingCase):
         self.assertIn("the cluster's sync mode is async", self.sluice("status", "--url", self.first.url)[0])
 
     def test_connections_with_passthrough_must_close_once(self):
-        self.begin(Loopback(3), "--sync-timeout", "2s")
+        self.begin(Loopback(3), "--replica-writes", "wait", "--sync-timeout", "2s")
         if self.first.status()["io"] != "native":
             self.skipTest("needs FUSE passthrough")
         self.grow(3)

@@ -569,7 +569,7 @@ class EarlyConnection(IdentityCase):
             self.assertEqual(len(reader.execute("SELECT * FROM a")), 1)
 
     def test_stays_correct_after_promotion(self):
-        primary, replica = self.elected_pair()
+        primary, replica = self.elected_pair(["--replica-writes", "wait"])
         early = self.early_connections(replica.path("a.db"))
         self.replicated(primary, replica, mode="wal")
         replica.promote()

@@ -229,7 +229,7 @@ class Permissions(MetadataCase):
         self.assertEqual(attributes(replica.path("old.db")), (USER, USER, "-rw-r-----"))
 
     def test_user_writes_after_promotion(self):
-        first, second = self.elected_pair()
+        first, second = self.elected_pair(["--replica-writes", "wait"])
         populate(first)
         wanted = tree(first)
         second.promote()

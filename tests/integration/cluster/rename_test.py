@@ -221,7 +221,7 @@ class Failover(RenameCase):
 
     def change_names_during_a_demotion(self, journal_mode, close=False):
         """The demotion locks the idle databases first. Their names can change while it waits for a transaction."""
-        primary, replica = self.elected_pair()
+        primary, replica = self.elected_pair(["--replica-writes", "wait"])
         rows = {"replaced.db": 1, "new.db": 2, "moved.db": 3, "dir/inside.db": 4, "removed.db": 5, "busy.db": 6}
         for name in rows:
             self.create(primary, name, rows[name], journal_mode)

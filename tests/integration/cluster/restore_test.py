@@ -29,7 +29,7 @@ class RestoreCase(FileSetCase):
 
 class AfterPromotion(RestoreCase):
     def start_nodes(self):
-        return self.elected_pair(node_class=SupervisedClusterNode)
+        return self.elected_pair(["--replica-writes", "wait"], node_class=SupervisedClusterNode)
 
     def promote_with_reader(self, mode):
         self.replicated("a.db", mode)

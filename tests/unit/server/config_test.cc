@@ -276,7 +276,7 @@ TEST(FinishConfig, ValidatesSettingCombinations) {
 }
 
 TEST(FinishConfig, OnlyANodeThatCanBeElectedKeepsConnectionsWritable) {
-  for (const auto& [lease, writes] : {std::pair{"{type: etcd}", ReplicaWrites::wait},
+  for (const auto& [lease, writes] : {std::pair{"{type: etcd}", ReplicaWrites::forward},
                                       {"{type: etcd, candidate: false}", ReplicaWrites::reject},
                                       {"{primary-url: 'http://p'}", ReplicaWrites::reject}}) {
     Config c = load_ok(std::string("fuse: {dir: /m}\ndata: {dir: /d}\nlease: ") + lease);
