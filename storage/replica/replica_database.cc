@@ -355,13 +355,15 @@ Result<void> LiveReplicaDatabase::apply_incoming() {
   return applier_.append_to_wal();
 }
 
+// The analysis cannot follow a held lock into a lambda.
 Result<void> LiveReplicaDatabase::append_in_rollback_mode() {
-  ChangeSetApplier& applier = applier_;
-  if (context_.options.listener->awaits_commit(name_, applier.incoming().head().pos))
-    return checkpointer_.append_for_client([&applier] { return applier.append_to_wal(); });
-  const auto decode = [&applier](ltx::PageVisitor visit) { return applier.incoming().decode(visit); };
+  if (context_.options.listener->awaits_commit(name_, applier_.incoming().head().pos))
+    return checkpointer_.append_for_client(
+        [this]() NO_THREAD_SAFETY_ANALYSIS { return applier_.append_to_wal(); });
+  const auto decode = [this](ltx::PageVisitor visit)
+                          NO_THREAD_SAFETY_ANALYSIS { return applier_.incoming().decode(visit); };
   TRY(wal_switch_.prepare(peek_page_one(decode)));
-  return applier.append_to_wal();
+  return applier_.append_to_wal();
 }
 
 // A demotion can end capture while the log holds an uncertain commit back. That commit must not leave the
