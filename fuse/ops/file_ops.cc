@@ -127,6 +127,8 @@ void FileOps::open(Request request, InodeId id, int flags) {
                           o.write_access = false;
                           err = observer->run(o, [] { return 0; });
                         }
+                        if (err == 0 && o.parked && fence_.is_stale(id))
+                          err = ESTALE;  // fenced while it waited
                         OpenState state;
                         if (err == 0) err = open_nodes_.open_node(id, o.write_access, state);
                         if (err != 0) return r.error(err);

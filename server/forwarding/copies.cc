@@ -50,7 +50,14 @@ bool is_whole_database(const storage::PendingFile& file) {
 std::shared_ptr<storage::PendingFile> Copies::pending_file(std::string_view name) const {
   MutexLock lock(mutex_);
   const auto it = copies_.find(name);
-  return it != copies_.end() ? it->second.file : nullptr;
+  if (it == copies_.end()) return nullptr;
+  if (!it->second.is_released) return it->second.file;
+  // Replication removes an emptied file before its copy ends, and a client can use the name again at once.
+  struct stat st {};
+  const storage::Store& store = databases_.store();
+  const bool has_name = confined::stat(confined::absolute(store.backing_path(it->first)), st) == 0 &&
+                        st.st_ino == it->second.file->inode();
+  return has_name ? it->second.file : nullptr;
 }
 
 bool Copies::is_copier(const fuse::Op& op) const {
@@ -109,7 +116,10 @@ std::optional<int> Copies::begin(const fuse::Op& op) {
   if (file.has_error()) return EIO;
   {
     MutexLock lock(mutex_);
-    if (!copies_.emplace(name, Copy{*file, {op.uid, op.gid}, is_empty}).second) return EBUSY;
+    if (const auto it = copies_.find(name);
+        it != copies_.end() && it->second.file->inode() == (*file)->inode())
+      return EBUSY;
+    copies_.insert_or_assign(name, Copy{*file, {op.uid, op.gid}, is_empty});
   }
   return store(op, **file);
 }
@@ -238,11 +248,13 @@ Result<void> Copies::send(const std::string& name, const Copy& copy) {
 
 // Readers stay out until the kernel has dropped the pages of the copy.
 void Copies::discard(const std::string& name, const std::shared_ptr<storage::PendingFile>& file) {
-  if (file != pending_file(name)) return;
-  file->clear();
-  databases_.access()->invalidate(name, 0, 0);
+  if (file == pending_file(name)) {
+    file->clear();
+    databases_.access()->invalidate(name, 0, 0);
+  }
   MutexLock lock(mutex_);
   if (const auto it = copies_.find(name); it != copies_.end() && it->second.file == file) copies_.erase(it);
+  changed_.notify_all();
 }
 
 void Copies::cancel_all() {

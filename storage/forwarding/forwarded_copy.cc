@@ -115,6 +115,10 @@ Result<Checksum> write_copy(const Store& store, MountAccess& access, const std::
     return make_error(Errc::exists, name + " exists on the primary as an ordinary file");
   if (exists && image.size() != 0) {
     target.reset();
+    struct stat wal {};
+    if (confined::stat_regular({root.get(), name + "-wal"}, wal) == 0 && wal.st_size != 0 &&
+        access.file_use(name + "-wal") == FileUse::closed)
+      return make_error(Errc::busy, name + " has a WAL that SQLite would apply to the copy; copy it again");
     TRY(replace_database(root.get(), name, former, image));
     return checksum;
   }

@@ -265,9 +265,13 @@ Result<void> MountWriter::write_with_journal(const CommitImage& image, const Cha
 
 Result<Pos> MountWriter::copy(const CommitImage& image, const NewDatabase& file) {
   TRY(check_not_ended());
-  if (image.size() == 0) close();
-  // Otherwise the files stay open during the copy, so that the mount treats the old WAL as in use and removes
-  // it.
+  if (image.size() == 0) {
+    close();
+  } else {
+    // The rename removes the old WAL only if it is open, and a client may have replaced the database since
+    // the grant. In rollback mode, this rolls a hot journal back.
+    TRY(lock(deadline_in(std::chrono::milliseconds(kLockWaitMs))));
+  }
   const Result<Checksum> written = write_copy(parts_.store, parts_.access, name_, image, file);
   close();
   TRY_ASSIGN(const Checksum checksum, written);
