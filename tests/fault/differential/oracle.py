@@ -143,5 +143,7 @@ class Oracle:
             if user in readers:
                 expect(f"{name} for {user} on the replica", self.shells[user].attempt(sql.session, path), self.contents[name])
             elif user not in readers and "permissions" in self.checks:
-                leaked = [suffix for suffix in files.SUFFIXES if self.shells[user].call(os.access, path + suffix, os.R_OK)]
+                # SQLite gives a journal the group of its writer, also in the plain directory.
+                leaked = [suffix for suffix in files.SUFFIXES
+                          if self.shells[user].call(os.access, path + suffix, os.R_OK) and not self.may_read(user, name + suffix)]
                 expect(f"the files of the private database {name} that {user} can read on the replica", leaked, [])
