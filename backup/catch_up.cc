@@ -2,11 +2,13 @@
 
 #include <algorithm>
 
-#include "backup/archive/tree.h"
 #include "backup/restore/replay.h"
+#include "backup/restore/tree_download.h"
 #include "base/parallel.h"
+#include "storage/files/file_table.h"
 #include "storage/manifest/manifest.h"
 #include "storage/manifest/manifest_file.h"
+#include "storage/tree/ordinary_files.h"
 
 namespace sluice::backup {
 namespace {
@@ -71,12 +73,14 @@ Result<storage::ManifestEntries> entries_for(const storage::Manifest& manifest, 
 
 CatchUp::CatchUp(storage::Store& local, std::unique_ptr<ObjectStore> remote,
                  std::function<bool(const std::string&)> is_wanted)
-    : tmp_dir_(local.tmp_dir()),
+    : local_(local),
+      tmp_dir_(local.tmp_dir()),
       remote_(std::move(remote)),
       is_wanted_(std::move(is_wanted)),
       numbers_(local.epochs().numbers()),
       lineage_(local.epochs().lineage()),
       databases_(states_of(local)),
+      files_version_(local.manifest().version()),
       thread_([this] { run(); }) {}
 
 CatchUp::~CatchUp() {
@@ -127,8 +131,10 @@ void CatchUp::run() {
       std::erase_if(*names, [this](const std::string& name) { return !is_wanted_(name); });
     note(names.has_value() ? examine_all(*names) : names.error());
   });
+  std::thread files([this] { note(fetch_files()); });
   note(examine_all(known));
   finder.join();
+  files.join();
   note(fetch_removals());
   MutexLock lock(mutex_);
   is_running_ = false;
@@ -222,7 +228,66 @@ Result<void> CatchUp::check_not_missed(const std::string& name, const RestorePoi
                     fmt::format("this node cannot take its state from epoch {}", point.origin->epoch));
 }
 
+bool CatchUp::is_newer(const TreeOrigin& origin) const {
+  if (origin.cluster != lineage_->cluster || origin.epoch >= numbers_.promised ||
+      origin.epoch < files_version_.epoch || origin.sequence <= files_version_.sequence)
+    return false;
+  // Changes that an earlier election has discarded must not return.
+  return origin.epoch > lineage_->number() ||
+         storage::compare(storage::kManifestKey, {*lineage_, lineage_->number(), Txid(origin.sequence)},
+                          {origin.lineage(), origin.epoch, Txid(origin.sequence)}) == storage::Relation::same;
+}
+
+// The update leaves the candidate's databases and the directories above them alone.
+Result<void> CatchUp::fetch_files() {
+  using storage::EntryType;
+  MutexLock files_lock(files_mutex_);
+  TRY_ASSIGN(const auto origin, read_latest_origin(*remote_));
+  if (!origin || !is_newer(*origin)) return {};
+  Tree tree;
+  TRY(read_tree(*remote_, kLatestTree, tree));
+  if (tree.damage) return *tree.damage;
+  storage::ManifestUpdate update{{tree.origin.epoch, tree.origin.sequence}};
+  for (const auto& [path, entry] : tree.entries) {
+    const storage::ManifestEntry own = local_.manifest().find(path);
+    const std::string parent = storage::manifest_parent(path);
+    const bool has_place =
+        update.entries.contains(parent) || local_.manifest().find(parent).type == EntryType::directory;
+    if (own != entry && has_place && own.type != EntryType::database &&
+        (own.type != EntryType::directory || own.type == entry.type))
+      update.entries.emplace(path, entry);
+  }
+  local_.manifest().for_each([&](const std::string& path, const storage::ManifestEntry& own) {
+    if ((own.is_file() || own.type == EntryType::symlink) && !tree.entries.contains(path))
+      update.entries[path] = {};
+  });
+  const auto has_file = [this](const auto& change) {
+    return change.second.is_file() || local_.manifest().find(change.first).is_file();
+  };
+  files_version_ = update.version;
+  if (std::ranges::none_of(update.entries, has_file)) return {};
+  {
+    MutexLock lock(mutex_);
+    ++downloading_;
+  }
+  const auto damage =
+      download_files(*remote_, tree, local_, update.entries, [this](std::size_t) { ++received_; });
+  auto file = TempFile::create(tmp_dir_, "catch-up-");
+  MutexLock lock(mutex_);
+  --downloading_;
+  if (damage.has_error() || !damage->empty() || file.has_error()) {
+    files_version_ = {};  // every database has to fail too
+    return file.has_error() ? file.error() : damage.has_error() ? damage.error() : damage->front();
+  }
+  RestorePoint point;
+  point.timestamp_ms = tree.origin.time_ms;
+  downloaded_.push_back({"the files", point, {}, false, std::move(*file), {}, {}, false, std::move(update)});
+  changed_.notify_all();
+  return {};
+}
+
 Result<void> CatchUp::fetch(const Found& found) {
+  TRY(fetch_files());  // I18: after the point was read, so that it has every file that the point depends on
   {
     MutexLock lock(mutex_);
     ++downloading_;
@@ -307,7 +372,8 @@ Result<NewerState> CatchUp::download(const Archive& archive, const Catalog& cata
   PageAppender appender(state);
   TRY(replay(archive, options, appender));
   if (state.from.checksum == kEmptyChecksum && !storage::manifest_parent(name).empty()) {
-    if (auto tree = read_tree(*remote_); tree.has_value()) state.directories = std::move(*tree);
+    if (Tree tree; read_tree(*remote_, kLatestTree, tree).has_value())
+      state.directories = std::move(tree.entries);
     std::erase_if(state.directories, [&name](const auto& entry) {
       return entry.second.type != storage::EntryType::directory || !name.starts_with(entry.first + "/");
     });
@@ -316,6 +382,14 @@ Result<NewerState> CatchUp::download(const Archive& archive, const Catalog& cata
 }
 
 Result<bool> install(storage::Store& local, storage::Replica& replica, const NewerState& state) {
+  if (state.files) {
+    if (state.files->version <= local.manifest().version()) return false;
+    TRY(replica.apply_manifest(*state.files, local.epochs().promised()));
+    TRY(local.manifest_file().sync());
+    return true;
+  }
+  if (local.files().lacks_files())
+    return make_error(Errc::no_space, "this node cannot store the files that it depends on");
   const Origin& origin = *state.point.origin;
   const auto before = local.find(state.name);
   if (before != nullptr && before->pos().txid >= origin.log_txid) return false;
@@ -324,7 +398,7 @@ Result<bool> install(storage::Store& local, storage::Replica& replica, const New
     // The later commits must not pass for those of the last known epoch. The entry gets an id of its own,
     // because this node does not know where the real epoch began.
     lineage.begin({origin.epoch, static_cast<std::uint32_t>(random_u64())}, local.log_ends());
-    TRY(local.epochs().follow(std::move(lineage), storage::EpochStore::Follower::member));
+    TRY(storage::follow_lineage(local, std::move(lineage), storage::EpochStore::Follower::member));
   }
   const bool is_deletion = state.point.is_deletion();
   if (is_deletion || before == nullptr || before->deleted() ||

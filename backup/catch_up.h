@@ -12,6 +12,7 @@
 #include <vector>
 
 #include "backup/archive/archive.h"
+#include "backup/archive/tree.h"
 #include "base/mutex.h"
 #include "base/temp_file.h"
 #include "storage/manifest/manifest_format.h"
@@ -31,10 +32,12 @@ struct NewerState {
   /// The point deletes or replaces the candidate's database, which may have been renamed. The candidate may
   /// install it only if it has installed every state that take() returned before (I17).
   bool removes_database = false;
+  /// If set, the state is about no database, and has the changes of the ordinary files instead.
+  std::optional<storage::ManifestUpdate> files{};
 };
 
 /// Finds and downloads the commits that one store has and a candidate lacks (I7). It works on its own threads
-/// and changes nothing on the node, so the candidate can abandon it at any time. Thread-safe.
+/// and changes nothing that the node serves, so the candidate can abandon it at any time. Thread-safe.
 class CatchUp {
  public:
   /// Compares the databases that `is_wanted` accepts, the most recently changed first, and those that only
@@ -70,6 +73,9 @@ class CatchUp {
   void run() EXCLUDES(mutex_);
   Result<void> examine_all(const std::vector<std::string>& names);
   Result<void> examine(const std::string& name) EXCLUDES(mutex_);
+  /// Downloads the files for take() if the store has later ones.
+  Result<void> fetch_files() EXCLUDES(mutex_, files_mutex_);
+  bool is_newer(const TreeOrigin& origin) const REQUIRES(files_mutex_);
   Result<void> fetch_removals() EXCLUDES(mutex_);
   void sort_removals(std::vector<Found>& removals) const;
   /// Downloads `found` for take().
@@ -84,6 +90,7 @@ class CatchUp {
                               const RestorePoint& point);
   void note(const Result<void>& outcome) EXCLUDES(mutex_);
 
+  storage::Store& local_;
   const std::string tmp_dir_;
   const std::unique_ptr<ObjectStore> remote_;
   const std::function<bool(const std::string&)> is_wanted_;
@@ -92,6 +99,8 @@ class CatchUp {
   const std::shared_ptr<const storage::Lineage> lineage_;
   const std::map<std::string, DatabaseState> databases_;
 
+  Mutex files_mutex_;                                                ///< held during requests
+  storage::ManifestVersion files_version_ GUARDED_BY(files_mutex_);  ///< of the node, or of the last download
   std::atomic<bool> is_comparing_{true};
   std::atomic<std::uint64_t> received_{0};  ///< pieces of objects
   mutable Mutex mutex_;

@@ -3,7 +3,6 @@
 #include <algorithm>
 
 #include "backup/archive/kept_points.h"
-#include "backup/archive/tree.h"
 #include "base/check.h"
 #include "base/log.h"
 #include "base/timestamp.h"
@@ -14,7 +13,7 @@ namespace {
 using std::chrono::milliseconds;
 
 constexpr std::size_t kMaintenanceThreads = 2;
-constexpr std::size_t kChoreThreads = 2;  ///< a verification must not delay the other chores
+constexpr std::size_t kChoreThreads = 3;  ///< a verification must not delay the other chores
 constexpr auto kPrepareRetry = milliseconds(500);
 constexpr auto kChoreRetry = std::chrono::seconds(5);
 /// Leaves time for the new snapshot before maintenance meets the same damage again.
@@ -53,7 +52,11 @@ Destination::Destination(storage::Store& local, std::unique_ptr<ObjectStore> rem
           {local.tmp_dir(), [this] { return cancelled_.load(); }, policy_.compaction_intervals_ms[0],
            options.has_quorum_commits},
           [this](const std::string& name, const RestorePoint& point) { return report_kept(name, point); },
-          [this](const std::string& name, Checksum checksum) { return was_recovered(name, checksum); }},
+          [this](const std::string& name, Checksum checksum) { return was_recovered(name, checksum); },
+          [this]() -> Result<void> {
+            if (!tree_.has_required_files()) TRY(tree_.upload({}, TreeUploader::Adoption::allowed));
+            return {};
+          }},
       board_(remote_->url(), local.clock()),
       uploads_(local, *remote_, context_, board_,
                {[this] { return prepare(); },
@@ -89,12 +92,16 @@ void Destination::cancel() {
 }
 
 void Destination::manifest_changed() {
+  tree_.changed();
   schedule(Chore::save_tree, milliseconds(policy_.upload_interval_ms));
 }
 
 BackupStatus Destination::status() const {
   BackupStatus status = board_.status();
   status.lag_ms = std::chrono::duration_cast<milliseconds>(uploads_.lag()).count();
+  if (const std::int64_t since_ms = tree_.waiting_since_ms();
+      since_ms != 0 && local_.manifest().file_count() != 0)
+    status.lag_ms = std::max(status.lag_ms, local_.clock().wall_ms() - since_ms);
   status.requests = remote_->requests();
   const std::int64_t oldest_ms = oldest_report_ms();
   std::erase_if(status.kept, [oldest_ms](const KeptPoint& point) { return point.found_ms < oldest_ms; });
@@ -139,6 +146,8 @@ Result<void> Destination::prepare() {
 Destination::Outcomes Destination::sync(const std::string& name, const UploadRequest& request,
                                         const Cancelled& cancelled) {
   std::map<std::string, std::uint64_t> tickets;
+  // The uploads of the databases wait for the files.
+  if (name.empty() && request.take_over && prepare().has_value()) (void)save_tree(request, nullptr);
   for (const std::string& one : names_of(name)) tickets[one] = uploads_.request(one, request);
   Outcomes outcomes;
   std::optional<Error> outage;
@@ -150,7 +159,10 @@ Destination::Outcomes Destination::sync(const std::string& name, const UploadReq
     outcomes.emplace(one, head.error().code == Errc::cancelled ? *outage : head.error());
   }
   if (!name.empty() || outage) return outcomes;
-  run_chore(Chore::save_tree);
+  Result<void> saved = prepare();
+  if (saved.has_value()) saved = save_tree(request, &outcomes);
+  board_.report(StatusBoard::Work::upload, "", saved);
+  if (saved.has_error()) outcomes.insert_or_assign("", saved.error());
   if (!request.check || cancelled()) return outcomes;
   // An upload of the previous primary can arrive after the search at the start of the term.
   const auto stored = find_archives(*remote_);
@@ -195,6 +207,7 @@ void Destination::repair(const std::string& name, const Error& damage) {
   uploads_.request(name, {.snapshot = true});
   // The cause, such as an emptied bucket, may also have hit the idle databases.
   for (const std::string& other : names_of("")) uploads_.request(other, {.check = true});
+  (void)save_tree({.check = true}, nullptr);
 }
 
 Destination::Outcomes Destination::verify(const std::string& name, const Cancelled& cancelled) {
@@ -203,6 +216,15 @@ Destination::Outcomes Destination::verify(const std::string& name, const Cancell
     if (outcome.has_error() || outcome->is_deletion()) continue;
     if (cancelled()) {
       outcome = make_error(Errc::cancelled, "the verification was cancelled");
+      continue;
+    }
+    if (one.empty()) {
+      const Result<void> verified = tree_.verify(cancelled);
+      if (verified.has_error()) outcome = verified.error();
+      if (verified.has_error() && is_object_damage(verified.error())) {
+        board_.report_damage("", verified.error());
+        schedule(Chore::save_tree, Duration::zero());
+      }
       continue;
     }
     Maintained& entry = maintained(one);
@@ -229,38 +251,52 @@ void Destination::schedule(Chore chore, Duration delay) {
 void Destination::run_chore(Chore chore) {
   Result<void> done = prepare();
   if (done.has_value())
-    done = chore == Chore::save_tree     ? save_tree()
+    done = chore == Chore::save_tree     ? save_tree({}, nullptr)
+           : chore == Chore::expire_tree ? expire_tree()
            : chore == Chore::find_absent ? find_absent()
                                          : verify_if_due();
-  board_.report(StatusBoard::Work::maintenance, "", done);
-  if (done.has_error()) schedule(chore, kChoreRetry);
+  board_.report(chore == Chore::save_tree ? StatusBoard::Work::upload : StatusBoard::Work::maintenance, "",
+                done);
+  if (done.has_error())
+    schedule(chore, chore == Chore::save_tree && done.error().code == Errc::io ? kRepairPause : kChoreRetry);
 }
 
-/// Also schedules the databases whose owner or mode has changed.
-Result<void> Destination::save_tree() {
-  MutexLock lock(tree_mutex_);
-  const auto is_database = [](const auto& entry) {
-    return entry.second.type == storage::EntryType::database;
-  };
-  if (const auto update = local_.manifest().read(manifest_cursor_)) {
-    for (const auto& entry : update->entries)
-      if (is_database(entry)) uploads_.changed(entry.first);
+/// Also schedules the databases whose owner or mode has changed. Adds the latest point to `outcomes`, if set.
+Result<void> Destination::save_tree(const UploadRequest& request, Outcomes* outcomes) {
+  {
+    MutexLock lock(tree_mutex_);
+    if (const auto update = local_.manifest().read(manifest_cursor_)) {
+      for (const auto& [path, entry] : update->entries)
+        if (entry.type == storage::EntryType::database) uploads_.changed(path);
+    }
   }
-  storage::ManifestEntries tree = local_.manifest().subtree("");
-  std::erase_if(tree, is_database);
-  if (!saved_tree_) {
-    auto stored = read_tree(*remote_);
-    if (stored.has_error() && stored.error().code != Errc::corrupt) return stored.error();
-    saved_tree_ = stored.has_value() ? std::move(*stored) : storage::ManifestEntries();
-  }
-  if (tree == *saved_tree_) return {};
   // A node whose databases are refused must not replace the tree of the node that owns them.
-  if (!uploads_.owns_backup()) {
-    manifest_changed();
-    return {};
+  const auto head = tree_.upload(
+      request, uploads_.owns_backup() ? TreeUploader::Adoption::allowed : TreeUploader::Adoption::deferred);
+  const bool has_files = local_.manifest().file_count() != 0;
+  if (head.has_error() && head.error().code == Errc::busy) {
+    schedule(Chore::save_tree, milliseconds(policy_.upload_interval_ms));
+    return outcomes != nullptr && has_files ? head.error() : Result<void>();
   }
-  TRY(write_tree(*remote_, tree, local_.clock().wall_ms()));
-  saved_tree_ = std::move(tree);
+  TRY(head);
+  schedule_tree_expiry();
+  if (outcomes != nullptr && has_files)
+    outcomes->emplace("", RestorePoint{Txid(head->sequence), head->time_ms, 0, 0, std::nullopt});
+  if (has_files) board_.set_uploaded();
+  return tree_.skipped();
+}
+
+void Destination::schedule_tree_expiry() {
+  if (policy_.retention_ms == 0) return;
+  schedule(
+      Chore::expire_tree,
+      milliseconds(
+          std::min({policy_.retention_ms / 4, policy_.snapshot_interval_ms / 4, 60 * Policy::kMinute}) + 1));
+}
+
+Result<void> Destination::expire_tree() {
+  TRY_ASSIGN(const bool has_more, tree_.expire());
+  if (has_more) schedule_tree_expiry();
   return {};
 }
 

@@ -8,17 +8,19 @@
 
 #include "backup/archive/recovered_states.h"
 #include "backup/maintenance/maintainer.h"
+#include "backup/upload/tree_uploader.h"
 #include "backup/upload_queue.h"
 #include "storage/manifest/manifest.h"
 
 namespace sluice::backup {
 
-/// Backs up all databases of a primary to one store, for one term as the primary. No call from a commit waits
-/// for the store. Thread-safe.
+/// Backs up the databases and files of a primary to one store, for one term as the primary. No call from a
+/// commit waits for the store. Thread-safe.
 class Destination {
  public:
   using Cancelled = std::function<bool()>;
-  /// The latest restore point of each database that has one, or its error.
+  /// The latest restore point of each database that has one, or its error. The empty name stands for the
+  /// ordinary files.
   using Outcomes = std::map<std::string, Result<RestorePoint>>;
 
   struct Options {
@@ -57,7 +59,7 @@ class Destination {
     unsigned failures GUARDED_BY(mutex) = 0;
   };
   /// The work on the store as a whole.
-  enum class Chore { save_tree, find_absent, verify };
+  enum class Chore { save_tree, expire_tree, find_absent, verify };
 
   std::vector<std::string> names_of(const std::string& name) const;
   std::int64_t oldest_report_ms() const;
@@ -70,7 +72,9 @@ class Destination {
   void repair(const std::string& name, const Error& damage);
   void schedule(Chore chore, Duration delay);
   void run_chore(Chore chore);
-  Result<void> save_tree() EXCLUDES(tree_mutex_);
+  Result<void> save_tree(const UploadRequest& request, Outcomes* outcomes) EXCLUDES(tree_mutex_);
+  Result<void> expire_tree();
+  void schedule_tree_expiry();
   Result<void> find_absent();
   bool is_absent(const std::string& name) const;
   bool has_uploaded_initial_databases() const;
@@ -103,7 +107,7 @@ class Destination {
 
   Mutex tree_mutex_;
   storage::Manifest::Cursor manifest_cursor_ GUARDED_BY(tree_mutex_) = 0;
-  std::optional<storage::ManifestEntries> saved_tree_ GUARDED_BY(tree_mutex_);
+  TreeUploader tree_{context_, local_, *remote_};
 
   Mutex maintained_mutex_;
   std::map<std::string, Maintained> maintained_ GUARDED_BY(maintained_mutex_);  ///< never erased

@@ -3,8 +3,8 @@
 #include <algorithm>
 
 #include "backup/archive/recovered_states.h"
-#include "backup/archive/tree.h"
 #include "backup/restore/partial_file.h"
+#include "backup/restore/tree_download.h"
 #include "base/log.h"
 #include "base/parallel.h"
 #include "storage/sqlite/database_header.h"
@@ -93,6 +93,7 @@ void Recovery::run() {
   std::optional<Errc> last_code;
   for (unsigned attempt = 0;; ++attempt) {
     Result<void> done = download();
+    if (done.has_value()) done = download_tree();
     if (done.has_value()) done = record_states();
     MutexLock lock(mutex_);
     if (state_ == State::cancelled) return;
@@ -128,11 +129,6 @@ Result<std::map<std::string, Recovery::Sources>> Recovery::find_sources() {
       return head.has_value() || head.error().code == Errc::corrupt ? Result<void>() : head.error();
     }));
     for (std::size_t i = 0; i < heads.size(); ++i) sources[(*names)[i]].push_back({remote.get(), heads[i]});
-    auto tree = read_tree(*remote);
-    if (tree.has_error() && tree.error().code != Errc::corrupt) return tree.error();
-    if (tree.has_error())
-      LOG_ERROR("{}; directories get the owners of their databases", tree.error().message);
-    if (tree.has_value()) tree_.merge(*tree);
   }
   for (auto& [name, candidates] : sources)
     std::ranges::stable_sort(candidates, std::greater(), [](const Source& source) {
@@ -163,10 +159,64 @@ Result<void> Recovery::download() {
   });
 }
 
+// I18: the tree is read after the databases, so that it has the files of their last commits. A node that has
+// listed files has served, and keeps them.
+Result<void> Recovery::download_tree() {
+  if (tree_states_) return {};
+  std::vector<std::pair<ObjectStore*, Tree>> trees;
+  RecoveredStates states;
+  for (const auto& remote : remotes_) {
+    Tree& tree = trees.emplace_back(remote.get(), Tree()).second;
+    TRY(read_tree(*remote, kLatestTree, tree));
+    states.emplace(storage::log_key(""), tree.identity());
+  }
+  std::ranges::stable_sort(trees, std::greater(), [](const auto& one) {
+    return std::pair(one.second.points != 0 && !one.second.damage, one.second.origin.time_ms);
+  });
+  const Tree& latest = trees.front().second;
+  const bool has_served =
+      local_.manifest().file_count() != 0 ||
+      (staged_.empty() && latest.origin.cluster == local_.epochs().lineage()->cluster &&
+       local_.manifest().version() >= storage::ManifestVersion{latest.origin.epoch, latest.origin.sequence});
+  const bool has_intact_tree = latest.points != 0 && !latest.damage;
+  for (const auto& [remote, tree] : trees)
+    if (tree.damage && !has_served && !has_intact_tree)
+      return make_error(Errc::corrupt, tree.damage->message +
+                                           "; put it back, or go without the later changes of files by "
+                                           "removing it and the objects after it in " +
+                                           kTreeDirectory);
+  tree_ = has_served && staged_.empty() ? storage::ManifestEntries() : latest.entries;
+  storage::ManifestEntries missing;
+  for (auto it = tree_.begin(); it != tree_.end();) {
+    const auto entry = it++;
+    if (!entry->second.is_file()) continue;
+    const storage::FileVersion own = local_.files().find(entry->first).version;
+    const bool is_kept = has_served || (own.size != 0 && !own.has_same_content(entry->second.file));
+    auto file = tree_.extract(entry);
+    if (!is_kept) missing.insert(std::move(file));
+  }
+  const std::size_t files = missing.size();
+  for (auto source = trees.begin(); source != trees.end() && !missing.empty(); ++source) {
+    const std::string& url = source->first->url();
+    LOG_INFO("restoring {} file(s) from {}", missing.size(), url);
+    storage::ManifestEntries found = missing;
+    TRY_ASSIGN(const auto damage,
+               download_files(*source->first, source->second, local_, found, [&](std::size_t done) {
+                 set_activity(fmt::format("restoring {} of {} files from {}", done, files, url));
+               }));
+    for (const Error& error : damage) LOG_ERROR("cannot restore a file: {}", error.message);
+    std::erase_if(missing, [&found](const auto& entry) { return found.contains(entry.first); });
+    tree_.merge(found);
+  }
+  damaged_files_ = std::move(missing);
+  tree_states_ = files != 0 ? states : RecoveredStates();
+  return {};
+}
+
 // Without the record, the primary may refuse to continue a backup. The node starts even if the store
 // is full.
 Result<void> Recovery::record_states() {
-  RecoveredStates states;
+  RecoveredStates states = *tree_states_;
   for (const auto& [name, replayed] : staged_) states.emplace(storage::log_key(name), replayed.checksum);
   if (states.empty()) return {};
   for (const auto& remote : remotes_) {
@@ -241,7 +291,20 @@ Result<void> Recovery::install(const storage::Placement& placement) {
   if (all.empty()) return {};
   for (const auto& [name, replayed] : staged_)
     if (!is_present(name)) TRY(placement.quarantine(name, "local"));  // an empty file, or leftover side files
-  storage::ManifestApplier(placement).apply({local_.manifest().version(), false, all});
+  const auto failures = storage::ManifestApplier(placement).apply({local_.manifest().version(), false, all});
+  if (!failures.empty())
+    return with_context("cannot restore " + failures.begin()->first, failures.begin()->second);
+  // They stay listed, so that the status reports them and the backup records no removal.
+  for (auto& [path, entry] : damaged_files_) {
+    entry.file.sequence = 0;
+    entry.file.is_open = false;
+    local_.files().report(
+        path, {"it is damaged in the backup, and was not restored; write it again, or create and remove it"});
+  }
+  {
+    MutexLock lock(local_.manifest().tree_mutex());
+    local_.manifest().apply({local_.manifest().version(), false, std::exchange(damaged_files_, {})});
+  }
   for (const auto& [name, replayed] : staged_) {
     if (all.at(name).type != storage::EntryType::database || is_present(name)) {
       LOG_ERROR("{} was not restored, because its path is in use; fetch it with `sluice restore`", name);

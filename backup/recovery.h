@@ -7,6 +7,7 @@
 #include <thread>
 #include <vector>
 
+#include "backup/archive/recovered_states.h"
 #include "backup/restore/replay.h"
 #include "backup/store/object_store.h"
 #include "base/mutex.h"
@@ -15,8 +16,9 @@
 
 namespace sluice::backup {
 
-/// Restores all databases onto a node that has none. It downloads them to DATA/restore on its own thread, and
-/// retries until every store has answered. An interrupted recovery can be repeated. Thread-safe.
+/// Restores all databases onto a node that has none, and the ordinary files unless it has some. It downloads
+/// them to DATA/restore on its own thread, and retries until every store has answered. An interrupted
+/// recovery can be repeated. Thread-safe.
 class Recovery {
  public:
   /// True if no database has ever had content on this node.
@@ -48,6 +50,7 @@ class Recovery {
   void run() EXCLUDES(mutex_);
   Result<void> download();
   Result<std::map<std::string, Sources>> find_sources();
+  Result<void> download_tree();
   Result<void> record_states();
   Result<Replayed> download_database(const std::string& name, const Sources& sources,
                                      std::size_t parallelism);
@@ -63,8 +66,10 @@ class Recovery {
   enum class State { downloading, downloaded, cancelled };
   State state_ GUARDED_BY(mutex_) = State::downloading;
   std::string activity_ GUARDED_BY(mutex_) = "looking for a backup to restore";
-  // The thread owns these two until the state is `downloaded`.
+  // The thread owns these until the state is `downloaded`.
   storage::ManifestEntries tree_;
+  storage::ManifestEntries damaged_files_;      ///< no store has their content
+  std::optional<RecoveredStates> tree_states_;  ///< set once tree_ is complete
   std::map<std::string, Replayed> staged_;
   std::thread thread_;
 };

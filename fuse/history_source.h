@@ -14,7 +14,7 @@ namespace sluice::fuse {
 /// The directory in the mount's root whose subdirectories are named by times (docs/guides/backup.md).
 inline constexpr std::string_view kHistoryName = ".history";
 
-/// A database or a directory as it was at some time.
+/// A database, an ordinary file, a symbolic link or a directory as it was at some time.
 struct HistoryEntry {
   std::uint32_t uid = 0;
   std::uint32_t gid = 0;
@@ -23,8 +23,11 @@ struct HistoryEntry {
   std::int64_t modified_ms = 0;
   std::uint64_t size = 0;
   std::uint64_t version = 0;  ///< entries with the same path and version have the same content
-  /// Empty for a directory. Returns fewer than `size` bytes only at the end. Thread-safe; may block.
+  /// Empty for a directory or a link. Returns fewer than `size` bytes only at the end. Thread-safe; may
+  /// block.
   std::function<Result<Bytes>(std::uint64_t offset, std::size_t size)> read;
+  bool is_database = true;  ///< false for an ordinary file
+  std::string target{};     ///< of a symbolic link
 };
 
 /// Provides the content of kHistoryName. Paths are relative to the mount. Thread-safe; calls may block.

@@ -36,14 +36,25 @@ struct SqliteLock {
 
 /// A change of a name, an owner or a mode. Paths are relative to the mount.
 struct NameChange {
-  enum class Kind { mkdir, rmdir, unlink, rename, symlink, chmod, chown };
+  enum class Kind {
+    mkdir,
+    rmdir,
+    unlink,
+    rename,
+    symlink,
+    chmod,
+    chown,
+    create,   ///< an empty regular file, exclusively
+    link,     ///< gives `path` the further name `new_path`
+    refresh,  ///< changes nothing, but waits for what the primary has of the ordinary file `path`
+  };
   Kind kind{};
   std::string path;
   std::string new_path{};  ///< or the target of a symbolic link
   unsigned rename_flags = 0;
   uid_t uid = 0;  ///< of the client
   gid_t gid = 0;
-  mode_t mode = 0;                       ///< for mkdir and chmod
+  mode_t mode = 0;                       ///< for mkdir, create and chmod
   uid_t owner = static_cast<uid_t>(-1);  ///< for chown
   gid_t group = static_cast<gid_t>(-1);
 };

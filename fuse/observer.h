@@ -14,7 +14,8 @@
 
 namespace sluice::storage {
 class PendingFile;
-}
+class TrackedFile;
+}  // namespace sluice::storage
 
 namespace sluice::fuse {
 
@@ -23,7 +24,7 @@ class TreeQuorum;
 /// The kind of a file, determined from its name and content.
 enum class FileKind {
   directory,
-  plain,          ///< kept locally, not replicated
+  plain,          ///< an ordinary file, a symbolic link, a FIFO or a socket
   database,       ///< see DatabaseDetector; also an empty file once X-journal or X-wal appears beside it
   journal,        ///< X-journal beside a database X
   wal,            ///< X-wal beside a database X: passthrough
@@ -75,6 +76,13 @@ struct Op {
   gid_t gid = 0;
 };
 
+/// The occasion on which an ordinary file's content is published (decision 0030).
+enum class Publication {
+  periodic,  ///< a program still has it open, and no commit waits for this version
+  closed,    ///< also for a rename. With `sync`, the caller waits for the quorum
+  synced,    ///< like `closed`, but the caller also waits if nothing has changed
+};
+
 /// True if this operation on a journal is the commit point of journal_mode DELETE, TRUNCATE or PERSIST.
 bool ends_journal(const Op& op);
 
@@ -105,14 +113,30 @@ class Observer {
   /// Empties the WALs that the node added to databases whose deletion has expired. Blocks on the disk.
   virtual void discard_expired_wals() {}
 
-  /// False if no further directory or symbolic link can be replicated.
+  enum class TreeAccess {
+    writable,   ///< clients change names and ordinary files here
+    ending,     ///< the primary is stepping down, and its successor would miss a change
+    read_only,  ///< a replica; only write forwarding changes them
+  };
+  virtual TreeAccess tree_access() const { return TreeAccess::writable; }
+  /// Publishes the content of an ordinary file. `fd` is a descriptor of it, or -1. Blocks, and does not run
+  /// on a FUSE worker. Returns 0 or an errno; ENOTCONN means that no primary can take the file now.
+  virtual int publish(const std::shared_ptr<storage::TrackedFile>& /*file*/, int /*fd*/, Publication) {
+    return 0;
+  }
+  /// False if no further file, directory or symbolic link can be replicated.
   virtual bool has_space_for_entry() const { return true; }
-  /// False if clients may not remove, rename or replace the directory or symbolic link `path`.
+  /// False if clients may not remove, rename or replace the ordinary file, directory or symbolic link `path`.
   virtual bool may_remove(const std::string& /*path*/) const { return true; }
-  /// Called after a directory, symbolic link or database at `path` may have appeared or disappeared, and
+  /// Called after anything at `path` may have appeared or disappeared, and
   /// after its owner or mode has changed. Neither may send a request to the mount.
   virtual void entry_changed(const std::string& /*path*/) {}
   virtual void attributes_changed(const std::string& /*path*/) {}
+  /// Like entry_changed() for both names of a rename, which other nodes must learn together.
+  virtual void entry_moved(const std::string& from, const std::string& to) {
+    entry_changed(to);
+    entry_changed(from);
+  }
 
   /// True if clients may write databases. Determines the mode bits that getattr reports.
   virtual bool writable() const = 0;
@@ -143,8 +167,6 @@ class Observer {
   virtual History history(const std::string& /*name*/) { return History::none; }
   /// Offers an ordinary file that has turned out to be a database. Returns false to keep it an ordinary file.
   virtual bool adopt(const std::string& /*name*/) { return false; }
-  /// Called after an ordinary file was written and closed, or renamed. May not send a request to the mount.
-  virtual void ordinary_file_changed(const std::string& /*path*/) {}
   /// True if a client's lookup must not find the database's -wal (see WalKeeper). Does not block.
   virtual bool hides_wal(std::string_view /*database*/) { return false; }
   /// True if listings omit the database's -wal and -shm while no client uses them, because the node keeps

@@ -9,6 +9,7 @@
 
 #include "base/check.h"
 #include "base/log.h"
+#include "storage/files/file_table.h"
 #include "storage/manifest/manifest_file.h"
 
 namespace sluice::fuse {
@@ -194,6 +195,7 @@ Result<void> TreeQuorum::replicate_manifest(const std::vector<std::string>& path
     if (type == EntryType::directory || type == EntryType::database) inodes.insert(path);
   }
   for (const std::string& path : inodes) TRY(sync_inode(path));
+  TRY(store_.files().sync());
   TRY(store_.manifest_file().sync());
   return quorum_.wait_for_manifest(end, mode);
 }

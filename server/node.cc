@@ -36,6 +36,7 @@
 #include "storage/manifest/manifest_file.h"
 #include "storage/recovery/renames.h"
 #include "storage/tree/manifest_applier.h"
+#include "storage/tree/ordinary_files.h"
 #include "storage/wal/write_stop.h"
 
 namespace sluice::server {
@@ -217,6 +218,7 @@ Result<void> NodeImpl::open_store() {
   TRY_ASSIGN(data_files_, file_system_beneath(options.data_dir));
   TRY(storage::check_data_directory(*data_files_, options.data_dir));
   options.retention = retention(config_);
+  options.local = config_.local;
   options.keep_root_owner = config_.owner.has_value();
   options.keep_rollback_mode = config_.write_modes().serves_locks;
   const std::uint64_t segment = std::max(config_.log_segment_bytes, kSmallestSegment);
@@ -250,6 +252,7 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
     TRY(resume_lease());
   }
   TRY(fence_orphans());
+  TRY(storage::adopt_files(*store_, is_hot_restart_));
   TRY(storage::recover_renames(*store_));
   TRY_ASSIGN(const auto static_role, take_static_role());
   using Trigger = storage::RecoveryTrigger;
@@ -303,10 +306,14 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   notifier_.start(mount_->access());
   if (proxy_) proxy_->serve(*roles_, elector_.get());
   if (!std::exchange(serves_http_, true)) http_->serve(api_);
-  scrubber_.start(*store_, {config_.scrub_interval_ms, config_.scrub_rate},
-                  [this](const std::string& name, const VerifyReport& report) {
-                    roles_->now()->scrub_found(name, report);
-                  });
+  scrubber_.start(
+      *store_, {config_.scrub_interval_ms, config_.scrub_rate},
+      [this](const std::string& name, const VerifyReport& report) {
+        roles_->now()->scrub_found(name, report);
+      },
+      [this](const std::string& path) {
+        if (const auto replica = roles_->replica()) replica->fetch_again(path);
+      });
   if (elector_ && is_hot_restart_) elector_->resume(inherited_lease_, role == Role::primary);
   if (elector_) elector_->start();
   // A request that waits for the quorum locks its directory, so nothing above may wait for such a lock.
@@ -489,6 +496,8 @@ Result<void> NodeImpl::mount(fuse::Observer& observer,
   options.hidden_dir = store_->data_dir() + "/unlinked";
   options.lost_found_dir = store_->lost_found_dir();
   options.history = backup_->history();
+  options.store = store_.get();
+  options.on_file_changed = [this](const std::string& path) { notifier_.file_changed(path); };
   options.alone_since = alone_since_;
   options.serves_locks = config_.write_modes().serves_locks;
   options.write_wait = std::chrono::milliseconds(config_.write_wait_ms);
@@ -616,7 +625,10 @@ NodeStatus NodeImpl::status() const {
   }
   add_unserved(s, store_->damaged());
   add_unreplicated(s, store_->unreplicated());
-  if (s.role == storage::Role::primary) s.suspected_databases = store_->suspected_databases().list();
+  s.files = store_->manifest().file_count();
+  for (const auto& [path, problem] : store_->files().problems())
+    s.file_problems.emplace(path, problem.message);
+  s.has_discarded_files = value_or(store_->fs().exists(store_->lost_found_dir() + "/files"), false);
   role->add_databases(s);
   for (replication::ReplicaStatus& replica : s.replicas) {
     std::erase_if(replica.databases, [this](const auto& theirs) {

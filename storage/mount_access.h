@@ -51,6 +51,14 @@ class MountAccess {
     (void)path;  // in a plain directory, open files survive anyway
     return change();
   }
+  /// Call inside displace() of `to`, after its change has renamed the ordinary file `from` to `to`.
+  virtual void moved(const std::string& /*from*/, const std::string& /*to*/) {}
+  /// Call before giving the ordinary file `path` another name in the backing tree.
+  virtual void share(const std::string& /*path*/) {}
+  /// Call after an ordinary file has appeared, changed or disappeared. Raises an inotify event later.
+  virtual void file_changed(const std::string& /*path*/) {}
+  /// Makes the kernel raise IN_MODIFY for the file or directory `path`, and changes nothing.
+  virtual Result<void> touch(const std::string& /*path*/) { return {}; }
   /// Runs `change`, which removes or replaces the database `name` in the backing tree, and makes the
   /// connections to it fail (I11). New opens wait for `change`, so it must not call invalidate_entry() while
   /// the old database file still has its name.
@@ -77,6 +85,9 @@ class MountAccess {
   virtual void mark_database(const std::string& /*name*/) {}
   /// Drops the cached directory entry (even a negative one) after a direct change to the backing tree.
   virtual void invalidate_entry(const std::string& path) = 0;
+  /// The same for a new directory. It leaves the entry alone if the kernel cannot have cached the name: a
+  /// deferred invalidation would follow the reply to a forwarded MKDIR, and break getcwd() in the directory.
+  virtual void directory_created(const std::string& path) { invalidate_entry(path); }
   /// Whether any process, including this one, has `path` open through the mount. A file can count as open
   /// briefly after close(2). Issues no FUSE request, and may be called with a commit lock held.
   virtual FileUse file_use(const std::string& /*path*/) const { return FileUse::unknown; }
@@ -84,6 +95,8 @@ class MountAccess {
   virtual bool has_clients(const std::string& /*path*/) const { return true; }
   /// True if another process is known to have `path` open for reading and writing.
   virtual bool has_writers(const std::string& /*path*/) const { return false; }
+  /// The same for writing, with or without reading.
+  virtual bool is_being_written(const std::string& /*path*/) const { return false; }
   /// True if the mount shows a PendingFile in place of the database file `name`. Issues no FUSE request.
   virtual bool shows_pending_file(const std::string& /*name*/) const { return false; }
   /// The store that keeps descriptors from open(), and their locks, across a hot restart; or nullptr.

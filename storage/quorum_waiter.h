@@ -36,7 +36,8 @@ class QuorumWaiter {
 
   /// Like wait(), for any database. Waits for timeout(), and then as long as progress_deadline() allows.
   virtual Result<void> wait_for_database(const std::string& database, Txid txid, SyncMode mode) = 0;
-  /// Blocks until enough members have synced the manifest up to `end`, for at most timeout().
+  /// Blocks until enough members have synced the manifest up to `end`. Waits for timeout(), and then as long
+  /// as they are receiving files.
   virtual Result<void> wait_for_manifest(Manifest::Cursor end, SyncMode mode) = 0;
   /// True once these two waits fail with Errc::cancelled, because the node is stepping down or stopping.
   virtual bool are_tree_changes_cancelled() const = 0;

@@ -11,6 +11,7 @@
 #include "base/check.h"
 #include "base/log.h"
 #include "storage/boot.h"
+#include "storage/files/file_table.h"
 #include "storage/log/change_log_format.h"
 #include "storage/manifest/manifest_file.h"
 
@@ -158,6 +159,7 @@ Result<std::unique_ptr<Store>> Store::open(FileSystem& fs, Clock& clock, StoreOp
   TRY(store->load_identity());
   TRY_ASSIGN(store->epochs_, EpochStore::open(fs, store->options_.data_dir + "/epochs"));
   TRY(store->clear_tmp());
+  store->files_ = std::make_unique<FileTable>(fs, store->data_dir());
   store->manifest_file_ = std::make_unique<ManifestFile>(store->fs(), store->data_dir() + "/manifest");
   TRY(store->manifest_file_->load());
   TRY(store->open_existing());
@@ -186,7 +188,8 @@ std::vector<std::string> Store::layout() const {
   return {data_dir(),       fs_dir(),
           log_root(),       checksums_root(),
           tmp_dir(),        markers_.directory(),
-          lost_found_dir(), data_dir() + "/install"};
+          lost_found_dir(), data_dir() + "/install",
+          incoming_dir()};
 }
 
 Manifest& Store::manifest() const {

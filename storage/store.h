@@ -12,13 +12,14 @@
 #include "base/name_locks.h"
 #include "storage/database.h"
 #include "storage/epoch_store.h"
+#include "storage/files/local_patterns.h"
 #include "storage/marker_store.h"
-#include "storage/suspected_databases.h"
 #include "storage/types/database_name.h"
 #include "storage/unreplicated.h"
 
 namespace sluice::storage {
 
+class FileTable;
 class Manifest;
 class ManifestFile;
 
@@ -37,6 +38,7 @@ struct StoreOptions {
   bool keep_root_owner = false;  ///< the primary's owner and group do not apply to DATA/fs itself
   /// As a replica, the node adds no WAL to a rollback-mode database (decision 0029). Needs served locks.
   bool keep_rollback_mode = false;
+  LocalPatterns local{};
 };
 
 /// The directory's layout is described in docs/internals/formats.md. Thread-safe.
@@ -62,7 +64,7 @@ class Store {
   NameIndex names() const { return {fs_, options_.data_dir + "/names"}; }
   const MarkerStore& markers() const { return markers_; }
   Unreplicated& unreplicated() { return unreplicated_; }
-  SuspectedDatabases& suspected_databases() { return suspected_databases_; }
+  FileTable& files() const { return *files_; }
 
   /// True if the machine has rebooted since recovery last completed, so unsynced writes may be lost.
   bool machine_restarted() const { return machine_restarted_; }
@@ -104,6 +106,8 @@ class Store {
   const std::string& data_dir() const { return options_.data_dir; }
   std::string fs_dir() const { return options_.data_dir + "/fs"; }
   std::string tmp_dir() const { return options_.data_dir + "/tmp"; }
+  /// Has the files that a replica is receiving. Unlike DATA/tmp, it survives a restart.
+  std::string incoming_dir() const { return options_.data_dir + "/incoming"; }
   std::string lost_found_dir() const { return options_.data_dir + "/lost+found"; }
   std::string backing_path(const std::string& name) const { return fs_dir() + "/" + name; }
   const StoreOptions& options() const { return options_; }
@@ -134,7 +138,7 @@ class Store {
   const StoreOptions options_;
   const MarkerStore markers_;
   Unreplicated unreplicated_;
-  SuspectedDatabases suspected_databases_{*this};
+  std::unique_ptr<FileTable> files_;
   std::atomic<NodeId> node_id_{NodeId(0)};
   std::unique_ptr<EpochStore> epochs_;
   std::unique_ptr<ManifestFile> manifest_file_;

@@ -54,7 +54,7 @@ Result<void> examine(ObjectStore& store, const std::string& name, std::vector<st
   }
   for (const std::string& child : children) {
     const auto decoded = net::percent_decode(child);
-    if (decoded.has_error() || (name.empty() && child + "/" == kInternalDirectory)) continue;
+    if (decoded.has_error() || (name.empty() && is_reserved_directory(child))) continue;
     std::string path = name.empty() ? *decoded : name + "/" + *decoded;
     if (storage::check_database_name(path).has_value()) below.push_back(std::move(path));
   }

@@ -1,27 +1,313 @@
 #include "backup/archive/tree.h"
 
+#include <algorithm>
+#include <set>
+
+#include "backup/archive/archive.h"
+#include "base/mutex.h"
+#include "base/parallel.h"
+#include "storage/files/hasher.h"
+#include "storage/ltx/checksum.h"
+
 namespace sluice::backup {
 namespace {
 
-std::string tree_key() {
-  return kInternalDirectory + "tree";
+constexpr std::uint32_t kPointMagic = 0x534c5431;  // "SLT1"
+constexpr std::size_t kPointHeaderBytes = 48;
+constexpr std::size_t kExtentBytes = 32;
+constexpr std::size_t kPointsPerRound = 64;
+constexpr std::size_t kContentReadBytes = 4u << 20;
+
+const std::string kPointDirectory = kTreeDirectory + "points/";
+const std::string kPackDirectory = kTreeDirectory + "packs/";
+
+struct Point {
+  TreeOrigin origin;
+  storage::ManifestUpdate update;
+  Contents contents;
+};
+
+std::string point_key(std::uint64_t generation, std::uint64_t index) {
+  return generation_directory(generation) + to_hex(index);
+}
+
+Error bad_point(const ObjectStore& store, const std::string& key) {
+  return make_error(Errc::corrupt, store.url() + "/" + key + " is missing or corrupt");
+}
+
+void append_u64(Bytes& out, std::uint64_t value) {
+  out.resize(out.size() + 8);
+  store_be<std::uint64_t>(out.data() + out.size() - 8, value);
+}
+
+bool has_valid_crc(ByteView bytes) {
+  return bytes.size() >= 8 &&
+         load_be<std::uint64_t>(bytes.last(8).data()) == ltx::crc64(bytes.first(bytes.size() - 8));
+}
+
+std::optional<TreeOrigin> decode_origin(ByteView bytes) {
+  if (bytes.size() < kPointHeaderBytes || !has_valid_crc(bytes.first(kPointHeaderBytes)) ||
+      load_be<std::uint32_t>(bytes.data()) != kPointMagic)
+    return std::nullopt;
+  const auto u64 = [bytes](std::size_t offset) { return load_be<std::uint64_t>(bytes.data() + offset); };
+  return TreeOrigin{static_cast<std::int64_t>(u64(8)), u64(16), Epoch(u64(24)),
+                    load_be<std::uint32_t>(bytes.data() + 4), u64(32)};
+}
+
+// The extents of each file follow the update, in the order of its entries.
+std::optional<Point> decode_point(ByteView bytes) {
+  const auto origin = decode_origin(bytes);
+  if (!origin || bytes.size() < kPointHeaderBytes + 8 || !has_valid_crc(bytes)) return std::nullopt;
+  ByteView rest = bytes.subspan(kPointHeaderBytes, bytes.size() - kPointHeaderBytes - 8);
+  auto update = storage::decode_manifest_update(rest);
+  if (update.has_error()) return std::nullopt;
+  Point point{*origin, std::move(*update), {}};
+  for (const auto& [path, entry] : point.update.entries) {
+    std::vector<Extent> extents;
+    for (std::uint64_t left = entry.file.size; left != 0; rest = rest.subspan(kExtentBytes)) {
+      if (rest.size() < kExtentBytes) return std::nullopt;
+      const auto u64 = [rest](std::size_t offset) { return load_be<std::uint64_t>(rest.data() + offset); };
+      const Extent& extent = extents.emplace_back(Extent{{u64(0), u64(8)}, u64(16), u64(24)});
+      if (extent.length == 0 || extent.length > left) return std::nullopt;
+      left -= extent.length;
+    }
+    if (!extents.empty()) point.contents[entry.file.digest] = std::move(extents);
+  }
+  return point;
+}
+
+Result<TreeOrigin> read_origin(ObjectStore& store, const std::string& key) {
+  std::array<std::byte, kPointHeaderBytes> header{};
+  const Result<void> read = store.read(key, 0, header);
+  if (read.has_error() && !is_object_damage(read.error())) return read.error();
+  const auto origin = read.has_value() ? decode_origin(header) : std::nullopt;
+  return origin ? Result<TreeOrigin>(*origin) : bad_point(store, key);
+}
+
+Result<Point> read_point(ObjectStore& store, const ObjectInfo& object) {
+  if (object.size > 4 * storage::kMaxManifestBytes) return bad_point(store, object.key);
+  Bytes bytes(object.size);
+  for (std::size_t at = 0; at < bytes.size(); at += ObjectStore::kMaxReadBytes) {
+    const Result<void> read = store.read(
+        object.key, at, ByteSpan(bytes).subspan(at, std::min(bytes.size() - at, ObjectStore::kMaxReadBytes)));
+    if (read.has_error()) return is_object_damage(read.error()) ? bad_point(store, object.key) : read.error();
+  }
+  auto point = decode_point(bytes);
+  return point ? Result<Point>(std::move(*point)) : bad_point(store, object.key);
+}
+
+/// The points of a generation by index. A missing one has size 0.
+Result<std::vector<ObjectInfo>> list_points(ObjectStore& store, std::uint64_t generation) {
+  constexpr std::uint64_t kMaxIndex = 1'000'000;
+  TRY_ASSIGN(const auto objects, store.list(generation_directory(generation), ""));
+  std::vector<ObjectInfo> points;
+  for (const ObjectInfo& object : objects) {
+    const auto index =
+        parse_hex(std::string_view(object.key).substr(generation_directory(generation).size()));
+    if (!index || *index > kMaxIndex) continue;
+    while (points.size() <= *index) points.push_back({point_key(generation, points.size())});
+    points[*index] = object;
+  }
+  return points;
+}
+
+// Continues `tree` with the points of `generation` up to `time_ms`, or with at most `limit` points.
+Result<void> read_generation(ObjectStore& store, std::uint64_t generation, std::int64_t time_ms,
+                             std::size_t limit, Tree& tree) {
+  TRY_ASSIGN(auto points, list_points(store, generation));
+  points.resize(std::clamp<std::size_t>(points.size(), 1, limit), {point_key(generation, 0)});
+  if (tree.generation != generation || tree.origin.time_ms > time_ms || tree.points > points.size() ||
+      std::ranges::count(points, 0u, &ObjectInfo::size) != 0)
+    tree = {generation};
+  tree.damage.reset();
+  while (tree.points < points.size()) {
+    std::vector<Result<Point>> round(std::min<std::size_t>(kPointsPerRound, points.size() - tree.points),
+                                     Point());
+    TRY(for_each_in_parallel(round.size(), [&](std::size_t i) -> Result<void> {
+      round[i] = read_point(store, points[tree.points + i]);
+      return round[i].has_error() && round[i].error().code != Errc::corrupt ? round[i].error()
+                                                                            : Result<void>();
+    }));
+    for (Result<Point>& point : round) {
+      if (point.has_error()) tree.damage = point.error();
+      if (point.has_error() || point->origin.time_ms > time_ms) return {};
+      tree.apply(point->origin, point->update);
+      for (auto& [digest, extents] : point->contents) tree.contents[digest] = std::move(extents);
+    }
+  }
+  return {};
 }
 
 }  // namespace
 
-Result<storage::ManifestEntries> read_tree(ObjectStore& store) {
-  const auto content = store.get(tree_key());
-  if (content.has_error() && content.error().code == Errc::not_found) return storage::ManifestEntries();
-  TRY(content);
-  ByteView input = *content;
-  auto update = storage::decode_manifest_update(input);
-  if (update.has_error()) return with_context(store.url() + "/" + tree_key() + " is corrupt", update.error());
-  return std::move(update->entries);
+std::string PackId::key() const {
+  return kPackDirectory + to_hex(generation) + "-" + to_hex(random);
 }
 
-Result<void> write_tree(ObjectStore& store, const storage::ManifestEntries& entries, std::int64_t now_ms) {
-  return store.put(tree_key(), storage::encode_manifest_update({{}, false, entries}), now_ms,
-                   IfExists::replace);
+void Tree::apply(const TreeOrigin& writer, const storage::ManifestUpdate& update) {
+  if (points++ == 0) began_ms = writer.time_ms;
+  origin = writer;
+  if (update.complete) entries.clear();
+  for (const auto& [path, entry] : update.entries) {
+    if (entry.type == storage::EntryType::absent) {
+      entries.erase(path);
+    } else {
+      entries.insert_or_assign(path, entry).first->second.content.reset();
+    }
+  }
+}
+
+std::string generation_directory(std::uint64_t generation) {
+  return kPointDirectory + to_hex(generation) + "/";
+}
+
+Result<std::vector<std::uint64_t>> list_generations(ObjectStore& store) {
+  const auto names = store.list_directories(kPointDirectory);
+  if (names.has_error() && names.error().code != Errc::not_found) return names.error();
+  std::vector<std::uint64_t> generations;
+  for (const std::string& name : value_or(names, {}))
+    if (const auto number = parse_hex(name); number && *number != 0) generations.push_back(*number);
+  std::ranges::sort(generations);
+  return generations;
+}
+
+Result<TreeOrigin> read_first_origin(ObjectStore& store, std::uint64_t generation) {
+  return read_origin(store, point_key(generation, 0));
+}
+
+Result<std::optional<TreeOrigin>> read_latest_origin(ObjectStore& store) {
+  TRY_ASSIGN(const auto generations, list_generations(store));
+  TRY_ASSIGN(const auto points,
+             generations.empty() ? std::vector<ObjectInfo>() : list_points(store, generations.back()));
+  if (points.empty()) return std::optional<TreeOrigin>();
+  TRY_ASSIGN(const TreeOrigin origin, read_origin(store, points.back().key));
+  return std::optional(origin);
+}
+
+Result<std::map<PackId, std::uint64_t>> list_packs(ObjectStore& store) {
+  TRY_ASSIGN(const auto objects, store.list(kPackDirectory, ""));
+  std::map<PackId, std::uint64_t> packs;
+  for (const ObjectInfo& object : objects) {
+    const std::string_view name = std::string_view(object.key).substr(kPackDirectory.size());
+    const auto generation = parse_hex(name.substr(0, 16));
+    const auto random = name.size() == 33 ? parse_hex(name.substr(17)) : std::nullopt;
+    if (generation && random) packs[{*generation, *random}] = object.size;
+  }
+  return packs;
+}
+
+Result<void> read_tree(ObjectStore& store, std::int64_t time_ms, Tree& tree) {
+  TRY_ASSIGN(std::vector<std::uint64_t> generations, list_generations(store));
+  const bool has_expired = !generations.empty() && generations.front() != 1;
+  if (time_ms != kLatestTree) {
+    Result<void> searched;
+    const auto later = std::ranges::partition_point(generations, [&](std::uint64_t generation) {
+      const auto origin = read_first_origin(store, generation);
+      if (origin.has_error() && origin.error().code != Errc::corrupt) searched = origin.error();
+      return origin.has_error() || origin->time_ms <= time_ms;
+    });
+    TRY(searched);
+    generations.erase(later, generations.end());
+  }
+  if (generations.empty() && has_expired)
+    return make_error(Errc::position, "retention has removed the files of that time");
+  std::optional<Error> damage;
+  for (; !generations.empty(); generations.pop_back()) {
+    TRY(read_generation(store, generations.back(), time_ms, SIZE_MAX, tree));
+    if (!damage) damage = tree.damage;
+    if (tree.points != 0) break;
+  }
+  if (generations.empty()) tree = {};
+  if (generations.empty() && !damage && time_ms == kLatestTree) {
+    const auto packs = list_packs(store);
+    if (packs.has_error() && packs.error().code != Errc::not_found) return packs.error();
+    if (packs.has_value() && !packs->empty()) damage = bad_point(store, kPointDirectory);
+  }
+  tree.damage = damage;
+  return {};
+}
+
+Result<Tree> read_first_point(ObjectStore& store, std::uint64_t generation) {
+  Tree tree;
+  TRY(read_generation(store, generation, kLatestTree, 1, tree));
+  return tree.damage ? Result<Tree>(*tree.damage) : std::move(tree);
+}
+
+Result<void> write_point(ObjectStore& store, std::uint64_t generation, std::uint64_t index,
+                         const TreeOrigin& origin, const storage::ManifestUpdate& update,
+                         const Contents& contents) {
+  Bytes out;
+  for (const std::uint64_t number :
+       {std::uint64_t{kPointMagic} << 32 | origin.epoch_id, static_cast<std::uint64_t>(origin.time_ms),
+        origin.cluster, origin.epoch.value(), origin.sequence})
+    append_u64(out, number);
+  append_u64(out, ltx::crc64(out));
+  const Bytes encoded = storage::encode_manifest_update(update);
+  out.insert(out.end(), encoded.begin(), encoded.end());
+  for (const auto& [path, entry] : update.entries) {
+    if (entry.file.size == 0) continue;
+    for (const Extent& extent : contents.at(entry.file.digest))
+      for (const std::uint64_t number :
+           {extent.pack.generation, extent.pack.random, extent.offset, extent.length})
+        append_u64(out, number);
+  }
+  append_u64(out, ltx::crc64(out));
+  return store.put(point_key(generation, index), out, origin.time_ms, IfExists::fail);
+}
+
+Result<void> read_content(ObjectStore& store, const Tree& tree, const storage::FileVersion& file,
+                          std::uint64_t offset, std::uint64_t end,
+                          FunctionRef<Result<void>(ByteView)> visit) {
+  if (offset >= end) return {};
+  const auto extents = tree.contents.find(file.digest);
+  if (extents == tree.contents.end())
+    return make_error(Errc::corrupt, "the backup does not list its content");
+  Bytes piece;
+  std::uint64_t start = 0;  // of the extent, in the file
+  for (const Extent& extent : extents->second) {
+    for (const std::uint64_t stop = std::min(end, start + extent.length); offset < stop;
+         offset += piece.size()) {
+      piece.resize(std::min<std::uint64_t>(kContentReadBytes, stop - offset));
+      const Result<void> read = store.read(extent.pack.key(), extent.offset + offset - start, piece);
+      if (read.has_error())
+        return is_object_damage(read.error()) ? bad_point(store, extent.pack.key()) : read.error();
+      TRY(visit(piece));
+    }
+    start += extent.length;
+  }
+  return {};
+}
+
+Result<void> read_verified(ObjectStore& store, const Tree& tree, const storage::FileVersion& file,
+                           FunctionRef<Result<void>(ByteView)> visit) {
+  storage::Hasher hasher;
+  TRY(read_content(store, tree, file, 0, file.size, [&](ByteView piece) {
+    hasher.update(piece);
+    return visit(piece);
+  }));
+  if (hasher.digest() == file.digest) return {};
+  return make_error(Errc::corrupt, "its content in the backup does not match its digest");
+}
+
+Result<std::map<storage::Digest, Error>> find_damaged_files(ObjectStore& store, const Tree& tree,
+                                                            FunctionRef<bool()> cancelled) {
+  std::set<storage::Digest> seen;
+  std::vector<const storage::ManifestEntries::value_type*> files;
+  for (const auto& entry : tree.entries)
+    if (entry.second.file.size != 0 && seen.insert(entry.second.file.digest).second) files.push_back(&entry);
+  Mutex mutex;
+  std::map<storage::Digest, Error> damaged;
+  TRY(for_each_in_parallel(files.size(), [&](std::size_t i) -> Result<void> {
+    const storage::FileVersion& file = files[i]->second.file;
+    Result<void> read = read_verified(store, tree, file, [&](ByteView) {
+      return cancelled() ? make_error(Errc::cancelled, "the verification was cancelled") : Result<void>();
+    });
+    if (read.has_value() || read.error().code != Errc::corrupt) return read;
+    MutexLock lock(mutex);
+    damaged.emplace(file.digest, with_context(files[i]->first, read.error()));
+    return {};
+  }));
+  return damaged;
 }
 
 }  // namespace sluice::backup

@@ -1,14 +1,93 @@
-// The directories and symbolic links of a mount, which a backup keeps in one object for recovery. Only their
-// latest state is kept.
+// The history of a mount's ordinary files, directories and symbolic links in a backup (decision 0030). The
+// layout is in docs/internals/formats.md.
+//
+// A *point* is one object with a manifest update. The first point of a *generation* is complete, and each
+// later one has the changes since its predecessor. The content of the files is in *packs*.
 #pragma once
 
+#include <optional>
+
 #include "backup/store/object_store.h"
+#include "base/function_ref.h"
+#include "storage/lineage.h"
 #include "storage/manifest/manifest_format.h"
 
 namespace sluice::backup {
 
-/// Returns no entries if the store has none. Errc::corrupt if the object is damaged.
-Result<storage::ManifestEntries> read_tree(ObjectStore& store);
-Result<void> write_tree(ObjectStore& store, const storage::ManifestEntries& entries, std::int64_t now_ms);
+struct PackId {
+  std::uint64_t generation = 0;  ///< of the first point that can refer to it
+  std::uint64_t random = 0;
+  auto operator<=>(const PackId&) const = default;
+  std::string key() const;
+};
+/// A range of a pack. The extents of a file, in order, make up its content.
+struct Extent {
+  PackId pack;
+  std::uint64_t offset = 0;
+  std::uint64_t length = 0;
+};
+using Contents = std::map<storage::Digest, std::vector<Extent>>;
+
+/// The writer of a point.
+struct TreeOrigin {
+  /// The time of the point's first change, so that a restore point of a database never precedes a file that
+  /// it depends on (I18).
+  std::int64_t time_ms = 0;
+  std::uint64_t cluster = 0;
+  Epoch epoch;
+  std::uint32_t epoch_id = 0;  ///< see storage::LineageEpoch
+  std::uint64_t sequence = 0;  ///< of that primary's manifest; 0 if the point has only a part of an update
+
+  /// The part of its writer's lineage that the point records, for storage::compare().
+  storage::Lineage lineage() const { return {cluster, {{epoch, epoch_id}}}; }
+};
+
+/// The state after a point.
+struct Tree {
+  std::uint64_t generation = 0;  ///< 0 if the store has no point
+  std::uint64_t points = 0;      ///< read of that generation
+  std::int64_t began_ms = 0;     ///< the time of its first point
+  TreeOrigin origin{};
+  storage::ManifestEntries entries{};  ///< without databases
+  Contents contents{};                 ///< of at least those entries
+  std::optional<Error> damage{};       ///< a later point is missing or corrupt
+
+  /// Identifies the point in the record of a recovery.
+  Checksum identity() const { return Checksum(generation << 32 | points); }
+  void apply(const TreeOrigin& writer, const storage::ManifestUpdate& update);
+};
+
+inline constexpr std::int64_t kLatestTree = INT64_MAX;
+
+/// The generations in ascending order.
+Result<std::vector<std::uint64_t>> list_generations(ObjectStore& store);
+std::string generation_directory(std::uint64_t generation);
+/// The writer of a generation's first point.
+Result<TreeOrigin> read_first_origin(ObjectStore& store, std::uint64_t generation);
+/// The writer of the latest point, without reading the tree; nullopt if there is none.
+Result<std::optional<TreeOrigin>> read_latest_origin(ObjectStore& store);
+/// The size of each pack.
+Result<std::map<PackId, std::uint64_t>> list_packs(ObjectStore& store);
+
+/// Makes `tree` the state at `time_ms`, and reads only the points that it lacks. It is empty if the backup
+/// began later. Errc::position if retention has removed that time.
+Result<void> read_tree(ObjectStore& store, std::int64_t time_ms, Tree& tree);
+/// Reads only the first point of `generation`.
+Result<Tree> read_first_point(ObjectStore& store, std::uint64_t generation);
+/// Creates the point `index` of `generation`, with the extents of its files from `contents`. Errc::exists if
+/// another writer has.
+Result<void> write_point(ObjectStore& store, std::uint64_t generation, std::uint64_t index,
+                         const TreeOrigin& origin, const storage::ManifestUpdate& update,
+                         const Contents& contents);
+
+/// Calls `visit` with the bytes [offset, end) of `file`, in order, without checking its digest.
+Result<void> read_content(ObjectStore& store, const Tree& tree, const storage::FileVersion& file,
+                          std::uint64_t offset, std::uint64_t end, FunctionRef<Result<void>(ByteView)> visit);
+/// The same for the whole file. Errc::corrupt, after the last call, if it does not match its digest.
+Result<void> read_verified(ObjectStore& store, const Tree& tree, const storage::FileVersion& file,
+                           FunctionRef<Result<void>(ByteView)> visit);
+/// Reads every content of `tree` once. Returns the damaged ones, each with an error that names a file.
+Result<std::map<storage::Digest, Error>> find_damaged_files(ObjectStore& store, const Tree& tree,
+                                                            FunctionRef<bool()> cancelled);
 
 }  // namespace sluice::backup

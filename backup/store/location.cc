@@ -127,7 +127,7 @@ std::string key_of_name(std::string_view name) {
     const bool plain = c != '%' && byte >= 0x20 && byte != 0x7f && (utf8 || byte < 0x80);
     key += plain ? std::string(1, c) : fmt::format("%{:02X}", byte);
   }
-  if ((key + "/").starts_with(kInternalDirectory)) key.replace(0, 1, "%2E");
+  if (is_reserved_directory(key.substr(0, key.find('/')))) key.replace(0, 1, "%2E");
   return key;
 }
 

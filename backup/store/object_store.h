@@ -74,5 +74,12 @@ class ObjectStore {
 
 /// Holds the objects that belong to no database.
 inline const std::string kInternalDirectory = ".sluice/";
+/// Holds the ordinary files, directories and links (backup/archive/tree.h). It can have many objects.
+inline const std::string kTreeDirectory = ".sluice-files/";
+
+/// True if `name`, a subdirectory of the store's root, is one of these two.
+inline bool is_reserved_directory(const std::string& name) {
+  return name + "/" == kInternalDirectory || name + "/" == kTreeDirectory;
+}
 
 }  // namespace sluice::backup

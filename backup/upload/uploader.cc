@@ -389,6 +389,7 @@ Result<void> Uploader::write(int level, Txid min, const RestorePoint& point, con
 Result<void> Uploader::append_state(const RestorePoint& point, const PageSpool& spool) {
   held_by_ = first_unreleased(point.origin->log_txid);
   if (held_by_) return make_error(Errc::busy, "it was renamed during the upload");
+  TRY(context_.upload_files());
   return append(point, spool);
 }
 

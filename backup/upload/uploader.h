@@ -25,6 +25,9 @@ struct UploadContext {
   std::function<Result<bool>(const std::string& database, Checksum)> was_recovered = [](const auto&, auto) {
     return false;
   };
+  /// Runs before a restore point with new content is written, and uploads the files that it may depend on
+  /// (I18).
+  std::function<Result<void>()> upload_files = [] { return Result<void>(); };
 };
 
 struct UploadRequest {

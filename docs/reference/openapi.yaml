@@ -255,7 +255,7 @@ paths:
         - {name: pin, in: query, schema: *boolean, description: Compaction keeps this restore point}
       responses: &backup
         "200":
-          description: A result for each store and database
+          description: A result for each store and database, and one with the empty name for a store's ordinary files
           content:
             application/json:
               schema:
@@ -378,7 +378,12 @@ components:
         certificate_expires: *string
         subscription: *strings
         databases: {type: array, items: {$ref: "#/components/schemas/Database"}}
-        suspected_databases: {type: array, items: {type: object, properties: {name: *string}}}
+        files:
+          type: object
+          properties:
+            count: *integer
+            problems: {type: array, items: {type: object, properties: {path: *string, reason: *string}}}
+            has_discarded: *boolean
         diverged: *reports
         sync_mode: *string
         sync: {type: object, properties: {mode: *string, waiting: *integer, refused: *integer}}

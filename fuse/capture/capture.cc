@@ -15,6 +15,7 @@
 #include "fuse/capture/renamed_databases.h"
 #include "fuse/capture/tailer.h"
 #include "fuse/files/kind.h"
+#include "storage/tree/ordinary_files.h"
 
 namespace sluice::fuse {
 namespace {
@@ -34,6 +35,9 @@ bool is_too_long(std::string_view name) {
 bool may_begin_copy(const Op& open) {
   return open.file == FileKind::database && !open.write_access && !open.own && !open.unlinked;
 }
+
+/// Set while CaptureImpl::rename() performs a rename that it records itself.
+thread_local bool records_move_later = false;
 
 class CaptureImpl final : public Capture {
  public:
@@ -65,6 +69,7 @@ class CaptureImpl final : public Capture {
   }
   const CaptureCounters& counters() const override { return counters_; }
   void refuse_commits(bool refuse) override { context_.refuse_commits.store(refuse); }
+  void refuse_tree_changes() override { refuses_tree_changes_ = true; }
   bool has_open_copy() override;
   std::set<std::string> hand_over(const std::set<std::string>& in_use) override;
   void finish() override;
@@ -87,6 +92,9 @@ class CaptureImpl final : public Capture {
   void entry_changed(const std::string& path) override {
     if (options_.recorder != nullptr) options_.recorder->record_subtree(path);
   }
+  void entry_moved(const std::string& from, const std::string& to) override {
+    if (options_.recorder != nullptr && !records_move_later) options_.recorder->record_subtrees({to, from});
+  }
   void attributes_changed(const std::string& path) override {
     if (options_.recorder != nullptr) options_.recorder->record_attributes(path);
   }
@@ -100,9 +108,10 @@ class CaptureImpl final : public Capture {
   TreeQuorum* tree_quorum() override { return tree_quorum_ ? &*tree_quorum_ : nullptr; }
   History history(const std::string& name) override;
   bool adopt(const std::string& name) override;
-  void ordinary_file_changed(const std::string& path) override {
-    context_.store.suspected_databases().examine(path);
+  TreeAccess tree_access() const override {
+    return context_.refuse_commits || refuses_tree_changes_ ? TreeAccess::ending : TreeAccess::writable;
   }
+  int publish(const storage::FilePtr& file, int fd, Publication occasion) override;
   bool hides_wal(std::string_view name) override {
     const DatabasePtr database = find(name);
     return database != nullptr && database->wal_keeper().is_hidden();
@@ -151,6 +160,7 @@ class CaptureImpl final : public Capture {
   Tailer tailer_;
   std::unique_ptr<ThreadPool> quorum_pool_;
   std::optional<TreeQuorum> tree_quorum_;
+  std::atomic<bool> refuses_tree_changes_{false};
   Mutex adoption_mutex_;  ///< taken before all others; hand_over() and finish() wait for it
   Mutex rename_mutex_;    ///< taken before the commit locks, for a whole rename or removal
   Mutex opening_mutex_;   ///< taken before the commit lock of a new database
@@ -492,6 +502,29 @@ int CaptureImpl::run_on_database(const Op& op, FunctionRef<int()> perform) {
   return rc;
 }
 
+int CaptureImpl::publish(const storage::FilePtr& file, int fd, Publication occasion) {
+  if (options_.recorder == nullptr) return 0;
+  storage::MountAccess* const access = context_.access.load();
+  if (tree_access() == TreeAccess::ending || access == nullptr) return ENOTCONN;
+  storage::FileTable& table = context_.store.files();
+  // I18: later change sets wait until a replica has the file, so the earlier commits must get ahead of it.
+  struct stat st {};
+  if (occasion != Publication::periodic && ::fstat(fd, &st) == 0 &&
+      static_cast<std::uint64_t>(st.st_size) >= table.view(file).closed_size + storage::kContentPieceBytes) {
+    (void)capture_all();
+    for (const DatabasePtr& database : list())
+      if (!database->pipeline().is_durable()) (void)database->scheduler().capture_and_sync();
+  }
+  const Result<void> published =
+      options_.recorder->publish(file, occasion == Publication::periodic, {context_.store, access}, fd);
+  if (published.has_error()) return published.error().code == Errc::no_space ? ENOSPC : EIO;
+  const std::vector<std::string> names = table.view(file).names;
+  if (occasion == Publication::periodic || !tree_quorum_ || names.empty() ||
+      !tree_quorum_->needs_quorum(names.front()))
+    return 0;
+  return tree_quorum_->await_manifest(names);
+}
+
 Observer::History CaptureImpl::history(const std::string& name) {
   {
     MutexLock lock(mutex_);
@@ -634,7 +667,13 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
   }
   const std::vector<DatabasePtr> replaced = replaced_by(op, moved, source);
   for (const DatabasePtr& database : replaced) database->pipeline().expect_replacement(true);
+  // The manifest cannot list an ordinary file until the database of that name is deleted. It keeps the file's
+  // old name until then, or no other node would have the file.
+  const bool ends_database =
+      op.file == FileKind::plain && target != nullptr && storage::cannot_be_database(context_.store, from);
+  records_move_later = ends_database;
   const int rc = perform();
+  records_move_later = false;
   if (rc != 0) {
     for (const DatabasePtr& database : replaced) database->pipeline().expect_replacement(false);
     renamed.cancel();
@@ -642,7 +681,6 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
   }
   renamed.freeze();
   context_.writers.renamed(from, to);
-  if (op.file == FileKind::directory) context_.store.suspected_databases().directory_renamed(from, to);
   if (const auto done = discards_wal ? target->leftover_wal().discard() : Result<void>(); done.has_error())
     LOG_ERROR("{0}: {1}; remove {0}-wal, which belongs to the replaced file", to, done.error().message);
   for (const RenamedDatabases::Move& move : renamed.moves())
@@ -670,7 +708,13 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
     source->file_replaced();  // it lost its -wal or -journal
     if (source->needs_rescan(Rescan::replaced)) wake(source);
   }
-  if (op.file != FileKind::database && op.replaces && op.replaced_kind == FileKind::database) appeared(to);
+  if (op.file == FileKind::plain && target != nullptr && storage::cannot_be_database(context_.store, to)) {
+    target->file_removed();  // an ordinary file has replaced it
+    disappeared(target);
+  } else if (op.file != FileKind::database && op.replaces && op.replaced_kind == FileKind::database) {
+    appeared(to);
+  }
+  if (ends_database) entry_moved(from, to);
   if (receiver != nullptr) appeared(receiver->name());
   return 0;
 }

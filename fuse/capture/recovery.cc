@@ -10,9 +10,11 @@
 #include "base/log.h"
 #include "base/utf8.h"
 #include "fuse/files/kind.h"
+#include "storage/files/file_table.h"
 #include "storage/manifest/manifest.h"
 #include "storage/sqlite/database_format.h"
 #include "storage/sqlite/wal_reader.h"
+#include "storage/tree/ordinary_files.h"
 #include "storage/walk_tree.h"
 
 namespace sluice::fuse {
@@ -69,15 +71,14 @@ Result<void> walk_files(storage::Store& store, FunctionRef<Result<void>(const st
 Result<std::vector<std::string>> find_database_files(storage::Store& store) {
   std::vector<std::string> names;
   TRY(walk_files(store, [&](const std::string& path) -> Result<void> {
+    // A database consists of whole pages, and adopt_files() has examined the file already.
+    const storage::FileTable::View ordinary = store.files().find(path);
+    if (ordinary.version.size % sqlite::kHeadSize != 0 || storage::is_local(store, path)) return {};
     auto opened = store.fs().open(store.backing_path(path), {});
     if (opened.has_error() && storage::is_out_of_reach(opened.error())) return {};
     TRY_ASSIGN(const auto file, std::move(opened));
     TRY_ASSIGN(const bool database, is_database_at_start(store, path, *file));
-    if (database) {
-      names.push_back(path);
-    } else if (!side_file(path)) {
-      store.suspected_databases().examine(path);
-    }
+    if (database) names.push_back(path);
     return {};
   }));
   return names;

@@ -18,7 +18,6 @@ namespace sluice::fuse {
 Result<void> walk_files(storage::Store& store, FunctionRef<Result<void>(const std::string& path)> visit);
 
 /// Names of all SQLite databases in the backing tree, by content.
-/// Passes the other files to Store::suspected_databases().
 Result<std::vector<std::string>> find_database_files(storage::Store& store);
 
 /// The record of the previous run: file sizes and times after a clean stop, otherwise the time it ended.

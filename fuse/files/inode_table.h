@@ -36,6 +36,8 @@ struct FileNames {
 struct BackingFile {
   UniqueFd fd;
   bool writable = false;
+  std::shared_ptr<storage::TrackedFile>
+      tracked{};  ///< unless the file was local or no ordinary file when opened
 };
 
 /// A snapshot of a node.

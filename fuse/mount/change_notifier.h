@@ -11,17 +11,21 @@
 
 namespace sluice::fuse {
 
-/// Sets the modification time of X-pos through the mount, from its own thread. Watchers of that file and of
-/// its directory get IN_MODIFY: at most 10 a second for one database, and 1,000 a second in total.
+/// Sets the modification time of a file through the mount, from its own thread. Watchers of that file and of
+/// its directory get IN_MODIFY: at most 10 a second for one file, and 1,000 a second in total.
 class ChangeNotifier {
  public:
   /// Call start() and stop() from one thread, while the mount is serving.
   void start(storage::MountAccess& mount);
   void stop() { scheduler_.join(); }
-  /// Queues an event, unless one is already queued for the database. Thread-safe; does no I/O.
-  void changed(const std::string& database) EXCLUDES(mutex_);
+  /// These two queue an event, unless the same one is queued. Thread-safe; they do no I/O.
+  void changed(const std::string& database) { enqueue(database + "-pos"); }
+  /// For an ordinary file. If it has been removed, its directory gets the event.
+  void file_changed(const std::string& path) { enqueue("/" + path); }
 
  private:
+  /// `key` is the path of a position file, or a slash and the path of an ordinary file.
+  void enqueue(const std::string& key) EXCLUDES(mutex_);
   void run_round() EXCLUDES(mutex_);
 
   Mutex mutex_;

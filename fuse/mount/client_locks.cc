@@ -7,8 +7,10 @@
 #include <cerrno>
 #include <utility>
 
+#include "fuse/files/kind.h"
 #include "fuse/files/shown_inode.h"
 #include "fuse/ops/own_directory.h"
+#include "storage/manifest/manifest_format.h"
 #include "storage/sqlite/change_counter.h"
 #include "storage/types/ids.h"
 
@@ -107,6 +109,7 @@ Result<void> ClientLocks::displace(const std::string& path, FunctionRef<Result<v
   } else {
     p_.nodes.set_hidden(*id);
     p_.nodes.lost_name(*id);
+    p_.invalidator.attributes(*id);
   }
   return changed;
 }
@@ -130,12 +133,54 @@ Result<void> ClientLocks::advance_change_counter(const std::string& name,
   return changed;
 }
 
+bool ClientLocks::is_being_written(const std::string& path) const {
+  const auto node = p_.nodes.find_path(path);
+  return node && std::ranges::any_of(p_.handles.of_node(*node), &OpenFile::write_access);
+}
+
+void ClientLocks::moved(const std::string& from, const std::string& to) {
+  const auto parent = p_.nodes.find_path(storage::manifest_parent(from));
+  const auto new_parent = p_.nodes.find_path(storage::manifest_parent(to));
+  const std::string name = from.substr(from.rfind('/') + 1);
+  if (parent && new_parent) return p_.nodes.moved(*parent, name, *new_parent, to.substr(to.rfind('/') + 1));
+  if (parent) p_.nodes.removed(*parent, name);
+}
+
+void ClientLocks::share(const std::string& path) {
+  if (const auto node = p_.nodes.find_path(path)) p_.nodes.share(*node);
+}
+
+// A watcher keeps its directory in the kernel's cache, so an unknown directory has none.
+void ClientLocks::file_changed(const std::string& path) {
+  const auto parent = p_.nodes.find_path(storage::manifest_parent(path));
+  if (!parent) return;
+  if (p_.serves_locks) p_.invalidator.inode(*parent, 0, 0);  // invalidate_entry() may have deferred this
+  if (on_file_changed_) on_file_changed_(path);
+}
+
+Result<void> ClientLocks::touch(const std::string& path) {
+  TRY_ASSIGN(const UniqueFd root, open_root());
+  const OwnThreads::Scope own(p_.own_threads);
+  const timespec times[2] = {{0, UTIME_OMIT}, {0, UTIME_NOW}};  // setting both would raise IN_ATTRIB
+  const int err = confined::set_times({root.get(), path}, times);
+  return err == 0 ? Result<void>() : errno_error("touch " + path, err);
+}
+
+void ClientLocks::directory_created(const std::string& path) {
+  if (side_file(path)) return invalidate_entry(path);  // the kernel caches only the absence of such a name
+  if (const auto parent = p_.nodes.find_path(storage::manifest_parent(path)))
+    p_.invalidator.inode(*parent, 0, 0);
+}
+
 void ClientLocks::invalidate_entry(const std::string& path) {
   const std::size_t slash = path.rfind('/');
   const std::string name = slash == std::string::npos ? path : path.substr(slash + 1);
   const auto parent = p_.nodes.find_path(slash == std::string::npos ? "" : path.substr(0, slash));
   if (!parent) return;
   if (const auto node = p_.nodes.find(*parent); !node || node->kind != FileKind::directory) return;
+  // Until a deferred invalidation has run, a client finds the old node. Its GETATTR must then fail.
+  if (const auto node = p_.nodes.child(*parent, name); node && !is_observed(node->kind))
+    p_.invalidator.attributes(node->id);
   p_.nodes.detach_idle(*parent, name);
   p_.entries.invalidate(*parent, name);
 }

@@ -12,7 +12,9 @@ namespace sluice::fuse {
 /// Thread-safe. See storage::MountAccess for the contract of each call.
 class ClientLocks : public storage::MountAccess {
  public:
-  ClientLocks(const OperationParts& parts, ConnectionFence& fence) : p_(parts), fence_(fence) {}
+  ClientLocks(const OperationParts& parts, ConnectionFence& fence,
+              std::function<void(const std::string&)> on_file_changed)
+      : p_(parts), fence_(fence), on_file_changed_(std::move(on_file_changed)) {}
 
   /// Sets the mount's location and I/O path. Call before opening files through it.
   void set_mount(std::string mountpoint, dev_t device, IoPath path);
@@ -26,6 +28,10 @@ class ClientLocks : public storage::MountAccess {
   Result<void> truncate(int mount_fd, std::uint64_t size) override;
   void invalidate(const std::string& path, std::uint64_t offset, std::uint64_t length) override;
   Result<void> displace(const std::string& path, FunctionRef<Result<void>()> change) override;
+  void moved(const std::string& from, const std::string& to) override;
+  void share(const std::string& path) override;
+  void file_changed(const std::string& path) override;
+  Result<void> touch(const std::string& path) override;
   Result<void> supersede(const std::string& name, FunctionRef<Result<void>()> change) override {
     return fence_.supersede(name, change);
   }
@@ -36,9 +42,11 @@ class ClientLocks : public storage::MountAccess {
   }
   void mark_database(const std::string& name) override;
   void invalidate_entry(const std::string& path) override;
+  void directory_created(const std::string& path) override;
   storage::FileUse file_use(const std::string& path) const override;
   bool has_clients(const std::string& path) const override;
   bool has_writers(const std::string& path) const override;
+  bool is_being_written(const std::string& path) const override;
   bool shows_pending_file(const std::string& name) const override;
   std::string backing_path(const std::string& path) const override;
   bool passthrough() const override { return path_ == IoPath::native; }
@@ -50,6 +58,7 @@ class ClientLocks : public storage::MountAccess {
 
   const OperationParts& p_;
   ConnectionFence& fence_;
+  const std::function<void(const std::string&)> on_file_changed_;
   std::string mountpoint_;
   dev_t device_ = 0;
   IoPath path_ = IoPath::native;

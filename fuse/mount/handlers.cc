@@ -70,45 +70,43 @@ struct Handlers {
     call(req, [&](Operations& ops, Request r) {
       if (HistoryOps::owns(InodeId(ino))) return r.error(EROFS);
       const AttrChange change{to_set, *attr, info != nullptr, ops.locks.has_owner(InodeId(ino))};
-      if (ops.forwarded.setattr(r, InodeId(ino), change)) return;
-      ops.files.setattr(std::move(r), InodeId(ino), change);
+      ops.forwarded.setattr(std::move(r), InodeId(ino), change);
     });
   }
   static void readlink(fuse_req_t req, fuse_ino_t ino) {
-    call(req, [&](Operations& ops, Request r) { ops.names.readlink(std::move(r), InodeId(ino)); });
+    call(req, [&](Operations& ops, Request r) {
+      if (HistoryOps::owns(InodeId(ino))) return ops.history.readlink(std::move(r), InodeId(ino));
+      ops.names.readlink(std::move(r), InodeId(ino));
+    });
   }
   static void mknod(fuse_req_t req, fuse_ino_t parent, const char* name, mode_t mode, dev_t) {
     call(req, [&](Operations& ops, Request r) {
       if (ops.history.owns(InodeId(parent), name)) return r.error(EROFS);
-      ops.names.mknod(std::move(r), InodeId(parent), name, mode);
+      ops.forwarded.mknod(std::move(r), InodeId(parent), name, mode);
     });
   }
   static void mkdir(fuse_req_t req, fuse_ino_t parent, const char* name, mode_t mode) {
     call(req, [&](Operations& ops, Request r) {
       if (ops.history.owns(InodeId(parent), name)) return r.error(EROFS);
-      if (ops.forwarded.mkdir(r, InodeId(parent), name, mode)) return;
-      ops.names.mkdir(std::move(r), InodeId(parent), name, mode);
+      ops.forwarded.mkdir(std::move(r), InodeId(parent), name, mode);
     });
   }
   static void symlink(fuse_req_t req, const char* target, fuse_ino_t parent, const char* name) {
     call(req, [&](Operations& ops, Request r) {
       if (ops.history.owns(InodeId(parent), name)) return r.error(EROFS);
-      if (ops.forwarded.symlink(r, target, InodeId(parent), name)) return;
-      ops.names.symlink(std::move(r), target, InodeId(parent), name);
+      ops.forwarded.symlink(std::move(r), target, InodeId(parent), name);
     });
   }
   static void unlink(fuse_req_t req, fuse_ino_t parent, const char* name) {
     call(req, [&](Operations& ops, Request r) {
       if (ops.history.owns(InodeId(parent), name)) return r.error(EROFS);
-      if (ops.forwarded.remove(r, NameChange::Kind::unlink, InodeId(parent), name)) return;
-      ops.names.unlink(std::move(r), InodeId(parent), name);
+      ops.forwarded.unlink(std::move(r), InodeId(parent), name);
     });
   }
   static void rmdir(fuse_req_t req, fuse_ino_t parent, const char* name) {
     call(req, [&](Operations& ops, Request r) {
       if (ops.history.owns(InodeId(parent), name)) return r.error(EROFS);
-      if (ops.forwarded.remove(r, NameChange::Kind::rmdir, InodeId(parent), name)) return;
-      ops.names.rmdir(std::move(r), InodeId(parent), name);
+      ops.forwarded.rmdir(std::move(r), InodeId(parent), name);
     });
   }
   static void rename(fuse_req_t req, fuse_ino_t parent, const char* name, fuse_ino_t new_parent,
@@ -116,15 +114,14 @@ struct Handlers {
     call(req, [&](Operations& ops, Request r) {
       if (ops.history.owns(InodeId(parent), name) || ops.history.owns(InodeId(new_parent), new_name))
         return r.error(EROFS);
-      if (ops.forwarded.rename(r, InodeId(parent), name, InodeId(new_parent), new_name, flags)) return;
-      ops.names.rename(std::move(r), InodeId(parent), name, InodeId(new_parent), new_name, flags);
+      ops.forwarded.rename(std::move(r), InodeId(parent), name, InodeId(new_parent), new_name, flags);
     });
   }
   static void link(fuse_req_t req, fuse_ino_t ino, fuse_ino_t parent, const char* name) {
     call(req, [&](Operations& ops, Request r) {
       if (HistoryOps::owns(InodeId(ino)) || ops.history.owns(InodeId(parent), name)) return r.error(EROFS);
 
-      ops.names.link(std::move(r), InodeId(ino), InodeId(parent), name);
+      ops.forwarded.link(std::move(r), InodeId(ino), InodeId(parent), name);
     });
   }
   static void fallocate(fuse_req_t req, fuse_ino_t ino, int mode, off_t offset, off_t length,
@@ -137,13 +134,13 @@ struct Handlers {
     call(req, [&](Operations& ops, Request r) {
       if (ops.history.owns(InodeId(parent), name)) return r.error(EROFS);
 
-      ops.files.create(std::move(r), InodeId(parent), name, mode, fi->flags);
+      ops.forwarded.create(std::move(r), InodeId(parent), name, mode, fi->flags);
     });
   }
   static void open(fuse_req_t req, fuse_ino_t ino, fuse_file_info* fi) {
     call(req, [&](Operations& ops, Request r) {
       if (HistoryOps::owns(InodeId(ino))) return ops.history.open(std::move(r), InodeId(ino), fi->flags);
-      ops.files.open(std::move(r), InodeId(ino), fi->flags);
+      ops.forwarded.open(std::move(r), InodeId(ino), fi->flags);
     });
   }
   static void release(fuse_req_t req, fuse_ino_t ino, fuse_file_info* fi) {
@@ -165,7 +162,7 @@ struct Handlers {
                     fuse_file_info* fi) {
     call(req, [&](Operations& ops, Request r) {
       ops.files.write(std::move(r), InodeId(ino), HandleId(fi->fh), std::as_bytes(std::span(data, size)),
-                      static_cast<std::uint64_t>(offset));
+                      static_cast<std::uint64_t>(offset), (fi->flags & O_APPEND) != 0 && fi->writepage == 0);
     });
   }
   static void fsync(fuse_req_t req, fuse_ino_t ino, int data_only, fuse_file_info* fi) {
@@ -195,9 +192,18 @@ struct Handlers {
   }
   static void flush(fuse_req_t req, fuse_ino_t ino, fuse_file_info* fi) {
     call(req, [&](Operations& ops, Request r) {
-      if (!ops.parts.serves_locks) return r.error(ENOSYS);  // the kernel then sends no further FLUSH
+      if (HistoryOps::owns(InodeId(ino))) return r.error(0);
       const LockTable::Owner owner{InodeId(ino), fi->lock_owner};
       const auto file = ops.parts.handles.find(HandleId(fi->fh));
+      const auto node = ops.parts.nodes.find(InodeId(ino));
+      if (file && node && node->kind == FileKind::plain) {
+        const auto unlock = [&ops, owner](Request answer) {
+          ops.parts.serves_locks ? ops.locks.flush(std::move(answer), owner) : answer.error(0);
+        };
+        return file->write_access ? ops.files.flush(std::move(r), InodeId(ino), unlock)
+                                  : unlock(std::move(r));
+      }
+      if (!ops.parts.serves_locks) return r.error(0);
       if (!file || !file->copying) return ops.locks.flush(std::move(r), owner);
       ops.locks.flush(std::nullopt, owner);  // the node needs the locks to put the copy in place
       ops.files.finish_copy(std::move(r), InodeId(ino), HandleId(fi->fh));

@@ -96,8 +96,8 @@ class MountImpl final : public Mount {
         operations_({tree_, nodes_, handles_, observers_, virtual_files, pool, own_threads_, invalidator_,
                      entries_, hot_restart_.state.get(),
                      hot_restart_.hidden ? &*hot_restart_.hidden : nullptr, options.direct_wal,
-                     options.history, options.serves_locks, options.write_wait}),
-        access_(operations_.parts, operations_.fence) {}
+                     options.history, options.serves_locks, options.write_wait, options.store}),
+        access_(operations_.parts, operations_.fence, options.on_file_changed) {}
   ~MountImpl() override;
 
   Result<void> serve(const MountOptions& options, std::string mountpoint);
@@ -200,6 +200,7 @@ Result<void> MountImpl::serve(const MountOptions& options, std::string mountpoin
   operations_.open_nodes.set_io_path(io_);  // even on error, to unblock requests that wait for the path
   if (!path) return std::move(path).error();
   access_.set_mount(mountpoint_, device_, io_);
+  operations_.publisher.start();
   return hot_restart_.state ? keep(options, device_fd) : boost::system::in_place_value;
 }
 
@@ -216,6 +217,7 @@ Result<void> MountImpl::resume_serving(const MountOptions& options) {
   invalidator_.start(session_->handle());
   TRY(session_->start(kInitDeadline_ms));
   operations_.fence.resume();
+  operations_.publisher.start();
   invalidator_.post(kRootNode);  // the listing may have changed during the restart
   MutexLock lock(stop_mutex_);
   mounted_ = true;  // an earlier failure leaves the mount to the next process
@@ -321,6 +323,7 @@ Result<void> MountImpl::stop(int wait_ms) {
   stopping_.store(true);
   MutexLock lock(stop_mutex_);
   operations_.waiting_writes.stop();  // their clients keep the mount busy
+  operations_.publisher.stop();
   if (!std::exchange(mounted_, false)) return boost::system::in_place_value;
   // From here on, killing the process ends the mount instead of causing a hot restart.
   if (descriptors_ != nullptr)

@@ -20,6 +20,10 @@
 #include "fuse/observer.h"
 #include "storage/mount_access.h"
 
+namespace sluice::storage {
+class Store;
+}
+
 namespace sluice::fuse {
 
 struct MountOptions {
@@ -54,6 +58,10 @@ struct MountOptions {
   std::string lost_found_dir{};
   /// Provides the directory kHistoryName, and outlives the mount. May be nullptr.
   HistorySource* history = nullptr;
+  /// Has the table of the ordinary files, and outlives the mount. With nullptr, they are all local.
+  storage::Store* store = nullptr;
+  /// Called when a watcher of `path` needs an inotify event (MountAccess::touch()). Must not block.
+  std::function<void(const std::string& path)> on_file_changed{};
 };
 
 /// The supervisor's view of the hot restart state: the serving process's heartbeat and crash flag.

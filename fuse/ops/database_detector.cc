@@ -7,8 +7,10 @@
 
 #include "base/os.h"
 #include "fuse/ops/hard_links.h"
+#include "storage/files/file_table.h"
 #include "storage/sqlite/database_format.h"
 #include "storage/sqlite/wal_format.h"
+#include "storage/tree/ordinary_files.h"
 
 namespace sluice::fuse {
 namespace {
@@ -46,18 +48,27 @@ bool DatabaseDetector::has_wal(const std::string& path) const {
   return head.size() >= sqlite::kWalHeaderSize && sqlite::parse_wal_header(head).has_value();
 }
 
+bool DatabaseDetector::is_local(const std::string& path) const {
+  return p_.store != nullptr && storage::is_local(*p_.store, path);
+}
+
 bool DatabaseDetector::is_database(const std::string& path, int fd) const {
+  if (is_local(path)) return false;
   const Bytes head = head_of_file(fd);
   if (head.empty()) return false;
   if (sqlite::looks_like_database(head)) return true;
   const Observer::History known = history(path);
-  if (known == Observer::History::replicated) return true;
+  // An ordinary file can replace a database, whose deletion is logged a moment later.
+  if (known == Observer::History::replicated)
+    return p_.store == nullptr || p_.store->files().find(path).version.size == 0 ||
+           may_be_encrypted(fd, head);
   return may_be_encrypted(fd, head) && (known == Observer::History::former || has_wal(path));
 }
 
 // The kernel may still cache the absence of a former database's journal and WAL, so note_lookup() is not
 // called.
 bool DatabaseDetector::begins_database(const std::string& path, ByteView data) const {
+  if (is_local(path)) return false;
   if (sqlite::looks_like_database(data)) return true;
   if (!sqlite::may_be_encrypted_database(data, data.size())) return false;
   if (history(path) != Observer::History::none) return true;

@@ -14,6 +14,8 @@ class DatabaseDetector {
  public:
   explicit DatabaseDetector(const OperationParts& parts) : p_(parts) {}
 
+  /// True if `--local` keeps `path` on this node. The mount then treats a database like any other file.
+  bool is_local(const std::string& path) const;
   /// True if the file at `path`, open as `fd`, has SQLite's magic string, has the name of a replicated
   /// database, or is encrypted and has a WAL or the name of a former database.
   bool is_database(const std::string& path, int fd) const;

@@ -12,8 +12,11 @@
 #include "fuse/ops/tree_change.h"
 #include "fuse/protocol.h"
 #include "fuse/session/lowlevel.h"
+#include "storage/files/file_table.h"
+#include "storage/manifest/manifest.h"
 #include "storage/replica/pending_file.h"
 #include "storage/sqlite/change_counter.h"
+#include "storage/tree/ordinary_files.h"
 
 namespace sluice::fuse {
 namespace {
@@ -50,7 +53,13 @@ ByteSpan read_buffer(std::size_t size) {
   return ByteSpan(buffer).first(size);
 }
 
+constexpr int kTouch = FUSE_SET_ATTR_MTIME | FUSE_SET_ATTR_MTIME_NOW;  ///< what ChangeNotifier sets
+
 }  // namespace
+
+bool may_be_sqlite_open(int flags) {
+  return (flags & (O_ACCMODE | O_EXCL | O_TRUNC | O_APPEND)) == O_RDWR;
+}
 
 void FileOps::create(Request request, InodeId parent, const char* name, mode_t mode, int flags) {
   Creation creation{parent,
@@ -71,6 +80,12 @@ void FileOps::create(Request request, InodeId parent, const char* name, mode_t m
     path = *found;
     if (!names_.may_pair(request, path, nullptr)) return request.error(EACCES);
     op.file = names_.kind_by_name(path);
+    if (open_nodes_.is_ordinary(op.file, path)) {
+      const ObserverSwitch::Use observer(p_.observers);
+      if (!observer->has_space_for_entry()) return request.error(ENOSPC);
+      if (observer->tree_access() == Observer::TreeAccess::read_only && !may_be_sqlite_open(flags))
+        return request.error(EROFS);
+    }
     // The node's side files have the database's attributes from the start, because the kernel caches them.
     struct stat database {};
     if (op.own && is_side_file(op.file) &&
@@ -90,25 +105,66 @@ void FileOps::create(Request request, InodeId parent, const char* name, mode_t m
         EntryReply entry;
         OpenState state;
         if (err == 0) err = open_nodes_.create_node(creation, entry, state);
+        if (err == ESTALE) return retries_.refuse(r);
         if (err != 0) return r.error(err);
-        const HandleId handle = add_handle(observer, r, entry.node, o);
-        if (r.create(entry, open_nodes_.make_open_reply(state, handle, o.file, r.thread_id()))) return;
-        p_.handles.remove(handle);
-        open_nodes_.close_node(entry.node);
-        p_.nodes.forget(entry.node, 1);
-        observer->released(with_handle(o, handle));
+        answer_creation(observer, r, o, entry, state);
       });
 }
 
-void FileOps::open(Request request, InodeId id, int flags) {
+void FileOps::answer_creation(const ObserverSwitch::Use& observer, Request& request, const Op& op,
+                              const EntryReply& entry, const OpenState& state) {
+  const HandleId handle = add_handle(observer, request, entry.node, op);
+  if (request.create(
+          entry, open_nodes_.make_open_reply(state, handle, op.file, op.write_access, request.thread_id())))
+    return;
+  p_.handles.remove(handle);
+  open_nodes_.close_node(entry.node);
+  p_.nodes.forget(entry.node, 1);
+  observer->released(with_handle(op, handle));
+}
+
+bool FileOps::open_created(Request& request, InodeId parent, const std::string& name, int flags) {
+  EntryReply entry;
+  if (names_.find_entry(parent, name, entry) != 0) return false;
+  Op op = open_op(OpKind::create, request, flags);
+  const auto node = p_.nodes.find(entry.node);
+  OpenState state;
+  if (!node || node->kind != FileKind::plain || !S_ISREG(entry.attr.st_mode) ||
+      open_nodes_.open_node(entry.node, op.write_access, state) != 0) {
+    p_.nodes.forget(entry.node, 1);
+    return false;
+  }
+  // The kernel leaves O_TRUNC to a creation.
+  if ((flags & O_TRUNC) != 0 && entry.attr.st_size != 0 && open_nodes_.truncate_node(entry.node, 0) == 0)
+    entry.attr.st_size = 0;
+  op.file = node->kind;
+  op.path = node->names->path;
+  answer_creation(ObserverSwitch::Use(p_.observers), request, op, entry, state);
+  return true;
+}
+
+void FileOps::open(Request request, InodeId id, int flags, bool is_retry) {
   if (replay_.answer_open_again(request, (flags & O_ACCMODE) != O_RDONLY)) return;
   const auto node = names_.find_reclassified(id);
-  if (!node || node->stale) return request.error(ESTALE);
+  if (!node || node->stale) return retries_.refuse(request);
   if (node->kind == FileKind::virtual_file) {
     open_virtual(request, id, flags);
     return;
   }
   Op op = open_op(OpKind::open, request, flags);
+  if (open_nodes_.is_ordinary(node->kind, node->names->path) && (op.write_access || node->opens != 0)) {
+    const bool is_replica =
+        ObserverSwitch::Use(p_.observers)->tree_access() == Observer::TreeAccess::read_only;
+    struct stat st {};
+    // The kernel can still have the name of a file that replication has just replaced or removed.
+    const bool has_name = p_.tree.stat(node->names->path, st) == 0;
+    if (!is_retry && (has_name ? st.st_ino != node->backing_ino : is_replica))
+      return retries_.refuse(request);
+    if (op.write_access && is_replica && !(st.st_size == 0 && may_be_sqlite_open(flags)) &&
+        !(p_.serves_locks &&
+          publisher_.may_write(p_.store->files().track(node->names->path, node->backing_ino))))
+      return request.error(EROFS);
+  }
   op.file = node->kind;
   op.path = node->names->path;
   op.database = node->names->database;
@@ -119,28 +175,27 @@ void FileOps::open(Request request, InodeId id, int flags) {
     request.error(EINTR);
     return;
   }
-  dispatcher_.observe(std::move(request), op,
-                      [this, id](const ObserverSwitch::Use& observer, Request& r, Op o) {
-                        int err = observer->run(o, [] { return 0; });
-                        const bool falls_back = err == EACCES && needs_fallback(o);
-                        if (falls_back) {
-                          o.write_access = false;
-                          err = observer->run(o, [] { return 0; });
-                        }
-                        if (err == 0 && o.parked && fence_.is_stale(id))
-                          err = ESTALE;  // fenced while it waited
-                        OpenState state;
-                        if (err == 0) err = open_nodes_.open_node(id, o.write_access, state);
-                        if (err != 0) return r.error(err);
-                        const HandleId handle = add_handle(observer, r, id, o);
-                        OpenReply reply = open_nodes_.make_open_reply(state, handle, o.file, r.thread_id());
-                        if (falls_back)
-                          reply.flags |= protocol::kOpenDirectIo;  // overrides passthrough for writes
-                        if (r.open(reply)) return;
-                        p_.handles.remove(handle);
-                        open_nodes_.close_node(id);
-                        observer->released(with_handle(o, handle));
-                      });
+  dispatcher_.observe(
+      std::move(request), op, [this, id](const ObserverSwitch::Use& observer, Request& r, Op o) {
+        int err = observer->run(o, [] { return 0; });
+        const bool falls_back = err == EACCES && needs_fallback(o);
+        if (falls_back) {
+          o.write_access = false;
+          err = observer->run(o, [] { return 0; });
+        }
+        if (err == 0 && o.parked && fence_.is_stale(id)) err = ESTALE;  // fenced while it waited
+        OpenState state;
+        if (err == 0) err = open_nodes_.open_node(id, o.write_access, state);
+        if (err == ESTALE) return retries_.refuse(r);
+        if (err != 0) return r.error(err);
+        const HandleId handle = add_handle(observer, r, id, o);
+        OpenReply reply = open_nodes_.make_open_reply(state, handle, o.file, o.write_access, r.thread_id());
+        if (falls_back) reply.flags |= protocol::kOpenDirectIo;  // overrides passthrough for writes
+        if (r.open(reply)) return;
+        p_.handles.remove(handle);
+        open_nodes_.close_node(id);
+        observer->released(with_handle(o, handle));
+      });
 }
 
 void FileOps::release(Request request, InodeId id, HandleId handle) {
@@ -155,12 +210,44 @@ void FileOps::release(Request request, InodeId id, HandleId handle) {
     names_.detect_database(id);
     node = p_.nodes.find(id);
   }
+  // The kernel sends RELEASE in the background, so the next writer may have begun already.
+  if (node->kind == FileKind::plain && file->write_access && !has_writer(id))
+    publisher_.publish_later(node->file);
+  if (node->kind == FileKind::database && file->write_only && node->opens == 1) detect_ordinary_file(*node);
   node->file.reset();  // so that open_nodes_.close_node() closes it
   open_nodes_.close_node(id);
   observer->released(with_handle(op_of_open(*node, *file), handle));
   relist_side_files(observer, op_of_open(*node, *file));
   if (file->write_only && fence_.take_overwrite(id)) dispatcher_.post([this, id] { fence_.disconnect(id); });
   request.error(0);
+}
+
+bool FileOps::has_writer(InodeId id) const {
+  return std::ranges::any_of(p_.handles.of_node(id), &OpenFile::write_access);
+}
+
+void FileOps::detect_ordinary_file(const NodeView& node) {
+  const std::string& path = node.names->path;
+  struct stat st {};
+  if (p_.store == nullptr || !node.linked || p_.tree.stat(path, st) != 0 || st.st_size == 0 ||
+      ObserverSwitch::Use(p_.observers)->tree_access() == Observer::TreeAccess::read_only ||
+      !storage::is_ordinary_file(*p_.store, path))
+    return;
+  p_.nodes.set_kind(node.id, FileKind::plain);
+  const storage::FilePtr tracked = p_.store->files().track(path, st.st_ino, true);
+  if (tracked != nullptr) p_.store->files().set_state(tracked, storage::TrackedFile::State::changed);
+  publisher_.publish_later(std::make_shared<const BackingFile>(BackingFile{{}, false, tracked}));
+}
+
+void FileOps::flush(Request request, InodeId id, FilePublisher::Then then) {
+  const auto node = open_nodes_.find_node(id);
+  publisher_.publish(std::move(request), node ? node->file : nullptr, Publication::closed, std::move(then));
+}
+
+int FileOps::change_plain(const NodeView& node, std::uint64_t offset, FunctionRef<int()> perform) {
+  const storage::FilePtr& tracked = node.file->tracked;
+  if (tracked == nullptr) return perform();
+  return publisher_.may_write(tracked) ? p_.store->files().write(tracked, offset, perform) : EROFS;
 }
 
 void FileOps::read(Request request, InodeId id, HandleId handle, std::size_t size, std::uint64_t offset) {
@@ -192,23 +279,36 @@ void FileOps::read(Request request, InodeId id, HandleId handle, std::size_t siz
     request.data(buffer.first(done));
 }
 
-void FileOps::write(Request request, InodeId id, HandleId handle, ByteView data, std::uint64_t offset) {
+void FileOps::write(Request request, InodeId id, HandleId handle, ByteView data, std::uint64_t offset,
+                    bool appends) {
   auto node = open_nodes_.find_node(id);
   if (!node || !node->file || !node->file->writable) return request.error(node ? EBADF : ESTALE);
   if (node->stale && node->kind != FileKind::shm) return request.error(ESTALE);  // I11
   const auto file = p_.handles.find(handle);
   if (file && has_lost_copy(*node, handle, *file)) return request.error(EIO);
   if (!node->accessed) p_.nodes.set_accessed(id);
+  // The kernel takes the end of the file from its cache, which may lack another node's append.
+  if (appends && node->kind == FileKind::plain && node->file->tracked != nullptr) {
+    const std::uint64_t end = value_or(file_size(node->file->fd.get(), ""), offset);
+    if (std::exchange(offset, end) != end) p_.invalidator.post(id);
+  }
   if (!hard_links::allows_write(*node, offset, data)) return request.error(EPERM);
   if (node->kind == FileKind::plain && offset == 0 &&
       names_.detector().begins_database(node->names->path, data)) {
     if (hard_links::has_other_name(*node, node->file->fd.get())) return request.error(EPERM);
+    // The database's writes will not pass through the table, which must keep an earlier version readable.
+    const storage::FilePtr& tracked = node->file->tracked;
+    if (tracked != nullptr && p_.store->files().view(tracked).version.size != 0) {
+      if (const int err = change_plain(*node, 0, [] { return 0; })) return request.error(err);
+      p_.store->files().set_state(tracked, storage::TrackedFile::State::unchanged);
+    }
     names_.become_database(*node);
     node = p_.nodes.find(id);
   }
   if (!is_observed(node->kind)) {
     std::size_t done = 0;
-    const int err = write_all(node->file->fd.get(), offset, data, done);
+    const int err =
+        change_plain(*node, offset, [&] { return write_all(node->file->fd.get(), offset, data, done); });
     if (err != 0 && done == 0)
       request.error(err);
     else
@@ -267,6 +367,11 @@ void FileOps::fsync(Request request, InodeId id, HandleId handle, bool data_only
     const int fd = backing->fd.get();
     return (data_only ? ::fdatasync(fd) : ::fsync(fd)) == 0 ? 0 : errno;
   };
+  if (node->kind == FileKind::plain) {
+    if (const int err = perform(); err != 0) return request.error(err);
+    return publisher_.publish(std::move(request), node->file, Publication::synced,
+                              [](Request r) { r.error(0); });
+  }
   if (node->kind != FileKind::database && node->kind != FileKind::wal) return request.error(perform());
   sync_observed(std::move(request), *node, with_handle(op_on(*node, OpKind::fsync), handle), perform);
 }
@@ -318,7 +423,10 @@ void FileOps::fallocate(Request request, InodeId id, int mode, off_t offset, off
   const auto node = open_nodes_.find_node(id);
   if (!node || !node->file) return request.error(node ? EBADF : ESTALE);
   if (node->kind != FileKind::plain) return request.error(EOPNOTSUPP);
-  request.error(::fallocate(node->file->fd.get(), mode, offset, length) == 0 ? 0 : errno);
+  const bool keeps_bytes = (mode & ~FALLOC_FL_KEEP_SIZE) == 0;
+  request.error(change_plain(*node, keeps_bytes ? UINT64_MAX : static_cast<std::uint64_t>(offset), [&] {
+    return ::fallocate(node->file->fd.get(), mode, offset, length) == 0 ? 0 : errno;
+  }));
 }
 
 void FileOps::ioctl(Request request, InodeId id, HandleId handle, unsigned command) {
@@ -339,6 +447,7 @@ void FileOps::getattr(Request request, InodeId node, bool by_handle) {
   if (fence_.is_stale(node))
     return fence_.answer_getattr(request, node, by_handle && err == 0 ? &st : nullptr);
   if (kind == FileKind::plain) hard_links::keep_kernel_link_count(p_.nodes, p_.invalidator, node);
+  if (err == ESTALE && kind == FileKind::plain) return retries_.refuse(request);
   if (err != 0)
     request.error(err);
   else
@@ -349,8 +458,11 @@ void FileOps::setattr(Request request, InodeId id, const AttrChange& change) {
   const auto node = names_.find_reclassified(id);
   if (!node || node->stale) return request.error(ESTALE);
   // A virtual file accepts, and ignores, only the new modification time that ChangeNotifier sets.
-  constexpr int kTouch = FUSE_SET_ATTR_MTIME | FUSE_SET_ATTR_MTIME_NOW;
   if (node->kind == FileKind::virtual_file && change.what != kTouch) return request.error(EACCES);
+  if (change.what == kTouch && p_.own_threads.contains(request.thread_id()))
+    return getattr(std::move(request), id, false);
+  if (open_nodes_.is_ordinary(node->kind, node->names->path))
+    return set_plain_attributes(std::move(request), *node, change);
   if ((change.what & FUSE_SET_ATTR_SIZE) == 0) {
     finish_setattr(std::move(request), id, change);
     return;
@@ -378,6 +490,33 @@ void FileOps::setattr(Request request, InodeId id, const AttrChange& change) {
         observe_truncate(std::move(*parked), index, change);
       },
       &index_checks_);
+}
+
+// A new size or modification time is published with the content: when a writer closes the file, or now if
+// there is none.
+void FileOps::set_plain_attributes(Request request, const NodeView& node, const AttrChange& change) {
+  const InodeId id = node.id;
+  const bool resizes = (change.what & FUSE_SET_ATTR_SIZE) != 0;
+  const bool changes_version = resizes || (change.what & FUSE_SET_ATTR_MTIME) != 0;
+  const storage::FilePtr file = node.file     ? node.file->tracked
+                                : node.linked ? p_.store->files().track(node.names->path, node.backing_ino)
+                                              : nullptr;
+  if (file != nullptr && !publisher_.may_write(file) &&
+      (changes_version || p_.store->files().view(file).has_version()))
+    return request.error(EROFS);
+  int err = resizes ? open_nodes_.truncate_node(id, static_cast<std::uint64_t>(change.attr.st_size)) : 0;
+  if (err != 0) return err == ESTALE ? retries_.refuse(request) : request.error(err);
+  if (file == nullptr || !changes_version) return finish_setattr(std::move(request), id, change);
+  AttrChange times = change;
+  times.what &= FUSE_SET_ATTR_ATIME | FUSE_SET_ATTR_ATIME_NOW | kTouch;
+  err = p_.store->files().write(file, UINT64_MAX, [&] { return apply_attr(id, times); });
+  if (err != 0) return request.error(err);
+  AttrChange rest = change;
+  rest.what &= ~times.what;
+  if (has_writer(id)) return finish_setattr(std::move(request), id, rest);
+  publisher_.publish(std::move(request), std::make_shared<const BackingFile>(BackingFile{{}, false, file}),
+                     Publication::closed,
+                     [this, id, rest](Request r) { finish_setattr(std::move(r), id, rest); });
 }
 
 void FileOps::observe_truncate(Request request, const NodeView& node, const AttrChange& change) {
@@ -533,8 +672,11 @@ int FileOps::apply_attr(InodeId id, const AttrChange& change) {
   }
   if ((change.what & (FUSE_SET_ATTR_UID | FUSE_SET_ATTR_GID | FUSE_SET_ATTR_MODE)) != 0 && node->linked) {
     if (kind == FileKind::database) update_side_files(path, st.st_uid);
-    if (kind == FileKind::database || !S_ISREG(st.st_mode))
-      ObserverSwitch::Use(p_.observers)->attributes_changed(path);
+    // Each hard link has its own entry.
+    std::vector<std::string> paths =
+        node->shared && p_.store != nullptr ? p_.store->files().find(path).names : std::vector<std::string>();
+    if (paths.empty() && (kind == FileKind::database || !is_observed(kind))) paths.push_back(path);
+    for (const std::string& one : paths) ObserverSwitch::Use(p_.observers)->attributes_changed(one);
   }
   constexpr int kTimes = FUSE_SET_ATTR_ATIME | FUSE_SET_ATTR_MTIME;
   if ((change.what & kTimes) != 0) {

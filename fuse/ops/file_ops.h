@@ -3,7 +3,9 @@
 #include <set>
 
 #include "fuse/ops/dispatcher.h"
+#include "fuse/ops/file_publisher.h"
 #include "fuse/ops/request_replay.h"
+#include "fuse/ops/stale_retries.h"
 #include "fuse/ops/wal_open_fallback.h"
 
 namespace sluice::fuse {
@@ -16,17 +18,33 @@ struct AttrChange {
   bool has_lock_owner = false;  ///< a client that still has the file open has locked it, as SQLite does
 };
 
+/// True for the flags with which SQLite opens a database that may not exist yet. A replica creates such a
+/// file even if it cannot forward the creation, so that the connection works once the database arrives.
+bool may_be_sqlite_open(int flags);
+
 /// Handles the FUSE requests on file handles, content and attributes.
 class FileOps {
  public:
-  FileOps(const OperationParts& parts, Dispatcher& dispatcher, NameResolver& names, OpenNodes& open_nodes)
-      : p_(parts), dispatcher_(dispatcher), names_(names), open_nodes_(open_nodes) {}
+  FileOps(const OperationParts& parts, Dispatcher& dispatcher, NameResolver& names, OpenNodes& open_nodes,
+          StaleRetries& retries, FilePublisher& publisher)
+      : p_(parts),
+        dispatcher_(dispatcher),
+        names_(names),
+        open_nodes_(open_nodes),
+        retries_(retries),
+        publisher_(publisher) {}
 
   void create(Request request, InodeId parent, const char* name, mode_t mode, int flags);
-  void open(Request request, InodeId id, int flags);
+  /// Answers a CREATE with the ordinary file that the primary has created or found. Returns false, and leaves
+  /// `request` unanswered, if the name has no such file.
+  bool open_created(Request& request, InodeId parent, const std::string& name, int flags);
+  /// `is_retry`: see StaleRetries::take().
+  void open(Request request, InodeId id, int flags, bool is_retry);
+  /// Continues a FLUSH with `then` once the ordinary file is published.
+  void flush(Request request, InodeId id, FilePublisher::Then then);
   void release(Request request, InodeId id, HandleId handle);
   void read(Request request, InodeId id, HandleId handle, std::size_t size, std::uint64_t offset);
-  void write(Request request, InodeId id, HandleId handle, ByteView data, std::uint64_t offset);
+  void write(Request request, InodeId id, HandleId handle, ByteView data, std::uint64_t offset, bool appends);
   void fsync(Request request, InodeId id, HandleId handle, bool data_only);
   /// Answers the FLUSH of a handle that is writing a copy, once the primary has the file.
   void finish_copy(Request request, InodeId id, HandleId handle);
@@ -49,6 +67,14 @@ class FileOps {
   Op open_op(OpKind kind, const Request& request, int flags) const;
   HandleId add_handle(const ObserverSwitch::Use& observer, const Request& request, InodeId node,
                       const Op& op);
+  /// Runs `perform`, which changes the content of a plain file from `offset` on. Returns 0 or an errno.
+  int change_plain(const NodeView& node, std::uint64_t offset, FunctionRef<int()> perform);
+  void answer_creation(const ObserverSwitch::Use& observer, Request& request, const Op& op,
+                       const EntryReply& entry, const OpenState& state);
+  bool has_writer(InodeId id) const;
+  void set_plain_attributes(Request request, const NodeView& node, const AttrChange& change);
+  /// Makes the last writer's file an ordinary one if it has stopped being a database.
+  void detect_ordinary_file(const NodeView& node);
   bool needs_fallback(const Op& op) const;
   /// Brings OpenFile::copying up to date after `op`.
   void note_copier(const ObserverSwitch::Use& observer, const Op& op);
@@ -69,6 +95,8 @@ class FileOps {
   NameResolver& names_;
   ConnectionFence& fence_ = names_.fence();
   OpenNodes& open_nodes_;
+  StaleRetries& retries_;
+  FilePublisher& publisher_;
   RequestReplay replay_{p_, names_, open_nodes_};
   WalOpenFallback fallback_;
   /// Shared from adding or removing a handle until the observer has been told; exclusive in announce_opens().

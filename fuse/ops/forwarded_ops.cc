@@ -1,120 +1,211 @@
 #include "fuse/ops/forwarded_ops.h"
 
+#include <fcntl.h>
+
 #include "fuse/session/lowlevel.h"
+#include "storage/manifest/manifest.h"
+#include "storage/tree/ordinary_files.h"
 
 namespace sluice::fuse {
 
+using ChangeKind = NameChange::Kind;
+
 /// For restart::Flight::begin(). A local change stores a flag or an inode number there.
 constexpr std::uint64_t kForwarded = ~std::uint64_t{0};
-/// For WaitingWrites. No database has this name.
-constexpr const char* kAllNameChanges = "";
 
-bool ForwardedOps::mkdir(Request& request, InodeId parent, const char* name, mode_t mode) {
-  return forward(request, {.kind = NameChange::Kind::mkdir, .path = {}, .mode = mode & 07777}, parent, name);
+static bool may_read_and_write(const Request& client, const struct stat& st) {
+  const unsigned shift = client.uid() == st.st_uid                                    ? 6
+                         : client.gid() == st.st_gid || client.is_in_group(st.st_gid) ? 3
+                                                                                      : 0;
+  return S_ISREG(st.st_mode) && (client.uid() == 0 || (st.st_mode >> shift & 06) == 06);
 }
 
-bool ForwardedOps::symlink(Request& request, const char* target, InodeId parent, const char* name) {
-  return forward(request, {NameChange::Kind::symlink, {}, target}, parent, name);
+void ForwardedOps::mkdir(Request request, InodeId parent, const std::string& name, mode_t mode) {
+  run(std::move(request), {{{.kind = ChangeKind::mkdir, .path = path_of(parent, name), .mode = mode & 07777}},
+                           [=, this](Request r) { names_.mkdir(std::move(r), parent, name.c_str(), mode); },
+                           answer_with_entry(parent, name)});
 }
 
-// A request that changes neither the owner nor the mode needs no primary.
-bool ForwardedOps::setattr(Request& request, InodeId id, const AttrChange& change) {
-  const auto sets = [&change](int bit) { return (change.what & bit) != 0; };
-  if (!p_.serves_locks || !sets(FUSE_SET_ATTR_UID | FUSE_SET_ATTR_GID | FUSE_SET_ATTR_MODE)) return false;
+void ForwardedOps::mknod(Request request, InodeId parent, const std::string& name, mode_t mode) {
+  if (!S_ISREG(mode)) return names_.mknod(std::move(request), parent, name.c_str(), mode);
+  run(std::move(request),
+      {{{.kind = ChangeKind::create, .path = path_of(parent, name), .mode = mode & 07777}},
+       [=, this](Request r) { names_.mknod(std::move(r), parent, name.c_str(), mode); },
+       answer_with_entry(parent, name)});
+}
+
+void ForwardedOps::symlink(Request request, const std::string& target, InodeId parent,
+                           const std::string& name) {
+  run(std::move(request),
+      {{{ChangeKind::symlink, path_of(parent, name), target}},
+       [=, this](Request r) { names_.symlink(std::move(r), target.c_str(), parent, name.c_str()); },
+       answer_with_entry(parent, name)});
+}
+
+void ForwardedOps::link(Request request, InodeId id, InodeId parent, const std::string& name) {
   const auto node = p_.nodes.find(id);
+  if (!node || !node->linked) return names_.link(std::move(request), id, parent, name.c_str());
+  const Route route{{{ChangeKind::link, node->names->path, path_of(parent, name)}},
+                    [=, this](Request r) { names_.link(std::move(r), id, parent, name.c_str()); },
+                    answer_with_entry(parent, name)};
+  publisher_.publish(std::move(request), node->names->path,
+                     [this, route](Request r) { run(std::move(r), route); });
+}
+
+// The primary creates the file exclusively, and other nodes can create or remove it at any moment.
+void ForwardedOps::create(Request request, InodeId parent, const std::string& name, mode_t mode, int flags,
+                          unsigned attempts_left) {
+  const std::string path = path_of(parent, name);
+  const auto create_here = [=, this](Request r) {
+    files_.create(std::move(r), parent, name.c_str(), mode, flags);
+  };
+  const auto answer = [=, this](Request r, int err) {
+    const bool opens_existing = err == EEXIST && (flags & O_EXCL) == 0;
+    if (err != 0 && !opens_existing)
+      return err == EROFS && may_be_sqlite_open(flags) ? create_here(std::move(r)) : r.error(err);
+    struct stat st {};
+    const bool exists = p_.tree.stat(path, st) == 0;
+    // The kernel checks no rights after a creation. ESTALE makes it open the file as an existing one.
+    if (exists && opens_existing && !may_read_and_write(r, st)) return retries_.refuse(r);
+    if (exists && files_.open_created(r, parent, name, flags)) return;
+    // It is a database, which may not have arrived yet, or it is gone again.
+    if (exists && p_.store->manifest().find(path).type == storage::EntryType::database)
+      return retries_.refuse(r);
+    if (may_be_sqlite_open(flags) || attempts_left == 0) return create_here(std::move(r));
+    r.flight().cancel();
+    create(std::move(r), parent, name, mode, flags, attempts_left - 1);
+  };
+  run(std::move(request),
+      {{{.kind = ChangeKind::create, .path = path, .mode = mode & 07777}}, create_here, answer});
+}
+
+// As on NFS, a writer begins with the content of the last close on any node.
+void ForwardedOps::open(Request request, InodeId id, int flags) {
+  const bool is_retry = retries_.take(request.thread_id(), id);
+  const auto node = p_.serves_locks && (flags & O_ACCMODE) != O_RDONLY ? p_.nodes.find(id) : std::nullopt;
+  if (!node || node->kind != FileKind::plain || !node->linked || is_retry)
+    return files_.open(std::move(request), id, flags, is_retry);
+  const auto open_here = [=, this](Request r) { files_.open(std::move(r), id, flags, false); };
+  run(std::move(request),
+      {{{ChangeKind::refresh, node->names->path}}, open_here, [=, this](Request r, int err) {
+         err == 0 || (err == EROFS && may_be_sqlite_open(flags)) ? open_here(std::move(r)) : r.error(err);
+       }});
+}
+
+// A request that changes neither the owner nor the mode needs no primary here.
+void ForwardedOps::setattr(Request request, InodeId id, const AttrChange& change) {
+  const auto sets = [&change](int bit) { return (change.what & bit) != 0; };
+  const auto set_here = [=, this](Request r) { files_.setattr(std::move(r), id, change); };
+  const auto node =
+      sets(FUSE_SET_ATTR_UID | FUSE_SET_ATTR_GID | FUSE_SET_ATTR_MODE) ? p_.nodes.find(id) : std::nullopt;
   struct stat st {};
-  if (!node || !node->linked || node->stale || p_.tree.stat(node->names->path, st) != 0) return false;
-  NameChange chown{NameChange::Kind::chown, node->names->path};
+  if (!node || !node->linked || node->stale || p_.tree.stat(node->names->path, st) != 0)
+    return set_here(std::move(request));
+  NameChange chown{ChangeKind::chown, node->names->path};
   if (sets(FUSE_SET_ATTR_UID) && change.attr.st_uid != st.st_uid) chown.owner = change.attr.st_uid;
   if (sets(FUSE_SET_ATTR_GID) && change.attr.st_gid != st.st_gid) chown.group = change.attr.st_gid;
-  const NameChange chmod{
-      .kind = NameChange::Kind::chmod, .path = chown.path, .mode = change.attr.st_mode & 07777};
+  const NameChange chmod{.kind = ChangeKind::chmod, .path = chown.path, .mode = change.attr.st_mode & 07777};
   std::vector<NameChange> changes;
   if (chown.owner != chmod.owner || chown.group != chmod.group) changes.push_back(chown);
   if (sets(FUSE_SET_ATTR_MODE) && chmod.mode != (st.st_mode & 07777)) changes.push_back(chmod);
-  return !changes.empty() && forward(request, std::move(changes), [this, id, change](Request& r, int err) {
-    err != 0 ? r.error(err) : files_.setattr(std::move(r), id, change);  // the times are local
-  });
+  if (changes.empty()) return set_here(std::move(request));
+  run(std::move(request), {std::move(changes), set_here, [set_here](Request r, int err) {
+                             err != 0 ? r.error(err) : set_here(std::move(r));  // for the size and the times
+                           }});
 }
 
-bool ForwardedOps::remove(Request& request, NameChange::Kind kind, InodeId parent, const char* name) {
-  return forward(request, {kind, {}}, parent, name);
+void ForwardedOps::unlink(Request request, InodeId parent, const std::string& name) {
+  run(std::move(request), {{{ChangeKind::unlink, path_of(parent, name)}},
+                           [=, this](Request r) { names_.unlink(std::move(r), parent, name.c_str()); }});
 }
 
-bool ForwardedOps::rename(Request& request, InodeId parent, const char* name, InodeId new_parent,
-                          const char* new_name, unsigned flags) {
-  const auto new_path = p_.serves_locks ? p_.nodes.child_path(new_parent, new_name) : std::nullopt;
-  return new_path && forward(request, {NameChange::Kind::rename, {}, *new_path, flags}, parent, name);
+void ForwardedOps::rmdir(Request request, InodeId parent, const std::string& name) {
+  run(std::move(request), {{{ChangeKind::rmdir, path_of(parent, name)}},
+                           [=, this](Request r) { names_.rmdir(std::move(r), parent, name.c_str()); }});
 }
 
-bool ForwardedOps::forward(Request& request, NameChange change, InodeId parent, const char* name) {
-  const auto path = p_.serves_locks ? p_.nodes.child_path(parent, name) : std::nullopt;
-  if (!path) return false;
-  change.path = *path;
-  const auto reply = [this, kind = change.kind, parent, entry = std::string(name)](Request& r, int err) {
-    answer(r, err, kind, parent, entry);
-  };
-  return forward(request, {std::move(change)}, reply);
+void ForwardedOps::rename(Request request, InodeId parent, const std::string& name, InodeId new_parent,
+                          const std::string& new_name, unsigned flags) {
+  const Route route{{{ChangeKind::rename, path_of(parent, name), path_of(new_parent, new_name), flags}},
+                    [=, this](Request r) {
+                      names_.rename(std::move(r), parent, name.c_str(), new_parent, new_name.c_str(), flags);
+                    },
+                    [=, this](Request r, int err) {
+                      // The kernel moves the entry of a directory, but replication has made a new one.
+                      const auto moved = err == 0 ? p_.nodes.child(new_parent, new_name) : std::nullopt;
+                      if (err == 0 && (!moved || moved->kind == FileKind::directory))
+                        p_.entries.invalidate(new_parent, new_name);
+                      r.error(err);
+                    }};
+  publisher_.publish(std::move(request), route.changes.front().path,
+                     [this, route](Request r) { run(std::move(r), route); });
 }
 
-bool ForwardedOps::forward(Request& request, std::vector<NameChange> changes, Answer answer) {
+std::string ForwardedOps::path_of(InodeId parent, const std::string& name) const {
+  return p_.nodes.child_path(parent, name).value_or("");
+}
+
+// False for the changes that a transaction needs in order to end, and for local files.
+bool ForwardedOps::is_replicated(const NameChange& change) const {
+  return p_.store != nullptr && !change.path.empty() && change.kind != ChangeKind::refresh &&
+         storage::is_ordinary_name(*p_.store, change.path);
+}
+
+void ForwardedOps::run(Request request, Route route) {
   // A repeated request could remove a database that another node has created since.
-  if (request.flight().begun_before() && request.flight().before(0) == kForwarded) {
-    request.error(EIO);
-    return true;
-  }
-  for (NameChange& change : changes) {
+  if (request.flight().begun_before() && request.flight().before(0) == kForwarded) return request.error(EIO);
+  for (NameChange& change : route.changes) {
     change.uid = request.uid();
     // The kernel has checked that the user is a member of a file's new group.
     change.gid = change.group != static_cast<gid_t>(-1) ? change.group : request.gid();
   }
-  ObserverSwitch::Use observer(p_.observers);
-  LockArbiter* const arbiter = observer->lock_arbiter();
-  if (arbiter == nullptr || !arbiter->forwards(changes.front())) return false;
-  // The kernel locks the directory until the answer, and a role change must open files there.
-  if (files_.holds_back_writers()) {
-    request.error(EROFS);
-    return true;
-  }
+  ObserverSwitch::Use observer(p_.observers);  // a demotion waits for the local changes that have begun
+  LockArbiter* const arbiter = p_.serves_locks ? observer->lock_arbiter() : nullptr;
+  if (arbiter != nullptr && arbiter->forwards(route.changes.front()))
+    return forward(std::move(request), std::move(observer), std::move(route));
+  if (observer->tree_access() != Observer::TreeAccess::ending || request.flight().begun_before() ||
+      !is_replicated(route.changes.front()))
+    return route.run_locally(std::move(request));
+  // The node makes this change for a replica, which will ask the next primary.
+  if (OwnThreads::is_in_this_process(request.thread_id())) return request.error(ENOTCONN);
+  p_.serves_locks ? wait_for_primary(std::move(request), std::move(route)) : request.error(EROFS);
+}
+
+void ForwardedOps::forward(Request request, ObserverSwitch::Use observer, Route route) {
   const WaitingWrites::Ticket ticket = waiting_.enter();
-  if (waiting_.is_paused()) {
-    wait_for_primary(request, changes, answer);
-    return true;
-  }
-  request.flight().begin(kForwarded);
+  if (waiting_.is_paused() || files_.holds_back_writers())
+    return wait_for_primary(std::move(request), std::move(route));
+  if (route.changes.front().kind != ChangeKind::refresh) request.flight().begin(kForwarded);
+  LockArbiter* const arbiter = observer->lock_arbiter();
   const auto parked =
       std::make_shared<std::pair<ObserverSwitch::Use, Request>>(std::move(observer), std::move(request));
   dispatcher_.post(
-      [this, parked, ticket, arbiter, wanted = std::move(changes), reply = std::move(answer)] {
+      [this, parked, ticket, arbiter, wanted = std::move(route)] {
         const EntryInvalidator::Deferral deferral(p_.entries);
         int err = 0;
-        for (const NameChange& change : wanted)
+        for (const NameChange& change : wanted.changes)
           if (err == 0) err = arbiter->forward(change);
-        if (err == ENOTCONN) return wait_for_primary(parked->second, wanted, reply);
-        waiting_.end_outage(kAllNameChanges);
-        reply(parked->second, err);
+        if (err == ENOTCONN) return wait_for_primary(std::move(parked->second), wanted);
+        waiting_.end_outage(WaitingWrites::kTree);
+        wanted.answer ? wanted.answer(std::move(parked->second), err) : parked->second.error(err);
       },
       &arbiter->waiting_pool());
-  return true;
 }
 
-void ForwardedOps::wait_for_primary(Request& request, const std::vector<NameChange>& changes,
-                                    const Answer& answer) {
+void ForwardedOps::wait_for_primary(Request request, Route route) {
   request.flight().cancel();
   // The request keeps its directory locked, and the replica may have to open files there before it connects.
   const auto deferral = std::make_shared<EntryInvalidator::Deferral>(p_.entries);
-  waiting_.wait(kAllNameChanges, std::move(request), EROFS, [this, deferral, changes, answer](Request again) {
-    if (!forward(again, changes, answer)) again.error(EROFS);  // the role has changed
-  });
+  waiting_.wait(WaitingWrites::kTree, std::move(request), EROFS,
+                [this, deferral, again = std::move(route)](Request r) { run(std::move(r), again); });
 }
 
-void ForwardedOps::answer(Request& request, int err, NameChange::Kind kind, InodeId parent,
-                          const std::string& name) {
-  if (err != 0 || (kind != NameChange::Kind::mkdir && kind != NameChange::Kind::symlink))
-    return request.error(err);
-  EntryReply reply;
-  err = names_.find_entry(parent, name, reply);
-  err != 0 ? request.error(err) : names_.answer_entry(request, reply);
+std::function<void(Request, int)> ForwardedOps::answer_with_entry(InodeId parent, const std::string& name) {
+  return [this, parent, name](Request request, int err) {
+    EntryReply reply;
+    if (err == 0) err = resolver_.find_entry(parent, name, reply);
+    err != 0 ? request.error(err) : resolver_.answer_entry(request, reply);
+  };
 }
 
 }  // namespace sluice::fuse

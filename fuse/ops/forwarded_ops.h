@@ -2,39 +2,65 @@
 
 #include "fuse/ops/file_ops.h"
 #include "fuse/ops/name_resolver.h"
+#include "fuse/ops/namespace_ops.h"
 #include "fuse/ops/waiting_writes.h"
 
 namespace sluice::fuse {
 
-/// Handles MKDIR, SYMLINK, RMDIR, UNLINK, RENAME and SETATTR if the observer's LockArbiter forwards them to
-/// the primary. Replication then changes the backing tree. Each method returns false, and leaves `request`
-/// unanswered, if the change is local.
+/// Routes the requests that change a name, an owner or a mode, or that open a file. If the observer's
+/// LockArbiter forwards a change to the primary, replication then changes the backing tree. While no node can
+/// make the change, the request waits. Any other request goes to NamespaceOps or FileOps.
 class ForwardedOps {
  public:
-  ForwardedOps(const OperationParts& parts, Dispatcher& dispatcher, NameResolver& names, FileOps& files,
+  ForwardedOps(const OperationParts& parts, Dispatcher& dispatcher, NameResolver& resolver,
+               NamespaceOps& names, FileOps& files, StaleRetries& retries, FilePublisher& publisher,
                WaitingWrites& waiting)
-      : p_(parts), dispatcher_(dispatcher), names_(names), files_(files), waiting_(waiting) {}
+      : p_(parts),
+        dispatcher_(dispatcher),
+        resolver_(resolver),
+        names_(names),
+        files_(files),
+        retries_(retries),
+        publisher_(publisher),
+        waiting_(waiting) {}
 
-  bool mkdir(Request& request, InodeId parent, const char* name, mode_t mode);
-  bool symlink(Request& request, const char* target, InodeId parent, const char* name);
-  bool setattr(Request& request, InodeId id, const AttrChange& change);
-  bool remove(Request& request, NameChange::Kind kind, InodeId parent, const char* name);
-  bool rename(Request& request, InodeId parent, const char* name, InodeId new_parent, const char* new_name,
-              unsigned flags);
+  void mkdir(Request request, InodeId parent, const std::string& name, mode_t mode);
+  void mknod(Request request, InodeId parent, const std::string& name, mode_t mode);
+  void symlink(Request request, const std::string& target, InodeId parent, const std::string& name);
+  void link(Request request, InodeId id, InodeId parent, const std::string& name);
+  void create(Request request, InodeId parent, const std::string& name, mode_t mode, int flags,
+              unsigned attempts_left = 100);
+  void open(Request request, InodeId id, int flags);
+  void setattr(Request request, InodeId id, const AttrChange& change);
+  void unlink(Request request, InodeId parent, const std::string& name);
+  void rmdir(Request request, InodeId parent, const std::string& name);
+  void rename(Request request, InodeId parent, const std::string& name, InodeId new_parent,
+              const std::string& new_name, unsigned flags);
 
  private:
-  using Answer = std::function<void(Request&, int)>;
+  struct Route {
+    std::vector<NameChange> changes;  ///< made in order
+    /// Handles the request on this node.
+    std::function<void(Request)> run_locally;
+    /// Answers the request after the primary has; the int is 0 or the first error. By default, with that int.
+    std::function<void(Request, int)> answer{};
+  };
 
-  bool forward(Request& request, NameChange change, InodeId parent, const char* name);
-  /// Makes the `changes` in order, and calls `answer` with 0 or the first error.
-  bool forward(Request& request, std::vector<NameChange> changes, Answer answer);
-  void wait_for_primary(Request& request, const std::vector<NameChange>& changes, const Answer& answer);
-  void answer(Request& request, int err, NameChange::Kind kind, InodeId parent, const std::string& name);
+  /// Empty if the directory is unknown. The request then fails on this node.
+  std::string path_of(InodeId parent, const std::string& name) const;
+  void run(Request request, Route route);
+  void forward(Request request, ObserverSwitch::Use observer, Route route);
+  void wait_for_primary(Request request, Route route);
+  bool is_replicated(const NameChange& change) const;
+  std::function<void(Request, int)> answer_with_entry(InodeId parent, const std::string& name);
 
   const OperationParts& p_;
   Dispatcher& dispatcher_;
-  NameResolver& names_;
+  NameResolver& resolver_;
+  NamespaceOps& names_;
   FileOps& files_;
+  StaleRetries& retries_;
+  FilePublisher& publisher_;
   WaitingWrites& waiting_;
 };
 

@@ -18,6 +18,7 @@ struct stat history_attr(InodeId id, const HistoryEntry& entry) {
   struct stat st {};
   st.st_ino = id.value() | std::uint64_t{1} << 62;
   st.st_mode = entry.read ? S_IFREG | (entry.mode & 0444) : S_IFDIR | (entry.mode & 0555);
+  if (!entry.target.empty()) st.st_mode = S_IFLNK | 0777;
   st.st_nlink = 1;
   st.st_uid = entry.uid;
   st.st_gid = entry.gid;
@@ -84,7 +85,8 @@ Result<HistoryEntry> HistoryOps::resolve(const Place& place) {
   if (const auto side = side_file(place.name)) {
     MutexLock lock(mutex_);
     const auto base = names_.find({place.parent, std::string(side->base)});
-    if (base != names_.end() && nodes_.at(base->second).entry.read) {
+    if (base != names_.end() && nodes_.at(base->second).entry.read &&
+        nodes_.at(base->second).entry.is_database) {
       if (!is_side_file(side->kind)) return make_error(Errc::not_found, "a restore point has no journal");
       HistoryEntry empty = nodes_.at(base->second).entry;
       empty.size = 0;
@@ -130,6 +132,12 @@ void HistoryOps::getattr(Request request, InodeId id) {
   const auto node = find(id);
   if (!node) return request.error(ESTALE);
   request.attr(history_attr(id, node->entry), kHistoryTimeout_s);
+}
+
+void HistoryOps::readlink(Request request, InodeId id) {
+  const auto node = find(id);
+  if (!node) return request.error(ESTALE);
+  request.link(node->entry.target);
 }
 
 void HistoryOps::open(Request request, InodeId id, int flags) {

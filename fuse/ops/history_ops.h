@@ -26,6 +26,7 @@ class HistoryOps {
   void lookup(Request request, InodeId parent, const std::string& name);
   void forget(InodeId node, std::uint64_t lookups) EXCLUDES(mutex_);
   void getattr(Request request, InodeId id);
+  void readlink(Request request, InodeId id);
   void open(Request request, InodeId id, int flags);
   void read(Request request, InodeId id, std::size_t size, std::uint64_t offset);
   void readdir(Request request, InodeId id, std::size_t size, std::uint64_t offset);

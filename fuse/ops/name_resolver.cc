@@ -10,7 +10,9 @@
 #include "fuse/files/kind.h"
 #include "fuse/files/shown_inode.h"
 #include "fuse/ops/hard_links.h"
+#include "storage/files/file_table.h"
 #include "storage/replica/pending_file.h"
+#include "storage/store.h"
 
 namespace sluice::fuse {
 
@@ -116,7 +118,7 @@ void NameResolver::adopt(const NodeView& node) {
 bool NameResolver::before_lookup(InodeId parent, std::string_view name) {
   const auto side = side_file(name);
   const auto base = side ? p_.nodes.child(parent, side->base) : std::nullopt;
-  if (!base) return true;
+  if (!base || detector_.is_local(base->names->path)) return true;
   if (detector_.note_lookup(*base, side->kind)) {
     adopt(*base);
     // A replica adopts nothing, but it must refuse SQLite's commits to an encrypted file too.
@@ -137,15 +139,14 @@ bool NameResolver::must_see_lookups(InodeId parent, std::string_view name) const
 
 void NameResolver::detect_database(InodeId id) {
   const auto node = p_.nodes.find(id);
-  if (!node || node->kind != FileKind::plain || !node->linked) return;
+  if (!node || node->kind != FileKind::plain || !node->linked || detector_.is_local(node->names->path))
+    return;
   // Small writes can create a database header without any single write containing it.
   if (node->file && detector_.is_database(node->names->path, node->file->fd.get())) {
     become_database(*node);
     adopt(*node);
   } else if (!node->shared && detector_.is_named_like_database(node->names->path)) {
     adopt(*node);
-  } else {
-    ObserverSwitch::Use(p_.observers)->ordinary_file_changed(node->names->path);
   }
 }
 
@@ -158,6 +159,7 @@ std::shared_ptr<const storage::PendingFile> NameResolver::pending_file(FileKind 
 
 void NameResolver::show_pending_size(FileKind kind, const std::string& path, ino_t inode,
                                      struct stat& st) const {
+  if (kind == FileKind::plain && p_.store != nullptr) p_.store->files().hide_append(st);
   const auto pending = pending_file(kind, path, inode);
   if (pending == nullptr) return;
   st.st_size = static_cast<off_t>(value_or(pending->size(), 0));
@@ -176,7 +178,7 @@ double NameResolver::attr_timeout_s(FileKind kind, const struct stat& st) const 
 
 FileKind NameResolver::classify(const std::string& path, const struct stat& st) const {
   if (S_ISDIR(st.st_mode)) return FileKind::directory;
-  if (!S_ISREG(st.st_mode)) return FileKind::plain;
+  if (!S_ISREG(st.st_mode) || detector_.is_local(path)) return FileKind::plain;
   if (const FileKind kind = kind_by_name(path); kind != FileKind::plain) return kind;
   if (st.st_size == 0)
     return is_regular(path + "-journal") || is_regular(path + "-wal") ? FileKind::database : FileKind::plain;
@@ -189,7 +191,7 @@ FileKind NameResolver::kind_by_name(const std::string& path) const {
   const std::size_t slash = path.rfind('/');
   const std::size_t name_at = slash == std::string::npos ? 0 : slash + 1;
   const auto side = side_file(std::string_view(path).substr(name_at));
-  if (!side) return FileKind::plain;
+  if (!side || detector_.is_local(path)) return FileKind::plain;
   const std::string base = path.substr(0, name_at) + std::string(side->base);
   return is_regular(base) && detector_.can_have_side_files(base) ? side->kind : FileKind::plain;
 }
@@ -232,6 +234,9 @@ int NameResolver::enter(InodeId parent, std::string_view name, const std::string
   // finds no inode. The kernel does order it with the GETATTR that follows.
   const bool is_replicated = kind == FileKind::directory || kind == FileKind::database;
   if (is_replicated && ObserverSwitch::Use(p_.observers)->changes_side_files()) reply.attr_timeout_s = 0;
+  // Another node's append reaches an ordinary file in the same way, also on the primary.
+  if (kind == FileKind::plain && S_ISREG(st.st_mode) && !fresh && p_.store != nullptr)
+    reply.attr_timeout_s = 0;
   if (const auto entered = fence_.was_used() ? p_.nodes.find(*node) : std::nullopt) {
     reply.attr.st_ino ^= incarnation_mask(entered->incarnation);
     if (entered->stale) reply.attr_timeout_s = 0;
@@ -244,7 +249,8 @@ int NameResolver::enter(InodeId parent, std::string_view name, const std::string
 
 void NameResolver::promote_base(InodeId parent, std::string_view name, const std::string& path) {
   const auto side = side_file(name);
-  if (!side || (side->kind != FileKind::journal && side->kind != FileKind::wal)) return;
+  if (!side || (side->kind != FileKind::journal && side->kind != FileKind::wal) || detector_.is_local(path))
+    return;
   fence_.fence_empty_predecessors(database_of(side->kind, path));
   const auto base = p_.nodes.child(parent, side->base);
   if (!base || base->kind != FileKind::plain) return;

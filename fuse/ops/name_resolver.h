@@ -69,7 +69,7 @@ class NameResolver {
   /// See Observer::pending_file(); nullptr unless it belongs to the backing file `inode`.
   std::shared_ptr<const storage::PendingFile> pending_file(FileKind kind, const std::string& path,
                                                            ino_t inode) const;
-  /// Replaces the size in `st` with that of such a file.
+  /// Replaces the size in `st` with that of such a file, and hides an unfinished append of the node.
   void show_pending_size(FileKind kind, const std::string& path, ino_t inode, struct stat& st) const;
   double attr_timeout_s(FileKind kind, const struct stat& st) const;
 

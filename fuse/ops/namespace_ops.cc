@@ -9,6 +9,8 @@
 #include "fuse/files/kind.h"
 #include "fuse/ops/hard_links.h"
 #include "fuse/ops/listing.h"
+#include "storage/files/file_table.h"
+#include "storage/store.h"
 
 namespace sluice::fuse {
 namespace {
@@ -59,7 +61,16 @@ void NamespaceOps::lookup(Request request, InodeId parent, const char* name) {
 
 void NamespaceOps::answer_lookup(Request& request, InodeId parent, std::string_view name) {
   EntryReply reply;
-  const int err = names_.find_entry(parent, name, reply);
+  int err = names_.find_entry(parent, name, reply);
+  for (int attempts = 100; err == 0 && attempts != 0 && retries_.is_retrying(request.thread_id());
+       --attempts) {
+    const auto node = p_.nodes.find(reply.node);
+    if (!S_ISREG(reply.attr.st_mode) || !node || node->kind != FileKind::plain ||
+        retries_.hold(request.thread_id(), reply.node))
+      break;
+    p_.nodes.forget(reply.node, 1);
+    err = names_.find_entry(parent, name, reply);
+  }
   if (err == ENOENT)
     request.no_entry(reply.entry_timeout_s);
   else if (err != 0)
@@ -108,18 +119,22 @@ void NamespaceOps::mknod(Request request, InodeId parent, const char* name, mode
   }
   op.path = path;
   op.database = database_of(op.file, path);
-  dispatcher_.observe(
-      std::move(request), op,
-      [this, creation = std::move(creation)](const ObserverSwitch::Use& observer, Request& r, const Op& o) {
-        int err = observer->run(o, [] { return 0; });
-        EntryReply entry;
-        UniqueFd fd;
-        if (err == 0) err = names_.make_node(creation, entry, fd);
-        if (err != 0)
-          r.error(err);
-        else
-          names_.answer_entry(r, entry);
-      });
+  const bool is_ordinary = open_nodes_.is_ordinary(op.file, path);
+  if (is_ordinary && ObserverSwitch::Use(p_.observers)->tree_access() == Observer::TreeAccess::read_only)
+    return request.error(EROFS);
+  dispatcher_.observe(std::move(request), op,
+                      [this, is_ordinary, creation = std::move(creation)](const ObserverSwitch::Use& observer,
+                                                                          Request& r, const Op& o) {
+                        int err = observer->run(o, [] { return 0; });
+                        EntryReply entry;
+                        UniqueFd fd;
+                        if (err == 0) err = names_.make_node(creation, entry, fd);
+                        if (err == 0 && is_ordinary) observer->entry_changed(std::string(o.path));
+                        if (err != 0)
+                          r.error(err);
+                        else
+                          names_.answer_entry(r, entry);
+                      });
 }
 
 void NamespaceOps::mkdir(Request request, InodeId parent, const char* name, mode_t mode) {
@@ -140,9 +155,16 @@ void NamespaceOps::symlink(Request request, const char* target, InodeId parent, 
 
 void NamespaceOps::link(Request request, InodeId id, InodeId parent, const char* name) {
   if (replay_.answer_entry_again(request)) return;
+  const std::string path = p_.nodes.child_path(parent, name).value_or("");
+  TreeChange change(p_, dispatcher_, request);
+  const bool is_ordinary = open_nodes_.is_ordinary(FileKind::plain, path);
+  change.will_create({parent, name, path},
+                     is_ordinary ? TreeChange::Entry::replicated : TreeChange::Entry::local);
   EntryReply reply;
   if (const int err = link_now(request.flight(), id, parent, name, reply)) return request.error(err);
-  names_.answer_entry(request, reply);
+  ObserverSwitch::Use(p_.observers)->entry_changed(path);
+  request.flight().done(0, reply.node.value());
+  reply_with_entry(std::move(change), std::move(request), reply);
 }
 
 int NamespaceOps::link_now(const restart::Flight& flight, InodeId id, InodeId parent, const char* name,
@@ -160,10 +182,17 @@ int NamespaceOps::link_now(const restart::Flight& flight, InodeId id, InodeId pa
       names_.classify(from, st) != FileKind::plain || !hard_links::allows_name(p_.tree, from) ||
       !hard_links::allows_name(p_.tree, *path))
     return EPERM;
+  if (S_ISREG(st.st_mode)) {
+    const bool is_ordinary = open_nodes_.is_ordinary(FileKind::plain, *path);
+    if (is_ordinary != open_nodes_.is_ordinary(FileKind::plain, from)) return EXDEV;
+    if (is_ordinary && ObserverSwitch::Use(p_.observers)->tree_access() == Observer::TreeAccess::read_only)
+      return EROFS;
+  }
   const bool existed = names_.existed_before(flight, *path);
   flight.begin(existed ? 1 : 0);
   p_.nodes.share(id);
-  int err = confined::link(p_.tree.locate(from), p_.tree.locate(*path));
+  const auto link = [&] { return confined::link(p_.tree.locate(from), p_.tree.locate(*path)); };
+  int err = p_.store != nullptr ? p_.store->files().link(from, *path, link) : link();
   if (err == EEXIST && flight.begun_before() && !existed) err = 0;
   if (err == 0) err = p_.tree.stat(*path, st);
   return err != 0 ? err : names_.enter(parent, name, *path, st, false, reply);
@@ -188,7 +217,9 @@ void NamespaceOps::unlink(Request request, InodeId parent, const char* name) {
       } else if (err == 0) {
         removal.ino = st.st_ino;
         removal.kind = names_.kind_of_child(parent, name, path, st);
-        if (S_ISLNK(st.st_mode) && !ObserverSwitch::Use(p_.observers)->may_remove(path)) err = EROFS;
+        if ((removal.kind == FileKind::plain || removal.kind == FileKind::database) &&
+            !ObserverSwitch::Use(p_.observers)->may_remove(path))
+          err = EROFS;
       } else if (err == ENOENT && names_.is_virtual(parent, name, path)) {
         err = EACCES;
       }
@@ -422,6 +453,10 @@ void NamespaceOps::make_entry(Request request, const Creation& creation, TreeCha
   }
   if (err != 0) return request.error(err);
   flight.done(0, reply.node.value());  // a hot restart during the wait must not count the lookup again
+  reply_with_entry(std::move(change), std::move(request), reply);
+}
+
+void NamespaceOps::reply_with_entry(TreeChange change, Request request, const EntryReply& reply) {
   std::move(change).reply(std::move(request), [this, reply](Request& r, int outcome) {
     if (outcome != 0) {
       r.error(outcome);
@@ -478,13 +513,16 @@ int NamespaceOps::unlink_now(InodeId parent, const std::string& name, const Remo
   if (!removal.observed_path.empty() && *path != removal.observed_path) return ESTALE;  // see rename_now()
   removal.flight.begin(removal.ino, static_cast<std::uint64_t>(removal.kind));
   const bool hide = needs_hidden_name(node);
-  const int rc = hide ? p_.hidden->hide(p_.tree, *path, node->id) : p_.tree.unlink(*path);
+  const auto remove = [&] {
+    return hide ? p_.hidden->hide(p_.tree, *path, node->id) : p_.tree.unlink(*path);
+  };
+  const bool may_be_ordinary = removal.kind == FileKind::plain || removal.kind == FileKind::database;
+  const int rc = may_be_ordinary && p_.store != nullptr ? p_.store->files().remove(*path, remove) : remove();
   if (hide && rc == 0) p_.nodes.set_hidden(node->id);
   if (rc == 0 || rc == ENOENT) p_.nodes.removed(parent, name);
   removal.flight.done(rc);
   if (exclusive.owns_lock()) exclusive.unlock();
-  if (rc == 0 && (removal.kind == FileKind::plain || removal.kind == FileKind::database))
-    ObserverSwitch::Use(p_.observers)->entry_changed(*path);
+  if (rc == 0 && may_be_ordinary) ObserverSwitch::Use(p_.observers)->entry_changed(*path);
   return rc;
 }
 
@@ -512,6 +550,10 @@ int NamespaceOps::describe_rename(const Request& caller, Renaming& r, Op& op, st
   if (const ObserverSwitch::Use observer(p_.observers);
       !observer->may_remove(path) || !observer->may_remove(new_path))
     return EROFS;
+  // As between two file systems: mv copies the file instead.
+  if (names_.detector().is_local(path) != names_.detector().is_local(new_path) && !S_ISFIFO(st.st_mode) &&
+      !S_ISSOCK(st.st_mode))
+    return EXDEV;
   r.ino = st.st_ino;
   op.file = names_.kind_of_child(r.parent, r.name, path, st);
   const bool has_links = op.file == FileKind::plain && st.st_nlink > 1;
@@ -547,8 +589,7 @@ int NamespaceOps::rename_now(const Renaming& r) {
     if (!r.directory) reclassify(r, *to);
     r.flight.done(0);
     forget_rename(p_.nodes.child(r.new_parent, r.new_name));
-    ObserverSwitch::Use(p_.observers)->entry_changed(*to);
-    ObserverSwitch::Use(p_.observers)->entry_changed(*from);
+    ObserverSwitch::Use(p_.observers)->entry_moved(*from, *to);
     return 0;
   }
   // The kernel does not lock the directories below one that is being renamed, so the observer may have been
@@ -560,7 +601,8 @@ int NamespaceOps::rename_now(const Renaming& r) {
   r.flight.begin(r.ino, r.kinds);
   int err = hide ? p_.hidden->link_hidden(p_.tree, *to, target->id) : 0;
   if (err == 0) {
-    err = p_.tree.rename(*from, *to, r.flags);
+    const auto rename = [&] { return p_.tree.rename(*from, *to, r.flags); };
+    err = p_.store != nullptr ? p_.store->files().rename(*from, *to, rename) : rename();
     if (hide && err == 0) p_.nodes.set_hidden(target->id);
     if (hide && err != 0) p_.hidden->remove(target->id);
   }
@@ -571,8 +613,7 @@ int NamespaceOps::rename_now(const Renaming& r) {
   if (exclusive.owns_lock()) exclusive.unlock();  // the observer reads the whole subtree
   if (err == 0) {
     const ObserverSwitch::Use observer(p_.observers);
-    observer->entry_changed(*to);
-    observer->entry_changed(*from);
+    observer->entry_moved(*from, *to);
   }
   return err;
 }

@@ -2,6 +2,7 @@
 
 #include "fuse/ops/dispatcher.h"
 #include "fuse/ops/request_replay.h"
+#include "fuse/ops/stale_retries.h"
 #include "fuse/ops/tree_change.h"
 
 namespace sluice::fuse {
@@ -10,8 +11,13 @@ namespace sluice::fuse {
 class NamespaceOps {
  public:
   NamespaceOps(const OperationParts& parts, Dispatcher& dispatcher, NameResolver& names,
-               OpenNodes& open_nodes)
-      : p_(parts), dispatcher_(dispatcher), names_(names), replay_(parts, names, open_nodes) {}
+               OpenNodes& open_nodes, StaleRetries& retries)
+      : p_(parts),
+        dispatcher_(dispatcher),
+        names_(names),
+        open_nodes_(open_nodes),
+        retries_(retries),
+        replay_(parts, names, open_nodes) {}
 
   void lookup(Request request, InodeId parent, const char* name);
   void forget(InodeId node, std::uint64_t lookups);
@@ -44,6 +50,7 @@ class NamespaceOps {
                       const Removal& removal, const std::function<int()>& perform);
   int unlink_now(InodeId parent, const std::string& name, const Removal& removal);
   int describe_rename(const Request& caller, Renaming& r, Op& op, std::string& path, std::string& new_path);
+  void reply_with_entry(TreeChange change, Request request, const EntryReply& reply);
   int rename_now(const Renaming& r);
   void reclassify(const Renaming& r, const std::string& to);
   void note_rename(const Renaming& renaming);
@@ -55,6 +62,8 @@ class NamespaceOps {
   const OperationParts& p_;
   Dispatcher& dispatcher_;
   NameResolver& names_;
+  OpenNodes& open_nodes_;
+  StaleRetries& retries_;
   RequestReplay replay_;
   /// For lookups that wait for a replacement. They hold a directory lock, for which the disk pool may be
   /// waiting.

@@ -3,13 +3,13 @@
 #include <fcntl.h>
 #include <unistd.h>
 
-#include <csignal>
-
 #include "base/log.h"
 #include "fuse/files/kind.h"
 #include "fuse/files/shown_inode.h"
 #include "fuse/protocol.h"
 #include "fuse/session/passthrough.h"
+#include "storage/files/file_table.h"
+#include "storage/tree/ordinary_files.h"
 
 namespace sluice::fuse {
 
@@ -32,6 +32,9 @@ int OpenNodes::stat_node(InodeId id, struct stat& st, FileKind& kind) {
     // The hidden name does not count.
     if (node->hidden && node->shared && st.st_nlink > 0) --st.st_nlink;
     if (node->hidden && !node->shared && !node->linked) st.st_nlink = 0;
+    // Nor does the link that keeps a removed file's version readable.
+    if (!node->linked && node->file->tracked && p_.store->files().view(node->file->tracked).names.empty())
+      st.st_nlink = 0;
     names_.show_pending_size(kind, path, node->backing_ino, st);
     st.st_ino ^= incarnation_mask(node->incarnation);
     return 0;
@@ -40,6 +43,7 @@ int OpenNodes::stat_node(InodeId id, struct stat& st, FileKind& kind) {
   const int err = p_.tree.stat(path, st);
   if (err != 0) return err == ENOENT ? ESTALE : err;
   if (st.st_ino != node->backing_ino) return ESTALE;
+  if (kind == FileKind::plain) names_.show_pending_size(kind, path, node->backing_ino, st);
   st.st_ino ^= incarnation_mask(node->incarnation);
   return 0;
 }
@@ -55,7 +59,12 @@ int OpenNodes::truncate_node(InodeId id, std::uint64_t size) {
     FileKind kind{};
     if (const int err = open_backing(*node, true, file, kind); err != 0) return err;
   }
-  if (::ftruncate(file->fd.get(), static_cast<off_t>(size)) != 0) return errno;
+  const auto truncate = [&] {
+    return ::ftruncate(file->fd.get(), static_cast<off_t>(size)) == 0 ? 0 : errno;
+  };
+  const bool is_tracked = file->tracked != nullptr && node->kind == FileKind::plain;
+  if (const int err = is_tracked ? p_.store->files().write(file->tracked, size, truncate) : truncate())
+    return err;
   if (size == 0 && node->shown_counter != 0) p_.nodes.show_counter(id, 0);
   return 0;
 }
@@ -103,13 +112,13 @@ int OpenNodes::create_node(const Creation& creation, EntryReply& entry, OpenStat
     const bool other = existing && existing->kind != FileKind::plain;
     err = other ? ESTALE : open_node(entry.node, creation.write, state);
   } else {
-    auto file = std::make_shared<const BackingFile>(BackingFile{std::move(fd), true});
     const auto node = p_.nodes.find(entry.node);
+    auto file = node ? make_backing(std::move(fd), true, *node, node->kind, true) : nullptr;
     MutexLock lock(p_.nodes.open_mutex(entry.node));
     if (const auto already = p_.nodes.add_open(entry.node))
       state = *already;
     else
-      err = node ? register_open(entry.node, node->kind, std::move(file), state) : ESTALE;
+      err = file ? register_open(entry.node, node->kind, std::move(file), state) : ESTALE;
   }
   if (err != 0) p_.nodes.forget(entry.node, 1);
   return err;
@@ -126,14 +135,31 @@ void OpenNodes::close_node(InodeId id) {
   // The descriptor closes here, without the mutex: dropping a removed file's last reference can take long.
 }
 
-OpenReply OpenNodes::make_open_reply(const OpenState& state, HandleId handle, FileKind kind,
+bool OpenNodes::is_ordinary(FileKind kind, const std::string& path) const {
+  return kind == FileKind::plain && p_.store != nullptr && storage::is_ordinary_name(*p_.store, path);
+}
+
+std::shared_ptr<const BackingFile> OpenNodes::make_backing(UniqueFd fd, bool writable, const NodeView& node,
+                                                           FileKind kind, bool is_new) const {
+  storage::FilePtr tracked;
+  if (node.linked && is_ordinary(kind, node.names->path)) {
+    tracked = p_.store->files().track(node.names->path, node.backing_ino, is_new);
+    if (tracked == nullptr) return nullptr;
+    if (is_new && ObserverSwitch::Use(p_.observers)->tree_access() != Observer::TreeAccess::read_only)
+      p_.store->files().set_state(tracked, storage::TrackedFile::State::changed);
+  }
+  return std::make_shared<const BackingFile>(BackingFile{std::move(fd), writable, std::move(tracked)});
+}
+
+OpenReply OpenNodes::make_open_reply(const OpenState& state, HandleId handle, FileKind kind, bool writes,
                                      pid_t opener) const {
   OpenReply reply;
   reply.handle = handle.value();
-  // FLUSH releases a client's locks. A killed node could not exit if it had to answer its own FLUSH.
-  // That includes the files that it opens with a client's rights, which do not count as its own.
-  const bool is_this_process = p_.serves_locks && ::tgkill(::getpid(), opener, 0) == 0;
-  if (!p_.serves_locks || is_this_process) reply.flags = protocol::kOpenNoFlush;
+  // FLUSH releases a client's locks, and publishes an ordinary file. A killed node could not exit if it had
+  // to answer its own FLUSH. That includes the files that it opens with a client's rights.
+  const bool may_publish = kind == FileKind::plain && writes && p_.store != nullptr;
+  if (!(p_.serves_locks || may_publish) || OwnThreads::is_in_this_process(opener))
+    reply.flags = protocol::kOpenNoFlush;
   if (state.backing_id != 0) {
     reply.flags |= protocol::kOpenPassthrough;
     reply.backing_id = state.backing_id;
@@ -170,8 +196,8 @@ int OpenNodes::open_backing(const NodeView& node, bool write, std::shared_ptr<co
     kind =
         was_database || names_.detector().is_database(path, fd.get()) ? FileKind::database : FileKind::plain;
   }
-  file = std::make_shared<const BackingFile>(BackingFile{std::move(fd), writable});
-  return 0;
+  file = make_backing(std::move(fd), writable, node, kind);
+  return file != nullptr ? 0 : ESTALE;
 }
 
 // Makes `file` the node's shared descriptor. The caller holds the node's open_mutex and found it not open.
@@ -246,7 +272,7 @@ std::shared_ptr<const BackingFile> OpenNodes::reopen_file(const NodeView& node) 
   for (const bool writable : {true, false}) {
     UniqueFd fd;
     if (open_inherited(node, writable ? O_RDWR : O_RDONLY, fd) == 0)
-      return std::make_shared<const BackingFile>(BackingFile{std::move(fd), writable});
+      return make_backing(std::move(fd), writable, node, node.kind);
   }
   return nullptr;
 }

@@ -33,11 +33,17 @@ class OpenNodes {
   /// Creates and opens a file.
   int create_node(const Creation& creation, EntryReply& entry, OpenState& state);
   void close_node(InodeId id);
-  OpenReply make_open_reply(const OpenState& state, HandleId handle, FileKind kind, pid_t opener) const;
+  OpenReply make_open_reply(const OpenState& state, HandleId handle, FileKind kind, bool writes,
+                            pid_t opener) const;
+  /// True if a regular file of this kind at `path` is replicated as an ordinary file.
+  bool is_ordinary(FileKind kind, const std::string& path) const;
 
  private:
   int open_backing(const NodeView& node, bool write, std::shared_ptr<const BackingFile>& file,
                    FileKind& kind);
+  /// Returns nullptr if `path` has lost the file meanwhile.
+  std::shared_ptr<const BackingFile> make_backing(UniqueFd fd, bool writable, const NodeView& node,
+                                                  FileKind kind, bool is_new = false) const;
   int register_open(InodeId id, FileKind kind, std::shared_ptr<const BackingFile> file, OpenState& state);
   int open_first(InodeId id, bool write, OpenState& state);
   bool wal_changes_externally() const;

@@ -22,11 +22,13 @@ struct Operations {
   ConnectionFence fence{parts};
   NameResolver resolver{parts, fence};
   OpenNodes open_nodes{parts, resolver};
-  NamespaceOps names{parts, dispatcher, resolver, open_nodes};
-  FileOps files{parts, dispatcher, resolver, open_nodes};
   WaitingWrites waiting_writes{parts.write_wait};
+  StaleRetries retries{open_nodes};
+  FilePublisher publisher{parts, dispatcher, open_nodes, waiting_writes};
+  NamespaceOps names{parts, dispatcher, resolver, open_nodes, retries};
+  FileOps files{parts, dispatcher, resolver, open_nodes, retries, publisher};
   LockOps locks{parts, dispatcher, fence, open_nodes, files, waiting_writes};
-  ForwardedOps forwarded{parts, dispatcher, resolver, files, waiting_writes};
+  ForwardedOps forwarded{parts, dispatcher, resolver, names, files, retries, publisher, waiting_writes};
   OwnDirectory own_directory{parts, resolver};
   HistoryOps history{parts.history, parts.tree, dispatcher};
 };

@@ -14,6 +14,10 @@
 #include "fuse/session/own_threads.h"
 #include "fuse/session/request.h"
 
+namespace sluice::storage {
+class Store;
+}
+
 namespace sluice::fuse {
 
 /// The parts of the mount that the file operations use. They outlive the operations.
@@ -34,6 +38,7 @@ struct OperationParts {
   HistorySource* history = nullptr;  ///< see MountOptions
   bool serves_locks = false;         ///< see MountOptions
   Duration write_wait{};             ///< see MountOptions
+  storage::Store* store = nullptr;   ///< see MountOptions
 };
 
 }  // namespace sluice::fuse

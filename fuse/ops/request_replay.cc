@@ -25,7 +25,7 @@ bool RequestReplay::answer_open_again(Request& request, bool for_writing) {
   const auto node = file ? p_.nodes.find(file->node) : std::nullopt;
   if (!node) return false;
   OpenReply reply = open_nodes_.make_open_reply(OpenState{nullptr, node->backing_id}, *handle, node->kind,
-                                                request.thread_id());
+                                                true, request.thread_id());
   if (node->kind == FileKind::virtual_file) reply.flags = protocol::kOpenDirectIo | protocol::kOpenNoFlush;
   if (for_writing && !file->write_access) reply.flags |= protocol::kOpenDirectIo;  // see WalOpenFallback
   request.open(reply);
@@ -46,9 +46,9 @@ bool RequestReplay::answer_create_again(Request& request) {
   entry.entry_timeout_s = entry_timeout_s(kind);
   entry.attr_timeout_s = names_.attr_timeout_s(kind, entry.attr);
   const auto node = p_.nodes.find(file->node);
-  request.create(entry,
-                 open_nodes_.make_open_reply(OpenState{nullptr, node ? node->backing_id : 0}, *handle,
-                                             node ? node->kind : FileKind::plain, request.thread_id()));
+  request.create(entry, open_nodes_.make_open_reply(OpenState{nullptr, node ? node->backing_id : 0}, *handle,
+                                                    node ? node->kind : FileKind::plain, file->write_access,
+                                                    request.thread_id()));
   return true;
 }
 

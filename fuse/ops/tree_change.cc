@@ -13,7 +13,7 @@ int fail_without_quorum() {
 }
 
 void invalidate(const OperationParts& parts, const std::vector<ChangedName>& names) {
-  for (const ChangedName& one : names) parts.invalidator.entry(one.parent, one.name);
+  for (const ChangedName& one : names) parts.entries.invalidate(one.parent, one.name);
 }
 
 }  // namespace

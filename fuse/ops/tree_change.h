@@ -26,7 +26,7 @@ struct ChangedName {
 class TreeChange {
  public:
   enum class Entry {
-    replicated,  ///< a directory or a symbolic link
+    replicated,  ///< a directory, a symbolic link or a hard link
     local,
   };
 

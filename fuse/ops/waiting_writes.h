@@ -16,6 +16,9 @@ namespace sluice::fuse {
 /// waiting request uses no observer and no thread, so it delays no role change. Thread-safe.
 class WaitingWrites {
  public:
+  /// The `name` of the writes to anything but a database's content. No database has this name.
+  static constexpr const char* kTree = "";
+
   /// See MountOptions::write_wait.
   explicit WaitingWrites(Duration limit) : limit_(limit) {}
 

@@ -3,6 +3,7 @@
 #pragma once
 
 #include <atomic>
+#include <cerrno>
 #include <string>
 
 #include "fuse/observer.h"
@@ -31,6 +32,10 @@ class WriteForwarding {
     return nullptr;
   }
   virtual void released(const Op& /*op*/) {}
+  /// See Observer::publish(). Without forwarding, it discards the changes and returns EROFS.
+  virtual int publish(const std::shared_ptr<storage::TrackedFile>& /*file*/, int /*fd*/, Publication) {
+    return EROFS;
+  }
   virtual ThreadPool& pool() = 0;
 };
 
@@ -38,10 +43,10 @@ class WriteForwarding {
 class ReplicatedNames {
  public:
   virtual ~ReplicatedNames() = default;
-  /// True for a replicated database with content. A local database is an ordinary file.
+  /// True for a replicated database with content.
   virtual bool is_replicated(std::string_view name) const = 0;
   virtual bool has_replicated_below(std::string_view directory) const = 0;
-  /// True for the primary's directories and symbolic links.
+  /// True for the primary's ordinary files, directories and symbolic links.
   virtual bool is_replicated_entry(const std::string& path) const = 0;
   /// True once the node holds the database's write locks. Until then clients can open it only for reading.
   virtual bool is_locked(std::string_view name) const = 0;
@@ -76,6 +81,10 @@ class WriteGuard final : public Observer {
   }
   std::shared_ptr<const storage::PendingFile> pending_file(std::string_view database) override {
     return options_.forwarding != nullptr ? options_.forwarding->pending_file(database) : nullptr;
+  }
+  TreeAccess tree_access() const override { return TreeAccess::read_only; }
+  int publish(const std::shared_ptr<storage::TrackedFile>& file, int fd, Publication occasion) override {
+    return options_.forwarding != nullptr ? options_.forwarding->publish(file, fd, occasion) : EROFS;
   }
   bool may_remove(const std::string& path) const override { return !names_.is_replicated_entry(path); }
   bool hides_unused_side_files(std::string_view database) override { return names_.is_replicated(database); }

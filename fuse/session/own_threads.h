@@ -5,6 +5,7 @@
 #include <sys/types.h>
 #include <unistd.h>
 
+#include <csignal>
 #include <map>
 #include <string>
 
@@ -15,6 +16,8 @@ namespace sluice::fuse {
 /// Thread-safe.
 class OwnThreads {
  public:
+  /// True for every thread of the node, also for one that acts with a client's rights.
+  static bool is_in_this_process(pid_t thread_id) { return ::tgkill(::getpid(), thread_id, 0) == 0; }
   bool contains(pid_t thread_id) const EXCLUDES(mutex_) {
     MutexLock lock(mutex_);
     return paths_.contains(thread_id);

@@ -32,9 +32,9 @@ using PeerPtr = std::shared_ptr<ForwardingPeer>;
 class ForwardingHandler {
  public:
   virtual ~ForwardingHandler() = default;
-  /// Only on a replica.
   virtual void connected(const PeerPtr& /*peer*/) {}
-  /// is_forwarding_frame(message) holds. Frames that do not fit the handler's state are ignored.
+  /// is_forwarding_frame(message) holds, or it is FileData that later frames wait for. Frames that do not fit
+  /// the handler's state are ignored.
   virtual void received(const PeerPtr& peer, const Message& message, ByteView payload) = 0;
   virtual void disconnected(const PeerPtr& peer) = 0;
 };

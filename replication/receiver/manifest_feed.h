@@ -1,8 +1,10 @@
-// Decodes and applies manifest updates on one thread, in order, even across connections.
+// Applies manifest updates on one thread, in order, even across connections, and fetches the ordinary files
+// that they list (I18, decision 0030).
 #pragma once
 
 #include "base/async.h"
 #include "replication/receiver/database_feed.h"
+#include "replication/receiver/file_fetcher.h"
 
 namespace sluice::replication {
 
@@ -18,18 +20,30 @@ class ManifestFeed {
   ManifestFeed(FeedContext& context, EventLoop& loop, Accept accept)
       : context_(context), loop_(loop), accept_(accept) {}
 
-  /// Calls `done` on the loop once the update is visible, unless the task group is closed. Errc::corrupt,
-  /// Errc::stale_epoch.
-  void push(Bytes encoded, Epoch epoch, Done done);
+  /// What this node's manifest has, for Hello.
+  storage::ManifestSummary summary() const;
+  /// True while this node cannot store a file on which a commit may depend. It must not acknowledge anything.
+  bool lacks_files() const;
+
+  /// A new connection's updates follow, and it answers the requests to `upstream`. nullptr: it has ended.
+  void set_upstream(PeerPtr upstream);
+  /// Calls `done` on the loop once the update is visible, unless the connection has ended or the task group
+  /// is closed. Errc::corrupt, Errc::position, Errc::stale_epoch.
+  void push(Bytes encoded, const ManifestPart& last, Epoch epoch, Done done);
+  /// Errc::protocol, through `refuse` on the loop, if `data` answers no request.
+  void push(const FileData& data, ByteView payload, Done refuse);
+  /// Tries the failed transfers again if they are due.
+  void retry_files();
   /// Makes the visible updates durable, and calls `done` likewise.
   void sync(Done done);
 
  private:
-  Result<void> apply(ByteView encoded, Epoch epoch);
+  Result<void> begin(ByteView encoded, const ManifestPart& last, Epoch epoch, const Done& done);
 
   FeedContext& context_;
   EventLoop& loop_;
   const Accept accept_;
+  std::unique_ptr<FileFetcher> fetcher_;  ///< of the connection; belongs to the thread of queue_
   ThreadPool queue_{"manifest", 1};
   ThreadPool syncs_{"manifest-sync", 1};  ///< not the disk pool, which can wait for a forwarded request
 };

@@ -9,6 +9,7 @@
 #include "net/dialer.h"
 #include "replication/receiver/upstream_session.h"
 #include "storage/manifest/manifest.h"
+#include "storage/tree/ordinary_files.h"
 
 namespace sluice::replication {
 namespace {
@@ -58,6 +59,11 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
   void request_resync(const std::string& name, const std::string& reason) override;
   void refresh(const std::string& name) override EXCLUDES(mutex_);
   Result<void> force_follow() override EXCLUDES(mutex_);
+  void reconnect() override {
+    loop_.post([this] {
+      if (session_) session_->end(make_error(Errc::unavailable, "reconnecting to fetch a file again"));
+    });
+  }
   void stop() override EXCLUDES(mutex_);
 
  private:
@@ -236,14 +242,21 @@ void SubscriberImpl::session_lineage(storage::Lineage lineage,
 Result<void> SubscriberImpl::store_lineage(const storage::Lineage& lineage) {
   using Follower = storage::EpochStore::Follower;
   if (epochs() == nullptr) return {};
-  if (options_.check_history) return epochs()->follow(lineage, Follower::static_replica);
+  storage::Store* const store = context_.replica.store();
+  const auto follow = [&](Follower follower) {
+    return store != nullptr ? storage::follow_lineage(*store, lineage, follower)
+                            : epochs()->follow(lineage, follower);
+  };
+  if (options_.check_history) return follow(Follower::static_replica);
   const std::uint64_t cluster = epochs()->lineage()->cluster;
   const auto has_data = [](const auto& database) { return database->logged().txid != Txid(0); };
-  if (cluster != 0 && cluster != lineage.cluster && std::ranges::any_of(context_.replica.list(), has_data))
+  if (cluster != 0 && cluster != lineage.cluster &&
+      (std::ranges::any_of(context_.replica.list(), has_data) ||
+       (store != nullptr && store->manifest().file_count() != 0)))
     return make_error(Errc::invalid_argument,
                       fmt::format("the primary belongs to cluster {}, but this node to cluster {}",
                                   to_hex(lineage.cluster), to_hex(cluster)));
-  return epochs()->follow(lineage, Follower::member);
+  return follow(Follower::member);
 }
 
 Result<void> SubscriberImpl::force_follow() {

@@ -87,6 +87,8 @@ class Subscriber {
   /// before the attempt; see status().refusal. Blocks on disk. Errc::invalid_argument if this node does not
   /// refuse its upstream node.
   virtual Result<void> force_follow() = 0;
+  /// Ends the connection, so that the next one compares the manifests. Does not block.
+  virtual void reconnect() = 0;
   /// Disconnects and stops. Idempotent.
   virtual void stop() = 0;
 };

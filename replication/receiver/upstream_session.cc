@@ -46,6 +46,7 @@ UpstreamSession::UpstreamSession(EventLoop& loop, Clock& clock, const MemoryBudg
 
 UpstreamSession::~UpstreamSession() {
   if (connection_ && !ended_) connection_->close();
+  if (file_source_ != nullptr) file_source_->close();
 }
 
 void UpstreamSession::start(net::Transport transport) {
@@ -70,6 +71,7 @@ void UpstreamSession::greet() {
     if (is_fenced) hello.promised = numbers.promised;
     hello.adopted = numbers.adopted;
   }
+  hello.manifest_summary = owner_.manifest_feed().summary();
   owner_.session_greeting(hello);
   connection_->send(hello);
   Positions positions;
@@ -146,6 +148,9 @@ void UpstreamSession::handle_welcome(const Welcome& welcome) {
     return refuse_violation("the primary's window size is out of range");
   }
   welcomed_ = true;
+  file_source_ =
+      std::make_shared<ConnectionPeer>(loop_, connection_, welcome.hostname, origin_.primary_epoch);
+  owner_.manifest_feed().set_upstream(file_source_);
   window_bytes_ = welcome.window_bytes;
   owner_.session_welcomed(welcome);
   if (adopted_) adopted(origin_, true);
@@ -187,6 +192,7 @@ void UpstreamSession::handle_streaming(Frame& frame) {
   Message& message = frame.message;
   if (auto* heartbeat = std::get_if<Heartbeat>(&message)) return handle_heartbeat(*heartbeat);
   if (auto* part = std::get_if<ManifestPart>(&message)) return handle_manifest(*part, frame.payload);
+  if (auto* data = std::get_if<FileData>(&message)) return handle_file_data(*data, frame);
   if (auto* part = std::get_if<LineagePart>(&message)) return handle_lineage(*part, frame.payload);
   if (auto* watermark = std::get_if<WatermarkFrame>(&message)) {
     // After a failover, this connection's TXIDs may belong to a discarded history. A heartbeat will end it.
@@ -213,6 +219,8 @@ void UpstreamSession::handle_streaming(Frame& frame) {
 }
 
 void UpstreamSession::handle_ready() {
+  if (options_.pull_for && lacks_files_)
+    return end(make_error(Errc::no_space, "this node cannot store the member's files; see `sluice status`"));
   ready_ = true;
   if (options_.forwarding != nullptr && peer_ == nullptr) {
     peer_ = std::make_shared<ConnectionPeer>(loop_, connection_, options_.primary_url, origin_.primary_epoch);
@@ -222,26 +230,43 @@ void UpstreamSession::handle_ready() {
   adopt_if_due();
 }
 
-// I13: the connection pauses, so that later content meets the new directories and permissions.
+// I13, I18: later content must meet the new directories, permissions and files. The connection pauses, unless
+// the update has files. Their data must then get through, and the upstream node holds the content back.
 void UpstreamSession::handle_manifest(const ManifestPart& part, ByteView payload) {
   if (manifest_parts_.size() + payload.size() > storage::kMaxManifestBytes)
     return refuse(WireError::too_large, make_error(Errc::too_large, "the primary's manifest is too large"));
+  if (is_fetching_files_) return refuse_violation("the primary sent a manifest update out of turn");
   manifest_parts_.insert(manifest_parts_.end(), payload.begin(), payload.end());
   if (!part.last) return;
-  connection_->pause();
+  is_fetching_files_ = part.has_files;
+  if (!part.has_files) connection_->pause();
   const auto done = [weak = std::weak_ptr<UpstreamSession*>(self_)](const Result<void>& applied) {
     const auto self = weak.lock();
     if (!self) return;
     const auto connection = (*self)->connection_;
+    const bool had_files = std::exchange((*self)->is_fetching_files_, false);
     if (applied.has_error()) {
       const bool stale = applied.error().code == Errc::stale_epoch;
       (*self)->refuse(stale ? WireError::stale_epoch : WireError::protocol, applied.error());
     } else {
+      if (had_files) connection->send(FilesPlaced{});
+      (*self)->lacks_files_ = (*self)->lacks_files_ || (*self)->owner_.manifest_feed().lacks_files();
       (*self)->acknowledge_manifests(1);
     }
-    connection->resume();
+    if (!had_files) connection->resume();
   };
-  owner_.manifest_feed().push(std::exchange(manifest_parts_, {}), origin_.primary_epoch, done);
+  owner_.manifest_feed().push(std::exchange(manifest_parts_, {}), part, origin_.primary_epoch, done);
+}
+
+void UpstreamSession::handle_file_data(const FileData& data, const Frame& frame) {
+  if (!frame.payload_intact) return refuse_violation("a piece of a file arrived damaged (CRC mismatch)");
+  owner_.session_received_content();
+  if (peer_ != nullptr && is_fetching_files_) options_.forwarding->received(peer_, data, {});  // as progress
+  owner_.manifest_feed().push(data, frame.payload,
+                              [weak = std::weak_ptr<UpstreamSession*>(self_)](const Result<void>& refused) {
+                                if (const auto self = weak.lock())
+                                  (*self)->refuse(WireError::protocol, refused.error());
+                              });
 }
 
 // I5: the primary counts these acknowledgements towards a quorum. After a failed sync, heartbeat() retries.
@@ -250,7 +275,7 @@ void UpstreamSession::acknowledge_manifests(std::uint64_t updates) {
     const auto self = weak.lock();
     if (!self) return;
     UpstreamSession& session = **self;
-    if (synced.has_error() || session.is_counter_outdated_) {
+    if (synced.has_error() || session.withholds_acknowledgements()) {
       session.unacknowledged_manifests_ += updates;
       return;
     }
@@ -420,7 +445,7 @@ void UpstreamSession::report_watermark() {
 void UpstreamSession::acknowledge(Link& entry, const DatabaseFeed::Status& status) {
   // A durable TXID from a different history must not be acknowledged.
   Txid durable = may_be_diverged(entry, status) ? Txid(0) : status.durable;
-  if (is_counter_outdated_) durable = std::min(durable, entry.acknowledged.durable);
+  if (withholds_acknowledgements()) durable = std::min(durable, entry.acknowledged.durable);
   const Ack ack{entry.id, entry.attempt, durable, status.applied, status.consumed, status.partial_bytes()};
   const Ack& last = entry.acknowledged;
   CHECK(entry.listening && status.generation == entry.generation);  // I5: it concerns this attempt's history
@@ -468,7 +493,7 @@ void UpstreamSession::release_starting(Link& entry) {
 }
 
 void UpstreamSession::adopt_if_due() {
-  if (options_.databases.is_partial()) return;  // this node never has an epoch's whole content
+  if (options_.databases.is_partial() || lacks_files_) return;  // this node lacks some of the epoch's content
   if (!ready_ || pending_adoption_ != 0 || !adoptable_ || adopted_ || std::exchange(adopting_, true)) return;
   // I5, I7: the primary counts this node's acknowledgements from now on.
   CHECK(std::ranges::none_of(links_, [](const auto& entry) { return entry.second.starting.has_value(); }));
@@ -581,6 +606,12 @@ void UpstreamSession::heartbeat() {
       return refuse(WireError::stale_epoch, valid.error());
   }
   if (welcomed_) send_heartbeat();
+  owner_.manifest_feed().retry_files();
+  if (lacks_files_ && !owner_.manifest_feed().lacks_files()) {
+    lacks_files_ = false;
+    for (auto& [name, entry] : links_) status_changed(*entry.feed);
+    if (ended_) return;
+  }
   if (unacknowledged_manifests_ != 0) acknowledge_manifests(std::exchange(unacknowledged_manifests_, 0));
   adopt_if_due();
   heartbeat_timer_.start(std::chrono::milliseconds(options_.heartbeat_ms), [this] { heartbeat(); });
@@ -659,6 +690,10 @@ void leave_upstream(EventLoop& loop, const std::string& reason,
 void UpstreamSession::finish() {
   CHECK(!ended_);
   ended_ = true;
+  if (file_source_ != nullptr) {
+    file_source_->close();
+    owner_.manifest_feed().set_upstream(nullptr);
+  }
   if (peer_ != nullptr) {
     peer_->close();
     options_.forwarding->disconnected(std::exchange(peer_, nullptr));

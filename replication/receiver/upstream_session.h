@@ -77,6 +77,8 @@ class UpstreamSession : public Connection::Handler {
   /// Sends Goodbye and closes the connection without notifying the owner. Calls `closed` on the loop's thread
   /// within a fraction of a second, also if the session no longer exists. The loop must run until then.
   void close(const std::string& reason, std::function<void()> closed);
+  /// Closes the connection, and calls Owner::session_ended().
+  void end(const Error& error);
   /// Bytes on the wire since the last call.
   struct Traffic {
     std::uint64_t received = 0;
@@ -115,6 +117,8 @@ class UpstreamSession : public Connection::Handler {
   void handle_unknown(const DatabaseUnknown& unknown);
   void handle_content(Frame& frame);
   void handle_manifest(const ManifestPart& part, ByteView payload);
+  void handle_file_data(const FileData& data, const Frame& frame);
+  bool withholds_acknowledgements() const { return is_counter_outdated_ || lacks_files_; }
   void acknowledge_manifests(std::uint64_t updates);
   Link& link(const std::string& name);
   void resume_if_due();
@@ -141,7 +145,6 @@ class UpstreamSession : public Connection::Handler {
   void send_heartbeat();
   void refuse(WireError code, const Error& error);
   void refuse_violation(const std::string& what);
-  void end(const Error& error);
   void finish();
 
   EventLoop& loop_;
@@ -150,9 +153,10 @@ class UpstreamSession : public Connection::Handler {
   Owner& owner_;
   const SubscriberOptions& options_;
   std::shared_ptr<Connection> connection_;
-  std::shared_ptr<ConnectionPeer> peer_;  // while writes can be forwarded
-  std::string trust_anchor_;              // with TLS
-  bool is_throttled_ = false;             // the connection is paused until the feeds have caught up
+  std::shared_ptr<ConnectionPeer> peer_;         // while writes can be forwarded
+  std::shared_ptr<ConnectionPeer> file_source_;  // after Welcome
+  std::string trust_anchor_;                     // with TLS
+  bool is_throttled_ = false;                    // the connection is paused until the feeds have caught up
   bool ended_ = false;
   bool welcomed_ = false;
   bool ready_ = false;
@@ -174,6 +178,8 @@ class UpstreamSession : public Connection::Handler {
   Bytes lineage_parts_;                         // of the lineage that is arriving
   bool is_counter_outdated_ = false;            // see counter_stored()
   std::uint64_t unacknowledged_manifests_ = 0;  // applied updates that could not be acknowledged yet
+  bool is_fetching_files_ = false;              // until FilesPlaced is sent
+  bool lacks_files_ = false;                    // see ManifestFeed::lacks_files()
   Bytes manifest_parts_;                        // of the update that is arriving
   /// Callbacks hold it weakly, because they can outlive the session.
   const std::shared_ptr<UpstreamSession*> self_ = std::make_shared<UpstreamSession*>(this);

@@ -63,6 +63,11 @@ void Quorum::note_progress(NodeId member, const std::string& database, std::uint
   busy_until = std::max(busy_until, deadline_in(apply));
 }
 
+void Quorum::note_file_progress(NodeId member) {
+  MutexLock lock(mutex_);
+  manifest_.busy_until[member] = monotonic_now();
+}
+
 void Quorum::end_apply_time(Holdings& holdings, NodeId member) {
   if (const auto busy = holdings.busy_until.find(member); busy != holdings.busy_until.end())
     busy->second = std::min(busy->second, monotonic_now());
@@ -79,6 +84,10 @@ MonotonicTime Quorum::progress_deadline(const Holdings& holdings, Position posit
                                         storage::SyncMode mode) const {
   constexpr MonotonicTime kHasPosition = MonotonicTime::max();
   std::map<NodeId, MonotonicTime> busy_until = holdings.busy_until;
+  for (const auto& [node, time] : manifest_.busy_until) {
+    MonotonicTime& latest = busy_until.try_emplace(node, time).first->second;
+    latest = std::max(latest, time);
+  }
   for (const auto& [node, held] : holdings.members)
     if (held >= position) busy_until[node] = kHasPosition;
   const Membership::Voters everyone(1);
@@ -147,14 +156,18 @@ Result<void> Quorum::wait(const std::string& database, Txid txid, MonotonicTime 
 Result<void> Quorum::wait_for_database(const std::string& database, Txid txid, storage::SyncMode mode) {
   Waiter waiter{Change::tree, txid.value(), mode, deadline_in(options_.timeout)};
   MutexLock lock(mutex_);
-  Holdings& holdings = databases_[database];
+  return block_while_progressing(databases_[database], waiter,
+                                 [&] { return fmt::format("commit {} of {}", txid, database); });
+}
+
+Result<void> Quorum::block_while_progressing(Holdings& holdings, Waiter& waiter,
+                                             FunctionRef<std::string()> what) {
   for (;;) {
-    Result<void> waited =
-        block(holdings, waiter, [&] { return fmt::format("commit {} of {}", txid, database); });
+    Result<void> waited = block(holdings, waiter, what);
     if (waited.has_value() || waited.error().code != Errc::deadline) return waited;
     // A disconnection can shorten the extension.
     waiter.deadline =
-        std::min(progress_deadline(holdings, txid.value(), mode), deadline_in(options_.timeout));
+        std::min(progress_deadline(holdings, waiter.position, waiter.mode), deadline_in(options_.timeout));
     if (monotonic_now() >= waiter.deadline) return waited;
   }
 }
@@ -162,7 +175,7 @@ Result<void> Quorum::wait_for_database(const std::string& database, Txid txid, s
 Result<void> Quorum::wait_for_manifest(storage::Manifest::Cursor end, storage::SyncMode mode) {
   Waiter waiter{Change::tree, end, mode, deadline_in(options_.timeout)};
   MutexLock lock(mutex_);
-  return block(manifest_, waiter, [] { return std::string("the change of the manifest"); });
+  return block_while_progressing(manifest_, waiter, [] { return std::string("the change of the manifest"); });
 }
 
 Result<void> Quorum::block(Holdings& holdings, Waiter& waiter, FunctionRef<std::string()> what) {
@@ -171,11 +184,17 @@ Result<void> Quorum::block(Holdings& holdings, Waiter& waiter, FunctionRef<std::
   // A node can become a member after its last acknowledgement, and the deadline may allow no poll.
   const bool polls = options_.membership != nullptr;
   if (polls && !is_satisfied(holdings, waiter)) count(holdings);
+  MonotonicTime cancels_at = MonotonicTime::max();
   while (!is_cancelled(waiter.change) && !is_satisfied(holdings, waiter)) {
     const MonotonicTime now = monotonic_now();
-    if (now >= waiter.deadline) break;
+    if (tree_limit_ && waiter.change == Change::tree) cancels_at = std::min(cancels_at, now + *tree_limit_);
+    if (now >= cancels_at) {
+      state_ = State::commits_only;
+      wake_all();
+    }
+    if (now >= std::min(waiter.deadline, cancels_at)) break;
     const MonotonicTime until =
-        polls ? std::min(waiter.deadline, now + kMembershipPollInterval) : waiter.deadline;
+        std::min({waiter.deadline, cancels_at, polls ? now + kMembershipPollInterval : cancels_at});
     if (!waiter.woken.wait_until(mutex_, until) && polls) count(holdings);
   }
   --waiting_;
@@ -190,6 +209,16 @@ Result<void> Quorum::block(Holdings& holdings, Waiter& waiter, FunctionRef<std::
 void Quorum::advance_to(State state) {
   MutexLock lock(mutex_);
   state_ = std::max(state_.load(), state);
+  wake_all();
+}
+
+void Quorum::limit_tree_changes(Duration limit) {
+  MutexLock lock(mutex_);
+  tree_limit_ = limit;
+  wake_all();
+}
+
+void Quorum::wake_all() {
   for (auto& [name, holdings] : databases_)
     for (Waiter* const waiter : holdings.waiters) waiter->woken.notify_one();
   for (Waiter* const waiter : manifest_.waiters) waiter->woken.notify_one();

@@ -52,6 +52,8 @@ class Quorum final : public storage::QuorumWaiter {
   /// `partial_bytes`, and acknowledges nothing while it does, so it gets more time for them.
   void note_progress(NodeId member, const std::string& database, std::uint64_t partial_bytes)
       EXCLUDES(mutex_);
+  /// The member is receiving an ordinary file, which delays every change (I18).
+  void note_file_progress(NodeId member) EXCLUDES(mutex_);
   /// Drops a disconnected member's acknowledgements. Commits that already reached a quorum are unaffected.
   void forget(NodeId member) EXCLUDES(mutex_);
 
@@ -71,7 +73,9 @@ class Quorum final : public storage::QuorumWaiter {
   std::size_t waiting() const { return waiting_.load(std::memory_order_relaxed); }
   /// Makes current and future waits for changes of the tree fail with Errc::cancelled.
   void cancel_tree_changes() EXCLUDES(mutex_) { advance_to(State::commits_only); }
-  /// Does the same for all waits.
+  /// Does so as soon as one of them has waited for `limit` from now on. A healthy quorum answers sooner.
+  void limit_tree_changes(Duration limit) EXCLUDES(mutex_);
+  /// Like cancel_tree_changes(), for all waits.
   void stop() EXCLUDES(mutex_) { advance_to(State::stopped); }
 
  private:
@@ -100,17 +104,21 @@ class Quorum final : public storage::QuorumWaiter {
   static void end_apply_time(Holdings& holdings, NodeId member);
   void count(Holdings& holdings) REQUIRES(mutex_);
   /// `what` names the change in the error.
+  Result<void> block_while_progressing(Holdings& holdings, Waiter& waiter, FunctionRef<std::string()> what)
+      REQUIRES(mutex_);
   Result<void> block(Holdings& holdings, Waiter& waiter, FunctionRef<std::string()> what) REQUIRES(mutex_);
   bool is_cancelled(Change change) const {
     return state_ >= (change == Change::tree ? State::commits_only : State::stopped);
   }
   void advance_to(State state) EXCLUDES(mutex_);
+  void wake_all() REQUIRES(mutex_);
 
   const QuorumOptions options_;
   std::atomic<std::size_t> waiting_{0};
   Mutex mutex_;
   std::unordered_map<std::string, Holdings> databases_ GUARDED_BY(mutex_);  ///< entries are never erased
-  Holdings manifest_ GUARDED_BY(mutex_);
+  Holdings manifest_ GUARDED_BY(mutex_);  ///< its busy_until applies to every database too
+  std::optional<Duration> tree_limit_ GUARDED_BY(mutex_);
   std::atomic<State> state_{State::running};  ///< changes under mutex_
 };
 

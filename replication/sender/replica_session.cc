@@ -72,7 +72,7 @@ static bool is_gone(const storage::Database& database) {
 void ReplicaSession::send_watermark(const Databases& changed) {
   const std::optional<Watermark> watermark = owner_.watermark();
   if (phase_ != Phase::streaming || pull_ || !watermark) return;
-  if (connection_->queued_bytes() > kMaxBacklogBytes) {
+  if (sender_->queued_bytes() > kMaxBacklogBytes) {
     needs_full_watermark_ = true;
     return;
   }
@@ -84,11 +84,11 @@ void ReplicaSession::send_watermark(const Databases& changed) {
     if (is_gone(*database) && !sender_->has_stream(database->name())) continue;
     frame.databases.emplace_back(database->name(), txid);
     if (frame.databases.size() < kPositionsPerFrame) continue;
-    connection_->send(frame);
+    sender_->send_content(make_buffer(frame));
     frame.databases.clear();
   }
   frame.last = true;
-  connection_->send(frame);
+  sender_->send_content(make_buffer(frame));
 }
 
 void ReplicaSession::manifest_changed() {
@@ -139,6 +139,9 @@ void ReplicaSession::on_frame(Frame& frame) {
   } else if (phase_ == Phase::streaming) {
     if (auto* ack = std::get_if<Ack>(&message)) return handle_ack(*ack);
     if (std::holds_alternative<ManifestAck>(message)) return handle_manifest_ack();
+    if (auto* request = std::get_if<FileRequest>(&message))
+      return handle_file_step(sender_->request_file(*request));
+    if (std::holds_alternative<FilesPlaced>(message)) return handle_file_step(sender_->files_placed());
     if (is_forwarding_frame(message)) return handle_forwarding(frame);
     if (auto* summary = std::get_if<Summary>(&message))
       return sender_->summary_arrived(*summary, frame.payload);
@@ -216,7 +219,7 @@ void ReplicaSession::handle_hello(const Hello& hello) {
   welcome.hostname = context_.options.hostname;
   welcome.window_bytes = context_.options.window_bytes;
   welcome.adopted = adopted_here();
-  sender_->set_scope(hello.databases, pull_);
+  sender_->set_scope(hello.databases, pull_, std::exchange(hello_.manifest_summary, {}));
   connection_->send(welcome);
 }
 
@@ -355,6 +358,10 @@ void ReplicaSession::begin_streams() {
   CHECK(rights_.databases.includes(hello_.databases) && (is_member() || !pull_));  // I16
   advance_to(Phase::streaming);
   has_streamed_ = true;
+  if (context_.options.forwarding != nullptr && rights_.may_be_member && !pull_) {  // I16
+    peer_ = std::make_shared<ConnectionPeer>(context_.loop, connection_, hello_.hostname, epoch());
+    context_.options.forwarding->connected(peer_);
+  }
   // The replica stores the lineage before it applies the current epoch's first change set.
   if (!pull_ && context_.store.epochs().lineage()->current() != nullptr && !send_heartbeat()) return;
   std::size_t known = 0;
@@ -429,7 +436,7 @@ std::optional<Backlog> ReplicaSession::backlog(const Databases& databases,
   }
   std::string missing = names.empty() ? "" : fmt::format("the last commits of {}", fmt::join(names, ", "));
   if (missing.empty() && sender_->manifest_held() < manifest_end.value_or(context_.store.manifest().end()))
-    missing = "changes of owners, modes, directories or links";
+    missing = "changes of files, directories, links, owners or modes";
   return Backlog{node_id_, hello_.url, std::move(missing), progress_};
 }
 
@@ -464,6 +471,14 @@ void ReplicaSession::handle_manifest_ack() {
   if (Quorum* const quorum = counting_quorum()) quorum->record_manifest(node_id_, sender_->manifest_held());
 }
 
+// Commits wait behind a file, so its transfer counts as their progress.
+void ReplicaSession::handle_file_step(const Result<void>& accepted) {
+  if (accepted.has_error()) return refuse(WireError::protocol, accepted.error().message);
+  if (!sender_->awaits_files()) return;
+  ++progress_;
+  if (Quorum* const quorum = counting_quorum()) quorum->note_file_progress(node_id_);
+}
+
 // Returns nullptr unless this replica's acknowledgements count towards a quorum.
 Quorum* ReplicaSession::counting_quorum() const {
   if (!adopted_) return nullptr;  // I7: it must have the epoch's starting content
@@ -479,16 +494,13 @@ void ReplicaSession::handle_forwarding(const Frame& frame) {
       return connection_->send(
           TokenFrame{TokenFrame::Step::refused, token->name, token->serial, {}, *reason});
   }
-  if (const auto* request = std::get_if<NameRequest>(&frame.message)) {
+  if (const auto* request = std::get_if<NameRequest>(&frame.message);
+      request != nullptr && request->serial != NameReply::kAllUnanswered) {
     // A directory may contain databases that a partial replica does not see.
     if (why_read_only(request->path) || !is_member())
       return connection_->send(NameReply{request->serial, EROFS});
   }
-  ForwardingHandler* const handler = context_.options.forwarding;
-  if (handler == nullptr || !rights_.may_be_member) return;  // I16
-  if (peer_ == nullptr)
-    peer_ = std::make_shared<ConnectionPeer>(context_.loop, connection_, hello_.hostname, epoch());
-  handler->received(peer_, frame.message, frame.payload);
+  if (peer_ != nullptr) context_.options.forwarding->received(peer_, frame.message, frame.payload);
 }
 
 // I16

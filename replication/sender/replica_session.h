@@ -97,6 +97,7 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   Result<void> check_cycle(const Upstream& upstream, NodeId replica) const;
   void handle_ack(const Ack& ack);
   void handle_manifest_ack();
+  void handle_file_step(const Result<void>& accepted);
   Quorum* counting_quorum() const;
   void handle_forwarding(const Frame& frame);
   std::optional<std::string> why_read_only(const std::string& name) const;
@@ -123,7 +124,7 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   Phase phase_ = Phase::hello;
   std::shared_ptr<Connection> connection_;
   std::shared_ptr<StreamSender> sender_;
-  std::shared_ptr<ConnectionPeer> peer_;  // from the replica's first forwarded write
+  std::shared_ptr<ConnectionPeer> peer_;  // while the replica may forward writes
   Timer heartbeat_timer_;
   MonotonicTime started_;
   bool has_streamed_ = false;

@@ -21,7 +21,12 @@ constexpr auto kRetryDelay = std::chrono::seconds(1);
 }  // namespace
 
 StreamSender::StreamSender(PublisherContext& context, Connection& connection, std::string replica)
-    : context_(context), connection_(connection), replica_(std::move(replica)), retry_timer_(context.loop) {}
+    : context_(context),
+      connection_(connection),
+      replica_(std::move(replica)),
+      files_(
+          std::make_shared<FileSender>(context.store, context.loop, context.pool, context.tasks, connection)),
+      retry_timer_(context.loop) {}
 
 StreamSender::~StreamSender() {
   cancel();
@@ -75,31 +80,61 @@ void StreamSender::manifest_changed() {
 }
 
 void StreamSender::send_manifest() {
+  if (awaits_files_since_) return;
   auto update = context_.store.manifest().read(manifest_sent_);
   if (!update) return;
   if (!manifest_filter_.apply(filter_, *update)) return advance_manifest_held();
+  ManifestPart last{true, false, storage::omit_shared_entries(*update, std::exchange(summary_, {}))};
+  last.has_files = files_->keep(update->entries);
+  if (last.has_files) awaits_files_since_ = context_.clock.now();
   const Bytes encoded = storage::encode_manifest_update(*update);
   auto frames = std::make_shared<Bytes>();
   for (ByteView rest = encoded; !rest.empty();) {
     const ByteView part = rest.first(std::min(rest.size(), kMaxPayload));
     rest = rest.subspan(part.size());
-    append_frame(*frames, ManifestPart{rest.empty()}, part);
+    append_frame(*frames, rest.empty() ? last : ManifestPart{}, part);
   }
   ++unacknowledged_manifests_;
   advance_manifest_held();
   connection_.send(std::move(frames));
 }
 
-// I13: content never overtakes a change of its permissions.
+// I13, I18: content never overtakes a change of its permissions, or a file that was closed before it.
 void StreamSender::send_content(Buffer frames) {
   send_manifest();
-  connection_.send(std::move(frames));
+  send_in_order(std::move(frames));
+}
+
+void StreamSender::send_in_order(Buffer frames) {
+  if (!awaits_files_since_) return connection_.send(std::move(frames));
+  const bool is_covered = behind_next_update_.empty() && manifest_sent_ == context_.store.manifest().end();
+  held_bytes_ += frames->size() + kFrameCost;
+  (is_covered ? behind_sent_update_ : behind_next_update_).push_back(std::move(frames));
+}
+
+void StreamSender::send_held(std::vector<Buffer>& frames) {
+  for (Buffer& one : std::exchange(frames, {})) {
+    held_bytes_ -= one->size() + kFrameCost;
+    connection_.send(std::move(one));
+  }
+}
+
+// A frame waits for at most two updates, however many files clients write meanwhile.
+Result<void> StreamSender::files_placed() {
+  if (!awaits_files_since_) return make_error(Errc::protocol, "no manifest update was waiting for files");
+  awaits_files_since_.reset();
+  files_->release();
+  send_held(behind_sent_update_);
+  behind_sent_update_.swap(behind_next_update_);
+  send_manifest();
+  if (!awaits_files_since_) send_held(behind_sent_update_);
+  return {};
 }
 
 void StreamSender::send_ready_if_due() {
   if (!all_added_ || ready_sent_ || unready_ != 0) return;
   ready_sent_ = true;
-  connection_.send(Ready{});
+  send_in_order(Ready{});
 }
 
 void StreamSender::check_target(Stream& stream) {
@@ -183,7 +218,7 @@ void StreamSender::remove(const std::string& name) {
   if (gone.counted) --unready_;
   drop(it->second);
   numbers_.erase(it);
-  connection_.send(DatabaseUnknown{name});
+  send_in_order(DatabaseUnknown{name});
   wake_dependents(name);
   send_ready_if_due();
 }
@@ -192,7 +227,7 @@ void StreamSender::send_tail(const TailBatch& batch) {
   Stream* const stream = find(batch.tracked);
   if (stream == nullptr || stream->state != State::idle || stream->cursor.sent != batch.from ||
       batch.to.sent.txid > limit_of(*stream) || window_left(*stream) < batch.cost ||
-      connection_.queued_bytes() + batch.cost > kMaxQueued) {
+      queued_bytes() + batch.cost > kMaxQueued) {
     return wake(batch.tracked);
   }
   stream->cursor = batch.to;
@@ -276,7 +311,7 @@ void StreamSender::pump() {
   if (std::exchange(is_pumping_, true)) return;  // a step of a rename has queued its stream again
   const std::size_t chunk = context_.options.chunk_bytes;
   while (!cancelled_ && !runnable_.empty() && reads_ < kMaxReads &&
-         connection_.queued_bytes() + reads_ * chunk < kMaxQueued) {
+         queued_bytes() + reads_ * chunk < kMaxQueued) {
     const auto it = streams_.find(runnable_.front());
     runnable_.pop_front();
     if (it == streams_.end() || it->second.state != State::queued) continue;
@@ -485,7 +520,7 @@ void StreamSender::restart(Stream& stream) {
 // Requests a checksum summary first, so that only differing pages are sent.
 void StreamSender::begin_snapshot(Stream& stream) {
   set_state(stream, State::awaiting_summary);
-  connection_.send(SummaryRequest{stream.tracked->id});
+  send_in_order(SummaryRequest{stream.tracked->id});
   add_in_flight(stream, kFrameCost);
 }
 
@@ -556,7 +591,7 @@ void StreamSender::snapshot_frame(std::uint32_t id, std::uint32_t attempt, Buffe
 }
 
 void StreamSender::report_snapshot_progress(Stream& stream) {
-  if (stream.snapshot && connection_.queued_bytes() < kLowQueue) {
+  if (stream.snapshot && queued_bytes() < kLowQueue) {
     stream.snapshot->set_progress(stream.sent, stream.acknowledged);
   }
 }
@@ -570,7 +605,7 @@ void StreamSender::snapshot_done(std::uint32_t id, std::uint32_t attempt,
   const bool is_obsolete = std::exchange(stream.is_snapshot_obsolete, false);
   stream.snapshot_again = is_obsolete || result.has_error();
   if (!stream.snapshot_again) return continue_at(stream, *result);
-  connection_.send(
+  send_in_order(
       SnapshotAbort{id, is_obsolete ? "it was renamed" : result.error().message.substr(0, kMaxText)});
   add_in_flight(stream, kFrameCost);  // SnapshotAbort counts against the window like any content frame
   is_obsolete ? enqueue(stream) : delay(stream, result.error());
@@ -666,7 +701,8 @@ void StreamSender::mark() {
 std::uint64_t StreamSender::behind_ms() const {
   const MonotonicTime now = context_.clock.now();
   const std::int64_t wall = context_.clock.wall_ms();
-  std::int64_t behind = 0;
+  std::int64_t behind =
+      std::chrono::duration_cast<std::chrono::milliseconds>(now - awaits_files_since_.value_or(now)).count();
   for (const std::uint32_t id : busy_) {
     const Stream& stream = streams_.at(id);
     std::int64_t waiting =

@@ -14,6 +14,7 @@
 
 #include "base/thread_pool.h"
 #include "replication/memory_budget.h"
+#include "replication/sender/file_sender.h"
 #include "replication/sender/log_reader.h"
 #include "replication/sender/manifest_filter.h"
 #include "replication/sender/publisher.h"
@@ -61,10 +62,11 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   ~StreamSender();
 
   /// Limits the manifest to a partial replica's databases. With `is_pull`, the replica gets no streams but
-  /// those that it has asked for. Call it before add().
-  void set_scope(DatabaseFilter filter, bool is_pull) {
+  /// those that it has asked for. `summary` describes its manifest. Call it before add().
+  void set_scope(DatabaseFilter filter, bool is_pull, storage::ManifestSummary summary) {
     filter_ = std::move(filter);
     is_pull_ = is_pull;
+    summary_ = std::move(summary);
   }
   /// True if the manifest has a rename from or to the database. Such a database needs a stream even if it is
   /// deleted, because the stream of the other one depends on it.
@@ -88,6 +90,14 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   void send_tail(const TailBatch& batch);
   /// Sends the changes of the manifest, now or when the socket has room.
   void manifest_changed();
+  /// Sends frames that may depend on any change of the manifest so far (I13, I18).
+  void send_content(Buffer frames);
+  /// Errc::protocol for a request beyond the limits, or if no update is waiting for its files.
+  Result<void> request_file(const FileRequest& request) { return files_->request(request, filter_); }
+  Result<void> files_placed();
+  bool awaits_files() const { return awaits_files_since_.has_value(); }
+  /// The memory of the frames that wait for the socket or for files.
+  std::size_t queued_bytes() const { return connection_.queued_bytes() + held_bytes_; }
   /// Ends the stream of a removed database and notifies the replica.
   void remove(const std::string& name);
   /// The highest TXID of this node's history that the replica has synced.
@@ -178,7 +188,10 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
 
   void send_manifest();
   void advance_manifest_held();
-  void send_content(Buffer frames);
+  /// Sends frames after all earlier ones of send_content().
+  void send_in_order(Buffer frames);
+  void send_in_order(const Message& message) { send_in_order(make_buffer(message)); }
+  void send_held(std::vector<Buffer>& frames);
   void drop(std::uint32_t id);
   Stream* find(const std::shared_ptr<Tracked>& tracked);
   static bool may_follow(State from, State to);
@@ -240,6 +253,13 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   storage::Manifest::Cursor manifest_held_ = 0;
   storage::Manifest::Cursor manifest_awaited_ = 0;  // held after awaited_manifests_ more acknowledgements
   std::uint64_t awaited_manifests_ = 0;
+  storage::ManifestSummary summary_;  // until the first update
+  const std::shared_ptr<FileSender> files_;
+  // I18: while the replica fetches the files of an update, no further update is sent.
+  std::optional<MonotonicTime> awaits_files_since_;
+  std::vector<Buffer> behind_sent_update_;  // depend on nothing later than that update
+  std::vector<Buffer> behind_next_update_;
+  std::size_t held_bytes_ = 0;  // of both lists
   DatabaseFilter filter_;
   ManifestFilter manifest_filter_;
   bool is_pull_ = false;

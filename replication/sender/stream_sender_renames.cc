@@ -67,7 +67,7 @@ void StreamSender::find_implied_renames(const std::vector<const Positions::Entry
 
 void StreamSender::send_unknown(const std::string& name) {
   refresh_renames();
-  if (next_rename_from(name, Txid(0)) == nullptr) return connection_.send(DatabaseUnknown{name});
+  if (next_rename_from(name, Txid(0)) == nullptr) return send_in_order(DatabaseUnknown{name});
   unknown_.insert(name);
   ++unready_;
 }
@@ -75,7 +75,7 @@ void StreamSender::send_unknown(const std::string& name) {
 void StreamSender::send_unknown_if_due(const std::string& name) {
   if (!unknown_.contains(name) || next_rename_from(name, Txid(0)) != nullptr) return;
   unknown_.erase(name);
-  if (!has_stream(name)) connection_.send(DatabaseUnknown{name});  // it may exist by now
+  if (!has_stream(name)) send_in_order(DatabaseUnknown{name});  // it may exist by now
   --unready_;
   send_ready_if_due();
 }

@@ -46,6 +46,7 @@ void put(const Unknown&, stream::Frame&) {
 }
 void put(const Hello& m, stream::Frame& f) {
   auto* out = f.mutable_hello();
+  out->mutable_manifest_summary()->Add(m.manifest_summary.begin(), m.manifest_summary.end());
   out->set_min_version(m.min_version);
   out->set_max_version(m.max_version);
   out->set_node_id(m.node_id.value());
@@ -123,6 +124,13 @@ void put(const NameRequest& m, stream::Frame& f) {
   out->set_mode(m.mode);
   out->set_owner(m.owner);
   out->set_group(m.group);
+  out->set_is_synced(m.is_synced);
+  if (m.operation != NameRequest::Operation::write) return;
+  Bytes version;
+  storage::encode_file_version(m.version, version);
+  out->set_version(std::string(as_text(version)));
+  out->set_base_size(m.base_size);
+  out->set_offset(m.offset);
 }
 void put(const ManifestAck&, stream::Frame& f) {
   f.mutable_manifest_ack();
@@ -132,6 +140,7 @@ void put(const NameReply& m, stream::Frame& f) {
   out->set_serial(m.serial);
   out->set_error(static_cast<std::uint32_t>(m.error));
   out->set_manifest(m.manifest);
+  out->set_watermark_us(m.watermark_us);
   out->set_txid(m.txid.value());
 }
 void put(const Welcome& m, stream::Frame& f) {
@@ -218,7 +227,24 @@ void put(const LineagePart& m, stream::Frame& f) {
   f.mutable_lineage_part()->set_last(m.last);
 }
 void put(const ManifestPart& m, stream::Frame& f) {
-  f.mutable_manifest_part()->set_last(m.last);
+  auto* out = f.mutable_manifest_part();
+  out->set_last(m.last);
+  out->set_has_files(m.has_files);
+  out->set_omitted_buckets(m.omitted.buckets);
+  out->set_omitted_sum(m.omitted.sum);
+}
+void put(const FileRequest& m, stream::Frame& f) {
+  auto* out = f.mutable_file_request();
+  out->set_path(m.path);
+  out->set_generation(m.generation);
+  out->set_offset(m.offset);
+  out->set_length(m.length);
+}
+void put(const FileData& m, stream::Frame& f) {
+  f.mutable_file_data()->set_error(m.error);
+}
+void put(const FilesPlaced&, stream::Frame& f) {
+  f.mutable_files_placed();
 }
 void put(const Ready&, stream::Frame& f) {
   f.mutable_ready();
@@ -360,14 +386,45 @@ Result<Message> decode_name_request(const stream::NameRequest& m) {
   if (!stream::NameRequest::Operation_IsValid(m.operation())) return bad("an unknown change of a name");
   TRY(check_text(m.path(), "a path"));
   TRY(check_text(m.new_path(), "a path"));
-  return Message(NameRequest{m.serial(), static_cast<NameRequest::Operation>(m.operation()), m.path(),
-                             m.new_path(), m.no_replace(), m.uid(), m.gid(), m.mode(), m.owner(), m.group()});
+  NameRequest out{m.serial(),
+                  static_cast<NameRequest::Operation>(m.operation()),
+                  m.path(),
+                  m.new_path(),
+                  m.no_replace(),
+                  m.uid(),
+                  m.gid(),
+                  m.mode(),
+                  m.owner(),
+                  m.group(),
+                  {},
+                  m.base_size(),
+                  m.offset(),
+                  m.is_synced()};
+  if (out.operation != NameRequest::Operation::write) return Message(out);
+  const auto version = storage::decode_file_version(as_bytes(m.version()));
+  if (version.has_error() || out.base_size > out.offset || out.offset > version->size)
+    return bad("an invalid piece of a file");
+  out.version = *version;
+  return Message(out);
+}
+
+Result<Message> decode_file_request(const stream::FileRequest& m) {
+  TRY(check_text(m.path(), "a path"));
+  if (m.length() > kMaxPayload || m.offset() > INT64_MAX) return bad("an invalid range of a file");
+  return Message(FileRequest{m.path(), m.generation(), m.offset(), m.length()});
+}
+
+Result<Message> decode_manifest_part(const stream::ManifestPart& m) {
+  if (m.omitted_buckets().size() * 8 > storage::kMaxManifestBuckets)
+    return bad("too many buckets of a manifest");
+  return Message(ManifestPart{m.last(), m.has_files(), {m.omitted_buckets(), m.omitted_sum()}});
 }
 
 Result<Message> decode_name_reply(const stream::NameReply& m) {
   constexpr std::uint32_t kMaxErrno = 511;  // FUSE rejects larger ones
   if (m.error() > kMaxErrno) return bad("an invalid error number");
-  return Message(NameReply{m.serial(), static_cast<int>(m.error()), Txid(m.txid()), m.manifest()});
+  return Message(
+      NameReply{m.serial(), static_cast<int>(m.error()), Txid(m.txid()), m.manifest(), m.watermark_us()});
 }
 
 DatabaseState state_from_wire(const auto& m, const Pos& pos) {
@@ -504,8 +561,19 @@ Result<Message> decode_general(const stream::Frame& f) {
         return bad("too many database patterns");
       for (const std::string& pattern : m.databases()) TRY(check_name(pattern));
       const DatabaseFilter databases{{m.databases().begin(), m.databases().end()}};
-      return Message(Hello{m.min_version(), m.max_version(), NodeId(m.node_id()), m.hostname(),
-                           Epoch(m.promised()), Epoch(m.adopted()), m.url(), m.pull(), history, databases});
+      if (std::cmp_greater(m.manifest_summary_size(), storage::kMaxManifestBuckets))
+        return bad("too many buckets of a manifest");
+      return Message(Hello{m.min_version(),
+                           m.max_version(),
+                           NodeId(m.node_id()),
+                           m.hostname(),
+                           Epoch(m.promised()),
+                           Epoch(m.adopted()),
+                           m.url(),
+                           m.pull(),
+                           history,
+                           databases,
+                           {m.manifest_summary().begin(), m.manifest_summary().end()}});
     }
     case stream::Frame::kToken:
       return decode_token(f.token());
@@ -534,7 +602,14 @@ Result<Message> decode_general(const stream::Frame& f) {
     case stream::Frame::kLineagePart:
       return Message(LineagePart{f.lineage_part().last()});
     case stream::Frame::kManifestPart:
-      return Message(ManifestPart{f.manifest_part().last()});
+      return decode_manifest_part(f.manifest_part());
+    case stream::Frame::kFileRequest:
+      return decode_file_request(f.file_request());
+    case stream::Frame::kFileData:
+      TRY(check_text(f.file_data().error(), "a reason"));
+      return Message(FileData{f.file_data().error()});
+    case stream::Frame::kFilesPlaced:
+      return Message(FilesPlaced{});
     case stream::Frame::kReady:
       return Message(Ready{});
     case stream::Frame::kAck: {
@@ -634,7 +709,7 @@ std::string kind_name(const Message& message) {
       "SnapshotAbort", "Ready",         "Ack",          "ResyncRequest", "SummaryRequest", "PageSumsRequest",
       "Summary",       "PageSums",      "Heartbeat",    "Error",         "Goodbye",        "ManifestPart",
       "Watermark",     "Token",         "Commit",       "NameRequest",   "NameReply",      "ManifestAck",
-      "LineagePart",   "Rename"};
+      "LineagePart",   "Rename",        "FileRequest",  "FileData",      "FilesPlaced"};
   static_assert(std::size(kNames) == std::variant_size_v<Message>);
   return kNames[message.index()];
 }

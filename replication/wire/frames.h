@@ -16,6 +16,7 @@
 #include "replication/chain.h"
 #include "replication/database_filter.h"
 #include "storage/lineage.h"
+#include "storage/manifest/manifest_summary.h"
 #include "storage/replica/commit_image.h"
 #include "storage/types/database_state.h"
 #include "storage/types/partial_change_set.h"
@@ -35,6 +36,8 @@ inline constexpr std::size_t kMaxDatabases = 1'000'000;     ///< per connection
 inline constexpr std::size_t kPositionsPerFrame = 512;      ///< limit when sending
 inline constexpr std::size_t kMaxPositionsPerFrame = 4096;  ///< limit when receiving
 inline constexpr std::size_t kMaxHistorySamples = 512;
+inline constexpr std::size_t kMaxFileRequests = 1024;          ///< unanswered ones
+inline constexpr std::uint64_t kMaxRequestedBytes = 8u << 20;  ///< of those
 
 struct HistoryCheck {
   storage::Lineage lineage;  ///< without the ends of its epochs
@@ -52,6 +55,7 @@ struct Hello {
   bool pull = false;
   std::optional<HistoryCheck> history{};
   DatabaseFilter databases{};
+  storage::ManifestSummary manifest_summary{};
 };
 struct Positions {
   struct Entry {
@@ -136,7 +140,20 @@ struct LineagePart {
 /// Payload: the next piece of an encoded storage::ManifestUpdate.
 struct ManifestPart {
   bool last = false;
+  bool has_files = false;
+  storage::OmittedEntries omitted{};
 };
+struct FileRequest {
+  std::string path;
+  std::uint64_t generation = 0;
+  std::uint64_t offset = 0;
+  std::uint32_t length = 0;
+};
+/// Payload: the bytes of the oldest unanswered FileRequest.
+struct FileData {
+  std::string error{};
+};
+struct FilesPlaced {};
 struct Ready {};
 struct Ack {
   std::uint32_t id = 0;
@@ -211,7 +228,7 @@ struct CommitFrame {
   std::optional<storage::NewDatabase> creation{};
 };
 struct NameRequest {
-  enum class Operation { mkdir, rmdir, unlink, rename, symlink, chmod, chown };
+  enum class Operation { mkdir, rmdir, unlink, rename, symlink, chmod, chown, create, link, refresh, write };
   std::uint64_t serial = 0;
   Operation operation{};
   std::string path;
@@ -222,13 +239,22 @@ struct NameRequest {
   std::uint32_t mode = 0;
   std::uint32_t owner = 0;
   std::uint32_t group = 0;
+  storage::FileVersion version{};
+  std::uint64_t base_size = 0;
+  std::uint64_t offset = 0;
+  bool is_synced = false;
 };
 struct ManifestAck {};
 struct NameReply {
+  /// As `serial`, with ENOTCONN: the primary has carried out no unanswered request, and will take no more.
+  /// The replica confirms it with a NameRequest of this serial.
+  static constexpr std::uint64_t kAllUnanswered = 0;
+
   std::uint64_t serial = 0;
   int error = 0;
   Txid txid{};
   std::uint64_t manifest = 0;
+  std::uint64_t watermark_us = 0;
 };
 enum class WireError {
   internal,
@@ -256,7 +282,7 @@ using Message =
                  ChangeSetEnd, SnapshotBegin, SnapshotPages, SnapshotDone, SnapshotAbort, Ready, Ack,
                  ResyncRequest, SummaryRequest, PageSumsRequest, Summary, PageSums, Heartbeat, ErrorFrame,
                  Goodbye, ManifestPart, WatermarkFrame, TokenFrame, CommitFrame, NameRequest, NameReply,
-                 ManifestAck, LineagePart, RenameFrame>;
+                 ManifestAck, LineagePart, RenameFrame, FileRequest, FileData, FilesPlaced>;
 
 struct Frame {
   Message message;

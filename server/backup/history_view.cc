@@ -64,17 +64,18 @@ void HistoryView::cancel() {
 Result<fuse::HistoryEntry> HistoryView::find(std::int64_t time_ms, const std::string& path) {
   if (time_ms > system_clock().wall_ms()) return make_error(Errc::not_found, "the time is in the future");
   const storage::ManifestEntry current = local_.manifest().find(path);
-  if (path.empty() || current.type == storage::EntryType::directory) {
-    const bool is_known = current.type == storage::EntryType::directory;
-    return directory_entry(current.uid, current.gid, is_known ? current.mode : kRemovedDirectoryMode,
-                           time_ms);
-  }
+  const bool is_directory_now = current.type == storage::EntryType::directory;
+  const fuse::HistoryEntry directory = directory_entry(
+      current.uid, current.gid, is_directory_now ? current.mode : kRemovedDirectoryMode, time_ms);
+  if (path.empty()) return directory;
   TRY_ASSIGN(fuse::HistoryEntry entry, find_cached(time_ms, path));
-  if (!entry.read) return entry;
-  // A chmod also applies to earlier restore points. If the database is gone, its last permissions and those
+  if (!entry.read) return is_directory_now && entry.target.empty() ? directory : entry;
+  // A chmod also applies to earlier restore points. If the file is gone, its last permissions and those
   // of its directories are unknown, so only its owner keeps access.
   const auto now = current_permissions(path, entry);
-  entry.mode = !now ? entry.mode & 0700 : now->gid == entry.gid ? now->mode : entry.mode & now->mode;
+  entry.mode = !now                                         ? entry.mode & 0700
+               : now->gid == entry.gid && entry.is_database ? now->mode
+                                                            : entry.mode & now->mode;
   return entry;
 }
 
@@ -83,6 +84,11 @@ std::optional<storage::ManifestEntry> HistoryView::current_permissions(
     const std::string& path, const fuse::HistoryEntry& entry) const {
   const auto database = local_.find(path);
   const storage::ManifestEntry current = local_.manifest().find(path);
+  if (!entry.is_database) {
+    const bool same = current.is_file() && static_cast<std::uint32_t>(current.file.id) == entry.identity &&
+                      current.uid == entry.uid;
+    return same ? std::optional(current) : std::nullopt;
+  }
   const bool same = database != nullptr && entry.identity != 0 &&
                     database->identity() == DatabaseId(entry.identity) &&
                     current.type == storage::EntryType::database && current.uid == entry.uid;
@@ -108,8 +114,80 @@ Result<fuse::HistoryEntry> HistoryView::find_cached(std::int64_t time_ms, const 
   return entry;
 }
 
+Result<std::shared_ptr<const backup::Tree>> HistoryView::tree_at(backup::ObjectStore& store,
+                                                                 std::int64_t time_ms) {
+  MutexLock lock(trees_mutex_);
+  CachedTree& cached = trees_[&store];
+  if (cached.time_ms == time_ms && monotonic_now() < cached.expires) return cached.tree;
+  auto tree = std::make_shared<backup::Tree>(*cached.tree);
+  const Result<void> read = unless_down(store, [&] { return backup::read_tree(store, time_ms, *tree); });
+  if (read.has_error() && read.error().code != Errc::position) return read.error();
+  if (read.has_error()) *tree = {};
+  if (tree->damage) LOG_WARN("{}; {} shows the files before it", tree->damage->message, fuse::kHistoryName);
+  cached = {time_ms, std::move(tree), deadline_in(kHistoryCacheTime)};
+  return cached.tree;
+}
+
+Result<fuse::HistoryEntry> HistoryView::find_in_tree(backup::ObjectStore& store, std::int64_t time_ms,
+                                                     const std::string& path) {
+  TRY_ASSIGN(const auto tree, tree_at(store, time_ms));
+  const auto found = tree->entries.find(path);
+  if (found == tree->entries.end()) return make_error(Errc::not_found, "no backup has " + path);
+  const storage::ManifestEntry& listed = found->second;
+  if (listed.type == storage::EntryType::directory)
+    return directory_entry(listed.uid, listed.gid, kRemovedDirectoryMode, time_ms);
+  fuse::HistoryEntry entry{
+      .uid = listed.uid,
+      .gid = listed.gid,
+      .mode = listed.mode,
+      .identity = static_cast<std::uint32_t>(listed.file.id),
+      .modified_ms = listed.is_file() ? listed.file.modified_ns / 1'000'000 : time_ms,
+      .size = listed.is_file() ? listed.file.size : listed.target.size(),
+      .version = load_be<std::uint64_t>(listed.file.digest.data()) ^ std::hash<std::string>()(listed.target),
+      .read = nullptr,
+      .is_database = false,
+      .target = listed.target};
+  if (!listed.is_file()) return entry;
+  // A user who could not reach the file then must not read it now.
+  for (std::string above = storage::manifest_parent(path); !above.empty();
+       above = storage::manifest_parent(above)) {
+    const auto directory = tree->entries.find(above);
+    if (directory == tree->entries.end() || (directory->second.mode & 0001) != 0) continue;
+    entry.mode &= (directory->second.mode & 0010) != 0 && directory->second.gid == listed.gid ? 0770u : 0700u;
+  }
+  auto own = std::make_shared<backup::Tree>();  // the entry must not keep the whole tree in memory
+  if (const auto extents = tree->contents.find(listed.file.digest); extents != tree->contents.end())
+    own->contents.insert(*extents);
+  entry.read = [this, &store, own, file = listed.file](std::uint64_t offset,
+                                                       std::size_t size) -> Result<Bytes> {
+    Bytes bytes;
+    const auto add = [&bytes](ByteView piece) -> Result<void> {
+      bytes.insert(bytes.end(), piece.begin(), piece.end());
+      return {};
+    };
+    TRY(unless_down(store, [&] {
+      return offset == 0 && size >= file.size
+                 ? backup::read_verified(store, *own, file, add)
+                 : backup::read_content(store, *own, file, offset, std::min(offset + size, file.size), add);
+    }));
+    return bytes;
+  };
+  return entry;
+}
+
+// A database begins as an empty file, and its first restore point can precede the removal of that file.
 Result<fuse::HistoryEntry> HistoryView::find_in(backup::ObjectStore& store, std::int64_t time_ms,
                                                 const std::string& path) {
+  auto listed = find_in_tree(store, time_ms, path);
+  if (listed.has_value() ? !listed->read || listed->size != 0 : listed.error().code != Errc::not_found)
+    return listed;
+  auto database = find_database(store, time_ms, path);
+  return listed.has_value() && database.has_error() && database.error().code == Errc::not_found ? listed
+                                                                                                : database;
+}
+
+Result<fuse::HistoryEntry> HistoryView::find_database(backup::ObjectStore& store, std::int64_t time_ms,
+                                                      const std::string& path) {
   const backup::Archive archive(store, path);
   auto plan = backup::RestorePlanner(archive, backup::AtTime{time_ms}).plan();
   if (plan.has_error() && plan.error().code == Errc::not_found) {
@@ -147,9 +225,17 @@ Result<std::vector<std::string>> HistoryView::list(std::int64_t time_ms, const s
     for (const std::string& key : keys.has_value() ? *keys : std::vector<std::string>()) {
       const auto name = net::percent_decode(key);
       if (name.has_value() && name->find('/') == std::string::npos &&
-          (!path.empty() || key + "/" != backup::kInternalDirectory))
+          (!path.empty() || !backup::is_reserved_directory(key)))
         all.insert(*name);
     }
+    const auto tree = tree_at(*store, time_ms);
+    if (tree.has_error()) failure = tree.error();
+    if (tree.has_error()) continue;
+    const std::string prefix = path.empty() ? "" : path + "/";
+    for (auto it = (*tree)->entries.upper_bound(prefix);
+         it != (*tree)->entries.end() && it->first.starts_with(prefix); ++it)
+      if (it->first.find('/', prefix.size()) == std::string::npos)
+        all.insert(it->first.substr(prefix.size()));
   }
   if (all.empty()) TRY(failure);
   std::vector<std::string> names(all.begin(), all.end());

@@ -5,6 +5,7 @@
 #include <string>
 #include <vector>
 
+#include "backup/archive/tree.h"
 #include "backup/restore/restore_plan.h"
 #include "base/mutex.h"
 #include "fuse/history_source.h"
@@ -30,6 +31,14 @@ class HistoryView final : public fuse::HistorySource {
   Result<fuse::HistoryEntry> find_cached(std::int64_t time_ms, const std::string& path) EXCLUDES(mutex_);
   Result<fuse::HistoryEntry> find_in(backup::ObjectStore& store, std::int64_t time_ms,
                                      const std::string& path);
+  Result<fuse::HistoryEntry> find_database(backup::ObjectStore& store, std::int64_t time_ms,
+                                           const std::string& path);
+  /// The ordinary files, directories and links that `store` has for a time.
+  Result<std::shared_ptr<const backup::Tree>> tree_at(backup::ObjectStore& store, std::int64_t time_ms)
+      EXCLUDES(trees_mutex_);
+  /// Errc::not_found unless the tree at `time_ms` lists `path`.
+  Result<fuse::HistoryEntry> find_in_tree(backup::ObjectStore& store, std::int64_t time_ms,
+                                          const std::string& path);
   /// Runs `request`, unless a request to `store` has just failed. Otherwise each of many waiting readers
   /// would wait for a timeout of its own, and the kernel lets no signal end that wait.
   template <class Request>
@@ -40,6 +49,13 @@ class HistoryView final : public fuse::HistorySource {
 
   const storage::Store& local_;
   const std::vector<std::unique_ptr<backup::ObjectStore>> stores_;
+  struct CachedTree {
+    std::int64_t time_ms = 0;
+    std::shared_ptr<const backup::Tree> tree = std::make_shared<backup::Tree>();
+    MonotonicTime expires{};
+  };
+  Mutex trees_mutex_;                                                                ///< held during requests
+  std::map<const backup::ObjectStore*, CachedTree> trees_ GUARDED_BY(trees_mutex_);  ///< the last one read
   Mutex mutex_;
   /// Opening a database looks it up several times. The whole cache expires at once.
   std::map<std::pair<std::int64_t, std::string>, fuse::HistoryEntry> cache_ GUARDED_BY(mutex_);

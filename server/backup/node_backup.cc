@@ -164,7 +164,7 @@ void NodeBackup::finish() {
     for (const auto& [name, outcome] :
          destination->sync("", {}, [deadline] { return monotonic_now() > deadline; })) {
       if (outcome.has_value() || outcome.error().code == Errc::stale_epoch) continue;
-      if (behind++ == 0) first = name + ": " + outcome.error().message;
+      if (behind++ == 0) first = (name.empty() ? "files" : name) + ": " + outcome.error().message;
     }
     if (behind != 0)
       LOG_ERROR(

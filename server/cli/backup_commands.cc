@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <boost/json.hpp>
 
+#include "backup/archive/tree.h"
 #include "base/parallel.h"
 #include "server/cli/backup_support.h"
 #include "server/status/table.h"
@@ -114,9 +115,21 @@ Result<bool> list_backup(const BackupArguments& a) {
 
 Result<bool> verify_store(const std::string& url) {
   TRY_ASSIGN(const auto store, InterruptibleStore::open(url));
-  TRY_ASSIGN(const auto names, archives_in(**store));
-  bool intact = true;
-  for (const std::string& name : names) {
+  backup::Tree tree;
+  TRY(backup::read_tree(**store, backup::kLatestTree, tree));
+  TRY_ASSIGN(const auto damaged, backup::find_damaged_files(**store, tree, [] { return false; }));
+  const bool has_files = tree.damage || std::ranges::any_of(tree.entries, [](const auto& entry) {
+                           return entry.second.is_file();
+                         });
+  const std::string files = (**store).url() + " (files)";
+  if (tree.damage) print_line(files + ": FAILED: " + tree.damage->message);
+  for (const auto& [digest, error] : damaged) print_line(files + ": FAILED: " + error.message);
+  bool intact = !tree.damage && damaged.empty();
+  if (has_files && intact) print_line(files + ": restores to " + format_utc(tree.origin.time_ms));
+  const auto names = archives_in(**store);
+  if (names.has_error() && names.error().code == Errc::not_found && has_files) return intact;
+  TRY(names);
+  for (const std::string& name : *names) {
     const backup::Archive archive(**store, name);
     backup::ChecksumTable table;
     const auto replayed = replay_with_progress(archive, {}, table);
@@ -138,7 +151,8 @@ Result<bool> run_on_primary(const BackupArguments& a, const std::string& action,
         !outcome.error.empty()
             ? "FAILED: " + outcome.error
             : fmt::format("{} {}", outcome.is_deleted ? "deleted at" : success, outcome.timestamp);
-    print_line(fmt::format("{}/{}: {}", outcome.url, outcome.name, result));
+    print_line(
+        fmt::format("{}{}: {}", outcome.url, outcome.name.empty() ? " (files)" : "/" + outcome.name, result));
   }
   return std::ranges::all_of(outcomes, [](const BackupOutcome& outcome) { return outcome.error.empty(); });
 }

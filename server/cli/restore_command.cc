@@ -13,6 +13,7 @@
 #include "net/url/url.h"
 #include "server/cli/backup_support.h"
 #include "server/cli/restored_file.h"
+#include "server/cli/restored_tree.h"
 
 namespace sluice::server {
 namespace {
@@ -53,6 +54,11 @@ class RestoreRun {
     const std::string output = a_.output.empty() ? (a_.all ? "." : base) : a_.output;
     if (!a_.all && is_kept(output)) return true;
     const auto names = archives_in(store_);
+    if (a_.all && names.has_error() && names.error().code == Errc::not_found) {  // there may be only files
+      backup::Tree latest;
+      TRY(backup::read_tree(store_, backup::kLatestTree, latest));
+      if (latest.entries.size() > 1) return restore_all(output);
+    }
     if (names.has_error() && names.error().code == Errc::not_found && a_.if_replica_exists) {
       print_line("there is no backup at " + store_.url() + "; nothing was restored");
       return true;
@@ -83,7 +89,8 @@ class RestoreRun {
 
   Result<bool> restore_all(const std::string& directory) {
     TRY_ASSIGN(const backup::Selection selection, backup::select_points(store_, options_.target));
-    if (auto tree = backup::read_tree(store_); tree.has_value()) tree_ = std::move(*tree);
+    const std::int64_t time_ms = parse_timestamp_ms(a_.timestamp).value_or(backup::kLatestTree);
+    (void)backup::read_tree(store_, time_ms, tree_);  // for the databases' directories
     bool succeeded = true;
     std::size_t found = 0;
     for (const auto& [name, selected] : selection) {
@@ -99,7 +106,38 @@ class RestoreRun {
       succeeded = succeeded && (done.has_value() || is_too_new);
       found += is_too_new ? 0 : 1;
     }
-    return succeeded && found != 0;
+    // I18: the tree is read again, because a database may have been restored to a later point than the first
+    // read.
+    const Result<void> read = backup::read_tree(store_, time_ms, tree_);
+    if (read.has_error() && read.error().code != Errc::position) return read.error();
+    if (read.has_error() || tree_.damage)
+      print_error("the files are not restored completely: " +
+                  (read.has_error() ? read.error() : *tree_.damage).message);
+    TRY_ASSIGN(const bool has_files, restore_files(directory, selection));
+    return succeeded && has_files && read.has_value() && !tree_.damage &&
+           (found != 0 || tree_.entries.size() > 1);
+  }
+
+  /// Returns false if some have failed, which it has reported.
+  Result<bool> restore_files(const std::string& directory, const backup::Selection& databases) {
+    // The database that replaced a file can have an earlier restore point than the removal of that file.
+    for (const auto& [name, point] : databases)
+      if (point && !point->is_deletion()) tree_.entries.erase(name);
+    const auto files =
+        std::ranges::count_if(tree_.entries, [](const auto& entry) { return entry.second.is_file(); });
+    if (a_.in_place && files != 0)
+      print_line("--in-place restores only databases; copy the other files from .history in the mount");
+    if (a_.in_place || tree_.entries.size() <= 1) return true;
+    TRY(real_file_system().make_directories(directory));
+    TRY(RestoredFile::check_directory(directory));
+    const IfPresent if_present = a_.if_db_not_exists ? IfPresent::keep
+                                 : a_.force          ? IfPresent::replace
+                                                     : IfPresent::fail;
+    TRY_ASSIGN(const bool restored, restore_tree(store_, tree_, directory, if_present));
+    if (restored && files != 0)
+      print_line(fmt::format("restored {} file(s) in {} as of {}", files, directory,
+                             format_utc(tree_.origin.time_ms)));
+    return restored;
   }
 
   /// Writes `name` below `directory`, or with --in-place replaces the live database `name`.
@@ -118,7 +156,7 @@ class RestoreRun {
     if (a_.in_place) return rewind(archive, name, *selected);
     if (a_.all) TRY(real_file_system().make_directories(directory));
     const RestoredFile::Options output{directory, name, archive.url(), a_.force};
-    TRY_ASSIGN(const auto file, RestoredFile::open(output, tree_));
+    TRY_ASSIGN(const auto file, RestoredFile::open(output, tree_.entries));
     TRY_ASSIGN(const backup::Replayed replayed, download(archive, *selected, file->partial()));
     const auto& origin = replayed.point.origin;
     TRY(file->publish(origin ? std::optional(origin->attributes) : std::nullopt));
@@ -201,7 +239,7 @@ class RestoreRun {
   backup::ObjectStore& store_;
   backup::ReplayOptions options_;
   std::optional<ApiClient> primary_;
-  storage::ManifestEntries tree_;
+  backup::Tree tree_;
 };
 
 Result<bool> run_restore(const RestoreArguments& a) {
@@ -243,7 +281,7 @@ void add_restore_command(CLI::App& app, Command& selected) {
                    ->check(check_backup_txid)
                    ->excludes(timestamp);
   auto* all =
-      command->add_flag("--all", a->all, "restore every database that is not deleted")->excludes(txid);
+      command->add_flag("--all", a->all, "restore every database, file, directory and link")->excludes(txid);
   command->add_flag("--force", a->force,
                     "overwrite the output; with --in-place, continue even if the restore cannot be undone");
   auto* if_missing = command->add_flag("--if-db-not-exists", a->if_db_not_exists,

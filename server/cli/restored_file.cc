@@ -28,13 +28,18 @@ bool is_in_sluice_mount(std::string directory) {
 
 }  // namespace
 
-Result<std::unique_ptr<RestoredFile>> RestoredFile::open(const Options& options,
-                                                         const storage::ManifestEntries& tree) {
-  TRY_ASSIGN(const std::string root, canonical_path(options.directory));
+Result<std::string> RestoredFile::check_directory(const std::string& directory) {
+  TRY_ASSIGN(std::string root, canonical_path(directory));
   if (is_in_sluice_mount(root))
     return make_error(
         Errc::invalid_argument,
         root + " is in a Sluice mount; use --in-place, with --name for a copy under another name");
+  return root;
+}
+
+Result<std::unique_ptr<RestoredFile>> RestoredFile::open(const Options& options,
+                                                         const storage::ManifestEntries& tree) {
+  TRY_ASSIGN(const std::string root, check_directory(options.directory));
   std::unique_ptr<RestoredFile> file(new RestoredFile);
   TRY_ASSIGN(file->files_, file_system_beneath(root));
   file->path_ = root + "/" + options.name;

@@ -23,6 +23,8 @@ class RestoredFile {
   /// or one of its side files exists and `force` is false. Errc::in_use if another process is restoring it.
   static Result<std::unique_ptr<RestoredFile>> open(const Options& options,
                                                     const storage::ManifestEntries& tree);
+  /// Returns the canonical path of an output directory. Errc::invalid_argument if it is in a Sluice mount.
+  static Result<std::string> check_directory(const std::string& directory);
   /// Removes the hidden file, unless a later run can resume from it.
   ~RestoredFile();
 

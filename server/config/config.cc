@@ -81,6 +81,21 @@ Message set_sync(Config& c, const std::string& v) {
   return std::nullopt;
 }
 
+Message set_local(Config& c, const std::string& v) {
+  c.local.patterns = split_list(v, ",\n");
+  for (std::string& pattern : c.local.patterns) {
+    const std::string given = pattern;
+    if (pattern.ends_with("/**"))
+      pattern = (pattern.starts_with('/') ? "" : "/") + pattern.substr(0, pattern.size() - 2);
+    while (pattern.ends_with('/')) pattern.pop_back();
+    if (pattern.starts_with("./")) pattern.erase(0, 1);
+    if (pattern.empty() || pattern.starts_with('!') || pattern.find("**") != std::string::npos ||
+        ("/" + pattern + "/").find("/../") != std::string::npos)
+      return "'" + given + "' is not a pattern for names in the mount, such as *.log, cache or data/tmp";
+  }
+  return std::nullopt;
+}
+
 Message set_sync_databases(Config& c, const std::string& v) {
   auto rules = parse_sync_rules(v);
   if (!rules) return "'" + v + "' is not PATTERN=MODE[,PATTERN=MODE…] (MODE: async, quorum or N)";
@@ -353,6 +368,10 @@ const std::vector<ConfigKey>& node_keys() {
       {"sync-timeout", "--sync-timeout", "DURATION",
        "fail a commit or change whose quorum has made no progress for this time (default 5s)",
        [](Config& c, const std::string& v) { return set_duration(c.sync.timeout_ms, v); }},
+      {"local", "--local", "PATTERN,…",
+       "keep matching files, directories and databases on this node, without replication or backup; "
+       "repeatable",
+       set_local, true},
       {"sync-databases", "--sync-databases", "PATTERN=MODE,…",
        "sync mode by database name; the first matching pattern applies", set_sync_databases},
       {"hot-restart", "--hot-restart", "",

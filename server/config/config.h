@@ -15,6 +15,7 @@
 #include "server/config/lease_config.h"
 #include "server/config/proxy_config.h"
 #include "server/config/sync_policy.h"
+#include "storage/files/local_patterns.h"
 
 namespace sluice::server {
 
@@ -50,6 +51,7 @@ struct Config {
   SecretFiles secrets;
   bool insecure = false;  ///< without secrets, every client is an administrator
   replication::DatabaseFilter databases;
+  storage::LocalPatterns local;
   ProxyConfig proxy;
   LeaseConfig lease;
   BackupConfig backup;

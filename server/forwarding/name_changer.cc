@@ -6,6 +6,7 @@
 
 #include "storage/forwarding/acting_user.h"
 #include "storage/manifest/manifest.h"
+#include "storage/tree/ordinary_files.h"
 
 namespace sluice::server {
 namespace {
@@ -15,10 +16,16 @@ using storage::EntryType;
 
 constexpr auto kCheckpointWait = std::chrono::seconds(5);
 
+bool has_two_names(const NameRequest& request) {
+  return request.operation == NameRequest::Operation::rename ||
+         request.operation == NameRequest::Operation::link;
+}
+
 /// An int result is 0 or an errno.
 class NameChanger {
  public:
-  NameChanger(const storage::ForwardedWriterParts& parts, int root) : parts_(parts), root_(root) {}
+  NameChanger(const storage::ForwardedWriterParts& parts, const storage::ManifestRecorder& recorder, int root)
+      : parts_(parts), recorder_(recorder), root_(root) {}
 
   int run(const NameRequest& request) {
     switch (request.operation) {
@@ -35,6 +42,13 @@ class NameChanger {
       case NameRequest::Operation::chmod:
       case NameRequest::Operation::chown:
         return set_attributes(request);
+      case NameRequest::Operation::create:
+        return create(request);
+      case NameRequest::Operation::link:
+        return link(request);
+      case NameRequest::Operation::refresh:
+      case NameRequest::Operation::write:
+        break;
     }
     return EINVAL;
   }
@@ -49,7 +63,7 @@ class NameChanger {
 
   int as_client(const NameRequest& request, FunctionRef<int()> change) const {
     std::vector<std::string> paths{request.path};
-    if (request.operation == NameRequest::Operation::rename) paths.push_back(request.new_path);
+    if (has_two_names(request)) paths.push_back(request.new_path);
     const storage::ActingUser client(parts_.store, request.uid, request.gid, paths);
     return change();
   }
@@ -60,6 +74,37 @@ class NameChanger {
     if (err == 0) err = confined::stat(at(request.path), st);
     if (err != 0) return err;
     return confined::chmod(at(request.path), request.mode | (st.st_mode & S_ISGID));  // overrides the umask
+  }
+
+  // After EEXIST, the replica's client expects to find the file, which a client here may still be writing.
+  int publish(const std::string& path, int err) const {
+    const storage::FilePtr file = parts_.store.files().find(path).file;
+    if ((err != 0 && err != EEXIST) || file == nullptr || type_of(path) != EntryType::absent) return err;
+    return recorder_.publish(file, false, {parts_.store, &parts_.access}, -1).has_value() ? err : EIO;
+  }
+
+  int create(const NameRequest& request) const {
+    // The replica's client cannot see a former database's side files, which would make the new file a
+    // database.
+    const auto is_leftover = [&](const char* suffix) {
+      return exists(request.path + suffix) && type_of(request.path + suffix) == EntryType::absent;
+    };
+    if (is_leftover("-wal") || is_leftover("-journal")) remove_side_files(request, request.path);
+    UniqueFd file;
+    int err = as_client(request, [&] {
+      return confined::open_regular(at(request.path), O_WRONLY | O_CREAT | O_EXCL, request.mode & 0777, file);
+    });
+    if (struct stat st{};
+        err == 0 && ::fstat(file.get(), &st) == 0 && (st.st_mode & 0777) != (request.mode & 0777))
+      err = ::fchmod(file.get(), request.mode & 0777) == 0 ? 0 : errno;  // overrides the umask
+    return publish(request.path, err);
+  }
+
+  int link(const NameRequest& request) const {
+    if (type_of(request.path) != EntryType::file) return ENOENT;
+    return publish(request.new_path, as_client(request, [&] {
+                     return confined::link(at(request.path), at(request.new_path));
+                   }));
   }
 
   int set_attributes(const NameRequest& request) const {
@@ -84,13 +129,15 @@ class NameChanger {
   void remove_side_files(const NameRequest& request, const std::string& database) const {
     const storage::ActingUser client(parts_.store, request.uid, request.gid, {database});
     for (const char* suffix : {"-wal", "-shm", "-journal"})
-      if (struct stat st{}; confined::stat_regular(at(database), st) != 0)
+      if (struct stat st{};
+          confined::stat_regular(at(database), st) != 0 && type_of(database + suffix) == EntryType::absent)
         (void)confined::unlink(at(database + suffix));
   }
 
   int rename(const NameRequest& request) const {
     const EntryType type = type_of(request.path);
     if (type == EntryType::absent) return ENOENT;
+    if (publish(request.new_path, 0) != 0) return EIO;
     if (type_of(request.new_path) == EntryType::absent && is_local_content(request.new_path)) return EEXIST;
     // The replica's client cannot see these side files, so it cannot move or remove them.
     std::unique_ptr<storage::ForwardedWriter> writer;
@@ -155,19 +202,25 @@ class NameChanger {
   }
 
   const storage::ForwardedWriterParts& parts_;
+  const storage::ManifestRecorder& recorder_;
   const int root_;
 };
 
 }  // namespace
 
-replication::NameReply change_name(const storage::ForwardedWriterParts& parts, const NameRequest& request) {
+replication::NameReply change_name(const storage::ForwardedWriterParts& parts,
+                                   const storage::ManifestRecorder& recorder, const NameRequest& request) {
   const bool renames = request.operation == NameRequest::Operation::rename;
   if (storage::check_database_name(request.path).has_error() ||
-      (renames && storage::check_database_name(request.new_path).has_error()))
+      (has_two_names(request) && storage::check_database_name(request.new_path).has_error()))
     return {request.serial, EINVAL};
+  // The nodes have different `--local` patterns.
+  if (storage::is_local(parts.store, request.path) ||
+      (has_two_names(request) && storage::is_local(parts.store, request.new_path)))
+    return {request.serial, EROFS};
   const auto root = parts.access.open_root();
   if (root.has_error()) return {request.serial, EIO};
-  replication::NameReply reply{request.serial, NameChanger(parts, root->get()).run(request)};
+  replication::NameReply reply{request.serial, NameChanger(parts, recorder, root->get()).run(request)};
   // The reply follows the syncs, and names the state that the replica has to wait for.
   for (const std::string& path : {request.path, renames ? request.new_path : std::string()}) {
     const Result<void> captured = path.empty() ? Result<void>() : parts.capture(path);

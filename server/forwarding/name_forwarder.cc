@@ -7,6 +7,7 @@
 #include "base/log.h"
 #include "fuse/files/kind.h"
 #include "storage/manifest/manifest.h"
+#include "storage/tree/ordinary_files.h"
 
 namespace sluice::server {
 namespace {
@@ -15,6 +16,7 @@ using ChangeKind = fuse::NameChange::Kind;
 
 constexpr auto kReplyWait = std::chrono::seconds(30);
 constexpr auto kArrivalWait = std::chrono::seconds(10);
+constexpr int kLostReply = ECONNRESET;  ///< the outcome of the request is unknown
 constexpr auto kDeletionWait = std::chrono::seconds(1);
 
 bool frees_name(const fuse::NameChange& change) {
@@ -22,15 +24,21 @@ bool frees_name(const fuse::NameChange& change) {
          change.kind == ChangeKind::rename;
 }
 
-replication::NameRequest request_for(const fuse::NameChange& change, std::uint64_t serial) {
+replication::NameRequest request_for(const fuse::NameChange& change) {
   using Operation = replication::NameRequest::Operation;
-  static_assert(static_cast<int>(ChangeKind::chown) == static_cast<int>(Operation::chown));  // the same list
+  static_assert(static_cast<int>(ChangeKind::refresh) ==
+                static_cast<int>(Operation::refresh));  // the same list
   const bool no_replace = (change.rename_flags & RENAME_NOREPLACE) != 0;
-  return {serial,       static_cast<Operation>(change.kind),
-          change.path,  change.new_path,
-          no_replace,   change.uid,
-          change.gid,   change.mode,
-          change.owner, change.group};
+  return {0,
+          static_cast<Operation>(change.kind),
+          change.path,
+          change.new_path,
+          no_replace,
+          change.uid,
+          change.gid,
+          change.mode,
+          change.owner,
+          change.group};
 }
 
 }  // namespace
@@ -56,6 +64,12 @@ bool NameForwarder::is_listed(const std::string& path) const {
 
 bool NameForwarder::forwards(const fuse::NameChange& change) const {
   if (change.path.empty()) return false;  // each node has its own `--owner`
+  const bool has_two_names = change.kind == ChangeKind::rename || change.kind == ChangeKind::link;
+  if (storage::is_local(store_, change.path) || (has_two_names && storage::is_local(store_, change.new_path)))
+    return false;
+  if (change.kind == ChangeKind::create) return storage::is_ordinary_name(store_, change.path);
+  if (store_.manifest().find(change.path).is_file()) return !has_two_names || !is_side_file(change.new_path);
+  if (change.kind == ChangeKind::link || change.kind == ChangeKind::refresh) return false;
   if (change.kind == ChangeKind::mkdir || change.kind == ChangeKind::symlink || is_database(change.path))
     return true;
   // The removal of a journal is a commit.
@@ -85,16 +99,27 @@ int NameForwarder::forward(const fuse::NameChange& change) {
     LOG_WARN("{} has files that exist only on this node; move them out before renaming it", change.path);
     return EROFS;
   }
-  std::uint64_t generation = 0;
-  {
-    MutexLock lock(mutex_);
-    generation = generation_;
+  // Local files can keep a directory that the primary has removed. A client finds it, and does not create it.
+  const bool has_two_names = change.kind == ChangeKind::rename || change.kind == ChangeKind::link;
+  const std::string directory = storage::manifest_parent(has_two_names ? change.new_path : change.path);
+  if (struct stat st{}; !is_listed(directory) && !directory.empty() &&
+                        confined::stat(store_.fs().locate(store_.backing_path(directory)), st) == 0) {
+    const int err = forward({.kind = ChangeKind::mkdir,
+                             .path = directory,
+                             .uid = change.uid,
+                             .gid = change.gid,
+                             .mode = st.st_mode & 07777});
+    if (err != 0 && err != EEXIST) return err;
   }
-  const replication::NameReply reply = ask(change);
-  // Polls, because the change arrives in several steps and is rare.
-  const MonotonicTime deadline = deadline_in(kArrivalWait);
-  while (!has_arrived(change, reply)) {
-    if (monotonic_now() < deadline && pause(generation)) continue;
+  const std::uint64_t generation = this->generation();
+  const replication::NameReply reply = ask(request_for(change));
+  if (reply.error == kLostReply && change.kind == ChangeKind::refresh) return ENOTCONN;
+  if (reply.error == kLostReply) {
+    LOG_WARN("{}: the primary has not answered, so the change may or may not take effect", change.path);
+    return EIO;
+  }
+  if (!await(generation, [&] { return has_arrived(change, reply); })) {
+    if (change.kind == ChangeKind::refresh) return ENOTCONN;
     if (reply.error == 0)
       LOG_WARN("{}: the primary has made the change, but this node does not show it yet", change.path);
     return reply.error != 0 ? reply.error : EIO;
@@ -108,25 +133,105 @@ int NameForwarder::forward(const fuse::NameChange& change) {
   return reply.error;
 }
 
-replication::NameReply NameForwarder::ask(const fuse::NameChange& change) {
+int NameForwarder::send_file(const storage::FilePtr& file, int fd, fuse::Publication occasion) {
+  using Operation = replication::NameRequest::Operation;
+  storage::FileTable& table = store_.files();
+  const storage::FileTable::View before = table.view(file);
+  const storage::FileTable::View listed =
+      table.find(before.version.id);  // another version may have its names
+  if (listed.file == nullptr || (listed.file != file && fd < 0)) {
+    table.set_state(file, storage::TrackedFile::State::unchanged);
+    return 0;  // it has been removed
+  }
+  const bool is_open = occasion == fuse::Publication::periodic;
+  replication::NameRequest request{
+      .operation = Operation::refresh, .path = listed.names.front(), .is_synced = !is_open};
+  if (!before.needs_publication(is_open)) {
+    const int err = occasion == fuse::Publication::synced ? ask(request).error : 0;
+    return err == kLostReply ? ENOTCONN : err;
+  }
+  if (!storage::is_ordinary_file(store_, request.path)) {
+    // The first commit or the copy of a database takes its own way.
+    table.set_state(file, storage::TrackedFile::State::unchanged);
+    return is_open || is_database(request.path) ? 0 : EROFS;
+  }
+  const storage::FileVersion base = store_.manifest().find(request.path).file;
+  const std::uint64_t generation = this->generation();
+  const auto taken = table.take_version(file, is_open, fd);
+  if (taken.has_error()) return EIO;
+  request.operation = Operation::write;
+  request.version = taken->version;
+  if (base.generation == request.version.generation && base.size <= request.version.size)
+    request.base_size = base.size;
+  replication::NameReply reply = send_pieces(request, taken->content);
+  if (reply.error == ESTALE) {  // the primary has other bytes at the beginning
+    request.base_size = 0;
+    reply = send_pieces(request, taken->content);
+  }
+  if (reply.error == kLostReply || reply.error == ENOTCONN) {
+    table.set_state(file, storage::TrackedFile::State::changed);
+    return ENOTCONN;
+  }
+  (void)await(generation, [&] { return store_.manifest().version().sequence >= reply.manifest; });
+  return reply.error == ENOENT && table.find(before.version.id).file == nullptr ? 0 : reply.error;
+}
+
+replication::NameReply NameForwarder::send_pieces(replication::NameRequest request,
+                                                  const storage::ContentPtr& content) {
+  Bytes piece;
+  for (request.offset = request.base_size;; request.offset += piece.size()) {
+    piece.resize(std::min<std::uint64_t>(replication::kMaxPayload, request.version.size - request.offset));
+    if (store_.files().read(content, request.offset, piece).has_error()) return {0, EIO};
+    const replication::NameReply reply = ask(request, piece);
+    if (reply.error != 0 || request.offset + piece.size() == request.version.size) return reply;
+  }
+}
+
+replication::NameReply NameForwarder::ask(replication::NameRequest request, ByteView payload) {
   MutexLock lock(mutex_);
   const std::uint64_t generation = generation_;
   const replication::PeerPtr primary = primary_;
   if (primary == nullptr || is_primary_leaving_) return {0, ENOTCONN};
-  const std::uint64_t serial = ++last_serial_;
-  const std::optional<replication::NameReply>& reply = replies_[serial];
-  primary->send(request_for(change, serial));
-  const MonotonicTime deadline = deadline_in(kReplyWait);
-  while (!reply && primary_ == primary && generation_ == generation &&
-         changed_.wait_until(mutex_, deadline)) {
+  request.serial = ++last_serial_;
+  const std::optional<replication::NameReply>& answer = replies_[request.serial];
+  primary->send(request, payload);
+  // With `sync`, the primary may wait for this node's transfer of a large file.
+  std::uint64_t pieces = file_pieces_;
+  for (MonotonicTime deadline = deadline_in(kReplyWait);
+       !answer && primary_ == primary && generation_ == generation;) {
+    if (changed_.wait_until(mutex_, deadline)) continue;
+    if (std::exchange(pieces, file_pieces_.load()) == file_pieces_) break;
+    deadline = deadline_in(kReplyWait);
   }
-  return replies_.extract(serial).mapped().value_or(replication::NameReply{serial, EIO});
+  const auto reply =
+      replies_.extract(request.serial).mapped().value_or(replication::NameReply{0, kLostReply});
+  if (reply.watermark_us != 0 && on_changed_) on_changed_({primary->epoch().value(), reply.watermark_us});
+  return reply;
+}
+
+std::uint64_t NameForwarder::generation() {
+  MutexLock lock(mutex_);
+  return generation_;
+}
+
+// Polls, because a change arrives in several steps.
+bool NameForwarder::await(std::uint64_t generation, FunctionRef<bool()> has_arrived) {
+  std::uint64_t pieces = file_pieces_;
+  for (MonotonicTime deadline = deadline_in(kArrivalWait); !has_arrived();) {
+    if (const std::uint64_t now = file_pieces_; std::exchange(pieces, now) != now)
+      deadline = deadline_in(kArrivalWait);
+    if (monotonic_now() >= deadline || !pause(generation)) return has_arrived();
+  }
+  return true;
 }
 
 // Also after an error: a client that gets EEXIST expects to find the directory.
 bool NameForwarder::has_arrived(const fuse::NameChange& change, const replication::NameReply& reply) const {
   if (store_.manifest().version().sequence < reply.manifest) return false;
   if (reply.error != 0 || !frees_name(change)) return true;
+  if (store_.manifest().find(change.new_path).is_file() &&
+      store_.files().find(change.new_path).content == nullptr)
+    return false;  // a database of that name has to go first
   // Another node may have reused the old name, or removed the new one, since the change.
   if (!is_listed(change.path) && exists(change.path)) return false;
   if (!is_listed(change.new_path)) return true;
@@ -164,14 +269,20 @@ void NameForwarder::disconnected(const replication::PeerPtr& /*peer*/) {
   connected(nullptr);
 }
 
-void NameForwarder::received(const replication::PeerPtr& /*peer*/, const replication::Message& message,
+void NameForwarder::received(const replication::PeerPtr& peer, const replication::Message& message,
                              ByteView /*payload*/) {
+  if (std::holds_alternative<replication::FileData>(message)) ++file_pieces_;
   const auto* reply = std::get_if<replication::NameReply>(&message);
   if (reply == nullptr) return;
   MutexLock lock(mutex_);
   if (reply->error == ENOTCONN && !std::exchange(is_primary_leaving_, true))
     LOG_INFO("changes of names have to wait: the primary is stepping down or restarting");
   if (const auto it = replies_.find(reply->serial); it != replies_.end()) it->second = *reply;
+  if (reply->serial == replication::NameReply::kAllUnanswered && reply->error == ENOTCONN) {
+    for (auto& [serial, answer] : replies_)
+      if (!answer) answer = *reply;
+    peer->send(replication::NameRequest{reply->serial, replication::NameRequest::Operation::refresh, {}});
+  }
   changed_.notify_all();
 }
 

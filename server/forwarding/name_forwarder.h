@@ -5,24 +5,32 @@
 #include <optional>
 
 #include "base/mutex.h"
-#include "fuse/lock_arbiter.h"
+#include "base/watermark.h"
+#include "fuse/observer.h"
 #include "replication/forwarding/forwarding_peer.h"
+#include "storage/files/file_table.h"
 #include "storage/store.h"
 
 namespace sluice::server {
 
-/// Sends a replica's changes of names to the primary, and waits until replication has made them here.
-/// Thread-safe.
+/// Sends a replica's changes of names and of ordinary files to the primary, and waits until replication has
+/// made them here. Thread-safe.
 class NameForwarder final : public replication::ForwardingHandler {
  public:
   /// `position` returns a database's position as clients see it, or Pos{} if it does not exist.
-  NameForwarder(storage::Store& store, std::function<Pos(const std::string&)> position)
-      : store_(store), position_(std::move(position)) {}
+  /// `on_changed` receives a watermark that covers a change, and may be empty.
+  NameForwarder(storage::Store& store, std::function<Pos(const std::string&)> position,
+                std::function<void(Watermark)> on_changed)
+      : store_(store), position_(std::move(position)), on_changed_(std::move(on_changed)) {}
 
   /// See fuse::LockArbiter.
   bool forwards(const fuse::NameChange& change) const;
   /// ENOTCONN if there is no primary; EIO if the outcome is unknown, or if the change does not arrive here.
   int forward(const fuse::NameChange& change) EXCLUDES(mutex_);
+  /// Sends the present content of an ordinary file, and waits until the manifest lists it. The caller holds
+  /// its publication_mutex(). ENOTCONN if it has to be sent again; after any other error it must be
+  /// discarded.
+  int send_file(const storage::FilePtr& file, int fd, fuse::Publication occasion) EXCLUDES(mutex_);
   /// Ends the calls that are waiting, so that the role can change.
   void cancel_all() EXCLUDES(mutex_);
 
@@ -37,12 +45,18 @@ class NameForwarder final : public replication::ForwardingHandler {
   bool exists(const std::string& path) const;
   bool is_listed(const std::string& path) const;
   bool has_local_files(const std::string& directory) const;
-  replication::NameReply ask(const fuse::NameChange& change) EXCLUDES(mutex_);
+  replication::NameReply ask(replication::NameRequest request, ByteView payload = {}) EXCLUDES(mutex_);
+  replication::NameReply send_pieces(replication::NameRequest request, const storage::ContentPtr& content);
+  /// Waits for `has_arrived` for as long as files keep arriving.
+  bool await(std::uint64_t generation, FunctionRef<bool()> has_arrived) EXCLUDES(mutex_);
+  std::uint64_t generation() EXCLUDES(mutex_);
   bool has_arrived(const fuse::NameChange& change, const replication::NameReply& reply) const;
   bool pause(std::uint64_t generation) EXCLUDES(mutex_);
 
   storage::Store& store_;
   const std::function<Pos(const std::string&)> position_;
+  const std::function<void(Watermark)> on_changed_;
+  std::atomic<std::uint64_t> file_pieces_{0};  ///< counts those that replication has received
   Mutex mutex_;
   CondVar changed_;
   replication::PeerPtr primary_ GUARDED_BY(mutex_);

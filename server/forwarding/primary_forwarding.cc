@@ -30,7 +30,8 @@ PrimaryForwarding::PrimaryForwarding(const ForwardingParts& parts, Epoch epoch, 
     : parts_(parts),
       quorum_(quorum),
       capture_(std::move(capture)),
-      queue_(parts_.store, queue_options(epoch)) {
+      queue_(parts_.store, queue_options(epoch)),
+      recorder_(parts_.store, epoch) {
   if (local_ == nullptr) return;
   local_->holder.connected(std::make_shared<CallbackPeer>(
       parts_.hostname, epoch,
@@ -94,9 +95,26 @@ bool PrimaryForwarding::drain(FunctionRef<MonotonicTime()> deadline) {
 
 bool PrimaryForwarding::finish_writes(MonotonicTime deadline) {
   (void)drain([deadline] { return deadline; });
-  while (queued_name_changes_ != 0 && monotonic_now() < deadline)
-    std::this_thread::sleep_for(std::chrono::milliseconds(1));
+  end_name_changes([deadline] { return deadline; });
   return monotonic_now() < deadline;
+}
+
+void PrimaryForwarding::end_name_changes(FunctionRef<MonotonicTime()> deadline) {
+  for (; queued_name_changes_ != 0; std::this_thread::sleep_for(std::chrono::milliseconds(1)))
+    if (monotonic_now() >= deadline()) return;
+  MutexLock lock(peers_mutex_);
+  for (const replication::PeerPtr& peer : peers_)
+    peer->send(replication::NameReply{replication::NameReply::kAllUnanswered, ENOTCONN});
+  // The reset of a connection can overtake its last frames.
+  const MonotonicTime confirmed_by = std::min(deadline(), deadline_in(std::chrono::milliseconds(250)));
+  while (!peers_.empty() && peers_changed_.wait_until(peers_mutex_, confirmed_by)) {
+  }
+}
+
+void PrimaryForwarding::forget_peer(const replication::PeerPtr& peer) {
+  MutexLock lock(peers_mutex_);
+  peers_.erase(peer);
+  peers_changed_.notify_all();
 }
 
 void PrimaryForwarding::refuse_all() {
@@ -107,6 +125,7 @@ void PrimaryForwarding::refuse_all() {
 void PrimaryForwarding::stop() {
   refuse_all();
   name_changes_.stop();
+  file_writes_.stop();
   queue_.stop();
 }
 
@@ -118,24 +137,55 @@ ForwardingStatus PrimaryForwarding::status() const {
 
 void PrimaryForwarding::received(const replication::PeerPtr& peer, const replication::Message& message,
                                  ByteView payload) {
-  if (const auto* request = std::get_if<replication::NameRequest>(&message))
-    return change_name_later(peer, *request);
+  const auto* const request = std::get_if<replication::NameRequest>(&message);
+  if (request != nullptr && request->serial == replication::NameReply::kAllUnanswered)
+    return forget_peer(peer);
+  if (request != nullptr) return change_name_later(peer, *request, payload);
   queue_.received(peer, message, payload);
 }
 
+void PrimaryForwarding::connected(const replication::PeerPtr& peer) {
+  MutexLock lock(peers_mutex_);
+  peers_.insert(peer);
+  if (state_ >= State::draining)
+    peer->send(replication::NameReply{replication::NameReply::kAllUnanswered, ENOTCONN});
+}
+
+void PrimaryForwarding::disconnected(const replication::PeerPtr& peer) {
+  forget_peer(peer);
+  queue_.disconnected(peer);
+  file_writes_.post([this, peer] { files_.disconnected(peer.get()); });
+}
+
 void PrimaryForwarding::change_name_later(const replication::PeerPtr& peer,
-                                          const replication::NameRequest& request) {
+                                          const replication::NameRequest& request, ByteView payload) {
+  using Operation = replication::NameRequest::Operation;
   constexpr unsigned kMaxQueued = 1024;
   if (queued_name_changes_ >= kMaxQueued) return peer->send(replication::NameReply{request.serial, EBUSY});
   ++queued_name_changes_;
   const replication::NameReply not_primary{request.serial, ENOTCONN};
-  const bool posted = name_changes_.post([this, peer, request, not_primary] {
-    // Replicas can connect before start(). A demotion ends this wait too.
-    while (state_ == State::paused) std::this_thread::sleep_for(std::chrono::milliseconds(1));
-    peer->send(state_ == State::serving ? change_name(writer_parts(), request) : not_primary);
-    --queued_name_changes_;
-  });
-  if (!posted) peer->send(not_primary);
+  const bool is_content = request.operation == Operation::write || request.operation == Operation::refresh;
+  const bool posted = (is_content ? file_writes_ : name_changes_)
+                          .post([=, this, piece = Bytes(payload.begin(), payload.end())] {
+                            // Replicas can connect before start(). A demotion ends this wait too.
+                            while (state_ == State::paused)
+                              std::this_thread::sleep_for(std::chrono::milliseconds(1));
+                            replication::NameReply reply = not_primary;
+                            if (state_ == State::serving && is_content) {
+                              reply.error = files_.run(peer.get(), request, piece, *access_);
+                              reply.manifest = parts_.store.manifest().version().sequence;
+                            } else if (state_ == State::serving) {
+                              reply = change_name(writer_parts(), recorder_, request);
+                            }
+                            if (reply.error == 0 && request.operation != Operation::refresh &&
+                                !request.version.is_open && parts_.issue_watermark)
+                              reply.watermark_us = parts_.issue_watermark().time_us;
+                            peer->send(reply);
+                            --queued_name_changes_;
+                          });
+  if (posted) return;
+  --queued_name_changes_;
+  peer->send(not_primary);
 }
 
 // ---- local clients ----

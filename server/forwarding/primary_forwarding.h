@@ -7,6 +7,7 @@
 
 #include "fuse/lock_arbiter.h"
 #include "replication/forwarding/token_holder.h"
+#include "server/forwarding/file_receiver.h"
 #include "server/forwarding/forwarding_parts.h"
 #include "server/forwarding/halts.h"
 #include "server/status/forwarding_status.h"
@@ -30,6 +31,9 @@ class PrimaryForwarding final : public replication::ForwardingHandler, public fu
   bool drain(FunctionRef<MonotonicTime()> deadline);
   void refuse_all();
   void stop();
+  /// After drain(): waits for the changes of names and files that have begun. It then tells the replicas, so
+  /// that the end of their connection leaves the outcome of no request unknown.
+  void end_name_changes(FunctionRef<MonotonicTime()> deadline) EXCLUDES(peers_mutex_);
   /// Prepares a hot restart: like drain(), and also waits for the replicas' changes of names. Returns false
   /// if it has waited until `deadline`.
   bool finish_writes(MonotonicTime deadline);
@@ -41,7 +45,8 @@ class PrimaryForwarding final : public replication::ForwardingHandler, public fu
 
   void received(const replication::PeerPtr& peer, const replication::Message& message,
                 ByteView payload) override;
-  void disconnected(const replication::PeerPtr& peer) override { queue_.disconnected(peer); }
+  void connected(const replication::PeerPtr& peer) override EXCLUDES(peers_mutex_);
+  void disconnected(const replication::PeerPtr& peer) override EXCLUDES(peers_mutex_);
 
   std::optional<Verdict> try_admit(const fuse::SqliteLock& lock) override;
   Verdict admit(const fuse::SqliteLock& lock) override;
@@ -69,7 +74,9 @@ class PrimaryForwarding final : public replication::ForwardingHandler, public fu
   bool is_empty_file(const std::string& name) const;
   bool is_on_quorum(const fuse::SqliteLock& lock, MonotonicTime deadline) const;
   bool reaches_quorum(const fuse::SqliteLock& lock) EXCLUDES(quorum_waits_mutex_);
-  void change_name_later(const replication::PeerPtr& peer, const replication::NameRequest& request);
+  void forget_peer(const replication::PeerPtr& peer) EXCLUDES(peers_mutex_);
+  void change_name_later(const replication::PeerPtr& peer, const replication::NameRequest& request,
+                         ByteView payload);
 
   const ForwardingParts parts_;
   storage::QuorumWaiter* const quorum_;
@@ -85,7 +92,13 @@ class PrimaryForwarding final : public replication::ForwardingHandler, public fu
   replication::TokenQueue queue_;
   std::atomic<std::uint64_t> refused_writes_{0};
   std::atomic<unsigned> queued_name_changes_{0};
+  Mutex peers_mutex_;
+  std::set<replication::PeerPtr> peers_ GUARDED_BY(peers_mutex_);  ///< that may still wait for an answer
+  CondVar peers_changed_;
+  const storage::ManifestRecorder recorder_;
+  FileReceiver files_{parts_.store, recorder_, quorum_};
   ThreadPool name_changes_{"name-change", 1};
+  ThreadPool file_writes_{"file-write", 16};
 };
 
 }  // namespace sluice::server

@@ -1,6 +1,7 @@
 #include "server/forwarding/replica_forwarding.h"
 
 #include "base/log.h"
+#include "storage/tree/manifest_applier.h"
 
 namespace sluice::server {
 
@@ -206,6 +207,28 @@ int ReplicaForwarding::forward(const fuse::NameChange& change) {
       change.kind == fuse::NameChange::Kind::rename ? databases_.find_forwarding(change.new_path) : nullptr;
   if (err == 0 && target != nullptr) target->backfill();
   return err;
+}
+
+int ReplicaForwarding::publish(const storage::FilePtr& file, int fd, fuse::Publication occasion) {
+  if (!databases_.is_serving()) return ENOTCONN;
+  storage::FileTable& table = parts_.store.files();
+  MutexLock publishing(file->publication_mutex());
+  const storage::FileTable::View before = table.view(file);
+  if (before.state == storage::TrackedFile::State::discarded) return EIO;
+  const bool is_new = before.needs_publication(occasion == fuse::Publication::periodic);
+  if (!is_new && (!serves_locks_ || !before.has_version())) return 0;
+  if (!serves_locks_ && !before.has_changed()) {  // this node has published all of it as the primary
+    table.set_state(file, storage::TrackedFile::State::unchanged);
+    return 0;
+  }
+  const int err = serves_locks_ ? names_.send_file(file, fd, occasion) : EROFS;
+  // After ETIMEDOUT, the primary has the content, but the quorum may lack it.
+  if (err == 0 || err == ENOTCONN || err == ETIMEDOUT || !is_new) return err == ETIMEDOUT ? EIO : err;
+  const std::string reason = serves_locks_
+                                 ? errno_error("the primary has refused its new content", err).message
+                                 : "it was written while this node stopped being the primary";
+  storage::ManifestApplier({parts_.store, databases_.access()}).discard_changes(file, reason);
+  return err == ENOENT || err == ESTALE ? EIO : err;
 }
 
 // SQLite reads the WAL, but a program that opens the file only for reading may be copying it.

@@ -62,6 +62,7 @@ class ReplicaForwarding final : public replication::ForwardingHandler,
   bool may_write(std::string_view database) const override { return delegations_.may_write(database); }
   bool ends_commit(const fuse::Op& op) const override;
   int before_commit(const fuse::Op& op) override;
+  int publish(const storage::FilePtr& file, int fd, fuse::Publication occasion) override;
   std::optional<int> run_pending(const fuse::Op& op, FunctionRef<int()> perform) override;
   std::shared_ptr<const storage::PendingFile> pending_file(std::string_view database) const override;
   void released(const fuse::Op& op) override;
@@ -96,7 +97,8 @@ class ReplicaForwarding final : public replication::ForwardingHandler,
   LockDelegations delegations_{tokens_};
   JournalTransactions transactions_{databases_, tokens_};
   Copies copies_{databases_, tokens_, std::chrono::milliseconds(parts_.config.write_wait_ms)};
-  NameForwarder names_{parts_.store, [this](const std::string& name) { return position(name); }};
+  NameForwarder names_{parts_.store, [this](const std::string& name) { return position(name); },
+                       parts_.on_forwarded_commit};
   Halts halts_;
   Mutex pools_mutex_;
   std::unique_ptr<Pools> pools_ GUARDED_BY(pools_mutex_);  ///< created on demand; most replicas never write

@@ -4,6 +4,8 @@
 #include <chrono>
 
 #include "base/log.h"
+#include "storage/files/file_table.h"
+#include "storage/manifest/manifest.h"
 
 namespace sluice::server {
 namespace {
@@ -13,11 +15,13 @@ constexpr std::int64_t kFirstAfterMs = 10 * 60 * 1000;  // or the interval, if t
 
 }  // namespace
 
-void Scrubber::start(storage::Store& store, const ScrubOptions& options, Damaged damaged) {
+void Scrubber::start(storage::Store& store, const ScrubOptions& options, Damaged damaged,
+                     DamagedFile damaged_file) {
   if (options.interval_ms <= 0) return;
   store_ = &store;
   options_ = options;
   damaged_ = std::move(damaged);
+  damaged_file_ = std::move(damaged_file);
   scheduler_.schedule("",
                       deadline_in(std::chrono::milliseconds(std::min(options.interval_ms, kFirstAfterMs))));
 }
@@ -32,7 +36,38 @@ void Scrubber::run() {
     if (stopping()) return;
     if (!database->deleted()) scrub(*database);
   }
+  std::vector<std::string> files;
+  store_->manifest().for_each([&files](const std::string& path, const storage::ManifestEntry& entry) {
+    if (entry.is_file()) files.push_back(path);
+  });
+  for (const std::string& path : files) {
+    if (stopping()) return;
+    scrub_file(path);
+  }
   scheduler_.schedule("", deadline_in(std::chrono::milliseconds(options_.interval_ms)));
+}
+
+bool Scrubber::pace(std::uint64_t bytes) {
+  if (options_.bytes_per_second == 0) return !stopping();
+  return scheduler_.sleep_until(
+      deadline_in(std::chrono::nanoseconds(bytes * 1'000'000'000 / options_.bytes_per_second)));
+}
+
+void Scrubber::scrub_file(const std::string& path) {
+  const storage::ManifestEntry entry = store_->manifest().find(path);
+  if (entry.content == nullptr) return;
+  storage::Hasher hasher;
+  const Result<void> read =
+      store_->files().read_pieces(entry.content, 0, entry.file.size, [&](ByteView piece) -> Result<void> {
+        hasher.update(piece);
+        return pace(piece.size()) ? Result<void>() : make_error(Errc::cancelled, "");
+      });
+  if (read.has_value() ? hasher.digest() == entry.file.digest : read.error().code == Errc::cancelled) return;
+  if (store_->manifest().find(path) != entry) return;  // it has a new version
+  store_->files().report(
+      path, {"the scrub found it damaged: " +
+             (read.has_value() ? "its content does not match its digest" : read.error().message)});
+  if (damaged_file_) damaged_file_(path);
 }
 
 void Scrubber::scrub(storage::Database& database) {
@@ -45,11 +80,7 @@ void Scrubber::scrub(storage::Database& database) {
   options.batch_pages = kBatchPages;
   options.before_batch = [&](Pgno first, std::uint32_t page_size) {
     const std::uint64_t bytes = std::uint64_t{kBatchPages} * page_size;
-    if (options_.bytes_per_second != 0 && !scheduler_.sleep_until(deadline_in(std::chrono::nanoseconds(
-                                              bytes * 1'000'000'000 / options_.bytes_per_second)))) {
-      return;
-    }
-    if (file.has_error()) return;
+    if (!pace(bytes) || file.has_error()) return;
     ahead.resize(bytes);
     const auto read = (*file)->read_at(std::uint64_t{first.value() - 1} * page_size, ahead);
     if (read.has_error()) LOG_ERROR("{}: scrub: {}", name, read.error().to_string());

@@ -1,4 +1,5 @@
-// The background scrub: periodically compares every page with its checksum (I3), at a limited rate.
+// The background scrub: periodically compares every page with its checksum (I3), and every ordinary file
+// with its digest, at a limited rate.
 #pragma once
 
 #include <cstdint>
@@ -32,20 +33,27 @@ class Scrubber {
  public:
   /// Called for a database with damaged pages, on the scrubber's thread.
   using Damaged = std::function<void(const std::string& name, const VerifyReport& report)>;
+  /// The same for an ordinary file that does not match its digest.
+  using DamagedFile = std::function<void(const std::string& path)>;
 
   /// `store` must stay valid until stop() returns.
-  void start(storage::Store& store, const ScrubOptions& options, Damaged damaged);
+  void start(storage::Store& store, const ScrubOptions& options, Damaged damaged,
+             DamagedFile damaged_file = {});
   void stop() { scheduler_.join(); }
   std::map<std::string, ScrubStatus> status() const EXCLUDES(mutex_);
 
  private:
   void run();
   void scrub(storage::Database& database);
+  void scrub_file(const std::string& path);
+  /// Returns false once the scrubber stops.
+  bool pace(std::uint64_t bytes);
   bool stopping() { return !scheduler_.sleep_until(kLongAgo); }
 
   storage::Store* store_ = nullptr;
   ScrubOptions options_;
   Damaged damaged_;
+  DamagedFile damaged_file_;
   mutable Mutex mutex_;
   std::map<std::string, ScrubStatus> status_ GUARDED_BY(mutex_);
   Scheduler scheduler_{"scrub", 1, [this](const std::string&) { run(); }};

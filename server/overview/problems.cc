@@ -71,10 +71,13 @@ void add_database_problems(ProblemList& list, const NodeStatus& status) {
                 [](Database d) { return message_if_any(d, "has a warning", d.warning); });
   list.add_each(all, warning, "databases are open in processes of an earlier mount",
                 "restart those processes; they can no longer write", describe_orphans);
-  list.add_each(
-      status.suspected_databases, warning, "files look random",
-      "if it is an encrypted database, open it with its key and commit any change",
-      [](const std::string& name) { return name + " is not replicated: its content looks random"; });
+  list.add_each(status.file_problems, error, "files have problems",
+                "fix the cause; a replica then fetches the file again", [](const auto& problem) {
+                  return fmt::format("the file {} is not in sync: {}", problem.first, problem.second);
+                });
+  if (status.has_discarded_files)
+    list.add(warning, "lost+found has files that the cluster lacks",
+             "inspect lost+found/files in that node's data directory, and then remove it");
   // The remedy omits the name, which an application has chosen and an operator could paste into a shell.
   list.add_each(
       status.diverged, warning, "divergences are in lost+found",

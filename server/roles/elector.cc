@@ -12,6 +12,7 @@
 #include "server/backup/node_backup.h"
 #include "server/client/api_client.h"
 #include "server/roles/role_change.h"
+#include "storage/tree/ordinary_files.h"
 
 namespace sluice::server {
 namespace {
@@ -131,6 +132,7 @@ Result<void> Elector::promote(const std::string& node, bool force, bool passed_o
   if (names_self && parts_.config.databases.is_partial())
     return make_error(Errc::invalid_argument,
                       "this node has only some databases (--databases), so it cannot become the primary");
+  if (names_self) TRY(storage::check_has_files(parts_.store));
   if (force && (node.empty() || !has_primary)) {
     if (names_self) return election_->force(deadline);
     for (const cluster::Member& member : known.members)
@@ -249,7 +251,7 @@ std::shared_ptr<const storage::Lineage> Elector::lineage() const {
 }
 
 Result<void> Elector::take_lineage(const storage::Lineage& taken) {
-  return parts_.store.epochs().follow(taken, storage::EpochStore::Follower::member);
+  return storage::follow_lineage(parts_.store, taken, storage::EpochStore::Follower::member);
 }
 
 void Elector::set_sync_mode(SyncMode mode) {

@@ -13,6 +13,7 @@
 #include "server/roles/role_change.h"
 #include "storage/manifest/manifest_format.h"
 #include "storage/sqlite/wal_format.h"
+#include "storage/tree/ordinary_files.h"
 #include "storage/wal/write_stop.h"
 
 namespace sluice::server {
@@ -202,12 +203,18 @@ void NodeRoles::stop_writes(MonotonicTime deadline) {
     // The replicas' transactions get half of the time, so that the local ones can still finish.
     const MonotonicTime began = system_clock().now();
     role->end_forwarding([&] { return began + (stop_by_.load() - kForce - began) / 2; });
+    // A waiting change locks its directory, where hold_all() opens files.
+    role->limit_tree_changes(std::min<Duration>(kGrace, stop_by_.load() - kForce - system_clock().now()) / 4);
     mount_->hold_back_writers(true, stop_by_.load() - kForce);
-    role->cancel_tree_changes();  // a waiting change locks its directory, where hold_all() opens files
     (void)hold_all(false);
     // A copy gets the same time to end as a transaction.
     while (role->capture().has_open_copy() && system_clock().now() + kSlice + kForce < stop_by_.load())
       std::this_thread::sleep_for(kSlice);
+    // Further changes of names and files wait for the next primary. The call below waits for those that have
+    // begun.
+    role->capture().refuse_tree_changes();
+    mount_->hold_back_writers(
+        true, std::min<MonotonicTime>(stop_by_.load() - kForce, system_clock().now() + kGrace / 2));
     role->refuse_waiting();  // a commit waiting for a quorum holds SQLite's write lock
     role->capture().refuse_commits(true);
     const bool all = hold_all(false);  // a database may have been created in the meantime
@@ -215,6 +222,7 @@ void NodeRoles::stop_writes(MonotonicTime deadline) {
     leading_ = false;
     if (parts_.lease_state != nullptr) parts_.lease_state->set_writable(false);
     LOG_INFO("clients can no longer write");
+    role->publish_open_files();
   }
   stop_by_ = MonotonicTime::max();
 }
@@ -312,6 +320,7 @@ Result<void> NodeRoles::make_replicas(std::set<std::string> unclean) {
 Result<void> NodeRoles::step_up(Epoch epoch, storage::Incomplete incomplete) {
   if (!has_space(parts_.store.data_dir()))
     return make_error(Errc::unavailable, parts_.store.data_dir() + " is full: this node cannot lead");
+  TRY(storage::check_has_files(parts_.store));
   const auto before = replica();
   CHECK(before != nullptr && !leading_);
   const unsigned stops = stops_.load();

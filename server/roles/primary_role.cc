@@ -64,6 +64,7 @@ void PrimaryRole::end_forwarding(FunctionRef<MonotonicTime()> deadline) {
   // A forwarded commit may still wait for its quorum, which would block refuse_all(). Stopping that wait
   // fails local commits too.
   if (!forwarding_->drain(deadline)) refuse_waiting();
+  forwarding_->end_name_changes(deadline);
   forwarding_->refuse_all();
 }
 
@@ -86,9 +87,28 @@ Result<void> PrimaryRole::recover() {
 }
 
 Result<void> PrimaryRole::serve(storage::MountAccess& access) {
+  access_ = &access;
   parts_.store_observer.set_recorder(recorder_);
   recorder_->record_subtree("");
   return capture_->start(access);
+}
+
+void PrimaryRole::publish_open_files() {
+  storage::FileTable& table = parts_.store.files();
+  std::vector<storage::FilePtr> files = table.changed_files();
+  std::vector<std::string> open;
+  parts_.store.manifest().for_each([&open](const std::string& path, const storage::ManifestEntry& entry) {
+    if (entry.file.is_open) open.push_back(path);
+  });
+  for (const std::string& path : open) {
+    const storage::FileTable::View file = table.find(path);
+    if (file.file == nullptr || file.has_changed()) continue;
+    table.set_state(file.file, storage::TrackedFile::State::open);
+    files.push_back(file.file);
+  }
+  for (const storage::FilePtr& file : files)
+    if (!table.view(file).names.empty()) (void)recorder_->publish(file, false, {parts_.store, access_}, -1);
+  recorder_->sync();
 }
 
 void PrimaryRole::capture_new_databases() {
@@ -175,6 +195,8 @@ Result<void> PrimaryRole::send_last_commits() {
 }
 
 Result<void> PrimaryRole::stop() {
+  access_ = nullptr;  // the mount has ended
+  publish_open_files();
   capture_->finish();
   // Both may have to read pages through capture.
   parts_.backup->finish();

@@ -24,6 +24,9 @@ class PrimaryRole final : public ServingRole {
   /// was constructed with `connected`, recover() leaves them to the background. Call after serve().
   /// Blocks on disk. Ignores errors, so that one database cannot prevent a promotion; the background retries.
   void capture_new_databases();
+  /// Publishes the files that clients are still writing as if they had closed them, so that the next primary
+  /// must fetch them.
+  void publish_open_files();
 
   fuse::Capture& capture() { return *capture_; }
   const replication::Publisher& publisher() const { return *publisher_; }
@@ -42,6 +45,10 @@ class PrimaryRole final : public ServingRole {
   /// Fails all current and future changes of the tree that wait for a quorum.
   void cancel_tree_changes() {
     if (quorum_) quorum_->cancel_tree_changes();
+  }
+  /// See replication::Quorum::limit_tree_changes().
+  void limit_tree_changes(Duration limit) {
+    if (quorum_) quorum_->limit_tree_changes(limit);
   }
   /// Fails all current and future commits that wait for a quorum.
   void refuse_waiting() {
@@ -78,6 +85,7 @@ class PrimaryRole final : public ServingRole {
   const NodeParts parts_;
   const Epoch epoch_;
   const SyncPolicy sync_ = parts_.sync.policy();
+  storage::MountAccess* access_ = nullptr;  ///< while the mount serves
   const std::shared_ptr<const storage::ManifestRecorder> recorder_ =
       std::make_shared<storage::ManifestRecorder>(parts_.store, epoch_);
   std::unique_ptr<replication::Quorum> quorum_;  ///< nullptr if all commits are asynchronous

@@ -5,6 +5,7 @@
 
 #include "base/log.h"
 #include "server/process/index_process.h"
+#include "storage/tree/manifest_applier.h"
 
 namespace sluice::server {
 namespace {
@@ -37,7 +38,7 @@ bool ReplicaRole::has_replicated_below(std::string_view directory) const {
 
 bool ReplicaRole::is_replicated_entry(const std::string& path) const {
   const storage::EntryType type = parts_.store.manifest().find(path).type;
-  return type == storage::EntryType::directory || type == storage::EntryType::symlink;
+  return type != storage::EntryType::absent && type != storage::EntryType::database;
 }
 
 bool ReplicaRole::is_locked(std::string_view name) const {
@@ -69,6 +70,7 @@ Result<void> ReplicaRole::serve(storage::MountAccess& access, bool resume, stora
   TRY_ASSIGN(replica_, held != nullptr
                            ? storage::open_replica(parts_.store, access, parts_.pool, options, *held)
                            : storage::Replica::open(parts_.store, access, parts_.pool, options));
+  access_ = &access;
   live_ = replica_.get();
   forwarding_->serve(*replica_, access);
   guard_->start_serving();
@@ -249,6 +251,14 @@ Result<void> ReplicaRole::repair(const std::string& name, const std::vector<Pgno
 void ReplicaRole::scrub_found(const std::string& name, const VerifyReport& report) {
   const auto asked = ask_for_pages(name, report.bad_pages);
   if (asked.has_error()) LOG_ERROR("{}: repair: {}", name, asked.error().to_string());
+}
+
+// The first manifest update of a connection has every entry that differs.
+void ReplicaRole::fetch_again(const std::string& path) {
+  const auto primary = subscriber();
+  if (primary == nullptr || !primary->status().connected) return;
+  storage::ManifestApplier({parts_.store, access_}).discard_damaged(path);
+  primary->reconnect();
 }
 
 void ReplicaRole::release_mount() {

@@ -63,6 +63,8 @@ class ReplicaRole final : public ServingRole,
   std::optional<std::int64_t> lag_ms() const override;
   std::optional<Pos> position(storage::Database& database) override;
   void scrub_found(const std::string& name, const VerifyReport& report) override;
+  /// Replaces a damaged ordinary file with the primary's.
+  void fetch_again(const std::string& path);
   void release_mount() override;
   Result<void> stop() override {
     if (publisher_) publisher_->stop();
@@ -86,6 +88,7 @@ class ReplicaRole final : public ServingRole,
   storage::LockedDatabases locked_;
   std::unique_ptr<ReplicaForwarding> forwarding_;
   std::unique_ptr<fuse::WriteGuard> guard_;
+  storage::MountAccess* access_ = nullptr;
   std::unique_ptr<storage::Replica> replica_;
   std::atomic<storage::Replica*> live_{nullptr};  ///< replica_, for virtual file reads that race serve()
   std::shared_ptr<replication::Publisher> publisher_;

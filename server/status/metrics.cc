@@ -233,8 +233,9 @@ std::string metrics_text(const NodeStatus& s) {
       "sluice_db_count", "Databases with content.", {},
       static_cast<double>(std::ranges::count_if(s.databases, [](const auto& d) { return d.pages != 0; })));
   for (const DatabaseStatus& d : s.databases) add_database(m, d);
-  m.gauge("sluice_suspected_databases", "Local files that the status lists as possibly encrypted databases.",
-          {}, s.suspected_databases.size());
+  m.gauge("sluice_files", "Replicated ordinary files.", {}, s.files);
+  m.gauge("sluice_file_problems", "Ordinary files that this node cannot store or read.", {},
+          s.file_problems.size());
   m.gauge("sluice_diverged", "Reports of diverged transactions in lost+found.", {}, s.diverged.size());
   if (s.election) add_election(m, *s.election);
   for (const backup::BackupStatus& b : s.backups) add_backup(m, b);

@@ -291,10 +291,11 @@ std::string status_json(const NodeStatus& s) {
   if (!s.advertise_url.empty()) out["advertise_url"] = s.advertise_url;
   json::array replicas;
   for (const auto& r : s.replicas) replicas.push_back(replica_json(r, s));
-  json::array suspected;
-  for (const std::string& name : s.suspected_databases)
-    suspected.push_back(json::object{{"name", clean_utf8(name)}});
-  if (!suspected.empty()) out["suspected_databases"] = std::move(suspected);
+  json::array file_problems;
+  for (const auto& [path, reason] : s.file_problems)
+    file_problems.push_back(json::object{{"path", clean_utf8(path)}, {"reason", clean_utf8(reason)}});
+  out["files"] = json::object{
+      {"count", s.files}, {"problems", std::move(file_problems)}, {"has_discarded", s.has_discarded_files}};
   json::array diverged;
   for (const auto& d : s.diverged) diverged.push_back(json::parse(storage::diverged_json(d)));
   if (!diverged.empty()) out["diverged"] = std::move(diverged);

@@ -71,7 +71,9 @@ struct NodeStatus {
   std::map<std::string, std::uint64_t> fuse_requests;  ///< by opcode
   std::vector<storage::Diverged> diverged;             ///< reports in lost+found
   std::map<std::string, std::uint64_t> capture;        ///< primary: storage/capture/counters.h, by name
-  std::vector<std::string> suspected_databases{};      ///< primary: storage::SuspectedDatabases
+  std::size_t files = 0;                               ///< the replicated ordinary files
+  std::map<std::string, std::string> file_problems{};  ///< by path: why this node cannot store or read it
+  bool has_discarded_files = false;                    ///< DATA/lost+found/files exists
   std::vector<backup::BackupStatus> backups{};         ///< primary
   std::vector<std::string> subscription{};             ///< a partial replica's patterns
   std::optional<std::int64_t> certificate_expires_ms{};  ///< with TLS; since 1970

@@ -7,6 +7,7 @@
 
 #include "storage/forwarding/acting_user.h"
 #include "storage/ltx/checksum.h"
+#include "storage/manifest/manifest.h"
 #include "storage/sqlite/database_format.h"
 
 namespace sluice::storage {
@@ -110,9 +111,9 @@ Result<Checksum> write_copy(const Store& store, MountAccess& access, const std::
   if (::fstat(target.get(), &former) != 0) return errno_error("stat " + name, errno);
   const auto database = store.find(name);
   const bool exists = database != nullptr && !database->deleted();
-  // The replica cannot see a file that the log lacks, so its program has not asked to replace it.
-  if (!exists && former.st_size != 0)
-    return make_error(Errc::exists, name + " exists on the primary as an ordinary file");
+  // The replica cannot see an unlisted file, so its program has not asked to replace it.
+  if (!exists && former.st_size != 0 && !store.manifest().find(name).is_file())
+    return make_error(Errc::exists, name + " exists on the primary, and is not replicated");
   if (exists && image.size() != 0) {
     target.reset();
     struct stat wal {};
@@ -122,7 +123,7 @@ Result<Checksum> write_copy(const Store& store, MountAccess& access, const std::
     TRY(replace_database(root.get(), name, former, image));
     return checksum;
   }
-  if (exists) {
+  if (exists || former.st_size != 0) {
     target.reset();
     if (const int err = confined::open_regular({root.get(), name}, O_WRONLY | O_TRUNC, 0, target); err != 0)
       return errno_error("empty " + name + " on the primary", err);

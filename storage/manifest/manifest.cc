@@ -32,6 +32,17 @@ ManifestEntries Manifest::subtree(const std::string& path) const {
   return found;
 }
 
+void Manifest::for_each(FunctionRef<void(const std::string&, const ManifestEntry&)> visit) const {
+  MutexLock lock(mutex_);
+  for (const auto& [path, entry] : entries_) visit(path, entry);
+}
+
+void Manifest::set_content(const std::string& path, std::shared_ptr<Content> content) {
+  MutexLock lock(mutex_);
+  if (const auto it = entries_.find(path); it != entries_.end() && it->second.is_file())
+    it->second.content = std::move(content);
+}
+
 std::shared_ptr<const Renames> Manifest::renames() const {
   MutexLock lock(mutex_);
   return renames_;
@@ -85,8 +96,14 @@ void Manifest::apply(const ManifestUpdate& update) {
       renamed_at_.resize(renames_->size(), end_.load());
     }
     for (auto& [path, entry] : changes) {
-      if (const auto old = entries_.find(path); old != entries_.end())
+      std::uint64_t old_sequence = 0;
+      if (const auto old = entries_.find(path); old != entries_.end()) {
         size_bytes_ -= encoded_entry_bytes(path, old->second);
+        file_count_ -= old->second.is_file() ? 1 : 0;
+        old_sequence = old->second.file.sequence;
+      }
+      file_count_ += entry.is_file() ? 1 : 0;
+      if (entry.is_file() && entry.file.sequence != old_sequence) files_end_ = end_.load() + changes.size();
       if (entry.type == EntryType::absent) {
         entries_.erase(path);
       } else {

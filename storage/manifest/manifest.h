@@ -1,5 +1,6 @@
 // The manifest lists the primary's databases, directories and symbolic links with their owners and modes
-// (I13, decision 0015), and the recent renames of databases (I17, decision 0024).
+// (I13, decision 0015), its ordinary files with their versions (I18, decision 0030), and the recent renames
+// of databases (I17, decision 0024).
 #pragma once
 
 #include <atomic>
@@ -8,6 +9,7 @@
 #include <memory>
 #include <optional>
 
+#include "base/function_ref.h"
 #include "base/mutex.h"
 #include "storage/manifest/manifest_format.h"
 
@@ -24,10 +26,14 @@ class Manifest {
   /// The encoded size of all entries.
   std::size_t size_bytes() const { return size_bytes_.load(); }
   ManifestVersion version() const EXCLUDES(mutex_);
+  /// The number of entries that are ordinary files.
+  std::size_t file_count() const { return file_count_.load(); }
   /// EntryType::absent for an unlisted path.
   ManifestEntry find(const std::string& path) const EXCLUDES(mutex_);
   /// The entries of `path` and of everything below it.
   ManifestEntries subtree(const std::string& path) const EXCLUDES(mutex_);
+  /// Calls `visit` for every entry, in order, without copying it. `visit` must not use the manifest.
+  void for_each(FunctionRef<void(const std::string&, const ManifestEntry&)> visit) const EXCLUDES(mutex_);
   /// Never nullptr. A change replaces the list, so a reader can compare the pointers.
   std::shared_ptr<const Renames> renames() const EXCLUDES(mutex_);
   /// The entries that `update` would change, including its implied removals.
@@ -37,11 +43,15 @@ class Manifest {
   std::optional<ManifestUpdate> read(Cursor& cursor) const EXCLUDES(mutex_);
   /// The cursor of a reader that has all changes.
   Cursor end() const { return end_.load(); }
+  /// The cursor of a reader that has every version of a file on which a commit can depend (I18).
+  Cursor files_end() const { return files_end_.load(); }
 
   /// Held by the one thread that is bringing the backing tree and the manifest into agreement.
   Mutex& tree_mutex() LOCK_RETURNED(tree_mutex_) { return tree_mutex_; }
   /// Calls must not overlap.
   void apply(const ManifestUpdate& update) EXCLUDES(mutex_);
+  /// Sets ManifestEntry::content of a listed file, which is no change for readers.
+  void set_content(const std::string& path, std::shared_ptr<Content> content) EXCLUDES(mutex_);
   /// `listener` runs after each change and must not block. Set it before other threads use the manifest.
   void set_listener(std::function<void()> listener) { listener_ = std::move(listener); }
 
@@ -56,6 +66,8 @@ class Manifest {
   std::vector<Cursor> renamed_at_ GUARDED_BY(mutex_);  ///< end_ before each of renames_ was added
   Cursor complete_below_ GUARDED_BY(mutex_) = 1;       ///< readers below it get a complete update
   std::atomic<std::size_t> size_bytes_{0};             ///< changes under mutex_
+  std::atomic<std::size_t> file_count_{0};             ///< changes under mutex_
+  std::atomic<Cursor> files_end_{0};                   ///< changes under mutex_
   std::atomic<Cursor> end_{0};                         ///< changes under mutex_
 };
 

@@ -1,5 +1,7 @@
 #include "storage/manifest/manifest_format.h"
 
+#include <algorithm>
+
 #include "storage/ltx/checksum.h"
 #include "storage/types/database_name.h"
 
@@ -44,14 +46,18 @@ Result<void> decode_entry(ByteView& input, ManifestEntries& entries) {
   const std::size_t path_size = load_be<std::uint16_t>(head + 12);
   const std::size_t target_size = load_be<std::uint16_t>(head + 14);
   if (input.size() < kEntryHeader + path_size + target_size) return bad_update("is truncated");
-  if (type > static_cast<std::uint16_t>(EntryType::symlink)) return bad_update("has an unknown entry type");
+  if (type > static_cast<std::uint16_t>(EntryType::file)) return bad_update("has an unknown entry type");
   std::string path(as_text(input.subspan(kEntryHeader, path_size)));
   ManifestEntry entry{static_cast<EntryType>(type), load_be<std::uint32_t>(head + 4),
                       load_be<std::uint32_t>(head + 8), load_be<std::uint16_t>(head + 2),
                       std::string(as_text(input.subspan(kEntryHeader + path_size, target_size)))};
   if (!is_valid_entry(path, entry)) return bad_update("has an invalid path, mode or link target");
-  entries.insert_or_assign(entries.end(), std::move(path), std::move(entry));
   input = input.subspan(kEntryHeader + path_size + target_size);
+  if (entry.is_file()) {
+    TRY_ASSIGN(entry.file, decode_file_version(input.first(std::min(input.size(), kFileVersionBytes))));
+    input = input.subspan(kFileVersionBytes);
+  }
+  entries.insert_or_assign(entries.end(), std::move(path), std::move(entry));
   return {};
 }
 
@@ -97,8 +103,45 @@ Result<Rename> decode_rename(ByteView& input) {
 
 }  // namespace
 
+void encode_file_version(const FileVersion& version, Bytes& out) {
+  for (const std::uint64_t number :
+       {version.id, version.generation, version.size, static_cast<std::uint64_t>(version.modified_ns),
+        version.sequence, static_cast<std::uint64_t>(version.published_ms)})
+    append_number<std::uint64_t>(out, number);
+  out.insert(out.end(), version.digest.begin(), version.digest.end());
+  out.push_back(static_cast<std::byte>((version.is_open ? 1 : 0) | (version.is_found ? 2 : 0)));
+}
+
+Result<FileVersion> decode_file_version(ByteView input) {
+  if (input.size() != kFileVersionBytes) return bad_update("is truncated");
+  const auto u64 = [input](std::size_t offset) { return load_be<std::uint64_t>(input.data() + offset); };
+  FileVersion version{.id = u64(0),
+                      .generation = u64(8),
+                      .size = u64(16),
+                      .modified_ns = static_cast<std::int64_t>(u64(24)),
+                      .sequence = u64(32),
+                      .published_ms = static_cast<std::int64_t>(u64(40)),
+                      .is_open = (input.back() & std::byte{1}) != std::byte{0},
+                      .is_found = (input.back() & std::byte{2}) != std::byte{0}};
+  std::ranges::copy(input.subspan(48, version.digest.size()), version.digest.begin());
+  if (version.size > INT64_MAX) return bad_update("has an impossible file size");
+  return version;
+}
+
+void encode_manifest_entry(const std::string& path, const ManifestEntry& entry, Bytes& out) {
+  append_number<std::uint16_t>(out, static_cast<std::uint16_t>(entry.type));
+  append_number<std::uint16_t>(out, entry.mode);
+  append_number<std::uint32_t>(out, entry.uid);
+  append_number<std::uint32_t>(out, entry.gid);
+  append_number<std::uint16_t>(out, path.size());
+  append_number<std::uint16_t>(out, entry.target.size());
+  for (const ByteView text : {as_bytes(path), as_bytes(entry.target)})
+    out.insert(out.end(), text.begin(), text.end());
+  if (entry.is_file()) encode_file_version(entry.file, out);
+}
+
 std::size_t encoded_entry_bytes(const std::string& path, const ManifestEntry& entry) {
-  return kEntryHeader + path.size() + entry.target.size();
+  return kEntryHeader + path.size() + entry.target.size() + (entry.is_file() ? kFileVersionBytes : 0);
 }
 
 Bytes encode_manifest_update(const ManifestUpdate& update) {
@@ -109,16 +152,7 @@ Bytes encode_manifest_update(const ManifestUpdate& update) {
   append_number<std::uint64_t>(out, update.version.sequence);
   append_number<std::uint32_t>(out, update.entries.size());
   append_number<std::uint32_t>(out, update.renames.size());
-  for (const auto& [path, entry] : update.entries) {
-    append_number<std::uint16_t>(out, static_cast<std::uint16_t>(entry.type));
-    append_number<std::uint16_t>(out, entry.mode);
-    append_number<std::uint32_t>(out, entry.uid);
-    append_number<std::uint32_t>(out, entry.gid);
-    append_number<std::uint16_t>(out, path.size());
-    append_number<std::uint16_t>(out, entry.target.size());
-    for (const ByteView text : {as_bytes(path), as_bytes(entry.target)})
-      out.insert(out.end(), text.begin(), text.end());
-  }
+  for (const auto& [path, entry] : update.entries) encode_manifest_entry(path, entry, out);
   for (const Rename& rename : update.renames) encode_rename(rename, out);
   append_number<std::uint64_t>(out, ltx::crc64(out));
   return out;

@@ -1,7 +1,9 @@
 // Manifest updates and their encoding, which is the same on disk and on the wire (docs/internals/formats.md).
 #pragma once
 
+#include <array>
 #include <map>
+#include <memory>
 #include <string>
 #include <vector>
 
@@ -15,12 +17,44 @@ namespace sluice::storage {
 inline constexpr std::size_t kMaxManifestPath = 4095;         ///< bytes of a path or a link target
 inline constexpr std::size_t kMaxManifestBytes = 256u << 20;  ///< of an encoded update
 
-enum class EntryType : std::uint8_t { absent, database, directory, symlink };
+enum class EntryType : std::uint8_t { absent, database, directory, symlink, file };
 
 /// The mode bits that are replicated. A peer cannot create set-user-ID files.
 constexpr std::uint32_t replicated_mode_bits(EntryType type) {
   return type == EntryType::directory ? 03777u : 0777u;
 }
+
+/// SHA-512/256 (FIPS 180-4) of a file's content.
+using Digest = std::array<std::byte, 32>;
+
+/// One published state of an ordinary file (decision 0030).
+struct FileVersion {
+  std::uint64_t id = 0;  ///< random; a file keeps it through writes and renames, and its hard links share it
+  /// Random; changes when published bytes are overwritten. The shorter of two versions with the same
+  /// generation is normally a prefix of the longer one. Only the digest proves that.
+  std::uint64_t generation = 0;
+  std::uint64_t size = 0;
+  Digest digest{};
+  std::int64_t modified_ns = 0;  ///< since 1970
+  /// The manifest's sequence number when the file was last closed, synced or renamed. 0 if that has not
+  /// happened yet, or if the primary may never have had this version.
+  std::uint64_t sequence = 0;
+  std::int64_t published_ms = 0;  ///< the primary's time at `sequence`
+  /// A program is still writing the file. No commit depends on what it has written since `sequence`.
+  bool is_open = false;
+  /// This content did not come through a mount. It may be damage, so other nodes save the version before it.
+  bool is_found = false;
+
+  bool has_same_content(const FileVersion& other) const {
+    return size == other.size && digest == other.digest;
+  }
+  /// True if no primary is known to have had this version.
+  bool is_unconfirmed() const { return sequence == 0 && !is_open; }
+  bool operator==(const FileVersion&) const = default;
+};
+inline constexpr std::size_t kFileVersionBytes = 81;
+
+class Content;
 
 struct ManifestEntry {
   EntryType type = EntryType::absent;
@@ -28,7 +62,16 @@ struct ManifestEntry {
   std::uint32_t gid = 0;
   std::uint32_t mode = 0;
   std::string target{};  ///< of a symbolic link
-  bool operator==(const ManifestEntry&) const = default;
+  FileVersion file{};    ///< of an ordinary file
+  /// The bytes of `file` on this node, or nullptr. They stay readable for as long as a copy of the entry
+  /// exists (storage/files/file_table.h). Neither encoded nor compared.
+  std::shared_ptr<Content> content{};
+
+  bool is_file() const { return type == EntryType::file; }
+  bool operator==(const ManifestEntry& other) const {
+    return type == other.type && uid == other.uid && gid == other.gid && mode == other.mode &&
+           target == other.target && file == other.file;
+  }
 };
 
 /// By path relative to the mount; "" is the root. A directory sorts before its content.
@@ -68,6 +111,11 @@ struct ManifestUpdate {
   bool operator==(const ManifestUpdate&) const = default;
 };
 
+/// Appends kFileVersionBytes.
+void encode_file_version(const FileVersion& version, Bytes& out);
+/// Errc::corrupt unless the untrusted `input` has kFileVersionBytes and a possible size.
+Result<FileVersion> decode_file_version(ByteView input);
+void encode_manifest_entry(const std::string& path, const ManifestEntry& entry, Bytes& out);
 std::size_t encoded_entry_bytes(const std::string& path, const ManifestEntry& entry);
 Bytes encode_manifest_update(const ManifestUpdate& update);
 /// Decodes the first update of the untrusted `input` and advances `input` past it. Errc::corrupt if it is

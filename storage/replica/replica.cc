@@ -142,6 +142,7 @@ class StoreReplica final : public Replica, private RenameCompleter {
 
   EpochStore* epochs() override { return &store_.epochs(); }
   ManifestFile* manifest_file() override { return &store_.manifest_file(); }
+  Store* store() override { return &store_; }
 
   Result<void> apply_manifest(const ManifestUpdate& update, Epoch epoch) override {
     TRY_ASSIGN(const auto pass, store_.epochs().enter(epoch));  // I4

@@ -146,14 +146,16 @@ class Replica {
   virtual Result<void> rename(const std::string& /*name*/, const Pos& /*pos*/) {
     return make_error(Errc::position, "this replica keeps no manifest");
   }
-  /// Applies metadata from the primary of an epoch, without saving the manifest. Errc::stale_epoch.
+  /// Applies an update from the primary of an epoch, without saving the manifest. Errc::stale_epoch. A file
+  /// that cannot be stored is reported to the FileTable instead.
   virtual Result<void> apply_manifest(const ManifestUpdate&, Epoch) {
     return make_error(Errc::unsupported, "this replica keeps no manifest");
   }
   /// Makes the applied metadata durable. Errc::no_space while the disk is too full for some of it.
   virtual Result<void> sync_manifest() { return {}; }
-  /// nullptr if this replica keeps no manifest.
+  /// Both are nullptr if this replica keeps no manifest.
   virtual ManifestFile* manifest_file() { return nullptr; }
+  virtual Store* store() { return nullptr; }
   /// nullptr if this replica does not track epochs.
   virtual EpochStore* epochs() { return nullptr; }
   /// Runs a last checkpoint, releases the locks and stops the timers. With hold_write_locks, connected

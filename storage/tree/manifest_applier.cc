@@ -12,33 +12,14 @@
 #include "base/fd.h"
 #include "base/log.h"
 #include "storage/sqlite/wal_format.h"
+#include "storage/tree/file_placement.h"
+#include "storage/tree/ordinary_files.h"
 
 namespace sluice::storage {
 namespace {
 
 /// An invalidation at this offset drops a file's cached attributes and none of its pages.
 constexpr std::uint64_t kBeyondAnyFile = std::uint64_t{1} << 62;
-
-/// Does nothing if `file` is missing. No intermediate state grants more than the old or the new one.
-Result<void> set_owner_and_mode(const confined::Path& file, const ManifestEntry& entry) {
-  struct stat st {};
-  if (confined::stat(file, st) != 0) return {};
-  mode_t current = st.st_mode & 07777;
-  const auto set_mode = [&](mode_t mode) -> Result<void> {
-    // An unprivileged node must keep its own access.
-    if (::geteuid() != 0) mode |= S_ISDIR(st.st_mode) ? 0700u : 0600u;
-    if (S_ISLNK(st.st_mode) || std::exchange(current, mode) == mode) return {};
-    const int err = confined::chmod(file, mode);
-    return err == 0 ? Result<void>() : errno_error("chmod " + file.relative, err);
-  };
-  if (st.st_uid == entry.uid && st.st_gid == entry.gid) return set_mode(entry.mode);
-  TRY(set_mode(current & entry.mode));
-  if (confined::chown(file, entry.uid, entry.gid) == 0 || confined::chown(file, st.st_uid, entry.gid) == 0)
-    return set_mode(entry.mode);
-  // The file stays in another group. That group and all other users get only the rights that both had.
-  const mode_t shared = entry.mode & (entry.mode >> 3) & 07;
-  return set_mode((entry.mode & ~077u) | (shared << 3) | shared);
-}
 
 /// For content whose permissions are unknown.
 ManifestEntry private_entry() {
@@ -84,27 +65,183 @@ std::vector<std::string> list_if_only_side_files(const confined::Path& directory
 
 }  // namespace
 
-void ManifestApplier::apply(const ManifestUpdate& update) {
+ManifestApplier::Failures ManifestApplier::apply(ManifestUpdate update) {
   Manifest& manifest = store_.manifest();
   if (update.complete || !update.renames.empty()) {
     auto renames = std::make_shared<Renames>(update.complete ? Renames() : *renames_);
     renames->insert(renames->end(), update.renames.begin(), update.renames.end());
     renames_ = std::move(renames);
   }
-  const ManifestEntries changes = manifest.difference(update);
-  for (auto it = changes.rbegin(); it != changes.rend(); ++it) {
-    const EntryType before = manifest.find(it->first).type;
-    if (before != EntryType::absent && before != it->second.type) remove(it->first);
-  }
+  changes_ = manifest.difference(update);
+  for (const auto& [path, entry] : changes_)
+    if (entry.is_file()) arriving_ids_.insert(entry.file.id);
+  // Other removals come last, because a file may move out first, and may be a lock that guards a change.
+  remove_changed([this](const std::string& path) { return is_in_the_way(path); });
   place_all(update.entries);
+  Failures failures = place_files(changes_);
+  remove_changed([this](const std::string& path) { return !is_in_the_way(path); });
+  sync_directories();
+
+  // I18: the manifest lists the versions that this node has, and its version promises all of them.
+  for (const auto& [path, entry] : changes_) {
+    if (!entry.is_file()) continue;
+    const bool has_failed = failures.contains(path);
+    const bool has_former = manifest.find(path).is_file() && store_.files().find(path).file != nullptr;
+    update.entries[path] = !has_failed ? entry : has_former ? manifest.find(path) : ManifestEntry();
+  }
+  for (const auto& [path, error] : failures)
+    store_.files().report(path, {"this node cannot store it: " + error.message, true});
+  if (store_.files().lacks_files()) update.version = manifest.version();
   manifest.apply(update);
+  changes_.clear();
   for (const Rename& rename : update.renames)
     if (txid_of(rename.from) <= rename.last) place_renamed(rename.from);
+  return failures;
 }
 
 void ManifestApplier::restore() {
-  place_all(store_.manifest().subtree(""));
+  ManifestEntries others;
+  store_.manifest().for_each([&others](const std::string& path, const ManifestEntry& entry) {
+    if (!entry.is_file()) others.emplace_hint(others.end(), path, entry);
+  });
+  place_all(others);
 }
+
+void ManifestApplier::discard_changes(const FilePtr& file, const std::string& reason) {
+  const FileTable::View changed = store_.files().view(file);
+  ManifestEntries listed;
+  for (const std::string& path : changed.names) {
+    listed.emplace(path, store_.manifest().find(path));
+    if (const auto moved = FilePlacement{placement_}.quarantine(path, reason); moved.has_error())
+      LOG_ERROR("{}: {}, and it cannot be moved to lost+found: {}", path, reason, moved.error().message);
+  }
+  store_.files().set_state(file, TrackedFile::State::discarded);
+  place_listed_files(std::move(listed));
+}
+
+void ManifestApplier::discard_damaged(const std::string& path) {
+  const FileTable::View file = store_.files().find(path);
+  if (file.content == nullptr || file.has_changed()) return;
+  const FileVersion unknown{.id = file.version.id, .generation = random_u64(), .size = file.version.size};
+  store_.files().set_version(file.file, unknown);
+  ManifestUpdate update{store_.manifest().version()};
+  for (const std::string& name : file.names) {
+    ManifestEntry entry = store_.manifest().find(name);
+    entry.file = unknown;
+    if (entry.is_file()) update.entries[name] = entry;
+  }
+  store_.manifest().apply(update);
+}
+
+// True if the changed `path`, or a directory above it, gets an entry of another type.
+bool ManifestApplier::is_in_the_way(const std::string& path) const {
+  for (std::string above = path; !above.empty(); above = manifest_parent(above)) {
+    const auto change = changes_.find(above);
+    if (change == changes_.end()) return false;
+    if (change->second.type != EntryType::absent)
+      return above == path || change->second.type != EntryType::directory;
+  }
+  return false;
+}
+
+void ManifestApplier::remove_changed(FunctionRef<bool(const std::string&)> is_due) {
+  for (auto it = changes_.rbegin(); it != changes_.rend(); ++it) {
+    const auto& [path, entry] = *it;
+    const ManifestEntry before = store_.manifest().find(path);
+    if (before.type == EntryType::absent || before.type == entry.type || !is_due(path)) continue;
+    if (!before.is_file()) {
+      if (entry.type != EntryType::absent || !store_.options().local.matches(path)) remove(path);
+    } else if (const Result<void> removed = remove_file(path, before, entry.type); removed.has_error()) {
+      LOG_ERROR("cannot remove '{}': {}", path, removed.error().message);
+    }
+  }
+}
+
+// ---- Ordinary files (decision 0030) ----
+
+Result<void> ManifestApplier::remove_file(const std::string& path, const ManifestEntry& before,
+                                          EntryType next) {
+  FileTable& table = store_.files();
+  table.clear_problem(path);
+  const FileTable::View file = table.find(path);
+  struct stat st {};
+  if (file.file == nullptr || confined::stat_regular(locate(path), st) != 0) return {};  // it has moved
+  // An arriving database fills an empty file, so that its connections keep working.
+  const bool stays = next == EntryType::database
+                         ? st.st_size == 0
+                         : next == EntryType::absent && store_.options().local.matches(path);
+  if (stays || st.st_ino != file.file->inode() || holds_database(path)) {
+    table.forget(path);
+    return {};
+  }
+  unsynced_.insert(parent_directory(store_.backing_path(path)));
+  const FilePlacement files{placement_};
+  return before.file.is_unconfirmed() && st.st_size != 0
+             ? files.quarantine(path, "the primary does not have it")
+             : files.remove(path);
+}
+
+// In the order of their publication, so that a reader finds what a file refers to.
+ManifestApplier::Failures ManifestApplier::place_files(ManifestEntries& entries) {
+  std::vector<ManifestEntries::value_type*> files;
+  for (auto& entry : entries)
+    if (entry.second.is_file()) files.push_back(&entry);
+  std::ranges::stable_sort(files, {}, [](const auto* file) { return file->second.file.sequence; });
+  Failures failures;
+  for (auto* const file : files) {
+    const Result<void> placed = place_file(file->first, file->second);
+    if (placed.has_error()) failures.emplace(file->first, placed.error());
+    if (placed.has_value()) store_.files().clear_problem(file->first);
+  }
+  return failures;
+}
+
+void ManifestApplier::place_listed_files(ManifestEntries entries) {
+  for (const auto& [path, error] : place_files(entries))
+    store_.files().report(path, {"this node cannot store it: " + error.message});
+  for (const auto& [path, entry] : entries) store_.manifest().set_content(path, entry.content);
+  sync_directories();
+}
+
+Result<void> ManifestApplier::place_file(const std::string& path, ManifestEntry& entry) {
+  FileTable& table = store_.files();
+  const FilePlacement files{placement_};
+  if (is_side_file(path)) return make_error(Errc::exists, "a database needs this name");
+  struct stat st {};
+  const int err = confined::stat(locate(path), st);
+  if (err == ENOTDIR || (err == 0 && holds_database(path))) return {};  // database_removed() continues
+  if (err != 0 && err != ENOENT) return errno_error("stat", err);
+  if (err == 0 && !S_ISREG(st.st_mode) && !remove(path))
+    TRY(files.quarantine(path, "the primary has a file there"));
+  if (const FilePtr present = err == 0 && S_ISREG(st.st_mode) ? table.track(path, st.st_ino) : nullptr) {
+    const FileTable::View own = table.view(present);
+    const ManifestEntry before = store_.manifest().find(path);
+    const bool is_empty = st.st_size == 0 && !own.has_changed();
+    const bool is_equal =
+        own.content != nullptr ? own.version.has_same_content(entry.file) : is_empty && entry.file.size == 0;
+    const bool moves_on = own.version.id != entry.file.id && arriving_ids_.contains(own.version.id);
+    const bool is_confirmed = before.is_file() && !before.file.is_unconfirmed() && !entry.file.is_found;
+    if (is_equal && own.version.id != entry.file.id) {
+      // After a failover or a recovery, the same file can have another id.
+      if (!moves_on && !own.has_changed() && own.names.size() == 1 &&
+          table.find(entry.file.id).file == nullptr)
+        table.set_version(own.file, entry.file);
+    } else if (!is_equal && !is_confirmed && !is_empty && !own.has_changed() && !moves_on &&
+               !table.continues(entry.content, own.content)) {
+      TRY(files.quarantine(path, entry.file.is_found ? "it has changed on another node's disk"
+                                                     : "the primary has other content"));
+    }
+  }
+  unsynced_.insert(parent_directory(store_.backing_path(path)));
+  return files.put(path, entry, [this, &entry](const std::string& name) {
+    const auto change = changes_.find(name);
+    const bool is_leaving = change != changes_.end() && change->second.file.id != entry.file.id;
+    if (is_leaving) unsynced_.insert(parent_directory(store_.backing_path(name)));
+    return is_leaving;
+  });
+}
+
+// ---- Databases, directories and links ----
 
 void ManifestApplier::database_arrived(const std::string& name) {
   place_all(store_.manifest().subtree(name));
@@ -124,7 +261,10 @@ void ManifestApplier::database_removed(const std::string& name) {
       remove(path);
     }
   }
+  for (std::string path = manifest_parent(name); !path.empty(); path = manifest_parent(path))
+    if (const ManifestEntry entry = manifest.find(path); entry.is_file()) waiting.emplace(path, entry);
   place_all(waiting);
+  place_listed_files(std::move(waiting));
   if (lacks_space_)
     LOG_ERROR("cannot create the primary's directory or link at '{}': the disk is full", name);
 }
@@ -221,7 +361,15 @@ void ManifestApplier::place_all(const ManifestEntries& entries) {
       LOG_ERROR("cannot apply the primary's metadata to '{}': {}", path, placed.error().message);
     }
   }
-  // I5: a database is durable only if the directories above it are.
+  if (changes_.empty()) sync_directories();
+}
+
+// I5: a database or a file is durable only if the directories above it are.
+void ManifestApplier::sync_directories() {
+  constexpr std::size_t kMaxSequentialSyncs = 8;
+  if (unsynced_.size() > kMaxSequentialSyncs &&
+      sync_paths(store_.fs(), {unsynced_.begin(), unsynced_.end()}, store_.data_dir()).has_value())
+    unsynced_.clear();
   for (const std::string& directory : std::exchange(unsynced_, {})) {
     const Result<void> synced = store_.fs().sync_directory(directory);
     if (synced.has_error() && synced.error().code != Errc::not_found) LOG_ERROR("{}", synced.error().message);
@@ -229,7 +377,7 @@ void ManifestApplier::place_all(const ManifestEntries& entries) {
 }
 
 Result<void> ManifestApplier::place(const std::string& path, const ManifestEntry& entry) {
-  if (entry.type == EntryType::absent) return {};
+  if (entry.type == EntryType::absent || entry.is_file()) return {};
   if (entry.type == EntryType::database) return place_database(path, entry);
   if (is_side_file(path)) return make_error(Errc::exists, "a database needs this name on a replica");
   struct stat st {};
@@ -290,7 +438,9 @@ Result<void> ManifestApplier::create(const std::string& path, const ManifestEntr
   const Result<void> set = set_owner_and_mode(staged, entry);
   err = confined::rename(staged, locate(path), is_directory ? RENAME_NOREPLACE : 0);
   if (err != 0) return errno_error("create", err);
-  entry_changed(path);
+  if (placement_.access != nullptr)
+    is_directory ? placement_.access->directory_created(path) : placement_.access->invalidate_entry(path);
+  unsynced_.insert(parent_directory(store_.backing_path(path)));
   return set;
 }
 
@@ -371,7 +521,7 @@ bool ManifestApplier::holds_database(const std::string& path) const {
   struct stat st {};
   if (confined::stat(locate(path), st) != 0) return false;
   if (S_ISREG(st.st_mode)) {
-    // A deletion is logged before the files are removed. A local file has no WAL and no database header.
+    // A deletion is logged before the files are removed. Another file has no WAL and no database header.
     const auto database = store_.find(path);
     return database != nullptr && (!database->deleted() || confined::stat(locate(path + "-wal"), st) == 0 ||
                                    placement_.needs_no_wal(store_.backing_path(path)));

@@ -1,8 +1,9 @@
-// Makes a replica's backing tree match the manifest (I13).
+// Makes a replica's backing tree match the manifest (I13, I18).
 #pragma once
 
 #include <set>
 
+#include "storage/files/file_table.h"
 #include "storage/manifest/manifest.h"
 #include "storage/tree/placement.h"
 
@@ -19,8 +20,15 @@ class ManifestApplier {
   explicit ManifestApplier(const Placement& placement)
       : placement_(placement), store_(placement.store), lock_(store_.manifest().tree_mutex()) {}
 
-  /// Changes the tree, then the manifest in memory.
-  void apply(const ManifestUpdate& update);
+  using Failures = std::map<std::string, Error>;
+
+  /// Changes the tree, then the manifest in memory. Each new version of a file needs its
+  /// ManifestEntry::content. Returns the files that it could not store; they keep their former entries.
+  Failures apply(ManifestUpdate update);
+  /// Moves a file that a client has changed to lost+found, and puts its listed version back.
+  void discard_changes(const FilePtr& file, const std::string& reason);
+  /// Unlists the version of a damaged file. The file goes to lost+found when the primary's version arrives.
+  void discard_damaged(const std::string& path);
   /// Applies the stored manifest again, after a restart or once there is space.
   void restore();
   /// Gives the files of the database `name` the owner and mode that the manifest lists for their content.
@@ -47,7 +55,17 @@ class ManifestApplier {
   Result<void> change_files(const std::string& name, FunctionRef<ManifestEntry(const struct stat&)> wanted);
   Result<void> prepare_directories(const std::string& name);
   Result<void> protect_renamed_databases(const std::string& directory);
+  bool is_in_the_way(const std::string& path) const;
+  /// Removes what changes_ removes or gives another type, at the paths that `is_due` accepts.
+  void remove_changed(FunctionRef<bool(const std::string&)> is_due);
+  Result<void> remove_file(const std::string& path, const ManifestEntry& before, EntryType next);
+  Failures place_files(ManifestEntries& entries);
+  /// For entries that the manifest has already.
+  void place_listed_files(ManifestEntries entries);
+  Result<void> place_file(const std::string& path, ManifestEntry& entry);
+  /// Skips ordinary files.
   void place_all(const ManifestEntries& entries);
+  void sync_directories();
   Result<void> place(const std::string& path, const ManifestEntry& entry);
   Result<void> place_database(const std::string& name, const ManifestEntry& entry);
   void place_renamed(const std::string& name);
@@ -68,6 +86,8 @@ class ManifestApplier {
   Store& store_;
   MutexLock lock_;
   std::shared_ptr<const Renames> renames_ = store_.manifest().renames();
+  ManifestEntries changes_;               ///< during apply()
+  std::set<std::uint64_t> arriving_ids_;  ///< of the files in changes_
   bool lacks_space_ = false;
   std::set<std::string> unsynced_;  ///< directories, as absolute paths
 };

@@ -6,6 +6,8 @@
 
 #include "base/log.h"
 #include "storage/manifest/manifest_file.h"
+#include "storage/tree/file_placement.h"
+#include "storage/tree/ordinary_files.h"
 
 namespace sluice::storage {
 namespace {
@@ -22,8 +24,8 @@ void drop_excess_entries(const Manifest& manifest, ManifestEntries& changes) {
   });
   if (dropped != 0)
     LOG_ERROR(
-        "the manifest is full, so the metadata of {} paths is not replicated; remove directories or links "
-        "and restart the node",
+        "the manifest is full, so the metadata of {} paths is not replicated; remove files, directories or "
+        "links and restart the node",
         dropped);
 }
 
@@ -75,8 +77,8 @@ Result<ManifestEntry> describe_file(FileSystem& fs, const std::string& backing) 
   return entry;
 }
 
-/// False for a local file. The target of a rename is replicated from the moment the manifest lists the
-/// rename, which is before its log has content.
+/// False for any other regular file. The target of a rename is replicated from the moment the manifest lists
+/// the rename, which is before its log has content.
 bool is_replicated(Store& store, const std::string& name) {
   const auto database = store.find(name);
   if (database == nullptr) return store.is_damaged(name);
@@ -116,6 +118,7 @@ void ManifestRecorder::record_renames(Renames renames) const {
         update.entries[rename.to] = *entry;
       }
     }
+    number_files(update.entries, update.version.sequence);
     update.entries = manifest.difference(update);
     drop_excess_entries(manifest, update.entries);
 
@@ -140,35 +143,136 @@ void ManifestRecorder::record_database(const Database& database) const {
   if (listed == database.deleted()) record_subtree(database.name());
 }
 
+// I2, I18: a commit may depend on the files that were closed before it.
 void ManifestRecorder::sync() const {
+  if (const Result<void> synced = store_.files().sync(); synced.has_error())
+    LOG_ERROR("cannot sync the published files: {}", synced.error().message);
   (void)store_.manifest_file().sync();
 }
 
-void ManifestRecorder::record(std::string path, Depth depth) const {
-  Manifest& manifest = store_.manifest();
+Result<void> ManifestRecorder::publish(const FilePtr& file, bool is_open, const Placement& placement,
+                                       int fd) const {
+  FileTable& table = store_.files();
+  MutexLock publishing(file->publication_mutex());
+  const FileTable::View before = table.view(file);
+  if (before.state == TrackedFile::State::discarded) return errno_error("publish a discarded file", EIO);
+  if (!before.needs_publication(is_open)) return {};
+  const bool is_replaced = before.names.empty() && table.find(before.version.id).file != nullptr;
+  if ((!is_replaced || fd < 0) && (before.names.empty() || !is_ordinary_file(store_, before.names.front()))) {
+    table.set_state(file, TrackedFile::State::unchanged);
+    return {};
+  }
+  const auto taken = table.take_version(file, is_open, fd);
+  if (taken.has_error()) {
+    const std::vector<std::string> names = table.view(file).names;
+    if (names.empty()) return {};  // it was removed meanwhile
+    table.report(names.front(),
+                 {"it is not replicated, because it cannot be read: " + taken.error().message});
+    return taken.error();
+  }
+  if (is_replaced) {
+    const Result<void> replaced = replace(taken->version, taken->content, placement);
+    return replaced.has_error() && replaced.error().code == Errc::not_found ? Result<void>() : replaced;
+  }
+  // The next commit waits for this sync, unless it happens now.
+  if (!is_open && taken->version.size - before.closed_size >= kContentPieceBytes && !taken->names.empty())
+    TRY(sync_paths(store_.fs(), {backing(taken->names.front())}, store_.data_dir()));
+  const std::vector<std::string> names = table.view(file).names;
+  for (const std::string& path : names) {
+    if (!is_open) table.note_unsynced(path);
+    table.clear_problem(path);
+  }
+  record(names, Depth::entry);
+  return {};
+}
+
+// A client can rename, replace or remove the file at any moment, and the function then begins again.
+Result<void> ManifestRecorder::replace(FileVersion version, ContentPtr content,
+                                       const Placement& placement) const {
+  constexpr int kMaxAttempts = 100;
+  FileTable& table = store_.files();
+  for (int attempt = 1;; ++attempt) {
+    const FileTable::View former = table.find(version.id);
+    if (former.file == nullptr) return make_error(Errc::not_found, "the file has been removed");
+    if (version.generation == former.version.generation && !table.continues(content, former.content))
+      version.generation = random_u64();
+    const auto put = [&]() -> Result<void> {
+      TRY_ASSIGN(const ManifestEntry present, describe_file(store_.fs(), backing(former.names.front())));
+      if (!is_ordinary_file(store_, former.names.front()))
+        return make_error(Errc::exists, "the file has become a database");
+      ManifestEntry entry{EntryType::file, present.uid, present.gid, present.mode, {}, version, content};
+      for (const std::string& path : former.names)
+        TRY((FilePlacement{placement, former.file}.put(path, entry,
+                                                       [](const std::string&) { return false; })));
+      return {};
+    };
+    const Result<void> placed = put();
+    const FileTable::View now = table.find(version.id);
+    if (placed.has_error() && attempt < kMaxAttempts &&
+        (now.file != former.file || now.names != former.names))
+      continue;
+    for (const std::string& path : now.names) table.note_unsynced(path);
+    record(now.names, Depth::entry);
+    return placed;
+  }
+}
+
+void ManifestRecorder::record(const std::vector<std::string>& paths, Depth depth) const {
   {
-    MutexLock lock(manifest.tree_mutex());
-    // The call for a renamed directory may be still to come. No entry may precede its directory's entry.
-    while (!path.empty() && manifest.find(manifest_parent(path)).type != EntryType::directory) {
-      path = manifest_parent(path);
-      depth = Depth::subtree;
-    }
-    ManifestUpdate update;
-    scan(path, depth, update.entries);
-    if (depth == Depth::subtree) {
-      for (const auto& [listed, entry] : manifest.subtree(path)) update.entries.try_emplace(listed);
-    }
-    update.entries = manifest.difference(update);
-    drop_excess_entries(manifest, update.entries);
-    const ManifestVersion before = manifest.version();
-    // An election has chosen this manifest over all earlier ones. A static primary's restart decides nothing.
-    const bool outranks_others = before.epoch < epoch_ && !store_.epochs().lineage()->is_static();
-    if (update.entries.empty() && !outranks_others) return;
-    // A new epoch alone is no change that another node could lack.
-    update.version = {std::max(before.epoch, epoch_), before.sequence + (update.entries.empty() ? 0u : 1u)};
-    manifest.apply(update);
+    MutexLock lock(store_.manifest().tree_mutex());
+    record_locked(paths, depth);
   }
   store_.manifest_file().save();
+}
+
+// Adds the present state of `path`, with absent entries for what has gone.
+void ManifestRecorder::add_entries(std::string path, Depth depth, ManifestEntries& entries) const {
+  const Manifest& manifest = store_.manifest();
+  // The call for a renamed directory may be still to come. No entry may precede its directory's entry.
+  while (!path.empty() && manifest.find(manifest_parent(path)).type != EntryType::directory) {
+    path = manifest_parent(path);
+    depth = Depth::subtree;
+  }
+  scan(path, depth, entries);
+  if (depth == Depth::subtree) {
+    for (const auto& [listed, entry] : manifest.subtree(path)) entries.try_emplace(listed);
+  }
+  // A file that was copied before its database has turned out to be a side file.
+  if (const auto it = entries.find(path); it != entries.end() && it->second.type == EntryType::database)
+    for (const char* suffix : {"-wal", "-shm", "-journal"})
+      if (manifest.find(path + suffix).is_file()) entries[path + suffix] = {};
+}
+
+void ManifestRecorder::record_locked(const std::vector<std::string>& paths, Depth depth) const {
+  Manifest& manifest = store_.manifest();
+  ManifestUpdate update;
+  for (const std::string& path : paths) add_entries(path, depth, update.entries);
+  const ManifestVersion before = manifest.version();
+  number_files(update.entries, before.sequence + 1);
+  update.entries = manifest.difference(update);
+  drop_excess_entries(manifest, update.entries);
+  // An election has chosen this manifest over all earlier ones. A static primary's restart decides nothing.
+  const bool outranks_others = before.epoch < epoch_ && !store_.epochs().lineage()->is_static();
+  if (update.entries.empty() && !outranks_others) return;
+  // A new epoch alone is no change that another node could lack.
+  update.version = {std::max(before.epoch, epoch_), before.sequence + (update.entries.empty() ? 0u : 1u)};
+  manifest.apply(update);
+}
+
+// A file keeps its FileVersion::sequence until a version appears on which a commit can depend.
+void ManifestRecorder::number_files(ManifestEntries& entries, std::uint64_t sequence) const {
+  for (auto& [path, entry] : entries) {
+    if (!entry.is_file() || entry.content == nullptr) continue;
+    const FileVersion listed = store_.manifest().find(path).file;
+    FileVersion& version = entry.file;
+    const bool is_listed = listed.id == version.id && listed.has_same_content(version) && !listed.is_open &&
+                           listed.sequence != 0;
+    const bool keeps_number = version.is_open ? listed.id == version.id || listed.id == 0 : is_listed;
+    version.sequence = keeps_number ? listed.sequence : sequence;
+    version.published_ms = keeps_number ? listed.published_ms : store_.clock().wall_ms();
+    // The entry would keep the bytes of another inode.
+    if (is_listed) store_.manifest().set_content(path, entry.content);
+  }
 }
 
 void ManifestRecorder::scan(const std::string& path, Depth depth, ManifestEntries& found) const {
@@ -181,6 +285,13 @@ void ManifestRecorder::scan(const std::string& path, Depth depth, ManifestEntrie
   if (entry->type == EntryType::absent) return;
   found.emplace(path, *entry);
   if (entry->type != EntryType::directory || depth == Depth::entry) return;
+  // A file that this node has lost stays listed, until a client reuses its name (adopt_files()).
+  for (const auto& [lost, problem] : store_.files().problems()) {
+    const ManifestEntry listed =
+        manifest_parent(lost) == path ? store_.manifest().find(lost) : ManifestEntry();
+    if (listed.is_file() && listed.content == nullptr && !value_or(store_.fs().exists(backing(lost)), true))
+      found.emplace(lost, listed);
+  }
   const auto children = store_.fs().list(backing(path));
   if (children.has_error()) return keep_listed(children.error());
   for (const DirEntry& child : *children)
@@ -190,7 +301,49 @@ void ManifestRecorder::scan(const std::string& path, Depth depth, ManifestEntrie
 Result<ManifestEntry> ManifestRecorder::describe(const std::string& path) const {
   if (path.size() > kMaxManifestPath) return make_error(Errc::too_large, "the path is too long");
   TRY_ASSIGN(ManifestEntry entry, describe_file(store_.fs(), backing(path)));
-  if (entry.type == EntryType::database && !is_replicated(store_, path)) return ManifestEntry{};
+  if (entry.type == EntryType::database && is_replicated(store_, path)) {
+    store_.files().forget(path);
+    return entry;
+  }
+  // A pattern does not apply to a replicated database, which needs its directories.
+  if (store_.options().local.matches(path) &&
+      std::ranges::none_of(store_.manifest().subtree(path),
+                           [](const auto& below) { return below.second.type == EntryType::database; })) {
+    store_.files().forget(path);
+    return ManifestEntry{};
+  }
+  if (entry.type == EntryType::absent) store_.files().clear_problem(path);
+  return entry.type == EntryType::database ? describe_ordinary_file(path, std::move(entry)) : entry;
+}
+
+// `entry` has the owner and the mode of the regular file at `path`.
+ManifestEntry ManifestRecorder::describe_ordinary_file(const std::string& path, ManifestEntry entry) const {
+  FileTable& table = store_.files();
+  FileTable::View file = table.find(path);
+  struct stat st {};
+  if (file.file == nullptr) {  // a rename has brought it, or a database has ended
+    if (!is_ordinary_file(store_, path) || confined::stat(store_.fs().locate(backing(path)), st) != 0)
+      return {};
+    const FilePtr found = table.track(path, st.st_ino);
+    if (found == nullptr) return {};
+    if (st.st_size != 0) {
+      table.set_state(found, TrackedFile::State::changed);
+      return {};
+    }
+    // An emptied database keeps its name on every node.
+    file = table.set_version(found, {random_u64(), random_u64(), 0, Hasher().digest(), modified_ns_of(st)});
+  }
+  if (!is_ordinary_name(store_, path)) return {};
+  if (file.content == nullptr) {  // other nodes keep the former file until this one is published
+    if (file.state == TrackedFile::State::unchanged && is_ordinary_file(store_, path))
+      table.set_state(file.file, TrackedFile::State::changed);
+    const ManifestEntry listed = store_.manifest().find(path);
+    return listed.is_file() ? listed : ManifestEntry();
+  }
+  if (file.state == TrackedFile::State::found) table.set_state(file.file, TrackedFile::State::unchanged);
+  entry.type = EntryType::file;
+  entry.file = file.version;
+  entry.content = file.content;
   return entry;
 }
 

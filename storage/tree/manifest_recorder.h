@@ -1,8 +1,9 @@
 // Keeps the manifest in step with a primary's backing tree.
 #pragma once
 
+#include "storage/files/file_table.h"
 #include "storage/manifest/manifest.h"
-#include "storage/store.h"
+#include "storage/tree/placement.h"
 
 namespace sluice::storage {
 
@@ -12,16 +13,25 @@ class ManifestRecorder {
  public:
   ManifestRecorder(Store& store, Epoch epoch) : store_(store), epoch_(epoch) {}
 
-  /// False if clients must not create more directories or links. The remaining space is for databases.
-  bool has_space() const { return store_.manifest().size_bytes() < kMaxManifestBytes / 4; }
+  /// False if clients must not create more files, directories or links. The remaining space is for databases.
+  bool has_space() const { return store_.manifest().size_bytes() < kMaxManifestBytes / 2; }
   /// Call after `path` was created, removed or replaced. Includes everything below it; "" is the whole tree.
-  void record_subtree(const std::string& path) const { record(path, Depth::subtree); }
+  void record_subtree(const std::string& path) const { record({path}, Depth::subtree); }
+  /// The same for several paths, in one update.
+  void record_subtrees(const std::vector<std::string>& paths) const { record(paths, Depth::subtree); }
   /// Call after the owner or mode of `path` changed.
-  void record_attributes(const std::string& path) const { record(path, Depth::entry); }
+  void record_attributes(const std::string& path) const { record({path}, Depth::entry); }
   /// Call before a change set can be sent. Does no I/O unless it created or deleted the database.
   void record_database(const Database& database) const;
   /// Lists the renames in one update, and sets their sequence number. Call before their logs change (I17).
   void record_renames(Renames renames) const;
+  /// Publishes the present content of `file` (I18), and blocks while it is hashed. If another node's version
+  /// has replaced the file, this content replaces that version, which needs `placement` and `fd`, a
+  /// descriptor of `file`.
+  Result<void> publish(const FilePtr& file, bool is_open, const Placement& placement, int fd) const;
+  /// Makes `content` the next version of the file with the id of `version`, under all of its names.
+  /// Errc::not_found if that file has been removed. Must not run on a FUSE worker.
+  Result<void> replace(FileVersion version, ContentPtr content, const Placement& placement) const;
   /// Call before change sets are sent. After a power failure, only the manifest shows that a missing file had
   /// existed, and must not be replicated as a deletion. Does no I/O unless the manifest has changed.
   void sync() const;
@@ -29,7 +39,11 @@ class ManifestRecorder {
  private:
   enum class Depth { entry, subtree };
 
-  void record(std::string path, Depth depth) const;
+  void record(const std::vector<std::string>& paths, Depth depth) const;
+  void record_locked(const std::vector<std::string>& paths, Depth depth) const;
+  void add_entries(std::string path, Depth depth, ManifestEntries& entries) const;
+  void number_files(ManifestEntries& entries, std::uint64_t sequence) const;
+  ManifestEntry describe_ordinary_file(const std::string& path, ManifestEntry entry) const;
   void scan(const std::string& path, Depth depth, ManifestEntries& found) const;
   Result<ManifestEntry> describe(const std::string& path) const;
   std::string backing(const std::string& path) const;

@@ -23,8 +23,9 @@ COMMAND_SECONDS = 300
 
 
 def http(port, method, path, body=None, headers=None):
-    """Sends `body` as JSON, and returns the response's body. Raises TestFailure unless the status is 2xx."""
-    request = urllib.request.Request(f"http://127.0.0.1:{port}{path}", None if body is None else json.dumps(body).encode(),
+    """Sends `body`, as JSON unless it is bytes, and returns the response's body. Raises TestFailure unless the status is 2xx."""
+    data = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
+    request = urllib.request.Request(f"http://127.0.0.1:{port}{path}", data,
                                      {"Content-Type": "application/json", **(headers or {})}, method=method)
     try:
         with urllib.request.urlopen(request, timeout=90 * PATIENCE) as response:
@@ -249,3 +250,46 @@ class UnmodifiedTests:
                 node.wait_worker(after=worker)
                 load.wait_for_writes(self.nodes)
         self.assert_nodes_have_writes()
+
+
+class UnmodifiedTestsWithFiles(UnmodifiedTests):
+    """The mixin for an application whose write() also stores ordinary files in the mount. The case provides one more method:
+
+    assert_serves_files(node)  checks that the node's server returns the files of all acknowledged writes
+    """
+
+    local = ()  # the patterns of --local
+
+    def node_flags(self, node):
+        flags = [*super().node_flags(node), "--backup", f"file://{self.root}/backup"]
+        return [*flags, "--local", ",".join(self.local)] if self.local else flags
+
+    def test_life_cycle(self):
+        super().test_life_cycle()
+        self.assert_nodes_serve_files()
+        self.check_loss_of_every_disk()
+
+    def write_on_every_node(self, prefix):
+        super().write_on_every_node(prefix)
+        self.assert_nodes_serve_files()
+
+    def assert_nodes_serve_files(self):
+        """A node that has the last commit must have the earlier files, so this check does not wait for them."""
+        for node in self.nodes:
+            self.assert_serves_files(node)
+            self.assertEqual(node.status()["files"]["problems"], [], node.name)
+
+    def check_loss_of_every_disk(self):
+        for node in self.nodes:
+            self.kill_server(node.app)
+        self.sluice("backup", "sync", "--url", self.primary().url)
+        for node in (*self.replicas(), self.primary()):
+            node.close()
+            node.erase_data()
+        for node in self.nodes:
+            node.start()
+        for node in self.nodes:
+            node.wait_ready()
+        self.assert_nodes_have_writes()
+        self.start_servers(self.nodes)
+        self.write_on_every_node("recovered")

@@ -1,19 +1,22 @@
-"""Runs PocketBase on three nodes, with its data directory in the mount."""
+"""Runs PocketBase on three nodes, with its whole data directory in the mount. Each record has an uploaded file."""
 
+import hashlib
 import io
 import json
 import os
 import zipfile
 
 from drivers import PREFIX
-from unmodified_case import UnmodifiedCase, UnmodifiedTests, http
+from forwarding_test import query
+from unmodified_case import UnmodifiedCase, UnmodifiedTestsWithFiles, http
 
 POCKETBASE = os.path.join(PREFIX, "pocketbase", "bin", "pocketbase")
 NOTES = "/api/collections/notes/records"
 SUPERUSER = {"identity": "admin@example.com", "password": "long enough"}
 
 CREATE_NOTES = """migrate((app) => {
-  app.save(new Collection({type: "base", name: "notes", createRule: "", viewRule: "", fields: [{type: "text", name: "text"}]}))
+  app.save(new Collection({type: "base", name: "notes", createRule: "", viewRule: "",
+                           fields: [{type: "text", name: "text"}, {type: "file", name: "upload"}]}))
 })"""
 
 ADD_FIELD = """migrate((app) => {
@@ -22,8 +25,17 @@ ADD_FIELD = """migrate((app) => {
   app.save(notes)
 })"""
 
+FORM_HEADERS = {"Content-Type": "multipart/form-data; boundary=form-boundary"}
+FORM = (b'--form-boundary\r\nContent-Disposition: form-data; name="text"\r\n\r\n%b\r\n'
+        b'--form-boundary\r\nContent-Disposition: form-data; name="upload"; filename="upload.bin"\r\n\r\n%b\r\n'
+        b'--form-boundary--\r\n')
 
-class PocketBase(UnmodifiedTests, UnmodifiedCase):
+
+def upload_for(text):
+    return hashlib.shake_128(text.encode()).digest(50_000)
+
+
+class PocketBase(UnmodifiedTestsWithFiles, UnmodifiedCase):
     database = "pb_data/data.db"
     texts_query = "SELECT text FROM notes"
 
@@ -48,8 +60,17 @@ class PocketBase(UnmodifiedTests, UnmodifiedCase):
         http(node.app_port, "GET", "/api/health")
 
     def write(self, node, text):
-        record = json.loads(http(node.app_port, "POST", NOTES, {"text": text}))
+        record = json.loads(http(node.app_port, "POST", NOTES, FORM % (text.encode(), upload_for(text)), FORM_HEADERS))
         self.assertEqual(json.loads(http(node.app_port, "GET", f"{NOTES}/{record['id']}"))["text"], text)
+        self.assert_serves_upload(node, record["id"], record["upload"], text)
+
+    def assert_serves_upload(self, node, record, name, text):
+        self.assertTrue(http(node.app_port, "GET", f"/api/files/notes/{record}/{name}") == upload_for(text), f"{text} on {node.name}")
+
+    def assert_serves_files(self, node):
+        """Also checks the records whose requests failed."""
+        for row in query(node.path(self.database), "SELECT id, upload, text FROM notes WHERE text != ''"):
+            self.assert_serves_upload(node, *row)
 
     def migrate(self, node):
         """A server caches the collections, so it knows the new field only after a restart."""

@@ -2,7 +2,9 @@
 
 import contextlib
 import fcntl
+import hashlib
 import os
+import random
 import shutil
 import socket
 import stat
@@ -12,6 +14,7 @@ import tempfile
 SIDE_FILES = ("-wal", "-journal", "-shm")
 SUFFIXES = ("", *SIDE_FILES)
 STATUS_FILES = (".primary", ".lag")
+DATABASE, EMPTY = " database", " empty"  # tree() ends the description of a file named *.db with one of these
 
 
 def within(directory, function, *arguments):
@@ -133,13 +136,11 @@ def command(*words):
     return done.returncode, done.stderr
 
 
-def use_ordinary_file(kind):
-    """Creates and removes a file that is not a database. Returns its attributes."""
+def use_special_file(kind):
+    """Creates and removes a FIFO, a socket or a preallocated file. Returns its attributes."""
     try:
         with open("note", "wb") as note, socket.socket(socket.AF_UNIX) as listener:
-            if kind == "hard link":
-                os.link("note", "note2")
-            elif kind == "fifo":
+            if kind == "fifo":
                 os.mkfifo("note2")
             elif kind == "socket":
                 listener.bind("note2")
@@ -152,19 +153,38 @@ def use_ordinary_file(kind):
         remove("note", ["", "2"])
 
 
+def write(name, how, size, seed):
+    """`how` is a mode of open(). With "r+b", the content goes into the middle of the file."""
+    with open(name, how) as file:
+        if how == "r+b":
+            file.seek(os.path.getsize(name) // 2)
+        file.write(random.Random(seed).randbytes(size))
+
+
+def open_like_sqlite(name):
+    os.close(os.open(name, os.O_RDWR | os.O_CREAT, 0o644))
+
+
+def describe_content(path, info):
+    if path.endswith(".db"):
+        return DATABASE if info.st_size else EMPTY
+    with open(path, "rb") as file:
+        return f" {info.st_size} bytes, {info.st_nlink} links, {hashlib.sha256(file.read()).hexdigest()[:12]}"
+
+
 def tree(directory, with_permissions):
-    """Describes every entry by its relative path. Omits side files and empty files, which are local to a node."""
+    """Describes every entry by its relative path. Omits side files, which are local to a node."""
     entries = {}
     for name in os.listdir(directory):
         if name.endswith(SIDE_FILES) or name in STATUS_FILES:
             continue
         path = os.path.join(directory, name)
         info = os.lstat(path)
-        if stat.S_ISREG(info.st_mode) and info.st_size == 0:
-            continue
         mode = stat.filemode(info.st_mode)
         entries[name] = f"{mode} {info.st_uid}:{info.st_gid}" if with_permissions else mode[0]
-        if stat.S_ISLNK(info.st_mode):
+        if stat.S_ISREG(info.st_mode):
+            entries[name] += describe_content(path, info)
+        elif stat.S_ISLNK(info.st_mode):
             entries[name] += " -> " + os.readlink(path)
         elif stat.S_ISDIR(info.st_mode):
             entries.update({f"{name}/{child}": text for child, text in tree(path, with_permissions).items()})

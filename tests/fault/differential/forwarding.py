@@ -43,20 +43,12 @@ class ForwardingWorld(World):
 
     def use(self, node):
         super().use(node)
-        self.oracle.adopt_empty_files(node)
         for name in self.oracle.contents:
             if not limits.can_write(self._in_wal_mode(name), self._uses_wal(name)):
                 self.disconnect(lambda each, name=name: each in self._open_on(node, name))
                 if node is self.pair.primary:  # a read-only connection leaves its WAL behind
                     self.oracle.root.call(sql.session, node.path(name))
                 self._compare_journal_modes(node)
-
-    def writer(self, user, *names):
-        self._use_primary_unless(limits.can_create(any(map(self._is_empty_on_primary, names))))
-        return super().writer(user, *names)
-
-    def _is_empty_on_primary(self, name):
-        return name not in self.oracle.contents and self.oracle.root.call(os.path.isfile, self.pair.primary.path(name))
 
     def _use_primary_unless(self, replica_can):
         if not replica_can:
@@ -126,6 +118,10 @@ class ForwardingWorld(World):
                             lambda name=name: self.oracle.root.attempt(files.has_wal, node.path(name)), False)
 
     # Connections
+
+    def opened_early(self, connection):
+        """The replica forwards the creation, so the empty file exists everywhere."""
+        self.oracle.shells[connection.user].call(files.open_like_sqlite, self.oracle.path(connection.name))
 
     def may_keep_reading(self, name):
         """In rollback mode, a reader blocks the writers of a plain directory too."""

@@ -12,11 +12,6 @@ def can_set_journal_mode(uses_wal, journal):
     return journal in (None, "wal") or not (uses_wal or journal in ("memory", "off"))
 
 
-def can_create(primary_has_empty_file):
-    """An empty file is not replicated. A database that a replica creates under its name keeps its owner and mode."""
-    return not primary_has_empty_file
-
-
 def can_write(in_wal_mode, uses_wal):
     """Connections keep their WAL when the primary leaves WAL mode, and VACUUM or .backup would store that mode again.
 

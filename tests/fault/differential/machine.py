@@ -9,8 +9,8 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition,
 
 import files
 import sql
-from oracle import NAMES, expect
-from process import GROUP, OTHER_GROUP, UIDS, Process
+from oracle import FILE_NAMES, NAMES, expect
+from process import GROUP, OTHER_GROUP, UIDS, Error, Process
 from world import World, run_writer
 
 DIRECTORIES = ("d", "e")
@@ -58,8 +58,20 @@ def name_pairs(machine):
     return [(source, target) for source in databases(machine) for target in names(machine) if source != target]
 
 
+def file_names(machine):
+    return [name for name in FILE_NAMES if os.path.dirname(name) not in free_directories(machine)]
+
+
+def ordinary_files(machine):
+    return [name for name in FILE_NAMES if os.path.exists(machine.oracle.path(name))]
+
+
+def file_pairs(machine):
+    return [(source, target) for source in ordinary_files(machine) for target in file_names(machine) if source != target]
+
+
 def entries(machine):
-    return databases(machine) + directories(machine)
+    return databases(machine) + ordinary_files(machine) + directories(machine)
 
 
 def connections(machine):
@@ -85,6 +97,7 @@ CHANGES = st.tuples(one_of("insert", "insert", *sql.STATEMENTS), one_of(*sql.TAB
 KILLS = ("killed after a commit", "killed in a transaction")
 ORDERS = st.permutations(files.SUFFIXES)
 COPY_TOOLS = one_of("cp", "rm+cp", "rsync")
+FILE_SIZES = one_of(10, 0, 5000, 300_000)
 
 # Hypothesis limits its first examples to ten times the size of the smallest one. That would start two nodes for two steps.
 PADDING = st.binary(min_size=800, max_size=800)
@@ -327,9 +340,36 @@ class Machine(RuleBasedStateMachine):
         self.world.compare()
         expect("the change time of root's file", secret.stat().st_ctime_ns, before)
 
-    @step(when=databases, user=USERS, kind=one_of("hard link", "fifo", "socket", "fallocate"))
-    def ordinary_file(self, user, kind):
-        self.oracle.on_both(user, files.use_ordinary_file, kind)
+    @step(when=databases, user=USERS, kind=one_of("fifo", "socket", "fallocate"))
+    def special_file(self, user, kind):
+        self.oracle.on_both(user, files.use_special_file, kind)
+
+    # Ordinary files. The steps chmod and chown, and those for directories, also apply to them.
+
+    @step(user=USERS, name=file_names, how=one_of("wb", "ab", "xb"), size=FILE_SIZES, weight=2)
+    def write_file(self, user, name, how, size):
+        self.oracle.on_both(user, files.write, name, how, size, self.example.step_number)
+
+    @step(user=USERS, name=ordinary_files, how=one_of("ab", "r+b", "truncate"), size=FILE_SIZES, weight=2)
+    def change_file(self, user, name, how, size):
+        if how == "truncate":
+            self.oracle.on_both(user, os.truncate, name, size)
+        else:
+            self.oracle.on_both(user, files.write, name, how, size, self.example.step_number)
+
+    @step(user=USERS, call=one_of("rename", "link"), paths=file_pairs, weight=2)
+    def name_file(self, user, call, paths):
+        self.oracle.on_both(user, getattr(os, call), *paths)
+
+    @step(user=USERS, name=ordinary_files)
+    def rm_file(self, user, name):
+        self.oracle.on_both(user, os.unlink, name)
+
+    @step(when=lambda machine: replica_runs(machine) and machine.config["replica_writes"] != "forward",
+          name=file_names, how=one_of("wb", "ab"), uses_replica=True)
+    def write_file_on_replica(self, name, how):
+        result = self.oracle.root.attempt(files.write, self.pair.replica.path(name), how, 10, self.example.step_number)
+        expect(f"a write to {name} on the replica", result, Error("EROFS"))
 
     # The operator's commands
 
@@ -365,7 +405,7 @@ class Machine(RuleBasedStateMachine):
         # The crash of an elected primary would cost the lifetime of its lease. The whole-system test covers it.
         self.pair.stop(node, crash and (role == "replica" or self.config["lease"] == "static"))
         self.pair.start()
-        self.oracle.adopt_empty_files(self.pair.primary)
+        self.oracle.adopt_local_files()  # the replica may have led meanwhile
 
     @step(when=lambda machine: databases(machine) and machine.config["hot_restart"], role=roles)
     def upgrade(self, role):
@@ -383,4 +423,4 @@ class Machine(RuleBasedStateMachine):
     def promote(self):
         self.pair.promote()
         self.world.use(self.pair.primary)
-        self.oracle.adopt_empty_files(self.pair.primary)
+        self.oracle.adopt_local_files()

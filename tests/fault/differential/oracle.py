@@ -9,6 +9,7 @@ from nodes import TestFailure, wait_until
 from process import UIDS, Error, Process
 
 NAMES = ("a.db", "b.db", "d/a.db", "e/a.db")
+FILE_NAMES = ("a.txt", "b.txt", "d/a.txt", "e/a.txt")  # of ordinary files
 # These can be turned off; SQL results are always compared. The last two apply to write forwarding.
 CHECKS = ("names", "permissions", "copies", "journal_modes")
 REPLICATION_SECONDS = 10
@@ -47,6 +48,7 @@ class Oracle:
         self._scratch = os.path.join(root, "scratch.db")
         self._users = users
         self.checks = checks
+        self._local_names = set()  # the names under which a replica may have created an empty file of its own
         os.mkdir(self.plain)
 
     def close(self):
@@ -75,12 +77,15 @@ class Oracle:
         """Allows any result on the replica until the new database arrives, because a copy is not atomic."""
         self._on_replica.pop(name, None)
 
-    def adopt_empty_files(self, node):
-        """Gives the plain directory the node's empty files, which connections created there while it was a replica."""
-        for name in set(NAMES) - set(self.contents):
-            files.remove(self.path(name), [""])
-            info = self.root.attempt(os.stat, node.path(name))
-            if not isinstance(info, Error) and info.st_size == 0:
+    def allow_local_file(self, name):
+        """Call when SQLite opens a missing database on a replica that does not forward writes."""
+        self._local_names.add(name)
+
+    def adopt_local_files(self):
+        """Gives the plain directory the empty files that the primary created while it was a replica."""
+        for name in self._local_names:
+            info = self.root.attempt(os.stat, self.pair.primary.path(name))
+            if not os.path.lexists(self.path(name)) and not isinstance(info, Error) and info.st_size == 0:
                 os.mknod(self.path(name))
                 files.copy_permissions(info, self.path(name))
 
@@ -104,7 +109,7 @@ class Oracle:
 
     def read_plain(self):
         entries = files.tree(self.plain, False)
-        self.contents = {name: self._read_copy(name) for name in NAMES if entries.get(name) == "-"}
+        self.contents = {name: self._read_copy(name) for name in NAMES if entries.get(name) == "-" + files.DATABASE}
 
     def _read_copy(self, name):
         files.transfer("rm+cp", self.path(name), self._scratch, files.SUFFIXES)
@@ -120,6 +125,12 @@ class Oracle:
         """The primary and the step's node must already have the names. Waits for any other node."""
         def tree(directory):
             return self.root.attempt(files.tree, directory, "permissions" in self.checks)
+
+        def without_local_files(entries):
+            if isinstance(entries, Error):
+                return entries
+            return {name: text for name, text in entries.items()
+                    if name in expected or name not in self._local_names or not text.endswith(files.EMPTY)}
         if "names" not in self.checks:
             return
         expected = tree(self.plain)
@@ -127,7 +138,7 @@ class Oracle:
         if self.node is not self.pair.primary:
             expect("the files on the replica, which ran the step", tree(self.node.mount), expected)
         if with_replica:
-            expect_soon("the files on the replica", lambda: tree(self.pair.replica.mount), expected)
+            expect_soon("the files on the replica", lambda: without_local_files(tree(self.pair.replica.mount)), expected)
 
     def wait_for_position(self, name):
         paths = self.pair.primary.path(name), self.pair.replica.path(name)

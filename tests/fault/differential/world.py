@@ -73,7 +73,13 @@ class World:
             user = self.writer(user, name)
         connection = self.connections[key] = self.connection_class(self.oracle, node, user, name)
         connection.open()
+        if connection.state is State.EARLY:
+            self.opened_early(connection)
         return connection
+
+    def opened_early(self, connection):
+        """Call after SQLite has opened a missing database on the replica, which creates an empty file."""
+        self.oracle.allow_local_file(connection.name)
 
     def write(self, connection, script, insert):
         """Runs `script` on the connection, or `insert` if the connection must not be able to change the database."""

@@ -1,7 +1,7 @@
 """A client process on one machine. It starts as root, opens its files and then becomes an ordinary user.
 
     client.py work SETTINGS        runs workloads, each in a thread, until stdin is closed; SETTINGS is a JSON object
-    client.py read USER DIRECTORY  checks every database in a mount or a restore, and writes a pickled Tree to stdout
+    client.py read USER DIRECTORY  checks the databases and files in a mount or a restore, and writes a pickled Tree to stdout
 """
 
 import json
@@ -28,6 +28,7 @@ class Client:
         self.is_edge = settings["is_edge"]
         self.forwards = "forward" in settings["features"]
         self.has_quorum = "quorum" in settings["features"]
+        self.may_lose_power = settings["may_lose_power"]  # in this round
         self.api = settings["api"]  # (host, port)
         self.hosts = settings["hosts"]  # of all machines
         self.tls = tls_context(settings["certificates"], "node") if settings["certificates"] else None

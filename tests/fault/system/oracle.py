@@ -48,6 +48,7 @@ class Round:
         self.tree_file = os.path.join(directory, "tree.pickle")
         self.durable_restores = []  # Trees from the backup, which no failover may take back
         self.may_have_failed_over = False
+        self.may_lose_power = False  # the primary's disk may lose what it has not synced
         self.saved = {}  # path: the keys in the copies of that database in lost+found
         self.lost = 0
         self._excuses = []
@@ -100,7 +101,7 @@ class Round:
             yield f"{len(unsaved)} acknowledged commits are neither in the cluster nor in lost+found: {unsaved[:5]}"
 
 
-def differences(one, other, with_directories=True):
+def differences(one, other):
     """Yields the ways in which two Trees differ."""
     def brief(value):
         return "nothing" if value is None else f"{len(value)} values up to {value[-2:]}"
@@ -108,10 +109,12 @@ def differences(one, other, with_directories=True):
     for path in sorted(one.databases.keys() | other.databases.keys()):
         if one.databases.get(path) != other.databases.get(path):
             yield f"{path}: {brief(one.databases.get(path))} and {brief(other.databases.get(path))}"
-    if with_directories:
-        yield from (f"only one has the directory {path}" for path in sorted(one.directories ^ other.directories))
+    for path in sorted(one.files.keys() | other.files.keys()):
+        if one.files.get(path) != other.files.get(path):
+            yield f"{path}: the digests are {one.files.get(path)} and {other.files.get(path)}"
+    yield from (f"only one has the directory {path}" for path in sorted(one.directories ^ other.directories))
     for path in sorted(one.permissions.keys() & other.permissions.keys()):
-        if one.permissions[path] != other.permissions[path] and (with_directories or path in one.databases):
+        if one.permissions[path] != other.permissions[path]:
             yield f"{path}: the owners and modes are {one.permissions[path]} and {other.permissions[path]}"
 
 
@@ -155,7 +158,7 @@ class Oracle:
         return [pickle.loads(output) for output in outputs]
 
     def restore(self, *options):
-        """Restores all databases and checks each by itself. Returns (Tree, None), or (None, the error of the command)."""
+        """Restores the whole tree and checks it by itself. Returns (Tree, None), or (None, the error of the command)."""
         target = os.path.join(self.scratch, "restore")
         shutil.rmtree(target, ignore_errors=True)
         if error := self.cluster.sluice("restore", "--all", "-o", target, *options, self.cluster.backup_url):
@@ -219,7 +222,7 @@ class Oracle:
                         os.chmod(machine.path(path), mode)
 
     def converged_tree(self):
-        """Returns the content that an ordinary user reads on every node. Changes of directories have no position to wait for."""
+        """Returns the content that an ordinary user reads on every node. Directories and files have no position to wait for."""
         trees = []
 
         def obstacles():
@@ -254,7 +257,7 @@ class Oracle:
         if error := self.cluster.sluice("backup", "sync", "--url", primary.url):
             return [error]
         restored, error = self.restore()
-        return [error] if error else differences(tree, restored, with_directories=False)  # a restore omits empty directories
+        return [error] if error else differences(tree, restored)
 
     def check_threads(self):
         for machine in self.cluster.machines:

@@ -79,7 +79,8 @@ class System:
     def start_client(self, machine, user, workloads, **settings):
         return self.cluster.start_client(machine, user, name=f"{machine.name}.{next(self.client_numbers)}",
                                          seed=self.random.getrandbits(32), workloads=[workload.name for workload in workloads],
-                                         ledger=self.round.ledger, tree=self.round.tree_file, **settings)
+                                         ledger=self.round.ledger, tree=self.round.tree_file,
+                                         may_lose_power=self.round.may_lose_power, **settings)
 
     def call(self, machine, workloads, method, *arguments):
         """Calls a method of these workloads in a new client on the machine, and waits for it."""
@@ -128,6 +129,9 @@ class System:
         return idle
 
     def play_round(self, faults):
+        self.round.may_lose_power = any(fault.impact == Impact.DISK_LOSS for fault in faults)
+        if self.round.may_lose_power:  # the clients of earlier rounds have not synced their files
+            subprocess.run(["sync", "--file-system", *(machine.data for machine in self.cluster.machines)], check=True, timeout=120)
         self.injector.wait(lambda: not self.idle_workloads(), lambda: f"these succeed once: {self.idle_workloads()}")
         may_overlap = False
         for fault in faults:

@@ -74,6 +74,11 @@ class Workload:
         raise NotImplementedError
 
     @classmethod
+    def check_tree(cls, _tree):
+        """Yields the contradictions between the databases and the ordinary files of a mount or a restore."""
+        return []
+
+    @classmethod
     def leftovers(cls, _records):
         """Returns the files, relative to the mount, that an operator must remove after interrupted operations."""
         return []
@@ -457,6 +462,79 @@ class Web(Bank):
             self.written = key, response.headers["Sluice-Position"]
         elif method == "GET" and not json.loads(body):
             self.note("unseen", database="web.db", key=key, how=f"a read through the proxy at {host} had the position {position}")
+
+
+def digest_of(content):
+    return hashlib.sha256(content).hexdigest()[:16]
+
+
+class Uploads(Bank):
+    """Writes a file under a temporary name, closes and renames it, and then commits a row that refers to it (I18).
+
+    The key of the transaction is the name of the file, and ends with its digest. A further record, with the `key`:
+        dangling  a read found the row without the correct file, and `how`
+    """
+
+    name = "uploads"
+    databases = {"index.db": ("wal", "normal")}
+
+    def write(self, database, db, key=None, size=None):
+        content = self.random.randbytes(self.random.choice((0, 100, 100, 5000, 40_000)))
+        key = f"{next(self.keys)}.{digest_of(content)}"
+        path = os.path.join(self.folder, key)
+        try:
+            with open(path + ".tmp", "wb") as file:
+                file.write(content)
+                if self.client.may_lose_power:  # as in a plain directory, close does not make a file durable
+                    file.flush()
+                    os.fsync(file.fileno())
+            os.rename(path + ".tmp", path)
+        except OSError:
+            return
+        began = time.monotonic()
+        db.execute("BEGIN IMMEDIATE")
+        # An asynchronous failover before the transaction can discard the file, like an earlier commit.
+        if not os.path.exists(path):
+            db.execute("ROLLBACK")
+            return
+        number = transfer(db, self.random, key)
+        self.commit(db, key, began, {database: number})
+        self.seen[database] = number, key
+
+    def step(self):
+        super().step()
+        with contextlib.suppress(sqlite3.Error, OSError):
+            for db in self.connections.values():
+                for (key,) in db.execute("SELECT key FROM history ORDER BY number DESC LIMIT 5").fetchall():
+                    self.look_at_file(key)
+
+    def look_at_file(self, key):
+        try:
+            with open(os.path.join(self.folder, key), "rb") as file:
+                error = self.file_error(key, digest_of(file.read()))
+        except FileNotFoundError:
+            os.stat(self.folder)  # fails if the node has stopped
+            error = self.file_error(key, None)
+        if error:
+            self.note("dangling", key=key, how=f"at {time.strftime('%H:%M:%S', time.gmtime())} on {self.client.node}, {error}")
+
+    @staticmethod
+    def file_error(key, digest):
+        if digest is None:
+            return f"the row {key} has no file"
+        return None if key.endswith(digest) else f"the file of the row {key} has the digest {digest}"
+
+    @classmethod
+    def check_tree(cls, tree):
+        keys = tree.databases.get(f"{cls.name}/index.db", [])
+        return filter(None, (cls.file_error(key, tree.files.get(f"{cls.name}/{key}")) for key in keys))
+
+    @classmethod
+    def judge(cls, round_, before, after):
+        """If a failover discards a row, its file may disappear first."""
+        yield from super().judge(round_, before, after)
+        kept = set(after.databases.get(f"{cls.name}/index.db", []))
+        yield from (record["how"] for record in round_.records(cls) if record["kind"] == "dangling" and record["key"] in kept)
 
 
 class Imports(Workload):
@@ -933,8 +1011,8 @@ class Names(Workload):
                         for path, content in restored.databases.items() if content and path not in history.names[content[0]])
 
 
-WORKLOADS = {workload.name: workload for workload in (Bank, Rollback, Large, Outcomes, Attached, Web, Imports, Names)}
-EDGE_FOLDERS = (Bank.name, Rollback.name, Names.name)
+WORKLOADS = {workload.name: workload for workload in (Bank, Rollback, Large, Outcomes, Attached, Web, Uploads, Imports, Names)}
+EDGE_FOLDERS = (Bank.name, Rollback.name, Uploads.name, Names.name)
 
 
 @dataclasses.dataclass
@@ -944,6 +1022,7 @@ class Tree:
     databases: dict = dataclasses.field(default_factory=dict)  # path: the result of Workload.read()
     directories: set = dataclasses.field(default_factory=set)
     permissions: dict = dataclasses.field(default_factory=dict)  # path: (owner, group, mode)
+    files: dict = dataclasses.field(default_factory=dict)  # path: the digest of an ordinary file
     errors: list = dataclasses.field(default_factory=list)
 
     def folder(self, *names):
@@ -951,7 +1030,8 @@ class Tree:
         def inside(path):
             return path.split("/")[0] in names
         return Tree({path: value for path, value in self.databases.items() if inside(path)}, set(filter(inside, self.directories)),
-                    {path: value for path, value in self.permissions.items() if inside(path)})
+                    {path: value for path, value in self.permissions.items() if inside(path)},
+                    {path: value for path, value in self.files.items() if inside(path)})
 
 
 def read_database(path, workload):
@@ -964,7 +1044,7 @@ def read_database(path, workload):
 
 
 def read_tree(root):
-    """Reads and checks every database. Empty files are not replicated, and so do not count."""
+    """Reads and checks every database and every ordinary file. An empty file is an ordinary file."""
     tree = Tree()
     for workload in WORKLOADS.values():
         top = os.path.join(root, workload.name)
@@ -976,11 +1056,13 @@ def read_tree(root):
                     status = os.stat(full)
                     if full == directory:
                         tree.directories.add(path)
-                    elif status.st_size > 0:
+                    elif status.st_size > 0 and path.endswith(".db"):
                         tree.databases[path] = read_database(full, workload)
                     else:
-                        continue
+                        with open(full, "rb") as file:
+                            tree.files[path] = digest_of(file.read())
                     tree.permissions[path] = status.st_uid, status.st_gid, stat.S_IMODE(status.st_mode)
                 except (Violation, OSError, sqlite3.Error) as error:
                     tree.errors.append(f"{path}: {error}")
+        tree.errors += workload.check_tree(tree)
     return tree

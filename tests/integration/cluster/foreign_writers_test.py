@@ -300,8 +300,7 @@ class NamesComeAndGo(ForeignCase):
 
     def test_replica_refuses_file_operations_on_databases(self):
         self.database("a.db", 10)
-        with open(self.replica.path("own"), "w", encoding="utf-8") as own:
-            own.write("local")
+        os.mkfifo(self.replica.path("own"))
         for attempt in (lambda: os.unlink(self.replica.path("a.db")),
                         lambda: os.rename(self.replica.path("a.db"), self.replica.path("b.db")),
                         lambda: os.rename(self.replica.path("own"), self.replica.path("a.db")),

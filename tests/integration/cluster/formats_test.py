@@ -219,14 +219,14 @@ class Encrypted(FormatCase):
             self.assert_encrypted_rows(mode, 20)
         self.assertNotIn("diverged", self.replica.status())
 
-    def test_ordinary_files_stay_local(self):
+    def test_random_files_are_no_databases(self):
         self.start(SYNC)
         files = {base + suffix: os.urandom(size) for base, size in (("blocks", 8192), ("photo", 5000))
                  for suffix in ("", "-journal", "-wal", "-shm")}
+        for name, content in files.items():
+            Path(self.primary.path(name)).write_bytes(content)
+        patch(self.primary.path("blocks"), 0, files["blocks"][:4096])
         for node in (self.primary, self.replica):
-            for name, content in files.items():
-                Path(node.path(name)).write_bytes(content)
-            patch(node.path("blocks"), 0, files["blocks"][:4096])
             node.stop()
             node.start()
             self.assertEqual({name: Path(node.path(name)).read_bytes() for name in files}, files)

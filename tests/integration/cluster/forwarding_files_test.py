@@ -528,7 +528,7 @@ class Copies(FilesCase):
         with self.assertRaisesRegex(OSError, "Read-only"), open(replica.path("new.db"), "wb") as file:
             file.write(content(self.database_file("source.db", 7)))
         self.assertEqual(content(replica.path("new.db-wal")), b"frames")
-        self.assertFalse(os.path.exists(primary.path("new.db")))
+        self.assertEqual(os.path.getsize(primary.path("new.db")), 0)
 
     def test_new_copy_replaces_no_file_that_its_program_could_not_see(self):
         primary, replica = self.duo(None)

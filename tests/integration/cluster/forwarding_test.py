@@ -612,12 +612,12 @@ class Names(ForwardingCase):
         cursor.close()
         self.expect_rows([primary, replica], 1)
 
-    def test_reading_or_rolling_back_creates_nothing(self):
+    def test_reading_or_rolling_back_creates_only_an_empty_file(self):
         primary, replica, _ = self.trio(None)
         db = self.open(replica)
         self.assertEqual(db.execute("SELECT * FROM sqlite_schema").fetchall(), [])
         db.executescript("PRAGMA cache_size=1; BEGIN; CREATE TABLE t AS SELECT randomblob(100000); ROLLBACK")
-        self.assertEqual(os.listdir(primary.mount), [])
+        self.assertEqual((os.listdir(primary.mount), os.path.getsize(primary.path(DATABASE))), ([DATABASE], 0))
         fill(db, 10)
         self.expect_rows([primary, replica], 10)
 
@@ -626,7 +626,7 @@ class Names(ForwardingCase):
         with self.assertRaises(sqlite3.OperationalError):
             self.open(replica).executescript("PRAGMA journal_mode=OFF; CREATE TABLE t(x)")
         self.assertIn("needs a journal on disk", replica.log_tail())
-        self.assertEqual(os.listdir(primary.mount), [])
+        self.assertEqual(os.path.getsize(primary.path(DATABASE)), 0)
 
     def test_replica_renames_a_database_with_the_commits_in_its_wal(self):
         nodes = self.trio()
@@ -671,17 +671,12 @@ class Names(ForwardingCase):
         fill(self.open(nodes[1]), 10)
         self.expect_rows(nodes, 10)
 
-    def test_creation_in_a_local_directory_is_refused_with_the_remedy(self):
+    def test_creation_in_a_directory_that_only_local_files_keep(self):
         primary, replica, _ = self.trio(None)
         os.mkdir(replica.path("d"))
-        open(replica.path("d/job.lock"), "wb").close()
+        os.mkfifo(replica.path("d/fifo"))
         os.rmdir(primary.path("d"))
         os.mkdir(replica.path("later"))  # the removal has arrived when this returns
-        with self.assertRaisesRegex(sqlite3.OperationalError, "readonly"):
-            query(replica.path("d/app.db"), "CREATE TABLE t(x)")
-        self.assertIn("create d on the primary first", replica.log_tail())
-        os.mkdir(primary.path("d"))
-        os.rmdir(replica.path("later"))
         query(replica.path("d/app.db"), "CREATE TABLE t(x)")
         self.expect_rows([primary, replica], 0, "d/app.db")
 
@@ -773,13 +768,10 @@ class Names(ForwardingCase):
     def test_local_files_stay_where_they_are(self):
         primary, replica, _ = self.trio()
         os.mkdir(replica.path("d"))
-        for path in (replica.path("d/notes.txt"), primary.path("notes.txt")):
-            with open(path, "w", encoding="utf-8") as file:
-                file.write("local")
+        os.mkfifo(replica.path("d/fifo"))
         self.assertRaises(OSError, os.rmdir, replica.path("d"))
         self.assertRaises(OSError, os.rename, replica.path("d"), replica.path("e"))
-        self.assertRaises(FileExistsError, os.rename, replica.path(DATABASE), replica.path("notes.txt"))
-        self.assertEqual(sorted(name for name in os.listdir(primary.mount) if "db-" not in name), [DATABASE, "d", "notes.txt"])
+        self.assertEqual(sorted(name for name in os.listdir(primary.mount) if "db-" not in name), [DATABASE, "d"])
 
 
 class OrdinaryLocks(ForwardingCase):

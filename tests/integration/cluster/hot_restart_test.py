@@ -180,13 +180,13 @@ class Replica(ReplicaCase):
         wait_until(lambda: replica.list_data("unlinked") == [], 30, "closed files are removed")
         replica.stop()
 
-    def test_quarantined_file_remains_usable_while_open(self):
-        """The primary has a database where the replica has a file of its own, which is moved to lost+found."""
+    def test_replaced_file_remains_usable_while_open(self):
         primary = self.node("primary")
         replica = self.supervised_node("replica", primary)
-        with open(replica.path("a.db"), "w+b") as file:
-            file.write(b"of this node only")
-            file.flush()
+        self.file(primary.path("a.db"), "an ordinary file")
+        wait_until(lambda: os.path.exists(replica.path("a.db")), 20, "the file arrives")
+        with open(replica.path("a.db"), "rb") as file:
+            os.unlink(primary.path("a.db"))
             db = connect(primary.path("a.db"))
             fill(db, 10)
             db.close()
@@ -195,8 +195,7 @@ class Replica(ReplicaCase):
             replica.kill_worker()
             replica.wait_worker(after=before)
             os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
-            self.assertEqual(os.pread(file.fileno(), 100, 0), b"of this node only")
-            file.write(b"!")
+            self.assertEqual(os.pread(file.fileno(), 100, 0), b"an ordinary file")
         self.assertEqual(count(replica.path("a.db")), 10)
         replica.stop()
 

@@ -486,8 +486,9 @@ class EarlyConnection(IdentityCase):
         with as_user(OTHER_USER):
             os.mkdir(replica.path("private"))
             writer = os.open(replica.path("public.db"), os.O_RDWR | os.O_CREAT)
-            reader = os.open(replica.path("private/read.db"), os.O_RDONLY | os.O_CREAT)
-            os.close(os.open(replica.path("private/path.db"), os.O_RDONLY | os.O_CREAT))
+            for name in ("private/read.db", "private/path.db"):
+                os.close(os.open(replica.path(name), os.O_RDWR | os.O_CREAT))
+            reader = os.open(replica.path("private/read.db"), os.O_RDONLY)
             path = os.open(replica.path("private/path.db"), os.O_PATH)
         for descriptor in (writer, reader, path):
             self.addCleanup(os.close, descriptor)

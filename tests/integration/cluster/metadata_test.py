@@ -152,7 +152,7 @@ class Tree(MetadataCase):
         create(primary, "tenant/app.db")
         self.wait_same_tree(primary, replica)
         os.mkdir(replica.path("cache"))
-        os.mknod(replica.path("tenant/notes"))
+        os.mkfifo(replica.path("tenant/notes"))
         shutil.rmtree(primary.path("tenant"))
         wait_until(lambda: os.listdir(replica.path("tenant")) == ["notes"], 20, "the database is removed")
         replica.stop()

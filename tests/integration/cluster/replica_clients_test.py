@@ -64,8 +64,8 @@ class Watchers(ClusterCase):
 
     def test_application_file_with_the_name_of_a_position_file_is_not_touched(self):
         primary, replica = self.pair()
-        own_file = self.file(replica.path("a.db-pos"), "text")
-        os.utime(own_file, (1, 1))
+        os.utime(self.file(primary.path("a.db-pos"), "text"), (1, 1))
+        own_file = replica.path("a.db-pos")
         watch = Watch(self, replica.mount)
         self.writer(primary, "a.db")
         wait_until(lambda: os.path.exists(replica.path("a.db")), 20, "a.db arrives")

@@ -24,19 +24,14 @@ class TwoNodes(ClusterCase):
                 self.assertEqual(count(replica.path(name)), count(primary.path(name)))
                 self.assertEqual(integrity(replica.path(name)), "ok")
 
-    def test_subdirectories_and_files_that_are_not_databases(self):
+    def test_database_in_a_subdirectory(self):
         primary, replica = self.pair()
         os.makedirs(primary.path("tenants/eu"))
         db = connect(primary.path("tenants/eu/42.db"))
         self.addCleanup(db.close)
         fill(db, 10)
-        with open(primary.path("notes.txt"), "w", encoding="utf-8") as notes:
-            notes.write("kept locally")
         wait_same_position(primary, replica, "tenants/eu/42.db")
         self.assertEqual(count(replica.path("tenants/eu/42.db")), 10)
-        self.assertFalse(os.path.exists(replica.path("notes.txt")))
-        with open(replica.path("own.txt"), "w", encoding="utf-8") as own:
-            own.write("replicas may have files too")
 
     def test_virtual_files(self):
         primary, replica = self.pair()

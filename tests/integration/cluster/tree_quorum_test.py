@@ -179,15 +179,11 @@ class WithoutQuorum(TreeCase):
         os.chmod(primary.mount, mode(primary.mount))
         with as_root():  # SQLite then calls fchown on the WAL
             self.assertEqual(count(path("copy.db")), 100)
-        with open(path("notes"), "w", encoding="ascii") as file:
-            file.write("text")
-        os.chmod(path("notes"), 0o600)
-        os.rename(path("notes"), path("notes2"))
-        os.unlink(path("notes2"))
         os.mkfifo(path("fifo"))
         os.mkdir(path("free"))
         create(path("free/a.db"))
         os.chmod(path("free/a.db"), 0o600)
+        os.unlink(self.file(path("free/notes"), "text"))
         os.rename(path("free"), path("free2"))
         os.unlink(path("free2/a.db"))
         os.rmdir(path("free2"))

@@ -93,10 +93,6 @@ class FirstCommit(FormatCase):
 
 
 class LocalFiles(FormatCase):
-    def assert_suspected(self, *names):
-        wait_until(lambda: tuple(one["name"] for one in self.primary.status().get("suspected_databases", ())) == names,
-                   15, f"the status lists {names}")
-
     def test_replica_refuses_a_new_encrypted_database(self):
         self.start()
         cipher(self.primary.path("former"), CREATE)
@@ -114,27 +110,16 @@ class LocalFiles(FormatCase):
         cipher(self.primary.path("new"), CREATE + rows(2))
         self.assert_encrypted_rows("new", 2)
 
-    def test_encrypted_copy_is_listed_until_sqlite_opens_it(self):
-        self.primary = self.node("primary")
-        path, source = self.primary.path, self.encrypted_file("source")
-        os.mkdir(path("old"))
-        Path(path("text")).write_bytes(b"text" * 1024)
-        Path(path("photo")).write_bytes(os.urandom(5000))
-        for name in ("a", "old/b"):
-            shutil.copy(source, path(name))
-        self.assert_suspected("a", "old/b")
-        self.assertIn("old/b is not replicated", self.sluice("status", "--url", self.primary.url)[0])
-        self.assertIn(b"sluice_suspected_databases 2", self.primary.get("/metrics")[1])
-        os.rename(path("a"), path("c"))
-        os.rename(path("old"), path("new"))
-        self.assert_suspected("c", "new/b")
-        self.primary.stop()
-        self.primary.start()
-        self.assert_suspected("c", "new/b")
-        os.unlink(path("new/b"))
-        self.assertEqual(cipher(path("c"), COUNT), "20")
-        self.assert_reported("c", "encrypted")
-        self.assert_suspected()
+    def test_encrypted_copy_is_an_ordinary_file_until_sqlite_opens_it(self):
+        self.start()
+        source = self.encrypted_file("source")
+        shutil.copy(source, self.primary.path("a"))
+        copy = Path(self.replica.path("a"))
+        wait_until(lambda: copy.exists() and copy.read_bytes() == Path(source).read_bytes(), 15, "the file arrives")
+        self.assertEqual(cipher(self.primary.path("a"), COUNT), "20")
+        self.assert_reported("a", "encrypted")
+        cipher(self.primary.path("a"), rows(2))
+        self.assert_encrypted_rows("a", 22)
 
 
 class FailedJournalSync(FormatCase):

@@ -1,0 +1,61 @@
+#include "backup/restore/tree_download.h"
+
+#include <atomic>
+
+#include "base/parallel.h"
+#include "storage/files/staged_file.h"
+
+namespace sluice::backup {
+
+Result<std::vector<Error>> download_files(ObjectStore& remote, const Tree& tree, storage::Store& local,
+                                          storage::ManifestEntries& entries,
+                                          FunctionRef<void(std::size_t)> progress) {
+  struct FileDownload {
+    storage::FileVersion version;
+    storage::StagedFile staged;
+    std::vector<std::string> paths{};
+    std::optional<Error> damage{};
+  };
+  std::vector<FileDownload> downloads;
+  std::map<std::uint64_t, std::size_t> by_id;
+  const std::string prefix =
+      fmt::format("{}/backup-{}-", local.incoming_dir(), to_hex(std::hash<std::string>()(remote.url())));
+  for (auto& [path, entry] : entries) {
+    entry.file.sequence = 0;
+    entry.file.is_open = false;
+    const storage::FileTable::View own = local.files().find(path);
+    if (own.content != nullptr && own.version.has_same_content(entry.file)) entry.content = own.content;
+    if (entry.file.size == 0 || entry.content != nullptr) continue;
+    const auto [it, is_new] =
+        by_id.try_emplace(entry.file.id ^ load_be<std::uint64_t>(entry.file.digest.data()), downloads.size());
+    if (is_new) downloads.push_back({entry.file, {local.files(), local.fs(), prefix + to_hex(it->first)}});
+    downloads[it->second].paths.push_back(path);
+  }
+  std::atomic<std::size_t> finished{0};
+  TRY(for_each_in_parallel(downloads.size(), [&](std::size_t i) -> Result<void> {
+    FileDownload& download = downloads[i];
+    TRY(download.staged.open(download.version.size));
+    Result<void> read =
+        read_content(remote, tree, download.version, download.staged.size(), download.version.size,
+                     [&](ByteView piece) { return download.staged.append(piece); });
+    if (read.has_value()) read = download.staged.check(download.version);
+    progress(++finished);
+    if (read.has_value() || read.error().code != Errc::corrupt) return read;
+    download.damage = with_context(download.paths.front(), read.error());
+    download.staged.discard();
+    return {};
+  }));
+  std::vector<std::string> staged;
+  for (const FileDownload& download : downloads) staged.push_back(download.staged.path());
+  TRY(storage::sync_paths(local.fs(), staged, local.data_dir()));
+  std::vector<Error> damage;
+  for (const FileDownload& download : downloads) {
+    const storage::ContentPtr content = download.damage ? nullptr : download.staged.finish();
+    for (const std::string& path : download.paths)
+      content != nullptr ? void(entries[path].content = content) : void(entries.erase(path));
+    if (download.damage) damage.push_back(*download.damage);
+  }
+  return damage;
+}
+
+}  // namespace sluice::backup

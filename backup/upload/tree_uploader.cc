@@ -1,0 +1,361 @@
+#include "backup/upload/tree_uploader.h"
+
+#include <algorithm>
+
+#include "base/log.h"
+
+namespace sluice::backup {
+namespace {
+
+using storage::EntryType;
+using storage::ManifestEntry;
+
+constexpr std::uint64_t kPointsPerGeneration = 1000;
+constexpr int kMaxPointConflicts = 3;
+constexpr std::size_t kMaxHashers = 256;
+
+/// Ignores the fields that a failover or a recovery changes.
+bool restores_alike(const ManifestEntry& a, const ManifestEntry& b) {
+  return a.type == b.type && a.uid == b.uid && a.gid == b.gid && a.mode == b.mode && a.target == b.target &&
+         a.file.id == b.file.id && a.file.has_same_content(b.file) &&
+         a.file.modified_ns == b.file.modified_ns;
+}
+
+ManifestEntry entry_of(const Tree& tree, const std::string& path) {
+  const auto it = tree.entries.find(path);
+  return it != tree.entries.end() ? it->second : ManifestEntry();
+}
+
+/// Drops the last extents while they are not longer than what follows them. A file that grows by many small
+/// appends then has a logarithmic number of extents, and each byte is uploaded that many times.
+void merge_tail(std::vector<Extent>& extents, std::uint64_t appended) {
+  constexpr std::uint64_t kLongExtentBytes = 16u << 20;
+  for (; !extents.empty() && extents.back().length <= appended && extents.back().length < kLongExtentBytes;
+       extents.pop_back())
+    appended += extents.back().length;
+}
+
+}  // namespace
+
+void TreeUploader::changed() {
+  const std::int64_t now_ms = context_.clock.wall_ms();
+  std::int64_t none = 0;
+  waiting_since_ms_.compare_exchange_strong(none, now_ms);
+  MutexLock lock(times_mutex_);
+  const auto update = local_.manifest().read(times_cursor_);
+  if (!update || update->complete) return;
+  for (const auto& [path, entry] : update->entries)
+    times_.try_emplace(path, ChangeTimes{now_ms}).first->second.last_ms = now_ms;
+}
+
+Result<TreeOrigin> TreeUploader::upload(const UploadRequest& request, Adoption adoption) {
+  MutexLock lock(mutex_);
+  if (request.check || request.take_over) is_head_loaded_ = false;
+  for (int conflicts = 0;;) {
+    Result<void> done = is_head_loaded_ ? Result<void>() : load_head(request.take_over, adoption);
+    if (done.has_value()) done = upload_changes();
+    if (done.has_value()) return head_.origin;
+    is_head_loaded_ = false;  // a failed write may have reached the store
+    if (done.error().code != Errc::exists || ++conflicts == kMaxPointConflicts) return done.error();
+  }
+}
+
+Result<void> TreeUploader::skipped() const {
+  MutexLock lock(mutex_);
+  if (skipped_.empty()) return {};
+  return make_error(Errc::io,
+                    fmt::format("{} file(s) are left out; this node cannot read {}: {}", skipped_.size(),
+                                skipped_.begin()->first, skipped_.begin()->second));
+}
+
+// ---- Finding the end of the backup ----
+
+Result<void> TreeUploader::load_head(bool take_over, Adoption adoption) {
+  TRY(read_tree(remote_, kLatestTree, head_));
+  if (!take_over) TRY(check_may_continue(adoption));
+  if (head_.damage) LOG_ERROR("{}; writing all files again", head_.damage->message);
+  is_head_loaded_ = true;
+  cursor_ = 0;
+  return {};
+}
+
+Result<void> TreeUploader::check_may_continue(Adoption adoption) const {
+  const storage::Lineage& own = context_.lineage;
+  const TreeOrigin& origin = head_.origin;
+  if (origin.cluster == own.cluster && origin.epoch >= own.epochs.front().number) {
+    if (!own.is_static() && origin.epoch > own.number())
+      return make_error(Errc::stale_epoch,
+                        fmt::format("the primary of epoch {} writes {} now", origin.epoch, remote_.url()));
+    const storage::Relation relation = storage::compare(
+        storage::kManifestKey, {own, own.number(), Txid(local_.manifest().version().sequence)},
+        {origin.lineage(), origin.epoch, Txid(origin.sequence)});
+    // What an election has discarded stays in the earlier points.
+    if (!own.is_static() || relation == storage::Relation::same || relation == storage::Relation::ahead)
+      return {};
+  }
+  const auto lacking = std::ranges::find_if(head_.entries, [this](const auto& entry) {
+    return entry.second.is_file() &&
+           !local_.manifest().find(entry.first).file.has_same_content(entry.second.file);
+  });
+  if (lacking == head_.entries.end())
+    return adoption == Adoption::allowed ? Result<void>()
+                                         : make_error(Errc::busy, "the databases are being compared");
+  TRY_ASSIGN(const bool was_recovered, context_.was_recovered("", head_.identity()));
+  if (was_recovered) return {};
+  return make_error(
+      Errc::position,
+      fmt::format("the backup at {} has files that this node lacks, such as {} (as of {}); restore them, use "
+                  "another URL, or run `sluice backup take-over` to continue it with this node's files",
+                  remote_.url(), lacking->first, format_utc(origin.time_ms)));
+}
+
+// ---- Writing ----
+
+TreeOrigin TreeUploader::origin_at(std::int64_t time_ms, std::uint64_t sequence) const {
+  const storage::LineageEpoch& epoch = *context_.lineage.current();
+  // Times must not decrease, because a restore searches them.
+  return {std::max(time_ms, head_.origin.time_ms), context_.lineage.cluster, epoch.number, epoch.id,
+          sequence};
+}
+
+Result<void> TreeUploader::upload_changes() {
+  const std::int64_t since_ms = waiting_since_ms_;
+  if (!skipped_.empty()) cursor_ = 0;
+  skipped_.clear();
+  const std::int64_t read_ms = context_.clock.wall_ms();
+  storage::ManifestUpdate update = local_.manifest().read(cursor_).value_or(storage::ManifestUpdate());
+  update.renames.clear();
+  for (auto& [path, entry] : update.entries)
+    if (entry.type == EntryType::database) entry = {};
+  if (std::exchange(update.complete, false))
+    for (const auto& [path, entry] : head_.entries) update.entries.try_emplace(path);
+  std::erase_if(update.entries, [this](const auto& change) NO_THREAD_SAFETY_ANALYSIS {
+    const auto& [path, entry] = change;
+    return restores_alike(entry, entry_of(head_, path)) &&
+           (entry.file.size == 0 || head_.contents.contains(entry.file.digest));
+  });
+
+  const bool starts_over = head_.points == 0 || head_.damage.has_value();
+  if (starts_over) {
+    TRY_ASSIGN(const auto generations, list_generations(remote_));
+    head_.generation = generations.empty() ? 0 : generations.back();
+  }
+  TRY(upload_contents(update.entries, head_.generation + (starts_over ? 1 : 0)));
+  Times times;
+  {
+    MutexLock lock(times_mutex_);
+    times = times_;
+  }
+  TRY(starts_over ? write_all(update, since_ms != 0 ? since_ms : read_ms)
+                  : write_changes(std::move(update), times));
+  {
+    MutexLock lock(times_mutex_);
+    std::erase_if(times_, [read_ms](const auto& change) { return change.second.last_ms < read_ms; });
+    for (auto& [path, later] : times_) later.first_ms = std::max(later.first_ms, read_ms);
+  }
+  uploaded_end_ = cursor_;
+  waiting_since_ms_ = 0;
+  if (local_.manifest().end() != cursor_) waiting_since_ms_ = read_ms;
+  return {};
+}
+
+// Begins a generation in an empty or damaged backup.
+Result<void> TreeUploader::write_all(const storage::ManifestUpdate& update, std::int64_t time_ms) {
+  if (head_.generation == 0 &&
+      uploaded_end_ == 0)  // the first restore points of the databases need files too
+    for (const auto& database : local_.list())
+      if (!database->deleted()) time_ms = std::min(time_ms, database->timestamp_ms());
+  const TreeOrigin origin = origin_at(time_ms, update.version.sequence);
+  if (!update.entries.empty()) head_.apply(origin, update);
+  return head_.entries.empty() ? Result<void>() : begin_generation(origin);
+}
+
+// I18: a file must be there from its first change on, and must not vanish before its removal. The changes of
+// an outage or of a long upload therefore become several points.
+Result<void> TreeUploader::write_changes(storage::ManifestUpdate update, const Times& times) {
+  constexpr std::int64_t kMaxPoints = 64;
+  const std::int64_t now_ms = context_.clock.wall_ms();
+  std::multimap<std::int64_t, std::string> by_time;
+  for (const auto& [path, entry] : update.entries) {
+    const auto known = times.find(path);
+    const bool is_removal = entry.type == EntryType::absent;
+    std::int64_t time_ms = known != times.end()
+                               ? (is_removal ? known->second.last_ms : known->second.first_ms)
+                           : entry.type == EntryType::directory ? 0  // it must precede its files
+                                                                : now_ms;
+    // A former primary may have published the file.
+    if (entry.file.published_ms != 0 && entry.file.published_ms != entry_of(head_, path).file.published_ms)
+      time_ms = std::min(time_ms, entry.file.published_ms);
+    by_time.emplace(time_ms, path);
+  }
+  const auto first_dated = by_time.upper_bound(0);
+  const std::int64_t first_ms = first_dated != by_time.end() ? first_dated->first : now_ms;
+  const std::int64_t span_ms =
+      std::max(2 * context_.policy.upload_interval_ms, (now_ms - first_ms) / kMaxPoints);
+  for (auto next = by_time.begin(); next != by_time.end();) {
+    const std::int64_t time_ms = std::max(next->first, first_ms);
+    storage::ManifestUpdate part;
+    for (; next != by_time.end() && next->first <= time_ms + span_ms; ++next)
+      part.entries.insert(update.entries.extract(next->second));
+    const TreeOrigin origin = origin_at(time_ms, next == by_time.end() ? update.version.sequence : 0);
+    TRY(write_point(remote_, head_.generation, head_.points, origin, part, head_.contents));
+    head_.apply(origin, part);
+  }
+  return head_.points >= kPointsPerGeneration ? begin_generation(head_.origin) : Result<void>();
+}
+
+// Removes the files that it cannot read from `entries`.
+Result<void> TreeUploader::upload_contents(storage::ManifestEntries& entries, std::uint64_t generation) {
+  PackWriter packs(remote_, local_.files(), generation, context_.clock.wall_ms(), head_.contents);
+  for (const auto& [path, entry] : entries) {
+    if (entry.file.size == 0 || head_.contents.contains(entry.file.digest) ||
+        packs.is_pending(entry.file.digest))
+      continue;
+    const auto known = check_content(path, entry);
+    const Result<void> added = known.has_value() ? packs.add(entry, *known) : known.error();
+    if (added.has_error() &&
+        (known.has_value() ? added.error().code != Errc::not_found : is_outage(added.error())))
+      return added;
+    if (added.has_error()) skipped_[path] = added.error().message;
+  }
+  for (const auto& [path, reason] : skipped_) entries.erase(path);
+  return packs.finish();
+}
+
+// Compares the bytes that the backup lacks with the digest. Returns the extents that have the others.
+Result<std::vector<Extent>> TreeUploader::check_content(const std::string& path, const ManifestEntry& entry) {
+  storage::Hasher hasher;
+  const auto hash_up_to = [&](std::uint64_t end) {
+    return local_.files().read_pieces(entry.content, hasher.size(), end, [&](ByteView piece) -> Result<void> {
+      hasher.update(piece);
+      return context_.collector.cancelled() ? make_error(Errc::cancelled, "the backup has stopped")
+                                            : Result<void>();
+    });
+  };
+  std::vector<Extent> known;
+  const storage::FileVersion former = entry_of(head_, path).file;
+  if (former.generation == entry.file.generation && former.size < entry.file.size &&
+      head_.contents.contains(former.digest)) {
+    if (const auto kept = hashers_.extract(former.digest)) hasher = kept.mapped();
+    TRY(hash_up_to(former.size));
+    if (hasher.digest() == former.digest) known = head_.contents.at(former.digest);
+    merge_tail(known, entry.file.size - former.size);
+  }
+  TRY(hash_up_to(entry.file.size));
+  if (hasher.digest() != entry.file.digest)
+    return make_error(Errc::corrupt, "its content does not match its digest");
+  if (hashers_.size() == kMaxHashers) hashers_.erase(hashers_.begin());
+  if (entry.file.size >= storage::kContentPieceBytes) hashers_[entry.file.digest] = hasher;
+  return known;
+}
+
+Result<void> TreeUploader::begin_generation(TreeOrigin origin) {
+  const std::uint64_t generation = head_.generation + 1;
+  Contents used;
+  std::erase_if(head_.entries, [&](const auto& entry) NO_THREAD_SAFETY_ANALYSIS {
+    if (entry.second.file.size == 0) return false;
+    const auto content = head_.contents.find(entry.second.file.digest);
+    if (content != head_.contents.end()) used.insert(*content);
+    return content == head_.contents.end();  // it is damaged in the store, and this node cannot read it
+  });
+  head_.contents = std::move(used);
+  // Until the point is written, head_ is no state of the store.
+  head_.generation = head_.points = 0;
+  if (generation != 1) TRY(repack(generation));
+  storage::ManifestUpdate all{{}, true, std::move(head_.entries)};
+  TRY(write_point(remote_, generation, 0, origin, all, head_.contents));
+  head_.generation = generation;
+  head_.damage.reset();
+  head_.apply(origin, all);
+  return {};
+}
+
+// Uploads the bytes again that keep a mostly unused pack alive, or whose pack is missing.
+Result<void> TreeUploader::repack(std::uint64_t generation) {
+  TRY_ASSIGN(const auto sizes, list_packs(remote_));
+  std::map<PackId, std::uint64_t> used;
+  for (const auto& [digest, extents] : head_.contents)
+    for (const Extent& extent : extents) used[extent.pack] += extent.length;
+  PackWriter packs(remote_, local_.files(), generation, context_.clock.wall_ms(), head_.contents);
+  for (const auto& [path, entry] : head_.entries) {
+    if (entry.file.size == 0 || packs.is_pending(entry.file.digest)) continue;
+    std::vector<Extent> extents = head_.contents.at(entry.file.digest);
+    bool is_moving = false;
+    for (Extent& extent : extents) {
+      const auto size = sizes.find(extent.pack);
+      if (extent.pack.generation == generation ||
+          (size != sizes.end() && 2 * used[extent.pack] >= size->second))
+        continue;
+      extent.pack = {};
+      is_moving = true;
+    }
+    const ManifestEntry own = is_moving ? local_.manifest().find(path) : ManifestEntry();
+    if (!own.file.has_same_content(entry.file) || check_content(path, own).has_error()) continue;
+    const Result<void> added = packs.add(own, extents);
+    if (added.has_error() && added.error().code != Errc::not_found) return added;
+  }
+  return packs.finish();
+}
+
+// ---- Verification and retention ----
+
+Result<void> TreeUploader::verify(FunctionRef<bool()> cancelled) {
+  Tree tree;
+  TRY(read_tree(remote_, kLatestTree, tree));
+  TRY_ASSIGN(const auto damaged, find_damaged_files(remote_, tree, cancelled));
+  MutexLock lock(mutex_);
+  std::optional<Error> first = tree.damage;
+  if (tree.damage) head_ = {};
+  for (const auto& [digest, error] : damaged) {
+    head_.contents.erase(digest);
+    if (!first) first = error;
+  }
+  if (first) is_head_loaded_ = false;
+  return first ? Result<void>(*first) : Result<void>();
+}
+
+// A point can refer only to the packs of its generation's first point, and to those of its own generation.
+Result<bool> TreeUploader::expire() {
+  const Policy& policy = context_.policy;
+  MutexLock lock(mutex_);
+  if (policy.retention_ms == 0 || !is_head_loaded_ || head_.origin.cluster != context_.lineage.cluster)
+    return false;
+  const std::int64_t now_ms = context_.clock.wall_ms();
+  if (head_.points > 1 &&
+      now_ms - head_.began_ms >= std::min(policy.retention_ms, policy.snapshot_interval_ms)) {
+    // A change that waits for its upload must be able to keep its time.
+    const std::int64_t since_ms = waiting_since_ms_;
+    is_head_loaded_ = false;
+    TRY(load_head(false, Adoption::deferred));
+    is_head_loaded_ = false;
+    TRY(begin_generation(origin_at(since_ms != 0 ? since_ms : now_ms, head_.origin.sequence)));
+    is_head_loaded_ = true;
+  }
+  TRY_ASSIGN(std::vector<std::uint64_t> generations, list_generations(remote_));
+  std::size_t expired = 0;
+  for (std::size_t next = 1; next < generations.size(); ++next) {
+    const auto origin = read_first_origin(remote_, generations[next]);
+    if (origin.has_error() && origin.error().code == Errc::corrupt) continue;
+    TRY(origin);
+    if (origin->time_ms > now_ms - policy.retention_ms) break;
+    expired = next;
+  }
+  if (expired == 0) return head_.points > 1 || generations.size() > 1;
+  TRY_ASSIGN(const Tree oldest, read_first_point(remote_, generations[expired]));
+  TRY_ASSIGN(auto packs, list_packs(remote_));
+  for (const auto& [digest, extents] : oldest.contents)
+    for (const Extent& extent : extents) packs.erase(extent.pack);
+  // The packs go first, because only an expired generation makes this function look for them again.
+  std::vector<std::string> keys;
+  for (const auto& [pack, size] : packs)
+    if (pack.generation < oldest.generation) keys.push_back(pack.key());
+  TRY(remote_.remove(std::exchange(keys, {})));
+  for (std::size_t i = 0; i < expired; ++i) {
+    TRY_ASSIGN(const auto points, remote_.list(generation_directory(generations[i]), ""));
+    for (const ObjectInfo& point : points) keys.push_back(point.key);
+  }
+  TRY(remote_.remove(keys));
+  return head_.points > 1 || generations.size() > expired + 1;
+}
+
+}  // namespace sluice::backup

@@ -1,0 +1,83 @@
+#pragma once
+
+#include <atomic>
+
+#include "backup/upload/pack_writer.h"
+#include "backup/upload/uploader.h"
+#include "storage/manifest/manifest.h"
+#include "storage/store.h"
+
+namespace sluice::backup {
+
+/// Appends a primary's ordinary files, directories and links to its backup, and expires their old points.
+/// Each point is an object that must not exist, so two writers cannot both continue the same one (I15).
+/// Thread-safe; all functions but the first three block on the store.
+class TreeUploader {
+ public:
+  enum class Adoption {
+    allowed,  ///< nothing shows that the backup is another node's
+    deferred,
+  };
+
+  /// The references outlive it.
+  TreeUploader(const UploadContext& context, storage::Store& local, ObjectStore& remote)
+      : context_(context), local_(local), remote_(remote) {}
+
+  /// Call after each change of the manifest.
+  void changed() EXCLUDES(times_mutex_);
+  /// False while a commit may depend on a file that the backup lacks (I18).
+  bool has_required_files() const { return local_.manifest().files_end() <= uploaded_end_; }
+  /// The time of the oldest change that is not uploaded, or 0.
+  std::int64_t waiting_since_ms() const { return waiting_since_ms_; }
+
+  /// Uploads the manifest's changes, and returns the latest point. A file that this node cannot read keeps
+  /// its former state in the backup; see skipped().
+  ///   Errc::busy         the backup is not this cluster's yet, and `adoption` is deferred
+  ///   Errc::position     the backup has other files; the message gives the remedy
+  ///   Errc::stale_epoch  a later primary writes the backup
+  Result<TreeOrigin> upload(const UploadRequest& request, Adoption adoption) EXCLUDES(mutex_);
+  /// Fails with the name of a file that the last upload has left out.
+  Result<void> skipped() const EXCLUDES(mutex_);
+  /// Downloads every file, and compares it with its digest. After Errc::corrupt, upload() replaces the
+  /// damage.
+  Result<void> verify(FunctionRef<bool()> cancelled) EXCLUDES(mutex_);
+  /// Removes what no time within the retention needs. Returns false if nothing can expire before the next
+  /// point.
+  Result<bool> expire() EXCLUDES(mutex_);
+
+ private:
+  Result<void> load_head(bool take_over, Adoption adoption) REQUIRES(mutex_);
+  Result<void> check_may_continue(Adoption adoption) const REQUIRES(mutex_);
+  struct ChangeTimes {
+    std::int64_t first_ms = 0;
+    std::int64_t last_ms = 0;
+  };
+  using Times = std::map<std::string, ChangeTimes>;  ///< by path
+
+  Result<void> upload_changes() REQUIRES(mutex_);
+  Result<void> write_changes(storage::ManifestUpdate update, const Times& times) REQUIRES(mutex_);
+  Result<void> write_all(const storage::ManifestUpdate& update, std::int64_t time_ms) REQUIRES(mutex_);
+  Result<void> upload_contents(storage::ManifestEntries& entries, std::uint64_t generation) REQUIRES(mutex_);
+  Result<std::vector<Extent>> check_content(const std::string& path, const storage::ManifestEntry& entry)
+      REQUIRES(mutex_);
+  Result<void> begin_generation(TreeOrigin origin) REQUIRES(mutex_);
+  Result<void> repack(std::uint64_t generation) REQUIRES(mutex_);
+  TreeOrigin origin_at(std::int64_t time_ms, std::uint64_t sequence) const REQUIRES(mutex_);
+
+  const UploadContext& context_;
+  storage::Store& local_;
+  ObjectStore& remote_;
+  std::atomic<std::int64_t> waiting_since_ms_{0};
+  std::atomic<storage::Manifest::Cursor> uploaded_end_{0};
+  Mutex times_mutex_;  ///< taken after mutex_, and not held during requests
+  storage::Manifest::Cursor times_cursor_ GUARDED_BY(times_mutex_) = local_.manifest().end();
+  Times times_ GUARDED_BY(times_mutex_);  ///< of the changes that are not uploaded
+  mutable Mutex mutex_;                   ///< held during requests
+  Tree head_ GUARDED_BY(mutex_);
+  bool is_head_loaded_ GUARDED_BY(mutex_) = false;
+  storage::Manifest::Cursor cursor_ GUARDED_BY(mutex_) = 0;
+  std::map<std::string, std::string> skipped_ GUARDED_BY(mutex_);          ///< the reason, by path
+  std::map<storage::Digest, storage::Hasher> hashers_ GUARDED_BY(mutex_);  ///< of large files that may grow
+};
+
+}  // namespace sluice::backup

@@ -1,0 +1,111 @@
+#include "fuse/ops/file_publisher.h"
+
+#include "storage/files/file_table.h"
+#include "storage/store.h"
+
+namespace sluice::fuse {
+namespace {
+
+/// A program that rewrites a file faster than this never has an unfinished state published.
+constexpr auto kPublicationAge = std::chrono::seconds(2);
+constexpr auto kPublicationInterval = std::chrono::milliseconds(500);
+
+}  // namespace
+
+void FilePublisher::start() {
+  if (p_.store == nullptr) return;
+  storage::FileTable& table = p_.store->files();
+  // After a hot restart, a replica has to send what its clients had written.
+  for (const OpenFile& handle : p_.handles.list()) {
+    const auto node = handle.write_access ? open_nodes_.find_node(handle.node) : std::nullopt;
+    const storage::FilePtr file = node && node->file ? node->file->tracked : nullptr;
+    if (file != nullptr && table.view(file).state == storage::TrackedFile::State::found)
+      table.set_state(file, storage::TrackedFile::State::changed);
+  }
+  table.set_listener([this] { timer_.schedule("", deadline_in(kPublicationInterval)); });
+}
+
+void FilePublisher::stop() {
+  if (p_.store != nullptr) p_.store->files().set_listener({});
+  timer_.join();
+}
+
+// A file without a version exists only on this replica, so the primary could not take its content.
+bool FilePublisher::may_write(const storage::FilePtr& file) const {
+  return file == nullptr ||
+         ObserverSwitch::Use(p_.observers)->tree_access() != Observer::TreeAccess::read_only ||
+         (p_.serves_locks && p_.store->files().view(file).has_version());
+}
+
+bool FilePublisher::is_published(const storage::FilePtr& file) const {
+  if (!file->publication_mutex().try_lock()) return false;  // the running publication may fail
+  const storage::FileTable::View view = p_.store->files().view(file);
+  file->publication_mutex().unlock();
+  return !view.needs_publication(false) && view.state != storage::TrackedFile::State::discarded;
+}
+
+void FilePublisher::publish(Request request, std::shared_ptr<const BackingFile> file, Publication occasion,
+                            Then then) {
+  if (file == nullptr || file->tracked == nullptr ||
+      (occasion != Publication::synced && is_published(file->tracked)))
+    return then(std::move(request));
+  const auto wait = [this, file, occasion, then](Request waiting) {
+    waiting_.wait(WaitingWrites::kTree, std::move(waiting), EIO,
+                  [=, this](Request again) { publish(std::move(again), file, occasion, then); });
+  };
+  const WaitingWrites::Ticket ticket = waiting_.enter();
+  if (waiting_.is_paused()) return wait(std::move(request));
+  dispatcher_.post(
+      [=, this, parked = std::make_shared<Request>(std::move(request))] {
+        int err = 0;
+        {
+          // A rename has locked its directories, and may wait for an inode that an FSYNC has locked.
+          const EntryInvalidator::Deferral deferral(p_.entries);
+          err = ObserverSwitch::Use(p_.observers)->publish(file->tracked, file->fd.get(), occasion);
+        }
+        if (err == ENOTCONN) return wait(std::move(*parked));
+        if (ticket != nullptr) waiting_.end_outage(WaitingWrites::kTree);
+        err != 0 ? parked->error(err) : then(std::move(*parked));
+      },
+      &pool_);
+}
+
+void FilePublisher::publish(Request request, const std::string& path, Then then) {
+  const storage::FilePtr file = p_.store != nullptr ? p_.store->files().find(path).file : nullptr;
+  const auto id = file != nullptr ? p_.nodes.find_path(path) : std::nullopt;
+  const auto node = id ? p_.nodes.find(*id) : std::nullopt;
+  if (!node || node->kind != FileKind::plain) return then(std::move(request));
+  publish(std::move(request), std::make_shared<const BackingFile>(BackingFile{{}, false, file}),
+          Publication::closed, std::move(then));
+}
+
+void FilePublisher::publish_later(std::shared_ptr<const BackingFile> file) {
+  if (file == nullptr || file->tracked == nullptr || is_published(file->tracked)) return;
+  dispatcher_.post(
+      [this, file] {
+        (void)ObserverSwitch::Use(p_.observers)->publish(file->tracked, file->fd.get(), Publication::closed);
+      },
+      &pool_);
+}
+
+// A file whose publication fails stays changed, so the next round tries again.
+void FilePublisher::publish_changed_files() {
+  storage::FileTable& table = p_.store->files();
+  const std::vector<storage::FilePtr> due = table.changed_files(kPublicationAge);
+  std::map<storage::FilePtr, std::shared_ptr<const BackingFile>> writers;
+  for (const OpenFile& handle : due.empty() ? std::vector<OpenFile>() : p_.handles.list()) {
+    const auto node = handle.write_access ? p_.nodes.find(handle.node) : std::nullopt;
+    if (node && node->file && node->file->tracked) writers.emplace(node->file->tracked, node->file);
+  }
+  for (const storage::FilePtr& file : due) {
+    if (!timer_.sleep_until(kLongAgo) || waiting_.is_paused()) return;
+    const auto writer = writers.find(file);
+    const bool is_open = writer != writers.end();
+    (void)ObserverSwitch::Use(p_.observers)
+        ->publish(file, is_open ? writer->second->fd.get() : -1,
+                  is_open ? Publication::periodic : Publication::closed);
+  }
+  if (!table.changed_files().empty()) timer_.schedule("", deadline_in(kPublicationInterval));
+}
+
+}  // namespace sluice::fuse

@@ -1,0 +1,48 @@
+// Decides when the content of an ordinary file is published (decision 0030). The observer does the work.
+#pragma once
+
+#include "base/scheduler.h"
+#include "fuse/ops/dispatcher.h"
+#include "fuse/ops/open_nodes.h"
+#include "fuse/ops/waiting_writes.h"
+
+namespace sluice::fuse {
+
+/// Thread-safe. Does nothing for a file without BackingFile::tracked.
+class FilePublisher {
+ public:
+  using Then = std::function<void(Request)>;
+
+  FilePublisher(const OperationParts& parts, Dispatcher& dispatcher, OpenNodes& open_nodes,
+                WaitingWrites& waiting)
+      : p_(parts), dispatcher_(dispatcher), open_nodes_(open_nodes), waiting_(waiting) {}
+  ~FilePublisher() { stop(); }
+
+  /// Begins to publish the files that have had changes for two seconds. Call it once the mount is serving.
+  void start();
+  /// Ends that, and waits for it. Idempotent.
+  void stop();
+
+  /// True if clients may change `file` on this node.
+  bool may_write(const std::shared_ptr<storage::TrackedFile>& file) const;
+  /// Publishes `file` if that is needed, and then continues with `then`, at once or on another thread. If it
+  /// fails, it answers `request` with the error instead. While there is no primary, it waits like any write.
+  void publish(Request request, std::shared_ptr<const BackingFile> file, Publication occasion, Then then);
+  /// The same for the file at `path`, before a rename or a link makes its content visible under a new name.
+  void publish(Request request, const std::string& path, Then then);
+  /// For changes that no request waits for, such as those through a mapping after close(2).
+  void publish_later(std::shared_ptr<const BackingFile> file);
+
+ private:
+  bool is_published(const std::shared_ptr<storage::TrackedFile>& file) const;
+  void publish_changed_files();
+
+  const OperationParts& p_;
+  Dispatcher& dispatcher_;
+  OpenNodes& open_nodes_;
+  WaitingWrites& waiting_;
+  ThreadPool pool_{"publish", 64};
+  Scheduler timer_{"publish-open", 1, [this](const std::string&) { publish_changed_files(); }};
+};
+
+}  // namespace sluice::fuse

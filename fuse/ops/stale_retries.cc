@@ -1,0 +1,64 @@
+#include "fuse/ops/stale_retries.h"
+
+namespace sluice::fuse {
+namespace {
+
+constexpr auto kRetryTime = std::chrono::milliseconds(500);
+constexpr std::size_t kMaxHeldFiles = 256;
+
+}  // namespace
+
+void StaleRetries::refuse(Request& request) {
+  {
+    MutexLock lock(mutex_);
+    retries_[request.thread_id()] = {{}, deadline_in(kRetryTime)};
+  }
+  timer_.schedule("", deadline_in(kRetryTime));
+  request.error(ESTALE);
+}
+
+bool StaleRetries::is_retrying(pid_t thread) const {
+  MutexLock lock(mutex_);
+  const auto it = retries_.find(thread);
+  return it != retries_.end() && it->second.node == InodeId();
+}
+
+bool StaleRetries::hold(pid_t thread, InodeId node) {
+  OpenState state;
+  if (const int err = open_nodes_.open_node(node, false, state); err != 0) return err != ESTALE;
+  InodeId oldest;
+  {
+    MutexLock lock(mutex_);
+    held_.push_back(retries_[thread] = {node, deadline_in(kRetryTime)});
+    if (held_.size() > kMaxHeldFiles) {
+      oldest = held_.front().node;
+      held_.erase(held_.begin());
+    }
+  }
+  timer_.schedule("", deadline_in(kRetryTime));
+  if (oldest != InodeId()) open_nodes_.close_node(oldest);
+  return true;
+}
+
+bool StaleRetries::take(pid_t thread, InodeId node) {
+  MutexLock lock(mutex_);
+  const auto it = retries_.find(thread);
+  if (it == retries_.end() || it->second.node != node) return false;
+  retries_.erase(it);
+  return true;
+}
+
+void StaleRetries::release_expired() {
+  const MonotonicTime now = monotonic_now();
+  std::vector<InodeId> expired;
+  {
+    MutexLock lock(mutex_);
+    std::erase_if(retries_, [now](const auto& entry) { return entry.second.expires <= now; });
+    for (; !held_.empty() && held_.front().expires <= now; held_.erase(held_.begin()))
+      expired.push_back(held_.front().node);
+    if (!retries_.empty() || !held_.empty()) timer_.schedule("", now + kRetryTime);
+  }
+  for (const InodeId node : expired) open_nodes_.close_node(node);
+}
+
+}  // namespace sluice::fuse

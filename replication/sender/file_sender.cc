@@ -1,0 +1,80 @@
+#include "replication/sender/file_sender.h"
+
+#include "storage/manifest/manifest.h"
+
+namespace sluice::replication {
+
+bool FileSender::keep(const storage::ManifestEntries& entries) {
+  for (const auto& entry : entries)
+    if (entry.second.is_file()) kept_.insert(kept_.end(), entry);
+  return !kept_.empty();
+}
+
+storage::ContentPtr FileSender::find(const FileRequest& request, const DatabaseFilter& scope) {
+  const auto has_range = [&request](const storage::ManifestEntry& entry) {
+    return entry.is_file() && entry.file.generation == request.generation &&
+           request.offset + request.length <= entry.file.size;
+  };
+  if (const auto it = kept_.find(request.path); it != kept_.end() && has_range(it->second))
+    return it->second.content;
+  if (last_open_.first != request.path || !has_range(last_open_.second)) {
+    if (!scope.matches(request.path)) return nullptr;
+    last_open_ = {request.path, store_.manifest().find(request.path)};
+  }
+  const storage::ContentPtr content = has_range(last_open_.second) ? last_open_.second.content : nullptr;
+  if (content == nullptr || request.offset + request.length == last_open_.second.file.size) last_open_ = {};
+  return content;
+}
+
+Result<void> FileSender::request(const FileRequest& request, const DatabaseFilter& scope) {
+  if (request.length == 0) return {};
+  unanswered_bytes_ += request.length;
+  if (++unanswered_ > kMaxFileRequests || unanswered_bytes_ > kMaxRequestedBytes)
+    return make_error(Errc::protocol, "too many unanswered requests for files");
+  waiting_.push_back({request, find(request, scope)});
+  begin_reads();
+  return {};
+}
+
+Bytes FileSender::read_all(storage::FileTable& table, const std::vector<Read>& reads) {
+  Bytes frames;
+  Bytes piece;
+  for (const auto& [request, content] : reads) {
+    piece.resize(request.length);
+    const Result<void> read = table.read(content, request.offset, piece);
+    if (read.has_value()) {
+      append_frame(frames, FileData{}, piece);
+      continue;
+    }
+    if (read.error().code != Errc::not_found)
+      table.report(request.path, {"it cannot be read: " + read.error().message});
+    append_frame(frames, FileData{read.error().message.substr(0, kMaxText)});
+  }
+  return frames;
+}
+
+// One task at a time keeps the answers in order.
+void FileSender::begin_reads() {
+  if (is_reading_ || waiting_.empty()) return;
+  std::vector<Read> reads;
+  std::uint64_t bytes = 0;
+  for (; !waiting_.empty() && bytes < kMaxPayload; waiting_.pop_front()) {
+    bytes += waiting_.front().request.length;
+    reads.push_back(std::move(waiting_.front()));
+  }
+  is_reading_ = true;
+  tasks_.post(pool_, [weak = weak_from_this(), &table = store_.files(), &loop = loop_,
+                      reads = std::move(reads), bytes] {
+    loop.post([weak, frames = std::make_shared<Bytes>(read_all(table, reads)), count = reads.size(), bytes] {
+      const auto self = weak.lock();
+      if (self == nullptr) return;
+      self->unanswered_ -= count;
+      self->unanswered_bytes_ -= bytes;
+      self->is_reading_ = false;
+      self->connection_.send(frames);
+      self->begin_reads();
+    });
+  });
+}
+
+}  // namespace sluice::replication

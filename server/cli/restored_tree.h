@@ -1,0 +1,18 @@
+#pragma once
+
+#include <string>
+
+#include "backup/archive/tree.h"
+
+namespace sluice::server {
+
+/// What restore_tree() does where the output has another file or link.
+enum class IfPresent { fail, keep, replace };
+
+/// Writes the directories, links and ordinary files of `tree` below `directory`, which must exist. It follows
+/// no link there (I12), and skips files that have the right content already. Prints an error for each path
+/// that fails, and then returns false. Returns an error only if the store is unavailable.
+Result<bool> restore_tree(backup::ObjectStore& store, const backup::Tree& tree, const std::string& directory,
+                          IfPresent if_present);
+
+}  // namespace sluice::server

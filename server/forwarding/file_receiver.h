@@ -1,0 +1,45 @@
+// Receives the new versions of ordinary files that the replicas' clients have written (decision 0030).
+#pragma once
+
+#include <map>
+
+#include "replication/forwarding/forwarding_peer.h"
+#include "storage/files/staged_file.h"
+#include "storage/quorum_waiter.h"
+#include "storage/tree/manifest_recorder.h"
+
+namespace sluice::server {
+
+/// Thread-safe.
+class FileReceiver {
+ public:
+  /// `quorum` is nullptr without `sync`. The arguments outlive this object.
+  FileReceiver(storage::Store& store, const storage::ManifestRecorder& recorder,
+               storage::QuorumWaiter* quorum)
+      : store_(store), recorder_(recorder), quorum_(quorum) {}
+  ~FileReceiver() { disconnected(nullptr); }
+
+  /// Carries out a NameRequest that writes or refreshes a file. The replica's kernel has checked the client's
+  /// rights when it opened the file. Blocks, and returns 0 or an errno:
+  ///   ENOENT     the file has been removed
+  ///   ESTALE     the file does not begin with the bytes that the replica has left out
+  ///   ETIMEDOUT  this node has the version, but the quorum may lack it
+  int run(const replication::ForwardingPeer* peer, const replication::NameRequest& request, ByteView payload,
+          storage::MountAccess& access) EXCLUDES(mutex_);
+  /// Drops the unfinished versions of `peer`, or with nullptr all of them.
+  void disconnected(const replication::ForwardingPeer* peer) EXCLUDES(mutex_);
+
+ private:
+  using Key = std::pair<const replication::ForwardingPeer*, storage::Digest>;
+
+  Result<void> write(const Key& key, const replication::NameRequest& request, ByteView payload,
+                     storage::MountAccess& access) EXCLUDES(mutex_);
+
+  storage::Store& store_;
+  const storage::ManifestRecorder& recorder_;
+  storage::QuorumWaiter* const quorum_;
+  Mutex mutex_;
+  std::multimap<Key, storage::StagedFile> unfinished_ GUARDED_BY(mutex_);  ///< between two pieces
+};
+
+}  // namespace sluice::server

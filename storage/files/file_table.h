@@ -1,0 +1,246 @@
+// Knows a node's ordinary files, and keeps each published version readable while a replica or a backup needs
+// it (I18, decision 0030).
+//
+// A version normally takes no space, because it is the beginning of the file in the backing tree. Every
+// operation that would destroy those bytes goes through the table, which first moves them to DATA/tmp:
+//
+//   operation                         the version's bytes afterwards
+//   append, rename, link              stay in the file
+//   removal of the file's last name   a hard link in DATA/tmp
+//   overwrite, truncation             a copy in DATA/tmp
+#pragma once
+
+#include <sys/stat.h>
+
+#include <functional>
+#include <map>
+#include <memory>
+#include <optional>
+#include <set>
+#include <shared_mutex>
+#include <string>
+#include <unordered_map>
+#include <vector>
+
+#include "base/clock.h"
+#include "base/function_ref.h"
+#include "base/mutex.h"
+#include "base/os.h"
+#include "base/thread_pool.h"
+#include "storage/files/hasher.h"
+
+namespace sluice::storage {
+
+/// The size of the pieces in which content is read, hashed and sent.
+inline constexpr std::size_t kContentPieceBytes = 1u << 20;
+
+/// One inode of the backing tree. It lives while it has a name, a handle or a Content.
+class TrackedFile {
+ public:
+  enum class State {
+    unchanged,  ///< since its version, if it has one
+    changed,
+    open,       ///< unchanged since this node published it for a writer that has not closed it yet
+    found,      ///< it had changed when the node started
+    discarded,  ///< it is in lost+found, and its handles must fail
+  };
+  explicit TrackedFile(ino_t inode) : inode_(inode) {}
+  ino_t inode() const { return inode_; }
+  /// Held from FileTable::take_version() until the version is published. Taken before all other mutexes.
+  Mutex& publication_mutex() LOCK_RETURNED(publication_mutex_) { return publication_mutex_; }
+
+ private:
+  friend class FileTable;
+
+  const ino_t inode_;
+  Mutex publication_mutex_;
+  std::shared_mutex writes_;  ///< shared during a write; exclusive while a version is taken or copied
+  // FileTable::mutex_ guards the rest.
+  State state_ = State::unchanged;
+  std::vector<std::string> names_;
+  FileVersion version_;               ///< the last one taken or installed
+  std::shared_ptr<Content> content_;  ///< of version_; nullptr without a version or without a name
+  std::weak_ptr<Content> frozen_;     ///< the Content that reads from this inode
+  std::uint64_t frozen_size_ = 0;     ///< bytes that it relies on
+  std::uint64_t closed_size_ = 0;     ///< those of them that a closed version has
+};
+using FilePtr = std::shared_ptr<TrackedFile>;
+
+/// The bytes of the versions of one generation. The destructor frees their space.
+class Content {
+ public:
+  explicit Content(std::shared_ptr<ThreadPool> trash) : trash_(std::move(trash)) {}
+  ~Content();
+  Content(const Content&) = delete;
+  Content& operator=(const Content&) = delete;
+
+ private:
+  friend class FileTable;
+
+  const std::shared_ptr<ThreadPool> trash_;
+  // FileTable::mutex_ guards the rest. Without a file and without a kept path, the bytes are lost.
+  FilePtr file_;                   ///< the inode that has the bytes
+  confined::Path kept_;            ///< their path outside the backing tree, if any
+  UniqueFd nameless_;              ///< a descriptor of file_, if that had no path when the version was taken
+  std::shared_ptr<Content> base_;  ///< has the first base_size_ bytes, where kept_ has a hole
+  std::uint64_t base_size_ = 0;
+  bool is_staged_ = false;          ///< kept_ is a received file that nothing else uses
+  std::shared_ptr<Hasher> hasher_;  ///< spares an append the rehashing of the earlier bytes
+};
+using ContentPtr = std::shared_ptr<Content>;
+
+/// Paths are relative to the mount. An int result is 0 or an errno. Thread-safe. Sends no request to the
+/// mount, and takes no lock of the manifest.
+class FileTable {
+ public:
+  /// A snapshot of a TrackedFile.
+  struct View {
+    FilePtr file;  ///< nullptr if there is none
+    TrackedFile::State state{};
+    std::vector<std::string> names{};
+    FileVersion version{};  ///< only `id` is set while the file has never had a version
+    ContentPtr content{};
+    std::uint64_t closed_size = 0;  ///< the bytes at its beginning that a closed version has
+
+    bool has_changed() const { return state == TrackedFile::State::changed; }
+    bool has_version() const { return version.generation != 0; }
+    /// False if a publication, of an open or of a closed version, would repeat the last one.
+    bool needs_publication(bool is_open) const {
+      return has_changed() || (!is_open && state == TrackedFile::State::open);
+    }
+  };
+  /// Why this node cannot store or read a file.
+  struct Problem {
+    std::string message;
+    bool is_lacking = false;  ///< a commit may depend on the file, and this node's disk is the cause
+  };
+
+  FileTable(FileSystem& fs, std::string data_dir);
+  ~FileTable();
+
+  View find(const std::string& path) const EXCLUDES(mutex_);
+  /// The file with this FileVersion::id, if it has a name.
+  View find(std::uint64_t id) const EXCLUDES(mutex_);
+  View view(const FilePtr& file) const EXCLUDES(mutex_);
+  /// The file at `path`, which the table adds if it has none with that inode, or if `is_new`. nullptr if
+  /// `path` has another inode by now.
+  FilePtr track(const std::string& path, ino_t inode, bool is_new = false) EXCLUDES(mutex_);
+  /// Call when `path` stops being an ordinary file. Its version may become unreadable.
+  void forget(const std::string& path) EXCLUDES(mutex_);
+
+  // ---- Changes of the backing tree. Each function calls `perform` at most once. ----
+
+  /// `perform` writes or truncates the file at or after `offset`. Blocks for a copy if a version has those
+  /// bytes. EIO for a discarded file.
+  int write(const FilePtr& file, std::uint64_t offset, FunctionRef<int()> perform) EXCLUDES(mutex_);
+  int remove(const std::string& path, FunctionRef<int()> perform) EXCLUDES(mutex_);
+  /// For a file or a directory. An open version that moves counts as closed afterwards.
+  int rename(const std::string& from, const std::string& to, FunctionRef<int()> perform) EXCLUDES(mutex_);
+  int link(const std::string& from, const std::string& to, FunctionRef<int()> perform) EXCLUDES(mutex_);
+
+  // ---- Versions ----
+
+  void set_state(const FilePtr& file, TrackedFile::State state) EXCLUDES(mutex_);
+  /// The files that have been in State::changed for at least `age`.
+  std::vector<FilePtr> changed_files(Duration age = {}) const EXCLUDES(mutex_);
+  /// `listener` runs when changed_files() stops being empty. It must not block or use the table.
+  void set_listener(std::function<void()> listener) EXCLUDES(mutex_);
+  /// Makes the file's present content its version, and hashes what is new. `fd` is a descriptor of a file
+  /// that may have lost its name, or -1. The caller holds its publication_mutex().
+  Result<View> take_version(const FilePtr& file, bool is_open, int fd = -1) EXCLUDES(mutex_);
+  /// Sets the file's version without hashing. Keeps the file's Content, or creates one from its bytes.
+  View set_version(const FilePtr& file, const FileVersion& version) EXCLUDES(mutex_);
+
+  // ---- Content ----
+
+  /// Fills `out`. Errc::not_found if the bytes are lost; Errc::corrupt if they end too early.
+  Result<void> read(const ContentPtr& content, std::uint64_t offset, ByteSpan out) const EXCLUDES(mutex_);
+  /// Calls `visit` with the pieces of [offset, end), in order.
+  Result<void> read_pieces(const ContentPtr& content, std::uint64_t offset, std::uint64_t end,
+                           FunctionRef<Result<void>(ByteView)> visit) const;
+  /// The state after the first `size` bytes. Reads only those that no earlier call has hashed.
+  Result<Hasher> hash(const ContentPtr& content, std::uint64_t size) EXCLUDES(mutex_);
+  /// Takes over the file at the absolute `path`, which `hasher` has hashed. Without a `base`, the file must
+  /// be synced. With one, it has a hole in place of the first `base_size` bytes.
+  ContentPtr stage(const std::string& path, const Hasher& hasher, ContentPtr base = nullptr,
+                   std::uint64_t base_size = 0) const;
+  /// True if `content` is staged, and begins with the bytes of `base`.
+  bool continues(const ContentPtr& content, const ContentPtr& base) const EXCLUDES(mutex_);
+  /// If `content` is the unchanged `file` with a staged end, appends that end, and makes `version` the
+  /// file's. Returns false if it is not.
+  Result<bool> append(const FilePtr& file, const ContentPtr& content, const FileVersion& version)
+      EXCLUDES(mutex_);
+  /// Gives `path` a new inode with `version`, copying `content` unless it is staged. `prepare` receives the
+  /// inode's temporary path, and a function that renames it to `path`, which it must call. That function
+  /// fails with ESTALE if `replaced` is set and no longer has the name.
+  Result<View> install(const std::string& path, const ContentPtr& content, const FileVersion& version,
+                       const FilePtr& replaced,
+                       FunctionRef<Result<void>(const confined::Path&, FunctionRef<int()>)> prepare)
+      EXCLUDES(mutex_);
+  /// Corrects a size that the caller has read in the middle of append().
+  void hide_append(struct stat& st) const EXCLUDES(mutex_);
+  /// An unused absolute path in DATA/tmp.
+  std::string temporary_path() const;
+
+  // ---- Durability ----
+
+  /// Makes the next sync() include the file or directory `path` and its name.
+  void note_unsynced(const std::string& path) EXCLUDES(mutex_);
+  /// Does no I/O if nothing is unsynced.
+  Result<void> sync() EXCLUDES(mutex_, sync_mutex_);
+
+  // ---- Problems ----
+
+  /// Logs the problem if it is new.
+  void report(const std::string& path, Problem problem) EXCLUDES(mutex_);
+  void clear_problem(const std::string& path) EXCLUDES(mutex_);
+  std::map<std::string, Problem> problems() const EXCLUDES(mutex_);
+  /// True while a problem has Problem::is_lacking.
+  bool lacks_files() const EXCLUDES(mutex_);
+
+ private:
+  struct Append {
+    ino_t inode = 0;
+    off_t from = 0;
+    off_t to = 0;
+  };
+
+  confined::Path locate(const std::string& path) const;
+  static View view_of(const FilePtr& file);
+  void set_state_locked(const FilePtr& file, TrackedFile::State state) REQUIRES(mutex_);
+  void set_version_locked(const FilePtr& file, const FileVersion& version, ContentPtr content)
+      REQUIRES(mutex_);
+  void add_name(const FilePtr& file, const std::string& path) REQUIRES(mutex_);
+  void note_unsynced_locked(const std::string& path) REQUIRES(mutex_);
+  void drop_name(const std::string& path) REQUIRES(mutex_);
+  /// Runs `perform`, which takes the name `path` from its file.
+  int take_name(const std::string& path, FunctionRef<int()> perform) REQUIRES(mutex_);
+  Result<UniqueFd> open(const Content& content) const REQUIRES(mutex_);
+  void thaw(const FilePtr& file) EXCLUDES(mutex_);
+  Result<void> copy(const ContentPtr& content, std::uint64_t offset, std::uint64_t end, int fd) const;
+  Result<std::string> copy_to_temporary(const ContentPtr& content, std::uint64_t size, bool is_durable) const;
+
+  FileSystem& fs_;
+  const std::string data_dir_;
+  const std::shared_ptr<ThreadPool> trash_ = std::make_shared<ThreadPool>("file-trash", 1);
+  Mutex sync_mutex_ ACQUIRED_BEFORE(mutex_);
+  mutable Mutex mutex_;  ///< held during renames and removals, but not during reads and writes
+  std::map<std::string, FilePtr> by_name_ GUARDED_BY(mutex_);
+  std::unordered_map<std::uint64_t, FilePtr> by_id_ GUARDED_BY(mutex_);  ///< the files with a name
+  std::map<FilePtr, MonotonicTime> changed_ GUARDED_BY(mutex_);          ///< since when
+  /// Each path with the serial of its last change. The empty path stands for the whole file system.
+  std::map<std::string, std::uint64_t> unsynced_ GUARDED_BY(mutex_);
+  std::uint64_t unsynced_serial_ GUARDED_BY(mutex_) = 0;
+  Append last_append_ GUARDED_BY(mutex_);
+  std::map<std::string, Problem> problems_ GUARDED_BY(mutex_);
+  std::function<void()> listener_ GUARDED_BY(mutex_);
+};
+
+std::int64_t modified_ns_of(const struct stat& st);
+/// Sets the modification time, and leaves the access time.
+int set_modified_ns(const confined::Path& path, std::int64_t modified_ns);
+/// Syncs the files and directories at these absolute paths, or their whole file system if they are many.
+/// Ignores missing ones.
+Result<void> sync_paths(FileSystem& fs, const std::vector<std::string>& paths, const std::string& data_dir);
+
+}  // namespace sluice::storage

@@ -1,0 +1,136 @@
+#include "storage/tree/file_placement.h"
+
+#include <unistd.h>
+
+#include <algorithm>
+#include <cstdio>
+
+#include "base/clock.h"
+#include "base/log.h"
+
+namespace sluice::storage {
+
+Result<void> set_owner_and_mode(const confined::Path& file, const ManifestEntry& entry) {
+  struct stat st {};
+  if (confined::stat(file, st) != 0) return {};
+  mode_t current = st.st_mode & 07777;
+  const auto set_mode = [&](mode_t mode) -> Result<void> {
+    // An unprivileged node must keep its own access.
+    if (::geteuid() != 0) mode |= S_ISDIR(st.st_mode) ? 0700u : 0600u;
+    if (S_ISLNK(st.st_mode) || std::exchange(current, mode) == mode) return {};
+    const int err = confined::chmod(file, mode);
+    return err == 0 ? Result<void>() : errno_error("chmod " + file.relative, err);
+  };
+  if (st.st_uid == entry.uid && st.st_gid == entry.gid) return set_mode(entry.mode);
+  TRY(set_mode(current & entry.mode));
+  if (confined::chown(file, entry.uid, entry.gid) == 0 || confined::chown(file, st.st_uid, entry.gid) == 0)
+    return set_mode(entry.mode);
+  // The file stays in another group. That group and all other users get only the rights that both had.
+  const mode_t shared = entry.mode & (entry.mode >> 3) & 07;
+  return set_mode((entry.mode & ~077u) | (shared << 3) | shared);
+}
+
+confined::Path FilePlacement::locate(const std::string& path) const {
+  return placement.store.fs().locate(placement.store.backing_path(path));
+}
+
+Result<void> FilePlacement::displace(const std::string& path, FunctionRef<int()> change) const {
+  const auto run = [&]() -> Result<void> {
+    const int err = change();
+    return err == 0 ? Result<void>() : errno_error("change its name", err);
+  };
+  if (placement.access == nullptr) return run();
+  TRY(placement.access->displace(path, run));
+  placement.access->invalidate_entry(path);
+  placement.access->file_changed(path);
+  return {};
+}
+
+Result<void> FilePlacement::put(const std::string& path, ManifestEntry& entry,
+                                FunctionRef<bool(const std::string&)> is_leaving) const {
+  FileTable& table = placement.store.files();
+  const auto set_attributes = [&entry](const confined::Path& file, bool keeps_time) -> Result<void> {
+    const int err = keeps_time ? 0 : set_modified_ns(file, entry.file.modified_ns);
+    return err != 0 ? errno_error("set its time", err) : set_owner_and_mode(file, entry);
+  };
+  FileTable::View own = table.find(entry.file.id);
+  bool is_there = own.content != nullptr && own.version.has_same_content(entry.file);
+  bool is_modified = is_there && !own.has_changed() && own.version.modified_ns != entry.file.modified_ns;
+  // A client that is writing the file would mix its bytes with the appended ones.
+  if (!is_there && own.file != nullptr && entry.content != nullptr &&
+      (placement.access == nullptr || !placement.access->is_being_written(own.names.front()))) {
+    TRY_ASSIGN(is_there, table.append(own.file, entry.content, entry.file));
+    is_modified = is_there;
+  }
+  if (!is_there) {
+    const auto prepare = [&](const confined::Path& staged, FunctionRef<int()> rename) -> Result<void> {
+      TRY(set_attributes(staged, false));
+      return displace(path, rename);
+    };
+    TRY_ASSIGN(own, table.install(path, entry.content, entry.file, replaced, prepare));
+    entry.content = own.content;
+    return {};
+  }
+  TRY(set_attributes(locate(own.names.front()), own.has_changed()));
+  if (std::ranges::count(own.names, path) == 0) TRY(give_name(own, path, is_leaving));
+  entry.content = table.set_version(own.file, entry.file).content;
+  if (placement.access == nullptr) return {};
+  constexpr std::uint64_t kPageMask = 65535;  // of the largest page size
+  placement.access->invalidate(path, own.version.size & ~kPageMask, 0);
+  if (is_modified) placement.access->file_changed(path);
+  return {};
+}
+
+Result<void> FilePlacement::give_name(const FileTable::View& file, const std::string& path,
+                                      FunctionRef<bool(const std::string&)> is_leaving) const {
+  FileTable& table = placement.store.files();
+  const auto leaving =
+      std::ranges::find_if(file.names, [&](const std::string& name) { return is_leaving(name); });
+  if (leaving == file.names.end()) {
+    const confined::Path linked = placement.store.fs().locate(table.temporary_path());
+    if (placement.access != nullptr) placement.access->share(file.names.front());
+    if (const int err = confined::link(locate(file.names.front()), linked)) return errno_error("link", err);
+    const Result<void> renamed = displace(path, [&] {
+      return table.link(file.names.front(), path, [&] { return confined::rename(linked, locate(path)); });
+    });
+    if (renamed.has_error()) (void)confined::unlink(linked);
+    return renamed;
+  }
+  TRY(displace(path, [&] {
+    const int err =
+        table.rename(*leaving, path, [&] { return confined::rename(locate(*leaving), locate(path)); });
+    if (err == 0 && placement.access != nullptr) placement.access->moved(*leaving, path);
+    return err;
+  }));
+  if (placement.access == nullptr) return {};
+  placement.access->invalidate_entry(*leaving);
+  placement.access->file_changed(*leaving);
+  return {};
+}
+
+Result<void> FilePlacement::remove(const std::string& path) const {
+  return displace(path, [&] {
+    return placement.store.files().remove(path, [&] { return confined::unlink(locate(path)); });
+  });
+}
+
+Result<void> FilePlacement::quarantine(const std::string& path, const std::string& reason) const {
+  Store& store = placement.store;
+  // One directory for each second keeps the files of a failover together, under their own paths.
+  const std::string directory =
+      store.lost_found_dir() + "/files/" + format_utc(store.clock().wall_ms() / 1000 * 1000);
+  std::string target = directory + "/" + path;
+  for (unsigned n = 2; value_or(store.fs().exists(target), false); ++n)
+    target = fmt::format("{}-{}/{}", directory, n, path);
+  TRY(store.fs().make_directories(parent_directory(target)));
+  const FileTable::View file = store.files().find(path);
+  TRY(displace(path, [&] {
+    return store.files().remove(path,
+                                [&] { return confined::rename(locate(path), store.fs().locate(target)); });
+  }));
+  if (file.names.size() == 1) store.files().set_state(file.file, TrackedFile::State::discarded);
+  LOG_WARN("{}: {}; moved to {}", path, reason, target);
+  return store.fs().sync_directory(parent_directory(target));
+}
+
+}  // namespace sluice::storage

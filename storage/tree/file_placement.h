@@ -1,0 +1,39 @@
+// Puts versions of ordinary files into the backing tree, and tells the mount of each change (decision 0030).
+#pragma once
+
+#include "storage/files/file_table.h"
+#include "storage/tree/placement.h"
+
+namespace sluice::storage {
+
+/// Gives `file` the owner and mode of `entry`. Does nothing if it is missing. No intermediate state grants
+/// more than the old or the new one.
+Result<void> set_owner_and_mode(const confined::Path& file, const ManifestEntry& entry);
+
+/// The caller syncs the changed directories. The functions invalidate kernel caches, so they must not run on
+/// a FUSE worker. On a primary, they must not run under the manifest's tree mutex either, because requests
+/// wait for that with their directory locked.
+struct FilePlacement {
+  const Placement& placement;
+  /// If set, put() fails with ESTALE instead of giving a new inode to a name that this file has lost.
+  FilePtr replaced = nullptr;
+
+  /// Makes `path` the file of `entry`, atomically for readers, and sets `entry.content` to the result. It
+  /// prefers the inode that has the entry's id: it renames that from a name that `is_leaving`, links it, or
+  /// appends to it. Otherwise `path` gets a new inode, and open handles keep the old one. `path` must be
+  /// missing or an ordinary file.
+  Result<void> put(const std::string& path, ManifestEntry& entry,
+                   FunctionRef<bool(const std::string&)> is_leaving) const;
+  Result<void> remove(const std::string& path) const;
+  /// Moves the file to DATA/lost+found/files/, and logs `reason`. Its handles can no longer write.
+  Result<void> quarantine(const std::string& path, const std::string& reason) const;
+
+ private:
+  Result<void> give_name(const FileTable::View& file, const std::string& path,
+                         FunctionRef<bool(const std::string&)> is_leaving) const;
+  /// Runs `change`, which takes the name `path` from its inode, and returns 0 or an errno.
+  Result<void> displace(const std::string& path, FunctionRef<int()> change) const;
+  confined::Path locate(const std::string& path) const;
+};
+
+}  // namespace sluice::storage

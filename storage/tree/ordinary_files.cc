@@ -1,0 +1,244 @@
+#include "storage/tree/ordinary_files.h"
+
+#include <array>
+#include <unordered_map>
+#include <unordered_set>
+
+#include "base/log.h"
+#include "base/parallel.h"
+#include "storage/files/file_table.h"
+#include "storage/manifest/manifest_file.h"
+#include "storage/sqlite/database_format.h"
+#include "storage/tree/manifest_applier.h"
+#include "storage/walk_tree.h"
+
+namespace sluice::storage {
+namespace {
+
+struct Head {
+  Bytes bytes;
+  std::uint64_t file_size = 0;
+};
+
+/// nullopt unless `path` is a regular file. The bytes are missing if it cannot be read.
+std::optional<Head> read_head(const Store& store, const std::string& path) {
+  const confined::Path file = store.fs().locate(store.backing_path(path));
+  struct stat st {};
+  if (confined::stat_regular(file, st) != 0) return std::nullopt;
+  Head head{Bytes(sqlite::kHeadSize), static_cast<std::uint64_t>(st.st_size)};
+  UniqueFd fd;
+  std::size_t done = 0;
+  if (st.st_size != 0 && confined::open_regular(file, O_RDONLY, 0, fd) == 0)
+    (void)read_all(fd.get(), 0, head.bytes, done);
+  head.bytes.resize(done);
+  return head;
+}
+
+bool has_database(const Store& store, const std::string& name) {
+  const auto database = store.find(name);
+  return database != nullptr ? !database->deleted() : store.is_damaged(name);
+}
+
+struct FoundFile {
+  FilePtr file;
+  std::uint64_t id;  ///< the listed one, unless another inode has taken it
+};
+
+/// Returns the files that the manifest does not list with their size and modification time.
+Result<std::vector<FoundFile>> track_files(Store& store) {
+  FileTable& table = store.files();
+  std::vector<FoundFile> unknown;
+  std::unordered_set<std::uint64_t> ids;
+  std::unordered_map<ino_t, std::string> linked;
+  TRY(walk_tree(store.fs(), store.fs_dir(), [&](const std::string& path) -> Result<void> {
+    struct stat st {};
+    if (confined::stat_regular(store.fs().locate(store.backing_path(path)), st) != 0) return {};
+    const ManifestEntry listed = store.manifest().find(path);
+    const bool is_unchanged = listed.is_file() && listed.file.modified_ns == modified_ns_of(st) &&
+                              listed.file.size == static_cast<std::uint64_t>(st.st_size);
+    if (!is_unchanged && !is_ordinary_file(store, path)) return {};
+    if (st.st_nlink > 1 && !linked.try_emplace(st.st_ino, path).second) {
+      (void)table.link(linked[st.st_ino], path, [] { return 0; });
+      return {};
+    }
+    const FilePtr file = table.track(path, st.st_ino);
+    if (file == nullptr) return {};
+    FileVersion version = listed.file;
+    if (!ids.insert(version.id).second) version.id = random_u64();  // a copy has split a hard link
+    if (is_unchanged) table.set_version(file, version);
+    if (!is_unchanged) unknown.push_back({file, version.id});
+    return {};
+  }));
+  return unknown;
+}
+
+void hash_found_file(Store& store, const FoundFile& found, bool is_hot_restart) {
+  const FilePtr& file = found.file;
+  FileTable& table = store.files();
+  MutexLock lock(file->publication_mutex());
+  const std::string path = table.view(file).names.front();
+  auto taken = table.take_version(file, false);
+  if (taken.has_error()) return table.report(path, {"it cannot be read: " + taken.error().message});
+  ManifestEntry listed = store.manifest().find(path);
+  listed.file.id = found.id;
+  if (listed.is_file() && listed.file.has_same_content(taken->version)) {
+    table.set_version(file, listed.file);
+    (void)set_modified_ns(store.fs().locate(store.backing_path(path)), listed.file.modified_ns);
+    return;
+  }
+  FileVersion& version = taken->version;
+  if (listed.is_file()) {
+    const auto beginning = listed.file.size < version.size ? table.hash(taken->content, listed.file.size)
+                                                           : Result<Hasher>(Hasher());
+    const bool has_grown = beginning.has_value() && beginning->digest() == listed.file.digest;
+    version.id = listed.file.id;
+    if (has_grown) version.generation = listed.file.generation;
+    version.is_found = !has_grown && !is_hot_restart;
+    if (version.is_found) LOG_WARN("{} differs from its last published version", path);
+  }
+  table.set_version(file, version);
+  table.set_state(file, TrackedFile::State::found);
+  table.note_unsynced(path);
+}
+
+/// True if the listed file `path` is missing, and this node has not removed it.
+bool is_lost(const Store& store, const std::string& path, const ManifestEntry& listed, bool is_hot_restart) {
+  if (read_head(store, path)) return false;       // it has become a database or a local file
+  if (listed.file.is_unconfirmed()) return true;  // as an earlier start has found
+  if (is_hot_restart) return false;
+  if (store.last_role() != Role::primary) return true;
+  struct stat directory {};
+  std::string above = manifest_parent(path);
+  while (confined::stat(store.fs().locate(above.empty() ? store.fs_dir() : store.backing_path(above)),
+                        directory) != 0 &&
+         !above.empty())
+    above = manifest_parent(above);
+  // Without the time of the node's end, as after a power failure, only an empty tree shows a loss.
+  const std::string life = store.data_dir() + std::string(kLifeFile);
+  struct stat ended {};
+  if (as_text(value_or(read_file(store.fs(), life, kEnded.size()), {})) != kEnded ||
+      confined::stat(store.fs().locate(life), ended) != 0)
+    return store.manifest().file_count() > 1 && value_or(store.fs().list(store.fs_dir()), {}).empty();
+  return std::pair(directory.st_ctim.tv_sec, directory.st_ctim.tv_nsec) >
+         std::pair(ended.st_mtim.tv_sec, ended.st_mtim.tv_nsec);
+}
+
+}  // namespace
+
+bool is_local(const Store& store, const std::string& path) {
+  if (!store.options().local.matches(path)) return false;
+  const std::string base = side_file_base(path);
+  return store.manifest().find(path).type == EntryType::absent && !has_database(store, path) &&
+         (base.empty() || !has_database(store, base));
+}
+
+bool is_ordinary_name(const Store& store, const std::string& path) {
+  if (is_local(store, path)) return false;
+  const std::string base = side_file_base(path);
+  if (base.empty()) return true;
+  if (sqlite::has_database_extension(base) || store.find(base) != nullptr || store.is_damaged(base))
+    return false;
+  const auto head = read_head(store, base);
+  return !head || !(all_zero(head->bytes) || sqlite::looks_like_database(head->bytes));
+}
+
+// An encrypted database that nothing has revealed yet is an ordinary file (decision 0016).
+bool is_ordinary_file(const Store& store, const std::string& path) {
+  if (!is_ordinary_name(store, path) || has_database(store, path)) return false;
+  const auto head = read_head(store, path);
+  if (!head || sqlite::looks_like_database(head->bytes)) return false;
+  // Capture may be about to log a file with a former database's name.
+  return store.find(path) == nullptr || head->file_size == 0 || cannot_be_database(store, path);
+}
+
+bool cannot_be_database(const Store& store, const std::string& path) {
+  const auto head = read_head(store, path);
+  return head && !all_zero(head->bytes) && !sqlite::looks_like_database(head->bytes) &&
+         !sqlite::may_be_encrypted_database(head->bytes, head->file_size);
+}
+
+Result<void> adopt_files(Store& store, bool is_hot_restart) {
+  TRY_ASSIGN(const std::vector<FoundFile> unknown, track_files(store));
+  if (unknown.size() > 1000) LOG_INFO("reading {} new or changed files", unknown.size());
+  TRY(for_each_in_parallel(unknown.size(), [&](std::size_t i) -> Result<void> {
+    hash_found_file(store, unknown[i], is_hot_restart);
+    return {};
+  }));
+  Manifest& manifest = store.manifest();
+  FileTable& table = store.files();
+  std::vector<std::string> paths;
+  manifest.for_each([&paths](const std::string& path, const ManifestEntry& entry) {
+    if (entry.is_file()) paths.push_back(path);
+  });
+  for (const auto& [file, id] : unknown) {  // the empty ones may be waiting for a database
+    const FileTable::View found = table.view(file);
+    for (const std::string& path : found.version.size != 0 ? found.names : std::vector<std::string>())
+      if (manifest.find(path).type == EntryType::absent &&
+          manifest.find(manifest_parent(path)).type == EntryType::directory)
+        paths.push_back(path);
+  }
+  ManifestUpdate update{manifest.version()};
+  bool has_lost_files = false;
+  for (const std::string& path : paths) {
+    const FileTable::View found = table.find(path);
+    ManifestEntry entry = manifest.find(path);
+    if (found.content != nullptr && entry.is_file() && entry.file == found.version) {
+      manifest.set_content(path, found.content);
+    } else if (found.content != nullptr) {
+      const bool was_arriving = is_hot_restart && !entry.is_file() && store.last_role() == Role::replica;
+      if (!entry.is_file()) entry = {EntryType::file, ::geteuid(), ::getegid(), 0600};
+      entry.file = found.version;
+      entry.file.sequence = was_arriving ? update.version.sequence : 0;
+      entry.content = found.content;
+      update.entries[path] = entry;
+    } else if (found.file != nullptr || is_lost(store, path, entry, is_hot_restart)) {  // or it is unreadable
+      if (found.file == nullptr)
+        table.report(
+            path, {"it is missing from this node's data directory; write it again, or create and remove it"});
+      has_lost_files = true;
+      entry.file.sequence = 0;
+      entry.file.is_open = false;
+      update.entries[path] = entry;
+    } else if (store.last_role() != Role::primary) {  // a primary records the removal as a change
+      update.entries[path] = {};
+    }
+  }
+  if (MutexLock lock(manifest.tree_mutex()); !update.entries.empty()) manifest.apply(update);
+  if (has_lost_files) ManifestApplier({store, nullptr}).restore();  // their directories
+  return {};
+}
+
+Result<void> check_has_files(const Store& store) {
+  for (const auto& [path, problem] : store.files().problems())
+    if (problem.is_lacking)
+      return make_error(Errc::unavailable,
+                        fmt::format("this node cannot lead, because it lacks the file {} ({}); let it fetch "
+                                    "the file, or restart it to lead without",
+                                    path, problem.message));
+  return {};
+}
+
+Result<void> follow_lineage(Store& store, Lineage next, EpochStore::Follower follower) {
+  Manifest& manifest = store.manifest();
+  const auto own = store.epochs().lineage();
+  const bool changes_epoch = manifest.file_count() != 0 && next.current() != nullptr &&
+                             (own->current() == nullptr || !own->current()->is_same(*next.current()));
+  if (changes_epoch) {
+    MutexLock lock(manifest.tree_mutex());
+    ManifestUpdate update{manifest.version()};
+    const Txid shared =
+        last_shared_txid(kManifestKey, {*own, update.version.epoch, Txid(update.version.sequence)},
+                         {next, next.number(), Txid(UINT64_MAX)});
+    manifest.for_each([&](const std::string& path, const ManifestEntry& entry) {
+      if (!entry.is_file() || (entry.file.sequence <= shared.value() && !entry.file.is_open)) return;
+      FileVersion& version = update.entries.emplace(path, entry).first->second.file;
+      version.sequence = 0;
+      version.is_open = false;
+    });
+    manifest.apply(update);
+  }
+  if (changes_epoch) TRY(store.manifest_file().sync());  // I8: the marks are on disk before the lineage
+  return store.epochs().follow(std::move(next), follower);
+}
+
+}  // namespace sluice::storage

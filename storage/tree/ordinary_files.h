@@ -1,0 +1,40 @@
+// Decides which regular files are replicated as ordinary files, and finds their versions when a node starts
+// (decision 0030). Paths are relative to the mount.
+#pragma once
+
+#include <string>
+
+#include "storage/lineage.h"
+#include "storage/store.h"
+
+namespace sluice::storage {
+
+/// True if `--local` keeps `path` on this node. A pattern does not apply to what is replicated already. Does
+/// no I/O.
+bool is_local(const Store& store, const std::string& path);
+/// False if a regular file at `path` stays on this node whatever it contains: it is local, or it has the name
+/// of a database's side file.
+bool is_ordinary_name(const Store& store, const std::string& path);
+/// True if the regular file at `path` has an ordinary name and is no database. Only this function decides
+/// between the two kinds.
+bool is_ordinary_file(const Store& store, const std::string& path);
+
+/// True if the regular file at `path` cannot be a database, not even an encrypted or unfinished one.
+bool cannot_be_database(const Store& store, const std::string& path);
+
+/// Enters the backing tree's ordinary files in the FileTable, and hashes those that differ from the manifest.
+/// Their entries become unconfirmed. Call it once, before the node uses the manifest or serves.
+///
+/// A primary's crash can come between the removal of a file and that of its entry. Any other missing file
+/// stays listed and is reported, so that the other nodes keep their copies. `is_hot_restart`: only the
+/// previous process can have changed the tree.
+Result<void> adopt_files(Store& store, bool is_hot_restart);
+
+/// Errc::unavailable while a replica has commits but cannot store a file before them. It must not lead (I18).
+Result<void> check_has_files(const Store& store);
+
+/// Makes `next` the node's lineage (EpochStore::follow()). Before that, it marks the files that the primaries
+/// of `next` may never have had as unconfirmed, so that they go to lost+found instead of being replaced (I8).
+Result<void> follow_lineage(Store& store, Lineage next, EpochStore::Follower follower);
+
+}  // namespace sluice::storage

@@ -1,0 +1,520 @@
+"""Tests decision 0030: ordinary files are replicated, and arrive before the commits that follow them (I18)."""
+
+import contextlib
+import ctypes
+import errno
+import glob
+import hashlib
+import itertools
+import os
+import select
+import shutil
+import socket
+import sqlite3
+import stat
+import struct
+import subprocess
+import threading
+import time
+import traceback
+
+from cases import BINARY, FORWARD, as_root, connect, count, fill, wait_same_position, wait_until
+from cluster_nodes import SupervisedClusterNode
+from forwarding_test import DATABASE, ForwardingCase, in_parallel, query
+from nodes import SupervisedNode, detach, fill_disk, small_disk
+from proxy import Proxy
+
+MB = 1 << 20
+
+
+def write(path, content, mode="wb"):
+    with open(path, mode) as file:
+        file.write(content)
+
+
+def read(path):
+    try:
+        with open(path, "rb") as file:
+            return file.read()
+    except (FileNotFoundError, NotADirectoryError, IsADirectoryError):
+        return None
+
+
+def tree(root):
+    """Maps each path below `root` to its type, mode and owner, and for a file to its time and digest."""
+    found = {}
+    for directory, directories, files in os.walk(root):
+        for path in (os.path.join(directory, name) for name in directories + files if ".db" not in name):
+            with contextlib.suppress(FileNotFoundError):
+                info = os.lstat(path)
+                more = (info.st_mtime_ns, hashlib.sha256(read(path) or b"").hexdigest()) if stat.S_ISREG(info.st_mode) else ()
+                found[os.path.relpath(path, root)] = (stat.filemode(info.st_mode), info.st_uid, *more)
+    return found
+
+
+def wait_content(node, name, content):
+    wait_until(lambda: read(node.path(name)) == content, 20, lambda: f"{name} has not reached {node.name}\n{node.log_tail()}")
+
+
+def wait_same_tree(first, *others):
+    for other in others:
+        wait_until(lambda other=other: tree(other.mount) == tree(first.mount), 20,
+                   lambda other=other: f"{other.name}: {set(tree(other.mount).items()) ^ set(tree(first.mount).items())}")
+
+
+def shell(node, script):
+    subprocess.run(["sh", "-pec", script], cwd=node.mount, check=True, timeout=120, stdout=subprocess.DEVNULL)
+
+
+@as_root()
+def discarded(node):
+    """The contents in lost+found, by path."""
+    paths = glob.glob(os.path.join(node.data, "lost+found/files/*/**"), recursive=True)
+    return {path.split("/files/")[1].split("/", 1)[1]: read(path) for path in paths if os.path.isfile(path)}
+
+
+class Uploads:
+    """Writes a file and then commits its digest, again and again, as an application stores uploads."""
+
+    def __init__(self, node, name="u"):
+        self.errors = []
+        self.done = 0
+        self._stop = threading.Event()
+        os.makedirs(node.path("uploads"), exist_ok=True)
+        query(node.path(DATABASE), "CREATE TABLE IF NOT EXISTS uploads(name, digest)")
+        self._thread = threading.Thread(target=self._run, args=(node, name))
+        self._thread.start()
+
+    def _run(self, node, name):
+        try:
+            with contextlib.closing(connect(node.path(DATABASE), timeout=30)) as db:
+                while not self._stop.is_set():
+                    path, content = f"uploads/{name}{self.done}", os.urandom(self.done % 7 * 30_000)
+                    write(node.path(path + ".tmp"), content)
+                    os.rename(node.path(path + ".tmp"), node.path(path))
+                    db.execute("INSERT INTO uploads VALUES(?, ?)", (path, hashlib.sha256(content).hexdigest()))
+                    self.done += 1
+                    time.sleep(0.002)
+        except (OSError, sqlite3.Error):
+            self.errors.append(traceback.format_exc())
+
+    def wait(self, more):
+        goal = self.done + more
+        wait_until(lambda: self.done >= goal or self.errors, 60, "the uploads continue")
+
+    def stop(self):
+        self._stop.set()
+        self._thread.join()
+        return self.errors
+
+
+def rows_without_files(directory, last=-1):
+    rows = query(os.path.join(directory, DATABASE), f"SELECT name, digest FROM uploads ORDER BY rowid DESC LIMIT {last}")
+    contents = ((name, digest, read(os.path.join(directory, name))) for name, digest in rows)
+    return [name for name, digest, content in contents if content is None or hashlib.sha256(content).hexdigest() != digest]
+
+
+class FilesCase(ForwardingCase):
+    def linked_pair(self, extra=()):
+        """Returns (primary, link, replica). The link counts and limits the bytes."""
+        primary = self.node("primary", extra=extra)
+        link = Proxy(primary.port)
+        self.addCleanup(link.close)
+        replica = self.node("replica", extra=[*extra, "--primary-url", f"http://127.0.0.1:{link.port}"])
+        replica.wait_ready()
+        return primary, link, replica
+
+    def expect_error(self, number, function, *arguments):
+        with self.assertRaises(OSError) as caught:
+            function(*arguments)
+        self.assertEqual(caught.exception.errno, number)
+
+    def uploads(self, node, name="u"):
+        uploads = Uploads(node, name)
+        self.addCleanup(uploads.stop)
+        return uploads
+
+    @staticmethod
+    def problems(node):
+        return {problem["path"]: problem["reason"] for problem in node.status()["files"]["problems"]}
+
+    @staticmethod
+    def bytes_sent(primary):
+        """The status has the count as of the last heartbeat."""
+        time.sleep(1.1)
+        return sum(replica["bytes_sent"] for replica in primary.status()["replicas"])
+
+
+SCRIPT = """mkdir -p d/e empty; echo one >d/a; : >d/nothing; head -c 3000000 /dev/urandom >d/e/large; ln d/a d/hard; ln -s a d/soft
+    chmod 640 d/a; touch -d 2020-01-02 d/e/large; echo two >>d/hard; echo new >d/tmp; mv d/tmp d/nothing; cp -p d/a copy
+    mv d/e moved; truncate -s 1000 copy; echo x >swap; mv swap gone; rm gone; mkdir gone; echo y >gone/y; rm -r gone; echo z >gone"""
+
+
+class Replication(FilesCase):
+    def test_tree_reaches_present_new_and_chained_replicas(self):
+        primary, replica = self.pair()
+        shell(primary, SCRIPT)
+        chained = self.node("chained", replica)
+        wait_same_tree(primary, replica, chained)
+        self.assertEqual(read(chained.path("d/a")), b"one\ntwo\n")
+        self.assertTrue(os.path.samefile(replica.path("d/a"), replica.path("d/hard")))
+        shell(primary, "echo three >d/hard; mv d other; rm copy")
+        wait_same_tree(primary, replica, chained)
+        self.assertEqual((discarded(replica), self.problems(replica)), ({}, {}))
+
+    def test_replica_without_forwarding_refuses_changes(self):
+        primary, replica = self.pair()
+        write(primary.path("a"), b"text")
+        wait_content(replica, "a", b"text")
+        path = replica.path("a")
+        for change in [(write, path, b"x"), (write, path, b"x", "ab"), (write, replica.path("new"), b"x"), (os.unlink, path),
+                       (os.rename, path, path + "2"), (os.link, path, path + "2"), (os.chmod, path, 0o600), (os.truncate, path, 1),
+                       (os.utime, path, (1, 1))]:
+            self.expect_error(errno.EROFS, *change)
+        self.assertEqual(tree(replica.mount), tree(primary.mount))
+
+    def test_readers_see_whole_versions(self):
+        primary, replica = self.pair()
+        write(primary.path("a"), bytes(300_000))
+        wait_content(replica, "a", bytes(300_000))
+        with open(replica.path("a"), "rb") as early:
+            def overwrite():
+                for number in range(1, 200):
+                    write(primary.path("a"), bytes([number]) * (300_000 + number), "r+b" if number % 2 else "wb")
+            writer = threading.Thread(target=overwrite)
+            writer.start()
+            self.addCleanup(writer.join)
+            while (content := read(replica.path("a")))[0] != 199:
+                self.assertEqual(content, content[:1] * (300_000 + content[0]))
+                self.assertTrue(writer.is_alive() or read(primary.path("a"))[0] == 199)
+            self.assertEqual(early.read(), bytes(300_000))
+
+    def test_open_log_is_published_and_followed(self):
+        primary, replica = self.pair()
+        with open(primary.path("log"), "ab", 0) as log:
+            log.write(b"first\n")
+            wait_content(replica, "log", b"first\n")
+            with open(replica.path("log"), "rb", 0) as follower:
+                self.assertEqual(follower.read(), b"first\n")
+                log.write(b"second\n")
+                wait_content(replica, "log", b"first\nsecond\n")
+                self.assertEqual(follower.read(), b"second\n")
+
+    def test_content_is_sent_once(self):
+        primary, replica = self.pair()
+        os.mkdir(primary.path("d"))
+        write(primary.path("d/a"), os.urandom(4 * MB))
+        for number in range(400):
+            write(primary.path(f"small{number}"), os.urandom(100))
+        wait_same_tree(primary, replica)
+        before = self.bytes_sent(primary)
+        shell(primary, "echo more >>d/a; mv d/a d/b; mv d e; ln e/b c; chmod 600 c; touch c")
+        wait_same_tree(primary, replica)
+        self.assertLess(self.bytes_sent(primary) - before, 20_000)
+        replica.stop()
+        shell(primary, "echo more >>c; mv c f; rm small1")
+        replica.start()
+        wait_same_tree(primary, replica)
+        self.assertLess(self.bytes_sent(primary), 20_000)  # the whole manifest has 45,000 bytes
+
+    def test_inotify_reports_changes(self):
+        primary, replica = self.pair()
+        libc = ctypes.CDLL(None)
+        watcher = libc.inotify_init()
+        self.addCleanup(os.close, watcher)
+        self.assertGreater(libc.inotify_add_watch(watcher, replica.mount.encode(), 2), 0)  # IN_MODIFY
+
+        def wait_event(name):
+            while select.select([watcher], [], [], 20)[0]:
+                event = os.read(watcher, 4096)
+                if event[16:16 + struct.unpack_from("I", event, 12)[0]].rstrip(b"\0") == name:
+                    return
+            self.fail(f"no event for {name}")
+        write(primary.path("a"), b"one")
+        wait_event(b"a")
+        wait_same_tree(primary, replica)
+        os.unlink(primary.path("a"))
+        wait_event(b"")
+
+    def test_file_becomes_a_database_and_back(self):
+        primary, replica = self.pair()
+        write(primary.path("x"), b"text")
+        wait_content(replica, "x", b"text")
+        shutil.copyfile(self.database_file("source.db"), primary.path("x"))
+        wait_same_position(primary, replica, "x")
+        self.assertEqual(count(replica.path("x")), 100)
+        write(primary.path("new"), b"text again")
+        os.rename(primary.path("new"), primary.path("x"))
+        wait_content(replica, "x", b"text again")
+        write(primary.path("x"), b" and more", "ab")
+        wait_content(replica, "x", b"text again and more")
+        self.assertEqual(discarded(replica), {})
+
+    def test_file_that_replaces_a_database_survives_the_primary(self):
+        primary, replica = self.pair()
+        shutil.copyfile(self.database_file("source.db"), primary.path("x.db"))
+        wait_same_position(primary, replica, "x.db")
+        write(primary.path("new"), b"text")
+        wait_content(replica, "new", b"text")
+        os.rename(primary.path("new"), primary.path("x.db"))
+        write(primary.path("later"), b"later")
+        wait_content(replica, "later", b"later")
+        wait_until(lambda: not replica.position("x.db"), 10, "the deletion of the database")
+        primary.kill()
+        wait_content(replica, "x.db", b"text")
+
+    def test_append_to_a_damaged_file_destroys_no_copy(self):
+        primary, replica = self.pair()
+        write(primary.path("a"), b"good")
+        wait_content(replica, "a", b"good")
+        with as_root():
+            write(os.path.join(primary.data, "fs/a"), b"b", "r+b")
+        write(primary.path("a"), b"!", "ab")
+        wait_content(replica, "a", b"bood!")
+        self.assertEqual(discarded(replica), {"a": b"good"})
+
+    def test_damage_to_a_stopped_primary_destroys_no_copy(self):
+        primary, replica = self.pair()
+        shell(primary, "mkdir d; echo 1 >d/removed; echo 2 >changed; echo 3 >grown")
+        wait_same_tree(primary, replica)
+        primary.stop()
+        time.sleep(0.02)  # file times advance in steps of up to 10 ms
+        with as_root():
+            shutil.rmtree(os.path.join(primary.data, "fs/d"))
+            write(os.path.join(primary.data, "fs/changed"), b"")
+            for name in ("grown", "new"):
+                write(os.path.join(primary.data, "fs", name), b"more", "ab")
+        primary.start()
+        wait_content(replica, "new", b"more")
+        wait_content(replica, "grown", b"3\nmore")
+        wait_content(replica, "changed", b"")
+        self.assertEqual((read(replica.path("d/removed")), list(self.problems(primary))), (b"1\n", ["d/removed"]))
+        self.assertEqual(discarded(replica), {"changed": b"2\n"})
+        shell(primary, ": >d/removed; rm d/removed")
+        wait_same_tree(primary, replica)
+        self.assertEqual(self.problems(primary), {})
+
+
+class Order(FilesCase):
+    def test_row_never_arrives_before_its_file(self):
+        primary, link, replica = self.linked_pair()
+        self.create([primary, replica])
+        uploads = self.uploads(primary)
+        wait_until(lambda: query(replica.path(DATABASE), "SELECT 1 FROM sqlite_master WHERE name = 'uploads'"), 20, "the table")
+        for disturb in (link.cut, link.heal, replica.kill, lambda: (replica.detach_dead(), replica.start())):
+            disturb()
+            goal = uploads.done + 60
+            while uploads.done < goal and not uploads.errors:
+                if replica.alive():
+                    self.assertEqual(rows_without_files(replica.mount, 5), [])
+        self.assertEqual(uploads.stop(), [])
+        wait_same_position(primary, replica, DATABASE)
+        self.assertEqual(rows_without_files(replica.mount), [])
+
+    def test_large_file_delays_only_later_commits(self):
+        primary, link, replica = self.linked_pair()
+        self.create([primary, replica])
+        link.bytes_per_s = 2 * MB
+        content = os.urandom(24 * MB)
+        with contextlib.closing(connect(primary.path(DATABASE))) as db:
+            with open(primary.path("large"), "wb", 0) as file:
+                file.write(content)
+                wait_until(lambda: primary.status()["files"]["count"] == 1, 20, "the open file is published")
+                fill(db, 1, 100)
+            fill(db, 1, 101)
+        wait_until(lambda: count(replica.path(DATABASE)) == 101, 20, "the earlier commit arrives")
+        self.assertIsNone(read(replica.path("large")))
+        wait_until(lambda: link.forwarded > MB, 20, "the transfer is running")
+        link.cut()
+        link.bytes_per_s = None
+        link.heal()
+        wait_until(lambda: count(replica.path(DATABASE)) == 102, 30, "the later commit arrives")
+        self.assertEqual(read(replica.path("large")), content)
+        self.assertLess(self.bytes_sent(primary), len(content))  # the second connection has resumed the transfer
+
+    def test_fsync_and_close_wait_for_the_quorum(self):
+        primary, link, replica = self.linked_pair(["--sync", "2", "--sync-timeout", "1s"])
+        with open(primary.path("a"), "wb", 0) as file:
+            link.bytes_per_s = 2 * MB
+            file.write(bytes(5 * MB))  # takes longer than the timeout
+            os.fsync(file.fileno())
+            self.assertEqual(read(replica.path("a")), bytes(5 * MB))
+            link.cut()
+            file.write(b"more")
+            self.expect_error(errno.EIO, os.fsync, file.fileno())
+        self.expect_error(errno.EIO, write, primary.path("b"), b"text")
+
+    def test_failover_moves_discarded_files_to_lost_and_found(self):
+        primary, replica = self.elected_pair(ttl="3s")
+        shell(primary, "echo 1 >kept; echo 1 >changed; echo 1 >removed")
+        wait_same_tree(primary, replica)
+        replica.stop()
+        shell(primary, "echo 2 >changed; echo 2 >new")
+        primary.kill()
+        primary.detach_dead()
+        replica.start()
+        wait_until(lambda: replica.request("POST", "/v1/promote?force=1")[0] == 200 or replica.is_primary(), 30, replica.log_tail)
+        replica.wait_primary()
+        os.unlink(replica.path("removed"))
+        primary.start()
+        wait_same_tree(replica, primary)
+        self.assertEqual(discarded(primary), {"changed": b"2\n", "new": b"2\n"})
+
+
+class Faults(FilesCase):
+    def test_full_disk_stops_only_that_file(self):
+        primary = self.node("primary")
+        replica = self.node("replica", primary, start=False)
+        with as_root():
+            small_disk(replica.data, 16)
+        self.addCleanup(detach, replica.data)
+        self.addCleanup(replica.close)
+        replica.start()
+        self.create([primary, replica])
+        filler = fill_disk(replica.data, leave=4 * MB)
+        write(primary.path("large"), bytes(6 * MB))
+        write(primary.path("small"), b"text")
+        query(primary.path(DATABASE), "DELETE FROM t")
+        wait_content(replica, "small", b"text")
+        wait_until(lambda: count(replica.path(DATABASE)) == 0, 20, replica.log_tail)
+        self.assertIn("No space", self.problems(replica)["large"])
+        with as_root():
+            os.unlink(filler)
+        wait_content(replica, "large", bytes(6 * MB))
+        wait_until(lambda: not self.problems(replica), 20, "the report ends")
+
+    def test_scrub_repairs_a_replica_and_reports_on_the_primary(self):
+        scrub = ["--scrub-interval", "200ms"]
+        primary = self.node("primary", extra=scrub)
+        replica = self.node("replica", primary, scrub)
+        shell(primary, "echo good >a; echo good >b")
+        wait_same_tree(primary, replica)
+        with as_root():
+            write(os.path.join(replica.data, "fs/a"), b"evil", "r+b")
+            write(os.path.join(primary.data, "fs/b"), b"evil", "r+b")
+        wait_until(lambda: discarded(replica) == {"a": b"evil\n"}, 20, replica.log_tail)
+        wait_content(replica, "a", b"good\n")
+        wait_until(lambda: "b" in self.problems(primary), 20, primary.log_tail)
+        late = self.node("late", primary)
+        wait_content(late, "a", b"good\n")
+        self.assertEqual((read(late.path("b")), list(self.problems(late))), (None, ["b"]))
+
+
+class Local(FilesCase):
+    def test_matching_names_stay_on_their_node(self):
+        flags = ["--local", "cache,*.pid", "--local", "data/sessions.db"]
+        primary = self.node("primary", extra=flags)
+        replica = self.node("replica", primary, flags)
+        os.mkdir(primary.path("data"))
+        wait_same_tree(primary, replica)
+        for rows, node in enumerate((primary, replica), 1):
+            shell(node, f"mkdir cache; echo {node.name} >cache/a; echo {node.name} >data/app.pid")
+            with contextlib.closing(connect(node.path("data/sessions.db"))) as db, socket.socket(socket.AF_UNIX) as server:
+                db.execute("PRAGMA journal_mode=wal")
+                fill(db, rows)
+                server.bind(node.path("socket"))
+        self.expect_error(errno.EXDEV, os.rename, primary.path("cache/a"), primary.path("shared"))
+        shell(primary, "mv cache/a shared")
+        wait_content(replica, "shared", b"primary\n")
+        self.assertEqual([read(replica.path(name)) for name in ("cache/a", "data/app.pid")], [b"replica\n"] * 2)
+        self.assertEqual([count(node.path("data/sessions.db")) for node in (primary, replica)], [1, 2])
+        self.assertEqual((primary.status()["files"]["count"], primary.status()["databases"]), (1, []))
+
+
+class Forwarding(FilesCase):
+    def test_replica_changes_the_tree(self):
+        primary, one, two = self.trio(None)
+        shell(one, SCRIPT)
+        self.assertEqual(tree(one.mount), tree(primary.mount))
+        wait_same_tree(primary, two)
+        plain = os.path.join(self.root, "plain")
+        os.mkdir(plain)
+        subprocess.run(["sh", "-pec", SCRIPT], cwd=plain, check=True, timeout=60)
+        self.assertEqual(*({path: entry[:2] for path, entry in tree(root).items()} for root in (plain, primary.mount)))
+        self.assertEqual([read(primary.path(name)) for name in ("d/a", "d/nothing", "gone")], [b"one\ntwo\n", b"new\n", b"z\n"])
+        self.assertEqual(os.stat(two.path("moved/large")).st_mtime, os.stat(plain + "/moved/large").st_mtime)
+
+    def test_lock_files_exclude_other_nodes(self):
+        """Git changes a reference in this way."""
+        nodes = self.trio(None)
+        write(nodes[0].path("counter"), b"0")
+
+        def increment(node):
+            for _ in range(25):
+                for attempt in itertools.count():
+                    self.assertLess(attempt, 10_000)
+                    with contextlib.suppress(FileExistsError):
+                        lock = os.open(node.path("counter.lock"), os.O_WRONLY | os.O_CREAT | os.O_EXCL)
+                        break
+                    time.sleep(0.001)
+                os.write(lock, b"%d" % (int(read(node.path("counter"))) + 1))
+                os.close(lock)
+                write(node.path("reflog"), b"x", "ab")
+                os.rename(node.path("counter.lock"), node.path("counter"))
+        in_parallel(increment, nodes)
+        self.assertEqual((read(nodes[0].path("counter")), read(nodes[0].path("reflog"))), (b"75", b"x" * 75))
+
+    def test_open_succeeds_while_another_node_creates_and_removes_the_name(self):
+        def churn(node):
+            for _ in range(100):
+                write(node.path("a"), b"x")
+                with contextlib.suppress(FileNotFoundError):
+                    os.unlink(node.path("a"))
+        in_parallel(churn, self.trio(None)[:2])
+
+    def test_last_close_wins(self):
+        nodes = self.trio(None)
+        for order in itertools.permutations(nodes):
+            write(nodes[0].path("a"), b"old")
+            wait_same_tree(*nodes)
+            files = [open(node.path("a"), "r+b", 0) for node in order]  # pylint: disable=consider-using-with
+            for node, file in zip(order, files):
+                file.write(node.name.encode())
+            for file in files:
+                file.close()
+            for node in nodes:
+                wait_content(node, "a", order[-1].name.encode())
+        self.assertEqual([discarded(node) for node in nodes], [{}] * 3)
+
+    def test_git_works_on_every_node(self):
+        nodes = self.trio(None)
+        git = "export HOME=/nonexistent; git -c user.name=a -c user.email=a@b"
+        shell(nodes[1], f"{git} init -q -b main repository")
+        for number, node in enumerate(nodes * 2):
+            wait_same_tree(*nodes)
+            shell(node, f"cd repository; echo {number} >file; {git} add file; {git} commit -qm {number}; {git} gc -q")
+        wait_same_tree(*nodes)
+        for node in nodes:
+            shell(node, f"cd repository; {git} fsck --strict; test $(git rev-list --count main) = 6")
+
+    def test_open_file_survives_a_hot_restart(self):
+        primary = self.node("primary", extra=FORWARD)
+        replica = SupervisedNode(BINARY, self.root, "replica", primary.url, FORWARD)
+        self.addCleanup(replica.close)
+        replica.start()
+        replica.wait_ready()
+        with open(replica.path("a"), "wb", 0) as file:
+            file.write(b"one")
+            replica.wait_worker(replica.kill_worker())
+            replica.wait_ready()
+            file.write(b"two")
+        self.assertEqual(read(primary.path("a")), b"onetwo")
+        wait_content(replica, "a", b"onetwo")
+        self.assertEqual(discarded(replica), {})
+
+    def test_handoffs_fail_no_upload(self):
+        nodes = self.elected_trio("--sync", "quorum", node_class=SupervisedClusterNode)
+        self.create(nodes)
+        uploads = [self.uploads(node, node.name) for node in nodes]
+        with open(nodes[0].path("log"), "ab", 0) as log:
+            for node in nodes[1:] + nodes[:1]:
+                log.write(b"x")
+                for one in uploads:
+                    one.wait(3)
+                node.promote()
+                self.sluice("upgrade", "--url", node.url)
+        errors = [error for one in uploads for error in one.stop()]
+        self.assertFalse(errors, "".join(errors))
+        wait_same_tree(*nodes)
+        self.assertEqual(read(nodes[1].path("log")), b"xxx")
+        self.assertEqual([(rows_without_files(node.mount), discarded(node)) for node in nodes], [([], {})] * 3)
