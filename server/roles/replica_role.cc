@@ -37,6 +37,8 @@ bool ReplicaRole::has_replicated_below(std::string_view directory) const {
 }
 
 bool ReplicaRole::is_replicated_entry(const std::string& path) const {
+  // A file arrives just before the manifest lists it.
+  if (!parts_.store.files().find(path).version.is_unconfirmed()) return true;
   const storage::EntryType type = parts_.store.manifest().find(path).type;
   return type != storage::EntryType::absent && type != storage::EntryType::database;
 }
