@@ -98,6 +98,11 @@ Result<void> recover_on_replica(Store& store, const Rename& rename) {
   }
   TRY_ASSIGN(const bool is_unmoved, exists_only_at(store, rename.from, rename.to));
   if (is_complete && is_unmoved && target->pos() == rename.first.pos) {
+    if (is_at_source) {  // log_target() may have ended between the log and the page checksums
+      const PageSums sums = page_sums_of(*source);
+      MutexLock lock(target->commit_mutex());
+      if (target->checksums().state().checkpoint != rename.first.pos) TRY(log_target(*target, rename, sums));
+    }
     TRY(store.fs().make_directories(parent_directory(store.backing_path(rename.to))));
     TRY(store.fs().rename(store.backing_path(rename.from), store.backing_path(rename.to)));
     TRY(sync_parents(store, rename.from, rename.to));

@@ -13,7 +13,7 @@ import subprocess
 import unittest
 
 from cases import BINARY, ClusterCase, as_root, connect, integrity, wait_same_position, wait_until
-from nodes import SupervisedNode
+from nodes import Node, SupervisedNode
 
 FLAGS = ["--replica-writes", "forward", "--sync", "2", "--sync-timeout", "60s"]
 BANK = "bank.db"
@@ -30,12 +30,13 @@ class StepCase(ClusterCase):
         self.nodes = (self.primary, self.replica)
         self.replica.wait_ready()
 
-    def start(self, name, primary_url):
+    def start(self, name, primary_url, kind=SupervisedNode, environment=()):
         path = self.file(name + ".steps", "\0" * 8)
         with open(path, "r+b") as file:
             self.counters[name] = ctypes.c_int64.from_buffer(mmap.mmap(file.fileno(), 8))
-        node = SupervisedNode(BINARY, self.root, name, primary_url, FLAGS)
-        node.prefix = [*node.prefix, "env", "LD_PRELOAD=" + os.environ["SLUICE_KILL_AT_STEP"], "SLUICE_STEP_COUNTER=" + path]
+        node = kind(BINARY, self.root, name, primary_url, FLAGS)
+        node.prefix = [*node.prefix, "env", *environment, "LD_PRELOAD=" + os.environ["SLUICE_KILL_AT_STEP"],
+                       "SLUICE_STEP_COUNTER=" + path]
         self.addCleanup(node.close)
         node.start()
         return node
@@ -249,6 +250,27 @@ class AtEveryStep(StepCase):
 
     def test_forwarded_rename_on_the_replica(self):
         self.sweep_renames(self.replica)
+
+    def test_rename_on_a_replica_without_hot_restart(self):
+        """A replica that needs a snapshot after the kill would lose the database if it became the primary."""
+        self.open_bank()
+        node = self.start("cold", self.primary.url, Node, ["SLUICE_STEP_WITHOUT_SUPERVISOR=1"])
+        counter, name = self.counters[node.name], BANK
+        wait_same_position(self.primary, node, name)
+        for step in itertools.count(1):
+            self.assertLess(step, 200, "the rename has no end")
+            counter.value = step
+            os.rename(self.primary.path(name), self.primary.path(name := f"{step % 2}.db"))
+            with as_root():
+                moved = f"{node.data}/fs/{name}"
+                wait_until(lambda: counter.value <= 0 or os.path.exists(moved), 30, "the rename or the kill")
+                node.kill()
+                counter.value, has_moved = 0, os.path.exists(moved)
+            node.start()
+            wait_same_position(self.primary, node, name)
+            self.assertNotIn("a snapshot is needed", node.log_tail(30), f"after a kill before step {step}")
+            if has_moved:
+                return
 
 
 @as_root()

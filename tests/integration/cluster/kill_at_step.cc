@@ -2,7 +2,8 @@
 // a file, takes a lock, or sends something to the kernel or a peer.
 //
 // SLUICE_STEP_COUNTER names a file with one 64-bit integer. Each step decrements it if it is positive, and
-// the step that reaches zero is not executed.
+// the step that reaches zero is not executed. SLUICE_STEP_WITHOUT_SUPERVISOR is for a node without hot
+// restart.
 #include <dlfcn.h>
 #include <fcntl.h>
 #include <sys/mman.h>
@@ -17,7 +18,9 @@ namespace {
 
 std::atomic<std::int64_t>* map_counter() {
   const char* const path = std::getenv("SLUICE_STEP_COUNTER");
-  if (path == nullptr || std::getenv("SLUICE_SUPERVISOR") == nullptr) return nullptr;  // not a worker
+  const bool is_worker =
+      std::getenv("SLUICE_SUPERVISOR") != nullptr || std::getenv("SLUICE_STEP_WITHOUT_SUPERVISOR") != nullptr;
+  if (path == nullptr || !is_worker) return nullptr;
   const int fd = ::open(path, O_RDWR | O_CLOEXEC);
   void* const memory = ::mmap(nullptr, sizeof(std::int64_t), PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
   if (memory == MAP_FAILED) std::abort();
