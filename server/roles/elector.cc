@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <chrono>
+#include <thread>
 
 #include "base/check.h"
 #include "base/log.h"
@@ -20,6 +21,15 @@ namespace {
 using std::chrono::seconds;
 constexpr auto kPromiseLimit = seconds(10);  // stopping writers takes up to half of it
 constexpr auto kHandoverLimit = seconds(30);
+
+/// The other members take turns at campaigns that fail, and hold the lease during each.
+Result<void> force_election(cluster::Election& election) {
+  for (const MonotonicTime deadline = deadline_in(kPromiseLimit);;) {
+    Result<void> forced = election.force(deadline_in(kHandoverLimit));
+    if (forced.has_value() || forced.error().code != Errc::busy || monotonic_now() >= deadline) return forced;
+    std::this_thread::sleep_for(std::chrono::milliseconds(20));
+  }
+}
 
 /// Holds the proxy's writes for its lifetime, so that none meets an application that can no longer commit.
 class WritePause {
@@ -134,7 +144,7 @@ Result<void> Elector::promote(const std::string& node, bool force, bool passed_o
                       "this node has only some databases (--databases), so it cannot become the primary");
   if (names_self) TRY(storage::check_has_files(parts_.store));
   if (force && (node.empty() || !has_primary)) {
-    if (names_self) return election_->force(deadline);
+    if (names_self) return force_election(*election_);
     for (const cluster::Member& member : known.members)
       if (cluster::has_name(member, node)) return pass_on(member.url, "/v1/promote?force=1");
     return make_error(Errc::not_found,
