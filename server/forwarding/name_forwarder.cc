@@ -68,7 +68,11 @@ bool NameForwarder::forwards(const fuse::NameChange& change) const {
   if (storage::is_local(store_, change.path) || (has_two_names && storage::is_local(store_, change.new_path)))
     return false;
   if (change.kind == ChangeKind::create) return storage::is_ordinary_name(store_, change.path);
-  if (store_.manifest().find(change.path).is_file()) return !has_two_names || !is_side_file(change.new_path);
+  // The manifest lists a file only after its arrival, and a missing file can arrive at any moment.
+  const bool may_be_file =
+      !store_.files().has_other_entry(change.path) && storage::is_ordinary_name(store_, change.path);
+  if (may_be_file || store_.manifest().find(change.path).is_file())
+    return !has_two_names || !is_side_file(change.new_path);
   if (change.kind == ChangeKind::link || change.kind == ChangeKind::refresh) return false;
   if (change.kind == ChangeKind::mkdir || change.kind == ChangeKind::symlink || is_database(change.path))
     return true;

@@ -105,6 +105,13 @@ FileTable::View FileTable::find(std::uint64_t id) const {
   return it != by_id_.end() ? view_of(it->second) : View();
 }
 
+bool FileTable::has_other_entry(const std::string& path) const {
+  MutexLock lock(mutex_);
+  if (const auto it = by_name_.find(path); it != by_name_.end()) return it->second->version_.is_unconfirmed();
+  struct stat st {};
+  return confined::stat(locate(path), st) == 0;
+}
+
 FilePtr FileTable::track(const std::string& path, ino_t inode, bool is_new) {
   MutexLock lock(mutex_);
   if (const auto it = by_name_.find(path); it != by_name_.end() && it->second->inode_ == inode && !is_new)
@@ -114,6 +121,16 @@ FilePtr FileTable::track(const std::string& path, ino_t inode, bool is_new) {
   file->version_.id = random_u64();
   add_name(file, path);
   return file;
+}
+
+void FileTable::adopt(const std::string& path, ino_t inode, const FileVersion& version) {
+  const auto file = std::make_shared<TrackedFile>(inode);
+  {
+    MutexLock lock(mutex_);
+    file->version_.id = version.id;
+    add_name(file, path);
+  }
+  set_version(file, version);
 }
 
 void FileTable::forget(const std::string& path) {

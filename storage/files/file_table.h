@@ -122,9 +122,14 @@ class FileTable {
   /// The file with this FileVersion::id, if it has a name.
   View find(std::uint64_t id) const EXCLUDES(mutex_);
   View view(const FilePtr& file) const EXCLUDES(mutex_);
+  /// True if `path` has an entry, and that is not a file that a primary has published. Replication cannot
+  /// place or remove a file in the middle of this check.
+  bool has_other_entry(const std::string& path) const EXCLUDES(mutex_);
   /// The file at `path`, which the table adds if it has none with that inode, or if `is_new`. nullptr if
   /// `path` has another inode by now.
   FilePtr track(const std::string& path, ino_t inode, bool is_new = false) EXCLUDES(mutex_);
+  /// For a node's start, when no client can change the tree: adds the file at `path` with a known version.
+  void adopt(const std::string& path, ino_t inode, const FileVersion& version) EXCLUDES(mutex_);
   /// Call when `path` stops being an ordinary file. Its version may become unreadable.
   void forget(const std::string& path) EXCLUDES(mutex_);
 

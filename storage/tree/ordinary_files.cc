@@ -50,9 +50,19 @@ Result<std::vector<FoundFile>> track_files(Store& store) {
   std::vector<FoundFile> unknown;
   std::unordered_set<std::uint64_t> ids;
   std::unordered_map<ino_t, std::string> linked;
+  std::string directory;
+  UniqueFd directory_fd;  // saves two of three system calls for each file
   TRY(walk_tree(store.fs(), store.fs_dir(), [&](const std::string& path) -> Result<void> {
+    const std::string backing = store.backing_path(path);
+    if (std::exchange(directory, parent_directory(backing)) != directory &&
+        confined::open(store.fs().locate(directory), O_PATH | O_DIRECTORY, 0, directory_fd) != 0)
+      directory_fd.reset();
     struct stat st {};
-    if (confined::stat_regular(store.fs().locate(store.backing_path(path)), st) != 0) return {};
+    if (confined::stat_regular(directory_fd
+                                   ? confined::Path{directory_fd.get(), path.substr(path.rfind('/') + 1)}
+                                   : store.fs().locate(backing),
+                               st) != 0)
+      return {};
     const ManifestEntry listed = store.manifest().find(path);
     const bool is_unchanged = listed.is_file() && listed.file.modified_ns == modified_ns_of(st) &&
                               listed.file.size == static_cast<std::uint64_t>(st.st_size);
@@ -61,12 +71,12 @@ Result<std::vector<FoundFile>> track_files(Store& store) {
       (void)table.link(linked[st.st_ino], path, [] { return 0; });
       return {};
     }
-    const FilePtr file = table.track(path, st.st_ino);
-    if (file == nullptr) return {};
     FileVersion version = listed.file;
     if (!ids.insert(version.id).second) version.id = random_u64();  // a copy has split a hard link
-    if (is_unchanged) table.set_version(file, version);
-    if (!is_unchanged) unknown.push_back({file, version.id});
+    if (is_unchanged)
+      table.adopt(path, st.st_ino, version);
+    else if (const FilePtr file = table.track(path, st.st_ino))
+      unknown.push_back({file, version.id});
     return {};
   }));
   return unknown;

@@ -1,8 +1,9 @@
 #include "storage/types/ids.h"
 
-#include <random>
+#include <unistd.h>
 
 #include "base/bytes.h"
+#include "base/check.h"
 
 namespace sluice {
 
@@ -15,8 +16,9 @@ std::optional<std::uint64_t> parse_hex(std::string_view text) {
 }
 
 std::uint64_t random_u64() {
-  std::random_device device;
-  return std::uint64_t{device()} << 32 | device();
+  std::uint64_t value = 0;
+  CHECK(::getentropy(&value, sizeof value) == 0);
+  return value;
 }
 
 std::string random_nonce() {
