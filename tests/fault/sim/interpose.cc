@@ -11,9 +11,11 @@
 #include <sys/timerfd.h>
 #include <unistd.h>
 
+#include <algorithm>
 #include <array>
 #include <cerrno>
 #include <cstdarg>
+#include <cstring>
 #include <ctime>
 #include <random>
 
@@ -272,6 +274,15 @@ int eventfd_write(int fd, eventfd_t value) {
 void _Exit(int code) noexcept {
   if (Scheduler::active()) sim::scheduler().machine().exit();
   for (;;) sim::system_call(SYS_exit_group, code);
+}
+
+// Identifiers follow the seed.
+int getentropy(void* buffer, std::size_t size) {
+  for (std::size_t at = 0; at < size; at += 4) {
+    const std::uint64_t bits = sim::scheduler().random(std::uint64_t{1} << 32);
+    std::memcpy(static_cast<char*>(buffer) + at, &bits, std::min<std::size_t>(4, size - at));
+  }
+  return 0;
 }
 
 }  // extern "C"
