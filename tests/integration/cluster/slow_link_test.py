@@ -99,7 +99,8 @@ class Resumption(LinkCase):
         wait_same_position(self.primary, self.replica, "a.db")
         self.assertGreater(len(self.link.streams), 3)
         self.assertLess(self.link.forwarded, 2 * size)
-        self.assertEqual((self.replica.status()["primary"]["resyncs"], partial_bytes(self.replica)), (0, 0))
+        self.assertEqual(self.replica.status()["primary"]["resyncs"], 0)
+        wait_until(lambda: partial_bytes(self.replica) == 0, 10, "the replica drops the partial transfer, which follows its apply")
 
     def test_change_set_in_memory(self):
         self.begin()
