@@ -230,9 +230,13 @@ void NamespaceOps::unlink(Request request, InodeId parent, const char* name) {
   if (kind == FileKind::database) removal.observed_path = path;
   auto perform = [this, parent, copy = std::string(name), removal] {
     const auto node = p_.hidden != nullptr ? p_.nodes.child(parent, copy) : std::nullopt;
-    if (!node) return unlink_now(parent, copy, removal);
-    MutexLock lock(p_.nodes.open_mutex(node->id));  // prevents an open between the check and the removal
-    return unlink_now(parent, copy, removal);
+    std::unique_lock<Mutex> no_opens;  // between the check and the removal
+    if (node) no_opens = std::unique_lock(p_.nodes.open_mutex(node->id));
+    const int rc = unlink_now(parent, copy, removal);
+    no_opens = {};
+    if (rc == 0 && (removal.kind == FileKind::plain || removal.kind == FileKind::database))
+      report_entry(parent, copy);
+    return rc;
   };
   if (!is_observed(kind)) {
     TreeChange change(p_, dispatcher_, request);
@@ -312,10 +316,10 @@ void NamespaceOps::rmdir(Request request, InodeId parent, const char* name) {
       }
       if (err == 0 && !flight.done_before()) p_.nodes.removed(parent, name);
       flight.done(err);
-      if (err == 0) ObserverSwitch::Use(p_.observers)->entry_changed(*path);
     }
   }
   if (err != 0) return request.error(err);
+  report_entry(parent, name);
   std::move(change).reply(std::move(request));
 }
 
@@ -340,9 +344,12 @@ void NamespaceOps::rename(Request request, InodeId parent, const char* name, Ino
   auto perform = [this, renaming = std::move(renaming)] {
     const auto target =
         p_.hidden != nullptr ? p_.nodes.child(renaming.new_parent, renaming.new_name) : std::nullopt;
-    if (!target) return rename_now(renaming);
-    MutexLock lock(p_.nodes.open_mutex(target->id));  // see unlink()
-    return rename_now(renaming);
+    std::unique_lock<Mutex> no_opens;
+    if (target) no_opens = std::unique_lock(p_.nodes.open_mutex(target->id));  // see unlink()
+    const int rc = rename_now(renaming);
+    no_opens = {};
+    if (rc == 0) report_rename(renaming);
+    return rc;
   };
   if (!observed) {
     TreeChange change(p_, dispatcher_, request);
@@ -453,6 +460,7 @@ void NamespaceOps::make_entry(Request request, const Creation& creation, TreeCha
   }
   if (err != 0) return request.error(err);
   flight.done(0, reply.node.value());  // a hot restart during the wait must not count the lookup again
+  report_entry(creation.parent, creation.name);
   reply_with_entry(std::move(change), std::move(request), reply);
 }
 
@@ -488,8 +496,30 @@ int NamespaceOps::make_entry_now(const Creation& creation, const std::string& pa
     if (p_.tree.unlink(path) != 0) (void)p_.tree.remove_directory(path);
     return err;
   }
-  ObserverSwitch::Use(p_.observers)->entry_changed(path);
   return names_.enter(creation.parent, creation.name, path, st, !made_before, reply);
+}
+
+// The observer takes the manifest's lock, under which replication takes a node's open_mutex(), under which an
+// open takes the tree lock. The caller must therefore hold neither of the last two. A directory above can
+// then be renamed meanwhile, so the function repeats the report until the path stops changing.
+void NamespaceOps::report_entry(InodeId parent, const std::string& name) {
+  for (std::optional<std::string> reported, path; (path = settled_path(parent, name)) && path != reported;
+       reported = path)
+    ObserverSwitch::Use(p_.observers)->entry_changed(*path);
+}
+
+// See report_entry().
+void NamespaceOps::report_rename(const Renaming& r) {
+  for (std::pair<std::optional<std::string>, std::optional<std::string>> reported;;) {
+    const std::pair paths(settled_path(r.parent, r.name), settled_path(r.new_parent, r.new_name));
+    if (!paths.first || !paths.second || std::exchange(reported, paths) == paths) return;
+    ObserverSwitch::Use(p_.observers)->entry_moved(*paths.first, *paths.second);
+  }
+}
+
+std::optional<std::string> NamespaceOps::settled_path(InodeId parent, const std::string& name) {
+  const std::shared_lock tree(names_.tree_mutex());
+  return p_.nodes.child_path(parent, name);
 }
 
 // With hot restart a file that is open keeps a hidden name.
@@ -507,7 +537,6 @@ int NamespaceOps::unlink_now(InodeId parent, const std::string& name, const Remo
     if (!removal.flight.done_before() && node && node->backing_ino == removal.ino)
       p_.nodes.removed(parent, name);
     removal.flight.done(0);
-    ObserverSwitch::Use(p_.observers)->entry_changed(*path);
     return 0;
   }
   if (!removal.observed_path.empty() && *path != removal.observed_path) return ESTALE;  // see rename_now()
@@ -521,8 +550,6 @@ int NamespaceOps::unlink_now(InodeId parent, const std::string& name, const Remo
   if (hide && rc == 0) p_.nodes.set_hidden(node->id);
   if (rc == 0 || rc == ENOENT) p_.nodes.removed(parent, name);
   removal.flight.done(rc);
-  if (exclusive.owns_lock()) exclusive.unlock();
-  if (rc == 0 && may_be_ordinary) ObserverSwitch::Use(p_.observers)->entry_changed(*path);
   return rc;
 }
 
@@ -589,7 +616,6 @@ int NamespaceOps::rename_now(const Renaming& r) {
     if (!r.directory) reclassify(r, *to);
     r.flight.done(0);
     forget_rename(p_.nodes.child(r.new_parent, r.new_name));
-    ObserverSwitch::Use(p_.observers)->entry_moved(*from, *to);
     return 0;
   }
   // The kernel does not lock the directories below one that is being renamed, so the observer may have been
@@ -610,11 +636,6 @@ int NamespaceOps::rename_now(const Renaming& r) {
   r.flight.done(err);
   forget_rename(source);
   if (err == 0 && !r.directory) reclassify(r, *to);
-  if (exclusive.owns_lock()) exclusive.unlock();  // the observer reads the whole subtree
-  if (err == 0) {
-    const ObserverSwitch::Use observer(p_.observers);
-    observer->entry_moved(*from, *to);
-  }
   return err;
 }
 

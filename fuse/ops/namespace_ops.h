@@ -49,6 +49,9 @@ class NamespaceOps {
   void observe_unlink(Request request, InodeId parent, std::string_view name, const std::string& path,
                       const Removal& removal, const std::function<int()>& perform);
   int unlink_now(InodeId parent, const std::string& name, const Removal& removal);
+  void report_entry(InodeId parent, const std::string& name);
+  void report_rename(const Renaming& r);
+  std::optional<std::string> settled_path(InodeId parent, const std::string& name);
   int describe_rename(const Request& caller, Renaming& r, Op& op, std::string& path, std::string& new_path);
   void reply_with_entry(TreeChange change, Request request, const EntryReply& reply);
   int rename_now(const Renaming& r);
