@@ -341,8 +341,9 @@ std::set<std::string> CaptureImpl::hand_over(const std::set<std::string>& in_use
   context_.access.store(nullptr);
   databases.clear();
   {
+    decltype(databases_) ended;  // their destructors take locks that come before mutex_
     MutexLock lock(mutex_);
-    databases_.clear();
+    ended.swap(databases_);
   }
   context_.pipelines->wait_for_zero();  // tasks on the pool
   context_.store.unreplicated().forget_all();
@@ -562,7 +563,7 @@ bool CaptureImpl::bypasses_quorum(const Op& op) {
 
 // I9: a client with an open -wal could write to the database unobserved.
 int CaptureImpl::may_open(const Op& op) {
-  if (!op.database.empty() && is_damaged(op.database)) return EIO;
+  if (is_damaged(op.database.empty() ? op.path : op.database)) return EIO;  // its file may be missing
   const DatabasePtr database = op.database.empty() ? nullptr : find(op.database);
   if (bypasses_quorum(op)) {
     LOG_WARN("{}: refused, because commits in this file cannot be replicated (sync)", op.path);

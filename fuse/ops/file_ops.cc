@@ -446,7 +446,7 @@ void FileOps::getattr(Request request, InodeId node, bool by_handle) {
   const int err = open_nodes_.stat_node(node, st, kind);
   if (fence_.is_stale(node))
     return fence_.answer_getattr(request, node, by_handle && err == 0 ? &st : nullptr);
-  if (kind == FileKind::plain) hard_links::keep_kernel_link_count(p_.nodes, p_.invalidator, node);
+  if (kind == FileKind::plain) hard_links::keep_kernel_link_count(p_, node);
   if (err == ESTALE && kind == FileKind::plain) return retries_.refuse(request);
   if (err != 0)
     request.error(err);
@@ -456,7 +456,7 @@ void FileOps::getattr(Request request, InodeId node, bool by_handle) {
 
 void FileOps::setattr(Request request, InodeId id, const AttrChange& change) {
   const auto node = names_.find_reclassified(id);
-  if (!node || node->stale) return request.error(ESTALE);
+  if (!node || node->stale) return retries_.refuse(request);
   // A virtual file accepts, and ignores, only the new modification time that ChangeNotifier sets.
   if (node->kind == FileKind::virtual_file && change.what != kTouch) return request.error(EACCES);
   if (change.what == kTouch && p_.own_threads.contains(request.thread_id()))
@@ -510,7 +510,7 @@ void FileOps::set_plain_attributes(Request request, const NodeView& node, const 
   AttrChange times = change;
   times.what &= FUSE_SET_ATTR_ATIME | FUSE_SET_ATTR_ATIME_NOW | kTouch;
   err = p_.store->files().write(file, UINT64_MAX, [&] { return apply_attr(id, times); });
-  if (err != 0) return request.error(err);
+  if (err != 0) return err == ESTALE ? retries_.refuse(request) : request.error(err);
   AttrChange rest = change;
   rest.what &= ~times.what;
   if (has_writer(id)) return finish_setattr(std::move(request), id, rest);
@@ -652,7 +652,7 @@ int FileOps::apply_attr(InodeId id, const AttrChange& change) {
   FileKind kind{};
   if (const int err = open_nodes_.stat_node(id, st, kind); err != 0) return err;
   if (kind == FileKind::virtual_file) return 0;
-  const std::shared_lock tree(names_.tree_mutex());
+  std::shared_lock tree(names_.tree_mutex());
   const auto node = p_.nodes.find(id);
   if (!node) return ESTALE;
   const bool by_fd = node->file != nullptr;
@@ -670,14 +670,10 @@ int FileOps::apply_attr(InodeId id, const AttrChange& change) {
     const int err = by_fd ? (::fchmod(fd, mode) == 0 ? 0 : errno) : p_.tree.chmod(path, mode);
     if (err != 0) return err;
   }
-  if ((change.what & (FUSE_SET_ATTR_UID | FUSE_SET_ATTR_GID | FUSE_SET_ATTR_MODE)) != 0 && node->linked) {
-    if (kind == FileKind::database) update_side_files(path, st.st_uid);
-    // Each hard link has its own entry.
-    std::vector<std::string> paths =
-        node->shared && p_.store != nullptr ? p_.store->files().find(path).names : std::vector<std::string>();
-    if (paths.empty() && (kind == FileKind::database || !is_observed(kind))) paths.push_back(path);
-    for (const std::string& one : paths) ObserverSwitch::Use(p_.observers)->attributes_changed(one);
-  }
+  const bool changes_rights =
+      (change.what & (FUSE_SET_ATTR_UID | FUSE_SET_ATTR_GID | FUSE_SET_ATTR_MODE)) != 0;
+  if (changes_rights && node->linked && kind == FileKind::database) update_side_files(path, st.st_uid);
+  int err = 0;
   constexpr int kTimes = FUSE_SET_ATTR_ATIME | FUSE_SET_ATTR_MTIME;
   if ((change.what & kTimes) != 0) {
     timespec times[2] = {{0, UTIME_OMIT}, {0, UTIME_OMIT}};
@@ -689,9 +685,21 @@ int FileOps::apply_attr(InodeId id, const AttrChange& change) {
       times[1].tv_nsec = UTIME_NOW;
     else if ((change.what & FUSE_SET_ATTR_MTIME) != 0)
       times[1] = change.attr.st_mtim;
-    return by_fd ? (::futimens(fd, times) == 0 ? 0 : errno) : p_.tree.set_times(path, times);
+    err = by_fd ? (::futimens(fd, times) == 0 ? 0 : errno) : p_.tree.set_times(path, times);
   }
-  return 0;
+  // Without the tree lock, as NamespaceOps::report_entry() explains.
+  for (std::string reported = "/"; changes_rights; tree.lock()) {
+    const auto now = p_.nodes.find(id);
+    if (!now || !now->linked || std::exchange(reported, now->names->path) == now->names->path) break;
+    // Each hard link has its own entry.
+    std::vector<std::string> paths = now->shared && p_.store != nullptr
+                                         ? p_.store->files().find(reported).names
+                                         : std::vector<std::string>();
+    if (paths.empty() && (kind == FileKind::database || !is_observed(kind))) paths.push_back(reported);
+    tree.unlock();
+    for (const std::string& one : paths) ObserverSwitch::Use(p_.observers)->attributes_changed(one);
+  }
+  return err;
 }
 
 // The node keeps -wal and -shm files where SQLite would have removed them, so they must follow their
@@ -720,13 +728,16 @@ void FileOps::finish_setattr(Request request, InodeId id, const AttrChange& chan
   tree_change.will_set(
       id, {given(FUSE_SET_ATTR_UID, change.attr.st_uid), given(FUSE_SET_ATTR_GID, change.attr.st_gid),
            given(FUSE_SET_ATTR_MODE, change.attr.st_mode)});
-  if (const int err = apply_attr(id, change); err != 0) return request.error(err);
+  if (const int err = apply_attr(id, change); err != 0)
+    return err == ESTALE ? retries_.refuse(request) : request.error(err);
   std::move(tree_change).reply(std::move(request), [this, id](Request& r, int outcome) {
     struct stat st {};
     FileKind kind{};
     if (outcome != 0) p_.invalidator.attributes(id);
     const int err = outcome != 0 ? outcome : open_nodes_.stat_node(id, st, kind);
-    if (err != 0)
+    if (err == ESTALE)
+      retries_.refuse(r);
+    else if (err != 0)
       r.error(err);
     else
       r.attr(st, names_.attr_timeout_s(kind, st));

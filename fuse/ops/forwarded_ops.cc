@@ -13,6 +13,10 @@ using ChangeKind = NameChange::Kind;
 /// For restart::Flight::begin(). A local change stores a flag or an inode number there.
 constexpr std::uint64_t kForwarded = ~std::uint64_t{0};
 
+/// The number of EEXIST replies for a file that has not reached this replica, after which an open that may be
+/// SQLite's creates the file locally.
+constexpr unsigned kSqliteAttempts = 10;
+
 static bool may_read_and_write(const Request& client, const struct stat& st) {
   const unsigned shift = client.uid() == st.st_uid                                    ? 6
                          : client.gid() == st.st_gid || client.is_in_group(st.st_gid) ? 3
@@ -71,7 +75,10 @@ void ForwardedOps::create(Request request, InodeId parent, const std::string& na
     // It is a database, which may not have arrived yet, or it is gone again.
     if (exists && p_.store->manifest().find(path).type == storage::EntryType::database)
       return retries_.refuse(r);
-    if (may_be_sqlite_open(flags) || attempts_left == 0) return create_here(std::move(r));
+    const bool is_unlisted = opens_existing && attempts_left + kSqliteAttempts <= kCreateAttempts;
+    const bool is_database = p_.store->manifest().find(path).type == storage::EntryType::database;
+    if ((may_be_sqlite_open(flags) && (is_database || is_unlisted)) || attempts_left == 0)
+      return create_here(std::move(r));
     r.flight().cancel();
     create(std::move(r), parent, name, mode, flags, attempts_left - 1);
   };

@@ -5,7 +5,9 @@
 
 #include "base/os.h"
 #include "fuse/files/kind.h"
+#include "storage/files/file_table.h"
 #include "storage/sqlite/database_header.h"
+#include "storage/store.h"
 
 namespace sluice::fuse::hard_links {
 namespace {
@@ -60,8 +62,11 @@ bool allows_write(const NodeView& node, std::uint64_t offset, ByteView data) {
 //   the kernel decrements its count to 0
 //
 // The kernel does not store the reply to a request that began before an invalidation.
-void keep_kernel_link_count(const InodeTable& nodes, Invalidator& invalidator, InodeId id) {
-  if (const auto node = nodes.find(id); node && node->shared) invalidator.attributes(id);
+void keep_kernel_link_count(const OperationParts& parts, InodeId id) {
+  const auto node = parts.nodes.find(id);
+  if (node && node->shared &&
+      (parts.store == nullptr || !parts.store->files().may_have_grown(node->names->path)))
+    parts.invalidator.attributes(id);
 }
 
 }  // namespace sluice::fuse::hard_links

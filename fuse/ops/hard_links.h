@@ -5,7 +5,7 @@
 
 #include "fuse/files/backing_tree.h"
 #include "fuse/files/inode_table.h"
-#include "fuse/session/invalidator.h"
+#include "fuse/ops/parts.h"
 
 namespace sluice::fuse::hard_links {
 
@@ -19,6 +19,9 @@ bool is_beside_linked_file(const BackingTree& tree, const InodeTable& nodes, con
 bool allows_write(const NodeView& node, std::uint64_t offset, ByteView data);
 /// Call for an ordinary file between its stat and the reply to GETATTR or LOOKUP. If the file has or had hard
 /// links, the kernel then passes the attributes to the caller but keeps its own link count.
-void keep_kernel_link_count(const InodeTable& nodes, Invalidator& invalidator, InodeId id);
+///
+/// The kernel then keeps its own size too, so this does nothing for a file that replication may have
+/// extended.
+void keep_kernel_link_count(const OperationParts& parts, InodeId id);
 
 }  // namespace sluice::fuse::hard_links

@@ -243,7 +243,7 @@ int NameResolver::enter(InodeId parent, std::string_view name, const std::string
   }
   if (const auto view = shared ? p_.nodes.find(*node) : std::nullopt; view && view->hidden)
     --reply.attr.st_nlink;
-  if (kind == FileKind::plain) hard_links::keep_kernel_link_count(p_.nodes, p_.invalidator, *node);
+  if (kind == FileKind::plain) hard_links::keep_kernel_link_count(p_, *node);
   return 0;
 }
 

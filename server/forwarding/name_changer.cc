@@ -186,7 +186,8 @@ class NameChanger {
 
   bool is_local_content(const std::string& path) const {
     struct stat st {};
-    return confined::stat(at(path), st) == 0 && st.st_size != 0;
+    return parts_.store.files().classify(path) == storage::FileTable::Entry::other &&
+           confined::stat(at(path), st) == 0 && st.st_size != 0;
   }
 
   // Rolls a hot journal back, or backfills the WAL. The writer keeps a WAL's locks, so the file alone stays

@@ -69,8 +69,10 @@ bool NameForwarder::forwards(const fuse::NameChange& change) const {
     return false;
   if (change.kind == ChangeKind::create) return storage::is_ordinary_name(store_, change.path);
   // The manifest lists a file only after its arrival, and a missing file can arrive at any moment.
-  const bool may_be_file =
-      !store_.files().has_other_entry(change.path) && storage::is_ordinary_name(store_, change.path);
+  using Entry = storage::FileTable::Entry;
+  const Entry entry = store_.files().classify(change.path);
+  const bool may_be_file = (entry == Entry::absent || entry == Entry::confirmed_file) &&
+                           storage::is_ordinary_name(store_, change.path);
   if (may_be_file || store_.manifest().find(change.path).is_file())
     return !has_two_names || !is_side_file(change.new_path);
   if (change.kind == ChangeKind::link || change.kind == ChangeKind::refresh) return false;
@@ -88,8 +90,13 @@ bool NameForwarder::has_local_files(const std::string& directory) const {
   const auto entries = store_.fs().list(store_.backing_path(directory));
   return entries.has_value() && std::ranges::any_of(*entries, [&](const DirEntry& entry) {
            const std::string path = directory + "/" + entry.name;
-           if (entry.is_directory) return has_local_files(path);
-           return !is_listed(path) && !is_side_file(path);
+           if (entry.is_directory) return storage::is_local(store_, path) || has_local_files(path);
+           // The manifest can be ahead of a database, and behind a file.
+           using Entry = storage::FileTable::Entry;
+           const Entry found = store_.files().classify(path);
+           const auto side = fuse::side_file(path);
+           return found != Entry::absent && found != Entry::confirmed_file && !is_listed(path) &&
+                  store_.find(side ? std::string(side->base) : path) == nullptr;
          });
 }
 
@@ -106,7 +113,7 @@ int NameForwarder::forward(const fuse::NameChange& change) {
   // Local files can keep a directory that the primary has removed. A client finds it, and does not create it.
   const bool has_two_names = change.kind == ChangeKind::rename || change.kind == ChangeKind::link;
   const std::string directory = storage::manifest_parent(has_two_names ? change.new_path : change.path);
-  if (struct stat st{}; !is_listed(directory) && !directory.empty() &&
+  if (struct stat st{}; !is_listed(directory) && !directory.empty() && has_local_files(directory) &&
                         confined::stat(store_.fs().locate(store_.backing_path(directory)), st) == 0) {
     const int err = forward({.kind = ChangeKind::mkdir,
                              .path = directory,
@@ -176,8 +183,13 @@ int NameForwarder::send_file(const storage::FilePtr& file, int fd, fuse::Publica
     table.set_state(file, storage::TrackedFile::State::changed);
     return ENOTCONN;
   }
-  (void)await(generation, [&] { return store_.manifest().version().sequence >= reply.manifest; });
-  return reply.error == ENOENT && table.find(before.version.id).file == nullptr ? 0 : reply.error;
+  // The primary may have answered in the middle of the file's removal.
+  const auto is_removed = [&] { return table.find(before.version.id).file == nullptr; };
+  (void)await(generation, [&] {
+    return store_.manifest().version().sequence >= reply.manifest && (reply.error != ENOENT || is_removed());
+  });
+  if (table.view(file).state == storage::TrackedFile::State::discarded) return EIO;
+  return reply.error == ENOENT && is_removed() ? 0 : reply.error;
 }
 
 replication::NameReply NameForwarder::send_pieces(replication::NameRequest request,

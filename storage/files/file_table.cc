@@ -105,11 +105,12 @@ FileTable::View FileTable::find(std::uint64_t id) const {
   return it != by_id_.end() ? view_of(it->second) : View();
 }
 
-bool FileTable::has_other_entry(const std::string& path) const {
+FileTable::Entry FileTable::classify(const std::string& path) const {
   MutexLock lock(mutex_);
-  if (const auto it = by_name_.find(path); it != by_name_.end()) return it->second->version_.is_unconfirmed();
+  if (const auto it = by_name_.find(path); it != by_name_.end())
+    return it->second->version_.is_unconfirmed() ? Entry::unconfirmed_file : Entry::confirmed_file;
   struct stat st {};
-  return confined::stat(locate(path), st) == 0;
+  return confined::stat(locate(path), st) == 0 ? Entry::other : Entry::absent;
 }
 
 FilePtr FileTable::track(const std::string& path, ino_t inode, bool is_new) {
@@ -128,6 +129,7 @@ void FileTable::adopt(const std::string& path, ino_t inode, const FileVersion& v
   {
     MutexLock lock(mutex_);
     file->version_.id = version.id;
+    file->may_have_grown_ = true;
     add_name(file, path);
   }
   set_version(file, version);
@@ -155,6 +157,7 @@ void FileTable::drop_name(const std::string& path) {
   std::erase(file.names_, path);
   if (!file.names_.empty()) return;
   file.content_.reset();
+  if (last_append_.inode == file.inode_) last_append_ = {};  // another file may get the inode number
   if (const auto it = by_id_.find(file.version_.id); it != by_id_.end() && it->second == node.mapped())
     by_id_.erase(it);
 }
@@ -480,6 +483,7 @@ Result<bool> FileTable::append(const FilePtr& file, const ContentPtr& content, c
         from != file->frozen_size_ || file->state_ == FileState::changed ||
         confined::open_regular(locate(file->names_.front()), O_WRONLY, 0, fd) != 0)
       return false;
+    file->may_have_grown_ = true;
     last_append_ = {file->inode_, static_cast<off_t>(from), static_cast<off_t>(version.size)};
   }
   Result<void> appended = copy(content, from, version.size, fd.get());
@@ -530,6 +534,12 @@ Result<FileTable::View> FileTable::install(
     return 0;
   }));
   return installed;
+}
+
+bool FileTable::may_have_grown(const std::string& path) const {
+  MutexLock lock(mutex_);
+  const auto it = by_name_.find(path);
+  return it != by_name_.end() && it->second->may_have_grown_;
 }
 
 void FileTable::hide_append(struct stat& st) const {

@@ -63,6 +63,7 @@ class TrackedFile {
   std::weak_ptr<Content> frozen_;     ///< the Content that reads from this inode
   std::uint64_t frozen_size_ = 0;     ///< bytes that it relies on
   std::uint64_t closed_size_ = 0;     ///< those of them that a closed version has
+  bool may_have_grown_ = false;       ///< see FileTable::may_have_grown()
 };
 using FilePtr = std::shared_ptr<TrackedFile>;
 
@@ -122,9 +123,14 @@ class FileTable {
   /// The file with this FileVersion::id, if it has a name.
   View find(std::uint64_t id) const EXCLUDES(mutex_);
   View view(const FilePtr& file) const EXCLUDES(mutex_);
-  /// True if `path` has an entry, and that is not a file that a primary has published. Replication cannot
-  /// place or remove a file in the middle of this check.
-  bool has_other_entry(const std::string& path) const EXCLUDES(mutex_);
+  enum class Entry {
+    absent,
+    confirmed_file,  ///< see FileVersion::is_unconfirmed()
+    unconfirmed_file,
+    other,  ///< an entry of the backing tree that the table does not know
+  };
+  /// No change through the table can come between the look at the table and that at the backing tree.
+  Entry classify(const std::string& path) const EXCLUDES(mutex_);
   /// The file at `path`, which the table adds if it has none with that inode, or if `is_new`. nullptr if
   /// `path` has another inode by now.
   FilePtr track(const std::string& path, ino_t inode, bool is_new = false) EXCLUDES(mutex_);
@@ -182,6 +188,9 @@ class FileTable {
                        const FilePtr& replaced,
                        FunctionRef<Result<void>(const confined::Path&, FunctionRef<int()>)> prepare)
       EXCLUDES(mutex_);
+  /// True if append() has changed the inode at `path`, or an earlier process may have. The mount's clients
+  /// change all other sizes themselves.
+  bool may_have_grown(const std::string& path) const EXCLUDES(mutex_);
   /// Corrects a size that the caller has read in the middle of append().
   void hide_append(struct stat& st) const EXCLUDES(mutex_);
   /// An unused absolute path in DATA/tmp.

@@ -40,7 +40,11 @@ Result<void> FilePlacement::displace(const std::string& path, FunctionRef<int()>
     return err == 0 ? Result<void>() : errno_error("change its name", err);
   };
   if (placement.access == nullptr) return run();
+  const std::vector<std::string> names = placement.store.files().find(path).names;
   TRY(placement.access->displace(path, run));
+  // The other names have a new link count. With a range beyond the file, the kernel keeps the cached pages.
+  for (const std::string& name : names)
+    if (name != path) placement.access->invalidate(name, std::uint64_t{1} << 62, 1);
   placement.access->invalidate_entry(path);
   placement.access->file_changed(path);
   return {};

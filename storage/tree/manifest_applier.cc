@@ -197,9 +197,18 @@ ManifestApplier::Failures ManifestApplier::place_files(ManifestEntries& entries)
 }
 
 void ManifestApplier::place_listed_files(ManifestEntries entries) {
-  for (const auto& [path, error] : place_files(entries))
-    store_.files().report(path, {"this node cannot store it: " + error.message});
+  const Failures failures = place_files(entries);
   for (const auto& [path, entry] : entries) store_.manifest().set_content(path, entry.content);
+  // I18: with sequence number 0, the entry differs from the primary's, so the next connection fetches the
+  // file.
+  ManifestUpdate lacking{store_.manifest().version()};
+  for (const auto& [path, error] : failures) {
+    store_.files().report(path, {"this node cannot store it: " + error.message + "; restart the node", true});
+    ManifestEntry& entry = lacking.entries[path] = entries.at(path);
+    entry.file.sequence = 0;
+    entry.file.is_open = false;
+  }
+  if (!failures.empty()) store_.manifest().apply(lacking);
   sync_directories();
 }
 

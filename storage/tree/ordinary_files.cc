@@ -163,7 +163,9 @@ bool is_ordinary_file(const Store& store, const std::string& path) {
 
 bool cannot_be_database(const Store& store, const std::string& path) {
   const auto head = read_head(store, path);
-  return head && !all_zero(head->bytes) && !sqlite::looks_like_database(head->bytes) &&
+  constexpr std::uint64_t kSmallestPageBytes = 512;
+  return head && !(all_zero(head->bytes) && head->file_size % kSmallestPageBytes == 0) &&
+         !sqlite::looks_like_database(head->bytes) &&
          !sqlite::may_be_encrypted_database(head->bytes, head->file_size);
 }
 

@@ -8,12 +8,20 @@
 
 #include "base/log.h"
 #include "base/os.h"
+#include "storage/files/file_table.h"
 #include "storage/sqlite/database_format.h"
 #include "storage/tree/manifest_applier.h"
 #include "storage/wal/fresh_wal.h"
 
 namespace sluice::storage {
 namespace {
+
+/// True if the manifest's ordinary file has taken the name, which it may do as soon as a database has left.
+bool has_listed_file(const Store& store, const std::string& name) {
+  const ManifestEntry listed = store.manifest().find(name);
+  const FileTable::View own = store.files().find(name);
+  return listed.is_file() && own.content != nullptr && own.version.id == listed.file.id;
+}
 
 constexpr const char* kBeside[] = {"-wal", "-shm", "-journal"};
 
@@ -72,7 +80,13 @@ void Placement::forget_all(const std::string& name) const {
 }
 
 Result<void> Placement::displace(const std::string& name, FunctionRef<Result<void>()> change) const {
-  TRY(access != nullptr ? access->displace(name, change) : change());
+  // I18: the file table must learn that the name no longer has its ordinary file, if it had one.
+  const auto through_table = [&] {
+    Result<void> changed;
+    (void)store.files().remove(name, [&] { return (changed = change()).has_value() ? 0 : EIO; });
+    return changed;
+  };
+  TRY(access != nullptr ? access->displace(name, through_table) : through_table());
   forget(name);
   return {};
 }
@@ -144,6 +158,11 @@ Result<void> Placement::prepare_move(const std::string& from, const std::string&
 Result<void> Placement::move(const std::string& from, const std::string& to) const {
   {
     ManifestApplier metadata(*this);
+    // Since prepare_move(), the manifest may have removed the target's directory, after a further rename.
+    if (!is_directory(parent_directory(store.backing_path(to)))) TRY(make_parents(to));
+    const std::string source = store.backing_path(from);
+    if (!needs_no_wal(source) && !value_or(file_exists(store.fs(), store.backing_path(to) + "-wal"), true))
+      TRY(put_side_files(to, source, store.find(to)->page_size()));
     TRY(supersede(from,
                   [&] { return supersede(to, [&] { return rename_to(to, store.backing_path(from)); }); }));
     forget(from);
@@ -289,7 +308,7 @@ Result<void> Placement::clear_side_names(const std::string& name) const {
 Result<void> Placement::remove(const std::string& name) const {
   {
     MutexLock lock(store.manifest().tree_mutex());  // put() may be clearing the same path
-    TRY(supersede(name, [&] { return unlink_if_there(name); }));
+    if (!has_listed_file(store, name)) TRY(supersede(name, [&] { return unlink_if_there(name); }));
     TRY(remove_wal(name));
     if (has_client_journal(name)) TRY(drop_journal(name));
   }
@@ -314,8 +333,9 @@ Result<std::string> Placement::make_directory(const std::string& name, const std
 Result<std::string> Placement::quarantine(const std::string& name, const std::string& tag,
                                           const std::function<void(const std::string&)>& before_wal) const {
   FileSystem& fs = store.fs();
-  // A directory that has taken a database's name is not part of that database.
-  if (tag != "local" && is_directory(store.backing_path(name))) return std::string();
+  // A directory or a file that has taken a database's name is not part of that database.
+  if (tag != "local" && (is_directory(store.backing_path(name)) || has_listed_file(store, name)))
+    return std::string();
   std::vector<std::string> files;
   for (const std::string& file : {name, name + kBeside[0], name + kBeside[1], name + kBeside[2]}) {
     TRY_ASSIGN(const bool exists, fs.exists(store.backing_path(file)));

@@ -162,6 +162,13 @@ class Replication(FilesCase):
         wait_same_tree(primary, replica, chained)
         self.assertEqual((discarded(replica), self.problems(replica)), ({}, {}))
 
+    def test_file_that_gets_the_inode_number_of_an_appended_one_has_its_own_size(self):
+        primary, replica = self.pair()
+        for _ in range(3):
+            for content, mode, expected in ((b"1", "wb", b"1"), (b"2345", "ab", b"12345"), (b"ab", "wb", b"ab"), (b"xyz", "wb", b"xyz")):
+                write(primary.path("a"), content, mode)
+                wait_content(replica, "a", expected)
+
     def test_replica_without_forwarding_refuses_changes(self):
         primary, replica = self.pair()
         write(primary.path("a"), b"text")
@@ -296,6 +303,21 @@ class Replication(FilesCase):
 
 
 class Order(FilesCase):
+    def test_file_takes_the_name_of_a_database_that_the_replica_is_still_renaming(self):
+        primary, _, replica = self.linked_pair()
+        for stem in map(str, range(24)):
+            with contextlib.closing(connect(primary.path(stem + ".db"))) as db:
+                fill(db, 1)
+            write(primary.path(stem + ".txt"), stem.encode())
+        wait_content(replica, "23.txt", b"23")
+        for stem in map(str, range(24)):
+            for source, target in ((".db", ".old"), (".txt", ".db"), (".old", ".txt")):
+                os.rename(primary.path(stem + source), primary.path(stem + target))
+        for stem in map(str, range(24)):
+            wait_same_position(primary, replica, stem + ".txt")
+            wait_content(replica, stem + ".db", stem.encode())
+        self.assertNotIn("cannot store", replica.log_tail(500))
+
     def test_row_never_arrives_before_its_file(self):
         primary, link, replica = self.linked_pair()
         self.create([primary, replica])
@@ -461,6 +483,45 @@ class Forwarding(FilesCase):
                 with contextlib.suppress(FileNotFoundError):
                     os.unlink(node.path("a"))
         in_parallel(churn, self.trio(None)[:2])
+
+    def test_append_does_not_bring_back_a_directory_whose_database_is_still_moving(self):
+        primary, replica, _ = self.trio(None)
+        for old, new in ((f"old{number}", f"new{number}") for number in range(5)):
+            os.mkdir(primary.path(old))
+            with contextlib.closing(connect(primary.path(old + "/app.db"))) as db:
+                fill(db, 1)
+            write(primary.path(old + "/log"), b"x")
+            wait_content(replica, old + "/log", b"x")
+            wait_same_position(primary, replica, old + "/app.db")
+            os.rename(primary.path(old), primary.path(new))
+            with contextlib.suppress(FileNotFoundError):
+                write(replica.path(old + "/log"), b"y", "ab")
+            self.assertFalse(os.path.exists(primary.path(old)))
+
+    def test_database_follows_rapid_renames_of_its_directory(self):
+        primary, *replicas = self.trio(None)
+        os.mkdir(primary.path("0"))
+        with contextlib.closing(connect(primary.path("0/app.db"))) as db:
+            fill(db, 1)
+        for number in range(1, 60):
+            write(primary.path(f"{number - 1}/log"), b"x", "ab")
+            os.rename(primary.path(str(number - 1)), primary.path(str(number)))
+        for replica in replicas:
+            wait_until(lambda: glob.glob(replica.path("*/app.db")) == [replica.path("59/app.db")], 30, replica.log_tail)
+
+    def test_writers_in_turn_see_the_size_of_a_file_with_hard_links(self):
+        nodes = self.trio(None)
+        write(nodes[0].path("a"), b"")
+        os.link(nodes[0].path("a"), nodes[0].path("b"))
+        wait_same_tree(*nodes)
+        expected = b""
+        for number in range(30):
+            node = nodes[number % 3]
+            with open(node.path("ab"[number % 2]), "r+b") as file:
+                file.seek(0, os.SEEK_END)
+                file.write(record := b"%03d" % number)
+            expected += record
+            self.assertEqual(read(node.path("a")), expected)
 
     def test_last_close_wins(self):
         nodes = self.trio(None)
