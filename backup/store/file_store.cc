@@ -136,11 +136,14 @@ class FileStore final : public ObjectStore {
     return names;
   }
 
-  Result<void> read(const std::string& key, std::uint64_t offset, ByteSpan out) override {
+  Result<std::size_t> read_some(const std::string& key, std::uint64_t offset, ByteSpan out) override {
     TRY(begin_request());
     const UniqueFd file(::open((root_ + key).c_str(), O_RDONLY | O_CLOEXEC | O_NONBLOCK));
     if (!file) return errno_error("open " + root_ + key, errno);
-    return read_full(file.get(), offset, out, root_ + key);
+    std::size_t done = 0;
+    if (const int err = read_all(file.get(), offset, out, done))
+      return errno_error("read " + root_ + key, err);
+    return done;
   }
 
   Result<std::unique_ptr<ObjectWriter>> create(const std::string& key, std::int64_t timestamp_ms,
@@ -199,6 +202,11 @@ class FileStore final : public ObjectStore {
       struct stat st {};
       if (name == "." || name == "..") continue;
       if (::fstatat(::dirfd(stream.get()), entry->d_name, &st, AT_SYMLINK_NOFOLLOW) == 0) {
+        // Skipping a link would hide a part of the backup, and following it would let retention remove other
+        // files.
+        if (S_ISLNK(st.st_mode))
+          return make_error(Errc::io,
+                            root_ + directory + name + " is a symbolic link; replace it with its target");
         entries.emplace_back(name, st);
       } else if (errno != ENOENT) {
         break;

@@ -5,6 +5,7 @@
 #include <algorithm>
 #include <array>
 
+#include "backup/store/encrypting_store.h"
 #include "backup/store/file_store.h"
 #include "backup/store/s3_store.h"
 #include "base/utf8.h"
@@ -114,9 +115,11 @@ std::string Location::option(const std::string& name) const {
   return found == options.end() ? std::string() : found->second;
 }
 
-Result<std::unique_ptr<ObjectStore>> open_store(const Location& location, int attempts) {
-  if (location.bucket.empty()) return open_file_store(location);
-  return open_s3_store(location, attempts);
+Result<std::unique_ptr<ObjectStore>> open_store(const Location& location, int attempts,
+                                                const Result<Keys>& keys) {
+  TRY_ASSIGN(auto store,
+             location.bucket.empty() ? open_file_store(location) : open_s3_store(location, attempts));
+  return with_encryption(std::move(store), location.is_root ? "" : key_of_name(location.path) + "/", keys);
 }
 
 std::string key_of_name(std::string_view name) {

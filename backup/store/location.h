@@ -5,6 +5,7 @@
 #include <string>
 #include <string_view>
 
+#include "backup/store/keys.h"
 #include "backup/store/object_store.h"
 
 namespace sluice::backup {
@@ -15,6 +16,7 @@ struct Location {
   /// The absolute directory, or the prefix in the bucket. It has no slash at its end.
   std::string path;
   std::map<std::string, std::string> options;
+  bool is_root = false;  ///< it is known to be a whole backup, and not a database or a directory in one
 
   /// Parses s3://BUCKET/PREFIX?OPTIONS or file:///DIRECTORY. A path after the last option extends the prefix,
   /// so that URL/NAME works for any URL. Errc::invalid_argument names the mistake.
@@ -27,8 +29,10 @@ struct Location {
   std::string option(const std::string& name) const;
 };
 
-/// Does not contact the store. Each request is tried `attempts` times after temporary errors.
-Result<std::unique_ptr<ObjectStore>> open_store(const Location& location, int attempts);
+/// Does not contact the store. Each request is tried `attempts` times after temporary errors. If `keys` is an
+/// error, the store fails every read and write with it.
+Result<std::unique_ptr<ObjectStore>> open_store(const Location& location, int attempts,
+                                                const Result<Keys>& keys = Keys());
 
 /// Turns a database's name into a valid object key. Percent-encodes '%', control characters and, in a name
 /// that is not UTF-8, all bytes above 127. Names of Sluice's own objects are encoded too.

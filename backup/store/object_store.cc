@@ -4,6 +4,12 @@
 
 namespace sluice::backup {
 
+Result<void> ObjectStore::read(const std::string& key, std::uint64_t offset, ByteSpan out) {
+  TRY_ASSIGN(const std::size_t size, read_some(key, offset, out));
+  if (size < out.size()) return make_error(Errc::corrupt, url() + "/" + key + " is truncated");
+  return {};
+}
+
 Result<void> ObjectStore::put(const std::string& key, ByteView content, std::int64_t timestamp_ms,
                               IfExists if_exists) {
   TRY_ASSIGN(const auto writer, create(key, timestamp_ms, if_exists));

@@ -48,9 +48,9 @@ class ObjectStore {
   virtual Result<std::vector<ObjectInfo>> list(const std::string& directory, const std::string& after) = 0;
   /// The names of the subdirectories of `directory`.
   virtual Result<std::vector<std::string>> list_directories(const std::string& directory) = 0;
-  /// Fills `out`, of at most kMaxReadBytes. Errc::not_found if the object is missing; Errc::corrupt if it is
-  /// too short.
-  virtual Result<void> read(const std::string& key, std::uint64_t offset, ByteSpan out) = 0;
+  /// Fills `out`, of at most kMaxReadBytes, or as much of it as the object has. Returns the number of bytes.
+  /// Errc::not_found if the object is missing. May return Errc::corrupt if it ends at or before `offset`.
+  virtual Result<std::size_t> read_some(const std::string& key, std::uint64_t offset, ByteSpan out) = 0;
   /// `timestamp_ms` is recorded where Litestream looks for the time of an object's content.
   virtual Result<std::unique_ptr<ObjectWriter>> create(const std::string& key, std::int64_t timestamp_ms,
                                                        IfExists if_exists) = 0;
@@ -64,6 +64,8 @@ class ObjectStore {
   /// Grows with each request, and while a long response arrives. The unit is arbitrary.
   virtual std::uint64_t activity() const { return requests(); }
 
+  /// Like read_some(), but Errc::corrupt if the object is too short.
+  Result<void> read(const std::string& key, std::uint64_t offset, ByteSpan out);
   /// Creates a small object in one call.
   Result<void> put(const std::string& key, ByteView content, std::int64_t timestamp_ms, IfExists if_exists);
   /// Reads a whole object of at most kMaxReadBytes. `key` must be in a small directory, which is listed.

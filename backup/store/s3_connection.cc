@@ -24,9 +24,17 @@ Result<net::HttpResponse> S3Connection::attempt(net::S3Request& request) {
   const bool success = response.status / 100 == 2;
   const std::string code = success && request.method != "POST" ? "" : net::s3_error_code(response);
   if (success && code.empty()) return response;
+  if (code == "NoSuchUpload" && request.method == "POST" && !request.headers.contains("if-none-match"))
+    return make_error(Errc::not_found, "the upload of " + request.key + " has ended");
   if (code == "NoSuchKey") return make_error(Errc::not_found, request.key + " is missing");
   if (response.status == 412 || code == "PreconditionFailed")
     return make_error(Errc::exists, request.key + " exists");
+  if (code == "InvalidObjectState")
+    return make_error(Errc::corrupt, "the store has moved it to an archive tier; remove that lifecycle rule");
+  if (response.status == 507 || code == "QuotaExceeded" || code == "XMinioAdminBucketQuotaExceeded")
+    return make_error(Errc::no_space, client_->refusal(response).message);
+  if (code == "NotImplemented" || response.status == 405)
+    return make_error(Errc::unsupported, client_->refusal(response).message);
   if (response.status == 416) return make_error(Errc::corrupt, request.key + " is truncated");
   return client_->refusal(response);
 }
@@ -45,6 +53,34 @@ Result<net::HttpResponse> S3Connection::send(net::S3Request request) {
     while (!cancelled_ && changed_.wait_until(mutex_, until)) {
     }
   }
+}
+
+// The store may still execute a request whose answer is missing. If other content took the key meanwhile,
+// that request would replace it.
+Result<void> S3Connection::create_once(net::S3Request request) {
+  std::optional<net::S3Request> earlier;
+  {
+    MutexLock lock(mutex_);
+    if (const auto it = unanswered_.find(request.key); it != unanswered_.end()) earlier = it->second;
+  }
+  if (earlier) {
+    const auto repeated = send(*earlier);
+    const bool is_aborted = repeated.has_error() && repeated.error().code == Errc::not_found;
+    if (repeated.has_error() && !is_aborted) return repeated.error();
+    forget(request.key);
+    if (!is_aborted) return make_error(Errc::exists, request.key + " exists");
+  }
+  const auto response = send(request);
+  if (response.has_value()) return {};
+  MutexLock lock(mutex_);
+  const std::string key = request.key;
+  unanswered_.emplace(key, std::move(request));
+  return response.error();
+}
+
+void S3Connection::forget(const std::string& key) {
+  MutexLock lock(mutex_);
+  unanswered_.erase(key);
 }
 
 void S3Connection::post_part(std::function<void()> upload) {

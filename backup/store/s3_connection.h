@@ -2,6 +2,7 @@
 
 #include <atomic>
 #include <functional>
+#include <map>
 #include <memory>
 
 #include "base/mutex.h"
@@ -17,8 +18,14 @@ class S3Connection {
       : client_(std::move(client)), attempts_(attempts) {}
 
   /// Returns a successful response. Retries temporary errors with exponential backoff. Errc::not_found: no
-  /// such key; Errc::exists: a precondition failed; Errc::corrupt: a range is beyond the object's end.
+  /// such key; Errc::exists: a precondition failed; Errc::corrupt: a range is beyond the object's end, or the
+  /// object is archived; Errc::no_space: the store is full.
   Result<net::HttpResponse> send(net::S3Request request) EXCLUDES(mutex_);
+  /// Sends the request that makes an object appear, to a store without conditional writes. If an earlier call
+  /// for the key has failed, repeats that call's request instead, and returns Errc::exists.
+  Result<void> create_once(net::S3Request request) EXCLUDES(mutex_);
+  /// Call when `key` is removed, so that create_once() does not bring its former content back.
+  void forget(const std::string& key) EXCLUDES(mutex_);
   /// Runs `upload` on another thread. Blocks while too many are running, which bounds the memory for parts.
   void post_part(std::function<void()> upload) EXCLUDES(mutex_);
   void cancel() EXCLUDES(mutex_);
@@ -37,6 +44,7 @@ class S3Connection {
   Mutex mutex_;
   CondVar changed_;
   bool cancelled_ GUARDED_BY(mutex_) = false;
+  std::map<std::string, net::S3Request> unanswered_ GUARDED_BY(mutex_);  ///< by key; see create_once()
   std::size_t parts_ GUARDED_BY(mutex_) = 0;
   ThreadPool pool_{"s3-part", kConcurrentParts};
 };

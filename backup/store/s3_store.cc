@@ -31,7 +31,7 @@ class S3Store final : public ObjectStore {
   Result<void> prepare_for_writing() override {
     const auto probe = [this] {
       return put(kInternalDirectory + "probe", as_bytes(random_nonce()), system_clock().wall_ms(),
-                 IfExists::fail);
+                 headers_.condition.empty() ? IfExists::replace : IfExists::fail);
     };
     Result<void> written = probe();
     if (headers_.condition.empty()) return written;
@@ -70,28 +70,48 @@ class S3Store final : public ObjectStore {
     return names;
   }
 
-  Result<void> read(const std::string& key, std::uint64_t offset, ByteSpan out) override {
-    if (out.empty()) return {};
+  Result<std::size_t> read_some(const std::string& key, std::uint64_t offset, ByteSpan out) override {
+    if (out.empty()) return out.size();
     net::S3Request request{"GET", prefix_ + key, {}, headers_.part};
     request.headers["range"] = fmt::format("bytes={}-{}", offset, offset + out.size() - 1);
     TRY_ASSIGN(const auto response, connection_.send(std::move(request)));
     if (response.status != 206 && offset != 0)
       return make_error(Errc::unsupported, "the S3 store ignores the Range header");
-    if (response.body.size() < out.size()) return make_error(Errc::corrupt, prefix_ + key + " is truncated");
-    std::memcpy(out.data(), response.body.data(), out.size());
-    return {};
+    const std::size_t size = std::min(response.body.size(), out.size());
+    std::memcpy(out.data(), response.body.data(), size);
+    return size;
   }
 
   Result<std::unique_ptr<ObjectWriter>> create(const std::string& key, std::int64_t timestamp_ms,
                                                IfExists if_exists) override {
     S3Writer::Headers headers = headers_;
     headers.object["x-amz-meta-litestream-timestamp"] = format_utc(timestamp_ms);
+    headers.emulates_condition = if_exists == IfExists::fail && headers.condition.empty();
     if (if_exists == IfExists::replace) headers.condition.clear();
     return std::unique_ptr<ObjectWriter>(
         std::make_unique<S3Writer>(connection_, prefix_ + key, std::move(headers)));
   }
 
   Result<void> remove(const std::vector<std::string>& keys) override {
+    for (const std::string& key : keys) connection_.forget(prefix_ + key);
+    if (has_batch_delete_) {
+      const Result<void> removed = remove_in_batches(keys);
+      if (removed.has_value() || removed.error().code != Errc::unsupported) return removed;
+      has_batch_delete_ = false;
+    }
+    for (const std::string& key : keys) {  // in order, like the batches
+      const auto removed = connection_.send({"DELETE", prefix_ + key});
+      if (removed.has_error() && removed.error().code != Errc::not_found) return removed.error();
+    }
+    return {};
+  }
+
+  void cancel() override { connection_.cancel(); }
+  std::uint64_t requests() const override { return connection_.requests(); }
+  std::uint64_t activity() const override { return connection_.activity(); }
+
+ private:
+  Result<void> remove_in_batches(const std::vector<std::string>& keys) {
     for (std::size_t first = 0; first < keys.size(); first += kKeysPerDelete) {
       std::string body = "<Delete><Quiet>true</Quiet>";
       for (std::size_t i = first; i < std::min(keys.size(), first + kKeysPerDelete); ++i)
@@ -113,11 +133,6 @@ class S3Store final : public ObjectStore {
     return {};
   }
 
-  void cancel() override { connection_.cancel(); }
-  std::uint64_t requests() const override { return connection_.requests(); }
-  std::uint64_t activity() const override { return connection_.activity(); }
-
- private:
   /// Calls `visit` for each element of each page of a ListObjectsV2 result.
   Result<void> list_pages(S3Writer::Fields query, FunctionRef<void(const net::XmlElement&)> visit) {
     query["list-type"] = "2";
@@ -139,6 +154,7 @@ class S3Store final : public ObjectStore {
   const std::string prefix_;
   const S3Writer::Headers headers_;
   S3Connection connection_;
+  std::atomic<bool> has_batch_delete_{true};  ///< until the store refuses one
 };
 
 net::S3Options client_options(const Location& location) {

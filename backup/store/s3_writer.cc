@@ -78,12 +78,16 @@ Result<std::vector<std::string>> S3Writer::await_parts() {
   return etags_;
 }
 
+Result<void> S3Writer::send_last(net::S3Request request) {
+  if (headers_.emulates_condition) return connection_.create_once(std::move(request));
+  TRY(connection_.send(std::move(request)));
+  return {};
+}
+
 Result<void> S3Writer::finish() {
   const Fields last_headers = combined(headers_.part, headers_.condition);
-  if (upload_id_.empty()) {
-    TRY(connection_.send({"PUT", key_, {}, combined(headers_.object, last_headers), std::move(buffer_)}));
-    return {};
-  }
+  if (upload_id_.empty())
+    return send_last({"PUT", key_, {}, combined(headers_.object, last_headers), std::move(buffer_)});
   TRY(send_part());
   TRY_ASSIGN(const auto etags, await_parts());
   std::string body = "<CompleteMultipartUpload>";
@@ -91,11 +95,11 @@ Result<void> S3Writer::finish() {
     body += fmt::format("<Part><PartNumber>{}</PartNumber><ETag>{}</ETag></Part>", i + 1,
                         net::xml_escape(etags[i]));
   body += "</CompleteMultipartUpload>";
-  TRY(connection_.send({"POST",
-                        key_,
-                        {{"uploadId", upload_id_}},
-                        combined({{"content-type", "application/xml"}}, last_headers),
-                        std::move(body)}));
+  TRY(send_last({"POST",
+                 key_,
+                 {{"uploadId", upload_id_}},
+                 combined({{"content-type", "application/xml"}}, last_headers),
+                 std::move(body)}));
   upload_id_.clear();
   return {};
 }

@@ -15,9 +15,10 @@ class S3Writer final : public ObjectWriter {
  public:
   using Fields = std::map<std::string, std::string>;
   struct Headers {
-    Fields object;     ///< for the request that begins the object
-    Fields part;       ///< for every request with content
-    Fields condition;  ///< for the request that makes the object visible
+    Fields object;                    ///< for the request that begins the object
+    Fields part;                      ///< for every request with content
+    Fields condition;                 ///< for the request that makes the object visible
+    bool emulates_condition = false;  ///< see S3Connection::create_once()
   };
 
   S3Writer(S3Connection& connection, std::string key, Headers headers)
@@ -29,6 +30,7 @@ class S3Writer final : public ObjectWriter {
 
  private:
   std::size_t part_bytes() const;
+  Result<void> send_last(net::S3Request request);
   Result<void> send_part() EXCLUDES(mutex_);
   /// Returns the ETags of all parts.
   Result<std::vector<std::string>> await_parts() EXCLUDES(mutex_);

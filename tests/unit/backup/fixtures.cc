@@ -75,13 +75,17 @@ Result<std::vector<std::string>> MemoryStore::list_directories(const std::string
   return std::vector<std::string>(names.begin(), names.end());
 }
 
-Result<void> MemoryStore::read(const std::string& key, std::uint64_t offset, ByteSpan out) {
+Result<std::size_t> MemoryStore::read_some(const std::string& key, std::uint64_t offset, ByteSpan out) {
   if (begin_request() != Fault::none) return injected();
   MutexLock lock(mutex_);
   const auto found = objects_.find(key);
   if (found == objects_.end()) return make_error(Errc::not_found, key + " is missing");
   bytes_read_ += out.size();
-  return ltx::memory_source(found->second.first)(offset, out);
+  const ByteView rest =
+      ByteView(found->second.first).subspan(std::min<std::size_t>(offset, found->second.first.size()));
+  const ByteView piece = rest.first(std::min(rest.size(), out.size()));
+  std::ranges::copy(piece, out.begin());
+  return piece.size();
 }
 
 Result<std::unique_ptr<ObjectWriter>> MemoryStore::create(const std::string& key, std::int64_t,

@@ -49,7 +49,7 @@ class MemoryStore final : public ObjectStore {
   Result<void> prepare_for_writing() override { return {}; }
   Result<std::vector<ObjectInfo>> list(const std::string& directory, const std::string& after) override;
   Result<std::vector<std::string>> list_directories(const std::string& directory) override;
-  Result<void> read(const std::string& key, std::uint64_t offset, ByteSpan out) override;
+  Result<std::size_t> read_some(const std::string& key, std::uint64_t offset, ByteSpan out) override;
   Result<std::unique_ptr<ObjectWriter>> create(const std::string& key, std::int64_t,
                                                IfExists if_exists) override;
   Result<void> remove(const std::vector<std::string>& keys) override;

@@ -374,8 +374,8 @@ class InterruptedStore final : public ObjectStore {
   Result<std::vector<std::string>> list_directories(const std::string& directory) override {
     return store_.list_directories(directory);
   }
-  Result<void> read(const std::string& key, std::uint64_t offset, ByteSpan out) override {
-    return store_.read(key, offset, out);
+  Result<std::size_t> read_some(const std::string& key, std::uint64_t offset, ByteSpan out) override {
+    return store_.read_some(key, offset, out);
   }
   Result<std::unique_ptr<ObjectWriter>> create(const std::string&, std::int64_t, IfExists) override {
     return make_error(Errc::unsupported, "a restore must not write");

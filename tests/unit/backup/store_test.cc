@@ -139,7 +139,7 @@ class S3StoreTest : public CredentialsTest {
 };
 
 TEST_F(S3StoreTest, StoreThatIgnoresConditionsNeedsAnOptOut) {
-  const auto accept = [](const FakeRequest&) { return respond(""); };
+  const auto accept = [](const FakeRequest&) { return respond("<ListBucketResult></ListBucketResult>"); };
   EXPECT_THAT(open(accept)->prepare_for_writing().error().message, HasSubstr("conditional-writes=false"));
   EXPECT_TRUE(open(accept, "&conditional-writes=false")->prepare_for_writing().has_value());
 }
@@ -157,6 +157,39 @@ TEST_F(S3StoreTest, ListingContinuesAndRetriesThrottling) {
   const auto objects = store->list("", "").value();
   ASSERT_EQ(objects.size(), 2u);
   EXPECT_EQ(objects[0].key, "a&b");
+}
+
+TEST_F(S3StoreTest, StoreWithoutBatchDeleteGetsSingleRequests) {
+  std::atomic<int> batches{0};
+  std::atomic<int> singles{0};
+  const auto store = open([&](const FakeRequest& request) {
+    ++(request.method == "DELETE" ? singles : batches);
+    return request.method == "DELETE" ? respond("")
+                                      : respond("<Error><Code>NotImplemented</Code></Error>", 400);
+  });
+  EXPECT_TRUE(store->remove({"a", "b"}).has_value() && store->remove({"c"}).has_value());
+  EXPECT_EQ(std::pair(batches.load(), singles.load()), std::pair(1, 3));
+}
+
+TEST_F(S3StoreTest, UnansweredWriteIsNeverFollowedByOtherContent) {
+  std::atomic<bool> answers{false};
+  const auto store = open(
+      [&answers](const FakeRequest& request) {
+        EXPECT_EQ(request.body, "first");
+        return respond("", answers ? 200 : 504);
+      },
+      "&conditional-writes=false");
+  EXPECT_EQ(store->put("a", as_bytes("first"), 0, IfExists::fail).error().code, Errc::unavailable);
+  EXPECT_EQ(store->put("a", as_bytes("second"), 0, IfExists::fail).error().code, Errc::unavailable);
+  answers = true;
+  EXPECT_EQ(store->put("a", as_bytes("third"), 0, IfExists::fail).error().code, Errc::exists);
+}
+
+TEST_F(S3StoreTest, ArchivedObjectIsDamage) {
+  const auto store =
+      open([](const FakeRequest&) { return respond("<Error><Code>InvalidObjectState</Code></Error>", 403); });
+  Bytes content(1);
+  EXPECT_EQ(store->read("a", 0, content).error().code, Errc::corrupt);
 }
 
 TEST_F(S3StoreTest, WebServerIsNotTakenForAnEmptyStore) {
