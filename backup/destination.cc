@@ -18,6 +18,8 @@ constexpr auto kPrepareRetry = milliseconds(500);
 constexpr auto kChoreRetry = std::chrono::seconds(5);
 /// Leaves time for the new snapshot before maintenance meets the same damage again.
 constexpr auto kRepairPause = std::chrono::minutes(1);
+constexpr unsigned kQuickRetries = 4;
+constexpr auto kClockCheckInterval = std::chrono::seconds(5);
 /// From the start of a term until the first verification of a new backup.
 constexpr std::int64_t kEarlyVerifyMs = 60 * Policy::kMinute;
 
@@ -44,6 +46,7 @@ Destination::Destination(storage::Store& local, std::unique_ptr<ObjectStore> rem
     : local_(local),
       remote_(std::move(remote)),
       policy_(options.policy),
+      file_check_(options.file_check),
       context_{
           policy_,
           *lineage_,
@@ -54,7 +57,8 @@ Destination::Destination(storage::Store& local, std::unique_ptr<ObjectStore> rem
           [this](const std::string& name, const RestorePoint& point) { return report_kept(name, point); },
           [this](const std::string& name, Checksum checksum) { return was_recovered(name, checksum); },
           [this]() -> Result<void> {
-            if (!tree_.has_required_files()) TRY(tree_.upload({}, TreeUploader::Adoption::allowed));
+            if (!tree_.has_required_files() || tree_.is_ahead_of_clock())
+              TRY(tree_.upload({}, TreeUploader::Adoption::allowed));
             return {};
           }},
       board_(remote_->url(), local.clock()),
@@ -79,7 +83,7 @@ Destination::~Destination() {
 void Destination::start() {
   CHECK(lineage_->current() != nullptr);
   for (const std::string& name : names_of("")) uploads_.changed(name);
-  for (const Chore chore : {Chore::save_tree, Chore::find_absent, Chore::verify})
+  for (const Chore chore : {Chore::save_tree, Chore::find_absent, Chore::verify, Chore::watch_clock})
     schedule(chore, Duration::zero());
 }
 
@@ -146,6 +150,10 @@ Result<void> Destination::prepare() {
 Destination::Outcomes Destination::sync(const std::string& name, const UploadRequest& request,
                                         const Cancelled& cancelled) {
   std::map<std::string, std::uint64_t> tickets;
+  if (request.take_over) {  // it can remove the cause of a failed verification
+    verify_retries_ = 0;
+    schedule(Chore::verify_again, std::chrono::seconds(1));
+  }
   // The uploads of the databases wait for the files.
   if (name.empty() && request.take_over && prepare().has_value()) (void)save_tree(request, nullptr);
   for (const std::string& one : names_of(name)) tickets[one] = uploads_.request(one, request);
@@ -188,7 +196,7 @@ void Destination::schedule_maintenance(const std::string& name, std::int64_t wal
 
 void Destination::maintain(const std::string& name) {
   // The backup may be another node's now. The next successful upload schedules the maintenance again.
-  if (local_.find(name) != nullptr && !uploads_.has_succeeded(name)) return;
+  if (local_.find(name) != nullptr && !uploads_.allows_maintenance(name)) return;
   Maintained& entry = maintained(name);
   MutexLock lock(entry.mutex);
   const Result<std::int64_t> due_ms = entry.maintainer.run();
@@ -198,8 +206,11 @@ void Destination::maintain(const std::string& name) {
   entry.failures = due_ms.has_value() ? 0 : entry.failures + 1;
   if (due_ms.has_value()) return schedule_maintenance(name, *due_ms);
   if (is_damaged) repair(name, due_ms.error());
-  maintenance_.schedule(name, deadline_in(is_damaged ? kRepairPause * std::min(entry.failures, 60u)
-                                                     : retry_delay(due_ms.error(), entry.failures)));
+  // Back off after repeated errors, such as a missing right to delete, because each attempt lists the backup.
+  const bool lasts = is_damaged || (entry.failures > kQuickRetries && !is_outage(due_ms.error()) &&
+                                    due_ms.error().code != Errc::no_space);
+  maintenance_.schedule(name, deadline_in(lasts ? kRepairPause * std::min(entry.failures, 60u)
+                                                : retry_delay(due_ms.error(), entry.failures)));
 }
 
 void Destination::repair(const std::string& name, const Error& damage) {
@@ -210,28 +221,57 @@ void Destination::repair(const std::string& name, const Error& damage) {
   (void)save_tree({.check = true}, nullptr);
 }
 
-Destination::Outcomes Destination::verify(const std::string& name, const Cancelled& cancelled) {
-  Outcomes outcomes = sync(name, {}, cancelled);
-  for (auto& [one, outcome] : outcomes) {
-    if (outcome.has_error() || outcome->is_deletion()) continue;
-    if (cancelled()) {
-      outcome = make_error(Errc::cancelled, "the verification was cancelled");
-      continue;
+// `uploaded` is the point at which sync() has found the backup to have this node's content.
+Result<RestorePoint> Destination::verify_one(const std::string& name, const RestorePoint& uploaded,
+                                             const Cancelled& cancelled) {
+  if (cancelled()) return make_error(Errc::cancelled, "the verification was cancelled");
+  if (name.empty()) {
+    const Result<void> verified = tree_.verify(cancelled);
+    if (verified.has_value()) return uploaded;
+    if (is_object_damage(verified.error())) {
+      board_.report_damage("", verified.error());
+      schedule(Chore::save_tree, Duration::zero());
     }
-    if (one.empty()) {
-      const Result<void> verified = tree_.verify(cancelled);
-      if (verified.has_error()) outcome = verified.error();
-      if (verified.has_error() && is_object_damage(verified.error())) {
-        board_.report_damage("", verified.error());
-        schedule(Chore::save_tree, Duration::zero());
-      }
-      continue;
-    }
-    Maintained& entry = maintained(one);
-    MutexLock lock(entry.mutex);
-    outcome = entry.maintainer.verify(cancelled);
-    if (outcome.has_error() && is_object_damage(outcome.error())) repair(one, outcome.error());
+    return verified.error();
   }
+  Maintained& entry = maintained(name);
+  MutexLock lock(entry.mutex);
+  const auto restored = entry.maintainer.verify(cancelled, file_check_);
+  if (restored.has_error() && is_object_damage(restored.error())) repair(name, restored.error());
+  TRY(restored);
+  const auto& origin = restored->origin;
+  const bool is_own = restored->txid == uploaded.txid
+                          ? !origin || !uploaded.origin || origin->checksum == uploaded.origin->checksum
+                          : restored->txid > uploaded.txid && origin &&
+                                origin->cluster == lineage_->cluster &&
+                                origin->lineage().current()->is_same(*lineage_->current());
+  if (is_own) return restored;
+  return make_error(Errc::position, "another node has changed the backup during the verification");
+}
+
+Destination::Outcomes Destination::verify(const std::string& name, const Cancelled& cancelled) {
+  Outcomes outcomes = sync(name, {.check = true}, cancelled);
+  if (!name.empty() && is_absent(name)) {
+    auto absent = delete_lost({name}, false);
+    if (absent.has_value()) outcomes.merge(*absent);
+    if (absent.has_error()) outcomes.insert_or_assign(name, absent.error());
+  }
+  for (const auto& [withheld, error] : local_.damaged())
+    if (name.empty() || name == withheld)
+      outcomes.insert_or_assign(withheld, with_context("the primary does not serve it", error));
+  bool has_failed = false;
+  for (auto& [one, outcome] : outcomes) {
+    if (outcome.has_value() && !outcome->is_deletion()) outcome = verify_one(one, *outcome, cancelled);
+    board_.report(StatusBoard::Work::verification, one,
+                  outcome.has_value() ? Result<void>() : outcome.error());
+    has_failed = has_failed || (outcome.has_error() && outcome.error().code != Errc::cancelled);
+  }
+  for (const std::string& former : board_.failing(StatusBoard::Work::verification))
+    if ((name.empty() || name == former) && !outcomes.contains(former) && !cancelled())
+      board_.report(StatusBoard::Work::verification, former, {});
+  // The pauses grow from a second to three days, because each attempt may download a whole database.
+  if (has_failed)
+    schedule(Chore::verify_again, std::chrono::seconds(1 << (2 * std::min(verify_retries_.load(), 9u))));
   if (!name.empty() ||
       !std::ranges::all_of(outcomes, [](const auto& outcome) { return outcome.second.has_value(); }))
     return outcomes;
@@ -248,13 +288,28 @@ void Destination::schedule(Chore chore, Duration delay) {
   chores_.schedule(std::string(1, static_cast<char>(chore)), deadline_in(delay));
 }
 
+// An idle database has no upload that would notice the correction of the clock (is_in_future()).
+void Destination::watch_clock() {
+  const std::int64_t now_ms = local_.clock().wall_ms();
+  const bool has_fallen = is_in_future(latest_seen_ms_, now_ms);
+  latest_seen_ms_ = has_fallen ? now_ms : std::max(latest_seen_ms_.load(), now_ms);
+  if (has_fallen) {
+    for (const std::string& name : names_of("")) uploads_.changed(name);
+    schedule(Chore::save_tree, Duration::zero());
+  }
+  schedule(Chore::watch_clock, kClockCheckInterval);
+}
+
 void Destination::run_chore(Chore chore) {
-  Result<void> done = prepare();
+  if (chore == Chore::watch_clock) return watch_clock();
+  // Expiry skips prepare(), whose probe fails on a full store.
+  Result<void> done = chore == Chore::expire_tree ? Result<void>() : prepare();
   if (done.has_value())
-    done = chore == Chore::save_tree     ? save_tree({}, nullptr)
-           : chore == Chore::expire_tree ? expire_tree()
-           : chore == Chore::find_absent ? find_absent()
-                                         : verify_if_due();
+    done = chore == Chore::save_tree      ? save_tree({}, nullptr)
+           : chore == Chore::expire_tree  ? expire_tree()
+           : chore == Chore::find_absent  ? find_absent()
+           : chore == Chore::verify_again ? verify_again()
+                                          : verify_if_due();
   board_.report(chore == Chore::save_tree ? StatusBoard::Work::upload : StatusBoard::Work::maintenance, "",
                 done);
   if (done.has_error())
@@ -278,8 +333,8 @@ Result<void> Destination::save_tree(const UploadRequest& request, Outcomes* outc
     schedule(Chore::save_tree, milliseconds(policy_.upload_interval_ms));
     return outcomes != nullptr && has_files ? head.error() : Result<void>();
   }
+  if (head.has_value() || head.error().code == Errc::no_space) schedule_tree_expiry();
   TRY(head);
-  schedule_tree_expiry();
   if (outcomes != nullptr && has_files)
     outcomes->emplace("", RestorePoint{Txid(head->sequence), head->time_ms, 0, 0, std::nullopt});
   if (has_files) board_.set_uploaded();
@@ -309,6 +364,11 @@ Result<void> Destination::find_absent() {
   TRY_ASSIGN(const Outcomes outcomes, delete_lost(names, false));
   for (const auto& [name, outcome] : outcomes) {
     if (outcome.has_value() || outcome.error().code == Errc::position) continue;
+    if (outcome.error().code == Errc::corrupt) {
+      board_.report(StatusBoard::Work::verification, name, outcome.error());
+      schedule(Chore::verify_again, kChoreRetry);
+      continue;
+    }
     if (outcome.error().code != Errc::busy) return with_context(name, outcome.error());
     schedule(Chore::find_absent, kChoreRetry * std::min(++absent_retries_, 60u));
   }
@@ -346,18 +406,36 @@ Result<Destination::Outcomes> Destination::delete_lost(const std::vector<std::st
 /// deletion, which never expires. Schedules the expiry of a deleted database. Leaves the backups of other
 /// writers alone.
 ///   Errc::position  no election has discarded the database, so the operator must decide
+///   Errc::corrupt   likewise, for a database that the recovery could not restore
 ///   Errc::busy      the deletion must wait for other uploads
 Result<std::optional<RestorePoint>> Destination::delete_if_lost(const std::string& name, bool take_over) {
   const std::optional<RestorePoint> nothing;
   const Archive archive(*remote_, name);
   TRY_ASSIGN(const Catalog catalog, archive.list());
   if (catalog.empty()) return nothing;
-  const auto read = archive.read_point(*catalog.objects().rbegin());
+  auto object = catalog.objects().rbegin();
+  auto read = archive.read_point(*object);
   if (read.has_error() && is_outage(read.error())) return read.error();
   // If the name appears after this check, its uploader competes for the same TXIDs (I15).
-  if (read.has_error() || !is_absent(name) || local_.is_damaged(name)) return nothing;
-  RestorePoint head = *read;
+  if (!is_absent(name) || local_.is_damaged(name)) return nothing;
   const std::int64_t now_ms = local_.clock().wall_ms();
+  TRY_ASSIGN(const bool was_unrestorable, was_recovered(name, kUnrestorable));
+  if (was_unrestorable && (read.has_error() || !read->is_deletion())) {
+    if (!take_over)
+      return make_error(Errc::corrupt,
+                        "the recovery could not restore it; restore an earlier point with --in-place, "
+                        "or run `sluice backup take-over` to record its deletion");
+    while (read.has_error() && !is_outage(read.error()) && ++object != catalog.objects().rend())
+      read = archive.read_point(*object);
+    RestorePoint last = value_or(read, RestorePoint{.txid = {}, .page_size = 4096, .pages = 1, .origin = {}});
+    last.txid = catalog.head();
+    last.origin = last.origin.value_or(Origin{});
+    last.origin->log_txid = Txid(1);  // see RestorePoint::is_loss()
+    TRY_ASSIGN(last, repeat_point(archive, last, PointKind::deletion, now_ms));
+    return std::optional(last);
+  }
+  if (read.has_error()) return nothing;
+  RestorePoint head = *read;
   if (head.is_deletion()) {
     if (policy_.retention_ms != 0) schedule_maintenance(name, now_ms);
     return nothing;
@@ -401,6 +479,16 @@ Result<std::optional<RestorePoint>> Destination::delete_if_lost(const std::strin
   TRY_ASSIGN(head, repeat_point(archive, head, PointKind::deletion, time_ms));
   CHECK(head.is_loss());
   return std::optional(head);
+}
+
+/// A failed verification shows in the status until it is repeated with success, for example after a repair.
+Result<void> Destination::verify_again() {
+  ++verify_retries_;
+  std::vector<std::string> names = board_.failing(StatusBoard::Work::verification);
+  if (!names.empty() && names.front().empty()) names.resize(1);  // which verifies everything
+  for (const std::string& name : names) (void)verify(name, [this] { return cancelled_.load(); });
+  if (board_.failing(StatusBoard::Work::verification).empty()) verify_retries_ = 0;
+  return {};
 }
 
 Result<void> Destination::verify_if_due() {

@@ -26,6 +26,7 @@ class Destination {
   struct Options {
     Policy policy;
     bool has_quorum_commits = false;
+    FileCheck file_check{};  ///< for verify()
   };
 
   /// `local` outlives it, and its node is the primary of the current epoch.
@@ -43,7 +44,8 @@ class Destination {
   /// error that shows the store to be unavailable. A check of all databases includes those that only the
   /// store has; if it cannot list them, the empty name has the error.
   Outcomes sync(const std::string& name, const UploadRequest& request, const Cancelled& cancelled);
-  /// Restores `name`, or all databases, in memory. Damage is reported, and followed by a new snapshot.
+  /// Checks that a restore of `name`, or of everything, gives this node's data. A failure stays in the status
+  /// until a repetition succeeds. Damage is followed by a new snapshot.
   Outcomes verify(const std::string& name, const Cancelled& cancelled);
 
   /// Ends all work without waiting for it.
@@ -59,7 +61,7 @@ class Destination {
     unsigned failures GUARDED_BY(mutex) = 0;
   };
   /// The work on the store as a whole.
-  enum class Chore { save_tree, expire_tree, find_absent, verify };
+  enum class Chore { save_tree, expire_tree, find_absent, verify, verify_again, watch_clock };
 
   std::vector<std::string> names_of(const std::string& name) const;
   std::int64_t oldest_report_ms() const;
@@ -71,6 +73,7 @@ class Destination {
   void maintain(const std::string& name);
   void repair(const std::string& name, const Error& damage);
   void schedule(Chore chore, Duration delay);
+  void watch_clock();
   void run_chore(Chore chore);
   Result<void> save_tree(const UploadRequest& request, Outcomes* outcomes) EXCLUDES(tree_mutex_);
   Result<void> expire_tree();
@@ -80,11 +83,15 @@ class Destination {
   bool has_uploaded_initial_databases() const;
   Result<Outcomes> delete_lost(const std::vector<std::string>& names, bool take_over) EXCLUDES(absent_mutex_);
   Result<std::optional<RestorePoint>> delete_if_lost(const std::string& name, bool take_over);
+  Result<RestorePoint> verify_one(const std::string& name, const RestorePoint& uploaded,
+                                  const Cancelled& cancelled);
+  Result<void> verify_again();
   Result<void> verify_if_due();
 
   storage::Store& local_;
   const std::unique_ptr<ObjectStore> remote_;
   const Policy policy_;
+  const FileCheck file_check_;
   const std::shared_ptr<const storage::Lineage> lineage_ = local_.epochs().lineage();
   std::atomic<bool> cancelled_{false};
   const RenameIndex renames_{local_};
@@ -104,6 +111,8 @@ class Destination {
   Mutex absent_mutex_;  ///< held while writing to the backups of absent databases
 
   std::atomic<unsigned> absent_retries_{0};
+  std::atomic<unsigned> verify_retries_{0};
+  std::atomic<std::int64_t> latest_seen_ms_{0};  ///< by watch_clock()
 
   Mutex tree_mutex_;
   storage::Manifest::Cursor manifest_cursor_ GUARDED_BY(tree_mutex_) = 0;

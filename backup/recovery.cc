@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "backup/archive/recovered_states.h"
+#include "backup/archive/unknown_objects.h"
 #include "backup/restore/partial_file.h"
 #include "backup/restore/tree_download.h"
 #include "base/log.h"
@@ -115,10 +116,12 @@ void Recovery::run() {
 
 Result<std::map<std::string, Recovery::Sources>> Recovery::find_sources() {
   std::map<std::string, Sources> sources;
+  std::vector<std::vector<std::string>> archives;  // of each store
   for (const auto& remote : remotes_) {
     const Result<void> prepared = remote->prepare_for_writing();
     auto names = prepared.has_value() ? find_archives(*remote) : prepared.error();
     if (names.has_error()) return with_context(remote->url(), names.error());
+    archives.push_back(*names);
     std::vector<std::optional<RestorePoint>> heads(names->size());
     TRY(for_each_in_parallel(names->size(), [&](std::size_t i) -> Result<void> {
       const Archive archive(*remote, (*names)[i]);
@@ -130,6 +133,11 @@ Result<std::map<std::string, Recovery::Sources>> Recovery::find_sources() {
     }));
     for (std::size_t i = 0; i < heads.size(); ++i) sources[(*names)[i]].push_back({remote.get(), heads[i]});
   }
+  const bool has_data = !sources.empty() || !value_or(local_.fs().list(local_.fs_dir()), {}).empty();
+  for (std::size_t i = 0; i < remotes_.size(); ++i)
+    TRY(refuse_unknown_objects(*remotes_[i], archives[i], [&](const std::string& name) {
+      return name.empty() ? has_data : sources.contains(name) || is_present(name);
+    }));
   for (auto& [name, candidates] : sources)
     std::ranges::stable_sort(candidates, std::greater(), [](const Source& source) {
       return source.head ? source.head->timestamp_ms : 0;
@@ -140,8 +148,11 @@ Result<std::map<std::string, Recovery::Sources>> Recovery::find_sources() {
 Result<void> Recovery::download() {
   TRY_ASSIGN(auto sources, find_sources());
   std::vector<std::pair<std::string, Sources>> missing;
+  std::size_t databases = 0;
+  unrestorable_.clear();
   for (auto& [name, candidates] : sources) {
     const bool is_deleted = candidates.front().head && candidates.front().head->is_deletion();
+    databases += is_deleted ? 0 : 1;
     if (!is_deleted && !staged_.contains(name) && !is_present(name))
       missing.emplace_back(name, std::move(candidates));
   }
@@ -151,12 +162,20 @@ Result<void> Recovery::download() {
   const std::size_t parallelism =
       missing.size() < kRequestsForOneDatabase ? kRequestsForOneDatabase : kRequestsForEachOfMany;
   Mutex staged_mutex;
-  return for_each_in_parallel(missing.size(), [&](std::size_t i) -> Result<void> {
-    TRY_ASSIGN(const Replayed replayed, download_database(missing[i].first, missing[i].second, parallelism));
+  TRY(for_each_in_parallel(missing.size(), [&](std::size_t i) -> Result<void> {
+    const auto replayed = download_database(missing[i].first, missing[i].second, parallelism);
+    if (replayed.has_error() && replayed.error().code != Errc::corrupt) return replayed.error();
     MutexLock lock(staged_mutex);
-    staged_[missing[i].first] = replayed;
+    if (replayed.has_error()) unrestorable_.emplace(missing[i].first, replayed.error());
+    if (replayed.has_value()) staged_[missing[i].first] = *replayed;
     return {};
-  });
+  }));
+  // With nothing else to serve, the node loses nothing by waiting for a repair of the store.
+  if (unrestorable_.empty() || unrestorable_.size() < databases) return {};
+  const auto& [name, error] = *unrestorable_.begin();
+  return make_error(Errc::corrupt,
+                    fmt::format("{}; repair the backup, or put another copy of the database at {}",
+                                error.message, local_.backing_path(name)));
 }
 
 // I18: the tree is read after the databases, so that it has the files of their last commits. A node that has
@@ -218,6 +237,7 @@ Result<void> Recovery::download_tree() {
 Result<void> Recovery::record_states() {
   RecoveredStates states = *tree_states_;
   for (const auto& [name, replayed] : staged_) states.emplace(storage::log_key(name), replayed.checksum);
+  for (const auto& [name, error] : unrestorable_) states.emplace(storage::log_key(name), kUnrestorable);
   if (states.empty()) return {};
   for (const auto& remote : remotes_) {
     const auto added = add_recovered_states(*remote, local_.node_id(), states, local_.clock().wall_ms());
@@ -246,11 +266,8 @@ Result<Replayed> Recovery::download_database(const std::string& name, const Sour
       return replayed;
     }
     if (replayed.error().code != Errc::corrupt) return replayed.error();
-    if (source + 1 == sources.end())
-      return make_error(
-          Errc::corrupt,
-          fmt::format("{}; put another copy at {} with `sluice restore -o`, and restart the node",
-                      replayed.error().message, local_.backing_path(name)));
+    file.remove();
+    if (source + 1 == sources.end()) return replayed.error();
     LOG_ERROR("{}; trying the next store, which may be older", replayed.error().message);
   }
 }
@@ -288,7 +305,7 @@ storage::ManifestEntries Recovery::entries() const {
 
 Result<void> Recovery::install(const storage::Placement& placement) {
   const storage::ManifestEntries all = entries();
-  if (all.empty()) return {};
+  if (all.empty() && unrestorable_.empty()) return {};
   for (const auto& [name, replayed] : staged_)
     if (!is_present(name)) TRY(placement.quarantine(name, "local"));  // an empty file, or leftover side files
   const auto failures = storage::ManifestApplier(placement).apply({local_.manifest().version(), false, all});
@@ -312,6 +329,11 @@ Result<void> Recovery::install(const storage::Placement& placement) {
     }
     TRY(place_database(placement, name, staged_path(name), replayed.point.page_size));
     LOG_INFO("{}: restored as of {}", name, format_utc(replayed.point.timestamp_ms));
+  }
+  // Last, because the first withheld database ends is_needed().
+  for (const auto& [name, error] : unrestorable_) {
+    LOG_ERROR("{} was not restored: {}", name, error.message);
+    TRY(local_.withhold(name));
   }
   staged_.clear();
   remove_downloads(local_);

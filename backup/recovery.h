@@ -37,7 +37,7 @@ class Recovery {
   std::string activity() const EXCLUDES(mutex_);
   /// After await() has returned true: moves the databases into the backing tree, with their directories,
   /// owners and modes. A primary captures them when it starts. Keeps any file with content that is already
-  /// there.
+  /// there. Withholds each database that no store can restore, so that no application starts it anew.
   Result<void> install(const storage::Placement& placement);
 
  private:
@@ -71,6 +71,7 @@ class Recovery {
   storage::ManifestEntries damaged_files_;      ///< no store has their content
   std::optional<RecoveredStates> tree_states_;  ///< set once tree_ is complete
   std::map<std::string, Replayed> staged_;
+  std::map<std::string, Error> unrestorable_;  ///< no store has their latest state intact
   std::thread thread_;
 };
 

@@ -59,6 +59,14 @@ void StatusBoard::set_verified(std::int64_t wall_ms) {
   status_.verified_ms = wall_ms;
 }
 
+std::vector<std::string> StatusBoard::failing(Work work) const {
+  MutexLock lock(mutex_);
+  std::vector<std::string> names;
+  for (const auto& [key, message] : failing_)
+    if (key.first == work) names.push_back(key.second);
+  return names;
+}
+
 BackupStatus StatusBoard::status() const {
   MutexLock lock(mutex_);
   BackupStatus status = status_;

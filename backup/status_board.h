@@ -14,7 +14,7 @@ namespace sluice::backup {
 /// mutex is a leaf in the lock order.
 class StatusBoard {
  public:
-  enum class Work { upload, maintenance };
+  enum class Work { upload, maintenance, verification };
 
   StatusBoard(std::string url, Clock& clock) : clock_(clock) { status_.url = std::move(url); }
 
@@ -25,6 +25,8 @@ class StatusBoard {
   void report_kept(const KeptPoint& point) EXCLUDES(mutex_);
   void set_uploaded() EXCLUDES(mutex_);
   void set_verified(std::int64_t wall_ms) EXCLUDES(mutex_);
+  /// The databases whose last `work` has failed, sorted.
+  std::vector<std::string> failing(Work work) const EXCLUDES(mutex_);
   /// Leaves lag_ms and requests at 0.
   BackupStatus status() const EXCLUDES(mutex_);
 

@@ -14,6 +14,11 @@ bool is_refusal(const Error& error) {
   return error.code == Errc::position || error.code == Errc::stale_epoch;
 }
 
+template <class T>
+bool lacks_space(const Result<T>& outcome) {
+  return outcome.has_error() && outcome.error().code == Errc::no_space;
+}
+
 void add_request(UploadRequest& to, const UploadRequest& other) {
   to.pin = to.pin || other.pin;
   to.check = to.check || other.check;
@@ -108,7 +113,7 @@ void UploadQueue::run(const std::string& name) {
     if (done.has_error() || entry->waiting_since) scheduler_.schedule(name, entry->not_before);
     ended_.notify_all();
   }
-  if (was_active) hooks_.uploaded(name);
+  if (was_active || lacks_space(done)) hooks_.maintain(name);
 }
 
 UploadQueue::Entry& UploadQueue::entry_of(const std::string& name) {
@@ -120,7 +125,8 @@ Result<void> UploadQueue::upload(const std::string& name, UploadRequest request,
                                  std::set<std::string> sources) {
   const auto database = local_.find(name);
   if (database == nullptr) return {};
-  TRY(hooks_.prepare());
+  const Result<void> prepared = hooks_.prepare();
+  if (!lacks_space(prepared)) TRY(prepared);
   Entry& entry = entry_of(name);
   sources.insert(name);
   for (;;) {
@@ -130,6 +136,10 @@ Result<void> UploadQueue::upload(const std::string& name, UploadRequest request,
       if (!entry.uploader)
         entry.uploader = std::make_unique<Uploader>(context_, Archive(remote_, name), database);
       Uploader& uploader = *entry.uploader;
+      if (prepared.has_error()) {  // only the owner of a backup may free its space; see allows_maintenance()
+        TRY(uploader.compare());
+        return prepared;
+      }
       const auto before = uploader.head();
       TRY_ASSIGN(const bool active, uploader.upload(attributes_of(*database, uploader), request));
       entry.was_active = entry.was_active || active;
@@ -204,6 +214,12 @@ bool UploadQueue::owns_backup() const {
     return outcome.has_value() || (entry.second.ended != 0 && !is_refusal(outcome.error()) &&
                                    outcome.error().code != Errc::unavailable);
   });
+}
+
+bool UploadQueue::allows_maintenance(const std::string& name) const {
+  MutexLock lock(mutex_);
+  const auto entry = entries_.find(name);
+  return entry != entries_.end() && (entry->second.outcome.has_value() || lacks_space(entry->second.outcome));
 }
 
 bool UploadQueue::has_succeeded(const std::string& name) const {

@@ -21,8 +21,8 @@ class UploadQueue {
   struct Hooks {
     /// Runs before each upload, which fails with its error.
     std::function<Result<void>()> prepare;
-    /// Runs after a database's backup has been continued or found to be this node's.
-    std::function<void(const std::string& name)> uploaded;
+    /// Runs after a database's backup has been continued or found to be this node's, or has lacked space.
+    std::function<void(const std::string& name)> maintain;
   };
   /// The references outlive it.
   UploadQueue(storage::Store& local, ObjectStore& remote, const UploadContext& context, StatusBoard& board,
@@ -41,6 +41,8 @@ class UploadQueue {
   Duration lag() const EXCLUDES(mutex_);
   /// True if every database has been compared with its backup, and none was found to be another node's.
   bool owns_backup() const EXCLUDES(mutex_);
+  /// True if the last upload has succeeded, or has failed only for lack of space, which expiry can free.
+  bool allows_maintenance(const std::string& name) const EXCLUDES(mutex_);
   bool has_succeeded(const std::string& name) const EXCLUDES(mutex_);
 
   Scheduler& scheduler() { return scheduler_; }
@@ -51,7 +53,7 @@ class UploadQueue {
     /// most one of these.
     Mutex upload_mutex;
     std::unique_ptr<Uploader> uploader GUARDED_BY(upload_mutex);
-    bool was_active GUARDED_BY(upload_mutex) = false;  ///< since the last Hooks::uploaded
+    bool was_active GUARDED_BY(upload_mutex) = false;  ///< since the last Hooks::maintain
     // UploadQueue::mutex_ guards the rest.
     UploadRequest request;
     MonotonicTime not_before{};

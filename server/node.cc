@@ -239,7 +239,10 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   ended_ = UniqueFd(::eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK));
   if (!ended_) return errno_error("eventfd", errno);
   TRY(open_store());
-  TRY_ASSIGN(backup_, NodeBackup::create(config_.backup, *store_));
+  // After a hot restart, the mount goes on with a failing backup.
+  Result<backup::Keys> keys = backup::read_key_file(config_.backup.key_file);
+  if (!is_hot_restart_) TRY(keys);
+  TRY_ASSIGN(backup_, NodeBackup::create(config_.backup, std::move(keys), *store_));
   if (!is_hot_restart_) {
     TRY_ASSIGN(is_copy_, storage::renew_id_if_copied(*store_));
   }
@@ -579,6 +582,7 @@ Result<void> NodeImpl::upgrade() {
   if (descriptors_ == nullptr)
     return make_error(Errc::unsupported,
                       "hot restart is off on this node (--hot-restart); stop it and start the new version");
+  TRY(backup::read_key_file(config_.backup.key_file));
   return ::kill(::getpid(), SIGUSR2) == 0 ? Result<void>() : errno_error("kill", errno);
 }
 
@@ -709,7 +713,7 @@ Result<void> NodeImpl::stop() {
   const auto role = roles_ ? roles_->now() : nullptr;
   if (backup_) backup_->cancel_history();
   // A primary that has handed off can read its pages only until here. A static one finishes in its stop().
-  if (role && role->role() == Role::replica) backup_->finish();
+  if (role && role->role() == Role::replica) keep(backup_->finish());
   if (role) role->release_mount();
   if (mount_) keep(mount_->stop(static_cast<int>(config_.unmount_wait_ms)));
   if (role) keep(role->stop());

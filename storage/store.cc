@@ -97,7 +97,8 @@ constexpr const char* kWithheldFile = "/withheld";
 
 Error withheld_error() {
   return make_error(Errc::unavailable,
-                    "this node became the primary without a complete copy, or its files were changed while "
+                    "this node became the primary without a complete copy or an intact backup, or its files "
+                    "were changed while "
                     "the node was stopped; see `sluice adopt` (docs/guides/troubleshooting.md, "
                     "\"An incomplete database\")");
 }
@@ -335,18 +336,18 @@ Result<void> Store::open_existing() {
       LOG_WARN("{}/{} is not the log of a database; ignored", log_root(), entry.name);
       continue;
     }
+    TRY_ASSIGN(const bool withheld, fs_.exists(log_root() + "/" + entry.name + kWithheldFile));
+    if (withheld) {
+      MutexLock lock(mutex_);
+      damaged_.emplace(*name, withheld_error());
+      continue;
+    }
     TRY_ASSIGN(const bool has_segments, has_log(fs_, log_root() + "/" + entry.name));
     if (!has_segments) {  // it never had content, or its removal was interrupted
       // An empty log is the only evidence that an encrypted file of unknown page size is a database.
       if (const auto file = file_exists(fs_, backing_path(*name)); file.has_value() && *file) continue;
       (void)unlink_if_exists(fs_, checksums_root() + "/" + entry.name);
       (void)fs_.remove_directory(log_root() + "/" + entry.name);
-      continue;
-    }
-    TRY_ASSIGN(const bool withheld, fs_.exists(log_root() + "/" + entry.name + kWithheldFile));
-    if (withheld) {
-      MutexLock lock(mutex_);
-      damaged_.emplace(*name, withheld_error());
       continue;
     }
     auto opened = open_database(*name);

@@ -21,11 +21,17 @@ std::optional<Object> parse_object_name(std::string_view name) {
   return valid ? std::optional(object) : std::nullopt;
 }
 
+/// See Object::uses_other_layout.
+std::string level_directory(const ObjectStore& store, int level, bool uses_other_layout) {
+  const std::string own = store.level_directory(level);
+  return !uses_other_layout        ? own
+         : own.starts_with("ltx/") ? fmt::format("{:04x}/", level)
+                                   : fmt::format("ltx/{}/", level);
+}
+
 /// True if `name` begins the directory of a level.
-bool is_level_directory(const ObjectStore& store, const std::string& name) {
-  for (int level = 0; level <= kSnapshotLevel; ++level)
-    if (store.level_directory(level).starts_with(name + "/")) return true;
-  return false;
+bool is_level_directory(const std::string& name) {
+  return name == "ltx" || (name.size() == 4 && name.starts_with("000") && name[3] >= '0' && name[3] <= '9');
 }
 
 std::string directory_of(const std::string& name) {
@@ -35,9 +41,7 @@ std::string directory_of(const std::string& name) {
 /// `children` are the subdirectories of `name`. A user's directory can also be called 0001 or ltx.
 Result<bool> has_objects(ObjectStore& store, const std::string& name,
                          const std::vector<std::string>& children) {
-  if (std::ranges::none_of(children,
-                           [&store](const std::string& child) { return is_level_directory(store, child); }))
-    return false;
+  if (std::ranges::none_of(children, is_level_directory)) return false;
   TRY_ASSIGN(const Catalog catalog, Archive(store, name).list());
   return !catalog.empty();
 }
@@ -50,7 +54,7 @@ Result<void> examine(ObjectStore& store, const std::string& name, std::vector<st
   TRY_ASSIGN(const bool has_own, name.empty() ? false : has_objects(store, name, children));
   if (has_own) {
     found.push_back(name);
-    std::erase_if(children, [&store](const std::string& child) { return is_level_directory(store, child); });
+    std::erase_if(children, is_level_directory);
   }
   for (const std::string& child : children) {
     const auto decoded = net::percent_decode(child);
@@ -71,7 +75,8 @@ std::string Archive::url() const {
 }
 
 std::string Archive::key(const Object& object) const {
-  return directory_ + store_->level_directory(object.level) + ltx::file_name(object.min, object.max);
+  return directory_ + level_directory(*store_, object.level, object.uses_other_layout) +
+         ltx::file_name(object.min, object.max);
 }
 
 Error Archive::blame(const Object& object, const Error& error) const {
@@ -82,17 +87,20 @@ Error Archive::blame(const Object& object, const Error& error) const {
 
 Catalog Archive::to_catalog(const std::vector<ObjectInfo>& listed) const {
   std::vector<std::string> levels;
-  for (int level = 0; level <= kSnapshotLevel; ++level)
-    levels.push_back(directory_ + store_->level_directory(level));
+  for (const bool uses_other_layout : {false, true})
+    for (int level = 0; level <= kSnapshotLevel; ++level)
+      levels.push_back(directory_ + level_directory(*store_, level, uses_other_layout));
   Catalog catalog;
   for (const ObjectInfo& info : listed) {
     const std::size_t name_at = info.key.rfind('/') + 1;
     const auto level = std::ranges::find(levels, std::string_view(info.key).substr(0, name_at));
     auto object = parse_object_name(std::string_view(info.key).substr(name_at));
     if (level == levels.end() || !object) continue;
-    object->level = static_cast<int>(level - levels.begin());
+    object->level = static_cast<int>(level - levels.begin()) % (kSnapshotLevel + 1);
+    object->uses_other_layout = level - levels.begin() > kSnapshotLevel;
     object->size = info.size;
     object->stored_ms = info.stored_ms;
+    if (!object->uses_other_layout) catalog.remove(*object);  // a writer uses only this key
     catalog.add(*object);
   }
   return catalog;

@@ -17,7 +17,8 @@ struct Object {
   Txid min;
   Txid max;
   std::uint64_t size = 0;
-  std::int64_t stored_ms = 0;  ///< see ObjectInfo
+  std::int64_t stored_ms = 0;      ///< see ObjectInfo
+  bool uses_other_layout = false;  ///< it was copied from a bucket to a directory, or the reverse
 
   /// Orders by `max`, and then puts the most detailed level first.
   bool operator<(const Object& other) const {

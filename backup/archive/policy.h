@@ -19,4 +19,12 @@ struct Policy {
   std::int64_t verify_interval_ms = kDay;          ///< 0: never
 };
 
+/// True if the restore point of `point_ms` comes from a clock that was ahead, so that the next one gets an
+/// earlier time. A clock that shows a year before this program was written has not been set, and proves
+/// nothing.
+inline bool is_in_future(std::int64_t point_ms, std::int64_t now_ms) {
+  constexpr std::int64_t kYear2026Ms = 1'767'225'600'000;
+  return point_ms >= now_ms + Policy::kMinute && now_ms >= kYear2026Ms;
+}
+
 }  // namespace sluice::backup

@@ -13,6 +13,8 @@ namespace sluice::backup {
 
 /// Each element is the log key of a database's name and the checksum of its content.
 using RecoveredStates = std::set<std::pair<storage::LogKey, Checksum>>;
+/// In place of the checksum, for a database that the recovery could not restore. No content has this value.
+inline constexpr Checksum kUnrestorable{};
 
 /// Adds `states` to the record of `node`. Only that node may call it.
 Result<void> add_recovered_states(ObjectStore& store, NodeId node, RecoveredStates states,

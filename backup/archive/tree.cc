@@ -199,15 +199,11 @@ Result<std::map<PackId, std::uint64_t>> list_packs(ObjectStore& store) {
 Result<void> read_tree(ObjectStore& store, std::int64_t time_ms, Tree& tree) {
   TRY_ASSIGN(std::vector<std::uint64_t> generations, list_generations(store));
   const bool has_expired = !generations.empty() && generations.front() != 1;
-  if (time_ms != kLatestTree) {
-    Result<void> searched;
-    const auto later = std::ranges::partition_point(generations, [&](std::uint64_t generation) {
-      const auto origin = read_first_origin(store, generation);
-      if (origin.has_error() && origin.error().code != Errc::corrupt) searched = origin.error();
-      return origin.has_error() || origin->time_ms <= time_ms;
-    });
-    TRY(searched);
-    generations.erase(later, generations.end());
+  // From the end, because a generation can begin earlier than its predecessor if the clock was set back.
+  for (; time_ms != kLatestTree && !generations.empty(); generations.pop_back()) {
+    const auto origin = read_first_origin(store, generations.back());
+    if (origin.has_error() && origin.error().code != Errc::corrupt) return origin.error();
+    if (origin.has_error() || origin->time_ms <= time_ms) break;
   }
   if (generations.empty() && has_expired)
     return make_error(Errc::position, "retention has removed the files of that time");

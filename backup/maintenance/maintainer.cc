@@ -3,7 +3,7 @@
 #include <algorithm>
 
 #include "backup/maintenance/merge.h"
-#include "backup/restore/replay.h"
+#include "base/log.h"
 
 namespace sluice::backup {
 namespace {
@@ -87,11 +87,18 @@ Result<void> Maintainer::do_due_work() {
   // The planner only produces the error that names the missing object.
   if (!head_->is_deletion() && catalog_.plan(head_->txid).empty())
     TRY(RestorePlanner(archive_, Latest{}).plan());
+  // A full store refuses the merges until objects have expired.
+  const Result<void> merged = merge_due_objects();
+  if (merged.has_error() && merged.error().code != Errc::no_space) return merged;
+  TRY(expire());
+  return merged;
+}
+
+Result<void> Maintainer::merge_due_objects() {
   const std::int64_t now_ms = clock_.wall_ms();
   for (int level = 1; level <= kLastLevel; ++level)
     while (compaction_due_ms(level) <= now_ms) TRY(compact(level));
-  if (snapshot_due_ms() <= now_ms) TRY(snapshot());
-  return expire();
+  return snapshot_due_ms() <= now_ms ? snapshot() : Result<void>();
 }
 
 // ---- Compaction ----
@@ -204,16 +211,18 @@ Result<void> Maintainer::expire() {
   return {};
 }
 
-Result<RestorePoint> Maintainer::verify(const std::function<bool()>& cancelled) {
+Result<RestorePoint> Maintainer::verify(const std::function<bool()>& cancelled, const FileCheck& check) {
   TRY(load_all());
-  ChecksumTable table;
   const auto check_cancelled = [&cancelled](std::uint64_t, std::uint64_t) {
     return cancelled() ? Result<void>(make_error(Errc::cancelled, "the verification was cancelled"))
                        : Result<void>();
   };
+  CheckedCopy copy(check);
   TRY_ASSIGN(const Replayed replayed,
-             replay(archive_, {Latest{}, kVerifyParallelism, check_cancelled}, table));
+             replay(archive_, {Latest{}, kVerifyParallelism, check_cancelled}, copy));
   if (!replayed.damage.empty()) return replayed.damage.front();
+  TRY_ASSIGN(const std::string skipped, copy.check(cancelled));
+  if (!skipped.empty()) LOG_WARN("{}: its checksums match, but {}", archive_.url(), skipped);
   return replayed.point;
 }
 

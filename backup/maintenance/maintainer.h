@@ -6,6 +6,7 @@
 
 #include "backup/archive/archive.h"
 #include "backup/maintenance/retention.h"
+#include "backup/restore/checked_copy.h"
 #include "base/clock.h"
 
 namespace sluice::backup {
@@ -21,10 +22,10 @@ class Maintainer {
   /// Does the work that is due. Returns the wall time at which more is due without a new upload, or kNever.
   /// Errc::corrupt names damage that only a new snapshot from the database can bypass.
   Result<std::int64_t> run();
-  /// Restores the latest state in memory and compares it with the recorded checksum. Errc::corrupt names
+  /// Restores the latest state, compares it with the recorded checksum, and runs `check`. Errc::corrupt names
   /// damaged objects, and those that have disappeared early. Errc::not_found if there is no backup and never
   /// was.
-  Result<RestorePoint> verify(const std::function<bool()>& cancelled);
+  Result<RestorePoint> verify(const std::function<bool()>& cancelled, const FileCheck& check = {});
 
  private:
   std::vector<std::string> find_missing(const Catalog& listed) const;
@@ -32,6 +33,7 @@ class Maintainer {
   Result<void> load_uploads();
   Result<void> load_head();
   Result<void> do_due_work();
+  Result<void> merge_due_objects();
   std::vector<Object> pending(int level) const;
   std::int64_t compaction_due_ms(int level) const;
   Result<void> compact(int level);

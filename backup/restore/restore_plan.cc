@@ -73,7 +73,8 @@ Result<RestorePlan> RestorePlanner::plan_once() {
   return planned;
 }
 
-// Times increase with TXIDs, and only the headers have them.
+// Only the headers have the times. They increase with the TXIDs, except at a snapshot or a deletion that
+// followed a correction of the clock. The search therefore first finds the latest such point before the time.
 Result<Txid> RestorePlanner::find_time(const Catalog& catalog, std::int64_t timestamp_ms) {
   std::vector<Object> points = catalog.points();
   const std::vector<Object> restorable = catalog.restorable_points();
@@ -81,7 +82,22 @@ Result<Txid> RestorePlanner::find_time(const Catalog& catalog, std::int64_t time
   std::erase_if(points, [first = restorable.front().max](const Object& point) { return point.max < first; });
   std::size_t low = 0;
   std::int64_t next_ms = 0;
-  for (std::size_t high = points.size(); low < high;) {
+  std::size_t high = points.size();
+  std::vector<Object> starts = catalog.level(kSnapshotLevel);
+  starts.push_back(points.back());
+  for (; !starts.empty() && low == 0; starts.pop_back()) {
+    const auto start = std::ranges::lower_bound(points, starts.back().max, {}, &Object::max);
+    const auto index = static_cast<std::size_t>(start - points.begin());
+    if (index >= high) continue;
+    TRY_ASSIGN(const RestorePoint point, read_point(*start));
+    if (point.timestamp_ms <= timestamp_ms) {
+      low = index + 1;
+    } else {
+      high = index;
+      next_ms = point.timestamp_ms;
+    }
+  }
+  while (low < high) {
     const std::size_t middle = low + (high - low) / 2;
     TRY_ASSIGN(const RestorePoint point, read_point(points[middle]));
     if (point.timestamp_ms <= timestamp_ms) {

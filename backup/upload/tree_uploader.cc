@@ -114,8 +114,8 @@ Result<void> TreeUploader::check_may_continue(Adoption adoption) const {
 TreeOrigin TreeUploader::origin_at(std::int64_t time_ms, std::uint64_t sequence) const {
   const storage::LineageEpoch& epoch = *context_.lineage.current();
   // Times must not decrease, because a restore searches them.
-  return {std::max(time_ms, head_.origin.time_ms), context_.lineage.cluster, epoch.number, epoch.id,
-          sequence};
+  return {std::max(std::min(time_ms, context_.clock.wall_ms()), head_.origin.time_ms),
+          context_.lineage.cluster, epoch.number, epoch.id, sequence};
 }
 
 Result<void> TreeUploader::upload_changes() {
@@ -140,6 +140,11 @@ Result<void> TreeUploader::upload_changes() {
     TRY_ASSIGN(const auto generations, list_generations(remote_));
     head_.generation = generations.empty() ? 0 : generations.back();
   }
+  // Times fall only at the first point of a generation (read_tree()).
+  if (is_in_future(head_.origin.time_ms, read_ms)) {
+    head_.origin.time_ms = since_ms != 0 ? std::min(since_ms, read_ms) : read_ms;
+    if (!starts_over) TRY(begin_generation(origin_at(0, head_.origin.sequence)));
+  }
   TRY(upload_contents(update.entries, head_.generation + (starts_over ? 1 : 0)));
   Times times;
   {
@@ -154,6 +159,7 @@ Result<void> TreeUploader::upload_changes() {
     for (auto& [path, later] : times_) later.first_ms = std::max(later.first_ms, read_ms);
   }
   uploaded_end_ = cursor_;
+  uploaded_ms_ = head_.origin.time_ms;
   waiting_since_ms_ = 0;
   if (local_.manifest().end() != cursor_) waiting_since_ms_ = read_ms;
   return {};
@@ -318,8 +324,12 @@ Result<void> TreeUploader::verify(FunctionRef<bool()> cancelled) {
 Result<bool> TreeUploader::expire() {
   const Policy& policy = context_.policy;
   MutexLock lock(mutex_);
-  if (policy.retention_ms == 0 || !is_head_loaded_ || head_.origin.cluster != context_.lineage.cluster)
-    return false;
+  if (policy.retention_ms == 0) return false;
+  if (!is_head_loaded_) {  // an upload has failed, perhaps for lack of space
+    const Result<void> loaded = load_head(false, Adoption::deferred);
+    if (loaded.has_error()) return is_outage(loaded.error()) ? Result<bool>(loaded.error()) : false;
+  }
+  if (head_.origin.cluster != context_.lineage.cluster) return false;
   const std::int64_t now_ms = context_.clock.wall_ms();
   if (head_.points > 1 &&
       now_ms - head_.began_ms >= std::min(policy.retention_ms, policy.snapshot_interval_ms)) {
@@ -328,8 +338,10 @@ Result<bool> TreeUploader::expire() {
     is_head_loaded_ = false;
     TRY(load_head(false, Adoption::deferred));
     is_head_loaded_ = false;
-    TRY(begin_generation(origin_at(since_ms != 0 ? since_ms : now_ms, head_.origin.sequence)));
-    is_head_loaded_ = true;
+    const Result<void> begun =
+        begin_generation(origin_at(since_ms != 0 ? since_ms : now_ms, head_.origin.sequence));
+    if (begun.has_error() && begun.error().code != Errc::no_space) return begun.error();
+    is_head_loaded_ = begun.has_value();
   }
   TRY_ASSIGN(std::vector<std::uint64_t> generations, list_generations(remote_));
   std::size_t expired = 0;

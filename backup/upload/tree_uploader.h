@@ -27,6 +27,9 @@ class TreeUploader {
   void changed() EXCLUDES(times_mutex_);
   /// False while a commit may depend on a file that the backup lacks (I18).
   bool has_required_files() const { return local_.manifest().files_end() <= uploaded_end_; }
+  /// True if the clock has been set back since the last upload, so that a restore by time would miss its
+  /// files.
+  bool is_ahead_of_clock() const { return is_in_future(uploaded_ms_, context_.clock.wall_ms()); }
   /// The time of the oldest change that is not uploaded, or 0.
   std::int64_t waiting_since_ms() const { return waiting_since_ms_; }
 
@@ -69,7 +72,8 @@ class TreeUploader {
   ObjectStore& remote_;
   std::atomic<std::int64_t> waiting_since_ms_{0};
   std::atomic<storage::Manifest::Cursor> uploaded_end_{0};
-  Mutex times_mutex_;  ///< taken after mutex_, and not held during requests
+  std::atomic<std::int64_t> uploaded_ms_{0};  ///< the time of the latest point
+  Mutex times_mutex_;                         ///< taken after mutex_, and not held during requests
   storage::Manifest::Cursor times_cursor_ GUARDED_BY(times_mutex_) = local_.manifest().end();
   Times times_ GUARDED_BY(times_mutex_);  ///< of the changes that are not uploaded
   mutable Mutex mutex_;                   ///< held during requests

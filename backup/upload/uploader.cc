@@ -2,6 +2,7 @@
 
 #include <algorithm>
 
+#include "backup/archive/recovered_states.h"
 #include "backup/restore/replay.h"
 #include "base/check.h"
 #include "base/log.h"
@@ -12,8 +13,6 @@ namespace {
 constexpr int kMaxConflicts = 3;
 constexpr std::size_t kMaxUnreadableHeads = 16;
 constexpr std::size_t kDifferenceParallelism = 4;
-/// A restore point that is further ahead comes from a wrong clock, and later ones need not follow it.
-constexpr std::int64_t kMaxClockSkewMs = 60'000;
 
 Error continued_elsewhere(const Archive& archive) {
   return make_error(Errc::exists, "another node has continued " + archive.url());
@@ -58,7 +57,10 @@ Result<bool> Uploader::upload(const Attributes& attributes, UploadRequest reques
 
 bool Uploader::is_current(Txid committed, const Attributes& attributes, const UploadRequest& request) const {
   if (!head_->uploaded || *head_->uploaded < committed) return false;
-  if (!head_->point || head_->point->is_deletion()) return true;
+  if (!head_->point || head_->point->is_deletion() || database_->deleted()) return true;
+  if (is_in_future(head_->point->timestamp_ms, context_.clock.wall_ms()) &&
+      relation_to(*head_->point) != storage::Relation::foreign)
+    return false;
   if (owes_snapshot_ || (request.pin && head_->point->kind() != PointKind::pinned)) return false;
   const auto& origin = head_->point->origin;
   if (!origin) return false;
@@ -102,8 +104,7 @@ bool Uploader::is_first_after_rename(Txid txid) const {
 void Uploader::release(const storage::Rename& rename, std::int64_t time_ms) {
   CHECK(rename.from == database_->name());
   released_ = std::max(released_, rename.last);
-  if (time_ms < context_.clock.wall_ms() + kMaxClockSkewMs)
-    not_before_ms_ = std::max(not_before_ms_, time_ms);
+  if (!is_in_future(time_ms, context_.clock.wall_ms())) not_before_ms_ = std::max(not_before_ms_, time_ms);
 }
 
 // ---- Finding the end of the backup ----
@@ -149,6 +150,7 @@ Result<void> Uploader::load_head(bool take_over) {
     head.checksum = replayed.checksum;
     downloaded_ = {head.point->txid, head.checksum, table.checksums()};
   }
+  if (!head.point && !catalog.empty() && !take_over) TRY(refuse_unrestorable());
   bool is_discarded = false;
   if (head.point && !take_over) {
     TRY_ASSIGN(is_discarded, check_may_continue(*head.point, head.checksum));
@@ -203,6 +205,7 @@ Result<bool> Uploader::check_may_continue(const RestorePoint& point, Checksum ch
     // A rename, a snapshot or retention may have removed the recovered state from the change log.
     TRY_ASSIGN(const bool was_recovered, context_.was_recovered(database_->name(), checksum));
     if (was_recovered) return false;
+    TRY(refuse_unrestorable());
   }
   const char* const cause = relation != Relation::foreign ? "has commits that this node lacks"
                             : point.origin
@@ -213,6 +216,18 @@ Result<bool> Uploader::check_may_continue(const RestorePoint& point, Checksum ch
                                 "backup take-over {}` to "
                                 "continue it with this node's content",
                                 archive_.url(), cause, format_utc(point.timestamp_ms), database_->name()));
+}
+
+// A new snapshot would let retention remove the only copy. The error is not Errc::position, which says that
+// another cluster owns the store.
+Result<void> Uploader::refuse_unrestorable() const {
+  TRY_ASSIGN(const bool was_unrestorable, context_.was_recovered(database_->name(), kUnrestorable));
+  if (!was_unrestorable) return {};
+  return make_error(
+      Errc::corrupt,
+      fmt::format("{} has the damaged backup that the recovery could not restore; run `sluice backup "
+                  "take-over {}` to continue it with this node's content",
+                  archive_.url(), database_->name()));
 }
 
 // Objects never change, so a pinned point without pages repeats the head. Compaction then cannot merge the
@@ -248,6 +263,9 @@ std::optional<DatabaseState> Uploader::logged_head() const {
 Result<void> Uploader::upload_next(Txid committed, const Attributes& attributes,
                                    const UploadRequest& request) {
   const PointKind last_kind = request.pin ? PointKind::pinned : PointKind::change;
+  if (head_->point && is_in_future(head_->point->timestamp_ms, context_.clock.wall_ms()))
+    owes_snapshot_ = true;
+  if (is_in_future(not_before_ms_, context_.clock.wall_ms())) not_before_ms_ = 0;
   const bool needs_snapshot = !head_->point || (owes_snapshot_ && !database_->deleted());
   const auto logged = needs_snapshot ? std::nullopt : logged_head();
   // The commits before a rename do not wait for its target, but only the log still has them.
@@ -341,15 +359,16 @@ Attributes Uploader::attributes_of(const DatabaseState& state, const Attributes&
 
 std::int64_t Uploader::point_time(const DatabaseState& state) const {
   const std::int64_t now_ms = context_.clock.wall_ms();
-  if (head_->txid == Txid(0)) return state.timestamp_ms;
+  if (head_->txid == Txid(0)) return is_in_future(state.timestamp_ms, now_ms) ? now_ms : state.timestamp_ms;
   if (!head_->point) return now_ms;
   const std::int64_t previous_ms = head_->point->timestamp_ms;
   // A state that is not newer than the previous point took effect just now: by a failover, a chmod or a
   // request.
   const bool is_newer = state.timestamp_ms > previous_ms && head_->uploaded != state.pos.txid;
-  const std::int64_t time_ms = is_newer ? state.timestamp_ms : now_ms;
-  // Times must increase, because a restore searches them.
-  return previous_ms < now_ms + kMaxClockSkewMs ? std::max(time_ms, previous_ms + 1) : time_ms;
+  const std::int64_t time_ms =
+      is_newer && !is_in_future(state.timestamp_ms, now_ms) ? state.timestamp_ms : now_ms;
+  // A restore searches the times, so they fall only at a snapshot (upload_next()).
+  return is_in_future(previous_ms, now_ms) ? time_ms : std::max(time_ms, previous_ms + 1);
 }
 
 RestorePoint Uploader::next_point(const DatabaseState& state, const Attributes& attributes,

@@ -50,6 +50,9 @@ class Uploader {
   ///   Errc::position     the backup has another history; the message gives the remedy
   Result<bool> upload(const Attributes& attributes, UploadRequest request);
 
+  /// Fails as upload() would if this node must not continue the backup, but uploads no commit.
+  Result<void> compare() { return load_head(false); }
+
   /// The rename of this database at which the last upload() has stopped without an error (I17).
   const std::optional<storage::Rename>& held_by() const { return held_by_; }
   /// Lets upload() go beyond `rename`, because the backup has the database under its new name from `time_ms`
@@ -84,6 +87,7 @@ class Uploader {
   storage::Relation relation_to(const RestorePoint& point) const;
   /// Returns true if the point has commits that an election has discarded.
   Result<bool> check_may_continue(const RestorePoint& point, Checksum checksum) const;
+  Result<void> refuse_unrestorable() const;
   Result<void> keep_head();
   /// True if head() is at or after `txid` in the log that this database has had since `rename`.
   bool head_includes(const storage::Rename& rename, Txid txid) const;

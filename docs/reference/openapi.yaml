@@ -157,6 +157,7 @@ paths:
         - *name
         - *progress
         - {name: replace, in: query, schema: *boolean}
+        - {name: force, in: query, schema: *boolean, description: "With replace, also replaces a database that the primary does not serve"}
         - {name: private, in: query, schema: *boolean, description: Gives a new database the mode 0600}
         - {name: owner, in: query, schema: *string, description: "UID:GID of a new database; needs mode"}
         - {name: mode, in: query, schema: *string, description: Octal; needs owner}

@@ -551,6 +551,9 @@ Api::Response Api::import_upload(const Call& call) {
   const MutexLock lock(import_mutex_, std::adopt_lock);
   progress.set({"checking"});
   TRY(check_importable(store.fs(), request.upload_path, "the uploaded file", request.cancelled));
+  // Only now, because this deletes a withheld database that has no file on all nodes.
+  if (store.is_damaged(name) && flag(request, "force") && flag(request, "replace"))
+    TRY(call.role->adopt(name));
   const auto existing = store.find(name);
   const bool has_content = existing != nullptr && !existing->deleted();
   TRY_ASSIGN(const bool has_file, store.fs().exists(store.backing_path(name)));

@@ -1,6 +1,7 @@
 #include "server/backup/node_backup.h"
 
 #include "base/log.h"
+#include "server/maintenance/database_files.h"
 
 namespace sluice::server {
 namespace {
@@ -18,10 +19,12 @@ constexpr auto kCatchUpSlice = std::chrono::milliseconds(50);
 
 }  // namespace
 
-Result<std::unique_ptr<NodeBackup>> NodeBackup::create(const BackupConfig& config, storage::Store& store) {
+Result<std::unique_ptr<NodeBackup>> NodeBackup::create(const BackupConfig& config, Result<backup::Keys> keys,
+                                                       storage::Store& store) {
   std::unique_ptr<NodeBackup> created(new NodeBackup(config, store));
   if (!backup::Recovery::is_needed(store)) backup::Recovery::remove_downloads(store);
   if (!created->is_configured()) return created;
+  created->keys_ = std::move(keys);
   TRY_ASSIGN(auto stores, created->open_stores());
   created->history_ = std::make_unique<HistoryView>(store, std::move(stores));
   created->pool_ = std::make_unique<ThreadPool>("backup", kBackupThreads);
@@ -37,7 +40,7 @@ NodeBackup::~NodeBackup() {
 Result<std::vector<std::unique_ptr<backup::ObjectStore>>> NodeBackup::open_stores() const {
   std::vector<std::unique_ptr<backup::ObjectStore>> stores;
   for (const backup::Location& location : config_.locations) {
-    auto store = backup::open_store(location, kAttemptsPerRequest);
+    auto store = backup::open_store(location, kAttemptsPerRequest, keys_);
     if (store.has_error()) return with_context("--backup " + location.url(), store.error());
     stores.push_back(std::move(*store));
   }
@@ -128,7 +131,8 @@ void NodeBackup::begin_term(bool has_quorum_commits) {
   auto stores = open_stores();
   if (stores.has_error())
     return LOG_ERROR("there is no backup until the node restarts: {}", stores.error().message);
-  const backup::Destination::Options options{config_.policy, has_quorum_commits};
+  const backup::Destination::Options options{
+      config_.policy, has_quorum_commits, {store_.tmp_dir(), quick_check_in_child}};
   Destinations begun;
   for (auto& store : *stores)
     begun.push_back(std::make_shared<backup::Destination>(store_, std::move(store), options));
@@ -156,7 +160,8 @@ void NodeBackup::check_access() {
   pool_->post([this] { history_->check_access(); });
 }
 
-void NodeBackup::finish() {
+Result<void> NodeBackup::finish() {
+  Result<void> finished;
   const MonotonicTime deadline = deadline_in(std::chrono::milliseconds(config_.stop_timeout_ms));
   for (const auto& destination : destinations()) {
     std::size_t behind = 0;
@@ -166,13 +171,17 @@ void NodeBackup::finish() {
       if (outcome.has_value() || outcome.error().code == Errc::stale_epoch) continue;
       if (behind++ == 0) first = (name.empty() ? "files" : name) + ": " + outcome.error().message;
     }
-    if (behind != 0)
-      LOG_ERROR(
-          "{} may lack the last commits of {} database(s); keep the data directory, so that the next start "
-          "uploads them ({})",
-          destination->status().url, behind, first);
+    if (behind == 0) continue;
+    if (finished.has_error()) LOG_ERROR("{}", finished.error().message);
+    finished = make_error(
+        Errc::unavailable,
+        fmt::format(
+            "{} may lack the last commits of {} database(s); keep the data directory, so that the next "
+            "start uploads them ({})",
+            destination->status().url, behind, first));
   }
   end_term();
+  return finished;
 }
 
 void NodeBackup::cancel_history() {

@@ -18,9 +18,10 @@ class NodeBackup {
  public:
   using Destinations = std::vector<std::shared_ptr<backup::Destination>>;
 
-  /// Does not contact the stores. Errc::invalid_argument if the options of a URL are wrong. The references
-  /// outlive the result.
-  static Result<std::unique_ptr<NodeBackup>> create(const BackupConfig& config, storage::Store& store);
+  /// Does not contact the stores. Errc::invalid_argument if the options of a URL are wrong.
+  /// The references outlive the result.
+  static Result<std::unique_ptr<NodeBackup>> create(const BackupConfig& config, Result<backup::Keys> keys,
+                                                    storage::Store& store);
   ~NodeBackup();
 
   bool is_configured() const { return !config_.locations.empty(); }
@@ -48,8 +49,9 @@ class NodeBackup {
   void end_term() EXCLUDES(mutex_);
   /// Logs it in the background if a store cannot be read, which a replica would otherwise learn too late.
   void check_access();
-  /// Uploads the remaining commits, within the configured time, and ends the term. Logs a failure.
-  void finish();
+  /// Uploads the remaining commits, within the configured time, and ends the term. Errc::unavailable if a
+  /// store may lack some.
+  Result<void> finish();
   /// Fails the reads of the history, which would delay the unmount.
   void cancel_history();
 
@@ -68,6 +70,7 @@ class NodeBackup {
 
   const BackupConfig& config_;
   storage::Store& store_;
+  Result<backup::Keys> keys_;  ///< constant after create(); see backup::open_store()
   std::unique_ptr<HistoryView> history_;
   /// Compresses snapshots, checks access and destroys old destinations. Unlike the disk pool, no commit waits
   /// for it.

@@ -1,11 +1,15 @@
-// `sluice backup`: list, verify, sync and take-over.
+// `sluice backup`: list, verify, sync, take-over and keygen.
 #include <CLI/CLI.hpp>
 #include <algorithm>
 #include <boost/json.hpp>
+#include <filesystem>
 
 #include "backup/archive/tree.h"
+#include "backup/restore/checked_copy.h"
+#include "backup/store/keys.h"
 #include "base/parallel.h"
 #include "server/cli/backup_support.h"
+#include "server/maintenance/database_files.h"
 #include "server/status/table.h"
 
 namespace sluice::server {
@@ -13,6 +17,8 @@ namespace {
 
 struct BackupArguments : NodeArguments {
   std::string source;  ///< a backup URL, or a database of the node
+  std::string key_file;
+  bool rotate = false;
   bool points = false;
   bool as_json = false;
 };
@@ -87,7 +93,7 @@ Result<std::vector<PointRange>> list_archive(const backup::Archive& archive, boo
 }
 
 Result<bool> list_backup(const BackupArguments& a) {
-  TRY_ASSIGN(const auto store, InterruptibleStore::open(a.source));
+  TRY_ASSIGN(const auto store, InterruptibleStore::open(a.source, a.key_file));
   TRY_ASSIGN(const auto names, archives_in(**store));
   Table table({"DATABASE", "FROM", "TO", "POINTS", "LAST TXID", "SIZE", "GRANULARITY"});
   boost::json::array all;
@@ -113,8 +119,8 @@ Result<bool> list_backup(const BackupArguments& a) {
   return intact;
 }
 
-Result<bool> verify_store(const std::string& url) {
-  TRY_ASSIGN(const auto store, InterruptibleStore::open(url));
+Result<bool> verify_store(const BackupArguments& a) {
+  TRY_ASSIGN(const auto store, InterruptibleStore::open(a.source, a.key_file));
   backup::Tree tree;
   TRY(backup::read_tree(**store, backup::kLatestTree, tree));
   TRY_ASSIGN(const auto damaged, backup::find_damaged_files(**store, tree, [] { return false; }));
@@ -129,18 +135,33 @@ Result<bool> verify_store(const std::string& url) {
   const auto names = archives_in(**store);
   if (names.has_error() && names.error().code == Errc::not_found && has_files) return intact;
   TRY(names);
+  TRY_ASSIGN(const std::string tmp_dir, canonical_path(std::filesystem::temp_directory_path()));
+  const backup::FileCheck check{tmp_dir, quick_check_in_child};
   for (const std::string& name : *names) {
     const backup::Archive archive(**store, name);
-    backup::ChecksumTable table;
-    const auto replayed = replay_with_progress(archive, {}, table);
-    if (replayed.has_error() && !backup::is_object_damage(replayed.error())) return replayed.error();
-    intact = intact && replayed.has_value() && replayed->damage.empty();
-    print_line(replayed.has_error() ? fmt::format("{}: FAILED: {}", archive.url(), replayed.error().message)
-                                    : fmt::format("{}: restores to {}, checksum {}", archive.url(),
-                                                  format_utc(replayed->point.timestamp_ms),
-                                                  to_hex(replayed->checksum.value())));
+    backup::CheckedCopy copy(check);
+    const auto replayed = replay_with_progress(archive, {}, copy);
+    const auto skipped = replayed.has_value() ? copy.check([] { return false; }) : replayed.error();
+    if (skipped.has_error() && backup::is_outage(skipped.error())) return skipped.error();
+    intact = intact && skipped.has_value() && replayed->damage.empty();
+    print_line(skipped.has_error()
+                   ? fmt::format("{}: FAILED: {}", archive.url(), skipped.error().message)
+                   : fmt::format("{}: restores to {}, checksum {}{}{}", archive.url(),
+                                 format_utc(replayed->point.timestamp_ms), to_hex(replayed->checksum.value()),
+                                 skipped->empty() ? "" : "; ", *skipped));
   }
   return intact;
+}
+
+Result<bool> generate_backup_key(const BackupArguments& a) {
+  TRY_ASSIGN(const std::uint64_t id,
+             backup::generate_key(a.key_file, a.rotate ? backup::KeyFile::extend : backup::KeyFile::create));
+  print_line(fmt::format("wrote the key {} to {}", to_hex(id), a.key_file));
+  print_line(
+      "Keep a copy of the file apart from the nodes and the store: no backup can be restored without it.");
+  if (a.rotate)
+    print_line("Put the file on every node, and then restart them or run `sluice upgrade` on each.");
+  return true;
 }
 
 Result<bool> run_on_primary(const BackupArguments& a, const std::string& action, const char* success) {
@@ -175,17 +196,19 @@ void add_backup_commands(CLI::App& app, Command& selected) {
   list->add_option("URL", arguments->source, "backup URL, or URL/NAME for one database")->required();
   list->add_flag("--points", arguments->points, "show every restore point");
   list->add_flag("--json", arguments->as_json, "print JSON");
+  add_key_option(list, arguments->key_file);
   on_selected(list, arguments, selected, list_backup);
 
-  auto* verify = group->add_subcommand("verify", "Restore in memory and compare with the recorded checksum");
-  on_selected(verify,
-              add_node_command(verify, "SOURCE",
-                               "URL or URL/NAME, which needs no node; or NAME or nothing, for the primary to "
-                               "verify and repair its backup"),
-              selected, [](const BackupArguments& a) {
-                return a.source.find("://") != std::string::npos ? verify_store(a.source)
-                                                                 : run_on_primary(a, "verify", "restores to");
-              });
+  auto* verify = group->add_subcommand("verify", "Test a restore: compare its checksums and run quick_check");
+  const auto verified =
+      add_node_command(verify, "SOURCE",
+                       "URL or URL/NAME, which needs no node; or NAME or nothing, for the primary to "
+                       "verify and repair its backup");
+  add_key_option(verify, verified->key_file);
+  on_selected(verify, verified, selected, [](const BackupArguments& a) {
+    return a.source.find("://") != std::string::npos ? verify_store(a)
+                                                     : run_on_primary(a, "verify", "restores to");
+  });
 
   auto* sync = group->add_subcommand("sync", "Wait until the backup has every commit so far");
   on_selected(sync, add_node_command(sync, "NAME", "database (default: all)"), selected,
@@ -195,6 +218,13 @@ void add_backup_commands(CLI::App& app, Command& selected) {
       "take-over", "Continue a backup that another node or cluster wrote, with this node's content");
   on_selected(take_over, add_node_command(take_over, "NAME", "database (default: all)"), selected,
               [](const BackupArguments& a) { return run_on_primary(a, "take-over", "backed up to"); });
+
+  auto* keygen = group->add_subcommand("keygen", "Create a key for --backup-key-file; needs no node");
+  const auto key = std::make_shared<BackupArguments>();
+  keygen->add_option("FILE", key->key_file, "the key file")->required();
+  keygen->add_flag("--rotate", key->rotate,
+                   "add the key to an existing file, which keeps its keys for older objects");
+  on_selected(keygen, key, selected, generate_backup_key);
 }
 
 }  // namespace sluice::server

@@ -2,9 +2,11 @@
 
 #include <unistd.h>
 
+#include <CLI/CLI.hpp>
 #include <boost/json.hpp>
 #include <csignal>
 
+#include "backup/archive/unknown_objects.h"
 #include "backup/store/location.h"
 #include "net/url/url.h"
 #include "server/cli/progress_bar.h"
@@ -18,11 +20,13 @@ constexpr int kSignalPollMs = 10;
 
 }  // namespace
 
-Result<std::unique_ptr<InterruptibleStore>> InterruptibleStore::open(const std::string& url) {
+Result<std::unique_ptr<InterruptibleStore>> InterruptibleStore::open(const std::string& url,
+                                                                     const std::string& key_file) {
   TRY_ASSIGN(const backup::Location location, backup::Location::parse(url));
+  TRY_ASSIGN(const backup::Keys keys, backup::read_key_file(key_file));
   TRY_ASSIGN(Signals signals, Signals::create());
   std::unique_ptr<InterruptibleStore> opened(new InterruptibleStore);
-  TRY_ASSIGN(opened->store_, backup::open_store(location, kCommandAttempts));
+  TRY_ASSIGN(opened->store_, backup::open_store(location, kCommandAttempts, keys));
   opened->watcher_ = std::thread([self = opened.get(), signals = std::move(signals)]() mutable {
     for (bool interrupted = false; !self->closing_;) {
       const auto received = signals.wait(kSignalPollMs);
@@ -41,14 +45,22 @@ InterruptibleStore::~InterruptibleStore() {
   if (watcher_.joinable()) watcher_.join();
 }
 
+void add_key_option(CLI::App* command, std::string& key_file) {
+  command->add_option("--backup-key-file", key_file, "the keys of an encrypted backup")
+      ->envname("SLUICE_BACKUP_KEY_FILE")
+      ->check([](const std::string& path) { return path.empty() ? "is empty" : ""; })
+      ->type_name("FILE");
+}
+
 Result<std::vector<std::string>> archives_in(backup::ObjectStore& store) {
   const Error none = make_error(Errc::not_found, "there is no backup at " + store.url());
   const auto is_single = backup::is_archive(store, "");
   if (is_single.has_error()) return is_single.error().code == Errc::not_found ? none : is_single.error();
   if (*is_single) return std::vector<std::string>{""};
   TRY_ASSIGN(auto names, backup::find_archives(store));
-  if (names.empty()) return none;
-  return names;
+  if (!names.empty()) return names;
+  TRY(backup::refuse_unknown_objects(store, {}, [](const std::string&) { return false; }));
+  return none;
 }
 
 Result<backup::Replayed> replay_with_progress(const backup::Archive& archive, backup::ReplayOptions options,

@@ -16,7 +16,8 @@ namespace sluice::server {
 /// clean up. Create it before any other thread.
 class InterruptibleStore {
  public:
-  static Result<std::unique_ptr<InterruptibleStore>> open(const std::string& url);
+  static Result<std::unique_ptr<InterruptibleStore>> open(const std::string& url,
+                                                          const std::string& key_file);
   ~InterruptibleStore();
   backup::ObjectStore& operator*() const { return *store_; }
 
@@ -27,8 +28,11 @@ class InterruptibleStore {
   std::thread watcher_;
 };
 
+/// Adds --backup-key-file to a command that reads a backup.
+void add_key_option(CLI::App* command, std::string& key_file);
+
 /// The databases in `store`. If its root is one database's backup, the only name is empty. Errc::not_found if
-/// there are none.
+/// there are none; see also backup::refuse_unknown_objects().
 Result<std::vector<std::string>> archives_in(backup::ObjectStore& store);
 
 /// Replays with a ProgressBar, and prints the damage that the replay has bypassed.

@@ -30,9 +30,10 @@ void add_internal_commands(CLI::App& app, Command& selected) {
   });
   auto* integrity =
       app.add_subcommand("internal-integrity", "Check the database on standard input")->group("");
-  integrity->callback([&selected] {
-    selected = []() -> int {
-      const auto findings = integrity_check();
+  const CLI::Option* quick = integrity->add_flag("--quick");
+  integrity->callback([&selected, quick] {
+    selected = [is_quick = quick->count() != 0]() -> int {
+      const auto findings = is_quick ? quick_check() : integrity_check();
       std::fputs(findings.has_error() ? findings.error().message.c_str() : findings->c_str(), stderr);
       std::_Exit(kExitOk);
     };

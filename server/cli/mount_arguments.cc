@@ -39,6 +39,9 @@ void add_mount_options(CLI::App* command, MountArguments& arguments) {
       CLI::Option* const option =
           command->add_option(flag, target, help)->type_name(std::string(key.metavar));
       if (key.is_list) option->multi_option_policy(CLI::MultiOptionPolicy::Join);
+      // Other flags count as absent if they are empty. An unset shell variable must not turn encryption off.
+      if (key.key == "backup.key-file")
+        option->check([](const std::string& path) { return path.empty() ? "is empty" : ""; });
     }
   }
 }
@@ -57,8 +60,12 @@ Result<Config> make_config(MountArguments arguments) {
   TRY(read_config_file(arguments));
   Config config = defaults_for(arguments.config_file);
   config.secrets.token_text = lookup_environment("SLUICE_TOKEN").value_or("");
+  config.backup.key_file = lookup_environment("SLUICE_BACKUP_KEY_FILE").value_or("");
   config.insecure = parse_bool(lookup_environment("SLUICE_INSECURE").value_or("")).value_or(false);
   std::vector<ConfigError> errors;
+  if (lookup_environment("SLUICE_BACKUP_KEY_FILE") == "")
+    return make_error(Errc::invalid_argument,
+                      "SLUICE_BACKUP_KEY_FILE is empty; name a key file, or unset it");
   if (arguments.config_text) {
     std::string yaml = *arguments.config_text;
     if (!arguments.no_expand) yaml = expand_environment(yaml, lookup_environment);
@@ -74,8 +81,9 @@ Result<Config> make_config(MountArguments arguments) {
   if (!arguments.application.empty()) config.exec = {{arguments.application, false}};
   // Absolute paths survive a change of working directory and are unambiguous in messages.
   SecretFiles& files = config.secrets;
-  for (std::string* path : {&config.mountpoint, &config.data_dir, &files.token, &files.access,
-                            &files.tls_certificate, &files.tls_key, &files.tls_authority}) {
+  for (std::string* path :
+       {&config.mountpoint, &config.data_dir, &files.token, &files.access, &files.tls_certificate,
+        &files.tls_key, &files.tls_authority, &config.backup.key_file}) {
     if (!path->empty()) *path = std::filesystem::absolute(*path).lexically_normal().string();
     if (path->size() > 1 && path->ends_with("/")) path->pop_back();
   }

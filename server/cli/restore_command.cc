@@ -7,6 +7,7 @@
 #include <filesystem>
 
 #include "backup/archive/tree.h"
+#include "backup/archive/unknown_objects.h"
 #include "backup/restore/selection.h"
 #include "base/temp_file.h"
 #include "base/timestamp.h"
@@ -20,6 +21,7 @@ namespace {
 
 struct RestoreArguments : NodeArguments {
   std::string source;
+  std::string key_file;
   std::string output;
   std::string timestamp;
   std::string txid;
@@ -71,7 +73,10 @@ class RestoreRun {
                  : fmt::format("{} holds {} database(s); append a name such as /{}, or add --all",
                                store_.url(), names->size(), names->front()));
     }
-    if (a_.all) return restore_all(output);
+    if (a_.all) {
+      TRY(backup::refuse_unknown_objects(store_, *names, [](const std::string&) { return true; }));
+      return restore_all(output);
+    }
     TRY_ASSIGN(const std::string name,
                a_.in_place ? live_name_of(base) : output.substr(output.rfind('/') + 1));
     TRY(restore_one(backup::Archive(store_, ""), parent_directory(output), name, std::nullopt));
@@ -226,6 +231,7 @@ class RestoreRun {
     const auto& origin = replayed->point.origin;
     // These apply only if the database has been deleted.
     std::string target = "/v1/databases/" + net::percent_encode(name) + "/import?replace=1&private=1";
+    if (a_.force) target += "&force=1";
     if (origin)
       target += fmt::format("&owner={}:{}&mode={:o}", origin->attributes.uid, origin->attributes.gid,
                             origin->attributes.mode);
@@ -243,7 +249,7 @@ class RestoreRun {
 };
 
 Result<bool> run_restore(const RestoreArguments& a) {
-  TRY_ASSIGN(const auto store, InterruptibleStore::open(a.source));
+  TRY_ASSIGN(const auto store, InterruptibleStore::open(a.source, a.key_file));
   return RestoreRun(a, **store).run();
 }
 
@@ -301,6 +307,7 @@ void add_restore_command(CLI::App& app, Command& selected) {
       ->type_name("NAME")
       ->needs(in_place)
       ->excludes(all);
+  add_key_option(command, a->key_file);
   add_node_options(command, *a);
   on_selected(command, a, selected, run_restore);
 }

@@ -16,6 +16,7 @@ Message set_backup_urls(Config& c, const std::string& v) {
   for (std::string url; std::getline(lines, url);) {
     auto location = backup::Location::parse(url);
     if (location.has_error()) return location.error().message;
+    location->is_root = true;
     c.backup.locations.push_back(std::move(*location));
   }
   return std::nullopt;
@@ -57,6 +58,14 @@ const std::vector<ConfigKey>& backup_keys() {
        "back up every database to s3://BUCKET/PREFIX[?endpoint=URL] or file:///DIRECTORY, and restore from "
        "there onto an empty disk; repeatable",
        set_backup_urls, true},
+      {"backup.key-file", "--backup-key-file", "FILE",
+       "encrypt the backups with this file of `sluice backup keygen`; without a copy of it, they cannot be "
+       "restored",
+       [](Config& c, const std::string& v) -> Message {
+         if (v.empty()) return "is empty; name a file of `sluice backup keygen`";
+         c.backup.key_file = v;
+         return std::nullopt;
+       }},
       {"backup.interval", "--backup-interval", "DURATION",
        "shortest time between two uploads of a database (default 1s)",
        set_policy<&Policy::upload_interval_ms>},
@@ -85,6 +94,11 @@ const std::vector<ConfigKey>& backup_keys() {
 
 void finish_backup(const Config& config, std::vector<ConfigError>& errors) {
   const auto& locations = config.backup.locations;
+  const std::string& key_file = config.backup.key_file;
+  for (const std::string& own : {config.data_dir, config.mountpoint})
+    if (!key_file.empty() && !own.empty() && overlap(key_file, own))
+      errors.push_back(
+          {0, "backup.key-file", key_file + " would be lost together with " + own + "; move it elsewhere"});
   for (auto it = locations.begin(); it != locations.end(); ++it) {
     const auto clashes = [it](const backup::Location& other) {
       return overlap(it->url(), other.url()) && it->option("endpoint") == other.option("endpoint");

@@ -13,6 +13,7 @@ struct ConfigKey;
 
 struct BackupConfig {
   std::vector<backup::Location> locations;
+  std::string key_file;  ///< empty: no encryption
   backup::Policy policy;
   std::int64_t stop_timeout_ms = 30'000;
 };

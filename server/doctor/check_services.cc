@@ -79,10 +79,11 @@ Findings check_lease_store(const Config& config, const net::Credentials& credent
   return findings;
 }
 
-Result<void> check_backup(const backup::Location& location) {
+Result<void> check_backup(const backup::Location& location, const std::string& key_file) {
   constexpr int kAttempts = 3;
-  TRY_ASSIGN(const auto store, backup::open_store(location, kAttempts));
-  TRY(store->prepare_for_writing());  // writes a probe to a bucket, but nothing to an existing directory
+  TRY_ASSIGN(const backup::Keys keys, backup::read_key_file(key_file));
+  TRY_ASSIGN(const auto store, backup::open_store(location, kAttempts, keys));
+  TRY(store->prepare_for_writing());  // writes no probe to a directory
   if (location.bucket.empty())
     TRY(store->put(backup::kInternalDirectory + "probe", as_bytes("probe"), 0, backup::IfExists::replace));
   TRY(store->list_directories(""));
@@ -107,8 +108,8 @@ Findings check_services(const Config& config) {
     findings.push_back(finding_of("primary", check_upstream(config.primary_url, secrets->own),
                                   config.primary_url + " accepts this node"));
   for (const backup::Location& location : config.backup.locations)
-    findings.push_back(
-        finding_of("backup", check_backup(location), location.url() + " can be listed and written"));
+    findings.push_back(finding_of("backup", check_backup(location, config.backup.key_file),
+                                  location.url() + " can be listed and written"));
   if (config.backup.locations.empty() && config.is_candidate())
     findings.push_back({Level::warning, "backup",
                         "none is configured, and replicas do not undo a mistaken DELETE; set --backup URL"});

@@ -1,6 +1,13 @@
 // Runs internal subcommands as ordinary clients of the mount. The simulator replaces this file at link time.
+#include <sqlite3.h>
+
+#include <algorithm>
+#include <utility>
+
 #include "base/subprocess.h"
 #include "server/maintenance/database_files.h"
+#include "storage/sqlite/database_format.h"
+#include "storage/sqlite/database_header.h"
 
 namespace sluice::server {
 namespace {
@@ -50,6 +57,28 @@ Result<void> restore_in_child(const std::string& source, const std::string& moun
 Result<std::string> integrity_check_in_child(const std::string& path,
                                              const std::function<bool()>& cancelled) {
   return run_sluice({"internal-integrity"}, path, cancelled);
+}
+
+// The error is not Errc::corrupt, because a new snapshot would have the same pages.
+Result<std::string> quick_check_in_child(const std::string& path, const std::function<bool()>& cancelled) {
+  std::array<std::byte, sqlite::kDatabaseHeaderSize> header{};
+  UniqueFd file;
+  if (const int err = confined::open_regular(confined::absolute(path), O_RDONLY, 0, file))
+    return errno_error("open " + path, err);
+  TRY(read_full(file.get(), 0, header, path));
+  if (!sqlite::looks_like_database(header)) return std::string(kNotChecked) + "the database is encrypted";
+  TRY_ASSIGN(const std::string findings, run_sluice({"internal-integrity", "--quick"}, path, cancelled));
+  if (findings == "ok") return std::string();
+  // A newer SQLite may have written a schema that this one cannot parse.
+  constexpr std::size_t kWriterVersionAt = 96;
+  const bool is_newer =
+      std::cmp_greater(load_be<std::uint32_t>(header.data() + kWriterVersionAt), sqlite3_libversion_number());
+  if (is_newer && findings.ends_with("syntax error")) return std::string(kNotChecked) + findings;
+  if (findings.starts_with(kNotChecked)) return findings;
+  std::string line = findings.substr(0, 300);
+  std::ranges::replace(line, '\n', ' ');
+  return make_error(
+      Errc::io, "the database was damaged before its upload; restore an earlier point. quick_check: " + line);
 }
 
 }  // namespace sluice::server

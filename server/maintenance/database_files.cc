@@ -148,6 +148,22 @@ Result<std::string> integrity_check() {
   return query(db.get(), "PRAGMA integrity_check(20)", "integrity_check");
 }
 
+Result<std::string> quick_check() {
+  sandbox::enter_for_reading();
+  TRY_ASSIGN(const Db db,
+             open_db(sandbox::kSourceUri, SQLITE_OPEN_READONLY | SQLITE_OPEN_URI, "the database"));
+  // The check compares no keys, so any function can stand in for an application's collation.
+  sqlite3_collation_needed(db.get(), nullptr, [](void*, sqlite3* needing, int, const char* name) {
+    sqlite3_create_collation(needing, name, SQLITE_UTF8, nullptr,
+                             [](void*, int, const void*, int, const void*) { return 0; });
+  });
+  auto findings = query(db.get(), "PRAGMA ignore_check_constraints=ON", "SQLite says");
+  if (findings.has_value()) findings = query(db.get(), "PRAGMA quick_check(5)", "SQLite says");
+  if (findings.has_value()) return findings;
+  const Error& error = findings.error();
+  return error.code == Errc::corrupt ? error.message : std::string(kNotChecked) + error.message;
+}
+
 bool is_encrypted(const DatabaseCopy& copy) {
   std::array<std::byte, sqlite::kHeadSize> head{};
   return copy.file.read_at(0, head).has_value() && sqlite::looks_encrypted(head);

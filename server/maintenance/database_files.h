@@ -27,6 +27,13 @@ Result<std::string> integrity_check();
 /// Runs integrity_check() on `path` in a child process. An error of SQLite counts as a finding.
 Result<std::string> integrity_check_in_child(const std::string& path, const std::function<bool()>& cancelled);
 
+/// Implements `sluice internal-integrity --quick`, with PRAGMA quick_check. Returns "ok", SQLite's findings,
+/// or kNotChecked and the reason if the schema needs an extension.
+Result<std::string> quick_check();
+inline constexpr std::string_view kNotChecked = "quick_check has not run, because ";
+/// Runs quick_check() on `path` in a child process, as backup::FileCheck::run.
+Result<std::string> quick_check_in_child(const std::string& path, const std::function<bool()>& cancelled);
+
 /// Returns Errc::corrupt if the file is not a SQLite database, is truncated or fails integrity_check. `what`
 /// names the file in messages.
 Result<void> check_importable(FileSystem& fs, const std::string& path, const std::string& what,

@@ -199,12 +199,14 @@ Result<void> PrimaryRole::stop() {
   publish_open_files();
   capture_->finish();
   // Both may have to read pages through capture.
-  parts_.backup->finish();
+  const Result<void> uploaded = parts_.backup->finish();
   Result<void> sent = send_last_commits();
   capture_->stop();
   // Checkpoint the page checksums so that the next start need not replay the log.
   Maintenance::run(parts_.store, parts_.store.options().retention, storage::Database::Checkpoint::now);
   publisher_->stop();
+  if (sent.has_value()) return uploaded;
+  if (uploaded.has_error()) LOG_ERROR("{}", uploaded.error().message);
   return sent;
 }
 

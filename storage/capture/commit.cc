@@ -1,5 +1,7 @@
 #include "storage/capture/commit.h"
 
+#include <sys/statvfs.h>
+
 #include "base/log.h"
 #include "storage/ltx/checksum.h"
 
@@ -60,13 +62,20 @@ Result<bool> restore_checksums(Database& database, const CommitInput& input)
   return true;
 }
 
+/// A quarter of the free space. A database below 1 MiB counts as fitting, so that a full disk fails its
+/// commit.
+std::uint64_t spare_bytes(const std::string& directory) {
+  struct statvfs disk {};
+  if (::statvfs(directory.c_str(), &disk) != 0) return UINT64_MAX;
+  return std::max<std::uint64_t>(disk.f_bavail * disk.f_frsize / 4, 1u << 20);
+}
+
 Result<std::optional<Pos>> append_to_log(Database& database, const CommitInput& input,
-                                         const PipelineOptions& options, NodeId node)
-    REQUIRES(database.commit_mutex()) {
+                                         const PipelineOptions& options, NodeId node,
+                                         std::uint64_t base_bytes) REQUIRES(database.commit_mutex()) {
   const bool is_new = database.pos().txid == Txid(0);
-  if (is_new && input.commit != 0 && std::uint64_t{input.commit} * input.page_size > options.base_bytes) {
+  if (is_new && std::uint64_t{input.commit} * input.page_size > base_bytes)
     return rebase(database, input, options);
-  }
   auto made = database.commit(input, options.epoch, node);
   if (made.has_value() || made.error().code != Errc::not_found || input.commit == 0) return made;
   TRY_ASSIGN(const bool restored, restore_checksums(database, input));
@@ -78,7 +87,11 @@ Result<std::optional<Pos>> append_to_log(Database& database, const CommitInput& 
 
 Result<std::optional<Pos>> commit_or_rebase(CaptureContext& context, Database& database,
                                             const CommitInput& input) NO_THREAD_SAFETY_ANALYSIS {
-  auto made = append_to_log(database, input, context.options, context.store.node_id());
+  // A copy in the log must not fill the disk on which a recovery has just placed the database.
+  const bool is_new = database.pos().txid == Txid(0);
+  const std::uint64_t base_bytes =
+      is_new ? std::min(context.options.base_bytes, spare_bytes(context.store.data_dir())) : 0;
+  auto made = append_to_log(database, input, context.options, context.store.node_id(), base_bytes);
   if (made.has_value() && *made) context.counters.change_sets.fetch_add(1, std::memory_order_relaxed);
   return made;
 }

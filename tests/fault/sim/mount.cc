@@ -199,6 +199,9 @@ void ConnectionWatch::keep_up(fuse::Mount&, DescriptorStore*, const std::string&
 Result<std::string> integrity_check_in_child(const std::string&, const std::function<bool()>&) {
   return make_error(Errc::unsupported, "helper processes are not simulated");
 }
+Result<std::string> quick_check_in_child(const std::string&, const std::function<bool()>&) {
+  return make_error(Errc::unsupported, "helper processes are not simulated");
+}
 Result<void> restore_in_child(const std::string&, const std::string&, const std::string&, bool,
                               const std::function<bool()>&) {
   return make_error(Errc::unsupported, "importing is not simulated");

@@ -25,7 +25,8 @@ DISK_MEGABYTES = 256
 LEASE_SECONDS = 4
 
 # Each feature, with the probability that a random subset has it. Cluster.flags() turns them into flags.
-FEATURES = {"elections": 0.8, "quorum": 0.5, "forward": 0.5, "hot_restart": 0.6, "tls": 0.5, "proxy": 0.5, "backup": 0.6, "edge": 0.5}
+FEATURES = {"elections": 0.8, "quorum": 0.5, "forward": 0.5, "hot_restart": 0.6, "tls": 0.5, "proxy": 0.5, "backup": 0.6, "backup_key": 0.5,
+            "edge": 0.5}
 # "all" leaves these out, because they replace the usual setup. "false_clock" runs the nodes with libfaketime.
 VARIANTS = {"plain_io": 0.25, "five_members": 0.15, "false_clock": 0.2}
 
@@ -152,6 +153,11 @@ class Cluster:
         self.etcd = Etcd(self.network, directory)
         cleanup.callback(self.etcd.kill)
         self.minio, self.backup_url = self.choose_backup_store(cleanup) if "backup" in features else (None, None)
+        self.key_file = os.path.join(directory, "backup.key") if {"backup", "backup_key"} <= set(features) else None
+        os.environ.pop("SLUICE_BACKUP_KEY_FILE", None)
+        if self.key_file:
+            run(binary, "backup", "keygen", self.key_file)
+            os.environ["SLUICE_BACKUP_KEY_FILE"] = self.key_file
         self.machines = []
         for number in range(count):
             machine = Machine(self, number)
@@ -193,6 +199,7 @@ class Cluster:
         flags += ["--sync", "quorum" if has("quorum") else "async"]
         flags += ["--replica-writes", "forward"] if has("forward") else []
         flags += ["--backup", self.backup_url, "--backup-compaction-intervals", "10s,30s,90s"] if has("backup") else []
+        flags += ["--backup-key-file", self.key_file] if self.key_file else []
         return flags
 
     @staticmethod

@@ -154,7 +154,7 @@ class Store(S3Case):
             node.start()
             wait_until(lambda: remedy in node.log_tail(5), 10, node.log_tail)
             add_rows(node.path("app.db"))
-            node.stop()
+            node.stop(status=1)
             self.assertIn("may lack the last commits", node.log_tail(5))
 
     def test_outage_blocks_no_commit_and_outlasts_the_change_log(self):

@@ -1,0 +1,38 @@
+#include "backup/restore/checked_copy.h"
+
+#include <sys/statvfs.h>
+
+#include "base/mutex.h"
+#include "base/os.h"
+
+namespace sluice::backup {
+
+Result<std::optional<ltx::Decoder::Progress>> CheckedCopy::begin(const RestorePlan& plan) {
+  file_.reset();
+  static Mutex reserving;  // the verifications of several stores must not count on the same space
+  MutexLock lock(reserving);
+  struct statvfs disk {};
+  if (check_.run && ::statvfs(check_.tmp_dir.c_str(), &disk) == 0 &&
+      plan.point.size_bytes() <= disk.f_bavail * disk.f_frsize / 2) {
+    auto created = TempFile::create(check_.tmp_dir, "verify-");
+    if (created.has_value() &&
+        allocate(created->fd(), 0, plan.point.size_bytes(), created->path()).has_value() &&
+        created->truncate(plan.point.size_bytes()).has_value())
+      file_.emplace(std::move(*created));
+  }
+  return table_.begin(plan);
+}
+
+Result<void> CheckedCopy::page(Pgno pgno, ByteView content) {
+  if (file_ && file_->write_at(std::uint64_t{pgno.value() - 1} * content.size(), content).has_error())
+    file_.reset();
+  return table_.page(pgno, content);
+}
+
+Result<std::string> CheckedCopy::check(const std::function<bool()>& cancelled) const {
+  if (!check_.run) return std::string();
+  if (!file_) return "quick_check has not run, because " + check_.tmp_dir + " has too little free space";
+  return check_.run(file_->path(), cancelled);
+}
+
+}  // namespace sluice::backup
