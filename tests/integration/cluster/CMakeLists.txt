@@ -17,6 +17,8 @@ set(slow become_idle beyond_the_lock_page orphans_in_every_state lost_member_can
          through_a_long_wal LeaseLossWithoutImmutableFiles.test_writers repeated_halts also_the_lease_store share_one_timeout
          quorum_cluster_recovers AtEveryStep no_longer_in_sync down_for_a_while without_a_quorum_steps_down after_a_failed_promotion handoff_test.Static
          slow_link_test.Distant SlowStore LargePacketsAreLost RollingChanges write_wait_test.Upgrade write_wait_test.Handoff
+         # With a sanitizer, an upgrade can take so long that the members replace the primary.
+         handoffs_fail_no_upload
          # These need programs that only --full installs, or move a hundred megabytes.
          lease_stores_test backup_trust_test.Clock litefs_test.Fly NewestLitestream Seaweed restore_resumes snapshot_in_parts server_side_encryption)
 list(JOIN slow "|" slow)
@@ -28,7 +30,7 @@ set(long hands_over_before_it_stops healing_test.FullDisk healing_test.StoreOuta
          open_journal_without_posix_locks_is_not encrypted_databases_are_replicated_after kills_under_load_with_a_quorum
          WithoutQuorum.test_changes_fail_and_both Encrypted.test_replica_refuses_commits_to_a_local promote_waits_for_the_last_commit
          although_it_renews_its_lease shows_a_failover_and_its_loss elected_hot_restart_test.Primary.test_kills_under_load
-         handoffs_fail_no_upload lease_is_renewed_after_hot_restart wals_stay_bounded open_at_node_exit elected_primary_fetches_the_database_again
+         lease_is_renewed_after_hot_restart wals_stay_bounded open_at_node_exit elected_primary_fetches_the_database_again
          every_role_with_certificates lag_covers_the_whole_chain snapshot_from_the_current_epoch_does_not_lead_alone)
 list(JOIN long "|" long)
 # --full repeats these cases on the plain I/O path.
