@@ -10,7 +10,7 @@
 #include "fuse/ops/hard_links.h"
 #include "fuse/ops/listing.h"
 #include "storage/files/file_table.h"
-#include "storage/store.h"
+#include "storage/tree/ordinary_files.h"
 
 namespace sluice::fuse {
 namespace {
@@ -621,6 +621,9 @@ int NamespaceOps::rename_now(const Renaming& r) {
   // The kernel does not lock the directories below one that is being renamed, so the observer may have been
   // given outdated paths. ESTALE makes the kernel repeat the request.
   if (r.observed_paths && *r.observed_paths != std::pair(*from, *to)) return ESTALE;
+  // See describe_rename(). Only the exclusive lock keeps new entries out of the directory.
+  if (r.directory && p_.store != nullptr && storage::changes_locality_below(*p_.store, *from, *to))
+    return EXDEV;
   const auto target = p_.hidden != nullptr ? p_.nodes.child(r.new_parent, r.new_name) : std::nullopt;
   const bool hide = needs_hidden_name(target) && (!source || target->id != source->id);
   note_rename(r);

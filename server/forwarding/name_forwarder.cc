@@ -107,6 +107,7 @@ int NameForwarder::forward(const fuse::NameChange& change) {
   if ((change.rename_flags & ~static_cast<unsigned>(RENAME_NOREPLACE)) != 0) return EINVAL;
   if (change.kind == ChangeKind::rmdir && has_local_files(change.path)) return ENOTEMPTY;
   if (change.kind == ChangeKind::rename && has_local_files(change.path)) {
+    if (storage::changes_locality_below(store_, change.path, change.new_path)) return EXDEV;
     LOG_WARN("{} has files that exist only on this node; move them out before renaming it", change.path);
     return EROFS;
   }

@@ -176,7 +176,8 @@ Result<void> ManifestApplier::remove_file(const std::string& path, const Manifes
   }
   unsynced_.insert(parent_directory(store_.backing_path(path)));
   const FilePlacement files{placement_};
-  return before.file.is_unconfirmed() && st.st_size != 0
+  // Another name keeps the content. A hard link in lost+found would go on changing with that name.
+  return before.file.is_unconfirmed() && st.st_size != 0 && file.names.size() == 1
              ? files.quarantine(path, "the primary does not have it")
              : files.remove(path);
 }

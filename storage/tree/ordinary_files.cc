@@ -142,6 +142,23 @@ bool is_local(const Store& store, const std::string& path) {
          (base.empty() || !has_database(store, base));
 }
 
+bool changes_locality_below(const Store& store, const std::string& from, const std::string& to) {
+  const LocalPatterns& local = store.options().local;
+  const bool is_matched = local.matches(from);
+  if (is_matched && local.matches(to)) return false;
+  const auto depth = std::min(std::ranges::count(from, '/'), std::ranges::count(to, '/'));
+  const auto reaches_below = [depth](const std::string& pattern) {
+    return std::count(pattern.begin() + 1, pattern.end(), '/') > depth;
+  };
+  if (is_matched == local.matches(to) && std::ranges::none_of(local.patterns, reaches_below)) return false;
+  const auto entries = store.fs().list(store.backing_path(from));
+  return entries.has_error() || std::ranges::any_of(*entries, [&](const DirEntry& entry) {
+           const std::string name = "/" + entry.name;
+           return local.matches(from + name) != local.matches(to + name) ||
+                  (entry.is_directory && changes_locality_below(store, from + name, to + name));
+         });
+}
+
 bool is_ordinary_name(const Store& store, const std::string& path) {
   if (is_local(store, path)) return false;
   const std::string base = side_file_base(path);

@@ -12,6 +12,9 @@ namespace sluice::storage {
 /// True if `--local` keeps `path` on this node. A pattern does not apply to what is replicated already. Does
 /// no I/O.
 bool is_local(const Store& store, const std::string& path);
+/// True if renaming the directory `from` to `to` would make a path below it begin or cease to match
+/// `--local`. Lists only as deep as the patterns reach. The caller keeps the directory from changing.
+bool changes_locality_below(const Store& store, const std::string& from, const std::string& to);
 /// False if a regular file at `path` stays on this node whatever it contains: it is local, or it has the name
 /// of a database's side file.
 bool is_ordinary_name(const Store& store, const std::string& path);

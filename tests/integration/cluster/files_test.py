@@ -442,6 +442,19 @@ class Local(FilesCase):
         self.assertEqual([count(node.path("data/sessions.db")) for node in (primary, replica)], [1, 2])
         self.assertEqual((primary.status()["files"]["count"], primary.status()["databases"]), (1, []))
 
+    def test_rename_of_a_directory_changes_no_locality_below_it(self):
+        primary = self.node("primary", extra=["--local", "kept/*/tmp"])
+        replica = self.node("replica", primary)
+        shell(primary, "mkdir -p kept/a/tmp open/b/tmp open/c; echo local >kept/a/tmp/f; echo shared >open/b/tmp/f; echo c >open/c/f")
+        self.expect_error(errno.EXDEV, os.rename, primary.path("kept/a"), primary.path("open/a"))
+        self.expect_error(errno.EXDEV, os.rename, primary.path("open/b"), primary.path("kept/b"))
+        self.expect_error(errno.EXDEV, os.rename, primary.path("kept"), primary.path("other"))
+        os.rename(primary.path("open/c"), primary.path("kept/c"))
+        os.rename(primary.path("kept/a"), primary.path("kept/d"))
+        shell(primary, "mv kept/d open/d")
+        wait_content(replica, "open/d/tmp/f", b"local\n")
+        self.assertEqual([read(replica.path(name)) for name in ("open/b/tmp/f", "kept/c/f")], [b"shared\n", b"c\n"])
+
 
 class Forwarding(FilesCase):
     def test_replica_changes_the_tree(self):
