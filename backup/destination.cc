@@ -2,6 +2,7 @@
 
 #include <algorithm>
 
+#include "backup/archive/heartbeat.h"
 #include "backup/archive/kept_points.h"
 #include "base/check.h"
 #include "base/log.h"
@@ -13,7 +14,7 @@ namespace {
 using std::chrono::milliseconds;
 
 constexpr std::size_t kMaintenanceThreads = 2;
-constexpr std::size_t kChoreThreads = 3;  ///< a verification must not delay the other chores
+constexpr std::size_t kChoreThreads = 7;  ///< one for each chore, so that none delays another
 constexpr auto kPrepareRetry = milliseconds(500);
 constexpr auto kChoreRetry = std::chrono::seconds(5);
 /// Leaves time for the new snapshot before maintenance meets the same damage again.
@@ -63,11 +64,7 @@ Destination::Destination(storage::Store& local, std::unique_ptr<ObjectStore> rem
           }},
       board_(remote_->url(), local.clock()),
       uploads_(local, *remote_, context_, board_,
-               {[this] { return prepare(); },
-                [this](const std::string& name) {
-                  const std::int64_t interval_ms = policy_.compaction_intervals_ms[0];
-                  schedule_maintenance(name, (local_.clock().wall_ms() / interval_ms + 1) * interval_ms);
-                }}),
+               {[this] { return prepare(); }, [this](const std::string& name) { uploaded(name); }}),
       maintenance_("backup-merge", kMaintenanceThreads, [this](const std::string& name) { maintain(name); }),
       chores_("backup-chores", kChoreThreads,
               [this](const std::string& key) { run_chore(static_cast<Chore>(key.front())); }) {}
@@ -85,6 +82,7 @@ void Destination::start() {
   for (const std::string& name : names_of("")) uploads_.changed(name);
   for (const Chore chore : {Chore::save_tree, Chore::find_absent, Chore::verify, Chore::watch_clock})
     schedule(chore, Duration::zero());
+  schedule(Chore::heartbeat, milliseconds(policy_.upload_interval_ms));
 }
 
 void Destination::cancel() {
@@ -134,7 +132,8 @@ Result<bool> Destination::was_recovered(const std::string& name, Checksum checks
 std::vector<std::string> Destination::names_of(const std::string& name) const {
   if (!name.empty()) return {name};
   std::vector<std::string> names;
-  for (const auto& database : local_.list()) names.push_back(database->name());
+  for (const auto& database : local_.list())
+    if (!policy_.excluded.matches(database->name())) names.push_back(database->name());
   return names;
 }
 
@@ -149,6 +148,8 @@ Result<void> Destination::prepare() {
 
 Destination::Outcomes Destination::sync(const std::string& name, const UploadRequest& request,
                                         const Cancelled& cancelled) {
+  if (policy_.excluded.matches(name))
+    return {{name, make_error(Errc::invalid_argument, "--backup-exclude keeps it out of the backup")}};
   std::map<std::string, std::uint64_t> tickets;
   if (request.take_over) {  // it can remove the cause of a failed verification
     verify_retries_ = 0;
@@ -192,6 +193,17 @@ void Destination::schedule_maintenance(const std::string& name, std::int64_t wal
   if (wall_ms != kNever)
     maintenance_.schedule(
         name, deadline_in(milliseconds(std::min(wall_ms - local_.clock().wall_ms() + 1, kLongestWaitMs))));
+}
+
+// Only uploads within one interval of level 1 can be merged soon.
+void Destination::uploaded(const std::string& name) {
+  const std::int64_t now_ms = local_.clock().wall_ms();
+  const std::int64_t interval_ms = policy_.compaction_intervals_ms[0];
+  const std::int64_t previous_ms = maintained(name).uploaded_ms.exchange(now_ms);
+  const bool is_lone =
+      previous_ms != 0 && now_ms - previous_ms >= interval_ms && uploads_.has_succeeded(name);
+  schedule_maintenance(
+      name, is_lone ? now_ms + policy_.maintenance_delay_ms() : (now_ms / interval_ms + 1) * interval_ms);
 }
 
 void Destination::maintain(const std::string& name) {
@@ -251,13 +263,14 @@ Result<RestorePoint> Destination::verify_one(const std::string& name, const Rest
 
 Destination::Outcomes Destination::verify(const std::string& name, const Cancelled& cancelled) {
   Outcomes outcomes = sync(name, {.check = true}, cancelled);
+  if (policy_.excluded.matches(name)) return outcomes;
   if (!name.empty() && is_absent(name)) {
     auto absent = delete_lost({name}, false);
     if (absent.has_value()) outcomes.merge(*absent);
     if (absent.has_error()) outcomes.insert_or_assign(name, absent.error());
   }
   for (const auto& [withheld, error] : local_.damaged())
-    if (name.empty() || name == withheld)
+    if ((name.empty() || name == withheld) && !policy_.excluded.matches(withheld))
       outcomes.insert_or_assign(withheld, with_context("the primary does not serve it", error));
   bool has_failed = false;
   for (auto& [one, outcome] : outcomes) {
@@ -300,7 +313,18 @@ void Destination::watch_clock() {
   schedule(Chore::watch_clock, kClockCheckInterval);
 }
 
+// The failure of a heartbeat concerns only the followers, which report it.
+void Destination::beat() {
+  const BackupStatus now = status();
+  const Heartbeat heartbeat{local_.clock().wall_ms(), policy_.heartbeat_interval_ms(), now.lag_ms};
+  const bool is_writer = now.uploaded_ms != 0 || uploads_.owns_backup();
+  const bool has_beaten =
+      is_writer && prepare().has_value() && write_heartbeat(*remote_, heartbeat).has_value();
+  schedule(Chore::heartbeat, milliseconds(heartbeat.interval_ms / (has_beaten ? 1 : 10)));
+}
+
 void Destination::run_chore(Chore chore) {
+  if (chore == Chore::heartbeat) return beat();
   if (chore == Chore::watch_clock) return watch_clock();
   // Expiry skips prepare(), whose probe fails on a full store.
   Result<void> done = chore == Chore::expire_tree ? Result<void>() : prepare();
@@ -322,7 +346,7 @@ Result<void> Destination::save_tree(const UploadRequest& request, Outcomes* outc
     MutexLock lock(tree_mutex_);
     if (const auto update = local_.manifest().read(manifest_cursor_)) {
       for (const auto& [path, entry] : update->entries)
-        if (entry.type == storage::EntryType::database) uploads_.changed(path);
+        if (entry.type == storage::EntryType::database) changed(path);
     }
   }
   // A node whose databases are refused must not replace the tree of the node that owns them.
@@ -375,10 +399,10 @@ Result<void> Destination::find_absent() {
   return {};
 }
 
-/// True if no uploader is responsible for the name.
+/// True if the name belongs in the backup, but no uploader is responsible for it.
 bool Destination::is_absent(const std::string& name) const {
   const auto database = local_.find(name);
-  return database == nullptr || database->pos().txid == Txid(0);
+  return (database == nullptr || database->pos().txid == Txid(0)) && !policy_.excluded.matches(name);
 }
 
 bool Destination::has_uploaded_initial_databases() const {

@@ -37,7 +37,9 @@ class Destination {
   /// Compares every database with the store. Call it once changed() is being called.
   void start();
   /// These two do not block, and may be called with a commit lock held.
-  void changed(const std::string& name) { uploads_.changed(name); }
+  void changed(const std::string& name) {
+    if (!policy_.excluded.matches(name)) uploads_.changed(name);
+  }
   void manifest_changed();
 
   /// Uploads the commits of `name` now, or of all databases if it is empty, and waits. Gives up at the first
@@ -59,9 +61,10 @@ class Destination {
     Mutex mutex;  ///< held during requests
     Maintainer maintainer GUARDED_BY(mutex);
     unsigned failures GUARDED_BY(mutex) = 0;
+    std::atomic<std::int64_t> uploaded_ms{0};
   };
   /// The work on the store as a whole.
-  enum class Chore { save_tree, expire_tree, find_absent, verify, verify_again, watch_clock };
+  enum class Chore { save_tree, expire_tree, find_absent, verify, verify_again, watch_clock, heartbeat };
 
   std::vector<std::string> names_of(const std::string& name) const;
   std::int64_t oldest_report_ms() const;
@@ -70,10 +73,12 @@ class Destination {
   Result<void> prepare() EXCLUDES(prepare_mutex_);
   Maintained& maintained(const std::string& name) EXCLUDES(maintained_mutex_);
   void schedule_maintenance(const std::string& name, std::int64_t wall_ms);
+  void uploaded(const std::string& name);
   void maintain(const std::string& name);
   void repair(const std::string& name, const Error& damage);
   void schedule(Chore chore, Duration delay);
   void watch_clock();
+  void beat();
   void run_chore(Chore chore);
   Result<void> save_tree(const UploadRequest& request, Outcomes* outcomes) EXCLUDES(tree_mutex_);
   Result<void> expire_tree();

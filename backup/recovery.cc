@@ -1,6 +1,7 @@
 #include "backup/recovery.h"
 
 #include <algorithm>
+#include <sstream>
 
 #include "backup/archive/recovered_states.h"
 #include "backup/archive/unknown_objects.h"
@@ -8,8 +9,11 @@
 #include "backup/restore/tree_download.h"
 #include "base/log.h"
 #include "base/parallel.h"
+#include "net/url/url.h"
 #include "storage/sqlite/database_header.h"
+#include "storage/tree/file_placement.h"
 #include "storage/tree/manifest_applier.h"
+#include "storage/wal/fresh_wal.h"
 
 namespace sluice::backup {
 namespace {
@@ -19,33 +23,91 @@ constexpr auto kRecoveryRetry = std::chrono::seconds(2);
 constexpr unsigned kAttemptsPerLogLine = 30;
 constexpr std::size_t kRequestsForOneDatabase = 8;
 constexpr std::size_t kRequestsForEachOfMany = 2;
+/// A smaller backup takes only a moment, so the node restores all of it before it serves.
+constexpr std::size_t kManyDatabases = 64;
+constexpr std::uint64_t kManyBytes = 64u << 20;
 
 std::string staging_dir(const storage::Store& local) {
   return local.data_dir() + "/restore";
 }
 
-Result<void> place_database(const storage::Placement& placement, const std::string& name,
-                            const std::string& staged, std::uint32_t page_size) {
+std::string deferred_list_path(const storage::Store& local) {
+  return staging_dir(local) + "/deferred";
+}
+
+}  // namespace
+
+std::string staged_path(const storage::Store& local, const std::string& name) {
+  return staging_dir(local) + "/" + storage::escape_name(name) + ".partial";
+}
+
+Result<std::vector<DeferredDatabase>> read_deferred(const storage::Store& local) {
+  std::vector<DeferredDatabase> databases;
+  const auto text = read_file(local.fs(), deferred_list_path(local), storage::kMaxManifestBytes);
+  if (text.has_error())
+    return text.error().code == Errc::not_found ? Result<std::vector<DeferredDatabase>>(databases)
+                                                : text.error();
+  std::istringstream fields{std::string(as_text(*text))};
+  for (DeferredDatabase one; fields >> one.name >> one.url >> one.size >> one.modified_ms;
+       databases.push_back(one)) {
+    TRY_ASSIGN(one.name, net::percent_decode(one.name));
+    TRY_ASSIGN(one.url, net::percent_decode(one.url));
+  }
+  if (fields.eof()) return databases;
+  return make_error(Errc::corrupt,
+                    deferred_list_path(local) + " is damaged; start again with an empty data directory");
+}
+
+Result<Replayed> download_latest(const storage::Store& local, const std::string& name,
+                                 const std::vector<ObjectStore*>& stores, const ReplayOptions& options) {
+  std::optional<Error> damage;
+  for (ObjectStore* const store : stores) {
+    if (damage) LOG_ERROR("{}; trying the next store, which may be older", damage->message);
+    const Archive archive(*store, name);
+    PartialFile file(local.fs(), staged_path(local, name), archive.url());
+    const auto replayed = replay(archive, options, file);
+    if (replayed.has_value()) {
+      for (const Error& bypassed : replayed->damage)
+        LOG_ERROR("{}; other objects have replaced it", bypassed.message);
+      file.discard();
+      return replayed;
+    }
+    if (damage && replayed.error().code == Errc::not_found) continue;
+    if (replayed.error().code != Errc::corrupt) return replayed.error();
+    file.remove();
+    damage = replayed.error();
+  }
+  return *damage;
+}
+
+Result<void> place_restored(const storage::Placement& placement, const std::string& name,
+                            const RestorePoint& point) {
   FileSystem& fs = placement.store.fs();
+  const std::string staged = staged_path(placement.store, name);
+  const std::string path = placement.store.backing_path(name);
   std::array<std::byte, sqlite::kDatabaseHeaderSize> header{};
   TRY_ASSIGN(const auto file, fs.open(staged, {}));
   TRY(file->read_at(0, header));
-  const std::string path = placement.store.backing_path(name);
+  storage::ManifestEntry entry = placement.store.manifest().find(name);
+  if (const auto& origin = point.origin)
+    entry = {storage::EntryType::database, origin->attributes.uid, origin->attributes.gid,
+             origin->attributes.mode};
+  TRY(storage::set_owner_and_mode(fs.locate(staged), entry));
   if (!sqlite::looks_like_database(header)) {
     // Capture learns an encrypted database's page size from a WAL that is longer than its header. SQLite
     // ignores the incomplete frame.
-    TRY(placement.put(name, staged, page_size));
-    TRY_ASSIGN(const auto wal, fs.open(path + "-wal", {.write = true}));
+    const std::string fresh = staged + "-wal";
+    TRY_ASSIGN(const auto wal, fs.open(fresh, {.write = true, .create = true}));
+    TRY(wal->write_at(0, storage::make_idle_wal_header(point.page_size).bytes));
+    TRY(storage::set_owner_and_mode(fs.locate(fresh), entry));
     TRY(wal->truncate(sqlite::kWalHeaderSize + 1));
-    return wal->sync_data();
+    TRY(wal->sync_data());
+    TRY(fs.rename(fresh, path + "-wal"));
   }
-  TRY(storage::ManifestApplier(placement).prepare_database(name, staged));
   TRY(fs.rename(staged, path));
   placement.forget_all(name);
   return fs.sync_directory(parent_directory(path));
 }
-
-}  // namespace
 
 void Recovery::remove_downloads(const storage::Store& local) {
   const auto files = local.fs().list(staging_dir(local));
@@ -60,8 +122,13 @@ bool Recovery::is_needed(const storage::Store& local) {
          std::ranges::all_of(databases, [](const auto& database) { return database->pos().txid == Txid(0); });
 }
 
-Recovery::Recovery(storage::Store& local, std::vector<std::unique_ptr<ObjectStore>> remotes)
-    : local_(local), remotes_(std::move(remotes)), thread_([this] { run(); }) {}
+Recovery::Recovery(storage::Store& local, std::vector<std::unique_ptr<ObjectStore>> remotes,
+                   std::unique_ptr<ObjectStore> seed, storage::LocalPatterns excluded)
+    : local_(local),
+      remotes_(std::move(remotes)),
+      seed_(std::move(seed)),
+      excluded_(std::move(excluded)),
+      thread_([this] { run(); }) {}
 
 Recovery::~Recovery() {
   {
@@ -70,6 +137,7 @@ Recovery::~Recovery() {
     changed_.notify_all();
   }
   for (const auto& remote : remotes_) remote->cancel();
+  if (seed_ != nullptr) seed_->cancel();
   thread_.join();
 }
 
@@ -93,7 +161,10 @@ void Recovery::set_activity(std::string text) {
 void Recovery::run() {
   std::optional<Errc> last_code;
   for (unsigned attempt = 0;; ++attempt) {
-    Result<void> done = download();
+    Result<void> done = choose_stores();
+    if (done.has_value()) done = download();
+    // I17: the seed's cluster is running, and may have renamed a database after the listing.
+    if (done.has_value() && seed_ != nullptr) done = download();
     if (done.has_value()) done = download_tree();
     if (done.has_value()) done = record_states();
     MutexLock lock(mutex_);
@@ -106,7 +177,8 @@ void Recovery::run() {
     activity_ = "this node has no data and waits for its backup: " + done.error().message;
     if (std::exchange(last_code, done.error().code) != done.error().code ||
         attempt % kAttemptsPerLogLine == 0)
-      LOG_ERROR("{}; to start empty instead, remove --backup", activity_);
+      LOG_ERROR("{}; to start empty instead, remove {}", activity_,
+                seed_ != nullptr ? "--restore-from and --backup" : "--backup");
     const MonotonicTime until = deadline_in(
         done.error().code == Errc::corrupt ? kRecoveryRetry * kAttemptsPerLogLine : kRecoveryRetry);
     while (state_ != State::cancelled && changed_.wait_until(mutex_, until)) {
@@ -114,28 +186,53 @@ void Recovery::run() {
   }
 }
 
+Result<void> Recovery::choose_stores() {
+  const auto has_backup = [](ObjectStore& store) -> Result<bool> {
+    TRY_ASSIGN(const auto generations, list_generations(store));
+    TRY_ASSIGN(const auto names, generations.empty() ? find_archives(store) : std::vector<std::string>{""});
+    if (names.empty()) TRY(refuse_unknown_objects(store, {}, [](const std::string&) { return false; }));
+    return !names.empty();
+  };
+  stores_.clear();
+  bool needs_seed = seed_ != nullptr;
+  for (const auto& remote : remotes_) {
+    const Result<void> prepared = remote->prepare_for_writing();
+    const Result<bool> found = prepared.has_error() ? prepared.error()
+                               : needs_seed         ? has_backup(*remote)
+                                                    : true;
+    if (found.has_error()) return with_context(remote->url(), found.error());
+    needs_seed = needs_seed && !*found;
+    stores_.push_back(remote.get());
+  }
+  if (!needs_seed) return {};
+  const Result<bool> found = has_backup(*seed_);
+  if (found.has_error()) return with_context(seed_->url(), found.error());
+  if (!*found) return make_error(Errc::not_found, "there is no backup at " + seed_->url());
+  stores_ = {seed_.get()};
+  return {};
+}
+
 Result<std::map<std::string, Recovery::Sources>> Recovery::find_sources() {
   std::map<std::string, Sources> sources;
   std::vector<std::vector<std::string>> archives;  // of each store
-  for (const auto& remote : remotes_) {
-    const Result<void> prepared = remote->prepare_for_writing();
-    auto names = prepared.has_value() ? find_archives(*remote) : prepared.error();
+  for (ObjectStore* const remote : stores_) {
+    Mutex mutex;
+    auto names =
+        find_archives(*remote, {}, [&](const std::string& name, const Catalog& catalog) -> Result<void> {
+          // The backup of an excluded database is older than its exclusion.
+          if (remote != seed_.get() && excluded_.matches(name)) return {};
+          const auto head = Archive(*remote, name).read_point(*catalog.objects().rbegin());
+          if (head.has_error() && head.error().code != Errc::corrupt) return head.error();
+          MutexLock lock(mutex);
+          sources[name].push_back({remote, head.has_value() ? std::optional(*head) : std::nullopt});
+          return {};
+        });
     if (names.has_error()) return with_context(remote->url(), names.error());
-    archives.push_back(*names);
-    std::vector<std::optional<RestorePoint>> heads(names->size());
-    TRY(for_each_in_parallel(names->size(), [&](std::size_t i) -> Result<void> {
-      const Archive archive(*remote, (*names)[i]);
-      TRY_ASSIGN(const Catalog catalog, archive.list());
-      if (catalog.empty()) return make_error(Errc::unavailable, archive.url() + " has just been removed");
-      const auto head = archive.read_point(*catalog.objects().rbegin());
-      if (head.has_value()) heads[i] = *head;
-      return head.has_value() || head.error().code == Errc::corrupt ? Result<void>() : head.error();
-    }));
-    for (std::size_t i = 0; i < heads.size(); ++i) sources[(*names)[i]].push_back({remote.get(), heads[i]});
+    archives.push_back(std::move(*names));
   }
   const bool has_data = !sources.empty() || !value_or(local_.fs().list(local_.fs_dir()), {}).empty();
-  for (std::size_t i = 0; i < remotes_.size(); ++i)
-    TRY(refuse_unknown_objects(*remotes_[i], archives[i], [&](const std::string& name) {
+  for (std::size_t i = 0; i < stores_.size(); ++i)
+    TRY(refuse_unknown_objects(*stores_[i], archives[i], [&](const std::string& name) {
       return name.empty() ? has_data : sources.contains(name) || is_present(name);
     }));
   for (auto& [name, candidates] : sources)
@@ -143,6 +240,19 @@ Result<std::map<std::string, Recovery::Sources>> Recovery::find_sources() {
       return source.head ? source.head->timestamp_ms : 0;
     });
   return sources;
+}
+
+// I18: the files of a seed's later commits would be missing, because its cluster is running. A point of
+// Litestream has no checksum for record_states().
+void Recovery::defer_if_large(std::vector<std::pair<std::string, Sources>>& missing) {
+  deferred_.clear();
+  std::uint64_t bytes = 0;
+  for (const auto& [name, sources] : missing)
+    bytes += sources.front().head ? sources.front().head->size_bytes() : 0;
+  if (stores_.front() == seed_.get() || (missing.size() < kManyDatabases && bytes < kManyBytes)) return;
+  for (const auto& [name, sources] : missing)
+    if (sources.front().head && sources.front().head->origin) deferred_.emplace(name, sources.front());
+  std::erase_if(missing, [this](const auto& database) { return deferred_.contains(database.first); });
 }
 
 Result<void> Recovery::download() {
@@ -156,8 +266,10 @@ Result<void> Recovery::download() {
     if (!is_deleted && !staged_.contains(name) && !is_present(name))
       missing.emplace_back(name, std::move(candidates));
   }
-  if (missing.empty()) return {};
-  LOG_INFO("this node has no data; restoring {} database(s) from the backup", missing.size());
+  defer_if_large(missing);
+  if (missing.empty() && deferred_.empty()) return {};
+  LOG_INFO("this node has no data; restoring {} database(s) from the backup",
+           missing.size() + deferred_.size());
   TRY(local_.fs().make_directories(staging_dir(local_)));
   const std::size_t parallelism =
       missing.size() < kRequestsForOneDatabase ? kRequestsForOneDatabase : kRequestsForEachOfMany;
@@ -184,8 +296,8 @@ Result<void> Recovery::download_tree() {
   if (tree_states_) return {};
   std::vector<std::pair<ObjectStore*, Tree>> trees;
   RecoveredStates states;
-  for (const auto& remote : remotes_) {
-    Tree& tree = trees.emplace_back(remote.get(), Tree()).second;
+  for (ObjectStore* const remote : stores_) {
+    Tree& tree = trees.emplace_back(remote, Tree()).second;
     TRY(read_tree(*remote, kLatestTree, tree));
     states.emplace(storage::log_key(""), tree.identity());
   }
@@ -195,7 +307,7 @@ Result<void> Recovery::download_tree() {
   const Tree& latest = trees.front().second;
   const bool has_served =
       local_.manifest().file_count() != 0 ||
-      (staged_.empty() && latest.origin.cluster == local_.epochs().lineage()->cluster &&
+      (staged_.empty() && deferred_.empty() && latest.origin.cluster == local_.epochs().lineage()->cluster &&
        local_.manifest().version() >= storage::ManifestVersion{latest.origin.epoch, latest.origin.sequence});
   const bool has_intact_tree = latest.points != 0 && !latest.damage;
   for (const auto& [remote, tree] : trees)
@@ -204,7 +316,7 @@ Result<void> Recovery::download_tree() {
                                            "; put it back, or go without the later changes of files by "
                                            "removing it and the objects after it in " +
                                            kTreeDirectory);
-  tree_ = has_served && staged_.empty() ? storage::ManifestEntries() : latest.entries;
+  tree_ = has_served && staged_.empty() && deferred_.empty() ? storage::ManifestEntries() : latest.entries;
   storage::ManifestEntries missing;
   for (auto it = tree_.begin(); it != tree_.end();) {
     const auto entry = it++;
@@ -237,8 +349,10 @@ Result<void> Recovery::download_tree() {
 Result<void> Recovery::record_states() {
   RecoveredStates states = *tree_states_;
   for (const auto& [name, replayed] : staged_) states.emplace(storage::log_key(name), replayed.checksum);
+  for (const auto& [name, source] : deferred_)
+    states.emplace(storage::log_key(name), source.head->origin->checksum);
   for (const auto& [name, error] : unrestorable_) states.emplace(storage::log_key(name), kUnrestorable);
-  if (states.empty()) return {};
+  if (states.empty() || stores_.front() == seed_.get()) return {};
   for (const auto& remote : remotes_) {
     const auto added = add_recovered_states(*remote, local_.node_id(), states, local_.clock().wall_ms());
     if (added.has_value()) continue;
@@ -251,25 +365,13 @@ Result<void> Recovery::record_states() {
 
 Result<Replayed> Recovery::download_database(const std::string& name, const Sources& sources,
                                              std::size_t parallelism) {
-  for (auto source = sources.begin();; ++source) {
-    const Archive archive(*source->remote, name);
-    PartialFile file(local_.fs(), staged_path(name), archive.url());
-    const auto show_progress = [this, &archive](std::uint64_t done, std::uint64_t total) {
-      set_activity(fmt::format("restoring {}: {} %", archive.url(), done * 100 / total));
-      return Result<void>();
-    };
-    const auto replayed = replay(archive, {Latest{}, parallelism, show_progress}, file);
-    if (replayed.has_value()) {
-      for (const Error& damage : replayed->damage)
-        LOG_ERROR("{}; other objects have replaced it", damage.message);
-      file.discard();
-      return replayed;
-    }
-    if (replayed.error().code != Errc::corrupt) return replayed.error();
-    file.remove();
-    if (source + 1 == sources.end()) return replayed.error();
-    LOG_ERROR("{}; trying the next store, which may be older", replayed.error().message);
-  }
+  std::vector<ObjectStore*> stores;
+  for (const Source& source : sources) stores.push_back(source.remote);
+  const auto show_progress = [this, &name](std::uint64_t done, std::uint64_t total) {
+    set_activity(fmt::format("restoring {}: {} %", name, done * 100 / total));
+    return Result<void>();
+  };
+  return download_latest(local_, name, stores, {Latest{}, parallelism, show_progress});
 }
 
 bool Recovery::is_present(const std::string& name) const {
@@ -277,38 +379,51 @@ bool Recovery::is_present(const std::string& name) const {
   return confined::stat_regular(local_.fs().locate(local_.backing_path(name)), st) == 0 && st.st_size != 0;
 }
 
-std::string Recovery::staged_path(const std::string& name) const {
-  return staging_dir(local_) + "/" + storage::escape_name(name) + ".partial";
-}
-
 /// The saved tree, the databases, and any directories that the tree lacks.
 storage::ManifestEntries Recovery::entries() const {
-  using storage::EntryType;
+  std::map<std::string, std::optional<Attributes>> databases;
+  for (const auto& [name, replayed] : staged_)
+    databases[name] = replayed.point.origin ? std::optional(replayed.point.origin->attributes) : std::nullopt;
+  for (const auto& [name, source] : deferred_) databases[name] = source.head->origin->attributes;
   storage::ManifestEntries all = tree_;
-  struct stat root {};
-  (void)confined::stat(local_.fs().locate(local_.fs_dir()), root);
-  for (const auto& [name, replayed] : staged_) {
-    const auto& origin = replayed.point.origin;
-    const Attributes attributes = origin ? origin->attributes : Attributes{root.st_uid, root.st_gid, 0644};
-    all.erase(all.lower_bound(name + "/"), all.lower_bound(name + "0"));  // '0' follows '/'
-    all[name] = {EntryType::database, attributes.uid, attributes.gid, attributes.mode};
-  }
-  for (const auto& [name, replayed] : staged_) {
-    const storage::ManifestEntry database = all[name];
-    for (std::string path = storage::manifest_parent(name); !path.empty();
-         path = storage::manifest_parent(path))
-      if (all[path].type != EntryType::directory)
-        all[path] = {EntryType::directory, database.uid, database.gid, 0700};
-  }
+  add_databases(all, databases, local_);
   return all;
+}
+
+// Sluice never replicates or captures a socket, and no program can mistake it for an empty database.
+Result<void> Recovery::install_deferred(const storage::ManifestEntries& entries) const {
+  std::string list;
+  std::set<std::string> directories{local_.data_dir()};
+  for (const auto& [name, source] : deferred_) {
+    const std::string path = local_.backing_path(name);
+    if (entries.at(name).type != storage::EntryType::database || is_present(name)) {
+      LOG_ERROR("{} was not restored, because its path is in use; fetch it with `sluice restore`", name);
+      continue;
+    }
+    if (const int err = confined::make_node(local_.fs().locate(path), S_IFSOCK); err != 0)
+      return errno_error("create " + path, err);
+    TRY(storage::set_owner_and_mode(local_.fs().locate(path), entries.at(name)));
+    directories.insert(parent_directory(path));
+    list += fmt::format("{} {} {} {}\n", net::percent_encode(name), net::percent_encode(source.remote->url()),
+                        source.head->size_bytes(), source.head->timestamp_ms);
+  }
+  TRY(storage::sync_paths(local_.fs(), {directories.begin(), directories.end()}, local_.data_dir()));
+  return write_file_atomically(local_.fs(), deferred_list_path(local_), as_bytes(list));
 }
 
 Result<void> Recovery::install(const storage::Placement& placement) {
   const storage::ManifestEntries all = entries();
   if (all.empty() && unrestorable_.empty()) return {};
-  for (const auto& [name, replayed] : staged_)
-    if (!is_present(name)) TRY(placement.quarantine(name, "local"));  // an empty file, or leftover side files
-  const auto failures = storage::ManifestApplier(placement).apply({local_.manifest().version(), false, all});
+  storage::ManifestUpdate update{local_.manifest().version(), false, all};
+  for (const auto& [name, entry] : all) {
+    if (entry.type != storage::EntryType::database || is_present(name)) continue;
+    if (struct stat st{};
+        confined::stat(local_.fs().locate(local_.backing_path(name)), st) == 0 && S_ISSOCK(st.st_mode))
+      TRY(local_.fs().unlink(local_.backing_path(name)));  // of an interrupted call
+    TRY(placement.quarantine(name, "local"));              // an empty file, or leftover side files
+    if (deferred_.contains(name)) update.entries.erase(name);
+  }
+  const auto failures = storage::ManifestApplier(placement).apply(std::move(update));
   if (!failures.empty())
     return with_context("cannot restore " + failures.begin()->first, failures.begin()->second);
   // They stay listed, so that the status reports them and the backup records no removal.
@@ -327,16 +442,17 @@ Result<void> Recovery::install(const storage::Placement& placement) {
       LOG_ERROR("{} was not restored, because its path is in use; fetch it with `sluice restore`", name);
       continue;
     }
-    TRY(place_database(placement, name, staged_path(name), replayed.point.page_size));
+    TRY(place_restored(placement, name, replayed.point));
     LOG_INFO("{}: restored as of {}", name, format_utc(replayed.point.timestamp_ms));
   }
+  if (!deferred_.empty()) TRY(install_deferred(all));
   // Last, because the first withheld database ends is_needed().
   for (const auto& [name, error] : unrestorable_) {
     LOG_ERROR("{} was not restored: {}", name, error.message);
     TRY(local_.withhold(name));
   }
   staged_.clear();
-  remove_downloads(local_);
+  if (deferred_.empty()) remove_downloads(local_);
   return {};
 }
 

@@ -16,9 +16,29 @@
 
 namespace sluice::backup {
 
+/// A database that a node downloads while it serves (decision 0035).
+struct DeferredDatabase {
+  std::string name;
+  std::string url;  ///< of the store with its latest state
+  std::uint64_t size = 0;
+  std::int64_t modified_ms = 0;
+};
+/// The list that Recovery::install() has left in DATA/restore; empty if there is none.
+Result<std::vector<DeferredDatabase>> read_deferred(const storage::Store& local);
+
+/// The file in DATA/restore that receives the database `name`.
+std::string staged_path(const storage::Store& local, const std::string& name);
+/// Downloads `name` to staged_path(), from the first of `stores` that has it intact. Errc::corrupt if none
+/// has.
+Result<Replayed> download_latest(const storage::Store& local, const std::string& name,
+                                 const std::vector<ObjectStore*>& stores, const ReplayOptions& options);
+/// Renames that file into the backing tree, with the owner and mode of `point`. Capture has to find it there.
+Result<void> place_restored(const storage::Placement& placement, const std::string& name,
+                            const RestorePoint& point);
+
 /// Restores all databases onto a node that has none, and the ordinary files unless it has some. It downloads
-/// them to DATA/restore on its own thread, and retries until every store has answered. An interrupted
-/// recovery can be repeated. Thread-safe.
+/// them to DATA/restore on its own thread, and retries until every store has answered. It leaves the
+/// databases of a large backup for later. An interrupted recovery can be repeated. Thread-safe.
 class Recovery {
  public:
   /// True if no database has ever had content on this node.
@@ -26,8 +46,10 @@ class Recovery {
   /// Frees the space of an unfinished recovery. None may be running.
   static void remove_downloads(const storage::Store& local);
 
-  /// Begins the download. With several stores, each database comes from the one with its latest state.
-  Recovery(storage::Store& local, std::vector<std::unique_ptr<ObjectStore>> remotes);
+  /// Begins the download. With several stores, each database comes from the one with its latest state. If
+  /// none has a backup, everything comes from `seed`, which is only read, and may be nullptr.
+  Recovery(storage::Store& local, std::vector<std::unique_ptr<ObjectStore>> remotes,
+           std::unique_ptr<ObjectStore> seed = nullptr, storage::LocalPatterns excluded = {});
   /// Cancels the download.
   ~Recovery();
 
@@ -38,6 +60,7 @@ class Recovery {
   /// After await() has returned true: moves the databases into the backing tree, with their directories,
   /// owners and modes. A primary captures them when it starts. Keeps any file with content that is already
   /// there. Withholds each database that no store can restore, so that no application starts it anew.
+  /// Puts a socket in the place of each deferred database, and saves their list.
   Result<void> install(const storage::Placement& placement);
 
  private:
@@ -48,6 +71,7 @@ class Recovery {
   using Sources = std::vector<Source>;  ///< of one database, the latest first
 
   void run() EXCLUDES(mutex_);
+  Result<void> choose_stores();
   Result<void> download();
   Result<std::map<std::string, Sources>> find_sources();
   Result<void> download_tree();
@@ -55,22 +79,27 @@ class Recovery {
   Result<Replayed> download_database(const std::string& name, const Sources& sources,
                                      std::size_t parallelism);
   bool is_present(const std::string& name) const;
-  std::string staged_path(const std::string& name) const;
+  void defer_if_large(std::vector<std::pair<std::string, Sources>>& missing);
+  Result<void> install_deferred(const storage::ManifestEntries& entries) const;
   storage::ManifestEntries entries() const;
   void set_activity(std::string text) EXCLUDES(mutex_);
 
   storage::Store& local_;
   const std::vector<std::unique_ptr<ObjectStore>> remotes_;
+  const std::unique_ptr<ObjectStore> seed_;
+  const storage::LocalPatterns excluded_;
   mutable Mutex mutex_;
   CondVar changed_;
   enum class State { downloading, downloaded, cancelled };
   State state_ GUARDED_BY(mutex_) = State::downloading;
   std::string activity_ GUARDED_BY(mutex_) = "looking for a backup to restore";
   // The thread owns these until the state is `downloaded`.
+  std::vector<ObjectStore*> stores_;  ///< remotes_, or else seed_
   storage::ManifestEntries tree_;
   storage::ManifestEntries damaged_files_;      ///< no store has their content
   std::optional<RecoveredStates> tree_states_;  ///< set once tree_ is complete
   std::map<std::string, Replayed> staged_;
+  std::map<std::string, Source> deferred_;     ///< each head has an origin
   std::map<std::string, Error> unrestorable_;  ///< no store has their latest state intact
   std::thread thread_;
 };

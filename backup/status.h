@@ -2,6 +2,7 @@
 
 #include <cstdint>
 #include <map>
+#include <optional>
 #include <string>
 #include <vector>
 
@@ -22,6 +23,15 @@ struct BackupStatus {
   std::uint64_t errors = 0;
   std::uint64_t repairs = 0;  ///< snapshots requested because of damaged objects
   std::vector<KeptPoint> kept{};
+};
+
+/// The state of a replica that follows a backup.
+struct FollowerStatus {
+  std::string url;
+  std::optional<std::int64_t> lag_ms;  ///< nullopt until the first poll has succeeded
+  std::string stale;                   ///< why the node may lack what the store has; empty if it is ready
+  std::vector<std::string> problems;   ///< that make some or all of the data old, although the node is ready
+  std::uint64_t requests = 0;
 };
 
 }  // namespace sluice::backup

@@ -124,7 +124,8 @@ UploadQueue::Entry& UploadQueue::entry_of(const std::string& name) {
 Result<void> UploadQueue::upload(const std::string& name, UploadRequest request,
                                  std::set<std::string> sources) {
   const auto database = local_.find(name);
-  if (database == nullptr) return {};
+  if (database == nullptr || context_.policy.excluded.matches(name))
+    return {};  // the target of a rename can be
   const Result<void> prepared = hooks_.prepare();
   if (!lacks_space(prepared)) TRY(prepared);
   Entry& entry = entry_of(name);

@@ -14,10 +14,10 @@ namespace {
 
 constexpr std::size_t kThreads = 8;  ///< more threads gave no measurable gain
 constexpr std::size_t kShare = 4;    ///< items needed to justify a thread
+constexpr std::size_t kRequestThreads = 64;
 
-}  // namespace
-
-Result<void> for_each_in_parallel(std::size_t count, FunctionRef<Result<void>(std::size_t)> work) {
+Result<void> run_on_threads(std::size_t wanted, std::size_t count,
+                            FunctionRef<Result<void>(std::size_t)> work) {
   std::atomic<std::size_t> next{0};
   std::atomic<bool> failed{false};
   Mutex mutex;
@@ -34,7 +34,6 @@ Result<void> for_each_in_parallel(std::size_t count, FunctionRef<Result<void>(st
     }
   };
   std::vector<std::thread> threads;
-  const std::size_t wanted = std::min(kThreads, count / kShare);
   try {
     while (threads.size() + 1 < wanted) threads.emplace_back(run);
   } catch (const std::system_error&) {
@@ -43,6 +42,16 @@ Result<void> for_each_in_parallel(std::size_t count, FunctionRef<Result<void>(st
   run();
   for (std::thread& thread : threads) thread.join();
   return first ? Result<void>(*first) : Result<void>();
+}
+
+}  // namespace
+
+Result<void> for_each_in_parallel(std::size_t count, FunctionRef<Result<void>(std::size_t)> work) {
+  return run_on_threads(std::min(kThreads, count / kShare), count, work);
+}
+
+Result<void> for_each_request(std::size_t count, FunctionRef<Result<void>(std::size_t)> work) {
+  return run_on_threads(std::min(kRequestThreads, count), count, work);
 }
 
 }  // namespace sluice

@@ -12,5 +12,7 @@ namespace sluice {
 /// them. After an error no further call starts, and the first error is returned. `work` must be thread-safe.
 /// Concurrent syncs cost little more than one.
 Result<void> for_each_in_parallel(std::size_t count, FunctionRef<Result<void>(std::size_t)> work);
+/// The same with up to 64 threads, for work that mostly waits for the network.
+Result<void> for_each_request(std::size_t count, FunctionRef<Result<void>(std::size_t)> work);
 
 }  // namespace sluice

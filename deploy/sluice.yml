@@ -49,7 +49,7 @@ proxy:                       # sends HTTP writes to the primary; set addr and ta
 lease:
   promote: false             # true: at its start, a candidate takes the primary role over before it runs exec;
                              # it waits until the primary has begun its own last command
-  type: static               # static: roles are configured; etcd, consul, kubernetes, s3: the primary is elected
+  type: static               # static: roles are configured; etcd, consul, kubernetes, s3, gs, abs: the primary is elected
   # hostname: node-1                 # default: the machine's
   # advertise-url: http://node-1:20202
   # primary-url: http://node-1:20202 # only on replicas, and only with type static
@@ -68,7 +68,11 @@ lease:
   # s3: {bucket: my-bucket, region: eu-central-1, endpoint: "https://s3.example.com"} # keys: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY
 
 backup:
-  # url: s3://my-bucket/prod         # or file:///mnt/backup/sluice, or a list; the same on all nodes
+  # url: s3://my-bucket/prod         # or gs://…, abs://…, file:///mnt/backup/sluice, or a list; the same on all nodes
+  # exclude: [previews]              # databases that replicate, but are not backed up
+  # restore-from: s3://my-bucket/prod  # for a staging cluster: start from this backup, and never write to it
+  # follow: s3://my-bucket/prod      # be a read-only replica of this backup
+  # follow-interval: 1s
   interval: 1s
   retention: 7d              # how far back a restore can go; 0 never deletes an object
   snapshot-interval: 24h     # time between full copies of a database that changes

@@ -1,4 +1,4 @@
-# URLs, TLS, byte streams, the HTTP client, server and proxy, and S3. No public header exposes Asio, Beast or libcurl.
+# URLs, TLS, byte streams, the HTTP client, server and proxy, and the clients of object stores. No public header exposes Asio, Beast or libcurl.
 # The server is SEPARATE because Beast makes it the slowest file to compile.
 sluice_library(sluice_net SEPARATE http_server.cc)
 target_link_libraries(sluice_net PUBLIC sluice_base PRIVATE Boost::json Boost::url CURL::libcurl OpenSSL::SSL)

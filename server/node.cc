@@ -133,6 +133,9 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   storage::Store& store() override { return *store_; }
   EventHub& events() override { return *events_; }
   const NodeBackup& backup() override { return *backup_; }
+  bool is_restoring(const std::string& name) override {
+    return name.empty() ? !backup_->pending().is_complete() : backup_->pending().covers(name);
+  }
   ApiElection* election() override { return elector_.get(); }
   net::Proxy* proxy() override { return proxy_ ? &proxy_->proxy() : nullptr; }
 
@@ -374,6 +377,12 @@ void NodeImpl::role_changed(const std::shared_ptr<ServingRole>& role) {
   } else if (!stopping_) {  // stop() still uploads the last commits
     backup_->end_term();
   }
+  PendingDatabases::Add add;
+  if (const auto primary = std::dynamic_pointer_cast<PrimaryRole>(role))
+    add = [primary](const std::string& name, FunctionRef<Result<void>()> place) {
+      return primary->capture().add_restored(name, place);
+    };
+  backup_->pending().set_primary(stopping_ ? PendingDatabases::Add() : std::move(add));
   api_.set_role(role);
   if (proxy_) proxy_->set_role(role);
   events_->primary_changed();
@@ -481,6 +490,7 @@ Result<void> NodeImpl::resume_lease() {
 Result<std::optional<Role>> NodeImpl::take_static_role() {
   if (config_.lease.elects()) return std::optional<Role>();
   if (!config_.is_replica()) return std::optional(Role::primary);
+  if (config_.backup.follow) return std::optional(Role::replica);
   TRY_ASSIGN(const net::HostPort host, net::parse_node_url(config_.primary_url));
   primary_ = {host.host, config_.primary_url, Epoch(0)};
   return std::optional(Role::replica);
@@ -499,6 +509,7 @@ Result<void> NodeImpl::mount(fuse::Observer& observer,
   options.hidden_dir = store_->data_dir() + "/unlinked";
   options.lost_found_dir = store_->lost_found_dir();
   options.history = backup_->history();
+  options.pending = &backup_->pending();
   options.store = store_.get();
   options.on_file_changed = [this](const std::string& path) { notifier_.file_changed(path); };
   options.alone_since = alone_since_;
@@ -560,6 +571,7 @@ Result<void> NodeImpl::start_primary(const storage::RecoveryPlan& plan) {
 }
 
 Result<void> NodeImpl::start_replica(const storage::RecoveryPlan& plan) {
+  if (!elector_) backup_->cancel_recovery();
   const auto role = std::make_shared<ReplicaRole>(*parts_);
   roles_->begin(role);
   TRY(mount(role->observer(), [&role](storage::MountAccess& access) -> Result<void> {
@@ -568,6 +580,7 @@ Result<void> NodeImpl::start_replica(const storage::RecoveryPlan& plan) {
   }));
   const bool stuck = plan.clients_connected && lease_state_ && lease_state_->frozen();
   TRY(role->serve(mount_->access(), plan.clients_connected, stuck ? &roles_->find_stuck(*mount_) : nullptr));
+  if (config_.backup.follow) return role->follow_backup();
   if (!elector_) role->follow(primary_);
   return {};
 }
@@ -604,6 +617,7 @@ NodeStatus NodeImpl::basic_status() const {
   s.cluster_sync = sync_.cluster_mode();
   s.subscription = config_.databases.patterns;
   if (const auto tls = secrets_->credentials().tls) s.certificate_expires_ms = tls->certificate().expires_ms;
+  s.pending_databases = backup_->pending().count();
   if (proxy_) s.proxy = proxy_->proxy().status();
   return s;
 }
@@ -627,6 +641,7 @@ NodeStatus NodeImpl::status() const {
     if (const auto it = orphans.find(database->name()); it != orphans.end()) one.orphans = it->second;
     s.databases.push_back(std::move(one));
   }
+  s.pending_error = backup_->pending().error();
   add_unserved(s, store_->damaged());
   add_unreplicated(s, store_->unreplicated());
   s.files = store_->manifest().file_count();
@@ -711,7 +726,7 @@ Result<void> NodeImpl::stop() {
   notifier_.stop();
   if (roles_) roles_->end();
   const auto role = roles_ ? roles_->now() : nullptr;
-  if (backup_) backup_->cancel_history();
+  if (backup_) backup_->cancel_reads();
   // A primary that has handed off can read its pages only until here. A static one finishes in its stop().
   if (role && role->role() == Role::replica) keep(backup_->finish());
   if (role) role->release_mount();

@@ -132,6 +132,7 @@ void Database::mark_after(std::uint64_t log_bytes) {
 
 void Database::publish(const RecordInfo& info) {
   MutexLock lock(state_mutex_);
+  if (info.commit == 0 && last_.commit != 0) branched_from_.clear();
   last_ = info;
   renew_identity_ = false;
 }
@@ -159,6 +160,16 @@ DatabaseId Database::identity_for(const RecordInfo& next) const {
 std::string Database::fault() const {
   MutexLock lock(state_mutex_);
   return fault_;
+}
+
+std::string Database::branched_from() const {
+  MutexLock lock(state_mutex_);
+  return branched_from_;
+}
+
+void Database::set_branched_from(std::string source) {
+  MutexLock lock(state_mutex_);
+  branched_from_ = std::move(source);
 }
 
 std::string Database::warning() const {

@@ -108,6 +108,11 @@ class Database {
   std::string warning() const EXCLUDES(state_mutex_);
   bool set_warning(std::string what) EXCLUDES(state_mutex_);
 
+  /// The database of which this one is a branch, or empty. A replica fills the first snapshot from its own
+  /// copy of that database. It is only a hint, which a deletion or a restart forgets. Thread-safe.
+  std::string branched_from() const EXCLUDES(state_mutex_);
+  void set_branched_from(std::string source) EXCLUDES(state_mutex_);
+
   /// The commit lock: serialises operations that move the position or need it stable. May be held during file
   /// I/O (page reads, log appends), but not during network I/O, FUSE replies or FUSE requests other than
   /// LiveFiles::write_wal().
@@ -211,6 +216,7 @@ class Database {
   std::string fault_ GUARDED_BY(state_mutex_);
   std::string waiting_ GUARDED_BY(state_mutex_);
   std::string warning_ GUARDED_BY(state_mutex_);
+  std::string branched_from_ GUARDED_BY(state_mutex_);
   std::atomic<bool> expired_{false};  ///< changes under the commit lock
   std::atomic<bool> renew_identity_{false};
   std::atomic<DatabaseObserver*> observer_{nullptr};

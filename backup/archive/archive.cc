@@ -38,31 +38,25 @@ std::string directory_of(const std::string& name) {
   return name.empty() ? "" : key_of_name(name) + "/";
 }
 
-/// `children` are the subdirectories of `name`. A user's directory can also be called 0001 or ltx.
-Result<bool> has_objects(ObjectStore& store, const std::string& name,
-                         const std::vector<std::string>& children) {
-  if (std::ranges::none_of(children, is_level_directory)) return false;
-  TRY_ASSIGN(const Catalog catalog, Archive(store, name).list());
-  return !catalog.empty();
+/// Empty unless `name` is an archive. `children` are its subdirectories. A user's directory can also be
+/// called 0001 or ltx.
+Result<Catalog> list_if_archive(ObjectStore& store, const std::string& name,
+                                const std::vector<std::string>& children) {
+  return std::ranges::none_of(children, is_level_directory) ? Catalog() : Archive(store, name).list();
 }
 
-/// Looks at the directory of `name`. Adds it to `found` if it is an archive, and its subdirectories to
-/// `below`.
-Result<void> examine(ObjectStore& store, const std::string& name, std::vector<std::string>& found,
-                     std::vector<std::string>& below) {
+/// Looks at the directory of `name`. Returns its catalog, and adds its subdirectories to `below`.
+Result<Catalog> examine(ObjectStore& store, const std::string& name, std::vector<std::string>& below) {
   TRY_ASSIGN(auto children, store.list_directories(directory_of(name)));
-  TRY_ASSIGN(const bool has_own, name.empty() ? false : has_objects(store, name, children));
-  if (has_own) {
-    found.push_back(name);
-    std::erase_if(children, is_level_directory);
-  }
+  TRY_ASSIGN(Catalog catalog, name.empty() ? Catalog() : list_if_archive(store, name, children));
+  if (!catalog.empty()) std::erase_if(children, is_level_directory);
   for (const std::string& child : children) {
     const auto decoded = net::percent_decode(child);
     if (decoded.has_error() || (name.empty() && is_reserved_directory(child))) continue;
     std::string path = name.empty() ? *decoded : name + "/" + *decoded;
     if (storage::check_database_name(path).has_value()) below.push_back(std::move(path));
   }
-  return {};
+  return catalog;
 }
 
 }  // namespace
@@ -142,6 +136,7 @@ Result<Object> Archive::write(int level, Txid min, const RestorePoint& point,
                               FunctionRef<Result<void>(ltx::Encoder&)> add_pages) const {
   Object object{level, min, point.txid};
   TRY_ASSIGN(const auto writer, store_->create(key(object), point.timestamp_ms, IfExists::fail));
+  writer->expect_size(point.size_bytes());
   ltx::Encoder encoder;
   TRY(encoder.begin(
       point.to_header(min), [&writer](ByteView bytes) { return writer->write(bytes); },
@@ -162,17 +157,23 @@ Result<void> Archive::remove(const std::vector<Object>& objects) const {
 
 Result<bool> is_archive(ObjectStore& store, const std::string& name) {
   TRY_ASSIGN(const auto children, store.list_directories(directory_of(name)));
-  return has_objects(store, name, children);
+  TRY_ASSIGN(const Catalog catalog, list_if_archive(store, name, children));
+  return !catalog.empty();
 }
 
-Result<std::vector<std::string>> find_archives(ObjectStore& store,
-                                               const std::function<bool(const std::string&)>& is_known) {
+Result<std::vector<std::string>> find_archives(
+    ObjectStore& store, const std::function<bool(const std::string&)>& is_known,
+    const std::function<Result<void>(const std::string&, const Catalog&)>& visit) {
   std::vector<std::string> names;
   for (std::vector<std::string> depth{""}; !depth.empty();) {
     std::vector<std::vector<std::string>> found(depth.size());
     std::vector<std::vector<std::string>> below(depth.size());
-    TRY(for_each_in_parallel(depth.size(),
-                             [&](std::size_t i) { return examine(store, depth[i], found[i], below[i]); }));
+    TRY(for_each_request(depth.size(), [&](std::size_t i) -> Result<void> {
+      TRY_ASSIGN(const Catalog catalog, examine(store, depth[i], below[i]));
+      if (catalog.empty()) return {};
+      found[i].push_back(depth[i]);
+      return visit ? visit(depth[i], catalog) : Result<void>();
+    }));
     depth.clear();
     for (const auto& some : found) names.insert(names.end(), some.begin(), some.end());
     for (const auto& some : below) depth.insert(depth.end(), some.begin(), some.end());

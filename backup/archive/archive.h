@@ -63,8 +63,10 @@ class Archive {
 Result<bool> is_archive(ObjectStore& store, const std::string& name);
 
 /// The names of the databases that have objects in `store`, sorted. Takes one request for each directory,
-/// except for the databases that `is_known` accepts, which it does not return.
-Result<std::vector<std::string>> find_archives(ObjectStore& store,
-                                               const std::function<bool(const std::string&)>& is_known = {});
+/// except for the databases that `is_known` accepts, which it does not return. If set, `visit` receives the
+/// catalog of each one, on any thread.
+Result<std::vector<std::string>> find_archives(
+    ObjectStore& store, const std::function<bool(const std::string&)>& is_known = {},
+    const std::function<Result<void>(const std::string&, const Catalog&)>& visit = {});
 
 }  // namespace sluice::backup

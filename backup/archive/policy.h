@@ -1,11 +1,14 @@
 #pragma once
 
+#include <algorithm>
 #include <array>
 #include <cstdint>
 
+#include "storage/files/local_patterns.h"
+
 namespace sluice::backup {
 
-/// When a backup is written, merged and thinned out. All values are in milliseconds.
+/// What a backup has, and when it is written, merged and thinned out. All times are in milliseconds.
 struct Policy {
   static constexpr std::int64_t kMinute = 60'000;
   static constexpr std::int64_t kDay = 24 * 60 * kMinute;
@@ -17,6 +20,15 @@ struct Policy {
   std::int64_t retention_ms = 7 * kDay;            ///< 0: no object is ever deleted
   std::int64_t level0_retention_ms = 5 * kMinute;  ///< from an object's compaction to its deletion
   std::int64_t verify_interval_ms = kDay;          ///< 0: never
+  storage::LocalPatterns excluded{};               ///< the databases that are not backed up
+
+  /// See backup/archive/heartbeat.h.
+  std::int64_t heartbeat_interval_ms() const { return 60 * upload_interval_ms; }
+  /// The longest time for which lone uploads wait for maintenance, each run of which lists the backup.
+  std::int64_t maintenance_delay_ms() const {
+    return std::min(
+        {compaction_intervals_ms.back(), snapshot_interval_ms, retention_ms == 0 ? kDay : retention_ms});
+  }
 };
 
 /// True if the restore point of `point_ms` comes from a clock that was ahead, so that the next one gets an

@@ -1,6 +1,7 @@
 #include "backup/maintenance/maintainer.h"
 
 #include <algorithm>
+#include <utility>
 
 #include "backup/maintenance/merge.h"
 #include "base/log.h"
@@ -10,7 +11,11 @@ namespace {
 
 constexpr int kLastLevel = 3;
 constexpr std::size_t kMaxMergedObjects = 64;
-constexpr std::size_t kNamedObjects = 3;  ///< in one error message
+/// Level 2 merges lone uploads once it has this many, so that they cost few further requests.
+constexpr std::size_t kLoneUploadsPerMerge = 16;
+constexpr std::size_t kRememberedObjects = 64;  ///< the latest ones, apart from those that further work needs
+constexpr std::int64_t kStoredTimeErrorMs = 1000;  ///< some stores count whole seconds
+constexpr std::size_t kNamedObjects = 3;           ///< in one error message
 constexpr std::size_t kVerifyParallelism = 2;
 
 }  // namespace
@@ -31,6 +36,12 @@ std::vector<std::string> Maintainer::find_missing(const Catalog& listed) const {
   for (const Expiry& expiry : expiries(all, false, policy_))
     if (!listed.contains(expiry.object) && expiry.at_ms > now_ms)
       missing.push_back(archive_.url(expiry.object));
+  const auto is_forgotten = [this](const Object& object) {
+    return object.max < horizon_ && !catalog_.contains(object);
+  };
+  if (!may_have_expired(now_ms) &&
+      std::cmp_less(std::ranges::count_if(listed.objects(), is_forgotten), forgotten_))
+    missing.push_back(fmt::format("an object of {} before TXID {}", archive_.url(), horizon_));
   return missing;
 }
 
@@ -39,6 +50,8 @@ Result<void> Maintainer::load_all() {
   TRY_ASSIGN(Catalog listed, archive_.list());
   std::vector<std::string> missing = find_missing(listed);
   catalog_ = std::move(listed);
+  horizon_ = Txid(0);
+  forgotten_ = 0;
   listed_ms_ = began_ms;
   head_.reset();
   if (missing.empty()) return load_head();
@@ -65,7 +78,7 @@ Result<void> Maintainer::load_head() {
 }
 
 Result<std::int64_t> Maintainer::run() {
-  Result<void> done = load_uploads();
+  Result<void> done = may_have_expired(clock_.wall_ms()) ? load_all() : load_uploads();
   if (done.has_value()) done = do_due_work();
   // The catalog is outdated if another node has compacted or expired objects.
   if (done.has_error() && (done.error().code == Errc::not_found || done.error().code == Errc::exists)) {
@@ -79,6 +92,7 @@ Result<std::int64_t> Maintainer::run() {
   std::int64_t due_ms = snapshot_due_ms();
   for (int level = 1; level <= kLastLevel; ++level) due_ms = std::min(due_ms, compaction_due_ms(level));
   for (const Expiry& expiry : current_expiries()) due_ms = std::min(due_ms, expiry.at_ms);
+  forget_old_objects();
   return due_ms;
 }
 
@@ -103,22 +117,36 @@ Result<void> Maintainer::merge_due_objects() {
 
 // ---- Compaction ----
 
-/// The objects of the level below that `level` lacks.
-std::vector<Object> Maintainer::pending(int level) const {
-  const std::vector<Object> own = catalog_.level(level);
+/// The TXID up to which `level` takes no further inputs.
+Txid Maintainer::settled(int level) const {
   const std::vector<Object> snapshots = catalog_.level(kSnapshotLevel);
-  const Txid covered =
-      std::max({own.empty() ? Txid(0) : own.back().max, snapshots.empty() ? Txid(0) : snapshots.front().max,
-                skipped_.at(static_cast<std::size_t>(level))});
-  std::vector<Object> inputs = catalog_.level(level - 1);
-  std::erase_if(inputs, [covered](const Object& input) { return input.max <= covered; });
+  Txid txid = std::max(snapshots.empty() ? Txid(0) : snapshots.front().max,
+                       skipped_.at(static_cast<std::size_t>(level)));
+  for (const Object& object : catalog_.objects())
+    if (object.level == level || (level == 1 && object.level == 2)) txid = std::max(txid, object.max);
+  return txid;
+}
+
+/// The objects of the level below that `level` lacks. For level 2, also the uploads that level 1 has left
+/// out.
+std::vector<Object> Maintainer::pending(int level) const {
+  const Txid covered = settled(level);
+  const Txid left_out = level == 2 ? settled(1) : Txid(0);
+  std::vector<Object> inputs;
+  for (const Object& object : catalog_.objects()) {
+    if (object.max <= covered || (object.level != level - 1 && (object.level != 0 || object.max > left_out)))
+      continue;
+    while (level == 2 && !inputs.empty() && inputs.back().level == 0 && inputs.back().max >= object.min)
+      inputs.pop_back();
+    inputs.push_back(object);
+  }
   return inputs;
 }
 
-// Level 1 takes over even a single object, because level 0 is deleted early. The others would only copy it.
 std::int64_t Maintainer::compaction_due_ms(int level) const {
   const std::vector<Object> inputs = pending(level);
-  if (inputs.size() < (level == 1 ? 1u : 2u)) return kNever;
+  if (std::ranges::count(inputs, level - 1, &Object::level) < 2 && inputs.size() < kLoneUploadsPerMerge)
+    return kNever;
   const std::int64_t interval_ms = policy_.compaction_intervals_ms.at(static_cast<std::size_t>(level - 1));
   return (inputs.front().stored_ms / interval_ms + 1) * interval_ms;
 }
@@ -127,6 +155,10 @@ Result<void> Maintainer::compact(int level) {
   std::vector<Object> run;
   for (const Object& input : pending(level)) {
     if (run.size() == kMaxMergedObjects || (!run.empty() && input.min > run.back().max.next())) break;
+    // This saves reading the header of a lone upload.
+    if (level == 1 && run.size() == 1 &&
+        input.stored_ms - run.back().stored_ms > policy_.compaction_intervals_ms[0] + kStoredTimeErrorMs)
+      break;
     run.push_back(input);
   }
   Result<void> merged = merge_run(level, run);
@@ -139,25 +171,29 @@ Result<void> Maintainer::compact(int level) {
   return {};
 }
 
-/// Merges the first objects of `run` into one.
+/// Merges the first objects of `run` into one. Level 1 leaves an upload alone if it cannot be merged with the
+/// next.
 Result<void> Maintainer::merge_run(int level, const std::vector<Object>& run) {
-  const auto window = [this](const RestorePoint& point) {
-    return point.timestamp_ms / policy_.compaction_intervals_ms[0];
+  // Level 1 keeps the restore points for the whole retention period, so it never merges across its interval.
+  const auto may_merge = [&](const RestorePoint& earlier, const RestorePoint& later) {
+    const std::int64_t interval_ms = policy_.compaction_intervals_ms[0];
+    return earlier.page_size == later.page_size &&
+           (level != 1 || (earlier.kind() == PointKind::change && later.kind() == PointKind::change &&
+                           earlier.timestamp_ms / interval_ms == later.timestamp_ms / interval_ms));
   };
   Merge merge(archive_, run.size());
-  std::optional<RestorePoint> last;
-  for (const Object& input : run) {
-    TRY_ASSIGN(const RestorePoint point, merge.add(input));
-    // Level 1 keeps the restore points for the whole retention period, so it never merges across its
-    // interval.
-    if (last && (point.page_size != last->page_size || (level == 1 && window(point) != window(*last)))) {
+  std::vector<RestorePoint> points;
+  for (std::size_t i = 0; i < run.size() && (level != 1 || run.size() > 1); ++i) {
+    TRY_ASSIGN(const RestorePoint point, merge.add(run[i]));
+    if (i != 0 && !may_merge(points.back(), point)) {
       merge.remove_last();
       break;
     }
-    last = point;
-    if (level == 1 && point.kind() != PointKind::change) break;
+    points.push_back(point);
   }
-  return add(merge.write(level));
+  if (level != 1 || points.size() > 1) return add(merge.write(level));
+  skipped_[1] = run.front().max;
+  return {};
 }
 
 Result<void> Maintainer::add(Result<Object> written) {
@@ -194,10 +230,41 @@ std::vector<Expiry> Maintainer::current_expiries() const {
   return expiries(catalog_, head_ && head_->is_deletion(), policy_);
 }
 
+/// True if retention may have reached a forgotten object. Each of those expires together with the first
+/// object or with a snapshot, which the catalog keeps.
+bool Maintainer::may_have_expired(std::int64_t now_ms) const {
+  return forgotten_ != 0 && std::ranges::any_of(current_expiries(), [&](const Expiry& expiry) {
+           return expiry.object.max < horizon_ && expiry.at_ms <= now_ms;
+         });
+}
+
+// Keeps the memory independent of the length of the history.
+void Maintainer::forget_old_objects() {
+  if (catalog_.objects().size() <= kRememberedObjects) return;
+  Txid horizon = std::prev(catalog_.objects().end(), kRememberedObjects)->max;
+  std::set<Object> needed{*catalog_.objects().begin()};
+  for (int level = 1; level <= kLastLevel; ++level) {
+    if (const auto inputs = pending(level); !inputs.empty()) horizon = std::min(horizon, inputs.front().max);
+    if (const auto merged = catalog_.level(level); !merged.empty()) needed.insert(merged.back());
+  }
+  const std::int64_t soon_ms = clock_.wall_ms() + policy_.level0_retention_ms + Policy::kMinute;
+  for (const Expiry& expiry : current_expiries())
+    if (expiry.object.level == 0 && expiry.at_ms <= soon_ms) horizon = std::min(horizon, expiry.object.max);
+  for (const Object& object : catalog_.plan(catalog_.head())) needed.insert(object);
+  for (const Object& object : std::set(catalog_.objects())) {
+    if (object.max >= horizon || object.level == kSnapshotLevel || needed.contains(object)) continue;
+    catalog_.remove(object);
+    ++forgotten_;
+  }
+  horizon_ = std::max(horizon_, horizon);
+}
+
 Result<void> Maintainer::expire() {
+  const std::int64_t now_ms = clock_.wall_ms();
+  if (may_have_expired(now_ms)) TRY(load_all());
   std::vector<Object> expired;
   for (const Expiry& expiry : current_expiries())
-    if (expiry.at_ms <= clock_.wall_ms()) expired.push_back(expiry.object);
+    if (expiry.at_ms <= now_ms) expired.push_back(expiry.object);
   if (expired.empty()) return {};
   // A deletion's object goes last, so that the remains of an interrupted removal still count as deleted.
   std::vector<Object> last;

@@ -22,6 +22,8 @@ class Maintainer {
   /// Does the work that is due. Returns the wall time at which more is due without a new upload, or kNever.
   /// Errc::corrupt names damage that only a new snapshot from the database can bypass.
   Result<std::int64_t> run();
+  /// The number of objects that it keeps in memory.
+  std::size_t known_objects() const { return catalog_.objects().size(); }
   /// Restores the latest state, compares it with the recorded checksum, and runs `check`. Errc::corrupt names
   /// damaged objects, and those that have disappeared early. Errc::not_found if there is no backup and never
   /// was.
@@ -34,6 +36,7 @@ class Maintainer {
   Result<void> load_head();
   Result<void> do_due_work();
   Result<void> merge_due_objects();
+  Txid settled(int level) const;
   std::vector<Object> pending(int level) const;
   std::int64_t compaction_due_ms(int level) const;
   Result<void> compact(int level);
@@ -43,14 +46,18 @@ class Maintainer {
   Result<void> add(Result<Object> written);
   std::vector<Expiry> current_expiries() const;
   Result<void> expire();
+  void forget_old_objects();
+  bool may_have_expired(std::int64_t now_ms) const;
 
   const Archive archive_;
   const Policy policy_;
   Clock& clock_;
-  Catalog catalog_;
+  Catalog catalog_;  ///< below horizon_, only the objects that further work needs
+  Txid horizon_;
+  std::size_t forgotten_ = 0;         ///< the number of the other objects below horizon_
   std::int64_t listed_ms_ = 0;        ///< when the whole catalog was last listed
   std::optional<RestorePoint> head_;  ///< nullopt if the catalog is empty or must be listed again
-  std::array<Txid, 4> skipped_{};     ///< by level: damaged inputs end here, and a snapshot replaces them
+  std::array<Txid, 4> skipped_{};     ///< by level: the inputs up to here stay as they are
 };
 
 }  // namespace sluice::backup

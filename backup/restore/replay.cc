@@ -77,8 +77,8 @@ class PlanRun {
 
 Result<Replayed> replay(const Archive& archive, const ReplayOptions& options, PageConsumer& consumer) {
   RestorePlanner planner(archive, options.target);
-  for (;;) {
-    TRY_ASSIGN(RestorePlan plan, planner.plan());
+  for (bool is_planned = options.first_plan.has_value();; is_planned = false) {
+    TRY_ASSIGN(RestorePlan plan, is_planned ? *options.first_plan : planner.plan());
     CHECK(options.after < plan.point.txid);
     std::erase_if(plan.objects, [&options](const Object& object) { return object.max <= options.after; });
     PlanRun run(archive, plan, options, consumer);

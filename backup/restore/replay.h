@@ -33,6 +33,8 @@ struct ReplayOptions {
   std::function<Result<void>(std::uint64_t done, std::uint64_t total)> progress{};
   /// The consumer has the pages of this restore point, so the objects that end there or earlier are left out.
   Txid after{};
+  /// If set, the backup is listed only after this plan has failed.
+  std::optional<RestorePlan> first_plan{};
 };
 
 struct Replayed {

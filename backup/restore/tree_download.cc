@@ -23,8 +23,8 @@ Result<std::vector<Error>> download_files(ObjectStore& remote, const Tree& tree,
   for (auto& [path, entry] : entries) {
     entry.file.sequence = 0;
     entry.file.is_open = false;
-    const storage::FileTable::View own = local.files().find(path);
-    if (own.content != nullptr && own.version.has_same_content(entry.file)) entry.content = own.content;
+    for (const auto& own : {local.files().find(entry.file.id), local.files().find(path)})
+      if (own.content != nullptr && own.version.has_same_content(entry.file)) entry.content = own.content;
     if (entry.file.size == 0 || entry.content != nullptr) continue;
     const auto [it, is_new] =
         by_id.try_emplace(entry.file.id ^ load_be<std::uint64_t>(entry.file.digest.data()), downloads.size());
@@ -56,6 +56,26 @@ Result<std::vector<Error>> download_files(ObjectStore& remote, const Tree& tree,
     if (download.damage) damage.push_back(*download.damage);
   }
   return damage;
+}
+
+void add_databases(storage::ManifestEntries& entries,
+                   const std::map<std::string, std::optional<Attributes>>& databases,
+                   const storage::Store& local) {
+  using storage::EntryType;
+  struct stat root {};
+  (void)confined::stat(local.fs().locate(local.fs_dir()), root);
+  for (const auto& [name, recorded] : databases) {
+    const Attributes attributes = recorded.value_or(Attributes{root.st_uid, root.st_gid, 0644});
+    entries.erase(entries.lower_bound(name + "/"), entries.lower_bound(name + "0"));  // '0' follows '/'
+    entries[name] = {EntryType::database, attributes.uid, attributes.gid, attributes.mode};
+  }
+  for (const auto& [name, recorded] : databases) {
+    const storage::ManifestEntry database = entries[name];
+    for (std::string path = storage::manifest_parent(name); !path.empty();
+         path = storage::manifest_parent(path))
+      if (entries[path].type != EntryType::directory)
+        entries[path] = {EntryType::directory, database.uid, database.gid, 0700};
+  }
 }
 
 }  // namespace sluice::backup

@@ -1,5 +1,6 @@
 #pragma once
 
+#include "backup/archive/restore_point.h"
 #include "backup/archive/tree.h"
 #include "storage/store.h"
 
@@ -12,5 +13,11 @@ namespace sluice::backup {
 Result<std::vector<Error>> download_files(ObjectStore& remote, const Tree& tree, storage::Store& local,
                                           storage::ManifestEntries& entries,
                                           FunctionRef<void(std::size_t)> progress);
+
+/// Adds `databases` to the entries of a saved tree, in place of whatever is in their way, with any
+/// directories that the tree lacks. A database without attributes belongs to the owner of `local`'s root.
+void add_databases(storage::ManifestEntries& entries,
+                   const std::map<std::string, std::optional<Attributes>>& databases,
+                   const storage::Store& local);
 
 }  // namespace sluice::backup

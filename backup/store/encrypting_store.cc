@@ -24,6 +24,8 @@ class EncryptingWriter final : public ObjectWriter {
         cipher_(cipher),
         sealed_(cipher.header().begin(), cipher.header().end()) {}
 
+  void expect_size(std::uint64_t bytes) override { writer_->expect_size(bytes); }
+
   Result<void> write(ByteView bytes) override {
     while (!bytes.empty()) {
       const ByteView piece = bytes.first(std::min(bytes.size(), Cipher::kChunkBytes - chunk_.size()));

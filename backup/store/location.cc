@@ -5,9 +5,9 @@
 #include <algorithm>
 #include <array>
 
+#include "backup/store/bucket_store.h"
 #include "backup/store/encrypting_store.h"
 #include "backup/store/file_store.h"
-#include "backup/store/s3_store.h"
 #include "base/utf8.h"
 #include "net/url/url.h"
 
@@ -18,16 +18,19 @@ struct OptionRule {
   std::string_view name;
   bool has_slashes;
   bool is_switch;
+  bool needs_s3;
 };
-constexpr std::array<OptionRule, 9> kOptions{{{"endpoint", false, false},
-                                              {"region", false, false},
-                                              {"force-path-style", false, true},
-                                              {"conditional-writes", false, true},
-                                              {"storage-class", false, false},
-                                              {"sse", false, false},
-                                              {"sse-kms-key-id", true, false},
-                                              {"sse-customer-key-file", true, false},
-                                              {"ca-file", true, false}}};
+constexpr std::array<OptionRule, 9> kOptions{{{"endpoint", false, false, false},
+                                              {"region", false, false, true},
+                                              {"force-path-style", false, true, true},
+                                              {"conditional-writes", false, true, true},
+                                              {"storage-class", false, false, false},
+                                              {"sse", false, false, true},
+                                              {"sse-kms-key-id", true, false, true},
+                                              {"sse-customer-key-file", true, false, true},
+                                              {"ca-file", true, false, false}}};
+/// Users paste this endpoint as it is. The paths of other endpoints need encoding in the last option.
+constexpr std::string_view kSupabasePath = "/storage/v1/s3";
 
 Error bad_url(const std::string& what) {
   return make_error(Errc::invalid_argument, what);
@@ -50,9 +53,13 @@ Result<void> add_option(Location& location, std::string_view pair, bool is_last,
       known += fmt::format("{}{}", known.empty() ? "" : ", ", option.name);
     return bad_url(fmt::format("'{}' is not an option of a backup URL; use NAME=VALUE with {}", name, known));
   }
+  if (rule->needs_s3 && location.scheme != "s3")
+    return bad_url(fmt::format("only s3:// has the option {}", name));
   std::string_view value = pair.substr(equals + 1);
   const std::size_t scheme = value.find("://");
-  const std::size_t slash = value.find('/', scheme == std::string_view::npos ? 0 : scheme + 3);
+  std::size_t slash = value.find('/', scheme == std::string_view::npos ? 0 : scheme + 3);
+  if (slash != std::string_view::npos && name == "endpoint" && value.substr(slash).starts_with(kSupabasePath))
+    slash = value.find('/', slash + kSupabasePath.size());
   if (is_last && !rule->has_slashes && slash != std::string_view::npos) {
     path += value.substr(slash);
     value = value.substr(0, slash);
@@ -81,25 +88,34 @@ Result<std::string> normal_path(const std::string& path) {
 
 Result<Location> Location::parse(std::string_view url) {
   constexpr std::string_view kFile = "file:///";
-  constexpr std::string_view kS3 = "s3://";
   Location location;
+  location.scheme = url.substr(0, url.find("://"));
   if (url.starts_with(kFile)) {
     TRY_ASSIGN(location.path, normal_path(decoded(url.substr(kFile.size()))));
     if (location.path.empty())
       return bad_url("a backup needs its own directory, such as file:///var/backups/sluice");
     return location;
   }
-  if (!url.starts_with(kS3))
-    return bad_url("a backup URL is s3://BUCKET/PREFIX or file:///DIRECTORY, with three slashes");
-  url.remove_prefix(kS3.size());
-  const std::string_view address = url.substr(0, url.find('?'));
-  if (address.substr(0, address.find('/')).find_first_of("@:") != std::string_view::npos)
+  if (location.scheme == url ||
+      (location.scheme != "s3" && location.scheme != "gs" && location.scheme != "abs"))
     return bad_url(
-        "s3:// is followed by the bucket; pass the host as ?endpoint=URL, and credentials in the "
-        "environment");
+        "a backup URL is s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, abs://ACCOUNT@CONTAINER/PREFIX or "
+        "file:///DIRECTORY, with three slashes");
+  url.remove_prefix(location.scheme.size() + 3);
+  const std::string_view address = url.substr(0, url.find('?'));
   location.bucket = address.substr(0, address.find('/'));
-  if (location.bucket.empty()) return bad_url("the backup URL has no bucket");
   std::string path(address.substr(location.bucket.size()));
+  if (location.scheme == "abs") {
+    const std::size_t at = location.bucket.find('@');
+    if (at == std::string::npos || at == 0) return bad_url("abs:// is followed by ACCOUNT@CONTAINER");
+    location.account = location.bucket.substr(0, at);
+    location.bucket.erase(0, at + 1);
+  }
+  if ((location.account + location.bucket).find_first_of("@:") != std::string::npos)
+    return bad_url(location.scheme +
+                   ":// is followed by the bucket; pass the host as ?endpoint=URL, and credentials in the "
+                   "environment");
+  if (location.bucket.empty()) return bad_url("the backup URL has no bucket");
   for (std::size_t at = address.size() + 1; at < url.size();) {
     const std::size_t end = std::min(url.find('&', at), url.size());
     TRY(add_option(location, url.substr(at, end - at), end == url.size(), path));
@@ -110,6 +126,12 @@ Result<Location> Location::parse(std::string_view url) {
   return location;
 }
 
+std::string Location::url() const {
+  if (bucket.empty()) return "file://" + path;
+  return fmt::format("{}://{}{}{}{}{}", scheme, account, account.empty() ? "" : "@", bucket,
+                     path.empty() ? "" : "/", path);
+}
+
 std::string Location::option(const std::string& name) const {
   const auto found = options.find(name);
   return found == options.end() ? std::string() : found->second;
@@ -118,7 +140,7 @@ std::string Location::option(const std::string& name) const {
 Result<std::unique_ptr<ObjectStore>> open_store(const Location& location, int attempts,
                                                 const Result<Keys>& keys) {
   TRY_ASSIGN(auto store,
-             location.bucket.empty() ? open_file_store(location) : open_s3_store(location, attempts));
+             location.bucket.empty() ? open_file_store(location) : open_bucket_store(location, attempts));
   return with_encryption(std::move(store), location.is_root ? "" : key_of_name(location.path) + "/", keys);
 }
 

@@ -12,19 +12,20 @@ namespace sluice::backup {
 
 /// A parsed backup URL (docs/guides/backup.md).
 struct Location {
-  std::string bucket;  ///< empty for a directory
+  std::string scheme;   ///< s3, gs, abs or file
+  std::string account;  ///< for abs
+  std::string bucket;   ///< empty for a directory
   /// The absolute directory, or the prefix in the bucket. It has no slash at its end.
   std::string path;
   std::map<std::string, std::string> options;
   bool is_root = false;  ///< it is known to be a whole backup, and not a database or a directory in one
 
-  /// Parses s3://BUCKET/PREFIX?OPTIONS or file:///DIRECTORY. A path after the last option extends the prefix,
-  /// so that URL/NAME works for any URL. Errc::invalid_argument names the mistake.
+  /// Parses s3://BUCKET/PREFIX?OPTIONS, the same with gs://BUCKET or abs://ACCOUNT@CONTAINER, or
+  /// file:///DIRECTORY. A path after the last option extends the prefix, so that URL/NAME works for any URL.
+  /// Errc::invalid_argument names the mistake.
   static Result<Location> parse(std::string_view url);
   /// The URL without its options.
-  std::string url() const {
-    return bucket.empty() ? "file://" + path : "s3://" + bucket + (path.empty() ? "" : "/") + path;
-  }
+  std::string url() const;
   /// Returns an empty string for an option that is not set.
   std::string option(const std::string& name) const;
 };

@@ -1,4 +1,4 @@
-// The interface to the place that holds a backup: a prefix in an S3 bucket, or a directory.
+// The interface to the place that holds a backup: a prefix in a bucket, or a directory.
 #pragma once
 
 #include <cstdint>
@@ -21,6 +21,8 @@ struct ObjectInfo {
 class ObjectWriter {
  public:
   virtual ~ObjectWriter() = default;
+  /// Call before the first write() if the object may exceed 64 GiB. `bytes` may be a tenth too low.
+  virtual void expect_size(std::uint64_t /*bytes*/) {}
   virtual Result<void> write(ByteView bytes) = 0;
   /// Durable on return. Errc::exists if the key is taken and must not be replaced. After any other error, the
   /// object may still appear.

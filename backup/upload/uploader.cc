@@ -109,13 +109,19 @@ void Uploader::release(const storage::Rename& rename, std::int64_t time_ms) {
 
 // ---- Finding the end of the backup ----
 
+bool Uploader::has_written_head() const {
+  return head_->point && head_->point->origin && head_->point->origin->cluster == context_.lineage.cluster &&
+         head_->point->origin->lineage().current()->is_same(*context_.lineage.current());
+}
+
 // If another primary had continued the backup long ago, its next object could have expired already, and
-// writing that TXID again would succeed.
+// writing that TXID again would succeed. After a head of this primary, that object is the other one's first,
+// which is pinned and therefore stays for the retention period.
 Result<bool> Uploader::is_head_confirmed() {
   const Policy& policy = context_.policy;
+  const std::int64_t retention_ms = policy.retention_ms == 0 ? Policy().retention_ms : policy.retention_ms;
   const std::int64_t shortest_life_ms =
-      std::min(policy.level0_retention_ms,
-               policy.retention_ms == 0 ? policy.level0_retention_ms : policy.retention_ms);
+      has_written_head() ? retention_ms : std::min(policy.level0_retention_ms, retention_ms);
   const MonotonicTime now = context_.clock.now();
   if (now - head_->confirmed <= std::chrono::milliseconds(shortest_life_ms / 5)) return true;
   // Level 0 has the head, unless that is the first snapshot or the backup is damaged.
@@ -375,6 +381,8 @@ RestorePoint Uploader::next_point(const DatabaseState& state, const Attributes& 
                                   PointKind kind) const {
   // Compaction must not move the target of a rename to a later time than the deletion of its source.
   if (kind == PointKind::change && is_first_after_rename(state.pos.txid)) kind = PointKind::pinned;
+  // I15: see is_head_confirmed().
+  if (kind == PointKind::change && head_->txid != Txid(0) && !has_written_head()) kind = PointKind::pinned;
   const storage::LineageEpoch& epoch = *context_.lineage.current();
   const Origin origin{
       context_.lineage.cluster,         epoch.number, epoch.id, state.pos.txid, state.pos.checksum,

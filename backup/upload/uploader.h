@@ -95,6 +95,7 @@ class Uploader {
   std::optional<storage::Rename> first_unreleased(Txid txid) const;
   /// True if a point at `txid` would be the first one after another database was renamed to this name.
   bool is_first_after_rename(Txid txid) const;
+  bool has_written_head() const;
   /// True if no other writer has continued the backup. Makes a request only after a pause.
   Result<bool> is_head_confirmed();
   /// The head as a state in the change log, if the log has it.

@@ -4,7 +4,7 @@
 #include <utility>
 
 #include "cluster/lease/document_leaser.h"
-#include "net/s3/s3_client.h"
+#include "net/bucket/bucket_client.h"
 
 namespace sluice::cluster {
 namespace {
@@ -18,12 +18,6 @@ Condition if_version(const std::string& etag) {
   return etag.empty() ? Condition("if-none-match", "*") : Condition("if-match", etag);
 }
 
-/// 412: the condition failed. 409: a concurrent operation conflicted. 404: no object exists to match.
-bool not_as_expected(const net::HttpResponse& response) {
-  return response.status == 412 || response.status == 409 ||
-         (response.status == 404 && net::s3_error_code(response) != "NoSuchBucket");
-}
-
 std::string etag_of(const net::HttpResponse& response) {
   const auto found = response.headers.find("etag");
   return found == response.headers.end() ? "" : found->second;
@@ -31,10 +25,10 @@ std::string etag_of(const net::HttpResponse& response) {
 
 class S3Store final : public DocumentStore {
  public:
-  S3Store(std::string prefix, std::unique_ptr<net::S3Client> client)
-      : prefix_(std::move(prefix)), client_(std::move(client)) {}
+  S3Store(std::string service, std::string prefix, std::unique_ptr<net::BucketClient> client)
+      : service_(std::move(service)), prefix_(std::move(prefix)), client_(std::move(client)) {}
 
-  std::string type() const override { return "s3"; }
+  std::string type() const override { return service_; }
 
   // All nodes probe the same object, so another node may write between two steps.
   Result<void> check(MonotonicTime deadline) override {
@@ -51,15 +45,17 @@ class S3Store final : public DocumentStore {
                             MonotonicTime deadline) override {
     TRY_ASSIGN(const net::HttpResponse response,
                put(object_name(name), document.text, if_version(document.version), deadline));
-    if (not_as_expected(response)) return make_error(Errc::busy, "the S3 object was changed by another node");
+    // 412: the condition failed. 409: a concurrent operation conflicted.
+    if (response.status == 412 || response.status == 409 || is_missing(response))
+      return make_error(Errc::busy, "the object was changed by another node");
     if (response.status != 200) return refusal(response);
     std::string etag = etag_of(response);
-    if (etag.empty()) return make_error(Errc::unavailable, "the S3 store did not return the new ETag");
+    if (etag.empty()) return make_error(Errc::unavailable, "the store did not return the new ETag");
     return etag;
   }
 
   Result<void> watch(const std::function<bool(const Document&)>&, MonotonicTime) override {
-    return make_error(Errc::unsupported, "S3 does not support watches");
+    return make_error(Errc::unsupported, "a bucket has no watches");
   }
 
   void cancel() override { client_->cancel(); }
@@ -67,7 +63,7 @@ class S3Store final : public DocumentStore {
  private:
   static Error cannot(const std::string& what) {
     return make_error(Errc::unsupported,
-                      "this S3 store " + what +
+                      "this store " + what +
                           ", so two nodes could be the primary at once; the lease needs a store with "
                           "conditional writes (If-None-Match and If-Match)");
   }
@@ -90,7 +86,7 @@ class S3Store final : public DocumentStore {
   Result<void> check_other(MonotonicTime deadline) {
     for (int probe = 0; probe < kProbes; ++probe) {
       TRY_ASSIGN(const net::HttpResponse response,
-                 put_probe(if_version("\"00000000000000000000000000000000\""), deadline));
+                 put_probe(if_version("\"00000000000000000000000000000001\""), deadline));
       if (response.status == 412) return {};
       if (response.status == 200) return cannot("replaces an object in spite of If-Match");
       if (response.status == 501) return cannot("does not support If-Match");
@@ -118,18 +114,22 @@ class S3Store final : public DocumentStore {
 
   static Error too_busy() {
     return make_error(Errc::unavailable,
-                      "concurrent writers prevented the test of the S3 store's conditional writes");
+                      "concurrent writers prevented the test of the store's conditional writes");
   }
 
   static std::string object_name(DocumentName name) {
     return name == DocumentName::lease ? "lease.json" : "record";
   }
 
+  bool is_missing(const net::HttpResponse& response) const {
+    return response.status == 404 && client_->error_code(response) != "NoSuchBucket";
+  }
+
   Error refusal(const net::HttpResponse& response) { return client_->refusal(response); }
 
   Result<net::HttpResponse> put(const std::string& object, const std::string& text,
                                 const Condition& condition, MonotonicTime deadline) {
-    net::S3Request request{
+    net::BucketRequest request{
         "PUT", prefix_ + object, {}, {{"content-type", "application/json"}, condition}, text};
     return client_->send(request, deadline);
   }
@@ -143,18 +143,19 @@ class S3Store final : public DocumentStore {
   }
 
   Result<Document> get(const std::string& object, MonotonicTime deadline) {
-    net::S3Request request{"GET", prefix_ + object};
+    net::BucketRequest request{"GET", prefix_ + object};
     TRY_ASSIGN(net::HttpResponse response, client_->send(request, deadline));
-    if (response.status == 404 && net::s3_error_code(response) != "NoSuchBucket") return Document{};
+    if (is_missing(response)) return Document{};
     if (response.status != 200) return refusal(response);
     Document document{std::move(response.body), etag_of(response)};
     if (document.version.empty())
-      return make_error(Errc::unsupported, "this S3 store returns no ETag with an object");
+      return make_error(Errc::unsupported, "this store returns no ETag with an object");
     return document;
   }
 
+  const std::string service_;
   const std::string prefix_;  ///< of the objects' keys
-  const std::unique_ptr<net::S3Client> client_;
+  const std::unique_ptr<net::BucketClient> client_;
 };
 
 /// True if `text` needs no escaping in a URL or a signature.
@@ -174,21 +175,22 @@ std::string object_prefix(std::string path) {
 }  // namespace
 
 Result<std::unique_ptr<Leaser>> make_s3_leaser(S3LeaseOptions options) {
-  net::S3Options bucket{options.bucket,     options.region, options.endpoint,
-                        options.path_style, std::nullopt,   {}};
+  net::BucketOptions bucket{options.service, options.bucket,     options.account, options.endpoint, {},
+                            options.region,  options.path_style, std::nullopt};
   bucket.http.ca_file = options.ca_file;
   if (!options.access_key_id.empty())
     bucket.credentials = {options.access_key_id, options.secret_access_key, options.session_token};
   const std::string framed = "/" + options.path + "/";
   if (!is_plain(framed, "-_./") || framed.find("/./") != std::string::npos ||
       framed.find("/../") != std::string::npos)
-    return make_error(Errc::invalid_argument,
-                      "the lease's path in S3 may have letters, digits and \"-_./\" only; set --lease-key");
+    return make_error(
+        Errc::invalid_argument,
+        "the lease's path in the bucket may have letters, digits and \"-_./\" only; set --lease-key");
   const DocumentLeaserOptions timing{options.ttl, options.margin, options.poll_interval};
   const auto connect = [&]() -> Result<std::unique_ptr<DocumentStore>> {
-    TRY_ASSIGN(auto client, net::S3Client::create(bucket));
+    TRY_ASSIGN(auto client, net::BucketClient::create(bucket));
     return std::unique_ptr<DocumentStore>(
-        std::make_unique<S3Store>(object_prefix(options.path), std::move(client)));
+        std::make_unique<S3Store>(options.service, object_prefix(options.path), std::move(client)));
   };
   TRY_ASSIGN(auto store, connect());
   TRY_ASSIGN(auto parting, connect());

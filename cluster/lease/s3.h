@@ -1,4 +1,5 @@
-// S3 lease store. Requires conditional writes (PUT with If-None-Match and If-Match; on AWS since November
+// The lease in a bucket of S3, Google Cloud Storage or Azure, which net::BucketClient makes look alike.
+// Requires conditional writes (PUT with If-None-Match and If-Match; on AWS since November
 // 2024) and rejects a store without them before writing the lease.
 //
 // PATH/lease.json and PATH/record store the epoch and the members, and must not be deleted while the cluster
@@ -21,10 +22,12 @@
 namespace sluice::cluster {
 
 struct S3LeaseOptions {
+  std::string service = "s3";  ///< see net::BucketOptions for these three
+  std::string account;
   std::string bucket;
   /// Object name prefix (letters, digits and "-_./"); unique per cluster within the bucket.
   std::string path = "sluice";
-  std::string region;  ///< see net::S3Options for this default and the next
+  std::string region;  ///< see net::BucketOptions for this default and the next
   std::string endpoint;
   /// True selects ENDPOINT/BUCKET/PATH, the default if `endpoint` is set. False selects BUCKET.ENDPOINT/PATH,
   /// which AWS requires for new buckets; with TLS the bucket name must then have no dots.

@@ -63,6 +63,9 @@ class CaptureImpl final : public Capture {
   Result<void> capture_now(const std::string& name) override;
   Result<void> capture_all() override;
   Result<void> adopt_withheld(const std::string& name) override;
+  Result<void> add_branch(const std::string& source, const std::string& name,
+                          const std::string& file) override;
+  Result<void> add_restored(const std::string& name, FunctionRef<Result<void>()> place) override;
   void release_mount() override {
     context_.stopping.store(true);
     for (const DatabasePtr& database : list()) database->release_mount_files();
@@ -141,6 +144,9 @@ class CaptureImpl final : public Capture {
   Result<std::vector<RenamedDatabases::Move>> moves_of(const Op& op, const std::vector<DatabasePtr>& sources);
   int rename(const Op& op, FunctionRef<int()> perform) REQUIRES(rename_mutex_);
   int run_on_database(const Op& op, FunctionRef<int()> perform);
+  Result<void> place_branch(const std::string& source, const std::string& name, const std::string& file);
+  Result<void> check_leading() EXCLUDES(mutex_);
+  Result<void> begin_serving(const std::string& name, std::string_view reason);
   void disappeared(const DatabasePtr& database);
   void appeared(const std::string& path);
   int remove_super_journal(const Op& op, FunctionRef<int()> perform);
@@ -405,14 +411,16 @@ Result<void> CaptureImpl::capture_all() {
 }
 
 // The mount refuses the database's files until the last step, so they have no clients.
+Result<void> CaptureImpl::check_leading() {
+  MutexLock lock(mutex_);
+  if (!stopped_ && tree_access() == TreeAccess::writable) return {};
+  return make_error(Errc::unavailable, "this node is stepping down as the primary");
+}
+
 Result<void> CaptureImpl::adopt_withheld(const std::string& name) {
   MutexLock adoption(adoption_mutex_);
   storage::Store& store = context_.store;
-  {
-    MutexLock lock(mutex_);
-    if (stopped_ || context_.refuse_commits)
-      return make_error(Errc::unavailable, "this node is stepping down as the primary");
-  }
+  TRY(check_leading());
   Result<void> marked = make_error(Errc::not_found, name + " is not withheld; see `sluice status`");
   TRY(store.release_withheld([&](storage::Database& database) {
     if (database.name() != name) return false;
@@ -422,8 +430,24 @@ Result<void> CaptureImpl::adopt_withheld(const std::string& name) {
   // An earlier call may have failed after it had released the database.
   const bool was_released = is_damaged(name) && store.find(name) != nullptr && find(name) == nullptr;
   if (!was_released) TRY(marked);
+  return begin_serving(name, "the operator has adopted its files");
+}
+
+Result<void> CaptureImpl::add_restored(const std::string& name, FunctionRef<Result<void>()> place) {
+  MutexLock adoption(adoption_mutex_);
+  TRY(check_leading());
+  TRY(place());
+  const std::map<std::string, Error> damaged = context_.store.damaged();
+  if (!damaged.contains(name)) return begin_serving(name, "it has been restored");
+  MutexLock lock(mutex_);
+  damaged_.emplace(name, damaged.at(name));
+  return {};
+}
+
+// For a database that no client has open.
+Result<void> CaptureImpl::begin_serving(const std::string& name, std::string_view reason) {
   TRY_ASSIGN(const DatabasePtr database, open_database(name));
-  const Result<void> recovered = database->pipeline().recover("the operator has adopted its files");
+  const Result<void> recovered = database->pipeline().recover(reason);
   if (recovered.has_error()) database->pipeline().reject(recovered.error(), true);
   if (recovered.has_value()) database->leftover_wal().recover();
   {
@@ -435,6 +459,41 @@ Result<void> CaptureImpl::adopt_withheld(const std::string& name) {
   wake(database);
   capture_later(database);
   return capture_now(name);
+}
+
+// The kernel does not cache the absence of a database's name, so it needs no notice.
+Result<void> CaptureImpl::place_branch(const std::string& source, const std::string& name,
+                                       const std::string& file) {
+  MutexLock adoption(adoption_mutex_);
+  MutexLock no_renames(rename_mutex_);
+  storage::Store& store = context_.store;
+  TRY(check_leading());
+  if (is_damaged(name)) return make_error(Errc::exists, name + " is withheld; see `sluice status`");
+  TRY(storage::check_name_is_free(store, name));
+  TRY_ASSIGN(const DatabasePtr database, open_database(name));
+  TRY(database->scheduler().capture_and_sync());  // the deletion of a former database
+  const std::shared_ptr<storage::Database> logged = store.find(name);
+  const std::string path = store.backing_path(name);
+  logged->set_branched_from(source);
+  if (const int err = confined::rename(store.fs().locate(file), store.fs().locate(path), RENAME_NOREPLACE)) {
+    logged->set_branched_from("");
+    return errno_error("create " + name, err);
+  }
+  appeared(name);
+  entry_changed(name);
+  TRY(store.fs().sync_directory(parent_directory(path)));
+  return database->scheduler().capture_and_sync();
+}
+
+Result<void> CaptureImpl::add_branch(const std::string& source, const std::string& name,
+                                     const std::string& file) {
+  TRY(place_branch(source, name, file));
+  if (options_.quorum == nullptr || !options_.quorum->needs_quorum(name)) return {};
+  const Result<void> held = options_.quorum->wait_for_database(
+      name, context_.store.find(name)->log().sendable(), options_.quorum->needed(name));
+  return held.has_value()
+             ? held
+             : with_context(name + " exists on the primary, but a failover can undo that", held.error());
 }
 
 bool CaptureImpl::can_run_inline(const Op& op) {

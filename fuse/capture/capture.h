@@ -48,6 +48,14 @@ class Capture : public Observer {
   /// Serves a withheld database (Store::withhold()) with its files as they are, and replicates their
   /// difference from the log. Blocks. Errc::not_found if it is not withheld.
   virtual Result<void> adopt_withheld(const std::string& database) = 0;
+  /// Renames the synced database `file`, a copy of `source` outside the backing tree, to the unused name
+  /// `name`, and captures it. Blocks, with `sync` until the quorum has it. Errc::exists; Errc::not_found if
+  /// the directory is missing.
+  virtual Result<void> add_branch(const std::string& source, const std::string& name,
+                                  const std::string& file) = 0;
+  /// Calls `place`, which either puts a restored database at `name` or withholds that name, and then serves
+  /// it accordingly. No client may be using the name. Blocks.
+  virtual Result<void> add_restored(const std::string& name, FunctionRef<Result<void>()> place) = 0;
   /// Closes the files that capture holds open through the mount, which would prevent the unmount.
   virtual void release_mount() = 0;
   virtual const CaptureCounters& counters() const = 0;

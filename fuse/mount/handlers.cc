@@ -44,6 +44,7 @@ struct Handlers {
       if (ops.own_directory.lookup(r, InodeId(parent), name)) return;
       if (ops.history.owns(InodeId(parent), name))
         return ops.history.lookup(std::move(r), InodeId(parent), name);
+      if (ops.pending.lookup(r, InodeId(parent), name)) return;
       ops.names.lookup(std::move(r), InodeId(parent), name);
     });
   }
@@ -62,12 +63,14 @@ struct Handlers {
   static void getattr(fuse_req_t req, fuse_ino_t ino, fuse_file_info* info) {
     call(req, [&](Operations& ops, Request r) {
       if (InodeId(ino) == OwnDirectory::kNode) return OwnDirectory::getattr(r);
+      if (PendingOps::owns(InodeId(ino))) return ops.pending.getattr(std::move(r), InodeId(ino));
       if (HistoryOps::owns(InodeId(ino))) return ops.history.getattr(std::move(r), InodeId(ino));
       ops.files.getattr(std::move(r), InodeId(ino), info != nullptr);
     });
   }
   static void setattr(fuse_req_t req, fuse_ino_t ino, struct stat* attr, int to_set, fuse_file_info* info) {
     call(req, [&](Operations& ops, Request r) {
+      if (PendingOps::owns(InodeId(ino))) return ops.pending.await_node(std::move(r), InodeId(ino));
       if (HistoryOps::owns(InodeId(ino))) return r.error(EROFS);
       const AttrChange change{to_set, *attr, info != nullptr, ops.locks.has_owner(InodeId(ino))};
       ops.forwarded.setattr(std::move(r), InodeId(ino), change);
@@ -82,24 +85,28 @@ struct Handlers {
   static void mknod(fuse_req_t req, fuse_ino_t parent, const char* name, mode_t mode, dev_t) {
     call(req, [&](Operations& ops, Request r) {
       if (ops.history.owns(InodeId(parent), name)) return r.error(EROFS);
+      if (ops.pending.await_names(r, {{InodeId(parent), name}})) return;
       ops.forwarded.mknod(std::move(r), InodeId(parent), name, mode);
     });
   }
   static void mkdir(fuse_req_t req, fuse_ino_t parent, const char* name, mode_t mode) {
     call(req, [&](Operations& ops, Request r) {
       if (ops.history.owns(InodeId(parent), name)) return r.error(EROFS);
+      if (ops.pending.await_names(r, {{InodeId(parent), name}})) return;
       ops.forwarded.mkdir(std::move(r), InodeId(parent), name, mode);
     });
   }
   static void symlink(fuse_req_t req, const char* target, fuse_ino_t parent, const char* name) {
     call(req, [&](Operations& ops, Request r) {
       if (ops.history.owns(InodeId(parent), name)) return r.error(EROFS);
+      if (ops.pending.await_names(r, {{InodeId(parent), name}})) return;
       ops.forwarded.symlink(std::move(r), target, InodeId(parent), name);
     });
   }
   static void unlink(fuse_req_t req, fuse_ino_t parent, const char* name) {
     call(req, [&](Operations& ops, Request r) {
       if (ops.history.owns(InodeId(parent), name)) return r.error(EROFS);
+      if (ops.pending.await_names(r, {{InodeId(parent), name}})) return;
       ops.forwarded.unlink(std::move(r), InodeId(parent), name);
     });
   }
@@ -114,13 +121,16 @@ struct Handlers {
     call(req, [&](Operations& ops, Request r) {
       if (ops.history.owns(InodeId(parent), name) || ops.history.owns(InodeId(new_parent), new_name))
         return r.error(EROFS);
+      if (ops.pending.await_names(r, {{InodeId(parent), name}, {InodeId(new_parent), new_name}})) return;
       ops.forwarded.rename(std::move(r), InodeId(parent), name, InodeId(new_parent), new_name, flags);
     });
   }
   static void link(fuse_req_t req, fuse_ino_t ino, fuse_ino_t parent, const char* name) {
     call(req, [&](Operations& ops, Request r) {
+      if (PendingOps::owns(InodeId(ino))) return ops.pending.await_node(std::move(r), InodeId(ino));
       if (HistoryOps::owns(InodeId(ino)) || ops.history.owns(InodeId(parent), name)) return r.error(EROFS);
 
+      if (ops.pending.await_names(r, {{InodeId(parent), name}})) return;
       ops.forwarded.link(std::move(r), InodeId(ino), InodeId(parent), name);
     });
   }
@@ -134,11 +144,13 @@ struct Handlers {
     call(req, [&](Operations& ops, Request r) {
       if (ops.history.owns(InodeId(parent), name)) return r.error(EROFS);
 
+      if (ops.pending.await_names(r, {{InodeId(parent), name}})) return;
       ops.forwarded.create(std::move(r), InodeId(parent), name, mode, fi->flags);
     });
   }
   static void open(fuse_req_t req, fuse_ino_t ino, fuse_file_info* fi) {
     call(req, [&](Operations& ops, Request r) {
+      if (PendingOps::owns(InodeId(ino))) return ops.pending.await_node(std::move(r), InodeId(ino));
       if (HistoryOps::owns(InodeId(ino))) return ops.history.open(std::move(r), InodeId(ino), fi->flags);
       ops.forwarded.open(std::move(r), InodeId(ino), fi->flags);
     });

@@ -96,7 +96,8 @@ class MountImpl final : public Mount {
         operations_({tree_, nodes_, handles_, observers_, virtual_files, pool, own_threads_, invalidator_,
                      entries_, hot_restart_.state.get(),
                      hot_restart_.hidden ? &*hot_restart_.hidden : nullptr, options.direct_wal,
-                     options.history, options.serves_locks, options.write_wait, options.store}),
+                     options.history, options.serves_locks, options.write_wait, options.store,
+                     options.pending}),
         access_(operations_.parts, operations_.fence, options.on_file_changed) {}
   ~MountImpl() override;
 

@@ -18,6 +18,7 @@
 #include "fuse/history_source.h"
 #include "fuse/io_path.h"
 #include "fuse/observer.h"
+#include "fuse/pending_source.h"
 #include "storage/mount_access.h"
 
 namespace sluice::storage {
@@ -58,6 +59,7 @@ struct MountOptions {
   std::string lost_found_dir{};
   /// Provides the directory kHistoryName, and outlives the mount. May be nullptr.
   HistorySource* history = nullptr;
+  PendingSource* pending = nullptr;  ///< outlives the mount; may be nullptr
   /// Has the table of the ordinary files, and outlives the mount. With nullptr, they are all local.
   storage::Store* store = nullptr;
   /// Called when a watcher of `path` needs an inotify event (MountAccess::touch()). Must not block.

@@ -34,9 +34,10 @@ void answer_failure(Request& request, const std::string& path, const Error& erro
 
 }  // namespace
 
-// The random upper half makes the ids of the previous process unknown to this one.
+// The random upper half makes the ids of the previous process unknown to this one. It is not 0, unlike
+// that of PendingOps.
 HistoryOps::HistoryOps(HistorySource* source, const BackingTree& tree, Dispatcher& dispatcher)
-    : source_(source), tree_(tree), dispatcher_(dispatcher), next_id_(random_u64() << 32) {}
+    : source_(source), tree_(tree), dispatcher_(dispatcher), next_id_((random_u64() | 1) << 32) {}
 
 bool HistoryOps::owns(InodeId parent, std::string_view name) const {
   if (owns(parent)) return true;

@@ -407,9 +407,10 @@ void NamespaceOps::readdir(Request request, InodeId id, std::size_t size, std::i
       if (err = p_.tree.list(node->names->path, at, entries); err != 0) break;
       at_end = entries.empty();
       for (const DirectoryEntry& entry : entries) {
+        // A socket may stand for a pending database, and the kernel keeps the listing.
+        const auto type = entry.type == DT_SOCK ? mode_t{0} : static_cast<mode_t>(DTTOIF(entry.type));
         if (!is_unused_side_file(*node, entry.name) &&
-            !listing.add(entry.name, request.shown_inode(entry.ino), static_cast<mode_t>(DTTOIF(entry.type)),
-                         entry.next)) {
+            !listing.add(entry.name, request.shown_inode(entry.ino), type, entry.next)) {
           full = true;
           break;
         }

@@ -10,6 +10,7 @@
 #include "fuse/ops/lock_ops.h"
 #include "fuse/ops/namespace_ops.h"
 #include "fuse/ops/own_directory.h"
+#include "fuse/ops/pending_ops.h"
 
 namespace sluice::fuse {
 
@@ -31,6 +32,7 @@ struct Operations {
   ForwardedOps forwarded{parts, dispatcher, resolver, names, files, retries, publisher, waiting_writes};
   OwnDirectory own_directory{parts, resolver};
   HistoryOps history{parts.history, parts.tree, dispatcher};
+  PendingOps pending{parts, dispatcher};
 };
 
 }  // namespace sluice::fuse

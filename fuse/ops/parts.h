@@ -9,6 +9,7 @@
 #include "fuse/history_source.h"
 #include "fuse/io_path.h"
 #include "fuse/observer_switch.h"
+#include "fuse/pending_source.h"
 #include "fuse/session/entry_invalidator.h"
 #include "fuse/session/invalidator.h"
 #include "fuse/session/own_threads.h"
@@ -39,6 +40,7 @@ struct OperationParts {
   bool serves_locks = false;         ///< see MountOptions
   Duration write_wait{};             ///< see MountOptions
   storage::Store* store = nullptr;   ///< see MountOptions
+  PendingSource* pending = nullptr;  ///< see MountOptions
 };
 
 }  // namespace sluice::fuse

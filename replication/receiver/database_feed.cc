@@ -265,7 +265,16 @@ void DatabaseFeed::fail(const Error& error, std::uint64_t generation, MonotonicT
 void DatabaseFeed::continue_summary() {
   CHECK(open_ == Open::summary);
   const Result<bool> done = database_->prepare_summary(summary_);
-  if (done.has_value() && !*done) return;
+  if (done.has_value() && !*done) {
+    // The local copy of a branch counts as a transfer, so that a wait for the quorum sees its progress.
+    const std::uint64_t copied = database_->take_seeded_bytes();
+    if (copied == 0) return;
+    {
+      MutexLock lock(mutex_);
+      status_.snapshot_bytes = snapshot_bytes_ += copied;
+    }
+    return notify();
+  }
   open_ = Open::nothing;
   if (done.has_value()) {
     const Summary message{0, 0, summary_.page_size, summary_.pages, summary_.block_pages};
@@ -456,6 +465,8 @@ Result<void> DatabaseFeed::end_change_set(Txid txid) {
 Result<void> DatabaseFeed::handle_summary_request(const Item& item) {
   if (open_ == Open::change_set) return broken("summary requested inside a change set");
   abort_open();
+  if (const std::string& source = std::get<SummaryRequest>(item.message).branched_from; !source.empty())
+    database_->seed_snapshot(source);
   open_ = Open::summary;
   summary_ = {};
   summary_generation_ = item.generation;
@@ -516,6 +527,7 @@ Result<void> DatabaseFeed::snapshot_end(const SnapshotDone& end) {
   snapshot_bytes_ = 0;
   const Result<void> finished = database_->finish_snapshot(end);
   set_phase(ResyncProgress::Phase::none, 0);
+  if (finished.has_value()) LOG_INFO("{}: installed the snapshot at {}", name_, end.pos);
   return finished;
 }
 

@@ -8,7 +8,7 @@
 
 #include "base/check.h"
 #include "base/log.h"
-#include "net/s3/signature.h"
+#include "net/bucket/signature.h"
 #include "replication/sender/history_check.h"
 
 namespace sluice::replication {

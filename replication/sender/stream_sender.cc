@@ -520,7 +520,8 @@ void StreamSender::restart(Stream& stream) {
 // Requests a checksum summary first, so that only differing pages are sent.
 void StreamSender::begin_snapshot(Stream& stream) {
   set_state(stream, State::awaiting_summary);
-  send_in_order(SummaryRequest{stream.tracked->id});
+  const std::string source = stream.tracked->database->branched_from();
+  send_in_order(SummaryRequest{stream.tracked->id, filter_.matches(source) ? source : ""});  // I16
   add_in_flight(stream, kFrameCost);
 }
 

@@ -269,6 +269,7 @@ void put(const ResyncRequest& m, stream::Frame& f) {
 }
 void put(const SummaryRequest& m, stream::Frame& f) {
   f.mutable_summary_request()->set_id(m.id);
+  f.mutable_summary_request()->set_branched_from(m.branched_from);
 }
 void put(const PageSumsRequest& m, stream::Frame& f) {
   auto* out = f.mutable_page_sums_request();
@@ -677,7 +678,9 @@ Result<Message> decode(const stream::Frame& f) {
       return decode_pages(f.snapshot_pages(), payload);
     case stream::Frame::kSummaryRequest: {
       TRY(check_id(f.summary_request().id()));
-      return Message(SummaryRequest{f.summary_request().id()});
+      const std::string& source = f.summary_request().branched_from();
+      if (!source.empty()) TRY(check_name(source));
+      return Message(SummaryRequest{f.summary_request().id(), source});
     }
     case stream::Frame::kPageSumsRequest:
       return decode_sums_request(f.page_sums_request());

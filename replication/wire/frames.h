@@ -173,6 +173,7 @@ struct ResyncRequest {
 };
 struct SummaryRequest {
   std::uint32_t id = 0;
+  std::string branched_from{};
 };
 struct PageSumsRequest {
   std::uint32_t id = 0;

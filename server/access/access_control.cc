@@ -5,7 +5,7 @@
 
 #include <algorithm>
 
-#include "net/s3/signature.h"
+#include "net/bucket/signature.h"
 
 namespace sluice::server {
 namespace {

@@ -6,19 +6,21 @@
 
 #include "base/check.h"
 #include "base/confined.h"
+#include "base/timestamp.h"
 #include "base/utf8.h"
 #include "net/stream.h"
 #include "server/api/diverged_api.h"
 #include "server/api/election_rpc.h"
 #include "server/backup/backup_api.h"
+#include "server/backup/branch.h"
 #include "server/config/config.h"
 #include "server/config/sync_policy.h"
-#include "server/maintenance/database_files.h"
 #include "server/overview/local_view.h"
 #include "server/overview/merge_views.h"
 #include "server/page/status_page.h"
 #include "storage/ltx/decoder.h"
 #include "storage/manifest/manifest_format.h"
+#include "storage/tree/ordinary_files.h"
 
 namespace sluice::server {
 namespace {
@@ -91,10 +93,9 @@ json::object record_json(const storage::RecordInfo& r) {
 Result<DatabaseCopy> copy_with_progress(storage::Database& database, const storage::Store& store,
                                         const net::ServerRequest& request,
                                         const ProgressBoard::Entry& progress) {
-  return copy_to_temp(database, store.tmp_dir(), request.cancelled,
-                      [&](std::uint64_t done, std::uint64_t total) {
-                        progress.set({"copying", done, total});
-                      });
+  return copy_to_temp(database, store, request.cancelled, [&](std::uint64_t done, std::uint64_t total) {
+    progress.set({"copying", done, total});
+  });
 }
 
 /// `name` and its directories, as far as they do not exist; `name` comes first.
@@ -199,6 +200,7 @@ const Api::Endpoint* Api::find_endpoint(const net::ServerRequest& request) {
       {"GET", "/v1/diverged/*/*/*", {admin}, with_role, slow, &Api::diverged},
       {"GET", "/v1/databases/*/export", {admin}, with_role, slow, &Api::export_copy},
       {"POST", "/v1/databases/*/import", {admin}, by_primary, upload, &Api::import_upload},
+      {"POST", "/v1/databases/*/branch", {admin}, by_primary, slow, &Api::branch},
       {"POST", "/v1/databases/*/adopt", {admin}, by_primary, slow, &Api::adopt},
       {"POST", "/v1/databases/*/verify", {admin}, with_role, slow, &Api::verify},
       {"GET", "/v1/databases/*/log", {admin}, with_role, quick, &Api::log_list},
@@ -258,6 +260,9 @@ net::Route Api::route_admitted(const Endpoint& endpoint, const net::ServerReques
     if (endpoint.served == Served::by_primary && current_role() != role)
       return net::error_response(503, "unavailable",
                                  "this node has changed its role; send the request to the primary");
+    if (endpoint.path.starts_with("/v1/databases/") && node_.is_restoring(complete.path[2]))
+      return net::error_response(503, "unavailable",
+                                 "the database has not been restored yet; open it, and try again");
     Response response = (this->*endpoint.handler)({complete, grant, role.get()});
     return response.has_error() ? net::error_response(response.error()) : std::move(*response);
   };
@@ -353,9 +358,15 @@ Api::Response Api::events(const Call& call) {
 }
 
 Api::Response Api::stream(const Call& call) {
+  // A replica would lack databases without knowing it, and could become the primary.
+  if (node_.is_restoring(""))
+    return make_error(Errc::unavailable,
+                      "this node is still restoring databases from its backup; replicas have to wait");
   const auto publisher = call.role->stream_source();
   if (publisher == nullptr)
-    return make_error(Errc::unsupported, "this replica has only some databases; replicate from another node");
+    return make_error(
+        Errc::unsupported,
+        "this replica has only some databases, or follows a backup; replicate from another node");
   const replication::ReplicaRights rights{call.grant.includes(AccessRole::member), call.grant.databases,
                                           call.grant.holder};
   net::ServerResponse response;
@@ -586,6 +597,28 @@ Api::Response Api::import_upload(const Call& call) {
                         {"checksum", to_hex(pos.checksum.value())},
                         {"page_size", database->page_size()},
                         {"pages", database->page_count()}});
+}
+
+Api::Response Api::branch(const Call& call) {
+  const std::string& source = call.request.path[2];
+  const std::string name = call.request.parameter("name");
+  const std::string timestamp = call.request.parameter("timestamp");
+  const std::optional<std::int64_t> time_ms = parse_timestamp_ms(timestamp);
+  storage::Store& store = node_.store();
+  if (!timestamp.empty() && (!time_ms || *time_ms > store.clock().wall_ms()))
+    return make_error(Errc::invalid_argument,
+                      "'" + timestamp + "' is not a past time such as 2026-12-24T10:00:00Z");
+  TRY(storage::check_database_name(source));
+  TRY(check_import_name(name));
+  TRY(storage::check_name_is_free(store, name));  // before the copy, which can take long
+  if (store.find(source) != nullptr || (!time_ms && store.is_damaged(source))) TRY(captured_database(call));
+  TRY_ASSIGN(const DatabaseCopy copy,
+             copy_for_branch(store, node_.backup(), source, time_ms, call.request.cancelled));
+  TRY(call.role->add_branch(source, name, copy.file.path()));
+  return json_response({{"name", clean_utf8(name)},
+                        {"timestamp", format_utc(copy.end.timestamp_ms)},
+                        {"page_size", copy.end.page_size},
+                        {"pages", copy.end.commit}});
 }
 
 Result<VerifyReport> Api::verify_and_repair(const Call& call, storage::Database& database,

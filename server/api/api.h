@@ -33,9 +33,14 @@ class ApiRole {
                               const std::function<bool()>& cancelled) = 0;
   /// See fuse::Capture::adopt_withheld(). Errc::read_only on a replica.
   virtual Result<void> adopt(const std::string& name) = 0;
+  /// See fuse::Capture::add_branch().
+  virtual Result<void> add_branch(const std::string& /*source*/, const std::string& /*name*/,
+                                  const std::string& /*file*/) {
+    return make_error(Errc::read_only, "this node is not the primary");
+  }
   /// See replication::Subscriber::force_follow. Errc::invalid_argument on the primary.
   virtual Result<void> force_follow() = 0;
-  /// nullptr on a partial replica, which serves no other replica.
+  /// nullptr on a partial replica and on a follower, which serve no other replica.
   virtual std::shared_ptr<replication::Publisher> stream_source() = 0;
   /// nullptr on a primary without write forwarding.
   virtual HaltApi* halts() = 0;
@@ -77,6 +82,9 @@ class ApiNode {
   virtual storage::Store& store() = 0;
   virtual EventHub& events() = 0;
   virtual const NodeBackup& backup() = 0;
+  /// True while a recovery has yet to download the database `name`, or any one if it is empty. Does not block
+  /// then.
+  virtual bool is_restoring(const std::string& /*name*/) { return false; }
   /// nullptr with a static lease.
   virtual ApiElection* election() = 0;
   /// nullptr if none is configured.
@@ -140,6 +148,7 @@ class Api final : public net::HttpHandler {
   Response diverged(const Call& call);
   Response export_copy(const Call& call);
   Response import_upload(const Call& call);
+  Response branch(const Call& call);
   Response verify(const Call& call);
   Response log_list(const Call& call);
   Response log_image(const Call& call);

@@ -22,44 +22,91 @@ constexpr auto kCatchUpSlice = std::chrono::milliseconds(50);
 Result<std::unique_ptr<NodeBackup>> NodeBackup::create(const BackupConfig& config, Result<backup::Keys> keys,
                                                        storage::Store& store) {
   std::unique_ptr<NodeBackup> created(new NodeBackup(config, store));
-  if (!backup::Recovery::is_needed(store)) backup::Recovery::remove_downloads(store);
-  if (!created->is_configured()) return created;
   created->keys_ = std::move(keys);
+  TRY_ASSIGN(auto sources, created->open_stores());
+  created->pending_ = std::make_unique<PendingDatabases>(store, std::move(sources));
+  TRY(created->pending_->load());
+  if (!backup::Recovery::is_needed(store) && created->pending_->is_complete())
+    backup::Recovery::remove_downloads(store);
+  if (config.restore_from) TRY(created->open_store(*config.restore_from));
   TRY_ASSIGN(auto stores, created->open_stores());
+  if (config.follow) {
+    TRY(backup::Follower::check_may_follow(store));
+    TRY_ASSIGN(stores.emplace_back(), created->open_followed());
+  }
+  if (stores.empty()) return created;
   created->history_ = std::make_unique<HistoryView>(store, std::move(stores));
   created->pool_ = std::make_unique<ThreadPool>("backup", kBackupThreads);
   return created;
 }
 
 NodeBackup::~NodeBackup() {
-  cancel_history();
+  cancel_reads();
   end_term();
   if (pool_) pool_->stop();
+}
+
+Result<std::unique_ptr<backup::ObjectStore>> NodeBackup::open_store(const backup::Location& location) const {
+  auto store = backup::open_store(location, kAttemptsPerRequest, keys_);
+  if (store.has_error()) return with_context(location.url(), store.error());
+  return store;
 }
 
 Result<std::vector<std::unique_ptr<backup::ObjectStore>>> NodeBackup::open_stores() const {
   std::vector<std::unique_ptr<backup::ObjectStore>> stores;
   for (const backup::Location& location : config_.locations) {
-    auto store = backup::open_store(location, kAttemptsPerRequest, keys_);
-    if (store.has_error()) return with_context("--backup " + location.url(), store.error());
-    stores.push_back(std::move(*store));
+    TRY_ASSIGN(stores.emplace_back(), open_store(location));
   }
   return stores;
 }
 
+Result<backup::RestorePoint> NodeBackup::replay_past(const std::string& name, std::int64_t time_ms,
+                                                     backup::PageConsumer& consumer,
+                                                     const std::function<bool()>& cancelled) const {
+  if (!is_configured() || config_.policy.excluded.matches(name))
+    return make_error(Errc::unsupported,
+                      "only a backup has past states, and " + name + " has none; see --backup");
+  const auto check_cancelled = [&cancelled](std::uint64_t, std::uint64_t) {
+    return cancelled() ? Result<void>(make_error(Errc::cancelled, "the request was cancelled"))
+                       : Result<void>();
+  };
+  TRY_ASSIGN(const auto stores, open_stores());
+  const Destinations uploading = destinations();
+  std::optional<Error> first;
+  for (std::size_t i = 0; i < uploading.size(); ++i) {
+    Result<backup::Replayed> replayed = backup::Replayed();
+    if (store_.find(name) != nullptr)
+      for (const auto& [one, outcome] : uploading[i]->sync(name, {}, cancelled))
+        if (outcome.has_error()) replayed = outcome.error();
+    if (replayed.has_value())
+      replayed = backup::replay(backup::Archive(*stores[i], name),
+                                {backup::AtTime{time_ms}, 8, check_cancelled}, consumer);
+    if (replayed.has_value()) return replayed->point;
+    if (!first) first = replayed.error();
+  }
+  return first.value_or(make_error(Errc::unavailable, "this node is changing its role; try again"));
+}
+
 Result<void> NodeBackup::recover(storage::MountAccess* access, MonotonicTime deadline) {
   MutexLock lock(recovery_mutex_);
-  if (!can_recover()) return {};
+  if (!can_recover() || !pending_->is_complete()) return {};
   if (!recovery_) {
     TRY_ASSIGN(auto stores, open_stores());
-    recovery_ = std::make_unique<backup::Recovery>(store_, std::move(stores));
+    std::unique_ptr<backup::ObjectStore> seed;
+    if (config_.restore_from) {
+      TRY_ASSIGN(seed, open_store(*config_.restore_from));
+    }
+    recovery_ = std::make_unique<backup::Recovery>(store_, std::move(stores), std::move(seed),
+                                                   config_.policy.excluded);
   }
   if (!recovery_->await(deadline)) return make_error(Errc::deadline, recovery_->activity());
-  return std::exchange(recovery_, nullptr)->install({store_, access});
+  TRY(std::exchange(recovery_, nullptr)->install({store_, access}));
+  return pending_->load();
 }
 
 void NodeBackup::cancel_recovery() {
   MutexLock lock(recovery_mutex_);
+  pending_->abandon();
   if (!recovery_) return;
   recovery_.reset();
   backup::Recovery::remove_downloads(store_);
@@ -71,9 +118,12 @@ Result<bool> NodeBackup::catch_up(storage::Replica& replica,
   auto stores = open_stores();
   if (stores.has_error() || stores->empty()) return false;  // begin_term() logs the error
   const MonotonicTime began = monotonic_now();
+  const auto is_included = [this, is_wanted](const std::string& name) {
+    return is_wanted(name) && !config_.policy.excluded.matches(name);
+  };
   std::vector<std::shared_ptr<backup::CatchUp>> sources;
   for (auto& store : *stores)
-    sources.push_back(std::make_shared<backup::CatchUp>(store_, std::move(store), is_wanted));
+    sources.push_back(std::make_shared<backup::CatchUp>(store_, std::move(store), is_included));
   Result<bool> changed = false;
   for (const auto& source : sources) {
     if (changed.has_value()) {
@@ -184,7 +234,8 @@ Result<void> NodeBackup::finish() {
   return finished;
 }
 
-void NodeBackup::cancel_history() {
+void NodeBackup::cancel_reads() {
+  if (pending_) pending_->stop();
   if (history_) history_->cancel();
 }
 

@@ -6,8 +6,10 @@
 
 #include "backup/catch_up.h"
 #include "backup/destination.h"
+#include "backup/follower.h"
 #include "backup/recovery.h"
 #include "server/backup/history_view.h"
+#include "server/backup/pending_databases.h"
 #include "server/config/backup_config.h"
 
 namespace sluice::server {
@@ -28,8 +30,21 @@ class NodeBackup {
   /// nullptr without a configured URL.
   fuse::HistorySource* history() const { return history_.get(); }
 
-  /// True if a URL is configured and the node has never had a database.
-  bool can_recover() const { return is_configured() && backup::Recovery::is_needed(store_); }
+  /// The databases that a recovery has yet to download.
+  PendingDatabases& pending() const { return *pending_; }
+
+  /// Opens the store of --follow.
+  Result<std::unique_ptr<backup::ObjectStore>> open_followed() const { return open_store(*config_.follow); }
+  /// Replays the last restore point of `name` up to `time_ms`, from the first store that has one. Uploads the
+  /// pending commits first.
+  Result<backup::RestorePoint> replay_past(const std::string& name, std::int64_t time_ms,
+                                           backup::PageConsumer& consumer,
+                                           const std::function<bool()>& cancelled) const;
+
+  /// True if there is a URL to restore from, and the node has never had a database.
+  bool can_recover() const {
+    return (is_configured() || config_.restore_from) && backup::Recovery::is_needed(store_);
+  }
   /// Restores all databases if can_recover(). Returns Errc::deadline, with the current activity
   /// as its message, while the download continues in the background. `access` is nullptr before the mount
   /// exists.
@@ -52,8 +67,8 @@ class NodeBackup {
   /// Uploads the remaining commits, within the configured time, and ends the term. Errc::unavailable if a
   /// store may lack some.
   Result<void> finish();
-  /// Fails the reads of the history, which would delay the unmount.
-  void cancel_history();
+  /// Fails the requests that wait for a store, which would delay the unmount.
+  void cancel_reads();
 
   /// These two do not block, and may be called with a commit lock held.
   void changed(const std::string& name) EXCLUDES(mutex_);
@@ -64,6 +79,7 @@ class NodeBackup {
 
  private:
   NodeBackup(const BackupConfig& config, storage::Store& store) : config_(config), store_(store) {}
+  Result<std::unique_ptr<backup::ObjectStore>> open_store(const backup::Location& location) const;
   Result<std::vector<std::unique_ptr<backup::ObjectStore>>> open_stores() const;
   Result<bool> catch_up_from(backup::CatchUp& source, storage::Replica& replica, MonotonicTime began,
                              FunctionRef<Result<void>()> may_continue);
@@ -72,6 +88,7 @@ class NodeBackup {
   storage::Store& store_;
   Result<backup::Keys> keys_;  ///< constant after create(); see backup::open_store()
   std::unique_ptr<HistoryView> history_;
+  std::unique_ptr<PendingDatabases> pending_;
   /// Compresses snapshots, checks access and destroys old destinations. Unlike the disk pool, no commit waits
   /// for it.
   std::unique_ptr<ThreadPool> pool_;

@@ -34,10 +34,14 @@ struct PointRange {
 
 std::vector<PointRange> point_ranges(const backup::Catalog& catalog, bool one_per_point) {
   std::vector<PointRange> ranges;
+  // Compaction leaves lone uploads between the merged ones, so only the last ones get a range of their own.
+  Txid merged;
+  for (const backup::Object& point : catalog.points())
+    if (point.level != 0) merged = point.max;
   for (const backup::Object& point : catalog.restorable_points()) {
     // A snapshot that no other object ends with follows a gap.
     const bool continues = !one_per_point && !ranges.empty() && point.level != backup::kSnapshotLevel &&
-                           (point.level == 0) == (ranges.back().last.level == 0);
+                           (point.max > merged) == (ranges.back().last.max > merged);
     if (!continues) ranges.push_back({point, point, 0});
     ranges.back().last = point;
     ++ranges.back().points;

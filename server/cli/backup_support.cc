@@ -8,6 +8,7 @@
 
 #include "backup/archive/unknown_objects.h"
 #include "backup/store/location.h"
+#include "base/timestamp.h"
 #include "net/url/url.h"
 #include "server/cli/progress_bar.h"
 #include "server/process/app_runner.h"
@@ -50,6 +51,11 @@ void add_key_option(CLI::App* command, std::string& key_file) {
       ->envname("SLUICE_BACKUP_KEY_FILE")
       ->check([](const std::string& path) { return path.empty() ? "is empty" : ""; })
       ->type_name("FILE");
+}
+
+std::string check_timestamp(const std::string& text) {
+  return parse_timestamp_ms(text) ? ""
+                                  : "'" + text + "' is not a time with a zone, such as 2026-12-24T10:00:00Z";
 }
 
 Result<std::vector<std::string>> archives_in(backup::ObjectStore& store) {

@@ -1,4 +1,4 @@
-// Shared code of `sluice restore` and `sluice backup`.
+// Shared code of `sluice restore`, `sluice backup` and `sluice branch`.
 #pragma once
 
 #include <atomic>
@@ -30,6 +30,9 @@ class InterruptibleStore {
 
 /// Adds --backup-key-file to a command that reads a backup.
 void add_key_option(CLI::App* command, std::string& key_file);
+
+/// Returns the mistake in a --timestamp, or an empty string.
+std::string check_timestamp(const std::string& text);
 
 /// The databases in `store`. If its root is one database's backup, the only name is empty. Errc::not_found if
 /// there are none; see also backup::refuse_unknown_objects().

@@ -28,6 +28,7 @@ void add_cluster_commands(CLI::App& app, const std::vector<std::string>& applica
 void add_diverged_commands(CLI::App& app, Command& selected);
 void add_cert_command(CLI::App& app, Command& selected);
 void add_restore_command(CLI::App& app, Command& selected);
+void add_branch_command(CLI::App& app, Command& selected);
 void add_backup_commands(CLI::App& app, Command& selected);
 /// Adds the hidden subcommands that the node runs as child processes.
 void add_internal_commands(CLI::App& app, Command& selected);

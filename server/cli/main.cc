@@ -51,6 +51,7 @@ int run(int argc, char** argv) {
   add_doctor_command(app, std::move(application), selected);
   add_client_commands(app, selected);
   add_restore_command(app, selected);
+  add_branch_command(app, selected);
   add_backup_commands(app, selected);
   add_cert_command(app, selected);
   add_internal_commands(app, selected);

@@ -253,11 +253,6 @@ Result<bool> run_restore(const RestoreArguments& a) {
   return RestoreRun(a, **store).run();
 }
 
-std::string check_timestamp(const std::string& text) {
-  return parse_timestamp_ms(text) ? ""
-                                  : "'" + text + "' is not a time with a zone, such as 2026-12-24T10:00:00Z";
-}
-
 std::string check_backup_txid(const std::string& text) {
   return parse_backup_txid(text)
              ? ""

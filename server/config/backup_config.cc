@@ -22,6 +22,15 @@ Message set_backup_urls(Config& c, const std::string& v) {
   return std::nullopt;
 }
 
+template <std::optional<backup::Location> BackupConfig::*field>
+Message set_source_url(Config& c, const std::string& v) {
+  auto location = backup::Location::parse(v);
+  if (location.has_error()) return location.error().message;
+  location->is_root = true;
+  c.backup.*field = std::move(*location);
+  return std::nullopt;
+}
+
 Message set_period(std::int64_t& target, const std::string& v, bool may_be_zero) {
   const auto parsed = parse_duration_ms(v);
   if (!parsed || *parsed < (may_be_zero ? 0 : 1))
@@ -49,15 +58,41 @@ bool overlap(const std::string& a, const std::string& b) {
   return (a + "/").starts_with(b + "/") || (b + "/").starts_with(a + "/");
 }
 
+void check_follower(const Config& config, std::vector<ConfigError>& errors) {
+  const std::pair<bool, const char*> conflicts[] = {
+      {config.lease.elects(), "--lease"},
+      {!config.primary_url.empty(), "--primary-url"},
+      {config.candidate == true, "--candidate"},
+      {config.backup.restore_from.has_value(), "--restore-from"},
+      {config.proxy.enabled(), "--proxy-listen"},
+      {config.replica_writes == ReplicaWrites::forward, "--replica-writes"}};
+  for (const auto& [is_set, flag] : conflicts)
+    if (is_set)
+      errors.push_back({0, "backup.follow",
+                        fmt::format("a follower only reads, and knows no other node; remove {}", flag)});
+}
+
 }  // namespace
 
 const std::vector<ConfigKey>& backup_keys() {
   using backup::Policy;
   static const std::vector<ConfigKey> keys = {
       {"backup.url", "--backup", "URL",
-       "back up every database to s3://BUCKET/PREFIX[?endpoint=URL] or file:///DIRECTORY, and restore from "
-       "there onto an empty disk; repeatable",
+       "back up to s3://BUCKET/PREFIX[?endpoint=URL], gs://BUCKET/PREFIX, abs://ACCOUNT@CONTAINER/PREFIX or "
+       "file:///DIRECTORY, and restore from there onto an empty disk; repeatable",
        set_backup_urls, true},
+      {"backup.exclude", "--backup-exclude", "PATTERN,…",
+       "replicate matching databases, but keep them out of the backup; repeatable",
+       [](Config& c, const std::string& v) { return parse_patterns(v, c.backup.policy.excluded); }, true},
+      {"backup.restore-from", "--restore-from", "URL",
+       "start a new cluster with the data of another one's backup, which is only read",
+       set_source_url<&BackupConfig::restore_from>},
+      {"backup.follow", "--follow", "URL",
+       "be a read-only replica of this backup, without a connection to any node",
+       set_source_url<&BackupConfig::follow>},
+      {"backup.follow-interval", "--follow-interval", "DURATION",
+       "time between two polls of --follow (default 1s; with more than six databases, 100ms longer for each)",
+       [](Config& c, const std::string& v) { return set_period(c.backup.follow_interval_ms, v, false); }},
       {"backup.key-file", "--backup-key-file", "FILE",
        "encrypt the backups with this file of `sluice backup keygen`; without a copy of it, they cannot be "
        "restored",
@@ -93,18 +128,26 @@ const std::vector<ConfigKey>& backup_keys() {
 }
 
 void finish_backup(const Config& config, std::vector<ConfigError>& errors) {
-  const auto& locations = config.backup.locations;
+  // A cluster must not write to the backup that it was started from.
+  std::vector<backup::Location> locations = config.backup.locations;
+  if (config.backup.restore_from) locations.push_back(*config.backup.restore_from);
+  if (config.backup.follow) check_follower(config, errors);
   const std::string& key_file = config.backup.key_file;
   for (const std::string& own : {config.data_dir, config.mountpoint})
     if (!key_file.empty() && !own.empty() && overlap(key_file, own))
       errors.push_back(
           {0, "backup.key-file", key_file + " would be lost together with " + own + "; move it elsewhere"});
   for (auto it = locations.begin(); it != locations.end(); ++it) {
-    const auto clashes = [it](const backup::Location& other) {
-      return overlap(it->url(), other.url()) && it->option("endpoint") == other.option("endpoint");
+    const bool is_source = config.backup.restore_from && it + 1 == locations.end();
+    const auto clashes = [it, is_source](const backup::Location& other) {  // one store can have two endpoints
+      return overlap(it->url(), other.url()) &&
+             (is_source || it->option("endpoint") == other.option("endpoint"));
     };
     if (std::any_of(locations.begin(), it, clashes))
-      errors.push_back({0, "backup.url", it->url() + " overlaps another backup URL"});
+      errors.push_back(
+          {0, is_source ? "backup.restore-from" : "backup.url",
+           it->url() + (is_source ? " overlaps --backup; give this cluster a backup URL of its own"
+                                  : " overlaps another backup URL")});
     for (const std::string& own : {config.data_dir, config.mountpoint})
       if (it->bucket.empty() && !own.empty() && overlap(it->path, own))
         errors.push_back({0, "backup.url",

@@ -13,7 +13,10 @@ struct ConfigKey;
 
 struct BackupConfig {
   std::vector<backup::Location> locations;
-  std::string key_file;  ///< empty: no encryption
+  std::optional<backup::Location> restore_from;
+  std::optional<backup::Location> follow;
+  std::int64_t follow_interval_ms = 0;  ///< see backup::Follower::Options
+  std::string key_file;                 ///< empty: no encryption
   backup::Policy policy;
   std::int64_t stop_timeout_ms = 30'000;
 };

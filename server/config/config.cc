@@ -81,21 +81,6 @@ Message set_sync(Config& c, const std::string& v) {
   return std::nullopt;
 }
 
-Message set_local(Config& c, const std::string& v) {
-  c.local.patterns = split_list(v, ",\n");
-  for (std::string& pattern : c.local.patterns) {
-    const std::string given = pattern;
-    if (pattern.ends_with("/**"))
-      pattern = (pattern.starts_with('/') ? "" : "/") + pattern.substr(0, pattern.size() - 2);
-    while (pattern.ends_with('/')) pattern.pop_back();
-    if (pattern.starts_with("./")) pattern.erase(0, 1);
-    if (pattern.empty() || pattern.starts_with('!') || pattern.find("**") != std::string::npos ||
-        ("/" + pattern + "/").find("/../") != std::string::npos)
-      return "'" + given + "' is not a pattern for names in the mount, such as *.log, cache or data/tmp";
-  }
-  return std::nullopt;
-}
-
 Message set_sync_databases(Config& c, const std::string& v) {
   auto rules = parse_sync_rules(v);
   if (!rules) return "'" + v + "' is not PATTERN=MODE[,PATTERN=MODE…] (MODE: async, quorum or N)";
@@ -371,7 +356,7 @@ const std::vector<ConfigKey>& node_keys() {
       {"local", "--local", "PATTERN,…",
        "keep matching files, directories and databases on this node, without replication or backup; "
        "repeatable",
-       set_local, true},
+       [](Config& c, const std::string& v) { return parse_patterns(v, c.local); }, true},
       {"sync-databases", "--sync-databases", "PATTERN=MODE,…",
        "sync mode by database name; the first matching pattern applies", set_sync_databases},
       {"hot-restart", "--hot-restart", "",
@@ -430,7 +415,7 @@ std::vector<ConfigError> finish_config(Config& config) {
   std::vector<ConfigError> errors;
   if (config.lease.elects()) {
     finish_lease(config, errors);
-  } else if (config.candidate == false && config.primary_url.empty()) {
+  } else if (config.candidate == false && !config.is_replica()) {
     // LiteFS's static lease: a replica's advertise-url is the primary's.
     config.primary_url = std::exchange(config.advertise_url, {});
     if (config.primary_url.empty()) {
@@ -464,6 +449,21 @@ std::vector<ConfigError> finish_config(Config& config) {
     errors.push_back({0, "sync", *mistake});
   if (config.unmount_wait_ms < 0) errors.push_back({0, "unmount-wait", "must not be negative"});
   return errors;
+}
+
+std::optional<std::string> parse_patterns(const std::string& text, storage::LocalPatterns& out) {
+  out.patterns = split_list(text, ",\n");
+  for (std::string& pattern : out.patterns) {
+    const std::string given = pattern;
+    if (pattern.ends_with("/**"))
+      pattern = (pattern.starts_with('/') ? "" : "/") + pattern.substr(0, pattern.size() - 2);
+    while (pattern.ends_with('/')) pattern.pop_back();
+    if (pattern.starts_with("./")) pattern.erase(0, 1);
+    if (pattern.empty() || pattern.starts_with('!') || pattern.find("**") != std::string::npos ||
+        ("/" + pattern + "/").find("/../") != std::string::npos)
+      return "'" + given + "' is not a pattern for names in the mount, such as *.log, cache or data/tmp";
+  }
+  return std::nullopt;
 }
 
 std::string machine_hostname() {

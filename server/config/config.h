@@ -84,7 +84,7 @@ struct Config {
   std::vector<std::string> warnings;  ///< about LiteFS settings that have no effect
 
   /// Meaningful only with a static lease.
-  bool is_replica() const { return !primary_url.empty(); }
+  bool is_replica() const { return !primary_url.empty() || backup.follow; }
   /// Valid after finish_config().
   WriteModes write_modes() const;
   bool is_candidate() const { return lease.elects() ? candidate.value_or(true) : !is_replica(); }
@@ -134,6 +134,8 @@ std::optional<std::int64_t> parse_duration_ms(std::string_view text);
 /// "1073741824", "512MiB", "1GB" (KB, MB, GB, TB are powers of 1000; KiB… of 1024).
 std::optional<std::uint64_t> parse_size(std::string_view text);
 std::optional<bool> parse_bool(std::string_view text);
+/// Parses patterns for paths in the mount, separated by commas or lines. Returns the mistake, if any.
+std::optional<std::string> parse_patterns(const std::string& text, storage::LocalPatterns& out);
 /// Parses numeric "UID:GID".
 std::optional<Owner> parse_owner(std::string_view text);
 /// Splits `text` at any of the `separators`, trims spaces, and drops empty items.

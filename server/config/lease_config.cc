@@ -12,9 +12,9 @@ namespace {
 using Message = std::optional<std::string>;
 
 Message set_type(Config& c, const std::string& v) {
-  constexpr std::string_view kTypes[] = {"static", "etcd", "consul", "kubernetes", "s3"};
+  constexpr std::string_view kTypes[] = {"static", "etcd", "consul", "kubernetes", "s3", "gs", "abs"};
   if (std::find(std::begin(kTypes), std::end(kTypes), v) == std::end(kTypes))
-    return "'" + v + "' is not static, etcd, consul, kubernetes or s3";
+    return "'" + v + "' is not static, etcd, consul, kubernetes, s3, gs or abs";
   c.lease.type = v;
   return std::nullopt;
 }
@@ -50,7 +50,9 @@ Message set_list(Config& c, const std::string& v) {
 
 // The lease lives among the backup's own objects, so clusters with different backups cannot share one.
 void take_bucket_from_backup(Config& config) {
-  const auto has_bucket = [](const backup::Location& location) { return !location.bucket.empty(); };
+  const auto has_bucket = [&](const backup::Location& location) {
+    return location.scheme == config.lease.type;
+  };
   const auto backup = std::ranges::find_if(config.backup.locations, has_bucket);
   if (backup == config.backup.locations.end()) return;
   LeaseConfig& lease = config.lease;
@@ -58,6 +60,7 @@ void take_bucket_from_backup(Config& config) {
     if (setting.empty()) setting = std::move(value);
   };
   lease.s3_bucket = backup->bucket;
+  lease.azure_account = backup->account;
   default_to(lease.key, backup->path + "/" + backup::kInternalDirectory + "election");
   default_to(lease.s3_region, backup->option("region"));
   default_to(lease.s3_endpoint, backup->option("endpoint"));
@@ -70,13 +73,15 @@ void take_bucket_from_backup(Config& config) {
 
 const std::vector<ConfigKey>& lease_keys() {
   static const std::vector<ConfigKey> keys = {
-      {"lease.type", "--lease", "static|etcd|consul|kubernetes|s3",
-       "lease store that elects the primary; static (default) uses a fixed primary", set_type},
+      {"lease.type", "--lease", "static|etcd|consul|kubernetes|s3|gs|abs",
+       "lease store that elects the primary; static (default) uses a fixed primary; s3, gs and abs use the "
+       "bucket of --backup",
+       set_type},
       {"lease.key", "--lease-key", "NAME", "name of the lease; unique per cluster",
        set_text<&LeaseConfig::key>},
       {"lease.ttl", "--lease-ttl", "DURATION",
        "time after its last lease renewal at which a primary is replaced; with quorum commits, the members "
-       "replace it sooner (default 10s; s3: 30s)",
+       "replace it sooner (default 10s; in a bucket: 30s)",
        set_time<&LeaseConfig::ttl_ms>},
       {"lease.members", "--members", "URL,…",
        "nodes that the first election waits for; later nodes join without it",
@@ -118,9 +123,16 @@ void finish_lease(Config& config, std::vector<ConfigError>& errors) {
   if (!config.primary_url.empty())
     wrong("lease.primary-url",
           "the primary is elected, through lease.type " + config.lease.type + ": remove it");
-  if (config.lease.type == "s3" && config.lease.s3_bucket.empty()) take_bucket_from_backup(config);
-  if (config.lease.type == "s3" && config.lease.s3_bucket.empty())
-    wrong("lease.s3.bucket", "is missing; set --backup s3://BUCKET/PREFIX, or --s3-bucket");
+  const std::string& type = config.lease.type;
+  if (config.lease.uses_bucket() && (type != "s3" || config.lease.s3_bucket.empty())) {
+    config.lease.s3_bucket.clear();
+    take_bucket_from_backup(config);
+  }
+  if (type == "s3" && config.lease.s3_bucket.empty())
+    wrong("lease.s3.bucket",
+          "is missing; set --backup s3://BUCKET/PREFIX or --s3-bucket, or choose the lease type gs or abs");
+  else if (config.lease.uses_bucket() && config.lease.s3_bucket.empty())
+    wrong("lease.type", type + " keeps the lease beside the backup; set --backup " + type + "://…");
   const auto listen = net::parse_host_port(config.listen);
   if (!config.advertise_url.empty() || listen.has_error()) return;
   const bool wildcard = listen->host.find_first_not_of("0.:") == std::string::npos;  // empty, 0.0.0.0 or ::

@@ -35,9 +35,11 @@ struct LeaseConfig {
   std::string s3_region;
   std::string s3_endpoint;
   std::optional<bool> s3_path_style;  ///< from the backup's URL
+  std::string azure_account;          ///< likewise
 
+  bool uses_bucket() const { return type == "s3" || type == "gs" || type == "abs"; }
   Duration ttl() const {
-    return std::chrono::milliseconds(ttl_ms > 0 ? ttl_ms : type == "s3" ? 30'000 : 10'000);
+    return std::chrono::milliseconds(ttl_ms > 0 ? ttl_ms : uses_bucket() ? 30'000 : 10'000);
   }
   /// How long a primary of a synchronous cluster may be silent (decision 0026).
   Duration loss_timeout() const {

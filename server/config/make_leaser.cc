@@ -69,6 +69,8 @@ Store kubernetes(const LeaseConfig& config) {
 Store s3(const LeaseConfig& config) {
   cluster::S3LeaseOptions options;
   set_common(config, options);
+  options.service = config.type;
+  options.account = config.azure_account;
   options.bucket = config.s3_bucket;
   if (!config.key.empty()) options.path = config.key;
   options.region = config.s3_region;
@@ -83,7 +85,7 @@ Result<std::unique_ptr<cluster::Leaser>> make_leaser(const LeaseConfig& config) 
   if (config.type == "etcd") return etcd(config);
   if (config.type == "consul") return consul(config);
   if (config.type == "kubernetes") return kubernetes(config);
-  if (config.type == "s3") return s3(config);
+  if (config.uses_bucket()) return s3(config);
   return make_error(Errc::invalid_argument, "lease type " + config.type + " has no store");
 }
 

@@ -2,6 +2,8 @@
 
 #include <cstdlib>
 
+#include "backup/archive/archive.h"
+#include "backup/archive/tree.h"
 #include "backup/store/location.h"
 #include "net/http_server.h"
 #include "net/proxy.h"
@@ -72,22 +74,32 @@ Findings check_lease_store(const Config& config, const net::Credentials& credent
   }();
   Findings findings{finding_of("lease store", holder,
                                config.lease.type + " answers, and the lease can be read" +
-                                   (config.lease.type == "s3" ? "; conditional writes work" : ""))};
+                                   (config.lease.uses_bucket() ? "; conditional writes work" : ""))};
   if (holder.has_value() && *holder && (*holder)->url != config.advertise_url)
     findings.push_back(finding_of("primary", check_upstream((*holder)->url, credentials),
                                   (*holder)->url + " accepts this node"));
   return findings;
 }
 
+constexpr int kStoreAttempts = 3;
+
 Result<void> check_backup(const backup::Location& location, const std::string& key_file) {
-  constexpr int kAttempts = 3;
   TRY_ASSIGN(const backup::Keys keys, backup::read_key_file(key_file));
-  TRY_ASSIGN(const auto store, backup::open_store(location, kAttempts, keys));
+  TRY_ASSIGN(const auto store, backup::open_store(location, kStoreAttempts, keys));
   TRY(store->prepare_for_writing());  // writes no probe to a directory
   if (location.bucket.empty())
     TRY(store->put(backup::kInternalDirectory + "probe", as_bytes("probe"), 0, backup::IfExists::replace));
   TRY(store->list_directories(""));
   return {};
+}
+
+Result<void> check_readable(const backup::Location& location, const std::string& key_file) {
+  TRY_ASSIGN(const backup::Keys keys, backup::read_key_file(key_file));
+  TRY_ASSIGN(const auto store, backup::open_store(location, kStoreAttempts, keys));
+  TRY_ASSIGN(const auto origin, backup::read_latest_origin(*store));
+  TRY_ASSIGN(const auto names, origin ? std::vector<std::string>{""} : backup::find_archives(*store));
+  return names.empty() ? make_error(Errc::not_found, "there is no backup at " + location.url())
+                       : Result<void>();
 }
 
 }  // namespace
@@ -104,12 +116,16 @@ Findings check_services(const Config& config) {
                                          : finding_of("security", secrets, ""));
   if (secrets.has_value() && config.lease.elects())
     std::ranges::move(check_lease_store(config, secrets->own), std::back_inserter(findings));
-  if (secrets.has_value() && config.is_replica())
+  if (secrets.has_value() && !config.primary_url.empty())
     findings.push_back(finding_of("primary", check_upstream(config.primary_url, secrets->own),
                                   config.primary_url + " accepts this node"));
   for (const backup::Location& location : config.backup.locations)
     findings.push_back(finding_of("backup", check_backup(location, config.backup.key_file),
                                   location.url() + " can be listed and written"));
+  for (const auto& source : {config.backup.follow, config.backup.restore_from})
+    if (source)
+      findings.push_back(finding_of("backup", check_readable(*source, config.backup.key_file),
+                                    source->url() + " can be read"));
   if (config.backup.locations.empty() && config.is_candidate())
     findings.push_back({Level::warning, "backup",
                         "none is configured, and replicas do not undo a mistaken DELETE; set --backup URL"});

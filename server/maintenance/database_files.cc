@@ -7,6 +7,7 @@
 #include <memory>
 
 #include "server/process/sqlite_sandbox.h"
+#include "storage/snapshot/image_file.h"
 #include "storage/sqlite/database_format.h"
 #include "storage/sqlite/database_header.h"
 
@@ -20,28 +21,34 @@ constexpr int kRestoreBusyMs = 10'000;
 
 class CopySink final : public storage::SnapshotSink {
  public:
-  CopySink(TempFile& file, const CopyProgress& progress) : file_(file), progress_(progress) {}
+  CopySink(FileSystem& fs, std::string source, std::string path, const CopyProgress& progress)
+      : fs_(fs), source_(std::move(source)), path_(std::move(path)), progress_(progress) {}
   Result<void> begin(std::uint32_t page_size, std::uint32_t pages) override {
     total_ = std::uint64_t{page_size} * pages;
     done_ = 0;
-    page_size_ = page_size;
-    return file_.truncate(0);
+    TRY_ASSIGN(image_, storage::ImageFile::create(fs_, path_, page_size));
+    image_->clone(fs_, source_);
+    return {};
   }
   Result<void> page(Pgno pgno, ByteView content) override {
     done_ += content.size();
     progress_(std::min(done_, total_), total_);  // a page that changes arrives again
-    return file_.write_at(std::uint64_t{pgno.value() - 1} * page_size_, content);
+    return image_->write(pgno, content);
   }
   Result<void> end(const DatabaseState& end) override {
-    return file_.truncate(std::uint64_t{end.page_size} * end.commit);
+    if (!image_) return {};
+    TRY(image_->flush());
+    return image_->file().truncate(std::uint64_t{end.page_size} * end.commit);
   }
 
  private:
-  TempFile& file_;
+  FileSystem& fs_;
+  const std::string source_;
+  const std::string path_;
   const CopyProgress& progress_;
+  std::optional<storage::ImageFile> image_;
   std::uint64_t done_ = 0;
   std::uint64_t total_ = 0;
-  std::uint32_t page_size_ = 0;
 };
 
 struct CloseDb {
@@ -128,14 +135,14 @@ Result<void> restore_in_transaction(const std::string& destination) {
 
 }  // namespace
 
-Result<DatabaseCopy> copy_to_temp(storage::Database& database, const std::string& tmp_dir,
+Result<DatabaseCopy> copy_to_temp(storage::Database& database, const storage::Store& store,
                                   std::function<bool()> cancelled, const CopyProgress& progress) {
   if (database.deleted())
     return make_error(Errc::not_found, "the database '" + database.name() + "' has no content");
-  TRY_ASSIGN(TempFile file, TempFile::create(tmp_dir, "export-"));
-  CopySink sink(file, progress);
+  TRY_ASSIGN(TempFile file, TempFile::create(store.tmp_dir(), "copy-"));
+  CopySink sink(store.fs(), store.backing_path(database.name()), file.path(), progress);
   storage::SnapshotOptions options;
-  options.tmp_dir = tmp_dir;
+  options.tmp_dir = store.tmp_dir();
   options.cancelled = std::move(cancelled);
   TRY_ASSIGN(const DatabaseState end, storage::copy_database(database, options, sink));
   return DatabaseCopy{std::move(file), end};

@@ -18,7 +18,7 @@ struct DatabaseCopy {
 using CopyProgress = std::function<void(std::uint64_t done, std::uint64_t total)>;
 /// Copies `database` at one position while clients keep running. Blocks; call on the slow pool. Errors:
 /// not_found (no content), cancelled, busy (a rollback-journal transaction stayed open).
-Result<DatabaseCopy> copy_to_temp(storage::Database& database, const std::string& tmp_dir,
+Result<DatabaseCopy> copy_to_temp(storage::Database& database, const storage::Store& store,
                                   std::function<bool()> cancelled, const CopyProgress& progress);
 
 /// Implements `sluice internal-integrity`: enters the sandbox and runs PRAGMA integrity_check on standard

@@ -53,6 +53,7 @@ struct ClusterNode {
   std::uint64_t epoch = 0;
   std::optional<std::int64_t> lag_ms{};
   LagHistory lag_history{};
+  bool is_follower = false;  ///< of a backup
 };
 
 struct DatabaseSummary {

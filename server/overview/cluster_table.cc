@@ -37,9 +37,10 @@ std::string node_lines(std::vector<ClusterNode> nodes) {
   for (const ClusterNode& node : nodes) {
     const bool is_known = is_own_report(node.state) || node.state == NodeState::connected;
     table.row({cell(node.name) + (node.id == own_id ? " (this)" : ""),
-               node.is_primary ? "primary"
-               : is_known      ? "replica"
-                               : "-",
+               node.is_primary    ? "primary"
+               : node.is_follower ? "follower"
+               : is_known         ? "replica"
+                                  : "-",
                to_string(node.state), node.lag_ms ? fmt::format("{} ms", *node.lag_ms) : "-",
                cell(node.version), cell(node.url)});
   }

@@ -18,6 +18,7 @@ ClusterNode own_node(const NodeStatus& status, const StatusHistory& history) {
   ClusterNode node{to_hex(status.node_id.value()), status.hostname, status.advertise_url,
                    status.ready() ? NodeState::ready : NodeState::not_ready};
   node.is_primary = status.role == storage::Role::primary && !status.has_lost_lease();
+  node.is_follower = status.follower.has_value();
   node.upstream_id = upstream_id_of(status);
   node.version = SLUICE_VERSION;
   node.epoch = status.epochs.adopted.value();

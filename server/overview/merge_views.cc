@@ -71,7 +71,7 @@ void add_silent_peer(ClusterStatus& all, const std::string& url, const Error& er
 }
 
 void add_cluster_problems(ClusterStatus& all) {
-  const auto leads = [](const ClusterNode& node) { return node.is_primary; };
+  const auto leads = [](const ClusterNode& node) { return node.is_primary || node.is_follower; };
   if (std::ranges::none_of(all.nodes, leads))
     all.problems.insert(all.problems.begin(),
                         {Severity::error, "no primary is known to be running",

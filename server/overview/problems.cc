@@ -91,6 +91,14 @@ void add_replication_problems(ProblemList& list, const NodeStatus& status) {
   if (!status.recovery.empty())
     list.add(Severity::error, "the node waits for its backup: " + status.recovery,
              "it starts as soon as the backup is restored");
+  if (status.pending_databases != 0)
+    list.add(Severity::warning,
+             fmt::format("{} database(s) are still being restored, and replicas wait for that",
+                         status.pending_databases),
+             "wait; a database that a program opens comes next");
+  if (!status.pending_error.empty())
+    list.add(Severity::error, "the restore is FAILING: " + status.pending_error,
+             "fix the cause; the node keeps trying");
   unsigned needed = 1;
   for (const DatabaseStatus& database : status.databases) needed = std::max(needed, database.members_needed);
   const auto counts = [&](const replication::ReplicaStatus& replica) {
@@ -114,6 +122,13 @@ void add_replication_problems(ProblemList& list, const NodeStatus& status) {
              fmt::format("this node has the setting `sync: {}`, but the cluster's sync mode is {}",
                          to_string(status.configured_sync), to_string(*mode)),
              "run `sluice sync-mode " + to_string(status.configured_sync) + "`, or change the setting");
+  if (status.follower && !status.follower->stale.empty())
+    list.add(Severity::error, "the follower is " + status.not_ready_reason(),
+             "it keeps trying, and serves its old data");
+  if (status.follower)
+    list.add_each(status.follower->problems, Severity::error, "problems make the follower's data old",
+                  "run `sluice backup verify` on the primary",
+                  [](const std::string& problem) { return problem; });
   if (!status.subscriber || status.primary_url.empty()) return;
   if (!status.subscriber->refusal.empty())
     list.add(Severity::error, "the replica refuses its primary: " + status.subscriber->refusal, "");

@@ -58,7 +58,7 @@ function problemCard(problem) {
 }
 
 function nodeCard(node) {
-  const role = node.is_primary ? "primary" : ["ready", "not_ready", "connected"].includes(node.state) && "replica";
+  const role = node.is_primary ? "primary" : node.is_follower ? "follower" : ["ready", "not_ready", "connected"].includes(node.state) && "replica";
   const details = [role, node.lag_ms !== null && `lag ${duration(node.lag_ms)}`, node.version && `version ${node.version}`, node.url];
   return element("div", "node", element("strong", "", untrusted(node.name)), badge(TONES[node.state] ?? "", node.state.replace("_", " ")),
                  element("span", "muted", untrusted(details.filter(Boolean).join(" · "))));

@@ -65,6 +65,10 @@ class PrimaryRole final : public ServingRole {
   Result<void> capture_now(const std::string& name) override { return capture_->capture_now(name); }
   Result<void> repair(const std::string&, const std::vector<Pgno>&, const std::function<bool()>&) override;
   Result<void> adopt(const std::string& name) override { return capture_->adopt_withheld(name); }
+  Result<void> add_branch(const std::string& source, const std::string& name,
+                          const std::string& file) override {
+    return capture_->add_branch(source, name, file);
+  }
   Result<void> force_follow() override;
   std::shared_ptr<replication::Publisher> stream_source() override { return publisher_; }
   HaltApi* halts() override { return forwarding_->halts(); }

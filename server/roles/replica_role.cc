@@ -4,6 +4,7 @@
 #include <thread>
 
 #include "base/log.h"
+#include "server/backup/node_backup.h"
 #include "server/process/index_process.h"
 #include "storage/tree/manifest_applier.h"
 
@@ -136,12 +137,31 @@ void ReplicaRole::follow(const std::optional<cluster::PrimaryInfo>& primary) {
   subscriber_ = std::move(next);
 }
 
+Result<void> ReplicaRole::follow_backup() {
+  TRY_ASSIGN(auto store, parts_.backup->open_followed());
+  const auto is_wanted = [&config = parts_.config](const std::string& path, bool is_directory) {
+    return !config.local.matches(path) &&
+           (is_directory ? config.databases.may_match_below(path) : config.databases.matches(path));
+  };
+  const backup::Follower::Options options{std::chrono::milliseconds(parts_.config.backup.follow_interval_ms),
+                                          is_wanted};
+  MutexLock lock(mutex_);
+  follower_ = std::make_shared<backup::Follower>(parts_.store, *replica_, std::move(store), options);
+  return {};
+}
+
+std::shared_ptr<backup::Follower> ReplicaRole::follower() const {
+  MutexLock lock(mutex_);
+  return follower_;
+}
+
 std::optional<cluster::PrimaryInfo> ReplicaRole::followed() const {
   MutexLock lock(mutex_);
   return primary_;
 }
 
 bool ReplicaRole::connected() const {
+  if (const auto following = follower()) return following->status().stale.empty();
   const auto known = subscriber();
   return known != nullptr && known->status().connected;
 }
@@ -172,6 +192,12 @@ void ReplicaRole::add_summary(NodeStatus& status) const {
   const auto known = subscriber();
   status.subscriber = known != nullptr ? known->status() : replication::SubscriberStatus{};
   if (known == nullptr) status.subscriber->last_error = "no primary is known";
+  if (const auto following = follower()) {  // the metrics of a replica apply
+    status.follower = following->status();
+    status.subscriber->connected = status.subscriber->synced = status.follower->stale.empty();
+    status.subscriber->last_error = status.follower->stale;
+    status.subscriber->lag_ms = status.follower->lag_ms;
+  }
   status.primary_hostname = primary_host();
   status.primary_url = primary_url();
 }
@@ -208,6 +234,7 @@ std::string ReplicaRole::primary_host() const {
 }
 
 std::optional<std::int64_t> ReplicaRole::lag_ms() const {
+  if (const auto following = follower()) return following->status().lag_ms;
   const auto known = subscriber();
   return known != nullptr ? known->status().lag_ms : std::nullopt;
 }
@@ -224,17 +251,20 @@ std::optional<Pos> ReplicaRole::position(storage::Database& database) {
 // Damaged pages are omitted from the checksum summary, so the primary resends them.
 Result<void> ReplicaRole::ask_for_pages(const std::string& name, const std::vector<Pgno>& pages) {
   const auto primary = subscriber();
-  if (primary == nullptr) return make_error(Errc::unavailable, "cannot repair pages: no primary is known");
+  const auto following = follower();
+  if (primary == nullptr && following == nullptr)
+    return make_error(Errc::unavailable, "cannot repair pages: no primary is known");
   TRY_ASSIGN(const auto database, replica_->database(name));
   database->mark_damaged(pages);
-  primary->request_resync(name, fmt::format("{} damaged pages are to be repaired", pages.size()));
+  if (following != nullptr) following->fetch_again(name);
+  if (primary != nullptr)
+    primary->request_resync(name, fmt::format("{} damaged pages are to be repaired", pages.size()));
   return {};
 }
 
 Result<void> ReplicaRole::repair(const std::string& name, const std::vector<Pgno>& pages,
                                  const std::function<bool()>& cancelled) {
-  const auto primary = subscriber();
-  if (primary == nullptr || !primary->status().connected) {
+  if (!connected()) {
     return make_error(Errc::unavailable, "cannot repair pages: this node is not connected to the primary");
   }
   TRY_ASSIGN(const auto database, replica_->database(name));
@@ -257,15 +287,16 @@ void ReplicaRole::scrub_found(const std::string& name, const VerifyReport& repor
 
 // The first manifest update of a connection has every entry that differs.
 void ReplicaRole::fetch_again(const std::string& path) {
-  const auto primary = subscriber();
-  if (primary == nullptr || !primary->status().connected) return;
+  if (!connected()) return;
   storage::ManifestApplier({parts_.store, access_}).discard_damaged(path);
-  primary->reconnect();
+  if (const auto following = follower()) following->fetch_again("");
+  if (const auto primary = subscriber()) primary->reconnect();
 }
 
 void ReplicaRole::release_mount() {
   forwarding_->stop();
   if (const auto known = subscriber()) known->stop();
+  if (const auto following = follower()) following->stop();
   if (replica_) replica_->stop();
 }
 

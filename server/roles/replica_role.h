@@ -1,6 +1,7 @@
 // The replica's side of a node: apply, a subscriber to the primary, and a publisher for cascading replicas.
 #pragma once
 
+#include "backup/follower.h"
 #include "cluster/lease/lease.h"
 #include "fuse/ops/write_guard.h"
 #include "replication/receiver/subscriber.h"
@@ -26,6 +27,8 @@ class ReplicaRole final : public ServingRole,
   Result<void> serve(storage::MountAccess& access, bool resume, storage::RoleChangeLocks* held);
   /// Connects to `primary`, or disconnects if it is nullopt. Calls must not overlap.
   void follow(const std::optional<cluster::PrimaryInfo>& primary) EXCLUDES(mutex_);
+  /// Replaces follow() on a node with --follow. Call it once, after serve().
+  Result<void> follow_backup() EXCLUDES(mutex_);
   /// Disconnects from the primary and releases the databases for a promotion; see storage::hand_over().
   Result<void> hand_over(storage::RoleChangeLocks& held, storage::Incomplete incomplete);
   /// The argument of the last follow().
@@ -52,7 +55,7 @@ class ReplicaRole final : public ServingRole,
   }
   Result<void> force_follow() override;
   std::shared_ptr<replication::Publisher> stream_source() override {
-    return parts_.config.databases.is_partial() ? nullptr : publisher_;
+    return parts_.config.databases.is_partial() || parts_.config.backup.follow ? nullptr : publisher_;
   }
   HaltApi* halts() override { return forwarding_->halts(); }
   void add_summary(NodeStatus& status) const override;
@@ -73,6 +76,7 @@ class ReplicaRole final : public ServingRole,
 
  private:
   std::shared_ptr<replication::Subscriber> subscriber() const EXCLUDES(mutex_);
+  std::shared_ptr<backup::Follower> follower() const EXCLUDES(mutex_);
   replication::Upstream upstream() const override;
   bool is_replicated(std::string_view name) const override;
   bool has_replicated_below(std::string_view directory) const override;
@@ -95,6 +99,7 @@ class ReplicaRole final : public ServingRole,
   mutable Mutex mutex_;
   std::optional<cluster::PrimaryInfo> primary_ GUARDED_BY(mutex_);
   std::shared_ptr<replication::Subscriber> subscriber_ GUARDED_BY(mutex_);
+  std::shared_ptr<backup::Follower> follower_ GUARDED_BY(mutex_);
 };
 
 }  // namespace sluice::server

@@ -133,6 +133,7 @@ std::string NodeStatus::not_ready_reason() const {
   if (has_broken_disk()) return election->disk.problem;
   if (ready()) return {};
   if (!recovery.empty()) return recovery;
+  if (follower) return "not up to date with " + follower->url + ": " + follower->stale;
   if (primary_url.empty()) return "no primary is known";
   if (!subscriber || !subscriber->connected) {
     const std::string why =
@@ -319,6 +320,14 @@ std::string status_json(const NodeStatus& s) {
         primary["lag_ms"] = nullptr;
     }
     out["primary"] = std::move(primary);
+  }
+  if (s.pending_databases != 0) out["pending_databases"] = s.pending_databases;
+  if (s.follower) {
+    json::array problems;
+    for (const std::string& problem : s.follower->problems) problems.emplace_back(clean_utf8(problem));
+    out["follower"] = json::object{{"url", clean_utf8(s.follower->url)},
+                                   {"problems", std::move(problems)},
+                                   {"requests", s.follower->requests}};
   }
   return json::serialize(out) + "\n";
 }

@@ -63,6 +63,7 @@ struct NodeStatus {
   std::vector<DatabaseStatus> databases;                    ///< sorted by name
   std::vector<replication::ReplicaStatus> replicas;         ///< primary
   std::optional<replication::SubscriberStatus> subscriber;  ///< replica
+  std::optional<backup::FollowerStatus> follower{};         ///< replica with --follow
   storage::SyncMode configured_sync;
   std::optional<storage::SyncMode> cluster_sync;       ///< from `sluice sync-mode`; replaces configured_sync
   std::string sync;                                    ///< primary: SyncPolicy::mode
@@ -82,8 +83,10 @@ struct NodeStatus {
   LatencyCounts fuse_latency{};
   LatencyCounts log_sync_latency{};
   LatencyCounts apply_latency{};
-  LatencyCounts quorum_latency{};  ///< primary, with `sync`
-  std::string recovery{};          ///< the activity of a static primary that is still restoring its backup
+  LatencyCounts quorum_latency{};     ///< primary, with `sync`
+  std::string recovery{};             ///< the activity of a static primary that is still restoring its backup
+  std::size_t pending_databases = 0;  ///< that a recovery has yet to download, although the node serves
+  std::string pending_error{};        ///< of one of those downloads
 
   bool has_broken_disk() const {
     return election && election->disk.state == cluster::DiskHealth::State::broken;

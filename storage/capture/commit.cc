@@ -74,7 +74,8 @@ Result<std::optional<Pos>> append_to_log(Database& database, const CommitInput& 
                                          const PipelineOptions& options, NodeId node,
                                          std::uint64_t base_bytes) REQUIRES(database.commit_mutex()) {
   const bool is_new = database.pos().txid == Txid(0);
-  if (is_new && std::uint64_t{input.commit} * input.page_size > base_bytes)
+  const bool is_branch = database.deleted() && input.commit != 0 && !database.branched_from().empty();
+  if (is_branch || (is_new && std::uint64_t{input.commit} * input.page_size > base_bytes))
     return rebase(database, input, options);
   auto made = database.commit(input, options.epoch, node);
   if (made.has_value() || made.error().code != Errc::not_found || input.commit == 0) return made;

@@ -382,9 +382,22 @@ Result<Txid> LiveReplicaDatabase::sync() {
 
 // ---- snapshots ----
 
+void LiveReplicaDatabase::seed_snapshot(const std::string& source) {
+  MutexLock lock(apply_mutex_);
+  if (!database_->deleted() || source == name_) return;
+  database_->set_branched_from(source);  // for the replicas of this replica
+  receiver_.begin_seed(context_.store.find(source));
+}
+
+std::uint64_t LiveReplicaDatabase::take_seeded_bytes() {
+  MutexLock lock(apply_mutex_);
+  return receiver_.take_seeded_bytes();
+}
+
 Result<bool> LiveReplicaDatabase::prepare_summary(ChecksumSummary& summary) {
   MutexLock lock(apply_mutex_);
   TRY(check_running());
+  if (!receiver_.continue_seed()) return false;
   if (!receiver_.summarizing()) {
     TRY(files_.reopen_if_idle());
     // Save before the transfer, which would be wasted if lost+found has no space.

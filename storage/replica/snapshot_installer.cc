@@ -229,7 +229,6 @@ Result<void> SnapshotInstaller::install(std::unique_ptr<SnapshotFiles>& owned, c
                          : install_by_replacement(snapshot, end);
   }
   if (installed.has_error()) return installed;
-  LOG_INFO("{}: installed the snapshot at {}", name_, end.pos);
   CHECK(database_.pos() == end.pos && database_.page_count() == end.commit);  // I3
   ManifestApplier(context_.placement()).database_arrived(name_);
   divergence_.snapshot_installed();

@@ -17,7 +17,43 @@ void SnapshotReceiver::transition(State to) {
   CHECK(to != State::interrupted || state_ != State::empty);
   CHECK(to == State::empty || snapshot_ != nullptr);
   if (to == State::empty) snapshot_.reset();
+  seed_.reset();
   state_ = to;
+}
+
+void SnapshotReceiver::begin_seed(std::shared_ptr<Database> source) {
+  if (source == nullptr || source->deleted() || mismatches_ != 0 || begin(source->page_size()).has_error())
+    return;
+  progress_.reset();
+  if (snapshot_->highest() == 0)
+    snapshot_->image().clone(context_.store.fs(), context_.store.backing_path(source->name()));
+  seed_ = std::move(source);
+  seeded_ = Pgno(0);
+}
+
+// The source may change between two pages. The primary then sends those that differ.
+Result<void> SnapshotReceiver::copy_seed_page(ByteSpan page) {
+  seeded_ = seeded_.next();
+  if (seeded_ == lock_page(snapshot_->page_size()) || snapshot_->collected(seeded_) != Checksum{}) return {};
+  {
+    Database& source = *seed_;
+    MutexLock lock(source.commit_mutex());
+    if (source.page_source() == nullptr || source.page_size() != page.size() ||
+        seeded_.value() > source.page_count())
+      return make_error(Errc::not_found, "the source has no further page");
+    TRY(source.page_source()->read_page(seeded_, page));
+  }
+  seeded_bytes_ += page.size();
+  return snapshot_->add(seeded_, page);
+}
+
+bool SnapshotReceiver::continue_seed() {
+  if (seed_ == nullptr) return true;
+  Bytes page(snapshot_->page_size());
+  for (const auto until = monotonic_now() + kSummarySlice; copy_seed_page(page).has_value();)
+    if (monotonic_now() >= until) return false;
+  abort();
+  return true;
 }
 
 void SnapshotReceiver::begin_summary() {

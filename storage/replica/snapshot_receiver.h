@@ -35,6 +35,12 @@ class SnapshotReceiver {
   bool in_use() const { return state_ != State::empty || progress_; }
   bool summarizing() const { return progress_ && !progress_->complete; }
 
+  /// See ReplicaDatabase::seed_snapshot(). `source` may be nullptr.
+  void begin_seed(std::shared_ptr<Database> source);
+  /// Works for a few milliseconds. Returns true once nothing is left to copy.
+  bool continue_seed();
+  std::uint64_t take_seeded_bytes() { return std::exchange(seeded_bytes_, 0); }
+
   void begin_summary();
   /// Works for a few milliseconds. Returns true and fills `summary` when it is complete.
   bool continue_summary(ChecksumSummary& summary);
@@ -53,6 +59,7 @@ class SnapshotReceiver {
 
  private:
   void transition(State to);
+  Result<void> copy_seed_page(ByteSpan page);
 
   ReplicaFiles& files_;
   LocalChecksums& local_;
@@ -62,6 +69,9 @@ class SnapshotReceiver {
   const std::string& name_ = database_.name();
   State state_ = State::empty;
   std::unique_ptr<SnapshotFiles> snapshot_;
+  std::shared_ptr<Database> seed_;  ///< while its pages are being copied
+  Pgno seeded_;                     ///< the last of those pages
+  std::uint64_t seeded_bytes_ = 0;
   std::optional<SummaryProgress> progress_;  ///< stays valid while pages arrive
   /// Consecutive snapshots that failed verification. After one, the summary reads every page instead of
   /// trusting stored checksums. After two, it is empty and the primary sends everything.

@@ -1,5 +1,10 @@
 #include "storage/snapshot/image_file.h"
 
+#include <linux/fs.h>
+#include <sys/ioctl.h>
+
+#include <cstring>
+
 #include "base/check.h"
 
 namespace sluice::storage {
@@ -21,9 +26,19 @@ Result<ImageFile> ImageFile::open(FileSystem& fs, const std::string& path, std::
   return ImageFile(std::move(file), page_size);
 }
 
+void ImageFile::clone(FileSystem& fs, const std::string& source) {
+  const auto file = fs.open(source, {});
+  if (file.has_value() && ::ioctl(file_->fd(), FICLONE, (*file)->fd()) == 0) present_.resize(page_size_);
+}
+
 Result<void> ImageFile::write(Pgno pgno, ByteView page) {
   CHECK(pgno != Pgno(0) && page.size() == page_size_);
   const std::uint64_t offset = std::uint64_t{pgno.value() - 1} * page_size_;
+  if (!present_.empty()) {
+    if (offset != run_at_ + run_.size()) TRY(flush());  // the run may have another version of the page
+    TRY_ASSIGN(const std::size_t n, file_->read_at(offset, present_));
+    if (n == page_size_ && std::memcmp(present_.data(), page.data(), n) == 0) return {};
+  }
   if (offset != run_at_ + run_.size() || run_.size() >= kRunSize) {
     TRY(flush());
     run_at_ = offset;

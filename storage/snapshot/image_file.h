@@ -16,6 +16,9 @@ class ImageFile {
   static Result<ImageFile> create(FileSystem& fs, const std::string& path, std::uint32_t page_size);
   static Result<ImageFile> open(FileSystem& fs, const std::string& path, std::uint32_t page_size, bool write);
 
+  /// Makes the empty image a reflink of the file `source`, if the file system has reflinks. write() then
+  /// skips the pages that the image has, so that they keep sharing their blocks.
+  void clone(FileSystem& fs, const std::string& source);
   /// Consecutive pages are gathered and written together.
   Result<void> write(Pgno pgno, ByteView page);
   /// Pages from `first` on, as many as `out` holds.
@@ -34,6 +37,7 @@ class ImageFile {
 
   std::unique_ptr<File> file_;
   std::uint32_t page_size_;
+  Bytes present_;  ///< has the size of a page after clone()
   Bytes run_;
   std::uint64_t run_at_ = 0;
 };

@@ -178,6 +178,20 @@ bool is_ordinary_file(const Store& store, const std::string& path) {
   return store.find(path) == nullptr || head->file_size == 0 || cannot_be_database(store, path);
 }
 
+Result<void> check_name_is_free(const Store& store, const std::string& name) {
+  if (store.options().local.matches(name))
+    return make_error(Errc::invalid_argument, "'" + name + "' matches --local; choose another name");
+  struct stat st {};
+  const std::string directory = manifest_parent(name);
+  if (!directory.empty() && store.manifest().find(directory).type != EntryType::directory)
+    return make_error(Errc::not_found,
+                      "there is no directory '" + directory + "' in the mount; create it first");
+  for (const std::string& path : {name, name + "-wal", name + "-shm", name + "-journal"})
+    if (confined::stat(store.fs().locate(store.backing_path(path)), st) != ENOENT)
+      return make_error(Errc::exists, "'" + path + "' exists; remove it, or choose another name");
+  return {};
+}
+
 bool cannot_be_database(const Store& store, const std::string& path) {
   const auto head = read_head(store, path);
   constexpr std::uint64_t kSmallestPageBytes = 512;

@@ -22,6 +22,10 @@ bool is_ordinary_name(const Store& store, const std::string& path);
 /// between the two kinds.
 bool is_ordinary_file(const Store& store, const std::string& path);
 
+/// Fails unless a replicated database can be put at `name` without replacing anything, or meeting the side
+/// files of another one.
+Result<void> check_name_is_free(const Store& store, const std::string& name);
+
 /// True if the regular file at `path` cannot be a database, not even an encrypted or unfinished one.
 bool cannot_be_database(const Store& store, const std::string& path);
 

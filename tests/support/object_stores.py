@@ -1,8 +1,11 @@
-"""Real S3 servers and Litestream, as tests/support/install_servers installs them."""
+"""Real S3 servers, emulators of other stores, and Litestream, as tests/support/install_servers installs them."""
 
+import base64
+import hmac
 import os
 import subprocess
 import unittest
+import urllib.parse
 
 from nodes import DIE_WITH_PARENT, TestFailure, free_port, wait_until
 from users import as_root
@@ -92,3 +95,70 @@ class SeaweedFs(S3Server):
                 "-s3", f"-s3.port={self.port}", f"-s3.port.grpc={free_port()}", "-s3.port.iceberg=0", *ports,
                 "-master.volumeSizeLimitMB=64", "-volume.max=30", f"-filer.localSocket={self.directory}/f.sock",
                 f"-s3.localSocket={self.directory}/s.sock"]
+
+
+class FakeGcs(S3Server):
+    """Emulates Google Cloud Storage. It checks no credentials."""
+
+    @property
+    def credentials(self):
+        return {"STORAGE_EMULATOR_HOST": self.endpoint}
+
+    def command(self):
+        # Its other back end does not keep generations, and so cannot hold a lease.
+        return [program("fake-gcs-server", "fake-gcs-server"), "-scheme", "http", "-host", self.host, "-port", str(self.port),
+                "-backend", "memory", "-public-host", f"{self.host}:{self.port}", "-log-level", "warn"]
+
+    def url(self, path, port=None):
+        return super().url(path, port).replace("s3://", "gs://")
+
+    def litestream_replica(self, path):
+        return f"{{type: gs, bucket: {BUCKET}, path: {path}}}"
+
+    def request(self, method, path, *options):
+        """Only creates the bucket and objects."""
+        target = f"/upload/storage/v1/b/{BUCKET}/o?uploadType=media&name={path[1:]}" if path else "/storage/v1/b"
+        done = subprocess.run(["curl", "-fs", "--max-time", "20", *(options or ["--json", f'{{"name": "{BUCKET}"}}']), self.endpoint + target],
+                              capture_output=True, check=False)
+        return done.stdout if done.returncode == 0 else None
+
+
+class Azurite(S3Server):
+    """Microsoft's emulator of Azure Blob Storage. It checks signatures."""
+
+    ACCOUNT = "account"
+    KEY = base64.b64encode(b"testsecret").decode()
+    credentials = {"AZURE_STORAGE_KEY": KEY}
+    oauth = ()
+
+    def command(self):
+        self.environment["AZURITE_ACCOUNTS"] = f"{self.ACCOUNT}:{self.KEY}"
+        return [program("azurite", "azurite-blob"), "--blobHost", self.host, "--blobPort", str(self.port), "--inMemoryPersistence",
+                "--silent", "--disableTelemetry", "--skipApiVersionCheck", *self.oauth]
+
+    @as_root()
+    def use_oauth(self):
+        """Makes the next start accept tokens, which needs TLS."""
+        key, certificate = self.directory + "/key.pem", self.directory + "/certificate.pem"
+        subprocess.run(["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=azurite", "-addext",
+                        f"subjectAltName=IP:{self.host}", "-keyout", key, "-out", certificate], check=True, capture_output=True)
+        self.scheme, self.oauth = "https", ("--oauth", "basic", "--key", key, "--cert", certificate)
+
+    def url(self, path, port=None):
+        return super().url(path, port).replace("s3://", f"abs://{self.ACCOUNT}@") + (f"&ca-file={self.oauth[-1]}" if self.oauth else "")
+
+    def litestream_replica(self, path):
+        return f"{{type: abs, account-name: {self.ACCOUNT}, account-key: '{self.KEY}', endpoint: '{self.endpoint}/{self.ACCOUNT}', bucket: {BUCKET}, path: {path}}}"
+
+    def signature(self, permissions="rwdlc"):
+        """A shared access signature for the account."""
+        fields = {"sp": permissions, "ss": "b", "srt": "sco", "st": "", "se": "2999-01-01T00:00:00Z", "sip": "", "spr": "", "sv": "2019-12-12"}
+        digest = hmac.digest(b"testsecret", "\n".join([self.ACCOUNT, *fields.values(), ""]).encode(), "sha256")
+        return urllib.parse.urlencode({**{name: value for name, value in fields.items() if value}, "sig": base64.b64encode(digest)})
+
+    def request(self, method, path, *options):
+        """Only creates the container and blobs."""
+        url = f"{self.endpoint}/{self.ACCOUNT}/{BUCKET}{path}?{'' if path else 'restype=container&'}{self.signature()}"
+        done = subprocess.run(["curl", "-fsk", "--max-time", "20", "-X", method, "-H", "x-ms-blob-type: BlockBlob", "-H", "Content-Type: text/plain",
+                               *options, url], capture_output=True, check=False)
+        return done.stdout if done.returncode == 0 else None

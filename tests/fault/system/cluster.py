@@ -14,7 +14,7 @@ import uuid
 from cluster_nodes import PORT, ClusterNode, Etcd
 from loop_disk import LoopDisk, run
 from network import Network
-from nodes import DIE_WITH_PARENT, TestFailure, detach, small_disk, wait_until
+from nodes import DIE_WITH_PARENT, Node, TestFailure, detach, small_disk, wait_until
 from object_stores import Minio, use_credentials
 from users import USER
 from workloads import APPLICATION_PORT, EDGE_FOLDERS, PROXY_PORT
@@ -26,7 +26,7 @@ LEASE_SECONDS = 4
 
 # Each feature, with the probability that a random subset has it. Cluster.flags() turns them into flags.
 FEATURES = {"elections": 0.8, "quorum": 0.5, "forward": 0.5, "hot_restart": 0.6, "tls": 0.5, "proxy": 0.5, "backup": 0.6, "backup_key": 0.5,
-            "edge": 0.5}
+            "edge": 0.5, "follower": 0.5}
 # "all" leaves these out, because they replace the usual setup. "false_clock" runs the nodes with libfaketime.
 VARIANTS = {"plain_io": 0.25, "five_members": 0.15, "false_clock": 0.2}
 
@@ -166,6 +166,11 @@ class Cluster:
                          machine.disk.resume):
                 cleanup.callback(step)
         self.members = self.machines[:self.member_count]
+        # It has no machine of its own, because it reaches only the backup's store.
+        self.follower = None
+        if {"backup", "follower"} <= set(features):
+            self.follower = Node(binary, directory, "follower", extra=["--follow", self.backup_url, "--follow-interval", "2s", "--allow-other"])
+            cleanup.callback(self.follower.close)
         self.certificates = os.path.join(directory, "certificates") if "tls" in features else None
 
     def choose_backup_store(self, cleanup):
@@ -236,6 +241,8 @@ class Cluster:
                 machine.supervision = ["--hot-restart=auto"]
             machine.replace_disk()
             machine.start()
+        if self.follower:
+            self.follower.start()
 
     def start_client(self, machine, user, **settings):
         """Starts a process of client.py, which describes the settings."""

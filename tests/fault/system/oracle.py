@@ -259,6 +259,29 @@ class Oracle:
         restored, error = self.restore()
         return [error] if error else differences(tree, restored)
 
+    def follower_obstacles(self, tree):
+        follower = self.cluster.follower
+        state = follower.status()
+        if not state["ready"] or state["follower"]["problems"]:
+            return [f"the follower reports {state['primary']['last_error']} {state['follower']['problems']}"]
+        (followed,) = self.read_trees([follower.mount], USER)
+        fail_if_any("a database of the follower is inconsistent", followed.errors)
+        return differences(tree, followed)
+
+    def check_branch(self, tree):
+        """Every member must have the branch of a database that has been through the round's faults."""
+        source = min(tree.databases)
+        primary = wait_until(self.cluster.primary_if_whole, STALL_SECONDS, self.cluster.describe, interval=0.3)
+        if error := self.cluster.sluice("branch", "--url", primary.url, source, source + ".branch"):
+            raise TestFailure(error)
+        self.converge("the branch does not arrive", self.lagging_nodes)
+        checksums = {self.positions(member)[path][1] for member in self.cluster.members for path in (source, source + ".branch")}
+        fail_if_any("the branch differs from its source", list(checksums)[1:])
+        for suffix in ("", *SIDE_FILES):
+            with contextlib.suppress(FileNotFoundError):
+                os.unlink(primary.path(source + ".branch" + suffix))
+        self.converge("the branch does not go", self.lagging_nodes)
+
     def check_threads(self):
         for machine in self.cluster.machines:
             blocked = machine.blocked_threads()
@@ -281,8 +304,11 @@ class Oracle:
                         (error for workload in WORKLOADS.values() if workload.needs <= self.cluster.features
                          for error in workload.judge(round_, round_.before.folder(workload.name), tree.folder(workload.name))))
         fail_if_any("pages are damaged", self.page_errors(tree))
+        self.check_branch(tree)
         if self.cluster.backup_url:
             self.converge("the cluster and its restored backup differ", lambda: self.backup_obstacles(tree))
+        if self.cluster.follower:
+            self.converge("the cluster and its follower differ", lambda: self.follower_obstacles(tree))
         self.check_threads()
         self.supervise()
         return tree

@@ -103,6 +103,8 @@ class System:
             machine.check_log()
             if not machine.alive() and not self.injector.is_affected(machine):
                 raise TestFailure(f"{machine.name} ended by itself with {machine.process.returncode}\n{machine.log_tail()}")
+        if self.cluster.follower and not self.cluster.follower.alive():
+            raise TestFailure(f"the follower ended by itself\n{self.cluster.follower.log_tail()}")
         fail_if_any("a client saw an inconsistency",
                     (f"{record['node']}: {record['text']}" for record in self.round.records() if record["kind"] == "wrong"))
 

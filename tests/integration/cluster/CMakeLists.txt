@@ -20,7 +20,7 @@ set(slow become_idle beyond_the_lock_page orphans_in_every_state lost_member_can
          # With a sanitizer, an upgrade can take so long that the members replace the primary.
          handoffs_fail_no_upload
          # These need programs that only --full installs, or move a hundred megabytes.
-         lease_stores_test backup_trust_test.Clock litefs_test.Fly NewestLitestream Seaweed restore_resumes snapshot_in_parts server_side_encryption)
+         lease_stores_test backup_clouds_test reflinks backup_trust_test.Clock litefs_test.Fly NewestLitestream Seaweed restore_resumes snapshot_in_parts server_side_encryption)
 list(JOIN slow "|" slow)
 # These cases take about ten seconds or more. Unlike the slow ones, they also run with sanitizers.
 set(long hands_over_before_it_stops healing_test.FullDisk healing_test.StoreOutage OldLitestream lags_in_one_database handoff_test.Elected.test_stop
@@ -31,15 +31,15 @@ set(long hands_over_before_it_stops healing_test.FullDisk healing_test.StoreOuta
          WithoutQuorum.test_changes_fail_and_both Encrypted.test_replica_refuses_commits_to_a_local promote_waits_for_the_last_commit
          although_it_renews_its_lease shows_a_failover_and_its_loss elected_hot_restart_test.Primary.test_kills_under_load
          lease_is_renewed_after_hot_restart wals_stay_bounded open_at_node_exit elected_primary_fetches_the_database_again
-         every_role_with_certificates lag_covers_the_whole_chain snapshot_from_the_current_epoch_does_not_lead_alone)
+         reports_a_silent_primary every_role_with_certificates lag_covers_the_whole_chain snapshot_from_the_current_epoch_does_not_lead_alone)
 list(JOIN long "|" long)
 # --full repeats these cases on the plain I/O path.
-set(everyday_use backup confinement containment file_sets files formats identity metadata name_races names ordinary_files replica_clients
+set(everyday_use backup branch early_recovery follower confinement containment file_sets files formats identity metadata name_races names ordinary_files replica_clients
                  rename restore tree_quorum unjournaled users volume)
 list(JOIN everyday_use "|" everyday_use)
 set(also_plain "^(${everyday_use}|replication|full_disk|halt|role|forwarding|forwarding_files)_test|^hot_restart_test[.](Primary|Replica|Ends)[.]|^quorum_test[.]Quorum")
 # These cases also run with nodes that are built with a sanitizer.
-set(also_sanitized "^(access|proxy|tls|backup|backup_encryption|backup_trust|replication|command_line|events|role|file_sets|files|files_backup|identity|metadata|rename|forwarding|forwarding_files|tree_quorum)_test|^halt_test[.]Commits|^quorum_test[.]Quorum|^handoff_test|^healing_test")
+set(also_sanitized "^(access|proxy|tls|backup|backup_encryption|backup_trust|branch|early_recovery|follower|replication|command_line|events|role|file_sets|files|files_backup|identity|metadata|rename|forwarding|forwarding_files|tree_quorum)_test|^halt_test[.]Commits|^quorum_test[.]Quorum|^handoff_test|^healing_test")
 
 set(env SLUICE_BINARY=$<TARGET_FILE:sluice> SLUICE_LEASE_TESTS=$<TARGET_FILE:test_lease_stores>
         SLUICE_ROLE_NODE=$<TARGET_FILE:role_node> SLUICE_KILL_AT_STEP=$<TARGET_FILE:kill_at_step>

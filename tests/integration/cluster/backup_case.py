@@ -74,10 +74,13 @@ class BackupCase(ClusterCase):
         return json.loads(self.sluice("backup", "list", "--json", *options, self.url(name))[0])
 
     def wait_compacted(self, name="app.db"):
-        """Waits until level 0 has only its last object."""
-        def compacted():
-            return sum(one["points"] for one in self.ranges(name) if one["granularity"] == "every upload") <= 1
-        wait_until(compacted, 30, "level 0 is compacted", interval=0.1)
+        """Waits until the restore points have not changed for longer than COMPACTING needs to merge and delete uploads."""
+        seen = []
+
+        def is_stable():
+            seen.append(self.ranges(name, "--points"))
+            return seen[-4:] == [seen[-1]] * 4
+        wait_until(is_stable, 30, "compaction has ended", interval=0.6)
 
     def write_history(self, node, steps=3, name="app.db", pause=0):
         """Returns [(time, content)]. Each state is a restore point. `pause` separates them, in seconds."""

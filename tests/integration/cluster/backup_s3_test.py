@@ -69,7 +69,9 @@ class LitestreamCase(S3Case):
         execute(node.path("app.db"), LARGE.format(9))  # more than one part
         history = self.write_history(node, pause=0.35)
         time.sleep(0.7)  # Litestream refuses a time after the last upload, which SeaweedFS rounds down to a second
-        add_rows(node.path("app.db"))
+        for _ in range(2):  # compaction then leaves lone uploads between merged ones
+            self.write_history(node, 6)
+            self.write_history(node, 2, pause=0.35)
 
         def check(states):
             latest = dump(node.path("app.db"))
@@ -83,6 +85,7 @@ class LitestreamCase(S3Case):
         node.extra[-len(no_compaction):] = COMPACTING[2:]
         node.start()
         self.wait_compacted()
+        self.assertRegex("".join(point["granularity"][0] for point in self.ranges("app.db", "--points")), "ce+c")
         check(history[1:])
         node.extra += ["--backup-retention", "2s"]
         node.start()

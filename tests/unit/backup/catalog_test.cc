@@ -110,7 +110,7 @@ TEST_F(BackupTest, PinnedPointSurvivesCompaction) {
   commit_and_upload(node_);
   maintain_after(Policy::kMinute);
   maintain_after(10 * Policy::kMinute);
-  EXPECT_THAT(describe(archive_.list()->level(0)), ElementsAre("0:4-4"));
+  EXPECT_THAT(describe(archive_.list()->level(0)), ElementsAre("0:2-2", "0:3-3", "0:4-4"));
   EXPECT_TRUE(restored(AtTime{time_ms}) == pinned);
 }
 
@@ -197,13 +197,47 @@ TEST_F(BackupTest, FormerPrimaryDoesNotReuseAnExpiredTxid) {
   commit_and_upload(other_);
   node_.commit(other_.image());
   node_.lead(Epoch(2));
-  commit_and_upload(node_);
-  commit_and_upload(node_);
+  for (int i = 0; i < 4; ++i) commit_and_upload(node_);
   maintain_after(Policy::kMinute);
   maintain_after(10 * Policy::kMinute);
   other_.commit(changed(other_.image(), 4, ++seed_));
   EXPECT_EQ(other_.upload().error().code, Errc::stale_epoch);
-  EXPECT_THAT(describe(archive_.list()->level(0)), ElementsAre("0:3-3"));
+  EXPECT_THAT(describe(archive_.list()->level(0)), ElementsAre("0:2-2", "0:5-5"));
+
+  other_.lead(Epoch(1));
+  commit_and_upload(node_);
+  for (int day = 0; day < 9; ++day) maintain_after(Policy::kDay);
+  EXPECT_EQ(other_.upload().error().code, Errc::stale_epoch);
+  EXPECT_THAT(describe(archive_.list()->level(0)), ElementsAre("0:6-6"));
+}
+
+TEST_F(BackupTest, LoneUploadsCostFewRequestsAndLittleMemory) {
+  Policy policy;
+  policy.snapshot_interval_ms = 6 * 60 * Policy::kMinute;
+  policy.retention_ms = 12 * 60 * Policy::kMinute;
+  TestNode node(store_, clock_, policy);
+  node.lead(Epoch(1));
+  constexpr std::uint64_t kWrites = 30 * 60;
+  std::size_t most_known = 0;
+  std::pair<std::int64_t, Image> kept;
+  for (std::uint64_t minute = 1; minute <= kWrites; ++minute) {
+    clock_.advance(Policy::kMinute - 1000);
+    commit_and_upload(node);
+    if (minute == kWrites - 11 * 60) kept = {clock_.wall_ms(), node.image()};
+    if (minute % 60 != 0) continue;
+    ASSERT_TRUE(node.maintainer().run().has_value());
+    most_known = std::max(most_known, node.maintainer().known_objects());
+  }
+  EXPECT_LT(store_.creations, kWrites * 11 / 10);
+  EXPECT_LT(store_.listings, kWrites / 20);
+  EXPECT_LT(most_known, 100u);
+  const Catalog catalog = archive_.list().value();
+  EXPECT_LT(catalog.objects().size(), 20 * 60u) << "retention must reach the forgotten objects";
+  EXPECT_LT(catalog.plan(catalog.head()).size(), 30u);
+  EXPECT_TRUE(restored(AtTime{kept.first}) == kept.second);
+
+  ASSERT_TRUE(store_.remove({key(0, kWrites - 300, kWrites - 300)}).has_value());
+  EXPECT_THAT(node.maintainer().verify([] { return false; }).error().message, HasSubstr("is missing"));
 }
 
 TEST_F(BackupTest, AnotherClusterIsRefusedUntilItTakesOver) {
@@ -251,7 +285,6 @@ TEST_F(BackupTest, CommitsThatAnElectionDiscardedSurviveCompaction) {
     clock_.advance(minutes * Policy::kMinute);
     ASSERT_TRUE(other_.maintainer().run().has_value());
   }
-  EXPECT_THAT(describe(archive_.list()->level(0)), ElementsAre("0:4-4"));
   EXPECT_TRUE(restored(AtTime{other_.kept()[0].timestamp_ms}) == node_.image());
   EXPECT_TRUE(restored() == other_.image());
 }
@@ -300,9 +333,9 @@ TEST_F(BackupTest, MaintenanceContinuesAfterARepair) {
   clock_.advance(Policy::kMinute);
   EXPECT_THAT(node_.maintainer().run().error().message, HasSubstr(key(0, 2, 2)));
   ASSERT_TRUE(node_.upload({.snapshot = true}).has_value());
-  commit_and_upload(node_);
+  for (int i = 0; i < 2; ++i) commit_and_upload(node_);
   maintain_after(Policy::kMinute);
-  EXPECT_THAT(describe(archive_.list()->level(1)), ElementsAre("1:5-5"));
+  EXPECT_THAT(describe(archive_.list()->level(1)), ElementsAre("1:5-6"));
   EXPECT_TRUE(node_.maintainer().verify([] { return false; }).has_value());
 }
 

@@ -56,6 +56,7 @@ void MemoryStore::deliver_delayed() {
 }
 
 Result<std::vector<ObjectInfo>> MemoryStore::list(const std::string& directory, const std::string& after) {
+  ++listings;
   if (begin_request() != Fault::none) return injected();
   MutexLock lock(mutex_);
   std::vector<ObjectInfo> found;
@@ -90,6 +91,7 @@ Result<std::size_t> MemoryStore::read_some(const std::string& key, std::uint64_t
 
 Result<std::unique_ptr<ObjectWriter>> MemoryStore::create(const std::string& key, std::int64_t,
                                                           IfExists if_exists) {
+  ++creations;
   return std::unique_ptr<ObjectWriter>(std::make_unique<Writer>(*this, key, if_exists));
 }
 

@@ -57,6 +57,9 @@ class MemoryStore final : public ObjectStore {
   std::uint64_t requests() const override { return requests_; }
   std::uint64_t bytes_read() const { return bytes_read_; }
 
+  std::atomic<std::uint64_t> creations{0};
+  std::atomic<std::uint64_t> listings{0};
+
  private:
   class Writer;
   Fault begin_request();

@@ -285,14 +285,16 @@ TEST_F(BackupRename, CompactionKeepsTheFirstPointOfAReplacedTarget) {
   sync({"a", "b"});
   rename("a", "b");
   sync({"a"});
-  write("b");
-  sync({"b"});
+  for (int i = 0; i < 3; ++i) {
+    write("b");
+    sync({"b"});
+  }
   const std::int64_t ended_ms = clock_.wall_ms();
   for (int pass = 0; pass < 2; ++pass) {
     clock_.advance(6 * Policy::kMinute);
     ASSERT_TRUE(Maintainer(Archive(remote_, "b"), policy_, clock_).run().has_value());
   }
-  ASSERT_EQ(Archive(remote_, "b").list()->level(0).size(), 1u);
+  ASSERT_EQ(Archive(remote_, "b").list()->level(1).size(), 1u);
   for (std::int64_t ms = began_ms; ms <= ended_ms; ++ms) ASSERT_EQ(names_of(identity, AtTime{ms}).size(), 1u);
 }
 

@@ -6,7 +6,7 @@
 #include <fstream>
 
 #include "backup/store/location.h"
-#include "net/s3/signature.h"
+#include "net/bucket/signature.h"
 #include "tests/support/fake_http_server.h"
 #include "tests/support/temp_dir.h"
 #include "tests/support/wait.h"
@@ -43,9 +43,10 @@ class CredentialsTest : public ::testing::Test {
   CredentialsTest() { clear(); }
   ~CredentialsTest() override { clear(); }
   static void clear() {
-    for (const char* name : {"AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_PROFILE",
-                             "AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_CONTAINER_CREDENTIALS_FULL_URI",
-                             "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "AWS_EC2_METADATA_DISABLED"})
+    for (const char* name :
+         {"AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_PROFILE", "AWS_WEB_IDENTITY_TOKEN_FILE",
+          "AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
+          "AWS_EC2_METADATA_DISABLED", "STORAGE_EMULATOR_HOST", "AZURE_STORAGE_KEY"})
       ::unsetenv(name);
     set("AWS_SHARED_CREDENTIALS_FILE", "/nonexistent");
   }
@@ -169,6 +170,69 @@ TEST_F(S3StoreTest, StoreWithoutBatchDeleteGetsSingleRequests) {
   });
   EXPECT_TRUE(store->remove({"a", "b"}).has_value() && store->remove({"c"}).has_value());
   EXPECT_EQ(std::pair(batches.load(), singles.load()), std::pair(1, 3));
+}
+
+TEST_F(S3StoreTest, EndpointKeepsItsPath) {
+  for (const char* path : {"/storage/v1/s3", "%2Fstorage%2Fv1%2Fs3"}) {
+    const auto store = open(
+        [](const FakeRequest& request) {
+          EXPECT_EQ(request.path, "/storage/v1/s3/bucket/p/app.db/a");
+          return respond("");
+        },
+        path + std::string("/app.db"));
+    EXPECT_TRUE(store->put("a", as_bytes("x"), 0, IfExists::fail).has_value());
+  }
+}
+
+TEST_F(S3StoreTest, PartsOfAHugeObjectHaveOneSize) {
+  Mutex mutex;
+  std::map<std::string, std::size_t> sizes;
+  const auto store = open([&](const FakeRequest& request) {
+    MutexLock lock(mutex);
+    if (request.query.contains("partNumber")) sizes[request.query.at("partNumber")] = request.body.size();
+    return respond("<R><UploadId>u</UploadId></R>");
+  });
+  const auto writer = store->create("big", 0, IfExists::fail).value();
+  writer->expect_size(std::uint64_t{80'000} << 20);
+  ASSERT_TRUE(writer->write(Bytes(23u << 20)).has_value() && writer->finish().has_value());
+  EXPECT_EQ(sizes, (decltype(sizes){{"1", 11u << 20}, {"2", 11u << 20}, {"3", 1u << 20}}));
+}
+
+TEST_F(S3StoreTest, GcsAndAzureListingsContinue) {
+  set("STORAGE_EMULATOR_HOST", "unused");
+  set("AZURE_STORAGE_KEY", "c2VjcmV0");
+  FakeHttpServer server([](const FakeRequest& request) {
+    const bool is_first = !request.query.contains("pageToken") && !request.query.contains("marker");
+    const char* const text =
+        request.query.contains("comp")
+            ? "<EnumerationResults><Blobs><Blob><Name>p/{}</Name></Blob></Blobs><NextMarker>{}</NextMarker></"
+              "EnumerationResults>"
+            : R"({{"kind": "storage#objects", "items": [{{"name": "p/{}"}}], "nextPageToken": "{}"}})";
+    return respond(fmt::format(fmt::runtime(text), is_first ? "a" : "b", is_first ? "next" : ""));
+  });
+  for (const std::string url : {"gs://bucket/p", "abs://account@bucket/p"}) {
+    const auto store = open_store(Location::parse(url + "?endpoint=" + server.url()).value(), 1).value();
+    EXPECT_EQ(store->list("", "").value().size(), 2u) << url;
+    EXPECT_EQ(store->list("", "a").value().size(), 1u) << url;
+  }
+}
+
+TEST_F(S3StoreTest, GcsGetsAPartAgainUntilItHasAllOfIt) {
+  set("STORAGE_EMULATOR_HOST", "unused");
+  std::vector<std::string> ranges;
+  FakeHttpServer server([&ranges](const FakeRequest& request) {
+    auto response = respond("{}");
+    response.headers["location"] = "http://elsewhere/?upload_id=u";
+    if (request.method != "PUT") return response;
+    ranges.push_back(request.headers.at("content-range"));
+    if (ranges.back().ends_with('*')) response.status = 308;
+    response.headers["range"] = ranges.size() == 1 ? "bytes=0-262143" : "bytes=0-8388607";
+    return response;
+  });
+  const auto store = open_store(Location::parse("gs://bucket/p?endpoint=" + server.url()).value(), 3).value();
+  EXPECT_TRUE(store->put("big", Bytes((8u << 20) + 1), 0, IfExists::fail).has_value());
+  EXPECT_EQ(ranges, (std::vector<std::string>{"bytes 0-8388607/*", "bytes 0-8388607/*",
+                                              "bytes 8388608-8388608/8388609"}));
 }
 
 TEST_F(S3StoreTest, UnansweredWriteIsNeverFollowedByOtherContent) {

@@ -7,7 +7,7 @@
 #include "cluster/lease/kubernetes.h"
 #include "cluster/lease/lease_document.h"
 #include "cluster/lease/s3.h"
-#include "net/s3/s3_client.h"
+#include "net/bucket/bucket_client.h"
 #include "tests/unit/cluster/lease_conformance.h"
 #include "tests/unit/cluster/relay.h"
 
@@ -85,12 +85,12 @@ class RealMinio final : public RealStore {
     return make_s3_leaser(options).value();
   }
   void forget() override {
-    net::S3Options options;
+    net::BucketOptions options;
     options.bucket = setting("BUCKET");
     options.endpoint = setting("URL");
-    const auto client = net::S3Client::create(options).value();
+    const auto client = net::BucketClient::create(options).value();
     for (const char* object : {"/lease.json", "/record"}) {
-      net::S3Request request{"DELETE", key_ + object};
+      net::BucketRequest request{"DELETE", key_ + object};
       CHECK(client->send(request, deadline_in(std::chrono::seconds(40))).value().status == 204);
     }
   }

@@ -156,7 +156,8 @@ TEST_F(S3Test, ReportsInvalidOptions) {
     options_.path = path;
     EXPECT_EQ(acquire().error().code, Errc::invalid_argument) << path;
   }
-  for (const char* endpoint : {"ftp://s3.example.com", "https://key:secret@s3.example.com", "https://a/b"}) {
+  for (const char* endpoint :
+       {"ftp://s3.example.com", "https://key:secret@s3.example.com", "https://a/b?c"}) {
     options_ = right;
     options_.endpoint = endpoint;
     EXPECT_EQ(acquire().error().code, Errc::invalid_argument) << endpoint;

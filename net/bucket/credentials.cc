@@ -1,17 +1,17 @@
-#include "net/s3/credentials.h"
+#include "net/bucket/credentials.h"
 
 #include <fmt/format.h>
 
 #include <algorithm>
 #include <boost/algorithm/string/trim.hpp>
-#include <boost/json.hpp>
 #include <cstdlib>
 #include <map>
 #include <sstream>
 
 #include "base/os.h"
 #include "base/timestamp.h"
-#include "net/s3/xml.h"
+#include "net/bucket/token_source.h"
+#include "net/bucket/xml.h"
 #include "net/url/url.h"
 
 namespace sluice::net {
@@ -23,16 +23,6 @@ constexpr std::int64_t kShortestRenewalMs = 1000;
 constexpr std::uint64_t kMaxCredentialFile = 1u << 20;
 /// Outside EC2, the address of the metadata service does not answer.
 constexpr auto kMetadataTimeout = std::chrono::seconds(1);
-
-std::string environment_or(const char* name, std::string fallback) {
-  std::string value = environment(name);
-  return value.empty() ? std::move(fallback) : std::move(value);
-}
-
-Result<std::string> read_trimmed(const std::string& path) {
-  TRY_ASSIGN(const Bytes content, read_file(real_file_system(), path, kMaxCredentialFile));
-  return boost::algorithm::trim_copy(std::string(as_text(content)));
-}
 
 std::optional<AwsCredentials> from_environment() {
   AwsCredentials found{environment("AWS_ACCESS_KEY_ID"), environment("AWS_SECRET_ACCESS_KEY"),
@@ -84,14 +74,10 @@ Result<AwsCredentials> temporary(AwsCredentials found, const std::string& expira
 
 /// The format of the container endpoint and of the instance metadata service.
 Result<AwsCredentials> from_json(const std::string& body, std::string source) {
-  boost::system::error_code ignored;
-  const boost::json::value parsed = boost::json::parse(body, ignored);
-  const auto field = [&parsed](std::string_view name) {
-    const auto* value = parsed.is_object() ? parsed.get_object().if_contains(name) : nullptr;
-    return value != nullptr && value->is_string() ? std::string(value->get_string()) : std::string();
-  };
-  return temporary({field("AccessKeyId"), field("SecretAccessKey"), field("Token")}, field("Expiration"),
-                   std::move(source));
+  const boost::json::value parsed = parse_json(body);
+  return temporary(
+      {json_text(parsed, "/AccessKeyId"), json_text(parsed, "/SecretAccessKey"), json_text(parsed, "/Token")},
+      json_text(parsed, "/Expiration"), std::move(source));
 }
 
 Result<AwsCredentials> from_web_identity(HttpClient& http, const std::string& region,
@@ -153,6 +139,16 @@ Result<AwsCredentials> from_instance(HttpClient& http, MonotonicTime deadline) {
 std::string environment(const char* name) {
   const char* value = std::getenv(name);
   return value != nullptr ? value : "";
+}
+
+std::string environment_or(const char* name, std::string fallback) {
+  std::string value = environment(name);
+  return value.empty() ? std::move(fallback) : std::move(value);
+}
+
+Result<std::string> read_trimmed(const std::string& path) {
+  TRY_ASSIGN(const Bytes content, read_file(real_file_system(), path, kMaxCredentialFile));
+  return boost::algorithm::trim_copy(std::string(as_text(content)));
 }
 
 Result<std::unique_ptr<CredentialProvider>> CredentialProvider::create(std::string region,

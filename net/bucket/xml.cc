@@ -1,4 +1,4 @@
-#include "net/s3/xml.h"
+#include "net/bucket/xml.h"
 
 #include <boost/property_tree/xml_parser.hpp>
 #include <sstream>

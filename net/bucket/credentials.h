@@ -51,5 +51,8 @@ class CredentialProvider {
 
 /// The value of the environment variable `name`; empty if it is not set.
 std::string environment(const char* name);
+std::string environment_or(const char* name, std::string fallback);
+/// The content of a file with credentials, without white space at its ends.
+Result<std::string> read_trimmed(const std::string& path);
 
 }  // namespace sluice::net

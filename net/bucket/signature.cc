@@ -1,9 +1,11 @@
-#include "net/s3/signature.h"
+#include "net/bucket/signature.h"
 
 #include <fmt/format.h>
 #include <openssl/evp.h>
 #include <openssl/hmac.h>
+#include <openssl/pem.h>
 
+#include <algorithm>
 #include <array>
 
 #include "base/check.h"
@@ -24,19 +26,27 @@ std::string digest(const EVP_MD* algorithm, std::string_view data) {
   return {out.begin(), out.begin() + size};
 }
 
-std::string hmac(std::string_view key, std::string_view data) {
+std::string hex(std::string_view bytes) {
+  return fmt::format("{:02x}", fmt::join(unsigned_chars(bytes), unsigned_chars(bytes) + bytes.size(), ""));
+}
+
+std::string base64_url(std::string_view data) {
+  std::string text = base64(data);
+  std::erase(text, '=');
+  std::ranges::replace(text, '+', '-');
+  std::ranges::replace(text, '/', '_');
+  return text;
+}
+
+}  // namespace
+
+std::string hmac_sha256(std::string_view key, std::string_view data) {
   Digest out{};
   unsigned size = 0;
   CHECK(HMAC(EVP_sha256(), key.data(), static_cast<int>(key.size()), unsigned_chars(data), data.size(),
              out.data(), &size) != nullptr);
   return {out.begin(), out.begin() + size};
 }
-
-std::string hex(std::string_view bytes) {
-  return fmt::format("{:02x}", fmt::join(unsigned_chars(bytes), unsigned_chars(bytes) + bytes.size(), ""));
-}
-
-}  // namespace
 
 std::string sha256_hex(std::string_view data) {
   return hex(digest(EVP_sha256(), data));
@@ -48,6 +58,33 @@ std::string base64(std::string_view data) {
                                    static_cast<int>(data.size()));
   out.resize(static_cast<std::size_t>(size));
   return out;
+}
+
+std::string from_base64(std::string_view text) {
+  std::string out(text.size(), '\0');
+  const int size = EVP_DecodeBlock(reinterpret_cast<unsigned char*>(out.data()), unsigned_chars(text),
+                                   static_cast<int>(text.size()));
+  const auto padding = std::ranges::count(text, '=');
+  out.resize(static_cast<std::size_t>(std::max<std::ptrdiff_t>(size - padding, 0)));
+  return out;
+}
+
+Result<std::string> sign_jwt(std::string_view claims, const std::string& private_key) {
+  const std::string text = base64_url(R"({"alg":"RS256","typ":"JWT"})") + "." + base64_url(claims);
+  const std::unique_ptr<BIO, decltype(&BIO_free)> pem(BIO_new_mem_buf(private_key.c_str(), -1), BIO_free);
+  char no_password[] = "";
+  const std::unique_ptr<EVP_PKEY, decltype(&EVP_PKEY_free)> key(
+      PEM_read_bio_PrivateKey(pem.get(), nullptr, nullptr, no_password), EVP_PKEY_free);
+  if (key == nullptr || EVP_PKEY_is_a(key.get(), "RSA") != 1)
+    return make_error(Errc::invalid_argument, "the private key is not an RSA key in PEM form");
+  const std::unique_ptr<EVP_MD_CTX, decltype(&EVP_MD_CTX_free)> context(EVP_MD_CTX_new(), EVP_MD_CTX_free);
+  std::string signature(static_cast<std::size_t>(EVP_PKEY_get_size(key.get())), '\0');
+  std::size_t size = signature.size();
+  if (EVP_DigestSignInit(context.get(), nullptr, EVP_sha256(), nullptr, key.get()) != 1 ||
+      EVP_DigestSign(context.get(), reinterpret_cast<unsigned char*>(signature.data()), &size,
+                     unsigned_chars(text), text.size()) != 1)
+    return make_error(Errc::invalid_argument, "the private key cannot sign");
+  return text + "." + base64_url(signature.substr(0, size));
 }
 
 std::string md5_base64(std::string_view data) {
@@ -73,10 +110,11 @@ void sign_request(RequestToSign& request, const AwsCredentials& credentials, con
       fmt::format("{}\n{}\n{}\n{}\n{}\n{}", request.method, request.path, request.query, lines, names,
                   request.headers["x-amz-content-sha256"]);
   const std::string scope = fmt::format("{}/{}/s3/aws4_request", date, region);
-  const std::string key =
-      hmac(hmac(hmac(hmac("AWS4" + credentials.secret_access_key, date), region), "s3"), "aws4_request");
+  const std::string key = hmac_sha256(
+      hmac_sha256(hmac_sha256(hmac_sha256("AWS4" + credentials.secret_access_key, date), region), "s3"),
+      "aws4_request");
   const std::string signature =
-      hmac(key, fmt::format("AWS4-HMAC-SHA256\n{}\n{}\n{}", time, scope, sha256_hex(canonical)));
+      hmac_sha256(key, fmt::format("AWS4-HMAC-SHA256\n{}\n{}\n{}", time, scope, sha256_hex(canonical)));
   request.headers["authorization"] =
       fmt::format("AWS4-HMAC-SHA256 Credential={}/{}, SignedHeaders={}, Signature={}",
                   credentials.access_key_id, scope, names, hex(signature));

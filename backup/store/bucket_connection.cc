@@ -1,4 +1,4 @@
-#include "backup/store/s3_connection.h"
+#include "backup/store/bucket_connection.h"
 
 #include <algorithm>
 
@@ -16,13 +16,13 @@ constexpr auto kLongestRequest = std::chrono::minutes(30);
 
 }  // namespace
 
-Result<net::HttpResponse> S3Connection::attempt(net::S3Request& request) {
+Result<net::HttpResponse> BucketConnection::attempt(net::BucketRequest& request) {
   ++requests_;
   request.progress = [this](std::uint64_t, std::uint64_t) { ++received_; };
   TRY_ASSIGN(net::HttpResponse response, client_->send(request, deadline_in(kLongestRequest)));
   // CompleteMultipartUpload can report an error after it has sent status 200.
   const bool success = response.status / 100 == 2;
-  const std::string code = success && request.method != "POST" ? "" : net::s3_error_code(response);
+  const std::string code = success && request.method != "POST" ? "" : client_->error_code(response);
   if (success && code.empty()) return response;
   if (code == "NoSuchUpload" && request.method == "POST" && !request.headers.contains("if-none-match"))
     return make_error(Errc::not_found, "the upload of " + request.key + " has ended");
@@ -39,7 +39,7 @@ Result<net::HttpResponse> S3Connection::attempt(net::S3Request& request) {
   return client_->refusal(response);
 }
 
-Result<net::HttpResponse> S3Connection::send(net::S3Request request) {
+Result<net::HttpResponse> BucketConnection::send(net::BucketRequest request) {
   std::chrono::milliseconds backoff = kFirstBackoff;
   for (int tried = 1;; ++tried) {
     auto response = attempt(request);
@@ -57,8 +57,8 @@ Result<net::HttpResponse> S3Connection::send(net::S3Request request) {
 
 // The store may still execute a request whose answer is missing. If other content took the key meanwhile,
 // that request would replace it.
-Result<void> S3Connection::create_once(net::S3Request request) {
-  std::optional<net::S3Request> earlier;
+Result<void> BucketConnection::create_once(net::BucketRequest request) {
+  std::optional<net::BucketRequest> earlier;
   {
     MutexLock lock(mutex_);
     if (const auto it = unanswered_.find(request.key); it != unanswered_.end()) earlier = it->second;
@@ -78,12 +78,12 @@ Result<void> S3Connection::create_once(net::S3Request request) {
   return response.error();
 }
 
-void S3Connection::forget(const std::string& key) {
+void BucketConnection::forget(const std::string& key) {
   MutexLock lock(mutex_);
   unanswered_.erase(key);
 }
 
-void S3Connection::post_part(std::function<void()> upload) {
+void BucketConnection::post_part(std::function<void()> upload) {
   {
     MutexLock lock(mutex_);
     while (parts_ == kConcurrentParts) changed_.wait(mutex_);  // cancel() ends the running uploads
@@ -97,7 +97,7 @@ void S3Connection::post_part(std::function<void()> upload) {
   });
 }
 
-void S3Connection::cancel() {
+void BucketConnection::cancel() {
   client_->cancel();
   MutexLock lock(mutex_);
   cancelled_ = true;

@@ -1,0 +1,21 @@
+// The object with which a primary shows that it still writes the backup. Without it, a follower could not
+// tell idle databases from a primary that has stopped (docs/internals/formats.md).
+#pragma once
+
+#include <optional>
+
+#include "backup/store/object_store.h"
+
+namespace sluice::backup {
+
+struct Heartbeat {
+  std::int64_t time_ms = 0;      ///< by the primary's clock
+  std::int64_t interval_ms = 0;  ///< until the next heartbeat
+  std::int64_t lag_ms = 0;       ///< BackupStatus::lag_ms at that time
+};
+
+Result<void> write_heartbeat(ObjectStore& store, const Heartbeat& heartbeat);
+/// Takes one request. nullopt if the object is missing or damaged.
+Result<std::optional<Heartbeat>> read_heartbeat(ObjectStore& store);
+
+}  // namespace sluice::backup

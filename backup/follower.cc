@@ -1,0 +1,378 @@
+#include "backup/follower.h"
+
+#include <algorithm>
+
+#include "backup/archive/unknown_objects.h"
+#include "backup/restore/replay.h"
+#include "backup/restore/tree_download.h"
+#include "backup/upload_queue.h"
+#include "base/log.h"
+#include "base/parallel.h"
+#include "storage/manifest/manifest_file.h"
+
+namespace sluice::backup {
+namespace {
+
+using std::chrono::milliseconds;
+
+constexpr auto kShortestDefaultPause = std::chrono::seconds(1);
+/// The default interval keeps an idle follower at ten requests a second, because stores charge for each.
+constexpr auto kPausePerDatabase = milliseconds(100);
+/// A follower is not ready once its last successful poll is two intervals and this much old.
+constexpr auto kPollPatience = std::chrono::seconds(15);
+constexpr auto kHeartbeatPatience = std::chrono::seconds(5);
+constexpr std::size_t kRequestsPerFollowedDatabase = 4;
+
+bool is_same_object(const Object& a, const Object& b) {
+  return a.level == b.level && a.max == b.max && a.size == b.size && a.stored_ms == b.stored_ms;
+}
+
+/// Passes a replay to a replica as a snapshot, which verifies the checksum of the whole database.
+class SnapshotFeeder final : public PageConsumer {
+ public:
+  explicit SnapshotFeeder(storage::ReplicaDatabase& database) : database_(database) {}
+
+  Result<std::optional<ltx::Decoder::Progress>> begin(const RestorePlan& plan) override {
+    origin_ = plan.point.origin;
+    TRY(database_.begin_snapshot(plan.point.page_size, plan.point.pages));
+    return checksums_.begin(plan);
+  }
+  Result<void> page(Pgno pgno, ByteView content) override {
+    if (!origin_) TRY(checksums_.page(pgno, content));
+    return database_.snapshot_page(pgno, content);
+  }
+  Result<Checksum> end() override { return origin_ ? origin_->checksum : checksums_.end(); }
+
+ private:
+  storage::ReplicaDatabase& database_;
+  std::optional<Origin> origin_;
+  ChecksumTable checksums_;  ///< for a point of Litestream, which records no checksum
+};
+
+Result<void> install_point(const Archive& archive, const ReplayOptions& options,
+                           storage::ReplicaDatabase& database) {
+  SnapshotFeeder feeder(database);
+  const auto replayed = replay(archive, options, feeder);
+  if (replayed.has_error()) database.abort_snapshot();
+  TRY(replayed);
+  const RestorePoint& point = replayed->point;
+  return database.finish_snapshot({{point.txid, replayed->checksum},
+                                   Epoch(0),
+                                   point.page_size,
+                                   point.pages,
+                                   point.timestamp_ms,
+                                   point.origin ? point.origin->attributes.identity : DatabaseId()});
+}
+
+}  // namespace
+
+Result<void> Follower::check_may_follow(const storage::Store& local) {
+  if (local.last_role() != storage::Role::primary && local.epochs().promised() == Epoch(0) &&
+      local.epochs().lineage()->current() == nullptr)
+    return {};
+  return make_error(
+      Errc::invalid_argument,
+      local.data_dir() +
+          " belongs to a node of a cluster, and --follow would overwrite its data; use an empty "
+          "data directory");
+}
+
+Follower::Follower(storage::Store& local, storage::Replica& replica, std::unique_ptr<ObjectStore> remote,
+                   Options options)
+    : local_(local), replica_(replica), remote_(std::move(remote)), options_(std::move(options)) {
+  scheduler_.schedule("", monotonic_now());
+}
+
+void Follower::stop() {
+  scheduler_.stop();
+  remote_->cancel();
+  scheduler_.join();
+}
+
+void Follower::fetch_again(const std::string& name) {
+  MutexLock lock(mutex_);
+  damaged_.insert(name);
+  scheduler_.schedule("", monotonic_now());
+}
+
+FollowerStatus Follower::status() const {
+  const MonotonicTime now = monotonic_now();
+  const auto age_ms = [now](MonotonicTime then) { return (now - then) / milliseconds(1); };
+  MutexLock lock(mutex_);
+  FollowerStatus status{remote_->url(), std::nullopt, error_, {}, remote_->requests()};
+  if (!polled_) {
+    if (error_.empty()) status.stale = "the first download has not finished";
+    return status;
+  }
+  std::int64_t lag_ms = age_ms(*polled_) + (heartbeat_ ? heartbeat_->lag_ms : 0);
+  if (now - *polled_ <= 2 * pause_ + kPollPatience) {
+    status.stale.clear();
+  } else if (error_.empty()) {
+    status.stale = fmt::format("the last poll that has finished began {} s ago", age_ms(*polled_) / 1000);
+  }
+  for (const auto& [name, failure] : failures_) {
+    lag_ms = std::max(lag_ms, age_ms(failure.since));
+    status.problems.push_back((name.empty() ? "a file" : name) + " is not up to date: " + failure.message);
+  }
+  if (is_overdue_) {
+    lag_ms = std::max(lag_ms, age_ms(heartbeat_at_));
+    status.problems.push_back("no primary has written the backup since " + format_utc(heartbeat_->time_ms));
+  } else if (heartbeat_ && heartbeat_->lag_ms > heartbeat_->interval_ms) {
+    status.problems.push_back(
+        fmt::format("the primary's uploads are {} s behind", heartbeat_->lag_ms / 1000));
+  }
+  status.lag_ms = lag_ms;
+  return status;
+}
+
+void Follower::run() {
+  const MonotonicTime began = monotonic_now();
+  const Result<void> done = poll();
+  if (done.has_error() && done.error().code == Errc::cancelled) return;
+  MutexLock lock(mutex_);
+  if (done.has_error() && error_.empty())
+    LOG_ERROR("cannot follow {}, so this node's data grows old: {}", remote_->url(), done.error().message);
+  if (done.has_value() && (!polled_ || !error_.empty())) LOG_INFO("caught up with {}", remote_->url());
+  error_ = done.has_error() ? done.error().message : "";
+  if (done.has_value()) polled_ = began;
+  pause_ = options_.interval != Duration::zero()
+               ? options_.interval
+               : std::max<Duration>(kShortestDefaultPause, kPausePerDatabase * (std::ssize(installed_) + 4));
+  scheduler_.schedule(
+      "", began + (done.has_value() ? pause_ : std::max<Duration>(pause_, kShortestDefaultPause)));
+}
+
+Result<void> Follower::poll() {
+  // The heartbeat comes first, because it vouches only for the objects that precede it.
+  TRY_ASSIGN(const std::optional<Heartbeat> heartbeat, read_heartbeat(*remote_));
+  {
+    MutexLock lock(mutex_);
+    const MonotonicTime now = monotonic_now();
+    // Only the age of the first heartbeat depends on the primary's clock.
+    if (heartbeat && !heartbeat_)
+      heartbeat_at_ =
+          now - milliseconds(std::max<std::int64_t>(local_.clock().wall_ms() - heartbeat->time_ms, 0));
+    if (heartbeat && heartbeat_ && heartbeat->time_ms != heartbeat_->time_ms) heartbeat_at_ = now;
+    heartbeat_ = heartbeat;
+    const bool is_overdue =
+        heartbeat && now - heartbeat_at_ > 2 * milliseconds(heartbeat->interval_ms) + kHeartbeatPatience;
+    if (!std::exchange(is_overdue_, is_overdue) && is_overdue)
+      LOG_WARN("no primary has written {} since {}", remote_->url(), format_utc(heartbeat->time_ms));
+    for (const std::string& name : damaged_) installed_.erase(name);
+    if (damaged_.erase("") != 0) installed_tree_.reset();
+  }
+
+  TRY_ASSIGN(const std::set<std::string> found, find_names());
+  const std::vector<std::string> names(found.begin(), found.end());
+  std::vector<std::optional<Change>> found_changes(names.size());
+  TRY(for_each_request(names.size(), [&](std::size_t i) -> Result<void> {
+    if (!is_due(names[i])) return {};
+    auto change = find_change(names[i]);
+    if (change.has_value()) found_changes[i] = std::move(*change);
+    return found_changes[i] ? Result<void>()
+                            : contain(names[i], change.has_value() ? Result<void>() : change.error());
+  }));
+  Changes changes;
+  for (std::size_t i = 0; i < names.size(); ++i)
+    if (found_changes[i]) changes.emplace(names[i], std::move(*found_changes[i]));
+
+  // I18: the tree is read after the restore points, so that it has the files of their commits.
+  TRY(read_tree(*remote_, kLatestTree, tree_));
+  if (tree_.damage) return *tree_.damage;
+  // A wrong URL or an emptied bucket must not delete this node's data.
+  const auto is_missing = [&changes](const std::string& name) {
+    return changes.contains(name) && changes.at(name).head.object.max == Txid(0);
+  };
+  if (tree_.points == 0 && unwanted_.empty() && std::ranges::all_of(names, is_missing)) {
+    TRY(refuse_unknown_objects(*remote_, {}, [](const std::string&) { return false; }));
+    return make_error(Errc::not_found, "there is no backup at this URL; correct it, or start the primary");
+  }
+  TRY(update_tree(changes));
+  // I17: the target of a rename comes before the deletion of its source.
+  TRY(install_all(changes, true));
+  return install_all(changes, false);
+}
+
+/// The wanted databases of the store, and those of this node.
+Result<std::set<std::string>> Follower::find_names() {
+  TRY_ASSIGN(const auto found, find_archives(*remote_, [this](const std::string& path) {
+               // A directory can take the name of a deleted database.
+               const auto entry = tree_.entries.find(path);
+               const bool is_directory =
+                   entry != tree_.entries.end() && entry->second.type == storage::EntryType::directory;
+               return (!is_directory && (installed_.contains(path) || unwanted_.contains(path))) ||
+                      !(options_.is_wanted(path, false) || options_.is_wanted(path, true));
+             }));
+  std::set<std::string> names;
+  for (const std::string& name : found) (options_.is_wanted(name, false) ? names : unwanted_).insert(name);
+  for (const auto& [name, head] : installed_) names.insert(name);
+  for (const auto& database : local_.list())
+    if (!database->deleted()) names.insert(database->name());
+  MutexLock lock(mutex_);
+  std::erase_if(failures_, [&](const auto& failure) {
+    return !failure.first.empty() && !names.contains(failure.first);
+  });
+  return names;
+}
+
+// Retention always leaves the last upload, so one short listing shows whether there is a change.
+Result<std::optional<Follower::Change>> Follower::find_change(const std::string& name) const {
+  const Archive archive(*remote_, name);
+  const auto installed = installed_.find(name);
+  const Object known =
+      installed != installed_.end() ? installed->second.object : Object{kSnapshotLevel, {}, {}};
+  Change change;
+  if (known.level == 0) {
+    TRY_ASSIGN(const Catalog uploads, archive.list_uploads_after(Txid(known.max.value() - 1)));
+    const std::vector<Object> objects = uploads.level(0);
+    if (!objects.empty() && is_same_object(objects.front(), known) &&
+        uploads.head().value() - known.max.value() == objects.size() - 1)
+      change = {{objects.back(), {}}, {objects.begin() + 1, objects.end()}};
+  }
+  if (change.head.object.max == Txid(0)) {
+    TRY_ASSIGN(const Catalog catalog, archive.list());
+    if (catalog.empty()) return std::optional(change);
+    change.head.object = catalog.points().back();
+  }
+  if (is_same_object(change.head.object, known)) return std::optional<Change>();
+  TRY_ASSIGN(change.head.point, archive.read_point(change.head.object));
+  return std::optional(change);
+}
+
+/// The manifest that this node has once `changes` are installed.
+storage::ManifestEntries Follower::wanted_entries(const Changes& changes) const {
+  using storage::EntryType;
+  storage::ManifestEntries entries;
+  for (const auto& [path, entry] : tree_.entries)
+    if (path.empty() || options_.is_wanted(path, entry.type == EntryType::directory))
+      entries.emplace(path, entry);
+  for (auto& [path, entry] : entries) {  // a version without a sequence number would go to lost+found
+    if (entry.is_file()) entry.file.sequence = std::max<std::uint64_t>(entry.file.sequence, 1);
+    entry.file.is_open = entry.file.is_found = false;
+  }
+  std::map<std::string, std::optional<Attributes>> databases;
+  local_.manifest().for_each([&](const std::string& path, const storage::ManifestEntry& own) {
+    if (own.type == EntryType::database) databases[path] = Attributes{own.uid, own.gid, own.mode};
+  });
+  for (const auto& [name, change] : changes) {
+    const auto& origin = change.head.point.origin;
+    databases[name] = origin ? std::optional(origin->attributes) : std::nullopt;
+    if (!change.head.has_content()) databases.erase(name);
+  }
+  add_databases(entries, databases, local_);
+  return entries;
+}
+
+Result<void> Follower::update_tree(const Changes& changes) {
+  storage::Manifest& manifest = local_.manifest();
+  const auto changes_entry = [&manifest](const auto& change) {
+    const Head& head = change.second.head;
+    const storage::ManifestEntry own = manifest.find(change.first);
+    if (!head.has_content() || own.type != storage::EntryType::database)
+      return head.has_content() || own.type == storage::EntryType::database;
+    const Attributes now =
+        head.point.origin ? head.point.origin->attributes : Attributes{own.uid, own.gid, own.mode};
+    return now.uid != own.uid || now.gid != own.gid || now.mode != own.mode;
+  };
+  if (installed_tree_ == tree_.identity() && std::ranges::none_of(changes, changes_entry) && !is_due(""))
+    return {};
+  installed_tree_.reset();
+  const storage::ManifestEntries wanted = wanted_entries(changes);
+  storage::ManifestUpdate update{
+      {Epoch(0), manifest.version().sequence + 1}, false, manifest.difference({{}, true, wanted})};
+  if (!wanted.contains("")) update.entries.erase("");
+  TRY_ASSIGN(const std::vector<Error> damage,
+             download_files(*remote_, tree_, local_, update.entries, [](std::size_t) {}));
+  for (auto& [path, entry] : update.entries)
+    if (entry.is_file()) entry.file = wanted.at(path).file;
+  TRY(replica_.apply_manifest(update, Epoch(0)));
+  TRY(replica_.sync_manifest());
+  if (local_.files().lacks_files())
+    return make_error(Errc::no_space, "this node cannot store a file; see `sluice status`");
+  installed_tree_ = tree_.identity();
+  return contain("", damage.empty() ? Result<void>() : damage.front());
+}
+
+Result<void> Follower::install_all(const Changes& changes, bool with_content) {
+  std::vector<const Changes::value_type*> due;
+  for (const auto& change : changes)
+    if (change.second.head.has_content() == with_content) due.push_back(&change);
+  std::vector<Result<void>> outcomes(due.size(), make_error(Errc::cancelled, ""));
+  const Result<void> done = for_each_in_parallel(due.size(), [&](std::size_t i) {
+    outcomes[i] = install(due[i]->first, due[i]->second);
+    return contain(due[i]->first, outcomes[i]);
+  });
+  for (std::size_t i = 0; i < due.size(); ++i) {
+    const auto& [name, change] = *due[i];
+    if (outcomes[i].has_value()) installed_[name] = change.head;
+    if (outcomes[i].has_value() && change.head.object.max == Txid(0)) installed_.erase(name);
+  }
+  return done;
+}
+
+Result<void> Follower::install(const std::string& name, const Change& change) {
+  const RestorePoint& point = change.head.point;
+  const auto own = local_.find(name);
+  if (!change.head.has_content() && (own == nullptr || own->deleted())) return {};
+  TRY_ASSIGN(const auto database, replica_.database(name));
+  const Pos from = database->logged();
+  if (!change.head.has_content()) {
+    TRY(database->begin_snapshot(own->page_size(), 0));
+    return database->finish_snapshot({{std::max(point.txid, own->pos().txid.next()), kEmptyChecksum},
+                                      Epoch(0),
+                                      own->page_size(),
+                                      0,
+                                      local_.clock().wall_ms(),
+                                      own->identity()});
+  }
+  bool has_base = point.origin && from.checksum != kEmptyChecksum;
+  {
+    MutexLock lock(mutex_);
+    has_base = has_base && !damaged_.contains(name);
+  }
+  if (has_base && from == Pos{point.txid, point.origin->checksum}) return {};
+  const Archive archive(*remote_, name);
+  ReplayOptions options{point.txid, kRequestsPerFollowedDatabase};
+  if (has_base && from.txid < point.txid) {
+    ReplayOptions later = options;
+    later.after = from.txid;
+    if (!change.uploads.empty()) later.first_plan = {point, change.uploads};
+    // The checksum fails if the local copy has another history, or is damaged.
+    const Result<void> continued = install_point(archive, later, *database);
+    if (continued.has_value() || continued.error().code != Errc::corrupt) return continued;
+    LOG_WARN("{}; downloading the whole database", continued.error().message);
+  }
+  TRY(install_point(archive, options, *database));
+  MutexLock lock(mutex_);
+  damaged_.erase(name);
+  return {};
+}
+
+/// A database is always due, and the files never are, unless the last attempt has failed.
+bool Follower::is_due(const std::string& name) const {
+  MutexLock lock(mutex_);
+  const auto failure = failures_.find(name);
+  return failure == failures_.end() ? !name.empty() : failure->second.retry <= monotonic_now();
+}
+
+Result<void> Follower::contain(const std::string& name, const Result<void>& outcome) {
+  MutexLock lock(mutex_);
+  if (outcome.has_value()) {
+    failures_.erase(name);
+    return {};
+  }
+  const Error& error = outcome.error();
+  if (!is_object_damage(error) && error.code != Errc::busy && error.code != Errc::position &&
+      error.code != Errc::unsupported)
+    return with_context(name, error);
+  Failure& failure = failures_[name];
+  if (failure.count == 0) {
+    LOG_ERROR("{} is not up to date: {}", name.empty() ? "a file" : name, error.message);
+    failure.since = polled_.value_or(monotonic_now());
+  }
+  failure.message = error.message;
+  failure.retry = deadline_in(retry_delay(error, failure.count++));
+  return {};
+}
+
+}  // namespace sluice::backup

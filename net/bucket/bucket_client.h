@@ -1,0 +1,115 @@
+// The client of one bucket in Amazon S3, Google Cloud Storage or Azure Blob Storage (decision 0032).
+#pragma once
+
+#include <map>
+#include <memory>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "base/function_ref.h"
+#include "net/bucket/credentials.h"
+#include "net/http_client.h"
+
+namespace sluice::net {
+
+using HttpFields = std::map<std::string, std::string>;
+
+struct BucketOptions {
+  std::string service = "s3";  ///< the scheme of the bucket's URL: s3, gs or abs
+  std::string bucket;          ///< Azure calls it a container
+  std::string account;         ///< Azure's storage account
+  /// [http[s]://]HOST[:PORT][/PATH]. The default is the service's public one, or else AWS_ENDPOINT_URL_S3,
+  /// AWS_ENDPOINT_URL or STORAGE_EMULATOR_HOST.
+  std::string endpoint;
+  HttpClientOptions http;
+
+  // Only for S3.
+  std::string region;  ///< the default is AWS_REGION, AWS_DEFAULT_REGION or us-east-1
+  /// True selects ENDPOINT/BUCKET/KEY, and false BUCKET.ENDPOINT/KEY. The default is true if `endpoint` is
+  /// set or the bucket's name has a dot.
+  std::optional<bool> path_style;
+  std::optional<AwsCredentials> credentials;  ///< the default is CredentialProvider's search
+};
+
+struct BucketRequest {
+  std::string method = "GET";
+  std::string key{};  ///< not encoded; empty for a request to the bucket
+  HttpFields query{};
+  HttpFields headers{};  ///< names in lower case
+  std::string body{};
+  decltype(HttpRequest::progress) progress{};
+};
+
+struct ListQuery {
+  std::string prefix;
+  std::string after{};        ///< a hint: the listing may include this key and earlier ones
+  bool is_delimited = false;  ///< list the next level of prefixes instead of the objects below them
+  std::string page{};         ///< Listing::next_page
+};
+
+struct Listing {
+  struct Object {
+    std::string key;
+    std::uint64_t size = 0;
+    std::optional<std::int64_t> modified_ms;
+  };
+  std::vector<Object> objects;
+  std::vector<std::string> prefixes;  ///< each ends in '/'
+  std::string next_page;              ///< empty on the last page
+};
+
+/// An object that is uploaded in parts.
+struct PartedUpload {
+  std::string key;
+  HttpFields object{};     ///< headers that describe the object
+  HttpFields part{};       ///< headers for every request with content
+  HttpFields condition{};  ///< the header if-none-match, if the object must not exist
+  std::string id{};        ///< from BucketClient::begin_upload()
+};
+
+/// Every client accepts the GET, PUT and DELETE of one object as S3 defines them, with the headers range,
+/// if-none-match, if-match, x-amz-meta-* and x-amz-storage-class, and answers with S3's statuses and an
+/// etag. The services differ too much in the other operations, so the client composes their requests.
+/// Thread-safe.
+class BucketClient {
+ public:
+  /// Sends a request, and returns only a successful response.
+  using Send = FunctionRef<Result<HttpResponse>(BucketRequest)>;
+
+  /// Errc::invalid_argument if an option is malformed. Does not contact the store.
+  static Result<std::unique_ptr<BucketClient>> create(BucketOptions options);
+  virtual ~BucketClient() = default;
+
+  /// Makes one attempt. Any HTTP status is a success. Borrows the body, so that a retry needs no copy.
+  virtual Result<HttpResponse> send(BucketRequest& request, MonotonicTime deadline) = 0;
+  /// S3's code for the error in `response`, such as NoSuchKey. Empty if it is none.
+  virtual std::string error_code(const HttpResponse& response) const = 0;
+  /// Describes a failed response, with the remedy. Errc::unavailable if a retry may succeed,
+  /// Errc::unsupported if the store lacks a feature, otherwise Errc::invalid_argument.
+  virtual Error refusal(const HttpResponse& response) = 0;
+  /// Fails pending and future calls with Errc::cancelled.
+  virtual void cancel() = 0;
+
+  virtual Result<Listing> list(const ListQuery& query, Send send) const = 0;
+  /// Deletes many objects with few requests. Errc::unsupported if the store needs one request for each.
+  virtual Result<void> remove_batch(const std::vector<std::string>& /*keys*/, Send) const {
+    return make_error(Errc::unsupported, "the store deletes only single objects");
+  }
+
+  /// Returns PartedUpload::id.
+  virtual Result<std::string> begin_upload(const PartedUpload& upload, Send send) const = 0;
+  /// True if each part has to wait for its predecessor. The last part then goes with last_request().
+  virtual bool uploads_in_order() const { return false; }
+  /// `index` counts from 0. All parts but the last have the same size, a multiple of 1 MiB.
+  virtual BucketRequest part_request(const PartedUpload& upload, std::size_t index, std::uint64_t offset,
+                                     std::string body) const = 0;
+  /// The request that makes the object appear. `etags` has one element for each earlier part, and `rest` the
+  /// bytes from `offset` on.
+  virtual BucketRequest last_request(const PartedUpload& upload, const std::vector<std::string>& etags,
+                                     std::uint64_t offset, std::string rest) const = 0;
+  /// Frees the parts, unless the store does that by itself.
+  virtual void abort_upload(const PartedUpload& /*upload*/, Send) const {}
+};
+
+}  // namespace sluice::net

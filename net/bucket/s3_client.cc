@@ -1,0 +1,217 @@
+// Amazon S3, and the stores that are compatible with it.
+#include <fmt/format.h>
+
+#include "base/bytes.h"
+#include "base/timestamp.h"
+#include "base/utf8.h"
+#include "net/bucket/services.h"
+#include "net/bucket/signature.h"
+#include "net/bucket/xml.h"
+
+namespace sluice::net {
+namespace {
+
+/// A larger body is not hashed a second time. The signature covers its Content-MD5.
+constexpr std::size_t kMaxHashedBody = 256 * 1024;
+constexpr std::size_t kKeysPerDelete = 1000;
+
+/// Fills in the options that are not set, as the AWS tools do.
+void apply_s3_environment(BucketOptions& options) {
+  const auto fall_back = [](std::string& option, std::initializer_list<const char*> variables) {
+    for (const char* variable : variables)
+      if (option.empty()) option = environment(variable);
+  };
+  fall_back(options.region, {"AWS_REGION", "AWS_DEFAULT_REGION"});
+  fall_back(options.endpoint, {"AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"});
+  fall_back(options.http.ca_file, {"AWS_CA_BUNDLE"});
+  if (options.region.empty()) options.region = "us-east-1";
+}
+
+bool rejects_credentials(const std::string& code) {
+  return code == "InvalidAccessKeyId" || code == "SignatureDoesNotMatch" || code == "ExpiredToken" ||
+         code == "InvalidToken" || code == "InvalidTokenId";
+}
+
+HttpFields combined(HttpFields first, const HttpFields& second) {
+  first.insert(second.begin(), second.end());
+  return first;
+}
+
+class S3Client final : public BucketClient {
+ public:
+  S3Client(const BucketOptions& options, const Url& endpoint, bool path_style,
+           std::unique_ptr<HttpClient> http, std::unique_ptr<CredentialProvider> credentials)
+      : bucket_(options.bucket),
+        region_(options.region),
+        scheme_(endpoint.scheme),
+        host_(path_style ? endpoint.authority : bucket_ + "." + endpoint.authority),
+        bucket_path_(path_style ? endpoint.path + "/" + bucket_ : endpoint.path),
+        http_(std::move(http)),
+        credentials_(std::move(credentials)) {}
+
+  Result<HttpResponse> send(BucketRequest& request, MonotonicTime deadline) override {
+    TRY_ASSIGN(const AwsCredentials credentials, credentials_->get(deadline));
+    RequestToSign sign{request.method, bucket_path_, query_text(request.query), request.headers};
+    if (!request.key.empty() || bucket_path_.empty()) sign.path += "/" + percent_encode(request.key, "/");
+    sign.headers["host"] = host_;
+    sign.headers["x-amz-content-sha256"] =
+        request.body.size() > kMaxHashedBody ? "UNSIGNED-PAYLOAD" : sha256_hex(request.body);
+    if (!request.body.empty()) sign.headers["content-md5"] = md5_base64(request.body);  // for Object Lock
+    if (request.method == "PUT" || request.method == "POST")
+      sign.headers.try_emplace("content-type", "application/octet-stream");
+    sign_request(sign, credentials, region_, system_clock().wall_ms());
+    auto response = send_to(*http_, fmt::format("{}://{}{}?{}", scheme_, host_, sign.path, sign.query),
+                            sign.headers, request, deadline);
+    if (response.has_value() && response->status >= 400 && rejects_credentials(error_code(*response)))
+      credentials_->invalidate();
+    return response;
+  }
+
+  std::string error_code(const HttpResponse& response) const override {
+    const XmlElement root = XmlElement::parse(response.body);
+    return root.name == "Error" ? root.find("Code") : std::string();
+  }
+
+  // Quotes only the code and the message, because the rest of the body can contain the session token.
+  Error refusal(const HttpResponse& response) override {
+    const int status = response.status;
+    const std::string code = error_code(response);
+    std::string message =
+        describe_answer("S3", status, code, XmlElement::parse(response.body).find("Message"));
+    if (status == 501) return make_error(Errc::unsupported, std::move(message));
+    if (status == 200 || is_temporary_status(status) || code == "RequestTimeout" || code == "BadDigest" ||
+        code == "NoSuchUpload")
+      return make_error(Errc::unavailable, std::move(message));
+
+    const std::string region = field_of(response.headers, "x-amz-bucket-region");
+    if (rejects_credentials(code)) {
+      const auto used = credentials_->get(monotonic_now());
+      message += "; check " + (used.has_value() && !used->source.empty() ? used->source : "the credentials");
+    } else if (code == "NoSuchBucket") {
+      message += "; create the bucket " + bucket_ + ", or correct its name";
+    } else if (code == "RequestTimeTooSkewed") {
+      message += "; set this machine's clock";
+    } else if (!region.empty() && region != region_) {
+      message += "; set the region to " + clean_utf8(region);
+    } else if (code == "AccessDenied") {
+      message +=
+          "; the key needs s3:GetObject, s3:PutObject and s3:ListBucket, and s3:DeleteObject to expire "
+          "backups";
+    } else if (code.empty() || status < 400 || code == "AuthorizationHeaderMalformed") {
+      message += "; check region and endpoint";
+    }
+    return make_error(Errc::invalid_argument, std::move(message));
+  }
+
+  void cancel() override {
+    http_->cancel();
+    credentials_->cancel();
+  }
+
+  Result<Listing> list(const ListQuery& query, Send send) const override {
+    BucketRequest request{"GET", "", {{"list-type", "2"}, {"prefix", query.prefix}}};
+    if (!query.after.empty()) request.query["start-after"] = query.after;
+    if (query.is_delimited) request.query["delimiter"] = "/";
+    if (!query.page.empty()) request.query["continuation-token"] = query.page;
+    TRY_ASSIGN(const auto response, send(std::move(request)));
+    const XmlElement page = XmlElement::parse(response.body);
+    if (page.name != "ListBucketResult") return foreign_listing("an S3 store");
+    Listing listing;
+    for (const XmlElement& entry : page.children) {
+      if (entry.name == "CommonPrefixes") listing.prefixes.push_back(entry.find("Prefix"));
+      if (entry.name == "Contents")
+        listing.objects.push_back({entry.find("Key"),
+                                   parse_integer<std::uint64_t>(entry.find("Size")).value_or(0),
+                                   parse_timestamp_ms(entry.find("LastModified"))});
+    }
+    if (page.find("IsTruncated") != "true") return listing;
+    listing.next_page = page.find("NextContinuationToken");
+    if (listing.next_page.empty())
+      return make_error(Errc::unavailable, "the store did not continue a listing");
+    return listing;
+  }
+
+  Result<void> remove_batch(const std::vector<std::string>& keys, Send send) const override {
+    for (std::size_t first = 0; first < keys.size(); first += kKeysPerDelete) {
+      std::string body = "<Delete><Quiet>true</Quiet>";
+      for (std::size_t i = first; i < std::min(keys.size(), first + kKeysPerDelete); ++i)
+        body += "<Object><Key>" + xml_escape(keys[i]) + "</Key></Object>";
+      body += "</Delete>";
+      const auto response =
+          send({"POST", "", {{"delete", ""}}, {{"content-type", "application/xml"}}, std::move(body)});
+      // Stores without this operation refuse it in various ways. A single DELETE reports any other cause.
+      if (response.has_error() &&
+          (response.error().code == Errc::invalid_argument || response.error().code == Errc::not_found))
+        return make_error(Errc::unsupported, response.error().message);
+      TRY(response);
+      const XmlElement result = XmlElement::parse(response->body);
+      for (const XmlElement& entry : result.children) {
+        if (entry.name != "Error" || entry.find("Code") == "NoSuchKey") continue;
+        return make_error(
+            Errc::io,
+            fmt::format(
+                "the S3 store did not delete {}: {}; allow s3:DeleteObject, or set --backup-retention 0",
+                entry.find("Key"), entry.find("Code")));
+      }
+    }
+    return {};
+  }
+
+  Result<std::string> begin_upload(const PartedUpload& upload, Send send) const override {
+    TRY_ASSIGN(const auto begun,
+               send({"POST", upload.key, {{"uploads", ""}}, combined(upload.object, upload.part)}));
+    return XmlElement::parse(begun.body).find("UploadId");
+  }
+
+  BucketRequest part_request(const PartedUpload& upload, std::size_t index, std::uint64_t,
+                             std::string body) const override {
+    const HttpFields query{{"partNumber", std::to_string(index + 1)}, {"uploadId", upload.id}};
+    return {"PUT", upload.key, query, upload.part, std::move(body)};
+  }
+
+  BucketRequest last_request(const PartedUpload& upload, const std::vector<std::string>& etags, std::uint64_t,
+                             std::string) const override {
+    std::string body = "<CompleteMultipartUpload>";
+    for (std::size_t i = 0; i < etags.size(); ++i)
+      body +=
+          fmt::format("<Part><PartNumber>{}</PartNumber><ETag>{}</ETag></Part>", i + 1, xml_escape(etags[i]));
+    body += "</CompleteMultipartUpload>";
+    HttpFields headers = combined(upload.part, upload.condition);
+    headers["content-type"] = "application/xml";
+    return {"POST", upload.key, {{"uploadId", upload.id}}, std::move(headers), std::move(body)};
+  }
+
+  void abort_upload(const PartedUpload& upload, Send send) const override {
+    (void)send({"DELETE", upload.key, {{"uploadId", upload.id}}});
+  }
+
+ private:
+  const std::string bucket_;
+  const std::string region_;
+  const std::string scheme_;
+  const std::string host_;
+  const std::string bucket_path_;  ///< the endpoint's path, and "/BUCKET" unless the host names the bucket
+  const std::unique_ptr<HttpClient> http_;
+  const std::unique_ptr<CredentialProvider> credentials_;
+};
+
+}  // namespace
+
+Result<std::unique_ptr<BucketClient>> create_s3_client(BucketOptions options) {
+  apply_s3_environment(options);
+  if (!is_plain_name(options.bucket) || !is_plain_name(options.region))
+    return make_error(Errc::invalid_argument,
+                      "S3 needs the names of a bucket and of its region, in letters, digits and \"-._\"");
+  TRY_ASSIGN(const Url endpoint,
+             parse_endpoint(options.endpoint.empty() ? "s3." + options.region + ".amazonaws.com"
+                                                     : options.endpoint));
+  // A wildcard certificate does not cover a bucket with a dot in its name.
+  const bool path_style =
+      options.path_style.value_or(!options.endpoint.empty() || options.bucket.find('.') != std::string::npos);
+  TRY_ASSIGN(auto http, HttpClient::create(options.http));
+  TRY_ASSIGN(auto credentials, CredentialProvider::create(options.region, options.credentials));
+  return std::unique_ptr<BucketClient>(
+      std::make_unique<S3Client>(options, endpoint, path_style, std::move(http), std::move(credentials)));
+}
+
+}  // namespace sluice::net

@@ -1,0 +1,273 @@
+"""Replicas that follow a backup (decision 0033), and clusters that start from another one's backup."""
+
+import contextlib
+import glob
+import hashlib
+import os
+import sqlite3
+import threading
+
+from backup_case import COMPACTING, FAST, BackupCase, add_rows, dump, execute
+from cases import BINARY, as_root, connect, count, wait_same_position, wait_until
+from files_test import discarded, read, shell, wait_same_tree, write
+from nodes import SupervisedNode, TestFailure
+
+
+@as_root()
+def objects(directory):
+    """Everything about the files below `directory` that a write would change."""
+    return {path: os.stat(path).st_ctime_ns for root, _, names in os.walk(directory) for path in [root, *(f"{root}/{name}" for name in names)]}
+
+
+class FollowerCase(BackupCase):
+    def follower(self, *extra, name="follower"):
+        return self.node(name, extra=["--follow", self.url(), "--follow-interval", "50ms", *extra])
+
+    def wait_rows(self, node, name, content):
+        def arrived():
+            with contextlib.suppress(sqlite3.OperationalError):
+                return os.path.exists(node.path(name)) and dump(node.path(name)) == content
+        wait_until(arrived, 30, node.log_tail, interval=0.05)
+
+
+class Follower(FollowerCase):
+    def test_databases_files_and_names(self):
+        primary = self.backed_up()
+        shell(primary, "mkdir -m 750 d; echo one >d/f; ln d/f hard; ln -s d/f link")
+        contents = {"wal.db": add_rows(primary.path("wal.db")), "d/journal.db": add_rows(primary.path("d/journal.db"), journal_mode="delete")}
+        self.sync(primary)
+        follower = self.follower()
+        follower.wait_ready()
+        self.assertEqual({name: dump(follower.path(name)) for name in contents}, contents)
+        wait_same_tree(primary, follower)
+        with self.assertRaisesRegex(sqlite3.OperationalError, "readonly"):
+            execute(follower.path("wal.db"), "DELETE FROM t")
+
+        shell(primary, "echo two >>d/f; mv d e; chmod 600 wal.db")
+        self.wait_rows(follower, "e/journal.db", contents["d/journal.db"])
+        wait_until(lambda: os.stat(follower.path("wal.db")).st_mode & 0o777 == 0o600, 20, follower.log_tail)
+        wait_same_tree(primary, follower)
+        shell(primary, "rm -r wal.db e; mkdir wal.db; echo file >e")
+        self.wait_rows(follower, "wal.db/inner.db", add_rows(primary.path("wal.db/inner.db")))
+        wait_same_tree(primary, follower)
+        self.assertEqual((discarded(follower), follower.list_data("lost+found")), ({}, []))
+        self.assertIn("No problems", self.sluice("status", "--url", follower.url)[0])
+
+    def test_open_reader_through_compaction_retention_and_a_handoff(self):
+        nodes = self.elected_pair(["--backup", self.url(), *COMPACTING, "--backup-retention", "2s"])
+        add_rows(nodes[0].path("app.db"), 1)
+        self.sync(nodes[0])
+        follower = self.follower()
+        follower.wait_ready()
+        reader = self.enterContext(contextlib.closing(connect(follower.path("app.db"))))
+        held = self.enterContext(contextlib.closing(connect(follower.path("app.db"))))
+        held.execute("BEGIN")
+        self.assertEqual(held.execute("SELECT count(*) FROM t").fetchall(), [(1,)])
+        first = self.ranges()[0]["first_txid"]
+        rows = 1
+
+        def insert(node):
+            nonlocal rows
+            execute(node.path("app.db"), "INSERT INTO t VALUES(NULL, randomblob(3000))")
+            rows += 1
+            wait_until(lambda: reader.execute("SELECT count(*) FROM t").fetchone()[0] == rows, 30, follower.log_tail)
+
+        insert(nodes[0])
+        wait_until(lambda: len(nodes[0].status()["election"]["members"]) == 2, 20, "both nodes are members")
+        nodes[1].promote()
+        insert(nodes[1])
+        follower.suspend()
+        missed = self.ranges()[-1]["last_txid"]
+
+        def has_expired():
+            nonlocal rows
+            execute(nodes[1].path("app.db"), "INSERT INTO t VALUES(NULL, randomblob(3000))")
+            rows += 1
+            return self.ranges()[0]["first_txid"] > max(first, missed)
+
+        wait_until(has_expired, 60, "retention passes the follower", interval=0.05)
+        follower.resume()
+        insert(nodes[1])
+        self.assertEqual(held.execute("SELECT count(*) FROM t").fetchall(), [(1,)])
+        self.assertEqual(reader.execute("PRAGMA integrity_check").fetchall(), [("ok",)])
+
+    def test_row_never_precedes_its_file(self):
+        primary = self.backed_up()
+        execute(primary.path("app.db"), "PRAGMA journal_mode=wal; CREATE TABLE uploads(name)")
+        self.sync(primary)
+        follower = self.follower()
+        follower.wait_ready()
+
+        def upload():
+            for _ in range(300):
+                content = os.urandom(20_000)
+                write(primary.path(name := hashlib.sha256(content).hexdigest()), content)
+                execute(primary.path("app.db"), f"INSERT INTO uploads VALUES('{name}')")
+
+        def has_all():
+            with contextlib.closing(connect(follower.path("app.db"))) as db:
+                names = [name for name, in db.execute("SELECT name FROM uploads")]
+            for name in names[-3:]:
+                self.assertEqual(hashlib.sha256(read(follower.path(name)) or b"").hexdigest(), name)
+            return len(names) == 300
+
+        writer = threading.Thread(target=upload)
+        writer.start()
+        self.addCleanup(writer.join)
+        wait_until(has_all, 60, follower.log_tail, interval=0.002)
+
+    def test_only_reads_and_resumes_after_a_restart(self):
+        key = ["--backup-key-file", os.path.join(self.root, "key")]
+        self.sluice("backup", "keygen", key[1])
+        primary = self.backed_up(extra=[*FAST, *key])
+        add_rows(primary.path("other.db"))
+        (moment, old), (_, content) = self.write_history(primary, 2)
+        primary.stop()
+        before = objects(self.directory)
+        follower = self.follower("--databases", "app*", *key)
+        follower.wait_ready()
+        self.assertEqual((dump(follower.path("app.db")), dump(follower.path(f".history/{moment}/app.db"))), (content, old))
+        self.assertFalse(os.path.exists(follower.path("other.db")))
+        follower.kill()
+        self.assertEqual(objects(self.directory), before)
+
+        primary.start()
+        content = self.write_history(primary, 1)[0][1]
+        with as_root():  # the follower must not need what it has
+            os.truncate(min(glob.glob(f"{self.directory}/app.db/ltx/9/*")), 200)
+        follower.start()
+        follower.wait_ready()
+        self.assertEqual(dump(follower.path("app.db")), content)
+
+    def test_hot_restart_keeps_readers(self):
+        primary = self.backed_up()
+        self.write_history(primary, 1)
+        follower = SupervisedNode(BINARY, self.root, "follower", None, ["--follow", self.url(), "--follow-interval", "50ms"])
+        self.addCleanup(follower.close)
+        follower.start()
+        follower.wait_ready()
+        with contextlib.closing(connect(follower.path("app.db"))) as reader:
+            for rows in (100, 150, 200):
+                add_rows(primary.path("app.db"))
+                follower.wait_worker(follower.kill_worker())
+                wait_until(lambda: reader.execute("SELECT count(*) FROM t").fetchone()[0] == rows, 30, follower.log_tail)
+
+    def test_wrong_url_deletes_nothing(self):
+        primary = self.backed_up()
+        content = self.write_history(primary, 1)[0][1]
+        follower = self.follower()
+        follower.wait_ready()
+        follower.stop()
+        os.mkdir(self.root + "/empty")
+        follower.extra[1] = f"file://{self.root}/empty"
+        follower.start()
+        wait_until(lambda: b"there is no backup at this URL" in follower.get("/v1/ready")[1], 20, follower.log_tail)
+        self.assertEqual(dump(follower.path("app.db")), content)
+
+    def test_damaged_database_costs_only_itself_and_local_damage_is_repaired(self):
+        primary = self.backed_up()
+        add_rows(primary.path("broken.db"))
+        content = self.write_history(primary, 1)[0][1]
+        primary.stop()
+        with as_root():
+            os.truncate(min(glob.glob(f"{self.directory}/broken.db/ltx/9/*")), 200)
+        follower = self.follower()
+        follower.wait_ready()
+        self.assertIn("broken.db is not up to date", self.sluice("status", "--url", follower.url)[0])
+        follower.stop()
+        with as_root(), open(f"{follower.data}/fs/app.db", "r+b") as file:
+            file.seek(5000)
+            file.write(b"damage")
+        follower.start()
+        follower.wait_ready()
+        self.sluice("verify", "--repair", "--url", follower.url, "app.db")
+        self.assertEqual(dump(follower.path("app.db")), content)
+
+    def test_refuses_the_data_directory_of_a_member_and_settings_that_write(self):
+        primary = self.backed_up()
+        self.write_history(primary, 1)
+        primary.stop()
+        command = ["mount", "--data", primary.data, "--listen", "127.0.0.1:0", "--follow", self.url(), primary.mount]
+        self.assertIn("belongs to a node of a cluster", self.sluice(*command, code=2)[1])
+        self.assertIn("remove --replica-writes", self.sluice(*command, "--replica-writes", "forward", code=2)[1])
+
+    def test_reports_a_silent_primary_and_a_lost_store(self):
+        primary = self.backed_up(extra=["--backup-interval", "10ms"])
+        self.write_history(primary, 1)
+        follower = self.follower()
+        follower.wait_ready()
+        with as_root():
+            wait_until(lambda: os.path.exists(self.directory + "/.sluice/heartbeat"), 20, "a heartbeat")
+        primary.kill()
+        wait_until(lambda: "no primary has written" in str(follower.status()["follower"]["problems"]), 30, follower.log_tail, interval=0.1)
+        self.assertGreater(int(read(follower.path(".lag"))), 5000)
+        self.assertEqual(follower.get("/v1/ready")[0], 200)
+        primary.start()
+        wait_until(lambda: not follower.status()["follower"]["problems"], 30, follower.log_tail)
+        primary.stop()
+        with as_root():
+            os.rename(self.directory, self.directory + ".away")
+        wait_until(lambda: follower.get("/v1/ready")[0] == 503, 60, follower.log_tail, interval=0.1)
+        self.assertEqual(count(follower.path("app.db")), 50)
+        with as_root():
+            os.rename(self.directory + ".away", self.directory)
+        follower.wait_ready()
+
+
+class Staging(BackupCase):
+    def test_cluster_starts_from_another_backup_and_then_uses_its_own(self):
+        production = self.backed_up("production")
+        write(production.path("upload"), b"file")
+        content = self.write_history(production, 1)[0][1]
+        production.stop()
+        before = objects(self.directory)
+        nodes = self.elected_pair(["--restore-from", self.url(), "--backup", f"file://{self.root}/staging", *FAST])
+        wait_same_position(*nodes, "app.db")
+        self.assertEqual([(dump(node.path("app.db")), read(node.path("upload"))) for node in nodes], [(content, b"file")] * 2)
+        changed = add_rows(nodes[1].path("app.db"))
+        self.sluice("backup", "verify", "--url", nodes[0].url)
+        wait_until(lambda: len(nodes[0].status()["election"]["members"]) == 2, 20, "both nodes are members")
+        for node in nodes:
+            self.wipe(node)
+        again = self.node("again", extra=["--restore-from", self.url(), "--backup", f"file://{self.root}/staging"])
+        again.wait_ready()
+        self.assertEqual(dump(again.path("app.db")), changed)
+        self.assertEqual(objects(self.directory), before)
+
+    def test_node_without_a_backup_restores_once_and_never_starts_empty(self):
+        os.mkdir(self.directory)
+        staging = self.node("staging", extra=["--restore-from", self.url()], start=False)
+        with self.assertRaises(TestFailure):
+            staging.start(seconds=0.1)
+        wait_until(lambda: b"there is no backup at" in staging.get("/v1/ready")[1], 20, staging.log_tail)
+        production = self.node("production", extra=["--backup", f"file://{self.root}/next"])
+        self.write_history(production, 1)
+        with as_root():
+            os.rename(self.root + "/next", self.directory)
+        staging.wait_ready()
+        changed = add_rows(staging.path("app.db"))
+        self.assertEqual(count(staging.path("app.db")), 100)
+        staging.stop()
+        staging.start()
+        self.assertEqual(dump(staging.path("app.db")), changed)
+
+    def test_backup_must_not_be_the_source(self):
+        error = self.sluice("mount", "--data", self.root + "/d", "--restore-from", self.url(), "--backup", self.url("x"), self.root + "/m", code=2)[1]
+        self.assertIn("give this cluster a backup URL of its own", error)
+
+
+class Exclusion(BackupCase):
+    def test_excluded_databases_replicate_without_a_backup(self):
+        primary = self.backed_up(extra=[*FAST, "--backup-exclude", "previews"])
+        replica = self.node("replica", primary)
+        os.mkdir(primary.path("previews"))
+        contents = [add_rows(primary.path(name), rows) for name, rows in (("previews/a.db", 1), ("previews/b.db", 2), ("c.db", 3))]
+        wait_same_position(primary, replica, "previews/a.db")
+        self.sync(primary)
+        shell(primary, "mv previews/b.db b.db; mv c.db previews/c.db")
+        self.sluice("backup", "verify", "--url", primary.url)
+        self.assertIn("--backup-exclude", "".join(self.sluice("backup", "sync", "--url", primary.url, "previews/a.db", code=1)))
+        self.assertEqual({one["name"]: one["deleted"] for one in self.ranges("")}, {"b.db": False, "c.db": True})
+        self.wipe(primary)
+        primary.start()
+        self.assertEqual((dump(primary.path("b.db")), os.listdir(primary.path("previews"))), (contents[1], []))
