@@ -169,6 +169,24 @@ paths:
             application/json:
               schema: {type: object, properties: {name: *string, txid: *hex, checksum: *hex, page_size: *integer, pages: *integer}}
         default: *error
+  /v1/databases/{name}/branch:
+    post:
+      operationId: branch
+      summary: Makes an independent copy of the database on every node
+      x-role: admin
+      parameters:
+        - *name
+        - {name: name, in: query, required: true, schema: *string, description: The new database}
+        - {name: timestamp, in: query, schema: *string, description: "Copies the backup's last state up to this RFC 3339 time"}
+      responses:
+        "200":
+          description: The branch exists
+          content:
+            application/json:
+              schema:
+                type: object
+                properties: {name: *string, timestamp: *string, page_size: {type: integer}, pages: {type: integer}}
+        default: *error
   /v1/databases/{name}/adopt:
     post:
       operationId: adopt
@@ -376,6 +394,10 @@ components:
         promised: *integer
         adopted: *integer
         recovery: *string
+        pending_databases: *integer
+        follower:
+          type: object
+          properties: {url: *string, problems: {type: array, items: *string}, requests: *integer}
         certificate_expires: *string
         subscription: *strings
         databases: {type: array, items: {$ref: "#/components/schemas/Database"}}
@@ -472,6 +494,7 @@ components:
                 description: The first two are the node's own report. connected and disconnected describe its replication stream.
               is_primary: *boolean
               is_member: *boolean
+              is_follower: *boolean
               upstream_id: *string
               version: *string
               epoch: *integer
