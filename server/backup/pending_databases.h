@@ -68,7 +68,7 @@ class PendingDatabases final : public fuse::PendingSource {
   enum class State { restoring, abandoned, stopped };
   State state_ GUARDED_BY(mutex_) = State::restoring;
   MonotonicTime progressed_ GUARDED_BY(mutex_){};  ///< when the last bytes of any database arrived
-  Scheduler in_order_{"restore", 4, [this](const std::string& name) { restore(name); }};
+  Scheduler in_order_{"restore", 8, [this](const std::string& name) { restore(name); }};
   Scheduler awaited_{"restore-awaited", 16, [this](const std::string& name) { restore(name); }};
 };
 

@@ -430,7 +430,7 @@ Result<void> WalCapture::revert_pending() {
 }
 
 Result<void> WalCapture::rescan(std::string_view why) {
-  if (!rescans_.has(Rescan::interrupted))
+  if (!rescans_.has(Rescan::interrupted) && database_.pos().txid != Txid(0))
     LOG_WARN("{}: {}; comparing the whole database with the captured state", files_.name(), why);
   context_.counters.reconciliations.fetch_add(1, std::memory_order_relaxed);
   rescans_.set(Rescan::interrupted);

@@ -3,6 +3,7 @@
 #include <chrono>
 
 #include "base/check.h"
+#include "base/log.h"
 #include "storage/recovery/replica_recovery.h"
 
 namespace sluice::storage {
@@ -50,8 +51,12 @@ Result<void> SnapshotReceiver::copy_seed_page(ByteSpan page) {
 bool SnapshotReceiver::continue_seed() {
   if (seed_ == nullptr) return true;
   Bytes page(snapshot_->page_size());
-  for (const auto until = monotonic_now() + kSummarySlice; copy_seed_page(page).has_value();)
+  Result<void> copied;
+  for (const auto until = monotonic_now() + kSummarySlice; (copied = copy_seed_page(page)).has_value();)
     if (monotonic_now() >= until) return false;
+  if (copied.error().code != Errc::not_found)
+    LOG_WARN("{}: the pages from {} on come from the primary, because the local copy of {} failed: {}", name_,
+             seeded_, seed_->name(), copied.error().message);
   abort();
   return true;
 }
