@@ -405,6 +405,14 @@ bool Destination::is_absent(const std::string& name) const {
   return (database == nullptr || database->pos().txid == Txid(0)) && !policy_.excluded.matches(name);
 }
 
+/// True for the placeholder of a recovery, and for a file whose first capture has not finished. Ask
+/// is_absent() afterwards, because that capture can finish at any time.
+bool Destination::is_being_restored(const std::string& name) const {
+  struct stat st {};
+  return confined::stat(local_.fs().locate(local_.backing_path(name)), st) == 0 &&
+         (local_.find(name) == nullptr || st.st_size != 0 || S_ISSOCK(st.st_mode));
+}
+
 bool Destination::has_uploaded_initial_databases() const {
   return local_.damaged().empty() && std::ranges::all_of(initial_databases_, [this](const std::string& name) {
            return uploads_.has_succeeded(name);
@@ -465,9 +473,7 @@ Result<std::optional<RestorePoint>> Destination::delete_if_lost(const std::strin
     return nothing;
   }
 
-  // A file without a change log may be a recovered database that capture has not reached yet.
-  const auto has_file = local_.fs().exists(local_.backing_path(name));
-  if (!head.origin || (has_file.has_value() && *has_file && local_.find(name) == nullptr)) return nothing;
+  if (!head.origin || is_being_restored(name) || !is_absent(name)) return nothing;
   const Origin origin = *head.origin;
   // A static primary that starts on an old disk repeats epoch numbers. An elected one has been deposed if it
   // finds a later epoch.

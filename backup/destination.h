@@ -85,6 +85,7 @@ class Destination {
   void schedule_tree_expiry();
   Result<void> find_absent();
   bool is_absent(const std::string& name) const;
+  bool is_being_restored(const std::string& name) const;
   bool has_uploaded_initial_databases() const;
   Result<Outcomes> delete_lost(const std::vector<std::string>& names, bool take_over) EXCLUDES(absent_mutex_);
   Result<std::optional<RestorePoint>> delete_if_lost(const std::string& name, bool take_over);

@@ -162,6 +162,37 @@ Result<void> Follower::poll() {
     if (damaged_.erase("") != 0) installed_tree_.reset();
   }
 
+  TRY_ASSIGN(Changes changes, find_changes());
+  const auto is_removal = [](const auto& change) { return !change.second.head.has_content(); };
+  // I17: the target of a rename is uploaded before the deletion of its source, but may have been read
+  // earlier.
+  if (std::ranges::any_of(changes, is_removal)) {
+    TRY_ASSIGN(Changes later, find_changes());
+    std::erase_if(later, is_removal);
+    later.merge(changes);
+    changes = std::move(later);
+  }
+
+  // I18: the tree is read after the restore points, so that it has the files of their commits.
+  TRY(read_tree(*remote_, kLatestTree, tree_));
+  if (tree_.damage) return *tree_.damage;
+  // A wrong URL or an emptied bucket must not delete this node's data.
+  const auto is_missing = [](const auto& change) { return change.second.head.object.max == Txid(0); };
+  if (tree_.points == 0 &&
+      (installed_tree_ != tree_.identity() || std::ranges::any_of(changes, is_missing))) {
+    TRY_ASSIGN(const auto archives, find_archives(*remote_));
+    if (archives.empty()) {
+      TRY(refuse_unknown_objects(*remote_, {}, [](const std::string&) { return false; }));
+      return make_error(Errc::not_found, "there is no backup at this URL; correct it, or start the primary");
+    }
+  }
+  TRY(update_tree(changes));
+  // I17: the target of a rename comes before the deletion of its source.
+  TRY(install_all(changes, true));
+  return install_all(changes, false);
+}
+
+Result<Follower::Changes> Follower::find_changes() {
   TRY_ASSIGN(const std::set<std::string> found, find_names());
   const std::vector<std::string> names(found.begin(), found.end());
   std::vector<std::optional<Change>> found_changes(names.size());
@@ -170,27 +201,12 @@ Result<void> Follower::poll() {
     auto change = find_change(names[i]);
     if (change.has_value()) found_changes[i] = std::move(*change);
     return found_changes[i] ? Result<void>()
-                            : contain(names[i], change.has_value() ? Result<void>() : change.error());
+                            : record_outcome(names[i], change.has_value() ? Result<void>() : change.error());
   }));
   Changes changes;
   for (std::size_t i = 0; i < names.size(); ++i)
     if (found_changes[i]) changes.emplace(names[i], std::move(*found_changes[i]));
-
-  // I18: the tree is read after the restore points, so that it has the files of their commits.
-  TRY(read_tree(*remote_, kLatestTree, tree_));
-  if (tree_.damage) return *tree_.damage;
-  // A wrong URL or an emptied bucket must not delete this node's data.
-  const auto is_missing = [&changes](const std::string& name) {
-    return changes.contains(name) && changes.at(name).head.object.max == Txid(0);
-  };
-  if (tree_.points == 0 && unwanted_.empty() && std::ranges::all_of(names, is_missing)) {
-    TRY(refuse_unknown_objects(*remote_, {}, [](const std::string&) { return false; }));
-    return make_error(Errc::not_found, "there is no backup at this URL; correct it, or start the primary");
-  }
-  TRY(update_tree(changes));
-  // I17: the target of a rename comes before the deletion of its source.
-  TRY(install_all(changes, true));
-  return install_all(changes, false);
+  return changes;
 }
 
 /// The wanted databases of the store, and those of this node.
@@ -290,7 +306,7 @@ Result<void> Follower::update_tree(const Changes& changes) {
   if (local_.files().lacks_files())
     return make_error(Errc::no_space, "this node cannot store a file; see `sluice status`");
   installed_tree_ = tree_.identity();
-  return contain("", damage.empty() ? Result<void>() : damage.front());
+  return record_outcome("", damage.empty() ? Result<void>() : damage.front());
 }
 
 Result<void> Follower::install_all(const Changes& changes, bool with_content) {
@@ -300,7 +316,7 @@ Result<void> Follower::install_all(const Changes& changes, bool with_content) {
   std::vector<Result<void>> outcomes(due.size(), make_error(Errc::cancelled, ""));
   const Result<void> done = for_each_in_parallel(due.size(), [&](std::size_t i) {
     outcomes[i] = install(due[i]->first, due[i]->second);
-    return contain(due[i]->first, outcomes[i]);
+    return record_outcome(due[i]->first, outcomes[i]);
   });
   for (std::size_t i = 0; i < due.size(); ++i) {
     const auto& [name, change] = *due[i];
@@ -348,14 +364,15 @@ Result<void> Follower::install(const std::string& name, const Change& change) {
   return {};
 }
 
-/// A database is always due, and the files never are, unless the last attempt has failed.
+/// After a failure, true once it is time to retry. Otherwise true for a database, and false for the ordinary
+/// files, which have the empty name.
 bool Follower::is_due(const std::string& name) const {
   MutexLock lock(mutex_);
   const auto failure = failures_.find(name);
   return failure == failures_.end() ? !name.empty() : failure->second.retry <= monotonic_now();
 }
 
-Result<void> Follower::contain(const std::string& name, const Result<void>& outcome) {
+Result<void> Follower::record_outcome(const std::string& name, const Result<void>& outcome) {
   MutexLock lock(mutex_);
   if (outcome.has_value()) {
     failures_.erase(name);

@@ -63,6 +63,7 @@ class Follower {
 
   void run() EXCLUDES(mutex_);
   Result<void> poll() EXCLUDES(mutex_);
+  Result<Changes> find_changes();
   Result<std::set<std::string>> find_names();
   Result<std::optional<Change>> find_change(const std::string& name) const;
   Result<void> update_tree(const Changes& changes) EXCLUDES(mutex_);
@@ -71,7 +72,7 @@ class Follower {
   Result<void> install(const std::string& name, const Change& change) EXCLUDES(mutex_);
   bool is_due(const std::string& name) const EXCLUDES(mutex_);
   /// Records the outcome of the work on one database. Returns an error that concerns more than that database.
-  Result<void> contain(const std::string& name, const Result<void>& outcome) EXCLUDES(mutex_);
+  Result<void> record_outcome(const std::string& name, const Result<void>& outcome) EXCLUDES(mutex_);
 
   storage::Store& local_;
   storage::Replica& replica_;

@@ -123,10 +123,10 @@ bool Recovery::is_needed(const storage::Store& local) {
 }
 
 Recovery::Recovery(storage::Store& local, std::vector<std::unique_ptr<ObjectStore>> remotes,
-                   std::unique_ptr<ObjectStore> seed, storage::LocalPatterns excluded)
+                   std::unique_ptr<ObjectStore> restore_from, storage::LocalPatterns excluded)
     : local_(local),
       remotes_(std::move(remotes)),
-      seed_(std::move(seed)),
+      restore_from_(std::move(restore_from)),
       excluded_(std::move(excluded)),
       thread_([this] { run(); }) {}
 
@@ -137,7 +137,7 @@ Recovery::~Recovery() {
     changed_.notify_all();
   }
   for (const auto& remote : remotes_) remote->cancel();
-  if (seed_ != nullptr) seed_->cancel();
+  if (restore_from_ != nullptr) restore_from_->cancel();
   thread_.join();
 }
 
@@ -163,8 +163,8 @@ void Recovery::run() {
   for (unsigned attempt = 0;; ++attempt) {
     Result<void> done = choose_stores();
     if (done.has_value()) done = download();
-    // I17: the seed's cluster is running, and may have renamed a database after the listing.
-    if (done.has_value() && seed_ != nullptr) done = download();
+    // I17: the cluster of --restore-from is running, and may have renamed a database after the listing.
+    if (done.has_value() && restore_from_ != nullptr) done = download();
     if (done.has_value()) done = download_tree();
     if (done.has_value()) done = record_states();
     MutexLock lock(mutex_);
@@ -178,7 +178,7 @@ void Recovery::run() {
     if (std::exchange(last_code, done.error().code) != done.error().code ||
         attempt % kAttemptsPerLogLine == 0)
       LOG_ERROR("{}; to start empty instead, remove {}", activity_,
-                seed_ != nullptr ? "--restore-from and --backup" : "--backup");
+                restore_from_ != nullptr ? "--restore-from and --backup" : "--backup");
     const MonotonicTime until = deadline_in(
         done.error().code == Errc::corrupt ? kRecoveryRetry * kAttemptsPerLogLine : kRecoveryRetry);
     while (state_ != State::cancelled && changed_.wait_until(mutex_, until)) {
@@ -194,21 +194,21 @@ Result<void> Recovery::choose_stores() {
     return !names.empty();
   };
   stores_.clear();
-  bool needs_seed = seed_ != nullptr;
+  bool has_no_backup = restore_from_ != nullptr;
   for (const auto& remote : remotes_) {
     const Result<void> prepared = remote->prepare_for_writing();
     const Result<bool> found = prepared.has_error() ? prepared.error()
-                               : needs_seed         ? has_backup(*remote)
+                               : has_no_backup      ? has_backup(*remote)
                                                     : true;
     if (found.has_error()) return with_context(remote->url(), found.error());
-    needs_seed = needs_seed && !*found;
+    has_no_backup = has_no_backup && !*found;
     stores_.push_back(remote.get());
   }
-  if (!needs_seed) return {};
-  const Result<bool> found = has_backup(*seed_);
-  if (found.has_error()) return with_context(seed_->url(), found.error());
-  if (!*found) return make_error(Errc::not_found, "there is no backup at " + seed_->url());
-  stores_ = {seed_.get()};
+  if (!has_no_backup) return {};
+  const Result<bool> found = has_backup(*restore_from_);
+  if (found.has_error()) return with_context(restore_from_->url(), found.error());
+  if (!*found) return make_error(Errc::not_found, "there is no backup at " + restore_from_->url());
+  stores_ = {restore_from_.get()};
   return {};
 }
 
@@ -220,7 +220,7 @@ Result<std::map<std::string, Recovery::Sources>> Recovery::find_sources() {
     auto names =
         find_archives(*remote, {}, [&](const std::string& name, const Catalog& catalog) -> Result<void> {
           // The backup of an excluded database is older than its exclusion.
-          if (remote != seed_.get() && excluded_.matches(name)) return {};
+          if (remote != restore_from_.get() && excluded_.matches(name)) return {};
           const auto head = Archive(*remote, name).read_point(*catalog.objects().rbegin());
           if (head.has_error() && head.error().code != Errc::corrupt) return head.error();
           MutexLock lock(mutex);
@@ -242,14 +242,15 @@ Result<std::map<std::string, Recovery::Sources>> Recovery::find_sources() {
   return sources;
 }
 
-// I18: the files of a seed's later commits would be missing, because its cluster is running. A point of
-// Litestream has no checksum for record_states().
+// Defers nothing from --restore-from, because a later download could refer to files that this node lacks
+// (I18). Defers no point of Litestream, because record_states() needs a checksum.
 void Recovery::defer_if_large(std::vector<std::pair<std::string, Sources>>& missing) {
   deferred_.clear();
   std::uint64_t bytes = 0;
   for (const auto& [name, sources] : missing)
     bytes += sources.front().head ? sources.front().head->size_bytes() : 0;
-  if (stores_.front() == seed_.get() || (missing.size() < kManyDatabases && bytes < kManyBytes)) return;
+  if (stores_.front() == restore_from_.get() || (missing.size() < kManyDatabases && bytes < kManyBytes))
+    return;
   for (const auto& [name, sources] : missing)
     if (sources.front().head && sources.front().head->origin) deferred_.emplace(name, sources.front());
   std::erase_if(missing, [this](const auto& database) { return deferred_.contains(database.first); });
@@ -352,7 +353,7 @@ Result<void> Recovery::record_states() {
   for (const auto& [name, source] : deferred_)
     states.emplace(storage::log_key(name), source.head->origin->checksum);
   for (const auto& [name, error] : unrestorable_) states.emplace(storage::log_key(name), kUnrestorable);
-  if (states.empty() || stores_.front() == seed_.get()) return {};
+  if (states.empty() || stores_.front() == restore_from_.get()) return {};
   for (const auto& remote : remotes_) {
     const auto added = add_recovered_states(*remote, local_.node_id(), states, local_.clock().wall_ms());
     if (added.has_value()) continue;

@@ -47,9 +47,9 @@ class Recovery {
   static void remove_downloads(const storage::Store& local);
 
   /// Begins the download. With several stores, each database comes from the one with its latest state. If
-  /// none has a backup, everything comes from `seed`, which is only read, and may be nullptr.
+  /// none has a backup, everything comes from `restore_from`, which is only read, and may be nullptr.
   Recovery(storage::Store& local, std::vector<std::unique_ptr<ObjectStore>> remotes,
-           std::unique_ptr<ObjectStore> seed = nullptr, storage::LocalPatterns excluded = {});
+           std::unique_ptr<ObjectStore> restore_from = nullptr, storage::LocalPatterns excluded = {});
   /// Cancels the download.
   ~Recovery();
 
@@ -86,7 +86,7 @@ class Recovery {
 
   storage::Store& local_;
   const std::vector<std::unique_ptr<ObjectStore>> remotes_;
-  const std::unique_ptr<ObjectStore> seed_;
+  const std::unique_ptr<ObjectStore> restore_from_;
   const storage::LocalPatterns excluded_;
   mutable Mutex mutex_;
   CondVar changed_;
@@ -94,7 +94,7 @@ class Recovery {
   State state_ GUARDED_BY(mutex_) = State::downloading;
   std::string activity_ GUARDED_BY(mutex_) = "looking for a backup to restore";
   // The thread owns these until the state is `downloaded`.
-  std::vector<ObjectStore*> stores_;  ///< remotes_, or else seed_
+  std::vector<ObjectStore*> stores_;  ///< remotes_, or else restore_from_
   storage::ManifestEntries tree_;
   storage::ManifestEntries damaged_files_;      ///< no store has their content
   std::optional<RecoveredStates> tree_states_;  ///< set once tree_ is complete

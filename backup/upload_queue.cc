@@ -125,7 +125,7 @@ Result<void> UploadQueue::upload(const std::string& name, UploadRequest request,
                                  std::set<std::string> sources) {
   const auto database = local_.find(name);
   if (database == nullptr || context_.policy.excluded.matches(name))
-    return {};  // the target of a rename can be
+    return {};  // a rename can have an excluded target
   const Result<void> prepared = hooks_.prepare();
   if (!lacks_space(prepared)) TRY(prepared);
   Entry& entry = entry_of(name);

@@ -24,7 +24,8 @@ struct Policy {
 
   /// See backup/archive/heartbeat.h.
   std::int64_t heartbeat_interval_ms() const { return 60 * upload_interval_ms; }
-  /// The longest time for which lone uploads wait for maintenance, each run of which lists the backup.
+  /// The longest time for which maintenance, which lists the backup, is put off while no level-1 interval has
+  /// more than one upload.
   std::int64_t maintenance_delay_ms() const {
     return std::min(
         {compaction_intervals_ms.back(), snapshot_interval_ms, retention_ms == 0 ? kDay : retention_ms});

@@ -52,9 +52,9 @@ class Maintainer {
   const Archive archive_;
   const Policy policy_;
   Clock& clock_;
-  Catalog catalog_;  ///< below horizon_, only the objects that further work needs
-  Txid horizon_;
-  std::size_t forgotten_ = 0;         ///< the number of the other objects below horizon_
+  Catalog catalog_;
+  Txid horizon_;                      ///< below it, catalog_ omits the objects that no merge needs
+  std::size_t forgotten_ = 0;         ///< the number of those objects
   std::int64_t listed_ms_ = 0;        ///< when the whole catalog was last listed
   std::optional<RestorePoint> head_;  ///< nullopt if the catalog is empty or must be listed again
   std::array<Txid, 4> skipped_{};     ///< by level: the inputs up to here stay as they are

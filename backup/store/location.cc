@@ -100,7 +100,7 @@ Result<Location> Location::parse(std::string_view url) {
       (location.scheme != "s3" && location.scheme != "gs" && location.scheme != "abs"))
     return bad_url(
         "a backup URL is s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, abs://ACCOUNT@CONTAINER/PREFIX or "
-        "file:///DIRECTORY, with three slashes");
+        "file:///DIRECTORY (three slashes after file:)");
   url.remove_prefix(location.scheme.size() + 3);
   const std::string_view address = url.substr(0, url.find('?'));
   location.bucket = address.substr(0, address.find('/'));

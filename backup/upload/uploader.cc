@@ -115,8 +115,8 @@ bool Uploader::has_written_head() const {
 }
 
 // If another primary had continued the backup long ago, its next object could have expired already, and
-// writing that TXID again would succeed. After a head of this primary, that object is the other one's first,
-// which is pinned and therefore stays for the retention period.
+// writing that TXID again would succeed. If this primary wrote the head, the next object is the other
+// primary's first upload. That upload is pinned, so it stays for the retention period.
 Result<bool> Uploader::is_head_confirmed() {
   const Policy& policy = context_.policy;
   const std::int64_t retention_ms = policy.retention_ms == 0 ? Policy().retention_ms : policy.retention_ms;

@@ -410,13 +410,13 @@ Result<void> CaptureImpl::capture_all() {
   return first;
 }
 
-// The mount refuses the database's files until the last step, so they have no clients.
 Result<void> CaptureImpl::check_leading() {
   MutexLock lock(mutex_);
   if (!stopped_ && tree_access() == TreeAccess::writable) return {};
   return make_error(Errc::unavailable, "this node is stepping down as the primary");
 }
 
+// The mount refuses the database's files until the last step, so they have no clients.
 Result<void> CaptureImpl::adopt_withheld(const std::string& name) {
   MutexLock adoption(adoption_mutex_);
   storage::Store& store = context_.store;
@@ -465,7 +465,7 @@ Result<void> CaptureImpl::begin_serving(const std::string& name, std::string_vie
 Result<void> CaptureImpl::place_branch(const std::string& source, const std::string& name,
                                        const std::string& file) {
   MutexLock adoption(adoption_mutex_);
-  MutexLock no_renames(rename_mutex_);
+  std::optional<MutexLock> no_renames(std::in_place, rename_mutex_);
   storage::Store& store = context_.store;
   TRY(check_leading());
   if (is_damaged(name)) return make_error(Errc::exists, name + " is withheld; see `sluice status`");
@@ -482,6 +482,7 @@ Result<void> CaptureImpl::place_branch(const std::string& source, const std::str
   appeared(name);
   entry_changed(name);
   TRY(store.fs().sync_directory(parent_directory(path)));
+  no_renames.reset();  // the capture reads the whole file
   return database->scheduler().capture_and_sync();
 }
 

@@ -9,13 +9,13 @@
 namespace sluice::fuse {
 
 /// Shows the databases of a PendingSource as regular files. A request that needs more than their attributes
-/// waits for the download, and then gets ESTALE, so that the kernel repeats it with the real file. Only an
-/// unlink or a rename keeps the directory locked meanwhile. Thread-safe.
+/// waits for the download, and then gets ESTALE, so that the kernel repeats it with the real file. A request
+/// that creates, renames or removes a name keeps its directory locked meanwhile. Thread-safe.
 class PendingOps {
  public:
   PendingOps(const OperationParts& parts, Dispatcher& dispatcher) : p_(parts), dispatcher_(dispatcher) {}
 
-  /// Such a node has no state, and HistoryOps::owns() it too.
+  /// True for the inode of a pending database. Ask before HistoryOps::owns(), which also accepts it.
   static bool owns(InodeId node) { return node.value() >> 30 == kOwnedBits >> 30; }
 
   /// Returns false, and leaves `request` alone, unless the name is pending.

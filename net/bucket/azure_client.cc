@@ -130,7 +130,7 @@ class AzureClient final : public BucketClient {
                send_to(*http_, origin_ + path + "?" + query, headers, request, deadline));
     if (response.status == 401 && credentials_.tokens != nullptr) credentials_.tokens->invalidate();
     if (response.status == 201) response.status = 200;
-    // Unlike in S3, no other conflict ends by itself.
+    // Callers retry status 409, but Azure's other conflicts are permanent.
     if (response.status == 409) response.status = azure_code(response) == "BlobAlreadyExists" ? 412 : 403;
     return response;
   }

@@ -68,9 +68,9 @@ struct PartedUpload {
   std::string id{};        ///< from BucketClient::begin_upload()
 };
 
-/// Every client accepts the GET, PUT and DELETE of one object as S3 defines them, with the headers range,
-/// if-none-match, if-match, x-amz-meta-* and x-amz-storage-class, and answers with S3's statuses and an
-/// etag. The services differ too much in the other operations, so the client composes their requests.
+/// Every client accepts the GET, PUT and DELETE of one object as S3 defines them, and answers with S3's
+/// statuses and an etag. GET accepts the header range. PUT accepts if-none-match, if-match, x-amz-meta-* and
+/// x-amz-storage-class. The services differ too much in the other operations, so the client composes those.
 /// Thread-safe.
 class BucketClient {
  public:

@@ -217,7 +217,7 @@ class GcsClient final : public BucketClient {
     boost::json::object resource = object_resource(request.key, request.headers);
     resource["md5Hash"] = md5_base64(request.body);
     const std::string boundary =
-        sha256_hex(resource["md5Hash"].get_string());  // no content has its own digest
+        sha256_hex(resource["md5Hash"].get_string());  // a body cannot contain a hash of itself
     BucketRequest upload{"POST",
                          "",
                          {{"uploadType", "multipart"}, {"name", request.key}},

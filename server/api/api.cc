@@ -262,7 +262,8 @@ net::Route Api::route_admitted(const Endpoint& endpoint, const net::ServerReques
                                  "this node has changed its role; send the request to the primary");
     if (endpoint.path.starts_with("/v1/databases/") && node_.is_restoring(complete.path[2]))
       return net::error_response(503, "unavailable",
-                                 "the database has not been restored yet; open it, and try again");
+                                 "the database is still being restored; try again later, or open it in the "
+                                 "mount to restore it next");
     Response response = (this->*endpoint.handler)({complete, grant, role.get()});
     return response.has_error() ? net::error_response(response.error()) : std::move(*response);
   };

@@ -82,8 +82,8 @@ class ApiNode {
   virtual storage::Store& store() = 0;
   virtual EventHub& events() = 0;
   virtual const NodeBackup& backup() = 0;
-  /// True while a recovery has yet to download the database `name`, or any one if it is empty. Does not block
-  /// then.
+  /// True while a recovery has yet to download the database `name`, or any one if it is empty. Takes no lock
+  /// in the second case.
   virtual bool is_restoring(const std::string& /*name*/) { return false; }
   /// nullptr with a static lease.
   virtual ApiElection* election() = 0;

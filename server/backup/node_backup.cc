@@ -92,11 +92,11 @@ Result<void> NodeBackup::recover(storage::MountAccess* access, MonotonicTime dea
   if (!can_recover() || !pending_->is_complete()) return {};
   if (!recovery_) {
     TRY_ASSIGN(auto stores, open_stores());
-    std::unique_ptr<backup::ObjectStore> seed;
+    std::unique_ptr<backup::ObjectStore> restore_from;
     if (config_.restore_from) {
-      TRY_ASSIGN(seed, open_store(*config_.restore_from));
+      TRY_ASSIGN(restore_from, open_store(*config_.restore_from));
     }
-    recovery_ = std::make_unique<backup::Recovery>(store_, std::move(stores), std::move(seed),
+    recovery_ = std::make_unique<backup::Recovery>(store_, std::move(stores), std::move(restore_from),
                                                    config_.policy.excluded);
   }
   if (!recovery_->await(deadline)) return make_error(Errc::deadline, recovery_->activity());

@@ -124,7 +124,7 @@ Result<void> PendingDatabases::fetch(const std::string& path) {
     if (state_ == State::stopped) return make_error(Errc::cancelled, "the node is stopping");
     const Entry& entry = entries_.at(*name);
     // The steps after a download only use the disk.
-    const bool is_placing = entry.is_running && entry.download;
+    const bool is_placing = entry.is_running && (entry.download || entry.has_all_bytes);
     const MonotonicTime deadline = std::max(began, progressed_) + kLongestWaitWithoutProgress;
     const bool has_failed_long =
         !entry.error.empty() && monotonic_now() >= began + kLongestWaitWithoutProgress;
@@ -145,16 +145,21 @@ Result<backup::Replayed> PendingDatabases::download(const backup::DeferredDataba
   if (stores.front()->url() != database.url)
     return make_error(Errc::invalid_argument,
                       "it is in " + database.url + ", which --backup no longer names");
-  const auto progress = [this, &database](std::uint64_t, std::uint64_t) -> Result<void> {
+  const auto progress = [this, &database](std::uint64_t done, std::uint64_t total) -> Result<void> {
     MutexLock lock(mutex_);
     progressed_ = monotonic_now();
     const auto entry = entries_.find(database.name);
     if (entry == entries_.end()) return make_error(Errc::cancelled, "the recovery has been abandoned");
     entry->second.error.clear();
+    entry->second.has_all_bytes = done == total;
     return {};
   };
-  return backup::download_latest(local_, database.name, stores,
-                                 {backup::Latest{}, kRequestsPerPendingDatabase, progress});
+  auto replayed = backup::download_latest(local_, database.name, stores,
+                                          {backup::Latest{}, kRequestsPerPendingDatabase, progress});
+  if (replayed.has_value() || replayed.error().code != Errc::not_found) return replayed;
+  return make_error(Errc::not_found,
+                    fmt::format("{}; put its objects back, or go without it by removing {} and restarting",
+                                replayed.error().message, local_.backing_path(database.name)));
 }
 
 Result<void> PendingDatabases::place(const std::string& name, const Result<backup::Replayed>& download) {
@@ -204,7 +209,7 @@ void PendingDatabases::restore(const std::string& name) {
   if (!is_placed) {
     if (std::exchange(entry->second.error, added.error().message).empty())
       LOG_ERROR("{}: cannot be restored yet: {}", name, added.error().message);
-    entry->second.is_running = false;
+    entry->second.is_running = entry->second.has_all_bytes = false;
     return in_order_.schedule(name, deadline_in(kRestoreRetry));
   }
   entries_.erase(entry);

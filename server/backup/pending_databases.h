@@ -46,6 +46,7 @@ class PendingDatabases final : public fuse::PendingSource {
   struct Entry {
     std::uint32_t number = 0;
     bool is_running = false;
+    bool has_all_bytes = false;                          ///< the running download is being verified
     std::optional<Result<backup::Replayed>> download{};  ///< complete, or else damaged in every store
     std::string error{};
   };

@@ -94,9 +94,9 @@ class ReplicaDatabase {
   virtual void abort_change_set() = 0;
 
   /// If this database has no content, the next prepare_summary() first copies the pages of the local database
-  /// `source`, as far as it can. They then count as an interrupted snapshot.
+  /// `source`, up to the first error. They then count as an interrupted snapshot.
   virtual void seed_snapshot(const std::string& /*source*/) {}
-  /// The bytes that it has copied since the last call.
+  /// The bytes that prepare_summary() has copied from the source since the last call.
   virtual std::uint64_t take_seeded_bytes() { return 0; }
   /// Summarizes the local content and any interrupted snapshot, so that the primary can send only the pages
   /// that differ. Works for a few milliseconds; call it until it returns true. A change set or the end of a
