@@ -316,7 +316,8 @@ void Destination::watch_clock() {
 // The failure of a heartbeat concerns only the followers, which report it.
 void Destination::beat() {
   const BackupStatus now = status();
-  const Heartbeat heartbeat{local_.clock().wall_ms(), policy_.heartbeat_interval_ms(), now.lag_ms};
+  const Heartbeat heartbeat{local_.clock().wall_ms(), policy_.heartbeat_interval_ms(), now.lag_ms,
+                            policy_.excluded};
   const bool is_writer = now.uploaded_ms != 0 || uploads_.owns_backup();
   const bool has_beaten =
       is_writer && prepare().has_value() && write_heartbeat(*remote_, heartbeat).has_value();

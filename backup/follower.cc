@@ -114,6 +114,11 @@ FollowerStatus Follower::status() const {
     lag_ms = std::max(lag_ms, age_ms(failure.since));
     status.problems.push_back((name.empty() ? "a file" : name) + " is not up to date: " + failure.message);
   }
+  if (heartbeat_ && !heartbeat_->excluded.patterns.empty())
+    for (const auto& database : local_.list())
+      if (!database->deleted() && heartbeat_->excluded.matches(database->name()))
+        status.problems.push_back(database->name() +
+                                  " is not up to date: the primary's --backup-exclude matches it");
   if (is_overdue_) {
     lag_ms = std::max(lag_ms, age_ms(heartbeat_at_));
     status.problems.push_back("no primary has written the backup since " + format_utc(heartbeat_->time_ms));

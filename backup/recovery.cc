@@ -188,8 +188,10 @@ void Recovery::run() {
 
 Result<void> Recovery::choose_stores() {
   const auto has_backup = [](ObjectStore& store) -> Result<bool> {
-    TRY_ASSIGN(const auto generations, list_generations(store));
-    TRY_ASSIGN(const auto names, generations.empty() ? find_archives(store) : std::vector<std::string>{""});
+    Tree tree;
+    TRY(read_tree(store, kLatestTree, tree));
+    if (tree.damage || tree.entries.size() > tree.entries.count("")) return true;
+    TRY_ASSIGN(const auto names, find_archives(store));
     if (names.empty()) TRY(refuse_unknown_objects(store, {}, [](const std::string&) { return false; }));
     return !names.empty();
   };
@@ -204,6 +206,8 @@ Result<void> Recovery::choose_stores() {
     has_no_backup = has_no_backup && !*found;
     stores_.push_back(remote.get());
   }
+  if (!has_no_backup && restore_from_ != nullptr)
+    LOG_INFO("--restore-from is not used, because this cluster has a backup of its own");
   if (!has_no_backup) return {};
   const Result<bool> found = has_backup(*restore_from_);
   if (found.has_error()) return with_context(restore_from_->url(), found.error());
@@ -219,8 +223,13 @@ Result<std::map<std::string, Recovery::Sources>> Recovery::find_sources() {
     Mutex mutex;
     auto names =
         find_archives(*remote, {}, [&](const std::string& name, const Catalog& catalog) -> Result<void> {
-          // The backup of an excluded database is older than its exclusion.
-          if (remote != restore_from_.get() && excluded_.matches(name)) return {};
+          if (remote != restore_from_.get() && excluded_.matches(name)) {
+            LOG_WARN(
+                "{} is not restored, because --backup-exclude matches it and its backup may be old; "
+                "`sluice restore` can fetch it",
+                name);
+            return {};
+          }
           const auto head = Archive(*remote, name).read_point(*catalog.objects().rbegin());
           if (head.has_error() && head.error().code != Errc::corrupt) return head.error();
           MutexLock lock(mutex);

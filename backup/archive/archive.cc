@@ -50,6 +50,14 @@ Result<Catalog> examine(ObjectStore& store, const std::string& name, std::vector
   TRY_ASSIGN(auto children, store.list_directories(directory_of(name)));
   TRY_ASSIGN(Catalog catalog, name.empty() ? Catalog() : list_if_archive(store, name, children));
   if (!catalog.empty()) std::erase_if(children, is_level_directory);
+  // Another cluster's backup inside this one has a list of files. A user's directory has only LTX objects.
+  if (!name.empty() && std::ranges::any_of(children, is_reserved_directory)) {
+    TRY_ASSIGN(const auto points, store.list(directory_of(name) + kTreeDirectory + "points/", ""));
+    if (std::ranges::any_of(points, [](const ObjectInfo& object) {
+          return !object.key.ends_with(".ltx") && !object.key.ends_with('/');
+        }))
+      children.clear();
+  }
   for (const std::string& child : children) {
     const auto decoded = net::percent_decode(child);
     if (decoded.has_error() || (name.empty() && is_reserved_directory(child))) continue;

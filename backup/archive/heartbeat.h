@@ -4,14 +4,16 @@
 
 #include <optional>
 
+#include "backup/archive/policy.h"
 #include "backup/store/object_store.h"
 
 namespace sluice::backup {
 
 struct Heartbeat {
-  std::int64_t time_ms = 0;      ///< by the primary's clock
-  std::int64_t interval_ms = 0;  ///< until the next heartbeat
-  std::int64_t lag_ms = 0;       ///< BackupStatus::lag_ms at that time
+  std::int64_t time_ms = 0;           ///< by the primary's clock
+  std::int64_t interval_ms = 0;       ///< until the next heartbeat
+  std::int64_t lag_ms = 0;            ///< BackupStatus::lag_ms at that time
+  storage::LocalPatterns excluded{};  ///< the databases that the primary does not upload
 };
 
 Result<void> write_heartbeat(ObjectStore& store, const Heartbeat& heartbeat);

@@ -282,7 +282,7 @@ paths:
                 properties:
                   results:
                     type: array
-                    items: {type: object, properties: {url: *string, name: *string, txid: *hex, timestamp: *string, deleted: *boolean, error: *string}}
+                    items: {type: object, properties: {url: *string, name: *string, txid: *hex, timestamp: *string, deleted: *boolean, excluded: *boolean, error: *string}}
         default: *error
   /v1/backup/verify:
     post: {operationId: verifyBackup, summary: Makes a trial restore, x-role: admin, parameters: [*database], responses: *backup}

@@ -46,9 +46,16 @@ Result<HttpRequest> google_token_request(const std::string& path) {
 
 /// Searches in the order of Google's libraries.
 TokenSource::Options google_credentials() {
+  constexpr std::size_t kLongestKeyPath = 1024;  // shorter than any key
   std::string path = environment("GOOGLE_APPLICATION_CREDENTIALS");
   const std::string login = environment("HOME") + "/.config/gcloud/application_default_credentials.json";
   if (path.empty() && read_trimmed(login).has_value()) path = login;
+  // An error shows the path, so it must not be the key itself.
+  if (path.size() > kLongestKeyPath || path.find_first_of("{\n") != std::string::npos)
+    return {[]() -> Result<HttpRequest> {
+              return make_error(Errc::invalid_argument, "GOOGLE_APPLICATION_CREDENTIALS is not a path");
+            },
+            false, "put the key into a file, and set the variable to that file's path"};
   if (!path.empty()) return {[path] { return google_token_request(path); }, false, "check " + path};
   const HttpRequest request{"GET",
                             "http://" + environment_or("GCE_METADATA_HOST", "169.254.169.254") +

@@ -59,6 +59,7 @@ Result<HttpResponse> send_to(HttpClient& http, const std::string& url, const Htt
 
 std::string describe_answer(std::string_view store, int status, std::string code, std::string reason) {
   constexpr std::size_t kLongestText = 300;
+  reason = reason.substr(0, reason.find("sig="));  // Azure's secret, if the answer repeats the request's URL
   code = clean_utf8(code.substr(0, kLongestText));
   reason = clean_utf8(reason.substr(0, std::min(kLongestText, reason.find('\n'))));
   if (reason.ends_with('.')) reason.pop_back();

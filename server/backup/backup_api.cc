@@ -41,6 +41,9 @@ Result<net::ServerResponse> backup_request(const NodeBackup& backup, const net::
                                              : destination->sync(name, upload, request.cancelled);
     for (const auto& [database, outcome] : outcomes) results.push_back(outcome_json(url, database, outcome));
   }
+  if (action == "verify" && name.empty())
+    for (const std::string& excluded : backup.excluded())
+      results.push_back({{"name", clean_utf8(excluded)}, {"excluded", true}});
   net::ServerResponse response;
   response.body = boost::json::serialize(boost::json::object{{"results", std::move(results)}}) + "\n";
   return response;

@@ -60,12 +60,20 @@ Result<std::vector<std::unique_ptr<backup::ObjectStore>>> NodeBackup::open_store
   return stores;
 }
 
+std::vector<std::string> NodeBackup::excluded() const {
+  std::vector<std::string> names;
+  for (const auto& database : store_.list())
+    if (!database->deleted() && config_.policy.excluded.matches(database->name()))
+      names.push_back(database->name());
+  return names;
+}
+
 Result<backup::RestorePoint> NodeBackup::replay_past(const std::string& name, std::int64_t time_ms,
                                                      backup::PageConsumer& consumer,
                                                      const std::function<bool()>& cancelled) const {
   if (!is_configured() || config_.policy.excluded.matches(name))
-    return make_error(Errc::unsupported,
-                      "only a backup has past states, and " + name + " has none; see --backup");
+    return make_error(Errc::unsupported, "only a backup has past states, and " + name +
+                                             " has none; see --backup and --backup-exclude");
   const auto check_cancelled = [&cancelled](std::uint64_t, std::uint64_t) {
     return cancelled() ? Result<void>(make_error(Errc::cancelled, "the request was cancelled"))
                        : Result<void>();

@@ -41,6 +41,9 @@ class NodeBackup {
                                            backup::PageConsumer& consumer,
                                            const std::function<bool()>& cancelled) const;
 
+  /// The databases that --backup-exclude matches.
+  std::vector<std::string> excluded() const;
+
   /// True if there is a URL to restore from, and the node has never had a database.
   bool can_recover() const {
     return (is_configured() || config_.restore_from) && backup::Recovery::is_needed(store_);

@@ -172,6 +172,10 @@ Result<bool> run_on_primary(const BackupArguments& a, const std::string& action,
   TRY_ASSIGN(const ApiClient client, primary_client(a));
   TRY_ASSIGN(const auto outcomes, post_backup_action(client, action, a.source));
   for (const BackupOutcome& outcome : outcomes) {
+    if (outcome.is_excluded) {
+      print_line(outcome.name + ": not backed up, because --backup-exclude matches it");
+      continue;
+    }
     const std::string result =
         !outcome.error.empty()
             ? "FAILED: " + outcome.error

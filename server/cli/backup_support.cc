@@ -105,8 +105,10 @@ Result<std::vector<BackupOutcome>> post_backup_action(const ApiClient& client, c
       const auto* value = result.as_object().if_contains(key);
       return value != nullptr ? std::string(value->as_string()) : std::string();
     };
-    const bool is_deleted = field("error").empty() && result.at("deleted").as_bool();
-    outcomes.push_back({field("url"), field("name"), field("timestamp"), is_deleted, field("error")});
+    const bool is_excluded = result.as_object().contains("excluded");
+    const bool is_deleted = !is_excluded && field("error").empty() && result.at("deleted").as_bool();
+    outcomes.push_back(
+        {field("url"), field("name"), field("timestamp"), is_deleted, is_excluded, field("error")});
   }
   return outcomes;
 }

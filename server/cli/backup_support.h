@@ -50,7 +50,8 @@ struct BackupOutcome {
   std::string name;
   std::string timestamp;  ///< of the latest restore point
   bool is_deleted = false;
-  std::string error;  ///< empty on success
+  bool is_excluded = false;  ///< by --backup-exclude; only the name is set then
+  std::string error;         ///< empty on success
 };
 /// Sends POST /v1/backup/`action`. `name` is empty for all databases.
 Result<std::vector<BackupOutcome>> post_backup_action(const ApiClient& client, const std::string& action,

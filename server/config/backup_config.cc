@@ -1,6 +1,7 @@
 #include "server/config/backup_config.h"
 
 #include <algorithm>
+#include <filesystem>
 #include <sstream>
 
 #include "server/config/config.h"
@@ -52,6 +53,13 @@ Message set_compaction_intervals(Config& c, const std::string& v) {
     if (!std::getline(parts, part, ',') || set_period(interval, part, false)) interval = -1;
   if (parts.eof() && intervals.front() > 0 && std::ranges::is_sorted(intervals)) return std::nullopt;
   return "'" + v + "' is not three ascending durations such as 30s,5m,1h";
+}
+
+/// A symbolic link must not hide that two directories are the same.
+std::string resolved_url(const backup::Location& location) {
+  std::error_code error;
+  const auto path = location.bucket.empty() ? std::filesystem::weakly_canonical(location.path, error) : "";
+  return path.empty() ? location.url() : "file://" + path.string();
 }
 
 bool overlap(const std::string& a, const std::string& b) {
@@ -140,7 +148,7 @@ void finish_backup(const Config& config, std::vector<ConfigError>& errors) {
   for (auto it = locations.begin(); it != locations.end(); ++it) {
     const bool is_source = config.backup.restore_from && it + 1 == locations.end();
     const auto clashes = [it, is_source](const backup::Location& other) {  // one store can have two endpoints
-      return overlap(it->url(), other.url()) &&
+      return overlap(resolved_url(*it), resolved_url(other)) &&
              (is_source || it->option("endpoint") == other.option("endpoint"));
     };
     if (std::any_of(locations.begin(), it, clashes))

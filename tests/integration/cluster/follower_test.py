@@ -254,9 +254,53 @@ class Staging(BackupCase):
     def test_backup_must_not_be_the_source(self):
         error = self.sluice("mount", "--data", self.root + "/d", "--restore-from", self.url(), "--backup", self.url("x"), self.root + "/m", code=2)[1]
         self.assertIn("give this cluster a backup URL of its own", error)
+        os.mkdir(self.directory)
+        os.symlink(self.directory, self.root + "/link")
+        self.sluice("mount", "--data", self.root + "/d", "--restore-from", self.url(), "--backup", f"file://{self.root}/link", self.root + "/m", code=2)
+
+    def test_backup_without_data_counts_as_none(self):
+        production, staging = self.backed_up(), self.node("staging", extra=["--backup", f"file://{self.root}/staging"])
+        for node in production, staging:
+            self.sync(node)
+        staging.stop()
+        staging = self.node("again", extra=["--restore-from", self.url(), "--backup", f"file://{self.root}/staging"], start=False)
+        with self.assertRaises(TestFailure):
+            staging.start(seconds=0.1)
+        wait_until(lambda: b"there is no backup at" in staging.get("/v1/ready")[1], 20, staging.log_tail)
+        content = add_rows(production.path("app.db"))
+        staging.wait_ready()
+        self.assertEqual(dump(staging.path("app.db")), content)
+        self.sync(staging)
+
+    def test_recovery_leaves_out_a_backup_inside_its_own(self):
+        production = self.backed_up()
+        os.makedirs(production.path("own/.sluice-files/points"))
+        add_rows(production.path("own/.sluice-files/points/app.db"))
+        self.sync(production)
+        staging = self.node("staging", extra=["--backup", self.url("staging")])
+        add_rows(staging.path("app.db"))
+        self.sync(staging)
+        self.wipe(production)
+        production.start()
+        self.assertEqual(os.listdir(production.path("")), ["own"])
+        self.assertEqual(count(production.path("own/.sluice-files/points/app.db")), 50)
 
 
 class Exclusion(BackupCase):
+    def test_database_that_is_excluded_later_is_reported(self):
+        primary = self.backed_up()
+        add_rows(primary.path("app.db"))
+        self.sync(primary)
+        primary.stop()
+        primary.extra += ["--backup-exclude", "*.db"]
+        primary.start()
+        self.assertIn("app.db: not backed up", self.sluice("backup", "verify", "--url", primary.url)[0])
+        follower = self.node("follower", extra=["--follow", self.url()])
+        wait_until(lambda: b"--backup-exclude matches it" in follower.get("/v1/status")[1], 30, follower.log_tail)
+        self.wipe(primary)
+        primary.start()
+        self.assertIn("app.db is not restored", primary.log_tail())
+
     def test_excluded_databases_replicate_without_a_backup(self):
         primary = self.backed_up(extra=[*FAST, "--backup-exclude", "previews"])
         replica = self.node("replica", primary)

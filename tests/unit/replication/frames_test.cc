@@ -129,6 +129,7 @@ TEST(Frames, EveryKindRoundTrips) {
       ChangeSetEnd{1, Txid(9)},
       SnapshotBegin{1, 512, 10, true, 3},
       SummaryRequest{1},
+      SummaryRequest{2, "template.db"},
       PageSumsRequest{1, Pgno(257), 65536},
       Summary{1, 2, 0, 0, 256},
       SnapshotDone{{{Txid(1), Checksum(2)}, Epoch(3), 512, 10, 77}, 1},
