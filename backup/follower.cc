@@ -23,6 +23,13 @@ constexpr auto kPollPatience = std::chrono::seconds(15);
 constexpr auto kHeartbeatPatience = std::chrono::seconds(5);
 constexpr std::size_t kRequestsPerFollowedDatabase = 4;
 
+/// A poll ends once this many databases have failed as if the whole store were down.
+constexpr std::ptrdiff_t kFailuresOfAnOutage = 8;
+
+bool is_temporary(const Error& error) {
+  return is_outage(error) || error.code == Errc::busy || error.code == Errc::position;
+}
+
 bool is_same_object(const Object& a, const Object& b) {
   return a.level == b.level && a.max == b.max && a.size == b.size && a.stored_ms == b.stored_ms;
 }
@@ -112,7 +119,8 @@ FollowerStatus Follower::status() const {
   }
   for (const auto& [name, failure] : failures_) {
     lag_ms = std::max(lag_ms, age_ms(failure.since));
-    status.problems.push_back((name.empty() ? "a file" : name) + " is not up to date: " + failure.message);
+    status.problems.push_back((name.empty() ? "a file" : name) +
+                              " is not up to date: " + failure.error.message);
   }
   if (heartbeat_ && !heartbeat_->excluded.patterns.empty())
     for (const auto& database : local_.list())
@@ -158,11 +166,11 @@ Result<void> Follower::poll() {
       heartbeat_at_ =
           now - milliseconds(std::max<std::int64_t>(local_.clock().wall_ms() - heartbeat->time_ms, 0));
     if (heartbeat && heartbeat_ && heartbeat->time_ms != heartbeat_->time_ms) heartbeat_at_ = now;
-    heartbeat_ = heartbeat;
+    if (heartbeat) heartbeat_ = heartbeat;
     const bool is_overdue =
-        heartbeat && now - heartbeat_at_ > 2 * milliseconds(heartbeat->interval_ms) + kHeartbeatPatience;
+        heartbeat_ && now - heartbeat_at_ > 2 * milliseconds(heartbeat_->interval_ms) + kHeartbeatPatience;
     if (!std::exchange(is_overdue_, is_overdue) && is_overdue)
-      LOG_WARN("no primary has written {} since {}", remote_->url(), format_utc(heartbeat->time_ms));
+      LOG_WARN("no primary has written {} since {}", remote_->url(), format_utc(heartbeat_->time_ms));
     for (const std::string& name : damaged_) installed_.erase(name);
     if (damaged_.erase("") != 0) installed_tree_.reset();
   }
@@ -183,8 +191,7 @@ Result<void> Follower::poll() {
   if (tree_.damage) return *tree_.damage;
   // A wrong URL or an emptied bucket must not delete this node's data.
   const auto is_missing = [](const auto& change) { return change.second.head.object.max == Txid(0); };
-  if (tree_.points == 0 &&
-      (installed_tree_ != tree_.identity() || std::ranges::any_of(changes, is_missing))) {
+  if (tree_.points == 0 && (installed_tree_ != tree_.last_read || std::ranges::any_of(changes, is_missing))) {
     TRY_ASSIGN(const auto archives, find_archives(*remote_));
     if (archives.empty()) {
       TRY(refuse_unknown_objects(*remote_, {}, [](const std::string&) { return false; }));
@@ -194,7 +201,11 @@ Result<void> Follower::poll() {
   TRY(update_tree(changes));
   // I17: the target of a rename comes before the deletion of its source.
   TRY(install_all(changes, true));
-  return install_all(changes, false);
+  TRY(install_all(changes, false));
+  MutexLock lock(mutex_);
+  for (const auto& [name, failure] : failures_)
+    if (!polled_ && is_temporary(failure.error)) return with_context(name, failure.error);
+  return {};
 }
 
 Result<Follower::Changes> Follower::find_changes() {
@@ -295,7 +306,7 @@ Result<void> Follower::update_tree(const Changes& changes) {
         head.point.origin ? head.point.origin->attributes : Attributes{own.uid, own.gid, own.mode};
     return now.uid != own.uid || now.gid != own.gid || now.mode != own.mode;
   };
-  if (installed_tree_ == tree_.identity() && std::ranges::none_of(changes, changes_entry) && !is_due(""))
+  if (installed_tree_ == tree_.last_read && std::ranges::none_of(changes, changes_entry) && !is_due(""))
     return {};
   installed_tree_.reset();
   const storage::ManifestEntries wanted = wanted_entries(changes);
@@ -310,7 +321,7 @@ Result<void> Follower::update_tree(const Changes& changes) {
   TRY(replica_.sync_manifest());
   if (local_.files().lacks_files())
     return make_error(Errc::no_space, "this node cannot store a file; see `sluice status`");
-  installed_tree_ = tree_.identity();
+  installed_tree_ = tree_.last_read;
   return record_outcome("", damage.empty() ? Result<void>() : damage.front());
 }
 
@@ -321,6 +332,8 @@ Result<void> Follower::install_all(const Changes& changes, bool with_content) {
   std::vector<Result<void>> outcomes(due.size(), make_error(Errc::cancelled, ""));
   const Result<void> done = for_each_in_parallel(due.size(), [&](std::size_t i) {
     outcomes[i] = install(due[i]->first, due[i]->second);
+    if (outcomes[i].has_error() && outcomes[i].error().code == Errc::position)
+      (void)install_compacted(due[i]->first, due[i]->second.head.point.txid);
     return record_outcome(due[i]->first, outcomes[i]);
   });
   for (std::size_t i = 0; i < due.size(); ++i) {
@@ -369,6 +382,22 @@ Result<void> Follower::install(const std::string& name, const Change& change) {
   return {};
 }
 
+/// Compaction has removed the restore point `txid` during its download. Installs the last earlier point that
+/// will stay, so that the next attempt is short. A later point could refer to files that this node lacks
+/// (I18).
+Result<void> Follower::install_compacted(const std::string& name, Txid txid) {
+  const Archive archive(*remote_, name);
+  TRY_ASSIGN(const Catalog catalog, archive.list());
+  TRY_ASSIGN(const auto database, replica_.database(name));
+  std::vector<Object> points = catalog.points();
+  std::erase_if(points, [&](const Object& point) {
+    return point.level == 0 || point.max >= txid || point.max <= database->logged().txid;
+  });
+  if (points.empty()) return {};
+  TRY_ASSIGN(const RestorePoint point, archive.read_point(points.back()));
+  return point.is_deletion() ? Result<void>() : install(name, {{points.back(), point}});
+}
+
 /// After a failure, true once it is time to retry. Otherwise true for a database, and false for the ordinary
 /// files, which have the empty name.
 bool Follower::is_due(const std::string& name) const {
@@ -384,17 +413,23 @@ Result<void> Follower::record_outcome(const std::string& name, const Result<void
     return {};
   }
   const Error& error = outcome.error();
-  if (!is_object_damage(error) && error.code != Errc::busy && error.code != Errc::position &&
-      error.code != Errc::unsupported)
-    return with_context(name, error);
+  const bool may_concern_one = is_object_damage(error) || is_temporary(error) ||
+                               error.code == Errc::unsupported || error.code == Errc::invalid_argument;
+  if (!may_concern_one || error.code == Errc::cancelled) return with_context(name, error);
   Failure& failure = failures_[name];
   if (failure.count == 0) {
-    LOG_ERROR("{} is not up to date: {}", name.empty() ? "a file" : name, error.message);
-    failure.since = polled_.value_or(monotonic_now());
+    LOG_WARN("{} is not up to date: {}", name.empty() ? "a file" : name, error.message);
+    // After a restart, only the time of its last change is known.
+    const auto own = local_.find(name);
+    const std::int64_t age_ms =
+        own != nullptr && !own->deleted() ? local_.clock().wall_ms() - own->timestamp_ms() : 0;
+    failure.since = polled_.value_or(monotonic_now() - milliseconds(age_ms));
   }
-  failure.message = error.message;
+  failure.error = error;
   failure.retry = deadline_in(retry_delay(error, failure.count++));
-  return {};
+  const auto outages =
+      std::ranges::count_if(failures_, [](const auto& one) { return is_outage(one.second.error); });
+  return is_outage(error) && outages >= kFailuresOfAnOutage ? with_context(name, error) : Result<void>();
 }
 
 }  // namespace sluice::backup

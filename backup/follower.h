@@ -55,7 +55,7 @@ class Follower {
   };
   using Changes = std::map<std::string, Change>;
   struct Failure {
-    std::string message;
+    Error error;
     unsigned count = 0;
     MonotonicTime since{};
     MonotonicTime retry{};
@@ -70,6 +70,7 @@ class Follower {
   storage::ManifestEntries wanted_entries(const Changes& changes) const;
   Result<void> install_all(const Changes& changes, bool with_content) EXCLUDES(mutex_);
   Result<void> install(const std::string& name, const Change& change) EXCLUDES(mutex_);
+  Result<void> install_compacted(const std::string& name, Txid txid) EXCLUDES(mutex_);
   bool is_due(const std::string& name) const EXCLUDES(mutex_);
   /// Records the outcome of the work on one database. Returns an error that concerns more than that database.
   Result<void> record_outcome(const std::string& name, const Result<void>& outcome) EXCLUDES(mutex_);
@@ -83,7 +84,7 @@ class Follower {
   std::map<std::string, Head> installed_;
   std::set<std::string> unwanted_;
   Tree tree_;
-  std::optional<Checksum> installed_tree_;  ///< Tree::identity()
+  std::optional<ObjectInfo> installed_tree_;  ///< Tree::last_read
 
   mutable Mutex mutex_;
   std::set<std::string> damaged_ GUARDED_BY(mutex_);            ///< see fetch_again()

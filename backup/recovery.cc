@@ -48,7 +48,7 @@ Result<std::vector<DeferredDatabase>> read_deferred(const storage::Store& local)
     return text.error().code == Errc::not_found ? Result<std::vector<DeferredDatabase>>(databases)
                                                 : text.error();
   std::istringstream fields{std::string(as_text(*text))};
-  for (DeferredDatabase one; fields >> one.name >> one.url >> one.size >> one.modified_ms;
+  for (DeferredDatabase one; fields >> one.name >> one.url >> one.size >> one.modified_ms >> one.txid;
        databases.push_back(one)) {
     TRY_ASSIGN(one.name, net::percent_decode(one.name));
     TRY_ASSIGN(one.url, net::percent_decode(one.url));
@@ -59,13 +59,19 @@ Result<std::vector<DeferredDatabase>> read_deferred(const storage::Store& local)
 }
 
 Result<Replayed> download_latest(const storage::Store& local, const std::string& name,
-                                 const std::vector<ObjectStore*>& stores, const ReplayOptions& options) {
+                                 const std::vector<ObjectStore*>& stores, const ReplayOptions& options,
+                                 Txid seen) {
   std::optional<Error> damage;
   for (ObjectStore* const store : stores) {
     if (damage) LOG_ERROR("{}; trying the next store, which may be older", damage->message);
     const Archive archive(*store, name);
     PartialFile file(local.fs(), staged_path(local, name), archive.url());
     const auto replayed = replay(archive, options, file);
+    if (replayed.has_value() && !damage && replayed->point.txid < seen) {
+      file.remove();
+      return make_error(Errc::not_found,
+                        fmt::format("{} has lost its objects up to TXID {}", archive.url(), seen));
+    }
     if (replayed.has_value()) {
       for (const Error& bypassed : replayed->damage)
         LOG_ERROR("{}; other objects have replaced it", bypassed.message);
@@ -414,8 +420,9 @@ Result<void> Recovery::install_deferred(const storage::ManifestEntries& entries)
       return errno_error("create " + path, err);
     TRY(storage::set_owner_and_mode(local_.fs().locate(path), entries.at(name)));
     directories.insert(parent_directory(path));
-    list += fmt::format("{} {} {} {}\n", net::percent_encode(name), net::percent_encode(source.remote->url()),
-                        source.head->size_bytes(), source.head->timestamp_ms);
+    list +=
+        fmt::format("{} {} {} {} {}\n", net::percent_encode(name), net::percent_encode(source.remote->url()),
+                    source.head->size_bytes(), source.head->timestamp_ms, source.head->txid.value());
   }
   TRY(storage::sync_paths(local_.fs(), {directories.begin(), directories.end()}, local_.data_dir()));
   return write_file_atomically(local_.fs(), deferred_list_path(local_), as_bytes(list));

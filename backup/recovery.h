@@ -22,6 +22,7 @@ struct DeferredDatabase {
   std::string url;  ///< of the store with its latest state
   std::uint64_t size = 0;
   std::int64_t modified_ms = 0;
+  std::uint64_t txid = 0;  ///< of that state
 };
 /// The list that Recovery::install() has left in DATA/restore; empty if there is none.
 Result<std::vector<DeferredDatabase>> read_deferred(const storage::Store& local);
@@ -29,9 +30,10 @@ Result<std::vector<DeferredDatabase>> read_deferred(const storage::Store& local)
 /// The file in DATA/restore that receives the database `name`.
 std::string staged_path(const storage::Store& local, const std::string& name);
 /// Downloads `name` to staged_path(), from the first of `stores` that has it intact. Errc::corrupt if none
-/// has.
+/// has. Errc::not_found if the first store no longer reaches the restore point `seen`.
 Result<Replayed> download_latest(const storage::Store& local, const std::string& name,
-                                 const std::vector<ObjectStore*>& stores, const ReplayOptions& options);
+                                 const std::vector<ObjectStore*>& stores, const ReplayOptions& options,
+                                 Txid seen = {});
 /// Renames that file into the backing tree, with the owner and mode of `point`. Capture has to find it there.
 Result<void> place_restored(const storage::Placement& placement, const std::string& name,
                             const RestorePoint& point);

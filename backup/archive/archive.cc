@@ -1,6 +1,7 @@
 #include "backup/archive/archive.h"
 
 #include <algorithm>
+#include <set>
 
 #include "backup/store/location.h"
 #include "base/parallel.h"
@@ -45,10 +46,24 @@ Result<Catalog> list_if_archive(ObjectStore& store, const std::string& name,
   return std::ranges::none_of(children, is_level_directory) ? Catalog() : Archive(store, name).list();
 }
 
-/// Looks at the directory of `name`. Returns its catalog, and adds its subdirectories to `below`.
-Result<Catalog> examine(ObjectStore& store, const std::string& name, std::vector<std::string>& below) {
-  TRY_ASSIGN(auto children, store.list_directories(directory_of(name)));
-  TRY_ASSIGN(Catalog catalog, name.empty() ? Catalog() : list_if_archive(store, name, children));
+/// Looks at the directory of `name`. Returns its catalog, and adds its subdirectories to `below`. With
+/// `list_all`, it saves a request if `name` is a database, but is slow if `name` is a large directory.
+Result<Catalog> examine(ObjectStore& store, const std::string& name, bool list_all,
+                        std::vector<std::string>& below) {
+  std::vector<std::string> children;
+  Catalog catalog;
+  if (const std::string directory = directory_of(name); list_all) {
+    TRY_ASSIGN(const auto objects, store.list(directory, ""));
+    std::set<std::string> found;
+    for (const ObjectInfo& object : objects)
+      if (const std::size_t end = object.key.find('/', directory.size()); end != std::string::npos)
+        found.insert(object.key.substr(directory.size(), end - directory.size()));
+    children.assign(found.begin(), found.end());
+    catalog = Archive(store, name).to_catalog(objects);
+  } else {
+    TRY_ASSIGN(children, store.list_directories(directory));
+    TRY_ASSIGN(catalog, name.empty() ? Catalog() : list_if_archive(store, name, children));
+  }
   if (!catalog.empty()) std::erase_if(children, is_level_directory);
   // Another cluster's backup inside this one has a list of files. A user's directory has only LTX objects.
   if (!name.empty() && std::ranges::any_of(children, is_reserved_directory)) {
@@ -177,7 +192,9 @@ Result<std::vector<std::string>> find_archives(
     std::vector<std::vector<std::string>> found(depth.size());
     std::vector<std::vector<std::string>> below(depth.size());
     TRY(for_each_request(depth.size(), [&](std::size_t i) -> Result<void> {
-      TRY_ASSIGN(const Catalog catalog, examine(store, depth[i], below[i]));
+      const bool is_likely_database =
+          depth[i].ends_with(".db") || depth[i].ends_with(".sqlite") || depth[i].ends_with(".sqlite3");
+      TRY_ASSIGN(const Catalog catalog, examine(store, depth[i], is_likely_database && !is_known, below[i]));
       if (catalog.empty()) return {};
       found[i].push_back(depth[i]);
       return visit ? visit(depth[i], catalog) : Result<void>();

@@ -49,10 +49,11 @@ class Archive {
   Result<Object> write(int level, Txid min, const RestorePoint& point,
                        FunctionRef<Result<void>(ltx::Encoder&)> add_pages) const;
   Result<void> remove(const std::vector<Object>& objects) const;
+  /// The objects of this database among `listed`.
+  Catalog to_catalog(const std::vector<ObjectInfo>& listed) const;
 
  private:
   std::string key(const Object& object) const;
-  Catalog to_catalog(const std::vector<ObjectInfo>& listed) const;
 
   ObjectStore* store_;
   std::string directory_;

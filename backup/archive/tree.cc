@@ -116,8 +116,9 @@ Result<void> read_generation(ObjectStore& store, std::uint64_t generation, std::
                              std::size_t limit, Tree& tree) {
   TRY_ASSIGN(auto points, list_points(store, generation));
   points.resize(std::clamp<std::size_t>(points.size(), 1, limit), {point_key(generation, 0)});
-  if (tree.generation != generation || tree.origin.time_ms > time_ms || tree.points > points.size() ||
-      std::ranges::count(points, 0u, &ObjectInfo::size) != 0)
+  const bool is_replaced = !tree.last_read.key.empty() && std::ranges::count(points, tree.last_read) == 0;
+  if (is_replaced || tree.generation != generation || tree.origin.time_ms > time_ms ||
+      tree.points > points.size() || std::ranges::count(points, 0u, &ObjectInfo::size) != 0)
     tree = {generation};
   tree.damage.reset();
   while (tree.points < points.size()) {
@@ -131,6 +132,7 @@ Result<void> read_generation(ObjectStore& store, std::uint64_t generation, std::
     for (Result<Point>& point : round) {
       if (point.has_error()) tree.damage = point.error();
       if (point.has_error() || point->origin.time_ms > time_ms) return {};
+      tree.last_read = points[tree.points];
       tree.apply(point->origin, point->update);
       for (auto& [digest, extents] : point->contents) tree.contents[digest] = std::move(extents);
     }

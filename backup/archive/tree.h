@@ -51,6 +51,7 @@ struct Tree {
   storage::ManifestEntries entries{};  ///< without databases
   Contents contents{};                 ///< of at least those entries
   std::optional<Error> damage{};       ///< a later point is missing or corrupt
+  ObjectInfo last_read{};              ///< shows whether another backup has taken the place of this one
 
   /// Identifies the point in the record of a recovery.
   Checksum identity() const { return Checksum(generation << 32 | points); }

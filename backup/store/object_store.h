@@ -15,6 +15,7 @@ struct ObjectInfo {
   std::string key;
   std::uint64_t size = 0;
   std::int64_t stored_ms = 0;  ///< when the store received the object, by the store's clock
+  bool operator==(const ObjectInfo&) const = default;
 };
 
 /// Writes one object, which appears only at finish(). The destructor abandons it otherwise. Not thread-safe.

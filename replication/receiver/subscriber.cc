@@ -235,7 +235,9 @@ void SubscriberImpl::session_lineage(storage::Lineage lineage,
     status_.epoch = lineage.number();
   }
   tasks_.post(context_.pool, [this, upstream = std::move(lineage), then = std::move(done)] {
-    loop_.post([then, stored = store_lineage(upstream)] { then(stored); });
+    const Result<void> stored = store_lineage(upstream);
+    if (stored.has_value()) options_.on_accepted();
+    loop_.post([then, stored] { then(stored); });
   });
 }
 

@@ -30,6 +30,8 @@ struct SubscriberOptions {
   DatabaseFilter databases{};
   /// Called on the subscriber's thread when this node reaches a watermark. Must not block.
   std::function<void(Watermark)> on_watermark = [](Watermark) {};
+  /// Called on the pool when the upstream node has accepted this one, before its first data is stored.
+  std::function<void()> on_accepted = [] {};
   /// Optional. Is connected while the upstream node streams, and outlives the subscriber.
   ForwardingHandler* forwarding = nullptr;
   /// Set only for pull_databases(): the epoch that this node is about to begin.

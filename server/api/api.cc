@@ -140,7 +140,7 @@ Result<void> check_import_name(const std::string& name) {
       return make_error(Errc::invalid_argument,
                         "'" + name + "' ends in a reserved suffix; choose another name");
   }
-  if (name == ".primary" || name == ".lag")
+  if (name == ".primary" || name == ".lag" || name == ".history")
     return make_error(Errc::invalid_argument, "'" + name + "' is reserved; choose another name");
   return {};
 }

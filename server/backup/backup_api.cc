@@ -29,6 +29,8 @@ Result<net::ServerResponse> backup_request(const NodeBackup& backup, const net::
     return make_error(Errc::unsupported, "this node has no backup; start it with --backup URL");
   const std::string& action = request.path[2];
   const std::string name = request.parameter("database");
+  if (backup.pending().covers(name))
+    return make_error(Errc::unavailable, name + " is still being restored; try again later");
   TRY(capture(name));
   const NodeBackup::Destinations destinations = backup.destinations();
   if (destinations.empty()) return make_error(Errc::unavailable, "this node is changing its role; try again");
@@ -41,6 +43,10 @@ Result<net::ServerResponse> backup_request(const NodeBackup& backup, const net::
                                              : destination->sync(name, upload, request.cancelled);
     for (const auto& [database, outcome] : outcomes) results.push_back(outcome_json(url, database, outcome));
   }
+  if (const std::size_t pending = backup.pending().count();
+      action == "verify" && name.empty() && pending != 0)
+    return make_error(Errc::unavailable,
+                      fmt::format("{} database(s) are still being restored; try again later", pending));
   if (action == "verify" && name.empty())
     for (const std::string& excluded : backup.excluded())
       results.push_back({{"name", clean_utf8(excluded)}, {"excluded", true}});

@@ -114,7 +114,6 @@ Result<void> NodeBackup::recover(storage::MountAccess* access, MonotonicTime dea
 
 void NodeBackup::cancel_recovery() {
   MutexLock lock(recovery_mutex_);
-  pending_->abandon();
   if (!recovery_) return;
   recovery_.reset();
   backup::Recovery::remove_downloads(store_);

@@ -52,7 +52,7 @@ class NodeBackup {
   /// as its message, while the download continues in the background. `access` is nullptr before the mount
   /// exists.
   Result<void> recover(storage::MountAccess* access, MonotonicTime deadline) EXCLUDES(recovery_mutex_);
-  /// Ends an unfinished recovery, because another node has become the primary.
+  /// Ends the download of recover(), because another node has the lease. Pending databases stay pending.
   void cancel_recovery() EXCLUDES(recovery_mutex_);
 
   /// Gives a candidate the commits of the `is_wanted` databases that only the backup has. Abandons a store

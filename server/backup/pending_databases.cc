@@ -150,12 +150,14 @@ Result<backup::Replayed> PendingDatabases::download(const backup::DeferredDataba
     progressed_ = monotonic_now();
     const auto entry = entries_.find(database.name);
     if (entry == entries_.end()) return make_error(Errc::cancelled, "the recovery has been abandoned");
-    entry->second.error.clear();
+    if (done > entry->second.most_bytes) entry->second.error.clear();
+    entry->second.most_bytes = std::max(entry->second.most_bytes, done);
     entry->second.has_all_bytes = done == total;
     return {};
   };
-  auto replayed = backup::download_latest(local_, database.name, stores,
-                                          {backup::Latest{}, kRequestsPerPendingDatabase, progress});
+  auto replayed =
+      backup::download_latest(local_, database.name, stores,
+                              {backup::Latest{}, kRequestsPerPendingDatabase, progress}, Txid(database.txid));
   if (replayed.has_value() || replayed.error().code != Errc::not_found) return replayed;
   return make_error(Errc::not_found,
                     fmt::format("{}; put its objects back, or go without it by removing {} and restarting",
@@ -197,8 +199,12 @@ void PendingDatabases::restore(const std::string& name) {
     }
     add = add_;
   }
-  const Result<void> added =
-      is_settled ? add(name, [&] { return place(name, *downloaded); }) : downloaded->error();
+  // Another member may have sent or deleted the database while this node was not the primary.
+  if (downloaded->has_value() && (*downloaded)->point.is_deletion() && has_placeholder(local_, name))
+    (void)local_.fs().unlink(local_.backing_path(name));
+  Result<void> added;
+  if (has_placeholder(local_, name))
+    added = is_settled ? add(name, [&] { return place(name, *downloaded); }) : downloaded->error();
   const bool is_placed = added.has_value() || (is_settled && !has_placeholder(local_, name));
   if (is_placed && added.has_error()) LOG_ERROR("{}: {}", name, added.error().message);
 

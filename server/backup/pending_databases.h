@@ -27,7 +27,7 @@ class PendingDatabases final : public fuse::PendingSource {
   Result<void> load() EXCLUDES(mutex_);
   /// Sets the function that gives a database to the primary. While it is empty, finished downloads wait.
   void set_primary(Add add) EXCLUDES(mutex_);
-  /// Removes the placeholders and the downloads, because this node is going to get its data from a primary.
+  /// Removes the placeholders and the downloads, because a primary has begun to send its data.
   void abandon() EXCLUDES(mutex_);
   /// Fails the waiting and the future calls of fetch(), and waits for the downloads to end. Idempotent.
   void stop() EXCLUDES(mutex_);
@@ -48,7 +48,8 @@ class PendingDatabases final : public fuse::PendingSource {
     bool is_running = false;
     bool has_all_bytes = false;                          ///< the running download is being verified
     std::optional<Result<backup::Replayed>> download{};  ///< complete, or else damaged in every store
-    std::string error{};
+    std::string error{};           ///< until an attempt gets further than all earlier ones
+    std::uint64_t most_bytes = 0;  ///< that an attempt has downloaded
   };
 
   /// The first pending database at or below `path`.

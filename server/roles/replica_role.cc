@@ -127,6 +127,8 @@ void ReplicaRole::follow(const std::optional<cluster::PrimaryInfo>& primary) {
     publisher_->publish_watermark(watermark);
     if (parts_.on_watermark) parts_.on_watermark(watermark);
   };
+  // A node streams only when it lacks no database. One that merely holds the lease may have none of them.
+  options.on_accepted = [this] { parts_.backup->pending().abandon(); };
   options.forwarding = forwarding_.get();
   options.store = &parts_.store;
   options.check_history = !parts_.config.lease.elects();  // an election compares the members itself

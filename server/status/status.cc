@@ -324,6 +324,7 @@ std::string status_json(const NodeStatus& s) {
   if (s.pending_databases != 0) out["pending_databases"] = s.pending_databases;
   if (s.follower) {
     json::array problems;
+    if (!s.follower->stale.empty()) problems.emplace_back(clean_utf8(s.follower->stale));
     for (const std::string& problem : s.follower->problems) problems.emplace_back(clean_utf8(problem));
     out["follower"] = json::object{{"url", clean_utf8(s.follower->url)},
                                    {"problems", std::move(problems)},

@@ -415,6 +415,12 @@ class Node:
         except FileNotFoundError:
             return ""
 
+    def bytes_received(self):
+        """From the primary. Waits for the next heartbeat, because the node counts them only then."""
+        earlier = self.status()["primary"]["bytes_received"]
+        wait_until(lambda: self.status()["primary"]["bytes_received"] != earlier, 30, "a heartbeat")
+        return self.status()["primary"]["bytes_received"]
+
     def export(self, database, target, seconds=60):
         """Exports the database, waiting for any role change. Raises TestFailure if the database is
         missing."""

@@ -14,10 +14,6 @@ from loop_disk import run
 from nodes import detach
 
 
-def received(node):
-    return node.status()["primary"]["bytes_received"]
-
-
 class Branch(BackupCase):
     def branch(self, node, *arguments, **options):
         return "".join(self.sluice("branch", "--url", node.url, *arguments, **options))
@@ -33,13 +29,13 @@ class Branch(BackupCase):
             execute(primary.path(source), LARGE.format(3))
             os.chmod(primary.path(source), 0o640)
             wait_same_position(primary, edge, source)
-            before = [received(node) for node in (replica, edge)]
+            before = [node.bytes_received() for node in (replica, edge)]
             self.assertIn(f"created {name} from {source}", self.branch(replica, source, name))
             for node in (replica, edge, partial):
                 wait_same_position(primary, node, name)
                 info = os.stat(node.path(name))
                 self.assertEqual((info.st_uid, info.st_mode & 0o777, count(node.path(name))), (self.user, 0o640, 50))
-            self.assertLess(max(received(node) - bytes_before for node, bytes_before in zip((replica, edge), before)), 20_000)
+            self.assertLess(max(node.bytes_received() - bytes_before for node, bytes_before in zip((replica, edge), before)), 20_000)
             content = add_rows(primary.path(name), journal_mode=mode)
             execute(primary.path(source), "DELETE FROM t")
             wait_same_position(primary, edge, name)

@@ -77,7 +77,7 @@ class Static(EarlyRecoveryCase):
         add_rows(node.path("tenants/1.db"))
         self.sync(node)
         self.assertIn("2 database(s) are still being restored", self.sluice("status", "--url", node.url)[0])
-        self.assertIn("has not been restored yet", self.sluice("export", "--url", node.url, "--name", "held.db", self.output(), code=3)[1])
+        self.assertIn("is still being restored", self.sluice("export", "--url", node.url, "--name", "held.db", self.output(), code=3)[1])
         replica = self.node("replica", node)
         wait_until(lambda: b"still restoring" in replica.get("/v1/ready")[1], 20, replica.log_tail)
         self.assertEqual([client.poll() for client in clients], [None, None])
@@ -120,6 +120,37 @@ class Static(EarlyRecoveryCase):
         self.wait_pending(node, 0)
         self.assertEqual(len(glob.glob(node.path("tenants/*.db"))), TENANTS - 1)
         self.sluice("backup", "verify", "--url", node.url)
+
+    def test_pending_databases_stay_until_a_primary_streams(self):
+        node = self.start_held(self.node("primary", start=False))
+        self.wait_pending(node, 2)
+        self.assertIn("2 database(s) are still being restored", self.sluice("backup", "verify", "--url", node.url, code=3)[1])
+        node.stop()
+        other = self.node("other", extra=["--restore-from", self.url()], start=False)
+        node.extra += ["--primary-url", other.url]
+        node.start()
+        node.stop()
+        del node.extra[-2:]
+        node.start()
+        self.wait_pending(node, 2)
+        self.release()
+        self.assertEqual(dump(node.path("held.db")), self.content)
+
+    def test_pending_database_does_not_go_back(self):
+        original = self.backed_up("second")
+        self.wait_pending(original, 0)
+        content = add_rows(original.path("held.db"))
+        self.sync(original)
+        original.stop()
+        node = self.start_held(self.node("primary", start=False))
+        self.wait_pending(node, 2)
+        with as_root():
+            os.rename(last := max(glob.glob(f"{self.directory}/held.db/ltx/0/*")), self.root + "/aside")
+            self.release()
+            wait_until(lambda: b"has lost its objects" in node.get("/v1/cluster")[1], 30, node.log_tail)
+            os.rename(self.root + "/aside", last)
+        self.assertEqual(dump(node.path("held.db")), content)
+        self.assertNotIn("lost in a failover", node.log_tail(1000) + original.log_tail(1000))
 
     def test_damaged_database_is_withheld(self):
         with as_root():

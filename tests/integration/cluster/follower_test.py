@@ -152,6 +152,22 @@ class Follower(FollowerCase):
                 follower.wait_worker(follower.kill_worker())
                 wait_until(lambda: reader.execute("SELECT count(*) FROM t").fetchone()[0] == rows, 30, follower.log_tail)
 
+    def test_another_backup_takes_the_place_of_the_followed_one(self):
+        clusters = {name: self.node(name, extra=["--backup", f"file://{self.root}/{name}-backup"]) for name in ("old", "new")}
+        for name, node in clusters.items():
+            write(node.path(name), b"content")
+            self.sync(node)
+            node.stop()
+        with as_root():
+            os.rename(self.root + "/old-backup", self.directory)
+            follower = self.follower()
+            follower.wait_ready()
+            follower.suspend()
+            os.rename(self.directory, self.root + "/old-backup")
+            os.rename(self.root + "/new-backup", self.directory)
+            follower.resume()
+        wait_until(lambda: os.listdir(follower.path("")) == ["new"], 30, follower.log_tail)
+
     def test_wrong_url_deletes_nothing(self):
         primary = self.backed_up()
         content = self.write_history(primary, 1)[0][1]
@@ -259,7 +275,7 @@ class Staging(BackupCase):
         self.sluice("mount", "--data", self.root + "/d", "--restore-from", self.url(), "--backup", f"file://{self.root}/link", self.root + "/m", code=2)
 
     def test_backup_without_data_counts_as_none(self):
-        production, staging = self.backed_up(), self.node("staging", extra=["--backup", f"file://{self.root}/staging"])
+        production, staging = self.backed_up(), self.node("first", extra=["--backup", f"file://{self.root}/staging"])
         for node in production, staging:
             self.sync(node)
         staging.stop()
