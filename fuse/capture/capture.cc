@@ -465,25 +465,28 @@ Result<void> CaptureImpl::begin_serving(const std::string& name, std::string_vie
 Result<void> CaptureImpl::place_branch(const std::string& source, const std::string& name,
                                        const std::string& file) {
   MutexLock adoption(adoption_mutex_);
-  std::optional<MutexLock> no_renames(std::in_place, rename_mutex_);
   storage::Store& store = context_.store;
-  TRY(check_leading());
-  if (is_damaged(name)) return make_error(Errc::exists, name + " is withheld; see `sluice status`");
-  TRY(storage::check_name_is_free(store, name));
-  TRY_ASSIGN(const DatabasePtr database, open_database(name));
-  TRY(database->scheduler().capture_and_sync());  // the deletion of a former database
-  const std::shared_ptr<storage::Database> logged = store.find(name);
-  const std::string path = store.backing_path(name);
-  logged->set_branched_from(source);
-  if (const int err = confined::rename(store.fs().locate(file), store.fs().locate(path), RENAME_NOREPLACE)) {
-    logged->set_branched_from("");
-    return errno_error("create " + name, err);
+  DatabasePtr database;
+  {
+    MutexLock no_renames(rename_mutex_);
+    TRY(check_leading());
+    if (is_damaged(name)) return make_error(Errc::exists, name + " is withheld; see `sluice status`");
+    TRY(storage::check_name_is_free(store, name));
+    TRY_ASSIGN(database, open_database(name));
+    TRY(database->scheduler().capture_and_sync());  // the deletion of a former database
+    const std::shared_ptr<storage::Database> logged = store.find(name);
+    const std::string path = store.backing_path(name);
+    logged->set_branched_from(source);
+    if (const int err =
+            confined::rename(store.fs().locate(file), store.fs().locate(path), RENAME_NOREPLACE)) {
+      logged->set_branched_from("");
+      return errno_error("create " + name, err);
+    }
+    appeared(name);
+    entry_changed(name);
+    TRY(store.fs().sync_directory(parent_directory(path)));
   }
-  appeared(name);
-  entry_changed(name);
-  TRY(store.fs().sync_directory(parent_directory(path)));
-  no_renames.reset();  // the capture reads the whole file
-  return database->scheduler().capture_and_sync();
+  return database->scheduler().capture_and_sync();  // reads the whole file
 }
 
 Result<void> CaptureImpl::add_branch(const std::string& source, const std::string& name,

@@ -129,7 +129,9 @@ Result<void> PendingDatabases::fetch(const std::string& path) {
     const bool has_failed_long =
         !entry.error.empty() && monotonic_now() >= began + kLongestWaitWithoutProgress;
     if (has_failed_long || (!is_placing && monotonic_now() >= deadline))
-      return make_error(Errc::deadline, entry.error.empty() ? "its download makes no progress" : entry.error);
+      return make_error(Errc::deadline, !entry.error.empty() ? entry.error
+                                        : add_               ? "its download makes no progress"
+                                                             : "this node is not the primary");
     if (!entry.error.empty()) awaited_.schedule(*name, deadline_in(kRestoreRetry));
     changed_.wait_until(mutex_, deadline_in(kRestoreRetry));
   }
