@@ -136,6 +136,8 @@ int NameForwarder::forward(const fuse::NameChange& change) {
       LOG_WARN("{}: the primary has made the change, but this node does not show it yet", change.path);
     return reply.error != 0 ? reply.error : EIO;
   }
+  // After a hot restart, an open file whose id was not saved would count as removed, and lose its content.
+  store_.manifest_file().save();
   // The old name is free once replication has also logged the deletion. That waits for a running checkpoint,
   // which may need the inode lock that this request holds, so this wait must not fail the change.
   const MonotonicTime logged_by = deadline_in(kDeletionWait);
