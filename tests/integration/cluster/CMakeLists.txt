@@ -31,7 +31,9 @@ set(long hands_over_before_it_stops healing_test.FullDisk healing_test.StoreOuta
          WithoutQuorum.test_changes_fail_and_both Encrypted.test_replica_refuses_commits_to_a_local promote_waits_for_the_last_commit
          although_it_renews_its_lease shows_a_failover_and_its_loss elected_hot_restart_test.Primary.test_kills_under_load
          lease_is_renewed_after_hot_restart wals_stay_bounded open_at_node_exit elected_primary_fetches_the_database_again
-         reports_a_silent_primary every_role_with_certificates lag_covers_the_whole_chain snapshot_from_the_current_epoch_does_not_lead_alone)
+         reports_a_silent_primary every_role_with_certificates lag_covers_the_whole_chain snapshot_from_the_current_epoch_does_not_lead_alone
+         replicas_join_once_everything branch_of_a_busy_database follower_test.Follower.test_row_never restarts_continue_and_keep
+         pending_database_does_not_go_back)
 list(JOIN long "|" long)
 # --full repeats these cases on the plain I/O path.
 set(everyday_use backup branch early_recovery follower confinement containment file_sets files formats identity metadata name_races names ordinary_files replica_clients
