@@ -52,12 +52,18 @@ std::shared_ptr<storage::PendingFile> Copies::pending_file(std::string_view name
   const auto it = copies_.find(name);
   if (it == copies_.end()) return nullptr;
   if (!it->second.is_released) return it->second.file;
-  // Replication removes an emptied file before its copy ends, and a client can use the name again at once.
+  // Replication replaces an emptied file before its copy ends, and a client can use the name again at once.
   struct stat st {};
   const storage::Store& store = databases_.store();
   const bool has_name = confined::stat(confined::absolute(store.backing_path(it->first)), st) == 0 &&
                         st.st_ino == it->second.file->inode();
   return has_name ? it->second.file : nullptr;
+}
+
+bool Copies::is_ending(std::string_view name) const {
+  MutexLock lock(mutex_);
+  const auto it = copies_.find(name);
+  return it != copies_.end() && it->second.is_released;
 }
 
 bool Copies::is_copier(const fuse::Op& op) const {

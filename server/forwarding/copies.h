@@ -27,12 +27,16 @@ class Copies {
   void released(std::uint64_t handle, const std::function<ThreadPool&()>& pool) EXCLUDES(mutex_);
   /// Waits for that work. It ends soon after cancel_all() and TokenHolder::release_all().
   void await_releases() EXCLUDES(mutex_);
+  /// Waits until the copy to `name` has ended, if its program has closed the file or does so in a moment.
+  void await_release(std::string_view name) EXCLUDES(mutex_);
   /// Discards every copy. Their programs get an error.
   void cancel_all() EXCLUDES(mutex_);
 
   // These are fast enough for a FUSE worker.
   bool may_block(const fuse::Op& op) const EXCLUDES(mutex_);
   bool is_copier(const fuse::Op& op) const EXCLUDES(mutex_);
+  /// True if the program has closed its copy to `name`, and the copy has not ended yet.
+  bool is_ending(std::string_view name) const EXCLUDES(mutex_);
   /// nullptr unless the database is being copied.
   std::shared_ptr<storage::PendingFile> pending_file(std::string_view name) const EXCLUDES(mutex_);
 
@@ -53,7 +57,6 @@ class Copies {
   Result<void> send(const std::string& name, const Copy& copy) EXCLUDES(mutex_);
   Result<void> await_token(const std::string& name) EXCLUDES(mutex_);
   bool opens_emptied_file(const fuse::Op& op) const EXCLUDES(mutex_);
-  void await_release(std::string_view name) EXCLUDES(mutex_);
   bool has_failed(std::string_view name) const EXCLUDES(mutex_);
   void discard(const std::string& name, const std::shared_ptr<storage::PendingFile>& file) EXCLUDES(mutex_);
 

@@ -90,6 +90,7 @@ std::optional<fuse::LockArbiter::Verdict> ReplicaForwarding::try_admit(const fus
   const auto database = databases_.find_forwarding(name);
   switch (lock.kind) {
     case Kind::shared:
+      if (copies_.is_ending(name)) return std::nullopt;
       if (has_pending_writes(name) || (database != nullptr && database->is_half_written()))
         return Verdict::refuse;
       if (needs_token_to_read(name) || (database == nullptr && databases_.is_logged(name)))
@@ -117,6 +118,9 @@ std::optional<fuse::LockArbiter::Verdict> ReplicaForwarding::try_admit(const fus
 fuse::LockArbiter::Verdict ReplicaForwarding::admit(const fuse::SqliteLock& lock) {
   using Kind = fuse::SqliteLock::Kind;
   if (lock.kind == Kind::shared) {
+    // After `: > db`, a client finds the empty file before the copy has given up the write token.
+    copies_.await_release(lock.database);
+    if (const std::optional<Verdict> verdict = try_admit(lock)) return *verdict;
     const Result<Verdict> verdict = begin_reading(lock);
     return verdict.has_value() ? *verdict : refuse(lock.database, verdict.error());
   }

@@ -10,6 +10,7 @@
 #include "base/os.h"
 #include "storage/files/file_table.h"
 #include "storage/sqlite/database_format.h"
+#include "storage/tree/file_placement.h"
 #include "storage/tree/manifest_applier.h"
 #include "storage/wal/fresh_wal.h"
 
@@ -182,20 +183,20 @@ Result<void> Placement::replace(const std::string& name, const std::string& imag
   return sync_parent(name);
 }
 
+Result<void> Placement::move_in(const std::string& from, const std::string& to) const {
+  const std::string path = store.backing_path(to);
+  const auto change = [&] {
+    return from.empty() ? unlink_if_exists(store.fs(), path) : store.fs().rename(from, path);
+  };
+  return access != nullptr ? access->displace(to, change) : change();
+}
+
 Result<void> Placement::rename_into_place(const std::string& name, const std::string& image,
                                           std::uint32_t page_size) const {
   const std::string staged = store.tmp_dir() + "/" + escape_name(name);
   const bool has_wal = !needs_no_wal(image);
   if (has_wal) TRY(write_fresh_wal(store.fs(), staged + ".wal", image, page_size));
   if (has_wal) TRY(write_empty_index(store.fs(), staged + ".shm", image));
-  // Without `from`, it removes `to`.
-  const auto move_in = [&](const std::string& from, const std::string& to) {
-    const std::string path = store.backing_path(to);
-    const auto change = [&] {
-      return from.empty() ? unlink_if_exists(store.fs(), path) : store.fs().rename(from, path);
-    };
-    return access != nullptr ? access->displace(to, change) : change();
-  };
   Result<void> moved = supersede(name, [&]() -> Result<void> {
     if (has_client_journal(name)) TRY(move_in("", name + "-journal"));
     TRY(move_in(has_wal ? staged + ".shm" : "", name + "-shm"));
@@ -305,12 +306,34 @@ Result<void> Placement::clear_side_names(const std::string& name) const {
   return {};
 }
 
+// The side files go first, because a client can use the new file at once. Lookups wait until the database has
+// left, and they hold a lock that an invalidation needs.
+Result<void> Placement::replace_by_listed_file(const std::string& name) const {
+  ManifestEntry listed = store.manifest().find(name);
+  Result<void> replaced = supersede(name, [&]() -> Result<void> {
+    if (has_client_journal(name)) TRY(move_in("", name + "-journal"));
+    TRY(move_in("", name + "-shm"));
+    TRY(move_in("", name + "-wal"));
+    if (FilePlacement{*this}.put(name, listed, [](const std::string&) { return false; }).has_error())
+      return unlink_if_there(name);  // ManifestApplier::database_removed() tries again, and reports the error
+    store.manifest().set_content(name, listed.content);
+    return {};
+  });
+  for (const char* suffix : kBeside) forget(name + suffix);
+  return replaced;
+}
+
 Result<void> Placement::remove(const std::string& name) const {
   {
     MutexLock lock(store.manifest().tree_mutex());  // put() may be clearing the same path
-    if (!has_listed_file(store, name)) TRY(supersede(name, [&] { return unlink_if_there(name); }));
-    TRY(remove_wal(name));
-    if (has_client_journal(name)) TRY(drop_journal(name));
+    const bool is_replaced = has_listed_file(store, name);
+    if (!is_replaced && store.manifest().find(name).is_file()) {
+      TRY(replace_by_listed_file(name));
+    } else {
+      if (!is_replaced) TRY(supersede(name, [&] { return unlink_if_there(name); }));
+      TRY(remove_wal(name));
+      if (has_client_journal(name)) TRY(drop_journal(name));
+    }
   }
   TRY(sync_parent(name));
   ManifestApplier(*this).database_removed(name);

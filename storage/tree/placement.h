@@ -43,7 +43,9 @@ struct Placement {
   /// rights unless the permissions change. Errc::in_use if another descriptor has rights that the database
   /// lacks.
   Result<void> fill(const std::string& name, const std::string& image, bool is_its_own) const;
-  /// Unlinks the database, then -wal and -shm (in this order: never a database without its WAL). Durable.
+  /// Unlinks the database, then -wal and -shm (in this order: never a database without its WAL). If the
+  /// manifest lists an ordinary file there, that file replaces the database, and the name is never missing.
+  /// Durable.
   Result<void> remove(const std::string& name) const;
   /// Quarantines any directory, link, FIFO or socket that has the name of a side file of the database.
   Result<void> clear_side_names(const std::string& name) const;
@@ -87,6 +89,10 @@ struct Placement {
   Result<void> sync_parent(const std::string& name) const;
   Result<void> rename_into_place(const std::string& name, const std::string& image,
                                  std::uint32_t page_size) const;
+  /// Renames the absolute path `from` to the name `to`, or removes `to` if `from` is empty. The caller has to
+  /// forget() the name.
+  Result<void> move_in(const std::string& from, const std::string& to) const;
+  Result<void> replace_by_listed_file(const std::string& name) const;
   /// See MountAccess::supersede().
   Result<void> supersede(const std::string& name, FunctionRef<Result<void>()> change) const;
   Result<void> clear_way(const std::string& name) const;
