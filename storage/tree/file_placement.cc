@@ -42,9 +42,8 @@ Result<void> FilePlacement::displace(const std::string& path, FunctionRef<int()>
   if (placement.access == nullptr) return run();
   const std::vector<std::string> names = placement.store.files().find(path).names;
   TRY(placement.access->displace(path, run));
-  // The other names have a new link count. With a range beyond the file, the kernel keeps the cached pages.
-  for (const std::string& name : names)
-    if (name != path) placement.access->invalidate(name, std::uint64_t{1} << 62, 1);
+  for (const std::string& name : names)  // they have a new link count
+    if (name != path) placement.access->invalidate(name, kBeyondAnyFile, 1);
   placement.access->invalidate_entry(path);
   placement.access->file_changed(path);
   return {};
@@ -98,6 +97,8 @@ Result<void> FilePlacement::give_name(const FileTable::View& file, const std::st
       return table.link(file.names.front(), path, [&] { return confined::rename(linked, locate(path)); });
     });
     if (renamed.has_error()) (void)confined::unlink(linked);
+    if (placement.access != nullptr)
+      for (const std::string& name : file.names) placement.access->invalidate(name, kBeyondAnyFile, 1);
     return renamed;
   }
   TRY(displace(path, [&] {

@@ -6,6 +6,9 @@
 
 namespace sluice::storage {
 
+/// An invalidation at this offset drops a file's cached attributes and none of its pages.
+inline constexpr std::uint64_t kBeyondAnyFile = std::uint64_t{1} << 62;
+
 /// Gives `file` the owner and mode of `entry`. Does nothing if it is missing. No intermediate state grants
 /// more than the old or the new one.
 Result<void> set_owner_and_mode(const confined::Path& file, const ManifestEntry& entry);

@@ -18,9 +18,6 @@
 namespace sluice::storage {
 namespace {
 
-/// An invalidation at this offset drops a file's cached attributes and none of its pages.
-constexpr std::uint64_t kBeyondAnyFile = std::uint64_t{1} << 62;
-
 /// For content whose permissions are unknown.
 ManifestEntry private_entry() {
   return {EntryType::database, ::geteuid(), ::getegid(), 0600, {}};
