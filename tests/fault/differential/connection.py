@@ -59,9 +59,13 @@ class Connection:
             self._twin.kill()
             self._twin = None
 
-    def replaced(self):
-        """Call before the database is replaced, moved or deleted."""
-        if self.state is State.EARLY and not self.on_primary and self.node is not self._oracle.node:
+    def _keeps_empty_file(self, _in_place):
+        """The empty file of an early connection is local to the replica, so a step on the primary leaves it alone."""
+        return not self.on_primary and self.node is not self._oracle.node
+
+    def replaced(self, in_place):
+        """Call before the database is replaced, moved or deleted. `in_place`: the step writes to the existing file."""
+        if self.state is State.EARLY and self._keeps_empty_file(in_place):
             return
         self.state = State.STALE
         self._kill_twin()

@@ -31,6 +31,10 @@ class ForwardingConnection(Connection):
         if not self.on_primary:  # a twin would prevent changes of the journal mode that the primary allows
             self._twin.call(sql.close)
 
+    def _keeps_empty_file(self, in_place):
+        """The empty file exists on every node. As in a plain directory, a connection stays behind when its name gets another file."""
+        return in_place and super()._keeps_empty_file(in_place)
+
     def _may_reconnect(self):
         return False
 

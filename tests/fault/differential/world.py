@@ -119,12 +119,12 @@ class World:
     def imported(self, name):
         """Call after `sluice import`."""
 
-    def replacing(self, name, moved_to=None):
+    def replacing(self, name, moved_to=None, in_place=False):
         """Call before a database is replaced, moved or deleted."""
         self.oracle.replaced(name)
         for connection in self.connections.values():
             if name in connection.names:
-                connection.replaced()
+                connection.replaced(in_place)
                 if moved_to is not None and connection.state is State.STALE:
                     connection.names.add(moved_to)
 
@@ -146,7 +146,7 @@ class World:
         if tool == "cp" and os.path.exists(self.oracle.path(target)):
             user = "root"  # the file keeps its owner, and only root can give that owner the side files
         self.prepare_page_size(source, target)
-        self.replacing(target)
+        self.replacing(target, in_place=tool == "cp")
         if tool == "mv":
             self.replacing(source, moved_to=target)
         self._transfer_files(user, tool, source, target, order)
