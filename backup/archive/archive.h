@@ -29,6 +29,7 @@ class Archive {
   /// `store` outlives the archive and its copies. `name` is empty if the store's root is the database's.
   Archive(ObjectStore& store, const std::string& name);
 
+  bool has_conditional_writes() const { return store_->has_conditional_writes(); }
   std::string url() const;
   std::string url(const Object& object) const { return store_->url() + "/" + key(object); }
   /// Adds the object's URL to an error of its decoder.

@@ -29,6 +29,8 @@ class BucketStore final : public ObjectStore {
     return is_s3_ ? fmt::format("{:04x}/", level) : fmt::format("ltx/{}/", level);
   }
 
+  bool has_conditional_writes() const override { return !headers_.condition.empty(); }
+
   Result<void> prepare_for_writing() override {
     const auto probe = [this] {
       return put(kInternalDirectory + "probe", as_bytes(random_nonce()), system_clock().wall_ms(),

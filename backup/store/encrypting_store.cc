@@ -63,6 +63,8 @@ class EncryptingStore final : public ObjectStore {
         keys_(value_or(keys, {})),
         key_file_status_(keys.has_value() ? Result<void>() : keys.error()) {}
 
+  bool has_conditional_writes() const override { return store_->has_conditional_writes(); }
+
   Result<void> prepare_for_writing() override {
     TRY(key_file_status_);
     TRY(store_->prepare_for_writing());

@@ -53,7 +53,9 @@ Result<TreeOrigin> TreeUploader::upload(const UploadRequest& request, Adoption a
   if (request.check || request.take_over) is_head_loaded_ = false;
   for (int conflicts = 0;;) {
     Result<void> done = is_head_loaded_ ? Result<void>() : load_head(request.take_over, adoption);
+    if (done.has_value() && !first_head_) first_head_ = head_.identity();
     if (done.has_value()) done = upload_changes();
+    if (done.has_value()) done = leave_first_point_behind();
     if (done.has_value()) return head_.origin;
     is_head_loaded_ = false;  // a failed write may have reached the store
     if (done.error().code != Errc::exists || ++conflicts == kMaxPointConflicts) return done.error();
@@ -162,6 +164,16 @@ Result<void> TreeUploader::upload_changes() {
   uploaded_ms_ = head_.origin.time_ms;
   waiting_since_ms_ = 0;
   if (local_.manifest().end() != cursor_) waiting_since_ms_ = read_ms;
+  return {};
+}
+
+// See ObjectStore::has_conditional_writes(). No point of a new generation depends on an earlier one.
+Result<void> TreeUploader::leave_first_point_behind() {
+  if (remote_.has_conditional_writes() || has_left_first_point_ || head_.points == 0 ||
+      head_.identity() == first_head_)
+    return {};
+  TRY(begin_generation(head_.origin));
+  has_left_first_point_ = true;
   return {};
 }
 

@@ -59,6 +59,7 @@ class TreeUploader {
 
   Result<void> upload_changes() REQUIRES(mutex_);
   Result<void> write_changes(storage::ManifestUpdate update, const Times& times) REQUIRES(mutex_);
+  Result<void> leave_first_point_behind() REQUIRES(mutex_);
   Result<void> write_all(const storage::ManifestUpdate& update, std::int64_t time_ms) REQUIRES(mutex_);
   Result<void> upload_contents(storage::ManifestEntries& entries, std::uint64_t generation) REQUIRES(mutex_);
   Result<std::vector<Extent>> check_content(const std::string& path, const storage::ManifestEntry& entry)
@@ -79,6 +80,8 @@ class TreeUploader {
   mutable Mutex mutex_;                   ///< held during requests
   Tree head_ GUARDED_BY(mutex_);
   bool is_head_loaded_ GUARDED_BY(mutex_) = false;
+  std::optional<Checksum> first_head_ GUARDED_BY(mutex_);  ///< Tree::identity() before the first upload
+  bool has_left_first_point_ GUARDED_BY(mutex_) = false;
   storage::Manifest::Cursor cursor_ GUARDED_BY(mutex_) = 0;
   std::map<std::string, std::string> skipped_ GUARDED_BY(mutex_);          ///< the reason, by path
   std::map<storage::Digest, storage::Hasher> hashers_ GUARDED_BY(mutex_);  ///< of large files that may grow

@@ -61,7 +61,8 @@ bool Uploader::is_current(Txid committed, const Attributes& attributes, const Up
   if (is_in_future(head_->point->timestamp_ms, context_.clock.wall_ms()) &&
       relation_to(*head_->point) != storage::Relation::foreign)
     return false;
-  if (owes_snapshot_ || (request.pin && head_->point->kind() != PointKind::pinned)) return false;
+  if (may_lose_head() || owes_snapshot_ || (request.pin && head_->point->kind() != PointKind::pinned))
+    return false;
   const auto& origin = head_->point->origin;
   if (!origin) return false;
   if (request.take_over && !origin->lineage().current()->is_same(*context_.lineage.current())) return false;
@@ -71,6 +72,13 @@ bool Uploader::is_current(Txid committed, const Attributes& attributes, const Up
   const bool describes_head = attributes.identity == now.identity &&
                               (stored.identity == now.identity || now.pos.txid == *head_->uploaded);
   return !describes_head || Attributes{stored.uid, stored.gid, stored.mode, now.identity} == attributes;
+}
+
+// A process writes one object of a database at a time, so only the TXID after the end of the backup can have
+// a request from its predecessor. A snapshot at the next TXID makes all later points independent of that
+// object.
+bool Uploader::may_lose_head() const {
+  return !archive_.has_conditional_writes() && first_claimed_ != Txid(0) && head_->txid == first_claimed_;
 }
 
 // ---- Renames ----
@@ -268,7 +276,8 @@ std::optional<DatabaseState> Uploader::logged_head() const {
 
 Result<void> Uploader::upload_next(Txid committed, const Attributes& attributes,
                                    const UploadRequest& request) {
-  const PointKind last_kind = request.pin ? PointKind::pinned : PointKind::change;
+  const PointKind last_kind = request.pin || may_lose_head() ? PointKind::pinned : PointKind::change;
+  if (may_lose_head()) owes_snapshot_ = true;
   if (head_->point && is_in_future(head_->point->timestamp_ms, context_.clock.wall_ms()))
     owes_snapshot_ = true;
   if (is_in_future(not_before_ms_, context_.clock.wall_ms())) not_before_ms_ = 0;
@@ -424,6 +433,7 @@ Result<void> Uploader::append(const RestorePoint& point, const PageSpool& spool)
   TRY_ASSIGN(const bool confirmed, is_head_confirmed());
   if (!confirmed) return continued_elsewhere(archive_);
   const MonotonicTime began = context_.clock.now();
+  if (first_claimed_ == Txid(0)) first_claimed_ = point.txid;
   TRY(write(point.txid == Txid(1) ? kSnapshotLevel : 0, point.txid, point, spool));
   head_ = Head{point.txid, point, point.origin->checksum, point.origin->log_txid, began};
   downloaded_.reset();

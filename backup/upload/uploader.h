@@ -96,6 +96,8 @@ class Uploader {
   /// True if a point at `txid` would be the first one after another database was renamed to this name.
   bool is_first_after_rename(Txid txid) const;
   bool has_written_head() const;
+  /// True if a late request of another process could replace the head.
+  bool may_lose_head() const;
   /// True if no other writer has continued the backup. Makes a request only after a pause.
   Result<bool> is_head_confirmed();
   /// The head as a state in the change log, if the log has it.
@@ -122,6 +124,8 @@ class Uploader {
   std::optional<Downloaded> downloaded_;
   /// A snapshot was requested, or is needed after the last object, and has not been written yet.
   bool owes_snapshot_ = false;
+  /// The first TXID that this uploader has claimed, or 0. See ObjectStore::has_conditional_writes().
+  Txid first_claimed_;
   std::optional<storage::Rename> held_by_;
   Txid released_;                   ///< the renames with a `last` up to this one hold nothing back
   std::int64_t not_before_ms_ = 0;  ///< the earliest time of the next restore point

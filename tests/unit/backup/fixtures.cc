@@ -52,7 +52,8 @@ Result<void> MemoryStore::store(const std::string& key, const Bytes& bytes, IfEx
 }
 
 void MemoryStore::deliver_delayed() {
-  for (const auto& [key, bytes] : std::exchange(delayed_, {})) (void)store(key, bytes, IfExists::fail);
+  for (const auto& [key, bytes] : std::exchange(delayed_, {}))
+    (void)store(key, bytes, is_conditional ? IfExists::fail : IfExists::replace);
 }
 
 Result<std::vector<ObjectInfo>> MemoryStore::list(const std::string& directory, const std::string& after) {

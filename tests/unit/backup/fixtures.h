@@ -47,6 +47,7 @@ class MemoryStore final : public ObjectStore {
   const std::string& url() const override { return url_; }
   std::string level_directory(int level) const override { return fmt::format("{:04x}/", level); }
   Result<void> prepare_for_writing() override { return {}; }
+  bool has_conditional_writes() const override { return is_conditional; }
   Result<std::vector<ObjectInfo>> list(const std::string& directory, const std::string& after) override;
   Result<std::vector<std::string>> list_directories(const std::string& directory) override;
   Result<std::size_t> read_some(const std::string& key, std::uint64_t offset, ByteSpan out) override;
@@ -57,6 +58,7 @@ class MemoryStore final : public ObjectStore {
   std::uint64_t requests() const override { return requests_; }
   std::uint64_t bytes_read() const { return bytes_read_; }
 
+  bool is_conditional = true;  ///< if false, deliver_delayed() replaces objects
   std::atomic<std::uint64_t> creations{0};
   std::atomic<std::uint64_t> listings{0};
 

@@ -225,6 +225,45 @@ TEST(BackupSimulation, UploaderReloadsAHeadThatAnotherNodeHasCompacted) {
   simulate(195291086, 1);
 }
 
+TEST(BackupSimulation, RequestOfAnEndedProcessCannotDamageAStoreWithoutConditionalWrites) {
+  silence_logging();
+  ManualClock clock;
+  MemoryStore store(clock);
+  store.is_conditional = false;
+  TestNode node(store, clock, simulated_policy());
+  const auto commit = [&](std::uint64_t seed) {
+    clock.advance(1000);
+    node.commit(changed(node.image(), 12, seed));
+  };
+  // The first process of all ends during its first snapshot.
+  for (std::uint64_t seed = 1; seed < 40; seed += 10) {
+    node.lead(Epoch(1));
+    commit(seed);
+    const std::uint64_t creations = store.creations;
+    store.before_request = [&] {
+      return store.creations == creations ? MemoryStore::Fault::none : MemoryStore::Fault::delay;
+    };
+    ASSERT_TRUE(node.upload().has_error());
+    store.before_request = nullptr;
+
+    node.lead(Epoch(1));
+    for (const std::uint64_t later : {seed + 1, seed + 2}) {
+      commit(later);
+      ASSERT_TRUE(node.upload().has_value());
+    }
+    store.deliver_delayed();
+    for (int pass = 0; pass < 2; ++pass) {
+      ImageConsumer latest;
+      const auto replayed = replay(Archive(store, TestNode::kName), {}, latest);
+      ASSERT_TRUE(replayed.has_value()) << replayed.error().message;
+      EXPECT_TRUE(latest.image == node.image());
+      clock.advance(11 * Policy::kMinute);
+      const auto maintained = node.maintainer().run();
+      ASSERT_TRUE(maintained.has_value()) << maintained.error().message;
+    }
+  }
+}
+
 TEST(BackupSimulation, ManySeeds) {
   const char* const seed = std::getenv("SLUICE_FRESH_SEED");
   simulate(seed != nullptr ? std::stoull(seed) : 11, 150);
