@@ -326,12 +326,18 @@ Result<void> Recovery::download_tree() {
       (staged_.empty() && deferred_.empty() && latest.origin.cluster == local_.epochs().lineage()->cluster &&
        local_.manifest().version() >= storage::ManifestVersion{latest.origin.epoch, latest.origin.sequence});
   const bool has_intact_tree = latest.points != 0 && !latest.damage;
-  for (const auto& [remote, tree] : trees)
-    if (tree.damage && !has_served && !has_intact_tree)
+  for (const auto& [remote, tree] : trees) {
+    if (!tree.damage || has_served || has_intact_tree) continue;
+    const auto packs = list_packs(*remote);
+    if (packs.has_error() && packs.error().code != Errc::not_found) return packs.error();
+    if (packs.has_value() && !packs->empty())
       return make_error(Errc::corrupt, tree.damage->message +
                                            "; put it back, or go without the later changes of files by "
                                            "removing it and the objects after it in " +
                                            kTreeDirectory);
+    LOG_ERROR("{}; no file in the backup has content, but directories, links or empty files may be missing",
+              tree.damage->message);
+  }
   tree_ = has_served && staged_.empty() && deferred_.empty() ? storage::ManifestEntries() : latest.entries;
   storage::ManifestEntries missing;
   for (auto it = tree_.begin(); it != tree_.end();) {
