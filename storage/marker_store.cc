@@ -8,9 +8,9 @@ namespace sluice::storage {
 namespace {
 
 const char* marker_prefix(Marker kind) {
-  constexpr std::array kPrefixes{"rescan-",           "sync-failed-",  "unlogged-commits-",
-                                 "forwarded-commit-", "retained-wal-", "new-file-",
-                                 "leftover-wal-",     "rename",        "client-journal-"};
+  constexpr std::array kPrefixes{"rescan-",         "sync-failed-", "unlogged-commits-", "forwarded-commit-",
+                                 "retained-wal-",   "new-file-",    "leftover-wal-",     "rename",
+                                 "client-journal-", "missing"};
   return kPrefixes.at(static_cast<std::size_t>(kind));
 }
 

@@ -17,6 +17,7 @@ enum class Marker {
   leftover_wal,      ///< forwarding or the replica role may keep SQLite from removing the WAL (decision 0013)
   rename,            ///< for the name "": the two paths of a primary's rename that is not logged yet
   client_journal,    ///< the journal is a replica client's, whose writes never reached the database file
+  missing,           ///< for the name "": the list of recovery/missing_databases.h
 };
 
 /// One file per kind and database, named "<kind>-<escaped database name>". Thread-safe, but callers serialize

@@ -9,6 +9,7 @@
 #include "net/dialer.h"
 #include "replication/receiver/upstream_session.h"
 #include "storage/manifest/manifest.h"
+#include "storage/recovery/missing_databases.h"
 #include "storage/tree/ordinary_files.h"
 
 namespace sluice::replication {
@@ -79,6 +80,7 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
   void refuse_upstream(const Error& error) EXCLUDES(mutex_);
   Result<void> store_lineage(const storage::Lineage& lineage);
   void store_counter(Epoch epoch, std::uint64_t counter);
+  void store_missing_databases() REQUIRES(mutex_);
   void renew_node_id(const Error& error);
 
   const Feeds& feeds() const override NO_THREAD_SAFETY_ANALYSIS {
@@ -122,6 +124,8 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
   int attempts_ = 0;
   Trust trust_ = Trust::normal;
   bool is_storing_counter_ = false;
+  bool is_storing_missing_ = false;
+  std::optional<Unserved> stored_missing_;
   std::string counter_error_;                  // of the last attempt
   Welcome welcome_;                            // of the current session
   std::map<std::string, std::string> wanted_;  // databases to resynchronise, with the reason
@@ -337,6 +341,20 @@ void SubscriberImpl::session_synced() {
   status_.synced = true;
   ever_synced_ = true;
   known_synced_ = clock_.now();
+  store_missing_databases();
+}
+
+// A replica that has caught up lacks only what its primary withholds. A heartbeat repeats a failed attempt.
+void SubscriberImpl::store_missing_databases() {
+  if (options_.store == nullptr || options_.pull_for || !status_.synced || stored_missing_ == unserved_)
+    return;
+  if (std::exchange(is_storing_missing_, true)) return;
+  tasks_.post(context_.pool, [this, names = unserved_] {
+    loop_.post([this, names, stored = storage::set_missing_databases(*options_.store, names)] {
+      is_storing_missing_ = false;
+      if (stored.has_value()) stored_missing_ = names;
+    });
+  });
 }
 
 void SubscriberImpl::session_ready_to_adopt(const StreamOrigin& origin) {
@@ -379,6 +397,7 @@ void SubscriberImpl::session_heartbeat(const Heartbeat& heartbeat) {
       std::chrono::milliseconds(std::min<std::uint64_t>(heartbeat.behind_ms, std::uint64_t{1} << 40));
   status_.epoch = std::max(status_.epoch, heartbeat.adopted);
   note_chain(heartbeat.primary_hostname, heartbeat.path, heartbeat.unserved);
+  store_missing_databases();
   count_traffic();
   if (status_.synced) known_synced_ = clock_.now() - lag(clock_.now());
 }

@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "base/log.h"
+#include "storage/recovery/missing_databases.h"
 
 namespace sluice::server {
 namespace {
@@ -53,6 +54,10 @@ void PendingDatabases::abandon() {
   if (entries_.empty() || state_ != State::restoring) return;
   LOG_WARN("{} database(s) come from the primary instead of the backup", entries_.size());
   state_ = State::abandoned;
+  std::vector<std::string> names;
+  for (const auto& [name, entry] : entries_) names.push_back(name);
+  if (const Result<void> noted = storage::add_missing_databases(local_, names); noted.has_error())
+    LOG_ERROR("cannot record the databases that this node lacks: {}", noted.error().message);
   for (const auto& [name, entry] : entries_)
     if (has_placeholder(local_, name)) (void)local_.fs().unlink(local_.backing_path(name));
   entries_.clear();

@@ -7,6 +7,7 @@
 #include "storage/manifest/manifest.h"
 #include "storage/recovery/containment.h"
 #include "storage/recovery/file_set.h"
+#include "storage/recovery/missing_databases.h"
 #include "storage/recovery/renames.h"
 #include "storage/recovery/role_change_locks.h"
 #include "storage/recovery/unlogged_commits.h"
@@ -110,6 +111,7 @@ Result<void> run_step(storage::Store& store, storage::RecoveryStep step, storage
       storage::end_rename(store);  // a demotion has set aside the files of a rename that was not logged
       if (role == storage::Role::primary) {
         storage::drop_incomplete_renames(store);
+        TRY(storage::withhold_missing_databases(store));
         TRY(store.markers().remove_all(storage::Marker::client_journal));  // a primary plays journals back
       }
       return store.set_last_role(role);

@@ -13,6 +13,7 @@
 #include "base/scheduler.h"
 #include "storage/manifest/manifest_file.h"
 #include "storage/recovery/containment.h"
+#include "storage/recovery/missing_databases.h"
 #include "storage/recovery/renames.h"
 #include "storage/recovery/replica_recovery.h"
 #include "storage/recovery/unlogged_commits.h"
@@ -44,6 +45,7 @@ Result<void> quarantine_primary_files(const Placement& placement) {
 /// Moves the files first, so that after a crash in between the damaged log triggers this again.
 Result<void> replace_damaged(const Placement& placement) {
   for (const auto& [name, error] : placement.store.damaged()) {
+    TRY(add_missing_databases(placement.store, {name}));
     TRY_ASSIGN(const std::string files, placement.quarantine(name, "damaged"));
     TRY_ASSIGN(const std::string log, placement.store.quarantine_log(name));
     LOG_ERROR("{}: {}; moved to {}{}, a snapshot is needed", name, error.message, log,

@@ -166,6 +166,33 @@ class Elected(EarlyRecoveryCase):
     def prepare(self, original):
         subprocess.run(["sqlcipher", original.path("secret.db"), "PRAGMA key='k'; CREATE TABLE t(x); INSERT INTO t VALUES(7)"], check=True, stdout=subprocess.DEVNULL)
 
+    def test_damaged_database_stays_withheld_through_a_handoff_and_restarts(self):
+        with as_root():
+            os.truncate(min(glob.glob(f"{self.directory}/tenants/7.db/ltx/9/*")), 200)
+        first, second = self.elected_pair(["--backup", self.url(), *FAST])
+
+        def assert_withheld(node):
+            with self.assertRaisesRegex(Exception, "unable to open|I/O"):
+                execute(node.path("tenants/7.db"), "CREATE TABLE IF NOT EXISTS t(x)")
+            self.assertEqual(count(node.path("tenants/8.db")), 3)
+
+        wait_until(lambda: len(first.status()["election"]["members"]) == 2, 20, "both nodes are members")
+        for node in second, first:
+            node.promote()
+            assert_withheld(node)
+        second.stop()
+        first.stop()
+        for node in first, second:
+            node.start()
+        first.wait_ready()
+        first.promote()
+        assert_withheld(first)
+        self.sluice("adopt", "--url", first.url, "--force", "tenants/7.db")
+        execute(first.path("tenants/7.db"), "CREATE TABLE t(x)")
+        second.wait_ready()
+        second.promote()
+        self.assertEqual(count(second.path("tenants/7.db")), 0)
+
     def test_replicas_join_once_everything_is_restored(self):
         primary, replica = self.elected_pair(["--backup", self.url(), *FAST, "--sync", "quorum"])
         self.assertIn("every database has been restored", primary.log_tail(1000))
