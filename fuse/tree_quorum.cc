@@ -27,7 +27,33 @@ std::string without_side_suffix(const std::string& path) {
   return path;
 }
 
+Result<void> sync_inode(const storage::Store& store, const std::string& path) {
+  const std::string backing = path.empty() ? store.fs_dir() : store.backing_path(path);
+  UniqueFd file;
+  // The open fails if a directory above has moved, or if the new mode excludes a node without root.
+  if (confined::open(store.fs().locate(backing), O_RDONLY | O_NONBLOCK, 0, file) != 0)
+    return store.fs().sync_everything(store.data_dir());
+  return ::fsync(file.get()) == 0 ? Result<void>() : errno_error("fsync " + backing, errno);
+}
+
 }  // namespace
+
+Result<void> sync_tree_changes(storage::Store& store, const std::vector<std::string>& paths) {
+  constexpr std::size_t kMostSingleSyncs = 64;
+  std::set<std::string> inodes;
+  for (const std::string& path : paths) {
+    inodes.insert(storage::manifest_parent(path));
+    const EntryType type = store.manifest().find(path).type;
+    if (type == EntryType::directory || type == EntryType::database) inodes.insert(path);
+  }
+  if (inodes.size() > kMostSingleSyncs) {
+    TRY(store.fs().sync_everything(store.data_dir()));
+  } else {
+    for (const std::string& path : inodes) TRY(sync_inode(store, path));
+  }
+  TRY(store.files().sync());
+  return store.manifest_file().sync();
+}
 
 // SQLite's unix-dotfile VFS locks a database with a directory. A read must not need the quorum, and a failed
 // wait would leave the lock in place for ever.
@@ -184,29 +210,11 @@ Result<void> TreeQuorum::replicate_changes(const std::vector<Affected>& affected
   return {};
 }
 
-// A primary that restarts publishes its backing tree, so a power failure must not undo the change there.
 Result<void> TreeQuorum::replicate_manifest(const std::vector<std::string>& paths,
                                             storage::SyncMode mode) const {
   const storage::Manifest::Cursor end = store_.manifest().end();
-  std::set<std::string> inodes;
-  for (const std::string& path : paths) {
-    inodes.insert(storage::manifest_parent(path));
-    const EntryType type = store_.manifest().find(path).type;
-    if (type == EntryType::directory || type == EntryType::database) inodes.insert(path);
-  }
-  for (const std::string& path : inodes) TRY(sync_inode(path));
-  TRY(store_.files().sync());
-  TRY(store_.manifest_file().sync());
+  TRY(sync_tree_changes(store_, paths));
   return quorum_.wait_for_manifest(end, mode);
-}
-
-Result<void> TreeQuorum::sync_inode(const std::string& path) const {
-  const std::string backing = path.empty() ? store_.fs_dir() : store_.backing_path(path);
-  UniqueFd file;
-  // The open fails if a directory above has moved, or if the new mode excludes a node without root.
-  if (confined::open(store_.fs().locate(backing), O_RDONLY | O_NONBLOCK, 0, file) != 0)
-    return store_.fs().sync_everything(store_.data_dir());
-  return ::fsync(file.get()) == 0 ? Result<void>() : errno_error("fsync " + backing, errno);
 }
 
 storage::SyncMode TreeQuorum::mode_of(const std::vector<std::string>& paths) const {

@@ -66,7 +66,6 @@ class TreeQuorum {
   Result<void> replicate_sources(const std::vector<Affected>& affected) const;
   Result<void> replicate_changes(const std::vector<Affected>& affected, std::uint64_t old_sequence) const;
   Result<void> replicate_manifest(const std::vector<std::string>& paths, storage::SyncMode mode) const;
-  Result<void> sync_inode(const std::string& path) const;
   storage::SyncMode mode_of(const std::vector<std::string>& paths) const;
   int conclude(const std::vector<std::string>& paths, const Result<void>& outcome) EXCLUDES(mutex_);
 
@@ -77,5 +76,10 @@ class TreeQuorum {
   mutable Mutex mutex_;
   std::set<std::string> unconfirmed_ GUARDED_BY(mutex_);  ///< listed paths whose last wait has failed
 };
+
+/// Makes the changes of these paths durable on this node: in the backing tree, and in the manifest's file. A
+/// primary that restarts publishes its backing tree, so a power failure must not undo a change that a quorum
+/// has. Blocks.
+Result<void> sync_tree_changes(storage::Store& store, const std::vector<std::string>& paths);
 
 }  // namespace sluice::fuse

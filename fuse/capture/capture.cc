@@ -61,7 +61,8 @@ class CaptureImpl final : public Capture {
   Result<void> recover() override;
   Result<void> start(storage::MountAccess& access) override;
   Result<void> capture_now(const std::string& name) override;
-  Result<void> capture_all() override;
+  using Capture::capture_all;
+  Result<void> capture_all(FunctionRef<bool(const storage::Database&)> matters) override;
   Result<void> adopt_withheld(const std::string& name) override;
   Result<void> add_branch(const std::string& source, const std::string& name,
                           const std::string& file) override;
@@ -167,9 +168,10 @@ class CaptureImpl final : public Capture {
   std::unique_ptr<ThreadPool> quorum_pool_;
   std::optional<TreeQuorum> tree_quorum_;
   std::atomic<bool> refuses_tree_changes_{false};
-  Mutex adoption_mutex_;  ///< taken before all others; hand_over() and finish() wait for it
-  Mutex rename_mutex_;    ///< taken before the commit locks, for a whole rename or removal
-  Mutex opening_mutex_;   ///< taken before the commit lock of a new database
+  Mutex adoption_mutex_;     ///< taken before all others; hand_over() and finish() wait for it
+  Mutex capture_all_mutex_;  ///< held while the marks that capture_all() has taken are in no list
+  Mutex rename_mutex_;       ///< taken before the commit locks, for a whole rename or removal
+  Mutex opening_mutex_;      ///< taken before the commit lock of a new database
   Mutex mutex_;
   std::map<std::string, DatabasePtr, std::less<>> databases_ GUARDED_BY(mutex_);
   std::map<std::string, Error> damaged_ GUARDED_BY(mutex_);  ///< see Store::damaged()
@@ -284,6 +286,7 @@ Result<void> CaptureImpl::start(storage::MountAccess& access) {
   context_.access.store(&access);
   TRY(tailer_.start());
   for (const DatabasePtr& database : list()) {
+    context_.marked.mark(database->name());
     if (options_.clients_connected || database->has_wal()) wake(database);
     if (database->has_uncaptured_journal())
       tailer_.schedule(database, Timer::abandoned_journal, kAbandonedDelay);
@@ -391,18 +394,24 @@ Result<void> CaptureImpl::capture_now(const std::string& name) {
   return database->scheduler().capture_and_sync();
 }
 
-Result<void> CaptureImpl::capture_all() {
-  const auto capture = [](CapturedDatabase& database) -> Result<void> {
-    // An open journal also defers the capture, but its transaction has not committed.
-    if (!database.capture_deferred(CapturedDatabase::Caller::timer) &&
-        database.needs_rescan(Rescan::unjournaled))
-      return make_error(Errc::unavailable, "it has writes that cannot be captured yet");
-    return database.scheduler().poll() ? database.scheduler().capture_and_sync() : Result<void>();
-  };
+Result<void> CaptureImpl::capture_all(FunctionRef<bool(const storage::Database&)> matters) {
+  MutexLock one_at_a_time(capture_all_mutex_);
+  // In this order, because the tailer marks a database before it lets go of it.
+  const std::vector<std::string> active = tailer_.active();
+  std::set<std::string> names = context_.marked.take();
+  names.insert(active.begin(), active.end());
+  std::vector<DatabasePtr> databases;
+  for (const std::string& name : names)
+    if (DatabasePtr database = find(name)) databases.push_back(std::move(database));
+  for (std::size_t i = 1; i < databases.size(); ++i)  // the pool syncs them in parallel
+    if (databases[i]->scheduler().poll()) databases[i]->scheduler().schedule();
   Result<void> first;
-  for (const DatabasePtr& database : list()) {
-    const Result<void> captured = capture(*database);
-    if (captured.has_error() && first.has_value()) first = with_context(database->name(), captured.error());
+  for (const DatabasePtr& database : databases) {
+    const Result<void> captured = database->capture_visible_commits();
+    if (captured.has_value()) continue;
+    context_.marked.mark(database->name());
+    if (first.has_value() && matters(database->pipeline().database()))
+      first = with_context(database->name(), captured.error());
   }
   // After the loop, because a demotion may have taken the databases away during it.
   MutexLock lock(mutex_);
@@ -842,6 +851,7 @@ void CaptureImpl::released(const Op& op) {
 }
 
 void CaptureImpl::capture_deferred(const DatabasePtr& database, Timer timer, Duration retry) {
+  context_.marked.mark(database->name());
   context_.pool.post([this, database, timer, retry] {
     if (const auto copied = database->leftover_wal().backfill(); copied.has_error())
       database->scheduler().note_outcome(copied);

@@ -5,6 +5,7 @@
 #include <cerrno>
 
 #include "base/log.h"
+#include "storage/sqlite/database_format.h"
 #include "storage/sqlite/journal.h"
 
 namespace sluice::fuse {
@@ -443,6 +444,28 @@ bool CapturedDatabase::capture_deferred(Caller caller) {
   }
   pipeline_->request_sync();
   return scheduler_->capture_and_sync().has_value();
+}
+
+// A file that has never been a whole database has shown nothing to any reader. VACUUM INTO and cp can take
+// minutes to fill one.
+bool CapturedDatabase::is_incomplete_new_file() {
+  const auto file = database_.deleted() ? files_.open("") : std::shared_ptr<File>();
+  if (file.has_error() || *file == nullptr) return false;
+  const auto format = sqlite::describe_database(**file, 0);
+  return format.has_value() ? format->file_pages < format->claimed_pages
+                            : format.error().code == Errc::corrupt;
+}
+
+Result<void> CapturedDatabase::capture_visible_commits() {
+  if (pipeline_->health() == CapturePipeline::Health::rejected) return {};  // no client can open it
+  if (const std::string fault = database_.fault(); !fault.empty())
+    return make_error(Errc::io, "it has stopped: " + fault);
+  // An open journal also defers the capture, but its transaction has not committed.
+  if (!capture_deferred(Caller::timer) && needs_rescan(Rescan::unjournaled) && !is_incomplete_new_file())
+    return make_error(Errc::unavailable, "it has writes that cannot be captured yet");
+  if (pipeline_->health() == CapturePipeline::Health::renaming)
+    return make_error(Errc::busy, "it is being renamed");
+  return scheduler_->poll() ? scheduler_->capture_and_sync() : Result<void>();
 }
 
 // The timer of capture_deferred() captures a finished copy. After a rename it cannot open the file until the

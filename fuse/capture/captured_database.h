@@ -58,6 +58,8 @@ class CapturedDatabase {
   /// journal of a client that has gone. Takes no file lock and changes no file (I10). Returns false if the
   /// caller must try again later. Pool threads only.
   bool capture_deferred(Caller caller);
+  /// Makes every commit that a reader can see durable in the log. See Capture::capture_all() for the errors.
+  Result<void> capture_visible_commits();
   /// See TreeQuorum::CaptureFunction.
   Result<void> capture_for_quorum(TreeQuorum::Moment moment);
   /// Captures the open transaction if removing `super_journal` will commit it. Returns 0 or an errno.
@@ -72,6 +74,7 @@ class CapturedDatabase {
   Result<void> hand_over(bool in_use);
 
  private:
+  bool is_incomplete_new_file();
   Result<void> finish_first_commit(const Op& op);
   void identify_writer(const Op& op);
   void report_deferred(Caller caller) REQUIRES(pipeline_->mutex());

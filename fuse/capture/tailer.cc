@@ -47,7 +47,12 @@ void Tailer::stop() {
   }
   ::eventfd_write(wakeup_.get(), 1);
   if (thread_.joinable()) thread_.join();
-  entries_.clear();
+  {
+    MutexLock round(round_mutex_);
+    busy_.clear();
+    by_watch_.clear();
+    entries_.clear();
+  }
   decltype(timers_) timers;
   decltype(requests_) requests;
   MutexLock lock(mutex_);  // released before the swapped-out entries are destroyed
@@ -87,6 +92,20 @@ void Tailer::forget(const std::string& name) {
   ::eventfd_write(wakeup_.get(), 1);
 }
 
+// The kernel queues an inotify event before the write returns, and so before its commit is visible.
+std::vector<std::string> Tailer::active() {
+  MutexLock round(round_mutex_);
+  const std::size_t busy_before = busy_.size();
+  take_requests();
+  if (inotify_) read_events();
+  if (busy_.size() != busy_before) ::eventfd_write(wakeup_.get(), 1);
+  std::vector<std::string> names;
+  for (const Entry* const entry : busy_) names.push_back(entry->database->name());
+  MutexLock lock(mutex_);
+  for (const auto& [key, timer] : timers_) names.push_back(key.first);
+  return names;
+}
+
 void Tailer::run() {
   for (;;) {
     {
@@ -105,6 +124,7 @@ void Tailer::run() {
       eventfd_t value = 0;
       ::eventfd_read(wakeup_.get(), &value);
     }
+    MutexLock round(round_mutex_);
     take_requests();
     if ((fds[1].revents & POLLIN) != 0) read_events();
     const MonotonicTime now = monotonic_now();
@@ -114,6 +134,7 @@ void Tailer::run() {
 }
 
 int Tailer::timeout_us(MonotonicTime now) {
+  MutexLock round(round_mutex_);
   MutexLock lock(mutex_);
   idle_ = busy_.empty() && requests_.empty();
   // Frequent commits are captured in groups. A rare commit waits for the next poll, so that comes sooner.

@@ -36,6 +36,9 @@ class Tailer {
   void schedule(const std::shared_ptr<CapturedDatabase>& database, Timer timer, Duration delay)
       EXCLUDES(mutex_);
   void forget(const std::string& name) EXCLUDES(mutex_);
+  /// The databases that it is polling or has timers for. Any other one has had no write to its WAL since the
+  /// last poll. Waits for the thread's present round.
+  std::vector<std::string> active() EXCLUDES(round_mutex_, mutex_);
 
  private:
   struct Entry {
@@ -72,7 +75,7 @@ class Tailer {
   std::map<std::pair<std::string, Timer>, std::pair<MonotonicTime, std::shared_ptr<CapturedDatabase>>> timers_
       GUARDED_BY(mutex_);
 
-  // Used only by the thread.
+  Mutex round_mutex_;  ///< taken before mutex_; guards the rest, except before start() and after stop()
   using Entries = std::map<std::string, Entry>;
   Entries entries_;
   std::unordered_map<int, std::string> by_watch_;

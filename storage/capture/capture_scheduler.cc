@@ -26,6 +26,7 @@ Result<void> CaptureScheduler::capture_and_sync(bool may_open) {
 }
 
 void CaptureScheduler::schedule() {
+  context_.marked.mark(pipeline_->name());
   if (monotonic_now() < retry_at_.load(std::memory_order_relaxed)) return;
   if (capture_requests_.request()) post(capture_requests_, &CaptureScheduler::capture_round);
 }

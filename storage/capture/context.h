@@ -7,6 +7,7 @@
 #include "storage/capture/cipher_page_sizes.h"
 #include "storage/capture/counters.h"
 #include "storage/capture/external_writers.h"
+#include "storage/capture/marked_databases.h"
 #include "storage/mount_access.h"
 #include "storage/quorum_waiter.h"
 #include "storage/store.h"
@@ -52,6 +53,7 @@ struct CaptureContext {
   std::shared_ptr<std::atomic<bool>> writing_back = std::make_shared<std::atomic<bool>>(false);
   ExternalWriters writers{};
   CipherPageSizes cipher_page_sizes{};
+  MarkedDatabases marked{};
 
   /// True if it is known that no process has `path` open through the mount.
   bool is_closed(const std::string& path) const {

@@ -1,0 +1,30 @@
+#pragma once
+
+#include <set>
+#include <string>
+#include <utility>
+
+#include "base/mutex.h"
+
+namespace sluice::storage {
+
+/// The names of the databases that may have commits which are not durable in their logs. With them, a caller
+/// that needs all commits does not have to visit every database. Thread-safe.
+class MarkedDatabases {
+ public:
+  void mark(const std::string& name) EXCLUDES(mutex_) {
+    MutexLock lock(mutex_);
+    names_.insert(name);
+  }
+  /// Returns the names and removes their marks.
+  std::set<std::string> take() EXCLUDES(mutex_) {
+    MutexLock lock(mutex_);
+    return std::exchange(names_, {});
+  }
+
+ private:
+  Mutex mutex_;
+  std::set<std::string> names_ GUARDED_BY(mutex_);
+};
+
+}  // namespace sluice::storage
