@@ -48,6 +48,7 @@ Destination::Destination(storage::Store& local, std::unique_ptr<ObjectStore> rem
       remote_(std::move(remote)),
       policy_(options.policy),
       file_check_(options.file_check),
+      waiters_(options.waiters),
       context_{
           policy_,
           *lineage_,
@@ -61,7 +62,8 @@ Destination::Destination(storage::Store& local, std::unique_ptr<ObjectStore> rem
             if (!tree_.has_required_files() || tree_.is_ahead_of_clock())
               TRY(tree_.upload({}, TreeUploader::Adoption::allowed));
             return {};
-          }},
+          },
+          waiters_.get()},
       board_(remote_->url(), local.clock()),
       uploads_(local, *remote_, context_, board_,
                {[this] { return prepare(); }, [this](const std::string& name) { uploaded(name); }}),
@@ -79,7 +81,7 @@ Destination::~Destination() {
 
 void Destination::start() {
   CHECK(lineage_->current() != nullptr);
-  for (const std::string& name : names_of("")) uploads_.changed(name);
+  for (const auto& database : local_.list()) changed(database->name());
   for (const Chore chore : {Chore::save_tree, Chore::find_absent, Chore::verify, Chore::watch_clock})
     schedule(chore, Duration::zero());
   schedule(Chore::heartbeat, milliseconds(policy_.upload_interval_ms));
@@ -93,9 +95,20 @@ void Destination::cancel() {
   remote_->cancel();
 }
 
+// The rename of an excluded database to another name waits for its source too.
+void Destination::changed(const std::string& name) {
+  if (!policy_.excluded.matches(name)) return uploads_.changed(name);
+  if (waiters_ != nullptr) waiters_->uploaded(name, Txid(UINT64_MAX));
+}
+
 void Destination::manifest_changed() {
   tree_.changed();
-  schedule(Chore::save_tree, milliseconds(policy_.upload_interval_ms));
+  schedule(Chore::save_tree, waiters_ != nullptr ? Duration::zero() : tree_delay());
+}
+
+Duration Destination::tree_delay() const {
+  constexpr std::int64_t kAwaitedRetryMs = 100;
+  return milliseconds(waiters_ != nullptr ? kAwaitedRetryMs : policy_.upload_interval_ms);
 }
 
 BackupStatus Destination::status() const {
@@ -337,6 +350,8 @@ void Destination::run_chore(Chore chore) {
                                           : verify_if_due();
   board_.report(chore == Chore::save_tree ? StatusBoard::Work::upload : StatusBoard::Work::maintenance, "",
                 done);
+  if (done.has_error() && chore == Chore::save_tree && waiters_ != nullptr && is_outage(done.error()))
+    return schedule(chore, retry_delay(done.error(), 0));
   if (done.has_error())
     schedule(chore, chore == Chore::save_tree && done.error().code == Errc::io ? kRepairPause : kChoreRetry);
 }
@@ -355,11 +370,12 @@ Result<void> Destination::save_tree(const UploadRequest& request, Outcomes* outc
       request, uploads_.owns_backup() ? TreeUploader::Adoption::allowed : TreeUploader::Adoption::deferred);
   const bool has_files = local_.manifest().file_count() != 0;
   if (head.has_error() && head.error().code == Errc::busy) {
-    schedule(Chore::save_tree, milliseconds(policy_.upload_interval_ms));
+    schedule(Chore::save_tree, tree_delay());
     return outcomes != nullptr && has_files ? head.error() : Result<void>();
   }
   if (head.has_value() || head.error().code == Errc::no_space) schedule_tree_expiry();
   TRY(head);
+  if (waiters_ != nullptr) waiters_->uploaded_manifest(tree_.uploaded_end());
   if (outcomes != nullptr && has_files)
     outcomes->emplace("", RestorePoint{Txid(head->sequence), head->time_ms, 0, 0, std::nullopt});
   if (has_files) board_.set_uploaded();

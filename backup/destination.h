@@ -26,7 +26,8 @@ class Destination {
   struct Options {
     Policy policy;
     bool has_quorum_commits = false;
-    FileCheck file_check{};  ///< for verify()
+    FileCheck file_check{};                    ///< for verify()
+    std::shared_ptr<UploadWaiters> waiters{};  ///< only with `sync: backup`
   };
 
   /// `local` outlives it, and its node is the primary of the current epoch.
@@ -37,9 +38,7 @@ class Destination {
   /// Compares every database with the store. Call it once changed() is being called.
   void start();
   /// These two do not block, and may be called with a commit lock held.
-  void changed(const std::string& name) {
-    if (!policy_.excluded.matches(name)) uploads_.changed(name);
-  }
+  void changed(const std::string& name);
   void manifest_changed();
 
   /// Uploads the commits of `name` now, or of all databases if it is empty, and waits. Gives up at the first
@@ -81,6 +80,7 @@ class Destination {
   void beat();
   void run_chore(Chore chore);
   Result<void> save_tree(const UploadRequest& request, Outcomes* outcomes) EXCLUDES(tree_mutex_);
+  Duration tree_delay() const;
   Result<void> expire_tree();
   void schedule_tree_expiry();
   Result<void> find_absent();
@@ -98,6 +98,7 @@ class Destination {
   const std::unique_ptr<ObjectStore> remote_;
   const Policy policy_;
   const FileCheck file_check_;
+  const std::shared_ptr<UploadWaiters> waiters_;
   const std::shared_ptr<const storage::Lineage> lineage_ = local_.epochs().lineage();
   std::atomic<bool> cancelled_{false};
   const RenameIndex renames_{local_};

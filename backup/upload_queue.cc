@@ -85,6 +85,7 @@ void UploadQueue::run(const std::string& name) {
   }
   const Result<void> done = upload(name, request, {});
   board_.report(StatusBoard::Work::upload, name, done);
+  const bool is_awaited = context_.is_awaited(name);
   std::optional<RestorePoint> head;
   bool was_active = false;
   bool is_behind = false;
@@ -103,12 +104,15 @@ void UploadQueue::run(const std::string& name) {
       entry->failures = 0;
       entry->uploading_since.reset();
       if (was_active || is_behind)
-        entry->not_before = began + std::chrono::milliseconds(context_.policy.upload_interval_ms);
+        entry->not_before =
+            began + std::chrono::milliseconds(is_awaited ? 1 : context_.policy.upload_interval_ms);
       if (is_behind && !entry->waiting_since) entry->waiting_since = began;
     } else {
       entry->outcome = done.error();
       add_request(entry->request, {.snapshot = request.snapshot});  // the caller of the others gets the error
-      entry->not_before = monotonic_now() + retry_delay(done.error(), entry->failures++);
+      const unsigned failures = entry->failures++;
+      entry->not_before =
+          monotonic_now() + retry_delay(done.error(), is_awaited && is_outage(done.error()) ? 0 : failures);
     }
     if (done.has_error() || entry->waiting_since) scheduler_.schedule(name, entry->not_before);
     ended_.notify_all();
@@ -170,7 +174,7 @@ Result<std::int64_t> UploadQueue::upload_target(const storage::Rename& rename,
     // The upload needed no restore point: the database has been deleted, or the backup had its content.
     if (target == nullptr || uploaded == last)
       return target != nullptr ? target->timestamp_ms() : context_.clock.wall_ms();
-    Result<void> done = PageCollector(*target, context_.collector).await_commit(last.first.pos.txid);
+    Result<void> done = context_.collector_of(*target).await_commit(last.first.pos.txid);
     if (done.has_value()) done = upload(last.to, {}, sources);
     if (done.has_error())
       return with_context(fmt::format("it was renamed to {}, which must be uploaded first", last.to),

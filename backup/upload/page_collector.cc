@@ -74,7 +74,8 @@ Result<void> spool_change_set(const storage::ChangeLog::Handle& record, PageSpoo
 }  // namespace
 
 bool PageCollector::is_known_committed(Txid txid) const {
-  return (txid >= first_marked_ || !options_.has_quorum_commits) && !database_.is_tentative(txid);
+  return takes_tentative_ ||
+         ((txid >= first_marked_ || !options_.has_quorum_commits) && !database_.is_tentative(txid));
 }
 
 bool PageCollector::can_read_log(const Pos& pos) const {
@@ -104,8 +105,19 @@ Result<DatabaseState> PageCollector::read_log(const DatabaseState& from, Txid la
   return state;
 }
 
+// The position before the first change set, if the database was empty then.
+std::optional<Pos> PageCollector::empty_start_of_log() const {
+  const Txid first = database_.log().first_readable();
+  if (first <= Txid(1)) return Pos{};
+  const auto start = database_.log().position_at(Txid(first.value() - 1));
+  return start && start->checksum == kEmptyChecksum ? start : std::nullopt;
+}
+
 Result<DatabaseState> PageCollector::read_files(const std::vector<Checksum>& known,
                                                 std::uint32_t known_page_size, PageSpool& spool) const {
+  // The pages of a journal's transaction cannot be read before its end, which waits for this upload.
+  if (const auto start = takes_tentative_ && known.empty() ? empty_start_of_log() : std::nullopt)
+    return read_log({*start}, committed(), true, spool);
   KnownPages receiver(known, known_page_size);
   SpoolSink sink(spool);
   storage::SnapshotOptions copy_options;
@@ -114,11 +126,13 @@ Result<DatabaseState> PageCollector::read_files(const std::vector<Checksum>& kno
   copy_options.receiver = &receiver;
   TRY_ASSIGN(const DatabaseState end, storage::copy_database(database_, copy_options, sink));
   TRY(await_commit(end.pos.txid));
-  return database_.is_tentative(end.pos.txid) ? read_log(end, database_.committed(), true, spool) : end;
+  return !takes_tentative_ && database_.is_tentative(end.pos.txid)
+             ? read_log(end, database_.committed(), true, spool)
+             : end;
 }
 
 Result<void> PageCollector::await_commit(Txid txid) const {
-  for (const auto deadline = deadline_in(kCommitWait); database_.committed() < txid;) {
+  for (const auto deadline = deadline_in(kCommitWait); committed() < txid;) {
     if (options_.cancelled()) return make_error(Errc::cancelled, "the upload was cancelled");
     if (monotonic_now() > deadline)
       return make_error(Errc::busy, "its last commit is not durable, or was refused");

@@ -19,9 +19,12 @@ class PageCollector {
     std::int64_t longest_span_ms = 0;  ///< between the first and the last change set of one read_log()
     bool has_quorum_commits = false;
   };
-  /// Both arguments outlive it.
-  PageCollector(storage::Database& database, const Options& options)
-      : database_(database), options_(options) {}
+  /// The references outlive it. `takes_tentative`: a commit waits for its upload, so it counts as committed.
+  PageCollector(storage::Database& database, const Options& options, bool takes_tentative = false)
+      : database_(database), options_(options), takes_tentative_(takes_tentative) {}
+
+  /// The latest TXID that may be uploaded.
+  Txid committed() const { return takes_tentative_ ? database_.log().sendable() : database_.committed(); }
 
   /// True if the change log has `pos` and everything after it.
   bool can_read_log(const Pos& pos) const;
@@ -33,14 +36,16 @@ class PageCollector {
   /// and for pages of `known_page_size` bytes. Errc::busy if the database has no committed state to read now.
   Result<DatabaseState> read_files(const std::vector<Checksum>& known, std::uint32_t known_page_size,
                                    PageSpool& spool) const;
-  /// Waits until Database::committed() has reached `txid`. Errc::busy after ten seconds.
+  /// Waits until committed() has reached `txid`. Errc::busy after ten seconds.
   Result<void> await_commit(Txid txid) const;
 
  private:
   bool is_known_committed(Txid txid) const;
+  std::optional<Pos> empty_start_of_log() const;
 
   storage::Database& database_;
   const Options& options_;
+  const bool takes_tentative_;
   /// Earlier change sets may have been refused in another process or on another node, which leaves no mark.
   const Txid first_marked_ = database_.pos().txid.next();
 };

@@ -23,6 +23,8 @@ class PageSpool {
   /// Drops the pages above `pages`.
   void truncate(std::uint32_t pages);
   Result<void> write_to(ltx::Encoder& encoder) const;
+  /// Of all the blocks that were added.
+  std::uint64_t size_bytes() const { return file_bytes_ + tail_.size(); }
 
  private:
   /// Pages are grouped, which keeps the table small for both a few pages and all pages of a large database.

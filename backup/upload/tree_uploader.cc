@@ -224,6 +224,12 @@ Result<void> TreeUploader::write_changes(storage::ManifestUpdate update, const T
 
 // Removes the files that it cannot read from `entries`.
 Result<void> TreeUploader::upload_contents(storage::ManifestEntries& entries, std::uint64_t generation) {
+  std::uint64_t bytes = 0;
+  for (const auto& [path, entry] : entries)
+    bytes += head_.contents.contains(entry.file.digest) ? 0 : entry.file.size;
+  if (context_.waiters != nullptr && bytes != 0 &&
+      std::exchange(announced_, head_.identity()) != head_.identity())
+    context_.waiters->uploading("", bytes);
   PackWriter packs(remote_, local_.files(), generation, context_.clock.wall_ms(), head_.contents);
   for (const auto& [path, entry] : entries) {
     if (entry.file.size == 0 || head_.contents.contains(entry.file.digest) ||

@@ -27,6 +27,8 @@ class TreeUploader {
   void changed() EXCLUDES(times_mutex_);
   /// False while a commit may depend on a file that the backup lacks (I18).
   bool has_required_files() const { return local_.manifest().files_end() <= uploaded_end_; }
+  /// The backup has the manifest's entries up to here.
+  storage::Manifest::Cursor uploaded_end() const { return uploaded_end_; }
   /// True if the clock has been set back since the last upload, so that a restore by time would miss its
   /// files.
   bool is_ahead_of_clock() const { return is_in_future(uploaded_ms_, context_.clock.wall_ms()); }
@@ -81,6 +83,7 @@ class TreeUploader {
   Tree head_ GUARDED_BY(mutex_);
   bool is_head_loaded_ GUARDED_BY(mutex_) = false;
   std::optional<Checksum> first_head_ GUARDED_BY(mutex_);  ///< Tree::identity() before the first upload
+  std::optional<Checksum> announced_ GUARDED_BY(mutex_);  ///< the head at the last UploadWaiters::uploading()
   bool has_left_first_point_ GUARDED_BY(mutex_) = false;
   storage::Manifest::Cursor cursor_ GUARDED_BY(mutex_) = 0;
   std::map<std::string, std::string> skipped_ GUARDED_BY(mutex_);          ///< the reason, by path

@@ -42,10 +42,11 @@ Result<bool> Uploader::upload(const Attributes& attributes, UploadRequest reques
   held_by_.reset();
   if (request.snapshot) owes_snapshot_ = true;
   if (request.snapshot || request.check) head_.reset();
-  const Txid committed = database_->committed();
+  const Txid committed = collector_.committed();
   if (committed == Txid(0) || (head_ && is_current(committed, attributes, request))) return false;
   for (int conflicts = 0;;) {
     Result<void> done = head_ ? Result<void>() : load_head(request.take_over);
+    if (done.has_value()) report_uploaded();
     if (done.has_value() && is_current(committed, attributes, request)) return true;
     if (done.has_value()) done = upload_next(committed, attributes, request);
     if (held_by_) return true;
@@ -53,6 +54,13 @@ Result<bool> Uploader::upload(const Attributes& attributes, UploadRequest reques
     head_.reset();  // a failed write may have reached the store
     if (done.error().code != Errc::exists || ++conflicts == kMaxConflicts) return done.error();
   }
+}
+
+// A point after a deletion or a change of the page size can be restored only with the snapshot that follows
+// it.
+void Uploader::report_uploaded() const {
+  if (context_.waiters != nullptr && head_->uploaded && !needs_base_)
+    context_.waiters->uploaded(database_->name(), *head_->uploaded);
 }
 
 bool Uploader::is_current(Txid committed, const Attributes& attributes, const UploadRequest& request) const {
@@ -316,9 +324,10 @@ Result<void> Uploader::upload_next(Txid committed, const Attributes& attributes,
           ? deletion_point(*state)
           : next_point(*state, attributes, state->pos.txid >= committed ? last_kind : PointKind::change);
   owes_snapshot_ = owes_snapshot_ || starts_over;
+  needs_base_ = needs_base_ || starts_over;
   TRY(append_state(point, *spool));
   if (starts_over) TRY(write(kSnapshotLevel, Txid(1), point, *spool));
-  if (starts_over) owes_snapshot_ = false;
+  if (starts_over) owes_snapshot_ = needs_base_ = false;
   return {};
 }
 
@@ -355,9 +364,10 @@ Result<void> Uploader::upload_snapshot(const Attributes& attributes, PointKind k
   const auto reached =
       logged ? collector_.read_log(*logged, state.pos.txid, true, changes) : make_error(Errc::not_found, "");
   owes_snapshot_ = point.txid != Txid(1);
+  needs_base_ = needs_base_ || !head_->point;
   TRY(append_state(point, reached.has_value() && reached->pos == state.pos ? changes : all));
   if (owes_snapshot_) TRY(write(kSnapshotLevel, Txid(1), point, all));
-  owes_snapshot_ = false;
+  owes_snapshot_ = needs_base_ = false;
   return {};
 }
 
@@ -426,6 +436,8 @@ Result<void> Uploader::append_state(const RestorePoint& point, const PageSpool& 
   held_by_ = first_unreleased(point.origin->log_txid);
   if (held_by_) return make_error(Errc::busy, "it was renamed during the upload");
   TRY(context_.upload_files());
+  if (context_.waiters != nullptr && std::exchange(announced_, point.txid) != point.txid)
+    context_.waiters->uploading(database_->name(), spool.size_bytes());
   return append(point, spool);
 }
 

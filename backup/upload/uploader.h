@@ -8,6 +8,7 @@
 #include "backup/archive/policy.h"
 #include "backup/upload/page_collector.h"
 #include "backup/upload/rename_index.h"
+#include "backup/upload/upload_waiters.h"
 
 namespace sluice::backup {
 
@@ -28,6 +29,14 @@ struct UploadContext {
   /// Runs before a restore point with new content is written, and uploads the files that it may depend on
   /// (I18).
   std::function<Result<void>()> upload_files = [] { return Result<void>(); };
+  UploadWaiters* waiters = nullptr;  ///< only with `sync: backup`
+
+  bool is_awaited(const std::string& database) const {
+    return waiters != nullptr && waiters->awaits(database);
+  }
+  PageCollector collector_of(storage::Database& database) const {
+    return {database, collector, is_awaited(database.name()) && waiters->holds_commits()};
+  }
 };
 
 struct UploadRequest {
@@ -44,8 +53,9 @@ class Uploader {
   Uploader(const UploadContext& context, Archive archive, std::shared_ptr<storage::Database> database)
       : context_(context), archive_(std::move(archive)), database_(std::move(database)) {}
 
-  /// Uploads the commits up to Database::committed(), or up to held_by(). Makes no request if the backup has
-  /// them. Returns true if it has written an object or looked at the backup, so that maintenance may be due.
+  /// Uploads the commits up to PageCollector::committed(), or up to held_by(). Makes no request if the backup
+  /// has them. Returns true if it has written an object or looked at the backup, so that maintenance may be
+  /// due.
   ///   Errc::stale_epoch  a later primary writes the backup
   ///   Errc::position     the backup has another history; the message gives the remedy
   Result<bool> upload(const Attributes& attributes, UploadRequest request);
@@ -104,6 +114,7 @@ class Uploader {
   std::optional<DatabaseState> logged_head() const;
   bool is_current(Txid committed, const Attributes& attributes, const UploadRequest& request) const;
   Result<void> upload_next(Txid committed, const Attributes& attributes, const UploadRequest& request);
+  void report_uploaded() const;
   Result<void> upload_snapshot(const Attributes& attributes, PointKind kind);
   Result<DatabaseState> read_difference(PageSpool& spool);
   Attributes attributes_of(const DatabaseState& state, const Attributes& current) const;
@@ -118,14 +129,16 @@ class Uploader {
   const UploadContext& context_;
   const Archive archive_;
   const std::shared_ptr<storage::Database> database_;
-  const PageCollector collector_{*database_, context_.collector};
+  const PageCollector collector_ = context_.collector_of(*database_);
   std::optional<Head> head_;  ///< nullopt until it has been read from the store, and after any error
   /// Saves the download when an upload is repeated.
   std::optional<Downloaded> downloaded_;
   /// A snapshot was requested, or is needed after the last object, and has not been written yet.
   bool owes_snapshot_ = false;
+  bool needs_base_ = false;  ///< the last object cannot be restored without that snapshot
   /// The first TXID that this uploader has claimed, or 0. See ObjectStore::has_conditional_writes().
   Txid first_claimed_;
+  Txid announced_;  ///< the last restore point for which UploadWaiters::uploading() was called
   std::optional<storage::Rename> held_by_;
   Txid released_;                   ///< the renames with a `last` up to this one hold nothing back
   std::int64_t not_before_ms_ = 0;  ///< the earliest time of the next restore point
