@@ -1,5 +1,6 @@
 #include "storage/change_set_writer.h"
 
+#include <algorithm>
 #include <utility>
 
 #include "base/check.h"
@@ -29,6 +30,7 @@ ChangeSetWriter::ChangeSetWriter(Database& database, const CommitInput& input, E
 }
 
 Result<bool> ChangeSetWriter::write() {
+  begin_delta();
   // LTX's hole rule: every page beyond the old size must be in the change set, even if it was never written.
   std::uint32_t required = old_pages_ + 1;
   for (const Pgno pgno : input_.pages) {
@@ -76,17 +78,43 @@ Result<void> ChangeSetWriter::add(Pgno pgno) {
   TRY_ASSIGN(const ByteView page, input_.read(pgno));
   CHECK(page.size() == info_.page_size);
   const Checksum sum = ltx::page_checksum(pgno, page);
+  Checksum old;
   if (pgno.value() <= old_pages_) {
-    TRY_ASSIGN(const Checksum old, old_checksum(pgno));
+    TRY_ASSIGN(old, old_checksum(pgno));
     if (old == sum) return {};
     rolling_ = ltx::toggle(rolling_, old);
   }
   rolling_ = ltx::toggle(rolling_, sum);
   TRY(begin());
   TRY(database_.encoder_->add_page(pgno, page));
+  if (delta_) add_to_delta(pgno, page, old);
   CHECK(sums_.empty() || sums_.back().pgno < pgno);  // a repeated page would be toggled twice
   sums_.push_back({pgno, sum});
   return {};
+}
+
+// New pages have no previous version, and a change set that consists mostly of them would hardly shrink.
+void ChangeSetWriter::begin_delta() {
+  constexpr std::uint64_t kMaxNewPagesPerOld = 4;
+  if (sink_ || input_.guess_old == nullptr || old_pages_ == 0 || input_.commit == 0) return;
+  const auto old = static_cast<std::uint64_t>(std::ranges::upper_bound(input_.pages, Pgno(old_pages_)) -
+                                              input_.pages.begin());
+  const std::uint64_t added = input_.commit - std::min(input_.commit, old_pages_);
+  if (old != 0 && added <= kMaxNewPagesPerOld * old &&
+      database_.deltas().admit((old + added) * info_.page_size, database_.clock_.now()))
+    delta_.emplace(node_.value());
+}
+
+void ChangeSetWriter::add_to_delta(Pgno pgno, ByteView page, Checksum old_sum) {
+  const Result<ByteView> old = old_sum != Checksum{} ? (*input_.guess_old)(pgno) : ByteView();
+  const bool has_old =
+      old.has_value() && old->size() == page.size() && ltx::page_checksum(pgno, *old) == old_sum;
+  delta_->add_page(pgno, page, has_old ? *old : ByteView());
+  if (delta_->size() > DeltaCache::kMaxDeltaBytes) delta_.reset();
+}
+
+void ChangeSetWriter::keep_delta() {
+  if (delta_ && delta_->size() < info_.length / 10 * 9) database_.deltas().add(info_, delta_->take());
 }
 
 Result<void> ChangeSetWriter::add_range(std::uint32_t first, std::uint32_t last) {

@@ -5,6 +5,7 @@
 #include <vector>
 
 #include "storage/database.h"
+#include "storage/ltx/delta.h"
 #include "storage/ltx/encoder.h"
 
 namespace sluice::storage {
@@ -21,12 +22,16 @@ class ChangeSetWriter {
   /// For finish_append.
   const RecordInfo& info() const { return info_; }
   std::span<const Database::PageSum> sums() const { return sums_; }
+  /// After write(): gives the change set's delta to the cache, if it has made one that is worth sending.
+  void keep_delta();
 
  private:
   Result<void> begin() NO_THREAD_SAFETY_ANALYSIS;
   Result<void> add(Pgno pgno) NO_THREAD_SAFETY_ANALYSIS;
   Result<void> add_range(std::uint32_t first, std::uint32_t last);
   Result<void> remove_tail();
+  void begin_delta();
+  void add_to_delta(Pgno pgno, ByteView page, Checksum old_sum);
   Result<Checksum> old_checksum(Pgno pgno) NO_THREAD_SAFETY_ANALYSIS;
 
   Database& database_;
@@ -39,6 +44,7 @@ class ChangeSetWriter {
   Checksum rolling_;
   RecordInfo info_;
   std::vector<Database::PageSum> sums_;
+  std::optional<ltx::DeltaEncoder> delta_;
 };
 
 }  // namespace sluice::storage

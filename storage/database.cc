@@ -235,6 +235,7 @@ Result<std::optional<Pos>> Database::commit(const CommitInput& input, Epoch epoc
     return std::optional<Pos>();
   }
   CHECK(writer.info().pre == pos() && writer.info().pos.txid == pos().txid.next());  // I3: no gap
+  writer.keep_delta();  // first, because a sync on another thread can send the change set at once
   TRY(finish_received(writer.info(), writer.sums()));
   if (writer.info().min_txid == Txid(1)) encoder_.reset();  // many new databases are never written again
   return std::optional<Pos>(writer.info().pos);

@@ -12,6 +12,7 @@
 #include "base/clock.h"
 #include "base/function_ref.h"
 #include "base/mutex.h"
+#include "storage/delta_cache.h"
 #include "storage/log/change_log.h"
 #include "storage/ltx/encoder.h"
 #include "storage/page_checksums.h"
@@ -58,6 +59,9 @@ struct CommitInput {
   /// Content before the commit, for a page with an unknown checksum. Errc::not_found if it is unavailable.
   FunctionRef<Result<ByteView>(Pgno)> read_old;
   sqlite::WalPosition wal;  ///< capture's WAL position after the commit
+  /// Optional. The probable content before the commit, for a delta. It is used only if it matches its
+  /// checksum.
+  const FunctionRef<Result<ByteView>(Pgno)>* guess_old = nullptr;
 };
 
 class Database {
@@ -66,6 +70,7 @@ class Database {
     ChangeLogOptions log;
     std::uint64_t checkpoint_bytes = 32u << 20;  ///< log bytes between syncs of the page checksums
     std::uint64_t mark_bytes = 64u << 10;        ///< most log bytes to replay if this process is killed
+    std::shared_ptr<DeltaCache> deltas = std::make_shared<DeltaCache>();  ///< shared by a store's databases
   };
 
   /// Opens or creates the log and the page checksums, and replays newer log records into the checksums. Reads
@@ -81,6 +86,7 @@ class Database {
   const std::string& name() const { return name_; }
   ChangeLog& log() { return *log_; }
   const ChangeLog& log() const { return *log_; }
+  DeltaCache& deltas() const { return *options_.deltas; }
 
   /// The state after the last change set in the log. Thread-safe without the commit lock.
   DatabaseState state() const EXCLUDES(state_mutex_);

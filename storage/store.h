@@ -64,6 +64,7 @@ class Store {
   NameIndex names() const { return {fs_, options_.data_dir + "/names"}; }
   const MarkerStore& markers() const { return markers_; }
   Unreplicated& unreplicated() { return unreplicated_; }
+  DeltaCache& deltas() const { return *options_.database.deltas; }
   FileTable& files() const { return *files_; }
 
   /// True if the machine has rebooted since recovery last completed, so unsynced writes may be lost.

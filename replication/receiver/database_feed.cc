@@ -424,10 +424,21 @@ bool DatabaseFeed::is_logged_deletion(const ChangeSet& head) const {
 
 Result<void> DatabaseFeed::change_set(const ChangeSet& head, ByteView image) {
   if (open_ == Open::nothing && is_logged_deletion(head)) return {};
+  if (head.is_delta) return change_set_delta(head, image);
   TRY(begin_change_set(head));
   if (!head.whole) return {};
   TRY(change_set_data(0, image));
   return end_change_set(head.pos.txid);
+}
+
+// If a previous page differs from the primary's, the result fails the check of the database's checksum.
+Result<void> DatabaseFeed::change_set_delta(ChangeSet head, ByteView delta) {
+  TRY_ASSIGN(const Bytes image, database_->expand_delta(head, delta));
+  head.is_delta = false;
+  head.length = image.size();
+  TRY(change_set(head, image));
+  database_->keep_delta(head, delta);
+  return {};
 }
 
 Result<void> DatabaseFeed::begin_change_set(const ChangeSet& head) {

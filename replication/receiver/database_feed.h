@@ -123,6 +123,7 @@ class DatabaseFeed : public std::enable_shared_from_this<DatabaseFeed> {
   Result<void> discard(const DatabaseUnknown& unknown);
   bool is_logged_deletion(const ChangeSet& head) const;
   Result<void> change_set(const ChangeSet& head, ByteView image);
+  Result<void> change_set_delta(ChangeSet head, ByteView delta);
   Result<void> begin_change_set(const ChangeSet& head);
   Result<void> change_set_data(std::uint64_t offset, ByteView bytes);
   Result<void> end_change_set(Txid txid);

@@ -15,6 +15,7 @@
 #include "replication/chain.h"
 #include "replication/database_filter.h"
 #include "replication/forwarding/forwarding_peer.h"
+#include "replication/output_gate.h"
 #include "replication/resync_progress.h"
 #include "storage/replica/replica.h"
 #include "storage/store.h"
@@ -34,6 +35,8 @@ struct SubscriberOptions {
   std::function<void()> on_accepted = [] {};
   /// Optional. Is connected while the upstream node streams, and outlives the subscriber.
   ForwardingHandler* forwarding = nullptr;
+  /// Optional. Learns what the node shows and what is confirmed. Outlives the subscriber.
+  OutputGate* gate = nullptr;
   /// Set only for pull_databases(): the epoch that this node is about to begin.
   std::optional<Epoch> pull_for{};
   int connect_timeout_ms = 3000;

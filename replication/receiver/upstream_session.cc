@@ -32,6 +32,11 @@ Error from_wire(const ErrorFrame& frame) {
   return make_error(code, frame.text);
 }
 
+bool may_become_visible(const Message& message) {
+  return database_id(message) != 0 || std::holds_alternative<DatabaseUnknown>(message) ||
+         std::holds_alternative<ManifestPart>(message) || std::holds_alternative<FileData>(message);
+}
+
 }  // namespace
 
 UpstreamSession::UpstreamSession(EventLoop& loop, Clock& clock, const MemoryBudget& memory, Owner& owner,
@@ -46,6 +51,7 @@ UpstreamSession::UpstreamSession(EventLoop& loop, Clock& clock, const MemoryBudg
 
 UpstreamSession::~UpstreamSession() {
   if (connection_ && !ended_) connection_->close();
+  if (options_.gate != nullptr && !ended_) options_.gate->end_source();
   if (file_source_ != nullptr) file_source_->close();
 }
 
@@ -64,6 +70,7 @@ void UpstreamSession::greet() {
   hello.url = options_.url;
   hello.databases = options_.databases;
   hello.pull = options_.pull_for.has_value();
+  hello.accepts_deltas = true;
   // The history check takes the place of this fence, because static primaries do not agree on their numbers.
   const bool is_fenced = !options_.check_history;
   if (const auto* epochs = owner_.epochs()) {
@@ -191,6 +198,10 @@ void UpstreamSession::refuse_cycle() {
 void UpstreamSession::handle_streaming(Frame& frame) {
   Message& message = frame.message;
   if (auto* heartbeat = std::get_if<Heartbeat>(&message)) return handle_heartbeat(*heartbeat);
+  if (auto* confirmation = std::get_if<Confirmation>(&message))
+    return handle_confirmation(*confirmation, frame.end);
+  if (options_.gate != nullptr && may_become_visible(message))
+    options_.gate->show(first_sequence_ + frame.end);
   if (auto* part = std::get_if<ManifestPart>(&message)) return handle_manifest(*part, frame.payload);
   if (auto* data = std::get_if<FileData>(&message)) return handle_file_data(*data, frame);
   if (auto* part = std::get_if<LineagePart>(&message)) return handle_lineage(*part, frame.payload);
@@ -226,7 +237,7 @@ void UpstreamSession::handle_ready() {
     peer_ = std::make_shared<ConnectionPeer>(loop_, connection_, options_.primary_url, origin_.primary_epoch);
     options_.forwarding->connected(peer_);
   }
-  if (unsynced_ == 0 && !std::exchange(synced_, true)) owner_.session_synced();
+  report_if_synced();
   adopt_if_due();
 }
 
@@ -384,7 +395,22 @@ void UpstreamSession::clear_target(Link& entry) {
   CHECK(entry.target && unsynced_ != 0);
   entry.target.reset();
   --unsynced_;
-  if (ready_ && unsynced_ == 0 && !std::exchange(synced_, true)) owner_.session_synced();
+  report_if_synced();
+}
+
+void UpstreamSession::report_if_synced() {
+  if (!ready_ || unsynced_ != 0 || std::exchange(synced_, true)) return;
+  if (options_.gate != nullptr && !options_.pull_for) options_.gate->end_doubt(is_confirming_);
+  owner_.session_synced();
+}
+
+void UpstreamSession::handle_confirmation(const Confirmation& confirmation, std::uint64_t frame_end) {
+  if (confirmation.offset > frame_end)
+    return refuse_violation("the primary confirmed bytes that it had not sent");
+  if (options_.gate == nullptr) return;
+  options_.gate->conclude(
+      first_sequence_ + confirmation.offset,
+      confirmation.error.empty() ? Result<void>() : make_error(Errc::deadline, confirmation.error));
 }
 
 void UpstreamSession::handle_content(Frame& frame) {
@@ -524,6 +550,9 @@ void UpstreamSession::handle_heartbeat(const Heartbeat& heartbeat) {
         make_error(Errc::unavailable,
                    fmt::format("the upstream node has adopted epoch {}; reconnecting", heartbeat.adopted)));
   }
+  is_confirming_ = heartbeat.confirms;
+  if (options_.gate != nullptr && is_confirming_) options_.gate->enable();
+  if (options_.gate != nullptr && synced_) options_.gate->end_doubt(is_confirming_);
   owner_.session_heartbeat(heartbeat);
 }
 
@@ -690,6 +719,7 @@ void leave_upstream(EventLoop& loop, const std::string& reason,
 void UpstreamSession::finish() {
   CHECK(!ended_);
   ended_ = true;
+  if (options_.gate != nullptr) options_.gate->end_source();
   if (file_source_ != nullptr) {
     file_source_->close();
     owner_.manifest_feed().set_upstream(nullptr);

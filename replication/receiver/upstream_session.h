@@ -123,6 +123,8 @@ class UpstreamSession : public Connection::Handler {
   Link& link(const std::string& name);
   void resume_if_due();
   void clear_target(Link& link);
+  void report_if_synced();
+  void handle_confirmation(const Confirmation& confirmation, std::uint64_t frame_end);
   void acknowledge(Link& link, const DatabaseFeed::Status& status);
   void handle_failure(Link& link, const DatabaseFeed::Failure& failure);
   void request_resync(const std::string& name, bool snapshot, const std::string& reason);
@@ -161,6 +163,9 @@ class UpstreamSession : public Connection::Handler {
   bool welcomed_ = false;
   bool ready_ = false;
   bool synced_ = false;
+  bool is_confirming_ = false;  // see Heartbeat::confirms
+  /// The gate's sequence at offset 0 of the connection.
+  const OutputGate::Sequence first_sequence_ = options_.gate != nullptr ? options_.gate->shown() : 0;
   std::uint64_t window_bytes_ = 0;
   Traffic taken_;
   Epoch newest_epoch_;

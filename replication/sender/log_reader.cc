@@ -19,7 +19,7 @@ constexpr std::uint64_t kMaxPiece = 256 * 1024;
 class Reader {
  public:
   Reader(const storage::Database& database, std::uint32_t id, Cursor cursor, std::uint64_t budget, Txid limit)
-      : log_(database.log()), id_(id), limit_(limit), left_(budget) {
+      : log_(database.log()), deltas_(database.deltas()), id_(id), limit_(limit), left_(budget) {
     piece_.cursor = std::move(cursor);
   }
 
@@ -75,6 +75,15 @@ class Reader {
     if (handle->info.pos.txid > sendable) return false;
     piece_.is_at_limit = handle->info.pos.txid > limit_;
     if (piece_.is_at_limit) return false;
+    const auto delta = cursor.encoding == Cursor::Encoding::delta ? deltas_.find(handle->info) : nullptr;
+    if (delta != nullptr && frame_cost(delta->size()) <= left_) {
+      ChangeSet head{handle->info, id_, true, 0, true};
+      head.length = delta->size();
+      begin(head, sendable, *delta);
+      finish(handle->info);
+      return true;
+    }
+    if (delta != nullptr && !piece_.frames.empty()) return budget_used();  // the next batch may fit it
     const std::uint64_t length = handle->info.length;
     if (length <= kMaxPiece && length + kFrameCost <= left_) {
       TRY(read(*handle, 0, length));
@@ -109,6 +118,8 @@ class Reader {
     piece_.cursor.sent_timestamp_ms = info.timestamp_ms;
     piece_.cursor.current.reset();
     piece_.cursor.offset = 0;
+    if (piece_.cursor.encoding == Cursor::Encoding::image_first)
+      piece_.cursor.encoding = Cursor::Encoding::delta;
   }
 
   Result<void> read(const ChangeLog::Handle& handle, std::uint64_t offset, std::uint64_t size) {
@@ -127,6 +138,7 @@ class Reader {
   }
 
   const ChangeLog& log_;
+  const storage::DeltaCache& deltas_;
   const std::uint32_t id_;
   const Txid limit_;
   std::uint64_t left_;

@@ -12,12 +12,16 @@ namespace sluice::replication {
 
 /// The position of one database's stream to one replica.
 struct Cursor {
+  /// A stream begins with an image, because the replica may have asked for it after a delta had failed.
+  enum class Encoding { image_first, delta, images };
+
   Pos sent;  ///< position after the last change set that was sent completely
   /// The change set that is being sent in pieces.
   std::optional<storage::ChangeLog::Handle> current;
   std::uint64_t offset = 0;            ///< bytes of `current` already sent
   std::int64_t sent_timestamp_ms = 0;  ///< of the last change set sent completely
   PartialChangeSet partial{};          ///< what the replica has of the next change set
+  Encoding encoding = Encoding::image_first;
 };
 
 /// The result of one read_log() call. Contains only whole frames.

@@ -128,6 +128,7 @@ void PublisherImpl::accept(std::unique_ptr<net::Stream> stream, std::string peer
     MutexLock lock(mutex_);
     if (draining_) return;
   }
+  context_.store.deltas().enable();
   // Count the connection now, so that on_durable() skips no later change set.
   ++connections_;
   auto shared = std::make_shared<std::unique_ptr<net::Stream>>(std::move(stream));
@@ -284,6 +285,7 @@ bool PublisherImpl::send_tail(const Entry& entry) {
     const Pos from = *tail.sent;
     Cursor cursor;
     cursor.sent = from;
+    cursor.encoding = Cursor::Encoding::delta;
     auto piece = read_log(database, entry.tracked->id, std::move(cursor), kTailBudget);
     if (piece.has_value() && !piece->needs_snapshot && !piece->more && !piece->cursor.current) {
       tail.sent = piece->cursor.sent;

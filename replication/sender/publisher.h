@@ -15,6 +15,7 @@
 #include "replication/chain.h"
 #include "replication/database_filter.h"
 #include "replication/forwarding/forwarding_peer.h"
+#include "replication/output_gate.h"
 #include "replication/resync_progress.h"
 #include "replication/sender/quorum.h"
 #include "storage/store.h"
@@ -49,7 +50,8 @@ struct PublisherOptions {
   int stall_timeout_ms = 30'000;   ///< limit for a blocked socket or an unacknowledged snapshot
   Quorum* quorum = nullptr;        ///< primary only: receives acknowledgements; must outlive the publisher
   ForwardingHandler* forwarding = nullptr;  ///< primary only; must outlive the publisher
-  int stop_wait_ms = 3000;                  ///< how long stop() waits for final acknowledgements
+  OutputGate* gate = nullptr;  ///< if set, it decides when the replicas get confirmations; likewise
+  int stop_wait_ms = 3000;     ///< how long stop() waits for final acknowledgements
 };
 
 struct ReplicaDatabaseStatus {

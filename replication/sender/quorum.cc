@@ -17,6 +17,10 @@ constexpr auto kMembershipPollInterval =
 constexpr std::uint64_t kSlowestAppliedBytesPerMs = 20'000;
 constexpr std::uint64_t kLongestApplyMs = 3'600'000;
 
+Duration time_to_apply(std::uint64_t bytes) {
+  return std::chrono::milliseconds(std::min(bytes / kSlowestAppliedBytesPerMs, kLongestApplyMs));
+}
+
 }  // namespace
 
 std::size_t Quorum::copies_needed(std::string_view database) const {
@@ -52,20 +56,19 @@ void Quorum::record(NodeId member, const std::string& database, Txid txid) {
 
 void Quorum::record_manifest(NodeId member, storage::Manifest::Cursor end) {
   MutexLock lock(mutex_);
-  manifest_.members[member] = end;
+  if (std::exchange(manifest_.members[member], end) < end) end_apply_time(manifest_, member);
   count(manifest_);
 }
 
 void Quorum::note_progress(NodeId member, const std::string& database, std::uint64_t partial_bytes) {
-  const std::chrono::milliseconds apply(std::min(partial_bytes / kSlowestAppliedBytesPerMs, kLongestApplyMs));
   MutexLock lock(mutex_);
   MonotonicTime& busy_until = databases_[database].busy_until[member];
-  busy_until = std::max(busy_until, deadline_in(apply));
+  busy_until = std::max(busy_until, deadline_in(time_to_apply(partial_bytes)));
 }
 
-void Quorum::note_file_progress(NodeId member) {
+void Quorum::note_file_progress(NodeId member, std::uint64_t partial_bytes) {
   MutexLock lock(mutex_);
-  manifest_.busy_until[member] = monotonic_now();
+  manifest_.busy_until[member] = deadline_in(time_to_apply(partial_bytes));
 }
 
 void Quorum::end_apply_time(Holdings& holdings, NodeId member) {
@@ -200,6 +203,9 @@ Result<void> Quorum::block(Holdings& holdings, Waiter& waiter, FunctionRef<std::
   --waiting_;
   std::erase(holdings.waiters, &waiter);
   if (is_satisfied(holdings, waiter)) return {};
+  if (waiter.mode.backup)
+    return make_error(is_cancelled(waiter.change) ? Errc::cancelled : Errc::deadline,
+                      fmt::format("the backup has not stored {} in time; see `sluice status`", what()));
   if (is_cancelled(waiter.change))
     return make_error(Errc::cancelled, "the node is stopping, and too few members have confirmed " + what());
   return make_error(Errc::deadline,

@@ -53,7 +53,7 @@ class Quorum final : public storage::QuorumWaiter {
   void note_progress(NodeId member, const std::string& database, std::uint64_t partial_bytes)
       EXCLUDES(mutex_);
   /// The member is receiving an ordinary file, which delays every change (I18).
-  void note_file_progress(NodeId member) EXCLUDES(mutex_);
+  void note_file_progress(NodeId member, std::uint64_t partial_bytes = 0) EXCLUDES(mutex_);
   /// Drops a disconnected member's acknowledgements. Commits that already reached a quorum are unaffected.
   void forget(NodeId member) EXCLUDES(mutex_);
 

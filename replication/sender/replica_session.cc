@@ -99,9 +99,40 @@ void ReplicaSession::on_written() {
   if (phase_ == Phase::streaming) {
     if (connection_->queued_bytes() == 0) announced_memory_.clear();
     sender_->on_written();
+    request_confirmation();
+    if (phase_ == Phase::closed) return;
   }
   if (connection_->queued_bytes() <= kMaxBacklogBytes && std::exchange(is_throttled_, false))
     connection_->resume();
+}
+
+// This node had shown everything that it has sent. Each heartbeat comes here too, and repeats a failed wait.
+void ReplicaSession::request_confirmation() {
+  OutputGate* const gate = context_.options.gate;
+  const std::uint64_t offset = connection_->end_offset();
+  if (gate == nullptr || pull_ || std::exchange(requested_offset_, offset) == offset || !gate->is_enabled())
+    return;
+  const auto done = [weak = weak_from_this(), &loop = context_.loop, offset](const Result<void>& outcome) {
+    loop.post([weak, offset, outcome] {
+      if (const auto self = weak.lock()) self->send_confirmation(offset, outcome);
+    });
+  };
+  if (const auto outcome = gate->wait(generation_, this, done)) send_confirmation(offset, *outcome);
+}
+
+void ReplicaSession::send_confirmation(std::uint64_t offset, const Result<void>& outcome) {
+  if (phase_ != Phase::streaming) return;
+  // A later confirmation would also cover the discarded content. On its next connection, the replica loses
+  // it.
+  if (outcome.has_error() && outcome.error().code == Errc::stale_epoch) {
+    LOG_INFO("replica {} has to connect again: {}", name_, outcome.error().message);
+    connection_->close_after(Goodbye{outcome.error().message});
+    stop_work();
+    return owner_.session_ended(*this);
+  }
+  const bool is_covered = requested_offset_ == connection_->end_offset();
+  connection_->send(Confirmation{offset, outcome.has_error() ? outcome.error().message : ""});
+  if (is_covered) requested_offset_ = connection_->end_offset();
 }
 
 void ReplicaSession::on_frame(Frame& frame) {
@@ -219,6 +250,7 @@ void ReplicaSession::handle_hello(const Hello& hello) {
   welcome.hostname = context_.options.hostname;
   welcome.window_bytes = context_.options.window_bytes;
   welcome.adopted = adopted_here();
+  if (hello.accepts_deltas) sender_->allow_deltas();
   sender_->set_scope(hello.databases, pull_, std::exchange(hello_.manifest_summary, {}));
   connection_->send(welcome);
 }
@@ -328,6 +360,10 @@ Result<void> ReplicaSession::check_cycle(const Upstream& upstream, NodeId replic
 // A cascading replica starts streaming only after it has caught up with the primary.
 void ReplicaSession::begin_if_caught_up() {
   if (const auto relayed = upstream(); !pull_ && relayed && !relayed->lag_ms) return;
+  if (const OutputGate* const gate = pull_ ? nullptr : context_.options.gate) {
+    generation_ = gate->generation();
+    if (!generation_) return;
+  }
   if (hello_.history) return begin_history_check();
   begin_streams();
 }
@@ -523,6 +559,7 @@ void ReplicaSession::stop_work() {
   advance_to(Phase::closed);
   heartbeat_timer_.cancel();
   sender_->cancel();
+  if (context_.options.gate != nullptr) context_.options.gate->forget(this);
   if (peer_ == nullptr) return;
   peer_->close();
   context_.options.forwarding->disconnected(std::exchange(peer_, nullptr));
@@ -571,6 +608,8 @@ void ReplicaSession::handle_heartbeat(const Heartbeat& heartbeat) {
   LOG_INFO("replica {} caught up to the start of epoch {}", name_, heartbeat.adopted);
   Quorum* const quorum = counting_quorum();
   if (quorum == nullptr) return;
+  // A replica without a copy has the state of a deleted database, and gets no stream to acknowledge.
+  for (const auto& [name, txid] : skipped_) quorum->record(node_id_, name, txid);
   for (const std::string& name : names) quorum->record(node_id_, name, sender_->held(name));
   quorum->record_manifest(node_id_, sender_->manifest_held());
 }
@@ -618,6 +657,7 @@ bool ReplicaSession::send_heartbeat() {
   heartbeat.unserved = unserved();
   heartbeat.adopted = adopted_here();
   heartbeat.counter = counter_.value();
+  heartbeat.confirms = context_.options.gate != nullptr && context_.options.gate->is_enabled();
   if (phase_ == Phase::streaming && !pull_) send_lineage();
   heartbeat.path.push_back(context_.store.node_id());
   connection_->send(heartbeat);

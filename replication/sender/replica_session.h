@@ -107,6 +107,8 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   void heartbeat();
   bool send_heartbeat();
   void send_lineage();
+  void request_confirmation();
+  void send_confirmation(std::uint64_t offset, const Result<void>& outcome);
   /// Logs `text`, sends it in an Error frame and ends the session.
   void refuse(WireError code, const std::string& text);
   void end();
@@ -132,7 +134,9 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   bool pull_ = false;     // the peer is not a replica; it fetches only the databases it announced
   bool adopted_ = false;  // the replica has adopted this primary's epoch, and its acknowledgements count
   bool moved_ = false;    // Membership::has_moved, as of the last heartbeat
-  bool needs_full_watermark_ = true;  // the next watermark must list all databases
+  bool needs_full_watermark_ = true;                  // the next watermark must list all databases
+  std::optional<OutputGate::Generation> generation_;  // when streaming began
+  std::uint64_t requested_offset_ = 0;  // the bytes up to here need no further request for a confirmation
   Hello hello_;
   MemberCounter counter_;
   std::uint64_t progress_ = 0;          // see Backlog::progress

@@ -184,6 +184,9 @@ Duration Connection::write_stalled() const {
 std::uint64_t Connection::bytes_received() const {
   return impl_->received;
 }
+std::uint64_t Connection::end_offset() const {
+  return impl_->sent + impl_->queued;
+}
 std::uint64_t Connection::bytes_sent() const {
   return impl_->sent;
 }

@@ -63,6 +63,8 @@ class Connection : public std::enable_shared_from_this<Connection> {
   Duration write_stalled() const;
   std::uint64_t bytes_received() const;
   std::uint64_t bytes_sent() const;
+  /// The offset in the connection after the last frame that send() has taken.
+  std::uint64_t end_offset() const;
 
  private:
   struct Impl;

@@ -55,6 +55,7 @@ void put(const Hello& m, stream::Frame& f) {
   out->set_adopted(m.adopted.value());
   out->set_url(m.url);
   out->set_pull(m.pull);
+  out->set_accepts_deltas(m.accepts_deltas);
   for (const std::string& pattern : m.databases.patterns) out->add_databases(pattern);
   if (m.history) {
     out->mutable_history()->set_lineage(std::string(as_text(storage::encode_lineage(m.history->lineage))));
@@ -178,7 +179,9 @@ void state_to_wire(const DatabaseState& state, auto* out) {
   out->set_identity(state.identity.value());
 }
 void put(const ChangeSet& m, stream::Frame& f) {
-  auto* out = m.whole ? f.mutable_change_set() : f.mutable_change_set_begin();
+  auto* out = m.is_delta ? f.mutable_change_set_delta()
+              : m.whole  ? f.mutable_change_set()
+                         : f.mutable_change_set_begin();
   out->set_id(m.id);
   to_wire(m.pre, out->mutable_pre());
   to_wire(m.pos, out->mutable_post());
@@ -300,6 +303,11 @@ void put(const Heartbeat& m, stream::Frame& f) {
   f.mutable_heartbeat()->set_adopted(m.adopted.value());
   f.mutable_heartbeat()->set_promised(m.promised.value());
   f.mutable_heartbeat()->set_counter(m.counter);
+  f.mutable_heartbeat()->set_confirms(m.confirms);
+}
+void put(const Confirmation& m, stream::Frame& f) {
+  f.mutable_confirmation()->set_offset(m.offset);
+  f.mutable_confirmation()->set_error(m.error.substr(0, kMaxText));
 }
 void put(const ErrorFrame& m, stream::Frame& f) {
   f.mutable_error()->set_code(static_cast<stream::ErrorCode>(m.code));
@@ -574,7 +582,8 @@ Result<Message> decode_general(const stream::Frame& f) {
                            m.pull(),
                            history,
                            databases,
-                           {m.manifest_summary().begin(), m.manifest_summary().end()}});
+                           {m.manifest_summary().begin(), m.manifest_summary().end()},
+                           m.accepts_deltas()});
     }
     case stream::Frame::kToken:
       return decode_token(f.token());
@@ -631,8 +640,12 @@ Result<Message> decode_general(const stream::Frame& f) {
       TRY_ASSIGN(NodePath path, path_from_wire(m.path()));
       TRY_ASSIGN(Unserved unserved, unserved_from_wire(m.unserved()));
       return Message(Heartbeat{m.wall_ms(), m.behind_ms(), m.primary_hostname(), std::move(path),
-                               std::move(unserved), Epoch(m.adopted()), Epoch(m.promised()), m.counter()});
+                               std::move(unserved), Epoch(m.adopted()), Epoch(m.promised()), m.counter(),
+                               m.confirms()});
     }
+    case stream::Frame::kConfirmation:
+      TRY(check_text(f.confirmation().error(), "a reason"));
+      return Message(Confirmation{f.confirmation().offset(), f.confirmation().error()});
     case stream::Frame::kError: {
       TRY(check_text(f.error().text(), "an error text"));
       return Message(ErrorFrame{wire_error(f.error().code()), f.error().text()});
@@ -657,6 +670,11 @@ Result<Message> decode(const stream::Frame& f) {
     }
     case stream::Frame::kChangeSet:
       return decode_change_set(f.change_set(), true, payload);
+    case stream::Frame::kChangeSetDelta: {
+      TRY_ASSIGN(Message message, decode_change_set(f.change_set_delta(), true, payload));
+      std::get<ChangeSet>(message).is_delta = true;
+      return message;
+    }
     case stream::Frame::kChangeSetBegin:
       return decode_change_set(f.change_set_begin(), false, payload);
     case stream::Frame::kChangeSetData: {
@@ -712,7 +730,7 @@ std::string kind_name(const Message& message) {
       "SnapshotAbort", "Ready",         "Ack",          "ResyncRequest", "SummaryRequest", "PageSumsRequest",
       "Summary",       "PageSums",      "Heartbeat",    "Error",         "Goodbye",        "ManifestPart",
       "Watermark",     "Token",         "Commit",       "NameRequest",   "NameReply",      "ManifestAck",
-      "LineagePart",   "Rename",        "FileRequest",  "FileData",      "FilesPlaced"};
+      "LineagePart",   "Rename",        "FileRequest",  "FileData",      "FilesPlaced",    "Confirmation"};
   static_assert(std::size(kNames) == std::variant_size_v<Message>);
   return kNames[message.index()];
 }
@@ -765,6 +783,7 @@ struct FrameReader::Impl {
   std::size_t end = 0;
   std::size_t parsed = 0;  // bytes of header and message of the frame in `frame`; 0: not parsed yet
   std::size_t needed = kFrameHeader;  // bytes from `begin` until the next step
+  std::uint64_t offset = 0;           // of `begin` in the connection
   stream::Frame frame;
   Message message;  // decoded from `frame`
 };
@@ -829,6 +848,7 @@ Result<bool> FrameReader::next(Frame& out) {
   out.payload = ByteView(data + r.parsed, r.frame.payload_length());
   out.payload_intact = out.payload.empty() || crc32c(out.payload) == r.frame.payload_crc();
   out.message = std::move(r.message);
+  out.end = r.offset += r.needed;
   r.begin += r.needed;
   r.parsed = 0;
   r.needed = kFrameHeader;

@@ -56,6 +56,7 @@ struct Hello {
   std::optional<HistoryCheck> history{};
   DatabaseFilter databases{};
   storage::ManifestSummary manifest_summary{};
+  bool accepts_deltas = false;
 };
 struct Positions {
   struct Entry {
@@ -100,6 +101,8 @@ struct ChangeSet : ChangeSetHeader {
   std::uint32_t id = 0;
   bool whole = false;
   std::uint64_t offset = 0;  ///< of the first ChangeSetData
+  bool is_delta =
+      false;  ///< the payload is not the image but its delta (storage/ltx/delta.h); implies `whole`
 };
 struct ChangeSetData {
   std::uint32_t id = 0;
@@ -203,6 +206,11 @@ struct Heartbeat {
   Epoch adopted{};
   Epoch promised{};           ///< from downstream only
   std::uint64_t counter = 0;  ///< see storage::EpochNumbers
+  bool confirms = false;      ///< from upstream only
+};
+struct Confirmation {
+  std::uint64_t offset = 0;
+  std::string error{};
 };
 struct WatermarkFrame {
   Watermark watermark;
@@ -283,12 +291,13 @@ using Message =
                  ChangeSetEnd, SnapshotBegin, SnapshotPages, SnapshotDone, SnapshotAbort, Ready, Ack,
                  ResyncRequest, SummaryRequest, PageSumsRequest, Summary, PageSums, Heartbeat, ErrorFrame,
                  Goodbye, ManifestPart, WatermarkFrame, TokenFrame, CommitFrame, NameRequest, NameReply,
-                 ManifestAck, LineagePart, RenameFrame, FileRequest, FileData, FilesPlaced>;
+                 ManifestAck, LineagePart, RenameFrame, FileRequest, FileData, FilesPlaced, Confirmation>;
 
 struct Frame {
   Message message;
   ByteView payload;            ///< valid until the reader is used again
   bool payload_intact = true;  ///< the payload CRC matches; `message` is valid either way
+  std::uint64_t end = 0;       ///< the offset in the connection after this frame
 };
 
 /// Name of the message's kind, for errors.

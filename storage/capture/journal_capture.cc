@@ -9,6 +9,38 @@
 #include "storage/sqlite/journal.h"
 
 namespace sluice::storage {
+namespace {
+
+/// The old pages in a rollback journal. It reads the journal only when the first one is needed.
+class JournaledPages {
+ public:
+  JournaledPages(const DatabaseFiles& files, std::uint32_t page_size)
+      : files_(files), page_size_(page_size) {}
+
+  /// The result is valid until the next call, and empty if the journal lacks the page.
+  Result<ByteView> read(Pgno pgno) {
+    if (page_.empty()) {
+      page_.resize(page_size_);
+      TRY_ASSIGN(journal_, files_.open("-journal"));
+      if (journal_ != nullptr)
+        TRY(sqlite::scan_journal_content(*journal_,
+                                         [this](Pgno old, std::uint64_t at) { offsets_[old] = at; }));
+    }
+    const auto offset = offsets_.find(pgno);
+    if (offset == offsets_.end()) return ByteView();
+    TRY_ASSIGN(const std::size_t size, journal_->read_at(offset->second, page_));
+    return ByteView(page_).first(size);
+  }
+
+ private:
+  const DatabaseFiles& files_;
+  const std::uint32_t page_size_;
+  std::shared_ptr<File> journal_;
+  std::map<Pgno, std::uint64_t> offsets_;
+  Bytes page_;
+};
+
+}  // namespace
 
 void JournalCapture::transition(State next) {
   CHECK(state_ == State::idle || next != State::hot_journal);
@@ -99,7 +131,11 @@ Result<void> JournalCapture::capture_view() {
   const std::vector<Pgno> pages = dirty_.list(file.pages);
   page_.resize(file.page_size);
   const auto read = [this](Pgno pgno) { return files_.read_page(pgno, page_); };
-  const CommitInput input{file.page_size, file.pages, pages, read, kNoOldContent, {}};
+  JournaledPages journaled(files_, file.page_size);
+  const auto read_journaled = [&journaled](Pgno pgno) { return journaled.read(pgno); };
+  const FunctionRef<Result<ByteView>(Pgno)> guess_old = read_journaled;
+  const CommitInput input{
+      file.page_size, file.pages, pages, read, kNoOldContent, {}, is_active() ? &guess_old : nullptr};
   TRY_ASSIGN(const auto made, commit_or_rebase(context_, database_, input));
   rescans_.clear(Rescan::unreadable);
   if (made) durability_.captured_from_file();

@@ -104,18 +104,6 @@ Result<ByteView> read_page_content(Reader& reader, std::uint16_t flags, Dialect 
                              kPageFlagSized));
 }
 
-/// Removes a varint from the front of `in`. Returns 0 if `in` ends inside it.
-std::uint64_t take_uvarint(ByteView& in) {
-  std::uint64_t value = 0;
-  for (unsigned shift = 0; !in.empty() && shift < 64; shift += 7) {
-    const auto byte = static_cast<std::uint64_t>(in.front());
-    in = in.subspan(1);
-    value |= (byte & 0x7f) << shift;
-    if (byte < 0x80) return value;
-  }
-  return 0;
-}
-
 Result<void> check_size(std::uint64_t size) {
   if (size < kMinImageSize) return corrupt(0, fmt::format("{} bytes are too few for an image", size));
   return {};

@@ -48,6 +48,18 @@ class PageRules {
   Pgno last_;
 };
 
+/// Removes a varint from the front of `in`. Returns 0 if `in` ends inside it.
+inline std::uint64_t take_uvarint(ByteView& in) {
+  std::uint64_t value = 0;
+  for (unsigned shift = 0; !in.empty() && shift < 64; shift += 7) {
+    const auto byte = static_cast<std::uint64_t>(in.front());
+    in = in.subspan(1);
+    value |= (byte & 0x7f) << shift;
+    if (byte < 0x80) return value;
+  }
+  return 0;
+}
+
 /// Go's (and protobuf's) unsigned varint; at most 10 bytes. Returns the number written.
 inline std::size_t put_uvarint(std::byte* out, std::uint64_t value) {
   std::size_t n = 0;

@@ -93,6 +93,14 @@ class ReplicaDatabase {
   virtual Result<void> finish_change_set() = 0;
   virtual void abort_change_set() = 0;
 
+  /// Returns the LTX image for the delta of the next change set (storage/ltx/delta.h), and changes nothing.
+  /// Errc::position if `head.pre` is not logged(); Errc::corrupt if the delta is malformed.
+  virtual Result<Bytes> expand_delta(const ChangeSetHeader& /*head*/, ByteView /*delta*/) {
+    return make_error(Errc::corrupt, name() + " takes no deltas");
+  }
+  /// Keeps the delta of a change set that has been applied, for the replicas of this replica.
+  virtual void keep_delta(const ChangeSetHeader& /*head*/, ByteView /*delta*/) {}
+
   /// If this database has no content, the next prepare_summary() first copies the pages of the local database
   /// `source`, up to the first error. They then count as an interrupted snapshot.
   virtual void seed_snapshot(const std::string& /*source*/) {}

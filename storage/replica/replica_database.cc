@@ -5,6 +5,7 @@
 
 #include "base/check.h"
 #include "base/log.h"
+#include "storage/ltx/delta.h"
 #include "storage/manifest/manifest_file.h"
 #include "storage/recovery/replica_recovery.h"
 #include "storage/replica/journal_commit.h"
@@ -295,6 +296,23 @@ Result<void> LiveReplicaDatabase::change_set_bytes(ByteView bytes) {
   }
   if (forwarder_.local_commit() == LocalCommitState::sent) context_.options.listener->on_progress(name_);
   return added;
+}
+
+// The analysis cannot follow a held lock into a lambda.
+Result<Bytes> LiveReplicaDatabase::expand_delta(const ChangeSetHeader& head, ByteView delta) {
+  MutexLock lock(apply_mutex_);
+  TRY(check_running());
+  TRY(applier_.check_head(head));
+  ltx::Header header;
+  header.page_size = head.page_size;
+  header.commit = head.commit;
+  header.min_txid = head.pre.txid.next();
+  header.max_txid = head.pos.txid;
+  header.timestamp_ms = head.timestamp_ms;
+  header.pre_apply_checksum = head.pre.checksum.value();
+  return ltx::expand_delta(delta, header, head.pos.checksum,
+                           [this](Pgno pgno, ByteSpan page)
+                               NO_THREAD_SAFETY_ANALYSIS { return files_.lock_and_read_page(pgno, page); });
 }
 
 void LiveReplicaDatabase::abort_change_set() {

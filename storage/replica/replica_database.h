@@ -41,6 +41,10 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
       EXCLUDES(apply_mutex_);
   Result<void> change_set_bytes(ByteView bytes) override EXCLUDES(apply_mutex_);
   Result<void> finish_change_set() override EXCLUDES(apply_mutex_);
+  Result<Bytes> expand_delta(const ChangeSetHeader& head, ByteView delta) override EXCLUDES(apply_mutex_);
+  void keep_delta(const ChangeSetHeader& head, ByteView delta) override {
+    database_->deltas().add(head, Bytes(delta.begin(), delta.end()));
+  }
   void abort_change_set() override EXCLUDES(apply_mutex_);
 
   void seed_snapshot(const std::string& source) override EXCLUDES(apply_mutex_);

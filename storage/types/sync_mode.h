@@ -9,6 +9,7 @@ namespace sluice::storage {
 struct SyncMode {
   unsigned copies = 1;    ///< at least this many
   bool majority = false;  ///< and a majority of the cluster's members
+  bool backup = false;    ///< the backup stores take the place of the other members; `copies` is 2
 
   /// False for `async`. A majority waits also while the primary is the only member, because others can join.
   bool waits() const { return majority || copies > 1; }
@@ -17,7 +18,7 @@ struct SyncMode {
   }
   /// The mode that satisfies both.
   SyncMode operator|(SyncMode other) const {
-    return {std::max(copies, other.copies), majority || other.majority};
+    return {std::max(copies, other.copies), majority || other.majority, backup || other.backup};
   }
   bool operator==(const SyncMode&) const = default;
 };

@@ -5,5 +5,5 @@ sluice_test(test_replication
           stream_speed_test.cc test_primary.cc test_proxy.cc
   LIBS sluice_replication FULL "StreamSpeed.*")
 sluice_test(test_epochs SOURCES epoch_test.cc fake_replica.cc test_primary.cc test_proxy.cc LIBS sluice_replication)
-sluice_test(quorum_test SOURCES quorum_test.cc LIBS sluice_replication)
+sluice_test(quorum_test SOURCES output_gate_test.cc quorum_test.cc LIBS sluice_replication)
 sluice_test(token_test SOURCES token_test.cc LIBS sluice_replication sluice_test_support)
