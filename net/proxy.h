@@ -7,6 +7,7 @@
 #pragma once
 
 #include <chrono>
+#include <functional>
 #include <map>
 #include <memory>
 #include <string>
@@ -66,6 +67,19 @@ class ProxyNode {
   /// With write forwarding, counts the write transactions that this node's clients have ended.
   virtual std::uint64_t ended_writes() const { return 0; }
   virtual Credentials credentials() const = 0;
+
+  // With --sync-wait response (decision 0036). See replication::OutputGate, whose calls these are.
+
+  /// True if the local application's output has to wait.
+  virtual bool holds_responses() const { return false; }
+  /// nullopt while the local application may be reading data that a failover has discarded.
+  virtual std::optional<std::uint64_t> generation() const { return 0; }
+  /// Returns the outcome if it is known at once. Otherwise `done` gets it on any thread, unless the proxy has
+  /// stopped. Errc::stale_epoch if the generation is no longer `since`.
+  virtual std::optional<Result<void>> await_durability(std::optional<std::uint64_t> /*since*/,
+                                                       std::function<void(const Result<void>&)> /*done*/) {
+    return Result<void>();
+  }
 };
 
 struct ProxyStatus {

@@ -8,6 +8,14 @@ namespace sluice::net {
 namespace {
 
 constexpr Duration kNoTimeout = Duration::zero();
+/// A held response of a known length up to this one is either sent whole, or replaced with an error.
+constexpr std::uint64_t kShortBodyBytes = 1u << 20;
+
+struct Wait {
+  explicit Wait(EventLoop& loop) : timer(loop.context()) {}
+  asio::steady_timer timer;  ///< cancelled when the outcome arrives
+  std::optional<Result<void>> outcome;
+};
 
 }  // namespace
 
@@ -23,6 +31,7 @@ Exchange::Exchange(const Context& context, HttpConnection& client, const ProxyRe
       watch_(context.loop) {}
 
 asio::awaitable<Exchange::Outcome> Exchange::run(bool may_repeat) {
+  may_repeat_ = may_repeat;
   watch_client();
   const bool is_spooled = body_.file_bytes() != 0;
   append_request_head(output_, request_, body_.file_bytes() + body_.tail().size(), context_.proxy_id,
@@ -34,7 +43,7 @@ asio::awaitable<Exchange::Outcome> Exchange::run(bool may_repeat) {
   is_sending_ = !write_error && is_spooled;
   if (is_sending_) start_helper(send_spooled_body());
 
-  std::optional<Outcome> outcome = co_await read_response_head(may_repeat);
+  std::optional<Outcome> outcome = co_await read_response_head();
   phase_ = Phase::relaying_response;
   bool is_reusable = false;
   if (!outcome) {
@@ -68,7 +77,7 @@ bool Exchange::is_tunnel_reusable() {
 }
 
 /// Returns nullopt once response_parser_ has the final head.
-asio::awaitable<std::optional<Exchange::Outcome>> Exchange::read_response_head(bool may_repeat) {
+asio::awaitable<std::optional<Exchange::Outcome>> Exchange::read_response_head() {
   using Kind = MessageParser::Kind;
   const Kind kind = request_.head.method == "HEAD" ? Kind::response_to_head : Kind::response;
   for (bool has_answered = false;;) {
@@ -83,7 +92,7 @@ asio::awaitable<std::optional<Exchange::Outcome>> Exchange::read_response_head(b
       if (backend_.timed_out()) co_return fail(504, "no response arrived in time (--proxy-response-timeout)");
       if (destination_.tunnel_epoch) context_.connector.close_idle_tunnels();
       // The server may have closed the connection before it saw the request, or after it executed it.
-      if (may_repeat && !has_answered) co_return Outcome::not_executed;
+      if (may_repeat_ && !has_answered) co_return Outcome::not_executed;
       co_return fail(502, backend_.socket().describe(error) + " before the response");
     }
     backend_.consume(*size);
@@ -93,6 +102,8 @@ asio::awaitable<std::optional<Exchange::Outcome>> Exchange::read_response_head(b
       co_return fail(502, fmt::format("the response has the unexpected status {}", head.status));
     if (head.status >= 200 || head.status == 101) co_return std::nullopt;
     if (head.status == 100 || !request_.head.is_http11) continue;  // the proxy answers Expect itself
+    if (const Result<void> durable = co_await await_durability(); durable.has_error())
+      co_return refuse_response(durable.error());
     output_.clear();
     append_response_head(output_, head, ResponseChanges{});
     const error_code write_error = co_await client_.write(output_, options_.write_timeout);
@@ -107,6 +118,47 @@ Exchange::Outcome Exchange::fail(unsigned status, const std::string& cause) {
   context_.router.log_failure(message);
   if (url.empty()) context_.connector.set_application_failure(message);
   failure_ = {status, "the application did not respond properly; it may have executed the request"};
+  return Outcome::failed;
+}
+
+bool Exchange::is_held() const {
+  return !destination_.tunnel_epoch && context_.node.holds_responses();
+}
+
+/// I19: call before the client gets any byte that has been read from the destination. One wait also covers
+/// the bytes that are still in the socket, so a long body moves a whole receive buffer for each round trip.
+asio::awaitable<Result<void>> Exchange::await_durability() {
+  constexpr auto kLookAtClient = std::chrono::milliseconds(250);
+  if (backend_.bytes_read() <= durable_bytes_ || !is_held()) co_return Result<void>();
+  const std::uint64_t arrived = backend_.bytes_arrived();
+  const auto wait = std::make_shared<Wait>(context_.loop);
+  const auto done = [weak = std::weak_ptr(wait), &loop = context_.loop](const Result<void>& outcome) {
+    loop.post([weak, outcome] {
+      const auto waiting = weak.lock();
+      if (waiting == nullptr) return;
+      waiting->outcome = outcome;
+      waiting->timer.cancel();
+    });
+  };
+  wait->outcome = context_.node.await_durability(destination_.generation, done);
+  for (const MonotonicTime began = monotonic_now(); !wait->outcome;) {
+    if (!client_.socket().is_open() || !backend_.socket().is_open())
+      co_return make_error(Errc::cancelled, "the client has left");
+    if (options_.response_timeout != kNoTimeout && monotonic_now() - began >= options_.response_timeout)
+      co_return make_error(Errc::deadline, "it has not ended in time (--proxy-response-timeout)");
+    wait->timer.expires_after(kLookAtClient);
+    co_await wait->timer.async_wait(kUseTuple);
+  }
+  if (wait->outcome->has_value()) durable_bytes_ = arrived;
+  co_return *wait->outcome;
+}
+
+Exchange::Outcome Exchange::refuse_response(const Error& cause) {
+  if (may_repeat_ && cause.code == Errc::stale_epoch) return Outcome::not_executed;
+  context_.router.log_failure("the wait for the durability of its response failed: " + cause.message);
+  failure_ = {504,
+              "the response is withheld, because the data that it may show is not durable; the application "
+              "has executed the request, whose changes may or may not last"};
   return Outcome::failed;
 }
 
@@ -127,11 +179,19 @@ asio::awaitable<Exchange::Outcome> Exchange::relay_response() {
   changes.chunked = is_open_ended && request_.head.is_http11;
   changes.keep_alive =
       request_.head.keep_alive && (changes.chunked || !is_open_ended) && !context_.router.is_stopping();
-  changes.position = end_write();
   const auto encoding =
       changes.chunked ? MessageParser::Encoding::chunked : MessageParser::Encoding::identity;
+  std::string body;
+  if (is_held() && !is_open_ended && head.content_length.value_or(0) <= kShortBodyBytes) {
+    const bool is_whole = co_await read_short_body(encoding, body);
+    if (!is_whole) co_return failure_.status != 0 ? Outcome::failed : fail(502, "the response is incomplete");
+  }
+  if (const Result<void> durable = co_await await_durability(); durable.has_error())
+    co_return refuse_response(durable.error());
+  changes.position = end_write();
   output_.clear();
   append_response_head(output_, head, changes);
+  output_ += body;
   // An event stream may be silent for any time, so it ends only when one side leaves. Other bodies have a
   // timeout.
   if (!is_open_ended) watch_.cancel();
@@ -147,10 +207,29 @@ asio::awaitable<Exchange::Outcome> Exchange::relay_response() {
     // A truncated body gets no last chunk, so that the client notices.
     if (error && (error != asio::error::eof || response_parser_.parse_end(encoding, output_).has_error()))
       co_return Outcome::close;
+    if (const Result<void> durable = co_await await_durability(); durable.has_error()) {
+      context_.router.log_failure("a response was cut off, because its wait failed: " +
+                                  durable.error().message);
+      co_return Outcome::close;
+    }
+  }
+}
+
+// Many servers write the head and the body separately, which would otherwise take two waits.
+asio::awaitable<bool> Exchange::read_short_body(MessageParser::Encoding encoding, std::string& body) {
+  for (;;) {
+    const Result<std::size_t> used = response_parser_.parse_body(backend_.input(), encoding, body);
+    if (used.has_error()) co_return false;
+    backend_.consume(*used);
+    if (response_parser_.is_done()) co_return true;
+    const error_code error = co_await backend_.read(options_.read_timeout);
+    if (error) co_return false;
   }
 }
 
 asio::awaitable<Exchange::Outcome> Exchange::relay_websocket() {
+  if (const Result<void> durable = co_await await_durability(); durable.has_error())
+    co_return refuse_response(durable.error());
   watch_.cancel();  // the client's last frames must arrive
   ResponseChanges changes;
   changes.position = end_write();
@@ -166,6 +245,13 @@ asio::awaitable<Exchange::Outcome> Exchange::relay_websocket() {
 
 asio::awaitable<void> Exchange::copy_until_closed(HttpConnection& from, HttpConnection& to) {
   for (error_code error; !error;) {
+    if (&from == &backend_) {
+      const Result<void> durable = co_await await_durability();
+      if (durable.has_error() && durable.error().code != Errc::cancelled)
+        context_.router.log_failure("a WebSocket was closed, because its wait failed: " +
+                                    durable.error().message);
+      if (durable.has_error()) break;
+    }
     error = co_await to.write(from.input(), options_.write_timeout);
     from.consume(from.input().size());
     if (phase_ == Phase::finished) co_return;

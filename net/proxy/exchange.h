@@ -32,7 +32,8 @@ class Exchange {
   Exchange(const Context& context, HttpConnection& client, const ProxyRequest& request, RequestBody& body,
            Destination& destination);
 
-  /// With `may_repeat`, a connection that ends without any response gives Outcome::not_executed.
+  /// With `may_repeat`, a connection that ends without any response gives Outcome::not_executed, and so does
+  /// a response that may show data which a failover has discarded.
   asio::awaitable<Outcome> run(bool may_repeat);
   const ProxyReply& failure() const { return failure_; }
   /// True once the response has turned out to be a WebSocket or an event stream.
@@ -41,9 +42,13 @@ class Exchange {
  private:
   enum class Phase { awaiting_response, relaying_response, finished };
 
-  asio::awaitable<std::optional<Outcome>> read_response_head(bool may_repeat);
+  asio::awaitable<std::optional<Outcome>> read_response_head();
   asio::awaitable<Outcome> relay_response();
+  asio::awaitable<bool> read_short_body(MessageParser::Encoding encoding, std::string& body);
   asio::awaitable<Outcome> relay_websocket();
+  bool is_held() const;
+  asio::awaitable<Result<void>> await_durability();
+  Outcome refuse_response(const Error& cause);
   asio::awaitable<void> copy_until_closed(HttpConnection& from, HttpConnection& to);
   bool is_tunnel_reusable();
   std::optional<Watermark> end_write();
@@ -67,6 +72,8 @@ class Exchange {
   bool is_sending_ = false;  ///< send_spooled_body() is running
   bool is_sent_ = false;     ///< the destination has accepted the whole request
   bool is_endless_ = false;
+  bool may_repeat_ = false;
+  std::uint64_t durable_bytes_ = 0;  ///< the application wrote these before a wait that has succeeded
   Phase phase_ = Phase::awaiting_response;
   ProxyReply failure_;
   int helpers_ = 0;

@@ -22,7 +22,13 @@ asio::awaitable<error_code> HttpConnection::read(Duration timeout) {
   const auto [error, bytes] = co_await socket_.async_read_some(space, kUseTuple);
   read_deadline_.clear();
   end_ += bytes;
+  bytes_read_ += bytes;
   co_return error;
+}
+
+std::uint64_t HttpConnection::bytes_arrived() {
+  error_code ignored;
+  return bytes_read_ + socket_.tcp_socket().available(ignored);
 }
 
 void HttpConnection::limit_read(Duration timeout) {

@@ -19,6 +19,10 @@ class HttpConnection {
   void consume(std::size_t bytes) { begin_ += bytes; }
   /// Appends at least one byte to input(), which must be shorter than kMaxHeadBytes.
   asio::awaitable<error_code> read(Duration timeout);
+  /// The bytes that read() has returned so far.
+  std::uint64_t bytes_read() const { return bytes_read_; }
+  /// The same, plus those that wait in the kernel. Not for TLS.
+  std::uint64_t bytes_arrived();
   /// Sets the timeout of the pending read.
   void limit_read(Duration timeout);
   /// `timeout` applies to each part that the peer accepts.
@@ -34,6 +38,7 @@ class HttpConnection {
   std::vector<char> buffer_;  ///< grows while reads fill it
   std::size_t begin_ = 0;
   std::size_t end_ = 0;
+  std::uint64_t bytes_read_ = 0;
 };
 
 }  // namespace sluice::net

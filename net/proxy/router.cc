@@ -59,6 +59,7 @@ asio::awaitable<Router::Route> Router::route(const ProxyRequest& request, Socket
       // With write forwarding, any request can write. A cookie would keep caches from storing static files.
       if (request.kind == Kind::read || !request.is_repeatable())
         destination.ended_writes = node_.ended_writes();
+      destination.generation = node_.generation();
       auto connected = co_await connector_.to_application();
       if (connected.has_value()) {
         destination.backend = std::move(*connected);
@@ -134,8 +135,9 @@ bool Router::can_forward(const ProxyRequest& request) {
   return !next.url.empty() && (next.epoch == 0 || next.epoch > request.sender_epoch);
 }
 
+// True if this node's data cannot answer the request yet.
 bool Router::is_ahead(const ProxyRequest& request) const {
-  return request.position && *request.position > node_.watermark();
+  return (request.position && *request.position > node_.watermark()) || !node_.generation();
 }
 
 bool Router::lags() {

@@ -17,6 +17,7 @@ struct Destination {
   bool issues_position = false;                 ///< the response carries a new position
   /// ProxyNode::ended_writes() before the request. If it changes, the response carries a new position too.
   std::optional<std::uint64_t> ended_writes{};
+  std::optional<std::uint64_t> generation{};  ///< ProxyNode::generation() before the request
 };
 
 /// Chooses between the local application and the upstream node, and holds a request while neither can take
