@@ -177,6 +177,7 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   std::atomic<bool> stopping_{false};
   std::atomic<std::uint64_t> refused_upgrades_{0};
 
+  replication::OutputGate gate_;
   LatencyHistogram log_sync_latency_;
   LatencyHistogram apply_latency_;
 
@@ -271,7 +272,7 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   observe_store();
   files_ = std::make_unique<NodeFiles>(file_sources());
   parts_ = std::make_unique<NodeParts>(NodeParts{config_, sync_, hostname_, *secrets_, descriptors_, *store_,
-                                                 pool_, *fence_, observer_, stopping_});
+                                                 pool_, *fence_, observer_, stopping_, gate_});
   parts_->backup = backup_.get();
   parts_->lease_state = lease_state_.get();
   parts_->apply_latency = &apply_latency_;
@@ -287,6 +288,9 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   if (config_.lease.elects()) {
     TRY_ASSIGN(elector_, Elector::create(*parts_, *roles_));
   }
+  // A replica learns the mode from its upstream node. Until then, its own setting decides.
+  if (config_.lease.elects() ? sync_.policy().holds_responses() : config_.sync.wait == SyncWait::response)
+    gate_.begin_doubt();
   const Result<void> serving = role == Role::primary ? start_primary(plan) : start_replica(plan);
   // Log the cause now, because a failed unmount ends the process.
   if (serving.has_error() && mount_) LOG_WARN("unmounting: {}", serving.error().message);
@@ -310,7 +314,7 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   if (role == Role::replica) backup_->check_access();
   roles_->serve(*mount_);
   notifier_.start(mount_->access());
-  if (proxy_) proxy_->serve(*roles_, elector_.get());
+  if (proxy_) proxy_->serve(*roles_, elector_.get(), gate_);
   if (!std::exchange(serves_http_, true)) http_->serve(api_);
   scrubber_.start(
       *store_, {config_.scrub_interval_ms, config_.scrub_rate},
@@ -373,7 +377,8 @@ void NodeImpl::observe_store() {
 void NodeImpl::role_changed(const std::shared_ptr<ServingRole>& role) {
   if (role->role() == Role::primary) {
     // After a hot restart without the lease, the node may be about to step down from an epoch it never began.
-    if (store_->epochs().lineage()->current() != nullptr) backup_->begin_term(sync_.policy().waits());
+    if (store_->epochs().lineage()->current() != nullptr)
+      backup_->begin_term(sync_.policy(), std::static_pointer_cast<PrimaryRole>(role)->backup_quorum());
   } else if (!stopping_) {  // stop() still uploads the last commits
     backup_->end_term();
   }

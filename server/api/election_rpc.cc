@@ -228,6 +228,7 @@ Result<void> pull(const PullContext& context, const cluster::Member& member,
   source.node_id = context.store.node_id();
   source.credentials = [&context] { return context.credentials; };
   source.pull_for = primary_epoch;
+  source.gate = context.gate;
   const auto fetch = [&](const std::vector<std::string>& names) {
     return replication::pull_databases(context.replica, system_clock(), context.pool, source, names,
                                        may_continue);

@@ -8,6 +8,7 @@
 #include "base/thread_pool.h"
 #include "cluster/election/node_role.h"
 #include "net/credentials.h"
+#include "replication/output_gate.h"
 #include "replication/sender/publisher.h"
 #include "storage/replica/replica.h"
 
@@ -57,6 +58,7 @@ struct PullContext {
   ThreadPool& pool;
   std::string hostname;  ///< of this node
   net::Credentials credentials;
+  replication::OutputGate* gate = nullptr;
 };
 /// Brings `databases` to the positions that `member` reported, under the last promised epoch. Diverged local
 /// change sets go to lost+found, as does a database listed with TXID 0, which the cluster does not have.

@@ -1,6 +1,7 @@
 #include "server/backup/node_backup.h"
 
 #include "base/log.h"
+#include "server/backup/backup_member.h"
 #include "server/maintenance/database_files.h"
 
 namespace sluice::server {
@@ -183,16 +184,20 @@ Result<bool> NodeBackup::catch_up_from(backup::CatchUp& source, storage::Replica
   }
 }
 
-void NodeBackup::begin_term(bool has_quorum_commits) {
+void NodeBackup::begin_term(const SyncPolicy& sync, const std::shared_ptr<replication::Quorum>& quorum) {
   end_term();
   auto stores = open_stores();
   if (stores.has_error())
     return LOG_ERROR("there is no backup until the node restarts: {}", stores.error().message);
-  const backup::Destination::Options options{
-      config_.policy, has_quorum_commits, {store_.tmp_dir(), quick_check_in_child}};
+  backup::Destination::Options options{
+      config_.policy, sync.holds_commits(), {store_.tmp_dir(), quick_check_in_child}};
   Destinations begun;
-  for (auto& store : *stores)
+  for (auto& store : *stores) {
+    if (quorum != nullptr)
+      options.waiters =
+          std::make_shared<BackupMember>(store_, quorum, NodeId(begun.size() + 1), sync.holds_commits());
     begun.push_back(std::make_shared<backup::Destination>(store_, std::move(store), options));
+  }
   {
     MutexLock lock(mutex_);
     destinations_ = begun;

@@ -8,9 +8,11 @@
 #include "backup/destination.h"
 #include "backup/follower.h"
 #include "backup/recovery.h"
+#include "replication/sender/quorum.h"
 #include "server/backup/history_view.h"
 #include "server/backup/pending_databases.h"
 #include "server/config/backup_config.h"
+#include "server/config/sync_policy.h"
 
 namespace sluice::server {
 
@@ -61,8 +63,9 @@ class NodeBackup {
   Result<bool> catch_up(storage::Replica& replica, const std::function<bool(const std::string&)>& is_wanted,
                         FunctionRef<Result<void>()> may_continue);
 
-  /// Starts the uploads of a primary.
-  void begin_term(bool has_quorum_commits) EXCLUDES(mutex_);
+  /// Starts the uploads of a primary. They count in `quorum`, unless that is nullptr.
+  void begin_term(const SyncPolicy& sync, const std::shared_ptr<replication::Quorum>& quorum)
+      EXCLUDES(mutex_);
   /// Stops the uploads without waiting. The next primary continues the backup.
   void end_term() EXCLUDES(mutex_);
   /// Logs it in the background if a store cannot be read, which a replica would otherwise learn too late.

@@ -76,14 +76,20 @@ Message set_replica_writes(Config& c, const std::string& v) {
 
 Message set_sync(Config& c, const std::string& v) {
   const auto mode = parse_sync_mode(v);
-  if (!mode) return "'" + v + "' is not async, quorum or a number of members";
+  if (!mode) return "'" + v + "' is not async, quorum, backup or a number of members";
   c.sync.mode = *mode;
+  return std::nullopt;
+}
+
+Message set_sync_wait(Config& c, const std::string& v) {
+  if (v != "commit" && v != "response") return "'" + v + "' is not commit or response";
+  c.sync.wait = v == "commit" ? SyncWait::commit : SyncWait::response;
   return std::nullopt;
 }
 
 Message set_sync_databases(Config& c, const std::string& v) {
   auto rules = parse_sync_rules(v);
-  if (!rules) return "'" + v + "' is not PATTERN=MODE[,PATTERN=MODE…] (MODE: async, quorum or N)";
+  if (!rules) return "'" + v + "' is not PATTERN=MODE[,PATTERN=MODE…] (MODE: async, quorum, backup or N)";
   c.sync.databases = std::move(*rules);
   return std::nullopt;
 }
@@ -346,12 +352,18 @@ const std::vector<ConfigKey>& node_keys() {
          c.write_wait_ms = std::clamp<std::int64_t>(c.write_wait_ms, 0, kDay_ms);
          return message;
        }},
-      {"sync", "--sync", "async|quorum|N",
+      {"sync", "--sync", "async|quorum|backup|N",
        "number of nodes, including the primary, that must have a commit on disk before it succeeds, and "
-       "likewise a change of a name, owner or mode: async (default) is 1, quorum is a majority",
+       "likewise a change of a name, owner or mode: async (default) is 1, quorum is a majority; backup "
+       "waits for --backup instead of other nodes",
        set_sync},
+      {"sync-wait", "--sync-wait", "commit|response",
+       "what waits for --sync: each commit (default), or only the proxy's responses, so that concurrent "
+       "requests "
+       "share one round trip",
+       set_sync_wait},
       {"sync-timeout", "--sync-timeout", "DURATION",
-       "fail a commit or change whose quorum has made no progress for this time (default 5s)",
+       "fail a commit, change or response whose wait has made no progress for this time (default 5s)",
        [](Config& c, const std::string& v) { return set_duration(c.sync.timeout_ms, v); }},
       {"local", "--local", "PATTERN,…",
        "keep matching files, directories and databases on this node, without replication or backup; "
@@ -447,6 +459,19 @@ std::vector<ConfigError> finish_config(Config& config) {
   finish_backup(config, errors);
   if (const auto mistake = config.sync.validate(config.lease.elects()))
     errors.push_back({0, "sync", *mistake});
+  if (config.sync.strictest().backup && !config.is_replica() && config.backup.locations.empty())
+    errors.push_back({0, "sync", "backup needs --backup URL"});
+  if (config.sync.wait == SyncWait::response) {
+    if (!config.proxy.enabled())
+      errors.push_back(
+          {0, "sync-wait", "response needs --proxy-listen and --proxy-target, or nothing would wait"});
+    if (config.backup.follow)
+      errors.push_back(
+          {0, "sync-wait", "a follower has no primary that could confirm its data; remove the setting"});
+    else if (!config.sync.waits() && !config.lease.elects() && !config.is_replica())
+      errors.push_back(
+          {0, "sync-wait", "response has nothing to wait for; add --sync with a number of nodes, or backup"});
+  }
   if (config.unmount_wait_ms < 0) errors.push_back({0, "unmount-wait", "must not be negative"});
   return errors;
 }

@@ -16,6 +16,7 @@ constexpr unsigned kMaxMembers = 100;
 std::optional<SyncMode> parse_sync_mode(std::string_view text) {
   if (text == "async") return SyncMode{};
   if (text == "quorum") return SyncMode{.majority = true};
+  if (text == "backup") return SyncMode{.copies = 2, .backup = true};
   const unsigned members = parse_integer<unsigned>(text).value_or(0U);
   if (members == 0 || members > kMaxMembers) return std::nullopt;
   return SyncMode{members};
@@ -37,6 +38,7 @@ std::optional<std::vector<SyncPolicy::Rule>> parse_sync_rules(std::string_view t
 }
 
 std::string to_string(const SyncMode& mode) {
+  if (mode.backup) return "backup";
   if (mode.majority) return "quorum";
   return mode.copies == 1 ? "async" : std::to_string(mode.copies);
 }
@@ -61,16 +63,24 @@ cluster::QuorumRules SyncPolicy::rules() const {
   return rules;
 }
 
-unsigned SyncPolicy::most_copies() const {
-  unsigned most = mode.copies;
-  for (const Rule& rule : databases) most = std::max(most, rule.mode.copies);
-  return most;
+SyncMode SyncPolicy::strictest() const {
+  SyncMode all = mode;
+  for (const Rule& rule : databases) all = all | rule.mode;
+  return all;
 }
 
 std::optional<std::string> SyncPolicy::validate(bool elects) const {
   if (rules().majority && !elects)
     return "quorum needs a lease store, which lists the members; with a static primary, give a number such "
            "as 2";
+  // A deposed primary could still upload and acknowledge a commit after its successor had read the backup.
+  if (strictest().backup && elects)
+    return "backup needs a static primary, because an election cannot fence the former primary's uploads; "
+           "use quorum";
+  const auto needs_nodes = [](const SyncMode& one) { return one.waits() && !one.backup; };
+  if (strictest().backup && (needs_nodes(mode) || std::ranges::any_of(databases, needs_nodes, &Rule::mode)))
+    return "backup cannot be combined with a number of nodes; use one of them, and async for the other "
+           "databases";
   if (timeout_ms <= 0) return "sync-timeout must be positive";
   return std::nullopt;
 }

@@ -15,6 +15,9 @@ namespace sluice::server {
 
 using storage::SyncMode;
 
+/// What waits until a commit is durable (decision 0036).
+enum class SyncWait { commit, response };
+
 struct SyncPolicy {
   SyncMode mode;
   struct Rule {
@@ -23,14 +26,22 @@ struct SyncPolicy {
   };
   std::vector<Rule> databases;  ///< the first match applies
   std::int64_t timeout_ms = 5000;
+  SyncWait wait = SyncWait::commit;
 
   SyncMode needed(std::string_view database) const;
   /// The summary for elections.
   cluster::QuorumRules rules() const;
   /// The highest number of members that a setting names.
-  unsigned most_copies() const;
-  /// True if commits to any database wait for other nodes.
-  bool waits() const { return rules().uses_quorum(); }
+  unsigned most_copies() const { return strictest().copies; }
+  /// The mode that satisfies every setting.
+  SyncMode strictest() const;
+  /// True if the commits to any database need other nodes or the backup.
+  bool waits() const { return strictest().waits(); }
+  bool holds_commits() const { return waits() && wait == SyncWait::commit; }
+  bool holds_commits(std::string_view database) const {
+    return wait == SyncWait::commit && needed(database).waits();
+  }
+  bool holds_responses() const { return waits() && wait == SyncWait::response; }
   /// Returns an error message if the settings are inconsistent. `elects`: the cluster has a lease store.
   std::optional<std::string> validate(bool elects) const;
 };
@@ -43,7 +54,9 @@ class SyncSettings {
 
   SyncPolicy policy() const { return with_mode(cluster_mode().value_or(configured_.mode)); }
   /// The policy that the node would have under `mode`.
-  SyncPolicy with_mode(SyncMode mode) const { return {mode, configured_.databases, configured_.timeout_ms}; }
+  SyncPolicy with_mode(SyncMode mode) const {
+    return {mode, configured_.databases, configured_.timeout_ms, configured_.wait};
+  }
   std::optional<SyncMode> cluster_mode() const EXCLUDES(mutex_) {
     MutexLock lock(mutex_);
     return cluster_mode_;
@@ -59,7 +72,7 @@ class SyncSettings {
   std::optional<SyncMode> cluster_mode_ GUARDED_BY(mutex_);
 };
 
-/// "async", "quorum" or a number.
+/// "async", "quorum", "backup" or a number.
 std::optional<SyncMode> parse_sync_mode(std::string_view text);
 /// "PATTERN=MODE[,PATTERN=MODE…]".
 std::optional<std::vector<SyncPolicy::Rule>> parse_sync_rules(std::string_view text);

@@ -1,7 +1,6 @@
 #include "server/proxy/node_proxy.h"
 
 #include <limits>
-#include <thread>
 
 #include "base/log.h"
 #include "base/utf8.h"
@@ -11,6 +10,7 @@ namespace {
 
 /// Under load, the writes of this interval share one published watermark.
 constexpr auto kPublishInterval = std::chrono::milliseconds(2);
+constexpr auto kPublishRetry = std::chrono::milliseconds(20);
 
 }  // namespace
 
@@ -22,7 +22,8 @@ Result<std::unique_ptr<NodeProxy>> NodeProxy::bind(const net::ProxyOptions& opti
   return node;
 }
 
-void NodeProxy::serve(const NodeRoles& roles, Elector* elector) {
+void NodeProxy::serve(const NodeRoles& roles, Elector* elector, replication::OutputGate& gate) {
+  gate_ = &gate;
   roles_ = &roles;
   elector_ = elector;
   proxy_->serve(*this);
@@ -57,7 +58,8 @@ void NodeProxy::note_forwarded_commit(Watermark watermark) {
 
 void NodeProxy::stop() {
   if (proxy_) proxy_->stop();
-  publisher_.stop();
+  if (gate_ != nullptr) gate_->forget(this);
+  publisher_.join();
 }
 
 net::ProxyNode::Upstream NodeProxy::upstream() const {
@@ -96,11 +98,7 @@ Watermark NodeProxy::issue_watermark() {
       std::chrono::duration_cast<std::chrono::microseconds>(monotonic_now().time_since_epoch());
   const auto now_us = static_cast<std::uint64_t>(uptime.count());
   watermark_ = {last_primary_epoch_.value(), std::max(now_us, watermark_.time_us + 1)};
-  if (!std::exchange(is_publish_queued_, true))
-    publisher_.post([this] {
-      publish();
-      std::this_thread::sleep_for(kPublishInterval);
-    });
+  publisher_.schedule("", next_publication_);
   return watermark_;
 }
 
@@ -110,20 +108,13 @@ void NodeProxy::publish() {
   Watermark watermark;
   {
     MutexLock lock(mutex_);
-    is_publish_queued_ = false;
+    next_publication_ = deadline_in(kPublishInterval);
     primary = primary_;
     watermark = watermark_;
   }
   if (primary == nullptr) return;
   // Until it succeeds, the replicas forward the reads that wait for this watermark.
-  constexpr int kAttempts = 20;
-  constexpr auto kPause = std::chrono::milliseconds(10);
-  for (int attempt = 1;; ++attempt) {
-    const Result<void> published = primary->publish_watermark(watermark);
-    if (published.has_value()) return;
-    if (attempt == kAttempts) return LOG_DEBUG("cannot publish a watermark: {}", published.error().message);
-    std::this_thread::sleep_for(kPause);
-  }
+  if (primary->publish_watermark(watermark).has_error()) publisher_.schedule("", deadline_in(kPublishRetry));
 }
 
 }  // namespace sluice::server

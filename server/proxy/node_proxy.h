@@ -3,7 +3,7 @@
 #include <memory>
 
 #include "base/mutex.h"
-#include "base/thread_pool.h"
+#include "base/scheduler.h"
 #include "net/proxy.h"
 #include "server/roles/elector.h"
 
@@ -20,9 +20,9 @@ class NodeProxy final : private net::ProxyNode {
   ~NodeProxy() override { stop(); }
 
   net::Proxy& proxy() { return *proxy_; }
-  /// Call after the first set_role(). `roles` must outlive stop().
+  /// Call after the first set_role(). The references must outlive stop().
   /// `elector` is nullptr with a static lease.
-  void serve(const NodeRoles& roles, Elector* elector);
+  void serve(const NodeRoles& roles, Elector* elector, replication::OutputGate& gate);
   /// Call whenever the role, or a replica's primary, changes.
   void set_role(const std::shared_ptr<ServingRole>& role) EXCLUDES(mutex_);
   /// This node, a replica, has reached `watermark`.
@@ -44,19 +44,26 @@ class NodeProxy final : private net::ProxyNode {
   Watermark watermark() const override EXCLUDES(mutex_);
   std::uint64_t ended_writes() const override { return roles_->mount().ended_writes(); }
   net::Credentials credentials() const override { return secrets_.credentials(); }
+  bool holds_responses() const override { return gate_->is_enabled(); }
+  std::optional<std::uint64_t> generation() const override { return gate_->generation(); }
+  std::optional<Result<void>> await_durability(std::optional<std::uint64_t> since,
+                                               replication::OutputGate::Done done) override {
+    return gate_->wait(since, this, std::move(done));
+  }
   void publish() EXCLUDES(mutex_);
 
   const SecretStore& secrets_;
   const NodeRoles* roles_ = nullptr;
   Elector* elector_ = nullptr;
+  replication::OutputGate* gate_ = nullptr;
   mutable Mutex mutex_;
   std::shared_ptr<PrimaryRole> primary_ GUARDED_BY(mutex_);  ///< at most one of the two is set
   std::shared_ptr<ReplicaRole> replica_ GUARDED_BY(mutex_);
   Watermark watermark_ GUARDED_BY(mutex_);  ///< the last one issued or reached
   Watermark forwarded_ GUARDED_BY(mutex_);  ///< covers the commits that this node has forwarded
   Epoch last_primary_epoch_ GUARDED_BY(mutex_);
-  bool is_publish_queued_ GUARDED_BY(mutex_) = false;
-  ThreadPool publisher_{"watermark", 1};
+  MonotonicTime next_publication_ GUARDED_BY(mutex_){};
+  Scheduler publisher_{"watermark", 1, [this](const std::string&) { publish(); }};
   std::unique_ptr<net::Proxy> proxy_;
 };
 

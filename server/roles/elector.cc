@@ -193,14 +193,14 @@ Result<void> Elector::change_sync_mode(SyncMode mode, bool passed_on) {
 
 Result<void> Elector::prepare_sync_mode(SyncMode mode) {
   if (!parts_.config.is_candidate() && roles_.primary() == nullptr) return {};
-  roles_.mount().allow_wal_passthrough(false);
+  if (parts_.config.sync.wait == SyncWait::commit) roles_.mount().allow_wal_passthrough(false);
   std::string obstacle = find_passthrough_conflict(parts_.sync.with_mode(mode));
   return obstacle.empty() ? Result<void>() : make_error(Errc::busy, std::move(obstacle));
 }
 
 // I7: the node does not see a commit that reaches its WAL through passthrough, so it cannot delay it.
 std::string Elector::find_passthrough_conflict(const SyncPolicy& policy) const {
-  if (!policy.waits()) return {};
+  if (!policy.holds_commits()) return {};
   std::set<std::string> names = roles_.mount().passthrough_wals();
   std::erase_if(names, [&policy](const std::string& name) { return !policy.needed(name).waits(); });
   if (names.empty()) return {};
@@ -345,8 +345,8 @@ Result<void> Elector::pull(const cluster::Member& member,
                            FunctionRef<Result<void>()> may_continue) {
   const auto replica = roles_.replica();
   if (replica == nullptr) return make_error(Errc::internal, "a primary cannot pull from other nodes");
-  const PullContext context{parts_.store, *replica->databases(), parts_.pool, parts_.hostname,
-                            parts_.secrets.credentials()};
+  const PullContext context{parts_.store,    *replica->databases(),        parts_.pool,
+                            parts_.hostname, parts_.secrets.credentials(), &parts_.gate};
   return server::pull(context, member, databases, may_continue);
 }
 
@@ -412,6 +412,8 @@ Result<bool> Elector::catch_up_from_backup(bool has_quorum_commits,
   const auto is_wanted = [&sync, has_quorum_commits](const std::string& name) {
     return !has_quorum_commits || !sync.needed(name).waits();
   };
+  // The backup can have commits that no quorum had.
+  if (parts_.gate.is_enabled() && !has_quorum_commits) parts_.gate.begin_doubt();
   return parts_.backup->catch_up(*replica->databases(), is_wanted, may_continue);
 }
 

@@ -34,28 +34,44 @@ PrimaryRole::PrimaryRole(const NodeParts& parts, Epoch epoch, bool connected) : 
         static_cast<int>(parts_.config.lease.loss_timeout() / std::chrono::milliseconds(5));
   if (sync_.waits()) {
     replication::QuorumOptions quorum_options;
-    quorum_options.needed = [this](std::string_view database) { return sync_.needed(database); };
+    quorum_options.needed = [sync = sync_,
+                             excluded = parts_.config.backup.policy.excluded](std::string_view path) {
+      const SyncMode mode = sync.needed(path);
+      return mode.backup && excluded.matches(std::string(path)) ? SyncMode() : mode;
+    };
     quorum_options.timeout = std::chrono::milliseconds(sync_.timeout_ms);
     quorum_options.membership = parts_.membership;
-    quorum_ = std::make_unique<replication::Quorum>(std::move(quorum_options));
+    quorum_ = std::make_shared<replication::Quorum>(std::move(quorum_options));
   }
-  publisher_options.quorum = quorum_.get();
+  if (sync_.holds_commits()) commit_quorum_ = quorum_.get();
+  if (backup_quorum() == nullptr) publisher_options.quorum = quorum_.get();
+  publisher_options.gate = &parts_.gate;
   forwarding_ = std::make_unique<PrimaryForwarding>(
-      parts_.for_forwarding(), epoch_, quorum_.get(),
+      parts_.for_forwarding(), epoch_, commit_quorum_,
       [this](const std::string& name) { return capture_->capture_now(name); });
   publisher_options.forwarding = forwarding_.get();
   publisher_ = replication::Publisher::create(parts_.store, system_clock(), parts_.pool, publisher_options);
   fuse::CaptureOptions capture_options;
   capture_options.epoch = epoch_;
   capture_options.recorder = recorder_.get();
-  capture_options.quorum = quorum_.get();
+  capture_options.quorum = commit_quorum_;
   capture_options.lock_arbiter = forwarding_.get();
   capture_options.refused = parts_.fence.refused();
   capture_options.clients_connected = connected;
   capture_ = fuse::Capture::create(parts_.store, parts_.pool, capture_options);
+  if (sync_.holds_responses())
+    confirmer_ =
+        std::make_unique<CommitConfirmer>(parts_.store, *capture_, *quorum_, sync_.strictest(), parts_.gate);
+}
+
+void PrimaryRole::end_confirmations(bool is_captured) {
+  if (!std::exchange(is_confirming_, false)) return;
+  confirmer_->finish(is_captured);
+  parts_.store_observer.set_append_listener(nullptr);
 }
 
 PrimaryRole::~PrimaryRole() {
+  end_confirmations(false);
   forwarding_->stop();
   publisher_->stop();  // others may still share it
 }
@@ -90,7 +106,15 @@ Result<void> PrimaryRole::serve(storage::MountAccess& access) {
   access_ = &access;
   parts_.store_observer.set_recorder(recorder_);
   recorder_->record_subtree("");
-  return capture_->start(access);
+  TRY(capture_->start(access));
+  if (confirmer_ == nullptr) {
+    parts_.gate.lead(nullptr);
+    return {};
+  }
+  parts_.store_observer.set_append_listener([this](const std::string& name) { confirmer_->appended(name); });
+  is_confirming_ = true;
+  confirmer_->start();
+  return {};
 }
 
 void PrimaryRole::publish_open_files() {
@@ -125,6 +149,7 @@ std::set<std::string> PrimaryRole::hand_over(const std::set<std::string>& in_use
   std::set<std::string> unclean = capture_->hand_over(in_use);
   parts_.store_observer.set_recorder(nullptr);
   (void)parts_.store.manifest_file().sync();
+  end_confirmations(unclean.empty());
   publisher_->stop();
   return unclean;
 }
@@ -152,11 +177,12 @@ void PrimaryRole::add_databases(NodeStatus& status) const {
   status.capture = capture_numbers(capture_->counters());
   if (quorum_ == nullptr) return;
   for (DatabaseStatus& one : status.databases)
-    one.members_needed = static_cast<unsigned>(quorum_->copies_needed(one.name));
+    one.members_needed = backup_quorum() ? 1 : static_cast<unsigned>(quorum_->copies_needed(one.name));
+  status.holds_responses = confirmer_ != nullptr;
   status.sync = to_string(sync_.mode);
   status.quorum_latency = capture_->counters().quorum_commits.counts();
   status.waiting_commits = quorum_->waiting();
-  status.refused_commits = capture_->counters().refused_commits;
+  status.refused_commits = capture_->counters().refused_commits + (confirmer_ ? confirmer_->failures() : 0);
 }
 
 std::optional<Pos> PrimaryRole::position(storage::Database& database) {
@@ -201,6 +227,7 @@ Result<void> PrimaryRole::stop() {
   // Both may have to read pages through capture.
   const Result<void> uploaded = parts_.backup->finish();
   Result<void> sent = send_last_commits();
+  end_confirmations(true);
   capture_->stop();
   // Checkpoint the page checksums so that the next start need not replay the log.
   Maintenance::run(parts_.store, parts_.store.options().retention, storage::Database::Checkpoint::now);

@@ -6,6 +6,7 @@
 #include "fuse/capture/capture.h"
 #include "replication/sender/quorum.h"
 #include "server/forwarding/primary_forwarding.h"
+#include "server/roles/commit_confirmer.h"
 #include "server/roles/serving_role.h"
 
 namespace sluice::server {
@@ -31,6 +32,10 @@ class PrimaryRole final : public ServingRole {
   fuse::Capture& capture() { return *capture_; }
   const replication::Publisher& publisher() const { return *publisher_; }
   Epoch epoch() const { return epoch_; }
+  /// With `sync: backup`, the quorum in which the backup stores count. Otherwise nullptr.
+  std::shared_ptr<replication::Quorum> backup_quorum() const {
+    return sync_.strictest().backup ? quorum_ : nullptr;
+  }
   /// Lets replicas and, with `replica.writes: forward`, local clients write. Call it once this node leads.
   void start_forwarding(storage::MountAccess& access) { forwarding_->start(access); }
   /// Takes the write tokens back. Their holders can finish their transactions until `deadline`.
@@ -40,19 +45,20 @@ class PrimaryRole final : public ServingRole {
   /// Counts the commits that missed their quorum. With write forwarding, the next writers then fail before
   /// they commit, so they count too.
   std::uint64_t refused_writes() const {
-    return capture_->counters().refused_commits + forwarding_->refused_writes();
+    return capture_->counters().refused_commits + forwarding_->refused_writes() +
+           (confirmer_ ? confirmer_->failures() : 0);
   }
   /// Fails all current and future changes of the tree that wait for a quorum.
   void cancel_tree_changes() {
-    if (quorum_) quorum_->cancel_tree_changes();
+    if (commit_quorum_ != nullptr) commit_quorum_->cancel_tree_changes();
   }
   /// See replication::Quorum::limit_tree_changes().
   void limit_tree_changes(Duration limit) {
-    if (quorum_) quorum_->limit_tree_changes(limit);
+    if (commit_quorum_ != nullptr) commit_quorum_->limit_tree_changes(limit);
   }
   /// Fails all current and future commits that wait for a quorum.
   void refuse_waiting() {
-    if (quorum_) quorum_->stop();
+    if (commit_quorum_ != nullptr) commit_quorum_->stop();
   }
   /// Stops capture for a demotion (see Capture::hand_over) and sends the remaining changes to the replicas.
   std::set<std::string> hand_over(const std::set<std::string>& in_use);
@@ -85,6 +91,7 @@ class PrimaryRole final : public ServingRole {
 
  private:
   Result<void> send_last_commits();
+  void end_confirmations(bool is_captured);
 
   const NodeParts parts_;
   const Epoch epoch_;
@@ -92,10 +99,14 @@ class PrimaryRole final : public ServingRole {
   storage::MountAccess* access_ = nullptr;  ///< while the mount serves
   const std::shared_ptr<const storage::ManifestRecorder> recorder_ =
       std::make_shared<storage::ManifestRecorder>(parts_.store, epoch_);
-  std::unique_ptr<replication::Quorum> quorum_;  ///< nullptr if all commits are asynchronous
+  std::shared_ptr<replication::Quorum> quorum_;  ///< nullptr if all commits are asynchronous
+  replication::Quorum* commit_quorum_ =
+      nullptr;  ///< the same, unless the responses wait instead of the commits
   std::unique_ptr<PrimaryForwarding> forwarding_;
   std::shared_ptr<replication::Publisher> publisher_;
   std::unique_ptr<fuse::Capture> capture_;
+  std::unique_ptr<CommitConfirmer> confirmer_;  ///< only if the responses wait
+  bool is_confirming_ = false;
 };
 
 }  // namespace sluice::server

@@ -49,7 +49,7 @@ bool ReplicaRole::is_locked(std::string_view name) const {
 }
 
 bool ReplicaRole::uses_quorum(std::string_view name) const {
-  return parts_.config.lease.elects() && parts_.sync.policy().needed(name).waits();
+  return parts_.config.lease.elects() && parts_.sync.policy().holds_commits(name);
 }
 
 void ReplicaRole::serve_connected(storage::MountAccess* inherited_locks) {
@@ -81,6 +81,7 @@ Result<void> ReplicaRole::serve(storage::MountAccess& access, bool resume, stora
   replication::PublisherOptions publisher_options;
   publisher_options.hostname = parts_.hostname;
   publisher_options.relay = this;
+  publisher_options.gate = &parts_.gate;
   publisher_ = replication::Publisher::create(parts_.store, system_clock(), parts_.pool, publisher_options);
   parts_.store_observer.set_publisher(publisher_);
   return {};
@@ -130,6 +131,7 @@ void ReplicaRole::follow(const std::optional<cluster::PrimaryInfo>& primary) {
   // A node streams only when it lacks no database. One that merely holds the lease may have none of them.
   options.on_accepted = [this] { parts_.backup->pending().abandon(); };
   options.forwarding = forwarding_.get();
+  options.gate = &parts_.gate;
   options.store = &parts_.store;
   options.check_history = !parts_.config.lease.elects();  // an election compares the members itself
   options.url = parts_.config.advertise_url;

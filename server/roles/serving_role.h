@@ -35,6 +35,7 @@ struct NodeParts {
   fuse::OrphanFence& fence;
   StoreObserver& store_observer;
   const std::atomic<bool>& stopping;
+  replication::OutputGate& gate;
   replication::Membership* membership = nullptr;  ///< only with elections; set before creating a role
   NodeBackup* backup = nullptr;                   ///< set before creating a role
   SharedLeaseState* lease_state = nullptr;        ///< only with elections and hot restart

@@ -32,6 +32,11 @@ class StoreObserver final : public storage::DatabaseObserver {
     MutexLock lock(mutex_);
     recorder_.swap(recorder);
   }
+  /// `appended` is called after each append to a log, and must not block. No call is running on return.
+  void set_append_listener(std::function<void(const std::string& database)> appended) EXCLUDES(mutex_) {
+    MutexLock lock(mutex_);
+    appended_.swap(appended);
+  }
   void on_manifest_changed() const {
     if (const auto to = publisher()) to->manifest_changed();
     for (const Subscriber& subscriber : subscribers_)
@@ -40,6 +45,8 @@ class StoreObserver final : public storage::DatabaseObserver {
   void on_appended(storage::Database& database) override {
     if (const auto to = recorder()) to->record_database(database);
     if (const auto to = publisher()) to->on_appended(database);
+    MutexLock lock(mutex_);
+    if (appended_) appended_(database.name());
   }
   /// Call before the store is used.
   void subscribe(Subscriber subscriber) { subscribers_.push_back(std::move(subscriber)); }
@@ -62,6 +69,7 @@ class StoreObserver final : public storage::DatabaseObserver {
   mutable Mutex mutex_;
   std::shared_ptr<replication::Publisher> publisher_ GUARDED_BY(mutex_);
   std::shared_ptr<const storage::ManifestRecorder> recorder_ GUARDED_BY(mutex_);
+  std::function<void(const std::string&)> appended_ GUARDED_BY(mutex_);
 };
 
 }  // namespace sluice::server

@@ -271,8 +271,10 @@ std::string status_json(const NodeStatus& s) {
   if (s.election) out["election"] = election_json(*s.election);
   if (s.cluster_sync) out["sync_mode"] = to_string(*s.cluster_sync);
   if (!s.sync.empty())
-    out["sync"] =
-        json::object{{"mode", s.sync}, {"waiting", s.waiting_commits}, {"refused", s.refused_commits}};
+    out["sync"] = json::object{{"mode", s.sync},
+                               {"wait", s.holds_responses ? "response" : "commit"},
+                               {"waiting", s.waiting_commits},
+                               {"refused", s.refused_commits}};
   if (!s.forwarding.tokens.empty()) out["write_tokens"] = tokens_json(s.forwarding.tokens);
   if (!s.recovery.empty()) out["recovery"] = clean_utf8(s.recovery);
   if (s.certificate_expires_ms) out["certificate_expires"] = format_utc(*s.certificate_expires_ms);

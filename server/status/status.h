@@ -64,6 +64,7 @@ struct NodeStatus {
   std::vector<replication::ReplicaStatus> replicas;         ///< primary
   std::optional<replication::SubscriberStatus> subscriber;  ///< replica
   std::optional<backup::FollowerStatus> follower{};         ///< replica with --follow
+  bool holds_responses = false;  ///< primary: the responses wait instead of the commits
   storage::SyncMode configured_sync;
   std::optional<storage::SyncMode> cluster_sync;       ///< from `sluice sync-mode`; replaces configured_sync
   std::string sync;                                    ///< primary: SyncPolicy::mode

@@ -1,0 +1,41 @@
+#pragma once
+
+#include <map>
+#include <memory>
+
+#include "backup/upload/upload_waiters.h"
+#include "replication/sender/quorum.h"
+#include "storage/store.h"
+
+namespace sluice::server {
+
+/// Lets one backup store count in a primary's quorum, as a member would (decision 0036). Thread-safe.
+class BackupMember final : public backup::UploadWaiters {
+ public:
+  /// `store` outlives it. Each backup store has its own `id`.
+  BackupMember(const storage::Store& store, std::shared_ptr<replication::Quorum> quorum, NodeId id,
+               bool holds_commits)
+      : store_(store), quorum_(std::move(quorum)), id_(id), holds_commits_(holds_commits) {}
+
+  bool awaits(const std::string& database) const override { return quorum_->needs_quorum(database); }
+  bool holds_commits() const override { return holds_commits_; }
+  void uploaded(const std::string& database, Txid txid) override EXCLUDES(mutex_);
+  void uploaded_manifest(storage::Manifest::Cursor end) override EXCLUDES(mutex_);
+  void uploading(const std::string& database, std::uint64_t bytes) override;
+
+ private:
+  bool has(const std::string& database, Txid txid) const REQUIRES(mutex_);
+  void acknowledge_manifest() REQUIRES(mutex_);
+
+  const storage::Store& store_;
+  const std::shared_ptr<replication::Quorum> quorum_;
+  const NodeId id_;
+  const bool holds_commits_;
+  Mutex mutex_;
+  std::map<std::string, Txid> uploaded_ GUARDED_BY(mutex_);
+  storage::Manifest::Cursor unacknowledged_end_ GUARDED_BY(mutex_) = 0;
+  /// The backup has the renames up to this sequence number of the manifest.
+  std::uint64_t renamed_sequence_ GUARDED_BY(mutex_) = store_.manifest().version().sequence;
+};
+
+}  // namespace sluice::server

@@ -1,0 +1,119 @@
+#include "server/roles/commit_confirmer.h"
+
+#include <future>
+#include <thread>
+
+#include "fuse/tree_quorum.h"
+
+namespace sluice::server {
+namespace {
+
+/// A healthy quorum answers sooner, and a deposed primary's demotion should not be delayed.
+constexpr auto kLastRoundLimit = std::chrono::seconds(1);
+/// Capture has no event for the end of a copy or of a rename.
+constexpr auto kCaptureRetry = std::chrono::milliseconds(2);
+
+void wait_until_idle(ThreadPool& pool) {
+  std::promise<void> reached;
+  if (pool.post([&reached] { reached.set_value(); })) reached.get_future().wait();
+}
+
+}  // namespace
+
+// An earlier process or primary may have left commits that no quorum has, so the first round covers
+// everything.
+void CommitConfirmer::start() {
+  for (const auto& database : store_.list()) changed_.mark(database->name());
+  state_ = State::running;
+  gate_.lead([this] {
+    if (!is_capture_queued_.exchange(true)) capturing_.post([this] { capture_round(); });
+  });
+}
+
+void CommitConfirmer::capture_round() {
+  is_capture_queued_ = false;
+  const replication::OutputGate::Sequence sequence = gate_.shown();  // first, so that the capture covers it
+  const Result<void> captured = capture_commits();
+  if (state_ != State::running) return;  // finish() decides
+  Result<Round> round = captured.has_value() ? take_changes(sequence) : captured.error();
+  if (round.has_error()) return gate_.conclude(sequence, make_error(Errc::deadline, round.error().message));
+  if (round->is_empty() && open_rounds_ == 0) return gate_.conclude(sequence, {});
+  ++open_rounds_;
+  waiting_.post([this, next = std::move(*round)]() mutable { await_round(std::move(next)); });
+}
+
+Result<void> CommitConfirmer::capture_commits() {
+  const auto matters = [this](const storage::Database& database) {
+    return quorum_.needs_quorum(database.name());
+  };
+  const MonotonicTime deadline = deadline_in(quorum_.timeout());
+  for (; state_ == State::running; std::this_thread::sleep_for(kCaptureRetry)) {
+    Result<void> captured = capture_.capture_all(matters);
+    if (captured.has_value() || monotonic_now() >= deadline) return captured;
+    if (captured.error().code != Errc::unavailable && captured.error().code != Errc::busy) return captured;
+  }
+  return {};
+}
+
+Result<CommitConfirmer::Round> CommitConfirmer::take_changes(replication::OutputGate::Sequence sequence) {
+  Round round{sequence};
+  storage::Manifest::Cursor cursor = manifest_cursor_;
+  if (const auto update = store_.manifest().read(cursor)) {
+    std::vector<std::string> paths;
+    for (const auto& [path, entry] : update->entries) paths.push_back(path);
+    TRY(fuse::sync_tree_changes(store_, paths));
+    round.manifest = manifest_cursor_ = cursor;
+  }
+  for (const std::string& name : changed_.take()) {
+    const auto database = quorum_.needs_quorum(name) ? store_.find(name) : nullptr;
+    if (database == nullptr) continue;
+    const Txid sendable = round.databases[name] = database->log().sendable();
+    if (sendable < database->pos().txid) changed_.mark(name);  // a commit after the capture
+  }
+  return round;
+}
+
+// After a failure, the output that is waiting already would only wait for the same commits again.
+void CommitConfirmer::await_round(Round round) {
+  if (!unconfirmed_.is_empty()) --open_rounds_;
+  for (const auto& [name, txid] : round.databases) unconfirmed_.databases[name] = txid;
+  unconfirmed_.manifest = std::max(unconfirmed_.manifest, round.manifest);
+  if (round.sequence > failed_sequence_) {
+    const Result<void> durable = await_unconfirmed();
+    if (durable.has_value()) {
+      gate_.conclude(round.sequence, {});
+    } else if (state_ == State::running) {
+      ++failures_;
+      failed_sequence_ = gate_.shown();
+      gate_.conclude(failed_sequence_, make_error(Errc::deadline, durable.error().message));
+    }
+  }
+  if (unconfirmed_.is_empty()) --open_rounds_;
+}
+
+Result<void> CommitConfirmer::await_unconfirmed() {
+  for (auto& databases = unconfirmed_.databases; !databases.empty(); databases.erase(databases.begin())) {
+    const auto& [name, txid] = *databases.begin();
+    TRY(quorum_.wait_for_database(name, txid, quorum_.needed(name)));
+  }
+  TRY(quorum_.wait_for_manifest(unconfirmed_.manifest, tree_mode_));
+  unconfirmed_.manifest = 0;
+  return {};
+}
+
+void CommitConfirmer::finish(bool is_captured) {
+  if (state_.exchange(State::finishing) != State::running) return;
+  quorum_.limit_tree_changes(is_captured ? Duration(kLastRoundLimit) : Duration::zero());
+  wait_until_idle(capturing_);
+  wait_until_idle(waiting_);
+  const Result<Round> last = is_captured ? take_changes(0) : make_error(Errc::cancelled, "");
+  if (last.has_value()) {
+    ++open_rounds_;
+    await_round(*last);  // only merges it
+  }
+  gate_.end_leading(last.has_value() && changed_.take().empty() && await_unconfirmed().has_value());
+  capturing_.stop();
+  waiting_.stop();
+}
+
+}  // namespace sluice::server

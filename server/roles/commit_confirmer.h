@@ -1,0 +1,69 @@
+#pragma once
+
+#include <map>
+#include <string>
+
+#include "base/thread_pool.h"
+#include "fuse/capture/capture.h"
+#include "replication/output_gate.h"
+#include "replication/sender/quorum.h"
+#include "storage/capture/marked_databases.h"
+
+namespace sluice::server {
+
+/// Opens a primary's output gate, with --sync-wait response (decision 0036). One thread captures the commits
+/// that the waiting output may show, and another waits until they have their quorum. The next round is
+/// therefore on its way before the previous one is acknowledged. Thread-safe.
+class CommitConfirmer {
+ public:
+  /// The references outlive it. The changes of the tree need `tree_mode`.
+  CommitConfirmer(storage::Store& store, fuse::Capture& capture, replication::Quorum& quorum,
+                  storage::SyncMode tree_mode, replication::OutputGate& gate)
+      : store_(store), capture_(capture), quorum_(quorum), tree_mode_(tree_mode), gate_(gate) {}
+  ~CommitConfirmer() { finish(false); }
+
+  /// Takes the gate over. Call once capture has started, and appended() is being called.
+  void start();
+  /// Call after each append to a log. Does not block.
+  void appended(const std::string& database) { changed_.mark(database); }
+  /// Gives the gate up, after a short wait for the last commits. `is_captured`: clients can no longer commit,
+  /// and the logs have all that they have committed. Idempotent, but not concurrently with itself or start().
+  void finish(bool is_captured);
+  /// The rounds that have missed their quorum.
+  std::uint64_t failures() const { return failures_; }
+
+ private:
+  /// What has to be durable before the output up to `sequence` may leave.
+  struct Round {
+    replication::OutputGate::Sequence sequence = 0;
+    std::map<std::string, Txid> databases{};
+    storage::Manifest::Cursor manifest = 0;  ///< 0 if it has not changed
+    bool is_empty() const { return databases.empty() && manifest == 0; }
+  };
+
+  void capture_round();
+  Result<void> capture_commits();
+  Result<Round> take_changes(replication::OutputGate::Sequence sequence);
+  void await_round(Round round);
+  Result<void> await_unconfirmed();
+
+  storage::Store& store_;
+  fuse::Capture& capture_;
+  replication::Quorum& quorum_;
+  const storage::SyncMode tree_mode_;
+  replication::OutputGate& gate_;
+  storage::MarkedDatabases changed_;
+  enum class State { created, running, finishing };
+  std::atomic<State> state_{State::created};
+  std::atomic<bool> is_capture_queued_{false};
+  /// The rounds that the waiting thread has not finished, plus one while it has unconfirmed changes.
+  std::atomic<std::size_t> open_rounds_{0};
+  std::atomic<std::uint64_t> failures_{0};
+  storage::Manifest::Cursor manifest_cursor_ = 0;          ///< of the capturing thread
+  Round unconfirmed_;                                      ///< of the waiting thread
+  replication::OutputGate::Sequence failed_sequence_ = 0;  ///< likewise
+  ThreadPool waiting_{"confirm", 1};
+  ThreadPool capturing_{"confirm-capture", 1};
+};
+
+}  // namespace sluice::server
