@@ -1,9 +1,14 @@
 """Real S3 servers, emulators of other stores, and Litestream, as tests/support/install_servers installs them."""
 
+import asyncio
 import base64
+import collections
+import contextlib
 import hmac
 import os
+import re
 import subprocess
+import threading
 import unittest
 import urllib.parse
 
@@ -162,3 +167,28 @@ class Azurite(S3Server):
         done = subprocess.run(["curl", "-fsk", "--max-time", "20", "-X", method, "-H", "x-ms-blob-type: BlockBlob", "-H", "Content-Type: text/plain",
                                *options, url], capture_output=True, check=False)
         return done.stdout if done.returncode == 0 else None
+
+
+class DistantStore:
+    """A proxy that delays each request by 25 ms, and counts them by their price class in `counts`."""
+
+    def __init__(self, target_port):
+        self.target_port, self.port, self.counts = target_port, free_port(), collections.Counter()
+        threading.Thread(target=asyncio.run, args=[self.serve()], daemon=True).start()
+
+    async def serve(self):
+        await (await asyncio.start_server(self.relay, "127.0.0.1", self.port, backlog=512)).serve_forever()
+
+    async def relay(self, reader, writer):
+        upstream = await asyncio.open_connection("127.0.0.1", self.target_port)
+        await asyncio.gather(self.pump(reader, upstream[1]), self.pump(upstream[0], writer), return_exceptions=True)
+
+    async def pump(self, reader, writer):
+        with contextlib.closing(writer):
+            while data := await reader.read(1 << 16):
+                if request := re.match(rb"(GET|PUT|POST|DELETE) (/\S*) HTTP/1.1\r\n", data):
+                    method, target = request[1].decode(), request[2]
+                    self.counts["LIST" if b"list-type" in target else "DELETE" if b"?delete" in target else method.replace("POST", "PUT")] += 1
+                    await asyncio.sleep(0.025)
+                writer.write(data)
+                await writer.drain()

@@ -35,15 +35,34 @@ class Handler(http.server.BaseHTTPRequestHandler):
         if self.command != "HEAD":
             self.wfile.write(body)
 
-    def rows(self, database="app.db", pause="0", write="", after=""):
-        """POST, or any request with `write`, adds a row. The response counts the rows. It first waits for the file `after`."""
+    def rows(self, database="app.db", pause="0", write="", after="", until=""):
+        """POST, or any request with `write`, adds a row. The response counts the rows. It first waits for the file `after`,
+        and between the count and the response for the file `until`."""
         while after and not os.path.exists(after):
             time.sleep(0.005)
         time.sleep(float(pause))
         with contextlib.closing(sqlite3.connect(f"{MOUNT}/{database}", timeout=20, isolation_level=None)) as db:
             if self.command == "POST" or write:
                 db.executescript("PRAGMA journal_mode=wal; CREATE TABLE IF NOT EXISTS t(x); INSERT INTO t VALUES(1)")
-            self.reply(rows=db.execute("SELECT count(*) FROM t").fetchone()[0])
+            rows = db.execute("SELECT count(*) FROM t").fetchone()[0]
+        if until:
+            self.note("counted")
+        while until and not os.path.exists(until):
+            time.sleep(0.005)
+        self.reply(rows=rows)
+
+    def upload(self, name):
+        with open(f"{MOUNT}/{name}", "w", encoding="ascii") as file:
+            file.write("uploaded")
+        self.reply()
+
+    def ticks(self, after):
+        """An event stream. It sends its second event once the file `after` exists."""
+        self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\ndata: first\n\n")
+        while not os.path.exists(after):
+            time.sleep(0.005)
+        self.wfile.write(b"data: second\n\n")
+        self.rfile.read()
 
     def events(self):
         """Sends one event, and logs when the client leaves."""
@@ -92,7 +111,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         digest = hashlib.sha256()
         for piece in self.body():
             digest.update(piece)
-        if url.path[1:] in ("rows", "events", "websocket", "crash", "truncated", "silent"):
+        if url.path[1:] in ("rows", "upload", "ticks", "events", "websocket", "crash", "truncated", "silent"):
             getattr(self, url.path[1:])(**dict(urllib.parse.parse_qsl(url.query)))
         else:
             self.reply(sha256=digest.hexdigest())

@@ -5,5 +5,6 @@ sluice_command_test(system.short CPU_BOUND TIMEOUT 600 COMMAND ${system} --seed 
 set(fresh FULL CPU_BOUND TIMEOUT 900 COMMAND ${SLUICE_WITH_FRESH_SEED} ${system} --seconds 120)
 sluice_command_test(system.fresh_seed.all ${fresh})
 sluice_command_test(system.fresh_seed.async ${fresh} --features all,no_quorum)
+sluice_command_test(system.fresh_seed.response ${fresh} --features all,response)
 sluice_command_test(system.fresh_seed.subset ${fresh} --features random)
 sluice_command_test(system.fresh_seed.subset_without_forwarding ${fresh} --features random,elections,no_forward)

@@ -27,7 +27,8 @@ class Client:
         self.mount = settings["mount"]
         self.is_edge = settings["is_edge"]
         self.forwards = "forward" in settings["features"]
-        self.has_quorum = "quorum" in settings["features"]
+        self.has_quorum = "waiting_commits" in settings["features"]
+        self.holds_responses = "response" in settings["features"]
         self.may_lose_power = settings["may_lose_power"]  # in this round
         self.api = settings["api"]  # (host, port)
         self.hosts = settings["hosts"]  # of all machines

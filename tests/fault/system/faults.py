@@ -92,9 +92,9 @@ class Injector:
             self.system.say("  does not apply now")
             return False
         self.system.round.may_have_failed_over |= chosen.impact >= Impact.FAILOVER
-        if not self.has("quorum") and chosen.impact == Impact.DISK_LOSS:
+        if not self.has("waiting_commits") and chosen.impact == Impact.DISK_LOSS:
             self.system.round.excuse(Loss.GONE)
-        if not self.has("quorum") and chosen.impact == Impact.FAILOVER and self.has("elections"):
+        if not self.has("waiting_commits") and chosen.impact == Impact.FAILOVER and self.has("elections"):
             self.system.round.excuse(Loss.SAVED)
         return True
 
@@ -613,7 +613,7 @@ def fail_disk(injector):
 def break_disk_until_failover(injector):
     machine = injector.primary()
     # A full disk can hold more asynchronous commits than its reserve can log. That primary keeps the lease.
-    kind = injector.random.choice((fill, hang, fail) if injector.has("quorum") else (hang, fail))
+    kind = injector.random.choice((fill, hang, fail) if injector.has("waiting_commits") else (hang, fail))
     injector.system.say(f"  {kind.__name__}")
     injector.end_after_failover(kind(injector, machine), machine, always=True)
 
@@ -723,6 +723,8 @@ def sync_backup(injector, primary):
 @fault(Impact.FAILOVER, needs={"backup", "elections"}, alone=True)
 def kill_primary_after_backup(injector):
     """The replicas lag behind the backup when the primary dies. The failover must keep what the backup has."""
+    if injector.has("response"):  # the backup also gets commits that no quorum has, and a failover may discard those
+        raise NotApplicable
     machine = injector.primary()
     injector.network.isolate(machine.number, with_store=False)
     if not injector.has("quorum"):
@@ -750,6 +752,7 @@ def lose_all_disks(injector):
         machine.replace_disk()
         injector.end_later(machine.start, machine, (0, 1))
     round_.excuse(Loss.GONE, since=synced, until=time.monotonic())
+    round_.has_lost_all_disks = True
 
 
 # ---- clocks ----

@@ -48,6 +48,7 @@ class Round:
         self.tree_file = os.path.join(directory, "tree.pickle")
         self.durable_restores = []  # Trees from the backup, which no failover may take back
         self.may_have_failed_over = False
+        self.has_lost_all_disks = False
         self.may_lose_power = False  # the primary's disk may lose what it has not synced
         self.saved = {}  # path: the keys in the copies of that database in lost+found
         self.lost = 0

@@ -195,6 +195,10 @@ def choose_features(text, seed):
             features.discard(word[3:])
         else:
             raise ValueError(word)
+    if "response" in features:
+        features |= {"elections", "quorum", "proxy"}
+    elif "quorum" in features:
+        features.add("waiting_commits")
     return features
 
 

@@ -150,6 +150,10 @@ def read_head(db):
     return number, key
 
 
+def read_last_key(db):
+    return (db.execute("SELECT key FROM history ORDER BY number DESC LIMIT 1").fetchall() or [(None,)])[0][0]
+
+
 def has_key(db, key):
     return bool(db.execute("SELECT 1 FROM history WHERE key = ?", (key,)).fetchall())
 
@@ -343,7 +347,7 @@ class Outcomes(Bank):
     """After a COMMIT with an unknown outcome, looks for the transaction as the guide to high availability says."""
 
     name = "outcomes"
-    needs = frozenset({"quorum"})
+    needs = frozenset({"waiting_commits"})
     users = (OTHER_USER,)
     databases = {"orders.db": ("wal", "full")}
     unknown = None  # the key of that transaction
@@ -395,7 +399,11 @@ class Attached(Bank):
 
 
 class Web(Bank):
-    """A web application on each machine, and an HTTP client that uses the proxies of all machines."""
+    """A web application on each machine, and an HTTP client that uses the proxies of all machines.
+
+    With --sync-wait response, a further record with the `key` of a transaction:
+        shown  a response has reflected it, and `how`
+    """
 
     name = "web"
     needs = frozenset({"proxy"})
@@ -432,7 +440,7 @@ class Web(Bank):
                 with contextlib.closing(self.open("web.db", 2)) as db:
                     if request.command == "POST":
                         self.write("web.db", db, key)
-                    body = json.dumps(request.command == "POST" or has_key(db, key)).encode()
+                    body = json.dumps({"found": request.command == "POST" or has_key(db, key), "last": read_last_key(db)}).encode()
         except sqlite3.Error:
             status = 500
         request.wfile.write(f"HTTP/1.1 {status} Done\r\nNonce: {nonce}\r\nContent-Length: {len(body)}\r\n\r\n".encode())
@@ -458,10 +466,28 @@ class Web(Bank):
             return
         elif response.headers["Nonce"] != nonce:
             self.note("wrong", text=f"the proxy at {host} answered the request {nonce} with the response to another request")
-        elif method == "POST":
-            self.written = key, response.headers["Sluice-Position"]
-        elif method == "GET" and not json.loads(body):
-            self.note("unseen", database="web.db", key=key, how=f"a read through the proxy at {host} had the position {position}")
+        elif method != "HEAD":
+            self.check_answer(key, json.loads(body), f"a {method} through the proxy at {host} with the position {position}")
+            if method == "POST":
+                self.written = key, response.headers["Sluice-Position"]
+
+    def check_answer(self, key, answer, how):
+        if not answer["found"]:
+            self.note("unseen", database="web.db", key=key, how=how)
+        if self.client.holds_responses:
+            for shown in {answer["last"], key if answer["found"] else None} - {None}:
+                self.note("shown", database="web.db", key=shown, how=how)
+
+    @classmethod
+    def judge(cls, round_, before, after):
+        yield from super().judge(round_, before, after)
+        if round_.has_lost_all_disks:
+            return
+        kept = set(after.databases.get(f"{cls.name}/web.db", []))
+        shown = {record["key"]: record for record in round_.records(cls) if record["kind"] == "shown"}
+        yield from (f"{record['how']} showed {key}, which is lost" for key, record in shown.items() if key not in kept)
+        yield from (f"{record['how']} lacked {record['key']}, which an earlier response had shown"
+                    for record in round_.records(cls) if record["kind"] == "unseen" and record["key"] in shown)
 
 
 def digest_of(content):

@@ -36,12 +36,12 @@ set(long hands_over_before_it_stops healing_test.FullDisk healing_test.StoreOuta
          pending_database_does_not_go_back)
 list(JOIN long "|" long)
 # --full repeats these cases on the plain I/O path.
-set(everyday_use backup branch early_recovery follower confinement containment file_sets files formats identity metadata name_races names ordinary_files replica_clients
+set(everyday_use backup branch delta durability early_recovery follower confinement containment file_sets files formats identity metadata name_races names ordinary_files replica_clients
                  rename restore tree_quorum unjournaled users volume)
 list(JOIN everyday_use "|" everyday_use)
 set(also_plain "^(${everyday_use}|replication|full_disk|halt|role|forwarding|forwarding_files)_test|^hot_restart_test[.](Primary|Replica|Ends)[.]|^quorum_test[.]Quorum")
 # These cases also run with nodes that are built with a sanitizer.
-set(also_sanitized "^(access|proxy|tls|backup|backup_encryption|backup_trust|branch|early_recovery|follower|replication|command_line|events|role|file_sets|files|files_backup|identity|metadata|rename|forwarding|forwarding_files|tree_quorum)_test|^halt_test[.]Commits|^quorum_test[.]Quorum|^handoff_test|^healing_test")
+set(also_sanitized "^(access|proxy|durability|delta|tls|backup|backup_encryption|backup_trust|branch|early_recovery|follower|replication|command_line|events|role|file_sets|files|files_backup|identity|metadata|rename|forwarding|forwarding_files|tree_quorum)_test|^halt_test[.]Commits|^quorum_test[.]Quorum|^handoff_test|^healing_test")
 
 set(env SLUICE_BINARY=$<TARGET_FILE:sluice> SLUICE_LEASE_TESTS=$<TARGET_FILE:test_lease_stores>
         SLUICE_ROLE_NODE=$<TARGET_FILE:role_node> SLUICE_KILL_AT_STEP=$<TARGET_FILE:kill_at_step>

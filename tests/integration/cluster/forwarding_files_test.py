@@ -457,6 +457,16 @@ class Copies(FilesCase):
             self.run_program("sh", "-ec", f": > {target}; {fill_it}")
             self.expect_rows(nodes, 7)
 
+    def test_emptied_database_keeps_its_name(self):
+        primary, replica = self.duo()
+        source, target = self.database_file("source.db", 7), replica.path(DATABASE)
+        for _ in range(5):
+            os.close(os.open(target, os.O_WRONLY | os.O_TRUNC))
+            for _ in range(2000):
+                os.stat(target)
+            self.run_program("cp", source, target)
+        self.expect_rows([primary, replica], 7)
+
     def test_cp_can_preserve_a_read_only_mode(self):
         nodes = self.duo("wal")
         source = self.database_file("source.db", 7)

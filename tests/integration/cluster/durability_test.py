@@ -1,0 +1,267 @@
+"""--sync-wait response and --sync backup (decision 0036)."""
+
+import concurrent.futures
+import contextlib
+import os
+import select
+import sqlite3
+import time
+
+from backup_case import BackupCase, add_rows, dump, execute
+from cases import connect, count, wait_same_position, wait_until
+from files_test import read, write
+from object_stores import Minio, use_credentials
+from proxy import Proxy
+from proxy_test import ProxiedNode, ProxyCase
+
+RESPONSE = ["--sync-wait", "response"]
+WEBSOCKET = b"GET /websocket HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n"
+
+
+def insert(node, name="app.db"):
+    execute(node.path(name), "INSERT INTO t VALUES(1)")
+
+
+class HeldCase(ProxyCase):
+    def setUp(self):
+        super().setUp()
+        self.pool = concurrent.futures.ThreadPoolExecutor(4)
+        self.addCleanup(self.pool.shutdown, wait=False)
+
+    def begin(self, node, method, path, status=200):
+        """Returns the response as a future, once the application on some node has the request."""
+        before = len(self.requests_of(node))
+        response = self.pool.submit(self.send, node, method, path, status=status)
+        wait_until(lambda: len(self.requests_of(node)) > before, 30, "the application has the request")
+        return response
+
+    def assert_held(self, *waiting):
+        """Takes futures and sockets. A response that is not held would arrive within this time."""
+        time.sleep(0.3)
+        for one in waiting:
+            self.assertFalse(one.done() if isinstance(one, concurrent.futures.Future) else select.select([one], [], [], 0)[0], one)
+
+
+class Response(HeldCase):
+    """A static primary that needs one replica."""
+
+    def held_pair(self, timeout="60s"):
+        primary, replica = self.proxied_pair("--sync", "2", "--sync-timeout", timeout, *RESPONSE)
+        self.send(primary, "POST", "/rows")
+        return primary, replica
+
+    def test_commits_return_while_writes_and_reads_wait(self):
+        primary, _ = self.held_pair()
+        self.link.stall()
+        self.assertEqual(self.send(primary, "GET", "/rows").json["rows"], 1, "a read of durable data needs no replica")
+        written = self.begin(primary, "POST", "/rows")
+        wait_until(lambda: count(primary.path("app.db")) == 2, 30, "the commit returns")
+        shown = self.begin(primary, "GET", "/rows")
+        self.assert_held(written, shown)
+        self.link.heal()
+        self.assertEqual([one.result(30).json["rows"] for one in (written, shown)], [2, 2])
+        self.assertEqual(primary.status()["sync"]["wait"], "response")
+
+    def test_every_kind_of_change_holds_a_response(self):
+        primary, _ = self.held_pair()
+        add_rows(primary.path("journal.db"), journal_mode="delete")
+        idle = connect(primary.path("idle.db"))
+        self.addCleanup(idle.close)
+        idle.executescript("PRAGMA journal_mode=wal; CREATE TABLE t(x)")
+        changes = [lambda: idle.execute("INSERT INTO t VALUES(1)"),
+                   lambda: add_rows(primary.path("journal.db"), journal_mode="delete"),
+                   lambda: execute(primary.path("journal.db"), "PRAGMA journal_mode=off; PRAGMA synchronous=off; DELETE FROM t"),
+                   lambda: write(primary.path("upload"), b"file"),
+                   lambda: os.rename(primary.path("journal.db"), primary.path("renamed.db")),
+                   lambda: os.unlink(primary.path("renamed.db"))]
+        for number, change in enumerate(changes):
+            self.send(primary, "GET", "/")
+            self.link.stall()
+            if number == 0:
+                time.sleep(0.3)  # until capture has stopped polling the idle database
+            change()
+            response = self.begin(primary, "GET", "/")
+            self.assert_held(response)
+            self.link.heal()
+            response.result(30)
+
+    def test_failed_wait_gives_an_error_without_the_body(self):
+        primary, _ = self.held_pair("300ms")
+        self.link.cut()
+        for method in "POST", "GET":
+            self.assertIsNone(self.send(primary, method, "/rows", status=504).json)
+        self.link.heal()
+        wait_until(lambda: primary.status()["replicas"], 30, "the replica is back")
+        wait_until(lambda: not self.pool.submit(self.send, primary, "GET", "/rows").exception(), 30, "responses succeed again")
+
+    def test_streams_and_websockets_wait(self):
+        primary, _ = self.held_pair()
+        trigger = os.path.join(self.root, "trigger")
+        events = self.raw(primary, f"GET /ticks?after={trigger} HTTP/1.1\r\nHost: x\r\n\r\n".encode())
+        self.read_until(events, b"data: first\n\n\r\n")
+        websocket = self.raw(primary, WEBSOCKET)
+        self.read_until(websocket, b"hello")
+        self.link.stall()
+        insert(primary)
+        self.file("trigger")
+        websocket.sendall(b"echo")
+        self.assert_held(events, websocket)
+        self.link.heal()
+        self.read_until(events, b"data: second\n\n")
+        self.read_until(websocket, b"echo")
+
+    def test_replicas_wait_for_the_quorum_of_what_they_show(self):
+        """Three nodes are needed, and the edge is no member. It also lacks the setting."""
+        flags = ["--sync", "3", "--sync-timeout", "60s", *RESPONSE]
+        primary = self.proxied("primary", extra=flags)
+        link = Proxy(primary.port)
+        self.addCleanup(link.close)
+        replica = self.proxied("replica", primary.url, flags)
+        self.node("third", extra=["--primary-url", f"http://127.0.0.1:{link.port}"]).wait_ready()
+        edge = self.proxied("edge", replica.url)
+        self.send(edge, "POST", "/rows")
+        link.stall()
+        insert(primary)
+        wait_same_position(primary, edge, "app.db")
+        responses = [self.begin(node, "GET", "/rows") for node in (replica, edge)]
+        self.assert_held(*responses)
+        link.heal()
+        self.assertEqual([(one.result(30).json["node"], one.result().json["rows"]) for one in responses], [("replica", 2), ("edge", 2)])
+
+    def test_database_that_came_and_went_without_the_replica_holds_nothing(self):
+        primary, _ = self.held_pair()
+        self.link.cut()
+        add_rows(primary.path("brief.db"))
+        os.unlink(primary.path("brief.db"))
+        response = self.begin(primary, "GET", "/rows")
+        self.link.heal()
+        response.result(30)
+
+    def test_unfinished_copy_of_a_new_database_holds_nothing(self):
+        primary, _ = self.held_pair("1s")
+        with open(primary.path("copy.db"), "wb", buffering=0) as file:
+            file.write(read(self.database_file("source.db", 2000))[:8192])
+            self.send(primary, "POST", "/rows")
+
+    def test_settings_that_would_not_wait_are_refused(self):
+        proxy = ["--proxy-listen", "127.0.0.1:1", "--proxy-target", "127.0.0.1:2"]
+        for flags, message in ((["--sync", "2", *RESPONSE], "needs --proxy-listen"), ([*RESPONSE, *proxy], "nothing to wait for"),
+                               (["--sync", "backup"], "needs --backup"),
+                               (["--sync", "backup", "--backup", "file:///b", "--sync-databases", "a=2"], "cannot be combined"),
+                               (["--sync", "backup", "--backup", "file:///b", "--lease", "etcd", "--etcd", "http://127.0.0.1:1"], "static primary")):
+            self.assertIn(message, self.sluice("mount", "--data", self.root + "/data", *flags, self.root + "/mount", code=2)[1])
+
+
+class Elected(HeldCase):
+    def held_pair(self):
+        nodes = self.elected_pair(["--sync", "quorum", *RESPONSE], node_class=ProxiedNode)
+        wait_until(lambda: len(nodes[0].status()["election"]["members"]) == 2, 20, "both nodes are members")
+        for node in nodes:
+            self.start_app(node)
+        self.send(nodes[0], "POST", "/rows")
+        return nodes
+
+    def test_handoffs_fail_no_request_and_keep_websockets(self):
+        nodes = self.held_pair()
+        websockets = [self.raw(node, WEBSOCKET) for node in nodes]
+        for websocket in websockets:
+            self.read_until(websocket, b"hello")
+        ended = []
+
+        def request(node, method):
+            while not ended:
+                self.send(node, method, "/rows")
+
+        clients = [self.pool.submit(request, node, method) for node in nodes for method in ("POST", "GET")]
+        try:
+            for number in range(1, 4):
+                nodes[number % 2].promote()
+        finally:
+            ended.append(True)
+        for client in clients:
+            client.result(60)
+        for websocket in websockets:
+            websocket.sendall(b"echo")
+            self.read_until(websocket, b"echo")
+
+    def test_read_of_a_discarded_commit_is_repeated(self):
+        """The application counts the rows before a failover, and responds after its node has recovered."""
+        primary, replica = self.held_pair()
+        replica.stop()
+        insert(primary)
+        trigger = os.path.join(self.root, "trigger")
+        response = self.begin(primary, "GET", f"/rows?until={trigger}")
+        wait_until(lambda: "counted" in self.requests_of(primary), 30, "the application has read")
+        primary.suspend()
+        replica.start()
+        self.sluice("promote", "--force", "--url", replica.url)
+        primary.resume()
+        wait_until(lambda: not primary.is_primary() and primary.position("app.db") == replica.position("app.db"), 60, primary.log_tail)
+        primary.wait_ready()
+        self.file("trigger")
+        self.assertEqual(response.result(60).json["rows"], 1)
+
+
+class Backup(HeldCase, BackupCase):
+    """The uploads would otherwise wait for an hour."""
+
+    SETTINGS = ["--sync", "backup", "--backup-interval", "1h"]
+
+    def recovered(self, node):
+        self.wipe(node)
+        node.start()
+        node.wait_ready()
+        return node
+
+    def test_acknowledged_changes_survive_the_disk(self):
+        node = self.backed_up(extra=self.SETTINGS)
+        for mode in "wal", "delete":
+            for _ in range(2):
+                content = add_rows(node.path(f"{mode}.db"), journal_mode=mode)
+            self.assertEqual(self.restored(f"{mode}.db"), content)
+        add_rows(node.path("deleted.db"))
+        os.unlink(node.path("deleted.db"))
+        os.mkdir(node.path("files"))
+        write(node.path("files/upload"), b"file")
+        os.rename(node.path("delete.db"), node.path("files/renamed.db"))
+        self.recovered(node)
+        self.assertEqual((dump(node.path("files/renamed.db")), read(node.path("files/upload"))), (content, b"file"))
+        self.assertEqual(sorted(name for name in os.listdir(node.mount) if name.endswith(".db")), ["wal.db"])
+        content = add_rows(node.path("wal.db"))
+        self.assertEqual(dump(self.recovered(node).path("wal.db")), content)
+
+    def test_responses_survive_the_disk(self):
+        node = self.proxied("primary", extra=["--backup", self.url(), *self.SETTINGS, *RESPONSE])
+        self.send(node, "POST", "/upload?name=upload")
+        for _ in range(5):
+            self.send(node, "POST", "/rows")
+        self.recovered(node)
+        self.assertEqual((count(node.path("app.db")), read(node.path("upload"))), (5, b"uploaded"))
+
+    def test_excluded_database_does_not_wait(self):
+        node = self.backed_up(extra=[*self.SETTINGS, "--backup-exclude", "cache.db"])
+        add_rows(node.path("cache.db"))
+        os.rename(node.path("cache.db"), node.path("app.db"))
+        self.assertEqual(self.restored(), dump(node.path("app.db")))
+
+    def test_unreachable_store_fails_the_commit_after_the_timeout(self):
+        use_credentials()
+        server = Minio(self.root)
+        self.addCleanup(server.kill)
+        server.start()
+        link = Proxy(server.port)
+        self.addCleanup(link.close)
+        node = self.node("primary", extra=["--backup", server.url("app", link.port), *self.SETTINGS, "--sync-timeout", "2s"])
+        content = add_rows(node.path("app.db"))
+        link.cut()
+        with self.assertRaisesRegex(sqlite3.OperationalError, "I/O error"):
+            add_rows(node.path("app.db"))
+        self.assertIn("the backup has not stored commit", node.log_tail())
+        self.assertEqual(dump(node.path("app.db")), content)
+        link.heal()
+
+        def commits():
+            with contextlib.suppress(sqlite3.OperationalError):
+                return add_rows(node.path("app.db"), 1)
+        content = wait_until(commits, 60, "a commit succeeds again")
+        self.assertEqual(dump(self.recovered(node).path("app.db")), content)
