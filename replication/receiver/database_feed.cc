@@ -92,6 +92,11 @@ void DatabaseFeed::request_sync() {
   status_.unsynced = !syncing_;
 }
 
+void DatabaseFeed::set_applied(const Pos& applied) {
+  status_.applied = applied.txid;
+  if (status_.replaced != applied || applied == status_.logged) status_.replaced.reset();
+}
+
 void DatabaseFeed::refresh() {
   bool awaited = false;
   {
@@ -103,7 +108,7 @@ void DatabaseFeed::refresh() {
       failing_since_.reset();
     }
     status_.logged = logged;
-    status_.applied = shared_->applied().txid;
+    set_applied(shared_->applied());
     status_.epoch = shared_->epoch();
     status_.identity = shared_->identity();
     awaited = awaited_;
@@ -215,11 +220,14 @@ void DatabaseFeed::process_item(Item item) {
     status_.snapshot_bytes = snapshot_bytes_;
     if (database_) {
       status_.logged = database_->logged();
-      status_.applied = database_->applied().txid;
+      const Pos applied = database_->applied();
+      if (snapshot && applied != status_.logged) status_.replaced = applied;
+      set_applied(applied);
       status_.epoch = database_->epoch();
     } else {
       status_.logged = Pos{};
       status_.applied = status_.durable = Txid(0);
+      status_.replaced.reset();
     }
     if (snapshot) {
       ++lineage_;

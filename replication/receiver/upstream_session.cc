@@ -367,6 +367,7 @@ void UpstreamSession::handle_start(const DatabaseStart& start) {
   entry.acknowledged = Ack{start.id, start.attempt, {}, {}, 0};
   if (!entry.target) ++unsynced_;
   entry.target = start.newest.txid;
+  entry.is_discarding = false;
   if (!entry.starting && !adopting_) ++pending_adoption_;
   if (!adopting_) entry.starting = start.newest.txid;
   entry.needs_snapshot = start.snapshot;
@@ -388,7 +389,9 @@ void UpstreamSession::handle_unknown(const DatabaseUnknown& unknown) {
   entry.was_busy = false;
   entry.feed->push(unknown, {}, true);
   release_starting(entry);
-  if (entry.target) clear_target(entry);  // it was removed upstream while this node was catching up
+  if (!entry.target) ++unsynced_;
+  entry.target = Txid(0);
+  entry.is_discarding = true;
 }
 
 void UpstreamSession::clear_target(Link& entry) {
@@ -441,6 +444,7 @@ void UpstreamSession::status_changed(DatabaseFeed& feed) {
   const auto it = links_.find(feed.name());
   if (ended_ || !welcomed_ || it == links_.end()) return;
   Link& entry = it->second;
+  if (!status.busy && std::exchange(entry.is_discarding, false)) clear_target(entry);
   if (entry.was_busy) {
     if (!status.busy) {
       entry.was_busy = false;
@@ -458,7 +462,7 @@ void UpstreamSession::status_changed(DatabaseFeed& feed) {
   acknowledge(entry, status);
   check_synced(entry, status);
   check_held(entry, status);
-  if (may_be_diverged(entry, status)) return;
+  if (may_be_diverged(entry, status) || status.replaced) return;
   watermarks_.applied(feed.name(), status.applied);
   report_watermark();
 }
@@ -502,6 +506,7 @@ void UpstreamSession::check_synced(Link& entry, const DatabaseFeed::Status& stat
   // A fetch only has to log the commits. Readers can delay their backfill, which the promotion then
   // completes.
   const Txid reached = options_.pull_for ? std::max(status.applied, status.logged.txid) : status.applied;
+  if (entry.is_discarding || (status.replaced && !options_.pull_for)) return;
   if (entry.target && reached >= *entry.target && !may_be_diverged(entry, status)) clear_target(entry);
 }
 

@@ -97,6 +97,7 @@ class UpstreamSession : public Connection::Handler {
     std::optional<Txid> target;    // must be applied before this node counts as synced
     std::optional<Txid> starting;  // must be durable before this node adopts the epoch
     bool needs_snapshot = false;   // the local history may differ until a snapshot is installed
+    bool is_discarding = false;    // `target` stands for the removal of the local copy
     Ack acknowledged;
     int failures = 0;  // consecutive
     Txid applied_at_failure;
