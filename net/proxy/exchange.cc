@@ -9,7 +9,7 @@ namespace {
 
 constexpr Duration kNoTimeout = Duration::zero();
 /// A held response of a known length up to this one is either sent whole, or replaced with an error.
-constexpr std::uint64_t kShortBodyBytes = 1u << 20;
+constexpr std::uint64_t kShortBodyBytes = 128u << 10;
 
 struct Wait {
   explicit Wait(EventLoop& loop) : timer(loop.context()) {}
@@ -32,6 +32,7 @@ Exchange::Exchange(const Context& context, HttpConnection& client, const ProxyRe
 
 asio::awaitable<Exchange::Outcome> Exchange::run(bool may_repeat) {
   may_repeat_ = may_repeat;
+  ended_writes_ = context_.node.ended_writes();
   watch_client();
   const bool is_spooled = body_.file_bytes() != 0;
   append_request_head(output_, request_, body_.file_bytes() + body_.tail().size(), context_.proxy_id,
@@ -154,7 +155,8 @@ asio::awaitable<Result<void>> Exchange::await_durability() {
 }
 
 Exchange::Outcome Exchange::refuse_response(const Error& cause) {
-  if (may_repeat_ && cause.code == Errc::stale_epoch) return Outcome::not_executed;
+  const bool may_have_written = context_.node.ended_writes() != ended_writes_;
+  if (may_repeat_ && cause.code == Errc::stale_epoch && !may_have_written) return Outcome::not_executed;
   context_.router.log_failure("the wait for the durability of its response failed: " + cause.message);
   failure_ = {504,
               "the response is withheld, because the data that it may show is not durable; the application "

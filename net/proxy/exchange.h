@@ -33,7 +33,7 @@ class Exchange {
            Destination& destination);
 
   /// With `may_repeat`, a connection that ends without any response gives Outcome::not_executed, and so does
-  /// a response that may show data which a failover has discarded.
+  /// a response that may show data which a failover has discarded, unless the application may have written.
   asio::awaitable<Outcome> run(bool may_repeat);
   const ProxyReply& failure() const { return failure_; }
   /// True once the response has turned out to be a WebSocket or an event stream.
@@ -73,6 +73,7 @@ class Exchange {
   bool is_sent_ = false;     ///< the destination has accepted the whole request
   bool is_endless_ = false;
   bool may_repeat_ = false;
+  std::uint64_t ended_writes_ = 0;   ///< ProxyNode::ended_writes() before the request
   std::uint64_t durable_bytes_ = 0;  ///< the application wrote these before a wait that has succeeded
   Phase phase_ = Phase::awaiting_response;
   ProxyReply failure_;

@@ -22,7 +22,7 @@ asio::awaitable<error_code> HttpConnection::read(Duration timeout) {
   const auto [error, bytes] = co_await socket_.async_read_some(space, kUseTuple);
   read_deadline_.clear();
   end_ += bytes;
-  bytes_read_ += bytes;
+  bytes_read_ += error == asio::error::eof ? 1 : bytes;
   co_return error;
 }
 

@@ -19,7 +19,8 @@ class HttpConnection {
   void consume(std::size_t bytes) { begin_ += bytes; }
   /// Appends at least one byte to input(), which must be shorter than kMaxHeadBytes.
   asio::awaitable<error_code> read(Duration timeout);
-  /// The bytes that read() has returned so far.
+  /// The bytes that read() has returned so far. The end of the stream counts as one, because it can end a
+  /// body.
   std::uint64_t bytes_read() const { return bytes_read_; }
   /// The same, plus those that wait in the kernel. Not for TLS.
   std::uint64_t bytes_arrived();

@@ -55,7 +55,7 @@ asio::awaitable<Router::Route> Router::route(const ProxyRequest& request, Socket
     if (choice == Choice::local) {
       // A new position replaces a forged one, which would otherwise delay every read on a replica.
       destination.issues_position =
-          request.kind == Kind::write || (request.kind == Kind::read && is_ahead(request));
+          request.kind == Kind::write || (request.kind == Kind::read && needs_newer_data(request));
       // With write forwarding, any request can write. A cookie would keep caches from storing static files.
       if (request.kind == Kind::read || !request.is_repeatable())
         destination.ended_writes = node_.ended_writes();
@@ -84,7 +84,8 @@ asio::awaitable<Router::Route> Router::route(const ProxyRequest& request, Socket
 
     if (stopping_)
       co_return request.source.is_tunnel ? tunnel_refusal() : unavailable("this node is stopping");
-    const bool needs_primary = choice != Choice::local && (request.kind == Kind::write || is_ahead(request));
+    const bool needs_primary =
+        choice != Choice::local && (request.kind == Kind::write || needs_newer_data(request));
     if (needs_primary && monotonic_now() - arrived >= longest_wait(request))
       co_return unavailable(forward_error.empty() ? "the cluster has no primary" : forward_error);
     // Timeouts, and servers that start to listen, cause no wake().
@@ -111,7 +112,7 @@ Router::Choice Router::choose_for_read(const ProxyRequest& request, MonotonicTim
     return !is_later || node_.is_confirmed_at(arrived) ? Choice::local : Choice::wait;
   }
   // Without a primary, old data is better than none, as long as it includes the client's own writes.
-  if (!is_ahead(request))
+  if (!needs_newer_data(request))
     return (application_failed || lags()) && !forward_failed && can_forward(request) ? Choice::forward
                                                                                      : Choice::local;
   const bool is_overdue = lags() || monotonic_now() - arrived >= options_.position_timeout;
@@ -135,8 +136,8 @@ bool Router::can_forward(const ProxyRequest& request) {
   return !next.url.empty() && (next.epoch == 0 || next.epoch > request.sender_epoch);
 }
 
-// True if this node's data cannot answer the request yet.
-bool Router::is_ahead(const ProxyRequest& request) const {
+// True if the client has seen a later position, or if a failover may have discarded this node's data.
+bool Router::needs_newer_data(const ProxyRequest& request) const {
   return (request.position && *request.position > node_.watermark()) || !node_.generation();
 }
 

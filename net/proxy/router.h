@@ -54,7 +54,7 @@ class Router {
   Choice choose_for_write(const ProxyRequest& request, WriteBarrier::Ticket& ticket);
   Duration longest_wait(const ProxyRequest& request) const;
   bool can_forward(const ProxyRequest& request);
-  bool is_ahead(const ProxyRequest& request) const;
+  bool needs_newer_data(const ProxyRequest& request) const;
   bool lags();
   const ProxyNode::Upstream& upstream();
   asio::awaitable<ProxyReply> health();
