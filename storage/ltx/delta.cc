@@ -13,12 +13,20 @@
 namespace sluice::ltx {
 namespace {
 
+constexpr std::size_t kMaxDictionaryBytes = 65520;
+
 void append_uvarint(Bytes& out, std::uint64_t value) {
   std::byte encoded[10];
   out.insert(out.end(), encoded, encoded + put_uvarint(encoded, value));
 }
 
-std::size_t pack_with_dictionary(ByteView page, ByteView dictionary, ByteSpan block) {
+/// An LZ4 match reaches 65,535 bytes back, which is one too few for the same offset in a page of 64 KiB.
+ByteView dictionary_of(ByteView window) {
+  return window.first(std::min(window.size(), kMaxDictionaryBytes));
+}
+
+std::size_t pack_with_dictionary(ByteView page, ByteView window, ByteSpan block) {
+  const ByteView dictionary = dictionary_of(window);
   thread_local LZ4_stream_t stream;
   LZ4_initStream(&stream, sizeof stream);
   LZ4_loadDict(&stream, reinterpret_cast<const char*>(dictionary.data()),
@@ -91,7 +99,7 @@ Result<Bytes> expand_delta(ByteView delta, Header header, Checksum post_apply,
     if (LZ4_decompress_safe_usingDict(reinterpret_cast<const char*>(rest.data()),
                                       reinterpret_cast<char*>(page.data()), static_cast<int>(length / 2),
                                       size, reinterpret_cast<const char*>(window.data()),
-                                      static_cast<int>(window.size())) != size)
+                                      static_cast<int>(dictionary_of(window).size())) != size)
       return malformed_delta(fmt::format("page {} cannot be decompressed", number));
     TRY(checked(encoder.add_page(pgno, page)));
     rest = rest.subspan(length / 2);
