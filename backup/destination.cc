@@ -95,10 +95,14 @@ void Destination::cancel() {
   remote_->cancel();
 }
 
-// The rename of an excluded database to another name waits for its source too.
+// An excluded database counts as uploaded at every TXID, because a rename of it waits for its source too.
 void Destination::changed(const std::string& name) {
   if (!policy_.excluded.matches(name)) return uploads_.changed(name);
   if (waiters_ != nullptr) waiters_->uploaded(name, Txid(UINT64_MAX));
+}
+
+void Destination::hurry(const std::string& name) {
+  if (waiters_ != nullptr && !policy_.excluded.matches(name)) uploads_.hurry_until_deleted(name);
 }
 
 void Destination::manifest_changed() {
@@ -356,14 +360,43 @@ void Destination::run_chore(Chore chore) {
     schedule(chore, chore == Chore::save_tree && done.error().code == Errc::io ? kRepairPause : kChoreRetry);
 }
 
+void Destination::note_entry(const std::string& path, storage::EntryType type) {
+  const bool is_database = type == storage::EntryType::database;
+  if (is_database) changed(path);
+  if (waiters_ == nullptr || policy_.excluded.matches(path)) return;
+  if (is_database && waiters_->awaits(path)) attribute_tickets_[path] = uploads_.request(path, {});
+  if (type == storage::EntryType::absent && local_.find(path) != nullptr) hurry(path);  // it may be renamed
+}
+
+// The owner and the mode of a database are in its restore points, and not in the tree. A database that has a
+// lasting error fails its own commits, and does not hold back the files.
+Result<void> Destination::await_attributes() {
+  std::map<std::string, std::uint64_t> tickets;
+  {
+    MutexLock lock(tree_mutex_);
+    tickets = attribute_tickets_;
+  }
+  for (const auto& [name, ticket] : tickets) {
+    const auto done = uploads_.await(name, ticket, [this] { return cancelled_.load(); });
+    if (done.has_error() && (is_outage(done.error()) || done.error().code == Errc::cancelled))
+      return done.error();
+    MutexLock lock(tree_mutex_);
+    if (const auto found = attribute_tickets_.find(name);
+        found != attribute_tickets_.end() && found->second == ticket)
+      attribute_tickets_.erase(found);
+  }
+  return {};
+}
+
 /// Also schedules the databases whose owner or mode has changed. Adds the latest point to `outcomes`, if set.
 Result<void> Destination::save_tree(const UploadRequest& request, Outcomes* outcomes) {
+  storage::Manifest::Cursor end = 0;
   {
     MutexLock lock(tree_mutex_);
     if (const auto update = local_.manifest().read(manifest_cursor_)) {
-      for (const auto& [path, entry] : update->entries)
-        if (entry.type == storage::EntryType::database) changed(path);
+      for (const auto& [path, entry] : update->entries) note_entry(path, entry.type);
     }
+    end = manifest_cursor_;
   }
   // A node whose databases are refused must not replace the tree of the node that owns them.
   const auto head = tree_.upload(
@@ -375,7 +408,10 @@ Result<void> Destination::save_tree(const UploadRequest& request, Outcomes* outc
   }
   if (head.has_value() || head.error().code == Errc::no_space) schedule_tree_expiry();
   TRY(head);
-  if (waiters_ != nullptr) waiters_->uploaded_manifest(tree_.uploaded_end());
+  if (waiters_ != nullptr) {
+    TRY(await_attributes());
+    waiters_->uploaded_manifest(std::min(end, tree_.uploaded_end()));
+  }
   if (outcomes != nullptr && has_files)
     outcomes->emplace("", RestorePoint{Txid(head->sequence), head->time_ms, 0, 0, std::nullopt});
   if (has_files) board_.set_uploaded();

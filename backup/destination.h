@@ -37,9 +37,11 @@ class Destination {
 
   /// Compares every database with the store. Call it once changed() is being called.
   void start();
-  /// These two do not block, and may be called with a commit lock held.
+  /// These three do not block, and may be called with a commit lock held.
   void changed(const std::string& name);
   void manifest_changed();
+  /// With waiters: a rename waits for `name`, whose uploads would otherwise keep their interval.
+  void hurry(const std::string& name);
 
   /// Uploads the commits of `name` now, or of all databases if it is empty, and waits. Gives up at the first
   /// error that shows the store to be unavailable. A check of all databases includes those that only the
@@ -80,6 +82,8 @@ class Destination {
   void beat();
   void run_chore(Chore chore);
   Result<void> save_tree(const UploadRequest& request, Outcomes* outcomes) EXCLUDES(tree_mutex_);
+  void note_entry(const std::string& path, storage::EntryType type) REQUIRES(tree_mutex_);
+  Result<void> await_attributes() EXCLUDES(tree_mutex_);
   Duration tree_delay() const;
   Result<void> expire_tree();
   void schedule_tree_expiry();
@@ -123,6 +127,8 @@ class Destination {
 
   Mutex tree_mutex_;
   storage::Manifest::Cursor manifest_cursor_ GUARDED_BY(tree_mutex_) = 0;
+  /// With waiters: the uploads that bring the databases' entries up to `manifest_cursor_`.
+  std::map<std::string, std::uint64_t> attribute_tickets_ GUARDED_BY(tree_mutex_);
   TreeUploader tree_{context_, local_, *remote_};
 
   Mutex maintained_mutex_;

@@ -52,6 +52,14 @@ void UploadQueue::changed(const std::string& name) {
   if (entry.begun == entry.ended) scheduler_.schedule(name, std::max(*entry.waiting_since, entry.not_before));
 }
 
+void UploadQueue::hurry_until_deleted(const std::string& name) {
+  MutexLock lock(mutex_);
+  Entry& entry = entries_[name];
+  entry.is_hurried = true;
+  entry.not_before = {};
+  scheduler_.schedule(name, monotonic_now());
+}
+
 std::uint64_t UploadQueue::request(const std::string& name, const UploadRequest& request) {
   MutexLock lock(mutex_);
   Entry& entry = entries_[name];
@@ -85,7 +93,7 @@ void UploadQueue::run(const std::string& name) {
   }
   const Result<void> done = upload(name, request, {});
   board_.report(StatusBoard::Work::upload, name, done);
-  const bool is_awaited = context_.is_awaited(name);
+  bool is_awaited = context_.is_awaited(name);
   std::optional<RestorePoint> head;
   bool was_active = false;
   bool is_behind = false;
@@ -99,6 +107,8 @@ void UploadQueue::run(const std::string& name) {
   {
     MutexLock lock(mutex_);
     ++entry->ended;
+    is_awaited = is_awaited || entry->is_hurried;
+    if (head && head->is_deletion()) entry->is_hurried = false;
     if (done.has_value()) {
       entry->outcome = head;
       entry->failures = 0;

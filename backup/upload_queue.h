@@ -30,6 +30,8 @@ class UploadQueue {
 
   /// Schedules an upload. Does not block, and may be called with a commit lock held.
   void changed(const std::string& name) EXCLUDES(mutex_);
+  /// Uploads `name` without the usual interval, now and until the backup has its deletion.
+  void hurry_until_deleted(const std::string& name) EXCLUDES(mutex_);
   /// Schedules an upload at once. Returns a ticket for await().
   std::uint64_t request(const std::string& name, const UploadRequest& request) EXCLUDES(mutex_);
   /// Waits for the first upload that began after the request, and returns the latest restore point, if any.
@@ -57,6 +59,7 @@ class UploadQueue {
     // UploadQueue::mutex_ guards the rest.
     UploadRequest request;
     MonotonicTime not_before{};
+    bool is_hurried = false;
     std::optional<MonotonicTime> waiting_since;    ///< a change that no upload has begun to read
     std::optional<MonotonicTime> uploading_since;  ///< a change that the running or failed upload has
     unsigned failures = 0;

@@ -87,8 +87,9 @@ replica:
                                      # or commits through the primary (forward; set it on all nodes)
   write-wait: 15s            # with forward, how long a write waits for a handoff, an upgrade or an election
 
-sync: async                  # a commit waits for no other node (async), a majority (quorum) or N nodes
-sync-timeout: 5s             # a commit fails if its quorum makes no progress for this time
+sync: async                  # a commit waits for no other node (async), a majority (quorum), N nodes or the backup
+sync-wait: commit            # response: the proxy's responses wait instead of the commits
+sync-timeout: 5s             # a commit or response fails if its wait makes no progress for this time
 sync-databases: ""           # per-database overrides: "cache/*=async,payments.db=3"
 
 skip-sync: false             # true: start the application before a replica has caught up

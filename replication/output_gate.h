@@ -1,9 +1,12 @@
 // Holds a node's output until everything that the node has shown is durable (decision 0036). The term is that
 // of Cloudflare's Durable Objects. The users are the proxy, and the connections to downstream replicas.
 //
-// The gate numbers what the node has shown with a sequence. A replica advances it when content arrives, and
-// its upstream node confirms it. A primary cannot know what its clients have committed, so each wait advances
-// it, and the primary confirms that number once it has captured all commits and a quorum has them.
+// A node has "shown" the data that its clients can read. The gate numbers it with a sequence. A replica
+// advances the sequence when content arrives, and its upstream node confirms it. A primary does not see the
+// commits that reach a WAL through passthrough, so each wait advances the sequence, and the primary confirms
+// that number once it has captured all commits and a quorum has them.
+//
+// A node is "in doubt" while it has shown data that no confirmation will follow, as after a failover.
 #pragma once
 
 #include <deque>

@@ -59,7 +59,8 @@ Result<bool> Uploader::upload(const Attributes& attributes, UploadRequest reques
 // A point after a deletion or a change of the page size can be restored only with the snapshot that follows
 // it.
 void Uploader::report_uploaded() const {
-  if (context_.waiters != nullptr && head_->uploaded && !needs_base_)
+  const bool is_restorable = !needs_base_ || (head_->point && head_->point->is_deletion());
+  if (context_.waiters != nullptr && head_->uploaded && is_restorable)
     context_.waiters->uploaded(database_->name(), *head_->uploaded);
 }
 

@@ -62,7 +62,7 @@ class CaptureImpl final : public Capture {
   Result<void> start(storage::MountAccess& access) override;
   Result<void> capture_now(const std::string& name) override;
   using Capture::capture_all;
-  Result<void> capture_all(FunctionRef<bool(const storage::Database&)> matters) override;
+  Result<void> capture_all(FunctionRef<bool(const storage::Database&, const Error&)> matters) override;
   Result<void> adopt_withheld(const std::string& name) override;
   Result<void> add_branch(const std::string& source, const std::string& name,
                           const std::string& file) override;
@@ -169,7 +169,7 @@ class CaptureImpl final : public Capture {
   std::optional<TreeQuorum> tree_quorum_;
   std::atomic<bool> refuses_tree_changes_{false};
   Mutex adoption_mutex_;     ///< taken before all others; hand_over() and finish() wait for it
-  Mutex capture_all_mutex_;  ///< held while the marks that capture_all() has taken are in no list
+  Mutex capture_all_mutex_;  ///< a second caller would miss the marks that the first has taken
   Mutex rename_mutex_;       ///< taken before the commit locks, for a whole rename or removal
   Mutex opening_mutex_;      ///< taken before the commit lock of a new database
   Mutex mutex_;
@@ -394,7 +394,7 @@ Result<void> CaptureImpl::capture_now(const std::string& name) {
   return database->scheduler().capture_and_sync();
 }
 
-Result<void> CaptureImpl::capture_all(FunctionRef<bool(const storage::Database&)> matters) {
+Result<void> CaptureImpl::capture_all(FunctionRef<bool(const storage::Database&, const Error&)> matters) {
   MutexLock one_at_a_time(capture_all_mutex_);
   // In this order, because the tailer marks a database before it lets go of it.
   const std::vector<std::string> active = tailer_.active();
@@ -410,7 +410,7 @@ Result<void> CaptureImpl::capture_all(FunctionRef<bool(const storage::Database&)
     const Result<void> captured = database->capture_visible_commits();
     if (captured.has_value()) continue;
     context_.marked.mark(database->name());
-    if (first.has_value() && matters(database->pipeline().database()))
+    if (first.has_value() && matters(database->pipeline().database(), captured.error()))
       first = with_context(database->name(), captured.error());
   }
   // After the loop, because a demotion may have taken the databases away during it.

@@ -43,12 +43,15 @@ class Capture : public Observer {
   /// Errc::not_found for an unknown database; Errc::unavailable after stop() or hand_over().
   virtual Result<void> capture_now(const std::string& database) = 0;
   /// Like capture_now(), for every database that has uncaptured commits. It visits only those that have been
-  /// written recently. Continues after an error, and returns the first one of a database that `matters`:
-  /// Errc::unavailable while a client writes without a journal, and Errc::io if the database has stopped.
-  virtual Result<void> capture_all(FunctionRef<bool(const storage::Database&)> matters) = 0;
-  /// The same for the databases that have not stopped.
+  /// written recently. Continues after an error, and returns the first one that `matters`: Errc::unavailable
+  /// while a client writes without a journal, Errc::io if the database has stopped, and Errc::unsupported if
+  /// it has commits that cannot be replicated (I14).
+  virtual Result<void> capture_all(FunctionRef<bool(const storage::Database&, const Error&)> matters) = 0;
+  /// The same for the databases that can be replicated and have not stopped.
   Result<void> capture_all() {
-    return capture_all([](const storage::Database& database) { return database.fault().empty(); });
+    return capture_all([](const storage::Database& database, const Error& error) {
+      return database.fault().empty() && error.code != Errc::unsupported;
+    });
   }
   /// Serves a withheld database (Store::withhold()) with its files as they are, and replicates their
   /// difference from the log. Blocks. Errc::not_found if it is not withheld.

@@ -307,6 +307,7 @@ Result<int> CapturedDatabase::then_sync(Result<int> outcome) {
 }
 
 Result<int> CapturedDatabase::end_journal(const Op& op, FunctionRef<int()> perform) {
+  has_ended_journal_ = true;
   if (pipeline_->uses_quorum()) TRY(quorum_.commit_journal());
   return then_sync(pipeline_->end_journal(op.kind == OpKind::unlink, perform));
 }
@@ -465,7 +466,11 @@ Result<void> CapturedDatabase::capture_visible_commits() {
     return make_error(Errc::unavailable, "it has writes that cannot be captured yet");
   if (pipeline_->health() == CapturePipeline::Health::renaming)
     return make_error(Errc::busy, "it is being renamed");
-  return scheduler_->poll() ? scheduler_->capture_and_sync() : Result<void>();
+  if (scheduler_->poll()) TRY(scheduler_->capture_and_sync());
+  // I14. An uploaded file that merely looks like a database has no commits, and must not fail any response.
+  const storage::Unreplicated& reports = context_.store.unreplicated();
+  if (!reports.differs_from_log(name()) || !(has_ended_journal_ || has_wal())) return {};
+  return make_error(Errc::unsupported, "it is not replicated: " + reports.reason(name()));
 }
 
 // The timer of capture_deferred() captures a finished copy. After a rename it cannot open the file until the

@@ -110,6 +110,7 @@ class CapturedDatabase {
   // therefore records its outcome before the next one starts. Taken before the commit lock.
   Mutex database_sync_mutex_;
   Mutex wal_sync_mutex_;
+  std::atomic<bool> has_ended_journal_{false};  ///< SQLite has run a write transaction with a journal
   std::optional<MonotonicTime> deferred_since_ GUARDED_BY(pipeline_->mutex());
   std::uint64_t bytes_since_writeback_ GUARDED_BY(pipeline_->mutex()) = 0;
 };

@@ -51,12 +51,16 @@ void Quorum::record(NodeId member, const std::string& database, Txid txid) {
   Holdings& holdings = databases_[database];
   const Position before = std::exchange(holdings.members[member], txid.value());
   if (before != 0 && before < txid.value()) end_apply_time(holdings, member);
+  if (before < txid.value()) has_failed_ = false;
   count(holdings);
 }
 
 void Quorum::record_manifest(NodeId member, storage::Manifest::Cursor end) {
   MutexLock lock(mutex_);
-  if (std::exchange(manifest_.members[member], end) < end) end_apply_time(manifest_, member);
+  if (std::exchange(manifest_.members[member], end) < end) {
+    end_apply_time(manifest_, member);
+    has_failed_ = false;
+  }
   count(manifest_);
 }
 
@@ -157,6 +161,7 @@ Result<void> Quorum::wait(const std::string& database, Txid txid, MonotonicTime 
 }
 
 Result<void> Quorum::wait_for_database(const std::string& database, Txid txid, storage::SyncMode mode) {
+  if (!options_.needed(database).waits()) options_.hurry(database);
   Waiter waiter{Change::tree, txid.value(), mode, deadline_in(options_.timeout)};
   MutexLock lock(mutex_);
   return block_while_progressing(databases_[database], waiter,
@@ -203,6 +208,7 @@ Result<void> Quorum::block(Holdings& holdings, Waiter& waiter, FunctionRef<std::
   --waiting_;
   std::erase(holdings.waiters, &waiter);
   if (is_satisfied(holdings, waiter)) return {};
+  has_failed_ = true;
   if (waiter.mode.backup)
     return make_error(is_cancelled(waiter.change) ? Errc::cancelled : Errc::deadline,
                       fmt::format("the backup has not stored {} in time; see `sluice status`", what()));

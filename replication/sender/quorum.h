@@ -37,6 +37,8 @@ struct QuorumOptions {
   std::function<storage::SyncMode(std::string_view database)> needed;
   Duration timeout = std::chrono::seconds(5);  ///< without progress
   Membership* membership = nullptr;            ///< nullptr with a static lease, where all nodes count
+  /// Runs before a rename waits for an asynchronous database, with no lock held. Must not block.
+  std::function<void(const std::string& database)> hurry = [](const std::string&) {};
 };
 
 /// Counts the other members' acknowledgements. The caller syncs the primary's own copy. Thread-safe.
@@ -71,6 +73,8 @@ class Quorum final : public storage::QuorumWaiter {
   std::size_t copies_needed(std::string_view database) const;
   /// The number of commits and changes of the tree that are waiting.
   std::size_t waiting() const { return waiting_.load(std::memory_order_relaxed); }
+  /// True if a wait has failed, and no member has made progress since.
+  bool has_failed() const { return has_failed_; }
   /// Makes current and future waits for changes of the tree fail with Errc::cancelled.
   void cancel_tree_changes() EXCLUDES(mutex_) { advance_to(State::commits_only); }
   /// Does so as soon as one of them has waited for `limit` from now on. A healthy quorum answers sooner.
@@ -115,6 +119,7 @@ class Quorum final : public storage::QuorumWaiter {
 
   const QuorumOptions options_;
   std::atomic<std::size_t> waiting_{0};
+  std::atomic<bool> has_failed_{false};
   Mutex mutex_;
   std::unordered_map<std::string, Holdings> databases_ GUARDED_BY(mutex_);  ///< entries are never erased
   Holdings manifest_ GUARDED_BY(mutex_);  ///< its busy_until applies to every database too

@@ -106,7 +106,8 @@ void ReplicaSession::on_written() {
     connection_->resume();
 }
 
-// This node had shown everything that it has sent. Each heartbeat comes here too, and repeats a failed wait.
+// The gate's wait covers all that this node has, and so all that it has sent. Each heartbeat comes here too,
+// and repeats a failed wait.
 void ReplicaSession::request_confirmation() {
   OutputGate* const gate = context_.options.gate;
   const std::uint64_t offset = connection_->end_offset();
@@ -122,17 +123,18 @@ void ReplicaSession::request_confirmation() {
 
 void ReplicaSession::send_confirmation(std::uint64_t offset, const Result<void>& outcome) {
   if (phase_ != Phase::streaming) return;
-  // A later confirmation would also cover the discarded content. On its next connection, the replica loses
-  // it.
+  // A later confirmation would also cover the discarded content. The replica drops that content when
+  // it connects again.
   if (outcome.has_error() && outcome.error().code == Errc::stale_epoch) {
     LOG_INFO("replica {} has to connect again: {}", name_, outcome.error().message);
     connection_->close_after(Goodbye{outcome.error().message});
     stop_work();
     return owner_.session_ended(*this);
   }
-  const bool is_covered = requested_offset_ == connection_->end_offset();
-  connection_->send(Confirmation{offset, outcome.has_error() ? outcome.error().message : ""});
-  if (is_covered) requested_offset_ = connection_->end_offset();
+  // The Confirmation frame itself needs no confirmation.
+  const bool was_all_requested = requested_offset_ == connection_->end_offset();
+  connection_->send(Confirmation{offset, outcome.has_error() ? "upstream: " + outcome.error().message : ""});
+  if (was_all_requested) requested_offset_ = connection_->end_offset();
 }
 
 void ReplicaSession::on_frame(Frame& frame) {

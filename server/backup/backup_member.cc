@@ -20,8 +20,13 @@ void BackupMember::uploading(const std::string& database, std::uint64_t bytes) {
   constexpr std::uint64_t kSlowerThanMember = 20;
   constexpr std::uint64_t kSmallBytes = 1'000'000;
   if (bytes < kSmallBytes) return;
-  database.empty() ? quorum_->note_file_progress(id_, bytes * kSlowerThanMember)
-                   : quorum_->note_progress(id_, database, bytes * kSlowerThanMember);
+  const std::uint64_t weight = bytes * kSlowerThanMember;
+  quorum_->note_file_progress(id_, weight);  // the manifest also waits for renames, owners and modes
+  if (database.empty()) return;
+  quorum_->note_progress(id_, database, weight);
+  const auto renames = store_.manifest().renames();
+  for (const storage::Rename& rename : *renames)
+    if (rename.to == database) quorum_->note_progress(id_, rename.from, weight);
 }
 
 bool BackupMember::has(const std::string& database, Txid txid) const {
@@ -29,8 +34,7 @@ bool BackupMember::has(const std::string& database, Txid txid) const {
   return found != uploaded_.end() && found->second >= txid;
 }
 
-// A new primary can complete a rename that a member's manifest lists. A restore needs the objects of both
-// names.
+// A rename counts as done once the manifest is acknowledged, but a restore needs the objects of both names.
 void BackupMember::acknowledge_manifest() {
   if (unacknowledged_end_ == 0) return;
   const auto renames = store_.manifest().renames();

@@ -261,6 +261,11 @@ void NodeBackup::manifest_changed() {
   for (const auto& destination : destinations_) destination->manifest_changed();
 }
 
+void NodeBackup::hurry(const std::string& name) {
+  MutexLock lock(mutex_);
+  for (const auto& destination : destinations_) destination->hurry(name);
+}
+
 NodeBackup::Destinations NodeBackup::destinations() const {
   MutexLock lock(mutex_);
   return destinations_;

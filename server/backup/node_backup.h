@@ -76,9 +76,10 @@ class NodeBackup {
   /// Fails the requests that wait for a store, which would delay the unmount.
   void cancel_reads();
 
-  /// These two do not block, and may be called with a commit lock held.
+  /// These three do not block, and may be called with a commit lock held.
   void changed(const std::string& name) EXCLUDES(mutex_);
   void manifest_changed() EXCLUDES(mutex_);
+  void hurry(const std::string& name) EXCLUDES(mutex_);  ///< see Destination::hurry()
 
   /// Empty unless the node is the primary.
   Destinations destinations() const EXCLUDES(mutex_);

@@ -112,6 +112,12 @@ void add_replication_problems(ProblemList& list, const NodeStatus& status) {
              fmt::format("commits fail, because they need {} replica(s) and {} are connected", needed - 1,
                          connected),
              "start the missing members, or lower the sync mode");
+  if (!status.response_error.empty())
+    list.add(Severity::error, "the proxy withholds responses: " + status.response_error,
+             "fix the cause; until then, clients of every node can get 504");
+  if (status.backup_fails_writes)
+    list.add(Severity::error, "writes fail, because the backup has not stored them in time",
+             "check the store and the connection to it; the node keeps trying");
   if (status.sync == "quorum" && status.election && status.election->members.size() == 1)
     list.add(Severity::warning, "this node is the only member, so each quorum commit is on one disk only",
              "start two more nodes");
@@ -159,7 +165,7 @@ void add_election_problems(ProblemList& list, const cluster::ElectionStatus& ele
 
 void add_backup_problems(ProblemList& list, const backup::BackupStatus& backup) {
   list.add_each(backup.failing, Severity::error, "databases are not backed up",
-                "fix the cause; commits continue, and the backup then catches up", [&](const auto& failure) {
+                "fix the cause; the backup then catches up", [&](const auto& failure) {
                   return fmt::format("the backup {}to {} is FAILING: {}",
                                      failure.first.empty() ? "" : "of " + failure.first + " ", backup.url,
                                      failure.second);

@@ -30,20 +30,36 @@ void CommitConfirmer::start() {
   });
 }
 
+std::string CommitConfirmer::error() const {
+  MutexLock lock(mutex_);
+  return error_;
+}
+
+// A later round can succeed, so the gate's users get Errc::deadline for every cause.
+void CommitConfirmer::conclude(replication::OutputGate::Sequence sequence, const Result<void>& outcome) {
+  {
+    MutexLock lock(mutex_);
+    error_ = outcome.has_error() ? outcome.error().message : "";
+  }
+  if (outcome.has_error()) ++failures_;
+  gate_.conclude(sequence,
+                 outcome.has_error() ? make_error(Errc::deadline, outcome.error().message) : outcome);
+}
+
 void CommitConfirmer::capture_round() {
   is_capture_queued_ = false;
   const replication::OutputGate::Sequence sequence = gate_.shown();  // first, so that the capture covers it
   const Result<void> captured = capture_commits();
   if (state_ != State::running) return;  // finish() decides
   Result<Round> round = captured.has_value() ? take_changes(sequence) : captured.error();
-  if (round.has_error()) return gate_.conclude(sequence, make_error(Errc::deadline, round.error().message));
-  if (round->is_empty() && open_rounds_ == 0) return gate_.conclude(sequence, {});
+  if (round.has_error()) return conclude(sequence, round.error());
+  if (round->is_empty() && open_rounds_ == 0 && !has_unconfirmed_) return conclude(sequence, {});
   ++open_rounds_;
-  waiting_.post([this, next = std::move(*round)]() mutable { await_round(std::move(next)); });
+  waiting_.post([this, next = std::move(*round)] { await_round(next); });
 }
 
 Result<void> CommitConfirmer::capture_commits() {
-  const auto matters = [this](const storage::Database& database) {
+  const auto matters = [this](const storage::Database& database, const Error&) {
     return quorum_.needs_quorum(database.name());
   };
   const MonotonicTime deadline = deadline_in(quorum_.timeout());
@@ -60,9 +76,15 @@ Result<CommitConfirmer::Round> CommitConfirmer::take_changes(replication::Output
   storage::Manifest::Cursor cursor = manifest_cursor_;
   if (const auto update = store_.manifest().read(cursor)) {
     std::vector<std::string> paths;
-    for (const auto& [path, entry] : update->entries) paths.push_back(path);
-    TRY(fuse::sync_tree_changes(store_, paths));
-    round.manifest = manifest_cursor_ = cursor;
+    for (const auto& [path, entry] : update->entries) {
+      // A directory can hold names of any mode.
+      if (entry.type == storage::EntryType::directory || quorum_.needs_quorum(path)) paths.push_back(path);
+    }
+    if (!paths.empty()) {
+      TRY(fuse::sync_tree_changes(store_, paths));
+      round.manifest = cursor;
+    }
+    manifest_cursor_ = cursor;
   }
   for (const std::string& name : changed_.take()) {
     const auto database = quorum_.needs_quorum(name) ? store_.find(name) : nullptr;
@@ -73,22 +95,25 @@ Result<CommitConfirmer::Round> CommitConfirmer::take_changes(replication::Output
   return round;
 }
 
-// After a failure, the output that is waiting already would only wait for the same commits again.
-void CommitConfirmer::await_round(Round round) {
-  if (!unconfirmed_.is_empty()) --open_rounds_;
+void CommitConfirmer::add_unconfirmed(const Round& round) {
   for (const auto& [name, txid] : round.databases) unconfirmed_.databases[name] = txid;
   unconfirmed_.manifest = std::max(unconfirmed_.manifest, round.manifest);
+}
+
+// After a failure, the output that is waiting already would only wait for the same commits again.
+void CommitConfirmer::await_round(const Round& round) {
+  add_unconfirmed(round);
   if (round.sequence > failed_sequence_) {
     const Result<void> durable = await_unconfirmed();
     if (durable.has_value()) {
-      gate_.conclude(round.sequence, {});
+      conclude(round.sequence, {});
     } else if (state_ == State::running) {
-      ++failures_;
       failed_sequence_ = gate_.shown();
-      gate_.conclude(failed_sequence_, make_error(Errc::deadline, durable.error().message));
+      conclude(failed_sequence_, durable);
     }
   }
-  if (unconfirmed_.is_empty()) --open_rounds_;
+  has_unconfirmed_ = !unconfirmed_.is_empty();
+  --open_rounds_;
 }
 
 Result<void> CommitConfirmer::await_unconfirmed() {
@@ -107,10 +132,7 @@ void CommitConfirmer::finish(bool is_captured) {
   wait_until_idle(capturing_);
   wait_until_idle(waiting_);
   const Result<Round> last = is_captured ? take_changes(0) : make_error(Errc::cancelled, "");
-  if (last.has_value()) {
-    ++open_rounds_;
-    await_round(*last);  // only merges it
-  }
+  if (last.has_value()) add_unconfirmed(*last);
   gate_.end_leading(last.has_value() && changed_.take().empty() && await_unconfirmed().has_value());
   capturing_.stop();
   waiting_.stop();

@@ -29,8 +29,10 @@ class CommitConfirmer {
   /// Gives the gate up, after a short wait for the last commits. `is_captured`: clients can no longer commit,
   /// and the logs have all that they have committed. Idempotent, but not concurrently with itself or start().
   void finish(bool is_captured);
-  /// The rounds that have missed their quorum.
+  /// The rounds that have failed.
   std::uint64_t failures() const { return failures_; }
+  /// The cause if the last round has failed, or an empty string.
+  std::string error() const EXCLUDES(mutex_);
 
  private:
   /// What has to be durable before the output up to `sequence` may leave.
@@ -41,10 +43,12 @@ class CommitConfirmer {
     bool is_empty() const { return databases.empty() && manifest == 0; }
   };
 
+  void conclude(replication::OutputGate::Sequence sequence, const Result<void>& outcome) EXCLUDES(mutex_);
   void capture_round();
   Result<void> capture_commits();
   Result<Round> take_changes(replication::OutputGate::Sequence sequence);
-  void await_round(Round round);
+  void add_unconfirmed(const Round& round);
+  void await_round(const Round& round);
   Result<void> await_unconfirmed();
 
   storage::Store& store_;
@@ -56,12 +60,14 @@ class CommitConfirmer {
   enum class State { created, running, finishing };
   std::atomic<State> state_{State::created};
   std::atomic<bool> is_capture_queued_{false};
-  /// The rounds that the waiting thread has not finished, plus one while it has unconfirmed changes.
-  std::atomic<std::size_t> open_rounds_{0};
+  std::atomic<std::size_t> open_rounds_{0};   ///< that the waiting thread has not finished
+  std::atomic<bool> has_unconfirmed_{false};  ///< `unconfirmed_` is not empty; valid without open rounds
   std::atomic<std::uint64_t> failures_{0};
   storage::Manifest::Cursor manifest_cursor_ = 0;          ///< of the capturing thread
   Round unconfirmed_;                                      ///< of the waiting thread
   replication::OutputGate::Sequence failed_sequence_ = 0;  ///< likewise
+  mutable Mutex mutex_;
+  std::string error_ GUARDED_BY(mutex_);
   ThreadPool waiting_{"confirm", 1};
   ThreadPool capturing_{"confirm-capture", 1};
 };

@@ -40,6 +40,7 @@ PrimaryRole::PrimaryRole(const NodeParts& parts, Epoch epoch, bool connected) : 
       return mode.backup && excluded.matches(std::string(path)) ? SyncMode() : mode;
     };
     quorum_options.timeout = std::chrono::milliseconds(sync_.timeout_ms);
+    quorum_options.hurry = [backup = parts_.backup](const std::string& name) { backup->hurry(name); };
     quorum_options.membership = parts_.membership;
     quorum_ = std::make_shared<replication::Quorum>(std::move(quorum_options));
   }
@@ -178,6 +179,8 @@ void PrimaryRole::add_databases(NodeStatus& status) const {
   if (quorum_ == nullptr) return;
   for (DatabaseStatus& one : status.databases)
     one.members_needed = backup_quorum() ? 1 : static_cast<unsigned>(quorum_->copies_needed(one.name));
+  status.backup_fails_writes = backup_quorum() != nullptr && quorum_->has_failed();
+  if (confirmer_ != nullptr) status.response_error = confirmer_->error();
   status.holds_responses = confirmer_ != nullptr;
   status.sync = to_string(sync_.mode);
   status.quorum_latency = capture_->counters().quorum_commits.counts();

@@ -64,6 +64,8 @@ struct NodeStatus {
   std::vector<replication::ReplicaStatus> replicas;         ///< primary
   std::optional<replication::SubscriberStatus> subscriber;  ///< replica
   std::optional<backup::FollowerStatus> follower{};         ///< replica with --follow
+  bool backup_fails_writes = false;                         ///< primary with `sync: backup`
+  std::string response_error;                               ///< primary: see CommitConfirmer::error()
   bool holds_responses = false;  ///< primary: the responses wait instead of the commits
   storage::SyncMode configured_sync;
   std::optional<storage::SyncMode> cluster_sync;       ///< from `sluice sync-mode`; replaces configured_sync

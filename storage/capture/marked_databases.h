@@ -8,8 +8,8 @@
 
 namespace sluice::storage {
 
-/// The names of the databases that may have commits which are not durable in their logs. With them, a caller
-/// that needs all commits does not have to visit every database. Thread-safe.
+/// The names of the databases that have changed since the last take(). With them, a caller that needs all
+/// commits does not have to visit every database. Thread-safe.
 class MarkedDatabases {
  public:
   void mark(const std::string& name) EXCLUDES(mutex_) {

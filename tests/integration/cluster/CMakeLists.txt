@@ -33,7 +33,8 @@ set(long hands_over_before_it_stops healing_test.FullDisk healing_test.StoreOuta
          lease_is_renewed_after_hot_restart wals_stay_bounded open_at_node_exit elected_primary_fetches_the_database_again
          reports_a_silent_primary every_role_with_certificates lag_covers_the_whole_chain snapshot_from_the_current_epoch_does_not_lead_alone
          replicas_join_once_everything branch_of_a_busy_database follower_test.Follower.test_row_never restarts_continue_and_keep
-         pending_database_does_not_go_back)
+         pending_database_does_not_go_back damaged_database_stays_withheld_through keeps_a_discarded_commit_in_place
+         read_of_a_discarded_commit)
 list(JOIN long "|" long)
 # --full repeats these cases on the plain I/O path.
 set(everyday_use backup branch delta durability early_recovery follower confinement containment file_sets files formats identity metadata name_races names ordinary_files replica_clients

@@ -20,10 +20,10 @@ class Deltas(ClusterCase):
         node.wait_ready()
         return node, link
 
-    def fill(self, primary, journal_mode="wal"):
+    def fill(self, primary, journal_mode="wal", page_size=4096):
         db = connect(primary.path("app.db"))
         self.addCleanup(db.close)
-        db.executescript(f"""PRAGMA journal_mode={journal_mode}; CREATE TABLE t(id INTEGER PRIMARY KEY, n, content);
+        db.executescript(f"""PRAGMA page_size={page_size}; PRAGMA journal_mode={journal_mode}; CREATE TABLE t(id INTEGER PRIMARY KEY, n, content);
             WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < {ROWS})
             INSERT INTO t SELECT i, 1000, randomblob(200) FROM s""")
         return db
@@ -47,6 +47,16 @@ class Deltas(ClusterCase):
             wait_same_position(primary, edge, "app.db")
             self.assertLess(max(first.forwarded, second.forwarded), UPDATES * 600, journal_mode)
         self.assertEqual(dump(edge.path("app.db")), dump(primary.path("app.db")))
+
+    def test_largest_pages_have_small_deltas(self):
+        primary = self.node("primary")
+        replica, link = self.linked("replica", primary)
+        db = self.fill(primary, page_size=65536)
+        wait_same_position(primary, replica, "app.db")
+        link.forwarded = 0
+        self.update(db, primary)
+        wait_same_position(primary, replica, "app.db")
+        self.assertLess(link.forwarded, UPDATES * 65536 // 10)
 
     def test_returning_replica_catches_up_with_deltas(self):
         primary = self.node("primary")

@@ -5,6 +5,7 @@ import contextlib
 import os
 import select
 import sqlite3
+import subprocess
 import time
 
 from backup_case import BackupCase, add_rows, dump, execute
@@ -143,6 +144,19 @@ class Response(HeldCase):
             file.write(read(self.database_file("source.db", 2000))[:8192])
             self.send(primary, "POST", "/rows")
 
+    def test_only_commits_that_cannot_be_replicated_fail_responses(self):
+        primary, _ = self.held_pair()
+        write(primary.path("upload.db"), b"SQLite format 3\0" + b"\xff" * 8000)
+        self.send(primary, "GET", "/")
+        add_rows(primary.path("damaged.db"), journal_mode="delete")
+        with open(primary.path("damaged.db"), "r+b") as file:
+            file.write(b"damage")
+        wait_until(lambda: "damaged.db: not replicated" in primary.log_tail(), 30, primary.log_tail)
+        self.send(primary, "GET", "/", status=504)
+        self.assertIn("withholds responses: damaged.db", self.sluice("status", "--url", primary.url)[0])
+        os.unlink(primary.path("damaged.db"))
+        self.send(primary, "GET", "/")
+
     def test_settings_that_would_not_wait_are_refused(self):
         proxy = ["--proxy-listen", "127.0.0.1:1", "--proxy-target", "127.0.0.1:2"]
         for flags, message in ((["--sync", "2", *RESPONSE], "needs --proxy-listen"), ([*RESPONSE, *proxy], "nothing to wait for"),
@@ -160,6 +174,15 @@ class Elected(HeldCase):
             self.start_app(node)
         self.send(nodes[0], "POST", "/rows")
         return nodes
+
+    def replace(self, primary, stopped_replica):
+        primary.suspend()
+        try:
+            stopped_replica.start()
+            wait_until(lambda: stopped_replica.status()["election"]["state"] == "stale", 60, stopped_replica.log_tail)
+            self.sluice("promote", "--force", "--url", stopped_replica.url)
+        finally:
+            primary.resume()
 
     def test_handoffs_fail_no_request_and_keep_websockets(self):
         nodes = self.held_pair()
@@ -192,14 +215,33 @@ class Elected(HeldCase):
         trigger = os.path.join(self.root, "trigger")
         response = self.begin(primary, "GET", f"/rows?until={trigger}")
         wait_until(lambda: "counted" in self.requests_of(primary), 30, "the application has read")
-        primary.suspend()
-        replica.start()
-        self.sluice("promote", "--force", "--url", replica.url)
-        primary.resume()
+        self.replace(primary, replica)
         wait_until(lambda: not primary.is_primary() and primary.position("app.db") == replica.position("app.db"), 60, primary.log_tail)
         primary.wait_ready()
         self.file("trigger")
         self.assertEqual(response.result(60).json["rows"], 1)
+
+    def test_reader_that_keeps_a_discarded_commit_in_place_stops_local_reads(self):
+        primary, replica = self.held_pair()
+        add_rows(primary.path("journal.db"), 1, journal_mode="delete")
+        self.send(primary, "GET", "/")
+        replica.stop()
+        add_rows(primary.path("journal.db"), 1, journal_mode="delete")
+        # In its own process, because a child of this one would close the file, and so wait for the suspended node.
+        reader = subprocess.Popen(["sqlite3", primary.path("journal.db")], stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0)
+        self.addCleanup(reader.wait)
+        self.addCleanup(reader.stdout.close)
+        self.addCleanup(reader.stdin.close)
+        reader.stdin.write(b"BEGIN; SELECT count(*) FROM t;\n")
+        self.assertEqual(reader.stdout.readline(), b"2\n")
+        self.replace(primary, replica)
+        wait_until(lambda: "lost+found" in self.sluice("status", "--url", primary.url)[0], 60, primary.log_tail)
+        before = len(self.requests_of(primary))
+        self.send(primary, "GET", "/")
+        self.assertEqual((count(primary.path("journal.db")), len(self.requests_of(primary))), (2, before), "the new primary has answered")
+        reader.stdin.close()
+        primary.wait_ready()
+        self.assertEqual(count(primary.path("journal.db")), 1)
 
 
 class Backup(HeldCase, BackupCase):
@@ -230,6 +272,14 @@ class Backup(HeldCase, BackupCase):
         content = add_rows(node.path("wal.db"))
         self.assertEqual(dump(self.recovered(node).path("wal.db")), content)
 
+    def test_rename_of_an_asynchronous_database_is_uploaded_at_once(self):
+        node = self.backed_up(extra=[*self.SETTINGS, "--sync-databases", "*.tmp=async"])
+        add_rows(node.path("app.tmp"))
+        self.sluice("backup", "sync", "--url", node.url)
+        content = add_rows(node.path("app.tmp"))
+        os.rename(node.path("app.tmp"), node.path("app.db"))
+        self.assertEqual(dump(self.recovered(node).path("app.db")), content)
+
     def test_responses_survive_the_disk(self):
         node = self.proxied("primary", extra=["--backup", self.url(), *self.SETTINGS, *RESPONSE])
         self.send(node, "POST", "/upload?name=upload")
@@ -257,6 +307,9 @@ class Backup(HeldCase, BackupCase):
         with self.assertRaisesRegex(sqlite3.OperationalError, "I/O error"):
             add_rows(node.path("app.db"))
         self.assertIn("the backup has not stored commit", node.log_tail())
+        with self.assertRaisesRegex(OSError, "Input/output error"):
+            os.chmod(node.path("app.db"), 0o600)
+        self.assertIn("writes fail, because the backup", self.sluice("status", "--url", node.url)[0])
         self.assertEqual(dump(node.path("app.db")), content)
         link.heal()
 
