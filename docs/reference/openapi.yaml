@@ -409,7 +409,7 @@ components:
             has_discarded: *boolean
         diverged: *reports
         sync_mode: *string
-        sync: {type: object, properties: {mode: *string, waiting: *integer, refused: *integer}}
+        sync: {type: object, properties: {mode: *string, wait: {type: string, enum: [commit, response]}, waiting: *integer, refused: *integer}}
         write_tokens:
           type: array
           description: On the primary, the tokens in use. On a replica, those that it holds.

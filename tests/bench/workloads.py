@@ -55,14 +55,14 @@ def native_workloads(options):
                         0.95, True, mode, True, **rate)
 
     def opens(name, what, fixture, uid=0, **extra):
-        return Workload(name, what, "opens/s", "open-close", {**seconds, **extra}, 0.50 if uid else None, False, fixture, uid=uid)
+        return Workload(name, what, "opens/s", "open-close", {**seconds, **extra}, 0.55 if uid else None, False, fixture, uid=uid)
 
     return [
         insert("ins_wal_normal", "autocommit inserts, WAL NORMAL", WAL, 0.70),
-        insert("ins_wal_full", "autocommit inserts, WAL FULL", WAL_FULL, 0.60),
-        insert("ins_delete_full", "autocommit inserts, DELETE FULL", DELETE, None),
+        insert("ins_wal_full", "autocommit inserts, WAL FULL", WAL_FULL, 0.70),
+        insert("ins_delete_full", "autocommit inserts, DELETE FULL", DELETE, 0.55),
         Workload("bulk_rows", "1000-row transactions, WAL NORMAL", "rows/s", "insert", {**WAL, **seconds, "rows": 1000},
-                 0.40, rate=row_rate),
+                 0.85, rate=row_rate),
         Workload("bulk_load", f"load of {options.load_mb} MB in 10 MB transactions, WAL NORMAL", "MB/s", "load",
                  {**WAL, "bytes": load_bytes, "transaction": min(10_000_000, load_bytes // 4)}, 0.40, rate=megabytes),
         read("point_wal", "point reads, WAL with frames", "wal", touch=500),
@@ -85,7 +85,7 @@ def native_workloads(options):
 # On the plain path, every WAL append is a FUSE request. Reads cost the same as on the native path.
 PLAIN_WRITE_TARGETS = {"ins_wal_normal": 0.10}
 # With write forwarding, every lock request reaches the node.
-FORWARD_TARGETS = {"point_wal": 0.20}
+FORWARD_TARGETS = {"point_wal": 0.25}
 
 
 def workloads(options):
