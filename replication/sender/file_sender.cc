@@ -1,8 +1,21 @@
 #include "replication/sender/file_sender.h"
 
+#include <fcntl.h>
+
+#include "base/confined.h"
 #include "storage/manifest/manifest.h"
 
 namespace sluice::replication {
+namespace {
+
+constexpr auto kFailedDiskRetry = std::chrono::milliseconds(500);
+
+bool has_disk_failed(const storage::Store& store) {
+  UniqueFd probe;
+  return confined::open(confined::absolute(store.tmp_dir()), O_TMPFILE | O_RDWR, 0600, probe) == EIO;
+}
+
+}  // namespace
 
 bool FileSender::keep(const storage::ManifestEntries& entries) {
   for (const auto& entry : entries)
@@ -36,7 +49,10 @@ Result<void> FileSender::request(const FileRequest& request, const DatabaseFilte
   return {};
 }
 
-Bytes FileSender::read_all(storage::FileTable& table, const std::vector<Read>& reads) {
+// A replica goes on without a file that this node cannot read. If the whole disk has failed, that would be
+// every file, and the commits in memory would still arrive (I18). The requests then stay unanswered.
+std::optional<Bytes> FileSender::read_all(storage::Store& store, const std::vector<Read>& reads) {
+  storage::FileTable& table = store.files();
   Bytes frames;
   Bytes piece;
   for (const auto& [request, content] : reads) {
@@ -46,8 +62,10 @@ Bytes FileSender::read_all(storage::FileTable& table, const std::vector<Read>& r
       append_frame(frames, FileData{}, piece);
       continue;
     }
-    if (read.error().code != Errc::not_found)
+    if (read.error().code != Errc::not_found) {
       table.report(request.path, {"it cannot be read: " + read.error().message});
+      if (has_disk_failed(store)) return std::nullopt;
+    }
     append_frame(frames, FileData{read.error().message.substr(0, kMaxText)});
   }
   return frames;
@@ -63,18 +81,27 @@ void FileSender::begin_reads() {
     reads.push_back(std::move(waiting_.front()));
   }
   is_reading_ = true;
-  tasks_.post(pool_, [weak = weak_from_this(), &table = store_.files(), &loop = loop_,
-                      reads = std::move(reads), bytes] {
-    loop.post([weak, frames = std::make_shared<Bytes>(read_all(table, reads)), count = reads.size(), bytes] {
-      const auto self = weak.lock();
-      if (self == nullptr) return;
-      self->unanswered_ -= count;
-      self->unanswered_bytes_ -= bytes;
-      self->is_reading_ = false;
-      self->connection_.send(frames);
-      self->begin_reads();
-    });
-  });
+  post_reads(std::move(reads), bytes);
+}
+
+void FileSender::post_reads(std::vector<Read> reads, std::uint64_t bytes) {
+  tasks_.post(
+      pool_, [weak = weak_from_this(), &store = store_, &loop = loop_, reads = std::move(reads), bytes] {
+        std::optional<Bytes> answers = read_all(store, reads);
+        loop.post([weak, frames = answers ? std::make_shared<Bytes>(std::move(*answers)) : nullptr, reads,
+                   bytes] {
+          const auto self = weak.lock();
+          if (self == nullptr) return;
+          if (frames == nullptr)
+            return self->retry_.start(
+                kFailedDiskRetry, [sender = self.get(), reads, bytes] { sender->post_reads(reads, bytes); });
+          self->unanswered_ -= reads.size();
+          self->unanswered_bytes_ -= bytes;
+          self->is_reading_ = false;
+          self->connection_.send(frames);
+          self->begin_reads();
+        });
+      });
 }
 
 }  // namespace sluice::replication

@@ -32,9 +32,10 @@ class FileSender : public std::enable_shared_from_this<FileSender> {
     FileRequest request;
     storage::ContentPtr content;  ///< nullptr if this node no longer has that version
   };
-  static Bytes read_all(storage::FileTable& table, const std::vector<Read>& reads);
+  static std::optional<Bytes> read_all(storage::Store& store, const std::vector<Read>& reads);
   storage::ContentPtr find(const FileRequest& request, const DatabaseFilter& scope);
   void begin_reads();
+  void post_reads(std::vector<Read> reads, std::uint64_t bytes);
 
   storage::Store& store_;
   EventLoop& loop_;
@@ -48,6 +49,7 @@ class FileSender : public std::enable_shared_from_this<FileSender> {
   std::size_t unanswered_ = 0;
   std::uint64_t unanswered_bytes_ = 0;
   bool is_reading_ = false;
+  Timer retry_{loop_};
 };
 
 }  // namespace sluice::replication
