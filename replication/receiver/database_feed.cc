@@ -41,6 +41,7 @@ DatabaseFeed::DatabaseFeed(FeedContext& context, std::string name,
   shared_ = database_;
   if (!database_) return;
   status_.logged = database_->logged();
+  status_.is_behind_snapshot = database_->is_behind_snapshot();
   status_.applied = database_->applied().txid;
   status_.epoch = database_->epoch();
   status_.partial = partial_ = database_->partial_change_set();
@@ -92,11 +93,6 @@ void DatabaseFeed::request_sync() {
   status_.unsynced = !syncing_;
 }
 
-void DatabaseFeed::set_applied(const Pos& applied) {
-  status_.applied = applied.txid;
-  if (status_.replaced != applied || applied == status_.logged) status_.replaced.reset();
-}
-
 void DatabaseFeed::refresh() {
   bool awaited = false;
   {
@@ -108,7 +104,8 @@ void DatabaseFeed::refresh() {
       failing_since_.reset();
     }
     status_.logged = logged;
-    set_applied(shared_->applied());
+    status_.is_behind_snapshot = shared_->is_behind_snapshot();
+    status_.applied = shared_->applied().txid;
     status_.epoch = shared_->epoch();
     status_.identity = shared_->identity();
     awaited = awaited_;
@@ -220,14 +217,13 @@ void DatabaseFeed::process_item(Item item) {
     status_.snapshot_bytes = snapshot_bytes_;
     if (database_) {
       status_.logged = database_->logged();
-      const Pos applied = database_->applied();
-      if (snapshot && applied != status_.logged) status_.replaced = applied;
-      set_applied(applied);
+      status_.is_behind_snapshot = database_->is_behind_snapshot();
+      status_.applied = database_->applied().txid;
       status_.epoch = database_->epoch();
     } else {
       status_.logged = Pos{};
       status_.applied = status_.durable = Txid(0);
-      status_.replaced.reset();
+      status_.is_behind_snapshot = false;
     }
     if (snapshot) {
       ++lineage_;

@@ -46,9 +46,7 @@ class DatabaseFeed : public std::enable_shared_from_this<DatabaseFeed> {
   struct Status {
     Pos logged;
     Txid applied;
-    /// Set while readers still see this position from before a snapshot. `applied` may then belong to another
-    /// history.
-    std::optional<Pos> replaced;
+    bool is_behind_snapshot = false;  ///< see ReplicaDatabase
     Txid durable;
     Epoch epoch;
     DatabaseId identity;               ///< as of the last refresh()
@@ -124,7 +122,6 @@ class DatabaseFeed : public std::enable_shared_from_this<DatabaseFeed> {
 
   Result<void> handle(const Item& item);
   Result<void> discard(const DatabaseUnknown& unknown);
-  void set_applied(const Pos& applied) REQUIRES(mutex_);
   bool is_logged_deletion(const ChangeSet& head) const;
   Result<void> change_set(const ChangeSet& head, ByteView image);
   Result<void> change_set_delta(ChangeSet head, ByteView delta);

@@ -462,7 +462,7 @@ void UpstreamSession::status_changed(DatabaseFeed& feed) {
   acknowledge(entry, status);
   check_synced(entry, status);
   check_held(entry, status);
-  if (may_be_diverged(entry, status) || status.replaced) return;
+  if (may_be_diverged(entry, status) || status.is_behind_snapshot) return;
   watermarks_.applied(feed.name(), status.applied);
   report_watermark();
 }
@@ -506,7 +506,7 @@ void UpstreamSession::check_synced(Link& entry, const DatabaseFeed::Status& stat
   // A fetch only has to log the commits. Readers can delay their backfill, which the promotion then
   // completes.
   const Txid reached = options_.pull_for ? std::max(status.applied, status.logged.txid) : status.applied;
-  if (entry.is_discarding || (status.replaced && !options_.pull_for)) return;
+  if (entry.is_discarding || (status.is_behind_snapshot && !options_.pull_for)) return;
   if (entry.target && reached >= *entry.target && !may_be_diverged(entry, status)) clear_target(entry);
 }
 

@@ -70,6 +70,9 @@ class ReplicaDatabase {
   /// unusable; a snapshot, or the history from TXID 1, repairs that.
   virtual Pos logged() const = 0;
   virtual Pos applied() const = 0;
+  /// True while a reader keeps the content from before a snapshot in place. applied() may then belong to
+  /// another history.
+  virtual bool is_behind_snapshot() const { return false; }
   virtual Epoch epoch() const = 0;
   /// 0 if the database is deleted.
   virtual DatabaseId identity() const { return {}; }

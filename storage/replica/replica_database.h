@@ -31,6 +31,7 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
   const std::string& name() const override { return name_; }
   Pos logged() const override { return files_.logged(); }
   Pos applied() const override { return health_.applied(); }
+  bool is_behind_snapshot() const override { return health_.is_behind_snapshot(); }
   Epoch epoch() const override { return database_->epoch(); }
   DatabaseId identity() const override { return database_->deleted() ? DatabaseId() : database_->identity(); }
 

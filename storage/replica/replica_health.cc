@@ -52,8 +52,19 @@ void ReplicaHealth::set_applied(const Pos& pos) {
     MutexLock lock(mutex_);
     if (applied_ == pos) return;
     applied_ = pos;
+    is_behind_snapshot_ = false;
   }
   listener_.on_applied(name_);
+}
+
+void ReplicaHealth::await_snapshot(const Pos& pos) {
+  MutexLock lock(mutex_);
+  is_behind_snapshot_ = applied_ != pos;
+}
+
+bool ReplicaHealth::is_behind_snapshot() const {
+  MutexLock lock(mutex_);
+  return is_behind_snapshot_;
 }
 
 }  // namespace sluice::storage

@@ -30,6 +30,9 @@ class ReplicaHealth {
 
   Pos applied() const EXCLUDES(mutex_);
   void set_applied(const Pos& pos) EXCLUDES(mutex_);
+  /// The log has a snapshot at `pos`, which readers will see with the next set_applied().
+  void await_snapshot(const Pos& pos) EXCLUDES(mutex_);
+  bool is_behind_snapshot() const EXCLUDES(mutex_);
 
  private:
   const MarkerStore& markers_;
@@ -39,6 +42,7 @@ class ReplicaHealth {
   std::uint64_t failures_ GUARDED_BY(mutex_) = 0;
   std::uint64_t cleared_ GUARDED_BY(mutex_) = 0;  ///< failures that a snapshot has repaired
   Pos applied_ GUARDED_BY(mutex_);
+  bool is_behind_snapshot_ GUARDED_BY(mutex_) = false;
 };
 
 }  // namespace sluice::storage

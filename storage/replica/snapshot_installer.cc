@@ -232,7 +232,7 @@ Result<void> SnapshotInstaller::install(std::unique_ptr<SnapshotFiles>& owned, c
   CHECK(database_.pos() == end.pos && database_.page_count() == end.commit);  // I3
   ManifestApplier(context_.placement()).database_arrived(name_);
   divergence_.snapshot_installed();
-  if (!files_.has_private_wal()) health_.set_applied(end.pos);
+  files_.has_private_wal() ? health_.await_snapshot(end.pos) : health_.set_applied(end.pos);
   health_.clear_failure(failures_before);
   if (files_.is_open()) checkpointer_.after_append();
   return {};
