@@ -20,7 +20,7 @@ set(slow become_idle beyond_the_lock_page orphans_in_every_state lost_member_can
          # With a sanitizer, an upgrade can take so long that the members replace the primary.
          handoffs_fail_no_upload
          # These need programs that only --full installs, or move a hundred megabytes.
-         lease_stores_test backup_clouds_test reflinks backup_trust_test.Clock litefs_test.Fly NewestLitestream Seaweed restore_resumes snapshot_in_parts server_side_encryption)
+         lease_stores_test backup_clouds_test reflinks failed_disk_sends backup_trust_test.Clock litefs_test.Fly NewestLitestream Seaweed restore_resumes snapshot_in_parts server_side_encryption)
 list(JOIN slow "|" slow)
 # These cases take about ten seconds or more. Unlike the slow ones, they also run with sanitizers.
 set(long hands_over_before_it_stops healing_test.FullDisk healing_test.StoreOutage OldLitestream lags_in_one_database handoff_test.Elected.test_stop

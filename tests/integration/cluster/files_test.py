@@ -21,6 +21,7 @@ import traceback
 from cases import BINARY, FORWARD, as_root, connect, count, fill, wait_same_position, wait_until
 from cluster_nodes import SupervisedClusterNode
 from forwarding_test import DATABASE, ForwardingCase, in_parallel, query
+from loop_disk import LoopDisk
 from nodes import SupervisedNode, detach, fill_disk, small_disk
 from proxy import Proxy
 
@@ -404,6 +405,32 @@ class Faults(FilesCase):
             os.unlink(filler)
         wait_content(replica, "large", bytes(6 * MB))
         wait_until(lambda: not self.problems(replica), 20, "the report ends")
+
+    def test_failed_disk_sends_no_row_without_its_file(self):
+        data = os.path.join(self.root, "primary-data")
+        with as_root():
+            os.mkdir(data)
+            disk = LoopDisk(data + ".img", data, 128)
+            self.addCleanup(as_root()(disk.close))
+            disk.format()
+        primary, link, replica = self.linked_pair()
+        self.addCleanup(as_root()(disk.unmount))
+        self.addCleanup(primary.kill)
+        self.create([primary, replica])
+        with contextlib.closing(connect(primary.path(DATABASE))) as db:
+            db.execute("INSERT INTO t DEFAULT VALUES")  # after this one, the primary sends deltas from its memory
+            wait_same_position(primary, replica, DATABASE)
+            rows = count(replica.path(DATABASE))
+            link.stall()
+            write(primary.path("upload"), os.urandom(MB))
+            db.execute("INSERT INTO t DEFAULT VALUES")
+            primary.position(DATABASE)
+            with as_root():
+                disk.fail()
+            link.heal()
+            wait_until(lambda: "upload: it cannot be read" in primary.log_tail(), 20, primary.log_tail)
+            time.sleep(1)
+        self.assertEqual(count(replica.path(DATABASE)), rows)
 
     def test_scrub_repairs_a_replica_and_reports_on_the_primary(self):
         scrub = ["--scrub-interval", "200ms"]
