@@ -414,7 +414,7 @@ class Faults(FilesCase):
             self.addCleanup(as_root()(disk.close))
             disk.format()
         primary, link, replica = self.linked_pair()
-        self.addCleanup(as_root()(disk.unmount))
+        self.addCleanup(detach, data)  # the node would otherwise be checked at its end
         self.addCleanup(primary.kill)
         self.create([primary, replica])
         with contextlib.closing(connect(primary.path(DATABASE))) as db:
