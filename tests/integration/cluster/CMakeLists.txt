@@ -22,7 +22,7 @@ set(slow become_idle beyond_the_lock_page orphans_in_every_state lost_member_can
          # These need programs that only --full installs, or move a hundred megabytes.
          lease_stores_test backup_clouds_test reflinks failed_disk_sends backup_trust_test.Clock litefs_test.Fly NewestLitestream Seaweed restore_resumes snapshot_in_parts server_side_encryption)
 list(JOIN slow "|" slow)
-# These cases take about ten seconds or more. Unlike the slow ones, they also run with sanitizers.
+# These cases take about seven seconds or more. Unlike the slow ones, they also run with sanitizers.
 set(long hands_over_before_it_stops healing_test.FullDisk healing_test.StoreOutage OldLitestream lags_in_one_database handoff_test.Elected.test_stop
          lagging_member_does_not_lead WithoutQuorum.test_removals HungStore.test_newer_state mode_changes_under_load old_clone_does_not_lead
          moves_to_new_addresses Forwarded.test_changes_fail an_epoch_that_it_missed clone_acknowledges fences_a_reader_that_stays
@@ -34,7 +34,11 @@ set(long hands_over_before_it_stops healing_test.FullDisk healing_test.StoreOuta
          reports_a_silent_primary every_role_with_certificates lag_covers_the_whole_chain snapshot_from_the_current_epoch_does_not_lead_alone
          replicas_join_once_everything branch_of_a_busy_database follower_test.Follower.test_row_never restarts_continue_and_keep
          pending_database_does_not_go_back damaged_database_stays_withheld_through keeps_a_discarded_commit_in_place
-         read_of_a_discarded_commit)
+         read_of_a_discarded_commit large_transactions_schema_changes_and_vacuum roles_switch_back_and_forth new_names_despite_a_slow_link
+         ready_only_with_the_restored_databases readers_survive_hot_restarts git_works_on_every_node Quorum.test_primary_moves_first
+         keeps_a_renamed_database_if cannot_store_its_counter elected_node_fetches_newer_metadata candidate_takes_deletions_and_renames
+         kills_while_roles_change clones_become_new_members waits_for_a_directory_lock through_compaction_retention_and_a_handoff
+         waiting_client_can_be_killed leftover_wal_does_not_affect forced_primary_removes_the_lost when_no_worker_can_restart)
 list(JOIN long "|" long)
 # --full repeats these cases on the plain I/O path.
 set(everyday_use backup branch delta durability early_recovery follower confinement containment file_sets files formats identity metadata name_races names ordinary_files replica_clients
