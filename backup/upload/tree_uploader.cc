@@ -127,6 +127,7 @@ Result<void> TreeUploader::upload_changes() {
   const std::int64_t read_ms = context_.clock.wall_ms();
   storage::ManifestUpdate update = local_.manifest().read(cursor_).value_or(storage::ManifestUpdate());
   update.renames.clear();
+  update.former.clear();
   for (auto& [path, entry] : update.entries)
     if (entry.type == EntryType::database) entry = {};
   if (std::exchange(update.complete, false))

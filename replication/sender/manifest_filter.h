@@ -15,7 +15,8 @@ class ManifestFilter {
   bool apply(const DatabaseFilter& databases, storage::ManifestUpdate& update) {
     if (!databases.is_partial()) return true;
     if (update.complete) sent_.clear();
-    update.version = {};  // an election must never prefer an incomplete manifest
+    update.version = {};    // an election must never prefer an incomplete manifest
+    update.former.clear();  // only a promotion needs them
     for (auto it = update.entries.begin(); it != update.entries.end();) {
       auto& [path, entry] = *it;
       const bool is_directory = entry.type == storage::EntryType::directory;

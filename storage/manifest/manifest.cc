@@ -6,6 +6,7 @@ namespace sluice::storage {
 namespace {
 
 constexpr std::size_t kMinRecentChanges = 1024;
+constexpr std::size_t kMaxFormerEntries = 4096;
 
 ManifestEntry entry_or_absent(const ManifestEntries& entries, const std::string& path) {
   const auto it = entries.find(path);
@@ -48,6 +49,18 @@ std::shared_ptr<const Renames> Manifest::renames() const {
   return renames_;
 }
 
+ManifestEntries Manifest::former() const {
+  MutexLock lock(mutex_);
+  return former_since(0);
+}
+
+ManifestEntries Manifest::former_since(Cursor cursor) const {
+  ManifestEntries newest;
+  for (auto it = former_.rbegin(); it != former_.rend() && it->added_at >= cursor; ++it)
+    newest.emplace(it->path, it->entry);
+  return newest;
+}
+
 ManifestEntries Manifest::difference(const ManifestUpdate& update) const {
   MutexLock lock(mutex_);
   ManifestEntries changes;
@@ -73,6 +86,7 @@ std::optional<ManifestUpdate> Manifest::read(Cursor& cursor) const {
   const auto known =
       update.complete ? 0 : std::ranges::lower_bound(renamed_at_, cursor) - renamed_at_.begin();
   update.renames.assign(renames_->begin() + known, renames_->end());
+  update.former = former_since(update.complete ? 0 : cursor);
   cursor = end_.load();
   return update;
 }
@@ -80,8 +94,13 @@ std::optional<ManifestUpdate> Manifest::read(Cursor& cursor) const {
 void Manifest::apply(const ManifestUpdate& update) {
   ManifestEntries changes = difference(update);
   const bool has_other_renames = update.complete ? update.renames != *renames() : !update.renames.empty();
+  ManifestEntries new_former = update.former;
+  if (update.complete)
+    std::erase_if(new_former, [known = former()](const auto& one) {
+      return entry_or_absent(known, one.first) == one.second;
+    });
   if (changes.empty()) {
-    if (update.version == version() && !has_other_renames) return;
+    if (update.version == version() && !has_other_renames && new_former.empty()) return;
     changes.emplace("", find(""));  // readers need a change to learn the new version
   }
   {
@@ -95,6 +114,8 @@ void Manifest::apply(const ManifestUpdate& update) {
       if (update.complete) complete_below_ = end_.load() + 1;  // only a complete update can remove a rename
       renamed_at_.resize(renames_->size(), end_.load());
     }
+    for (const auto& [path, entry] : new_former) former_.push_back({end_.load(), path, entry});
+    while (former_.size() > kMaxFormerEntries) former_.pop_front();
     for (auto& [path, entry] : changes) {
       std::uint64_t old_sequence = 0;
       if (const auto old = entries_.find(path); old != entries_.end()) {

@@ -36,6 +36,8 @@ class Manifest {
   void for_each(FunctionRef<void(const std::string&, const ManifestEntry&)> visit) const EXCLUDES(mutex_);
   /// Never nullptr. A change replaces the list, so a reader can compare the pointers.
   std::shared_ptr<const Renames> renames() const EXCLUDES(mutex_);
+  /// The newest of the last few thousand ManifestUpdate::former entries, for each path.
+  ManifestEntries former() const EXCLUDES(mutex_);
   /// The entries that `update` would change, including its implied removals.
   ManifestEntries difference(const ManifestUpdate& update) const EXCLUDES(mutex_);
   /// Returns the changes after `cursor`, if any, and advances it. A new reader, or one that is far behind,
@@ -56,12 +58,21 @@ class Manifest {
   void set_listener(std::function<void()> listener) { listener_ = std::move(listener); }
 
  private:
+  struct FormerEntry {
+    Cursor added_at;  ///< end_ before it was added
+    std::string path;
+    ManifestEntry entry;
+  };
+
+  ManifestEntries former_since(Cursor cursor) const REQUIRES(mutex_);
+
   std::function<void()> listener_;
   Mutex tree_mutex_ ACQUIRED_BEFORE(mutex_);
   mutable Mutex mutex_;  ///< leaf
   ManifestVersion version_ GUARDED_BY(mutex_);
   ManifestEntries entries_ GUARDED_BY(mutex_);
   std::deque<std::string> recent_ GUARDED_BY(mutex_);  ///< the paths of the last changes before end_
+  std::deque<FormerEntry> former_ GUARDED_BY(mutex_);  ///< oldest first
   std::shared_ptr<const Renames> renames_ GUARDED_BY(mutex_) = std::make_shared<Renames>();
   std::vector<Cursor> renamed_at_ GUARDED_BY(mutex_);  ///< end_ before each of renames_ was added
   Cursor complete_below_ GUARDED_BY(mutex_) = 1;       ///< readers below it get a complete update

@@ -1,5 +1,6 @@
 #include "storage/manifest/manifest_file.h"
 
+#include "base/check.h"
 #include "base/log.h"
 
 namespace sluice::storage {
@@ -42,6 +43,15 @@ Result<void> ManifestFile::sync() {
   return synced;
 }
 
+void ManifestFile::write_ahead(ManifestEntries entries) {
+  CHECK(!manifest_.empty());
+  MutexLock lock(mutex_);
+  Result<void> written = write_changes();
+  if (written.has_value())
+    written = append(encode_manifest_update({manifest_.version(), false, std::move(entries)}));
+  note(written.has_value() ? file_->sync_data() : written);
+}
+
 Result<void> ManifestFile::write_changes() {
   if (size_bytes_ > 2 * first_update_bytes_ + kManifestSlackBytes) saved_ = 0;
   const auto update = manifest_.read(saved_);
@@ -54,6 +64,10 @@ Result<void> ManifestFile::write_changes() {
     state_ = State::synced;
     return {};
   }
+  return append(encoded);
+}
+
+Result<void> ManifestFile::append(ByteView encoded) {
   TRY(file_->write_at(size_bytes_, encoded));
   size_bytes_ += encoded.size();
   state_ = State::unsynced;

@@ -19,11 +19,15 @@ class ManifestFile {
   void save() EXCLUDES(mutex_);
   /// Like save(), but durable, and also returns the failure. Does no I/O if nothing has changed.
   Result<void> sync() EXCLUDES(mutex_);
+  /// Durably adds `entries` to the file only, so that the next start finds them even if the manifest never
+  /// gets them. The caller holds the tree mutex of a manifest that is not empty. A failure is only logged.
+  void write_ahead(ManifestEntries entries) EXCLUDES(mutex_);
 
  private:
   enum class State { synced, unsynced, failed };
 
   Result<void> write_changes() REQUIRES(mutex_);
+  Result<void> append(ByteView encoded) REQUIRES(mutex_);
   Result<void> sync_changes() REQUIRES(mutex_);
   void note(const Result<void>& outcome) REQUIRES(mutex_);
 

@@ -13,6 +13,7 @@ constexpr std::size_t kUpdateHeader = 32;
 constexpr std::size_t kEntryHeader = 16;
 constexpr std::size_t kRenameHeader = 64;
 constexpr std::size_t kUpdateTrailer = 8;
+constexpr std::uint16_t kFormerEntry = 0x8000;  // a flag in the type field
 
 template <class T>
 void append_number(Bytes& out, std::uint64_t value) {
@@ -39,10 +40,12 @@ bool is_valid_entry(const std::string& path, const ManifestEntry& entry) {
   return true;
 }
 
-Result<void> decode_entry(ByteView& input, ManifestEntries& entries) {
+Result<void> decode_entry(ByteView& input, ManifestUpdate& update) {
   if (input.size() < kEntryHeader) return bad_update("is truncated");
   const std::byte* const head = input.data();
-  const auto type = load_be<std::uint16_t>(head);
+  const auto type_field = load_be<std::uint16_t>(head);
+  const int type = type_field & ~kFormerEntry;
+  ManifestEntries& entries = (type_field & kFormerEntry) != 0 ? update.former : update.entries;
   const std::size_t path_size = load_be<std::uint16_t>(head + 12);
   const std::size_t target_size = load_be<std::uint16_t>(head + 14);
   if (input.size() < kEntryHeader + path_size + target_size) return bad_update("is truncated");
@@ -150,9 +153,14 @@ Bytes encode_manifest_update(const ManifestUpdate& update) {
   append_number<std::uint32_t>(out, update.complete ? 1u : 0u);
   append_number<std::uint64_t>(out, update.version.epoch.value());
   append_number<std::uint64_t>(out, update.version.sequence);
-  append_number<std::uint32_t>(out, update.entries.size());
+  append_number<std::uint32_t>(out, update.entries.size() + update.former.size());
   append_number<std::uint32_t>(out, update.renames.size());
   for (const auto& [path, entry] : update.entries) encode_manifest_entry(path, entry, out);
+  for (const auto& [path, entry] : update.former) {
+    const std::size_t start = out.size();
+    encode_manifest_entry(path, entry, out);
+    store_be<std::uint16_t>(out.data() + start, kFormerEntry | static_cast<std::uint16_t>(entry.type));
+  }
   for (const Rename& rename : update.renames) encode_rename(rename, out);
   append_number<std::uint64_t>(out, ltx::crc64(out));
   return out;
@@ -167,8 +175,7 @@ Result<ManifestUpdate> decode_manifest_update(ByteView& input) {
   update.complete = load_be<std::uint32_t>(head + 4) != 0;
   update.version = {Epoch(load_be<std::uint64_t>(head + 8)), load_be<std::uint64_t>(head + 16)};
   ByteView rest = input.subspan(kUpdateHeader);
-  for (auto left = load_be<std::uint32_t>(head + 24); left != 0; --left)
-    TRY(decode_entry(rest, update.entries));
+  for (auto left = load_be<std::uint32_t>(head + 24); left != 0; --left) TRY(decode_entry(rest, update));
   for (auto left = load_be<std::uint32_t>(head + 28); left != 0; --left) {
     TRY_ASSIGN(Rename rename, decode_rename(rest));
     update.renames.push_back(std::move(rename));

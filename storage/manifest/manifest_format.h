@@ -108,6 +108,9 @@ struct ManifestUpdate {
   bool complete = false;  ///< unlisted paths are absent; otherwise they are unchanged
   ManifestEntries entries{};
   Renames renames{};  ///< all of them if `complete`; otherwise the new ones
+  /// The last entries of databases that were deleted, replaced or renamed, and of the directories above them.
+  /// A failover can undo such a change (I13). All recent ones if `complete`; otherwise the new ones.
+  ManifestEntries former{};
   bool operator==(const ManifestUpdate&) const = default;
 };
 

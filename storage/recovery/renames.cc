@@ -238,7 +238,7 @@ Result<void> complete_renames(Store& store) {
   const Placement placement{store, nullptr};
   for (const auto renames = store.manifest().renames(); const Rename& rename : *renames)
     ManifestApplier(placement).database_arrived(rename.to);
-  return {};
+  return ManifestApplier(placement).restore_former_attributes();
 }
 
 void drop_incomplete_renames(Store& store) {

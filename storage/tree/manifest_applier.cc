@@ -11,6 +11,7 @@
 
 #include "base/fd.h"
 #include "base/log.h"
+#include "storage/manifest/manifest_file.h"
 #include "storage/sqlite/wal_format.h"
 #include "storage/tree/file_placement.h"
 #include "storage/tree/ordinary_files.h"
@@ -72,6 +73,7 @@ ManifestApplier::Failures ManifestApplier::apply(ManifestUpdate update) {
   changes_ = manifest.difference(update);
   for (const auto& [path, entry] : changes_)
     if (entry.is_file()) arriving_ids_.insert(entry.file.id);
+  log_new_paths();
   // Other removals come last, because a file may move out first, and may be a lock that guards a change.
   remove_changed([this](const std::string& path) { return is_in_the_way(path); });
   place_all(update.entries);
@@ -102,6 +104,44 @@ void ManifestApplier::restore() {
     if (!entry.is_file()) others.emplace_hint(others.end(), path, entry);
   });
   place_all(others);
+}
+
+// I13: after a crash, an unlisted directory or link would count as a local one, and no update would remove
+// it. Ordinary files need no such record, because adopt_files() examines them.
+void ManifestApplier::log_new_paths() {
+  const Manifest& manifest = store_.manifest();
+  ManifestEntries added;
+  for (const auto& [path, entry] : changes_) {
+    if (entry.type != EntryType::directory && entry.type != EntryType::symlink) continue;
+    const std::string parent = manifest_parent(path);
+    if (manifest.find(path).type == EntryType::absent &&
+        (added.contains(parent) || manifest.find(parent).type == EntryType::directory))
+      added.emplace(path, entry);
+  }
+  if (!added.empty()) store_.manifest_file().write_ahead(std::move(added));
+}
+
+Result<void> ManifestApplier::restore_former_attributes() {
+  const Manifest& manifest = store_.manifest();
+  const ManifestEntries former = manifest.former();
+  for (const auto& [name, entry] : former) {
+    const auto database = entry.type == EntryType::database ? store_.find(name) : nullptr;
+    if (database == nullptr || database->deleted()) continue;
+    if (manifest.find(name).type == EntryType::database && present_name(name, txid_of(name)) == name)
+      continue;
+    // Another user may have reused the name.
+    struct stat st {};
+    if (confined::stat_regular(locate(name), st) != 0 || (st.st_uid != entry.uid && st.st_uid != ::geteuid()))
+      continue;
+    for (std::string path = manifest_parent(name); !path.empty(); path = manifest_parent(path)) {
+      const auto directory = former.find(path);
+      if (manifest.find(path).type != EntryType::directory && directory != former.end() &&
+          directory->second.type == EntryType::directory)
+        TRY(set_attributes(path, directory->second));
+    }
+    TRY(change_files(name, [&wanted = entry](const struct stat&) { return wanted; }));
+  }
+  return {};
 }
 
 void ManifestApplier::discard_changes(const FilePtr& file, const std::string& reason) {
@@ -141,16 +181,29 @@ bool ManifestApplier::is_in_the_way(const std::string& path) const {
   return false;
 }
 
+// True if `name` is an empty file that has been waiting for the first change set of its database.
+bool ManifestApplier::is_unfilled_database(const std::string& name) const {
+  struct stat st {};
+  return store_.manifest().find(name).type == EntryType::database &&
+         confined::stat_regular(locate(name), st) == 0 && st.st_size == 0 && !holds_database(name);
+}
+
 void ManifestApplier::remove_changed(FunctionRef<bool(const std::string&)> is_due) {
   for (auto it = changes_.rbegin(); it != changes_.rend(); ++it) {
     const auto& [path, entry] = *it;
     const ManifestEntry before = store_.manifest().find(path);
     if (before.type == EntryType::absent || before.type == entry.type || !is_due(path)) continue;
-    if (!before.is_file()) {
-      if (entry.type != EntryType::absent || !store_.options().local.matches(path)) remove(path);
-    } else if (const Result<void> removed = remove_file(path, before, entry.type); removed.has_error()) {
-      LOG_ERROR("cannot remove '{}': {}", path, removed.error().message);
+    Result<void> removed;
+    if (before.is_file()) {
+      removed = remove_file(path, before, entry.type);
+    } else if (entry.type == EntryType::absent && is_unfilled_database(path)) {
+      // After a failover, no stream may be left to fill and then delete the file.
+      removed = FilePlacement{placement_}.remove(path);
+      unsynced_.insert(parent_directory(store_.backing_path(path)));
+    } else if (entry.type != EntryType::absent || !store_.options().local.matches(path)) {
+      remove(path);
     }
+    if (removed.has_error()) LOG_ERROR("cannot remove '{}': {}", path, removed.error().message);
   }
 }
 

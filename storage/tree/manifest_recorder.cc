@@ -53,6 +53,13 @@ std::set<std::string> directories_of(const Renames& renames) {
   return directories;
 }
 
+/// Call before `update` takes the name `name` from its database. Does nothing for other entries.
+void keep_former_entries(const Manifest& manifest, const std::string& name, ManifestUpdate& update) {
+  if (manifest.find(name).type != EntryType::database) return;
+  for (std::string path = name; !path.empty(); path = manifest_parent(path))
+    update.former.emplace(path, manifest.find(path));
+}
+
 /// Describes the absolute path `backing`. Any regular file counts as a database.
 Result<ManifestEntry> describe_file(FileSystem& fs, const std::string& backing) {
   const confined::Path file = fs.locate(backing);
@@ -130,6 +137,8 @@ void ManifestRecorder::record_renames(Renames renames) const {
       std::erase_if(update.entries, [](const auto& entry) { return entry.second.type == EntryType::absent; });
     }
     for (Rename& rename : renames) {
+      keep_former_entries(manifest, rename.from, update);
+      keep_former_entries(manifest, rename.to, update);
       rename.sequence = update.version.sequence;
       update.renames.push_back(std::move(rename));
     }
@@ -251,6 +260,8 @@ void ManifestRecorder::record_locked(const std::vector<std::string>& paths, Dept
   number_files(update.entries, before.sequence + 1);
   update.entries = manifest.difference(update);
   drop_excess_entries(manifest, update.entries);
+  for (const auto& [path, entry] : update.entries)
+    if (entry.type != EntryType::database) keep_former_entries(manifest, path, update);
   // An election has chosen this manifest over all earlier ones. A static primary's restart decides nothing.
   const bool outranks_others = before.epoch < epoch_ && !store_.epochs().lineage()->is_static();
   if (update.entries.empty() && !outranks_others) return;

@@ -9,6 +9,7 @@
 #include "storage/files/file_table.h"
 #include "storage/manifest/manifest_file.h"
 #include "storage/sqlite/database_format.h"
+#include "storage/tree/file_placement.h"
 #include "storage/tree/manifest_applier.h"
 #include "storage/walk_tree.h"
 
@@ -213,12 +214,20 @@ Result<void> adopt_files(Store& store, bool is_hot_restart) {
   manifest.for_each([&paths](const std::string& path, const ManifestEntry& entry) {
     if (entry.is_file()) paths.push_back(path);
   });
-  for (const auto& [file, id] : unknown) {  // the empty ones may be waiting for a database
+  const Placement placement{store, nullptr};
+  for (const auto& [file, id] : unknown) {
     const FileTable::View found = table.view(file);
-    for (const std::string& path : found.version.size != 0 ? found.names : std::vector<std::string>())
-      if (manifest.find(path).type == EntryType::absent &&
-          manifest.find(manifest_parent(path)).type == EntryType::directory)
+    for (const std::string& path : found.names) {
+      if (manifest.find(path).type != EntryType::absent ||
+          manifest.find(manifest_parent(path)).type != EntryType::directory)
+        continue;
+      // An empty file stays unlisted, because a connection may be waiting in it for a database. A cold start
+      // has no connections, and the primary sends the file again if it has one.
+      if (found.version.size != 0)
         paths.push_back(path);
+      else if (found.content != nullptr && !is_hot_restart && store.last_role() == Role::replica)
+        (void)FilePlacement{placement}.remove(path);
+    }
   }
   ManifestUpdate update{manifest.version()};
   bool has_lost_files = false;
@@ -247,7 +256,7 @@ Result<void> adopt_files(Store& store, bool is_hot_restart) {
     }
   }
   if (MutexLock lock(manifest.tree_mutex()); !update.entries.empty()) manifest.apply(update);
-  if (has_lost_files) ManifestApplier({store, nullptr}).restore();  // their directories
+  if (has_lost_files) ManifestApplier(placement).restore();  // their directories
   return {};
 }
 

@@ -11,6 +11,7 @@ import threading
 
 from cases import BINARY, OTHER_USER, USER, ClusterCase, as_root, as_user, connect, count, fill, wait_same_position, wait_until
 from nodes import SupervisedNode
+from proxy import Proxy
 
 F2FS_IOC_GET_FEATURES = 0x8004F50C
 
@@ -240,6 +241,33 @@ class Permissions(MetadataCase):
         insert(second, "current.db")
         rearrange(second)
         self.wait_same_tree(second, first)
+
+    def test_database_whose_deletion_a_promotion_undoes_keeps_its_owner(self):
+        primary = self.node("primary")
+        link = Proxy(primary.port)
+        self.addCleanup(link.close)
+        replica = self.node("replica", start=False)
+        replica.primary_url = f"http://127.0.0.1:{link.port}"
+        replica.start()
+        replica.wait_ready()
+        link.stall()
+        self.file(primary.path("upload"), "the primary merges all updates of the manifest until the replica has this file")
+        create(primary, "tenant/app.db", 0o640)
+        os.chmod(primary.path("tenant"), 0o750)
+        wanted = tree(primary)
+        with contextlib.closing(connect(primary.path("tenant/app.db"))) as db:
+            db.execute("CREATE TABLE large AS SELECT randomblob(3000000)")
+        shutil.rmtree(primary.path("tenant"))
+        link.bytes_per_s = 100_000
+        link.heal()
+        wait_until(lambda: "tenant/app.db" in (tree(replica) or {}), 30, replica.log_tail)
+        self.assertEqual(tree(replica)["tenant/app.db"][:3], (0, 0, "-rw-------"))
+        primary.kill()
+        replica.stop()
+        replica.primary_url = None
+        replica.start()
+        self.assertEqual(tree(replica), wanted)
+        insert(replica, "tenant/app.db")
 
     def test_elected_node_fetches_newer_metadata(self):
         second, first = self.elected_pair()

@@ -4,8 +4,10 @@
 #include <filesystem>
 #include <fstream>
 
+#include "storage/manifest/manifest_file.h"
 #include "storage/recovery/renames.h"
 #include "storage/tree/manifest_recorder.h"
+#include "storage/tree/ordinary_files.h"
 #include "storage/tree/placement.h"
 #include "tests/unit/apply/support.h"
 
@@ -18,13 +20,18 @@ namespace fs = std::filesystem;
 /// does.
 class ApplyTree : public testing::Test {
  protected:
-  void create(const std::string& name, unsigned mode) {
+  ChangeSet create_on_primary(const std::string& name, unsigned mode) {
     Source source(dir.path() + "/source" + std::to_string(++sources), 4096, "WAL");
     create_accounts(source.sql(), 10 * sources);
-    const ChangeSet change = source.next();
-    ASSERT_TRUE(primary.apply(name, change).has_value());
+    ChangeSet change = source.next();
+    EXPECT_TRUE(primary.apply(name, change).has_value());
     fs::permissions(primary.path(name), fs::perms(mode));
     recorder.record_subtree("");
+    return change;
+  }
+
+  void create(const std::string& name, unsigned mode) {
+    const ChangeSet change = create_on_primary(name, mode);
     send_manifest();
     ASSERT_TRUE(replica.apply(name, change).has_value());
   }
@@ -183,6 +190,42 @@ TEST_F(ApplyTree, RemovedDirectoryKeepsTheSideFilesOfAnArrivingDatabase) {
   ASSERT_TRUE((Placement{replica.store()}.prepare_move("a.db", "d/a.db", 4096).has_value()));
   remove_directory("d");
   EXPECT_TRUE(exists(replica.path("d/a.db-wal")));
+}
+
+TEST_F(ApplyTree, PromotionRestoresTheModeOfADatabaseWhoseReplacementNeverArrived) {
+  const ChangeSet change = create_on_primary("a.db", 0664);
+  create_on_primary("b.db", 0640);
+  move_database("b.db", "a.db");
+  send_manifest();
+  ASSERT_TRUE(replica.apply("a.db", change).has_value());
+  EXPECT_EQ(fs::status(replica.path("a.db")).permissions(), fs::perms(0600));
+  promote();
+  EXPECT_EQ(published("a.db").mode, 0664u);
+}
+
+TEST_F(ApplyTree, EmptyFileGoesWithADatabaseThatNeverArrived) {
+  create_on_primary("x/a.db", 0644);
+  send_manifest();
+  std::ofstream(replica.path("x/a.db")).close();
+  remove_directory("x");
+  EXPECT_FALSE(exists(replica.path("x")));
+}
+
+TEST_F(ApplyTree, CrashBeforeTheManifestIsSavedLeavesNothingBehind) {
+  make_directory("kept");
+  ASSERT_TRUE(replica.store().manifest_file().sync().has_value());
+  fs::create_symlink("x", primary.path("link"));
+  make_directory("x/y");
+  std::ofstream(replica.path("x/y/a.db")).close();
+  replica.restart();
+  ASSERT_NE(replica.store().manifest().version(), primary.store().manifest().version());
+  ASSERT_TRUE(replica.store().set_last_role(Role::replica).has_value());
+  ASSERT_TRUE(adopt_files(replica.store(), false).has_value());
+  cursor = 0;
+  remove_directory("link");
+  remove_directory("x");
+  EXPECT_FALSE(exists(replica.path("x")));
+  EXPECT_FALSE(fs::is_symlink(replica.path("link")));
 }
 
 }  // namespace

@@ -82,6 +82,23 @@ TEST(Manifest, ReaderGetsOnlyChangesUnlessFarBehind) {
   EXPECT_TRUE(manifest.read(cursor).value().complete);
 }
 
+TEST(Manifest, PassesOnTheNewestFormerEntries) {
+  Manifest manifest;
+  Manifest::Cursor cursor = 0;
+  manifest.apply(sample_manifest());
+  (void)manifest.read(cursor);
+  for (int i = 0; i < 5000; ++i) {
+    ManifestUpdate update = one_change("", directory_entry());
+    update.former[std::to_string(i)] = {EntryType::database, 3, 4, 0640, {}};
+    manifest.apply(decode_update(encode_manifest_update(update)).value());
+    ASSERT_TRUE(manifest.read(cursor) == update);
+  }
+  cursor = 0;
+  const ManifestEntries former = manifest.read(cursor).value().former;
+  EXPECT_TRUE(former.contains("1000") && former.contains("4999"));
+  EXPECT_FALSE(former.contains("0"));
+}
+
 TEST(ManifestFile, ContinuesAfterATornUpdate) {
   const test::TempDir directory;
   const std::string path = directory.path() + "/manifest";
