@@ -16,11 +16,11 @@ set(slow become_idle beyond_the_lock_page orphans_in_every_state lost_member_can
          holder_worker_is_killed holder_becomes_the_primary frozen_node block_a_demoted_node LeaseLoss.*by_default
          through_a_long_wal LeaseLossWithoutImmutableFiles.test_writers repeated_halts also_the_lease_store share_one_timeout
          quorum_cluster_recovers AtEveryStep no_longer_in_sync down_for_a_while without_a_quorum_steps_down after_a_failed_promotion handoff_test.Static
-         slow_link_test.Distant SlowStore LargePacketsAreLost RollingChanges write_wait_test.Upgrade write_wait_test.Handoff
+         slow_link_test.Distant SlowStore LargePacketsAreLost RollingChanges write_wait_test.Upgrade write_wait_test.Handoff through_both_rounds
          # With a sanitizer, an upgrade can take so long that the members replace the primary.
          handoffs_fail_no_upload
          # These need programs that only --full installs, or move a hundred megabytes.
-         lease_stores_test backup_clouds_test reflinks failed_disk_sends backup_trust_test.Clock litefs_test.Fly NewestLitestream Seaweed restore_resumes snapshot_in_parts server_side_encryption)
+         lease_stores_test backup_clouds_test reflinks failed_disk_sends brings_the_version_back backup_trust_test.Clock litefs_test.Fly NewestLitestream Seaweed restore_resumes snapshot_in_parts server_side_encryption)
 list(JOIN slow "|" slow)
 # These cases take about seven seconds or more. Unlike the slow ones, they also run with sanitizers.
 set(long hands_over_before_it_stops healing_test.FullDisk healing_test.StoreOutage OldLitestream lags_in_one_database handoff_test.Elected.test_stop
@@ -46,7 +46,7 @@ set(everyday_use backup branch delta durability early_recovery follower confinem
 list(JOIN everyday_use "|" everyday_use)
 set(also_plain "^(${everyday_use}|replication|full_disk|halt|role|forwarding|forwarding_files)_test|^hot_restart_test[.](Primary|Replica|Ends)[.]|^quorum_test[.]Quorum")
 # These cases also run with nodes that are built with a sanitizer.
-set(also_sanitized "^(access|proxy|durability|delta|tls|backup|backup_encryption|backup_trust|branch|early_recovery|follower|replication|command_line|events|role|file_sets|files|files_backup|identity|metadata|rename|forwarding|forwarding_files|tree_quorum)_test|^halt_test[.]Commits|^quorum_test[.]Quorum|^handoff_test|^healing_test")
+set(also_sanitized "^(setup|access|proxy|durability|delta|tls|backup|backup_encryption|backup_trust|branch|early_recovery|follower|replication|command_line|events|role|file_sets|files|files_backup|identity|metadata|rename|forwarding|forwarding_files|tree_quorum)_test|^halt_test[.]Commits|^quorum_test[.]Quorum|^handoff_test|^healing_test")
 
 set(env SLUICE_BINARY=$<TARGET_FILE:sluice> SLUICE_LEASE_TESTS=$<TARGET_FILE:test_lease_stores>
         SLUICE_ROLE_NODE=$<TARGET_FILE:role_node> SLUICE_KILL_AT_STEP=$<TARGET_FILE:kill_at_step>

@@ -1,5 +1,6 @@
 """Tests decision 0030: ordinary files are replicated, and arrive before the commits that follow them (I18)."""
 
+import concurrent.futures
 import contextlib
 import ctypes
 import errno
@@ -495,6 +496,25 @@ class Forwarding(FilesCase):
         self.assertEqual(*({path: entry[:2] for path, entry in tree(root).items()} for root in (plain, primary.mount)))
         self.assertEqual([read(primary.path(name)) for name in ("d/a", "d/nothing", "gone")], [b"one\ntwo\n", b"new\n", b"z\n"])
         self.assertEqual(os.stat(two.path("moved/large")).st_mtime, os.stat(plain + "/moved/large").st_mtime)
+
+    def test_close_fails_unless_replication_brings_the_version_back(self):
+        primary, link, replica = self.linked_pair([*FORWARD, "--write-wait", "1s"])
+        file = os.open(replica.path("upload"), os.O_CREAT | os.O_WRONLY)
+        link.bytes_per_s = 2 * MB
+        write(primary.path("large"), os.urandom(60 * MB))  # delays the manifest, but not the primary's answers
+
+        def fail_primary():
+            wait_until(lambda: read(primary.path("upload")) == b"content", 30, "the primary has the version")
+            self.expect_error(errno.ENOENT, os.stat, replica.path("large"))
+            answered = link.forwarded + 12 * MB  # more than the queues hold
+            wait_until(lambda: link.forwarded > answered, 60, "the answer has passed")
+            link.cut()
+
+        with concurrent.futures.ThreadPoolExecutor(1) as pool:
+            failure = pool.submit(fail_primary)
+            os.write(file, b"content")
+            self.assertRaises(OSError, os.close, file)
+            failure.result()
 
     def test_lock_files_exclude_other_nodes(self):
         """Git changes a reference in this way."""
