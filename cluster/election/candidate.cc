@@ -123,7 +123,8 @@ std::vector<Member> Candidate::members_to_ask() const {
   for (const std::string& url : ctx_.membership.record().nodes_with_data) add({NodeId(0), "", url, false});
   // DNS can take longer than the lease lasts, and the record suffices unless a member's address has changed.
   if (ctx_.membership.record().members.empty() || ctx_.failures > 0)
-    for (const std::string& url : resolve_members(ctx_.options.members)) add({NodeId(0), "", url, false});
+    for (const std::string& url : resolve_members(ctx_.options.members, ctx_.options.self.url))
+      add({NodeId(0), "", url, false});
   if (ctx_.membership.record().members.empty())  // the store may have lost its record
     for (const std::vector<Member>& list : MembershipStore::saved(ctx_.role))
       std::ranges::for_each(list, add);

@@ -2,6 +2,7 @@
 
 #include <netdb.h>
 
+#include <algorithm>
 #include <boost/url.hpp>
 #include <memory>
 #include <set>
@@ -18,7 +19,8 @@ std::string numeric(const addrinfo& address) {
 
 }  // namespace
 
-std::vector<std::string> resolve_members(const std::vector<std::string>& urls) {
+std::vector<std::string> resolve_members(const std::vector<std::string>& urls, const std::string& own_url) {
+  if (std::ranges::count(urls, own_url) != 0) return urls;
   std::vector<std::string> members;
   for (const std::string& url : urls) {
     const auto parsed = boost::urls::parse_uri(url);
