@@ -25,6 +25,7 @@ http:
   # tls-ca: /etc/sluice/ca.pem
   # tls-cert: /etc/sluice/node.pem
   # tls-key: /etc/sluice/node.key
+  # tls-optional: true               # only while a running cluster changes to TLS
   # token-file: /etc/sluice/token    # this node sends it to others, and accepts it as an administrator's
   # access-file: /etc/sluice/access  # further tokens to accept, one per line: ROLE TOKEN [PATTERN...]
   # insecure: true                   # without TLS or tokens, every client has full access

@@ -191,7 +191,7 @@ asio::awaitable<error_code> Dialer::Attempt::connect(const Addresses& addresses)
 asio::awaitable<Result<Transport>> Dialer::Attempt::upgrade() {
   Deadline deadline(socket);
   deadline.set(until - monotonic_now());
-  if (credentials.tls) {
+  if (credentials.tls_for(url)) {
     TlsSession session = credentials.tls->connect(socket.tcp_socket().native_handle(), node.host);
     const auto [error, none] = co_await socket.async_handshake(std::move(session), kUseTuple);
     if (error) co_return failure(socket.describe(error));

@@ -70,7 +70,7 @@ asio::awaitable<Result<BackendConnection>> Connector::to_node(std::string url, C
     backend.connection = std::move(idle_.back().connection);
     idle_.pop_back();
     Socket& socket = backend.connection->socket();
-    const bool is_trusted = !credentials.tls || credentials.tls->trusts(trust_anchor(*socket.tls()));
+    const bool is_trusted = !credentials.tls_for(url) || credentials.tls->trusts(trust_anchor(*socket.tls()));
     if (is_trusted && socket.is_quiet()) co_return backend;
   }
   Result<Transport> dialed = co_await dial(url, credentials);

@@ -631,7 +631,8 @@ void UpstreamSession::heartbeat() {
     return end(make_error(Errc::deadline,
                           fmt::format("the primary has read nothing for {} ms", options_.stall_timeout_ms)));
   }
-  if (const auto tls = options_.credentials().tls; tls && !tls->trusts(trust_anchor_))
+  if (const auto tls = options_.credentials().tls_for(options_.primary_url);
+      tls && !tls->trusts(trust_anchor_))
     return end(
         make_error(Errc::unavailable, "the authority of the upstream node's certificate has been removed"));
   if (const auto* epochs = owner_.epochs(); epochs != nullptr && welcomed_ && !options_.check_history) {

@@ -81,6 +81,11 @@ AccessControl::Decision AccessControl::identify_by_secret(const net::ServerReque
   const std::shared_ptr<const Secrets> secrets = secrets_.current();
   if (!secrets->own.tls) return identify_by_token(request.authorization, *secrets);
   const net::Peer& peer = request.peer;
+  // While a cluster changes to TLS, a client without TLS has the rights that it had before.
+  if (!peer.uses_tls && secrets->own.is_tls_optional) {
+    if (options_.insecure && !secrets_.files().has_tokens()) return Grant{AccessRole::admin};
+    return identify_by_token(request.authorization, *secrets);
+  }
   if (!peer.uses_tls)
     return forbidden("this node requires TLS; use https:// with --tls-ca, --tls-cert and --tls-key");
   if (peer.certificate.has_error()) return unauthorized(peer.certificate.error().message);

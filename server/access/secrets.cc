@@ -50,6 +50,7 @@ Result<Secrets> Secrets::load(const SecretFiles& files) {
   if (accepted.has_error()) return with_context(files.access, accepted.error());
   secrets.accepted = std::move(*accepted);
   if (!files.has_tls()) return secrets;
+  secrets.own.is_tls_optional = files.is_tls_optional;
   net::TlsPem pem;
   TRY_ASSIGN(pem.certificate, read_secret(files.tls_certificate));
   TRY_ASSIGN(pem.key, read_secret(files.tls_key));

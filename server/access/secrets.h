@@ -17,9 +17,11 @@ struct SecretFiles {
   std::string tls_authority;
   /// The value of SLUICE_TOKEN, for platforms that pass secrets in the environment. `token` takes precedence.
   std::string token_text;
+  bool is_tls_optional = false;  ///< see net::Credentials
 
   bool has_tokens() const { return !token.empty() || !token_text.empty() || !access.empty(); }
   bool has_tls() const { return !tls_authority.empty(); }
+  bool requires_tls() const { return has_tls() && !is_tls_optional; }
   bool empty() const { return !has_tokens() && !has_tls(); }
 };
 

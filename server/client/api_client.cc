@@ -17,7 +17,8 @@ Result<net::HttpResponse> ApiClient::send(const char* method, const std::string&
   net::HttpClientOptions http;
   http.max_body = options_.max_response_bytes;
   http.use_proxy = false;
-  http.tls = options_.credentials.tls;
+  const auto tls = options_.credentials.tls_for(options_.url);
+  http.tls = tls;
   http.connect_timeout = milliseconds(options_.connect_timeout_ms);
   http.response_timeout = milliseconds(options_.answer_timeout_ms);
   http.stall_timeout = milliseconds(options_.transfer_timeout_ms);
@@ -32,7 +33,7 @@ Result<net::HttpResponse> ApiClient::send(const char* method, const std::string&
   TRY_ASSIGN(const auto client, net::HttpClient::create(std::move(http)));
 
   request.method = method;
-  request.url = (options_.credentials.tls ? "https://" : "http://") + node.to_string() + target;
+  request.url = (tls ? "https://" : "http://") + node.to_string() + target;
   request.headers.emplace_back("User-Agent: sluice/" SLUICE_VERSION);
   request.headers.emplace_back("Connection: close");
   if (const std::string& token = options_.credentials.token; !token.empty())

@@ -41,6 +41,12 @@ const std::vector<ConfigKey>& access_keys() {
       {"http.tls-ca", "--tls-ca", "FILE",
        "the authorities that sign the certificates of nodes and clients, PEM",
        set_secret_file<&SecretFiles::tls_authority>},
+      {"http.tls-optional", "--tls-optional", "",
+       "also talk to nodes without TLS, while a cluster changes to TLS one node at a time",
+       [](Config& c, const std::string& v) -> Message {
+         c.secrets.is_tls_optional = parse_bool(v).value_or(false);
+         return parse_bool(v) ? Message() : "'" + v + "' is neither true nor false";
+       }},
       {"lease.databases", "--databases", "PATTERN,…",
        "replicate only these databases; such a replica never becomes the primary; repeatable", set_databases,
        true},
@@ -53,8 +59,16 @@ void finish_access(Config& config, std::vector<ConfigError>& errors) {
   const bool has_tls = files.has_tls() || !files.tls_certificate.empty() || !files.tls_key.empty();
   if (has_tls && (!files.has_tls() || files.tls_certificate.empty() || files.tls_key.empty()))
     errors.push_back({0, "http.tls-cert", "TLS needs all of --tls-cert, --tls-key and --tls-ca"});
+  if (files.is_tls_optional) {
+    if (!has_tls || (!files.has_tokens() && !config.insecure))
+      errors.push_back(
+          {0, "http.tls-optional",
+           "needs the TLS settings, and the token or http.insecure that the nodes without TLS use"});
+    config.warnings.emplace_back(
+        "http.tls-optional allows unencrypted traffic; remove it once every node has a certificate");
+  }
   const auto check_scheme = [&](const char* key, const std::string& url) {
-    if (url.empty() || net::is_https(url) == has_tls) return;
+    if (url.empty() || files.is_tls_optional || net::is_https(url) == has_tls) return;
     errors.push_back({0, key,
                       url + (has_tls ? " must start with https://, because this node uses TLS"
                                      : " needs TLS: set --tls-cert, --tls-key and --tls-ca")});

@@ -97,8 +97,7 @@ const std::vector<ConfigKey>& lease_keys() {
       {"lease.etcd.user", "--etcd-user", "NAME", "etcd user name", set_text<&LeaseConfig::etcd_user>},
       {"lease.etcd.password-file", "--etcd-password-file", "FILE", "file with the etcd password",
        set_text<&LeaseConfig::etcd_password_file>},
-      {"lease.consul.url", "--consul", "URL",
-       "Consul agent; pass a token in CONSUL_HTTP_TOKEN or as http://:TOKEN@HOST:8500",
+      {"lease.consul.url", "--consul", "URL", "Consul agent; pass a token in CONSUL_HTTP_TOKEN",
        set_text<&LeaseConfig::consul_url>},
       {"lease.kubernetes.primary-service", "--kubernetes-primary-service", "NAME",
        "EndpointSlice that the primary points at its own address, POD_IP",
@@ -136,7 +135,7 @@ void finish_lease(Config& config, std::vector<ConfigError>& errors) {
   const auto listen = net::parse_host_port(config.listen);
   if (!config.advertise_url.empty() || listen.has_error()) return;
   const bool wildcard = listen->host.find_first_not_of("0.:") == std::string::npos;  // empty, 0.0.0.0 or ::
-  const std::string scheme = config.secrets.has_tls() ? "https://" : "http://";
+  const std::string scheme = config.secrets.requires_tls() ? "https://" : "http://";
   if (wildcard && listen->port != 0 && config.advertises_hostname) {
     const net::HostPort own{config.hostname.empty() ? machine_hostname() : config.hostname, listen->port};
     config.advertise_url = scheme + own.to_string();

@@ -121,6 +121,16 @@ void add_replication_problems(ProblemList& list, const NodeStatus& status) {
   if (status.sync == "quorum" && status.election && status.election->members.size() == 1)
     list.add(Severity::warning, "this node is the only member, so each quorum commit is on one disk only",
              "start two more nodes");
+  if (status.election)
+    list.add_each(status.replicas, Severity::warning, "members have moved",
+                  "wait before you stop another node", [&status](const replication::ReplicaStatus& replica) {
+                    const auto& listed = status.election->members;
+                    const auto member = std::ranges::find(listed, replica.node_id, &cluster::Member::id);
+                    if (!replica.is_member || member == listed.end() || member->url == replica.url)
+                      return std::string();
+                    return fmt::format("the member at {} has moved to {}, and does not count there yet",
+                                       member->url, replica.url);
+                  });
   const std::size_t members = status.election ? status.election->members.size() : 1;
   if (const auto& mode = status.cluster_sync;
       mode && mode->copies_of(members) < status.configured_sync.copies_of(members))

@@ -1,5 +1,7 @@
 """Mutual TLS between nodes, and the reloading of certificates and tokens."""
 
+import concurrent.futures
+import contextlib
 import os
 import shutil
 import signal
@@ -7,7 +9,8 @@ import socket
 import ssl
 import subprocess
 
-from cases import BINARY, ROOT, ClusterCase, connect, fill, wait_same_position, wait_until
+from cases import BINARY, ROOT, ClusterCase, connect, count, fill, wait_same_position, wait_until
+from cluster_nodes import ClusterNode, Etcd, Loopback
 from nodes import SupervisedNode, tls_context, tls_flags
 from proxy import Proxy
 
@@ -154,6 +157,62 @@ class Traffic(TlsCase):
         node.host = "0.0.0.0"
         node.start()
         self.expect_log(node, "the token and the data cross the network unencrypted")
+
+
+class ChangeToTls(TlsCase):
+    def restart(self, node, optional):
+        node.stop()
+        if optional:
+            node.extra += ["--tls-optional", *tls_flags(self.tls)]
+        else:
+            del node.extra[node.extra.index("--tls-optional"):]
+            node.use_tls(self.tls)
+            node.primary_url = node.primary_url and node.primary_url.replace("http:", "https:")
+        node.start()
+        node.wait_ready()
+
+    def test_static_cluster_replicates_after_each_restart(self):
+        token = ["--token-file", self.file("token", "secret")]
+        primary = self.node("primary", extra=token)
+        replica = self.node("replica", primary, token)
+        for optional in True, False:
+            for node in replica, primary:
+                self.restart(node, optional)
+                self.write_and_replicate(primary, replica, f"{node.name}-{optional}.db")
+                self.sluice("status", "--url", node.url)
+                plain = subprocess.check_output(["curl", "-s", f"http://{node.host}:{node.port}/v1/status"], text=True, timeout=30)
+                self.assertIn("missing token" if optional else "requires TLS", plain)
+
+    def test_quorum_commits_continue_through_both_rounds(self):
+        network = Loopback(3)
+        store = Etcd(network, self.root)
+        self.addCleanup(store.kill)
+        store.start()
+        nodes = [ClusterNode(BINARY, self.root, network, store, number, ["--sync", "quorum"]) for number in range(3)]
+        self.sluice("cert", "--force", self.tls, *(node.host for node in nodes))
+        for node in nodes:
+            self.addCleanup(node.close)
+            node.start()
+            node.wait_ready()
+
+        def is_settled():
+            primary = next((node for node in nodes if node.is_primary()), None)
+            return primary and {one["url"] for one in primary.status()["election"]["members"] if one["in_sync"]} == {one.url for one in nodes}
+
+        rows = 0
+        with concurrent.futures.ThreadPoolExecutor(1) as pool:
+            for optional in True, False:
+                for node, other in zip(nodes, nodes[1:] + nodes[:1]):
+                    wait_until(is_settled, 30, node.log_tail)
+                    node.promote()
+                    with contextlib.closing(self.connection_process(other.path("app.db"))) as writer:
+                        writer.execute("PRAGMA busy_timeout=30000", "CREATE TABLE IF NOT EXISTS t(x)")
+                        restart = pool.submit(self.restart, node, optional)
+                        while not concurrent.futures.wait([restart], 0.02).done:
+                            writer.execute("INSERT INTO t VALUES(1)")
+                            rows += 1
+                        restart.result()
+            wait_until(lambda: is_settled() and {count(node.path("app.db")) for node in nodes} == {rows}, 30, "every node has every row")
 
 
 class Reloading(TlsCase):
