@@ -17,7 +17,7 @@ ClientSession::ClientSession(const Exchange::Context& context, RequestCounts& co
 
 asio::awaitable<UniqueFd> ClientSession::run(bool is_new) {
   if (!slot_.admitted()) {
-    context_.router.log_failure("too many connections (--proxy-max-connections)");
+    context_.router.log_failure("too many connections (proxy.max-connections)");
     co_return UniqueFd();
   }
   Next next = Next::request;

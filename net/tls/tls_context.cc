@@ -146,6 +146,12 @@ TlsSession TlsContext::new_session(int fd) const {
   return session;
 }
 
+bool TlsContext::names_host(const std::string& host) const {
+  X509* const own = SSL_CTX_get0_certificate(context_.get());
+  return own != nullptr && (X509_check_ip_asc(own, host.c_str(), 0) == 1 ||
+                            X509_check_host(own, host.data(), host.size(), 0, nullptr) == 1);
+}
+
 TlsSession TlsContext::accept(int fd) const {
   TlsSession session = new_session(fd);
   SSL_set_verify(session.get(), SSL_VERIFY_PEER, [](int, X509_STORE_CTX*) { return 1; });

@@ -40,6 +40,8 @@ class TlsContext {
   const Certificate& certificate() const { return certificate_; }
   /// Returns the error that a peer with the same authority would report for this context's certificate.
   Result<void> check_certificate() const;
+  /// True if this context's certificate is valid for `host`, a DNS name or an IP address.
+  bool names_host(const std::string& host) const;
   /// True if `anchor`, from trust_anchor(), is one of this context's authorities.
   bool trusts(const std::string& anchor) const { return authorities_.contains(anchor); }
 

@@ -90,7 +90,7 @@ Result<ApiClient> primary_client(const NodeArguments& arguments) {
   TRY_ASSIGN(const net::HttpResponse reply, expect_ok(client.get("/v1/primary")));
   const boost::json::value primary = boost::json::parse(reply.body);
   if (primary.at("is_primary").as_bool()) return client;
-  return make_client({std::string(primary.at("url").as_string()), arguments.secrets});
+  return client.with_url(std::string(primary.at("url").as_string()));
 }
 
 Result<std::vector<BackupOutcome>> post_backup_action(const ApiClient& client, const std::string& action,

@@ -1,18 +1,13 @@
 // `sluice cert`: creates a certificate authority, and certificates for nodes and clients.
-#include <sys/stat.h>
-
 #include <CLI/CLI.hpp>
 #include <filesystem>
 
 #include "base/os.h"
-#include "net/tls/certificate_authority.h"
-#include "server/access/grant.h"
+#include "server/cli/certificate_files.h"
 #include "server/cli/client_support.h"
 
 namespace sluice::server {
 namespace {
-
-constexpr int kAuthorityDays = 7305;
 
 struct CertArguments {
   std::string directory;
@@ -20,37 +15,9 @@ struct CertArguments {
   std::string role;  ///< empty: member
   std::vector<std::string> databases;
   std::string name;
-  int days = 1826;
+  int days = kCertificateDays;
   bool force = false;
 };
-
-Result<void> write_pem(const std::string& path, const std::string& text, mode_t mode) {
-  return write_new_file(path, true, [&](int fd) -> Result<void> {
-    if (::fchmod(fd, mode) != 0) return errno_error("chmod " + path, errno);
-    return write_full(fd, 0, as_bytes(text), path);
-  });
-}
-
-/// Writes BASE.pem and BASE.key.
-Result<void> write_key_pair(const std::string& base, const net::KeyPair& pair) {
-  TRY(write_pem(base + ".key", pair.key, 0600));
-  return write_pem(base + ".pem", pair.certificate, 0644);
-}
-
-/// Returns nullopt if the directory has no authority yet.
-Result<std::optional<net::KeyPair>> read_authority(const std::string& base) {
-  FileSystem& fs = real_file_system();
-  TRY_ASSIGN(const bool has_certificate, fs.exists(base + ".pem"));
-  TRY_ASSIGN(const bool has_key, fs.exists(base + ".key"));
-  if (!has_certificate && !has_key) return std::optional<net::KeyPair>();
-  if (!has_certificate || !has_key)
-    return make_error(Errc::not_found, base + (has_key ? ".pem" : ".key") +
-                                           " is missing; run the command in the directory that has the whole "
-                                           "authority, or in a new one");
-  TRY_ASSIGN(const Bytes certificate, read_file(fs, base + ".pem", 1 << 20));
-  TRY_ASSIGN(const Bytes key, read_file(fs, base + ".key", 1 << 20));
-  return std::optional(net::KeyPair{std::string(as_text(certificate)), std::string(as_text(key))});
-}
 
 Result<void> create_certificate(CertArguments a) {
   // Otherwise a renewal could make a member of an edge replica by mistake.
@@ -70,9 +37,7 @@ Result<void> create_certificate(CertArguments a) {
   if (exists && !a.force)
     return make_error(Errc::exists, base + ".key exists; renew it with --force, or choose another --name");
 
-  net::CertificateRequest request{name, a.hosts, grant_uris(grant), a.days};
-  // The command line reaches its own node at a loopback address.
-  if (!a.hosts.empty()) request.hosts.insert(request.hosts.end(), {"localhost", "127.0.0.1", "::1"});
+  const net::CertificateRequest request = certificate_request(name, a.hosts, grant, a.days);
   TRY_ASSIGN(const auto found, read_authority(a.directory + "/ca"));
   const net::KeyPair authority = found ? *found : net::create_authority(kAuthorityDays);
   TRY_ASSIGN(const net::KeyPair issued, net::issue_certificate(authority, request));

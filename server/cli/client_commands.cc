@@ -232,8 +232,9 @@ void add_log_commands(CLI::App& app, Command& selected) {
   auto* list = log->add_subcommand("list", "List the change sets in the log");
   auto arguments = add_common(list);
   list->add_option("NAME", arguments->name, "database")->required();
-  list->add_option("--from", arguments->txid, "first TXID");
-  list->add_option("--limit", arguments->limit, "records to list (default 1000, at most 10000)");
+  list->add_option("--from", arguments->txid, "first TXID")->type_name("TXID");
+  list->add_option("--limit", arguments->limit, "records to list (default 1000, at most 10000)")
+      ->type_name("N");
   list->add_flag("--json", arguments->as_json, "print the API's JSON");
   on_selected(list, arguments, selected, log_list);
   auto* dump = log->add_subcommand("dump", "Verify one change set and print its header and pages");
@@ -304,13 +305,14 @@ void add_client_commands(CLI::App& app, Command& selected) {
       ->add_option("PATH", arguments->path,
                    "SQLite database, with its WAL or hot journal; or the data directory of a stopped LiteFS")
       ->required();
-  import->add_option("--name", arguments->name, "path in the mount (default: the file's name)");
+  import->add_option("--name", arguments->name, "path in the mount (default: the file's name)")
+      ->type_name("NAME");
   import->add_flag("--replace", arguments->replace, "replace an existing database, in one transaction");
   on_selected(import, arguments, selected, import_path);
 
   auto* out = app.add_subcommand("export", "Write a consistent copy of a database to a file");
   arguments = add_common(out);
-  out->add_option("--name", arguments->name, "database")->required();
+  out->add_option("--name", arguments->name, "database")->type_name("NAME")->required();
   out->add_option("OUT", arguments->path, "file to write")->required();
   out->add_flag("--force", arguments->force, "overwrite OUT");
   on_selected(out, arguments, selected, export_file);

@@ -10,17 +10,42 @@
 
 #include "base/fd.h"
 #include "base/os.h"
+#include "server/cli/local_node.h"
 
 namespace sluice::server {
+namespace {
+
+/// Takes what the command line and the environment have not set from `node`. Its token goes only to the node
+/// itself and to the primary that it names. A certificate reveals no secret, so it goes to any https URL.
+void fill_in(NodeArguments& arguments, const LocalNode& node) {
+  if (arguments.url.empty()) arguments.url = node.url;
+  SecretFiles& files = arguments.secrets;
+  if (files.has_tls()) return;
+  const bool is_own = node.has_url(arguments.url);
+  if (is_own && !files.has_tokens()) {
+    files.token = node.secrets.token;
+    files.token_text = node.secrets.token_text;
+  }
+  if (!is_own && !net::is_https(arguments.url)) return;
+  files.tls_authority = node.secrets.tls_authority;
+  files.tls_certificate = node.secrets.tls_certificate;
+  files.tls_key = node.secrets.tls_key;
+  files.is_tls_optional = node.secrets.is_tls_optional;
+}
+
+}  // namespace
 
 void add_node_options(CLI::App* command, NodeArguments& arguments) {
   const auto add = [command](const char* flag, std::string& value, const char* help, const char* variable) {
-    return command->add_option(flag, value, help)->envname(variable)->type_name("FILE");
+    return command->add_option(flag, value, fmt::format("{} (variable {})", help, variable))
+        ->envname(variable)
+        ->type_name("FILE")
+        ->group("Credentials");
   };
   SecretFiles& files = arguments.secrets;
-  add("--url", arguments.url, "the node's URL (default http://127.0.0.1:20202; https with --tls-ca)",
-      "SLUICE_URL")
-      ->type_name("URL");
+  add("--url", arguments.url, "the node's URL; by default, the node on this machine", "SLUICE_URL")
+      ->type_name("URL")
+      ->group("Options");
   add("--token-file", files.token, "file with a token that the node accepts; or set SLUICE_TOKEN",
       "SLUICE_TOKEN_FILE");
   add("--tls-ca", files.tls_authority, "the authority of the node's certificate, PEM", "SLUICE_TLS_CA");
@@ -28,12 +53,14 @@ void add_node_options(CLI::App* command, NodeArguments& arguments) {
   add("--tls-key", files.tls_key, "the client certificate's private key, PEM", "SLUICE_TLS_KEY");
 }
 
-Result<ApiClient> make_client(const NodeArguments& arguments) {
-  SecretFiles files = arguments.secrets;
+Result<ApiClient> make_client(NodeArguments arguments) {
+  SecretFiles& files = arguments.secrets;
   if (const char* token = std::getenv("SLUICE_TOKEN")) files.token_text = token;
   if (files.tls_certificate.empty() != files.tls_key.empty() || (!files.tls_key.empty() && !files.has_tls()))
     return make_error(Errc::invalid_argument,
                       "a client certificate needs all of --tls-cert, --tls-key and --tls-ca");
+  TRY_ASSIGN(const auto local, find_local_node(arguments.url));
+  if (local) fill_in(arguments, *local);
   TRY_ASSIGN(Secrets secrets, Secrets::load(files));
   ApiClientOptions options;
   options.url = arguments.url;

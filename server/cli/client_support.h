@@ -14,13 +14,14 @@
 namespace sluice::server {
 
 struct NodeArguments {
-  std::string url;  ///< empty: the default port on this machine
+  std::string url;  ///< empty: the node on this machine
   SecretFiles secrets;
 };
 
 /// Adds --url, --token-file and the TLS options.
 void add_node_options(CLI::App* command, NodeArguments& arguments);
-Result<ApiClient> make_client(const NodeArguments& arguments);
+/// Takes a missing URL and missing credentials from the node on this machine (server/cli/local_node.h).
+Result<ApiClient> make_client(NodeArguments arguments);
 
 /// Creates `path` atomically: `write` fills a temporary file, which is then synced and renamed. Returns
 /// Errc::exists if `path` exists and `force` is false.

@@ -269,6 +269,7 @@ Result<int> run(RunArguments a, const std::vector<std::string>& application) {
   std::vector<char*> argv;
   for (const std::string& word : application) argv.push_back(const_cast<char*>(word.c_str()));
   argv.push_back(nullptr);
+  ::unsetenv("SLUICE_TOKEN");
   ::execvp(argv[0], argv.data());
   return errno_error("run " + application[0], errno);
 }

@@ -21,6 +21,7 @@ using Command = std::function<int()>;
 /// `application` holds the arguments after "--".
 void add_mount_command(CLI::App& app, std::vector<std::string> application, Command& selected);
 void add_doctor_command(CLI::App& app, std::vector<std::string> application, Command& selected);
+void add_init_command(CLI::App& app, std::vector<std::string> application, Command& selected);
 void add_status_command(CLI::App& app, Command& selected);
 void add_client_commands(CLI::App& app, Command& selected);
 /// `application`: as above, for `sluice run`.

@@ -178,7 +178,8 @@ void add_diverged_commands(CLI::App& app, Command& selected) {
   arguments = add_common(out, true);
   out->add_option("OUT", arguments->out, "file to write")->required();
   out->add_option("--base", arguments->base,
-                  "the database at the ancestor position; required if no full copy was saved");
+                  "the database at the ancestor position; required if no full copy was saved")
+      ->type_name("FILE");
   out->add_flag("--force", arguments->force, "overwrite OUT");
   on_selected(out, arguments, selected, export_database);
 }

@@ -40,6 +40,7 @@ Findings check_configuration(const Result<Config>& config, const std::string& fi
 
 bool run_doctor(MountArguments arguments) {
   const bool has_flags =
+      !arguments.assignments.empty() ||
       std::ranges::any_of(arguments.flags, [](const auto& flag) { return !flag.second.empty(); });
   if (arguments.config_file.empty() && arguments.mountpoint.empty())
     arguments.config_file = find_litefs_config();

@@ -14,6 +14,7 @@
 #include <exception>
 
 #include "server/cli/commands.h"
+#include "server/cli/help.h"
 #include "server/config/litefs.h"
 
 namespace sluice::server {
@@ -30,11 +31,12 @@ void bound_heap() {
 int run(int argc, char** argv) {
   bound_heap();
   std::vector<std::string> arguments(argv + 1, argv + argc);
-  translate_litefs_flags(arguments);
+  for (const std::string& flag : translate_litefs_flags(arguments))
+    print_error("warning: the LiteFS flag " + flag + " has no effect; remove it");
   std::vector<std::string> application;
   // For other commands, "--" ends the options, so that a name can begin with a dash.
   const bool runs = !arguments.empty() && (arguments.front() == "mount" || arguments.front() == "run" ||
-                                           arguments.front() == "doctor");
+                                           arguments.front() == "doctor" || arguments.front() == "init");
   if (const auto dashes = std::find(arguments.begin(), arguments.end(), "--");
       runs && dashes != arguments.end()) {
     application.assign(dashes + 1, arguments.end());
@@ -43,10 +45,12 @@ int run(int argc, char** argv) {
 
   CLI::App app("Sluice: a replicated file system for SQLite", "sluice");
   app.require_subcommand(1);
-  app.set_version_flag("--version", "sluice " SLUICE_VERSION);
+  set_up_help(app);
+  app.set_version_flag("--version", "sluice " SLUICE_VERSION, "print the version");
   Command selected;
   add_cluster_commands(app, application, selected);
   add_mount_command(app, application, selected);
+  add_init_command(app, application, selected);
   add_status_command(app, selected);
   add_doctor_command(app, std::move(application), selected);
   add_client_commands(app, selected);
@@ -61,14 +65,18 @@ int run(int argc, char** argv) {
       return static_cast<int>(kExitOk);
     };
   });
+  app.footer("`sluice COMMAND --help` describes a command.");  // last, or the commands would inherit it
+  if (!arguments.empty() && arguments.front() == "help") {
+    arguments.erase(arguments.begin());
+    arguments.emplace_back("--help");
+  }
   std::reverse(arguments.begin(), arguments.end());  // CLI11 expects reverse order
   try {
     app.parse(arguments);
   } catch (const CLI::Success& e) {
     return app.exit(e);
   } catch (const CLI::ParseError& e) {
-    print_error(e.what());
-    std::fputs("Run 'sluice --help' or 'sluice COMMAND --help'.\n", stderr);
+    report_usage_error(app, e.what());
     return kExitUsage;
   }
   return selected ? selected() : kExitUsage;

@@ -18,6 +18,45 @@ std::optional<std::string> lookup_environment(const std::string& name) {
   return name == "HOSTNAME" ? std::optional(machine_hostname()) : std::nullopt;  // shells do not export it
 }
 
+/// The heading in the help. --help shows only "Options".
+std::string help_group(const ConfigKey& key) {
+  constexpr std::string_view kCommon[] = {"--data",        "--owner",        "--listen",      "--token-file",
+                                          "--primary-url", "--lease",        "--sync",        "--local",
+                                          "--backup",      "--proxy-listen", "--proxy-target"};
+  constexpr std::pair<std::string_view, const char*> kByPrefix[] = {{"fuse.", "Mount"},
+                                                                    {"data.", "Data directory"},
+                                                                    {"http.", "Security"},
+                                                                    {"lease.etcd.", "Lease stores"},
+                                                                    {"lease.consul.", "Lease stores"},
+                                                                    {"lease.kubernetes.", "Lease stores"},
+                                                                    {"lease.s3.", "Lease stores"},
+                                                                    {"lease.", "Cluster"},
+                                                                    {"replica.", "Commits"},
+                                                                    {"sync", "Commits"},
+                                                                    {"backup.", "Backup"},
+                                                                    {"proxy.", "Proxy"}};
+  if (std::ranges::count(kCommon, key.flag) != 0) return "Options";
+  for (const auto& [prefix, heading] : kByPrefix)
+    if (key.key.starts_with(prefix)) return heading;
+  return "Process";
+}
+
+void apply_assignments(const std::vector<std::string>& assignments, Config& config,
+                       std::vector<ConfigError>& errors) {
+  for (const std::string& assignment : assignments) {
+    const std::string name = assignment.substr(0, assignment.find('='));
+    const ConfigKey* const key = find_config_key(name);
+    std::optional<std::string> mistake;
+    if (key == nullptr || name == assignment)
+      mistake = "is not KEY=VALUE with a key of the configuration file";
+    else if (!key->flag.empty())
+      mistake = "has its own flag; use " + std::string(key->flag);
+    else
+      mistake = key->set(config, assignment.substr(name.size() + 1));
+    if (mistake) errors.push_back({0, "--set " + name, *mistake});
+  }
+}
+
 }  // namespace
 
 void add_mount_options(CLI::App* command, MountArguments& arguments) {
@@ -27,17 +66,25 @@ void add_mount_options(CLI::App* command, MountArguments& arguments) {
       ->add_option("--config", arguments.config_file,
                    "YAML configuration file (without it and MOUNTPOINT: litefs.yml in ., ~ or /etc)")
       ->type_name("FILE");
-  command->add_flag("--no-expand-env", arguments.no_expand, "do not expand $NAME in the configuration file");
+  command->add_flag("--no-expand-env", arguments.no_expand, "do not expand $NAME in the configuration file")
+      ->group("Process");
+  command
+      ->add_option("--set", arguments.assignments,
+                   "a key of the configuration file that has no flag; repeatable")
+      ->type_name("KEY=VALUE")
+      ->allow_extra_args(false)
+      ->group("Process");
   for (const ConfigKey& key : config_keys()) {
     if (key.flag.empty()) continue;
     const std::string flag(key.flag);
     const std::string help = std::string(key.help) + " (key " + std::string(key.key) + ")";
     std::string& target = arguments.flags[flag];
     if (key.metavar.empty()) {
-      command->add_flag(flag, target, help);
+      command->add_flag(flag, target, help)->group(help_group(key));
     } else {
-      CLI::Option* const option =
-          command->add_option(flag, target, help)->type_name(std::string(key.metavar));
+      CLI::Option* const option = command->add_option(flag, target, help)
+                                      ->type_name(std::string(key.metavar))
+                                      ->group(help_group(key));
       if (key.is_list) option->multi_option_policy(CLI::MultiOptionPolicy::Join);
       // Other flags count as absent if they are empty. An unset shell variable must not turn encryption off.
       if (key.key == "backup.key-file")
@@ -59,6 +106,7 @@ Result<void> read_config_file(MountArguments& arguments) {
 Result<Config> make_config(MountArguments arguments) {
   TRY(read_config_file(arguments));
   Config config = defaults_for(arguments.config_file);
+  config.warnings = litefs_environment_warnings();
   config.secrets.token_text = lookup_environment("SLUICE_TOKEN").value_or("");
   config.backup.key_file = lookup_environment("SLUICE_BACKUP_KEY_FILE").value_or("");
   config.insecure = parse_bool(lookup_environment("SLUICE_INSECURE").value_or("")).value_or(false);
@@ -71,6 +119,7 @@ Result<Config> make_config(MountArguments arguments) {
     if (!arguments.no_expand) yaml = expand_environment(yaml, lookup_environment);
     errors = load_yaml(yaml, config);
   }
+  apply_assignments(arguments.assignments, config, errors);
   for (const ConfigKey& key : config_keys()) {
     const auto given = arguments.flags.find(std::string(key.flag));
     if (key.flag.empty() || given == arguments.flags.end() || given->second.empty()) continue;

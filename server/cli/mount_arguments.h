@@ -17,16 +17,17 @@ struct MountArguments {
   bool no_expand = false;
   std::string mountpoint;
   std::map<std::string, std::string> flags;  ///< the text of each flag; empty if it was not given
+  std::vector<std::string> assignments;      ///< KEY=VALUE, from --set
   std::vector<std::string> application;
 };
 
-/// Adds MOUNTPOINT, --config and a flag for each of config_keys().
+/// Adds MOUNTPOINT, --config, --set and the flags of config_keys().
 void add_mount_options(CLI::App* command, MountArguments& arguments);
 
 /// Finds the configuration file, if there is one, and reads it unless `config_text` is set.
 Result<void> read_config_file(MountArguments& arguments);
 
-/// Applies the defaults, the environment, the file and the flags in that order, then validates.
+/// Applies the defaults, the environment, the file, --set and the other flags in that order, then validates.
 /// Errc::invalid_argument has one line for each mistake.
 Result<Config> make_config(MountArguments arguments);
 

@@ -20,6 +20,7 @@
 #include "base/subprocess.h"
 #include "fuse/mount/mount.h"
 #include "server/cli/commands.h"
+#include "server/cli/local_node.h"
 #include "server/cli/mount_arguments.h"
 #include "server/node.h"
 #include "server/process/app_runner.h"
@@ -207,6 +208,8 @@ int run_mount(MountArguments arguments) {
   if (link) return run_worker(*config, *link);
   for (const std::string& warning : config->warnings) print_error("warning: " + warning);
   create_mount_point(config->mountpoint);
+  const Result<UniqueFd> announcement = announce_node(*config);
+  if (announcement.has_error()) return report_failed_start(announcement.error());
   return run_supervisor(*config, arguments.config_text.value_or(""));
 }
 
@@ -218,7 +221,7 @@ void add_mount_command(CLI::App& app, std::vector<std::string> application, Comm
   arguments->application = std::move(application);
   add_mount_options(mount, *arguments);
   mount->footer(
-      "To run an application once the node is ready: sluice mount ... -- APP ARG...\n"
+      "Add `-- APP ARG...` to run an application once the node is ready.\n"
       "Sluice forwards SIGTERM and other common signals to the application, and exits with its status.\n"
       "SIGHUP reloads the certificates and tokens.");
   mount->callback([arguments, &selected] { selected = [arguments] { return run_mount(*arguments); }; });

@@ -37,6 +37,12 @@ class ApiClient {
   Result<net::HttpResponse> download(const std::string& target, int fd, TransferProgress progress = {}) const;
 
   const std::string& url() const { return options_.url; }
+  /// A client with the same credentials and limits for another node.
+  ApiClient with_url(std::string other) const {
+    ApiClientOptions options = options_;
+    options.url = std::move(other);
+    return ApiClient(std::move(options));
+  }
 
  private:
   Result<net::HttpResponse> send(const char* method, const std::string& target,

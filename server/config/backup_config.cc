@@ -128,8 +128,7 @@ const std::vector<ConfigKey>& backup_keys() {
       {"backup.verify-interval", "--backup-verify-interval", "DURATION",
        "how often the primary test-restores the backup (default 24h; 0: never)",
        set_policy<&Policy::verify_interval_ms, true>},
-      {"backup.stop-timeout", "--backup-stop-timeout", "DURATION",
-       "wait for the last uploads at shutdown (default 30s)",
+      {"backup.stop-timeout", "", "DURATION", "wait for the last uploads at shutdown (default 30s)",
        [](Config& c, const std::string& v) { return set_period(c.backup.stop_timeout_ms, v, true); }},
   };
   return keys;

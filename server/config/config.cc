@@ -116,6 +116,8 @@ struct LitefsKey {
 };
 
 const std::vector<LitefsKey>& litefs_keys() {
+  constexpr std::string_view kUseBackupUrl =
+      "remove the key, and set backup.url to s3://BUCKET/PREFIX or file:///DIRECTORY";
   static const std::vector<LitefsKey> keys = {
       {"strict-verify", {"false"}, "use 'sluice verify' from a timer instead"},
       {"data.compress", {"true"}, "change sets are always compressed; remove the key"},
@@ -125,20 +127,17 @@ const std::vector<LitefsKey>& litefs_keys() {
       {"lease.reconnect-delay", {"1s"}, "replicas reconnect after 50 ms to 2 s; remove the key"},
       {"lease.demote-delay", {"10s"}, "'sluice promote' hands over to another node; remove the key"},
       {"lease.consul.lock-delay", {}, ""},  // Sluice uses no Consul session
-      {"backup.type",
-       {""},
-       "remove the key, and set backup.url to s3://BUCKET/PREFIX or file:///DIRECTORY",
-       true},
-      {"backup.path", {}, ""},
-      {"backup.cluster", {}, ""},
-      {"backup.auth-token", {}, ""},
+      {"backup.type", {""}, kUseBackupUrl, true},
+      {"backup.path", {""}, kUseBackupUrl},
+      {"backup.cluster", {""}, kUseBackupUrl},
+      {"backup.auth-token", {""}, kUseBackupUrl},
       {"tracing.enabled", {}, ""},
       {"tracing.path", {""}, "tracing is not supported; remove the tracing section"},
       {"tracing.max-size", {}, ""},
       {"tracing.max-count", {}, ""},
       {"tracing.compress", {}, ""},
       {"proxy.db", {}, ""},  // the proxy tracks every database
-      {"proxy.debug", {}, ""},
+      {"proxy.debug", {"false"}, "use log.debug"},
   };
   return keys;
 }
@@ -172,10 +171,10 @@ class Loader {
       if (!node.IsNull()) errors_.push_back({line, key, "must be a section with nested settings"});
       return;
     }
-    const bool known = find(key) != nullptr || find_litefs_key(key) != nullptr;
+    const bool known = find_config_key(key) != nullptr || find_litefs_key(key) != nullptr;
     if (!known) {
       errors_.push_back({line, key, "is not a setting of Sluice"});
-    } else if (node.IsSequence() && find(key) != nullptr && find(key)->is_list) {
+    } else if (node.IsSequence() && find_config_key(key) != nullptr && find_config_key(key)->is_list) {
       std::string lines;
       for (const auto& item : node) lines += item.Scalar() + "\n";
       scalar(key, lines, line);
@@ -187,13 +186,14 @@ class Loader {
   }
 
   void scalar(const std::string& key, const std::string& text, int line) {
-    if (const ConfigKey* own = find(key)) {
+    if (const ConfigKey* own = find_config_key(key)) {
       if (const Message message = own->set(config_, text)) errors_.push_back({line, key, *message});
       return;
     }
     const LitefsKey* litefs_key = find_litefs_key(key);
     if (!litefs_key->harmless.empty() && !litefs_key->harmless.contains(text)) {
-      const std::string message = "'" + text + "' is not supported: " + std::string(litefs_key->advice);
+      const std::string shown = key == "backup.auth-token" ? "a token" : "'" + text + "'";
+      const std::string message = shown + " is not supported: " + std::string(litefs_key->advice);
       if (litefs_key->is_essential)
         errors_.push_back({line, key, message});
       else
@@ -243,13 +243,6 @@ class Loader {
         "fuse",     "data", "http",    "lease",  "lease.consul", "lease.etcd", "lease.kubernetes",
         "lease.s3", "log",  "replica", "backup", "proxy",        "tracing"};
     return sections.contains(key);
-  }
-  static const ConfigKey* find(std::string key) {
-    // LiteFS's aliases for lease.key and lease.ttl.
-    if (key == "lease.consul.key" || key == "lease.consul.ttl") key.erase(6, 7);
-    for (const ConfigKey& k : config_keys())
-      if (k.key == key) return &k;
-    return nullptr;
   }
   static const LitefsKey* find_litefs_key(const std::string& key) {
     for (const LitefsKey& k : litefs_keys())
@@ -304,8 +297,7 @@ const std::vector<ConfigKey>& node_keys() {
       {"data.scrub-interval", "--scrub-interval", "DURATION",
        "how often every page is compared with its checksum (default 24h; 0: never)",
        [](Config& c, const std::string& v) { return set_duration(c.scrub_interval_ms, v); }},
-      {"data.scrub-rate", "--scrub-rate", "SIZE",
-       "bytes that the scrub reads per second (default 16MiB; 0: no limit)",
+      {"data.scrub-rate", "", "SIZE", "bytes that the scrub reads per second (default 16MiB; 0: no limit)",
        [](Config& c, const std::string& v) { return set_size(c.scrub_rate, v); }},
       {"http.addr", "--listen", "HOST:PORT", "API and replication address (default 127.0.0.1:20202)",
        [](Config& c, const std::string& v) { return set_address(c.listen, v); }},
@@ -334,7 +326,7 @@ const std::vector<ConfigKey>& node_keys() {
        "at its start, a candidate takes the primary role over before it runs APP; it waits until the primary "
        "has begun its own last exec command",
        [](Config& c, const std::string& v) { return set_bool(c.promote, v); }},
-      {"exit-on-error", "--exit-on-error", "true|false",
+      {"exit-on-error", "", "true|false",
        "false: after a failed start, wait for a stop signal, so that the machine can be inspected",
        [](Config& c, const std::string& v) { return set_bool(c.exit_on_error, v); }},
       {"replica.writes", "--replica-writes", "reject|wait|forward",
@@ -377,7 +369,7 @@ const std::vector<ConfigKey>& node_keys() {
        set_hot_restart},
       {"skip-sync", "--no-wait-sync", "", "start APP before the replica has caught up",
        [](Config& c, const std::string& v) { return set_bool(c.skip_sync, v); }},
-      {"unmount-wait", "--unmount-wait", "DURATION", "wait for open files at shutdown (default 5s)",
+      {"unmount-wait", "", "DURATION", "wait for open files at shutdown (default 5s)",
        [](Config& c, const std::string& v) { return set_duration(c.unmount_wait_ms, v); }},
       {"log.format", "--log-format", "text|json", "format of log lines (default text)", set_log_format},
       {"log.debug", "--debug", "", "enable debug logging",
@@ -404,6 +396,13 @@ const std::vector<ConfigKey>& config_keys() {
     return keys;
   }();
   return all;
+}
+
+const ConfigKey* find_config_key(std::string key) {
+  // LiteFS's aliases for lease.key and lease.ttl.
+  if (key == "lease.consul.key" || key == "lease.consul.ttl") key.erase(6, 7);
+  const auto found = std::ranges::find(config_keys(), key, &ConfigKey::key);
+  return found != config_keys().end() ? &*found : nullptr;
 }
 
 std::vector<ConfigError> load_yaml(std::string_view text, Config& config) {

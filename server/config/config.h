@@ -81,7 +81,7 @@ struct Config {
   bool log_json = false;
   bool debug = false;
   std::vector<ExecCommand> exec;
-  std::vector<std::string> warnings;  ///< about LiteFS settings that have no effect
+  std::vector<std::string> warnings;  ///< such as LiteFS settings that have no effect
 
   /// Meaningful only with a static lease.
   bool is_replica() const { return !primary_url.empty() || backup.follow; }
@@ -97,10 +97,10 @@ struct ConfigError {
   std::string message;
 };
 
-/// One setting. On the command line it is either a flag or a positional argument.
+/// One setting.
 struct ConfigKey {
   std::string_view key;      ///< dotted YAML path
-  std::string_view flag;     ///< "--listen"; empty: a positional argument or APP ARG…
+  std::string_view flag;     ///< "--listen"; empty for a rare setting, which --set can give
   std::string_view metavar;  ///< shown in the help; empty: a switch
   std::string_view help;
   /// Parses and stores `value`. Returns an error message if it is invalid.
@@ -109,6 +109,8 @@ struct ConfigKey {
   bool is_list = false;
 };
 const std::vector<ConfigKey>& config_keys();
+/// nullptr if no setting has this dotted path.
+const ConfigKey* find_config_key(std::string key);
 
 /// Merges YAML text into `config`. Returns all errors in line order: unknown keys, invalid values, and LiteFS
 /// settings that request unsupported behaviour.

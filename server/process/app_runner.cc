@@ -56,6 +56,7 @@ void wait_after_failed_start(Signals& signals) {
 Result<Child> Child::start(const std::vector<std::string>& argv) {
   SpawnOptions options;
   options.argv = argv;
+  options.environment = environment_without({"SLUICE_TOKEN="});
   options.signals = ChildSignals::reset;
   TRY_ASSIGN(const pid_t started, spawn_process(std::move(options)));
   return Child(started);

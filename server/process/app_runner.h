@@ -54,8 +54,8 @@ class Signals {
 
 class Child {
  public:
-  /// Runs argv[0] (looked up in PATH) with ChildSignals::reset. Errc::not_found: no such program; Errc::io:
-  /// the program cannot be executed.
+  /// Runs argv[0] (looked up in PATH) with ChildSignals::reset, and without SLUICE_TOKEN. Errc::not_found: no
+  /// such program; Errc::io: the program cannot be executed.
   static Result<Child> start(const std::vector<std::string>& argv);
   Child(Child&& other) noexcept;
   Child& operator=(Child&& other) noexcept;

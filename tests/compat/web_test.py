@@ -224,7 +224,7 @@ class WebTests:
         link = Proxy(primary.port)
         self.addCleanup(link.close)
         replica = self.add_proxy_and_tls(self.node("replica", start=False, extra=[
-            "--primary-url", f"https://127.0.0.1:{link.port}", "--proxy-max-lag", "0", "--proxy-position-timeout", "10m"]))
+            "--primary-url", f"https://127.0.0.1:{link.port}", "--proxy-max-lag", "0", "--set", "proxy.position-timeout=10m"]))
         primary.start()
         replica.start()
         self.start_applications(primary)

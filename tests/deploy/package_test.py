@@ -47,7 +47,7 @@ class Package(unittest.TestCase):
         text = gzip.decompress(page.read_bytes()).decode().replace("\\-", "-")
         for command in "mount", "restore", "backup list":
             self.assertIn(f"sluice {command} [OPTIONS]", text)
-            for flag in re.findall(r"^  (--[\w-]+)", run(f"{BUILD}/sluice {command} --help"), re.M):
+            for flag in re.findall(r"^  (--[\w-]+)", run(f"{BUILD}/sluice {command} --help-all"), re.M):
                 self.assertRegex(text, rf"\\fB\\&{flag}[ \\]")
         self.assertIn("\\&--data DIR\\fR\n\\&data directory", text)
 

@@ -77,7 +77,7 @@ class Torture:
         # Every other run uses a log so short that any replica downtime requires a resync.
         short = ["--log-segment", "256KiB", "--retention-bytes", "256KiB", "--retention-interval", "500ms"]
         extra = short if self.options.seed % 2 == 0 else []
-        extra = extra + ["--scrub-interval", "5s", "--scrub-rate", "0"]
+        extra = extra + ["--scrub-interval", "5s", "--set", "data.scrub-rate=0"]
         kind = SupervisedNode if self.options.hot_restart else Node
         self.primary = kind(binary, self.directory, "primary", None, extra)
         self.nodes.append(self.primary)

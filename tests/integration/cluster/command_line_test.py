@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import threading
 import unittest
 
@@ -182,14 +183,38 @@ class VerifyAndLog(ClusterCase):
 
 
 class Help(ClusterCase):
-    def test_help_and_version(self):
-        out, _ = self.sluice("--help")
-        for command in ("mount", "status", "import", "export", "verify", "log", "version"):
-            self.assertRegex(out, rf"(?m)^  {command} ")
-        self.assertNotIn("internal", out)
-        out, _ = self.sluice("mount", "--help")
-        for flag in ("--data", "--listen", "--primary-url", "--token-file", "--config", "--replica-writes", "--io"):
-            self.assertIn(flag, out)
+    def check_help(self, *words):
+        """Checks a command and those below it. Returns the names of the latter."""
+        short, full = (self.sluice(*words, flag)[0] for flag in ("--help", "--help-all"))
+        self.assertLessEqual(max(map(len, (short + full).splitlines())), 100, words)
+        heading, *examples = short.split("\n\n")[1].splitlines()
+        self.assertEqual(heading, "Examples:", words)
+        names = re.findall(r"(?m)^  ([a-z][a-z-]+)  ", short)
+        for flag in [] if names else re.findall(r" (--[\w-]+)", " ".join(examples)):
+            self.assertRegex(short, rf"(?m)^  {flag}\s")
+        for name in names:
+            self.check_help(*words, name)
+        return names
+
+    def test_help_begins_with_examples_and_fits_100_columns(self):
+        commands = self.check_help()
+        self.assertEqual(commands[0], "mount")
+        self.assertEqual([name for name in commands if "internal" in name], [])
+        self.assertEqual(len(re.findall(r"(?m)^  --", self.sluice("mount", "--help")[0])), 12)
+        self.assertRegex(self.sluice("mount", "--help-all")[0], r"\nCommits:\n  --replica-writes ")
+
+    def test_mistyped_word_gets_a_suggestion(self):
+        for words, meant in ("stauts", "status"), ("backup lsit", "list"), ("mount --backups=secret /x", "--backup"):
+            error = self.sluice(*words.split(), code=2)[1]
+            self.assertIn(f"did you mean '{meant}'?", error)
+            self.assertNotIn("secret", error)
+        self.assertNotIn("did you mean", self.sluice("xyzzy", code=2)[1])
+
+    def test_set_takes_only_valid_keys_without_a_flag(self):
+        for text, cause in ("colour=red", "KEY=VALUE"), ("unmount-wait", "KEY=VALUE"), ("unmount-wait=x", "duration"), ("sync=2", "--sync"):
+            self.assertIn(cause, self.sluice("mount", "--set", text, code=2)[1])
+
+    def test_version_and_usage_errors(self):
         out, _ = self.sluice("version")
         self.assertRegex(out, r"^sluice \d+\.\d+\.\d+")
         self.sluice(code=2)

@@ -58,10 +58,13 @@ class DropIn(LitefsCase):
         refused = self.litefs("refused", BASE)
         self.assertEqual(refused.process.wait(30), 2)
         self.assertIn("SLUICE_TOKEN", refused.log_tail())
-        node = self.litefs("token", BASE, "-config=litefs.yml", "-skip-unmount", "-fuse.debug", SLUICE_TOKEN="secret")
+        node = self.litefs("token", BASE + "backup: {auth-token: hidden}", "-config=litefs.yml", "-skip-unmount", "-fuse.debug",
+                           SLUICE_TOKEN="secret", LITEFS_CLOUD_TOKEN="hidden")
         node.wait_ready()
-        self.assertIn("warning: fuse.debug", node.log_tail())
-        self.sluice("run", "-url", node.url, "-if-candidate", "--", "true", code=1)
+        for ignored in "fuse.debug", "LITEFS_CLOUD_TOKEN", "backup.auth-token", "the LiteFS flag -skip-unmount":
+            self.assertIn("warning: " + ignored, node.log_tail())
+        self.assertNotIn("hidden", node.log_tail())
+        self.sluice("run", "-url", node.url, "-if-candidate", "--", "true", code=1, environment={"SLUICE_TOKEN": "wrong"})
         self.sluice("run", "-url", node.url, "-if-candidate", "-promote", "-v", "--", "true", environment={"SLUICE_TOKEN": "secret"})
 
         node = self.litefs("open", BASE, SLUICE_INSECURE="true")

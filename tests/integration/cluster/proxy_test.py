@@ -127,14 +127,14 @@ class Routing(ProxyCase):
         self.sluice("cert", self.root + "/tls", "127.0.0.1")
         nodes = []
         for name in ("primary", "middle", "edge"):
-            nodes.append(self.proxied(name, nodes[-1].url if nodes else None, ["--proxy-position-timeout", "60s"], self.root + "/tls"))
+            nodes.append(self.proxied(name, nodes[-1].url if nodes else None, ["--set", "proxy.position-timeout=60s"], self.root + "/tls"))
         for rows in range(1, 6):
             written = self.send(nodes[2], "POST", "/rows", body=os.urandom(200_000))
             read = self.send(nodes[2], "GET", "/rows", cookie_of(written)).json
             self.assertEqual((written.json["node"], read["node"], read["rows"]), ("primary", "edge", rows))
 
     def test_fly_replays_writes(self):
-        primary, replica = self.proxied_pair("--proxy-fly-replay", "true")
+        primary, replica = self.proxied_pair("--set", "proxy.fly-replay=true")
         self.assertEqual(self.send(replica, "POST", "/", status=409).getheader("Fly-Replay"), "instance=primary")
         self.assertEqual(self.requests_of(primary) + self.requests_of(replica), [])
         # Fly replays neither a long body nor a request that it has replayed before.
@@ -161,7 +161,7 @@ class Routing(ProxyCase):
 
 class ReadYourWrites(ProxyCase):
     def test_read_waits_for_writes_to_any_number_of_databases(self):
-        primary, replica = self.proxied_pair("--proxy-position-timeout", "60s")
+        primary, replica = self.proxied_pair("--set", "proxy.position-timeout=60s")
         self.link.stream_delay_s = 0.05
         for number in range(20):
             written = self.send(primary, "POST", f"/rows?database={number}.db")
@@ -173,7 +173,7 @@ class ReadYourWrites(ProxyCase):
         self.assertEqual(self.send(replica, "GET", "/rows?database=0.db", position).json["rows"], 2)
 
     def test_get_that_writes_with_write_forwarding_gets_a_position(self):
-        options = [*FORWARD, "--proxy-position-timeout", "60s"]
+        options = [*FORWARD, "--set", "proxy.position-timeout=60s"]
         primary, distant = self.proxied_pair(*options)
         near = self.proxied("near", primary.url, options)
         self.send(distant, "GET", "/rows", cookie_of(self.send(primary, "POST", "/rows")))
@@ -186,7 +186,7 @@ class ReadYourWrites(ProxyCase):
             self.assertIsNone(self.send(node, "GET", "/rows").getheader("Sluice-Position"))
 
     def test_lagging_replica_forwards_the_read(self):
-        primary, replica = self.proxied_pair("--proxy-position-timeout", "50ms")
+        primary, replica = self.proxied_pair("--set", "proxy.position-timeout=50ms")
         self.send(replica, "GET", "/rows", cookie_of(self.send(primary, "POST", "/rows")))
         wait_until(lambda: replica.position("app.db") == primary.position("app.db"), 30, "the replica has the first row")
         self.link.stream_delay_s = 3
@@ -196,7 +196,7 @@ class ReadYourWrites(ProxyCase):
         self.assertEqual(self.served_by(replica, "GET", "/rows"), "replica", "other clients need not wait")
 
     def test_forged_position_costs_a_bounded_wait(self):
-        _, replica = self.proxied_pair("--proxy-position-timeout", "200ms")
+        _, replica = self.proxied_pair("--set", "proxy.position-timeout=200ms")
         for outdated in ("0-1", "1-1", "garbage", "f" * 4000):
             self.assertEqual(self.served_by(replica, "GET", "/", {"Sluice-Position": outdated}), "replica")
         forged = self.send(replica, "GET", "/", {"Cookie": "sluice_position=ffffffffffffffff-ffffffffffffffff"})
@@ -218,7 +218,7 @@ class ReadYourWrites(ProxyCase):
         self.assertGreater(position(), first_epoch)  # a reboot would restart the monotonic clock
 
     def test_position_survives_a_restart_of_the_primary(self):
-        primary, replica = self.proxied_pair("--proxy-position-timeout", "60s")
+        primary, replica = self.proxied_pair("--set", "proxy.position-timeout=60s")
         self.link.cut()
         written = self.send(primary, "POST", "/rows")
         primary.stop(status=1)  # the replica lacks the row
@@ -451,7 +451,7 @@ class Protocol(ProxyCase):
         self.assertNotIn("GET /smuggled", self.requests_of(primary))
 
     def test_stalled_uploads_reach_no_application_and_lock_no_client_out(self):
-        primary = self.proxied("primary", extra=["--proxy-max-connections", "4"])
+        primary = self.proxied("primary", extra=["--set", "proxy.max-connections=4"])
         for _ in range(4):
             stalled = self.raw(primary, b"POST /stalled HTTP/1.1\r\nHost: a\r\nContent-Length: 200001\r\n\r\n" + bytes(200_000))
         with as_root():
@@ -480,7 +480,7 @@ class Protocol(ProxyCase):
         self.assertEqual([body["node"] for body in bodies], ["primary", "replica", "primary"])
 
     def test_event_streams_and_websockets(self):
-        primary, replica = self.proxied_pair("--proxy-always-forward", "*", "--proxy-read-timeout", "100ms")
+        primary, replica = self.proxied_pair("--proxy-always-forward", "*", "--set", "proxy.read-timeout=100ms")
         events = self.raw(replica, b"GET /events HTTP/1.1\r\nHost: a\r\n\r\n")
         self.read_until(events, b"data: first\n\n")
         websocket = self.raw(replica, b"GET /websocket HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
@@ -509,7 +509,7 @@ class Protocol(ProxyCase):
 
     def test_limits_and_timeouts(self):
         primary = self.proxied("primary", extra=["--proxy-max-body", "100KiB", "--proxy-response-timeout", "1s",
-                                                 "--proxy-header-timeout", "1s", "--proxy-max-connections", "8"])
+                                                 "--set", "proxy.read-header-timeout=1s", "--set", "proxy.max-connections=8"])
         self.send(primary, "POST", "/", body=bytes(200_000), status=413)
         self.send(primary, "POST", "/", body=iter([bytes(200_000)]), status=413)
         self.send(primary, "GET", "/", {"Long": "x" * 70_000}, status=431)

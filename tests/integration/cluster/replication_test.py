@@ -177,7 +177,7 @@ class ReplicaWrites(ClusterCase):
         self.stop_under_a_writer(lambda db: None)  # it has not looked for a WAL yet
 
     def stop_under_a_writer(self, prepare):
-        _, replica, _ = self.make("wal", ("--replica-writes", "wait", "--unmount-wait", "2s"))
+        _, replica, _ = self.make("wal", ("--replica-writes", "wait", "--set", "unmount-wait=2s"))
         writer = connect(replica.path("a.db"), timeout=60, check_same_thread=False)
         self.addCleanup(writer.close)
         prepare(writer)

@@ -84,7 +84,7 @@ class Resync(ClusterCase):
 
     def test_flipped_page_is_repaired_from_the_primary(self):
         primary = self.node("primary")
-        replica = self.node("replica", primary, ("--scrub-interval", "300ms", "--scrub-rate", "0"))
+        replica = self.node("replica", primary, ("--scrub-interval", "300ms", "--set", "data.scrub-rate=0"))
         replica.wait_ready()
         db = connect(primary.path("a.db"))
         self.addCleanup(db.close)

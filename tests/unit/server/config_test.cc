@@ -27,16 +27,12 @@ Config load_ok(std::string_view yaml) {
   return config;
 }
 
-TEST(ConfigKeys, EachHasAFlagOrIsPositional) {
+TEST(ConfigKeys, KeysAndFlagsAreUnique) {
   std::set<std::string_view> keys;
   std::set<std::string_view> flags;
   for (const ConfigKey& key : config_keys()) {
     EXPECT_TRUE(keys.insert(key.key).second) << key.key;
-    if (key.flag.empty()) {
-      EXPECT_EQ(key.metavar, "MOUNTPOINT");
-    } else {
-      EXPECT_TRUE(flags.insert(key.flag).second) << key.flag;
-    }
+    EXPECT_TRUE(key.flag.empty() || flags.insert(key.flag).second) << key.flag;
     EXPECT_FALSE(key.help.empty()) << key.key;
   }
 }

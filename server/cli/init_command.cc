@@ -1,0 +1,223 @@
+// `sluice init`: writes the configuration, the certificates and the backup key of a cluster (decision 0040).
+#include <fmt/format.h>
+#include <sys/stat.h>
+
+#include <CLI/CLI.hpp>
+#include <boost/algorithm/string.hpp>
+#include <boost/json.hpp>
+#include <filesystem>
+#include <set>
+
+#include "base/os.h"
+#include "server/cli/certificate_files.h"
+#include "server/cli/client_support.h"
+#include "server/cli/mount_arguments.h"
+
+namespace sluice::server {
+namespace {
+
+constexpr std::uint64_t kMaxInitFileBytes = 1u << 20;
+
+struct InitArguments {
+  std::string directory;
+  std::vector<std::string> hosts;
+  std::string backup;
+  std::string owner;
+  std::string proxy_target;
+  std::vector<std::string> application;
+  bool force = false;
+};
+
+struct NodeFiles {
+  std::string directory;
+  std::string config;
+  net::KeyPair certificate;
+};
+
+/// A JSON string is a YAML scalar. The escape keeps the node from expanding `$NAME`.
+std::string yaml_scalar(const std::string& text) {
+  return boost::replace_all_copy(boost::json::serialize(boost::json::string(text)), "$", "\\x24");
+}
+
+/// The reverse of split_command().
+std::string join_command(std::vector<std::string> words) {
+  for (std::string& word : words)
+    if (word.empty() || word.find_first_of(" \t\r\n'\"\\") != std::string::npos)
+      word = "'" + boost::replace_all_copy(word, "'", "'\\''") + "'";
+  return boost::join(words, " ");
+}
+
+std::string member_url(const std::string& host) {
+  return "https://" + net::HostPort{host, net::kDefaultNodePort}.to_string();
+}
+
+/// Returns a valid sluice.yml.
+Result<std::string> node_config(const InitArguments& a, const std::string& host) {
+  TRY_ASSIGN(const backup::Location store, backup::Location::parse(a.backup));
+  if (store.bucket.empty())
+    return make_error(Errc::invalid_argument,
+                      "--backup must be a bucket (s3://, gs:// or abs://), because it also holds the lease");
+  const std::optional<Owner> owner = parse_owner(a.owner);
+  if (!owner)
+    return make_error(Errc::invalid_argument, "--owner must be a numeric UID:GID, such as 1000:1000");
+  std::vector<std::string> members;
+  std::ranges::transform(a.hosts, std::back_inserter(members), member_url);
+  std::string text = fmt::format(
+      R"(# Written by `sluice init`. The files of this directory belong in /etc/sluice on one node.
+fuse:
+  dir: /srv/databases
+  owner: {}
+data:
+  dir: /var/lib/sluice
+http:
+  addr: ":{}"
+  tls-ca: /etc/sluice/ca.pem
+  tls-cert: /etc/sluice/node.pem
+  tls-key: /etc/sluice/node.key
+lease:
+  type: {}
+  hostname: {}
+  advertise-url: {}
+  members: {}
+sync: quorum
+backup:
+  url: {}
+  key-file: /etc/sluice/backup.key
+)",
+      yaml_scalar(a.owner), net::kDefaultNodePort, store.scheme, yaml_scalar(host),
+      yaml_scalar(member_url(host)), yaml_scalar(boost::join(members, ",")), yaml_scalar(a.backup));
+  if (!a.proxy_target.empty())
+    text += fmt::format("proxy:\n  addr: \":8080\"\n  target: {}\n", yaml_scalar(a.proxy_target));
+  if (!a.application.empty())
+    text += "exec: " +
+            yaml_scalar(fmt::format("setpriv --reuid {} --regid {} --clear-groups -- {}", owner->uid,
+                                    owner->gid, join_command(a.application))) +
+            "\n";
+  MountArguments mount;
+  mount.config_file = "sluice.yml";
+  mount.config_text = text;
+  TRY(make_config(std::move(mount)));
+  return text;
+}
+
+Result<void> check_hosts(const std::vector<std::string>& hosts) {
+  std::set<std::string> seen;
+  for (const std::string& host : hosts) {
+    const auto address = net::parse_node_url(member_url(host));
+    if (!address || address->host != host || host.starts_with('.') ||
+        host.find_first_of("*,") != std::string::npos)
+      return make_error(Errc::invalid_argument, "'" + host +
+                                                    "' is not a host name or an IP address; separate the "
+                                                    "hosts by spaces, without a scheme or a port");
+    if (!seen.insert(boost::to_lower_copy(host)).second)
+      return make_error(Errc::invalid_argument,
+                        "the host " + host + " is listed twice; each node needs a machine of its own");
+  }
+  return {};
+}
+
+/// A second run may add nodes. Any other difference is an edit that it would undo, or a mistyped argument.
+Result<void> check_only_members_change(const NodeFiles& node) {
+  const std::string path = node.directory + "/sluice.yml";
+  const auto present = read_file(real_file_system(), path, kMaxInitFileBytes);
+  if (present.has_error()) return present.error().code == Errc::not_found ? Result<void>() : present.error();
+  const auto settings = [](std::string_view text) {
+    std::vector<std::string> lines = split_list(text, "\n");
+    std::erase_if(lines, [](const std::string& line) { return line.starts_with("members:"); });
+    return lines;
+  };
+  if (settings(as_text(*present)) == settings(node.config)) return {};
+  return make_error(
+      Errc::exists,
+      path +
+          " has other settings; repeat the arguments of the first run, or replace the settings with --force");
+}
+
+Result<void> make_private_directory(const std::string& path) {
+  if (::mkdir(path.c_str(), 0700) != 0 && errno != EEXIST) return errno_error("create " + path, errno);
+  return real_file_system().sync_directory(parent_directory(path));
+}
+
+/// Replaces only sluice.yml, because a node may be using the other files.
+Result<void> write_node_files(const NodeFiles& node, const std::string& authority,
+                              std::string_view backup_key) {
+  TRY(make_private_directory(node.directory));
+  const auto is_missing = [&node](const char* name) {
+    return !value_or(real_file_system().exists(node.directory + name), true);
+  };
+  if (is_missing("/ca.pem")) TRY(write_text_file(node.directory + "/ca.pem", authority, 0644));
+  if (is_missing("/backup.key")) TRY(write_text_file(node.directory + "/backup.key", backup_key, 0600));
+  if (is_missing("/node.pem") || is_missing("/node.key"))
+    TRY(write_key_pair(node.directory + "/node", node.certificate));
+  return write_text_file(node.directory + "/sluice.yml", node.config, 0644);
+}
+
+Result<void> init_cluster(const InitArguments& a) {
+  // Everything is checked before the first write.
+  TRY(check_hosts(a.hosts));
+  const std::string key_path = a.directory + "/backup.key";
+  TRY_ASSIGN(const auto found, read_authority(a.directory + "/ca"));
+  std::error_code missing;
+  // New keys would split a cluster whose files are here.
+  if (found) TRY(backup::read_key_file(key_path));
+  if (!found && !std::filesystem::is_empty(a.directory, missing) && !missing)
+    return make_error(
+        Errc::exists,
+        a.directory +
+            " is not empty and has no ca.key; name a new directory, or that of an earlier `sluice init`");
+  const net::KeyPair authority = found ? *found : net::create_authority(kAuthorityDays);
+  std::vector<NodeFiles> nodes;
+  for (const std::string& host : a.hosts) {
+    TRY_ASSIGN(std::string config, node_config(a, host));
+    // A command on a replica uses its node's certificate to call the primary.
+    const auto request = certificate_request("node", {host}, Grant{AccessRole::admin}, kCertificateDays);
+    TRY_ASSIGN(net::KeyPair certificate, net::issue_certificate(authority, request));
+    nodes.push_back({a.directory + "/" + host, std::move(config), std::move(certificate)});
+    if (!a.force) TRY(check_only_members_change(nodes.back()));
+  }
+
+  if (!found) {
+    TRY(make_private_directory(a.directory));
+    TRY(backup::generate_key(key_path, backup::KeyFile::create));
+    TRY(write_key_pair(a.directory + "/ca", authority));
+  }
+  TRY_ASSIGN(const Bytes backup_key, read_file(real_file_system(), key_path, kMaxInitFileBytes));
+  for (const NodeFiles& node : nodes) {
+    TRY(write_node_files(node, authority.certificate, as_text(backup_key)));
+    print_line("wrote " + node.directory + "/");
+  }
+  print_line("Copy the files of each directory to /etc/sluice on its node, and run `sluice doctor` there.");
+  print_line("Keep " + a.directory + " in a safe place, apart from the nodes and the bucket:");
+  print_line("no backup can be restored without backup.key, and no node can be added without ca.key.");
+  if (nodes.size() < 3)
+    print_error("warning: with fewer than three nodes, writes stop when any node is down");
+  return {};
+}
+
+}  // namespace
+
+void add_init_command(CLI::App& app, std::vector<std::string> application, Command& selected) {
+  auto* init =
+      app.add_subcommand("init", "Write the files for a cluster with TLS, failover and an encrypted backup");
+  auto a = std::make_shared<InitArguments>();
+  a->application = std::move(application);
+  init->add_option("DIR", a->directory, "a new directory, for the cluster's keys and each node's files")
+      ->required();
+  init->add_option("HOST", a->hosts, "the names or IP addresses at which the nodes reach each other")
+      ->required();
+  init->add_option("--backup", a->backup,
+                   "s3://BUCKET/PREFIX, gs://… or abs://…, for the backup and the lease")
+      ->type_name("URL")
+      ->required();
+  init->add_option("--owner", a->owner, "the application's user and group")->type_name("UID:GID")->required();
+  init->add_option("--proxy-target", a->proxy_target,
+                   "where a web application listens; the proxy serves it on port 8080")
+      ->type_name("HOST:PORT");
+  init->add_flag("--force", a->force, "replace the settings of an earlier run; keys are never replaced");
+  init->footer(
+      "Add `-- APP ARG...` to have each node run the application as --owner. To add a node, repeat the "
+      "command with one more HOST.");
+  on_selected(init, a, selected, init_cluster);
+}
+
+}  // namespace sluice::server

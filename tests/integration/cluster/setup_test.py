@@ -1,0 +1,103 @@
+"""`sluice init`, and commands that find their node (decision 0040)."""
+
+import json
+import os
+import pathlib
+import socket
+import subprocess
+import sys
+import unittest.mock
+
+from cases import BINARY, ROOT, USER, ClusterCase
+from nodes import free_port, user_prefix
+
+
+class Init(ClusterCase):
+    user = ROOT
+
+    def init(self, *hosts, backup="s3://bucket/prod", owner="33:33", extra=(), code=0):
+        return self.sluice("init", self.root + "/cluster", *hosts, "--backup", backup, "--owner", owner, *extra, code=code)[1]
+
+    def files(self):
+        top = pathlib.Path(self.root, "cluster")
+        return {str(path.relative_to(top)): path.read_text() for path in top.rglob("*") if path.is_file()}
+
+    def test_second_run_adds_a_node_and_replaces_no_key(self):
+        self.assertIn("fewer than three", self.init("a", "10.0.0.2"))
+        before = self.files()
+        self.assertIn("has other settings", self.init("a", "10.0.0.2", "c", backup="s3://bucket/typo", code=1))
+        self.assertEqual(self.files(), before)
+        self.init("a", "10.0.0.2", "fd00::3")
+        self.init("a", "10.0.0.2", "fd00::3", owner="1:1", extra=["--force"])
+        after = self.files()
+        self.assertEqual({name for name in before if after[name] != before[name]}, {"a/sluice.yml", "10.0.0.2/sluice.yml"})
+        self.assertEqual([after["fd00::3/backup.key"], after["fd00::3/ca.pem"]], [before["a/backup.key"], before["a/ca.pem"]])
+        self.assertEqual({os.stat(f"{self.root}/cluster/{name}").st_mode & 0o777 for name in after if name.endswith(".key")}, {0o600})
+        for lost in "backup.key", "ca.key", "ca.pem":
+            os.unlink(f"{self.root}/cluster/{lost}")
+            self.init("d", code=1)
+
+    def test_mistake_writes_nothing(self):
+        for host in "b,c", "https://b", "b:20202", "../b", "..", "*.b", "A", "":
+            self.init("a", host, code=1)
+        self.assertIn("must be a bucket", self.init("a", backup="file:///backup", code=1))
+        self.assertIn("numeric", self.init("a", owner="www-data", code=1))
+        self.assertIn("another port", self.init("a", extra=["--proxy-target", "127.0.0.1:8080"], code=1))
+        self.assertEqual(os.listdir(self.root), [])
+
+    def test_application_gets_its_arguments_and_its_user(self):
+        words = ["two words", "it's", '"$HOME"', "", "a\\b", "#: é"]
+        self.init("a", extra=["--", "sh", "-c", 'id -u; printf "%s\\n" "$@"', "sh", *words])
+        config = self.file("exec.yml", self.files()["a/sluice.yml"].splitlines()[-1])
+        node = self.node("node", start=False)
+        out, _ = self.sluice("mount", "--config", config, "--data", node.data, "--listen", f"127.0.0.1:{node.port}", node.mount)
+        self.assertEqual(out.splitlines(), ["33", *words])
+
+
+class LocalNode(ClusterCase):
+    user = ROOT
+
+    def found_mount(self, *flags):
+        return json.loads(self.sluice("status", "--json", *flags)[0])["mount"]
+
+    def node_with_token(self, name):
+        with unittest.mock.patch.dict(os.environ, SLUICE_TOKEN="secret-" + name):
+            return self.node(name)
+
+    def test_command_finds_the_address_and_the_credentials(self):
+        first = self.node_with_token("first")
+        self.assertEqual(self.found_mount(), first.mount)
+        self.sluice("cert", self.root + "/tls", "127.0.0.1")
+        second = self.node("second", start=False)
+        second.use_tls(self.root + "/tls")
+        second.start()
+        self.assertIn(second.url, self.sluice("status", code=1)[1])
+        self.assertEqual([self.found_mount("--url", node.url) for node in (first, second)], [first.mount, second.mount])
+        first.kill()
+        self.assertEqual(self.found_mount(), second.mount)
+
+    def test_application_gets_no_token_but_its_commands_find_their_node(self):
+        self.node("other")
+        node = self.node("node", start=False)
+        out, err = self.sluice("mount", "--data", node.data, "--listen", f"127.0.0.1:{node.port}", node.mount, "--",
+                               "sh", "-c", f"env >&2; {BINARY} status --json", environment={"SLUICE_TOKEN": "hidden-token"})
+        self.assertEqual(json.loads(out)["mount"], node.mount)
+        self.assertNotIn("hidden-token", err + self.sluice("run", "--", "env", environment={"SLUICE_TOKEN": "hidden-token"})[0])
+
+    def test_token_reaches_no_other_user_or_address(self):
+        node = self.node_with_token("node")
+        self.assertIn("token", self.sluice("status", "--url", node.url, user=USER, code=1)[1])
+        with socket.create_server(("127.0.0.1", 0)) as stranger:
+            stranger.settimeout(30)
+            with subprocess.Popen([BINARY, "status", "--url", f"http://127.0.0.1:{stranger.getsockname()[1]}"], stderr=subprocess.DEVNULL):
+                with stranger.accept()[0] as connection:
+                    self.assertNotIn(b"secret", connection.recv(4096))
+
+    def test_command_ignores_the_node_of_another_user(self):
+        port = str(free_port())
+        pretend = ("import os, sys; open('/proc/self/comm', 'w').write('sluice');"
+                   f"os.write(os.memfd_create('sluice-node'), b'http://127.0.0.1:{port}' + bytes(7) + b'0'); print(flush=True); sys.stdin.read()")
+        for user in ROOT, USER:
+            with subprocess.Popen([*user_prefix(user), sys.executable, "-c", pretend], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+                self.assertEqual(process.stdout.readline(), b"\n")
+                self.assertIn(port if user == ROOT else "20202", self.sluice("status", code=3)[1])
