@@ -31,7 +31,7 @@ class SystemdMachine:
 
     def __init__(self):
         self.directory = Path(tempfile.mkdtemp(dir=SCRATCH))
-        self.group = self.process = self.prefix = None
+        self.group = self.process = self.init = self.prefix = None
 
     def boot(self):
         root = run("podman mount $(podman create systemd true)")
@@ -46,6 +46,7 @@ class SystemdMachine:
 
         def booted():
             for init in (pid for nspawn in children(self.process.pid) for pid in children(nspawn)):
+                self.init = init
                 self.prefix = ["nsenter", "--all", "--target", init, "env", "--ignore-environment", "--chdir=/root",
                                "PATH=/usr/sbin:/usr/bin", "DEBIAN_FRONTEND=noninteractive"]
                 if attempt("systemctl is-system-running", prefix=self.prefix)[1] in ("running", "degraded"):
