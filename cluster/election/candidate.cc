@@ -1,6 +1,7 @@
 #include "cluster/election/candidate.h"
 
 #include "base/check.h"
+#include "cluster/election/member_url.h"
 #include "cluster/election/members.h"
 
 namespace sluice::cluster {
@@ -116,7 +117,7 @@ std::vector<Member> Candidate::members_to_ask() const {
   std::vector<Member> members;
   std::set<std::string> urls;
   const auto add = [&](const Member& member) {
-    if (member.url.empty() || member.url == ctx_.options.self.url) return;
+    if (member.url.empty() || is_same_address(member.url, ctx_.options.self.url)) return;
     if (urls.insert(member.url).second) members.push_back(member);
   };
   for (const Member& member : ctx_.membership.record().members) add(member);

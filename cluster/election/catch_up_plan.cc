@@ -5,6 +5,7 @@
 #include <algorithm>
 
 #include "base/check.h"
+#include "cluster/election/member_url.h"
 
 namespace sluice::cluster {
 namespace {
@@ -280,7 +281,7 @@ CatchUpPlan plan_catch_up(const Record& record, const QuorumRules& rules, std::v
   }
   for (const Answer& answer : answers) {
     const Member* const member = record.find(answer.promise.id);
-    if (!result.enough && member != nullptr && member->url != answer.url())
+    if (!result.enough && member != nullptr && !is_same_address(member->url, answer.url()))
       result.waits_for += fmt::format("; {} may be a clone of {} and counts only if all members answer",
                                       answer.url(), member->url);
     else if (!result.enough && is_rolled_back(record, answer))

@@ -3,6 +3,8 @@
 #include <algorithm>
 #include <boost/json.hpp>
 
+#include "cluster/election/member_url.h"
+
 namespace sluice::cluster {
 namespace {
 
@@ -31,7 +33,7 @@ const Member* Record::find(NodeId id) const {
 
 bool Record::lists(NodeId id, std::string_view url) const {
   const Member* const member = find(id);
-  return member != nullptr && member->url == url;
+  return member != nullptr && is_same_address(member->url, url);
 }
 
 std::string cluster_id_of(const storage::Lineage& lineage) {

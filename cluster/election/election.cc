@@ -8,6 +8,7 @@
 #include "cluster/election/candidate.h"
 #include "cluster/election/follower.h"
 #include "cluster/election/leader.h"
+#include "cluster/election/member_url.h"
 
 namespace sluice::cluster {
 
@@ -165,7 +166,7 @@ class Election::Machine {
     if (is<Leader>()) step_down(ElectionState::waiting);  // only an election removes the missing members
     // The store also names this node during a campaign, and briefly after a failed one.
     const auto holder = ctx_.status.observation().primary;
-    if (holder && holder->url != ctx_.options.self.url)
+    if (holder && !is_same_address(holder->url, ctx_.options.self.url))
       return make_error(Errc::busy, holder->hostname +
                                         " holds the lease. If it is down, repeat this command when its lease "
                                         "has expired. A running primary hands over without --force");

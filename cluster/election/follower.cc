@@ -1,5 +1,7 @@
 #include "cluster/election/follower.h"
 
+#include "cluster/election/member_url.h"
+
 namespace sluice::cluster {
 
 constexpr Duration kFollowerInterval = std::chrono::seconds(5);  // between steps if no event arrives
@@ -23,7 +25,7 @@ std::optional<MonotonicTime> Follower::step() {
   }
   reset_timer();
   const PrimaryInfo& self = ctx_.options.self;
-  if (primary->url == self.url && primary->hostname == self.hostname) {
+  if (is_same_address(primary->url, self.url) && primary->hostname == self.hostname) {
     // This node held the lease before a restart, or has just released it.
     if (ctx_.now() < ctx_.retry_at) return ctx_.after(kFollowerInterval);
     return blocked(ElectionState::waiting, "this node's previous lease must expire first");
@@ -171,9 +173,9 @@ Duration Follower::candidacy_delay(const Record& record) {
   Duration delay = ctx_.random_up_to(ctx_.options.jitter);
   if (record.preferred != NodeId(0)) delay += ctx_.options.handoff_timeout;
   const Member* self = record.find(ctx_.node_id());
-  const bool behind = record.members.empty()
-                          ? ctx_.role.newest_epoch() == Epoch(0)
-                          : self == nullptr || !self->in_sync || self->url != ctx_.options.self.url;
+  const bool behind = record.members.empty() ? ctx_.role.newest_epoch() == Epoch(0)
+                                             : self == nullptr || !self->in_sync ||
+                                                   !is_same_address(self->url, ctx_.options.self.url);
   if (behind) delay += 4 * ctx_.options.jitter;
   if (ctx_.may_be_unreachable) delay += ctx_.options.cut_off_timeout;
   return delay;

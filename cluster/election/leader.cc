@@ -2,6 +2,7 @@
 
 #include "base/check.h"
 #include "cluster/election/final_transfer.h"
+#include "cluster/election/member_url.h"
 
 namespace sluice::cluster {
 
@@ -17,8 +18,8 @@ namespace {
 
 /// The entry of `list` that has the id and the URL of `member`, or nullptr.
 const Member* find_same(const std::vector<Member>& list, const Member& member) {
-  const auto found =
-      std::ranges::find_if(list, [&](const Member& m) { return m.id == member.id && m.url == member.url; });
+  const auto found = std::ranges::find_if(
+      list, [&](const Member& m) { return m.id == member.id && is_same_address(m.url, member.url); });
   return found == list.end() ? nullptr : &*found;
 }
 
@@ -185,7 +186,8 @@ void Leader::begin_wanted_change(const std::vector<Member>& connected) {
         std::ranges::count(record.forgotten, seen.id) != 0)
       continue;
     // A member at the same URL has a new disk, unless it is still connected.
-    const auto old = seen.url.empty() ? members.end() : std::ranges::find(members, seen.url, &Member::url);
+    const auto is_replaced = [&seen](const Member& member) { return is_same_address(member.url, seen.url); };
+    const auto old = seen.url.empty() ? members.end() : std::ranges::find_if(members, is_replaced);
     if (old == members.end())
       members.push_back(seen);
     else if (old->id != ctx_.node_id() && !has_id(connected, old->id))
@@ -261,7 +263,9 @@ Result<void> Leader::write_record(const Record& record) {
 // A node with a member's id at a new URL has moved or is a clone. It may take the member's place if the
 // member is gone and the node has every commit that the member acknowledged.
 bool Leader::may_move(const Member& seen, const std::vector<Member>& connected) const {
-  const auto is_twin = [&](const Member& other) { return other.id == seen.id && other.url != seen.url; };
+  const auto is_twin = [&](const Member& other) {
+    return other.id == seen.id && !is_same_address(other.url, seen.url);
+  };
   if (!seen.in_sync || std::any_of(connected.begin(), connected.end(), is_twin)) return false;
   const auto last = last_connected_.find(seen.id);
   return !ctx_.role.rules().uses_quorum() || last == last_connected_.end() ||

@@ -9,8 +9,8 @@
 namespace sluice::cluster {
 
 /// Expands each URL (http://host:port) whose host has several addresses into one URL per address, so that one
-/// DNS name can list all members. Other URLs are returned unchanged. A list with `own_url` names single
-/// nodes, which may each have several addresses, and is not expanded. May block on DNS for seconds.
+/// DNS name can list all members. If the list contains `own_url`, each URL names one node, and none is
+/// expanded. May block on DNS for seconds.
 std::vector<std::string> resolve_members(const std::vector<std::string>& urls, const std::string& own_url);
 
 /// Calls `ask` for all `members` at the same time, each on its own thread, and waits for the calls.

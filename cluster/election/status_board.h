@@ -7,6 +7,7 @@
 #include "base/mutex.h"
 #include "cluster/election/election.h"
 #include "cluster/election/lease_keeper.h"
+#include "cluster/election/member_url.h"
 
 namespace sluice::cluster {
 
@@ -42,7 +43,8 @@ class StatusBoard {
   /// True if the cached record has the member `id` at `url`.
   bool lists(NodeId id, std::string_view url) const EXCLUDES(mutex_) {
     MutexLock lock(mutex_);
-    return std::ranges::any_of(status_.members, [&](const Member& m) { return m.id == id && m.url == url; });
+    return std::ranges::any_of(status_.members,
+                               [&](const Member& m) { return m.id == id && is_same_address(m.url, url); });
   }
   /// True if the cached record allows a takeover (decision 0026).
   bool is_synchronous() const EXCLUDES(mutex_) {

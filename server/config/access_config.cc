@@ -65,7 +65,8 @@ void finish_access(Config& config, std::vector<ConfigError>& errors) {
           {0, "http.tls-optional",
            "needs the TLS settings, and the token or http.insecure that the nodes without TLS use"});
     config.warnings.emplace_back(
-        "http.tls-optional allows unencrypted traffic; remove it once every node has a certificate");
+        "http.tls-optional admits clients without TLS or a certificate; remove it once every node has a "
+        "certificate");
   }
   const auto check_scheme = [&](const char* key, const std::string& url) {
     if (url.empty() || files.is_tls_optional || net::is_https(url) == has_tls) return;

@@ -54,8 +54,14 @@ void add_peer_view(ClusterStatus& all, const std::string& url, ClusterStatus pee
 }
 
 void add_silent_peer(ClusterStatus& all, const std::string& url, const Error& error) {
+  const bool has_primary_report = std::ranges::any_of(
+      all.nodes, [](const ClusterNode& node) { return node.is_primary && is_own_report(node.state); });
   for (ClusterNode& node : all.nodes) {
     if (node.url != url || is_own_report(node.state)) continue;
+    // This node's credential may lack the right to ask. That is no problem, unless the primary misses the
+    // member too.
+    const bool is_missed = has_primary_report && node.is_member && node.state != NodeState::connected;
+    if (error.code == Errc::unsupported && !is_missed) continue;
     Problem problem{Severity::warning, "the node gives no report: " + error.message,
                     "check that it is not frozen, and check its advertised URL and its credentials", node.id,
                     node.name};
@@ -128,8 +134,7 @@ ClusterStatus merge_views(ClusterStatus own, const std::vector<PeerView>& peers)
   for (const PeerView& peer : peers)
     if (peer.view.has_value()) add_peer_view(all, peer.url, *peer.view);
   for (const PeerView& peer : peers)
-    if (peer.view.has_error() && peer.view.error().code != Errc::unsupported)
-      add_silent_peer(all, peer.url, peer.view.error());
+    if (peer.view.has_error()) add_silent_peer(all, peer.url, peer.view.error());
   add_cluster_problems(all);
   for (PrimaryChange& change : all.primary_changes) count_lost_change_sets(all, change);
   assign_names(all);

@@ -4,6 +4,7 @@
 
 #include <algorithm>
 
+#include "cluster/election/member_url.h"
 #include "server/config/sync_policy.h"
 
 namespace sluice::server {
@@ -126,10 +127,12 @@ void add_replication_problems(ProblemList& list, const NodeStatus& status) {
                   "wait before you stop another node", [&status](const replication::ReplicaStatus& replica) {
                     const auto& listed = status.election->members;
                     const auto member = std::ranges::find(listed, replica.node_id, &cluster::Member::id);
-                    if (!replica.is_member || member == listed.end() || member->url == replica.url)
+                    if (!replica.is_member || member == listed.end() ||
+                        cluster::is_same_address(member->url, replica.url))
                       return std::string();
-                    return fmt::format("the member at {} has moved to {}, and does not count there yet",
-                                       member->url, replica.url);
+                    return fmt::format(
+                        "the member at {} has moved to {}, and does not count in elections yet", member->url,
+                        replica.url);
                   });
   const std::size_t members = status.election ? status.election->members.size() : 1;
   if (const auto& mode = status.cluster_sync;

@@ -7,6 +7,7 @@
 #include "base/check.h"
 #include "base/log.h"
 #include "base/os.h"
+#include "cluster/election/member_url.h"
 #include "cluster/election/membership_store.h"
 #include "net/url/url.h"
 #include "server/api/election_rpc.h"
@@ -137,7 +138,8 @@ Result<void> Elector::promote(const std::string& node, bool force, bool passed_o
   const cluster::Member self{parts_.store.node_id(), parts_.hostname, parts_.config.advertise_url, false};
   const cluster::ElectionStatus known = election_->status();
   // A candidate holds the lease without being the primary.
-  const bool has_primary = known.primary && (known.primary->url != self.url || roles_.primary() != nullptr);
+  const bool has_primary = known.primary && (!cluster::is_same_address(known.primary->url, self.url) ||
+                                             roles_.primary() != nullptr);
   const bool names_self = node.empty() || cluster::has_name(self, node);
   if (names_self && parts_.config.databases.is_partial())
     return make_error(Errc::invalid_argument,
@@ -217,7 +219,7 @@ Result<void> Elector::ask_primary(const std::string& target, bool passed_on) con
   const auto stored = leaser_->primary(system_clock().now() + seconds(2));
   const auto primary = stored.has_value() ? *stored : election_->status().primary;
   // The store may name this node until the previous process's lease expires.
-  if (!primary || primary->url == parts_.config.advertise_url)
+  if (!primary || cluster::is_same_address(primary->url, parts_.config.advertise_url))
     return make_error(Errc::unavailable, "there is no primary now; try again after the election");
   return pass_on(primary->url, target);
 }
@@ -239,8 +241,9 @@ std::shared_ptr<const replication::Membership::Voters> Elector::voters() const {
 
 bool Elector::has_moved(NodeId node, const std::string& url) const {
   const std::vector<cluster::Member> members = election_->status().members;
-  return std::any_of(members.begin(), members.end(),
-                     [&](const cluster::Member& member) { return member.id == node && member.url != url; });
+  return std::any_of(members.begin(), members.end(), [&](const cluster::Member& member) {
+    return member.id == node && !cluster::is_same_address(member.url, url);
+  });
 }
 
 std::optional<std::uint64_t> Elector::recorded_counter(NodeId node, Epoch epoch) const {

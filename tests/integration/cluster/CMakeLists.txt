@@ -16,7 +16,8 @@ set(slow become_idle beyond_the_lock_page orphans_in_every_state lost_member_can
          holder_worker_is_killed holder_becomes_the_primary frozen_node block_a_demoted_node LeaseLoss.*by_default
          through_a_long_wal LeaseLossWithoutImmutableFiles.test_writers repeated_halts also_the_lease_store share_one_timeout
          quorum_cluster_recovers AtEveryStep no_longer_in_sync down_for_a_while without_a_quorum_steps_down after_a_failed_promotion handoff_test.Static
-         slow_link_test.Distant SlowStore LargePacketsAreLost RollingChanges write_wait_test.Upgrade write_wait_test.Handoff through_both_rounds
+         slow_link_test.Distant SlowStore LargePacketsAreLost RollingChanges write_wait_test.Upgrade write_wait_test.Handoff
+         through_both_rounds right_after_its_change
          # With a sanitizer, an upgrade can take so long that the members replace the primary.
          handoffs_fail_no_upload
          # These need programs that only --full installs, or move a hundred megabytes.

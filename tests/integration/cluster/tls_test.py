@@ -160,8 +160,9 @@ class Traffic(TlsCase):
 
 
 class ChangeToTls(TlsCase):
-    def restart(self, node, optional):
+    def restart(self, node, optional, meanwhile=lambda: None):
         node.stop()
+        meanwhile()
         if optional:
             node.extra += ["--tls-optional", *tls_flags(self.tls)]
         else:
@@ -183,7 +184,7 @@ class ChangeToTls(TlsCase):
                 plain = subprocess.check_output(["curl", "-s", f"http://{node.host}:{node.port}/v1/status"], text=True, timeout=30)
                 self.assertIn("missing token" if optional else "requires TLS", plain)
 
-    def test_quorum_commits_continue_through_both_rounds(self):
+    def elected_trio(self):
         network = Loopback(3)
         store = Etcd(network, self.root)
         self.addCleanup(store.kill)
@@ -194,6 +195,21 @@ class ChangeToTls(TlsCase):
             self.addCleanup(node.close)
             node.start()
             node.wait_ready()
+        wait_until(lambda: len(nodes[0].status()["election"]["members"]) == 3, 30, "all nodes are members")
+        return nodes
+
+    def test_member_counts_in_an_election_right_after_its_change(self):
+        nodes = self.elected_trio()
+        for node in nodes:
+            self.restart(node, True)
+        nodes[0].promote()
+        self.write_and_replicate(nodes[0], nodes[1], "app.db")
+        self.restart(nodes[1], False, meanwhile=nodes[0].kill)
+        nodes[2].wait_ready()
+        self.write_and_replicate(nodes[1], nodes[2], "later.db")
+
+    def test_quorum_commits_continue_through_both_rounds(self):
+        nodes = self.elected_trio()
 
         def is_settled():
             primary = next((node for node in nodes if node.is_primary()), None)
