@@ -182,20 +182,20 @@ int NameForwarder::send_file(const storage::FilePtr& file, int fd, fuse::Publica
     request.base_size = 0;
     reply = send_pieces(request, taken->content);
   }
-  const auto send_again = [&] {
+  const auto keep_for_retry = [&] {
     table.set_state(file, storage::TrackedFile::State::changed);
     return ENOTCONN;
   };
-  if (reply.error == kLostReply || reply.error == ENOTCONN) return send_again();
+  if (reply.error == kLostReply || reply.error == ENOTCONN) return keep_for_retry();
   // The primary may have answered in the middle of the file's removal.
   const auto is_removed = [&] { return table.find(before.version.id).file == nullptr; };
-  const bool is_shown = await(generation, [&] {
+  const bool is_listed_here = await(generation, [&] {
     return store_.manifest().version().sequence >= reply.manifest && (reply.error != ENOENT || is_removed());
   });
   if (table.view(file).state == storage::TrackedFile::State::discarded) return EIO;
-  // I19: the output gate covers only what replication has brought back. A response could otherwise confirm a
-  // version that a failover discards.
-  if (reply.error == 0 && !is_shown) return send_again();
+  // I19: the output gate holds responses only for the manifest updates that this node has received. A
+  // response could otherwise confirm a version that a failover discards.
+  if (reply.error == 0 && !is_listed_here) return keep_for_retry();
   return reply.error == ENOENT && is_removed() ? 0 : reply.error;
 }
 

@@ -53,6 +53,7 @@ void ManifestFile::write_ahead(ManifestEntries entries) {
 }
 
 Result<void> ManifestFile::write_changes() {
+  if (saved_ == manifest_.end()) return {};  // a rewrite would drop the entries of write_ahead()
   if (size_bytes_ > 2 * first_update_bytes_ + kManifestSlackBytes) saved_ = 0;
   const auto update = manifest_.read(saved_);
   if (!update) return {};

@@ -109,7 +109,8 @@ struct ManifestUpdate {
   ManifestEntries entries{};
   Renames renames{};  ///< all of them if `complete`; otherwise the new ones
   /// The last entries of databases that were deleted, replaced or renamed, and of the directories above them.
-  /// A failover can undo such a change (I13). All recent ones if `complete`; otherwise the new ones.
+  /// Each key is "UID/PATH", with the database's owner, so that another user's reuse of a name replaces no
+  /// entry. A failover can undo such a change (I13). All recent ones if `complete`; otherwise the new ones.
   ManifestEntries former{};
   bool operator==(const ManifestUpdate&) const = default;
 };

@@ -238,7 +238,8 @@ Result<void> complete_renames(Store& store) {
   const Placement placement{store, nullptr};
   for (const auto renames = store.manifest().renames(); const Rename& rename : *renames)
     ManifestApplier(placement).database_arrived(rename.to);
-  return ManifestApplier(placement).restore_former_attributes();
+  ManifestApplier(placement).restore_former_attributes();
+  return {};
 }
 
 void drop_incomplete_renames(Store& store) {

@@ -260,7 +260,7 @@ class StoreReplica final : public Replica, private RenameCompleter {
     for (const auto& database : all)
       if (database->failed() && incomplete == Incomplete::refuse) return unusable(database->name());
     TRY(for_each_in_parallel(all.size(), [&](std::size_t i) { return all[i]->prepare_hand_over(); }));
-    TRY(ManifestApplier(context_.placement()).restore_former_attributes());
+    ManifestApplier(context_.placement()).restore_former_attributes();
     if (incomplete == Incomplete::withhold) TRY(withhold_failed());
     timer_->join();
     {

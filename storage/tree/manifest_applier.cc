@@ -73,7 +73,7 @@ ManifestApplier::Failures ManifestApplier::apply(ManifestUpdate update) {
   changes_ = manifest.difference(update);
   for (const auto& [path, entry] : changes_)
     if (entry.is_file()) arriving_ids_.insert(entry.file.id);
-  log_new_paths();
+  write_new_paths_ahead();
   // Other removals come last, because a file may move out first, and may be a lock that guards a change.
   remove_changed([this](const std::string& path) { return is_in_the_way(path); });
   place_all(update.entries);
@@ -108,7 +108,7 @@ void ManifestApplier::restore() {
 
 // I13: after a crash, an unlisted directory or link would count as a local one, and no update would remove
 // it. Ordinary files need no such record, because adopt_files() examines them.
-void ManifestApplier::log_new_paths() {
+void ManifestApplier::write_new_paths_ahead() {
   const Manifest& manifest = store_.manifest();
   ManifestEntries added;
   for (const auto& [path, entry] : changes_) {
@@ -121,27 +121,38 @@ void ManifestApplier::log_new_paths() {
   if (!added.empty()) store_.manifest_file().write_ahead(std::move(added));
 }
 
-Result<void> ManifestApplier::restore_former_attributes() {
+void ManifestApplier::restore_former_attributes() {
   const Manifest& manifest = store_.manifest();
   const ManifestEntries former = manifest.former();
-  for (const auto& [name, entry] : former) {
-    const auto database = entry.type == EntryType::database ? store_.find(name) : nullptr;
-    if (database == nullptr || database->deleted()) continue;
+  std::map<std::string, std::vector<ManifestEntry>> by_name;
+  for (const auto& [key, entry] : former)
+    if (entry.type == EntryType::database) by_name[key.substr(key.find('/') + 1)].push_back(entry);
+  for (auto& [name, entries] : by_name) {
+    const auto database = store_.find(name);
+    struct stat st {};
+    if (database == nullptr || database->deleted() || confined::stat_regular(locate(name), st) != 0) continue;
     if (manifest.find(name).type == EntryType::database && present_name(name, txid_of(name)) == name)
       continue;
-    // Another user may have reused the name.
-    struct stat st {};
-    if (confined::stat_regular(locate(name), st) != 0 || (st.st_uid != entry.uid && st.st_uid != ::geteuid()))
-      continue;
-    for (std::string path = manifest_parent(name); !path.empty(); path = manifest_parent(path)) {
-      const auto directory = former.find(path);
-      if (manifest.find(path).type != EntryType::directory && directory != former.end() &&
-          directory->second.type == EntryType::directory)
-        TRY(set_attributes(path, directory->second));
-    }
-    TRY(change_files(name, [&wanted = entry](const struct stat&) { return wanted; }));
+    // A file with private_entry() does not show which of several users it belongs to.
+    if (st.st_uid != ::geteuid())
+      std::erase_if(entries, [&st](const ManifestEntry& one) { return one.uid != st.st_uid; });
+    const Result<void> restored = entries.size() == 1
+                                      ? restore_attributes(name, entries.front(), former)
+                                      : make_error(Errc::exists, "several users have used this name");
+    if (restored.has_error())
+      LOG_WARN("{}: cannot restore its owner and mode ({}); check them", name, restored.error().message);
   }
-  return {};
+}
+
+Result<void> ManifestApplier::restore_attributes(const std::string& name, const ManifestEntry& entry,
+                                                 const ManifestEntries& former) {
+  for (std::string path = manifest_parent(name); !path.empty(); path = manifest_parent(path)) {
+    const auto directory = former.find(fmt::format("{}/{}", entry.uid, path));
+    if (store_.manifest().find(path).type != EntryType::directory && directory != former.end() &&
+        directory->second.type == EntryType::directory)
+      TRY(set_attributes(path, directory->second));
+  }
+  return change_files(name, [&entry](const struct stat&) { return entry; });
 }
 
 void ManifestApplier::discard_changes(const FilePtr& file, const std::string& reason) {

@@ -34,7 +34,7 @@ class ManifestApplier {
   /// Call before a promotion, after complete_renames(). A replica hides a database from other users while it
   /// awaits its deletion or rename. The promotion cancels those changes, so this gives each such database and
   /// its directories their former owners and modes.
-  Result<void> restore_former_attributes();
+  void restore_former_attributes();
   /// Gives the files of the database `name` the owner and mode that the manifest lists for their content.
   void database_arrived(const std::string& name);
   /// Makes the changes that had to wait until the files of the database `name` were gone.
@@ -59,7 +59,9 @@ class ManifestApplier {
   Result<void> change_files(const std::string& name, FunctionRef<ManifestEntry(const struct stat&)> wanted);
   Result<void> prepare_directories(const std::string& name);
   Result<void> protect_renamed_databases(const std::string& directory);
-  void log_new_paths();
+  Result<void> restore_attributes(const std::string& name, const ManifestEntry& entry,
+                                  const ManifestEntries& former);
+  void write_new_paths_ahead();
   bool is_unfilled_database(const std::string& name) const;
   bool is_in_the_way(const std::string& path) const;
   /// Removes what changes_ removes or gives another type, at the paths that `is_due` accepts.

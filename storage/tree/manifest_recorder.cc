@@ -55,9 +55,10 @@ std::set<std::string> directories_of(const Renames& renames) {
 
 /// Call before `update` takes the name `name` from its database. Does nothing for other entries.
 void keep_former_entries(const Manifest& manifest, const std::string& name, ManifestUpdate& update) {
-  if (manifest.find(name).type != EntryType::database) return;
+  const ManifestEntry entry = manifest.find(name);
+  if (entry.type != EntryType::database) return;
   for (std::string path = name; !path.empty(); path = manifest_parent(path))
-    update.former.emplace(path, manifest.find(path));
+    update.former.emplace(fmt::format("{}/{}", entry.uid, path), manifest.find(path));
 }
 
 /// Describes the absolute path `backing`. Any regular file counts as a database.

@@ -203,6 +203,19 @@ TEST_F(ApplyTree, PromotionRestoresTheModeOfADatabaseWhoseReplacementNeverArrive
   EXPECT_EQ(published("a.db").mode, 0664u);
 }
 
+TEST_F(ApplyTree, PromotionGivesADatabaseToNoLaterUserOfItsName) {
+  const ChangeSet change = create_on_primary("a.db", 0644);
+  for (const uid_t user : {4001u, 4002u}) {
+    std::ofstream(primary.path("a.db"), std::ios::app).close();
+    ASSERT_EQ(::chown(primary.path("a.db").c_str(), user, user), 0);
+    recorder.record_subtree("");
+    remove_directory("a.db");
+  }
+  ASSERT_TRUE(replica.apply("a.db", change).has_value());
+  promote();
+  EXPECT_EQ(std::pair(published("a.db").uid, published("a.db").mode), std::pair(::geteuid(), 0600u));
+}
+
 TEST_F(ApplyTree, EmptyFileGoesWithADatabaseThatNeverArrived) {
   create_on_primary("x/a.db", 0644);
   send_manifest();
