@@ -37,7 +37,8 @@ AccessControl::Decision identify_by_token(std::string_view authorization, const 
   }
   return unauthorized(
       "wrong or missing token: send 'Authorization: Bearer TOKEN' (--token-file), with the "
-      "node's own token or one from its --access-file");
+      "node's own token or one from its --access-file; or run the command on the node, as its user and "
+      "without --url");
 }
 
 }  // namespace

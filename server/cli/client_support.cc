@@ -17,20 +17,24 @@ namespace {
 
 /// Takes what the command line and the environment have not set from `node`. Its token goes only to the node
 /// itself and to the primary that it names. A certificate reveals no secret, so it goes to any https URL.
-void fill_in(NodeArguments& arguments, const LocalNode& node) {
+Result<void> fill_in(NodeArguments& arguments, const LocalNode& node) {
   if (arguments.url.empty()) arguments.url = node.url;
   SecretFiles& files = arguments.secrets;
-  if (files.has_tls()) return;
+  if (files.has_tls()) return {};
   const bool is_own = node.has_url(arguments.url);
-  if (is_own && !files.has_tokens()) {
+  if (is_own && !files.has_tokens() && node.secrets.has_tokens()) {
+    TRY(node.check_listens());
+    if (!net::is_https(arguments.url))
+      arguments.url = node.url;  // a name may have addresses that the node has not bound
     files.token = node.secrets.token;
     files.token_text = node.secrets.token_text;
   }
-  if (!is_own && !net::is_https(arguments.url)) return;
+  if (!is_own && !net::is_https(arguments.url)) return {};
   files.tls_authority = node.secrets.tls_authority;
   files.tls_certificate = node.secrets.tls_certificate;
   files.tls_key = node.secrets.tls_key;
   files.is_tls_optional = node.secrets.is_tls_optional;
+  return {};
 }
 
 }  // namespace
@@ -60,7 +64,7 @@ Result<ApiClient> make_client(NodeArguments arguments) {
     return make_error(Errc::invalid_argument,
                       "a client certificate needs all of --tls-cert, --tls-key and --tls-ca");
   TRY_ASSIGN(const auto local, find_local_node(arguments.url));
-  if (local) fill_in(arguments, *local);
+  if (local) TRY(fill_in(arguments, *local));
   TRY_ASSIGN(Secrets secrets, Secrets::load(files));
   ApiClientOptions options;
   options.url = arguments.url;

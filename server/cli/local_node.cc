@@ -1,6 +1,7 @@
 #include "server/cli/local_node.h"
 
 #include <fmt/format.h>
+#include <netdb.h>
 #include <sys/mman.h>
 #include <sys/stat.h>
 #include <unistd.h>
@@ -26,11 +27,25 @@ std::array<std::string*, 7> announced_fields(LocalNode& node) {
           &files.tls_key};
 }
 
+/// The node binds only the first address of a name, and another user could bind the others.
+std::string first_address(const std::string& host) {
+  addrinfo hints{};
+  hints.ai_socktype = SOCK_STREAM;
+  addrinfo* found = nullptr;
+  if (::getaddrinfo(host.c_str(), nullptr, &hints, &found) != 0) return host;
+  std::array<char, NI_MAXHOST> text{};
+  const int failed =
+      ::getnameinfo(found->ai_addr, found->ai_addrlen, text.data(), text.size(), nullptr, 0, NI_NUMERICHOST);
+  ::freeaddrinfo(found);
+  return failed == 0 ? text.data() : host;
+}
+
 Result<std::string> local_url(const Config& config) {
   TRY_ASSIGN(net::HostPort address, net::parse_host_port(config.listen));
   if (address.host.find_first_not_of("0.:") == std::string::npos)
     address.host = address.host == "::" ? "::1" : "127.0.0.1";
-  if (!config.secrets.requires_tls()) return "http://" + address.to_string();
+  if (!config.secrets.requires_tls())
+    return "http://" + net::HostPort{first_address(address.host), address.port}.to_string();
   // A certificate from another authority may list only the advertised name.
   const auto secrets = Secrets::load(config.secrets);
   if (secrets.has_value() && !secrets->own.tls->names_host(address.host) && !config.advertise_url.empty())
@@ -46,24 +61,17 @@ std::string process_status(const std::string& process, const std::string& key) {
   return {};
 }
 
-/// Ends early without an error, because a process can exit at any time.
-std::vector<std::filesystem::path> list_proc(const std::filesystem::path& directory) {
-  std::vector<std::filesystem::path> paths;
-  std::error_code error;
-  for (std::filesystem::directory_iterator it(directory, error), end; !error && it != end;
-       it.increment(error))
-    paths.push_back(it->path());
-  return paths;
-}
-
+/// The memfd is among the first descriptors that `sluice mount` opens.
 std::optional<LocalNode> read_announcement(const std::filesystem::path& process) {
+  constexpr int kSearchedDescriptors = 64;
   std::error_code error;
-  for (const auto& descriptor : list_proc(process / "fd")) {
+  for (int number = 0; number < kSearchedDescriptors; ++number) {
+    const std::filesystem::path descriptor = process / "fd" / std::to_string(number);
     if (std::filesystem::read_symlink(descriptor, error) !=
         fmt::format("/memfd:{} (deleted)", kAnnouncementName))
       continue;
     // Another user's announcement could make the command send any file, as its token, to any address. That
-    // user can also exchange the descriptor at any time, so the check applies to the opened file.
+    // user can pass a memfd to a set-user-ID program, so the memfd's own owner decides.
     const UniqueFd pinned(::open(descriptor.c_str(), O_PATH | O_CLOEXEC));
     struct stat st {};
     if (::fstat(pinned.get(), &st) != 0 || st.st_uid != ::geteuid()) continue;
@@ -78,20 +86,17 @@ std::optional<LocalNode> read_announcement(const std::filesystem::path& process)
 
 /// By process ID.
 std::map<std::string, LocalNode> announced_nodes() {
-  const std::string own_name = process_status("self", "Name");
   const std::string own_users = process_status("self", "Uid");  // real, effective, saved and file system
   std::map<std::string, LocalNode> nodes;
-  for (const auto& process : list_proc("/proc")) {
+  std::error_code error;
+  for (const std::filesystem::path& process : std::filesystem::directory_iterator("/proc", error)) {
     const std::string id = process.filename();
-    if (!parse_integer<pid_t>(id)) continue;
-    const std::string name = process_status(id, "Name");
-    if (name != own_name && name != "sluice" && name != "litefs") continue;
-    std::error_code error;
-    if (process_status(id, "Uid") != own_users ||
-        !std::filesystem::equivalent(process / "ns/net", "/proc/self/ns/net", error) ||
-        !std::filesystem::equivalent(process / "root", "/", error))
+    if (!parse_integer<pid_t>(id) || process_status(id, "Uid") != own_users ||
+        !std::filesystem::equivalent(process / "ns/net", "/proc/self/ns/net", error))
       continue;
-    if (auto node = read_announcement(process)) nodes.emplace(id, std::move(*node));
+    auto node = read_announcement(process);
+    if (node && std::filesystem::equivalent(process / "root", "/", error))
+      nodes.emplace(id, std::move(*node));
   }
   return nodes;
 }
@@ -99,11 +104,29 @@ std::map<std::string, LocalNode> announced_nodes() {
 }  // namespace
 
 bool LocalNode::has_url(const std::string& other) const {
-  const auto wanted = net::parse_node_url(other);
-  return wanted && std::ranges::any_of(std::array{url, advertised_url}, [&](const std::string& one) {
-           const auto own = net::parse_node_url(one);
-           return own && own->port == wanted->port && own->host == wanted->host;
-         });
+  const auto address_of = [](const std::string& text) {
+    auto address = net::parse_node_url(text);
+    if (address && (address->host == "localhost" || address->host == "::1")) address->host = "127.0.0.1";
+    return address ? address->to_string() : std::string();
+  };
+  const std::string wanted = address_of(other);
+  return !wanted.empty() && (wanted == address_of(url) || wanted == address_of(advertised_url));
+}
+
+Result<void> LocalNode::check_listens() const {
+  TRY_ASSIGN(const net::HostPort address, net::parse_node_url(url));
+  constexpr std::size_t kAddress = 1, kState = 3, kUser = 7;  // columns, see proc(5)
+  for (const char* path : {"/proc/net/tcp", "/proc/net/tcp6"}) {
+    std::ifstream table(path);
+    for (std::string line; std::getline(table, line);) {
+      const std::vector<std::string> columns = split_list(line, " ");
+      if (columns.size() > kUser && columns[kAddress].ends_with(fmt::format(":{:04X}", address.port)) &&
+          columns[kState] == "0A" && columns[kUser] == std::to_string(::geteuid()))
+        return {};
+    }
+  }
+  return make_error(Errc::unavailable,
+                    "the node does not listen at " + url + "; it is starting, or its log has the cause");
 }
 
 Result<UniqueFd> announce_node(const Config& config) {

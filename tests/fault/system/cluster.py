@@ -213,9 +213,11 @@ class Cluster:
     def edge_patterns():
         return ",".join(folder + "/*" for folder in EDGE_FOLDERS)
 
-    def sluice(self, *arguments):
-        """Runs a command as an administrator. Returns its error message, or None after success."""
-        done = subprocess.run([self.binary, *arguments], capture_output=True, text=True, timeout=300, check=False)
+    def sluice(self, *arguments, on=None):
+        """Runs a command as an administrator. On the machine `on`, it must find the node and the credentials by itself.
+        Returns its error message, or None after success."""
+        prefix = [*on.enter, "env", "--ignore-environment"] if on else []
+        done = subprocess.run([*prefix, self.binary, *arguments], capture_output=True, text=True, timeout=300, check=False)
         return None if done.returncode == 0 else f"sluice {' '.join(arguments)}: {done.stderr.strip() or done.stdout.strip()}"
 
     def issue_certificates(self):

@@ -509,7 +509,7 @@ def outlast_lease_store(injector):
 def change_sync_mode(injector):
     """Later faults must lose none of the commits that had the other mode. Without forwarding, `async` would turn passthrough on."""
     for mode in ("async" if injector.has("forward") else str(len(injector.cluster.members)), "quorum"):
-        injector.wait(lambda mode=mode: injector.cluster.sluice("sync-mode", mode, "--url", injector.replica().url) is None, f"the mode is {mode}")
+        injector.wait(lambda mode=mode: injector.cluster.sluice("sync-mode", mode, on=injector.replica()) is None, f"the mode is {mode}")
         injector.expect_writes()
 
 
@@ -517,7 +517,7 @@ def change_sync_mode(injector):
 def forget_and_rejoin(injector):
     """The cluster shrinks by one running member, which joins again after a stop."""
     primary, machine = injector.primary(), injector.replica()
-    injector.wait(lambda: injector.cluster.sluice("forget", machine.name, "--url", primary.url) is None, "the member is removed")
+    injector.wait(lambda: injector.cluster.sluice("forget", machine.name, on=primary) is None, "the member is removed")
     stop(injector, machine)
     injector.end_later(machine.start, machine, (12,))
 
@@ -717,7 +717,7 @@ def restore_recent_moment(injector):
 
 
 def sync_backup(injector, primary):
-    injector.wait(lambda: injector.cluster.sluice("backup", "sync", "--url", primary.url) is None, "the backup catches up")
+    injector.wait(lambda: injector.cluster.sluice("backup", "sync", on=primary) is None, "the backup catches up")
 
 
 @fault(Impact.FAILOVER, needs={"backup", "elections"}, alone=True)

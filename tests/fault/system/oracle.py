@@ -255,7 +255,7 @@ class Oracle:
         primary = self.cluster.primary_if_whole()
         if primary is None:
             return ["there is no primary with all nodes ready and in sync"]
-        if error := self.cluster.sluice("backup", "sync", "--url", primary.url):
+        if error := self.cluster.sluice("backup", "sync", on=primary):
             return [error]
         restored, error = self.restore()
         return [error] if error else differences(tree, restored)

@@ -9,7 +9,7 @@ import subprocess
 import sys
 import unittest
 
-from cases import ClusterCase, as_root, connect, count, fill, integrity, wait_same_position, wait_until
+from cases import USER, ClusterCase, as_root, connect, count, fill, integrity, wait_same_position, wait_until
 from nodes import free_port
 
 
@@ -252,7 +252,7 @@ class Network(ClusterCase):
         token = self.file("token", "correct horse\n")
         wrong = self.file("wrong", "battery staple\n")
         primary = self.node("primary", extra=("--token-file", token))
-        _, err = self.sluice("status", "--url", primary.url, code=1)
+        _, err = self.sluice("status", "--url", primary.url, user=USER, code=1)
         self.assertIn("token", err)
         self.sluice("status", "--url", primary.url, "--token-file", wrong, code=1)
         self.sluice("status", "--url", primary.url, "--token-file", token)

@@ -8,7 +8,7 @@ import subprocess
 import sys
 import unittest.mock
 
-from cases import BINARY, ROOT, USER, ClusterCase
+from cases import BINARY, ROOT, USER, ClusterCase, as_user, wait_until
 from nodes import free_port, user_prefix
 
 
@@ -66,7 +66,7 @@ class LocalNode(ClusterCase):
 
     def test_command_finds_the_address_and_the_credentials(self):
         first = self.node_with_token("first")
-        self.assertEqual(self.found_mount(), first.mount)
+        self.assertEqual({self.found_mount(), self.found_mount("--url", f"http://localhost:{first.port}")}, {first.mount})
         self.sluice("cert", self.root + "/tls", "127.0.0.1")
         second = self.node("second", start=False)
         second.use_tls(self.root + "/tls")
@@ -93,9 +93,20 @@ class LocalNode(ClusterCase):
                 with stranger.accept()[0] as connection:
                     self.assertNotIn(b"secret", connection.recv(4096))
 
+    def test_token_does_not_reach_a_user_who_has_taken_the_port(self):
+        node = self.node("node", start=False)
+        with as_user(USER):
+            stranger = socket.create_server((node.host, node.port))
+        self.addCleanup(stranger.close)
+        with open(node.log_path, "wb") as log:
+            node.process = subprocess.Popen([BINARY, "mount", "--data", node.data, "--listen", f"{node.host}:{node.port}",
+                                             "--set", "exit-on-error=false", node.mount], env={"SLUICE_TOKEN": "secret"}, stderr=log)
+        wait_until(lambda: "waiting for a stop signal" in node.log_tail(), 30, node.log_tail)
+        self.assertIn("does not listen", self.sluice("status", code=3)[1])
+
     def test_command_ignores_the_node_of_another_user(self):
         port = str(free_port())
-        pretend = ("import os, sys; open('/proc/self/comm', 'w').write('sluice');"
+        pretend = ("import os, sys;"
                    f"os.write(os.memfd_create('sluice-node'), b'http://127.0.0.1:{port}' + bytes(7) + b'0'); print(flush=True); sys.stdin.read()")
         for user in ROOT, USER:
             with subprocess.Popen([*user_prefix(user), sys.executable, "-c", pretend], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
