@@ -1,8 +1,11 @@
 #include "net/bucket/credentials.h"
 
 #include <fmt/format.h>
+#include <pwd.h>
+#include <unistd.h>
 
 #include <algorithm>
+#include <array>
 #include <boost/algorithm/string/trim.hpp>
 #include <cstdlib>
 #include <map>
@@ -32,9 +35,19 @@ std::optional<AwsCredentials> from_environment() {
   return found;
 }
 
+// systemd sets no HOME for a system service.
+std::string home_directory() {
+  if (std::string home = environment("HOME"); !home.empty()) return home;
+  passwd entry{};
+  passwd* found = nullptr;
+  std::array<char, 4096> buffer{};
+  ::getpwuid_r(::geteuid(), &entry, buffer.data(), buffer.size(), &found);
+  return found != nullptr ? found->pw_dir : "";
+}
+
 std::optional<AwsCredentials> from_shared_file() {
   const std::string path =
-      environment_or("AWS_SHARED_CREDENTIALS_FILE", environment("HOME") + "/.aws/credentials");
+      environment_or("AWS_SHARED_CREDENTIALS_FILE", home_directory() + "/.aws/credentials");
   const std::string wanted = "[" + environment_or("AWS_PROFILE", "default") + "]";
   const auto content = read_trimmed(path);
   if (content.has_error()) return std::nullopt;
