@@ -6,8 +6,10 @@
 
 #include "base/log.h"
 #include "base/os.h"
+#include "storage/files/file_table.h"
 #include "storage/ltx/checksum.h"
 #include "storage/ltx/decoder.h"
+#include "storage/manifest/manifest.h"
 #include "storage/snapshot/snapshot_files.h"
 #include "storage/sqlite/database_format.h"
 #include "storage/sqlite/journal.h"
@@ -83,7 +85,10 @@ class Recovery {
 
   Result<std::unique_ptr<File>> open_or_create() {
     auto existing = fs_.open(path_, {.write = true});
-    if (existing.has_value() || existing.error().code != Errc::not_found) return existing;
+    // I18: an ordinary file that the manifest lists as the database's successor must not be overwritten.
+    const bool is_successor = store_.manifest().find(database_.name()).is_file() &&
+                              store_.files().find(database_.name()).content != nullptr;
+    if (existing.has_value() ? !is_successor : existing.error().code != Errc::not_found) return existing;
     TRY(placement_.put_empty(database_.name()));
     return fs_.open(path_, {.write = true});
   }

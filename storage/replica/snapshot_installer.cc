@@ -4,6 +4,7 @@
 
 #include "base/check.h"
 #include "base/log.h"
+#include "storage/files/file_table.h"
 #include "storage/ltx/checksum.h"
 #include "storage/recovery/renames.h"
 #include "storage/recovery/replica_recovery.h"
@@ -612,6 +613,9 @@ Result<bool> SnapshotInstaller::fill_empty_file(const std::string& image) {
   auto live = LiveFiles::open(context_.access, name_, LiveFiles::Lookup::direct);
   if (live.has_error() || (!for_client && (*live)->lock_exclusive(kEmptyFileWaitMs).has_error()))
     return false;
+  // I18: the manifest may already list this empty file as the database's successor. The deletion of the
+  // database must then create the file again, instead of finding it in place.
+  context_.store.files().forget(name_);
   const auto fill = [&]() -> Result<void> {
     if (journal && !for_client) TRY(placement.drop_journal(name_));
     TRY((*live)->resize_for_backfill(std::uint64_t{database_.page_count()} * database_.page_size()));

@@ -305,6 +305,16 @@ class Replication(FilesCase):
 
 
 class Order(FilesCase):
+    def test_late_database_does_not_stay_in_the_empty_file_that_has_replaced_it(self):
+        primary, link, replica = self.linked_pair()
+        link.stall()
+        write(primary.path("upload"), b"the primary merges all updates of the manifest until the replica has this file")
+        shell(primary, "sqlite3 name 'CREATE TABLE t(x)'; cat name-pos >/dev/null; rm name; touch name")
+        link.heal()
+        wait_until(lambda: ("name", 0, True) in [(one["name"], one["pages"], int(one["txid"], 16) > 1) for one in replica.status()["databases"]],
+                   30, "the replica has logged the deletion")
+        wait_same_tree(primary, replica)
+
     def test_file_takes_the_name_of_a_database_that_the_replica_is_still_renaming(self):
         primary, _, replica = self.linked_pair()
         for stem in map(str, range(24)):
