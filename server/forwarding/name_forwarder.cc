@@ -195,7 +195,7 @@ int NameForwarder::send_file(const storage::FilePtr& file, int fd, fuse::Publica
   if (table.view(file).state == storage::TrackedFile::State::discarded) return EIO;
   // I19: the output gate holds responses only for the manifest updates that this node has received. A
   // response could otherwise confirm a version that a failover discards.
-  if (reply.error == 0 && !is_listed_here) return keep_for_retry();
+  if (responses_wait_ && reply.error == 0 && !is_listed_here) return keep_for_retry();
   return reply.error == ENOENT && is_removed() ? 0 : reply.error;
 }
 

@@ -509,6 +509,10 @@ class Forwarding(FilesCase):
 
     def test_close_fails_unless_replication_brings_the_version_back(self):
         primary, link, replica = self.linked_pair([*FORWARD, "--write-wait", "1s"])
+        replica.stop()
+        replica.extra += ["--sync-wait", "response", "--proxy-listen", "127.0.0.1:8080", "--proxy-target", "127.0.0.1:8000"]
+        replica.start()
+        replica.wait_ready()
         file = os.open(replica.path("upload"), os.O_CREAT | os.O_WRONLY)
         link.bytes_per_s = 2 * MB
         write(primary.path("large"), os.urandom(60 * MB))  # delays the manifest, but not the primary's answers
