@@ -17,7 +17,7 @@ PeerView ask_peer(const std::string& url, const net::Credentials& credentials) {
                           .max_response_bytes = 4u << 20});
   const auto reply = client.get("/v1/cluster?local=1");
   if (reply.has_error()) return {url, make_error(Errc::unavailable, reply.error().message)};
-  if (reply->status == 403) return {url, make_error(Errc::unsupported, "forbidden")};
+  if (reply->status == 403) return {url, make_error(Errc::unsupported, expect_ok(reply).error().message)};
   if (const auto refused = expect_ok(reply); refused.has_error())
     return {url, make_error(Errc::protocol, refused.error().message)};
   return {url, parse_cluster_status(reply->body)};
