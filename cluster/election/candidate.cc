@@ -60,9 +60,10 @@ Result<void> Candidate::campaign() {
   for (const Lacking& lacking : plan.lacking) TRY(fetch(lacking));
   if (ctx_.role.can_recover()) {
     TRY(recover_from_backup());
-    // Only this node has the restored data. If the backup was empty, the members still have everything.
+    // Only this node has the restored data. If the backup was empty, the members have everything,
+    // and so do the nodes of a first election.
     const bool keeps_members =
-        ctx_.role.can_recover() && plan.enough && ctx_.membership.record().find(ctx_.node_id()) != nullptr;
+        ctx_.role.can_recover() && plan.enough && !ctx_.membership.record().excludes(ctx_.node_id());
     TRY(keeps_members
             ? ctx_.membership.begin_epoch(answers, plan, ctx_.role)
             : ctx_.membership.begin_alone(cluster_id_of(plan.lineage), answers.front().member, ctx_.role));

@@ -88,6 +88,16 @@ void add_database_problems(ProblemList& list, const NodeStatus& status) {
       });
 }
 
+// The cluster record has only the replica's id, or only its address.
+std::string describe_unrecorded_member(const NodeStatus& status, const replication::ReplicaStatus& replica) {
+  if (!status.election || !replica.is_member) return {};
+  for (const cluster::Member& member : status.election->members)
+    if ((member.id == replica.node_id) != cluster::is_same_address(member.url, replica.url))
+      return fmt::format("{} has a new address or disk, and does not count in elections yet",
+                         replica.hostname);
+  return {};
+}
+
 void add_replication_problems(ProblemList& list, const NodeStatus& status) {
   if (!status.recovery.empty())
     list.add(Severity::error, "the node waits for its backup: " + status.recovery,
@@ -122,18 +132,9 @@ void add_replication_problems(ProblemList& list, const NodeStatus& status) {
   if (status.sync == "quorum" && status.election && status.election->members.size() == 1)
     list.add(Severity::warning, "this node is the only member, so each quorum commit is on one disk only",
              "start two more nodes");
-  if (status.election)
-    list.add_each(status.replicas, Severity::warning, "members have moved",
-                  "wait before you stop another node", [&status](const replication::ReplicaStatus& replica) {
-                    const auto& listed = status.election->members;
-                    const auto member = std::ranges::find(listed, replica.node_id, &cluster::Member::id);
-                    if (!replica.is_member || member == listed.end() ||
-                        cluster::is_same_address(member->url, replica.url))
-                      return std::string();
-                    return fmt::format(
-                        "the member at {} has moved to {}, and does not count in elections yet", member->url,
-                        replica.url);
-                  });
+  list.add_each(status.replicas, Severity::warning, "members have a new address or disk",
+                "wait before you stop another node",
+                [&status](const auto& replica) { return describe_unrecorded_member(status, replica); });
   const std::size_t members = status.election ? status.election->members.size() : 1;
   if (const auto& mode = status.cluster_sync;
       mode && mode->copies_of(members) < status.configured_sync.copies_of(members))

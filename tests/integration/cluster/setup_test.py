@@ -9,6 +9,7 @@ import sys
 import unittest.mock
 
 from cases import BINARY, ROOT, USER, ClusterCase, as_user, wait_until
+from cluster_nodes import ClusterNode, Etcd, Loopback
 from nodes import free_port, user_prefix
 
 
@@ -112,3 +113,21 @@ class LocalNode(ClusterCase):
             with subprocess.Popen([*user_prefix(user), sys.executable, "-c", pretend], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
                 self.assertEqual(process.stdout.readline(), b"\n")
                 self.assertIn(port if user == ROOT else "20202", self.sluice("status", code=3)[1])
+
+
+class FirstElection(ClusterCase):
+    user = ROOT
+
+    def test_all_listed_nodes_are_members_from_the_start_despite_a_backup(self):
+        network = Loopback(3)
+        store = Etcd(network, self.root)
+        self.addCleanup(store.kill)
+        store.start()
+        nodes = [ClusterNode(BINARY, self.root, network, store, number) for number in range(3)]
+        for node in nodes:
+            node.extra += ["--sync", "quorum", "--backup", f"file://{self.root}/backup", "--members", ",".join(one.url for one in nodes)]
+            self.addCleanup(node.close)
+            node.start()
+        primary = wait_until(lambda: next((node for node in nodes if node.is_primary()), None), 60, "a node leads")
+        wait_until(lambda: len(primary.status()["election"]["members"]) == 3, 30, primary.log_tail)
+        self.assertNotIn("adding the member", primary.log_tail(200))
