@@ -154,7 +154,7 @@ Result<void> promote(const PromoteArguments& a) {
     return {};
   }
   TRY(become_primary(client, a.force ? Promotion::force : Promotion::handoff));
-  std::printf("%s is the primary\n", client.url().c_str());
+  std::printf("%s is the primary\n", a.url.empty() ? "this node" : a.url.c_str());
   return {};
 }
 

@@ -63,7 +63,7 @@ Result<std::string> node_config(const InitArguments& a, const std::string& host)
   std::vector<std::string> members;
   std::ranges::transform(a.hosts, std::back_inserter(members), member_url);
   std::string text = fmt::format(
-      R"(# Written by `sluice init`. The files of this directory belong in /etc/sluice on one node.
+      R"(# Written by `sluice init`. It belongs in /etc/sluice on one node.
 fuse:
   dir: /srv/databases
   owner: {}
@@ -90,8 +90,8 @@ backup:
     text += fmt::format("proxy:\n  addr: \":8080\"\n  target: {}\n", yaml_scalar(a.proxy_target));
   if (!a.application.empty())
     text += "exec: " +
-            yaml_scalar(fmt::format("setpriv --reuid {} --regid {} --clear-groups -- {}", owner->uid,
-                                    owner->gid, join_command(a.application))) +
+            yaml_scalar(fmt::format("setpriv --reuid {} --regid {} --clear-groups --reset-env -- {}",
+                                    owner->uid, owner->gid, join_command(a.application))) +
             "\n";
   MountArguments mount;
   mount.config_file = "sluice.yml";
@@ -116,21 +116,39 @@ Result<void> check_hosts(const std::vector<std::string>& hosts) {
   return {};
 }
 
-/// A second run may add nodes. Any other difference is an edit that it would undo, or a mistyped argument.
-Result<void> check_only_members_change(const NodeFiles& node) {
-  const std::string path = node.directory + "/sluice.yml";
-  const auto present = read_file(real_file_system(), path, kMaxInitFileBytes);
-  if (present.has_error()) return present.error().code == Errc::not_found ? Result<void>() : present.error();
-  const auto settings = [](std::string_view text) {
-    std::vector<std::string> lines = split_list(text, "\n");
-    std::erase_if(lines, [](const std::string& line) { return line.starts_with("members:"); });
-    return lines;
+/// The path of the host's sluice.yml from an earlier run, or else of any host's. Empty if there is none.
+std::string earlier_config(const std::string& directory, const std::string& host) {
+  std::error_code error;
+  std::set<std::filesystem::path> paths;
+  for (const auto& entry : std::filesystem::directory_iterator(directory, error))
+    if (const auto path = entry.path() / "sluice.yml"; std::filesystem::exists(path, error))
+      paths.insert(path);
+  for (const auto& path : paths)
+    if (path.parent_path().filename() == host) return path;
+  return paths.empty() ? "" : *paths.begin();
+}
+
+/// Returns the file at `path`, with the operator's edits, and with the hosts of `generated`. Errc::exists if
+/// it contradicts another argument.
+Result<std::string> merge_config(const std::string& path, const std::string& generated) {
+  TRY_ASSIGN(const Bytes content, read_file(real_file_system(), path, kMaxInitFileBytes));
+  std::string text = std::string(as_text(content));
+  const auto line_of = [](const std::string& config, const std::string& key) {
+    const std::size_t start = std::min(config.find("\n" + key), config.size());
+    return config.substr(start, config.find('\n', start + 1) - start);
   };
-  if (settings(as_text(*present)) == settings(node.config)) return {};
-  return make_error(
-      Errc::exists,
-      path +
-          " has other settings; repeat the arguments of the first run, or replace the settings with --force");
+  const auto differs = [&path](const std::string& key) {
+    return make_error(Errc::exists, fmt::format("{} has another line '{}'; repeat the arguments of the first "
+                                                "run, or discard the file and its edits with --force",
+                                                path, boost::trim_copy(key)));
+  };
+  for (const std::string key : {"  owner:", "  url:", "  target:", "exec:"})
+    if (text.find(line_of(generated, key)) == std::string::npos) return differs(key);
+  for (const std::string key : {"  hostname:", "  advertise-url:", "  members:"}) {
+    if (line_of(text, key).empty()) return differs(key);
+    boost::replace_first(text, line_of(text, key), line_of(generated, key));
+  }
+  return text;
 }
 
 Result<void> make_private_directory(const std::string& path) {
@@ -139,14 +157,12 @@ Result<void> make_private_directory(const std::string& path) {
 }
 
 /// Replaces only sluice.yml, because a node may be using the other files.
-Result<void> write_node_files(const NodeFiles& node, const std::string& authority,
-                              std::string_view backup_key) {
+Result<void> write_node_files(const NodeFiles& node, const std::string& authority) {
   TRY(make_private_directory(node.directory));
   const auto is_missing = [&node](const char* name) {
     return !value_or(real_file_system().exists(node.directory + name), true);
   };
   if (is_missing("/ca.pem")) TRY(write_text_file(node.directory + "/ca.pem", authority, 0644));
-  if (is_missing("/backup.key")) TRY(write_text_file(node.directory + "/backup.key", backup_key, 0600));
   if (is_missing("/node.pem") || is_missing("/node.key"))
     TRY(write_key_pair(node.directory + "/node", node.certificate));
   return write_text_file(node.directory + "/sluice.yml", node.config, 0644);
@@ -169,11 +185,13 @@ Result<void> init_cluster(const InitArguments& a) {
   std::vector<NodeFiles> nodes;
   for (const std::string& host : a.hosts) {
     TRY_ASSIGN(std::string config, node_config(a, host));
+    if (const std::string earlier = earlier_config(a.directory, host); !earlier.empty() && !a.force) {
+      TRY_ASSIGN(config, merge_config(earlier, config));
+    }
     // A command on a replica uses its node's certificate to call the primary.
     const auto request = certificate_request("node", {host}, Grant{AccessRole::admin}, kCertificateDays);
     TRY_ASSIGN(net::KeyPair certificate, net::issue_certificate(authority, request));
     nodes.push_back({a.directory + "/" + host, std::move(config), std::move(certificate)});
-    if (!a.force) TRY(check_only_members_change(nodes.back()));
   }
 
   if (!found) {
@@ -181,12 +199,11 @@ Result<void> init_cluster(const InitArguments& a) {
     TRY(backup::generate_key(key_path, backup::KeyFile::create));
     TRY(write_key_pair(a.directory + "/ca", authority));
   }
-  TRY_ASSIGN(const Bytes backup_key, read_file(real_file_system(), key_path, kMaxInitFileBytes));
   for (const NodeFiles& node : nodes) {
-    TRY(write_node_files(node, authority.certificate, as_text(backup_key)));
+    TRY(write_node_files(node, authority.certificate));
     print_line("wrote " + node.directory + "/");
   }
-  print_line("Copy the files of each directory to /etc/sluice on its node, and run `sluice doctor` there.");
+  print_line("Copy each node's files and backup.key to its /etc/sluice, and run `sluice doctor` there.");
   print_line("Keep " + a.directory + " in a safe place, apart from the nodes and the bucket:");
   print_line("no backup can be restored without backup.key, and no node can be added without ca.key.");
   if (nodes.size() < 3)
@@ -213,7 +230,7 @@ void add_init_command(CLI::App& app, std::vector<std::string> application, Comma
   init->add_option("--proxy-target", a->proxy_target,
                    "where a web application listens; the proxy serves it on port 8080")
       ->type_name("HOST:PORT");
-  init->add_flag("--force", a->force, "replace the settings of an earlier run; keys are never replaced");
+  init->add_flag("--force", a->force, "discard the settings of an earlier run, but keep its keys");
   init->footer(
       "Add `-- APP ARG...` to have each node run the application as --owner. To add a node, repeat the "
       "command with one more HOST.");

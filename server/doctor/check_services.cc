@@ -46,6 +46,13 @@ Result<void> check_ports(const Config& config) {
   return {};
 }
 
+/// `sluice init` starts the application as `setpriv OPTION... -- PROGRAM`.
+std::vector<std::string> programs_of(const std::vector<std::string>& argv) {
+  const auto dashes = std::ranges::find(argv, "--");
+  if (argv.front() != "setpriv" || argv.end() - dashes < 2) return {argv.front()};
+  return {argv.front(), dashes[1]};
+}
+
 Result<void> check_program(const std::string& program) {
   const char* const search = std::getenv("PATH");
   std::vector<std::string> candidates = split_list(search != nullptr ? search : "/bin:/usr/bin", ":");
@@ -109,8 +116,8 @@ Findings check_services(const Config& config) {
   if (!is_running(config))
     findings.push_back(finding_of("port", check_ports(config), config.listen + " is free"));
   for (const ExecCommand& command : config.exec)
-    findings.push_back(finding_of("application", check_program(command.argv.front()),
-                                  command.argv.front() + " is executable"));
+    for (const std::string& program : programs_of(command.argv))
+      findings.push_back(finding_of("application", check_program(program), program + " is executable"));
   const auto secrets = Secrets::load(config.secrets);
   findings.push_back(secrets.has_value() ? check_secrets(config, *secrets)
                                          : finding_of("security", secrets, ""));

@@ -25,14 +25,17 @@ class Init(ClusterCase):
 
     def test_second_run_adds_a_node_and_replaces_no_key(self):
         self.assertIn("fewer than three", self.init("a", "10.0.0.2"))
+        with open(self.root + "/cluster/10.0.0.2/sluice.yml", "a", encoding="ascii") as config:
+            config.write("local: cache\n")
         before = self.files()
-        self.assertIn("has other settings", self.init("a", "10.0.0.2", "c", backup="s3://bucket/typo", code=1))
+        self.assertIn("another line 'url:'", self.init("c", backup="s3://bucket/typo", code=1))
         self.assertEqual(self.files(), before)
         self.init("a", "10.0.0.2", "fd00::3")
+        self.assertRegex(self.files()["fd00::3/sluice.yml"], r'(?s)advertise-url: "https://\[fd00::3\]:20202".*local: cache')
         self.init("a", "10.0.0.2", "fd00::3", owner="1:1", extra=["--force"])
         after = self.files()
         self.assertEqual({name for name in before if after[name] != before[name]}, {"a/sluice.yml", "10.0.0.2/sluice.yml"})
-        self.assertEqual([after["fd00::3/backup.key"], after["fd00::3/ca.pem"]], [before["a/backup.key"], before["a/ca.pem"]])
+        self.assertEqual(after["fd00::3/ca.pem"], before["a/ca.pem"])
         self.assertEqual({os.stat(f"{self.root}/cluster/{name}").st_mode & 0o777 for name in after if name.endswith(".key")}, {0o600})
         for lost in "backup.key", "ca.key", "ca.pem":
             os.unlink(f"{self.root}/cluster/{lost}")
@@ -48,11 +51,11 @@ class Init(ClusterCase):
 
     def test_application_gets_its_arguments_and_its_user(self):
         words = ["two words", "it's", '"$HOME"', "", "a\\b", "#: é"]
-        self.init("a", extra=["--", "sh", "-c", 'id -u; printf "%s\\n" "$@"', "sh", *words])
+        self.init("a", extra=["--", "sh", "-c", 'id -u; printf "%s\\n" "$HOME" "$@"', "sh", *words])
         config = self.file("exec.yml", self.files()["a/sluice.yml"].splitlines()[-1])
         node = self.node("node", start=False)
         out, _ = self.sluice("mount", "--config", config, "--data", node.data, "--listen", f"127.0.0.1:{node.port}", node.mount)
-        self.assertEqual(out.splitlines(), ["33", *words])
+        self.assertEqual(out.splitlines(), ["33", "/var/www", *words])
 
 
 class LocalNode(ClusterCase):
