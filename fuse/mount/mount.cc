@@ -14,12 +14,14 @@
 #include <utility>
 
 #include "base/log.h"
+#include "base/mounts.h"
 #include "base/mutex.h"
 #include "fuse/files/backing_tree.h"
 #include "fuse/files/hidden_files.h"
 #include "fuse/files/shown_inode.h"
 #include "fuse/mount/client_locks.h"
 #include "fuse/mount/covered_directory.h"
+#include "fuse/mount/csi_mount.h"
 #include "fuse/mount/mount_point.h"
 #include "fuse/mount/session.h"
 #include "fuse/ops/operations.h"
@@ -105,7 +107,7 @@ class MountImpl final : public Mount {
 
   storage::MountAccess& access() override { return access_; }
   Result<void> stop(int wait_ms) override EXCLUDES(stop_mutex_);
-  Result<UniqueFd> open_abort_file() const override { return fuse::open_abort_file(device_); }
+  Result<UniqueFd> open_abort_file() const override;
   void on_session_end(std::function<void()> callback) override;
   IoPath io_path() const override { return io_; }
   void beat() override;
@@ -129,6 +131,9 @@ class MountImpl final : public Mount {
   Result<void> probe_passthrough(int device_fd);
   Result<IoPath> choose_path(const MountOptions& options, int device_fd);
   Result<UniqueFd> open_device(const MountOptions& options);
+  Result<UniqueFd> mount_anew(const MountOptions& options);
+  bool abort_connection() const;
+  Result<void> end_mount(bool detach);
   Result<void> restore(int device_fd);
   Result<void> resume_serving(const MountOptions& options);
   Result<void> keep(const MountOptions& options, int device_fd);
@@ -150,6 +155,7 @@ class MountImpl final : public Mount {
   std::uint64_t taken_ = 0;                 ///< request count at the last beat()
   std::string mountpoint_;
   dev_t device_ = 0;
+  UniqueFd abort_file_;  ///< from the CSI plugin or the previous process; otherwise opened on demand
   IoPath io_ = IoPath::native;
   std::atomic<bool> stopping_{false};
   Mutex stop_mutex_;
@@ -231,21 +237,55 @@ Result<UniqueFd> MountImpl::open_device(const MountOptions& options) {
     TRY_ASSIGN(const dev_t there, device_of(mountpoint_));
     if (there != device_)
       return make_error(Errc::unavailable, "mount point " + mountpoint_ + " was unmounted");
+    abort_file_ = options.descriptors->take(kAbortName);
     return std::move(hot_restart_.device);
   }
   // I9: wait until the kernel's cached data about the databases of an earlier mount has expired.
   std::this_thread::sleep_until(options.alone_since + kOrphansForget);
-  TRY_ASSIGN(const CoveredDirectory covered, CoveredDirectory::open(mountpoint_));
-  TRY_ASSIGN(UniqueFd device, covered.mount(options.allow_other));
-  if (const Result<void> done = covered.protect(options.immutable_mount_point); done.has_error())
-    LOG_WARN("applications may create files in the mount point while Sluice is down: {}",
-             done.error().message);
+  TRY_ASSIGN(UniqueFd device, mount_anew(options));
   {
     MutexLock lock(stop_mutex_);
     mounted_ = true;
   }
   TRY_ASSIGN(device_, device_of(mountpoint_));
   return device;
+}
+
+Result<UniqueFd> MountImpl::mount_anew(const MountOptions& options) {
+  if (is_in_csi_volume(mountpoint_)) {
+    TRY_ASSIGN(CsiMount mount, mount_through_csi(mountpoint_, options.allow_other));
+    abort_file_ = std::move(mount.abort_file);
+    return std::move(mount.device);
+  }
+  TRY_ASSIGN(const CoveredDirectory covered, CoveredDirectory::open(mountpoint_));
+  TRY_ASSIGN(UniqueFd device, covered.mount(options.allow_other));
+  if (const Result<void> done = covered.protect(options.immutable_mount_point); done.has_error())
+    LOG_WARN("applications may create files in the mount point while Sluice is down: {}",
+             done.error().message);
+  return device;
+}
+
+Result<UniqueFd> MountImpl::open_abort_file() const {
+  if (!abort_file_) return open_fuse_abort_file(device_);
+  UniqueFd copy(::fcntl(abort_file_.get(), F_DUPFD_CLOEXEC, 0));
+  if (!copy) return errno_error("duplicate the connection's abort file", errno);
+  return copy;
+}
+
+/// Fails pending requests and the workers' reads. Returns false if that is impossible.
+bool MountImpl::abort_connection() const {
+  const auto file = open_abort_file();
+  return file.has_value() && ::write(file->get(), "1", 1) == 1;
+}
+
+/// Like unmount(). In a CSI volume it only ends the connection, so that a node can stop while the plugin is
+/// down. The plugin removes the mount when the container exits.
+Result<void> MountImpl::end_mount(bool detach) {
+  if (!is_in_csi_volume(mountpoint_)) return unmount(mountpoint_, device_, detach);
+  if (!detach && !handles_.list().empty())
+    return make_error(Errc::busy, "mount point " + mountpoint_ + " is in use");
+  if (!abort_connection()) return make_error(Errc::io, "the FUSE connection could not be aborted");
+  return {};
 }
 
 /// Restores the previous process's nodes and open files.
@@ -270,6 +310,7 @@ Result<void> MountImpl::restore(int device_fd) {
 Result<void> MountImpl::keep(const MountOptions& options, int device_fd) {
   hot_restart_.state->header().device = device_;
   hot_restart_.state->header().plain = io_ == IoPath::plain ? 1 : 0;
+  if (const auto file = open_abort_file()) TRY(options.descriptors->keep(kAbortName, file->get()));
   if (!session_->can_resend()) {
     LOG_WARN(
         "no hot restart: this kernel cannot resend FUSE requests (Linux 6.9 or later is required), so a "
@@ -294,12 +335,13 @@ Result<void> MountImpl::unmount_patiently(int wait_ms) {
   auto next_report =
       start + std::chrono::milliseconds(2 * kBusyRetry_ms);  // RELEASE can arrive after close() returns
   for (;;) {
-    auto done = unmount(mountpoint_, device_, false);
+    auto done = end_mount(false);
     if (done || done.error().code != Errc::busy) return done;
     const auto now = monotonic_now();
     if (now >= next_report || now >= deadline) {
       const std::string users = mount_users(mountpoint_, device_);
-      LOG_WARN("mount point {} is in use by {}", mountpoint_, users.empty() ? "the kernel only" : users);
+      LOG_WARN("mount point {} is in use by {}", mountpoint_,
+               users.empty() ? "the kernel or another container" : users);
       next_report = now + std::chrono::milliseconds(kBusyReport_ms);
     }
     if (now >= deadline) return done;
@@ -311,7 +353,7 @@ void MountImpl::end_session() {
   if (!session_) return;
   if (!session_->wait_ended(kEndDeadline_ms)) {
     // The mount was detached with files open, or still exists in another mount namespace.
-    if (!abort_connection(device_))
+    if (!abort_connection())
       LOG_WARN("the FUSE connection could not be aborted; waiting until its last file is closed");
     while (!session_->wait_ended(kBusyReport_ms)) LOG_WARN("waiting for the mount's worker threads to end");
   }
@@ -332,11 +374,11 @@ Result<void> MountImpl::stop(int wait_ms) {
   auto unmounted = unmount_patiently(wait_ms);
   if (!unmounted && unmounted.error().code == Errc::busy) {
     LOG_WARN("detaching {} from the processes that still use it", mountpoint_);
-    unmounted = unmount(mountpoint_, device_, true);
-    if (session_ && !session_->wait_ended(0) && !abort_connection(device_))
+    unmounted = end_mount(true);
+    if (session_ && !session_->wait_ended(0) && !abort_connection())
       LOG_WARN("the FUSE connection could not be aborted");
   }
-  if (!unmounted && session_ && !session_->wait_ended(0) && !abort_connection(device_)) {
+  if (!unmounted && session_ && !session_->wait_ended(0) && !abort_connection()) {
     // Only the end of the process can stop the workers now. The next start recovers as after a crash.
     LOG_ERROR("cannot unmount {}: {}; ending the process", mountpoint_, unmounted.error().message);
     std::_Exit(EXIT_FAILURE);

@@ -12,22 +12,21 @@
 
 #include <array>
 #include <cerrno>
-#include <charconv>
 #include <climits>
 #include <cstdlib>
 #include <fstream>
-#include <sstream>
 #include <string_view>
 
+#include "base/csi_volume.h"
 #include "base/fd.h"
 #include "base/log.h"
+#include "base/mounts.h"
 #include "fuse/files/kind.h"
+#include "fuse/mount/csi_mount.h"
 #include "fuse/mount/fusermount.h"
 
 namespace sluice::fuse {
 namespace {
-
-constexpr const char* kType = "fuse.sluice";
 
 Error bad_mount_point(const std::string& path, std::string_view why) {
   return make_error(Errc::invalid_argument, fmt::format("mount point {}: {}", path, why));
@@ -35,50 +34,6 @@ Error bad_mount_point(const std::string& path, std::string_view why) {
 
 bool is_inside(const std::string& path, const std::string& directory) {
   return path == directory || path.starts_with(directory == "/" ? directory : directory + "/");
-}
-
-/// mountinfo writes spaces, tabs, line ends and backslashes as three octal digits.
-std::string unescape(const std::string& text) {
-  std::string out;
-  for (std::size_t i = 0; i < text.size(); ++i) {
-    unsigned code = 0;
-    if (text[i] == '\\' && i + 3 < text.size() &&
-        std::from_chars(text.data() + i + 1, text.data() + i + 4, code, 8).ptr == text.data() + i + 4) {
-      out += static_cast<char>(code);
-      i += 3;
-    } else {
-      out += text[i];
-    }
-  }
-  return out;
-}
-
-struct MountedHere {
-  std::string type;
-  dev_t device = 0;
-};
-
-/// Returns the topmost mount at `path` (empty type if none). Uses mountinfo because stat() could hang.
-MountedHere mounted_at(const std::string& path) {
-  std::ifstream in("/proc/self/mountinfo");
-  std::string line;
-  MountedHere top;
-  while (std::getline(in, line)) {
-    // "36 35 98:0 /root /mount/point opts - type source superopts"; spaces in paths are \040.
-    std::istringstream fields(line);
-    std::string id, parent, device, root, point;
-    if (!(fields >> id >> parent >> device >> root >> point)) continue;
-    const std::size_t dash = line.find(" - ");
-    const std::size_t colon = device.find(':');
-    if (dash == std::string::npos || colon == std::string::npos || unescape(point) != path) continue;
-    top.type = line.substr(dash + 3, line.find(' ', dash + 3) - dash - 3);
-    unsigned major_number = 0;
-    unsigned minor_number = 0;
-    std::from_chars(device.data(), device.data() + colon, major_number);
-    std::from_chars(device.data() + colon + 1, device.data() + device.size(), minor_number);
-    top.device = makedev(major_number, minor_number);
-  }
-  return top;
 }
 
 /// True for a side file without a database. A client of a dead node creates journals by path, so they land in
@@ -128,11 +83,12 @@ bool process_uses(const std::string& proc, const std::string& path, dev_t device
 
 // A killed node leaves an unusable mount behind.
 Result<void> detach_if_dead(const std::string& path) {
+  if (is_in_csi_volume(path)) return {};  // the plugin detaches it
   // stat(2) may use cached attributes, but statfs(2) always sends a request.
   struct statfs answer {};
   if (::statfs(path.c_str(), &answer) == 0 || (errno != ENOTCONN && errno != ECONNABORTED))
     return boost::system::in_place_value;
-  if (mounted_at(path).type != kType)
+  if (mounted_at(path).type != kSluiceMountType)
     return bad_mount_point(path, fmt::format("a dead mount is there; remove it with: umount -l {}", path));
   LOG_INFO("detaching the mount that a dead node left at {}", path);
   if (::umount2(path.c_str(), UMOUNT_NOFOLLOW | MNT_DETACH) == 0) return boost::system::in_place_value;
@@ -146,6 +102,12 @@ Result<std::string> resolve_mount_point(const std::string& path) {
 }
 
 Result<std::string> check_mount_point(const std::string& path, const std::string& backing_dir) {
+  if (is_in_csi_volume(path)) {
+    auto resolved = resolve_mount_point(path);
+    if (resolved.has_value() && resolved->ends_with(csi_volume::kMountPoint)) return resolved;
+    return bad_mount_point(path,
+                           fmt::format("in a CSI volume, use the directory {}", csi_volume::kMountPoint));
+  }
   TRY(detach_if_dead(path));
   struct stat st {};
   if (::stat(path.c_str(), &st) != 0) {
@@ -157,7 +119,7 @@ Result<std::string> check_mount_point(const std::string& path, const std::string
   if (is_inside(absolute, backing_dir) || is_inside(backing_dir, absolute))
     return bad_mount_point(path,
                            fmt::format("overlaps the data directory ({}); choose another", backing_dir));
-  if (mounted_at(absolute).type == kType)
+  if (mounted_at(absolute).type == kSluiceMountType)
     return bad_mount_point(path, "already a Sluice mount; stop that node first (or umount it)");
   TRY(check_empty(absolute));
   return absolute;
@@ -178,7 +140,8 @@ Result<UniqueFd> mount_fuse(const std::string& path, bool allow_other) {
   const std::string options =
       fmt::format("fd={},rootmode=40000,user_id={},group_id={},default_permissions{}", device.get(),
                   ::geteuid(), ::getegid(), allow_other ? ",allow_other" : "");
-  if (::mount("sluice", path.c_str(), kType, MS_NOSUID | MS_NODEV | MS_NOATIME, options.c_str()) != 0) {
+  if (::mount("sluice", path.c_str(), kSluiceMountType, MS_NOSUID | MS_NODEV | MS_NOATIME, options.c_str()) !=
+      0) {
     const int err = errno;
     if (err == EPERM && ::geteuid() != 0) {
       device.reset();
@@ -192,41 +155,22 @@ Result<UniqueFd> mount_fuse(const std::string& path, bool allow_other) {
 }
 
 Result<dev_t> device_of(const std::string& path) {
-  const MountedHere here = mounted_at(path);
-  if (here.type != kType) return make_error(Errc::internal, "mount point " + path + " is not a Sluice mount");
+  const MountEntry here = mounted_at(path);
+  if (here.type != kSluiceMountType)
+    return make_error(Errc::internal, "mount point " + path + " is not a Sluice mount");
   return here.device;
 }
 
 Result<void> unmount(const std::string& path, dev_t device, bool detach) {
   // The path may have been unmounted or mounted over. Never remove another mount.
-  const MountedHere here = mounted_at(path);
-  if (here.type != kType || here.device != device) return boost::system::in_place_value;
+  const MountEntry here = mounted_at(path);
+  if (here.type != kSluiceMountType || here.device != device) return boost::system::in_place_value;
   if (::umount2(path.c_str(), UMOUNT_NOFOLLOW | (detach ? MNT_DETACH : 0)) == 0)
     return boost::system::in_place_value;
   if (errno == EBUSY) return Error{Errc::busy, "mount point " + path + " is in use", EBUSY};
   if (errno == EINVAL) return boost::system::in_place_value;  // no longer a mount point
   if (errno == EPERM) return fuserunmount(path, detach);
   return errno_error("umount " + path, errno);
-}
-
-Result<UniqueFd> open_abort_file(dev_t device) {
-  const std::string file = fmt::format("{}/abort", minor(device));
-  UniqueFd found(::open(("/sys/fs/fuse/connections/" + file).c_str(), O_WRONLY | O_CLOEXEC));
-  if (found) return found;
-  // Containers often do not mount fusectl. Use a detached instance, which disappears with its descriptor.
-  const UniqueFd context(::fsopen("fusectl", FSOPEN_CLOEXEC));
-  if (!context || ::fsconfig(context.get(), FSCONFIG_CMD_CREATE, nullptr, nullptr, 0) != 0)
-    return errno_error("open fusectl", errno);
-  const UniqueFd control(::fsmount(context.get(), FSMOUNT_CLOEXEC, 0));
-  if (!control) return errno_error("mount fusectl", errno);
-  found = UniqueFd(::openat(control.get(), file.c_str(), O_WRONLY | O_CLOEXEC));
-  if (!found) return errno_error("open fusectl's " + file, errno);
-  return found;
-}
-
-bool abort_connection(dev_t device) {
-  const auto file = open_abort_file(device);
-  return file.has_value() && ::write(file->get(), "1", 1) == 1;
 }
 
 std::string mount_users(const std::string& path, dev_t device) {

@@ -32,11 +32,8 @@ Result<dev_t> device_of(const std::string& path);
 /// Unmounts `path` if `device` is mounted there. Returns Errc::busy while files are open.
 Result<void> unmount(const std::string& path, dev_t device, bool detach);
 
-/// Opens the connection's fusectl abort file. Any process may later write "1" to the descriptor to abort this
-/// connection; it never affects a later connection with the same number.
-Result<UniqueFd> open_abort_file(dev_t device);
-/// Aborts the connection, failing pending requests and workers' reads. Returns false if that is impossible.
-bool abort_connection(dev_t device);
+/// The name of Mount::open_abort_file() in MountOptions::descriptors.
+inline constexpr const char* kAbortName = "fuse-abort";
 
 /// "1234 (sqlite3), 1240 (bash)": processes with files, mappings, working or root directories in the mount;
 /// empty if none.

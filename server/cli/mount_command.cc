@@ -162,9 +162,7 @@ int run_worker(const Config& config, DescriptorLink& link) {
   }();
   if (node.has_error()) return report_failed_start(node.error());
   die_with_supervisor(link);  // the search for orphans has changed the fsuid, which clears the setting
-  // Unclaimed descriptors belong to databases that were removed as the previous worker died. The abort file
-  // must stay in the store.
-  const UniqueFd abort_file = link.take(kAbortName);
+  // Unclaimed descriptors belong to databases that were removed as the previous worker died.
   link.drop_unclaimed();
   link.notify("READY=1");
   if (!is_hot_restart) log_wait_for_node(config, **node);

@@ -9,6 +9,7 @@
 
 #include "base/os.h"
 #include "base/temp_file.h"
+#include "fuse/mount/csi_mount.h"
 #include "fuse/mount/mount_point.h"
 #include "server/doctor/checks.h"
 #include "server/status/table.h"
@@ -141,7 +142,8 @@ Findings check_directories(const Config& config) {
                  config.data_dir + (is_missing(config.data_dir) ? " will be created" : " is usable"))};
   if (usable.has_value()) {
     findings.push_back(check_file_system(*existing));
-    if (config.io != IoChoice::plain) findings.push_back(check_fencing(*existing));
+    if (config.io != IoChoice::plain && !fuse::is_in_csi_volume(config.mountpoint))
+      findings.push_back(check_fencing(*existing));
   }
   findings.push_back(check_mount_directory(config));
   if (const std::string closed = config.owner ? closed_parent(config.mountpoint, *config.owner) : "";

@@ -9,6 +9,7 @@
 
 #include "base/kernel.h"
 #include "base/os.h"
+#include "fuse/mount/csi_mount.h"
 #include "fuse/mount/trial_mount.h"
 #include "server/doctor/checks.h"
 
@@ -75,6 +76,11 @@ Finding check_file_limit() {
 
 Findings check_machine(const Config& config) {
   Findings findings{{Level::ok, "kernel", "Linux " + kernel_release()}};
+  if (fuse::is_in_csi_volume(config.mountpoint)) {
+    findings.push_back({Level::ok, "FUSE", "left to the CSI plugin, which permits no trial mount"});
+    findings.push_back(check_file_limit());
+    return findings;
+  }
   const auto kernel = mount_temporarily(config);
   findings.push_back(finding_of("FUSE", kernel, "a trial mount works"));
   if (kernel.has_value()) {

@@ -35,10 +35,6 @@ Result<void> overwrite_life_file(const std::string& path, std::string_view state
 Result<pid_t> ConnectionWatch::start(fuse::Mount& mount, DescriptorStore* descriptors,
                                      const std::string& life) const {
   TRY_ASSIGN(const UniqueFd abort_file, mount.open_abort_file());
-  if (descriptors != nullptr && process_ == 0) {
-    const auto kept = descriptors->keep(kAbortName, abort_file.get());
-    if (kept.has_error()) LOG_WARN("{}", kept.error().message);
-  }
   SpawnOptions options;
   options.argv = {"internal-watch", std::to_string(::getpid())};
   options.subcommand = true;

@@ -20,9 +20,8 @@ namespace sluice::server {
 class ConnectionWatch {
  public:
   /// Starts `sluice internal-watch`, or restarts it if it was killed. The watcher exits soon after this
-  /// process. `descriptors` is nullptr without hot restart, and otherwise receives the connection's abort
-  /// file as kAbortName. `life` is the path of storage::kLifeFile, which exists only on a primary; the
-  /// watcher records this process's exit there.
+  /// process. `descriptors` is nullptr without hot restart. `life` is the path of storage::kLifeFile, which
+  /// exists only on a primary; the watcher records this process's exit there.
   void keep_up(fuse::Mount& mount, DescriptorStore* descriptors, const std::string& life);
 
  private:

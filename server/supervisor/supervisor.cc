@@ -21,6 +21,7 @@
 #include "base/os.h"
 #include "base/subprocess.h"
 #include "fuse/mount/mount.h"
+#include "fuse/mount/mount_point.h"
 #include "server/process/app_runner.h"
 #include "server/supervisor/shared_lease_state.h"
 #include "server/supervisor/worker_process.h"
@@ -430,7 +431,8 @@ void Supervisor::abandon_mount() {
       config_.lease.elects() || (config_.is_replica() && config_.replica_writes == ReplicaWrites::wait);
   const auto frozen = locked ? storage::set_wals_immutable(tree_, true) : Result<void>();
   if (frozen.has_error())
-    LOG_ERROR("cannot make the WALs immutable; stop all clients: {}", frozen.error().message);
+    LOG_ERROR("cannot make the WALs immutable; on the native I/O path, stop all clients: {}",
+              frozen.error().message);
 }
 
 // I6. A worker stops its writers earlier, by the same clock. This covers a worker that is suspended, hung or
@@ -482,7 +484,7 @@ void Supervisor::check_dying_worker(Clock::time_point now) {
   if (blocker != ExitBlocker::none && !worker_.aborted && now - *worker_.dying > kAbortAfter) {
     LOG_ERROR("process {} was killed but cannot exit: aborting its FUSE connection; clients get errors",
               worker_.pid);
-    const int abort_file = kept_.find(kAbortName);
+    const int abort_file = kept_.find(fuse::kAbortName);
     if (abort_file < 0 || ::write(abort_file, "1", 1) != 1)
       LOG_ERROR("the FUSE connection could not be aborted");
     worker_.aborted = true;

@@ -68,7 +68,4 @@ inline constexpr std::string_view kExclusivePrefix = "exclusive-";
 /// the next worker takes over.
 Result<void> keep_exclusive(DescriptorStore& descriptors, int directory_lock, int inheritable);
 
-/// The name of fuse::Mount::open_abort_file in the descriptor store.
-inline constexpr const char* kAbortName = "fuse-abort";
-
 }  // namespace sluice::server

@@ -1,0 +1,72 @@
+#include "base/mounts.h"
+
+#include <fcntl.h>
+#include <fmt/format.h>
+#include <sys/mount.h>
+#include <sys/sysmacros.h>
+
+#include <charconv>
+#include <fstream>
+#include <sstream>
+
+namespace sluice {
+namespace {
+
+/// mountinfo writes spaces, tabs, line ends and backslashes as three octal digits.
+std::string unescape(const std::string& text) {
+  std::string out;
+  for (std::size_t i = 0; i < text.size(); ++i) {
+    unsigned code = 0;
+    if (text[i] == '\\' && i + 3 < text.size() &&
+        std::from_chars(text.data() + i + 1, text.data() + i + 4, code, 8).ptr == text.data() + i + 4) {
+      out += static_cast<char>(code);
+      i += 3;
+    } else {
+      out += text[i];
+    }
+  }
+  return out;
+}
+
+}  // namespace
+
+std::vector<MountEntry> list_mounts() {
+  std::ifstream in("/proc/self/mountinfo");
+  std::vector<MountEntry> mounts;
+  for (std::string line; std::getline(in, line);) {
+    // "36 35 98:0 /root /mount/point options - type source options"
+    std::istringstream fields(line);
+    std::string skipped, path, type, source;
+    unsigned major_number = 0, minor_number = 0;
+    char colon = 0;
+    fields >> skipped >> skipped >> major_number >> colon >> minor_number >> skipped >> path;
+    while (fields && skipped != "-") fields >> skipped;
+    if (fields >> type >> source)
+      mounts.push_back({unescape(path), type, unescape(source), makedev(major_number, minor_number)});
+  }
+  return mounts;
+}
+
+MountEntry mounted_at(const std::string& path) {
+  MountEntry top;
+  for (MountEntry& mount : list_mounts())
+    if (mount.path == path) top = std::move(mount);
+  return top;
+}
+
+Result<UniqueFd> open_fuse_abort_file(dev_t device) {
+  const std::string file = fmt::format("{}/abort", minor(device));
+  UniqueFd found(::open(("/sys/fs/fuse/connections/" + file).c_str(), O_WRONLY | O_CLOEXEC));
+  if (found) return found;
+  // Containers often do not mount fusectl. Use a detached instance, which disappears with its descriptor.
+  const UniqueFd context(::fsopen("fusectl", FSOPEN_CLOEXEC));
+  if (!context || ::fsconfig(context.get(), FSCONFIG_CMD_CREATE, nullptr, nullptr, 0) != 0)
+    return errno_error("open fusectl", errno);
+  const UniqueFd control(::fsmount(context.get(), FSMOUNT_CLOEXEC, 0));
+  if (!control) return errno_error("mount fusectl", errno);
+  found = UniqueFd(::openat(control.get(), file.c_str(), O_WRONLY | O_CLOEXEC));
+  if (!found) return errno_error("open fusectl's " + file, errno);
+  return found;
+}
+
+}  // namespace sluice

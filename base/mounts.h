@@ -1,0 +1,34 @@
+// The mounts of this process's mount namespace. No function sends a request to a mounted file system, which
+// could hang. Thread-safe.
+#pragma once
+
+#include <sys/types.h>
+
+#include <string>
+#include <vector>
+
+#include "base/errors.h"
+#include "base/fd.h"
+
+namespace sluice {
+
+inline constexpr const char* kSluiceMountType = "fuse.sluice";
+
+/// A line of /proc/self/mountinfo; see proc(5).
+struct MountEntry {
+  std::string path;
+  std::string type;
+  std::string source;
+  dev_t device = 0;
+};
+
+/// Returns an empty list if /proc is not mounted.
+std::vector<MountEntry> list_mounts();
+/// Returns the topmost mount at the canonical `path`. Its type is empty if there is none.
+MountEntry mounted_at(const std::string& path);
+
+/// Opens a FUSE connection's fusectl abort file. Any process may later write "1" to the descriptor to abort
+/// this connection; it never affects a later connection with the same number.
+Result<UniqueFd> open_fuse_abort_file(dev_t device);
+
+}  // namespace sluice
