@@ -9,6 +9,7 @@ option(CMAKE_UNITY_BUILD "Compile several source files at once (see Library.cmak
 set(CMAKE_UNITY_BUILD_BATCH_SIZE 0)
 
 option(SLUICE_BUILD_TESTS "Build the tests" OFF)
+option(SLUICE_CSI "Build the Kubernetes CSI plugin, which needs gRPC" OFF)
 option(SLUICE_FUZZ "Build the libFuzzer targets (clang only)" OFF)
 option(SLUICE_WERROR "Treat warnings as errors" OFF)
 set(SLUICE_SANITIZE "" CACHE STRING "Sanitizers: empty, 'address' (with UBSan) or 'thread'")

@@ -3,13 +3,21 @@
 FROM debian:12 AS build
 WORKDIR /src
 COPY deploy/setup deploy/setup
-RUN sh deploy/setup --no-build
+RUN sh deploy/setup --csi --no-build
 COPY . .
-RUN sh deploy/setup --no-packages && cpack --preset release
+RUN sh deploy/setup --csi --no-packages && cpack --preset release
 
 # `--build-context package=DIRECTORY` replaces this stage with a package that is already built.
 FROM scratch AS package
-COPY --from=build /src/build/release/package/sluice_*.deb /
+COPY --from=build /src/build/release/package/*.deb /
+
+# `--target csi` builds the image of the CSI plugin; see docs/guides/kubernetes.md.
+FROM debian:12-slim AS csi
+COPY --from=package sluice-csi_*.deb /tmp/
+RUN apt-get update \
+  && apt-get install -y --no-install-recommends /tmp/sluice-csi_*.deb \
+  && rm -rf /var/lib/apt/lists/* /tmp/sluice-csi_*.deb
+ENTRYPOINT ["sluice-csi"]
 
 FROM debian:12-slim AS installed
 COPY --from=package sluice_*.deb /tmp/

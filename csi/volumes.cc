@@ -1,0 +1,58 @@
+#include "csi/volumes.h"
+
+#include <algorithm>
+
+#include "base/csi_volume.h"
+#include "base/log.h"
+#include "base/mounts.h"
+#include "base/os.h"
+
+namespace sluice::csi {
+
+Result<std::string> Volumes::pod_of(const std::string& path) const {
+  const std::size_t end = path.find('/', prefix_.size());
+  const bool is_normal = std::ranges::none_of(std::array{"//", "/./", "/../"}, [&](const char* part) {
+    return (path + "/").find(part) != path.npos;
+  });
+  if (!path.starts_with(prefix_) || end == path.npos || !is_normal ||
+      value_or(canonical_path(path), path) != path)
+    return make_error(
+        Errc::invalid_argument,
+        fmt::format("the target path '{}' is not in a pod's directory in {}; check the plugin's "
+                    "setting kubeletDir",
+                    path, prefix_));
+  return path.substr(0, end + 1);
+}
+
+void Volumes::resume() {
+  for (const MountEntry& mount : list_mounts()) {
+    // A subPath is a bind mount with the same source.
+    if (mount.source != csi_volume::kDriver || !mount.path.starts_with(prefix_) ||
+        mount.path.find("/volumes/kubernetes.io~csi/") == std::string::npos)
+      continue;
+    if (const Result<void> done = publish(mount.path); done.has_error())
+      LOG_ERROR("{}", done.error().message);
+  }
+}
+
+Result<void> Volumes::publish(const std::string& path) {
+  constexpr int kMaxPerPod = 4;  // Kubernetes does not limit inline volumes
+  TRY_ASSIGN(const std::string pod, pod_of(path));
+  MutexLock lock(mutex_);
+  if (volumes_.contains(path)) return {};
+  if (std::ranges::count_if(volumes_, [&](const auto& v) { return v.first.starts_with(pod); }) >= kMaxPerPod)
+    return make_error(Errc::too_large, fmt::format("a pod can have at most {} Sluice volumes", kMaxPerPod));
+  TRY(mount_volume(path));
+  TRY_ASSIGN(UniqueFd listener, mount_socket(path, scratch_));
+  volumes_.emplace(path, Volume::start(path, std::move(listener)));
+  return {};
+}
+
+Result<void> Volumes::unpublish(const std::string& path) {
+  TRY(pod_of(path));
+  MutexLock lock(mutex_);
+  if (const auto entry = volumes_.extract(path)) entry.mapped()->stop();
+  return unmount_volume(path);
+}
+
+}  // namespace sluice::csi
