@@ -1,5 +1,11 @@
 #include "csi/services.h"
 
+// gRPC defines these macros of base/mutex.h too.
+#undef ACQUIRED_BEFORE
+#undef GUARDED_BY
+#undef LOCK_RETURNED
+#undef NO_THREAD_SAFETY_ANALYSIS
+
 #include <grpcpp/security/server_credentials.h>
 #include <grpcpp/server.h>
 #include <grpcpp/server_builder.h>

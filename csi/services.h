@@ -3,7 +3,7 @@
 #include <string>
 
 #include "base/errors.h"
-#include "csi/volumes.h"  // must precede gRPC, which redefines the macros of base/mutex.h
+#include "csi/volumes.h"
 
 namespace sluice::csi {
 
