@@ -29,7 +29,10 @@ bool StaleRetries::hold(pid_t thread, InodeId node) {
   InodeId oldest;
   {
     MutexLock lock(mutex_);
-    held_.push_back(retries_[thread] = {node, deadline_in(kRetryTime)});
+    held_.push_back({node, deadline_in(kRetryTime)});
+    // All clients in other PID namespaces have the ID 0, so any of their lookups may be the retry. take()
+    // must not mistake a first attempt for one, because that open could get an outdated version of the file.
+    if (thread != 0) retries_[thread] = held_.back();
     if (held_.size() > kMaxHeldFiles) {
       oldest = held_.front().node;
       held_.erase(held_.begin());
