@@ -17,6 +17,7 @@
 #include "storage/replica/pending_file.h"
 #include "storage/sqlite/change_counter.h"
 #include "storage/tree/ordinary_files.h"
+#include "storage/tree/own_access.h"
 
 namespace sluice::fuse {
 namespace {
@@ -666,7 +667,7 @@ int FileOps::apply_attr(InodeId id, const AttrChange& change) {
     if (err != 0) return err;
   }
   if ((change.what & FUSE_SET_ATTR_MODE) != 0) {
-    const mode_t mode = change.attr.st_mode & 07777;
+    const mode_t mode = storage::with_own_access(change.attr.st_mode & 07777, st);
     const int err = by_fd ? (::fchmod(fd, mode) == 0 ? 0 : errno) : p_.tree.chmod(path, mode);
     if (err != 0) return err;
   }

@@ -13,6 +13,7 @@
 #include "storage/files/file_table.h"
 #include "storage/replica/pending_file.h"
 #include "storage/store.h"
+#include "storage/tree/own_access.h"
 
 namespace sluice::fuse {
 
@@ -275,7 +276,7 @@ int NameResolver::take_ownership(const Creation& creation, const std::string& pa
   if (!S_ISLNK(st.st_mode)) {
     // The daemon's umask and chown may have cleared bits. The kernel has already applied the caller's umask.
     const mode_t wanted = (creation.mode & 07777) | (S_ISDIR(st.st_mode) ? st.st_mode & S_ISGID : 0);
-    if (const int err = p_.tree.chmod(path, wanted); err != 0) return err;
+    if (const int err = p_.tree.chmod(path, storage::with_own_access(wanted, st)); err != 0) return err;
   }
   return p_.tree.stat(path, st);
 }

@@ -7,6 +7,7 @@
 
 #include "base/clock.h"
 #include "base/log.h"
+#include "storage/tree/own_access.h"
 
 namespace sluice::storage {
 
@@ -15,8 +16,7 @@ Result<void> set_owner_and_mode(const confined::Path& file, const ManifestEntry&
   if (confined::stat(file, st) != 0) return {};
   mode_t current = st.st_mode & 07777;
   const auto set_mode = [&](mode_t mode) -> Result<void> {
-    // An unprivileged node must keep its own access.
-    if (::geteuid() != 0) mode |= S_ISDIR(st.st_mode) ? 0700u : 0600u;
+    mode = with_own_access(mode, st);
     if (S_ISLNK(st.st_mode) || std::exchange(current, mode) == mode) return {};
     const int err = confined::chmod(file, mode);
     return err == 0 ? Result<void>() : errno_error("chmod " + file.relative, err);
