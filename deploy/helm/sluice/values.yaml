@@ -8,18 +8,30 @@ app:
   env: []
   envFrom: []
   port: 8000                 # without the proxy, the application must listen on the pod's address
-  user: 65534                # runs the application and owns the mount's root; not 0
+  user: 65534                # runs the application and the sidecar, and owns all files; not 0
   group: 65534
-  resources: {}
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
+  securityContext:
+    allowPrivilegeEscalation: false
+    capabilities: {drop: [ALL]}
+  volumeMounts: []           # of extraVolumes
+  startupProbe: {}
+  readinessProbe: {}         # by default, the application is ready when it accepts connections
+  livenessProbe: {}          # must query the database: it replaces the probe that restarts the application with the sidecar
 
 sluice:
   image: sluice              # built from deploy/docker/Dockerfile
   imagePullPolicy: IfNotPresent
   extraArgs: []              # further flags of `sluice mount`
-  resources: {}
+  env: []
+  volumeMounts: []           # of extraVolumes
+  resources:                 # no limits: a throttled sidecar delays every query, and a killed one restarts the application
+    requests: {cpu: 100m, memory: 128Mi}
 
 replicas: 3
 sync: quorum                 # or async, or a number of nodes
+syncWait: commit             # or response: only the proxy's responses wait for `sync`
 replicaWrites: forward       # the application can write on every pod; wait is faster if all writes pass the proxy
 hotRestart: auto             # on with Linux 6.9 or later; also true or false
 
@@ -35,6 +47,7 @@ proxy:
 service:
   type: ClusterIP
   port: 80
+  annotations: {}
 
 primaryService:
   enabled: true              # the Service RELEASE-primary
@@ -43,16 +56,42 @@ token:
   secretName: ""             # a Secret with the key "token"; by default, the chart generates one
 
 tls:
-  secretName: ""             # a Secret with tls.crt, tls.key and ca.crt; turns on mutual TLS between the nodes
+  enabled: true              # mutual TLS between the nodes
+  secretName: ""             # a Secret with tls.crt, tls.key and ca.crt; by default, the chart generates one
 
 backup:
   url: ""                    # s3://BUCKET/PREFIX
   secretName: ""             # a Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
+  keySecretName: ""          # a Secret with the key "key", from `sluice backup keygen`; encrypts the backup
 
 storage:
   size: 10Gi
   className: ""              # by default, the cluster's default class
 
+networkPolicy:
+  enabled: true
+  clientsFrom: []            # NetworkPolicy peers that may reach the application; by default, all
+  apiFrom: []                # peers that may reach port 20202, besides the nodes
+
+serviceMonitor:
+  enabled: false             # needs the Prometheus Operator
+  interval: 30s
+  labels: {}
+  secretName: ""             # a Secret with "token", and with "access" set to "monitor TOKEN"; by default, the chart generates one
+
+serviceAccount:
+  annotations: {}
+
+# Two members share a machine only if every eligible machine has one. The chart adds the labelSelector.
+topologySpreadConstraints:
+  - {topologyKey: kubernetes.io/hostname, maxSkew: 1, whenUnsatisfiable: DoNotSchedule, nodeTaintsPolicy: Honor}
+  - {topologyKey: topology.kubernetes.io/zone, maxSkew: 1, whenUnsatisfiable: ScheduleAnyway}
+
+extraVolumes: []
+podAnnotations: {}
+podLabels: {}
+priorityClassName: ""
 imagePullSecrets: []
+affinity: {}
 nodeSelector: {}
 tolerations: []

@@ -9,10 +9,22 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end }}
 
 {{- define "sluice.scheme" -}}
-{{ if .Values.tls.secretName }}https{{ else }}http{{ end }}
+{{ if .Values.tls.enabled }}https{{ else }}http{{ end }}
 {{- end }}
 
 {{/* The pod's port for the application's clients. */}}
 {{- define "sluice.clientPort" -}}
 {{ ternary .Values.proxy.port .Values.app.port .Values.proxy.enabled }}
+{{- end }}
+
+{{- define "sluice.tokenSecret" -}}
+{{ .Values.token.secretName | default (print .Release.Name "-token") }}
+{{- end }}
+
+{{- define "sluice.tlsSecret" -}}
+{{ .Values.tls.secretName | default (print .Release.Name "-nodes-tls") }}
+{{- end }}
+
+{{- define "sluice.monitorSecret" -}}
+{{ .Values.serviceMonitor.secretName | default (print .Release.Name "-monitor") }}
 {{- end }}

@@ -3,6 +3,7 @@ kind: ServiceAccount
 metadata:
   name: {{ .Release.Name }}
   labels: {{- include "sluice.labels" . | nindent 4 }}
+  annotations: {{ toJson .Values.serviceAccount.annotations }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role

@@ -4,6 +4,7 @@ kind: Service
 metadata:
   name: {{ .Release.Name }}
   labels: {{- include "sluice.labels" . | nindent 4 }}
+  annotations: {{ toJson .Values.service.annotations }}
 spec:
   type: {{ .Values.service.type }}
   selector: {{- include "sluice.labels" . | nindent 4 }}
@@ -15,7 +16,9 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ .Release.Name }}-nodes
-  labels: {{- include "sluice.labels" . | nindent 4 }}
+  labels:
+    {{- include "sluice.labels" . | nindent 4 }}
+    app.kubernetes.io/component: nodes
 spec:
   clusterIP: None
   publishNotReadyAddresses: true

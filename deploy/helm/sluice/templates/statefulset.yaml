@@ -12,49 +12,47 @@ spec:
     matchLabels: {{- include "sluice.labels" . | nindent 6 }}
   template:
     metadata:
-      labels: {{- include "sluice.labels" . | nindent 8 }}
-      annotations:
-        kubectl.kubernetes.io/default-container: app
+      labels: {{ merge (include "sluice.labels" . | fromYaml) .Values.podLabels | toJson }}
+      annotations: {{ merge (dict "kubectl.kubernetes.io/default-container" "app") .Values.podAnnotations | toJson }}
     spec:
       serviceAccountName: {{ .Release.Name }}
       # Only the sidecar gets the token, through the volume service-account.
       automountServiceAccountToken: false
       terminationGracePeriodSeconds: 90
-      imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
-      nodeSelector: {{ toJson .Values.nodeSelector }}
-      tolerations: {{ toJson .Values.tolerations }}
-      affinity:
-        podAntiAffinity:
-          preferredDuringSchedulingIgnoredDuringExecution:
-            - weight: 100
-              podAffinityTerm:
-                topologyKey: kubernetes.io/hostname
-                labelSelector:
-                  matchLabels: {{- include "sluice.labels" . | nindent 20 }}
+      # The mount serves only the sidecar's user and group, so all containers share them.
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: {{ int .Values.app.user }}
+        runAsGroup: {{ int .Values.app.group }}
+        fsGroup: {{ int .Values.app.group }}
+        # Otherwise the kubelet would change the mode of every replicated file at each start.
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      {{- pick .Values "imagePullSecrets" "nodeSelector" "tolerations" "affinity" "priorityClassName" | toYaml | nindent 6 }}
+      topologySpreadConstraints:
+        {{- range .Values.topologySpreadConstraints }}
+        - {{ merge (deepCopy .) (dict "labelSelector" (dict "matchLabels" (include "sluice.labels" $ | fromYaml))) | toJson }}
+        {{- end }}
       initContainers:
-        - {{- include "sluice.unmounter" . | nindent 10 }}
         - {{- include "sluice.node" . | nindent 10 }}
       containers:
         - name: app
           image: {{ required "set app.image to the application's image" .Values.app.image | quote }}
           imagePullPolicy: {{ .Values.app.imagePullPolicy }}
-          {{- range $key, $value := pick .Values.app "command" "args" "env" "envFrom" "resources" }}
+          {{- range $key, $value := pick .Values.app "command" "args" "env" "envFrom" "resources" "securityContext" "startupProbe" "livenessProbe" "readinessProbe" }}
           {{- with $value }}
           {{ $key }}: {{ toJson . }}
           {{- end }}
           {{- end }}
-          securityContext:
-            runAsNonRoot: true
-            runAsUser: {{ int .Values.app.user }}
-            runAsGroup: {{ int .Values.app.group }}
-            allowPrivilegeEscalation: false
-            capabilities: {drop: [ALL]}
+          {{- if not .Values.app.livenessProbe }}
           # Restarts the application when the sidecar has died, because its open files are then unusable.
           livenessProbe:
             httpGet: {path: /v1/health, port: 20202}
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 4
+          {{- end }}
+          {{- if not .Values.app.readinessProbe }}
           readinessProbe:
             {{- if .Values.proxy.enabled }}
             httpGet: {path: /litefs/health, port: {{ .Values.proxy.port }}}
@@ -64,23 +62,39 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 2
+          {{- end }}
           lifecycle:
             # Keeps serving until the Services have dropped the pod and a primary has handed over.
             preStop:
               sleep: {seconds: 5}
           volumeMounts:
             - {name: mount, mountPath: /sluice, mountPropagation: HostToContainer}
+            {{- range .Values.app.volumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
       volumes:
-        # Sluice mounts a subdirectory, because a dead mount on the volume itself would keep containers from starting.
         - name: mount
+          csi: {driver: sluice-csi}
+        - name: sluice-tmp
           emptyDir: {}
         - name: members
           configMap: {name: {{ .Release.Name }}-members}
         - name: token
-          secret: {secretName: {{ .Values.token.secretName | default (print .Release.Name "-token") | quote }}, defaultMode: 256}
-        {{- with .Values.tls.secretName }}
+          secret: {secretName: {{ include "sluice.tokenSecret" . | quote }}, defaultMode: 0440}
+        {{- if .Values.tls.enabled }}
         - name: tls
-          secret: {secretName: {{ quote . }}, defaultMode: 256}
+          secret: {secretName: {{ include "sluice.tlsSecret" . | quote }}, defaultMode: 0440}
+        {{- end }}
+        {{- if .Values.serviceMonitor.enabled }}
+        - name: monitor
+          secret: {secretName: {{ include "sluice.monitorSecret" . | quote }}, defaultMode: 0440}
+        {{- end }}
+        {{- with .Values.backup.keySecretName }}
+        - name: backup-key
+          secret: {secretName: {{ quote . }}, defaultMode: 0440}
+        {{- end }}
+        {{- range .Values.extraVolumes }}
+        - {{ toJson . }}
         {{- end }}
         - name: service-account
           projected:

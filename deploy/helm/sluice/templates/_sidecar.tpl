@@ -1,26 +1,3 @@
-{{/*
-A killed node leaves a dead mount, and the kubelet cannot delete a pod whose volume contains one. This container starts
-before the node and stops after it, so it can always remove the mount.
-*/}}
-{{- define "sluice.unmounter" -}}
-name: unmounter
-image: {{ .Values.sluice.image | quote }}
-imagePullPolicy: {{ .Values.sluice.imagePullPolicy }}
-restartPolicy: Always
-command:
-  - sh
-  - -c
-  - |
-    trap 'umount --lazy --no-canonicalize /sluice/databases 2>/dev/null; exit 0' TERM
-    sleep infinity &
-    wait
-securityContext: {privileged: true}
-resources:
-  requests: {cpu: 1m, memory: 8Mi}
-volumeMounts:
-  - {name: mount, mountPath: /sluice, mountPropagation: Bidirectional}
-{{- end }}
-
 {{- define "sluice.node" -}}
 name: sluice
 image: {{ .Values.sluice.image | quote }}
@@ -32,7 +9,7 @@ command:
   # After a restart of this container, the application's open files belong to a dead mount. The delay lets the
   # application's liveness probe fail, so that the kubelet restarts the application too.
   - |
-    if ! mkdir /sluice/databases 2>/dev/null; then
+    if ! mkdir /tmp/started 2>/dev/null; then
       echo "waiting 15 s for the kubelet to restart the application"
       trap 'exit 0' TERM
       sleep 15 &
@@ -42,7 +19,6 @@ command:
   - sh
 args:
   - --data=/var/lib/sluice/data
-  - --owner={{ int .Values.app.user }}:{{ int .Values.app.group }}
   - --listen=:20202
   - --hostname=$(POD_NAME).{{ include "sluice.domain" . }}
   - --advertise-url=$(NODE_URL)
@@ -51,13 +27,20 @@ args:
   - --lease-key={{ .Release.Name }}
   - --lease-ttl={{ .Values.lease.ttl }}
   - --sync={{ .Values.sync }}
+  {{- if and (eq .Values.syncWait "response") (not .Values.proxy.enabled) }}
+  {{- fail "syncWait: response needs the proxy; set proxy.enabled, or use syncWait: commit" }}
+  {{- end }}
+  - --sync-wait={{ .Values.syncWait }}
   - --replica-writes={{ .Values.replicaWrites }}
   - --hot-restart={{ .Values.hotRestart }}
   - --token-file=$(SLUICE_TOKEN_FILE)
+  {{- if .Values.serviceMonitor.enabled }}
+  - --access-file=/run/secrets/monitor/access
+  {{- end }}
   {{- if .Values.primaryService.enabled }}
   - --kubernetes-primary-service={{ .Release.Name }}-primary
   {{- end }}
-  {{- if .Values.tls.secretName }}
+  {{- if .Values.tls.enabled }}
   - --tls-ca=$(SLUICE_TLS_CA)
   - --tls-cert=$(SLUICE_TLS_CERT)
   - --tls-key=$(SLUICE_TLS_KEY)
@@ -85,18 +68,26 @@ env:
   - {name: NODE_URLS, valueFrom: {configMapKeyRef: {name: {{ .Release.Name }}-members, key: urls}}}
   # The commands that `kubectl exec` runs read these too.
   - {name: SLUICE_TOKEN_FILE, value: /run/secrets/token/token}
-  {{- if .Values.tls.secretName }}
+  {{- if .Values.tls.enabled }}
   - {name: SLUICE_URL, value: $(NODE_URL)}
   - {name: SLUICE_TLS_CA, value: /run/secrets/tls/ca.crt}
   - {name: SLUICE_TLS_CERT, value: /run/secrets/tls/tls.crt}
   - {name: SLUICE_TLS_KEY, value: /run/secrets/tls/tls.key}
   {{- end }}
+  {{- if .Values.backup.keySecretName }}
+  - {name: SLUICE_BACKUP_KEY_FILE, value: /run/secrets/backup/key}
+  {{- end }}
+  {{- range .Values.sluice.env }}
+  - {{ toJson . }}
+  {{- end }}
 {{- with .Values.backup.secretName }}
 envFrom:
   - secretRef: {name: {{ quote . }}}
 {{- end }}
-# Bidirectional mount propagation requires a privileged container.
-securityContext: {privileged: true}
+securityContext:
+  allowPrivilegeEscalation: false
+  capabilities: {drop: [ALL]}
+  readOnlyRootFilesystem: true
 resources: {{ toJson .Values.sluice.resources }}
 ports:
   - {name: sluice, containerPort: 20202}
@@ -127,12 +118,22 @@ lifecycle:
             [ "$url" = "$NODE_URL" ] || ! timeout 10 sluice promote "$url" || break
           done
 volumeMounts:
-  - {name: mount, mountPath: /sluice, mountPropagation: Bidirectional}
+  - {name: mount, mountPath: /sluice, mountPropagation: HostToContainer}
+  - {name: sluice-tmp, mountPath: /tmp}
   - {name: data, mountPath: /var/lib/sluice}
   - {name: members, mountPath: /run/members, readOnly: true}
   - {name: token, mountPath: /run/secrets/token, readOnly: true}
   - {name: service-account, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
-  {{- if .Values.tls.secretName }}
+  {{- if .Values.tls.enabled }}
   - {name: tls, mountPath: /run/secrets/tls, readOnly: true}
+  {{- end }}
+  {{- if .Values.serviceMonitor.enabled }}
+  - {name: monitor, mountPath: /run/secrets/monitor, readOnly: true}
+  {{- end }}
+  {{- if .Values.backup.keySecretName }}
+  - {name: backup-key, mountPath: /run/secrets/backup, readOnly: true}
+  {{- end }}
+  {{- range .Values.sluice.volumeMounts }}
+  - {{ toJson . }}
   {{- end }}
 {{- end }}
