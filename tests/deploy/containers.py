@@ -54,10 +54,11 @@ def copy_repository():
     top = SCRATCH / "repository"
     shutil.copytree(TOP / "deploy", top / "deploy")
     (top / "build/release/package").mkdir(parents=True)
-    shutil.copy(package(), top / "build/release/package")
+    for name in "sluice", "sluice-csi":
+        shutil.copy(package(name), top / "build/release/package")
     shutil.copy(TOP / ".dockerignore", top)
     return top
 
 
-def package():
-    return max(BUILD.glob("package/sluice_*.deb"), key=os.path.getmtime)
+def package(name="sluice"):
+    return max(BUILD.glob(f"package/{name}_*.deb"), key=os.path.getmtime)

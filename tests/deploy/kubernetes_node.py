@@ -107,9 +107,12 @@ def start(images, volumes):
                  "--conntrack-tcp-timeout-established=0", "--conntrack-tcp-timeout-close-wait=0")
     start_daemon("coredns", "coredns", "-conf", STATE / "Corefile")
 
+    # Unlike hostPath volumes, local volumes get the pod's fsGroup, as a cloud's disks do.
+    run(f"mkdir -p {STATE}/volumes/{{0..{volumes}}}")
+    affinity = {"required": {"nodeSelectorTerms": [{"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "Exists"}]}]}}
     items = [{"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": f"volume-{number}"},
               "spec": {"capacity": {"storage": "10Gi"}, "accessModes": ["ReadWriteOnce"],
-                       "hostPath": {"path": f"{STATE}/volumes/{number}", "type": "DirectoryOrCreate"}}} for number in range(volumes)]
+                       "local": {"path": f"{STATE}/volumes/{number}"}, "nodeAffinity": affinity}} for number in range(volumes)]
     (STATE / "volumes.json").write_text(json.dumps({"apiVersion": "v1", "kind": "List", "items": items}))
     run(f"kubectl create --filename {STATE}/volumes.json")
     wait_for("kubectl wait --for=condition=Ready --timeout=5s node/node", "kubelet")

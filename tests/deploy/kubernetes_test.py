@@ -1,12 +1,14 @@
-"""The Helm chart on a real Kubernetes node, as docs/guides/kubernetes.md installs it."""
+"""The Helm charts on a real Kubernetes node, as docs/guides/kubernetes.md installs them, under Pod Security `restricted`."""
 
+import base64
 import json
 import os
+import signal
 import unittest
 
 import kubernetes_node
 from containers import copy_repository, use_podman
-from nodes import wait_until
+from nodes import child_of, wait_until
 from note_writer import NoteWriter, request
 from object_stores import CREDENTIALS
 from shell import BUILD, PROGRAMS, TOP, attempt, code_blocks, run, start_daemon
@@ -14,16 +16,25 @@ from shell import BUILD, PROGRAMS, TOP, attempt, code_blocks, run, start_daemon
 PODS = ["notes-0", "notes-1", "notes-2"]
 READ_NOTES = ("import json, sqlite3; "
               'print(json.dumps(list(sqlite3.connect("/sluice/databases/notes.db").execute("SELECT id, text FROM notes"))))')
+RESTRICTED = "pod-security.kubernetes.io/enforce=restricted"
+# Stands in for the Prometheus Operator's definition.
+SERVICE_MONITORS = {
+    "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": "servicemonitors.monitoring.coreos.com"},
+    "spec": {"group": "monitoring.coreos.com", "scope": "Namespaced", "names": {"kind": "ServiceMonitor", "plural": "servicemonitors"},
+             "versions": [{"name": "v1", "served": True, "storage": True,
+                           "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}}]}}
 
 
 def setUpModule():
     use_podman()
-    kubernetes_node.start(["sluice", "notes"], volumes=14)
+    kubernetes_node.start(["sluice", "sluice-csi", "notes"], volumes=14)
     os.makedirs("/var/lib/minio/backups")
     start_daemon("minio", "env", "MINIO_ROOT_USER=testkey", "MINIO_ROOT_PASSWORD=testsecret", "MINIO_UPDATE=off", "MINIO_BROWSER=off",
                  PROGRAMS / "minio-server/bin/minio", "server", "/var/lib/minio")
     os.environ.update(CREDENTIALS, BACKUP_URL=f"s3://backups/notes?endpoint=http://{kubernetes_node.ADDRESS}:9000",
                       PATH=f"{BUILD}:{os.environ['PATH']}")
+    run(f"kubectl label namespace default {RESTRICTED}; kubectl create --filename - <<<'{json.dumps(SERVICE_MONITORS)}'")
+    run(code_blocks("kubernetes.md", "Install the plugin")[1], cwd=TOP)
 
 
 def get(name):
@@ -44,8 +55,17 @@ def container(pod, name):
     return next(entry for entry in status["initContainerStatuses"] + status["containerStatuses"] if entry["name"] == name)
 
 
+def first_process(status):
+    tasks = dict(line.split()[:2] for line in run("ctr --namespace k8s.io tasks list").splitlines())
+    return int(tasks[status["containerID"].split("//")[1]])
+
+
 def kill_sidecar(pod):
-    run(f"ctr --namespace k8s.io tasks kill --signal KILL {container(pod, 'sluice')['containerID'].split('//')[1]}")
+    os.kill(first_process(container(pod, "sluice")), signal.SIGKILL)
+
+
+def container_ids():
+    return [container(pod, name)["containerID"] for pod in PODS for name in ("app", "sluice")]
 
 
 def stored_notes(pod):
@@ -68,15 +88,18 @@ class Chart(unittest.TestCase):
             self.writer = NoteWriter(get("service/notes")["spec"]["clusterIP"])
             self.writer.start()
             self.check_cluster()
-            for step in (self.check_isolation, self.roll, self.grow_and_shrink, self.delete_primary, self.kill_primary_sidecar,
-                         self.delete_pod_with_dead_mount, self.lose_one_volume, self.lose_all_volumes):
+            for step in (self.check_isolation, self.roll, self.scrape, self.grow_and_shrink, self.delete_primary, self.kill_workers,
+                         self.restart_plugin, self.kill_primary_sidecar, self.delete_pod_with_dead_mount, self.lose_one_volume,
+                         self.lose_all_volumes):
                 step()
                 self.check_cluster()
                 print(f"{step.__name__}: {len(self.writer.acknowledged)} writes, {len(self.writer.errors)} errors so far", flush=True)
             self.follow("Remove")
             self.assertEqual(pods(), {})
+            eventually(lambda: "kubernetes.io~csi" not in run("cat /proc/mounts"), "no mount remains")
         except Exception:
             print(attempt("set +e; kubectl get pods,pvc,leases,endpointslices; kubectl events | tail -n 25\n"
+                          "kubectl logs --namespace sluice-csi daemonset/sluice-csi --tail 20\n"
                           "kubectl logs --selector app.kubernetes.io/name=sluice --all-containers --prefix --tail 20")[1])
             raise
 
@@ -111,19 +134,45 @@ class Chart(unittest.TestCase):
         self.assertIsInstance(request(f"http://{service}/notes", b"text=primary"), dict)
 
     def check_isolation(self):
-        self.assertRegex(run("kubectl exec notes-0 -- cat /proc/1/status"), r"(?s)Uid:\t65534\t.*CapEff:\t0+\n")
+        self.assertIn("violates PodSecurity", attempt("kubectl run unrestricted --image notes --dry-run=server")[1])
+        for name in "app", "sluice":
+            self.assertRegex(run(f"kubectl exec notes-0 -c {name} -- cat /proc/1/status"), r"(?s)Uid:\t65534\t.*CapBnd:\t0+\n.*Seccomp:\t2")
+        # The application has the sidecar's user and network, but not its rights.
+        self.assertIn("Error 401", attempt("""kubectl exec notes-0 -- python3 -c 'import ssl, urllib.request as r
+r.urlopen("https://127.0.0.1:20202/v1/status", context=ssl._create_unverified_context())'""")[1])
         run("kubectl exec notes-0 -- sh -c 'test ! -e /var/run/secrets && test ! -e /var/lib/sluice && test -z \"$AWS_ACCESS_KEY_ID\"'")
         eventually(lambda: get("poddisruptionbudget/notes")["status"]["disruptionsAllowed"] == 1, "the budget admits one eviction")
 
     def roll(self):
-        before, token, errors = pods(), get("secret/notes-token")["data"], len(self.writer.errors)
+        def secrets():
+            return [secret["data"] for secret in get("secret/notes-token secret/notes-nodes-tls")["items"]]
+        before, generated, errors = pods(), secrets(), len(self.writer.errors)
+        run("kubectl exec notes-0 -- sh -c 'umask 077; echo text >/sluice/databases/private'")
         with open(self.top / "notes.yaml", "a", encoding="utf-8") as values:
             values.write('proxy: {passthrough: ["/static/*"], alwaysForward: ["/auth/*"]}\n')
+            values.write("syncWait: response\n" + code_blocks("kubernetes.md", "Monitor")[0])
         self.follow("Upgrade")
         for name, pod in pods().items():
             self.assertNotEqual(pod["metadata"]["uid"], before[name]["metadata"]["uid"])
-        self.assertEqual(get("secret/notes-token")["data"], token)
+            self.assertEqual(run(f"kubectl exec {name} -- stat -c %a /sluice/databases/private"), "600")
+        self.assertEqual(secrets(), generated)
         self.assertEqual(self.writer.errors[errors:], [])
+
+    def scrape(self):
+        """Follows the ServiceMonitor as Prometheus would."""
+        def secret(reference):
+            return base64.b64decode(get(f"secret/{reference['name']}")["data"][reference["key"]]).decode()
+        monitor = get("servicemonitor/notes")["spec"]
+        endpoint, = monitor["endpoints"]
+        targets, = get("endpointslices --selector " + ",".join(map("=".join, monitor["selector"]["matchLabels"].items())))["items"]
+        host = f"{endpoint['tlsConfig']['serverName']}:{next(port['port'] for port in targets['ports'] if port['name'] == endpoint['port'])}"
+        (self.top / "ca.crt").write_text(secret(endpoint["tlsConfig"]["ca"]["secret"]))
+        self.assertEqual(len(targets["endpoints"]), len(PODS))
+        for target in targets["endpoints"]:
+            curl = (f"curl -fsS --cacert {self.top}/ca.crt --resolve {host}:{target['addresses'][0]} "
+                    f"--oauth2-bearer {secret(endpoint['authorization']['credentials'])} {endpoint['scheme']}://{host}")
+            self.assertIn("sluice_ready 1", run(f"{curl}/metrics"))
+            self.assertIn("error: 403", attempt(f"{curl}/v1/databases/notes.db/export")[1])
 
     def grow_and_shrink(self):
         def members():
@@ -141,6 +190,26 @@ class Chart(unittest.TestCase):
         run(f"kubectl delete pod {leader} --timeout 60s")
         self.assertNotEqual(primary(), leader)
         self.assertEqual(self.writer.errors[errors:], [])
+
+    def kill_workers(self):
+        before = container_ids()
+        for name in PODS:
+            os.kill(child_of(child_of(first_process(container(name, "sluice")), "mount"), "mount"), signal.SIGKILL)
+            eventually(lambda name=name: "after the previous worker" in run(f"kubectl logs {name} -c sluice"), "a hot restart")
+        self.check_cluster()
+        self.assertEqual(container_ids(), before)
+
+    def restart_plugin(self):
+        def plugin():
+            return get("--namespace sluice-csi pods")["items"][0]["status"]["containerStatuses"][0]
+        before, errors, mounts = container_ids(), len(self.writer.errors), run("grep -c kubernetes.io~csi /proc/mounts")
+        os.kill(first_process(plugin()), signal.SIGKILL)
+        eventually(lambda: plugin()["restartCount"] == 1 and plugin()["ready"], "the kubelet restarts the plugin")
+        run("for action in restart status; do kubectl --namespace sluice-csi rollout $action daemonset/sluice-csi; done")
+        self.check_cluster()
+        self.assertEqual(container_ids(), before)
+        self.assertEqual(self.writer.errors[errors:], [])
+        self.assertEqual(run("grep -c kubernetes.io~csi /proc/mounts"), mounts)
 
     def kill_primary_sidecar(self):
         leader = primary()
@@ -168,6 +237,7 @@ class Chart(unittest.TestCase):
     def lose_all_volumes(self):
         self.writer.stop()
         run(f"kubectl exec {primary()} -c sluice -- sluice backup sync")
+        self.assertIn("is encrypted", attempt('sluice restore --all -o restored "$BACKUP_URL"', cwd=self.top)[1])
         volumes = {claim["spec"]["volumeName"] for claim in get("pvc")["items"]}
         run("kubectl delete pvc --all --wait=false; kubectl delete pods --all")
         eventually(lambda: sum(map(is_ready, pods().values())) == len(PODS), "the new pods are ready")
@@ -178,15 +248,20 @@ class ChartWithoutOptions(unittest.TestCase):
     """Releases without the proxy, TLS, a backup and hot restart, in other namespaces."""
 
     ENVIRONMENT = {"DATABASE_PATH": "/sluice/databases/notes.db", "ALLOWED_HOSTS": "*", "SECRET_KEY": "test"}
-    VALUES = {"proxy": {"enabled": False}, "hotRestart": False, "replicas": 2, "sync": "async",
+    VALUES = {"proxy": {"enabled": False}, "tls": {"enabled": False}, "hotRestart": False, "replicas": 2, "sync": "async",
+              "extraVolumes": [{"name": "tmp", "emptyDir": {}}],
               # Gunicorn's default worker has one connection to the database, and keeps it.
               "app": {"image": "notes", "command": ["gunicorn"], "args": ["--bind", ":8000", "notes.wsgi"], "user": 1000, "group": 1000,
+                      "securityContext": {"readOnlyRootFilesystem": True}, "volumeMounts": [{"name": "tmp", "mountPath": "/tmp"}],
+                      **{f"{kind}Probe": {"tcpSocket": {"port": 8000}, "periodSeconds": 2, "failureThreshold": 30}
+                         for kind in ("startup", "readiness", "liveness")},
                       "env": [{"name": name, "value": value} for name, value in ENVIRONMENT.items()]}}
 
     def test_open_connection_writes_through_the_primary_service_after_a_promotion(self):
-        values = {**self.VALUES, "token": {"secretName": "own"}}
+        values = {**self.VALUES, "token": {"secretName": "own"}, "replicaWrites": "wait"}
         kubectl = "kubectl --namespace other"
-        run(f"""kubectl create namespace other; {kubectl} create secret generic own --from-literal token=0123456789abcdef0123456789
+        run(f"""kubectl create namespace other; kubectl label namespace other {RESTRICTED}
+                {kubectl} create secret generic own --from-literal token=0123456789abcdef0123456789
                 helm install --namespace other plain {TOP}/deploy/helm/sluice --values - <<<'{json.dumps(values)}'
                 {kubectl} rollout status statefulset/plain
                 {kubectl} exec plain-0 -c sluice -- sluice promote
@@ -207,7 +282,7 @@ class ChartWithoutOptions(unittest.TestCase):
 
     def test_every_pod_writes_with_forwarding(self):
         kubectl = "kubectl --namespace forward"
-        run(f"""kubectl create namespace forward
+        run(f"""kubectl create namespace forward; kubectl label namespace forward {RESTRICTED}
                 helm install --namespace forward any {TOP}/deploy/helm/sluice --values - <<<'{json.dumps(self.VALUES)}'
                 {kubectl} rollout status statefulset/any
                 {kubectl} exec any-0 -c sluice -- sluice promote

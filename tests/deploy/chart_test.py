@@ -1,0 +1,45 @@
+"""What the charts render and refuse. kubernetes_test.py runs them."""
+
+import unittest
+
+import yaml
+
+from shell import PROGRAMS, TOP, attempt, run
+
+HELM = PROGRAMS / "kubernetes-helm/bin/helm"
+TEMPLATE = f"{HELM} template test {TOP}/deploy/helm/sluice --kube-version 1.30.0 --set app.image=app"
+
+
+def render(kind, values):
+    documents = yaml.safe_load_all(run(f"{TEMPLATE} --values - <<<'{values}'"))
+    return [document for document in documents if document and document["kind"] == kind]
+
+
+class Charts(unittest.TestCase):
+    def test_lint(self):
+        run(f"{HELM} lint --strict sluice-csi; {HELM} lint --strict sluice --set app.image=app", cwd=TOP / "deploy/helm")
+
+    def test_wrong_values_are_named(self):
+        for setting, message in [("replica=3", "replica"), ("app.user=0", "user"), ("sync=always", "sync"), ("app.image=", "app.image"),
+                                 ("app.securityContext.runAsUser=5", "runAsUser"), ("serviceMonitor.enabled=true", "apiFrom"),
+                                 ("syncWait=response,proxy.enabled=false", "needs the proxy")]:
+            status, output = attempt(f"{TEMPLATE} --set {setting}")
+            self.assertNotEqual(status, 0, setting)
+            self.assertIn(message, output)
+
+    def test_named_secrets_replace_the_generated_ones(self):
+        self.assertEqual(render("Secret", """{token: {secretName: a}, tls: {secretName: b}, networkPolicy: {enabled: false},
+                                              serviceMonitor: {enabled: true, secretName: c}}"""), [])
+
+    def test_network_policy_opens_only_the_clients_port_to_all(self):
+        policy = render("NetworkPolicy", "networkPolicy: {apiFrom: [{podSelector: {}}]}")[0]["spec"]
+        self.assertEqual(policy["ingress"], [{"from": [{"podSelector": policy["podSelector"]}]}, {"ports": [{"port": 8080}]},
+                                             {"ports": [{"port": 20202}], "from": [{"podSelector": {}}]}])
+
+    def test_pod_takes_the_given_settings_and_spreads_over_machines(self):
+        spec = render("StatefulSet", "{podLabels: {a: b}, podAnnotations: {c: d}, affinity: {nodeAffinity: {}}}")[0]["spec"]
+        pod = spec["template"]
+        self.assertEqual(pod["metadata"]["labels"], {"a": "b", **spec["selector"]["matchLabels"]})
+        self.assertEqual(pod["metadata"]["annotations"]["c"], "d")
+        self.assertEqual(pod["spec"]["affinity"], {"nodeAffinity": {}})
+        self.assertEqual([rule["labelSelector"] for rule in pod["spec"]["topologySpreadConstraints"]], [spec["selector"]] * 2)
