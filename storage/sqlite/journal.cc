@@ -209,10 +209,15 @@ Result<std::optional<std::string>> read_super_journal_name(const File& journal) 
   const auto bytes = std::as_writable_bytes(std::span(name)).first(length);
   TRY_ASSIGN(n, journal.read_at(size - trailer.size() - length, bytes));
   if (n < length) return std::nullopt;
-  std::uint32_t sum = load_be<std::uint32_t>(&trailer[4]);
-  for (const std::byte b : bytes)
-    sum -= static_cast<std::uint32_t>(std::to_integer<std::int8_t>(b));  // signed bytes
-  if (sum != 0) return std::nullopt;
+  // SQLite adds up `char` values. They are signed on x86-64 and in WebAssembly, and unsigned on arm64.
+  std::uint32_t signed_sum = 0;
+  std::uint32_t unsigned_sum = 0;
+  for (const std::byte b : bytes) {
+    signed_sum += static_cast<std::uint32_t>(std::to_integer<std::int8_t>(b));
+    unsigned_sum += std::to_integer<std::uint32_t>(b);
+  }
+  const auto sum = load_be<std::uint32_t>(&trailer[4]);
+  if (sum != signed_sum && sum != unsigned_sum) return std::nullopt;
   // SQLite takes it as a C string.
   std::string text(name.data(), length);
   text.resize(std::min(text.find('\0'), text.size()));

@@ -76,7 +76,7 @@ class JournalGolden : public testing::Test {
   }
 
   TempDir dir_;
-  const std::string path_ = dir_.file("a.db");
+  std::string path_ = dir_.file("a.db");
   const std::string copy_ = dir_.file("b.db");
 };
 
@@ -244,6 +244,7 @@ TEST_F(JournalGolden, HandcraftedSectorSizes) {
 }
 
 TEST_F(JournalGolden, SuperJournalOfAnAttachedTransaction) {
+  path_ = dir_.file("caf\xc3\xa9.db");  // the name's checksum depends on whether `char` is signed
   const std::string second = dir_.file("second.db");
   SqliteProcess db(path_);
   create(db, "DELETE", 4096);

@@ -228,6 +228,13 @@ TEST(SuperJournal, NameIsRead) {
   }
 }
 
+TEST(SuperJournal, SumOfUnsignedBytesIsAccepted) {
+  JournalBuilder journal(512, 512, 9);
+  journal.header(1, 1).record(1).super_journal("/\xc3\xa4");
+  store_be<std::uint32_t>(&journal.bytes[journal.bytes.size() - 12], '/' + 0xc3 + 0xa4);
+  EXPECT_EQ(scan(journal.bytes).summary.super_journal, "/\xc3\xa4");
+}
+
 TEST(SuperJournal, DamagedTrailerYieldsNoName) {
   JournalBuilder journal(512, 512, 9);
   journal.header(1, 1).record(1).super_journal("/tmp/x-mj1");
