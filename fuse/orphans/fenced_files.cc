@@ -85,7 +85,7 @@ Result<FencedFiles::Committed> FencedFiles::committed() {
   Committed result;
   const ino_t shm_inode = inode_of(shm());
   const ShmLocks locks = shm_inode != 0 ? shm_locks(shm_inode) : ShmLocks{};
-  std::array<std::byte, sqlite::kWalIndexHeaderSize> bytes{};
+  alignas(8) std::array<std::byte, sqlite::kWalIndexHeaderSize> bytes{};
   std::size_t n = 0;
   if (shm_inode != 0) {
     TRY_ASSIGN(const auto index, fs_.open(shm(), {}));

@@ -48,7 +48,7 @@ Result<std::uint32_t> lock_source_wal(const File& shm) {
                              kSourceLockWaitMs));
   TRY_ASSIGN(const bool live,
              storage::ofd_is_locked(shm.fd(), static_cast<std::uint64_t>(sqlite::ShmLock::dms), 1));
-  std::array<std::byte, sqlite::kWalIndexHeaderSize> bytes{};
+  alignas(8) std::array<std::byte, sqlite::kWalIndexHeaderSize> bytes{};
   TRY(shm.read_at(0, bytes));
   sqlite::WalIndexHeader header;
   return live && sqlite::read_header(bytes.data(), header) != sqlite::HeaderState::invalid ? header.mx_frame

@@ -35,7 +35,7 @@ Result<IndexState> ShmView::read() const {
   // they stay different, and the copy with a valid checksum is used.
   constexpr int kAttempts = 8;
   for (int attempt = 0; attempt < kAttempts; ++attempt) {
-    std::array<std::byte, sqlite::kWalIndexHeaderSize> bytes{};
+    alignas(8) std::array<std::byte, sqlite::kWalIndexHeaderSize> bytes{};
     TRY_ASSIGN(const std::size_t n, read_at(0, bytes));
     if (n < bytes.size()) return IndexState{};
     index.state = sqlite::read_header(bytes.data(), index.header);

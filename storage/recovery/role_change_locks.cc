@@ -34,7 +34,7 @@ constexpr auto kStuckLimit = std::chrono::seconds(5);
 
 /// Reads the header through the mount, to see the same bytes as clients.
 sqlite::HeaderState read_index(int mount_shm, sqlite::WalIndexHeader& header) {
-  std::array<std::byte, sqlite::kWalIndexHeaderSize> bytes{};
+  alignas(8) std::array<std::byte, sqlite::kWalIndexHeaderSize> bytes{};
   const auto read = read_full(mount_shm, 0, bytes, "a wal-index");
   return read.has_error() ? sqlite::HeaderState::invalid : sqlite::read_header(bytes.data(), header);
 }

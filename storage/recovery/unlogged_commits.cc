@@ -21,7 +21,7 @@ Result<std::optional<sqlite::WalIndexHeader>> read_index(const Store& store, con
     if (shm.error().code == Errc::not_found) return std::optional<sqlite::WalIndexHeader>();
     return shm.error();
   }
-  std::array<std::byte, sqlite::kWalIndexHeaderSize> bytes{};
+  alignas(8) std::array<std::byte, sqlite::kWalIndexHeaderSize> bytes{};
   TRY_ASSIGN(const std::size_t n, (*shm)->read_at(0, bytes));
   sqlite::WalIndexHeader header;
   if (n < bytes.size() || sqlite::read_header(bytes.data(), header) == sqlite::HeaderState::invalid)

@@ -45,6 +45,7 @@ Word32* word_at(std::byte* p, std::size_t offset) {
 const Word32* word_at(const std::byte* p, std::size_t offset) {
   return reinterpret_cast<const Word32*>(p + offset);
 }
+// `p` must be aligned even if it is a private copy: on arm64, an unaligned atomic access raises SIGBUS.
 std::uint32_t load_acquire(const std::byte* p, std::size_t offset) {
   return __atomic_load_n(word_at(p, offset), __ATOMIC_ACQUIRE);
 }
@@ -68,6 +69,8 @@ void full_barrier() {
 void pause_cpu() {
 #if defined(__x86_64__)
   __builtin_ia32_pause();
+#elif defined(__aarch64__)
+  __asm__ volatile("yield");
 #endif
 }
 
