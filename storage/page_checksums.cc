@@ -1,5 +1,7 @@
 #include "storage/page_checksums.h"
 
+#include <unistd.h>
+
 #include <algorithm>
 #include <bit>
 #include <cstring>
@@ -235,6 +237,11 @@ Result<void> PageChecksums::set(Pgno pgno, Checksum checksum) {
   return {};
 }
 
+/// If so, a block has to be allocated again when a hole appears after it.
+static bool blocks_share_memory_pages() {
+  return kEntriesAt % static_cast<std::uint64_t>(::getpagesize()) != 0;
+}
+
 /// Bytes needed for `entries` entries, rounded up to kGrowStep.
 static std::uint64_t bytes_for(std::uint64_t entries) {
   return (entries * 8 + kGrowStep - 1) / kGrowStep * kGrowStep;
@@ -252,6 +259,10 @@ Result<void> PageChecksums::reserve_file(std::uint64_t entries) {
   const std::uint64_t bytes = bytes_for(entries);
   TRY_ASSIGN(const std::uint64_t size, file_->size());
   if (size < kEntriesAt + bytes) TRY(file_->truncate(kEntriesAt + bytes));
+  if (!allocated_.empty() && allocated_.back() && blocks_share_memory_pages()) {
+    allocated_.back() = false;
+    TRY(allocate_block(allocated_.size() - 1));
+  }
   allocated_.resize(bytes / kBlockSize);
   capacity_.store(bytes / 8, std::memory_order_release);
   return {};
@@ -277,13 +288,16 @@ bool PageChecksums::close_resource() {
 }
 
 /// On a full disk, a mapped store into a hole raises SIGBUS. Rewriting the block allocates it, or returns an
-/// error instead.
+/// error instead. A store needs space for its whole memory page, and pages above 4 KiB extend into the
+/// neighbouring blocks.
 Result<void> PageChecksums::allocate_block(std::uint64_t block) {
-  Bytes content(kBlockSize);
-  const std::uint64_t at = kEntriesAt + block * kBlockSize;
+  const auto page = static_cast<std::uint64_t>(::getpagesize());
+  const std::uint64_t begin = kEntriesAt + block * kBlockSize;
+  const std::uint64_t at = std::max(kEntriesAt, begin / page * page);
+  Bytes content((begin + kBlockSize + page - 1) / page * page - at);
   TRY_ASSIGN(const std::size_t n, file_->read_at(at, content));
-  CHECK(n == content.size());
-  TRY(file_->write_at(at, content));
+  CHECK(at + n >= begin + kBlockSize);
+  TRY(file_->write_at(at, ByteView(content).first(n)));
   allocated_[block] = true;
   return {};
 }
@@ -298,6 +312,7 @@ Result<void> PageChecksums::truncate(std::uint32_t page_count) {
   // capacity_ first: if regrowing fails, an access past the end of the file would raise SIGBUS.
   capacity_.store(std::min(capacity, blocks_kept * kEntriesPerBlock), std::memory_order_release);
   std::fill(allocated_.begin() + static_cast<std::ptrdiff_t>(blocks_kept), allocated_.end(), false);
+  if (blocks_kept > 0 && blocks_share_memory_pages()) allocated_[blocks_kept - 1] = false;
   TRY(file_->truncate(kEntriesAt + blocks_kept * kBlockSize));
   TRY(file_->truncate(kEntriesAt + capacity * 8));
   capacity_.store(capacity, std::memory_order_release);

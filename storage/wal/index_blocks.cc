@@ -1,6 +1,7 @@
 #include "storage/wal/index_blocks.h"
 
 #include <sys/mman.h>
+#include <unistd.h>
 
 #include <cerrno>
 
@@ -46,9 +47,12 @@ Result<void> IndexBlocks::map(int fd, std::size_t count) {
   const int flags = fd < 0 ? MAP_PRIVATE | MAP_ANONYMOUS : MAP_SHARED;
   while (blocks_.size() < count) {
     const auto offset = fd < 0 ? 0 : static_cast<off_t>(blocks_.size() * kWalIndexBlockSize);
-    void* address = ::mmap(nullptr, kWalIndexBlockSize, PROT_READ | PROT_WRITE, flags, fd, offset);
+    // A mapping must begin at a memory page, which can be larger than a block. It ends with the block.
+    const off_t before = offset % ::getpagesize();
+    const std::size_t length = static_cast<std::size_t>(before) + kWalIndexBlockSize;
+    void* address = ::mmap(nullptr, length, PROT_READ | PROT_WRITE, flags, fd, offset - before);
     if (address == MAP_FAILED) return errno_error("mmap a wal-index", errno);
-    blocks_.emplace_back(address, kWalIndexBlockSize);
+    blocks_.emplace_back(address, length);
   }
   return {};
 }
@@ -65,7 +69,8 @@ std::size_t IndexBlocks::count() const {
 
 std::byte* IndexBlocks::block(std::uint32_t number) const {
   MutexLock lock(mutex_);
-  return number < blocks_.size() ? blocks_[number].data() : nullptr;
+  if (number >= blocks_.size()) return nullptr;
+  return blocks_[number].data() + (blocks_[number].size() - kWalIndexBlockSize);
 }
 
 Result<void> IndexBlocks::append(std::uint32_t first, std::span<const std::uint32_t> pages) {

@@ -1,5 +1,7 @@
 #include "storage/wal/live_index.h"
 
+#include <unistd.h>
+
 #include "base/check.h"
 #include "base/os.h"
 #include "storage/wal/remote_wal_index.h"
@@ -17,7 +19,9 @@ Result<std::unique_ptr<LiveIndex>> LiveIndex::create(LiveFiles& files, WalIndexP
 // On a full disk, a mapped store into a hole raises SIGBUS or, on the plain path, is lost at writeback.
 // Writing zeros to allocate the blocks is unsafe, because a client may be building the index concurrently.
 Result<void> LiveIndex::grow(std::size_t from, std::size_t blocks) const {
-  const std::uint64_t wanted = blocks * sqlite::kWalIndexBlockSize;
+  // SQLite maps whole memory pages, and a reader fails if the file ends within one (unixShmMap).
+  const auto page = static_cast<std::uint64_t>(::getpagesize());
+  const std::uint64_t wanted = (blocks * sqlite::kWalIndexBlockSize + page - 1) / page * page;
   TRY_ASSIGN(const std::uint64_t size, file_size(files_.shm(), files_.shm_name()));
   if (size < wanted) TRY(files_.resize_shm(wanted));
   const std::uint64_t begin = from * sqlite::kWalIndexBlockSize;

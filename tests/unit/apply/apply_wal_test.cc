@@ -107,6 +107,21 @@ TEST_F(Apply, ReaderAndApplyDoNotBlockEachOtherInAnyJournalMode) {
   }
 }
 
+TEST_F(Apply, ReaderFollowsTheWalIndexIntoEachNewBlock) {
+  Source source(source_path, 512, "WAL");
+  source.sql().exec("CREATE TABLE t(b)");
+  ASSERT_TRUE(node.apply("app.db", source.next()).has_value());
+  Connection old_reader(node.path("app.db"), SQLITE_OPEN_READONLY);
+  old_reader.exec("BEGIN; SELECT * FROM t");  // keeps the WAL from restarting
+  Connection reader(node.path("app.db"), SQLITE_OPEN_READONLY);
+  for (int rows = 1; rows <= 3; ++rows) {
+    source.sql().exec("INSERT INTO t VALUES(zeroblob(4096 * 512))");  // a block indexes 4096 frames
+    const auto applied = node.apply("app.db", source.next());
+    ASSERT_TRUE(applied.has_value()) << applied.error().to_string();
+    ASSERT_EQ(reader.integer("SELECT count(*) FROM t"), rows);
+  }
+}
+
 TEST_F(Apply, ModeSwitchesOnThePrimaryAreOrdinaryPages) {
   Source source(source_path, 4096, "WAL");
   create_accounts(source.sql(), 100);

@@ -2,6 +2,7 @@
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
+#include <unistd.h>
 
 #include <filesystem>
 #include <thread>
@@ -58,6 +59,30 @@ class PageChecksumsTest : public testing::Test {
   TempDir temp_;
   FaultFileSystem fs_;
 };
+
+// On a full disk, a store into a memory page with a hole would raise SIGBUS.
+TEST_F(PageChecksumsTest, MemoryPageOfAPreparedEntryHasNoHole) {
+  const auto checksums = open();
+  const auto file = real_file_system().open(path(), {});
+  ASSERT_OK(file);
+  const auto is_allocated = [&](off_t pgno) {
+    const off_t page = (4096 + 8 * (pgno - 1)) / ::getpagesize() * ::getpagesize();
+    EXPECT_TRUE((*file)->sync_data().has_value());
+    return ::lseek((*file)->fd(), page, SEEK_HOLE) >= page + ::getpagesize();
+  };
+  constexpr std::uint32_t kBlock = 8192;  // entries
+  ASSERT_OK(checksums->prepare(Pgno(3 * kBlock)));
+  EXPECT_TRUE(is_allocated(2 * kBlock + 1));
+  EXPECT_TRUE(is_allocated(3 * kBlock));
+
+  ASSERT_OK(checksums->truncate(3 * kBlock));
+  ASSERT_OK(checksums->prepare(Pgno(3 * kBlock)));
+  EXPECT_TRUE(is_allocated(3 * kBlock));
+
+  ASSERT_OK(checksums->prepare(Pgno(16 * kBlock)));  // the file's last entry
+  ASSERT_OK(checksums->prepare(Pgno(20 * kBlock)));
+  EXPECT_TRUE(is_allocated(16 * kBlock));
+}
 
 TEST_F(PageChecksumsTest, NewEntriesAreUnknown) {
   const auto checksums = open();
