@@ -11,6 +11,7 @@ namespace sluice::backup {
 namespace {
 
 using ::testing::HasSubstr;
+using testing::MemoryStore;
 
 Key key_of(std::uint8_t value) {
   Key key;
