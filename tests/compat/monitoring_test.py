@@ -70,8 +70,14 @@ class Monitoring(ProxyCase):
             with urllib.request.urlopen(f"http://{primary.host}:{primary.proxy_port}/litefs/health", timeout=30):
                 return self.values(expression.replace("$job", "sluice").replace("$__rate_interval", "1m"))
 
-        for panel in json.loads((SOURCE / "deploy/monitoring/dashboard.json").read_text())["panels"]:
+        def shown(title):
+            expression = next(panel for panel in panels if panel["title"] == title)["targets"][0]["expr"]
+            return [one["value"][1] for one in self.values(expression.replace("$job", "sluice"))]
+
+        panels = json.loads((SOURCE / "deploy/monitoring/dashboard.json").read_text())["panels"]
+        for panel in panels:
             wait_until(lambda: has_data_under_load(panel["targets"][0]["expr"]), 60, panel["title"], interval=0.2)
+        wait_until(lambda: shown("Nodes down or not ready") + shown("Primaries") == ["0", "1"], 30, "health is shown", interval=0.2)
 
         exported = b"".join(node.get("/metrics")[1] for node in nodes).decode()
         absent = {name for name in re.findall(r"sluice_\w+", ALERTS.read_text()) if f"# TYPE {name} " not in exported}
@@ -82,3 +88,5 @@ class Monitoring(ProxyCase):
         wait_until(lambda: not self.values(alerts), 30, lambda: f"no alerts: {self.values(alerts)}", interval=0.2)
         replica.kill()
         wait_until(lambda: self.values('ALERTS{alertname="SluiceNodeDown"}'), 30, "the alert is pending", interval=0.2)
+        primary.kill()
+        wait_until(lambda: shown("Nodes down or not ready") + shown("Primaries") == ["2", "0"], 30, "the outage is shown", interval=0.2)
