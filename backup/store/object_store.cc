@@ -22,8 +22,12 @@ Result<Bytes> ObjectStore::get(const std::string& key) {
   const auto found = std::ranges::find(objects, key, &ObjectInfo::key);
   if (found == objects.end()) return make_error(Errc::not_found, url() + "/" + key + " is missing");
   if (found->size > kMaxReadBytes) return make_error(Errc::corrupt, url() + "/" + key + " is too large");
-  Bytes content(found->size);
-  if (!content.empty()) TRY(read(key, 0, content));
+  // The listed size is not authenticated. Asking for one more byte makes an encrypted object prove its end.
+  // A bucket reports an empty plain object as truncated, and the callers ignore both.
+  Bytes content(std::min<std::size_t>(found->size + 1, kMaxReadBytes));
+  TRY_ASSIGN(const std::size_t size, read_some(key, 0, content));
+  if (size < found->size) return make_error(Errc::corrupt, url() + "/" + key + " is truncated");
+  content.resize(found->size);
   return content;
 }
 
