@@ -12,7 +12,7 @@ else()
     list(APPEND groups unit/storage unit/database unit/sqlite fuzz)
   endif()
   if(NOT SLUICE_SANITIZE)
-    list(APPEND groups lint unit/golden unit/large_pages integration/mount compat deploy bench
+    list(APPEND groups lint unit/formats unit/golden unit/large_pages integration/mount compat deploy bench
          fault/crash_points fault/differential fault/model fault/powerloss fault/sim fault/system fault/torture)
   endif()
 endif()

@@ -1,0 +1,114 @@
+"""Runs this build on the data directories, backups and lease store that each released version wrote (tests/golden/README.md)."""
+
+import json
+import os
+import re
+import subprocess
+import urllib.request
+from pathlib import Path
+
+from backup_case import FAST, BackupCase, add_rows, dump
+from cases import BINARY, ROOT, wait_same_position
+from cluster_nodes import ClusterNode, Etcd, Loopback
+
+GOLDEN = Path(__file__).resolve().parents[2] / "golden"
+# The result must not depend on the age of the files.
+KEEP = ["--retention", "0", "--backup-retention", "0"]
+
+
+def describe(top):
+    """Maps each path below `top` to its owner, mode and content."""
+    found = {}
+    for path in sorted(Path(top).rglob("*")):
+        name = str(path.relative_to(top))
+        if name.startswith(".") or name.endswith(("-wal", "-shm")):
+            continue
+        status = path.lstat()
+        content = (os.readlink(path) if path.is_symlink() else None if path.is_dir() else
+                   dump(path) if path.suffix == ".db" else path.read_text())
+        found[name] = [status.st_uid, status.st_gid, oct(status.st_mode), content]
+    return found
+
+
+class GoldenCase(BackupCase):
+    """The nodes that both the tests and tests/golden/record run."""
+
+    user = ROOT
+    maxDiff = None
+
+    def members(self, *extra):
+        """Starts etcd, and returns two members that back up to `backup`."""
+        network = Loopback(2)
+        network.subnet = "127.0.1"  # the cluster record has the members' addresses
+        self.store = Etcd(network, self.root)
+        self.addCleanup(self.store.kill)
+        self.store.start()
+        flags = ["--backup", self.url(), *FAST, *KEEP, *extra]
+        nodes = [ClusterNode(BINARY, self.root, network, self.store, number, flags) for number in range(2)]
+        for node in nodes:
+            self.addCleanup(node.close)
+        return nodes
+
+    def etcd(self, call, request):
+        with urllib.request.urlopen(f"{self.store.url}/v3/kv/{call}", json.dumps(request).encode(), timeout=30) as response:
+            return json.load(response)
+
+    def use_encrypted_backup(self):
+        """Points url() at the encrypted backup, and returns the flags for its key."""
+        self.directory = f"{self.root}/encrypted"
+        return ["--backup-key-file", f"{self.root}/backup.key"]
+
+
+class Version01(GoldenCase):
+    version = "0.1"
+
+    def setUp(self):
+        super().setUp()
+        subprocess.run(["tar", "-xf", GOLDEN / self.version / "stored.tar.xz", "--warning=no-timestamp", "-C", self.root], check=True)
+        self.expected = json.loads(Path(self.root, "expected.json").read_text())
+
+    def test_cluster_continues_on_its_data_directories(self):
+        crashed, lagging = nodes = self.members()
+        for pair in self.expected["etcd"]:
+            self.etcd("put", pair)
+        lagging.extra += ["--candidate=false"]
+        lagging.start()
+        crashed.start()
+        crashed.wait_primary()
+        self.assertNotIn("discarded", lagging.log_tail(), "the page checksums of a clean stop are valid")
+        for name, position in self.expected["positions"].items():
+            self.assertEqual(wait_same_position(crashed, lagging, name), position)
+        lagging.wait_ready()
+        for node in nodes:
+            self.assertEqual(describe(node.mount), self.expected["tree"])
+            self.assertEqual(node.status()["node_id"], self.expected["node_ids"][node.name])
+            node.verify("app.db")
+
+        content = add_rows(crashed.path("app.db"))
+        wait_same_position(crashed, lagging, "app.db")
+        self.sync(crashed)
+        self.assertEqual(self.restored(), content)
+        # A node repairs most files that it cannot read, so the content alone would not show a changed format.
+        for node in nodes:
+            warnings = re.findall(r"^\S+ (?:warning|error) (.*)", node.log_tail(1000), re.M)
+            self.assertEqual([text for text in warnings if not re.search("the machine was restarted|^stream from .* trying again", text)], [])
+            self.assertEqual(list(Path(node.data).glob("lost+found/*")), [])
+
+    def check_backup(self, expected, *key):
+        self.sluice("backup", "verify", *key, self.url())
+        self.assertEqual(self.restored("app.db", *key, "--timestamp", expected["time"]), expected["earlier"])
+        self.sluice("restore", "--all", "-o", f"{self.root}/all", *key, self.url())
+        self.assertEqual(describe(f"{self.root}/all"), expected["tree"])
+
+        node = self.backed_up(extra=[*FAST, *KEEP, *key])
+        node.wait_ready()
+        self.assertEqual(describe(node.mount), expected["tree"])
+        content = add_rows(node.path("app.db"))
+        self.sync(node)
+        self.assertEqual(self.restored("app.db", *key), content)
+
+    def test_backup_is_restored_and_continued(self):
+        self.check_backup(self.expected["backup"])
+
+    def test_encrypted_backup_is_restored_and_continued(self):
+        self.check_backup(self.expected["encrypted"], *self.use_encrypted_backup())
