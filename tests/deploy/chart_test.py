@@ -22,7 +22,10 @@ class Charts(unittest.TestCase):
     def test_wrong_values_are_named(self):
         for setting, message in [("replica=3", "replica"), ("app.user=0", "user"), ("sync=always", "sync"), ("app.image=", "app.image"),
                                  ("app.securityContext.runAsUser=5", "runAsUser"), ("serviceMonitor.enabled=true", "apiFrom"),
-                                 ("syncWait=response,proxy.enabled=false", "needs the proxy")]:
+                                 ("syncWait=response,proxy.enabled=false", "needs the proxy"), ("app.port=8080", "another proxy.port"),
+                                 ("service.port=20202", "API"), ("sync=4", "lower sync"), ("backup.secretName=a", "backup.url"),
+                                 ("app.livenessProbe.tcpSocket.port=1,replicaWrites=wait", "old data"),
+                                 ("'extraVolumes[0].name=data'", "belongs to the sidecar")]:
             status, output = attempt(f"{TEMPLATE} --set {setting}")
             self.assertNotEqual(status, 0, setting)
             self.assertIn(message, output)

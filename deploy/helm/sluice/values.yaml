@@ -18,7 +18,7 @@ app:
   volumeMounts: []           # of extraVolumes
   startupProbe: {}
   readinessProbe: {}         # by default, the application is ready when it accepts connections
-  livenessProbe: {}          # must query the database: it replaces the probe that restarts the application with the sidecar
+  livenessProbe: {}          # must read a table: it replaces the probe that restarts the application with the sidecar
 
 sluice:
   image: sluice              # built from deploy/docker/Dockerfile

@@ -27,9 +27,6 @@ args:
   - --lease-key={{ .Release.Name }}
   - --lease-ttl={{ .Values.lease.ttl }}
   - --sync={{ .Values.sync }}
-  {{- if and (eq .Values.syncWait "response") (not .Values.proxy.enabled) }}
-  {{- fail "syncWait: response needs the proxy; set proxy.enabled, or use syncWait: commit" }}
-  {{- end }}
   - --sync-wait={{ .Values.syncWait }}
   - --replica-writes={{ .Values.replicaWrites }}
   - --hot-restart={{ .Values.hotRestart }}

@@ -1,0 +1,24 @@
+{{- /* Refuses the combinations of values that the schema cannot describe. Renders nothing. */ -}}
+{{- if and (eq .Values.syncWait "response") (not .Values.proxy.enabled) }}
+{{- fail "syncWait: response needs the proxy; set proxy.enabled, or use syncWait: commit" }}
+{{- end }}
+{{- if and .Values.proxy.enabled (eq (int .Values.app.port) (int .Values.proxy.port)) }}
+{{- fail "app.port and proxy.port are the same; choose another proxy.port" }}
+{{- end }}
+{{- if has 20202 (list (int .Values.app.port) (int .Values.proxy.port) (int .Values.service.port)) }}
+{{- fail "port 20202 belongs to Sluice's API; choose another port" }}
+{{- end }}
+{{- if gt (int .Values.sync) (int .Values.replicas) }}
+{{- fail "sync needs more nodes than replicas gives, so every commit would fail; lower sync" }}
+{{- end }}
+{{- if and (or .Values.backup.secretName .Values.backup.keySecretName) (not .Values.backup.url) }}
+{{- fail "the backup has a Secret but no URL; set backup.url" }}
+{{- end }}
+{{- if and .Values.app.livenessProbe (ne .Values.replicaWrites "forward") }}
+{{- fail "app.livenessProbe needs replicaWrites: forward, or it would not notice old data after a restart of the sidecar; remove the probe" }}
+{{- end }}
+{{- range concat .Values.extraVolumes .Values.app.volumeMounts }}
+{{- if has .name (list "data" "mount" "sluice-tmp" "members" "token" "tls" "monitor" "backup-key" "service-account") }}
+{{- fail (printf "the volume name %q belongs to the sidecar; choose another name" .name) }}
+{{- end }}
+{{- end }}
