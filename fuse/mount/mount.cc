@@ -389,12 +389,16 @@ Result<void> MountImpl::stop(int wait_ms) {
 
 // A request keeps its ticket until the lock table has its transaction, so the tickets are tested first.
 // Polling is acceptable once, at the end of the process.
+// Transactions finish first. They may write a file, and a paused change would keep the directory of their
+// journal locked.
 bool MountImpl::finish_writes(MonotonicTime deadline) {
-  operations_.waiting_writes.pause();
-  while (operations_.waiting_writes.has_tickets() || operations_.locks.has_write_transactions() ||
-         std::ranges::any_of(handles_.list(), &OpenFile::copying)) {
-    if (monotonic_now() >= deadline) return false;
-    std::this_thread::sleep_for(std::chrono::milliseconds(1));
+  for (const WaitingWrites::Kind kind : {WaitingWrites::transaction, WaitingWrites::tree_change}) {
+    operations_.waiting_writes.pause(kind);
+    while (operations_.waiting_writes.has_tickets(kind) || operations_.locks.has_write_transactions() ||
+           (kind == WaitingWrites::tree_change && std::ranges::any_of(handles_.list(), &OpenFile::copying))) {
+      if (monotonic_now() >= deadline) return false;
+      std::this_thread::sleep_for(std::chrono::milliseconds(1));
+    }
   }
   return true;
 }

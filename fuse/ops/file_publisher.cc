@@ -53,8 +53,8 @@ void FilePublisher::publish(Request request, std::shared_ptr<const BackingFile> 
     waiting_.wait(WaitingWrites::kTree, std::move(waiting), EIO,
                   [=, this](Request again) { publish(std::move(again), file, occasion, then); });
   };
-  const WaitingWrites::Ticket ticket = waiting_.enter();
-  if (waiting_.is_paused()) return wait(std::move(request));
+  const WaitingWrites::Ticket ticket = waiting_.enter(WaitingWrites::tree_change);
+  if (waiting_.is_paused(WaitingWrites::tree_change)) return wait(std::move(request));
   dispatcher_.post(
       [=, this, parked = std::make_shared<Request>(std::move(request))] {
         int err = 0;
@@ -98,7 +98,7 @@ void FilePublisher::publish_changed_files() {
     if (node && node->file && node->file->tracked) writers.emplace(node->file->tracked, node->file);
   }
   for (const storage::FilePtr& file : due) {
-    if (!timer_.sleep_until(kLongAgo) || waiting_.is_paused()) return;
+    if (!timer_.sleep_until(kLongAgo) || waiting_.is_paused(WaitingWrites::tree_change)) return;
     const auto writer = writers.find(file);
     const bool is_open = writer != writers.end();
     (void)ObserverSwitch::Use(p_.observers)

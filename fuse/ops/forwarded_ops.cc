@@ -179,8 +179,8 @@ void ForwardedOps::run(Request request, Route route) {
 }
 
 void ForwardedOps::forward(Request request, ObserverSwitch::Use observer, Route route) {
-  const WaitingWrites::Ticket ticket = waiting_.enter();
-  if (waiting_.is_paused() || files_.holds_back_writers())
+  const WaitingWrites::Ticket ticket = waiting_.enter(WaitingWrites::tree_change);
+  if (waiting_.is_paused(WaitingWrites::tree_change) || files_.holds_back_writers())
     return wait_for_primary(std::move(request), std::move(route));
   if (route.changes.front().kind != ChangeKind::refresh) request.flight().begin(kForwarded);
   LockArbiter* const arbiter = observer->lock_arbiter();

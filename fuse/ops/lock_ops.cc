@@ -92,9 +92,10 @@ void LockOps::set_through_arbiter(ObserverSwitch::Use observer, Request request,
                                   SqliteLock lock) {
   WaitingWrites::Ticket ticket;
   if (lock.begins_write_transaction()) {
-    ticket = waiting_.enter();
+    ticket = waiting_.enter(WaitingWrites::transaction);
     // A running transaction may need a further database before it can finish.
-    if ((waiting_.is_paused() || files_.holds_back_writers()) && !table_.is_writer(lock.owner))
+    if ((waiting_.is_paused(WaitingWrites::transaction) || files_.holds_back_writers()) &&
+        !table_.is_writer(lock.owner))
       return wait_for_primary(request, wanted, lock);
   }
   LockArbiter* const arbiter = observer->lock_arbiter();

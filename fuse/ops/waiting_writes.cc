@@ -56,9 +56,9 @@ void WaitingWrites::stop() {
   retries_.stop();
 }
 
-WaitingWrites::Ticket WaitingWrites::enter() {
-  ++tickets_;
-  return Ticket(this, [](WaitingWrites* writes) { --writes->tickets_; });
+WaitingWrites::Ticket WaitingWrites::enter(Kind kind) {
+  ++tickets_[kind];
+  return Ticket(this, [kind](WaitingWrites* writes) { --writes->tickets_[kind]; });
 }
 
 }  // namespace sluice::fuse

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <array>
 #include <atomic>
 #include <functional>
 #include <list>
@@ -32,15 +33,17 @@ class WaitingWrites {
   /// Ends all present and later waits, and returns once no retry is running. Idempotent.
   void stop() EXCLUDES(mutex_);
 
+  /// A SQLite transaction, or a change of a name or an ordinary file.
+  enum Kind { transaction, tree_change };
   /// Counts a request as being in progress, until the last copy is destroyed.
   using Ticket = std::shared_ptr<void>;
   /// Take the ticket before testing is_paused(), so that the caller of pause() sees every request that goes
   /// on.
-  Ticket enter();
-  /// From now on, the callers make new writes wait. Only the next process ends the pause.
-  void pause() { is_paused_ = true; }
-  bool is_paused() const { return is_paused_; }
-  bool has_tickets() const { return tickets_ != 0; }
+  Ticket enter(Kind kind);
+  /// From now on, the callers make new writes of this kind wait. Only the next process ends the pause.
+  void pause(Kind kind) { is_paused_[kind] = true; }
+  bool is_paused(Kind kind) const { return is_paused_[kind]; }
+  bool has_tickets(Kind kind) const { return tickets_[kind] != 0; }
 
  private:
   struct Outage {
@@ -56,9 +59,9 @@ class WaitingWrites {
   void retry_all() EXCLUDES(mutex_);
 
   const Duration limit_;
-  std::atomic<bool> is_paused_{false};
-  std::atomic<unsigned> tickets_{0};
-  Mutex mutex_;  ///< leaf
+  std::array<std::atomic<bool>, 2> is_paused_{};    ///< by Kind
+  std::array<std::atomic<unsigned>, 2> tickets_{};  ///< by Kind
+  Mutex mutex_;                                     ///< leaf
   bool stopped_ GUARDED_BY(mutex_) = false;
   std::map<std::string, Outage> outages_ GUARDED_BY(mutex_);
   std::list<Waiter> waiters_ GUARDED_BY(mutex_);  ///< retry_all() is queued while this is not empty

@@ -129,7 +129,8 @@ class Upgrade(WaitingCase):
     def test_upgrade_of_a_replica_fails_no_write(self):
         nodes = self.supervised_pair()
         with self.writers(nodes, nodes), self.upgrade_during_a_transaction(nodes[1], nodes[1]):
-            pass
+            for number in range(20):
+                self.file(nodes[1].path(f"upload{number}"), "a file that the transaction refers to")
         self.expect_rows(nodes, 101)
 
     def test_upgrade_of_the_primary_fails_no_write_and_no_mkdir(self):
