@@ -59,6 +59,7 @@ class Production(unittest.TestCase):
     def follow(self, heading):
         status, output = attempt("".join(code_blocks("production.md", heading)), cwd=SCRATCH / "workstation", seconds=600)
         self.assertEqual(status, 0, f"{heading}:\n{output[-5000:]}\n{self.journals()}")
+        print(f"== {heading}\n{output[-2000:]}")
         return output
 
     def wait_for_entries(self):
