@@ -422,7 +422,8 @@ Result<void> SnapshotInstaller::install_deletion(SnapshotFiles& snapshot, const 
     files_.set_replacing(true);
   }
   const auto steps = [&]() -> Result<void> {
-    if (!database_.deleted()) TRY(remove_files());
+    // A rename whose move has failed has logged the deletion, but left the files.
+    if (!database_.deleted() || files_.is_open() || files_.idle()) TRY(remove_files());
     MutexLock checkpoint_lock(checkpointer_.mutex());
     MutexLock lock(database_.commit_mutex());
     return rebase(snapshot, end);

@@ -9,6 +9,7 @@
 #include "storage/tree/manifest_recorder.h"
 #include "storage/tree/ordinary_files.h"
 #include "storage/tree/placement.h"
+#include "tests/support/fault_fs.h"
 #include "tests/unit/apply/support.h"
 
 namespace sluice::storage::apply_test {
@@ -87,7 +88,8 @@ class ApplyTree : public testing::Test {
 
   TempDir dir;
   ReplicaNode primary{dir.path() + "/primary"};
-  ReplicaNode replica{dir.path() + "/replica"};
+  test::FaultFileSystem replica_disk;
+  ReplicaNode replica{dir.path() + "/replica", {}, replica_disk};
   ManifestRecorder recorder{primary.store(), Epoch(1)};
   Manifest::Cursor cursor = 0;
   int sources = 0;
@@ -214,6 +216,24 @@ TEST_F(ApplyTree, PromotionGivesADatabaseToNoLaterUserOfItsName) {
   ASSERT_TRUE(replica.apply("a.db", change).has_value());
   promote();
   EXPECT_EQ(std::pair(published("a.db").uid, published("a.db").mode), std::pair(::geteuid(), 0600u));
+}
+
+TEST_F(ApplyTree, SnapshotOfADeletionRemovesTheSourceOfAFailedMove) {
+  create("a.db", 0644);
+  move_database("a.db", "b.db");
+  send_manifest();
+  const Rename rename = replica.store().manifest().renames()->back();
+  replica_disk.on_change([this] {
+    if (exists(replica.path("b.db-wal"))) fs::create_directory(replica.path("b.db"));
+  });
+  const auto source = replica.database("a.db");
+  for (const auto& one : {source, replica.database("b.db")}) one->follow({Epoch(1), NodeId(1), {}, {}, {}});
+  ASSERT_TRUE(replica.replica().rename("b.db", rename.first.pos).has_error());
+  replica_disk.on_change({});
+  ASSERT_TRUE(replica.store().find("a.db")->deleted() && exists(replica.path("a.db")));
+  ASSERT_TRUE(source->begin_snapshot(4096, 0).has_value());
+  ASSERT_TRUE(source->finish_snapshot(rename.deletion()).has_value());
+  EXPECT_FALSE(exists(replica.path("a.db")));
 }
 
 TEST_F(ApplyTree, EmptyFileGoesWithADatabaseThatNeverArrived) {
