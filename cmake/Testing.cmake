@@ -14,7 +14,7 @@ function(sluice_test name)
   target_link_libraries(${name} PRIVATE ${ARG_LIBS} sluice_test_support GTest::gtest GTest::gmock GTest::gtest_main)
   # CMake 3.25 has no other way to put a launcher in front of discovered tests.
   set_target_properties(${name} PROPERTIES CROSSCOMPILING_EMULATOR "${SLUICE_ISOLATE}")
-  if(SLUICE_SANITIZE)
+  if(SLUICE_SANITIZE OR CMAKE_CROSSCOMPILING)
     set(ARG_TIMEOUT 600)
   elseif(NOT ARG_TIMEOUT)
     set(ARG_TIMEOUT 120)

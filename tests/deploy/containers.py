@@ -36,8 +36,8 @@ esac
 """
 
 
-def use_podman(build_images=False):
-    root, others = (IMAGES, []) if build_images else ("/var/lib/containers", [str(IMAGES)])
+def use_podman(build_images=False, shared_images=True):
+    root, others = (IMAGES, []) if build_images else ("/var/lib/containers", [str(IMAGES)] if shared_images else [])
     directory = Path("/run/podman-settings")
     directory.mkdir()
     (directory / "containers.conf").write_text(CONTAINERS_CONF)

@@ -14,6 +14,8 @@ from cluster_nodes import ClusterNode, Etcd, Loopback
 GOLDEN = Path(__file__).resolve().parents[2] / "golden"
 # The result must not depend on the age of the files.
 KEEP = ["--retention", "0", "--backup-retention", "0"]
+# The last one appears under qemu-user, which lacks fsopen(2).
+EXPECTED_WARNINGS = "the machine was restarted|^stream from .* trying again|open fusectl: Function not implemented"
 
 
 def describe(top):
@@ -91,7 +93,7 @@ class Version01(GoldenCase):
         # A node repairs most files that it cannot read, so the content alone would not show a changed format.
         for node in nodes:
             warnings = re.findall(r"^\S+ (?:warning|error) (.*)", node.log_tail(1000), re.M)
-            self.assertEqual([text for text in warnings if not re.search("the machine was restarted|^stream from .* trying again", text)], [])
+            self.assertEqual([text for text in warnings if not re.search(EXPECTED_WARNINGS, text)], [])
             self.assertEqual(list(Path(node.data).glob("lost+found/*")), [])
 
     def check_backup(self, expected, *key):
