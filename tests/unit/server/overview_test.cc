@@ -120,6 +120,8 @@ TEST(Overview, EdgeReplicaDoesNotHideAMissingQuorum) {
   primary.replicas.emplace_back().node_id = NodeId(9);
   EXPECT_THAT(messages(find_problems(primary, kNow_ms)), ElementsAre(HasSubstr("commits fail")));
   primary.replicas[0].node_id = NodeId(2);
+  EXPECT_THAT(messages(find_problems(primary, kNow_ms)), ElementsAre(HasSubstr("has a new address")));
+  primary.replicas[0].url = url_of(2);
   EXPECT_THAT(find_problems(primary, kNow_ms), IsEmpty());
 }
 
