@@ -389,18 +389,24 @@ Result<void> MountImpl::stop(int wait_ms) {
 
 // A request keeps its ticket until the lock table has its transaction, so the tickets are tested first.
 // Polling is acceptable once, at the end of the process.
-// Transactions finish first. They may write a file, and a paused change would keep the directory of their
-// journal locked.
+// Changes of the tree pause only after the transactions have finished. A transaction may write a file, and a
+// paused change locks its directory, which blocks the creation and removal of journals.
 bool MountImpl::finish_writes(MonotonicTime deadline) {
-  for (const WaitingWrites::Kind kind : {WaitingWrites::transaction, WaitingWrites::tree_change}) {
+  constexpr auto kMinimumWait = std::chrono::seconds(1);  // so that a long transaction fails no other write
+  const auto finish = [&](WaitingWrites::Kind kind, FunctionRef<bool()> is_running) {
     operations_.waiting_writes.pause(kind);
-    while (operations_.waiting_writes.has_tickets(kind) || operations_.locks.has_write_transactions() ||
-           (kind == WaitingWrites::tree_change && std::ranges::any_of(handles_.list(), &OpenFile::copying))) {
-      if (monotonic_now() >= deadline) return false;
+    const MonotonicTime until = std::max(deadline, deadline_in(kMinimumWait));
+    while (operations_.waiting_writes.has_tickets(kind) || is_running()) {
+      if (monotonic_now() >= until) return false;
       std::this_thread::sleep_for(std::chrono::milliseconds(1));
     }
-  }
-  return true;
+    return true;
+  };
+  const bool have_transactions_ended =
+      finish(WaitingWrites::transaction, [this] { return operations_.locks.has_write_transactions(); });
+  return finish(WaitingWrites::tree_change,
+                [this] { return std::ranges::any_of(handles_.list(), &OpenFile::copying); }) &&
+         have_transactions_ended;
 }
 
 void MountImpl::beat() {
