@@ -159,7 +159,11 @@ std::string fuse_container(const std::string& volume) {
 
 // The mount keeps its device number from being reused, so the abort cannot hit another pod's connection.
 Result<void> unmount_fuse(const std::string& volume) {
-  const MountEntry mount = mounted_at(fuse_path(volume));
+  const std::vector<MountEntry> mounts = list_mounts();
+  if (mounts.empty()) return make_error(Errc::io, "cannot read /proc/self/mountinfo");
+  MountEntry mount;
+  for (const MountEntry& one : mounts)
+    if (one.path == fuse_path(volume)) mount = one;
   if (mount.type != kSluiceMountType) return {};
   TRY_ASSIGN(const UniqueFd abort_file, open_fuse_abort_file(mount.device));
   if (::write(abort_file.get(), "1", 1) != 1) return errno_error("abort " + mount.path, errno);

@@ -5,9 +5,22 @@
 #include "base/descriptor_passing.h"
 #include "base/log.h"
 #include "base/log_limiter.h"
+#include "base/subprocess.h"
 #include "csi/container.h"
 
 namespace sluice::csi {
+namespace {
+
+/// A connection can wait in the queue until another pod's process has its PID. Always false before Linux 6.5.
+bool has_peer_exited(int connection) {
+  constexpr int kPeerPidfd = 77;  // SO_PEERPIDFD
+  int process = -1;
+  socklen_t size = sizeof process;
+  if (::getsockopt(connection, SOL_SOCKET, kPeerPidfd, &process, &size) != 0) return errno != ENOPROTOOPT;
+  return wait_readable(UniqueFd(process).get(), 0);
+}
+
+}  // namespace
 
 std::shared_ptr<Volume> Volume::start(std::string path, UniqueFd listener) {
   std::shared_ptr<Volume> volume(new Volume(std::move(path), listener.get()));
@@ -47,6 +60,7 @@ Result<void> Volume::answer(int connection) {
   socklen_t size = sizeof peer;
   if (::getsockopt(connection, SOL_SOCKET, SO_PEERCRED, &peer, &size) != 0)
     return errno_error("identify the process", errno);
+  if (has_peer_exited(connection)) return make_error(Errc::not_found, "the process has exited");
   TRY_ASSIGN(const FuseConnection fuse, mount_for(peer));
   TRY(send_with_fd(connection, fuse.device.get(), as_bytes(std::string_view("device"))));
   return send_with_fd(connection, fuse.abort_file.get(), as_bytes(std::string_view("abort")));
