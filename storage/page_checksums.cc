@@ -237,7 +237,8 @@ Result<void> PageChecksums::set(Pgno pgno, Checksum checksum) {
   return {};
 }
 
-/// If so, a block has to be allocated again when a hole appears after it.
+/// True if a memory page can span two blocks. A block must then be allocated again when a hole appears after
+/// it.
 static bool blocks_share_memory_pages() {
   return kEntriesAt % static_cast<std::uint64_t>(::getpagesize()) != 0;
 }

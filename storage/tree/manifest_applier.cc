@@ -138,7 +138,7 @@ void ManifestApplier::restore_former_attributes() {
       std::erase_if(entries, [&st](const ManifestEntry& one) { return one.uid != st.st_uid; });
     const Result<void> restored = entries.size() == 1
                                       ? restore_attributes(name, entries.front(), former)
-                                      : make_error(Errc::exists, "several users have used this name");
+                                      : make_error(Errc::exists, "the name has had another owner");
     if (restored.has_error())
       LOG_WARN("{}: cannot restore its owner and mode ({}); check them", name, restored.error().message);
   }
