@@ -40,8 +40,10 @@ class Charts(unittest.TestCase):
                                              {"ports": [{"port": 20202}], "from": [{"podSelector": {}}]}])
 
     def test_pod_takes_the_given_settings_and_spreads_over_machines(self):
-        spec = render("StatefulSet", "{podLabels: {a: b}, podAnnotations: {c: d}, affinity: {nodeAffinity: {}}}")[0]["spec"]
+        spec = render("StatefulSet", "{podLabels: {a: b}, podAnnotations: {c: d}, affinity: {nodeAffinity: {}}, "
+                                     "app: {livenessProbe: {httpGet: {port: 1}}}}")[0]["spec"]
         pod = spec["template"]
+        self.assertEqual(pod["spec"]["containers"][0]["livenessProbe"], {"httpGet": {"port": 1}})
         self.assertEqual(pod["metadata"]["labels"], {"a": "b", **spec["selector"]["matchLabels"]})
         self.assertEqual(pod["metadata"]["annotations"]["c"], "d")
         self.assertEqual(pod["spec"]["affinity"], {"nodeAffinity": {}})

@@ -254,7 +254,7 @@ class ChartWithoutOptions(unittest.TestCase):
               "app": {"image": "notes", "command": ["gunicorn"], "args": ["--bind", ":8000", "notes.wsgi"], "user": 1000, "group": 1000,
                       "securityContext": {"readOnlyRootFilesystem": True}, "volumeMounts": [{"name": "tmp", "mountPath": "/tmp"}],
                       **{f"{kind}Probe": {"tcpSocket": {"port": 8000}, "periodSeconds": 2, "failureThreshold": 30}
-                         for kind in ("startup", "readiness", "liveness")},
+                         for kind in ("startup", "readiness")},
                       "env": [{"name": name, "value": value} for name, value in ENVIRONMENT.items()]}}
 
     def test_open_connection_writes_through_the_primary_service_after_a_promotion(self):

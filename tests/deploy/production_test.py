@@ -3,6 +3,7 @@
 import json
 import os
 import shlex
+import time
 import unittest
 from pathlib import Path
 
@@ -57,9 +58,10 @@ class Production(unittest.TestCase):
         return "\n\n".join(machine.run("journalctl --no-pager --lines 40 --unit sluice") for machine in self.machines.values())
 
     def follow(self, heading):
+        began = time.monotonic()
         status, output = attempt("".join(code_blocks("production.md", heading)), cwd=SCRATCH / "workstation", seconds=600)
         self.assertEqual(status, 0, f"{heading}:\n{output[-5000:]}\n{self.journals()}")
-        print(f"== {heading}\n{output[-2000:]}")
+        print(f"== {heading}, in {time.monotonic() - began:.1f} s\n{output[-2000:]}")
         return output
 
     def wait_for_entries(self):
