@@ -76,8 +76,10 @@ class ProxyNode {
   virtual std::optional<std::uint64_t> generation() const { return 0; }
   /// Returns the outcome if it is known at once. Otherwise `done` gets it on any thread, unless the proxy has
   /// stopped. Errc::stale_epoch if the generation is no longer `since`.
-  virtual std::optional<Result<void>> await_durability(std::optional<std::uint64_t> /*since*/,
-                                                       std::function<void(const Result<void>&)> /*done*/) {
+  virtual std::optional<Result<void>> await_durability(
+      std::optional<std::uint64_t> /*since*/,
+      // NOLINTNEXTLINE(performance-unnecessary-value-param): an override keeps it
+      std::function<void(const Result<void>&)> /*done*/) {
     return Result<void>();
   }
 };

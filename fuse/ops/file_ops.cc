@@ -240,9 +240,9 @@ void FileOps::detect_ordinary_file(const NodeView& node) {
   publisher_.publish_later(std::make_shared<const BackingFile>(BackingFile{{}, false, tracked}));
 }
 
-void FileOps::flush(Request request, InodeId id, FilePublisher::Then then) {
+void FileOps::flush(Request request, InodeId id, const FilePublisher::Then& then) {
   const auto node = open_nodes_.find_node(id);
-  publisher_.publish(std::move(request), node ? node->file : nullptr, Publication::closed, std::move(then));
+  publisher_.publish(std::move(request), node ? node->file : nullptr, Publication::closed, then);
 }
 
 int FileOps::change_plain(const NodeView& node, std::uint64_t offset, FunctionRef<int()> perform) {

@@ -41,7 +41,7 @@ class FileOps {
   /// `is_retry`: see StaleRetries::take().
   void open(Request request, InodeId id, int flags, bool is_retry);
   /// Continues a FLUSH with `then` once the ordinary file is published.
-  void flush(Request request, InodeId id, FilePublisher::Then then);
+  void flush(Request request, InodeId id, const FilePublisher::Then& then);
   void release(Request request, InodeId id, HandleId handle);
   void read(Request request, InodeId id, HandleId handle, std::size_t size, std::uint64_t offset);
   void write(Request request, InodeId id, HandleId handle, ByteView data, std::uint64_t offset, bool appends);

@@ -44,8 +44,8 @@ bool FilePublisher::is_published(const storage::FilePtr& file) const {
   return !view.needs_publication(false) && view.state != storage::TrackedFile::State::discarded;
 }
 
-void FilePublisher::publish(Request request, std::shared_ptr<const BackingFile> file, Publication occasion,
-                            Then then) {
+void FilePublisher::publish(Request request, const std::shared_ptr<const BackingFile>& file,
+                            Publication occasion, const Then& then) {
   if (file == nullptr || file->tracked == nullptr ||
       (occasion != Publication::synced && is_published(file->tracked)))
     return then(std::move(request));
@@ -70,16 +70,16 @@ void FilePublisher::publish(Request request, std::shared_ptr<const BackingFile> 
       &pool_);
 }
 
-void FilePublisher::publish(Request request, const std::string& path, Then then) {
+void FilePublisher::publish(Request request, const std::string& path, const Then& then) {
   const storage::FilePtr file = p_.store != nullptr ? p_.store->files().find(path).file : nullptr;
   const auto id = file != nullptr ? p_.nodes.find_path(path) : std::nullopt;
   const auto node = id ? p_.nodes.find(*id) : std::nullopt;
   if (!node || node->kind != FileKind::plain) return then(std::move(request));
   publish(std::move(request), std::make_shared<const BackingFile>(BackingFile{{}, false, file}),
-          Publication::closed, std::move(then));
+          Publication::closed, then);
 }
 
-void FilePublisher::publish_later(std::shared_ptr<const BackingFile> file) {
+void FilePublisher::publish_later(const std::shared_ptr<const BackingFile>& file) {
   if (file == nullptr || file->tracked == nullptr || is_published(file->tracked)) return;
   dispatcher_.post(
       [this, file] {

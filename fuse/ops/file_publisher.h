@@ -27,11 +27,12 @@ class FilePublisher {
   bool may_write(const std::shared_ptr<storage::TrackedFile>& file) const;
   /// Publishes `file` if that is needed, and then continues with `then`, at once or on another thread. If it
   /// fails, it answers `request` with the error instead. While there is no primary, it waits like any write.
-  void publish(Request request, std::shared_ptr<const BackingFile> file, Publication occasion, Then then);
+  void publish(Request request, const std::shared_ptr<const BackingFile>& file, Publication occasion,
+               const Then& then);
   /// The same for the file at `path`, before a rename or a link makes its content visible under a new name.
-  void publish(Request request, const std::string& path, Then then);
+  void publish(Request request, const std::string& path, const Then& then);
   /// For changes that no request waits for, such as those through a mapping after close(2).
-  void publish_later(std::shared_ptr<const BackingFile> file);
+  void publish_later(const std::shared_ptr<const BackingFile>& file);
 
  private:
   bool is_published(const std::shared_ptr<storage::TrackedFile>& file) const;

@@ -93,10 +93,10 @@ void ForwardedOps::open(Request request, InodeId id, int flags) {
   if (!node || node->kind != FileKind::plain || !node->linked || is_retry)
     return files_.open(std::move(request), id, flags, is_retry);
   const auto open_here = [=, this](Request r) { files_.open(std::move(r), id, flags, false); };
-  run(std::move(request),
-      {{{ChangeKind::refresh, node->names->path}}, open_here, [=, this](Request r, int err) {
-         err == 0 || (err == EROFS && may_be_sqlite_open(flags)) ? open_here(std::move(r)) : r.error(err);
-       }});
+  run(std::move(request), {{{ChangeKind::refresh, node->names->path}}, open_here, [=](Request r, int err) {
+                             err == 0 || (err == EROFS && may_be_sqlite_open(flags)) ? open_here(std::move(r))
+                                                                                     : r.error(err);
+                           }});
 }
 
 // A request that changes neither the owner nor the mode needs no primary here.

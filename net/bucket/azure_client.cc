@@ -249,7 +249,7 @@ class AzureClient final : public BucketClient {
 
 }  // namespace
 
-Result<std::unique_ptr<BucketClient>> create_azure_client(BucketOptions options) {
+Result<std::unique_ptr<BucketClient>> create_azure_client(const BucketOptions& options) {
   if (!is_plain_name(options.account) || !is_plain_name(options.bucket))
     return make_error(Errc::invalid_argument,
                       "Azure needs the names of an account and of a container, in letters, digits and \"-\"");

@@ -10,7 +10,7 @@ namespace sluice::net {
 
 Result<std::unique_ptr<BucketClient>> BucketClient::create(BucketOptions options) {
   if (options.service == "gs") return create_gcs_client(std::move(options));
-  if (options.service == "abs") return create_azure_client(std::move(options));
+  if (options.service == "abs") return create_azure_client(options);
   return create_s3_client(std::move(options));
 }
 

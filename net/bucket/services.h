@@ -8,7 +8,7 @@ namespace sluice::net {
 
 Result<std::unique_ptr<BucketClient>> create_s3_client(BucketOptions options);
 Result<std::unique_ptr<BucketClient>> create_gcs_client(BucketOptions options);
-Result<std::unique_ptr<BucketClient>> create_azure_client(BucketOptions options);
+Result<std::unique_ptr<BucketClient>> create_azure_client(const BucketOptions& options);
 
 /// True if `text` is not empty, and needs no escaping in a URL.
 bool is_plain_name(const std::string& text);

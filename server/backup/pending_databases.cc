@@ -147,8 +147,8 @@ Result<void> PendingDatabases::fetch(const std::string& path) {
 Result<backup::Replayed> PendingDatabases::download(const backup::DeferredDatabase& database) {
   std::vector<backup::ObjectStore*> stores;
   for (const auto& store : stores_) stores.push_back(store.get());
-  std::ranges::stable_partition(
-      stores, [&](const backup::ObjectStore* store) { return store->url() == database.url; });
+  std::stable_partition(stores.begin(), stores.end(),
+                        [&](const backup::ObjectStore* store) { return store->url() == database.url; });
   if (stores.front()->url() != database.url)
     return make_error(Errc::invalid_argument,
                       "it is in " + database.url + ", which --backup no longer names");
