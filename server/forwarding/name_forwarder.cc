@@ -165,6 +165,8 @@ int NameForwarder::send_file(const storage::FilePtr& file, int fd, fuse::Publica
     return err == kLostReply ? ENOTCONN : err;
   }
   if (!storage::is_ordinary_file(store_, request.path)) {
+    // Replication has just removed or renamed the file. The next attempt finds its present name, if any.
+    if (table.find(before.version.id).names != listed.names) return ENOTCONN;
     // The first commit or the copy of a database takes its own way.
     table.set_state(file, storage::TrackedFile::State::unchanged);
     return is_open || is_database(request.path) ? 0 : EROFS;
