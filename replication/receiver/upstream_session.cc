@@ -225,6 +225,9 @@ void UpstreamSession::handle_streaming(Frame& frame) {
   if (std::holds_alternative<Ready>(message)) return handle_ready();
   if (peer_ != nullptr && is_forwarding_frame(message))
     return options_.forwarding->received(peer_, message, frame.payload);
+  // A stopping primary also tells the replicas that have not had Ready, and so have sent no request.
+  if (auto* reply = std::get_if<NameReply>(&message); reply && reply->serial == NameReply::kAllUnanswered)
+    return;
   if (content_cost(message, 0) != 0) return handle_content(frame);
   refuse_violation(fmt::format("the primary sent an unexpected {} frame", kind_name(message)));
 }
