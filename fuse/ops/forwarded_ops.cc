@@ -167,11 +167,12 @@ void ForwardedOps::run(Request request, Route route) {
     change.gid = change.group != static_cast<gid_t>(-1) ? change.group : request.gid();
   }
   ObserverSwitch::Use observer(p_.observers);  // a demotion waits for the local changes that have begun
+  // The role may have changed since, but only this node can find out what its previous process has done.
+  if (request.flight().may_have_happened()) return route.run_locally(std::move(request));
   LockArbiter* const arbiter = p_.serves_locks ? observer->lock_arbiter() : nullptr;
   if (arbiter != nullptr && arbiter->forwards(route.changes.front()))
     return forward(std::move(request), std::move(observer), std::move(route));
-  if (observer->tree_access() != Observer::TreeAccess::ending || request.flight().begun_before() ||
-      !is_replicated(route.changes.front()))
+  if (observer->tree_access() != Observer::TreeAccess::ending || !is_replicated(route.changes.front()))
     return route.run_locally(std::move(request));
   // The node makes this change for a replica, which will ask the next primary.
   if (OwnThreads::is_in_this_process(request.thread_id())) return request.error(ENOTCONN);

@@ -1,5 +1,6 @@
 #include "fuse/restart/in_flight.h"
 
+#include "base/check.h"
 #include "base/log.h"
 #include "fuse/protocol.h"
 
@@ -27,6 +28,7 @@ void Flight::begin(std::uint64_t before0, std::uint64_t before1) const {
 }
 
 void Flight::cancel() const {
+  CHECK(!may_have_happened());
   if (record_ != nullptr) record_->phase.store(Phase::taken, std::memory_order_release);
 }
 

@@ -28,6 +28,9 @@ class Flight {
   bool begun_before() const { return record_ != nullptr && earlier_ == Phase::begun; }
   /// True if a previous process died between done() and the reply.
   bool done_before() const { return record_ != nullptr && earlier_ == Phase::done; }
+  /// True if a previous process may have made the change. The request must then not start again, here or on
+  /// another node.
+  bool may_have_happened() const { return begun_before() || (done_before() && result() == 0); }
   std::uint64_t before(unsigned i) const { return record_ != nullptr ? record_->before[i] : 0; }
   int result() const { return record_ != nullptr ? record_->result : 0; }
   std::uint64_t node() const { return record_ != nullptr ? record_->node : 0; }

@@ -1,5 +1,7 @@
 """Tests hot restart with an elected primary. Killing a worker must not affect clients or other nodes."""
 
+import concurrent.futures
+import errno
 import json
 import pathlib
 import signal
@@ -271,6 +273,25 @@ class LeaseEnds(ElectedCase):
         self.expect_equal(names)
         for db in writers:
             db.close()
+
+    def test_renames_that_the_dead_worker_has_made_are_not_reported_as_refused(self):
+        """The next worker steps down at once. Many requests make sure that it reads some of them only afterwards."""
+        primary, others = self.cluster("quorum", ttl="2s")
+        folders = [pathlib.Path(primary.path(f"folder{number}")) for number in range(40)]
+        for folder in folders:
+            (folder / "old").mkdir(parents=True)
+        with concurrent.futures.ThreadPoolExecutor(len(folders)) as pool:
+            for node in others:
+                node.suspend()
+            renames = [pool.submit((folder / "old").rename, folder / "new") for folder in folders]
+            wait_until(lambda: primary.status()["sync"]["waiting"] == len(folders), 30, "the renames wait")
+            primary.process.send_signal(signal.SIGSTOP)
+            primary.kill_worker()
+            time.sleep(2.5)  # the lease expires
+            primary.process.send_signal(signal.SIGCONT)
+            self.assertEqual({rename.exception().errno for rename in renames}, {errno.EIO})
+        for node in others:
+            node.resume()
 
     def test_node_does_not_ask_itself_to_hand_over(self):
         """After a restart the store still names it as the primary, until its lease has run out."""
