@@ -138,6 +138,14 @@ TEST_F(HostilePrimary, ValidStreamIsAccepted) {
   EXPECT_EQ(ack->id, 1u);
 }
 
+TEST_F(HostilePrimary, StopNoticeBeforeReadyKeepsTheStream) {
+  auto peer = welcome();
+  peer->send(NameReply{NameReply::kAllUnanswered, ENOTCONN});
+  start(*peer);
+  send(*peer, 0);
+  EXPECT_TRUE(replica_.reaches("a.db", post(0)));
+}
+
 TEST_F(HostilePrimary, DuplicateChangeSetTriggersResync) {
   auto peer = welcome();
   start(*peer);
