@@ -642,8 +642,15 @@ int CaptureImpl::may_open(const Op& op) {
     return EIO;
   }
   if (database != nullptr && op.file == FileKind::wal) database->wal_keeper().reveal();
-  if (database != nullptr && op.parked && may_begin_copy(op) && database->leftover_wal().affects_copy())
-    database->leftover_wal().prepare_copy();
+  if (database != nullptr && op.parked && may_begin_copy(op) && database->leftover_wal().affects_copy()) {
+    if (const Result<void> prepared = database->leftover_wal().prepare_copy(); prepared.has_error()) {
+      LOG_WARN(
+          "{}: refused a read-only open, because a copy of the file would lack commits ({}); use `sluice "
+          "export`",
+          op.path, prepared.error().message);
+      return prepared.error().code == Errc::no_space ? ENOSPC : EBUSY;
+    }
+  }
   return database != nullptr && database->pipeline().health() == CapturePipeline::Health::rejected ? EIO : 0;
 }
 

@@ -2,6 +2,8 @@
 
 #include <fcntl.h>
 
+#include <thread>
+
 #include "base/log.h"
 #include "storage/sqlite/committed_view.h"
 
@@ -63,45 +65,67 @@ bool LeftoverWal::exists_locked() {
   return file.has_value() && file->may_use_journal();
 }
 
-bool LeftoverWal::affects_copy() const {
-  const bool abandoned = origin_ == Origin::node && context_.is_closed(pipeline_.name() + "-wal");
-  return (backfills_on_open_ || abandoned) && pipeline_.files().share_wal() != nullptr;
+// The node itself may still have the WAL open, because it has committed for a replica.
+bool LeftoverWal::has_no_clients() const {
+  const MountAccess* access = context_.access.load();
+  return origin_ == Origin::node && access != nullptr && !access->has_clients(pipeline_.name() + "-wal");
 }
 
-void LeftoverWal::prepare_copy() {
+bool LeftoverWal::affects_copy() const {
+  return (backfills_on_open_ || has_no_clients()) && pipeline_.files().share_wal() != nullptr;
+}
+
+Result<void> LeftoverWal::prepare_copy() {
+  constexpr auto kCheckpointWait = std::chrono::seconds(5);
+  constexpr auto kPollInterval = std::chrono::milliseconds(2);
+  Result<void> copied = backfill_for_copy();
+  // Without clients, only the node's own checkpoint can be in the way.
+  for (const MonotonicTime deadline = deadline_in(kCheckpointWait); copied.has_error() && has_no_clients();) {
+    if (copied.error().code != Errc::busy || monotonic_now() >= deadline) return copied;
+    std::this_thread::sleep_for(kPollInterval);
+    copied = backfill_for_copy();
+  }
+  MutexLock lock(pipeline_.mutex());
+  if (copied.has_value() || monotonic_now() < next_warning_) return {};
+  next_warning_ = monotonic_now() + std::chrono::minutes(10);
+  LOG_WARN("{}: a copy of this file without its -wal may lack recent commits ({}); use `sluice export`",
+           pipeline_.name(), copied.error().message);
+  return {};
+}
+
+Result<void> LeftoverWal::backfill_for_copy() {
   MountAccess* access = context_.access.load();
-  if (access == nullptr || context_.stopping) return;
+  if (access == nullptr || context_.stopping) return {};
   bool rollback = false;
   {
     MutexLock lock(pipeline_.mutex());
-    if (pipeline_.has_journal() || pipeline_.has_uncaptured_writes()) return;
+    if (pipeline_.has_journal() || pipeline_.has_uncaptured_writes()) return {};
     const auto file = pipeline_.traits();
-    if (file.has_error()) return;
+    if (file.has_error()) return {};
     rollback = file->journaling == sqlite::Journaling::rollback ||
                (file->may_use_journal() && origin_ == Origin::node);
     if (!rollback) backfills_on_open_ = false;
   }
   pipeline_.open_index();
-  const auto probe =
-      rollback ? access->open_for_locks(pipeline_.name(), O_RDONLY) : Result<UniqueFd>(UniqueFd());
+  const auto probe = rollback || has_no_clients() ? access->open_for_locks(pipeline_.name(), O_RDONLY)
+                                                  : Result<UniqueFd>(UniqueFd());
   const Result<void> copied = probe.has_error() ? Result<void>(probe.error()) : run_backfill(probe->get());
   MutexLock lock(pipeline_.mutex());
   if (context_.stopping) pipeline_.files().set_index(nullptr);
-  if (copied.has_value() || monotonic_now() < next_warning_) return;
-  next_warning_ = monotonic_now() + std::chrono::minutes(10);
-  LOG_WARN("{}: a copy of this file without its -wal may lack recent commits ({}); use `sluice export`",
-           pipeline_.name(), copied.error().message);
+  return copied;
 }
 
 // Returns false if SQLite has backfilled up to `end` itself, and Errc::busy if a backfill is unsafe.
 // Testing the locks is enough (I10). A later reader sees `end` or a newer commit. A later checkpoint waits
 // for the commit lock, and SQLite cannot restart the WAL before that checkpoint has finished.
+// The node holds the checkpoint lock for as long as a replica has the write token, so for its checkpoints the
+// lock on READ0 counts instead.
 Result<bool> LeftoverWal::should_backfill_open_wal(const sqlite::WalPosition& end, int probe) {
   using sqlite::ShmLock;
   const DatabaseFiles& files = pipeline_.files();
   if (files.liveness() != Liveness::live ||
       is_write_locked(probe, sqlite::kSharedFirst, sqlite::kSharedSize) ||
-      files.index()->is_locked(ShmLock::checkpoint))
+      (files.index()->is_locked(ShmLock::checkpoint) && !has_no_clients()))
     return make_error(Errc::busy, "a connection or a replica has locked the WAL");
   TRY_ASSIGN(const IndexState index, files.index()->read());
   if (index.state != sqlite::HeaderState::valid) return make_error(Errc::busy, "the wal-index is changing");
@@ -114,8 +138,10 @@ Result<bool> LeftoverWal::should_backfill_open_wal(const sqlite::WalPosition& en
       return make_error(Errc::busy, "a transaction is reading an older state");
   }
   // A restart of the WAL during the first read could have paired the old header with the new nBackfill.
+  // The node's checkpoint can also have ended since that read, which would permit a restart.
   TRY_ASSIGN(const IndexState again, files.index()->read());
-  return again.state != sqlite::HeaderState::invalid && again.header.salts == end.salts;
+  return again.state != sqlite::HeaderState::invalid && again.header.salts == end.salts &&
+         again.checkpoint.backfilled < end.frame;
 }
 
 // A client that connects meanwhile reads these pages from the WAL, and its checkpoint waits for the commit

@@ -43,10 +43,10 @@ class LeftoverWal {
   Result<void> backfill() EXCLUDES(pipeline_.mutex()) { return run_backfill(-1); }
   /// True if a client that opens the file for reading may copy it without some commits. Takes no commit lock.
   bool affects_copy() const;
-  /// Call before such an open. Backfills a rollback-mode database even while clients have the WAL open, if
-  /// their locks allow it. Logs a warning, at most every ten minutes, if the backfill fails or a lock
-  /// prevents it.
-  void prepare_copy() EXCLUDES(pipeline_.mutex());
+  /// Call before such an open, and refuse the open after an error. If no client has the node's WAL open, the
+  /// function backfills it or fails. Otherwise it backfills only a rollback-mode database, and only if the
+  /// clients' locks allow that. If they do not, it logs a warning, at most every ten minutes.
+  Result<void> prepare_copy() EXCLUDES(pipeline_.mutex());
   /// True if backfill() has copied every frame, and the WAL is still closed.
   bool is_backfilled() EXCLUDES(pipeline_.mutex());
   /// After a rename of the database file to `new_name`: copies the frames to it, and discards them.
@@ -57,6 +57,8 @@ class LeftoverWal {
   void discard_if_expired() EXCLUDES(pipeline_.mutex());
 
  private:
+  bool has_no_clients() const;
+  Result<void> backfill_for_copy() EXCLUDES(pipeline_.mutex());
   Result<void> run_backfill(int probe) EXCLUDES(pipeline_.mutex());
   Result<bool> should_backfill_open_wal(const sqlite::WalPosition& end, int probe)
       REQUIRES(pipeline_.mutex());

@@ -303,7 +303,22 @@ class Completion(FilesCase):
         primary, replica = self.duo("wal")
         self.assertEqual(self.rows_in_copy(replica), 100)
         query(replica.path(DATABASE), "INSERT INTO t(text) VALUES('forwarded')")
-        wait_until(lambda: b"forwarded" in content(primary.path(DATABASE)), 30, "the primary completes its file")
+        self.assertEqual(self.rows_in_copy(primary), 101)
+
+    def test_copy_on_the_primary_is_complete_while_a_replica_keeps_the_write_token(self):
+        primary, replica = self.duo("wal")
+        db = self.open(replica)
+        for rows in range(101, 111):  # enough frames for the primary to checkpoint and restart its WAL
+            db.execute("INSERT INTO t(text) VALUES(hex(randomblob(600000)))")
+            self.assertEqual(self.rows_in_copy(primary), rows)
+        primary.verify(DATABASE)
+
+    def test_move_out_of_the_mount_keeps_the_commits_of_both_nodes(self):
+        primary, replica = self.duo("wal")
+        self.open(replica).execute("INSERT INTO t(text) VALUES('forwarded')")
+        query(primary.path(DATABASE), "INSERT INTO t(text) VALUES('local')")
+        self.run_program("mv", primary.path(DATABASE), "moved.db")
+        self.assertEqual(count(os.path.join(self.root, "moved.db")), 102)
 
     def test_file_has_the_database_that_was_renamed_over_it(self):
         nodes = self.duo("wal")
