@@ -157,7 +157,8 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   void role_changed(const std::shared_ptr<ServingRole>& role);
   Result<void> begin_static_epoch();
   Result<void> start_primary(const storage::RecoveryPlan& plan);
-  Result<void> start_replica(const storage::RecoveryPlan& plan);
+  Result<void> start_replica(const storage::RecoveryPlan& plan,
+                             const std::vector<std::string>& unlisted_files);
   Result<void> mount(fuse::Observer& observer,
                      std::function<Result<void>(storage::MountAccess&)> before_serving);
   NodeFiles::Sources file_sources();
@@ -259,7 +260,7 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
     TRY(resume_lease());
   }
   TRY(fence_orphans());
-  TRY(storage::adopt_files(*store_, is_hot_restart_));
+  TRY_ASSIGN(const std::vector<std::string> unlisted_files, storage::adopt_files(*store_, is_hot_restart_));
   TRY(storage::recover_renames(*store_));
   TRY_ASSIGN(const auto static_role, take_static_role());
   using Trigger = storage::RecoveryTrigger;
@@ -291,7 +292,8 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   // A replica learns the mode from its upstream node. Until then, its own setting decides.
   if (config_.lease.elects() ? sync_.policy().holds_responses() : config_.sync.wait == SyncWait::response)
     gate_.begin_doubt();
-  const Result<void> serving = role == Role::primary ? start_primary(plan) : start_replica(plan);
+  const Result<void> serving =
+      role == Role::primary ? start_primary(plan) : start_replica(plan, unlisted_files);
   // Log the cause now, because a failed unmount ends the process.
   if (serving.has_error() && mount_) LOG_WARN("unmounting: {}", serving.error().message);
   TRY(serving);
@@ -575,7 +577,8 @@ Result<void> NodeImpl::start_primary(const storage::RecoveryPlan& plan) {
   return {};
 }
 
-Result<void> NodeImpl::start_replica(const storage::RecoveryPlan& plan) {
+Result<void> NodeImpl::start_replica(const storage::RecoveryPlan& plan,
+                                     const std::vector<std::string>& unlisted_files) {
   if (!elector_) backup_->cancel_recovery();
   const auto role = std::make_shared<ReplicaRole>(*parts_);
   roles_->begin(role);
@@ -585,6 +588,7 @@ Result<void> NodeImpl::start_replica(const storage::RecoveryPlan& plan) {
   }));
   const bool stuck = plan.clients_connected && lease_state_ && lease_state_->frozen();
   TRY(role->serve(mount_->access(), plan.clients_connected, stuck ? &roles_->find_stuck(*mount_) : nullptr));
+  storage::list_unused_files(*store_, mount_->access(), unlisted_files);
   if (config_.backup.follow) return role->follow_backup();
   if (!elector_) role->follow(primary_);
   return {};

@@ -45,8 +45,9 @@ struct FoundFile {
   std::uint64_t id;  ///< the listed one, unless another inode has taken it
 };
 
-/// Returns the files that the manifest does not list with their size and modification time.
-Result<std::vector<FoundFile>> track_files(Store& store) {
+/// Returns the files that the manifest does not list with their size and modification time. `links` receives
+/// the names of each file after its first one.
+Result<std::vector<FoundFile>> track_files(Store& store, std::vector<std::string>& links) {
   FileTable& table = store.files();
   std::vector<FoundFile> unknown;
   std::unordered_set<std::uint64_t> ids;
@@ -70,6 +71,7 @@ Result<std::vector<FoundFile>> track_files(Store& store) {
     if (!is_unchanged && !is_ordinary_file(store, path)) return {};
     if (st.st_nlink > 1 && !linked.try_emplace(st.st_ino, path).second) {
       (void)table.link(linked[st.st_ino], path, [] { return 0; });
+      links.push_back(path);
       return {};
     }
     FileVersion version = listed.file;
@@ -132,6 +134,11 @@ bool is_lost(const Store& store, const std::string& path, const ManifestEntry& l
     return store.manifest().file_count() > 1 && value_or(store.fs().list(store.fs_dir()), {}).empty();
   return std::pair(directory.st_ctim.tv_sec, directory.st_ctim.tv_nsec) >
          std::pair(ended.st_mtim.tv_sec, ended.st_mtim.tv_nsec);
+}
+
+bool is_unlisted(const Manifest& manifest, const std::string& path) {
+  return manifest.find(path).type == EntryType::absent &&
+         manifest.find(manifest_parent(path)).type == EntryType::directory;
 }
 
 }  // namespace
@@ -201,8 +208,9 @@ bool cannot_be_database(const Store& store, const std::string& path) {
          !sqlite::may_be_encrypted_database(head->bytes, head->file_size);
 }
 
-Result<void> adopt_files(Store& store, bool is_hot_restart) {
-  TRY_ASSIGN(const std::vector<FoundFile> unknown, track_files(store));
+Result<std::vector<std::string>> adopt_files(Store& store, bool is_hot_restart) {
+  std::vector<std::string> unlisted;
+  TRY_ASSIGN(const std::vector<FoundFile> unknown, track_files(store, unlisted));
   if (unknown.size() > 1000) LOG_INFO("reading {} new or changed files", unknown.size());
   TRY(for_each_in_parallel(unknown.size(), [&](std::size_t i) -> Result<void> {
     hash_found_file(store, unknown[i], is_hot_restart);
@@ -218,15 +226,15 @@ Result<void> adopt_files(Store& store, bool is_hot_restart) {
   for (const auto& [file, id] : unknown) {
     const FileTable::View found = table.view(file);
     for (const std::string& path : found.names) {
-      if (manifest.find(path).type != EntryType::absent ||
-          manifest.find(manifest_parent(path)).type != EntryType::directory)
-        continue;
+      if (!is_unlisted(manifest, path)) continue;
       // An empty file stays unlisted, because a connection may be waiting in it for a database. A cold start
       // has no connections, and the primary sends the file again if it has one.
       if (found.version.size != 0)
         paths.push_back(path);
       else if (found.content != nullptr && !is_hot_restart && store.last_role() == Role::replica)
         (void)FilePlacement{placement}.remove(path);
+      else
+        unlisted.push_back(path);
     }
   }
   ManifestUpdate update{manifest.version()};
@@ -257,7 +265,27 @@ Result<void> adopt_files(Store& store, bool is_hot_restart) {
   }
   if (MutexLock lock(manifest.tree_mutex()); !update.entries.empty()) manifest.apply(update);
   if (has_lost_files) ManifestApplier(placement).restore();  // their directories
-  return {};
+  std::erase_if(unlisted, [&](const std::string& path) { return !is_unlisted(manifest, path); });
+  return unlisted;
+}
+
+void list_unused_files(Store& store, const MountAccess& access, const std::vector<std::string>& paths) {
+  Manifest& manifest = store.manifest();
+  MutexLock lock(manifest.tree_mutex());
+  ManifestUpdate update{manifest.version()};
+  for (const std::string& path : paths) {
+    const FileTable::View found = store.files().find(path);
+    struct stat st {};
+    if (found.content == nullptr || !is_unlisted(manifest, path) || has_database(store, path) ||
+        confined::stat_regular(store.fs().locate(store.backing_path(path)), st) != 0 ||
+        (st.st_nlink == 1 && access.has_clients(path)))
+      continue;
+    ManifestEntry& entry = update.entries[path];
+    entry = {EntryType::file, st.st_uid, st.st_gid, st.st_mode & replicated_mode_bits(EntryType::file)};
+    entry.file = found.version;
+    entry.content = found.content;
+  }
+  if (!update.entries.empty()) manifest.apply(update);
 }
 
 Result<void> check_has_files(const Store& store) {

@@ -5,6 +5,7 @@
 #include <string>
 
 #include "storage/lineage.h"
+#include "storage/mount_access.h"
 #include "storage/store.h"
 
 namespace sluice::storage {
@@ -35,7 +36,14 @@ bool cannot_be_database(const Store& store, const std::string& path);
 /// A primary's crash can come between the removal of a file and that of its entry. Any other missing file
 /// stays listed and is reported, so that the other nodes keep their copies. `is_hot_restart`: only the
 /// previous process can have changed the tree.
-Result<void> adopt_files(Store& store, bool is_hot_restart);
+///
+/// Returns the names that it has not listed: those of empty files, and further hard links to listed files.
+Result<std::vector<std::string>> adopt_files(Store& store, bool is_hot_restart);
+
+/// A replica calls this with the result of adopt_files(), before it connects. Its previous process may have
+/// placed these files without saving their entries, and replication removes only listed files (I13). An empty
+/// file that a client has open stays unlisted, because that connection may be waiting for a database.
+void list_unused_files(Store& store, const MountAccess& access, const std::vector<std::string>& paths);
 
 /// Errc::unavailable while a replica has commits but cannot store a file before them. It must not lead (I18).
 Result<void> check_has_files(const Store& store);

@@ -10,6 +10,7 @@ import itertools
 import os
 import select
 import shutil
+import signal
 import socket
 import sqlite3
 import stat
@@ -396,6 +397,25 @@ class Order(FilesCase):
 
 
 class Faults(FilesCase):
+    def test_worker_that_dies_before_it_saves_the_manifest_leaves_no_name_behind(self):
+        primary = self.node("primary")
+        replica = SupervisedNode(BINARY, self.root, "replica", primary.url)
+        self.addCleanup(replica.close)
+        replica.start()
+        manifest = os.path.join(replica.data, "manifest")
+        shell(primary, "for n in $(seq 9); do echo $n >file$n; done")
+        with as_root():
+            wait_until(lambda: b"file9" in (read(manifest) or b""), 20, "the replica saves the manifest")
+            saved = read(manifest)
+        shell(primary, "touch gone kept; ln file1 kept-link; for n in $(seq 9); do ln file$n gone$n; done")
+        wait_same_tree(primary, replica)
+        replica.kill_worker(signal.SIGSTOP)
+        with as_root():
+            write(manifest, saved)
+        shell(primary, "rm gone*")
+        replica.wait_worker(after=replica.kill_worker())
+        wait_same_tree(primary, replica)
+
     def test_full_disk_stops_only_that_file(self):
         primary = self.node("primary")
         replica = self.node("replica", primary, start=False)
