@@ -172,6 +172,9 @@ class Observer {
   /// True if listings omit the database's -wal and -shm while no client uses them, because the node keeps
   /// these files where SQLite would have removed them. Does not block.
   virtual bool hides_unused_side_files(std::string_view /*database*/) { return false; }
+  /// True if the node has not managed to complete the database's file for a read-only open, which has just
+  /// run. Takes no commit lock.
+  virtual bool file_lacks_commits(std::string_view /*database*/) { return false; }
   /// True if clients have left commits in the database's -wal, which SQLite must not apply to another file.
   /// Waits for the commit lock.
   virtual bool has_client_wal(std::string_view /*database*/) { return false; }

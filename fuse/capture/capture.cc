@@ -116,6 +116,10 @@ class CaptureImpl final : public Capture {
     return context_.refuse_commits || refuses_tree_changes_ ? TreeAccess::ending : TreeAccess::writable;
   }
   int publish(const storage::FilePtr& file, int fd, Publication occasion) override;
+  bool file_lacks_commits(std::string_view name) override {
+    const DatabasePtr database = find(name);
+    return database != nullptr && database->leftover_wal().has_failed_copy();
+  }
   bool hides_wal(std::string_view name) override {
     const DatabasePtr database = find(name);
     return database != nullptr && database->wal_keeper().is_hidden();
@@ -642,15 +646,8 @@ int CaptureImpl::may_open(const Op& op) {
     return EIO;
   }
   if (database != nullptr && op.file == FileKind::wal) database->wal_keeper().reveal();
-  if (database != nullptr && op.parked && may_begin_copy(op) && database->leftover_wal().affects_copy()) {
-    if (const Result<void> prepared = database->leftover_wal().prepare_copy(); prepared.has_error()) {
-      LOG_WARN(
-          "{}: refused a read-only open, because a copy of the file would lack commits ({}); use `sluice "
-          "export`",
-          op.path, prepared.error().message);
-      return prepared.error().code == Errc::no_space ? ENOSPC : EBUSY;
-    }
-  }
+  if (database != nullptr && op.parked && may_begin_copy(op) && database->leftover_wal().affects_copy())
+    database->leftover_wal().prepare_copy();
   return database != nullptr && database->pipeline().health() == CapturePipeline::Health::rejected ? EIO : 0;
 }
 

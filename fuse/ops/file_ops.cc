@@ -144,6 +144,13 @@ bool FileOps::open_created(Request& request, InodeId parent, const std::string& 
   return true;
 }
 
+void FileOps::note_reader(const ObserverSwitch::Use& observer, pid_t thread, const Op& open) {
+  if (open.own || (open.file != FileKind::database && open.file != FileKind::wal)) return;
+  incomplete_reads_.remove(thread, open.database);
+  if (open.file == FileKind::database && !open.write_access && observer->file_lacks_commits(open.database))
+    incomplete_reads_.add(thread, open.database);
+}
+
 void FileOps::open(Request request, InodeId id, int flags, bool is_retry) {
   if (replay_.answer_open_again(request, (flags & O_ACCMODE) != O_RDONLY)) return;
   const auto node = names_.find_reclassified(id);
@@ -189,6 +196,7 @@ void FileOps::open(Request request, InodeId id, int flags, bool is_retry) {
         if (err == 0) err = open_nodes_.open_node(id, o.write_access, state);
         if (err == ESTALE) return retries_.refuse(r);
         if (err != 0) return r.error(err);
+        note_reader(observer, r.thread_id(), o);
         const HandleId handle = add_handle(observer, r, id, o);
         OpenReply reply = open_nodes_.make_open_reply(state, handle, o.file, o.write_access, r.thread_id());
         if (falls_back) reply.flags |= protocol::kOpenDirectIo;  // overrides passthrough for writes

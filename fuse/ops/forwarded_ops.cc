@@ -2,6 +2,7 @@
 
 #include <fcntl.h>
 
+#include "base/log.h"
 #include "fuse/session/lowlevel.h"
 #include "storage/manifest/manifest.h"
 #include "storage/tree/ordinary_files.h"
@@ -122,7 +123,15 @@ void ForwardedOps::setattr(Request request, InodeId id, const AttrChange& change
 }
 
 void ForwardedOps::unlink(Request request, InodeId parent, const std::string& name) {
-  run(std::move(request), {{{ChangeKind::unlink, path_of(parent, name)}},
+  const std::string path = path_of(parent, name);
+  if (files_.incomplete_reads().remove(request.thread_id(), path)) {
+    LOG_WARN(
+        "{}: not removed, because the caller may have made a copy that lacks commits; use `sluice export` "
+        "and then rm",
+        path);
+    return request.error(EBUSY);
+  }
+  run(std::move(request), {{{ChangeKind::unlink, path}},
                            [=, this](Request r) { names_.unlink(std::move(r), parent, name.c_str()); }});
 }
 

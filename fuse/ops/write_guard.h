@@ -27,7 +27,8 @@ class WriteForwarding {
   virtual std::optional<int> run_pending(const Op& /*op*/, FunctionRef<int()> /*perform*/) {
     return std::nullopt;
   }
-  /// See Observer for these two.
+  /// See Observer for these three.
+  virtual bool file_lacks_commits(std::string_view /*database*/) const { return false; }
   virtual std::shared_ptr<const storage::PendingFile> pending_file(std::string_view /*database*/) const {
     return nullptr;
   }
@@ -81,6 +82,9 @@ class WriteGuard final : public Observer {
   }
   std::shared_ptr<const storage::PendingFile> pending_file(std::string_view database) override {
     return options_.forwarding != nullptr ? options_.forwarding->pending_file(database) : nullptr;
+  }
+  bool file_lacks_commits(std::string_view database) override {
+    return options_.forwarding != nullptr && options_.forwarding->file_lacks_commits(database);
   }
   TreeAccess tree_access() const override { return TreeAccess::read_only; }
   int publish(const std::shared_ptr<storage::TrackedFile>& file, int fd, Publication occasion) override {

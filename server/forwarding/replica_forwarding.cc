@@ -1,6 +1,7 @@
 #include "server/forwarding/replica_forwarding.h"
 
 #include "base/log.h"
+#include "storage/sqlite/wal_format.h"
 #include "storage/tree/manifest_applier.h"
 
 namespace sluice::server {
@@ -240,6 +241,17 @@ std::shared_ptr<storage::ForwardingDatabase> ReplicaForwarding::incomplete_sourc
   if (op.kind != fuse::OpKind::open || op.file != fuse::FileKind::database || op.write_access) return nullptr;
   auto database = databases_.find_forwarding(std::string(op.path));
   return database != nullptr && !database->uses_journal() && database->has_backlog() ? database : nullptr;
+}
+
+// After a hot restart, the mount serves clients before the replica has opened its databases.
+bool ReplicaForwarding::file_lacks_commits(std::string_view database) const {
+  if (!serves_locks_) return false;  // no client can remove the database here
+  const std::string name(database);
+  if (const auto open = databases_.find_forwarding(name)) return !open->uses_journal() && open->has_backlog();
+  const confined::Path wal = parts_.store.fs().locate(parts_.store.backing_path(name) + "-wal");
+  struct stat st {};
+  return databases_.is_logged(name) && confined::stat_regular(wal, st) == 0 &&
+         st.st_size > off_t{sqlite::kWalHeaderSize};
 }
 
 // ---- commits ----

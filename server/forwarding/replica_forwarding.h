@@ -65,6 +65,7 @@ class ReplicaForwarding final : public replication::ForwardingHandler,
   int publish(const storage::FilePtr& file, int fd, fuse::Publication occasion) override;
   std::optional<int> run_pending(const fuse::Op& op, FunctionRef<int()> perform) override;
   std::shared_ptr<const storage::PendingFile> pending_file(std::string_view database) const override;
+  bool file_lacks_commits(std::string_view database) const override;
   void released(const fuse::Op& op) override;
   ThreadPool& pool() override { return pools().committing; }
 

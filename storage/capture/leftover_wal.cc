@@ -75,22 +75,24 @@ bool LeftoverWal::affects_copy() const {
   return (backfills_on_open_ || has_no_clients()) && pipeline_.files().share_wal() != nullptr;
 }
 
-Result<void> LeftoverWal::prepare_copy() {
-  constexpr auto kCheckpointWait = std::chrono::seconds(5);
+void LeftoverWal::prepare_copy() {
+  constexpr auto kCheckpointWait = std::chrono::seconds(2);
   constexpr auto kPollInterval = std::chrono::milliseconds(2);
+  const MonotonicTime deadline = deadline_in(kCheckpointWait);
   Result<void> copied = backfill_for_copy();
   // Without clients, only the node's own checkpoint can be in the way.
-  for (const MonotonicTime deadline = deadline_in(kCheckpointWait); copied.has_error() && has_no_clients();) {
-    if (copied.error().code != Errc::busy || monotonic_now() >= deadline) return copied;
+  while (copied.has_error() && copied.error().code == Errc::busy && has_no_clients() &&
+         monotonic_now() < deadline) {
     std::this_thread::sleep_for(kPollInterval);
     copied = backfill_for_copy();
   }
+  // A primary that is stepping down does not backfill.
+  has_failed_copy_ = copied.has_error() || (context_.refuse_commits && exists());
   MutexLock lock(pipeline_.mutex());
-  if (copied.has_value() || monotonic_now() < next_warning_) return {};
+  if (copied.has_value() || monotonic_now() < next_warning_) return;
   next_warning_ = monotonic_now() + std::chrono::minutes(10);
   LOG_WARN("{}: a copy of this file without its -wal may lack recent commits ({}); use `sluice export`",
            pipeline_.name(), copied.error().message);
-  return {};
 }
 
 Result<void> LeftoverWal::backfill_for_copy() {

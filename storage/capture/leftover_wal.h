@@ -43,10 +43,12 @@ class LeftoverWal {
   Result<void> backfill() EXCLUDES(pipeline_.mutex()) { return run_backfill(-1); }
   /// True if a client that opens the file for reading may copy it without some commits. Takes no commit lock.
   bool affects_copy() const;
-  /// Call before such an open, and refuse the open after an error. If no client has the node's WAL open, the
-  /// function backfills it or fails. Otherwise it backfills only a rollback-mode database, and only if the
-  /// clients' locks allow that. If they do not, it logs a warning, at most every ten minutes.
-  Result<void> prepare_copy() EXCLUDES(pipeline_.mutex());
+  /// Call before such an open. Backfills the node's WAL if no client has it open. In rollback mode, it does
+  /// so even with clients, if their locks allow it. Logs a warning, at most every ten minutes, if the
+  /// backfill fails or a lock prevents it.
+  void prepare_copy() EXCLUDES(pipeline_.mutex());
+  /// True if the last prepare_copy() has left the file incomplete although no client uses the WAL.
+  bool has_failed_copy() const { return has_failed_copy_ && has_no_clients(); }
   /// True if backfill() has copied every frame, and the WAL is still closed.
   bool is_backfilled() EXCLUDES(pipeline_.mutex());
   /// After a rename of the database file to `new_name`: copies the frames to it, and discards them.
@@ -72,6 +74,7 @@ class LeftoverWal {
   Mutex origin_mutex_;  ///< serializes changes of the marker; a leaf in the lock order
   std::atomic<Origin> origin_{Origin::unknown};
   std::atomic<bool> backfills_on_open_{false};  ///< cleared once the database turns out to be in WAL mode
+  std::atomic<bool> has_failed_copy_{false};
   bool cache_is_stale_ GUARDED_BY(pipeline_.mutex()) = false;  ///< between a backfill and its invalidation
   CondVar cache_dropped_;
   MonotonicTime next_warning_ GUARDED_BY(pipeline_.mutex()){};

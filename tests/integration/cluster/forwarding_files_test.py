@@ -14,7 +14,7 @@ import time
 import forwarding_test
 from cases import BINARY, FORWARD, ROOT, as_root, connect, count, fill, integrity, wait_same_position, wait_until
 from forwarding_test import DATABASE, query
-from nodes import SupervisedNode
+from nodes import SupervisedNode, detach, fill_disk, small_disk
 from users import OTHER_USER, USER
 
 SPILL = "INSERT INTO t(text) SELECT hex(randomblob(2000)) FROM t"  # more than a cache of ten pages holds
@@ -319,6 +319,28 @@ class Completion(FilesCase):
         query(primary.path(DATABASE), "INSERT INTO t(text) VALUES('local')")
         self.run_program("mv", primary.path(DATABASE), "moved.db")
         self.assertEqual(count(os.path.join(self.root, "moved.db")), 102)
+
+    def check_move_from_a_full_disk(self, name):
+        data = os.path.join(self.root, f"{name}-data")
+        small_disk(data, 64)
+        self.addCleanup(detach, data)
+        primary, replica = self.duo("wal")
+        path = (primary if name == "primary" else replica).path(DATABASE)
+        reader = self.connection_process(path)
+        reader.execute("BEGIN", "SELECT count(*) FROM t")  # prevents a backfill while there is space
+        query(replica.path(DATABASE), "INSERT INTO t(text) VALUES(randomblob(12000000))")
+        fill_disk(data)
+        reader.kill()
+        moved = subprocess.run(["mv", path, self.root], capture_output=True, text=True, timeout=60, check=False)
+        self.assertIn(os.strerror(errno.EBUSY), moved.stderr)
+        with contextlib.closing(connect(f"file:{path}?mode=ro", uri=True)) as db:
+            self.assertEqual(db.execute("SELECT count(*) FROM t").fetchall(), [(101,)])
+
+    def test_move_from_a_full_primary_keeps_its_source(self):
+        self.check_move_from_a_full_disk("primary")
+
+    def test_move_from_a_full_replica_keeps_its_source(self):
+        self.check_move_from_a_full_disk("replica")
 
     def test_file_has_the_database_that_was_renamed_over_it(self):
         nodes = self.duo("wal")
