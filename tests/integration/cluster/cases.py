@@ -44,6 +44,8 @@ class ClusterCase(unittest.TestCase):
 
     def doCleanups(self):
         become(ROOT)
+        if self._outcome and not self._outcome.success and hasattr(self, "root"):
+            subprocess.run("tail --verbose --lines=40 *.log", shell=True, cwd=self.root, timeout=60, check=False)
         return super().doCleanups()
 
     def assert_elapsed_below(self, elapsed, limit):
