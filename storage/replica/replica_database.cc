@@ -186,6 +186,9 @@ Result<bool> LiveReplicaDatabase::end_local_transaction(const DatabaseState& nex
   if (reclaimed.has_value()) return false;
   if (reclaimed.error().code != Errc::busy || health_.failed() || next.identity == database_->identity())
     return reclaimed.error();
+  // The reversal of a refused commit also changes the identity, and can overtake the refusal that the client
+  // awaits.
+  if (forwarder_.local_commit() == LocalCommitState::logged) return reclaimed.error();
   LOG_WARN("{}: it has been replaced during a client's write transaction; fencing the connections", name_);
   forwarder_.refuse_commits();
   TRY(reopen_without_clients());
