@@ -588,7 +588,7 @@ Result<void> NodeImpl::start_replica(const storage::RecoveryPlan& plan,
   }));
   const bool stuck = plan.clients_connected && lease_state_ && lease_state_->frozen();
   TRY(role->serve(mount_->access(), plan.clients_connected, stuck ? &roles_->find_stuck(*mount_) : nullptr));
-  storage::list_unused_files(*store_, mount_->access(), unlisted_files);
+  storage::add_unused_files_to_manifest(*store_, mount_->access(), unlisted_files);
   if (config_.backup.follow) return role->follow_backup();
   if (!elector_) role->follow(primary_);
   return {};

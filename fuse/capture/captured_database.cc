@@ -86,6 +86,10 @@ int CapturedDatabase::to_errno(const Error& error) const {
 
 int CapturedDatabase::run(const Op& op, FunctionRef<int()> perform) {
   if (op.kind == OpKind::open || op.kind == OpKind::create) return 0;
+  // `mv X*` goes on to the WAL after the mount has refused to remove X (IncompleteReads).
+  if (op.kind == OpKind::unlink && op.file == FileKind::wal && leftover_wal_.has_failed_copy() &&
+      files_.tracks_database())
+    return EBUSY;
   const bool locks = !bypasses_commit_lock(op);
   // If the wal-index has to be opened, can_run_inline() has sent the operation to the pool.
   if (locks && op.kind != OpKind::fsync) pipeline_->open_index();

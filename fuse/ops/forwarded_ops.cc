@@ -176,7 +176,7 @@ void ForwardedOps::run(Request request, Route route) {
     change.gid = change.group != static_cast<gid_t>(-1) ? change.group : request.gid();
   }
   ObserverSwitch::Use observer(p_.observers);  // a demotion waits for the local changes that have begun
-  // The role may have changed since, but only this node can find out what its previous process has done.
+  // Whatever its role is now, only this node can find out what its previous process has done.
   if (request.flight().may_have_happened()) return route.run_locally(std::move(request));
   LockArbiter* const arbiter = p_.serves_locks ? observer->lock_arbiter() : nullptr;
   if (arbiter != nullptr && arbiter->forwards(route.changes.front()))

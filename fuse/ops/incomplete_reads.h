@@ -10,31 +10,28 @@
 
 namespace sluice::fuse {
 
-/// Remembers the threads that have opened a database's file while it lacked commits, and not its WAL.
+/// Remembers the processes that have opened a database's file while it lacked commits, and have not opened
+/// its WAL since.
 ///
 /// `mv` to another file system copies the file and then removes it, so the mount refuses that removal. It
-/// cannot refuse the open instead, because a read-only SQLite connection begins in the same way. Thread-safe.
+/// cannot refuse the open instead, because a read-only SQLite connection begins in the same way. All clients
+/// outside the mount's PID namespace count as one process. Thread-safe.
 class IncompleteReads {
  public:
-  void add(pid_t thread, std::string_view database) EXCLUDES(mutex_) {
-    MutexLock lock(mutex_);
-    if (reads_.size() == kMaxReads) reads_.pop_front();
-    reads_.emplace_back(thread, database);
-  }
-
+  /// `thread` is any thread of the process; see Request::thread_id().
+  void add(pid_t thread, std::string_view database) EXCLUDES(mutex_);
   /// Returns false if there was no such entry.
-  bool remove(pid_t thread, std::string_view database) EXCLUDES(mutex_) {
-    MutexLock lock(mutex_);
-    return std::erase_if(reads_, [&](const auto& read) {
-             return read.first == thread && read.second == database;
-           }) != 0;
-  }
+  bool remove(pid_t thread, std::string_view database) EXCLUDES(mutex_);
 
  private:
-  static constexpr std::size_t kMaxReads = 16384;  ///< the mount does not learn of a thread's end
+  struct Read {
+    pid_t process;
+    std::string database;
+    bool operator==(const Read&) const = default;
+  };
 
   Mutex mutex_;  ///< leaf
-  std::deque<std::pair<pid_t, std::string>> reads_ GUARDED_BY(mutex_);
+  std::deque<Read> reads_ GUARDED_BY(mutex_);
 };
 
 }  // namespace sluice::fuse

@@ -79,20 +79,24 @@ void CapturePipeline::open_index() {
     if (access == nullptr || !files_.needs_index()) return;
     generation = files_.shm_generation();
   }
-  auto backing = files_.open("-shm");
-  auto probe = access->open(name() + "-shm", O_RDWR);
-  if (probe.has_error() && probe.error().code != Errc::not_found && !context_.stopping.load())
-    LOG_WARN("{}: cannot open its -shm: {}", name(), probe.error().message);
-  if (backing.has_error() || *backing == nullptr || probe.has_error()) return;
-  if (!access->passthrough()) *backing = nullptr;
-  auto file = uses_quorum_ ? access->open_for_locks(name(), O_RDONLY) : Result<UniqueFd>(UniqueFd());
-  auto locks = access->serves_locks() ? access->open_for_locks(name() + "-shm", O_RDONLY) : UniqueFd();
-  if (file.has_error() || locks.has_error()) return;
-  auto view =
-      std::make_shared<const ShmView>(*backing, std::move(*probe), std::move(*file), std::move(*locks));
+  auto view = make_index_view(*access);
+  if (view == nullptr) return;
   MutexLock lock(mutex_);
   // If the -shm was removed or replaced meanwhile, the view would probe the locks of the old inode.
   if (generation == files_.shm_generation() && files_.needs_index()) files_.set_index(std::move(view));
+}
+
+std::shared_ptr<const ShmView> CapturePipeline::make_index_view(MountAccess& access) {
+  auto backing = files_.open("-shm");
+  auto probe = access.open(name() + "-shm", O_RDWR);
+  if (probe.has_error() && probe.error().code != Errc::not_found && !context_.stopping.load())
+    LOG_WARN("{}: cannot open its -shm: {}", name(), probe.error().message);
+  if (backing.has_error() || *backing == nullptr || probe.has_error()) return nullptr;
+  if (!access.passthrough()) *backing = nullptr;
+  auto file = uses_quorum_ ? access.open_for_locks(name(), O_RDONLY) : Result<UniqueFd>(UniqueFd());
+  auto locks = access.serves_locks() ? access.open_for_locks(name() + "-shm", O_RDONLY) : UniqueFd();
+  if (file.has_error() || locks.has_error()) return nullptr;
+  return std::make_shared<const ShmView>(*backing, std::move(*probe), std::move(*file), std::move(*locks));
 }
 
 // A client that writes the WAL has finished its writes to the file, and its frames build on them.

@@ -44,6 +44,8 @@ class CapturePipeline final : public PageSource {
   void reject(const Error& error, bool rescan) EXCLUDES(mutex_);
   /// Opens the wal-index through the mount if DatabaseFiles::needs_index(). It can deadlock a FUSE worker.
   void open_index() EXCLUDES(mutex_);
+  /// Opens the present -shm for the caller alone, under the same rules. Returns nullptr if that fails.
+  std::shared_ptr<const ShmView> make_index_view(MountAccess& access) EXCLUDES(mutex_);
 
   // ---- the state of the files ----
 

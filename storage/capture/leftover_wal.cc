@@ -22,6 +22,7 @@ void LeftoverWal::recover() {
 void LeftoverWal::set_origin(Origin origin) {
   constexpr auto kMarker = Marker::leftover_wal;
   if (origin == Origin::node) backfills_on_open_ = true;
+  if (origin != Origin::node) has_failed_copy_ = false;
   MutexLock lock(origin_mutex_);
   if ((origin_.exchange(origin) == Origin::node) == (origin == Origin::node)) return;
   const MarkerStore& markers = context_.store.markers();
@@ -37,6 +38,7 @@ void LeftoverWal::inherit_origin(Origin source, bool with_wal) {
 }
 
 void LeftoverWal::opened_by_sqlite() {
+  has_failed_copy_ = false;
   for (Origin expected : {Origin::copied_in, Origin::unknown})
     origin_.compare_exchange_strong(expected, Origin::client);
 }
@@ -66,29 +68,31 @@ bool LeftoverWal::exists_locked() {
 }
 
 // The node itself may still have the WAL open, because it has committed for a replica.
-bool LeftoverWal::has_no_clients() const {
+bool LeftoverWal::is_only_used_by_node() const {
   const MountAccess* access = context_.access.load();
   return origin_ == Origin::node && access != nullptr && !access->has_clients(pipeline_.name() + "-wal");
 }
 
 bool LeftoverWal::affects_copy() const {
-  return (backfills_on_open_ || has_no_clients()) && pipeline_.files().share_wal() != nullptr;
+  return (backfills_on_open_ || is_only_used_by_node()) && pipeline_.files().share_wal() != nullptr;
 }
 
 void LeftoverWal::prepare_copy() {
-  constexpr auto kCheckpointWait = std::chrono::seconds(2);
+  constexpr auto kCheckpointWait = std::chrono::seconds(5);
   constexpr auto kPollInterval = std::chrono::milliseconds(2);
   const MonotonicTime deadline = deadline_in(kCheckpointWait);
   Result<void> copied = backfill_for_copy();
-  // Without clients, only the node's own checkpoint can be in the way.
-  while (copied.has_error() && copied.error().code == Errc::busy && has_no_clients() &&
+  // Without clients, only the node's checkpoint or another backfill can be in the way. A checkpoint signals
+  // no end.
+  while (copied.has_error() && copied.error().code == Errc::busy && is_only_used_by_node() &&
          monotonic_now() < deadline) {
     std::this_thread::sleep_for(kPollInterval);
     copied = backfill_for_copy();
   }
-  // A primary that is stepping down does not backfill.
-  has_failed_copy_ = copied.has_error() || (context_.refuse_commits && exists());
   MutexLock lock(pipeline_.mutex());
+  const bool was_skipped =
+      pipeline_.failed() || ((context_.refuse_commits || context_.stopping) && exists_locked());
+  has_failed_copy_ = (copied.has_error() || was_skipped) && is_only_used_by_node();
   if (copied.has_value() || monotonic_now() < next_warning_) return;
   next_warning_ = monotonic_now() + std::chrono::minutes(10);
   LOG_WARN("{}: a copy of this file without its -wal may lack recent commits ({}); use `sluice export`",
@@ -109,9 +113,12 @@ Result<void> LeftoverWal::backfill_for_copy() {
     if (!rollback) backfills_on_open_ = false;
   }
   pipeline_.open_index();
-  const auto probe = rollback || has_no_clients() ? access->open_for_locks(pipeline_.name(), O_RDONLY)
-                                                  : Result<UniqueFd>(UniqueFd());
-  const Result<void> copied = probe.has_error() ? Result<void>(probe.error()) : run_backfill(probe->get());
+  // Capture follows a wal-index only once a client has opened it.
+  const auto own_index = is_only_used_by_node() ? pipeline_.make_index_view(*access) : nullptr;
+  const auto probe = rollback || own_index != nullptr ? access->open_for_locks(pipeline_.name(), O_RDONLY)
+                                                      : Result<UniqueFd>(UniqueFd());
+  const Result<void> copied =
+      probe.has_error() ? Result<void>(probe.error()) : run_backfill(probe->get(), own_index.get());
   MutexLock lock(pipeline_.mutex());
   if (context_.stopping) pipeline_.files().set_index(nullptr);
   return copied;
@@ -120,35 +127,39 @@ Result<void> LeftoverWal::backfill_for_copy() {
 // Returns false if SQLite has backfilled up to `end` itself, and Errc::busy if a backfill is unsafe.
 // Testing the locks is enough (I10). A later reader sees `end` or a newer commit. A later checkpoint waits
 // for the commit lock, and SQLite cannot restart the WAL before that checkpoint has finished.
-// The node holds the checkpoint lock for as long as a replica has the write token, so for its checkpoints the
-// lock on READ0 counts instead.
-Result<bool> LeftoverWal::should_backfill_open_wal(const sqlite::WalPosition& end, int probe) {
+// The node holds the checkpoint lock for as long as a replica has the write token. It locks READ0 only during
+// a checkpoint, which the loop over the read marks detects.
+Result<bool> LeftoverWal::should_backfill_open_wal(const sqlite::WalPosition& end, int probe,
+                                                   const ShmView* own_index) {
   using sqlite::ShmLock;
   const DatabaseFiles& files = pipeline_.files();
-  if (files.liveness() != Liveness::live ||
+  const bool is_node_alone = is_only_used_by_node();
+  const ShmView* view = is_node_alone ? own_index : nullptr;
+  if (files.liveness() == Liveness::live) view = files.index().get();
+  if (view == nullptr || view->liveness() != Liveness::live ||
       is_write_locked(probe, sqlite::kSharedFirst, sqlite::kSharedSize) ||
-      (files.index()->is_locked(ShmLock::checkpoint) && !has_no_clients()))
+      (view->is_locked(ShmLock::checkpoint) && !is_node_alone))
     return make_error(Errc::busy, "a connection or a replica has locked the WAL");
-  TRY_ASSIGN(const IndexState index, files.index()->read());
+  TRY_ASSIGN(const IndexState index, view->read());
   if (index.state != sqlite::HeaderState::valid) return make_error(Errc::busy, "the wal-index is changing");
   if (index.header.salts != end.salts || index.header.mx_frame < end.frame ||
       index.checkpoint.backfilled >= end.frame)
     return false;
   for (std::uint32_t mark = 0; mark < index.checkpoint.read_marks.size(); ++mark) {
     const auto byte = static_cast<ShmLock>(static_cast<std::uint32_t>(ShmLock::read0) + mark);
-    if (index.checkpoint.read_marks[mark] < end.frame && files.index()->is_locked(byte))
+    if (index.checkpoint.read_marks[mark] < end.frame && view->is_locked(byte))
       return make_error(Errc::busy, "a transaction is reading an older state");
   }
   // A restart of the WAL during the first read could have paired the old header with the new nBackfill.
   // The node's checkpoint can also have ended since that read, which would permit a restart.
-  TRY_ASSIGN(const IndexState again, files.index()->read());
+  TRY_ASSIGN(const IndexState again, view->read());
   return again.state != sqlite::HeaderState::invalid && again.header.salts == end.salts &&
          again.checkpoint.backfilled < end.frame;
 }
 
 // A client that connects meanwhile reads these pages from the WAL, and its checkpoint waits for the commit
 // lock. `probe` is the database file in the mount, or -1 to leave an open WAL alone.
-Result<void> LeftoverWal::run_backfill(int probe) {
+Result<void> LeftoverWal::run_backfill(int probe, const ShmView* own_index) {
   {
     MutexLock lock(pipeline_.mutex());
     // The wait is limited, because the invalidation may wait for a request that needs this pool thread.
@@ -163,7 +174,7 @@ Result<void> LeftoverWal::run_backfill(int probe) {
     const sqlite::WalPosition end = pipeline_.wal_position();
     if (end == backfilled_) return {};
     if (!closed) {
-      TRY_ASSIGN(const bool needed, should_backfill_open_wal(end, probe));
+      TRY_ASSIGN(const bool needed, should_backfill_open_wal(end, probe, own_index));
       if (!needed) return {};
     }
     const Result<bool> copied = copy_frames(pipeline_.name(), end.frame);

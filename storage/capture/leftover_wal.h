@@ -40,15 +40,16 @@ class LeftoverWal {
   bool exists() EXCLUDES(pipeline_.mutex());
   /// Copies its frames to the database file, unless a process has it open. The WAL stays valid, so this needs
   /// no file lock.
-  Result<void> backfill() EXCLUDES(pipeline_.mutex()) { return run_backfill(-1); }
+  Result<void> backfill() EXCLUDES(pipeline_.mutex()) { return run_backfill(-1, nullptr); }
   /// True if a client that opens the file for reading may copy it without some commits. Takes no commit lock.
   bool affects_copy() const;
   /// Call before such an open. Backfills the node's WAL if no client has it open. In rollback mode, it does
   /// so even with clients, if their locks allow it. Logs a warning, at most every ten minutes, if the
   /// backfill fails or a lock prevents it.
   void prepare_copy() EXCLUDES(pipeline_.mutex());
-  /// True if the last prepare_copy() has left the file incomplete although no client uses the WAL.
-  bool has_failed_copy() const { return has_failed_copy_ && has_no_clients(); }
+  /// True if the last prepare_copy() has left the file incomplete although no client used the WAL, and no
+  /// connection has opened it since.
+  bool has_failed_copy() const { return has_failed_copy_; }
   /// True if backfill() has copied every frame, and the WAL is still closed.
   bool is_backfilled() EXCLUDES(pipeline_.mutex());
   /// After a rename of the database file to `new_name`: copies the frames to it, and discards them.
@@ -59,10 +60,10 @@ class LeftoverWal {
   void discard_if_expired() EXCLUDES(pipeline_.mutex());
 
  private:
-  bool has_no_clients() const;
+  bool is_only_used_by_node() const;
   Result<void> backfill_for_copy() EXCLUDES(pipeline_.mutex());
-  Result<void> run_backfill(int probe) EXCLUDES(pipeline_.mutex());
-  Result<bool> should_backfill_open_wal(const sqlite::WalPosition& end, int probe)
+  Result<void> run_backfill(int probe, const ShmView* own_index) EXCLUDES(pipeline_.mutex());
+  Result<bool> should_backfill_open_wal(const sqlite::WalPosition& end, int probe, const ShmView* own_index)
       REQUIRES(pipeline_.mutex());
   Result<void> empty_file() REQUIRES(pipeline_.mutex());
   bool exists_locked() REQUIRES(pipeline_.mutex());

@@ -269,7 +269,8 @@ Result<std::vector<std::string>> adopt_files(Store& store, bool is_hot_restart) 
   return unlisted;
 }
 
-void list_unused_files(Store& store, const MountAccess& access, const std::vector<std::string>& paths) {
+void add_unused_files_to_manifest(Store& store, const MountAccess& access,
+                                  const std::vector<std::string>& paths) {
   Manifest& manifest = store.manifest();
   MutexLock lock(manifest.tree_mutex());
   ManifestUpdate update{manifest.version()};

@@ -41,9 +41,11 @@ bool cannot_be_database(const Store& store, const std::string& path);
 Result<std::vector<std::string>> adopt_files(Store& store, bool is_hot_restart);
 
 /// A replica calls this with the result of adopt_files(), before it connects. Its previous process may have
-/// placed these files without saving their entries, and replication removes only listed files (I13). An empty
-/// file that a client has open stays unlisted, because that connection may be waiting for a database.
-void list_unused_files(Store& store, const MountAccess& access, const std::vector<std::string>& paths);
+/// placed these files without saving their entries, and replication removes only listed files. An empty
+/// file with one name that a client has open stays unlisted, because that connection may be waiting for a
+/// database.
+void add_unused_files_to_manifest(Store& store, const MountAccess& access,
+                                  const std::vector<std::string>& paths);
 
 /// Errc::unavailable while a replica has commits but cannot store a file before them. It must not lead (I18).
 Result<void> check_has_files(const Store& store);

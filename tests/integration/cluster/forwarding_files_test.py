@@ -310,7 +310,9 @@ class Completion(FilesCase):
         db = self.open(replica)
         for rows in range(101, 111):  # enough frames for the primary to checkpoint and restart its WAL
             db.execute("INSERT INTO t(text) VALUES(hex(randomblob(600000)))")
+            db.execute("BEGIN IMMEDIATE")  # an idle replica would return the token
             self.assertEqual(self.rows_in_copy(primary), rows)
+            db.execute("ROLLBACK")
         primary.verify(DATABASE)
 
     def test_move_out_of_the_mount_keeps_the_commits_of_both_nodes(self):
@@ -331,7 +333,7 @@ class Completion(FilesCase):
         query(replica.path(DATABASE), "INSERT INTO t(text) VALUES(randomblob(12000000))")
         fill_disk(data)
         reader.kill()
-        moved = subprocess.run(["mv", path, self.root], capture_output=True, text=True, timeout=60, check=False)
+        moved = subprocess.run(["mv", path, path + "-wal", self.root], capture_output=True, text=True, timeout=60, check=False)
         self.assertIn(os.strerror(errno.EBUSY), moved.stderr)
         with contextlib.closing(connect(f"file:{path}?mode=ro", uri=True)) as db:
             self.assertEqual(db.execute("SELECT count(*) FROM t").fetchall(), [(101,)])
