@@ -73,6 +73,7 @@ class OpenApi(ClusterCase):
         lock = self.call(second, "POST", "/v1/halt?database=a.db")["id"]
         self.call(second, "DELETE", f"/v1/halt?database=a.db&id={lock}")
         self.call(first, "POST", "/v1/databases/a.db/verify?integrity=true")
+        self.call(first, "POST", "/v1/databases/a.db/branch?name=b.db")
         self.call(first, "POST", "/v1/databases/a.db/adopt", 404)
         txid = self.call(first, "GET", "/v1/databases/a.db/log")["records"][-1]["max_txid"]
         self.call(first, "GET", f"/v1/databases/a.db/log/{txid}.ltx")
