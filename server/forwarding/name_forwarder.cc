@@ -191,13 +191,21 @@ int NameForwarder::send_file(const storage::FilePtr& file, int fd, fuse::Publica
   if (reply.error == kLostReply || reply.error == ENOTCONN) return keep_for_retry();
   // The primary may have answered in the middle of the file's removal.
   const auto is_removed = [&] { return table.find(before.version.id).file == nullptr; };
-  const bool is_listed_here = await(generation, [&] {
-    return store_.manifest().version().sequence >= reply.manifest && (reply.error != ENOENT || is_removed());
+  // The sequence number alone proves nothing, because a primary that has lost the version reaches it too.
+  const auto is_listed_or_replaced = [&] {
+    const storage::FileTable::View now = table.view(file);
+    return now.names.empty() || now.version != taken->version ||
+           store_.manifest().find(now.names.front()).file.has_same_content(now.version);
+  };
+  const bool primary_has_version = reply.error == 0 || reply.error == ETIMEDOUT;
+  const bool is_replicated = await(generation, [&] {
+    if (store_.manifest().version().sequence < reply.manifest) return false;
+    return primary_has_version ? is_listed_or_replaced() : reply.error != ENOENT || is_removed();
   });
   if (table.view(file).state == storage::TrackedFile::State::discarded) return EIO;
-  // I19: the output gate holds responses only for the manifest updates that this node has received. A
-  // response could otherwise confirm a version that a failover discards.
-  if (responses_wait_ && reply.error == 0 && !is_listed_here) return keep_for_retry();
+  // I18, I19: a file counts as changed until replication has brought its version back. If a failover loses
+  // an unlisted version, no update corrects the file, and the output gate holds no response for it.
+  if (primary_has_version && !is_replicated) return keep_for_retry();
   return reply.error == ENOENT && is_removed() ? 0 : reply.error;
 }
 

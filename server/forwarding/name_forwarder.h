@@ -20,11 +20,8 @@ class NameForwarder final : public replication::ForwardingHandler {
   /// `position` returns a database's position as clients see it, or Pos{} if it does not exist.
   /// `on_changed` receives a watermark that covers a change, and may be empty.
   NameForwarder(storage::Store& store, std::function<Pos(const std::string&)> position,
-                std::function<void(Watermark)> on_changed, bool responses_wait)
-      : store_(store),
-        position_(std::move(position)),
-        on_changed_(std::move(on_changed)),
-        responses_wait_(responses_wait) {}
+                std::function<void(Watermark)> on_changed)
+      : store_(store), position_(std::move(position)), on_changed_(std::move(on_changed)) {}
 
   /// See fuse::LockArbiter.
   bool forwards(const fuse::NameChange& change) const;
@@ -59,7 +56,6 @@ class NameForwarder final : public replication::ForwardingHandler {
   storage::Store& store_;
   const std::function<Pos(const std::string&)> position_;
   const std::function<void(Watermark)> on_changed_;
-  const bool responses_wait_;                  ///< sync-wait: response
   std::atomic<std::uint64_t> file_pieces_{0};  ///< counts those that replication has received
   Mutex mutex_;
   CondVar changed_;

@@ -99,7 +99,7 @@ class ReplicaForwarding final : public replication::ForwardingHandler,
   JournalTransactions transactions_{databases_, tokens_};
   Copies copies_{databases_, tokens_, std::chrono::milliseconds(parts_.config.write_wait_ms)};
   NameForwarder names_{parts_.store, [this](const std::string& name) { return position(name); },
-                       parts_.on_forwarded_commit, parts_.config.sync.wait == SyncWait::response};
+                       parts_.on_forwarded_commit};
   Halts halts_;
   Mutex pools_mutex_;
   std::unique_ptr<Pools> pools_ GUARDED_BY(pools_mutex_);  ///< created on demand; most replicas never write

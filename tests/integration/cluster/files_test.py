@@ -529,11 +529,10 @@ class Forwarding(FilesCase):
 
     def test_close_fails_unless_replication_brings_the_version_back(self):
         primary, link, replica = self.linked_pair([*FORWARD, "--write-wait", "1s"])
-        replica.stop()
-        replica.extra += ["--sync-wait", "response", "--proxy-listen", "127.0.0.1:8080", "--proxy-target", "127.0.0.1:8000"]
-        replica.start()
-        replica.wait_ready()
+        successor = self.node("successor", primary, FORWARD)
         file = os.open(replica.path("upload"), os.O_CREAT | os.O_WRONLY)
+        wait_content(successor, "upload", b"")
+        successor.stop()
         link.bytes_per_s = 2 * MB
         write(primary.path("large"), os.urandom(60 * MB))  # delays the manifest, but not the primary's answers
 
@@ -549,6 +548,13 @@ class Forwarding(FilesCase):
             os.write(file, b"content")
             self.assertRaises(OSError, os.close, file)
             failure.result()
+        # The successor lists the same empty version as the replica, so it sends no update for the file.
+        primary.kill()
+        successor.primary_url = None
+        successor.start()
+        link.target_port = successor.port
+        link.heal()
+        wait_same_tree(successor, replica)
 
     def test_lock_files_exclude_other_nodes(self):
         """Git changes a reference in this way."""
