@@ -7,10 +7,11 @@ namespace {
 
 using namespace std::chrono_literals;
 
+// Ids are unique and replace() copies only prefixes, so histories that share a commit share all earlier ones.
 std::size_t common_length(const History& a, const History& b) {
-  return static_cast<std::size_t>(
-      std::mismatch(a.begin(), a.begin() + std::ptrdiff_t(std::min(a.size(), b.size())), b.begin()).first -
-      a.begin());
+  std::size_t length = std::min(a.size(), b.size());
+  while (length > 0 && a[length - 1] != b[length - 1]) --length;
+  return length;
 }
 
 Holding holding(const History& history) {
