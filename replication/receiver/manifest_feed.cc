@@ -35,7 +35,15 @@ Result<void> ManifestFeed::begin(ByteView encoded, const ManifestPart& last, Epo
   storage::ManifestFile* const file = context_.replica.manifest_file();
   if (file != nullptr && !update.complete && file->manifest().empty())
     return make_error(Errc::corrupt, "the first manifest update is not complete");
-  if (file == nullptr || (accept_ == Accept::newer && update.version <= file->manifest().version())) {
+  if (file == nullptr) {
+    done({});
+    return {};
+  }
+  if (const auto own = file->manifest().version(); accept_ == Accept::newer && update.version <= own) {
+    // I13: the election can choose a database that the primary of this node's manifest has never had.
+    if (update.version.epoch < own.epoch)
+      TRY(context_.replica.apply_manifest({.version = own, .former = file->manifest().missing_former(update)},
+                                          epoch));
     done({});
     return {};
   }

@@ -115,6 +115,11 @@ struct ManifestUpdate {
   bool operator==(const ManifestUpdate&) const = default;
 };
 
+/// A key of ManifestUpdate::former.
+inline std::string former_key(std::uint32_t uid, const std::string& path) {
+  return std::to_string(uid) + "/" + path;
+}
+
 /// Appends kFileVersionBytes.
 void encode_file_version(const FileVersion& version, Bytes& out);
 /// Errc::corrupt unless the untrusted `input` has kFileVersionBytes and a possible size.

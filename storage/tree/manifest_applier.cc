@@ -147,7 +147,7 @@ void ManifestApplier::restore_former_attributes() {
 Result<void> ManifestApplier::restore_attributes(const std::string& name, const ManifestEntry& entry,
                                                  const ManifestEntries& former) {
   for (std::string path = manifest_parent(name); !path.empty(); path = manifest_parent(path)) {
-    const auto directory = former.find(fmt::format("{}/{}", entry.uid, path));
+    const auto directory = former.find(former_key(entry.uid, path));
     if (store_.manifest().find(path).type != EntryType::directory && directory != former.end() &&
         directory->second.type == EntryType::directory)
       TRY(set_attributes(path, directory->second));

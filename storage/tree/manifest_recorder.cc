@@ -58,7 +58,7 @@ void keep_former_entries(const Manifest& manifest, const std::string& name, Mani
   const ManifestEntry entry = manifest.find(name);
   if (entry.type != EntryType::database) return;
   for (std::string path = name; !path.empty(); path = manifest_parent(path))
-    update.former.emplace(fmt::format("{}/{}", entry.uid, path), manifest.find(path));
+    update.former.emplace(former_key(entry.uid, path), manifest.find(path));
 }
 
 /// Describes the absolute path `backing`. Any regular file counts as a database.

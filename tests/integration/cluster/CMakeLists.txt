@@ -39,7 +39,8 @@ set(long hands_over_before_it_stops healing_test.FullDisk healing_test.StoreOuta
          ready_only_with_the_restored_databases readers_survive_hot_restarts git_works_on_every_node Quorum.test_primary_moves_first
          keeps_a_renamed_database_if cannot_store_its_counter elected_node_fetches_newer_metadata candidate_takes_deletions_and_renames
          kills_while_roles_change clones_become_new_members waits_for_a_directory_lock through_compaction_retention_and_a_handoff
-         waiting_client_can_be_killed leftover_wal_does_not_affect forced_primary_removes_the_lost when_no_worker_can_restart)
+         waiting_client_can_be_killed leftover_wal_does_not_affect forced_primary_removes_the_lost when_no_worker_can_restart
+         a_second_failover_brings_back)
 list(JOIN long "|" long)
 # --full repeats these cases on the plain I/O path.
 set(everyday_use backup branch delta durability early_recovery follower confinement containment file_sets files formats identity metadata name_races names ordinary_files replica_clients

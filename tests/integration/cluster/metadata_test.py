@@ -269,6 +269,35 @@ class Permissions(MetadataCase):
         self.assertEqual(tree(replica), wanted)
         insert(replica, "tenant/app.db")
 
+    def test_database_that_a_second_failover_brings_back_keeps_its_owner(self):
+        second, first = self.elected_pair(ttl="3s")
+        first.promote()  # now both are members
+        create(first, "old.db", 0o640)
+        self.wait_same_tree(first, second)
+        second.stop()
+        create(first, "tenant/app.db", 0o640)
+        os.chmod(first.path("tenant"), 0o750)
+        first.position("tenant/app.db")
+        wanted = tree(first)
+        first.kill()
+        first.detach_dead()
+        # `second` gets the state of a replica that has a new epoch's manifest, but has not adopted that epoch.
+        with as_root():
+            epochs = shutil.copy(os.path.join(second.data, "epochs"), self.root)
+        second.start()
+        wait_until(lambda: second.request("POST", "/v1/promote?force=1")[0] == 200 or second.is_primary(), 30, second.log_tail)
+        second.wait_primary()
+        os.mkdir(second.path("new"))
+        wanted["new"] = tree(second)["new"]
+        second.stop(status=1)
+        with as_root():
+            shutil.copy(epochs, second.data)
+        first.extra += ["--candidate", "false"]
+        first.start()
+        second.start()
+        second.wait_primary()
+        self.assertEqual(tree(second), wanted)
+
     def test_elected_node_fetches_newer_metadata(self):
         second, first = self.elected_pair()
         first.promote()  # now both are members
