@@ -46,12 +46,21 @@ bool FilePublisher::is_published(const storage::FilePtr& file) const {
 
 void FilePublisher::publish(Request request, const std::shared_ptr<const BackingFile>& file,
                             Publication occasion, const Then& then) {
+  attempt(std::move(request), file, occasion, then, MonotonicTime::max());
+}
+
+// An attempt can take so long that WaitingWrites sees a new outage each time, so the request has a deadline
+// of its own, from its first wait on.
+void FilePublisher::attempt(Request request, const std::shared_ptr<const BackingFile>& file,
+                            Publication occasion, const Then& then, MonotonicTime deadline) {
   if (file == nullptr || file->tracked == nullptr ||
       (occasion != Publication::synced && is_published(file->tracked)))
     return then(std::move(request));
-  const auto wait = [this, file, occasion, then](Request waiting) {
+  const auto wait = [this, file, occasion, then, deadline](Request waiting) {
+    if (monotonic_now() >= deadline) return waiting.error(EIO);
+    const MonotonicTime until = std::min(deadline, deadline_in(waiting_.limit()));
     waiting_.wait(WaitingWrites::kTree, std::move(waiting), EIO,
-                  [=, this](Request again) { publish(std::move(again), file, occasion, then); });
+                  [=, this](Request again) { attempt(std::move(again), file, occasion, then, until); });
   };
   const WaitingWrites::Ticket ticket = waiting_.enter(WaitingWrites::tree_change);
   if (waiting_.is_paused(WaitingWrites::tree_change)) return wait(std::move(request));

@@ -36,6 +36,8 @@ class FilePublisher {
 
  private:
   bool is_published(const std::shared_ptr<storage::TrackedFile>& file) const;
+  void attempt(Request request, const std::shared_ptr<const BackingFile>& file, Publication occasion,
+               const Then& then, MonotonicTime deadline);
   void publish_changed_files();
 
   const OperationParts& p_;

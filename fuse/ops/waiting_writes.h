@@ -22,6 +22,7 @@ class WaitingWrites {
 
   /// See MountOptions::write_wait.
   explicit WaitingWrites(Duration limit) : limit_(limit) {}
+  Duration limit() const { return limit_; }
 
   /// Calls `retry` after a short pause, on a thread that it must not block. Answers `request` with `err`
   /// instead once the writes to `name` have waited for the limit, after stop(), or if the client is being

@@ -191,21 +191,22 @@ int NameForwarder::send_file(const storage::FilePtr& file, int fd, fuse::Publica
   if (reply.error == kLostReply || reply.error == ENOTCONN) return keep_for_retry();
   // The primary may have answered in the middle of the file's removal.
   const auto is_removed = [&] { return table.find(before.version.id).file == nullptr; };
-  // The sequence number alone proves nothing, because a primary that has lost the version reaches it too.
+  // A new primary can reach the reply's sequence number without this version of the file.
   const auto is_listed_or_replaced = [&] {
     const storage::FileTable::View now = table.view(file);
     return now.names.empty() || now.version != taken->version ||
            store_.manifest().find(now.names.front()).file.has_same_content(now.version);
   };
   const bool primary_has_version = reply.error == 0 || reply.error == ETIMEDOUT;
-  const bool is_replicated = await(generation, [&] {
-    if (store_.manifest().version().sequence < reply.manifest) return false;
+  const bool shows_outcome = await(generation, [&] {
+    // The manifest keeps its sequence number while this node cannot store some other file.
+    if (store_.manifest().version().sequence < reply.manifest && !table.lacks_files()) return false;
     return primary_has_version ? is_listed_or_replaced() : reply.error != ENOENT || is_removed();
   });
   if (table.view(file).state == storage::TrackedFile::State::discarded) return EIO;
-  // I18, I19: a file counts as changed until replication has brought its version back. If a failover loses
-  // an unlisted version, no update corrects the file, and the output gate holds no response for it.
-  if (primary_has_version && !is_replicated) return keep_for_retry();
+  // I18, I19: the file counts as changed until this node's manifest lists the version. Before that, the
+  // output gate delays no response for it, and no update would correct the file after a failover.
+  if (primary_has_version && !shows_outcome) return keep_for_retry();
   return reply.error == ENOENT && is_removed() ? 0 : reply.error;
 }
 

@@ -417,14 +417,15 @@ class Faults(FilesCase):
         wait_same_tree(primary, replica)
 
     def test_full_disk_stops_only_that_file(self):
-        primary = self.node("primary")
-        replica = self.node("replica", primary, start=False)
+        primary = self.node("primary", extra=FORWARD)
+        replica = self.node("replica", primary, FORWARD, start=False)
         with as_root():
             small_disk(replica.data, 16)
         self.addCleanup(detach, replica.data)
         self.addCleanup(replica.close)
         replica.start()
         self.create([primary, replica])
+        upload = os.open(replica.path("upload"), os.O_CREAT | os.O_WRONLY)
         filler = fill_disk(replica.data, leave=4 * MB)
         write(primary.path("large"), bytes(6 * MB))
         write(primary.path("small"), b"text")
@@ -432,6 +433,9 @@ class Faults(FilesCase):
         wait_content(replica, "small", b"text")
         wait_until(lambda: count(replica.path(DATABASE)) == 0, 20, replica.log_tail)
         self.assertIn("No space", self.problems(replica)["large"])
+        os.write(upload, b"content")
+        os.close(upload)
+        self.assertEqual(read(primary.path("upload")), b"content")
         with as_root():
             os.unlink(filler)
         wait_content(replica, "large", bytes(6 * MB))
