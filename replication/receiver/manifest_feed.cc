@@ -3,6 +3,34 @@
 #include "storage/manifest/manifest_file.h"
 
 namespace sluice::replication {
+namespace {
+
+/// Returns ManifestUpdate::former entries for the databases that `other` lists and `own` does not, and for
+/// their directories. Where the two disagree about a path's permissions, only the database's owner keeps
+/// access.
+storage::ManifestEntries former_entries_of_unlisted_databases(const storage::Manifest& own,
+                                                              const storage::ManifestUpdate& other) {
+  using storage::EntryType;
+  const storage::ManifestEntries known = own.former();
+  storage::ManifestEntries added;
+  for (const auto& [name, database] : other.entries) {
+    if (database.type != EntryType::database || own.find(name).type == EntryType::database) continue;
+    bool agrees = true;
+    for (std::string path = name; !path.empty(); path = storage::manifest_parent(path)) {
+      const auto theirs = other.entries.find(path);
+      if (theirs == other.entries.end()) continue;  // the sender omits entries that this node has
+      const std::string key = storage::former_key(database.uid, path);
+      const storage::ManifestEntry listed = own.find(path);
+      agrees = agrees && (listed.type == EntryType::absent || listed == theirs->second) &&
+               (!known.contains(key) || known.at(key) == theirs->second);
+      if (path == name || !known.contains(key)) added[key] = theirs->second;
+    }
+    if (!agrees) added.at(storage::former_key(database.uid, name)).mode &= 0700;
+  }
+  return added;
+}
+
+}  // namespace
 
 storage::ManifestSummary ManifestFeed::summary() const {
   const storage::Store* const store = context_.replica.store();
@@ -40,10 +68,11 @@ Result<void> ManifestFeed::begin(ByteView encoded, const ManifestPart& last, Epo
     return {};
   }
   if (const auto own = file->manifest().version(); accept_ == Accept::newer && update.version <= own) {
-    // I13: the election can choose a database that the primary of this node's manifest has never had.
+    // I13: the election can bring back a database that the previous failover lost. Only the older manifest
+    // has its owner and mode.
     if (update.version.epoch < own.epoch)
-      TRY(context_.replica.apply_manifest({.version = own, .former = file->manifest().missing_former(update)},
-                                          epoch));
+      TRY(context_.replica.apply_manifest(
+          {.version = own, .former = former_entries_of_unlisted_databases(file->manifest(), update)}, epoch));
     done({});
     return {};
   }

@@ -61,18 +61,6 @@ ManifestEntries Manifest::former_since(Cursor cursor) const {
   return newest;
 }
 
-ManifestEntries Manifest::missing_former(const ManifestUpdate& other) const {
-  ManifestEntries missing = other.former;
-  for (const auto& [name, entry] : other.entries) {
-    if (entry.type != EntryType::database || find(name).type == EntryType::database) continue;
-    for (std::string path = name; !path.empty(); path = manifest_parent(path))
-      if (const auto listed = other.entries.find(path); listed != other.entries.end())
-        missing[former_key(entry.uid, path)] = listed->second;
-  }
-  std::erase_if(missing, [known = former()](const auto& one) { return known.contains(one.first); });
-  return missing;
-}
-
 ManifestEntries Manifest::difference(const ManifestUpdate& update) const {
   MutexLock lock(mutex_);
   ManifestEntries changes;

@@ -38,9 +38,6 @@ class Manifest {
   std::shared_ptr<const Renames> renames() const EXCLUDES(mutex_);
   /// The newest of the last few thousand ManifestUpdate::former entries, for each path.
   ManifestEntries former() const EXCLUDES(mutex_);
-  /// The ManifestUpdate::former entries that this manifest lacks for the databases of another node's
-  /// manifest.
-  ManifestEntries missing_former(const ManifestUpdate& other) const EXCLUDES(mutex_);
   /// The entries that `update` would change, including its implied removals.
   ManifestEntries difference(const ManifestUpdate& update) const EXCLUDES(mutex_);
   /// Returns the changes after `cursor`, if any, and advances it. A new reader, or one that is far behind,

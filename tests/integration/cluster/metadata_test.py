@@ -272,13 +272,17 @@ class Permissions(MetadataCase):
     def test_database_that_a_second_failover_brings_back_keeps_its_owner(self):
         second, first = self.elected_pair(ttl="3s")
         first.promote()  # now both are members
-        create(first, "old.db", 0o640)
+        create(first, "shared/old.db")
         self.wait_same_tree(first, second)
         second.stop()
         create(first, "tenant/app.db", 0o640)
         os.chmod(first.path("tenant"), 0o750)
-        first.position("tenant/app.db")
         wanted = tree(first)
+        os.chmod(first.path("shared"), 0o700)  # the failover loses this protection
+        create(first, "shared/secret.db")
+        wanted["shared/secret.db"] = (USER, USER, "-rw-------", False)
+        first.position("tenant/app.db")
+        first.position("shared/secret.db")
         first.kill()
         first.detach_dead()
         # `second` gets the state of a replica that has a new epoch's manifest, but has not adopted that epoch.
