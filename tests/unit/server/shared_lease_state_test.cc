@@ -107,14 +107,21 @@ TEST(SharedLeaseState, LeaseUpdateIsAtomicUnderKill) {
   const std::string tail(1500, 'x');
   int found = 0;
   for (int round = 0; round < 100; ++round) {
+    int ends[2];
+    ASSERT_EQ(::pipe(ends), 0);
+    const UniqueFd started(ends[0]);
     const pid_t process = ::fork();
     ASSERT_GE(process, 0);
     if (process == 0) {
       for (std::uint64_t epoch = 1;; ++epoch) {
         const NamedLease lease(epoch, tail + std::to_string(epoch) + tail.substr(1100));
         state->note(&lease);
+        if (epoch == 1) ::close(ends[1]);
       }
     }
+    ::close(ends[1]);
+    char unused = 0;
+    EXPECT_EQ(::read(started.get(), &unused, 1), 0);  // waits for the first update
     std::this_thread::sleep_for(std::chrono::microseconds(500 + 37 * round));
     ASSERT_EQ(::kill(process, SIGKILL), 0);
     ASSERT_EQ(::waitpid(process, nullptr, 0), process);
