@@ -32,6 +32,7 @@ class Process:
 
     def _serve(self, pipe):
         self._pipe.close()
+        os.chdir("/")  # files.within() returns to this directory, and the checkout may be private
         os.setgroups([])
         os.setgid(GROUP)
         os.setuid(UIDS[self.user])
