@@ -20,6 +20,7 @@ def run(*command):
     result = subprocess.run(command, check=False, capture_output=True, text=True, timeout=120)
     if result.returncode != 0:
         raise RuntimeError(f"{' '.join(command)} exited with {result.returncode}: {result.stderr}")
+    return result.stdout
 
 
 class LoopDisk:
@@ -46,6 +47,8 @@ class LoopDisk:
         self.mount()
 
     def mount(self):
+        # A mount namespace that is being destroyed can keep the old file system alive, and mount would reuse it, even after fail().
+        wait_until(lambda: not run("losetup", "--associated", self.image), 60, f"the kernel releases {self.image}", interval=0.1)
         # In a container, /dev lacks the devices that the kernel has added since its start.
         with open("/dev/loop-control", "rb") as control, contextlib.suppress(FileExistsError):
             number = fcntl.ioctl(control, LOOP_CTL_GET_FREE)
