@@ -9,6 +9,7 @@
 
 #include "base/function_ref.h"
 #include "base/thread_pool.h"
+#include "storage/types/ids.h"
 
 namespace sluice::fuse {
 
@@ -57,6 +58,9 @@ struct NameChange {
   mode_t mode = 0;                       ///< for mkdir, create and chmod
   uid_t owner = static_cast<uid_t>(-1);  ///< for chown
   gid_t group = static_cast<gid_t>(-1);
+  /// For unlink: this node's checksum of the database when the client asked. The primary keeps a database
+  /// with other content, because the client may rely on a copy of it, as `mv` does (decision 0029).
+  Checksum checksum{};
 };
 
 /// Decides when a client may take one of SQLite's locks. A *transaction* here is the period in which one

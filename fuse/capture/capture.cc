@@ -118,7 +118,8 @@ class CaptureImpl final : public Capture {
   int publish(const storage::FilePtr& file, int fd, Publication occasion) override;
   bool file_lacks_commits(std::string_view name) override {
     const DatabasePtr database = find(name);
-    return database != nullptr && database->leftover_wal().has_failed_copy();
+    return database != nullptr && database->leftover_wal().has_failed_copy() &&
+           database->leftover_wal().affects_copy();
   }
   bool hides_wal(std::string_view name) override {
     const DatabasePtr database = find(name);

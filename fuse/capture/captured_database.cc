@@ -86,7 +86,7 @@ int CapturedDatabase::to_errno(const Error& error) const {
 
 int CapturedDatabase::run(const Op& op, FunctionRef<int()> perform) {
   if (op.kind == OpKind::open || op.kind == OpKind::create) return 0;
-  // `mv X*` goes on to the WAL after the mount has refused to remove X (IncompleteReads).
+  // `mv X*` goes on to the WAL after the mount has failed its copy of X.
   if (op.kind == OpKind::unlink && op.file == FileKind::wal && leftover_wal_.has_failed_copy() &&
       files_.tracks_database())
     return EBUSY;

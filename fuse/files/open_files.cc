@@ -11,7 +11,8 @@ namespace {
 std::uint8_t flags_of(const OpenFile& file) {
   return static_cast<std::uint8_t>((file.write_access ? restart::kWriteAccess : 0) |
                                    (file.write_only ? restart::kWriteOnly : 0) |
-                                   (file.own ? restart::kOwn : 0) | (file.copying ? restart::kCopying : 0));
+                                   (file.own ? restart::kOwn : 0) | (file.copying ? restart::kCopying : 0) |
+                                   (file.incomplete ? restart::kIncomplete : 0));
 }
 
 HandleId id_of(std::uint32_t slot, std::uint32_t generation) {
@@ -39,6 +40,7 @@ OpenFiles::OpenFiles(restart::State* state) : state_(state) {
     entry.file.uid = record.uid;
     entry.file.gid = record.gid;
     entry.file.copying = (record.flags & restart::kCopying) != 0;
+    entry.file.incomplete = (record.flags & restart::kIncomplete) != 0;
     by_node_.emplace(entry.file.node, slot);
     if (record.unique != 0) restored_[record.unique] = id_of(slot, entry.generation);
   }
@@ -120,11 +122,11 @@ void OpenFiles::set_content(HandleId id, std::shared_ptr<const std::string> cont
   if (const Slot* slot = get(id)) const_cast<Slot*>(slot)->file.content = std::move(content);
 }
 
-void OpenFiles::set_copying(HandleId id, bool copying) {
+void OpenFiles::set_flag(HandleId id, bool OpenFile::*flag, bool value) {
   MutexLock lock(mutex_);
   auto* slot = const_cast<Slot*>(get(id));
   if (slot == nullptr) return;
-  slot->file.copying = copying;
+  slot->file.*flag = value;
   if (state_ != nullptr) state_->open(static_cast<std::uint32_t>(id.value())).flags = flags_of(slot->file);
 }
 

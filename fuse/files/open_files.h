@@ -34,6 +34,8 @@ struct OpenFile {
   /// It has written a copy that the primary does not have yet. If a hot restart or a role change loses the
   /// PendingFile, this makes the further writes and close(2) fail.
   bool copying = false;
+  /// It was opened while the database's file lacked commits, and is not known to be SQLite's. Its reads fail.
+  bool incomplete = false;
 };
 
 /// Thread-safe; every call is short.
@@ -50,7 +52,8 @@ class OpenFiles {
   std::vector<OpenFile> of_node(InodeId node) const EXCLUDES(mutex_);
   std::optional<OpenFile> find(HandleId id) const EXCLUDES(mutex_);
   void set_content(HandleId id, std::shared_ptr<const std::string> content) EXCLUDES(mutex_);
-  void set_copying(HandleId id, bool copying) EXCLUDES(mutex_);
+  /// Sets `copying` or `incomplete`.
+  void set_flag(HandleId id, bool OpenFile::*flag, bool value) EXCLUDES(mutex_);
   /// Returns nullopt if the handle was already removed.
   std::optional<OpenFile> remove(HandleId id) EXCLUDES(mutex_);
 

@@ -16,6 +16,7 @@
 #include "storage/manifest/manifest.h"
 #include "storage/replica/pending_file.h"
 #include "storage/sqlite/change_counter.h"
+#include "storage/sqlite/database_header.h"
 #include "storage/tree/ordinary_files.h"
 #include "storage/tree/own_access.h"
 
@@ -144,13 +145,6 @@ bool FileOps::open_created(Request& request, InodeId parent, const std::string& 
   return true;
 }
 
-void FileOps::note_reader(const ObserverSwitch::Use& observer, pid_t thread, const Op& open) {
-  if (open.own || (open.file != FileKind::database && open.file != FileKind::wal)) return;
-  incomplete_reads_.remove(thread, open.database);
-  if (open.file == FileKind::database && !open.write_access && observer->file_lacks_commits(open.database))
-    incomplete_reads_.add(thread, open.database);
-}
-
 void FileOps::open(Request request, InodeId id, int flags, bool is_retry) {
   if (replay_.answer_open_again(request, (flags & O_ACCMODE) != O_RDONLY)) return;
   const auto node = names_.find_reclassified(id);
@@ -196,10 +190,10 @@ void FileOps::open(Request request, InodeId id, int flags, bool is_retry) {
         if (err == 0) err = open_nodes_.open_node(id, o.write_access, state);
         if (err == ESTALE) return retries_.refuse(r);
         if (err != 0) return r.error(err);
-        note_reader(observer, r.thread_id(), o);
         const HandleId handle = add_handle(observer, r, id, o);
         OpenReply reply = open_nodes_.make_open_reply(state, handle, o.file, o.write_access, r.thread_id());
         if (falls_back) reply.flags |= protocol::kOpenDirectIo;  // overrides passthrough for writes
+        if (const auto file = p_.handles.find(handle); file && file->incomplete) reply.bypass_cache();
         if (r.open(reply)) return;
         p_.handles.remove(handle);
         open_nodes_.close_node(id);
@@ -259,6 +253,26 @@ int FileOps::change_plain(const NodeView& node, std::uint64_t offset, FunctionRe
   return publisher_.may_write(tracked) ? p_.store->files().write(tracked, offset, perform) : EROFS;
 }
 
+// A copy of a file that lacks commits can be damaged (decision 0029). The mount cannot refuse the open,
+// because a read-only SQLite connection begins in the same way. But SQLite first reads exactly the header.
+bool FileOps::allows_read(const NodeView& node, HandleId handle, std::size_t size, std::uint64_t offset) {
+  const auto file = node.kind == FileKind::database ? p_.handles.find(handle) : std::nullopt;
+  if (!file || !file->incomplete) return true;
+  if (offset == 0 && size == sqlite::kDatabaseHeaderSize) {
+    p_.handles.set_flag(handle, &OpenFile::incomplete, false);
+    return true;
+  }
+  // A program may check the file's type. A copy needs a further read.
+  if (offset == 0 && size < value_or(file_size(node.file->fd.get(), ""), 0)) return true;
+  MutexLock lock(log_mutex_);
+  if (refused_reads_.admits(node.names->path))
+    LOG_WARN(
+        "{}: refused to copy the file, because it lacks commits that are in its WAL; free disk space if it "
+        "is full, and try again",
+        node.names->path);
+  return false;
+}
+
 void FileOps::read(Request request, InodeId id, HandleId handle, std::size_t size, std::uint64_t offset) {
   const auto node = open_nodes_.find_node(id);
   if (!node) return request.error(ESTALE);
@@ -267,6 +281,7 @@ void FileOps::read(Request request, InodeId id, HandleId handle, std::size_t siz
     return;
   }
   if (!node->file) return request.error(EBADF);
+  if (!allows_read(*node, handle, size, offset)) return request.error(EIO);
   if (!node->accessed) p_.nodes.set_accessed(id);
   const ByteSpan buffer = read_buffer(size);
   std::size_t done = 0;
@@ -415,7 +430,8 @@ void FileOps::finish_copy(Request request, InodeId id, HandleId handle) {
 void FileOps::note_copier(const ObserverSwitch::Use& observer, const Op& op) {
   if (!p_.serves_locks || op.file != FileKind::database || op.handle == 0) return;
   const auto pending = observer->pending_file(op.path);
-  p_.handles.set_copying(HandleId(op.handle), pending != nullptr && pending->copier() == op.handle);
+  p_.handles.set_flag(HandleId(op.handle), &OpenFile::copying,
+                      pending != nullptr && pending->copier() == op.handle);
 }
 
 bool FileOps::has_lost_copy(const NodeView& node, HandleId handle, const OpenFile& file) const {
@@ -599,10 +615,19 @@ HandleId FileOps::add_handle(const ObserverSwitch::Use& observer, const Request&
       st.st_gid != gid && (st.st_mode & (op.write_access ? S_IWOTH : S_IROTH)) == 0 &&
       request.is_in_group(st.st_gid))
     gid = st.st_gid;
+  const bool incomplete = op.kind == OpKind::open && op.file == FileKind::database && !op.write_access &&
+                          !op.own && !op.unlinked && observer->file_lacks_commits(op.database) &&
+                          !OwnThreads::is_in_this_process(request.thread_id());
   const std::shared_lock announcing(announce_mutex_);
-  const OpenFile file{node,       op.write_access, op.write_only,
-                      op.own,     nullptr,         observer.generation(),
-                      HandleId{}, request.uid(),   gid};
+  const OpenFile file{.node = node,
+                      .write_access = op.write_access,
+                      .write_only = op.write_only,
+                      .own = op.own,
+                      .content = nullptr,
+                      .told = observer.generation(),
+                      .uid = request.uid(),
+                      .gid = gid,
+                      .incomplete = incomplete};
   const HandleId handle = p_.handles.add(file, request.flight().unique());
   observer->opened(with_handle(op, handle));
   relist_side_files(observer, op);

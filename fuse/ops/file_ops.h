@@ -2,9 +2,9 @@
 
 #include <set>
 
+#include "base/log_limiter.h"
 #include "fuse/ops/dispatcher.h"
 #include "fuse/ops/file_publisher.h"
-#include "fuse/ops/incomplete_reads.h"
 #include "fuse/ops/request_replay.h"
 #include "fuse/ops/stale_retries.h"
 #include "fuse/ops/wal_open_fallback.h"
@@ -63,10 +63,9 @@ class FileOps {
   /// While true, opening a database for writing fails with EINTR, which SQLite retries indefinitely.
   void hold_back_writers(bool hold) { writers_wait_.store(hold); }
   bool holds_back_writers() const { return writers_wait_.load(); }
-  IncompleteReads& incomplete_reads() { return incomplete_reads_; }
 
  private:
-  void note_reader(const ObserverSwitch::Use& observer, pid_t thread, const Op& open);
+  bool allows_read(const NodeView& node, HandleId handle, std::size_t size, std::uint64_t offset);
   Op open_op(OpKind kind, const Request& request, int flags) const;
   HandleId add_handle(const ObserverSwitch::Use& observer, const Request& request, InodeId node,
                       const Op& op);
@@ -102,7 +101,8 @@ class FileOps {
   FilePublisher& publisher_;
   RequestReplay replay_{p_, names_, open_nodes_};
   WalOpenFallback fallback_;
-  IncompleteReads incomplete_reads_;
+  Mutex log_mutex_;  ///< leaf
+  LogLimiter refused_reads_ GUARDED_BY(log_mutex_);
   /// Shared from adding or removing a handle until the observer has been told; exclusive in announce_opens().
   std::shared_mutex announce_mutex_;
   std::atomic<bool> writers_wait_{false};

@@ -2,9 +2,9 @@
 
 #include <fcntl.h>
 
-#include "base/log.h"
 #include "fuse/session/lowlevel.h"
 #include "storage/manifest/manifest.h"
+#include "storage/store.h"
 #include "storage/tree/ordinary_files.h"
 
 namespace sluice::fuse {
@@ -124,15 +124,20 @@ void ForwardedOps::setattr(Request request, InodeId id, const AttrChange& change
 
 void ForwardedOps::unlink(Request request, InodeId parent, const std::string& name) {
   const std::string path = path_of(parent, name);
-  if (files_.incomplete_reads().remove(request.thread_id(), path)) {
-    LOG_WARN(
-        "{}: not removed, because the caller may have made a copy that lacks commits; use `sluice export` "
-        "and then rm",
-        path);
-    return request.error(EBUSY);
-  }
-  run(std::move(request), {{{ChangeKind::unlink, path}},
-                           [=, this](Request r) { names_.unlink(std::move(r), parent, name.c_str()); }});
+  const auto logged_checksum = [this, path] {
+    const auto database = p_.store != nullptr ? p_.store->find(path) : nullptr;
+    return database != nullptr ? database->pos().checksum : kEmptyChecksum;
+  };
+  NameChange change{ChangeKind::unlink, path};
+  if (p_.serves_locks) change.checksum = logged_checksum();
+  const bool is_replica =
+      p_.serves_locks && ObserverSwitch::Use(p_.observers)->tree_access() == Observer::TreeAccess::read_only;
+  const auto unlink_here = [=, this](Request r) {
+    // While the request waited for a primary, this node may have fetched commits and won the election.
+    if (is_replica && logged_checksum() != change.checksum) return r.error(EBUSY);
+    names_.unlink(std::move(r), parent, name.c_str());
+  };
+  run(std::move(request), {{change}, unlink_here});
 }
 
 void ForwardedOps::rmdir(Request request, InodeId parent, const std::string& name) {

@@ -27,6 +27,7 @@ bool RequestReplay::answer_open_again(Request& request, bool for_writing) {
   OpenReply reply = open_nodes_.make_open_reply(OpenState{nullptr, node->backing_id}, *handle, node->kind,
                                                 true, request.thread_id());
   if (node->kind == FileKind::virtual_file) reply.flags = protocol::kOpenDirectIo | protocol::kOpenNoFlush;
+  if (file->incomplete) reply.bypass_cache();
   if (for_writing && !file->write_access) reply.flags |= protocol::kOpenDirectIo;  // see WalOpenFallback
   request.open(reply);
   return true;

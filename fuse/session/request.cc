@@ -31,6 +31,10 @@ void split_seconds(double timeout_s, std::uint64_t& seconds, std::uint32_t& nano
 
 }  // namespace
 
+void OpenReply::bypass_cache() {
+  flags = (flags & ~protocol::kOpenKeepCache) | protocol::kOpenDirectIo;
+}
+
 Request::~Request() {
   if (req_ != nullptr) answered(fuse_reply_err(req_, EIO));
 }

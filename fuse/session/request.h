@@ -29,6 +29,9 @@ struct OpenReply {
   std::uint64_t handle = 0;
   std::uint32_t flags = 0;  ///< protocol::kOpen…
   int backing_id = 0;
+
+  /// Sends each read(2) to the mount with its own size. Also drops the cache, which sendfile(2) would use.
+  void bypass_cache();
 };
 
 /// Must be constructed on the thread that read the request; may then be moved. The destructor replies EIO if

@@ -252,6 +252,7 @@ struct NameRequest {
   std::uint64_t base_size = 0;
   std::uint64_t offset = 0;
   bool is_synced = false;
+  Checksum checksum{};
 };
 struct ManifestAck {};
 struct NameReply {

@@ -29,16 +29,18 @@ replication::NameRequest request_for(const fuse::NameChange& change) {
   static_assert(static_cast<int>(ChangeKind::refresh) ==
                 static_cast<int>(Operation::refresh));  // the same list
   const bool no_replace = (change.rename_flags & RENAME_NOREPLACE) != 0;
-  return {0,
-          static_cast<Operation>(change.kind),
-          change.path,
-          change.new_path,
-          no_replace,
-          change.uid,
-          change.gid,
-          change.mode,
-          change.owner,
-          change.group};
+  replication::NameRequest request{0,
+                                   static_cast<Operation>(change.kind),
+                                   change.path,
+                                   change.new_path,
+                                   no_replace,
+                                   change.uid,
+                                   change.gid,
+                                   change.mode,
+                                   change.owner,
+                                   change.group};
+  request.checksum = change.checksum;
+  return request;
 }
 
 }  // namespace

@@ -245,9 +245,9 @@ std::shared_ptr<storage::ForwardingDatabase> ReplicaForwarding::incomplete_sourc
 
 // After a hot restart, the mount serves clients before the replica has opened its databases.
 bool ReplicaForwarding::file_lacks_commits(std::string_view database) const {
-  if (!serves_locks_) return false;  // no client can remove the database here
+  if (!serves_locks_) return false;  // the mount then lists the WAL, as any directory would
   const std::string name(database);
-  if (const auto open = databases_.find_forwarding(name)) return !open->uses_journal() && open->has_backlog();
+  if (const auto open = databases_.find_forwarding(name)) return open->has_failed_backfill();
   const confined::Path wal = parts_.store.fs().locate(parts_.store.backing_path(name) + "-wal");
   struct stat st {};
   return databases_.is_logged(name) && confined::stat_regular(wal, st) == 0 &&

@@ -41,9 +41,14 @@ void Checkpointer::run_in_background() {
 Result<BackfillResult> Checkpointer::run_locked(Record record) {
   BackfillResult nothing;
   nothing.complete = true;
-  if (!files_.accepts_appends() || health_.failed()) return nothing;
-  TRY_ASSIGN(const BackfillResult result,
-             files_.has_private_wal() ? backfill_private_wal() : backfill_frames());
+  if (!files_.accepts_appends() || health_.failed()) {
+    has_failed_ = health_.failed();
+    return nothing;
+  }
+  const Result<BackfillResult> attempt =
+      files_.has_private_wal() ? backfill_private_wal() : backfill_frames();
+  has_failed_ = attempt.has_error();
+  TRY_ASSIGN(const BackfillResult result, attempt);
   // In this order, so that a concurrent after_append() either comes later or is counted.
   if (result.complete) has_backlog_ = false;
   if (!value_or(backlog(), {}).complete) has_backlog_ = true;

@@ -37,6 +37,8 @@ class Checkpointer {
   Result<void> append_for_client(FunctionRef<Result<void>()> append) EXCLUDES(mutex_);
   /// True if the file alone may lack published commits. Thread-safe.
   bool has_backlog() const { return has_backlog_; }
+  /// True if the last backfill has ended with an error and left a backlog. Thread-safe.
+  bool has_failed() const { return has_failed_ && has_backlog_; }
   /// True from a failed backfill of a private WAL until a later one succeeds. Clients must not read
   /// meanwhile. Thread-safe.
   bool is_half_written() const { return is_half_written_; }
@@ -86,6 +88,7 @@ class Checkpointer {
   std::atomic<bool> posted_{false};
   std::atomic<bool> is_half_written_{false};
   std::atomic<bool> has_backlog_{true};
+  std::atomic<bool> has_failed_{false};
   // WAL lengths, in frames, that trigger a checkpoint. A background checkpoint never reaches the end of a WAL
   // that grows without pause, so the applying thread sometimes backfills the remainder.
   std::uint32_t background_at_ = 0;

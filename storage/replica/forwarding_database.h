@@ -61,6 +61,8 @@ class ForwardingDatabase {
   virtual void backfill() = 0;
   /// True if the file alone may lack commits that clients can see, or that wait in a private WAL.
   virtual bool has_backlog() const = 0;
+  /// True if the cause of the backlog is an error, such as a full disk. The file alone can then be damaged.
+  virtual bool has_failed_backfill() const = 0;
 
   /// True if clients use the database in rollback mode, without a WAL.
   virtual bool uses_journal() const = 0;

@@ -74,6 +74,7 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
   void checkpoint() override EXCLUDES(apply_mutex_);
   void backfill() override { checkpointer_.try_run(Checkpointer::Record::if_due); }
   bool has_backlog() const override { return checkpointer_.has_backlog(); }
+  bool has_failed_backfill() const override { return checkpointer_.has_failed(); }
 
   bool uses_journal() const override { return files_.has_private_wal(); }
   bool is_half_written() const override { return checkpointer_.is_half_written() && uses_journal(); }

@@ -20,6 +20,7 @@ class Proxy:
         self.lock = threading.Lock()
         self.open_gate = threading.Event()
         self.open_gate.set()
+        self.stalls_clients = True
         self.refusing = False
         self.corrupt_after = None
         self.closed = False
@@ -40,6 +41,12 @@ class Proxy:
 
     def stall(self):
         """Stops forwarding, but keeps the connections open, until the fault is cleared."""
+        self.stalls_clients = True
+        self.open_gate.clear()
+
+    def stall_target(self):
+        """Like stall(), but the clients' data still reaches the target."""
+        self.stalls_clients = False
         self.open_gate.clear()
 
     def heal(self):
@@ -97,7 +104,8 @@ class Proxy:
         received = 0
         try:
             while data := source.recv(1 << 16 if self.bytes_per_s else 1 << 18):
-                self.open_gate.wait()
+                if from_primary or self.stalls_clients:
+                    self.open_gate.wait()
                 if not from_primary and data.startswith(b"GET /v1/stream"):
                     self.streams.add(source)
                 if sink in self.streams and self.stream_delay_s:

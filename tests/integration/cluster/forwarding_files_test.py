@@ -15,6 +15,7 @@ import forwarding_test
 from cases import BINARY, FORWARD, ROOT, as_root, connect, count, fill, integrity, wait_same_position, wait_until
 from forwarding_test import DATABASE, query
 from nodes import SupervisedNode, detach, fill_disk, small_disk
+from proxy import Proxy
 from users import OTHER_USER, USER
 
 SPILL = "INSERT INTO t(text) SELECT hex(randomblob(2000)) FROM t"  # more than a cache of ten pages holds
@@ -334,7 +335,12 @@ class Completion(FilesCase):
         fill_disk(data)
         reader.kill()
         moved = subprocess.run(["mv", path, path + "-wal", self.root], capture_output=True, text=True, timeout=60, check=False)
-        self.assertIn(os.strerror(errno.EBUSY), moved.stderr)
+        self.assertIn(os.strerror(errno.EIO), moved.stderr)
+        copied = subprocess.run(["cp", path, self.root], capture_output=True, timeout=60, check=False)
+        self.assertNotEqual(copied.returncode, 0)
+        self.assertRaisesRegex(OSError, os.strerror(errno.EIO), shutil.copy, path, self.root)  # uses sendfile(2)
+        with open(path, "rb", buffering=0) as file:
+            self.assertEqual(file.read(6), b"SQLite")
         with contextlib.closing(connect(f"file:{path}?mode=ro", uri=True)) as db:
             self.assertEqual(db.execute("SELECT count(*) FROM t").fetchall(), [(101,)])
 
@@ -343,6 +349,30 @@ class Completion(FilesCase):
 
     def test_move_from_a_full_replica_keeps_its_source(self):
         self.check_move_from_a_full_disk("replica")
+
+    def test_move_from_a_lagging_replica_keeps_its_source(self):
+        primary = self.node("primary", extra=FORWARD)
+        link = Proxy(primary.port)
+        self.addCleanup(link.close)
+        replica = self.node("replica", extra=[*FORWARD, "--primary-url", f"http://127.0.0.1:{link.port}"])
+        replica.wait_ready()
+        for mode in ("wal", "delete", "empty"):
+            name = f"{mode}.db"
+            if mode == "empty":
+                connect(replica.path(name)).close()
+            else:
+                self.create([primary, replica], mode, name)
+            link.stall_target()
+            query(primary.path(name), "CREATE TABLE unseen(x)")
+            with subprocess.Popen(["mv", replica.path(name), self.root], stderr=subprocess.PIPE, text=True) as move:
+                try:
+                    wait_until(lambda name=name: f"{name}: not removed" in primary.log_tail(50), 30, "the primary refuses the removal")
+                finally:
+                    link.heal()
+                self.assertIn(os.strerror(errno.EBUSY), move.communicate(timeout=60)[1])
+            wait_same_position(primary, replica, name)
+            self.run_program("mv", replica.path(name), self.root)
+            query(os.path.join(self.root, name), "SELECT * FROM unseen")
 
     def test_file_has_the_database_that_was_renamed_over_it(self):
         nodes = self.duo("wal")

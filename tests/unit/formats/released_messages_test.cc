@@ -129,6 +129,9 @@ std::vector<Sample> frame_samples() {
   for (const auto operation : {mkdir, rmdir, unlink, rename, symlink, chmod, chown, create, link, refresh})
     add(NameRequest{2, operation, "path", "new", operation == rename, 3, 4, 5, 6, 7});
   add(NameRequest{2, write, "path", "", false, 3, 4, 5, 6, 7, file_version(), 8, 9, true});
+  samples.push_back(
+      {NameRequest{.serial = 2, .operation = unlink, .path = "path", .checksum = pos(3).checksum},
+       ".checksum"});
   return samples;
 }
 
