@@ -90,10 +90,7 @@ class ForwardingWorld(World):
         for name, content in self.oracle.contents.items():
             if content != before.get(name):
                 self._compare_main_file(name)
-        # The replica fences an empty file if one of its users may not write the database that arrives.
-        denied = {each.name for each in self.connections.values()
-                  if each.state is State.EARLY and each.name in self.oracle.contents and not self.oracle.may_write(each.user, each.name)}
-        self.disconnect(lambda each: each.state is State.EARLY and each.name in denied)
+        self._close_denied_connections()
         super().compare(with_replica)
         for node in self.pair.running if with_replica else [self.pair.primary]:
             self._compare_journal_modes(node)

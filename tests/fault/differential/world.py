@@ -50,9 +50,16 @@ class World:
     def compare(self, with_replica=True):
         """Compares the nodes with the plain directory, and updates the connections."""
         self.oracle.compare(with_replica)
+        self._close_denied_connections()
         for connection in self.connections.values():
             connection.update()
         self.disconnect(lambda each: each.state is State.CURRENT and not self.may_connect(each.node, each.user, each.name))
+
+    def _close_denied_connections(self):
+        """The replica fences an empty file if one of its users may not write the database that arrives (decision 0014)."""
+        denied = {each.name for each in self.connections.values()
+                  if each.state is State.EARLY and each.name in self.oracle.contents and not self.oracle.may_write(each.user, each.name)}
+        self.disconnect(lambda each: each.state is State.EARLY and each.name in denied)
 
     def may_connect(self, node, user, name):
         """A read-only user of a plain directory creates WAL files that lock out the writers. On a replica, it must not."""
