@@ -3,6 +3,7 @@
 #include <atomic>
 
 #include "base/parallel.h"
+#include "storage/manifest/manifest.h"
 
 namespace sluice::fuse {
 
@@ -19,10 +20,14 @@ Result<void> RenamedDatabases::begin() {
   TRY(storage::begin_rename(context_.store, from_, to_));
   for (const Move& move : moves_)
     if (move.target->name() != to_) move.target->pipeline().freeze();
+  // The manifest shows a directory's new name before it lists the renames of its databases. A replica must
+  // get both, or a failover would split the directory.
+  if (moves_.front().target->name() != to_) context_.store.manifest().begin_batch();
   return {};
 }
 
 void RenamedDatabases::cancel() {
+  context_.store.manifest().end_batch();
   for (const Move& move : moves_) move.target->pipeline().expect_replacement(false);
   if (!moves_.empty()) storage::end_rename(context_.store);
 }
@@ -89,11 +94,12 @@ Result<void> RenamedDatabases::log_move(const Move& move, const storage::Rename&
 }
 
 void RenamedDatabases::log(const storage::ManifestRecorder* recorder, bool has_merged_wal) {
-  if (moves_.empty()) return;
+  if (moves_.empty()) return context_.store.manifest().end_batch();
   storage::Renames renames;
   for (const Move& move : moves_) renames.push_back(describe(move));
   const Result<void> synced = sync_directories();
   if (synced.has_value() && recorder != nullptr) recorder->record_renames(renames);
+  context_.store.manifest().end_batch();
   std::atomic<bool> is_complete{true};
   (void)for_each_in_parallel(moves_.size(), [&](std::size_t i) -> Result<void> {
     const Move& move = moves_[i];

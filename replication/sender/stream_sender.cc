@@ -81,13 +81,21 @@ void StreamSender::manifest_changed() {
 
 void StreamSender::send_manifest() {
   if (awaits_files_since_) return;
-  auto update = context_.store.manifest().read(manifest_sent_);
-  if (!update) return;
-  if (!manifest_filter_.apply(filter_, *update)) return advance_manifest_held();
-  ManifestPart last{true, false, storage::omit_shared_entries(*update, std::exchange(summary_, {}))};
-  last.has_files = files_->keep(update->entries);
+  const storage::Manifest::Cursor end = context_.store.manifest().end();
+  if (auto update = context_.store.manifest().read_outside_batch(manifest_sent_)) send_update(*update);
+  awaits_batch_ = manifest_sent_ < end;
+  if (awaits_batch_) return;
+  CHECK(behind_sent_update_.empty());
+  behind_sent_update_.swap(behind_next_update_);
+  if (!awaits_files_since_) send_held(behind_sent_update_);
+}
+
+void StreamSender::send_update(storage::ManifestUpdate& update) {
+  if (!manifest_filter_.apply(filter_, update)) return advance_manifest_held();
+  ManifestPart last{true, false, storage::omit_shared_entries(update, std::exchange(summary_, {}))};
+  last.has_files = files_->keep(update.entries);
   if (last.has_files) awaits_files_since_ = context_.clock.now();
-  const Bytes encoded = storage::encode_manifest_update(*update);
+  const Bytes encoded = storage::encode_manifest_update(update);
   auto frames = std::make_shared<Bytes>();
   for (ByteView rest = encoded; !rest.empty();) {
     const ByteView part = rest.first(std::min(rest.size(), kMaxPayload));
@@ -106,7 +114,7 @@ void StreamSender::send_content(Buffer frames) {
 }
 
 void StreamSender::send_in_order(Buffer frames) {
-  if (!awaits_files_since_) return connection_.send(std::move(frames));
+  if (!awaits_files_since_ && !awaits_batch_) return connection_.send(std::move(frames));
   const bool is_covered = behind_next_update_.empty() && manifest_sent_ == context_.store.manifest().end();
   held_bytes_ += frames->size() + kFrameCost;
   (is_covered ? behind_sent_update_ : behind_next_update_).push_back(std::move(frames));
@@ -125,9 +133,7 @@ Result<void> StreamSender::files_placed() {
   awaits_files_since_.reset();
   files_->release();
   send_held(behind_sent_update_);
-  behind_sent_update_.swap(behind_next_update_);
   send_manifest();
-  if (!awaits_files_since_) send_held(behind_sent_update_);
   return {};
 }
 

@@ -188,7 +188,9 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
     std::optional<Error> error;
   };
 
+  /// Also sends the frames that have waited for the update.
   void send_manifest();
+  void send_update(storage::ManifestUpdate& update);
   void advance_manifest_held();
   /// Sends frames after all earlier ones of send_content().
   void send_in_order(Buffer frames);
@@ -262,6 +264,7 @@ class StreamSender : public std::enable_shared_from_this<StreamSender> {
   std::optional<MonotonicTime> awaits_files_since_;
   std::vector<Buffer> behind_sent_update_;  // depend on nothing later than that update
   std::vector<Buffer> behind_next_update_;
+  bool awaits_batch_ = false;   // the next update waits for Manifest::end_batch()
   std::size_t held_bytes_ = 0;  // of both lists
   DatabaseFilter filter_;
   ManifestFilter manifest_filter_;

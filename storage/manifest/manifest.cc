@@ -1,6 +1,9 @@
 #include "storage/manifest/manifest.h"
 
 #include <algorithm>
+#include <utility>
+
+#include "base/check.h"
 
 namespace sluice::storage {
 namespace {
@@ -75,6 +78,27 @@ ManifestEntries Manifest::difference(const ManifestUpdate& update) const {
 std::optional<ManifestUpdate> Manifest::read(Cursor& cursor) const {
   if (cursor == end_.load()) return std::nullopt;
   MutexLock lock(mutex_);
+  return read_locked(cursor);
+}
+
+std::optional<ManifestUpdate> Manifest::read_outside_batch(Cursor& cursor) const {
+  if (cursor == end_.load()) return std::nullopt;
+  MutexLock lock(mutex_);
+  return in_batch_ ? std::nullopt : std::optional(read_locked(cursor));
+}
+
+void Manifest::begin_batch() {
+  MutexLock lock(mutex_);
+  CHECK(!in_batch_);
+  in_batch_ = true;
+}
+
+void Manifest::end_batch() {
+  if (MutexLock lock(mutex_); !std::exchange(in_batch_, false)) return;
+  if (listener_) listener_();
+}
+
+ManifestUpdate Manifest::read_locked(Cursor& cursor) const {
   const std::uint64_t behind = end_.load() - cursor;
   ManifestUpdate update{version_, cursor < complete_below_ || behind > recent_.size(), {}};
   if (update.complete) {

@@ -43,6 +43,13 @@ class Manifest {
   /// Returns the changes after `cursor`, if any, and advances it. A new reader, or one that is far behind,
   /// gets a complete update.
   std::optional<ManifestUpdate> read(Cursor& cursor) const EXCLUDES(mutex_);
+  /// Like read(), but returns nothing during a batch.
+  std::optional<ManifestUpdate> read_outside_batch(Cursor& cursor) const EXCLUDES(mutex_);
+  /// Replicas get the changes between these calls in one update, and nothing before end_batch(). Batches do
+  /// not nest.
+  void begin_batch() EXCLUDES(mutex_);
+  /// Does nothing outside a batch.
+  void end_batch() EXCLUDES(mutex_);
   /// The cursor of a reader that has all changes.
   Cursor end() const { return end_.load(); }
   /// The cursor of a reader that has every version of a file on which a commit can depend (I18).
@@ -64,11 +71,13 @@ class Manifest {
     ManifestEntry entry;
   };
 
+  ManifestUpdate read_locked(Cursor& cursor) const REQUIRES(mutex_);
   ManifestEntries former_since(Cursor cursor) const REQUIRES(mutex_);
 
   std::function<void()> listener_;
   Mutex tree_mutex_ ACQUIRED_BEFORE(mutex_);
   mutable Mutex mutex_;  ///< leaf
+  bool in_batch_ GUARDED_BY(mutex_) = false;
   ManifestVersion version_ GUARDED_BY(mutex_);
   ManifestEntries entries_ GUARDED_BY(mutex_);
   std::deque<std::string> recent_ GUARDED_BY(mutex_);  ///< the paths of the last changes before end_

@@ -3,11 +3,13 @@
 import concurrent.futures
 import contextlib
 import os
+import re
 import shutil
 import sqlite3
 
 from cases import FORWARD, OTHER_USER, ClusterCase, as_root, as_user, connect, count, fill, integrity, wait_same_position, wait_until
 from handoff_test import HandoffCase, tc
+from proxy import Proxy
 
 ROWS = 20_000  # about 2.5 MB
 NO_PAGES = 10_000  # bytes
@@ -307,6 +309,22 @@ class Failover(RenameCase):
     def test_promotion_completes_the_renames_of_the_manifest(self):
         promoted = self.promote_with_the_manifest_alone(("a.db", "c.db"), ("c.db", "b.db"))
         self.assert_has(promoted, {"b.db": ROWS})
+
+    def test_directory_moves_in_one_update_with_its_databases(self):
+        """A new primary may have only the first update that shows the new name."""
+        primary = self.node("primary")
+        link = Proxy(primary.port)
+        self.addCleanup(link.close)
+        replica = self.node("replica", extra=["--primary-url", f"http://127.0.0.1:{link.port}"])
+        self.create(primary, "tenant0/a.db", 1)
+        wait_same_position(primary, replica, "tenant0/a.db")
+        link.recording = bytearray()
+        for old, new in ((f"tenant{n}", f"tenant{n + 1}") for n in range(9)):
+            self.rename(primary, old, new)
+            wait_same_position(primary, replica, f"{new}/a.db")
+            updates = bytes(link.recording).split(b"SLM1")[1:]
+            first = next(update for update in updates if re.search(new.encode() + b"[^/]", update))
+            self.assertIn(f"{old}/a.db{new}/a.db".encode(), first)  # the two names of a listed rename
 
     def test_promotion_does_not_overwrite_a_database_whose_rename_it_has_lost(self):
         promoted = self.promote_with_the_manifest_alone("b.db", ("b.db", "c.db"), ("a.db", "b.db"))
