@@ -6,6 +6,7 @@ import datetime
 import enum
 import itertools
 import os
+import re
 import select
 import signal
 import subprocess
@@ -91,12 +92,15 @@ class Injector:
         except NotApplicable:
             self.system.say("  does not apply now")
             return False
-        self.system.round.may_have_failed_over |= chosen.impact >= Impact.FAILOVER
-        if not self.has("waiting_commits") and chosen.impact == Impact.DISK_LOSS:
-            self.system.round.excuse(Loss.GONE)
-        if not self.has("waiting_commits") and chosen.impact == Impact.FAILOVER and self.has("elections"):
-            self.system.round.excuse(Loss.SAVED)
+        self.allow(chosen.impact)
         return True
+
+    def allow(self, impact):
+        self.system.round.may_have_failed_over |= impact >= Impact.FAILOVER
+        if not self.has("waiting_commits") and impact == Impact.DISK_LOSS:
+            self.system.round.excuse(Loss.GONE)
+        if not self.has("waiting_commits") and impact == Impact.FAILOVER and self.has("elections"):
+            self.system.round.excuse(Loss.SAVED)
 
     def slow_down(self, megabits=None):
         """Widens the windows of races, which a fast machine hides."""
@@ -312,6 +316,9 @@ def hot_restart_primary(injector):
     for _ in range(injector.random.randint(1, 6)):
         hot_restart(injector, machine)
         injector.pause(injector.random.uniform(0.2, 1))
+        pauses = re.findall(r"(\d+) ms after the previous worker exited", machine.log_tail(200))
+        if injector.has("quorum") and injector.has("elections") and pauses and int(pauses[-1]) > 1250:
+            injector.allow(Impact.FAILOVER)  # the members replace a primary that is silent for so long
 
 
 @fault(Impact.NONE, 2, needs={"hot_restart"})
