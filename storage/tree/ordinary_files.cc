@@ -1,6 +1,7 @@
 #include "storage/tree/ordinary_files.h"
 
 #include <array>
+#include <set>
 #include <unordered_map>
 #include <unordered_set>
 
@@ -223,8 +224,15 @@ Result<std::vector<std::string>> adopt_files(Store& store, bool is_hot_restart) 
     if (entry.is_file()) paths.push_back(path);
   });
   const Placement placement{store, nullptr};
+  // A node that crashes can have renamed a file without having saved its manifest.
+  const auto key_of = [](const FileVersion& version) {
+    return std::pair(version.modified_ns, version.digest);
+  };
+  std::multiset<decltype(key_of({}))> under_new_names;
   for (const auto& [file, id] : unknown) {
     const FileTable::View found = table.view(file);
+    if (found.state == TrackedFile::State::found && found.version.size != 0)
+      under_new_names.insert(key_of(found.version));
     for (const std::string& path : found.names) {
       if (!is_unlisted(manifest, path)) continue;
       // An empty file stays unlisted, because a connection may be waiting in it for a database. A cold start
@@ -251,7 +259,9 @@ Result<std::vector<std::string>> adopt_files(Store& store, bool is_hot_restart) 
       entry.file.sequence = was_arriving ? update.version.sequence : 0;
       entry.content = found.content;
       update.entries[path] = entry;
-    } else if (found.file != nullptr || is_lost(store, path, entry, is_hot_restart)) {  // or it is unreadable
+    } else if (found.file != nullptr ||  // it is unreadable
+               (under_new_names.extract(key_of(entry.file)).empty() &&
+                is_lost(store, path, entry, is_hot_restart))) {
       if (found.file == nullptr)
         table.report(
             path, {"it is missing from this node's data directory; write it again, or create and remove it"});
