@@ -88,6 +88,10 @@ class MountAccess {
   /// The same for a new directory. It leaves the entry alone if the kernel cannot have cached the name: a
   /// deferred invalidation would follow the reply to a forwarded MKDIR, and break getcwd() in the directory.
   virtual void directory_created(const std::string& path) { invalidate_entry(path); }
+  /// Invalidates the entry of an existing directory if it is stale; invalidating a valid one would break
+  /// getcwd() there. Looks up no name through the mount, where a forwarded request may be waiting for the
+  /// caller.
+  virtual void directory_found(const std::string& /*path*/) {}
   /// Whether any process, including this one, has `path` open through the mount. A file can count as open
   /// briefly after close(2). Issues no FUSE request, and may be called with a commit lock held.
   virtual FileUse file_use(const std::string& /*path*/) const { return FileUse::unknown; }

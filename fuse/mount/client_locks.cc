@@ -172,6 +172,15 @@ void ClientLocks::directory_created(const std::string& path) {
     p_.invalidator.inode(*parent, 0, 0);
 }
 
+void ClientLocks::directory_found(const std::string& path) {
+  const auto id = p_.nodes.find_path(path);
+  const auto node = id ? p_.nodes.find(*id) : std::nullopt;
+  if (!node) return directory_created(path);
+  struct stat st {};
+  if (node->kind != FileKind::directory || p_.tree.stat(path, st) != 0 || st.st_ino != node->backing_ino)
+    invalidate_entry(path);
+}
+
 void ClientLocks::invalidate_entry(const std::string& path) {
   const std::size_t slash = path.rfind('/');
   const std::string name = slash == std::string::npos ? path : path.substr(slash + 1);

@@ -43,6 +43,7 @@ class ClientLocks : public storage::MountAccess {
   void mark_database(const std::string& name) override;
   void invalidate_entry(const std::string& path) override;
   void directory_created(const std::string& path) override;
+  void directory_found(const std::string& path) override;
   storage::FileUse file_use(const std::string& path) const override;
   bool has_clients(const std::string& path) const override;
   bool has_writers(const std::string& path) const override;

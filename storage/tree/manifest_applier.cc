@@ -515,12 +515,10 @@ Result<void> ManifestApplier::create(const std::string& path, const ManifestEntr
   return set;
 }
 
-// A client created the directory, or a process that died before it could sync it and tell the kernel. A valid
-// entry must not be invalidated, because that breaks getcwd() inside the directory.
+// A client created the directory, or a process that died before it could sync it and tell the kernel. It can
+// also have stayed for a database whose rename has not arrived.
 void ManifestApplier::adopt_directory(const std::string& path) {
-  MountAccess* const access = placement_.access;
-  if (access != nullptr && access->open(path, O_PATH | O_DIRECTORY).has_error())
-    access->invalidate_entry(path);
+  if (placement_.access != nullptr) placement_.access->directory_found(path);
   unsynced_.insert(parent_directory(store_.backing_path(path)));
 }
 

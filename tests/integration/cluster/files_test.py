@@ -379,6 +379,21 @@ class Order(FilesCase):
             self.expect_error(errno.EIO, os.fsync, file.fileno())
         self.expect_error(errno.EIO, write, primary.path("b"), b"text")
 
+    def test_rename_that_a_crashed_replica_had_not_recorded_is_no_loss(self):
+        primary, replica = self.pair()
+        write(primary.path("upload.tmp"), b"content")
+        wait_content(replica, "upload.tmp", b"content")
+        replica.stop()
+        primary.stop()
+        with as_root():
+            os.rename(*(os.path.join(replica.data, "fs", name) for name in ("upload.tmp", "upload")))
+        replica.primary_url, primary.primary_url = None, replica.url
+        replica.start()
+        self.assertNotIn("it is missing", replica.log_tail(100))
+        primary.start()
+        wait_content(primary, "upload", b"content")
+        wait_until(lambda: os.listdir(primary.mount) == ["upload"], 30, "the old name goes")
+
     def test_failover_moves_discarded_files_to_lost_and_found(self):
         primary, replica = self.elected_pair(ttl="3s")
         shell(primary, "echo 1 >kept; echo 1 >changed; echo 1 >removed")
@@ -530,6 +545,21 @@ class Forwarding(FilesCase):
         self.assertEqual(*({path: entry[:2] for path, entry in tree(root).items()} for root in (plain, primary.mount)))
         self.assertEqual([read(primary.path(name)) for name in ("d/a", "d/nothing", "gone")], [b"one\ntwo\n", b"new\n", b"z\n"])
         self.assertEqual(os.stat(two.path("moved/large")).st_mtime, os.stat(plain + "/moved/large").st_mtime)
+
+    def test_waiting_request_does_not_block_the_arrival_of_an_existing_directory(self):
+        primary, link, replica = self.linked_pair(FORWARD)
+        os.mkdir(replica.path("uploads"))
+        with as_root():
+            os.mkdir(os.path.join(replica.data, "fs", "kept"))  # as for a database whose rename is still on its way
+        link.stall_target()
+        os.symlink("target", primary.path("uploads/link"))  # the replica's invalidation needs the lock of `uploads`
+        primary.status()
+        os.mkdir(primary.path("kept"))
+        with concurrent.futures.ThreadPoolExecutor(1) as pool:
+            request = pool.submit(os.mkdir, replica.path("uploads/new"))
+            wait_until(lambda: os.path.isdir(primary.path("uploads/new")), 30, "the primary makes the directory")
+            link.heal()
+            request.result()
 
     def test_close_fails_unless_replication_brings_the_version_back(self):
         primary, link, replica = self.linked_pair([*FORWARD, "--write-wait", "1s"])
