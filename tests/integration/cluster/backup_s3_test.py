@@ -70,7 +70,10 @@ class LitestreamCase(S3Case):
         history = self.write_history(node, pause=0.35)
         time.sleep(0.7)  # Litestream refuses a time after the last upload, which SeaweedFS rounds down to a second
         for _ in range(2):  # compaction then leaves lone uploads between merged ones
-            self.write_history(node, 6)
+            for version in range(30):  # write_history() can take longer than a compaction interval for each upload
+                with contextlib.closing(connect(node.path("app.db"))) as db:
+                    db.execute(f"PRAGMA user_version={version + 1}")
+                time.sleep(0.03)
             self.write_history(node, 2, pause=0.35)
 
         def check(states):
