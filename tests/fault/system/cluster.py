@@ -202,7 +202,8 @@ class Cluster:
                       "--members", ",".join(member.url for member in self.members)]
         elif machine is not first:
             flags += ["--primary-url", first.url]
-        flags += ["--sync", "quorum" if has("quorum") else "async"]
+        majority = "quorum" if has("elections") else str(len(self.members) // 2 + 1)
+        flags += ["--sync", majority if has("quorum") else "async"]
         flags += ["--sync-wait", "response"] if has("response") else []
         flags += ["--replica-writes", "forward"] if has("forward") else []
         flags += ["--backup", self.backup_url, "--backup-compaction-intervals", "10s,30s,90s"] if has("backup") else []
