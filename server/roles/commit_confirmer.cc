@@ -37,8 +37,9 @@ std::string CommitConfirmer::error() const {
 
 // A later round can succeed, so the gate's users get Errc::deadline for every cause.
 void CommitConfirmer::conclude(replication::OutputGate::Sequence sequence, const Result<void>& outcome) {
-  {
-    MutexLock lock(mutex_);
+  // A failed capture concludes at once, and can overtake an earlier round that waits for the quorum.
+  if (MutexLock lock(mutex_); sequence >= reported_sequence_) {
+    reported_sequence_ = sequence;
     error_ = outcome.has_error() ? outcome.error().message : "";
   }
   if (outcome.has_error()) ++failures_;

@@ -68,6 +68,7 @@ class CommitConfirmer {
   replication::OutputGate::Sequence failed_sequence_ = 0;  ///< likewise
   mutable Mutex mutex_;
   std::string error_ GUARDED_BY(mutex_);
+  replication::OutputGate::Sequence reported_sequence_ GUARDED_BY(mutex_) = 0;  ///< of error_
   ThreadPool waiting_{"confirm", 1};
   ThreadPool capturing_{"confirm-capture", 1};
 };
