@@ -228,18 +228,22 @@ Result<std::vector<std::string>> adopt_files(Store& store, bool is_hot_restart) 
   const auto key_of = [](const FileVersion& version) {
     return std::pair(version.modified_ns, version.digest);
   };
+  const bool has_missing_files =
+      std::ranges::any_of(paths, [&](const std::string& path) { return table.find(path).file == nullptr; });
+  // A cold start has no connections, and the primary sends an empty file again if it has one. But that file
+  // may be all that remains of a missing one, and this node may become the primary.
+  const bool removes_empty_files =
+      !is_hot_restart && store.last_role() == Role::replica && !has_missing_files;
   std::multiset<decltype(key_of({}))> under_new_names;
   for (const auto& [file, id] : unknown) {
     const FileTable::View found = table.view(file);
-    if (found.state == TrackedFile::State::found && found.version.size != 0)
-      under_new_names.insert(key_of(found.version));
+    if (found.state == TrackedFile::State::found) under_new_names.insert(key_of(found.version));
     for (const std::string& path : found.names) {
       if (!is_unlisted(manifest, path)) continue;
-      // An empty file stays unlisted, because a connection may be waiting in it for a database. A cold start
-      // has no connections, and the primary sends the file again if it has one.
+      // An empty file stays unlisted, because a connection may be waiting in it for a database.
       if (found.version.size != 0)
         paths.push_back(path);
-      else if (found.content != nullptr && !is_hot_restart && store.last_role() == Role::replica)
+      else if (found.content != nullptr && removes_empty_files)
         (void)FilePlacement{placement}.remove(path);
       else
         unlisted.push_back(path);

@@ -381,18 +381,23 @@ class Order(FilesCase):
 
     def test_rename_that_a_crashed_replica_had_not_recorded_is_no_loss(self):
         primary, replica = self.pair()
-        write(primary.path("upload.tmp"), b"content")
-        wait_content(replica, "upload.tmp", b"content")
+        files = {"empty": b"", "upload": b"content"}
+        for name, content in files.items():
+            write(primary.path(f"{name}.tmp"), content)
+            wait_content(replica, f"{name}.tmp", content)
         replica.stop()
         primary.stop()
         with as_root():
-            os.rename(*(os.path.join(replica.data, "fs", name) for name in ("upload.tmp", "upload")))
+            for name in files:
+                os.rename(f"{replica.data}/fs/{name}.tmp", f"{replica.data}/fs/{name}")
         replica.primary_url, primary.primary_url = None, replica.url
         replica.start()
+        self.assertCountEqual(os.listdir(replica.mount), files)
         self.assertNotIn("it is missing", replica.log_tail(100))
         primary.start()
-        wait_content(primary, "upload", b"content")
-        wait_until(lambda: os.listdir(primary.mount) == ["upload"], 30, "the old name goes")
+        for name, content in files.items():
+            wait_content(primary, name, content)
+        wait_until(lambda: sorted(os.listdir(primary.mount)) == sorted(files), 30, "the old names go")
 
     def test_failover_moves_discarded_files_to_lost_and_found(self):
         primary, replica = self.elected_pair(ttl="3s")
