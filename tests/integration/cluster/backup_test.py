@@ -171,9 +171,16 @@ class Uploads(BackupCase):
         writer.execute("DELETE FROM t WHERE id > 1")
         wait_until(lambda: len(self.ranges("app.db", "--points")) > 1 and self.restored() == dump(node.path("app.db")), 30, "the commit is uploaded")
         self.sync(node)
-        requests = self.backup_status(node)["requests"]
+        heartbeat = f"{self.directory}/.sluice/heartbeat"
+        with as_root():
+            wait_until(lambda: os.path.exists(heartbeat), 30, "the first heartbeat")
+            with open(heartbeat) as file:
+                written_ms, interval_ms = map(int, file.read().split()[:2])
+        before = self.backup_status(node)["requests"]
         time.sleep(0.5)
-        self.assertEqual(self.backup_status(node)["requests"], requests)
+        requests = self.backup_status(node)["requests"] - before
+        due_heartbeats = (time.time() * 1000 - written_ms) // interval_ms  # none, unless the machine is slow
+        self.assertLessEqual(requests, due_heartbeats)
         self.assertEqual(self.backup_status(node)["lag_ms"], 0)
 
     def test_retention_removes_old_points_and_deleted_databases(self):
