@@ -399,6 +399,22 @@ class Order(FilesCase):
             wait_content(primary, name, content)
         wait_until(lambda: sorted(os.listdir(primary.mount)) == sorted(files), 30, "the old names go")
 
+    def test_new_epoch_with_an_open_file_is_no_refusal_of_the_primary(self):
+        """The replica summarizes a large manifest in its greeting. The new epoch then changes the open file's entry."""
+        primary, replica = self.pair()
+        shell(primary, "seq -f %0200g 100 | xargs touch")
+        log = os.open(primary.path("log"), os.O_CREAT | os.O_WRONLY | os.O_APPEND)
+        os.write(log, b"line")
+        wait_content(replica, "log", b"line")
+        primary.kill()
+        with contextlib.suppress(OSError):
+            os.close(log)
+        primary.detach_dead()
+        primary.start()
+        write(primary.path("later"), b"text")
+        wait_content(replica, "later", b"text")
+        self.assertNotIn("follow --force", replica.log_tail(100))
+
     def test_failover_moves_discarded_files_to_lost_and_found(self):
         primary, replica = self.elected_pair(ttl="3s")
         shell(primary, "echo 1 >kept; echo 1 >changed; echo 1 >removed")
