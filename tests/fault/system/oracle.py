@@ -7,6 +7,7 @@ import glob
 import json
 import os
 import pickle
+import re
 import shutil
 import subprocess
 import time
@@ -73,10 +74,16 @@ class Round:
 
     def has_quarantined(self, node, paths):
         """True if the node has moved its copy of one of these databases to lost+found in this round, to fetch it again."""
+        return self._has_logged(node, paths, "its copy was moved to ")
+
+    def has_lacked_space(self, node, path):
+        """True if the node has reported in this round that its disk has no space for this ordinary file."""
+        return self._has_logged(node, [path], "this node cannot store it: .*No space left")
+
+    def _has_logged(self, node, paths, pattern):
         began = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(self.began))
         with open(os.path.join(os.path.dirname(self.ledger), f"{node}.log"), encoding="utf-8", errors="replace") as log:
-            return any(line >= began and f" {path}: " in line and "its copy was moved to " in line
-                       for line in log for path in paths)
+            return any(line >= began and f" {path}: " in line and re.search(pattern, line) for line in log for path in paths)
 
     def excuse(self, loss, since=0, until=float("inf")):
         """Allows this loss for the commits that are acknowledged between two monotonic times."""

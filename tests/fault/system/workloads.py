@@ -557,10 +557,14 @@ class Uploads(Bank):
 
     @classmethod
     def judge(cls, round_, before, after):
-        """If a failover discards a row, its file may disappear first."""
+        """If a failover discards a row, its file may disappear first. A replica with a full disk may lack a file that it reports (I18)."""
         yield from super().judge(round_, before, after)
         kept = set(after.databases.get(f"{cls.name}/index.db", []))
-        yield from (record["how"] for record in round_.records(cls) if record["kind"] == "dangling" and record["key"] in kept)
+        for record in round_.records(cls):
+            if record["kind"] != "dangling" or record["key"] not in kept:
+                continue
+            if not round_.has_lacked_space(record["node"], f"{cls.name}/{record['key']}"):
+                yield record["how"]
 
 
 class Imports(Workload):
