@@ -384,6 +384,8 @@ class Attached(Bank):
             key, began = next(self.keys), time.monotonic()
             db.execute("ATTACH ? AS other", (f"file:{self.folder}/right.db?mode=rw",))
             db.execute("BEGIN IMMEDIATE")
+            if not self.client.is_primary():  # BEGIN has waited for a handoff, and a forwarded transaction is not atomic (decision 0023)
+                return
             if all(db.execute(f"PRAGMA {schema}.journal_mode").fetchall() == [("delete",)] for schema in ("main", "other")):
                 numbers = {"left.db": transfer(db, self.random, key), "right.db": transfer(db, self.random, key, "other")}
                 db.execute("REPLACE INTO other.documents VALUES(0, randomblob(?))", (self.random.choice((100, 250_000)),))
