@@ -206,6 +206,7 @@ class EdgeReplicas(ClusterCase):
         wait_same_position(primary, edge, "eu/c.db")
         self.assertEqual(count(edge.path("eu/c.db")), 10)
         self.assertNotIn("secret", json.dumps(edge.status()) + edge.log_tail(1000))
+        edge.kill()  # its temporary files stay for the search
         with as_root():
             for path in filter(os.path.isfile, glob.glob(edge.data + "/**", recursive=True)):
                 with open(path, "rb") as file:

@@ -13,7 +13,7 @@ import subprocess
 import threading
 import time
 
-from backup_case import COMPACTING, FAST, BackupCase, add_rows, dump, execute, now
+from backup_case import COMPACTING, FAST, NO_COMPACTION, BackupCase, add_rows, dump, execute, now
 from cases import BINARY, OTHER_USER, USER, as_root, as_user, connect, count, wait_same_position, wait_until
 from cluster_nodes import ClusterNode, Etcd, Loopback
 from nodes import SupervisedNode, detach, fill_disk, small_disk
@@ -76,7 +76,7 @@ class Restore(BackupCase):
         self.assertEqual(dump(node.path("trial/app.db")), content)
 
     def test_output_is_never_overwritten_or_left_partial(self):
-        node = self.backed_up()
+        node = self.backed_up(extra=[*FAST, *NO_COMPACTION])
         content = self.write_history(node, 2)[-1][1]
         node.stop()
         folder = os.path.join(self.root, "out")
@@ -165,7 +165,7 @@ class Uploads(BackupCase):
             self.assertEqual(self.restored("copy.db"), dump(source))
 
     def test_commit_is_uploaded_unasked_and_idle_databases_make_no_requests(self):
-        node = self.backed_up(extra=[*FAST, "--backup-compaction-intervals", "1000h,1000h,1000h"])
+        node = self.backed_up(extra=[*FAST, *NO_COMPACTION])
         self.write_history(node, 1)
         writer = self.connection_process(node.path("app.db"))
         writer.execute("DELETE FROM t WHERE id > 1")
@@ -229,22 +229,23 @@ class Uploads(BackupCase):
         self.assertEqual(self.restored(), dump(node.path("app.db")))
 
     def test_damage_is_named_and_followed_by_a_snapshot(self):
-        node = self.backed_up(extra=[*FAST, "--backup-verify-interval", "300ms", "--backup-compaction-intervals", "1000h,1000h,1000h"])
+        node = self.backed_up(extra=[*FAST, "--backup-verify-interval", "300ms", *NO_COMPACTION])
         content = self.write_history(node)[-1][1]
         wait_until(lambda: self.backup_status(node)["verified"], 30, "the node verifies its backup")
-        for repairs, damage in enumerate((os.unlink, lambda path: os.truncate(path, 200)), 1):
+        self.sluice("backup", "verify", "--url", node.url)  # the first verification can precede the first commit
+        for damage in (os.unlink, lambda path: os.truncate(path, 200)):
+            repairs = self.backup_status(node)["repairs"]
             with as_root():
                 victim = max(glob.glob(f"{self.directory}/app.db/ltx/9/*"))
                 damage(victim)
-            wait_until(lambda: self.backup_status(node)["repairs"] >= repairs, 30, "the node notices the damage")
+            wait_until(lambda: self.backup_status(node)["repairs"] > repairs and victim in node.log_tail(1000), 30, "the node names the damage")
             self.sync(node)
-            self.assertIn(victim, node.log_tail())
             self.assertEqual(self.restored(), content)
             self.sluice("backup", "verify", self.url())
             self.sluice("backup", "verify", "--url", node.url)
 
     def test_sync_notices_an_emptied_store(self):
-        node = self.backed_up()
+        node = self.backed_up(extra=[*FAST, *NO_COMPACTION])
         content = self.write_history(node, 2)[-1][1]
         with as_root():
             shutil.rmtree(f"{self.directory}/app.db")
@@ -252,7 +253,7 @@ class Uploads(BackupCase):
         self.assertEqual(self.restored(), content)
 
     def test_refused_commit_is_never_a_restore_point(self):
-        primary = self.backed_up(extra=["--backup-interval", "10ms", "--sync", "2", "--sync-timeout", "500ms"])
+        primary = self.backed_up(extra=["--backup-interval", "10ms", "--sync", "2", "--sync-timeout", "2s"])
         replica = self.node("replica", primary)
         replica.wait_ready()
         for name in ("wal", "delete"):

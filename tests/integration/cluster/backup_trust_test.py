@@ -7,11 +7,9 @@ import sqlite3
 import subprocess
 import time
 
-from backup_case import FAST, BackupCase, add_rows, dump, execute
+from backup_case import FAST, NO_COMPACTION, BackupCase, add_rows, dump, execute
 from cases import BINARY, as_root, connect, wait_until
 from nodes import detach, fill_disk, small_disk
-
-NO_COMPACTION = ["--backup-compaction-intervals", "1000h,1000h,1000h"]
 
 
 class TrustCase(BackupCase):

@@ -39,6 +39,7 @@ class ImportExport(ClusterCase):
         db.execute("CREATE TABLE pair(a INTEGER, b INTEGER)")
         db.execute("INSERT INTO pair VALUES(0, 0)")
         fill(db, 5000)
+        wait_same_position(primary, replica, "a.db")
         stop = threading.Event()
 
         def write():

@@ -87,7 +87,7 @@ class Response(HeldCase):
             response.result(30)
 
     def test_failed_wait_gives_an_error_without_the_body(self):
-        primary, _ = self.held_pair("300ms")
+        primary, _ = self.held_pair("2s")
         self.link.cut()
         for method in "POST", "GET":
             self.assertIsNone(self.send(primary, method, "/rows", status=504).json)

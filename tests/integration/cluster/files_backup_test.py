@@ -24,7 +24,10 @@ class FilesBackupCase(BackupCase, FilesCase):
 
     @as_root()
     def pack_bytes(self):
-        return sum(map(os.path.getsize, self.packs()))
+        try:
+            return sum(map(os.path.getsize, self.packs()))
+        except FileNotFoundError:  # a pack has just expired
+            return self.pack_bytes()
 
 
 class Restore(FilesBackupCase):
@@ -136,7 +139,7 @@ class Restore(FilesBackupCase):
 
 class Storage(FilesBackupCase):
     def test_content_is_stored_once_and_expires(self):
-        node = self.backed_up(extra=[*FAST, "--backup-retention", "1s"])
+        node = self.backed_up(extra=["--backup-interval", "1h", "--backup-retention", "1s"])
         content = os.urandom(2 * MB)
         for name in ("a", "copy"):
             write(node.path(name), content)
@@ -149,6 +152,7 @@ class Storage(FilesBackupCase):
         self.assertLess(self.pack_bytes(), 2 * MB + 1000)
         self.assertLess(len(self.packs()), 20)
         shell(node, "rm a moved")
+        self.sync(node)
         wait_until(lambda: self.pack_bytes() < 1000, 30, node.log_tail, interval=0.1)
         self.assertEqual(tree(self.restored_tree()), tree(node.mount))
 

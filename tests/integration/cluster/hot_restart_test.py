@@ -29,14 +29,18 @@ def packet_sockets(process):
     found = []
     for name in os.listdir(f"/proc/{process}/fd"):
         # No files: closing one gives up the locks that this process's connections have on it.
-        if not os.readlink(f"/proc/{process}/fd/{name}").startswith("socket:"):
+        try:
+            if not os.readlink(f"/proc/{process}/fd/{name}").startswith("socket:"):
+                continue
+            one = socket.socket(fileno=ctypes.CDLL(None).syscall(pidfd_getfd, handle, int(name), 0))
+        except (FileNotFoundError, ValueError):  # the process has closed it meanwhile
             continue
-        one = socket.socket(fileno=ctypes.CDLL(None).syscall(pidfd_getfd, handle, int(name), 0))
         if one.type == socket.SOCK_SEQPACKET:
             found.append(one)
         else:
             one.close()
     os.close(handle)
+    assert found
     return found
 
 

@@ -283,7 +283,8 @@ class Failures(ProxyCase):
             self.link.cut()
             self.link.heal()
             cut_off.result()
-        self.assertEqual([line for line in self.requests_of(primary) if line != "POST /"], ["POST /crash", "POST /crash", "POST /silent"])
+        wait_until(lambda: "closed" in self.requests_of(primary), 30, "the proxy closes the application's connection")
+        self.assertEqual([line for line in self.requests_of(primary) if line != "POST /"], ["POST /crash", "POST /crash", "POST /silent", "closed"])
 
     def test_write_that_crosses_the_stop_of_the_next_proxy_is_routed_again(self):
         primary, replica = self.proxied_pair()

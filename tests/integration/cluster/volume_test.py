@@ -36,6 +36,8 @@ def wipe(directory):
 def copy_files(source, target):
     """Copies as `cp -a` does. A running node may rename a temporary file meanwhile."""
     done = subprocess.run(["cp", "-a", source + "/.", target], capture_output=True, text=True, timeout=60, check=False)
+    if "replaced while being copied" in done.stderr:
+        return copy_files(source, target)
     assert all(".tmp'" in line for line in done.stderr.splitlines()), done.stderr
 
 
