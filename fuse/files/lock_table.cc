@@ -103,6 +103,21 @@ bool LockTable::may_hold_read_mark(const Owner& owner) {
   return it != entries_.end() && it->second.read_marks.any();
 }
 
+// F_GETLK reports the locks of every open file description, and F_OFD_GETLK only those of the others.
+bool LockTable::holds_write_lock(const Owner& owner, std::uint64_t byte) {
+  MutexLock lock(mutex_);
+  const auto it = entries_.find(owner);
+  const auto finds_lock = [&it, byte](int command) {
+    struct flock probe {};
+    probe.l_type = F_RDLCK;
+    probe.l_start = static_cast<off_t>(byte);
+    probe.l_len = 1;
+    return ::fcntl(it->second.file.get(), command, &probe) == 0 && probe.l_type != F_UNLCK;
+  };
+  // The node locks without the mutex. With the second F_OFD_GETLK, one such change gives no false answer.
+  return it != entries_.end() && !finds_lock(F_OFD_GETLK) && finds_lock(F_GETLK) && !finds_lock(F_OFD_GETLK);
+}
+
 bool LockTable::may_hold_locks(const Owner& owner) {
   MutexLock lock(mutex_);
   const auto it = entries_.find(owner);

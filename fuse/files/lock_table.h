@@ -51,6 +51,9 @@ class LockTable {
   /// False if the owner holds none of the five locks that SQLite's readers take in a wal-index.
   bool may_hold_read_mark(const Owner& owner) EXCLUDES(mutex_);
 
+  /// True if the owner has a write lock on `byte`.
+  bool holds_write_lock(const Owner& owner, std::uint64_t byte) EXCLUDES(mutex_);
+
   /// Records that the owner's lock on `byte` is the lock of a SQLite write transaction.
   void mark_writer(const Owner& owner, std::uint64_t byte) EXCLUDES(mutex_);
   /// True if any owner holds a marked lock.

@@ -5,6 +5,7 @@
 
 #include "fuse/files/sqlite_lock.h"
 #include "storage/mount_access.h"
+#include "storage/sqlite/wal_index.h"
 
 namespace sluice::fuse {
 namespace {
@@ -144,15 +145,24 @@ void LockOps::carry_out(Request& request, const LockRequest& wanted, const Sqlit
   end_transactions({transaction}, std::move(request), err != 0 ? err : EAGAIN);
 }
 
-// A client that asks for RESERVED holds SHARED, so it must give way to a writer that has PENDING. Requests
-// for CKPT or EXCLUSIVE do not wait, nor for WRITE outside a read transaction: SQLite itself repeats the
-// recovery of a wal-index.
+// A waiting client cannot release its other locks, and the change that it waits for may need them.
+bool LockOps::blocks_others_while_waiting(const LockRequest& wanted, const SqliteLock& lock) {
+  // A client that asks for RESERVED holds SHARED, so it must give way to a writer that has PENDING.
+  if (lock.kind == SqliteLock::Kind::reserved)
+    return storage::has_pending_lock(p_.tree.directory() + "/" + lock.database);
+  if (lock.kind != SqliteLock::Kind::write) return false;
+  // unixShmLock() holds a mutex that the other connections of the process need. One of them may hold CKPT
+  // for a checkpoint, or PENDING because it is closing. A role change needs both.
+  const auto database = p_.nodes.find_path(lock.database);
+  return table_.holds_write_lock(wanted.owner, static_cast<std::uint64_t>(sqlite::ShmLock::checkpoint)) ||
+         (database && table_.holds_write_lock({*database, lock.owner}, sqlite::kPendingByte));
+}
+
+// Requests for CKPT or EXCLUSIVE do not wait, nor for WRITE outside a read transaction: SQLite itself repeats
+// the recovery of a wal-index.
 void LockOps::wait_for_primary(Request& request, const LockRequest& wanted, const SqliteLock& lock) {
-  using Kind = SqliteLock::Kind;
-  const bool is_in_the_way =
-      lock.kind == Kind::reserved && storage::has_pending_lock(p_.tree.directory() + "/" + lock.database);
-  if (is_in_the_way || (lock.kind != Kind::shared && !lock.begins_write_transaction()))
-    return request.error(EAGAIN);
+  const bool may_wait = lock.kind == SqliteLock::Kind::shared || lock.begins_write_transaction();
+  if (!may_wait || blocks_others_while_waiting(wanted, lock)) return request.error(EAGAIN);
   waiting_.wait(lock.database, std::move(request), EAGAIN,
                 [this, wanted](Request again) { set(std::move(again), wanted); });
 }

@@ -55,6 +55,7 @@ class LockOps {
                            SqliteLock lock);
   void carry_out(Request& request, const LockRequest& wanted, const SqliteLock& lock,
                  LockArbiter::Verdict verdict);
+  bool blocks_others_while_waiting(const LockRequest& wanted, const SqliteLock& lock);
   void wait_for_primary(Request& request, const LockRequest& wanted, const SqliteLock& lock);
   void release_all(InodeId node);
   /// Answers `request`, if there is one, with `result` after the transactions have ended.

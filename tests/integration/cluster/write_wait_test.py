@@ -2,16 +2,20 @@
 
 import concurrent.futures
 import contextlib
+import fcntl
 import os
 import signal
 import sqlite3
 import threading
+import time
 
 from cases import BINARY, FORWARD, wait_until
 from cluster_nodes import Etcd, Loopback, SupervisedClusterNode
 from forwarding_test import DATABASE, ForwardingCase
 from nodes import SupervisedNode
 
+CHECKPOINT_BYTE = 121
+PENDING_BYTE = 1 << 30
 INSERT = "INSERT INTO t(text) VALUES('x')"
 TRANSACTIONS = ([INSERT], ["BEGIN", "SELECT count(*) FROM t", INSERT, "COMMIT"], ["BEGIN IMMEDIATE", INSERT, "COMMIT"])
 
@@ -151,6 +155,35 @@ class Handoff(WaitingCase):
         nodes = old, new = self.elected_pair([*FORWARD, "--write-wait", "60s"])
         with self.writers(nodes, [old]):
             new.promote()
+
+    def check_handoff_beside(self, suffix, byte):
+        """Another connection of the writing process holds `byte`, and needs SQLite's mutex of the wal-index to release it."""
+        nodes = old, new = self.elected_pair([*FORWARD, "--write-wait", "60s"])
+        self.create(nodes)
+        path = old.path(DATABASE)
+        writer, other = (sqlite3.connect(path, timeout=60, isolation_level=None, check_same_thread=False) for _ in range(2))
+        with contextlib.closing(writer), contextlib.closing(other), concurrent.futures.ThreadPoolExecutor() as pool:
+            writer.execute(INSERT)
+            other.execute(INSERT)
+            with open(path + suffix, "r+b") as file:
+                fcntl.lockf(file, fcntl.LOCK_EX, 1, byte)
+                handoff = pool.submit(new.promote)
+                wait_until(lambda: "stepping down" in old.log_tail(), 30, old.log_tail)
+                time.sleep(0.1)  # until the node holds back new writers
+                write = pool.submit(writer.execute, INSERT)
+                time.sleep(0.1)  # until that request has arrived
+                other.execute("SELECT count(*) FROM t").fetchall()
+                fcntl.lockf(file, fcntl.LOCK_UN, 1, byte)
+                handoff.result()
+                write.result()
+        self.assertNotIn("cannot be opened yet", old.log_tail(100))
+        self.expect_rows(nodes[::-1], 103)
+
+    def test_waiting_write_lets_its_process_finish_a_checkpoint(self):
+        self.check_handoff_beside("-shm", CHECKPOINT_BYTE)
+
+    def test_waiting_write_lets_its_process_close_a_connection(self):
+        self.check_handoff_beside("", PENDING_BYTE)
 
 
 class RollingChanges(WaitingCase):
