@@ -106,6 +106,8 @@ class Django(forwarding_test.ForwardingCase):
                     choose([node for node in nodes if not node.is_primary()]).promote()
                     goal = len(added()) + 10
                     wait_until(lambda goal=goal: len(added()) >= goal or any(session.done() for session in sessions), 120, "new jobs")
+                    if any(session.done() for session in sessions):  # further handoffs would hide the cause in the logs
+                        break
             finally:
                 stopping.set()
             for session in sessions:
