@@ -17,8 +17,9 @@ namespace sluice {
 namespace asio = boost::asio;
 
 struct EventLoop::Impl {
-  // Concurrency hint 1: one thread runs it.
-  asio::io_context context{1};
+  // No concurrency hint: with 1, Asio holds back the tasks that the loop's own thread posts, and later tasks
+  // of other threads overtake them.
+  asio::io_context context;
   asio::executor_work_guard<asio::io_context::executor_type> work{context.get_executor()};
   std::thread thread;
 };
