@@ -278,7 +278,7 @@ class ChartWithoutOptions(unittest.TestCase):
         eventually(write, "the new primary accepts a write", 30)
         self.assertEqual(get("--namespace other endpointslice/plain-primary")["endpoints"][0]["addresses"], [replica])
         self.assertNotIn("Worker exiting", run(f"{kubectl} logs plain-1"))
-        run("helm uninstall --namespace other plain --cascade foreground --wait")
+        run("helm uninstall --namespace other plain --cascade foreground --wait=legacy")  # the default watcher can end too early
 
     def test_every_pod_writes_with_forwarding(self):
         kubectl = "kubectl --namespace forward"
@@ -293,4 +293,4 @@ class ChartWithoutOptions(unittest.TestCase):
         run(f"{kubectl} exec any-1 -c sluice -- sluice promote")
         first, second = (request(url, b"text=hello")["id"] for url in urls)
         self.assertEqual(second, first + 1)
-        run("helm uninstall --namespace forward any --cascade foreground --wait")
+        run("helm uninstall --namespace forward any --cascade foreground --wait=legacy")
