@@ -114,7 +114,7 @@ bool LockTable::holds_write_lock(const Owner& owner, std::uint64_t byte) {
     probe.l_len = 1;
     return ::fcntl(it->second.file.get(), command, &probe) == 0 && probe.l_type != F_UNLCK;
   };
-  // The node locks without the mutex. With the second F_OFD_GETLK, one such change gives no false answer.
+  // The node may take or release the byte between the probes, so look for other holders before and after.
   return it != entries_.end() && !finds_lock(F_OFD_GETLK) && finds_lock(F_GETLK) && !finds_lock(F_OFD_GETLK);
 }
 

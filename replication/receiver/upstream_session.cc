@@ -690,8 +690,8 @@ void UpstreamSession::refuse(WireError code, const Error& error) {
   connection_->close_after(ErrorFrame{code, error.message.substr(0, kMaxText)});
   finish();
   // To the owner, these two codes are answers of the upstream node (from_wire()). This error is a local one.
-  const bool is_reserved = error.code == Errc::position || error.code == Errc::exists;
-  owner_.session_ended(is_reserved ? make_error(Errc::unavailable, error.message) : error);
+  const bool looks_like_answer = error.code == Errc::position || error.code == Errc::exists;
+  owner_.session_ended(looks_like_answer ? make_error(Errc::unavailable, error.message) : error);
 }
 
 void UpstreamSession::refuse_violation(const std::string& what) {

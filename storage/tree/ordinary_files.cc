@@ -230,8 +230,8 @@ Result<std::vector<std::string>> adopt_files(Store& store, bool is_hot_restart) 
   };
   const bool has_missing_files =
       std::ranges::any_of(paths, [&](const std::string& path) { return table.find(path).file == nullptr; });
-  // A cold start has no connections, and the primary sends an empty file again if it has one. But that file
-  // may be all that remains of a missing one, and this node may become the primary.
+  // A cold start has no connections, and the primary sends an empty file again if it has one. But an empty
+  // file may be the new name of a missing file, and this node may become the primary.
   const bool removes_empty_files =
       !is_hot_restart && store.last_role() == Role::replica && !has_missing_files;
   std::multiset<decltype(key_of({}))> under_new_names;
