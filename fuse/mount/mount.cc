@@ -116,6 +116,7 @@ class MountImpl final : public Mount {
     operations_.files.hold_back_writers(hold);
     if (hold) observers_.drain(deadline);
   }
+  void drain_transactions(FunctionRef<bool()> is_late) override;
   bool finish_writes(MonotonicTime deadline) override;
   std::uint64_t ended_writes() const override { return operations_.locks.ended_writes(); }
   std::set<std::string> databases_in_use() const override { return operations_.files.databases_in_use(); }
@@ -391,6 +392,16 @@ Result<void> MountImpl::stop(int wait_ms) {
 // Polling is acceptable once, at the end of the process.
 // Changes of the tree pause only after the transactions have finished. A transaction may write a file, and a
 // paused change locks its directory, which blocks the creation and removal of journals.
+void MountImpl::drain_transactions(FunctionRef<bool()> is_late) {
+  WaitingWrites& waiting = operations_.waiting_writes;
+  waiting.pause(WaitingWrites::transaction);
+  while ((waiting.has_tickets(WaitingWrites::transaction) || operations_.locks.has_write_transactions()) &&
+         !is_late())
+    std::this_thread::sleep_for(std::chrono::milliseconds(1));
+  operations_.files.hold_back_writers(true);
+  waiting.resume(WaitingWrites::transaction);
+}
+
 bool MountImpl::finish_writes(MonotonicTime deadline) {
   constexpr auto kMinimumWait = std::chrono::seconds(1);  // so that a long transaction fails no other write
   const auto finish = [&](WaitingWrites::Kind kind, FunctionRef<bool()> is_running) {

@@ -126,6 +126,10 @@ class Mount {
   /// MountOptions::serves_locks, new write transactions wait too. Returns when the opens already in progress
   /// have finished, or at the deadline.
   virtual void hold_back_writers(bool hold, MonotonicTime deadline = MonotonicTime::max()) = 0;
+  /// Begins to hold back writers, but first lets the running write transactions end, which may open and write
+  /// further databases. Blocks until they have ended or `is_late` returns true. Without
+  /// MountOptions::serves_locks, the mount sees no transactions and does not block.
+  virtual void drain_transactions(FunctionRef<bool()> is_late) = 0;
   /// Prepares a hot restart: new write transactions and forwarded changes of names wait for the next process.
   /// Blocks until the running ones have ended, and returns false if some have not by `deadline`. Has no
   /// effect without MountOptions::serves_locks.

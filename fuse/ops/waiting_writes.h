@@ -41,8 +41,9 @@ class WaitingWrites {
   /// Take the ticket before testing is_paused(), so that the caller of pause() sees every request that goes
   /// on.
   Ticket enter(Kind kind);
-  /// From now on, the callers make new writes of this kind wait. Only the next process ends the pause.
+  /// Until resume(), the callers make new writes of this kind wait.
   void pause(Kind kind) { is_paused_[kind] = true; }
+  void resume(Kind kind) { is_paused_[kind] = false; }
   bool is_paused(Kind kind) const { return is_paused_[kind]; }
   bool has_tickets(Kind kind) const { return tickets_[kind] != 0; }
 

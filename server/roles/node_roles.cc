@@ -205,6 +205,12 @@ void NodeRoles::stop_writes(MonotonicTime deadline) {
     role->end_forwarding([&] { return began + (stop_by_.load() - kForce - began) / 2; });
     // A waiting change locks its directory, where hold_all() opens files.
     role->limit_tree_changes(std::min<Duration>(kGrace, stop_by_.load() - kForce - system_clock().now()) / 4);
+    // hold_all() keeps the lock of one database while it waits for the next, whose writer may need the first.
+    const MonotonicTime draining = system_clock().now();
+    mount_->drain_transactions([&] {
+      return system_clock().now() >=
+             draining + std::min<Duration>(kGrace, stop_by_.load() - kForce - draining) / 4;
+    });
     mount_->hold_back_writers(true, stop_by_.load() - kForce);
     (void)hold_all(false);
     // A copy gets the same time to end as a transaction.

@@ -108,6 +108,7 @@ class SimMount final : public Mount, private Observer {
     hold_back_ = hold;
     if (hold) observers_.drain(deadline);
   }
+  void drain_transactions(FunctionRef<bool()>) override {}     // each client uses one database at a time
   bool finish_writes(MonotonicTime) override { return true; }  // the simulator upgrades no node
   std::uint64_t ended_writes() const override { return 0; }    // the simulator has no proxy
   std::set<std::string> databases_in_use() const override {

@@ -9,9 +9,9 @@ import sqlite3
 import threading
 import time
 
-from cases import BINARY, FORWARD, wait_until
+from cases import BINARY, FORWARD, connect, wait_until
 from cluster_nodes import Etcd, Loopback, SupervisedClusterNode
-from forwarding_test import DATABASE, ForwardingCase
+from forwarding_test import DATABASE, ForwardingCase, query
 from nodes import SupervisedNode
 
 CHECKPOINT_BYTE = 121
@@ -155,6 +155,22 @@ class Handoff(WaitingCase):
         nodes = old, new = self.elected_pair([*FORWARD, "--write-wait", "60s"])
         with self.writers(nodes, [old]):
             new.promote()
+
+    def test_running_transaction_can_open_and_write_another_database(self):
+        nodes = old, new = self.elected_pair([*FORWARD, "--write-wait", "60s"])
+        for name in (DATABASE, "a.db"):
+            self.create(nodes, "wal", name)
+        with contextlib.closing(connect(old.path(DATABASE))) as outer, concurrent.futures.ThreadPoolExecutor() as pool:
+            outer.execute("BEGIN IMMEDIATE")
+            outer.execute(INSERT)
+            handoff = pool.submit(new.promote)
+            wait_until(lambda: "stepping down" in old.log_tail(), 30, old.log_tail)
+            time.sleep(0.1)  # until the node holds back new writers
+            query(old.path("a.db"), INSERT)
+            outer.execute("COMMIT")
+            handoff.result()
+        for name in (DATABASE, "a.db"):
+            self.expect_rows(nodes[::-1], 101, name)
 
     def check_handoff_beside(self, suffix, byte):
         """Another connection of the writing process holds `byte`, and needs SQLite's mutex of the wal-index to release it."""
