@@ -48,6 +48,7 @@ struct NameChange {
     create,   ///< an empty regular file, exclusively
     link,     ///< gives `path` the further name `new_path`
     refresh,  ///< changes nothing, but waits for what the primary has of the ordinary file `path`
+    touch,    ///< sets the modification time of an ordinary file
   };
   Kind kind{};
   std::string path;
@@ -61,6 +62,7 @@ struct NameChange {
   /// For unlink: this node's checksum of the database when the client asked. The primary keeps a database
   /// with other content, because the client may rely on a copy of it, as `mv` does (decision 0029).
   Checksum checksum{};
+  std::optional<std::int64_t> modified_ns{};  ///< for touch, since 1970; nullopt means now
 };
 
 /// Decides when a client may take one of SQLite's locks. A *transaction* here is the period in which one

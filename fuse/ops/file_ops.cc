@@ -484,7 +484,8 @@ void FileOps::setattr(Request request, InodeId id, const AttrChange& change) {
   if (!node || node->stale) return retries_.refuse(request);
   // A virtual file accepts, and ignores, only the new modification time that ChangeNotifier sets.
   if (node->kind == FileKind::virtual_file && change.what != kTouch) return request.error(EACCES);
-  if (change.what == kTouch && p_.own_threads.contains(request.thread_id()))
+  // A library that shifts the clock, such as libfaketime, replaces "now" with a time.
+  if ((change.what | FUSE_SET_ATTR_MTIME_NOW) == kTouch && p_.own_threads.contains(request.thread_id()))
     return getattr(std::move(request), id, false);
   if (open_nodes_.is_ordinary(node->kind, node->names->path))
     return set_plain_attributes(std::move(request), *node, change);
@@ -518,7 +519,7 @@ void FileOps::setattr(Request request, InodeId id, const AttrChange& change) {
 }
 
 // A new size or modification time is published with the content: when a writer closes the file, or now if
-// there is none.
+// there is none. A time alone does not wait for the close, which would replace the versions of other nodes.
 void FileOps::set_plain_attributes(Request request, const NodeView& node, const AttrChange& change) {
   const InodeId id = node.id;
   const bool resizes = (change.what & FUSE_SET_ATTR_SIZE) != 0;
@@ -532,13 +533,16 @@ void FileOps::set_plain_attributes(Request request, const NodeView& node, const 
   int err = resizes ? open_nodes_.truncate_node(id, static_cast<std::uint64_t>(change.attr.st_size)) : 0;
   if (err != 0) return err == ESTALE ? retries_.refuse(request) : request.error(err);
   if (file == nullptr || !changes_version) return finish_setattr(std::move(request), id, change);
+  const storage::FileTable::View before = p_.store->files().view(file);
+  const bool changes_only_time = !resizes && !before.needs_publication(false);
+  if (changes_only_time && before.names.empty()) return finish_setattr(std::move(request), id, change);
   AttrChange times = change;
   times.what &= FUSE_SET_ATTR_ATIME | FUSE_SET_ATTR_ATIME_NOW | kTouch;
   err = p_.store->files().write(file, UINT64_MAX, [&] { return apply_attr(id, times); });
   if (err != 0) return err == ESTALE ? retries_.refuse(request) : request.error(err);
   AttrChange rest = change;
   rest.what &= ~times.what;
-  if (has_writer(id)) return finish_setattr(std::move(request), id, rest);
+  if (has_writer(id) && !changes_only_time) return finish_setattr(std::move(request), id, rest);
   publisher_.publish(std::move(request), std::make_shared<const BackingFile>(BackingFile{{}, false, file}),
                      Publication::closed,
                      [this, id, rest](Request r) { finish_setattr(std::move(r), id, rest); });

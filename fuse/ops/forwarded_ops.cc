@@ -100,15 +100,46 @@ void ForwardedOps::open(Request request, InodeId id, int flags) {
                            }});
 }
 
-// A request that changes neither the owner nor the mode needs no primary here.
+// A replica's copy of an ordinary file may be outdated, and a local change would publish all of it. The
+// primary therefore sets a time itself, and truncate(2) first fetches the last version, as an open for
+// writing does.
+void ForwardedOps::set_size_or_time(Request request, const NodeView& node, const AttrChange& change) {
+  const InodeId id = node.id;
+  const std::string path = node.names->path;
+  const bool resizes = (change.what & FUSE_SET_ATTR_SIZE) != 0;
+  const auto set_here = [=, this](Request r) { files_.setattr(std::move(r), id, change); };
+  const storage::FilePtr file = node.file ? node.file->tracked : p_.store->files().find(path).file;
+  const bool has_own_content = file != nullptr && p_.store->files().view(file).needs_publication(false);
+  if (has_own_content || (resizes && files_.has_writer(id))) return set_here(std::move(request));
+  if (resizes) {
+    const auto truncate = [=, this, inode = node.backing_ino](Request r, int err) {
+      if (err != 0) return r.error(err);
+      struct stat st {};
+      p_.tree.stat(path, st) == 0 && st.st_ino == inode ? set_here(std::move(r)) : retries_.refuse(r);
+    };
+    return run(std::move(request), {{{ChangeKind::refresh, path}}, set_here, truncate});
+  }
+  NameChange touch{ChangeKind::touch, path};
+  if ((change.what & FUSE_SET_ATTR_MTIME_NOW) == 0) touch.modified_ns = storage::modified_ns_of(change.attr);
+  AttrChange rest = change;
+  rest.what &= ~(FUSE_SET_ATTR_MTIME | FUSE_SET_ATTR_MTIME_NOW);
+  const auto set_rest = [=, this](Request r, int err) {
+    err != 0 ? r.error(err) : files_.setattr(std::move(r), id, rest);
+  };
+  run(std::move(request), {{touch}, set_here, set_rest});
+}
+
 void ForwardedOps::setattr(Request request, InodeId id, const AttrChange& change) {
   const auto sets = [&change](int bit) { return (change.what & bit) != 0; };
   const auto set_here = [=, this](Request r) { files_.setattr(std::move(r), id, change); };
-  const auto node =
-      sets(FUSE_SET_ATTR_UID | FUSE_SET_ATTR_GID | FUSE_SET_ATTR_MODE) ? p_.nodes.find(id) : std::nullopt;
+  const auto node = p_.nodes.find(id);
+  if (!node || !node->linked || node->stale) return set_here(std::move(request));
+  const bool sets_rights = sets(FUSE_SET_ATTR_UID | FUSE_SET_ATTR_GID | FUSE_SET_ATTR_MODE);
+  if (!sets_rights && sets(FUSE_SET_ATTR_SIZE | FUSE_SET_ATTR_MTIME) && node->kind == FileKind::plain &&
+      p_.serves_locks && p_.store != nullptr && !p_.own_threads.contains(request.thread_id()))
+    return set_size_or_time(std::move(request), *node, change);
   struct stat st {};
-  if (!node || !node->linked || node->stale || p_.tree.stat(node->names->path, st) != 0)
-    return set_here(std::move(request));
+  if (!sets_rights || p_.tree.stat(node->names->path, st) != 0) return set_here(std::move(request));
   NameChange chown{ChangeKind::chown, node->names->path};
   if (sets(FUSE_SET_ATTR_UID) && change.attr.st_uid != st.st_uid) chown.owner = change.attr.st_uid;
   if (sets(FUSE_SET_ATTR_GID) && change.attr.st_gid != st.st_gid) chown.group = change.attr.st_gid;

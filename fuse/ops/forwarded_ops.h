@@ -49,6 +49,7 @@ class ForwardedOps {
   };
 
   /// Empty if the directory is unknown. The request then fails on this node.
+  void set_size_or_time(Request request, const NodeView& node, const AttrChange& change);
   std::string path_of(InodeId parent, const std::string& name) const;
   void run(Request request, Route route);
   void forward(Request request, ObserverSwitch::Use observer, Route route);

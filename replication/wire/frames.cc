@@ -127,6 +127,7 @@ void put(const NameRequest& m, stream::Frame& f) {
   out->set_group(m.group);
   out->set_is_synced(m.is_synced);
   out->set_checksum(m.checksum.value());
+  if (m.modified_ns) out->set_modified_ns(*m.modified_ns);
   if (m.operation != NameRequest::Operation::write) return;
   Bytes version;
   storage::encode_file_version(m.version, version);
@@ -411,6 +412,7 @@ Result<Message> decode_name_request(const stream::NameRequest& m) {
                   m.offset(),
                   m.is_synced(),
                   Checksum(m.checksum())};
+  if (m.has_modified_ns()) out.modified_ns = m.modified_ns();
   if (out.operation != NameRequest::Operation::write) return Message(out);
   const auto version = storage::decode_file_version(as_bytes(m.version()));
   if (version.has_error() || out.base_size > out.offset || out.offset > version->size)

@@ -237,7 +237,20 @@ struct CommitFrame {
   std::optional<storage::NewDatabase> creation{};
 };
 struct NameRequest {
-  enum class Operation { mkdir, rmdir, unlink, rename, symlink, chmod, chown, create, link, refresh, write };
+  enum class Operation {
+    mkdir,
+    rmdir,
+    unlink,
+    rename,
+    symlink,
+    chmod,
+    chown,
+    create,
+    link,
+    refresh,
+    write,
+    touch
+  };
   std::uint64_t serial = 0;
   Operation operation{};
   std::string path;
@@ -253,6 +266,7 @@ struct NameRequest {
   std::uint64_t offset = 0;
   bool is_synced = false;
   Checksum checksum{};
+  std::optional<std::int64_t> modified_ns{};
 };
 struct ManifestAck {};
 struct NameReply {

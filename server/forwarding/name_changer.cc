@@ -47,6 +47,8 @@ class NameChanger {
         return create(request);
       case NameRequest::Operation::link:
         return link(request);
+      case NameRequest::Operation::touch:
+        return touch(request);
       case NameRequest::Operation::refresh:
       case NameRequest::Operation::write:
         break;
@@ -114,6 +116,15 @@ class NameChanger {
       return request.operation == NameRequest::Operation::chmod
                  ? confined::chmod(at(request.path), request.mode & 07777)
                  : confined::chown(at(request.path), request.owner, request.group);
+    });
+  }
+
+  int touch(const NameRequest& request) const {
+    if (type_of(request.path) == EntryType::absent) return ENOENT;
+    return as_client(request, [&] {
+      if (request.modified_ns) return storage::set_modified_ns(at(request.path), *request.modified_ns);
+      const timespec now[2] = {{0, UTIME_NOW}, {0, UTIME_NOW}};  // only the owner may set just one of them
+      return confined::set_times(at(request.path), now);
     });
   }
 

@@ -27,19 +27,21 @@ bool frees_name(const fuse::NameChange& change) {
 replication::NameRequest request_for(const fuse::NameChange& change) {
   using Operation = replication::NameRequest::Operation;
   static_assert(static_cast<int>(ChangeKind::refresh) ==
-                static_cast<int>(Operation::refresh));  // the same list
+                static_cast<int>(Operation::refresh));  // the same list up to there
   const bool no_replace = (change.rename_flags & RENAME_NOREPLACE) != 0;
-  replication::NameRequest request{0,
-                                   static_cast<Operation>(change.kind),
-                                   change.path,
-                                   change.new_path,
-                                   no_replace,
-                                   change.uid,
-                                   change.gid,
-                                   change.mode,
-                                   change.owner,
-                                   change.group};
+  replication::NameRequest request{
+      0,
+      change.kind == ChangeKind::touch ? Operation::touch : static_cast<Operation>(change.kind),
+      change.path,
+      change.new_path,
+      no_replace,
+      change.uid,
+      change.gid,
+      change.mode,
+      change.owner,
+      change.group};
   request.checksum = change.checksum;
+  request.modified_ns = change.modified_ns;
   return request;
 }
 
@@ -77,7 +79,9 @@ bool NameForwarder::forwards(const fuse::NameChange& change) const {
                            storage::is_ordinary_name(store_, change.path);
   if (may_be_file || store_.manifest().find(change.path).is_file())
     return !has_two_names || !is_side_file(change.new_path);
-  if (change.kind == ChangeKind::link || change.kind == ChangeKind::refresh) return false;
+  if (change.kind == ChangeKind::link || change.kind == ChangeKind::refresh ||
+      change.kind == ChangeKind::touch)
+    return false;
   if (change.kind == ChangeKind::mkdir || change.kind == ChangeKind::symlink || is_database(change.path))
     return true;
   // The removal of a journal is a commit.

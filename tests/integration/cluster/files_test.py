@@ -678,6 +678,34 @@ class Forwarding(FilesCase):
             expected += record
             self.assertEqual(read(node.path("a")), expected)
 
+    def test_new_time_or_size_from_a_lagging_replica_does_not_bring_back_old_content(self):
+        primary, link, replica = self.linked_pair(FORWARD)
+        changes = ((os.utime, b"newer"), (lambda path: os.truncate(path, 3), b"new"), (lambda path: os.utime(path, (7, 7)), b"newer"))
+        for old, has_reader, (change, expected) in itertools.product((b"", b"older"), (False, True), changes):
+            write(primary.path("a"), old)
+            wait_content(replica, "a", old)
+            with open(replica.path("a") if has_reader else os.devnull, "rb"):
+                link.stall_target()
+                write(primary.path("a"), b"newer")
+                healing = threading.Timer(0.1, link.heal)
+                healing.start()
+                change(replica.path("a"))
+                healing.join()
+            self.assertEqual([read(node.path("a")) for node in (primary, replica)], [expected] * 2)
+        self.assertEqual([os.stat(node.path("a")).st_mtime for node in (primary, replica)], [7, 7])
+
+    def test_close_after_a_new_time_alone_replaces_no_version(self):
+        nodes = self.linked_pair(FORWARD)[::2]
+        for (toucher, writer), touches_first in itertools.product(itertools.permutations(nodes), (True, False)):
+            write(toucher.path("a"), b"older")
+            with open(toucher.path("a"), "r+b") as file:
+                if touches_first:
+                    os.utime(file.fileno())
+                write(writer.path("a"), b"newer")
+                wait_content(toucher, "a", b"newer")
+                os.utime(file.fileno())
+            self.assertEqual([read(node.path("a")) for node in nodes], [b"newer"] * 2)
+
     def test_last_close_wins(self):
         nodes = self.trio(None)
         for order in itertools.permutations(nodes):

@@ -132,6 +132,8 @@ std::vector<Sample> frame_samples() {
   samples.push_back(
       {NameRequest{.serial = 2, .operation = unlink, .path = "path", .checksum = pos(3).checksum},
        ".checksum"});
+  samples.push_back(
+      {NameRequest{.serial = 2, .operation = touch, .path = "path", .modified_ns = -3}, ".touch"});
   return samples;
 }
 
