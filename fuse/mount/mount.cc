@@ -388,10 +388,6 @@ Result<void> MountImpl::stop(int wait_ms) {
   return unmounted;
 }
 
-// A request keeps its ticket until the lock table has its transaction, so the tickets are tested first.
-// Polling is acceptable once, at the end of the process.
-// Changes of the tree pause only after the transactions have finished. A transaction may write a file, and a
-// paused change locks its directory, which blocks the creation and removal of journals.
 void MountImpl::drain_transactions(FunctionRef<bool()> is_late) {
   WaitingWrites& waiting = operations_.waiting_writes;
   waiting.pause(WaitingWrites::transaction);
@@ -402,6 +398,10 @@ void MountImpl::drain_transactions(FunctionRef<bool()> is_late) {
   waiting.resume(WaitingWrites::transaction);
 }
 
+// A request keeps its ticket until the lock table has its transaction, so the tickets are tested first.
+// Polling is acceptable once, at the end of the process.
+// Changes of the tree pause only after the transactions have finished. A transaction may write a file, and a
+// paused change locks its directory, which blocks the creation and removal of journals.
 bool MountImpl::finish_writes(MonotonicTime deadline) {
   constexpr auto kMinimumWait = std::chrono::seconds(1);  // so that a long transaction fails no other write
   const auto finish = [&](WaitingWrites::Kind kind, FunctionRef<bool()> is_running) {

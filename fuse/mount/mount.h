@@ -126,9 +126,9 @@ class Mount {
   /// MountOptions::serves_locks, new write transactions wait too. Returns when the opens already in progress
   /// have finished, or at the deadline.
   virtual void hold_back_writers(bool hold, MonotonicTime deadline = MonotonicTime::max()) = 0;
-  /// Begins to hold back writers, but first lets the running write transactions end, which may open and write
-  /// further databases. Blocks until they have ended or `is_late` returns true. Without
-  /// MountOptions::serves_locks, the mount sees no transactions and does not block.
+  /// Makes new write transactions wait, and blocks until the running ones have ended or `is_late` returns
+  /// true. Those may still open and write further databases. Ends in the state of hold_back_writers(true).
+  /// Without MountOptions::serves_locks, the mount sees no transactions and does not block.
   virtual void drain_transactions(FunctionRef<bool()> is_late) = 0;
   /// Prepares a hot restart: new write transactions and forwarded changes of names wait for the next process.
   /// Blocks until the running ones have ended, and returns false if some have not by `deadline`. Has no

@@ -519,7 +519,8 @@ void FileOps::setattr(Request request, InodeId id, const AttrChange& change) {
 }
 
 // A new size or modification time is published with the content: when a writer closes the file, or now if
-// there is none. A time alone does not wait for the close, which would replace the versions of other nodes.
+// there is none. If only the time changes, it is published at once, because a later close could overwrite
+// another node's newer version.
 void FileOps::set_plain_attributes(Request request, const NodeView& node, const AttrChange& change) {
   const InodeId id = node.id;
   const bool resizes = (change.what & FUSE_SET_ATTR_SIZE) != 0;
@@ -535,6 +536,7 @@ void FileOps::set_plain_attributes(Request request, const NodeView& node, const 
   if (file == nullptr || !changes_version) return finish_setattr(std::move(request), id, change);
   const storage::FileTable::View before = p_.store->files().view(file);
   const bool changes_only_time = !resizes && !before.needs_publication(false);
+  // A file without names has been removed, or replaced by a newer version.
   if (changes_only_time && before.names.empty()) return finish_setattr(std::move(request), id, change);
   AttrChange times = change;
   times.what &= FUSE_SET_ATTR_ATIME | FUSE_SET_ATTR_ATIME_NOW | kTouch;
@@ -543,8 +545,10 @@ void FileOps::set_plain_attributes(Request request, const NodeView& node, const 
   AttrChange rest = change;
   rest.what &= ~times.what;
   if (has_writer(id) && !changes_only_time) return finish_setattr(std::move(request), id, rest);
-  publisher_.publish(std::move(request), std::make_shared<const BackingFile>(BackingFile{{}, false, file}),
-                     Publication::closed,
+  // With its descriptor, a truncated file is published even if another version has replaced it.
+  const auto published =
+      resizes && node.file ? node.file : std::make_shared<const BackingFile>(BackingFile{{}, false, file});
+  publisher_.publish(std::move(request), published, Publication::closed,
                      [this, id, rest](Request r) { finish_setattr(std::move(r), id, rest); });
 }
 

@@ -63,8 +63,6 @@ class FileOps {
   /// While true, opening a database for writing fails with EINTR, which SQLite retries indefinitely.
   void hold_back_writers(bool hold) { writers_wait_.store(hold); }
   bool holds_back_writers() const { return writers_wait_.load(); }
-  /// True if the node has a handle that is open for writing.
-  bool has_writer(InodeId id) const;
 
  private:
   bool allows_read(const NodeView& node, HandleId handle, std::size_t size, std::uint64_t offset);
@@ -75,6 +73,7 @@ class FileOps {
   int change_plain(const NodeView& node, std::uint64_t offset, FunctionRef<int()> perform);
   void answer_creation(const ObserverSwitch::Use& observer, Request& request, const Op& op,
                        const EntryReply& entry, const OpenState& state);
+  bool has_writer(InodeId id) const;
   void set_plain_attributes(Request request, const NodeView& node, const AttrChange& change);
   /// Makes the last writer's file an ordinary one if it has stopped being a database.
   void detect_ordinary_file(const NodeView& node);

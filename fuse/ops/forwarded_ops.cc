@@ -110,8 +110,11 @@ void ForwardedOps::set_size_or_time(Request request, const NodeView& node, const
   const auto set_here = [=, this](Request r) { files_.setattr(std::move(r), id, change); };
   const storage::FilePtr file = node.file ? node.file->tracked : p_.store->files().find(path).file;
   const bool has_own_content = file != nullptr && p_.store->files().view(file).needs_publication(false);
-  if (has_own_content || (resizes && files_.has_writer(id))) return set_here(std::move(request));
+  if (has_own_content) return set_here(std::move(request));
   if (resizes) {
+    // The open of the handle or the first attempt has fetched the file, and size 0 needs no content.
+    if (change.by_handle || change.attr.st_size == 0 || retries_.take(request.thread_id(), id))
+      return set_here(std::move(request));
     const auto truncate = [=, this, inode = node.backing_ino](Request r, int err) {
       if (err != 0) return r.error(err);
       struct stat st {};

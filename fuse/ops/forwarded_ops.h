@@ -48,8 +48,8 @@ class ForwardedOps {
     std::function<void(Request, int)> answer{};
   };
 
-  /// Empty if the directory is unknown. The request then fails on this node.
   void set_size_or_time(Request request, const NodeView& node, const AttrChange& change);
+  /// Empty if the directory is unknown. The request then fails on this node.
   std::string path_of(InodeId parent, const std::string& name) const;
   void run(Request request, Route route);
   void forward(Request request, ObserverSwitch::Use observer, Route route);

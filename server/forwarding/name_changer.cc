@@ -121,11 +121,13 @@ class NameChanger {
 
   int touch(const NameRequest& request) const {
     if (type_of(request.path) == EntryType::absent) return ENOENT;
-    return as_client(request, [&] {
-      if (request.modified_ns) return storage::set_modified_ns(at(request.path), *request.modified_ns);
-      const timespec now[2] = {{0, UTIME_NOW}, {0, UTIME_NOW}};  // only the owner may set just one of them
-      return confined::set_times(at(request.path), now);
-    });
+    struct stat st {};
+    if (const int err = confined::stat(at(request.path), st)) return err;
+    // The replica's kernel has checked the client's rights, which may come from a supplementary group.
+    const storage::ActingUser client(parts_.store, request.uid, request.gid, {request.path}, st.st_gid);
+    if (request.modified_ns) return storage::set_modified_ns(at(request.path), *request.modified_ns);
+    const timespec now[2] = {{0, UTIME_NOW}, {0, UTIME_NOW}};  // only the owner may set just one of them
+    return confined::set_times(at(request.path), now);
   }
 
   // A replica that lacks the database sends kEmptyChecksum. 0 asks for no comparison.
