@@ -114,7 +114,8 @@ void ChangeSetWriter::add_to_delta(Pgno pgno, ByteView page, Checksum old_sum) {
 }
 
 void ChangeSetWriter::keep_delta() {
-  if (delta_ && delta_->size() < info_.length / 10 * 9) database_.deltas().add(info_, delta_->take());
+  if (delta_ && delta_->size() < info_.length / 10 * 9)
+    database_.deltas().add(database_.name(), info_, delta_->take());
 }
 
 Result<void> ChangeSetWriter::add_range(std::uint32_t first, std::uint32_t last) {

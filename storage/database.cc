@@ -153,7 +153,7 @@ DatabaseId Database::identity_for(const RecordInfo& next) const {
   if (now.commit != 0 && !renew_identity_) return now.identity;
   const std::uint64_t seed[] = {next.epoch.value(), next.pos.txid.value(), next.pos.checksum.value(),
                                 static_cast<std::uint64_t>(next.timestamp_ms)};
-  const std::uint64_t hash = ltx::crc64(std::as_bytes(std::span<const std::uint64_t>(seed)));
+  const std::uint64_t hash = ltx::hash64(std::as_bytes(std::span<const std::uint64_t>(seed)));
   return DatabaseId(static_cast<std::uint32_t>(hash % kMaxDatabaseId + 1));
 }
 

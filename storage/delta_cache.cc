@@ -6,7 +6,7 @@ namespace sluice::storage {
 namespace {
 
 constexpr std::size_t kDeltaCacheBytes = 16u << 20;
-constexpr std::size_t kDeltaEntryBytes = 200;  ///< of the containers
+constexpr std::size_t kDeltaEntryBytes = 400;  ///< of the containers and two copies of a name
 /// 32 MB of pages a second, which takes about a tenth of a core on the primary and on each replica.
 constexpr std::chrono::nanoseconds kTimePerPageByte{32};
 
@@ -23,20 +23,22 @@ bool DeltaCache::admit(std::uint64_t page_bytes, MonotonicTime now) {
   return true;
 }
 
-void DeltaCache::add(const ChangeSetHeader& head, Bytes delta) {
+void DeltaCache::add(const std::string& database, const ChangeSetHeader& head, Bytes delta) {
   if (!is_enabled_ || delta.size() > kMaxDeltaBytes) return;
   delta.shrink_to_fit();
   const std::size_t size = delta.size();
   MutexLock lock(mutex_);
-  if (!deltas_.try_emplace(key_of(head), std::make_shared<const Bytes>(std::move(delta))).second) return;
-  order_.push_back(key_of(head));
+  if (!deltas_.try_emplace(key_of(database, head), std::make_shared<const Bytes>(std::move(delta))).second)
+    return;
+  order_.push_back(key_of(database, head));
   for (bytes_ += size + kDeltaEntryBytes; bytes_ > kDeltaCacheBytes; order_.pop_front())
     bytes_ -= deltas_.extract(order_.front()).mapped()->size() + kDeltaEntryBytes;
 }
 
-std::shared_ptr<const Bytes> DeltaCache::find(const ChangeSetHeader& head) const {
+std::shared_ptr<const Bytes> DeltaCache::find(const std::string& database,
+                                              const ChangeSetHeader& head) const {
   MutexLock lock(mutex_);
-  const auto found = deltas_.find(key_of(head));
+  const auto found = deltas_.find(key_of(database, head));
   return found != deltas_.end() ? found->second : nullptr;
 }
 

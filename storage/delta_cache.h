@@ -4,6 +4,7 @@
 #include <deque>
 #include <map>
 #include <memory>
+#include <string>
 
 #include "base/bytes.h"
 #include "base/clock.h"
@@ -25,15 +26,17 @@ class DeltaCache {
   /// True if capture may spend the time on a delta of this many bytes of pages.
   bool admit(std::uint64_t page_bytes, MonotonicTime now) EXCLUDES(mutex_);
   /// Drops the oldest deltas to make room.
-  void add(const ChangeSetHeader& head, Bytes delta) EXCLUDES(mutex_);
+  void add(const std::string& database, const ChangeSetHeader& head, Bytes delta) EXCLUDES(mutex_);
   /// nullptr if it has none.
-  std::shared_ptr<const Bytes> find(const ChangeSetHeader& head) const EXCLUDES(mutex_);
+  std::shared_ptr<const Bytes> find(const std::string& database, const ChangeSetHeader& head) const
+      EXCLUDES(mutex_);
 
  private:
-  /// The TXID, and the database's checksums before and after. Equal keys mean equal content.
-  using Key = std::tuple<Txid, Checksum, Checksum>;
-  static Key key_of(const ChangeSetHeader& head) {
-    return {head.pos.txid, head.pre.checksum, head.pos.checksum};
+  /// The TXID, the checksums before and after, and the database. A user could construct equal checksums, and
+  /// must not get another database's pages for them.
+  using Key = std::tuple<Txid, Checksum, Checksum, std::string>;
+  static Key key_of(const std::string& database, const ChangeSetHeader& head) {
+    return {head.pos.txid, head.pre.checksum, head.pos.checksum, database};
   }
 
   std::atomic<bool> is_enabled_{false};

@@ -49,7 +49,7 @@ void forget_oldest(std::vector<LineageEpoch>& epochs) {
 }  // namespace
 
 LogKey log_key(std::string_view database) {
-  return LogKey(ltx::crc64(as_bytes(database)));
+  return database.empty() ? kManifestKey : LogKey(ltx::hash64(as_bytes(database)));
 }
 
 const LineageEpoch* Lineage::at_or_before(Epoch limit) const {

@@ -18,7 +18,7 @@
 namespace sluice::storage {
 namespace {
 
-constexpr std::int64_t kFormat = 1;
+constexpr std::int64_t kFormat = 2;
 constexpr std::uint64_t kMaxNodeFile = 64 * 1024;
 
 std::string_view role_name(Role role) {

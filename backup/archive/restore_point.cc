@@ -9,7 +9,7 @@ constexpr std::size_t kKindAt = 1;
 constexpr std::size_t kModeAt = 2;
 constexpr std::size_t kEpochAt = 4;
 constexpr std::size_t kChecksumAt = 12;
-constexpr std::byte kVersion{1};
+constexpr std::byte kVersion{2};
 /// The WAL size holds the identity, and above it the id of the epoch.
 constexpr int kIdentityBits = 31;
 
@@ -21,7 +21,7 @@ Result<RestorePoint> RestorePoint::from_header(const ltx::Header& header) {
   const std::byte* const reserved = header.reserved.data();
   const auto kind = static_cast<PointKind>(reserved[kKindAt]);
   if (reserved[kVersionAt] != kVersion || kind > PointKind::deletion)
-    return make_error(Errc::unsupported, "it is damaged, or was written by a later version of Sluice");
+    return make_error(Errc::unsupported, "it is damaged, or was written by another version of Sluice");
   point.origin =
       Origin{header.node_id,
              Epoch(load_be<std::uint64_t>(reserved + kEpochAt)),

@@ -57,8 +57,8 @@ Result<std::optional<ltx::Decoder::Progress>> PartialFile::begin(const RestorePl
   using storage::ImageFile;
   const Object& snapshot = plan.objects.front();
   point_ = plan.point;
-  snapshot_id_ = ltx::crc64(as_bytes(fmt::format("{} {} {} {} {}", source_url_, snapshot.level, snapshot.max,
-                                                 snapshot.size, snapshot.stored_ms)));
+  snapshot_id_ = ltx::hash64(as_bytes(fmt::format("{} {} {} {} {}", source_url_, snapshot.level, snapshot.max,
+                                                  snapshot.size, snapshot.stored_ms)));
   const auto progress = load(plan);
   auto existing = ImageFile::open(fs_, path_, point_.page_size, true);
   const auto size = existing.has_value() ? existing->file().size() : existing.error();

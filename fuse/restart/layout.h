@@ -11,7 +11,7 @@
 namespace sluice::fuse::restart {
 
 inline constexpr std::uint64_t kMagic = 0x31454741'54535546;  // "FUSTAGE1" in memory
-inline constexpr std::uint32_t kLayoutVersion = 2;
+inline constexpr std::uint32_t kLayoutVersion = 3;
 
 inline constexpr std::uint32_t kMaxNodes = 1u << 20;
 inline constexpr std::uint32_t kMaxOpens = 1u << 18;

@@ -19,7 +19,7 @@ constexpr std::uint64_t kMaxPiece = 256 * 1024;
 class Reader {
  public:
   Reader(const storage::Database& database, std::uint32_t id, Cursor cursor, std::uint64_t budget, Txid limit)
-      : log_(database.log()), deltas_(database.deltas()), id_(id), limit_(limit), left_(budget) {
+      : log_(database.log()), database_(database), id_(id), limit_(limit), left_(budget) {
     piece_.cursor = std::move(cursor);
   }
 
@@ -75,7 +75,9 @@ class Reader {
     if (handle->info.pos.txid > sendable) return false;
     piece_.is_at_limit = handle->info.pos.txid > limit_;
     if (piece_.is_at_limit) return false;
-    const auto delta = cursor.encoding == Cursor::Encoding::delta ? deltas_.find(handle->info) : nullptr;
+    const auto delta = cursor.encoding == Cursor::Encoding::delta
+                           ? database_.deltas().find(database_.name(), handle->info)
+                           : nullptr;
     if (delta != nullptr && frame_cost(delta->size()) <= left_) {
       ChangeSet head{handle->info, id_, true, 0, true};
       head.length = delta->size();
@@ -138,7 +140,7 @@ class Reader {
   }
 
   const ChangeLog& log_;
-  const storage::DeltaCache& deltas_;
+  const storage::Database& database_;
   const std::uint32_t id_;
   const Txid limit_;
   std::uint64_t left_;

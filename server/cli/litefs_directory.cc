@@ -70,7 +70,7 @@ Result<void> check_against_ltx(const TempFile& copy, const LastLtxFile& last) {
   for (std::uint32_t index = 0; index < size / page.size(); ++index) {
     if (Pgno(index + 1) == lock_page(last.page_size)) continue;
     TRY(copy.read_at(index * page.size(), page));
-    checksum = ltx::toggle(checksum, ltx::page_checksum(Pgno(index + 1), page));
+    checksum = ltx::toggle(checksum, ltx::page_crc(Pgno(index + 1), page));
   }
   if (checksum == last.checksum) return {};
   return make_error(Errc::corrupt, "its content does not match " + last.path +

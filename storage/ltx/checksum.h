@@ -1,5 +1,5 @@
-// LTX checksums: CRC-64/ISO (reflected polynomial 0xD800000000000000, all-ones in and out) by ISA-L.
-// Source: LTX specification; check value of "123456789" is b90956c775a41001.
+// Checksums of pages, databases and LTX files. Files use CRC-64/ISO (reflected polynomial 0xD800000000000000,
+// all-ones in and out) by ISA-L. Source: LTX specification; check value of "123456789" is b90956c775a41001.
 #pragma once
 
 #include "base/bytes.h"
@@ -23,11 +23,31 @@ class Crc64 {
   std::uint64_t crc_ = 0;
 };
 
-/// Checksum of one page: bit 63 | CRC-64(big-endian page number ‖ content).
+/// XXH3-64. Use it wherever equal values stand for equal data. A CRC only detects damage.
+std::uint64_t hash64(ByteView data, std::uint64_t seed = 0);
+
+/// Checksum of one page: bit 63 | hash64() of the content, with the page number as the seed. Sluice takes
+/// equal checksums for equal content (I3), so this must not be a CRC (decision 0041).
 Checksum page_checksum(Pgno pgno, ByteView page);
+
+/// The page checksum of LiteFS and of the LTX library: bit 63 | CRC-64(big-endian page number ‖ content). Use
+/// it only to check their files.
+Checksum page_crc(Pgno pgno, ByteView page);
 
 /// The rolling database checksum with page checksum `page` XORed in or out (the operation is its own
 /// inverse); bit 63 stays set. `page` == Checksum{} (unknown) is a caller's bug.
 Checksum toggle(Checksum database, Checksum page);
+
+/// Checks the pages of a snapshot against its post-apply checksum. Value type; not thread-safe.
+class SnapshotCheck {
+ public:
+  void add(Pgno pgno, ByteView page);
+  /// An LTX file does not say whether its writer used page_checksum() or page_crc(), so either sum matches.
+  bool matches(Checksum post_apply) const { return post_apply == checksums_ || post_apply == crcs_; }
+
+ private:
+  Checksum checksums_ = kEmptyChecksum;
+  Checksum crcs_ = kEmptyChecksum;
+};
 
 }  // namespace sluice::ltx

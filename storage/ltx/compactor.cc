@@ -95,7 +95,7 @@ class Compactor {
     Decoded result;
     result.header = merged_header(no_checksum);
     const bool provable = result.header.is_snapshot() && !last_.header.no_checksum();
-    Checksum database = kEmptyChecksum;
+    SnapshotCheck database;
     Encoder encoder;
     TRY(encoder.begin(result.header, std::move(sink)));
     Bytes frame;
@@ -103,10 +103,10 @@ class Compactor {
     for (const Location& location : pages_) {
       if (location.pgno.value() > result.header.commit) break;
       TRY(read_page(location, frame, page));
-      if (provable) database = toggle(database, page_checksum(location.pgno, page));
+      if (provable) database.add(location.pgno, page);
       TRY(encoder.add_page(location.pgno, page));
     }
-    if (provable && database.value() != last_.trailer.post_apply_checksum) {
+    if (provable && !database.matches(Checksum(last_.trailer.post_apply_checksum))) {
       return make_error(Errc::corrupt,
                         "compaction: the merged pages do not have the last input's post-apply checksum");
     }

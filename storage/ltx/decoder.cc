@@ -158,7 +158,7 @@ class Decoder::Impl {
     progress_.crc.update(content_);
     // Only a snapshot's post-apply checksum is that of its own pages.
     if (progress_.header.is_snapshot() && !progress_.header.no_checksum())
-      progress_.database = toggle(progress_.database, page_checksum(pgno, content_));
+      progress_.database.add(pgno, content_);
     note_indexed(pgno, offset);
     progress_.offset = reader_.position();
     progress_.last = pgno;
@@ -228,7 +228,7 @@ class Decoder::Impl {
       return corrupt(offset, wrong);
     }
     if (header.is_snapshot() && !header.no_checksum() &&
-        trailer.post_apply_checksum != progress_.database.value()) {
+        !progress_.database.matches(Checksum(trailer.post_apply_checksum))) {
       return corrupt(offset, "the post-apply checksum is not that of the snapshot's pages");
     }
     trailer_ = trailer;

@@ -52,7 +52,7 @@ class Decoder {
     Crc64 crc;
     Crc64 index_crc;
     std::uint64_t index_size = 0;
-    Checksum database = kEmptyChecksum;
+    SnapshotCheck database;
     Pgno last;
     std::uint32_t pages = 0;
   };

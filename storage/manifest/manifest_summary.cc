@@ -8,24 +8,15 @@
 namespace sluice::storage {
 namespace {
 
-// A CRC is linear, so two entries that exchange their values would keep the sum. This is the finaliser of
-// SplitMix64.
-std::uint64_t mixed_hash(ByteView bytes) {
-  std::uint64_t x = ltx::crc64(bytes);
-  x = (x ^ (x >> 30)) * 0xbf58476d1ce4e5b9;
-  x = (x ^ (x >> 27)) * 0x94d049bb133111eb;
-  return x ^ (x >> 31);
-}
-
 std::size_t bucket_of(const std::string& path, std::size_t buckets) {
-  return mixed_hash(as_bytes(path)) % buckets;
+  return ltx::hash64(as_bytes(path)) % buckets;
 }
 
 std::uint64_t hash_of(const std::string& path, const ManifestEntry& entry) {
   thread_local Bytes encoded;
   encoded.clear();
   encode_manifest_entry(path, entry, encoded);
-  return mixed_hash(encoded);
+  return ltx::hash64(encoded);
 }
 
 bool is_omitted(const OmittedEntries& omitted, const std::string& path) {

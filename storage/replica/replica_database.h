@@ -44,7 +44,7 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
   Result<void> finish_change_set() override EXCLUDES(apply_mutex_);
   Result<Bytes> expand_delta(const ChangeSetHeader& head, ByteView delta) override EXCLUDES(apply_mutex_);
   void keep_delta(const ChangeSetHeader& head, ByteView delta) override {
-    database_->deltas().add(head, Bytes(delta.begin(), delta.end()));
+    database_->deltas().add(database_->name(), head, Bytes(delta.begin(), delta.end()));
   }
   void abort_change_set() override EXCLUDES(apply_mutex_);
 

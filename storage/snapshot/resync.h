@@ -28,8 +28,7 @@ constexpr bool valid_block_pages(std::uint32_t n) {
   return n >= kMinBlockPages && std::has_single_bit(n);
 }
 
-/// Hash of a block's page checksums in page order, skipping the lock page and using 0 for a missing page. It
-/// must be non-linear: page checksums are CRCs, so identical changes to two pages would cancel in an XOR.
+/// Hash of a block's page checksums in page order, skipping the lock page and using 0 for a missing page.
 class BlockSum {
  public:
   void add(Checksum page) {

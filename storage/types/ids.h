@@ -24,7 +24,7 @@ using NodeId = StrongInt<struct NodeIdTag, std::uint64_t>;
 /// changes other than by a SQLite transaction.
 using DatabaseId = StrongInt<struct DatabaseIdTag, std::uint32_t>;
 inline constexpr std::uint32_t kMaxDatabaseId = 0x7fffffff;
-/// LTX checksum: bit 63 set, CRC-64/ISO below; 0 = unknown. Combined over pages by XOR (see
+/// Of a page or a database: bit 63 set, a hash below; 0 = unknown. Combined over pages by XOR (see
 /// storage/ltx/checksum.h).
 using Checksum = StrongInt<struct ChecksumTag, std::uint64_t>;
 

@@ -48,6 +48,28 @@ class Deltas(ClusterCase):
             self.assertLess(max(first.forwarded, second.forwarded), UPDATES * 600, journal_mode)
         self.assertEqual(dump(edge.path("app.db")), dump(primary.path("app.db")))
 
+    def test_databases_that_began_alike_keep_their_own_rows(self):
+        """A first key lies at the same offset in its table page and its index page, so it would cancel out in a sum of CRCs."""
+        primary, replica = self.pair()
+        names = ["a.db", "b.db", "c.db"]
+        for name in names:
+            with contextlib.closing(connect(primary.path(name))) as db:
+                for statement in ("CREATE TABLE t(key TEXT PRIMARY KEY)", f"INSERT INTO t VALUES('{name * 8}')"):
+                    db.execute(statement)
+                    wait_same_position(primary, replica, name)
+            self.assertEqual(dump(replica.path(name)), dump(primary.path(name)))
+        self.assertEqual(len({primary.position(name) for name in names}), len(names))
+
+    def test_update_that_keeps_the_crc_of_its_page_is_replicated(self):
+        """The two values differ by the polynomial of CRC-64/ISO."""
+        primary, replica = self.pair()
+        with contextlib.closing(connect(primary.path("app.db"))) as db:
+            db.executescript("PRAGMA journal_mode=wal; CREATE TABLE t(content); INSERT INTO t VALUES(zeroblob(9))")
+            wait_same_position(primary, replica, "app.db")
+            db.execute("UPDATE t SET content = x'01000000000000b001'")
+            wait_same_position(primary, replica, "app.db")
+            self.assertEqual(dump(replica.path("app.db")), dump(primary.path("app.db")))
+
     def test_largest_pages_have_small_deltas(self):
         primary = self.node("primary")
         replica, link = self.linked("replica", primary)

@@ -157,7 +157,7 @@ TEST(ReleasedMessages, Frames) {
     kinds.insert(sample.message.index());
   }
   EXPECT_EQ(kinds.size(), std::variant_size_v<Message>) << "a new kind of frame needs a sample";
-  EXPECT_EQ(kMinVersion, 1u) << "version 0.1 speaks only protocol 1";
+  EXPECT_EQ(kMinVersion, 2u) << "version 0.1 speaks only protocol 2";
 }
 
 TEST(ReleasedMessages, ManifestAndItsSummary) {

@@ -32,12 +32,24 @@ TEST(LtxChecksum, AgreesWithTheBitwiseDefinitionAtEveryLengthAndSplit) {
   }
 }
 
-TEST(LtxChecksum, PageChecksumCoversTheBigEndianPageNumberAndTheContent) {
+TEST(LtxChecksum, PageCrcCoversTheBigEndianPageNumberAndTheContent) {
   const Bytes page(512, std::byte{0x5a});
   Bytes numbered(4 + page.size());
   store_be<std::uint32_t>(numbered.data(), 0x102);
   std::memcpy(numbered.data() + 4, page.data(), page.size());
-  EXPECT_EQ(page_checksum(Pgno(0x102), page).value(), (std::uint64_t{1} << 63) | reference_crc64(numbered));
+  EXPECT_EQ(page_crc(Pgno(0x102), page).value(), (std::uint64_t{1} << 63) | reference_crc64(numbered));
+}
+
+TEST(LtxChecksum, EqualChangesToTwoPagesDoNotCancel) {
+  const auto sum_of_two = [](const Bytes& page) {
+    return toggle(page_checksum(Pgno(2), page), page_checksum(Pgno(3), page));
+  };
+  const Bytes zeros(4096);
+  for (std::size_t at = 0; at < zeros.size(); ++at) {
+    Bytes page = zeros;
+    page[at] = std::byte{1};
+    ASSERT_NE(sum_of_two(page), sum_of_two(zeros)) << at;
+  }
 }
 
 TEST(LtxChecksum, TogglingTwiceRestoresValueAndKeepsFlagBit) {

@@ -26,9 +26,10 @@ inline Bytes make_page(std::uint32_t page_size, std::uint32_t pgno, std::uint64_
   return page;
 }
 
+/// As the LTX library computes it.
 inline Checksum database_checksum(const Pages& pages) {
   Checksum sum = kEmptyChecksum;
-  for (const auto& [pgno, page] : pages) sum = toggle(sum, page_checksum(Pgno(pgno), page));
+  for (const auto& [pgno, page] : pages) sum = toggle(sum, page_crc(Pgno(pgno), page));
   return sum;
 }
 

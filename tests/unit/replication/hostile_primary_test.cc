@@ -62,7 +62,7 @@ class HostilePrimary : public ::testing::Test {
     auto peer = accept();
     peer->send(as_bytes(kGranted));
     EXPECT_TRUE(peer->read_until<Positions>().has_value());
-    peer->send(Welcome{1, NodeId(1), "hostile", Epoch(1), window});
+    peer->send(Welcome{kMaxVersion, NodeId(1), "hostile", Epoch(1), window});
     return peer;
   }
   void start(RawPeer& peer, std::uint32_t attempt = 0) {
@@ -303,7 +303,7 @@ TEST_F(HostilePrimary, RejectsStaleEpoch) {
   }
   auto peer = accept();
   peer->send(as_bytes(kGranted));
-  peer->send(Welcome{1, NodeId(1), "hostile", Epoch(4), 1 << 20});
+  peer->send(Welcome{kMaxVersion, NodeId(1), "hostile", Epoch(4), 1 << 20});
   expect_refused(*peer, "epoch 4");
 }
 
@@ -337,7 +337,7 @@ TEST_F(HostilePrimary, RejectsUnsupportedVersion) {
 TEST_F(HostilePrimary, RejectsOwnNodeId) {
   auto peer = accept();
   peer->send(as_bytes(kGranted));
-  peer->send(Welcome{1, NodeId(99), "me", Epoch(1), 1 << 20});
+  peer->send(Welcome{kMaxVersion, NodeId(99), "me", Epoch(1), 1 << 20});
   expect_refused(*peer, "own id");
 }
 

@@ -135,9 +135,9 @@ TEST_F(StoreTest, WaitsForExitingProcess) {
 TEST_F(StoreTest, DamagedIdentityIsRefusedWithAdvice) {
   open();
   for (const char* text :
-       {"", "{", "[]", "{}", R"({"format":"1","node_id":"0000000000000001"})", R"({"format":1})",
-        R"({"format":1,"node_id":"xyz"})", R"({"format":1,"node_id":"0000000000000000"})",
-        R"({"format":1,"node_id":"0000000000000001","last_role":"king"})"}) {
+       {"", "{", "[]", "{}", R"({"format":"1","node_id":"0000000000000001"})", R"({"format":2})",
+        R"({"format":2,"node_id":"xyz"})", R"({"format":2,"node_id":"0000000000000000"})",
+        R"({"format":2,"node_id":"0000000000000001","last_role":"king"})"}) {
     write_identity(text);
     const auto store = try_open();
     ASSERT_TRUE(store.has_error()) << text;
