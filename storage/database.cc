@@ -294,6 +294,7 @@ Result<void> Database::rebase(const RecordInfo& base, FunctionRef<Checksum(Pgno)
   TRY(checksums_->checkpoint({base.pos, base.page_size, base.commit}));
   log_bytes_at_checkpoint_ = log_->size_bytes();
   tentative_.clear();
+  last_tentative_ = Txid(0);
   publish(base);
   if (DatabaseObserver* observer = observer_.load()) {
     observer->on_appended(*this);
@@ -394,6 +395,7 @@ void Database::set_expired(const Tombstone& tombstone) {
   checksums_ = PageChecksums::without_file({state.pos, state.page_size, 0});
   encoder_.reset();
   tentative_.clear();
+  last_tentative_ = Txid(0);
   marked_ = false;
   log_bytes_at_checkpoint_ = 0;
   publish(base_record(state));

@@ -153,6 +153,23 @@ TEST_F(DatabaseTest, PageSizeChangeReplacesEverything) {
 
 // Otherwise a loss of power leaves a log that a replica cannot replay into its file: checksums without a
 // checkpoint, and no change set that has every page.
+TEST_F(DatabaseTest, SnapshotEndsTheMarkOfADiscardedCommitWithItsTxid) {
+  fill(1, 1);
+  ASSERT_TRUE(commit({}, 1)->has_value());
+  fill(1, 2);
+  RecordInfo base;
+  base.epoch = Epoch(2);
+  base.min_txid = Txid(1);
+  base.pos = Pos{Txid(1), model_checksum()};
+  base.page_size = kPageSize;
+  base.commit = 1;
+  MutexLock lock(database_->commit_mutex());
+  database_->mark_tentative();
+  ASSERT_TRUE(database_->is_tentative());
+  ASSERT_TRUE(database_->rebase(base, [&](Pgno) { return base.pos.checksum; }).has_value());
+  EXPECT_FALSE(database_->is_tentative());
+}
+
 TEST_F(DatabaseTest, PageSizeChangeIsDurableBeforeChecksumsReset) {
   sluice::test::FaultFileSystem fs;
   const auto opened =
