@@ -47,7 +47,7 @@ TEST(BackupFormat, HeaderHasTheDocumentedLayout) {
             "000003e8"
             "000003e9"
             "0000000000001111"
-            "01"
+            "02"
             "02"
             "01a0"
             "0000000000000022"
