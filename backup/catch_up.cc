@@ -86,6 +86,7 @@ CatchUp::CatchUp(storage::Store& local, std::unique_ptr<ObjectStore> remote,
 CatchUp::~CatchUp() {
   cancel();
   thread_.join();
+  for (std::thread& thread : whole_threads_) thread.join();
 }
 
 void CatchUp::cancel() {
@@ -99,18 +100,42 @@ void CatchUp::cancel() {
 CatchUp::Progress CatchUp::progress() const {
   const std::uint64_t steps = remote_->activity() + received_.load();
   MutexLock lock(mutex_);
-  return {!is_running_ && downloaded_.empty(), downloading_ + downloaded_.size(), steps, error_};
+  const std::size_t waiting = downloading_ + downloaded_.size() + fetching_whole_;
+  return {!is_running_ && waiting == 0, waiting, steps, error_};
+}
+
+// I17: a removal waits for fetch_whole(), which may be downloading the target of a rename.
+bool CatchUp::can_take() const {
+  if (downloaded_.empty()) return false;
+  return downloaded_.front().removes_database ? fetching_whole_ == 0 : fetching_whole_ < kMaxWaitingDownloads;
 }
 
 std::optional<NewerState> CatchUp::take(MonotonicTime deadline) {
   MutexLock lock(mutex_);
-  while (is_running_ && downloaded_.empty() && changed_.wait_until(mutex_, deadline)) {
+  while ((is_running_ || fetching_whole_ != 0) && !can_take() && changed_.wait_until(mutex_, deadline)) {
   }
-  if (downloaded_.empty()) return std::nullopt;
+  if (!can_take()) return std::nullopt;
   std::optional<NewerState> next(std::move(downloaded_.front()));
   downloaded_.pop_front();
   changed_.notify_all();
   return next;
+}
+
+void CatchUp::fetch_whole(NewerState partial) {
+  {
+    MutexLock lock(mutex_);
+    ++fetching_whole_;
+  }
+  whole_threads_.emplace_back([this, state = std::move(partial)]() mutable {
+    if (const Result<void> done = download_pages(state, Txid(0)); done.has_error()) {
+      note(with_context(state.name, done.error()));
+      state.pgnos.clear();
+    }
+    MutexLock lock(mutex_);
+    downloaded_.push_front(std::move(state));
+    --fetching_whole_;
+    changed_.notify_all();
+  });
 }
 
 void CatchUp::note(const Result<void>& outcome) {
@@ -362,15 +387,9 @@ Result<NewerState> CatchUp::download(const Archive& archive, const Catalog& cata
                    {},
                    removes_database(name, point)};
   if (point.is_deletion()) return state;
-  ReplayOptions options{point.txid, kRequestsPerDownload, [this](std::uint64_t, std::uint64_t) {
-                          ++received_;
-                          return Result<void>();
-                        }};
-  if (continues) {
-    TRY_ASSIGN(options.after, last_shared_point(archive, catalog, name, point.page_size));
-  }
-  PageAppender appender(state);
-  TRY(replay(archive, options, appender));
+  TRY_ASSIGN(const Txid after,
+             continues ? last_shared_point(archive, catalog, name, point.page_size) : Result<Txid>(Txid(0)));
+  TRY(download_pages(state, after));
   if (state.from.checksum == kEmptyChecksum && !storage::manifest_parent(name).empty()) {
     if (Tree tree; read_tree(*remote_, kLatestTree, tree).has_value())
       state.directories = std::move(tree.entries);
@@ -379,6 +398,18 @@ Result<NewerState> CatchUp::download(const Archive& archive, const Catalog& cata
     });
   }
   return state;
+}
+
+Result<void> CatchUp::download_pages(NewerState& state, Txid after) {
+  const auto count = [this](std::uint64_t, std::uint64_t) {
+    ++received_;
+    return Result<void>();
+  };
+  state.is_partial = after != Txid(0);
+  const Archive archive(*remote_, state.name);
+  PageAppender appender(state);
+  TRY(replay(archive, {state.point.txid, kRequestsPerDownload, count, after}, appender));
+  return {};
 }
 
 Result<bool> install(storage::Store& local, storage::Replica& replica, const NewerState& state) {

@@ -34,6 +34,8 @@ struct NewerState {
   bool removes_database = false;
   /// If set, the state is about no database, and has the changes of the ordinary files instead.
   std::optional<storage::ManifestUpdate> files{};
+  /// `pages` has only the changed pages, and install() takes the rest from the candidate's copy.
+  bool is_partial = false;
 };
 
 /// Finds and downloads the commits that one store has and a candidate lacks (I7). It works on its own threads
@@ -58,6 +60,13 @@ class CatchUp {
   Progress progress() const EXCLUDES(mutex_);
   /// Returns the next download, or nullopt at `deadline` or when the work has finished.
   std::optional<NewerState> take(MonotonicTime deadline) EXCLUDES(mutex_);
+  /// Downloads every page of `partial`, whose install() has failed with Errc::corrupt. Call it on the thread
+  /// that calls take(), which returns the result before any removal. If the download fails, the result has no
+  /// pages, so install() fails again.
+  ///
+  /// The backup can omit a page that has changed and changed back between two restore points. The candidate
+  /// may have the intermediate version.
+  void fetch_whole(NewerState partial) EXCLUDES(mutex_);
   /// Ends all work without waiting for it.
   void cancel() EXCLUDES(mutex_);
   const std::string& url() const { return remote_->url(); }
@@ -70,6 +79,7 @@ class CatchUp {
     RestorePoint point;
   };
 
+  bool can_take() const REQUIRES(mutex_);
   void run() EXCLUDES(mutex_);
   Result<void> examine_all(const std::vector<std::string>& names);
   Result<void> examine(const std::string& name) EXCLUDES(mutex_);
@@ -88,6 +98,8 @@ class CatchUp {
                                  std::uint32_t page_size) const;
   Result<NewerState> download(const Archive& archive, const Catalog& catalog, const std::string& name,
                               const RestorePoint& point);
+  /// Replaces the pages of `state` with those uploaded after the restore point `after`; 0 means all.
+  Result<void> download_pages(NewerState& state, Txid after);
   void note(const Result<void>& outcome) EXCLUDES(mutex_);
 
   storage::Store& local_;
@@ -107,11 +119,13 @@ class CatchUp {
   CondVar changed_;
   bool is_running_ GUARDED_BY(mutex_) = true;
   bool is_cancelled_ GUARDED_BY(mutex_) = false;
+  std::size_t fetching_whole_ GUARDED_BY(mutex_) = 0;
   std::size_t downloading_ GUARDED_BY(mutex_) = 0;
   std::deque<NewerState> downloaded_ GUARDED_BY(mutex_);
   std::vector<Found> removals_ GUARDED_BY(mutex_);  ///< wait for all other downloads
   std::set<std::string> examined_ GUARDED_BY(mutex_);
   std::optional<Error> error_ GUARDED_BY(mutex_);
+  std::vector<std::thread> whole_threads_;  ///< one for each fetch_whole()
   std::thread thread_;
 };
 

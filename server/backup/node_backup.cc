@@ -153,20 +153,26 @@ Result<bool> NodeBackup::catch_up_from(backup::CatchUp& source, storage::Replica
   MonotonicTime found = began;  // the last newer state
   for (MonotonicTime heard = began;;) {
     TRY(may_continue());
-    if (const auto newer = source.take(deadline_in(kCatchUpSlice))) {
+    if (auto newer = source.take(deadline_in(kCatchUpSlice))) {
       const Result<bool> installed =
           newer->removes_database && !has_installed_all
               ? make_error(Errc::position,
                            "it may have been renamed to a database that could not be installed")
               : backup::install(store_, replica, *newer);
+      changed = changed || installed.has_error() || *installed;  // a failure may be partial
+      heard = found = monotonic_now();
+      if (newer->is_partial && installed.has_error() && installed.error().code == Errc::corrupt) {
+        LOG_INFO("{}: downloading the whole database from {}, because the incremental catch-up failed: {}",
+                 newer->name, source.url(), installed.error().message);
+        source.fetch_whole(std::move(*newer));
+        continue;
+      }
       has_installed_all = has_installed_all && installed.has_value();
       if (installed.has_error())
         LOG_WARN("{}: cannot catch up from {}: {}", newer->name, source.url(), installed.error().message);
       if (installed.has_value() && *installed)
         LOG_INFO("{}: caught up from {} to {}", newer->name, source.url(),
                  format_utc(newer->point.timestamp_ms));
-      changed = changed || installed.has_error() || *installed;  // a failure may be partial
-      heard = found = monotonic_now();
     }
     const backup::CatchUp::Progress progress = source.progress();
     const MonotonicTime now = monotonic_now();

@@ -6,7 +6,7 @@ import time
 import unittest
 
 import backup_s3_test
-from backup_case import COMPACTING, BackupCase, add_rows, dump, execute
+from backup_case import COMPACTING, NO_COMPACTION, BackupCase, add_rows, dump, execute
 from cases import as_root, wait_same_position, wait_until
 from volume_test import members
 
@@ -14,9 +14,11 @@ from volume_test import members
 class LaggingCandidateCase(BackupCase):
     """The replica is down while the primary commits and uploads. Then the primary fails."""
 
+    BACKUP_FLAGS = COMPACTING
+
     def setUp(self):
         super().setUp()
-        self.primary, self.replica = self.elected_pair(["--backup", self.url(), *COMPACTING], ttl="3s")
+        self.primary, self.replica = self.elected_pair(["--backup", self.url(), *self.BACKUP_FLAGS], ttl="3s")
         add_rows(self.primary.path("app.db"), rows=2000)
         add_rows(self.primary.path("gone.db"))
         self.sync(self.primary)
@@ -107,6 +109,29 @@ class ReachableStore(LaggingCandidateCase):
         self.sync(self.replica)
         [point] = [one for one in self.backup_status(self.replica)["kept"] if one["name"] == "app.db"]
         self.assertEqual((self.restored("app.db", "--timestamp", point["time"]), self.restored()), (content, before))
+
+
+class CandidateBetweenRestorePoints(LaggingCandidateCase):
+    BACKUP_FLAGS = ["--backup-interval", "1h", *NO_COMPACTION]
+
+    def test_candidate_takes_an_earlier_version_that_was_put_back(self):
+        """The last upload omits the pages that equal those of the previous upload. The candidate has other pages there."""
+        path, aside = self.primary.path("app.db"), self.primary.path("aside.db")
+        self.replica.start()
+        os.rename(path, aside)
+        execute(path, "CREATE TABLE other AS SELECT randomblob(300000)")
+        wait_same_position(self.primary, self.replica, "app.db")
+        self.replica.stop()
+        os.unlink(path)
+        os.rename(aside, path)
+        content = add_rows(path)
+        os.unlink(self.primary.path("gone.db"))
+        self.sync(self.primary)
+        self.fail_over()
+        self.assertTrue(dump(self.replica.path("app.db")) == content, "the candidate lacks the backup's content")
+        self.assertFalse(os.path.exists(self.replica.path("gone.db")))
+        self.sync(self.replica)
+        self.assertEqual(self.backup_status(self.replica)["kept"], [])
 
 
 class SlowStore(LaggingCandidateCase, backup_s3_test.S3Case):
