@@ -36,6 +36,8 @@ struct OpenFile {
   bool copying = false;
   /// It was opened while the database's file lacked commits, and is not known to be SQLite's. Its reads fail.
   bool incomplete = false;
+  /// The opener's thread. 0 if it is outside the node's PID namespace, or the handle predates a hot restart.
+  pid_t thread_id = 0;
 };
 
 /// Thread-safe; every call is short.

@@ -27,6 +27,11 @@ bool mode_permits(const struct stat& st, uid_t uid, gid_t gid, mode_t wanted) {
   return uid == 0 || (st.st_mode >> shift & wanted) == wanted;
 }
 
+/// All threads outside the node's PID namespace have the id 0, and count as one process.
+bool are_in_one_process(pid_t thread, pid_t other) {
+  return thread == other || ::access(fmt::format("/proc/{}/task/{}", thread, other).c_str(), F_OK) == 0;
+}
+
 }  // namespace
 
 ConnectionFence::ConnectionFence(const OperationParts& parts)
@@ -271,6 +276,65 @@ bool ConnectionFence::is_late_journal(const Op& op) {
   return !has_connections(current, true) || !revoker_.has_writer(database);
 }
 
+// Prevents this race:
+//
+//   a connection                                  mv, or a replica
+//   opens the -wal
+//   calls fstat, which would fail after a fence
+//                                                 fences the connection and replaces the files
+//   opens the new -shm, and reads the old files through it
+//
+// A process that has the old -wal open gets the -shm only if it has opened the new -wal, as a new connection
+// does first. The late connection's process cannot have connected again, because SQLite holds its global
+// mutex from the fstat to the open (unixOpenSharedMemory() in os_unix.c).
+bool ConnectionFence::is_late_index(const Op& op, pid_t thread_id) const {
+  constexpr std::string_view kSuffix = "-shm";
+  if (!used_ || op.write_only || !op.path.ends_with(kSuffix) || OwnThreads::is_in_this_process(thread_id))
+    return false;
+  const std::string database(op.path.substr(0, op.path.size() - kSuffix.size()));
+  if (const auto file = node_at(database); file && file->stale) return true;  // the fence is in progress
+  const std::string wal = database + "-wal";
+  if (const auto current = node_at(wal); current && is_open_in(thread_id, *current)) return current->stale;
+  return has_fenced_file(thread_id, wal);
+}
+
+// A connection that is fenced just before it unlinks its side file would unlink the new database's instead.
+// That loses the commits in a WAL, and ends the transaction of a journal.
+bool ConnectionFence::may_be_late_unlink(FileKind kind, const std::string& path, pid_t thread_id) const {
+  if (!used_ || !(is_side_file(kind) || kind == FileKind::journal) ||
+      OwnThreads::is_in_this_process(thread_id) || ObserverSwitch::Use(p_.observers)->changes_side_files())
+    return false;
+  const std::string database(database_of(kind, path));
+  return has_fenced_file(thread_id, database) && has_connections(node_at(database)) &&
+         has_connections(node_at(path), true);
+}
+
+// SQLite holds the EXCLUSIVE lock when it unlinks a -wal or an -shm. Only its writer unlinks a journal.
+bool ConnectionFence::is_late_unlink(FileKind kind, const std::string& path, pid_t thread_id) {
+  if (!may_be_late_unlink(kind, path, thread_id)) return false;
+  if (kind != FileKind::journal) return lacks_exclusive_lock(std::string(database_of(kind, path)));
+  const auto journal = node_at(path);
+  const auto database = node_at(database_of(kind, path));
+  // The order matters: the RELEASE of the caller's own journal can arrive between the checks.
+  return journal && database && !is_open_in(thread_id, *database) && !is_open_in(thread_id, *journal) &&
+         has_connections(journal, true);
+}
+
+bool ConnectionFence::is_open_in(pid_t thread_id, const NodeView& node) const {
+  return std::ranges::any_of(p_.handles.of_node(node.id), [&](const OpenFile& file) {
+    return !file.own && are_in_one_process(thread_id, file.thread_id);
+  });
+}
+
+bool ConnectionFence::has_fenced_file(pid_t thread_id, const std::string& path) const {
+  return std::ranges::any_of(p_.nodes.formerly_at(path),
+                             [&](const NodeView& node) { return node.stale && is_open_in(thread_id, node); });
+}
+
+bool ConnectionFence::lacks_exclusive_lock(const std::string& database) {
+  return revoker_.find_lock(database, F_RDLCK, sqlite::kSharedFirst, sqlite::kSharedSize) == F_UNLCK;
+}
+
 void ConnectionFence::note_overwrite(const NodeView& node) {
   if (node.kind != FileKind::database || node.opens < 2) return;
   MutexLock lock(mutex_);
@@ -319,8 +383,7 @@ bool ConnectionFence::has_open_index(const std::string& database) const {
 // SQLite holds the EXCLUSIVE lock when it removes the file. After any other removal, the connections would
 // publish their commits in a wal-index that neither capture nor new connections can find.
 void ConnectionFence::before_index_unlink(const std::string& database) {
-  if (revoker_.find_lock(database, F_RDLCK, sqlite::kSharedFirst, sqlite::kSharedSize) != F_UNLCK) return;
-  disconnect_from_wal(ObserverSwitch::Use(p_.observers), database);
+  if (lacks_exclusive_lock(database)) disconnect_from_wal(ObserverSwitch::Use(p_.observers), database);
 }
 
 // The WAL keeps its commits for the next connection, unless another file takes the database's name first.

@@ -38,6 +38,14 @@ class ConnectionFence {
   Result<void> supersede(const std::string& database, FunctionRef<Result<void>()> change);
   /// True if `op`, an open or a create, is a fenced connection's attempt to write its successor's journal.
   bool is_late_journal(const Op& op);
+  /// True if `op`, an open or a create by `thread_id`, is a fenced connection's attempt to use the new
+  /// database's -shm. Call it after the handle has been added, so that a later fence finds the handle.
+  bool is_late_index(const Op& op, pid_t thread_id) const;
+  /// True if the unlink of `path` by `thread_id` is a fenced connection's attempt to remove a side file that
+  /// the new database uses. Waits like before_index_unlink().
+  bool is_late_unlink(FileKind kind, const std::string& path, pid_t thread_id);
+  /// False if is_late_unlink() is certain to be false. Does not wait.
+  bool may_be_late_unlink(FileKind kind, const std::string& path, pid_t thread_id) const;
   /// Removes the WAL or journal that fenced connections left beside `path`.
   void file_created(const std::string& path);
   /// Call when `path` turns out to name a database. An empty file that lost this name while it was open
@@ -82,6 +90,11 @@ class ConnectionFence {
 
   std::optional<NodeView> node_at(std::string_view path) const;
   bool has_connections(const std::optional<NodeView>& node, bool writers_only = false) const;
+  /// True if the process of `thread_id` has opened `node`, on a thread that still runs.
+  bool is_open_in(pid_t thread_id, const NodeView& node) const;
+  /// is_open_in() for any stale node that had the name `path`.
+  bool has_fenced_file(pid_t thread_id, const std::string& path) const;
+  bool lacks_exclusive_lock(const std::string& database);
   bool writes_for_replicas(const std::string& database) const;
   bool has_unfinished_commit(const std::string& database) const;
   std::set<std::string> connected_below(const std::string& directory) const;

@@ -116,8 +116,10 @@ void FileOps::create(Request request, InodeId parent, const char* name, mode_t m
 void FileOps::answer_creation(const ObserverSwitch::Use& observer, Request& request, const Op& op,
                               const EntryReply& entry, const OpenState& state) {
   const HandleId handle = add_handle(observer, request, entry.node, op);
-  if (request.create(
-          entry, open_nodes_.make_open_reply(state, handle, op.file, op.write_access, request.thread_id())))
+  if (fence_.is_late_index(op, request.thread_id()))
+    request.error(ESTALE);
+  else if (request.create(entry, open_nodes_.make_open_reply(state, handle, op.file, op.write_access,
+                                                             request.thread_id())))
     return;
   p_.handles.remove(handle);
   open_nodes_.close_node(entry.node);
@@ -194,7 +196,10 @@ void FileOps::open(Request request, InodeId id, int flags, bool is_retry) {
         OpenReply reply = open_nodes_.make_open_reply(state, handle, o.file, o.write_access, r.thread_id());
         if (falls_back) reply.flags |= protocol::kOpenDirectIo;  // overrides passthrough for writes
         if (const auto file = p_.handles.find(handle); file && file->incomplete) reply.bypass_cache();
-        if (r.open(reply)) return;
+        if (fence_.is_late_index(o, r.thread_id()))
+          r.error(ESTALE);
+        else if (r.open(reply))
+          return;
         p_.handles.remove(handle);
         open_nodes_.close_node(id);
         observer->released(with_handle(o, handle));
@@ -635,7 +640,8 @@ HandleId FileOps::add_handle(const ObserverSwitch::Use& observer, const Request&
                       .told = observer.generation(),
                       .uid = request.uid(),
                       .gid = gid,
-                      .incomplete = incomplete};
+                      .incomplete = incomplete,
+                      .thread_id = request.thread_id()};
   const HandleId handle = p_.handles.add(file, request.flight().unique());
   observer->opened(with_handle(op, handle));
   relist_side_files(observer, op);

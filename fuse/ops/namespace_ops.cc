@@ -244,12 +244,15 @@ void NamespaceOps::unlink(Request request, InodeId parent, const char* name) {
     if (const int rc = perform(); rc != 0) return request.error(rc);
     return std::move(change).reply(std::move(request));
   }
-  if (kind != FileKind::shm || removal.happened || p_.own_threads.contains(request.thread_id()) ||
-      !names_.fence().has_open_index(std::string(database_of(kind, path))))
+  const bool has_open_index =
+      kind == FileKind::shm && names_.fence().has_open_index(std::string(database_of(kind, path)));
+  if (!(has_open_index || names_.fence().may_be_late_unlink(kind, path, request.thread_id())) ||
+      removal.happened || p_.own_threads.contains(request.thread_id()))
     return observe_unlink(std::move(request), parent, name, path, removal, perform);
   dispatcher_.post(
       [=, this, parked = std::make_shared<Request>(std::move(request)), copy = std::string(name)] {
-        names_.fence().before_index_unlink(std::string(database_of(kind, path)));
+        if (names_.fence().is_late_unlink(kind, path, parked->thread_id())) return parked->error(EBUSY);
+        if (has_open_index) names_.fence().before_index_unlink(std::string(database_of(kind, path)));
         observe_unlink(std::move(*parked), parent, copy, path, removal, perform);
       });
 }

@@ -27,10 +27,44 @@ if db:
 """
 
 
+# Replaces SQLite's system calls through sqlite3_vfs.xSetSystemCall, which is at index 18 if the struct is read as pointers.
+_PAUSE = """
+import ctypes, itertools, json, sys
+from ctypes import CFUNCTYPE, c_char_p, c_int, c_long, c_void_p
+names, pause_at, calls = sys.argv[4].split(), int(sys.argv[5]), itertools.count()
+library = ctypes.CDLL("libsqlite3.so.0")
+library.sqlite3_vfs_find.restype = ctypes.POINTER(c_void_p)
+vfs = library.sqlite3_vfs_find(None)
+SystemCall = CFUNCTYPE(c_long, *[c_long] * 6, use_errno=True)
+set_call, get_call = CFUNCTYPE(c_int, c_void_p, c_char_p, SystemCall)(vfs[18]), CFUNCTYPE(c_void_p, c_void_p, c_char_p)(vfs[19])
+
+def intercept(name):
+    original = SystemCall(get_call(vfs, name.encode()))
+
+    @SystemCall
+    def replacement(*arguments):
+        if next(calls) == pause_at:
+            print(json.dumps({"rows": [["paused"]]}), flush=True)
+            sys.stdin.readline()
+        return original(*arguments)
+    assert set_call(vfs, name.encode(), replacement) == 0
+    return replacement
+replacements = [intercept(name) for name in names]
+"""
+PAUSED = [("paused",)]
+
+
 def python_client(path, module="sqlite3", python=sys.executable, **options):
     """Returns the command of a client that calls module.connect(path, **options) at its first statement."""
     defaults = {"timeout": 10, "uri": True} if module == "sqlite3" else {}
     return [python, "-I", "-c", _PYTHON_CLIENT, module, path, json.dumps({"isolation_level": None, **defaults, **options})]
+
+
+def pausing_client(path, system_calls, number):
+    """Like python_client(), but the client answers PAUSED when SQLite has made `number` of the `system_calls` and begins
+    the next one. It continues the statement when it receives any line."""
+    command = [_PAUSE + part if part == _PYTHON_CLIENT else part for part in python_client(path)]
+    return [*command, " ".join(system_calls), str(number)]
 
 
 class ConnectionProcess:

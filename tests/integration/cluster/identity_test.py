@@ -12,7 +12,7 @@ import subprocess
 import threading
 
 from cases import BINARY, OTHER_USER, ROOT, ClusterCase, as_root, as_user, connect, wait_same_position, wait_until
-from connection_process import ConnectionProcess, python_client
+from connection_process import PAUSED, ConnectionProcess, pausing_client, python_client
 from nodes import SupervisedNode
 from proxy import Proxy
 
@@ -429,6 +429,71 @@ class Schema(IdentityCase):
         # SQLite reports READONLY if the fence comes between its two attempts to open the -wal or the -shm.
         fenced = {"disk I/O error", "unable to open database file", "attempt to write a readonly database"}
         self.assertLessEqual(seen - fenced, {"['a old']", "['a new']"})
+
+
+class ReplacementBetweenSystemCalls(IdentityCase):
+    """A client opens, reads, writes and closes a database. A rename replaces it between two of SQLite's system calls."""
+
+    EVERY_CALL = ("open", "stat", "fstat", "fcntl", "mmap", "pread64", "pwrite64", "ftruncate", "unlink")
+
+    def assert_rows_or_error(self, client, statement, rows, errors):
+        """Returns False after an error."""
+        try:
+            self.assertEqual(client.execute(statement), rows)
+            return True
+        except sqlite3.OperationalError as error:
+            self.assertRegex(str(error), errors)
+            return False
+
+    def replace_before_each(self, system_calls, primary, replica, node, mode):
+        backup = self.backup(mode=mode)
+        errors = "disk I/O error|unable to open|readonly"
+        if node is primary and mode == "wal":
+            errors += "|malformed|locking protocol"  # SQLite's reports of the revoked WAL and the poisoned index
+        writes = ["UPDATE b SET x = 'b changed'"] if node is primary else []
+        for number in range(200):
+            name = f"{mode}-{number}.db"
+            self.open(build(primary.path(name), "outdated", mode=mode), "UPDATE a SET x = 'a old'").close()
+            self.wait_rows(replica, name, ["a old"])
+            client = ConnectionProcess(pausing_client(":memory:", system_calls, number))
+            self.addCleanup(client.kill)
+            statements = [f"ATTACH '{node.path(name)}' AS db", READ, *writes, "DETACH db"]
+            paused = next((one for one in statements if client.execute(one) == PAUSED), None)
+            if paused is None:
+                return self.assertGreater(number, 0)
+            rename_over(backup, primary.path(name))
+            with self.subTest(name, paused=paused), contextlib.closing(connect(primary.path(name))) as new:
+                new.execute("UPDATE a SET x = 'a newer'")
+                self.converged(primary, replica, name, ["a newer"])
+                if paused in writes and system_calls == ["unlink"]:
+                    new.executescript("BEGIN; DELETE FROM b")  # creates the journal
+                succeeded = self.assert_rows_or_error(client, "continue", [("a old",)] if paused == READ else [], errors)
+                if paused in (READ, *writes) or (paused == statements[0] and succeeded):
+                    self.assert_rows_or_error(client, READ, [("a newer",)], errors)
+                client.close()
+                new.execute(WRITE)
+                new.commit()
+                self.converged(primary, replica, name, ["a newer", "added"])
+        self.fail("the client makes too many system calls")
+
+    def test_reader_does_not_open_the_next_wal_index(self):
+        primary, replica = self.pair()
+        self.replace_before_each(["open"], primary, replica, replica, "wal")
+
+    def test_client_does_not_unlink_the_next_side_files(self):
+        primary, replica = self.pair()
+        for mode in ("wal", "delete"):
+            self.replace_before_each(["unlink"], primary, replica, primary, mode)
+
+    def test_every_system_call_on_the_primary(self):
+        primary, replica = self.pair()
+        for mode in ("wal", "delete"):
+            self.replace_before_each(self.EVERY_CALL, primary, replica, primary, mode)
+
+    def test_every_system_call_on_a_replica(self):
+        primary, replica = self.pair()
+        for mode in ("wal", "delete"):
+            self.replace_before_each(self.EVERY_CALL, primary, replica, replica, mode)
 
 
 class EarlyConnection(IdentityCase):
