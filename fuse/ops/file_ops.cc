@@ -509,10 +509,12 @@ void FileOps::setattr(Request request, InodeId id, const AttrChange& change) {
   // The node's own access to a mapped wal-index that has shrunk would end the process with SIGBUS.
   struct stat st {};
   const bool shrinks_index = node->kind == FileKind::shm && node->linked &&
-                             node->opens > (change.by_handle ? 1 : 0) &&
-                             !p_.own_threads.contains(request.thread_id()) &&
                              p_.tree.stat(node->names->path, st) == 0 && change.attr.st_size < st.st_size;
-  if (!shrinks_index) return observe_truncate(std::move(request), *node, change);
+  const bool is_own = shrinks_index && p_.own_threads.contains(request.thread_id());
+  // LiveIndex::grow() holds no lock, so a client may have grown the file further since it read the size.
+  if (is_own && size != 0) return finish_setattr(std::move(request), id, change);
+  if (!shrinks_index || is_own || node->opens <= (change.by_handle ? 1 : 0))
+    return observe_truncate(std::move(request), *node, change);
   dispatcher_.post(
       [this, parked = std::make_shared<Request>(std::move(request)), index = *node, change] {
         // SQLite truncates only by handle.

@@ -23,6 +23,11 @@ Result<void> LiveIndex::grow(std::size_t from, std::size_t blocks) const {
   const auto page = static_cast<std::uint64_t>(::getpagesize());
   const std::uint64_t wanted = (blocks * sqlite::kWalIndexBlockSize + page - 1) / page * page;
   TRY_ASSIGN(const std::uint64_t size, file_size(files_.shm(), files_.shm_name()));
+  // A client maps the first region as soon as fstat shows it. On the plain path, fstat can show a new size
+  // before the kernel accepts page faults up to it, and the client would die of SIGBUS. A first step that is
+  // one byte short makes every memory page valid, while SQLite still ignores the region.
+  const std::uint64_t region = std::max<std::uint64_t>(sqlite::kWalIndexBlockSize, page);
+  if (size < region && !files_.access().passthrough()) TRY(files_.resize_shm(region - 1));
   if (size < wanted) TRY(files_.resize_shm(wanted));
   const std::uint64_t begin = from * sqlite::kWalIndexBlockSize;
   return allocate(files_.shm(), begin, wanted - begin, files_.shm_name());

@@ -44,7 +44,7 @@ set(long hands_over_before_it_stops healing_test.FullDisk healing_test.StoreOuta
          candidate_catches_up_before_it_leads pending_database_is_listed connections_with_passthrough_must_close_once
          takes_the_token_from_a_silent_replica every_node_copies_locally unreachable_store_fails_the_commit
          candidate_takes_the_files_with_the_commits without_waiting_for_its_backfill test_verify_repair open_and_write_another_database
-         test_every_system_call earlier_version_that_was_put_back)
+         test_every_system_call earlier_version_that_was_put_back survive_the_creation_of_the_index)
 list(JOIN long "|" long)
 # --full repeats these cases on the plain I/O path.
 set(everyday_use backup branch delta durability early_recovery follower confinement containment file_sets files formats identity metadata name_races names ordinary_files replica_clients

@@ -9,6 +9,7 @@ import os
 import shutil
 import sqlite3
 import subprocess
+import sys
 import threading
 
 from cases import BINARY, OTHER_USER, ROOT, ClusterCase, as_root, as_user, connect, wait_same_position, wait_until
@@ -19,6 +20,12 @@ from proxy import Proxy
 RESERVED_BYTE = 0x40000001
 READ = "SELECT x FROM a"
 WRITE = "INSERT INTO a VALUES('added')"
+RECONNECT = """
+import contextlib, sqlite3, sys
+for _ in range(10**8):
+    with contextlib.suppress(sqlite3.Error), contextlib.closing(sqlite3.connect(f"file:{sys.argv[1]}?mode=ro", uri=True)) as db:
+        db.execute("SELECT * FROM a").fetchall()
+"""
 
 
 def build(path, label, tables="ab", mode="delete", page_size=4096):
@@ -334,6 +341,20 @@ class WalIndex(IdentityCase):
         with self.assertRaises(OSError):
             os.unlink(replica.path("a.db-shm"))
         self.assertEqual(values(reader), ["a old"])
+
+    def test_readers_survive_the_creation_of_the_index(self):
+        """On the plain I/O path, a reader that maps the -shm while the replica grows it must not get SIGBUS."""
+        primary, replica = self.pair()
+        self.replicated(primary, replica)
+        backup = self.backup()
+        readers = [ConnectionProcess([sys.executable, "-I", "-c", RECONNECT, replica.path("a.db")]) for _ in range(2)]
+        for reader in readers:
+            self.addCleanup(reader.kill)
+        for _ in range(100):
+            remove_and_copy(backup, primary.path("a.db"))
+            self.open(primary.path("a.db"), WRITE).close()
+            wait_same_position(primary, replica, "a.db")
+            self.assertEqual([reader.process.poll() for reader in readers], [None, None])
 
     def test_truncation_is_refused_while_it_is_mapped(self):
         primary, replica = self.pair()
