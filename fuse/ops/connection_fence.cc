@@ -262,14 +262,16 @@ void ConnectionFence::fence_empty_predecessors(std::string_view path) {
 //   waits to create the journal         fences the connection and replaces the file
 //   fills the journal with old pages, which the new database's clients would roll back
 //
-// A writer of the new database holds its RESERVED lock. The check ends after a while, because it costs
-// requests and refuses clients that do not use POSIX locks.
-bool ConnectionFence::is_late_journal(const Op& op) {
+// A writer of the new database holds its RESERVED lock. That test costs requests and refuses clients that do
+// not use POSIX locks. After a while, it therefore applies only to a process that has not connected again.
+bool ConnectionFence::is_late_journal(const Op& op, pid_t thread_id) {
   constexpr std::string_view kSuffix = "-journal";
   if (!used_ || !op.write_access || op.write_only || op.own || !op.path.ends_with(kSuffix)) return false;
-  if (monotonic_now() > check_journals_until_.load()) return false;
   const std::string database(op.path.substr(0, op.path.size() - kSuffix.size()));
   const auto current = node_at(database);
+  if (monotonic_now() > check_journals_until_.load() &&
+      (!has_fenced_file(thread_id, database) || (current && is_open_in(thread_id, *current))))
+    return false;
   if (current && current->stale) return true;
   const auto is_fenced = [](const NodeView& node) { return node.stale; };
   if (std::ranges::none_of(p_.nodes.formerly_at(database), is_fenced)) return false;

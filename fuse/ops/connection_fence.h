@@ -37,9 +37,10 @@ class ConnectionFence {
   /// See MountAccess::supersede().
   Result<void> supersede(const std::string& database, FunctionRef<Result<void>()> change);
   /// True if `op`, an open or a create, is a fenced connection's attempt to write its successor's journal.
-  bool is_late_journal(const Op& op);
+  bool is_late_journal(const Op& op, pid_t thread_id);
   /// True if `op`, an open or a create by `thread_id`, is a fenced connection's attempt to use the new
-  /// database's -shm. Call it after the handle has been added, so that a later fence finds the handle.
+  /// database's -shm. Call it first, so that a refusal creates no file. Call it again after adding the
+  /// handle, because a fence in between does not find the handle.
   bool is_late_index(const Op& op, pid_t thread_id) const;
   /// True if the unlink of `path` by `thread_id` is a fenced connection's attempt to remove a side file that
   /// the new database uses. Waits like before_index_unlink().

@@ -99,7 +99,8 @@ void FileOps::create(Request request, InodeId parent, const char* name, mode_t m
   }
   op.path = path;
   op.database = database_of(op.file, path);
-  if (fence_.is_late_journal(op)) return request.error(ESTALE);
+  if (fence_.is_late_journal(op, request.thread_id()) || fence_.is_late_index(op, request.thread_id()))
+    return request.error(ESTALE);
   dispatcher_.observe(
       std::move(request), op,
       [this, creation = std::move(creation)](const ObserverSwitch::Use& observer, Request& r, const Op& o) {
@@ -173,7 +174,8 @@ void FileOps::open(Request request, InodeId id, int flags, bool is_retry) {
   op.path = node->names->path;
   op.database = node->names->database;
   op.unlinked = !node->linked;
-  if (fence_.is_late_journal(op)) return request.error(ESTALE);
+  if (fence_.is_late_journal(op, request.thread_id()) || fence_.is_late_index(op, request.thread_id()))
+    return request.error(ESTALE);
   if (writers_wait_.load() && op.file == FileKind::database && op.write_access && !op.own) {
     std::this_thread::sleep_for(kWriterRetryPause);
     request.error(EINTR);

@@ -17,7 +17,7 @@ set(slow become_idle beyond_the_lock_page orphans_in_every_state lost_member_can
          through_a_long_wal LeaseLossWithoutImmutableFiles.test_writers repeated_halts also_the_lease_store share_one_timeout
          quorum_cluster_recovers AtEveryStep no_longer_in_sync down_for_a_while without_a_quorum_steps_down after_a_failed_promotion handoff_test.Static
          slow_link_test.Distant SlowStore LargePacketsAreLost RollingChanges write_wait_test.Upgrade write_wait_test.Handoff
-         through_both_rounds right_after_its_change
+         through_both_rounds right_after_its_change test_every_system_call survive_the_creation_of_the_index
          # With a sanitizer, an upgrade can take so long that the members replace the primary.
          handoffs_fail_no_upload
          # These need programs that only --full installs, or move a hundred megabytes.
@@ -44,7 +44,7 @@ set(long hands_over_before_it_stops healing_test.FullDisk healing_test.StoreOuta
          candidate_catches_up_before_it_leads pending_database_is_listed connections_with_passthrough_must_close_once
          takes_the_token_from_a_silent_replica every_node_copies_locally unreachable_store_fails_the_commit
          candidate_takes_the_files_with_the_commits without_waiting_for_its_backfill test_verify_repair open_and_write_another_database
-         test_every_system_call earlier_version_that_was_put_back survive_the_creation_of_the_index)
+         earlier_version_that_was_put_back writer_that_stalls_for_seconds)
 list(JOIN long "|" long)
 # --full repeats these cases on the plain I/O path.
 set(everyday_use backup branch delta durability early_recovery follower confinement containment file_sets files formats identity metadata name_races names ordinary_files replica_clients

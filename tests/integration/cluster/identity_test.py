@@ -11,6 +11,7 @@ import sqlite3
 import subprocess
 import sys
 import threading
+import time
 
 from cases import BINARY, OTHER_USER, ROOT, ClusterCase, as_root, as_user, connect, wait_same_position, wait_until
 from connection_process import PAUSED, ConnectionProcess, pausing_client, python_client
@@ -202,6 +203,16 @@ class Restore(IdentityCase):
             self.assertFalse(os.path.exists(path + "-journal"))
             new.execute(WRITE)
 
+    def test_writer_that_stalls_for_seconds_leaves_no_journal(self):
+        primary = self.node("primary")
+        path = build(primary.path("a.db"), "old")
+        with open(path, "r+b") as old:
+            fcntl.lockf(old, fcntl.LOCK_EX, 1, RESERVED_BYTE)
+            rename_over(self.backup(), path)
+            time.sleep(6)  # longer than the mount checks every writer
+            self.assertRaises(OSError, open, path + "-journal", "w+b")
+            self.open(path, WRITE)
+
     def test_overwrite_without_truncation(self):
         primary, replica = self.pair()
         self.replicated(primary, replica)
@@ -352,7 +363,8 @@ class WalIndex(IdentityCase):
             self.addCleanup(reader.kill)
         for _ in range(100):
             remove_and_copy(backup, primary.path("a.db"))
-            self.open(primary.path("a.db"), WRITE).close()
+            with contextlib.closing(connect(primary.path("a.db"))) as db:
+                db.execute(WRITE)
             wait_same_position(primary, replica, "a.db")
             self.assertEqual([reader.process.poll() for reader in readers], [None, None])
 
@@ -474,7 +486,8 @@ class ReplacementBetweenSystemCalls(IdentityCase):
         writes = ["UPDATE b SET x = 'b changed'"] if node is primary else []
         for number in range(200):
             name = f"{mode}-{number}.db"
-            self.open(build(primary.path(name), "outdated", mode=mode), "UPDATE a SET x = 'a old'").close()
+            with contextlib.closing(connect(build(primary.path(name), "outdated", mode=mode))) as old:
+                old.execute("UPDATE a SET x = 'a old'")
             self.wait_rows(replica, name, ["a old"])
             client = ConnectionProcess(pausing_client(":memory:", system_calls, number))
             self.addCleanup(client.kill)
