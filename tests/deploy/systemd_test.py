@@ -90,6 +90,18 @@ class Systemd(unittest.TestCase):
         self.assertNotIn("sluice", self.sh("cat /proc/[0-9]*/comm || true").split())
         self.assertEqual(self.sh("sqlite3 /var/lib/sluice/fs/app.db 'PRAGMA integrity_check'"), "ok")
 
+    def test_node_restarts_after_any_exit_of_its_own_application(self):
+        # The application exits with 0, 1 and 2, and then stays. A panic in Go gives 2, as does an invalid sluice.yml.
+        self.sh("""systemctl stop sluice; install -m 666 /dev/null /var/log/starts
+                   echo 'n=$(wc -l </var/log/starts); echo >>/var/log/starts; [ $n = 3 ] || exit $n; exec sleep 600' >/opt/app
+                   chmod 644 /opt/app; echo 'exec: sh /opt/app' >>/etc/sluice/sluice.yml; systemctl start sluice""")
+        wait_until(lambda: self.sh("wc -l </var/log/starts") == "4", 60, self.journal, interval=0.2)
+
+    def test_invalid_configuration_fails_the_start(self):
+        self.sh("systemctl stop sluice; echo 'unknown-key: 1' >>/etc/sluice/sluice.yml")
+        self.assertEqual(attempt("timeout 30 systemctl start sluice", prefix=self.machine.prefix)[0], 1)
+        wait_until(lambda: "unknown-key" in self.journal(), 30, self.journal, interval=0.2)
+
     def test_with_the_supervisor(self):
         self.check_connection_survives_crash_and_upgrade()
 
