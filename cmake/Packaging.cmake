@@ -3,7 +3,15 @@
 install(TARGETS sluice DESTINATION bin)
 install(FILES deploy/sluice.yml deploy/monitoring/alerts.yml deploy/monitoring/dashboard.json
   docs/reference/openapi.yaml DESTINATION share/sluice)
-install(FILES LICENSE DESTINATION share/doc/sluice RENAME copyright)
+# These libraries are compiled into the programs, and their licences require a notice. Packages are built on Debian, which has the files.
+file(READ LICENSE copyright)
+file(GLOB notices /usr/share/doc/libcli11-dev/copyright /usr/share/doc/libxxhash-dev/copyright)
+foreach(path IN LISTS notices)
+  file(READ "${path}" notice)
+  string(APPEND copyright "\n\nSluice includes the following library.\n\n${notice}")
+endforeach()
+file(WRITE "${CMAKE_BINARY_DIR}/copyright" "${copyright}")
+install(FILES "${CMAKE_BINARY_DIR}/copyright" DESTINATION share/doc/sluice)
 install(CODE "
   execute_process(COMMAND_ERROR_IS_FATAL ANY
     COMMAND \"${CMAKE_SOURCE_DIR}/deploy/package/generate_help\" \"$<TARGET_FILE:sluice>\" \"${CMAKE_BINARY_DIR}/help\")")
@@ -35,7 +43,7 @@ endforeach()
 if(SLUICE_CSI)
   # The plugin is a second package, so that only its image depends on gRPC. Each group of components is one package.
   install(TARGETS sluice-csi DESTINATION bin COMPONENT csi)
-  install(FILES LICENSE DESTINATION share/doc/sluice-csi RENAME copyright COMPONENT csi)
+  install(FILES "${CMAKE_BINARY_DIR}/copyright" DESTINATION share/doc/sluice-csi COMPONENT csi)
   set(CPACK_COMPONENTS_GROUPING ONE_PER_GROUP)
   set(CPACK_COMPONENT_UNSPECIFIED_GROUP node)
   set(CPACK_COMPONENT_SYSTEM_GROUP node)

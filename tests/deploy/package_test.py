@@ -37,6 +37,11 @@ class Package(unittest.TestCase):
     def test_binary_is_stripped(self):
         self.assertNotRegex(run(f"readelf --sections --wide {FILES}/usr/bin/sluice"), r"\.symtab|\.debug_")
 
+    def test_copyright_has_the_notices_of_compiled_in_libraries(self):
+        text = (FILES / "usr/share/doc/sluice/copyright").read_text()
+        for name in "Apache License", "CLI11", "xxHash":
+            self.assertIn(name, text)
+
     def test_root_owns_the_files_and_all_users_can_read_them(self):
         for line in run(f"dpkg-deb --contents {package()}").splitlines():
             self.assertRegex(line, r"^(drwxr-xr-x|-rwxr-xr-x|-rw-r--r--) root/root ")
