@@ -1,8 +1,23 @@
 #include "storage/replica/divergence_tracker.h"
 
+#include <algorithm>
+
 #include "base/log.h"
+#include "storage/manifest/manifest.h"
 
 namespace sluice::storage {
+namespace {
+
+/// True if a rename in the manifest has moved all content of `database`, and nothing has changed since.
+bool ends_with_rename(const Database& database, const Manifest& manifest) {
+  return std::ranges::any_of(*manifest.renames(), [&](const Rename& rename) {
+    return rename.from == database.name() && rename.first.epoch == database.epoch() &&
+           rename.deletion().pos == database.pos() &&
+           database.log().position_at(rename.last) == rename.source();
+  });
+}
+
+}  // namespace
 
 void DivergenceTracker::follow(const History& history) {
   history_ = history;
@@ -56,11 +71,13 @@ bool DivergenceTracker::is_only_behind(const EpochNumbers& numbers) const {
   if (numbers.adopted_from == NodeId(0)) return false;
   // The primary certainly has everything that it sent in this epoch.
   if (numbers.adopted == history_.primary_epoch) return numbers.adopted_from == history_.primary;
+  // The comparison below covers only changes up to the adopted epoch. A later deletion by a rename loses
+  // nothing, because the content has moved to the new name.
+  if (database_.epoch() > numbers.adopted) return ends_with_rename(database_, context_.store.manifest());
   const auto lineage = context_.store.epochs().lineage();
   const Relation relation = compare(log_key(name_), {*lineage, numbers.adopted, txid},
                                     {*lineage, history_.primary_epoch, history_.newest.txid});
-  const bool has_later_changes = database_.epoch() > numbers.adopted;
-  return !has_later_changes && (relation == Relation::behind || relation == Relation::same);
+  return relation == Relation::behind || relation == Relation::same;
 }
 
 // True if the log still has every change set that only this node may have. Retention on a primary does not
