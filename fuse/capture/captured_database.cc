@@ -103,9 +103,9 @@ Result<UniqueFd> CapturedDatabase::open_during_unlink(const Op& op) {
   const auto outcome = std::make_shared<Outcome>();
   open_pool_.post([outcome, &context = context_, pipeline = pipeline_, in_use = op.database_in_use] {
     pipeline->open_index();
+    // An open file keeps the mount busy. A caller that has timed out, and dropped `outcome`, cannot close it.
     if (MutexLock lock(pipeline->mutex()); context.stopping && outcome.use_count() == 1)
-      pipeline->files().set_index(
-          nullptr);  // run() has stopped waiting, and an open file keeps the mount busy
+      pipeline->files().set_index(nullptr);
     UniqueFd locked = in_use ? WalKeeper(context, pipeline->database()).open_if_exclusive() : UniqueFd();
     MutexLock lock(outcome->mutex);
     outcome->locked = std::move(locked);
@@ -450,7 +450,10 @@ void CapturedDatabase::file_removed() {
 }
 
 void CapturedDatabase::changed_externally() {
-  leftover_wal_.set_origin(LeftoverWal::Origin::copied_in);
+  // A copy over a WAL in use fences its connections first. If they remain, as after touch(1), it is theirs.
+  const storage::MountAccess* access = context_.access.load();
+  if (access == nullptr || !access->has_writers(name()) || !access->has_writers(name() + "-wal"))
+    leftover_wal_.set_origin(LeftoverWal::Origin::copied_in);
   MutexLock lock(pipeline_->mutex());
   pipeline_->mark_external_change();
 }

@@ -372,7 +372,8 @@ void FileOps::write(Request request, InodeId id, HandleId handle, ByteView data,
                           done = 0;
                           const int rc = write_all(backing->fd.get(), o.offset, o.data, done);
                           if (rc == 0 && ends_shown_counter) p_.nodes.show_counter(id, 0);
-                          return rc;
+                          // A rename may have copied the WAL since the check above, without this frame.
+                          return o.file == FileKind::wal && o.is_fenced() ? ESTALE : rc;
                         });
                         if (err == 0 && o.offset == 0) note_copier(observer, o);
                         if (err == 0) {

@@ -547,8 +547,8 @@ int NamespaceOps::unlink_now(InodeId parent, const std::string& name, const Remo
     removal.flight.done(0);
     return 0;
   }
-  // See rename_now(). The kernel must not repeat the removal of a side file, because the path may lead to
-  // another database's by then.
+  // See rename_now(). The kernel repeats a request after ESTALE, but not after EBUSY. It must not repeat the
+  // removal of a side file, because the path may lead to another database's by then.
   if (!removal.observed_path.empty() && *path != removal.observed_path)
     return removal.kind == FileKind::database ? ESTALE : EBUSY;
   removal.flight.begin(removal.ino, static_cast<std::uint64_t>(removal.kind));

@@ -173,13 +173,15 @@ class NameChanger {
       writer = storage::make_forwarded_writer(parts_, request.path);
       if (!complete_file(*writer)) return EBUSY;
     }
-    if (const int err = type == EntryType::database ? clear_target(request) : 0; err != 0) return err;
+    std::unique_ptr<storage::ForwardedWriter> target_writer;
+    if (const int err = type == EntryType::database ? clear_target(request, target_writer) : 0) return err;
     const bool removes_target =
         type != EntryType::database && type_of(request.new_path) == EntryType::database;
     const unsigned flags = request.no_replace ? RENAME_NOREPLACE : 0;
     const int err =
         as_client(request, [&] { return confined::rename(at(request.path), at(request.new_path), flags); });
     writer.reset();
+    target_writer.reset();
     if (err == 0 && type == EntryType::database) remove_side_files(request, request.path);
     if (err == 0 && removes_target) remove_side_files(request, request.new_path);
     return err;
@@ -190,8 +192,9 @@ class NameChanger {
   }
 
   // SQLite would apply the target's WAL or journal to the renamed database. If they are in use, the mount
-  // removes them when it fences their connections.
-  int clear_target(const NameRequest& request) const {
+  // removes them when it fences their connections. `writer` may become such a connection, and must stay until
+  // the rename has returned.
+  int clear_target(const NameRequest& request, std::unique_ptr<storage::ForwardedWriter>& writer) const {
     const std::string& target = request.new_path;
     if (type_of(target) != EntryType::database) {
       const int err = as_client(request, [&] { return storage::check_side_files(root_, target); });
@@ -204,7 +207,10 @@ class NameChanger {
           is_open("-journal"))
         return 0;
       // The rename can still fail, so the target has to stay whole.
-      if (!complete_file(*storage::make_forwarded_writer(parts_, target))) return EBUSY;
+      writer = storage::make_forwarded_writer(parts_, target);
+      if (!complete_file(*writer)) return EBUSY;
+      if (is_open("-wal")) return 0;
+      writer.reset();
     }
     return as_client(request, [&] {
       for (const char* suffix : {"-wal", "-shm", "-journal"}) (void)confined::unlink(at(target + suffix));

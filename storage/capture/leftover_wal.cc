@@ -17,7 +17,7 @@ void LeftoverWal::recover() {
   backfills_on_open_ = has_wal;
   if (!has_wal) return set_origin(Origin::unknown);
   if (!is_wal_copied_in(context_.store, pipeline_.name())) return;
-  // The node or a client may have used the WAL since it was copied in.
+  // A known origin means that the WAL was used after the copy, so the attribute is outdated.
   if (Origin expected = Origin::unknown; !origin_.compare_exchange_strong(expected, Origin::copied_in))
     set_wal_copied_in(context_.store, pipeline_.name(), false);
 }

@@ -155,7 +155,8 @@ Result<void> backfill_wal(Store& store, const std::string& path) {
 void set_wal_copied_in(const Store& store, const std::string& name, bool is_copied_in) {
   const UniqueFd wal = open_wal_of(store, name);
   if (wal && is_copied_in) (void)::fsetxattr(wal.get(), kCopiedInAttribute, "", 0, 0);
-  if (wal && !is_copied_in) (void)::fremovexattr(wal.get(), kCopiedInAttribute);
+  // A commit's fdatasync(2) need not make the removal durable.
+  if (wal && !is_copied_in && ::fremovexattr(wal.get(), kCopiedInAttribute) == 0) (void)::fsync(wal.get());
 }
 
 bool is_wal_copied_in(const Store& store, const std::string& name) {

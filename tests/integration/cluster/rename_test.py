@@ -435,10 +435,34 @@ class AfterRestart(RenameCase):
         self.rename(primary, "new.db-wal", "live.db-wal")
         primary.kill()
         primary.start()
-        for old, new in (("live.db", "old.db"), ("new.db", "live.db"), ("crashed.db", "moved.db")):
-            self.rename(primary, old, new)
-            wait_same_position(primary, replica, new)  # a lagging replica reports a false divergence; see the known issues
+        self.rename(primary, "live.db", "old.db", "new.db", "live.db", "crashed.db", "moved.db")
         self.assert_replicated(primary, replica, {"old.db": 500, "live.db": 2, "moved.db": 2})
+
+    def test_touched_wal_moves_with_its_database(self):
+        primary, replica = self.pair()
+        self.create(primary, "a.db", 1)
+        client = self.connection_process(primary.path("a.db"))
+        client.execute("INSERT INTO t(text) VALUES('only in the WAL')")
+        os.close(os.open(primary.path("a.db-wal"), os.O_WRONLY))
+        client.execute("INSERT INTO t(text) VALUES('only in the WAL')")
+        wait_same_position(primary, replica, "a.db")
+        primary.kill()
+        client.kill()
+        primary.start()
+        self.rename(primary, "a.db", "b.db")
+        self.assert_replicated(primary, replica, {"b.db": 3})
+
+    def test_returning_replica_reports_no_divergence_for_a_reused_name(self):
+        primary, replica = self.pair()
+        for name, rows in (("live.db", 5), ("new.db", 1)):
+            self.create(primary, name, rows)
+            wait_same_position(primary, replica, name)
+        replica.stop()
+        primary.kill()
+        primary.start()
+        self.rename(primary, "live.db", "old.db", "new.db", "live.db")
+        replica.start()
+        self.assert_replicated(primary, replica, {"old.db": 5, "live.db": 1})
 
 
 class DuringCommits(RenameCase):
