@@ -770,6 +770,7 @@ class Names(Workload):
         moving    each database has file names of its own, and one database is never deleted
         rotating  current.db becomes old1.db and then old2.db, or new.db replaces it
         mixed     all databases share three file names, so they also replace each other and exchange their names
+    A connection that has written often stays open, so that later operations meet a database in use, with commits in its WAL.
     The client of OTHER_USER is a NameWatcher.
 
     The state of an area maps the paths in it to Entries. Records, each with the `area`:
@@ -789,6 +790,7 @@ class Names(Workload):
         super().__init__(client, rng)
         self.identities = (f"{client.name}-{number}" for number in itertools.count())
         self.states = {}  # area: state
+        self.connections = {}  # path: the connection that wrote there last
 
     def create(self):
         super().create()
@@ -827,6 +829,8 @@ class Names(Workload):
             self.states = {area: states[0] for area, states in possible.items()
                            if len(states) == 1 and area.startswith(self.client.node + ".")}
             super().run()
+            for db in self.connections.values():
+                db.close()
 
     def step(self):
         """Sometimes makes several changes at once, so that they are in flight together."""
@@ -834,6 +838,8 @@ class Names(Workload):
         for _ in range(self.random.choice((1, 1, 3))):
             if area in self.states and (self.client.forwards or self.client.is_primary()):
                 self.change(area)
+        if self.connections and self.random.random() < 0.2:
+            self.connections.pop(self.random.choice(sorted(self.connections))).close()
 
     def change(self, area):
         root, state = os.path.join(self.folder, area), self.states[area]
@@ -869,9 +875,6 @@ class Names(Workload):
                     with contextlib.closing(connect(full, 1)) as db:
                         if self.read(db) != state[path].content:
                             return False
-                    # Moving a database without its WAL loses commits on any file system.
-                    if path not in after and self.client.is_primary() and os.path.exists(full + "-wal") and os.path.getsize(full + "-wal"):
-                        return False
         except (OSError, sqlite3.Error):
             return False
         return True
@@ -986,12 +989,16 @@ class Names(Workload):
             with contextlib.closing(connect(path, 2)) as db:
                 db.execute("PRAGMA user_version=1")
 
-    @staticmethod
-    def write_tenant(path):
-        with contextlib.closing(connect(path, 2)) as db:
+    def write_tenant(self, path):
+        with contextlib.ExitStack() as on_error:
+            db = on_error.enter_context(contextlib.closing(connect(path, 2)))
             db.execute("BEGIN IMMEDIATE")
             db.execute("UPDATE tenant SET version = version + 1")
             db.execute("COMMIT")
+            on_error.pop_all()
+        if path in self.connections:
+            self.connections[path].close()
+        self.connections[path] = db
 
     @classmethod
     def read(cls, db):
