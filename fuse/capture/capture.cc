@@ -740,7 +740,9 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
   auto moves = moves_of(op, sources);
   RenamedDatabases renamed(context_, from, to,
                            moves.has_value() ? *moves : std::vector<RenamedDatabases::Move>());
-  if (const Result<void> begun = moves.has_value() ? renamed.begin() : moves.error(); begun.has_error()) {
+  Result<void> begun = op.file == FileKind::database ? source->roll_back_hot_journal() : Result<void>();
+  if (begun.has_value()) begun = moves.has_value() ? renamed.begin() : moves.error();
+  if (begun.has_error()) {
     LOG_WARN("cannot rename {} to {}: {}", from, to, begun.error().message);
     return begun.error().code == Errc::no_space ? ENOSPC : EIO;
   }

@@ -5,6 +5,7 @@
 #include <cerrno>
 
 #include "base/log.h"
+#include "storage/recovery/file_set.h"
 #include "storage/sqlite/database_format.h"
 #include "storage/sqlite/journal.h"
 
@@ -103,7 +104,7 @@ Result<UniqueFd> CapturedDatabase::open_during_unlink(const Op& op) {
   const auto outcome = std::make_shared<Outcome>();
   open_pool_.post([outcome, &context = context_, pipeline = pipeline_, in_use = op.database_in_use] {
     pipeline->open_index();
-    // An open file keeps the mount busy. A caller that has timed out, and dropped `outcome`, cannot close it.
+    // A use count of 1 means that the caller has timed out. An open wal-index would then block the unmount.
     if (MutexLock lock(pipeline->mutex()); context.stopping && outcome.use_count() == 1)
       pipeline->files().set_index(nullptr);
     UniqueFd locked = in_use ? WalKeeper(context, pipeline->database()).open_if_exclusive() : UniqueFd();
@@ -450,12 +451,34 @@ void CapturedDatabase::file_removed() {
 }
 
 void CapturedDatabase::changed_externally() {
-  // A copy over a WAL in use fences its connections first. If they remain, as after touch(1), it is theirs.
+  // Overwriting a WAL fences its connections. If writers remain, as after touch(1), it was not overwritten.
   const storage::MountAccess* access = context_.access.load();
   if (access == nullptr || !access->has_writers(name()) || !access->has_writers(name() + "-wal"))
     leftover_wal_.set_origin(LeftoverWal::Origin::copied_in);
   MutexLock lock(pipeline_->mutex());
   pipeline_->mark_external_change();
+}
+
+// A client that connects meanwhile restores the same pages, and its writes wait for the commit lock.
+Result<void> CapturedDatabase::roll_back_hot_journal() {
+  {
+    MutexLock lock(pipeline_->mutex());
+    // A journal that was copied in, or found at the start, may belong to a file that is yet to arrive.
+    if (!pipeline_->has_observed_journal() || leftover_wal_.origin() == LeftoverWal::Origin::copied_in)
+      return {};
+    if (pipeline_->failed() || !context_.is_closed(name())) return {};
+    TRY(pipeline_->capture_if_unlocked(-1));  // the writer may have died just now
+    if (!files_.has_rolled_back_view()) return {};
+    TRY_ASSIGN(const auto journal, files_.open("-journal"));
+    TRY_ASSIGN(const auto view,
+               storage::rolled_back_view(context_.store, files_.path(), &pipeline_->database()));
+    if (journal == nullptr || view == nullptr) return {};
+    TRY(journal->sync_data());
+    TRY_ASSIGN(const auto file, context_.store.fs().open(files_.path(), {.write = true}));
+    TRY(view->write_to(*file));
+  }
+  if (storage::MountAccess* access = context_.access.load()) access->invalidate(name(), 0, 0);
+  return {};
 }
 
 bool CapturedDatabase::capture_deferred(Caller caller) {

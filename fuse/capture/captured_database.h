@@ -58,6 +58,9 @@ class CapturedDatabase {
   void file_removed();
   /// A program other than SQLite has changed the file set in a way that run() may not have seen.
   void changed_externally();
+  /// Call on a pool thread before a rename of the file, which leaves the journal behind. Durably restores the
+  /// pages that a dead writer has changed, and keeps its journal. Does nothing while the database is open.
+  Result<void> roll_back_hot_journal();
   /// Captures the changes that no file operation commits: writes without a journal, copied files, and the
   /// journal of a client that has gone. Takes no file lock and changes no file (I10). Returns false if the
   /// caller must try again later. Pool threads only.

@@ -50,6 +50,8 @@ class CapturePipeline final : public PageSource {
   // ---- the state of the files ----
 
   bool has_journal() const REQUIRES(mutex_) { return journal_.is_active(); }
+  /// True if capture has seen a client begin the active journal, which therefore belongs to this database.
+  bool has_observed_journal() const REQUIRES(mutex_) { return has_journal() && !journal_.is_hot(); }
   /// True if the database file has been written since its last capture.
   bool has_dirty_pages() const REQUIRES(mutex_) { return journal_.dirty().any(); }
   /// True if a journal is active and the content that its rollback would leave has not been captured.

@@ -159,6 +159,28 @@ class Journals(FileSetCase):
         self.assertTrue((content(path), content(path + "-journal")) == before)
         self.expect_writable("a.db")
 
+    def test_rename_replicates_no_uncommitted_pages(self):
+        path = self.with_hot_journal(self.primary.path("a.db"))
+        self.expect("a.db", 0)
+        content(path)  # fills the kernel's cache
+        os.rename(path, self.primary.path("b.db"))
+        self.expect("b.db", 0)
+        self.assertEqual(read(self.primary.path("b.db")), (300, 0))
+        os.rename(path + "-journal", self.primary.path("b.db-journal"))
+        self.expect("b.db", 0)
+        self.expect_writable("b.db")
+
+    def test_rename_does_not_apply_the_journal_of_another_database(self):
+        live = self.die_after(self.create(self.primary.path("live.db")), "UPDATE t SET text = 'changed' WHERE id < 50")
+        new = self.with_hot_journal(self.primary.path("new.db"))
+        os.rename(new + "-journal", live + "-journal")
+        self.primary.stop()
+        self.primary.start()
+        os.rename(live, self.primary.path("old.db"))
+        os.rename(new, live)
+        self.expect("old.db", 50)
+        self.expect("live.db", 0)
+
     def test_transaction_without_posix_locks_stays_whole(self):
         for number, option in enumerate(LOCKLESS):
             name = f"{number}.db"
