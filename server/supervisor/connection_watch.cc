@@ -33,13 +33,13 @@ Result<void> overwrite_life_file(const std::string& path, std::string_view state
 }  // namespace
 
 Result<pid_t> ConnectionWatch::start(fuse::Mount& mount, DescriptorStore* descriptors,
-                                     const std::string& life) const {
-  TRY_ASSIGN(const UniqueFd abort_file, mount.open_abort_file());
+                                     const std::string& life) {
+  TRY_ASSIGN(abort_file_, mount.open_abort_file());
   SpawnOptions options;
   options.argv = {"internal-watch", std::to_string(::getpid())};
   options.subcommand = true;
   options.signals = ChildSignals::blocked;  // it must outlive the node, and takes SIGUSR1 by sigtimedwait
-  options.descriptors[kWatchedConnection] = abort_file.get();
+  options.descriptors[kWatchedConnection] = abort_file_.get();
   if (descriptors != nullptr) options.argv.push_back(std::to_string(::getppid()));
   if (!life.empty()) {
     TRY(overwrite_life_file(life, storage::kAlive));  // clear an earlier mark

@@ -25,8 +25,9 @@ class ConnectionWatch {
   void keep_up(fuse::Mount& mount, DescriptorStore* descriptors, const std::string& life);
 
  private:
-  Result<pid_t> start(fuse::Mount& mount, DescriptorStore* descriptors, const std::string& life) const;
-  pid_t process_ = 0;  ///< -1: cannot be started
+  Result<pid_t> start(fuse::Mount& mount, DescriptorStore* descriptors, const std::string& life);
+  pid_t process_ = 0;    ///< -1: cannot be started
+  UniqueFd abort_file_;  ///< stays open for abort_connection_of_killed_node()
 };
 
 /// Implements `sluice internal-watch` for the node `parent`. Expects fuse::Mount::open_abort_file as

@@ -8,6 +8,7 @@
 #include <sys/socket.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
+#include <sys/vfs.h>
 #include <unistd.h>
 
 #include <algorithm>
@@ -94,6 +95,28 @@ bool waits_for_mount(const std::string& thread, const std::string& mountpoint) {
   if (S_ISCHR(file.stx_mode)) return file.stx_rdev_major == 10 && file.stx_rdev_minor == 229;
   return (root.stx_attributes & STATX_ATTR_MOUNT_ROOT) != 0 && file.stx_dev_major == root.stx_dev_major &&
          file.stx_dev_minor == root.stx_dev_minor;
+}
+
+/// The path in /proc of a fusectl abort file that `process` has open, or an empty string. Searches all
+/// threads, because an exited main thread has no descriptors.
+std::string find_abort_file(pid_t process) {
+  constexpr int kFusectlMagic = 0x65735543;  // Linux fs/fuse/control.c
+  for (const int id : list_proc(fmt::format("/proc/{}/task", process))) {
+    const std::string directory = fmt::format("/proc/{}/task/{}/fd", process, id);
+    for (const int fd : list_proc(directory)) {
+      std::string path = fmt::format("{}/{}", directory, fd);
+      std::error_code ignored;
+      struct statfs type {};
+      struct statx file {};
+      // The name and the mode come first, because statfs(2) of a file in the mount would wait for a worker.
+      if (std::filesystem::read_symlink(path, ignored).filename() == "abort" &&
+          ::statx(AT_FDCWD, path.c_str(), AT_STATX_DONT_SYNC, STATX_MODE, &file) == 0 &&
+          file.stx_mode == (S_IFREG | S_IWUSR) && ::statfs(path.c_str(), &type) == 0 &&
+          type.f_type == kFusectlMagic)
+        return path;
+    }
+  }
+  return {};
 }
 
 int socket_option(int fd, int name) {
@@ -185,6 +208,24 @@ bool is_dying(pid_t process) {
   if (stat.state != 'D' && stat.state != 'I') return false;
   if ((status_field(process, "SigPnd:", 16) >> (SIGKILL - 1) & 1) != 0) return true;
   return status_field(process, "CoreDumping:", 10) != 0;
+}
+
+void abort_connection_of_killed_node(const std::string& data_dir) {
+  const auto directory = canonical_path(data_dir);
+  if (directory.has_error()) return;
+  UniqueFd lock;
+  std::array<char, 16> text{};  // begins with the holder's PID
+  if (confined::open_regular(confined::absolute(*directory + "/lock"), O_RDONLY, 0, lock) != 0 ||
+      ::read(lock.get(), text.data(), text.size() - 1) <= 0)
+    return;
+  const auto worker = static_cast<pid_t>(std::strtol(text.data(), nullptr, 10));
+  if (!is_dying(worker)) return;
+  // A supervisor has the abort file too, as long as it keeps the connection for a hot restart.
+  const auto parent = static_cast<pid_t>(status_field(worker, "PPid:", 10));
+  if (!find_abort_file(parent).empty()) return;
+  const UniqueFd file(::open(find_abort_file(worker).c_str(), O_WRONLY | O_CLOEXEC));
+  if (file && ::write(file.get(), "1", 1) == 1)
+    LOG_WARN("process {} was killed but had not exited: aborted its FUSE connection", worker);
 }
 
 int pending_exit_status(pid_t process) {

@@ -60,6 +60,9 @@ int pending_exit_status(pid_t process);
 inline constexpr std::size_t kRequestSpace = (1u << 20) + 4096;
 /// True if the main thread has exited or has SIGKILL pending, or if the process is about to dump core.
 bool is_dying(pid_t process);
+/// Aborts the FUSE connection of the last worker of `data_dir`, if that worker was killed, has not exited and
+/// has no supervisor. Does nothing if /proc does not show that process.
+void abort_connection_of_killed_node(const std::string& data_dir);
 
 /// Names the descriptors of the resources that two workers cannot have at once: the lock of the data
 /// directory and the listening sockets. The supervisor can take these from a dead worker that cannot exit.

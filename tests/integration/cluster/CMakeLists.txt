@@ -48,7 +48,7 @@ set(long hands_over_before_it_stops healing_test.FullDisk healing_test.StoreOuta
          pending_databases_stay_until Static.test_rename_and_removal_wait restarts_as_the_primary_dies large_transactions_rollbacks
          UnreadableDestination.test_import_replaces_it waits_for_previous_wal_index_process migration_test.Quorum.test_empty_node
          read_while_its_other_names_change fail_no_request_and_keep_websockets test_frozen_worker_is_replaced
-         Names.test_commands_and_output killed_primary_that_restarts_at_once every_point_survives_compaction)
+         start_frees_a_killed_worker Names.test_commands_and_output killed_primary_that_restarts_at_once every_point_survives_compaction)
 list(JOIN long "|" long)
 # --full repeats these cases on the plain I/O path.
 set(everyday_use backup branch delta durability early_recovery follower confinement containment file_sets files formats identity metadata name_races names ordinary_files replica_clients

@@ -1,5 +1,6 @@
 """Tests hot restart by killing supervised workers under clients that tolerate no errors."""
 
+import contextlib
 import ctypes
 import json
 import os
@@ -13,8 +14,8 @@ import threading
 import time
 import unittest
 
-from cases import BINARY, ClusterCase, as_root, connect, count, fill, integrity, script_command, wait_same_position, wait_until
-from nodes import SupervisedNode, child_of, detach, is_mounted
+from cases import BINARY, FORWARD, ClusterCase, as_root, connect, count, fill, integrity, script_command, wait_same_position, wait_until
+from nodes import SupervisedNode, child_of, detach, has_exited, is_mounted
 
 CLIENT = script_command("hot_restart_client.py")
 SECONDS = float(os.environ.get("SLUICE_HOT_RESTART_SECONDS", "6"))
@@ -414,6 +415,40 @@ class Ends(HotRestartCase):
         node.start()
         self.assertEqual(count(node.path("a.db")), 10)
         node.stop()
+
+    def test_start_frees_a_killed_worker_that_waits_for_its_own_mount(self):
+        flags = FORWARD + ["--sync", "2"]
+        primary = self.supervised_node("primary", extra=flags)
+        replica = self.node("replica", primary, flags)
+
+        def write_until_error(db):
+            with contextlib.suppress(sqlite3.Error):
+                for _ in range(1000):
+                    db.execute("UPDATE t SET text = randomblob(20000)")
+
+        for attempt in range(40):  # the kill has to hit the primary's write for the replica
+            replica.wait_ready()
+            with contextlib.closing(connect(replica.path(f"{attempt}.db"), check_same_thread=False)) as db:
+                db.execute("PRAGMA journal_mode=wal")
+                fill(db, 10)
+                worker = primary.worker()
+                watch = wait_until(lambda of=worker: child_of(of, "internal-watch"), 30, "a watch")
+                writer = threading.Thread(target=write_until_error, args=(db,))
+                writer.start()
+                time.sleep(0.1)
+                for pid in (watch, primary.process.pid, worker):
+                    with contextlib.suppress(ProcessLookupError):
+                        os.kill(pid, signal.SIGKILL)
+                primary.process.wait(30)
+                time.sleep(0.3)
+                was_stuck = not has_exited(worker)
+                primary.start()
+                self.assertTrue(has_exited(worker))
+                writer.join()
+            self.assertEqual(integrity(primary.path(f"{attempt}.db")), "ok")
+            if was_stuck:
+                return
+        self.fail("no kill left the worker waiting")
 
     def test_application_survives_hot_restart(self):
         node = SupervisedNode(BINARY, self.root, "app")
