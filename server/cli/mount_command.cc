@@ -205,7 +205,6 @@ int run_mount(MountArguments arguments) {
   init_logging({.json = config->log_json, .debug = config->debug});
   if (link) return run_worker(*config, *link);
   for (const std::string& warning : config->warnings) print_error("warning: " + warning);
-  abort_connection_of_killed_node(config->data_dir);
   create_mount_point(config->mountpoint);
   const Result<UniqueFd> announcement = announce_node(*config);
   if (announcement.has_error()) return report_failed_start(announcement.error());

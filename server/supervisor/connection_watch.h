@@ -27,7 +27,7 @@ class ConnectionWatch {
  private:
   Result<pid_t> start(fuse::Mount& mount, DescriptorStore* descriptors, const std::string& life);
   pid_t process_ = 0;    ///< -1: cannot be started
-  UniqueFd abort_file_;  ///< stays open for abort_connection_of_killed_node()
+  UniqueFd abort_file_;  ///< stays open, so that the next supervisor can find it in /proc
 };
 
 /// Implements `sluice internal-watch` for the node `parent`. Expects fuse::Mount::open_abort_file as

@@ -157,8 +157,14 @@ Result<void> Supervisor::prepare(std::string_view config_text) {
 }
 
 int Supervisor::run() {
-  start();
-  while (!(code_ && worker_.pid < 0 && !application_)) poll_once();
+  if (const Result<UniqueFd> reservation = reserve_data_directory(config_.data_dir)) {
+    start();
+    while (!code_ || worker_.pid >= 0) poll_once();
+  } else {
+    LOG_ERROR("cannot start: {}", reservation.error().message);
+    code_ = reservation.error().code == Errc::invalid_argument ? kExitUsage : kExitFailure;
+  }
+  while (application_) poll_once();
   if (!served_ && !stop_ && *code_ != kExitOk && !config_.exit_on_error) wait_after_failed_start(signals_);
   return *code_;
 }

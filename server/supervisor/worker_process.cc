@@ -4,6 +4,7 @@
 #include <fcntl.h>
 #include <fmt/format.h>
 #include <netinet/in.h>
+#include <sys/file.h>
 #include <sys/mman.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
@@ -18,8 +19,10 @@
 #include <cstring>
 #include <filesystem>
 #include <sstream>
+#include <thread>
 
 #include "base/bytes.h"
+#include "base/clock.h"
 #include "base/log.h"
 #include "base/os.h"
 #include "base/subprocess.h"
@@ -119,6 +122,16 @@ std::string find_abort_file(pid_t process) {
   return {};
 }
 
+/// The PID at the start of a data directory's lock file, or 0.
+pid_t last_worker(int data_directory) {
+  UniqueFd lock;
+  std::array<char, 16> text{};
+  if (confined::open_regular({data_directory, "lock"}, O_RDONLY, 0, lock) != 0 ||
+      ::read(lock.get(), text.data(), text.size() - 1) <= 0)
+    return 0;
+  return static_cast<pid_t>(std::strtol(text.data(), nullptr, 10));
+}
+
 int socket_option(int fd, int name) {
   int value = 0;
   socklen_t size = sizeof value;
@@ -210,22 +223,27 @@ bool is_dying(pid_t process) {
   return status_field(process, "CoreDumping:", 10) != 0;
 }
 
-void abort_connection_of_killed_node(const std::string& data_dir) {
-  const auto directory = canonical_path(data_dir);
-  if (directory.has_error()) return;
-  UniqueFd lock;
-  std::array<char, 16> text{};  // begins with the holder's PID
-  if (confined::open_regular(confined::absolute(*directory + "/lock"), O_RDONLY, 0, lock) != 0 ||
-      ::read(lock.get(), text.data(), text.size() - 1) <= 0)
-    return;
-  const auto worker = static_cast<pid_t>(std::strtol(text.data(), nullptr, 10));
-  if (!is_dying(worker)) return;
-  // A supervisor has the abort file too, as long as it keeps the connection for a hot restart.
-  const auto parent = static_cast<pid_t>(status_field(worker, "PPid:", 10));
-  if (!find_abort_file(parent).empty()) return;
-  const UniqueFd file(::open(find_abort_file(worker).c_str(), O_WRONLY | O_CLOEXEC));
-  if (file && ::write(file.get(), "1", 1) == 1)
-    LOG_WARN("process {} was killed but had not exited: aborted its FUSE connection", worker);
+Result<UniqueFd> reserve_data_directory(const std::string& data_dir) {
+  constexpr auto kExitWait = std::chrono::seconds(1);  // for a supervisor that has just been killed
+  TRY(real_file_system().make_directories(data_dir));
+  UniqueFd directory(::open(data_dir.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC));
+  if (!directory) return errno_error("open " + data_dir, errno);
+  for (const MonotonicTime deadline = deadline_in(kExitWait);
+       ::flock(directory.get(), LOCK_EX | LOCK_NB) != 0;) {
+    if (errno != EWOULDBLOCK) return directory;  // the file system cannot lock a directory
+    if (monotonic_now() >= deadline)
+      return make_error(
+          Errc::in_use,
+          fmt::format("data directory {} is in use by process {}; stop it, or use another --data directory",
+                      data_dir, last_worker(directory.get())));
+    std::this_thread::sleep_for(std::chrono::milliseconds(10));
+  }
+  if (const pid_t worker = last_worker(directory.get()); is_dying(worker)) {
+    const UniqueFd file(::open(find_abort_file(worker).c_str(), O_WRONLY | O_CLOEXEC));
+    if (file && ::write(file.get(), "1", 1) == 1)
+      LOG_WARN("process {} was killed but had not exited: aborted its FUSE connection", worker);
+  }
+  return directory;
 }
 
 int pending_exit_status(pid_t process) {

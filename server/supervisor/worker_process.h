@@ -60,9 +60,10 @@ int pending_exit_status(pid_t process);
 inline constexpr std::size_t kRequestSpace = (1u << 20) + 4096;
 /// True if the main thread has exited or has SIGKILL pending, or if the process is about to dump core.
 bool is_dying(pid_t process);
-/// Aborts the FUSE connection of the last worker of `data_dir`, if that worker was killed, has not exited and
-/// has no supervisor. Does nothing if /proc does not show that process.
-void abort_connection_of_killed_node(const std::string& data_dir);
+/// Creates `data_dir`, and keeps other supervisors out of it until the returned descriptor is closed. The
+/// worker's lock cannot do that, because it is free during a hot restart. Also aborts the FUSE connection of
+/// a killed worker that has not exited, if /proc shows it. Errc::in_use: another supervisor runs.
+Result<UniqueFd> reserve_data_directory(const std::string& data_dir);
 
 /// Names the descriptors of the resources that two workers cannot have at once: the lock of the data
 /// directory and the listening sockets. The supervisor can take these from a dead worker that cannot exit.

@@ -416,6 +416,21 @@ class Ends(HotRestartCase):
         self.assertEqual(count(node.path("a.db")), 10)
         node.stop()
 
+    def test_second_node_cannot_start_between_two_workers(self):
+        node = self.supervised_node("primary")
+        db = self.write(node)
+        self.addCleanup(db.close)
+        with as_root():
+            second = subprocess.Popen([BINARY, "mount", "--data", node.data, "--listen", "127.0.0.1:0", node.mount + "2"],
+                                      stderr=subprocess.PIPE, text=True)
+        self.addCleanup(second.wait, 60)
+        self.addCleanup(second.terminate)
+        time.sleep(0.1)  # it now waits for the data directory
+        worker = node.kill_worker()
+        self.assertIn("is in use by process", second.communicate(timeout=30)[1])
+        node.wait_worker(after=worker)
+        db.execute("DELETE FROM t")
+
     def test_start_frees_a_killed_worker_that_waits_for_its_own_mount(self):
         flags = FORWARD + ["--sync", "2"]
         primary = self.supervised_node("primary", extra=flags)
