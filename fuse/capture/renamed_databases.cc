@@ -17,7 +17,10 @@ Result<void> RenamedDatabases::begin() {
     MutexLock lock(move.target->pipeline().mutex());
     TRY(move.target->pipeline().check_health());
   }
-  TRY(storage::begin_rename(context_.store, from_, to_));
+  CapturedDatabase& target = *moves_.front().target;
+  const bool has_stale_side_files = target.name() == to_ && !target.pipeline().database().deleted() &&
+                                    target.leftover_wal().origin() != storage::LeftoverWal::Origin::copied_in;
+  TRY(storage::begin_rename(context_.store, from_, to_, has_stale_side_files));
   for (const Move& move : moves_)
     if (move.target->name() != to_) move.target->pipeline().freeze();
   // The manifest shows a directory's new name before it lists the renames of its databases. A replica must

@@ -187,6 +187,8 @@ int ConnectionFence::rename(const ObserverSwitch::Use& observer, const Op& op, F
   if (leaves) side_files_.note(fenced.front().database, fenced.front().nodes, source.st_ino);
   if (replaces) side_files_.note(fenced.back().database, fenced.back().nodes, 0);
   if (target_has_wal) side_files_.note_wal(to);
+  if (!op.replaces)
+    remove_leftovers(to, source.st_ino);  // now, so that a crash cannot pair them with the file
   if (const int rc = perform(); rc != 0) return rc;
   remove_leftovers(to, source.st_ino);
   if (op.file != FileKind::database) return 0;

@@ -55,7 +55,10 @@ void LeftoverWal::opened_by_sqlite() {
 bool LeftoverWal::is_left_by_client() {
   MutexLock lock(pipeline_.mutex());
   const DatabaseFiles& files = pipeline_.files();
-  if (origin_ != Origin::client || files.wal() == nullptr || exists_locked()) return false;
+  // Origin::unknown counts, because a restart forgets that clients wrote the WAL.
+  const bool is_clients =
+      origin_ == Origin::client || (origin_ == Origin::unknown && !pipeline_.database().deleted());
+  if (!is_clients || files.wal() == nullptr || exists_locked()) return false;
   const auto size = files.wal()->size();
   return size.has_value() && *size > sqlite::kWalHeaderSize;
 }

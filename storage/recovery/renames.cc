@@ -75,17 +75,41 @@ Result<void> carry_wal(const Store& store, const std::string& from, const std::s
   return sync_parents(store, from, to);
 }
 
+// The previous process may have died before it had removed the WAL or journal of the replaced database.
+// SQLite would apply them to the renamed file.
+Result<void> set_side_files_aside(Store& store, const std::string& name) {
+  for (const std::string& side : {name + "-wal", name + "-journal"}) {
+    TRY_ASSIGN(const bool exists, file_exists(store.fs(), store.backing_path(side)));
+    if (!exists) continue;
+    const std::string kept =
+        fmt::format("{}/{}-replaced-{}", store.lost_found_dir(), escape_name(side), store.clock().wall_ms());
+    TRY(store.fs().rename(store.backing_path(side), kept));
+    LOG_WARN("{} belongs to a database that was replaced: moved to {}", side, kept);
+  }
+  TRY(store.fs().sync_directory(store.lost_found_dir()));
+  return store.fs().sync_directory(parent_directory(store.backing_path(name)));
+}
+
 // The files may have commits that the source's log lacks, so the target is compared with them afterwards.
 Result<void> recover_on_primary(Store& store) {
   const auto marker =
-      read_file(store.fs(), store.markers().path(Marker::rename, ""), 2 * kMaxManifestPath + 1);
+      read_file(store.fs(), store.markers().path(Marker::rename, ""), 2 * kMaxManifestPath + 2);
   if (marker.has_error()) return marker.error().code == Errc::not_found ? Result<void>() : marker.error();
-  const std::string_view paths = as_text(*marker);
+  std::string_view paths = as_text(*marker);
+  const bool has_stale_side_files = paths.ends_with('\0');  // see docs/internals/formats.md
+  if (has_stale_side_files) paths.remove_suffix(1);
   const std::string from(paths.substr(0, paths.find('\0')));
   const std::string to(paths.substr(std::min(from.size() + 1, paths.size())));
   TRY_ASSIGN(Renames unlisted, find_unlisted(store, from, to));
   if (!unlisted.empty()) TRY(sync_parents(store, from, to));
-  if (!unlisted.empty() && unlisted.front().from == from) TRY(carry_wal(store, from, to));
+  if (!unlisted.empty() && unlisted.front().from == from) {
+    if (has_stale_side_files) {
+      TRY(set_side_files_aside(store, to));
+      // Clears the flag: carry_wal() may move the source's WAL to `to`, and a repeated recovery must keep it.
+      TRY(store.markers().write(Marker::rename, "", as_bytes(paths)));
+    }
+    TRY(carry_wal(store, from, to));
+  }
   ManifestRecorder(store, store.epochs().adopted()).record_renames(std::move(unlisted));
   store.manifest_file().sync();
 
@@ -212,11 +236,14 @@ Result<void> log_source(Database& source, const Rename& rename, NodeId node) {
   return {};
 }
 
-Result<void> begin_rename(const Store& store, const std::string& from, const std::string& to) {
+Result<void> begin_rename(const Store& store, const std::string& from, const std::string& to,
+                          bool has_stale_side_files) {
   TRY_ASSIGN(const bool is_unfinished, store.markers().exists(Marker::rename, ""));
   if (is_unfinished)
     return make_error(Errc::io, "an earlier rename could not be logged; fix the cause and restart the node");
-  Result<void> written = store.markers().write(Marker::rename, "", as_bytes(from + '\0' + to));
+  std::string paths = from + '\0' + to;
+  if (has_stale_side_files) paths += '\0';
+  Result<void> written = store.markers().write(Marker::rename, "", as_bytes(paths));
   if (written.has_error()) end_rename(store);  // the marker may exist, and would refuse the next rename
   return written;
 }

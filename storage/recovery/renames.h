@@ -22,8 +22,10 @@ Result<void> log_target(Database& target, const Rename& rename, const PageSums& 
 Result<void> log_source(Database& source, const Rename& rename, NodeId node) REQUIRES(source.commit_mutex());
 
 /// A primary calls these before it renames a file or directory with databases, and after it has logged or
-/// abandoned that. The first one is durable.
-Result<void> begin_rename(const Store& store, const std::string& from, const std::string& to);
+/// abandoned that. The first one is durable. `has_stale_side_files`: any WAL or journal of `to` belongs to a
+/// database that the rename replaces.
+Result<void> begin_rename(const Store& store, const std::string& from, const std::string& to,
+                          bool has_stale_side_files);
 void end_rename(const Store& store);
 
 /// Completes a rename that the previous process has begun, in either role. Call it before any other recovery.

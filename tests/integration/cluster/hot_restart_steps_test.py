@@ -12,7 +12,7 @@ import sqlite3
 import subprocess
 import unittest
 
-from cases import BINARY, ClusterCase, as_root, connect, integrity, wait_same_position, wait_until
+from cases import BINARY, ClusterCase, as_root, connect, count, integrity, wait_same_position, wait_until
 from nodes import Node, SupervisedNode
 
 FLAGS = ["--replica-writes", "forward", "--sync", "2", "--sync-timeout", "60s"]
@@ -284,6 +284,63 @@ class AtEveryStep(StepCase):
 
     def test_rename_of_a_database_whose_client_was_killed(self):
         self.sweep_renames_with_a_wal(kills_client=True)
+
+    def prepare_replacement(self, node, step):
+        """Creates STEP.new, and STEP.db with a table that is only in its WAL. Returns the connection to STEP.db."""
+        with contextlib.closing(connect(node.path(f"{step}.new"), timeout=60)) as db:
+            db.executescript("PRAGMA journal_mode=wal; CREATE TABLE t(new)")
+        client = self.connection_process(node.path(f"{step}.db"), timeout=60)
+        client.execute("PRAGMA journal_mode=wal", "CREATE TABLE t(old)")
+        return client
+
+    def check_replacement(self, primary, step):
+        name, column = f"{step}.db", "old" if os.path.exists(primary.path(f"{step}.new")) else "new"
+        with contextlib.closing(connect(primary.path(name), timeout=60)) as db:
+            db.execute(f"INSERT INTO t({column}) VALUES(1)")
+        wait_same_position(primary, self.replica, name)
+        for node in (primary, self.replica):
+            self.assertEqual((count(node.path(name)), integrity(node.path(name))), (1, "ok"))
+            node.verify(name)
+
+    def sweep_replacements(self, kills_client):
+        clients = []
+
+        def prepare(step):
+            clients.append(self.prepare_replacement(self.primary, step))
+            if kills_client:
+                clients[-1].kill()
+
+        def check(step):
+            self.check_replacement(self.primary, step)
+            clients[-1].kill()
+            prepare(step + 1)
+
+        prepare(1)
+        self.sweep(self.primary, lambda step: os.rename(self.primary.path(f"{step}.new"), self.primary.path(f"{step}.db")), check)
+
+    def test_rename_over_an_open_database(self):
+        self.sweep_replacements(kills_client=False)
+
+    def test_rename_over_a_database_whose_client_was_killed(self):
+        self.sweep_replacements(kills_client=True)
+
+    def test_rename_over_an_open_database_without_hot_restart(self):
+        node = self.start("cold", None, Node, ["SLUICE_STEP_WITHOUT_SUPERVISOR=1"])
+        self.replica = self.start("cold-replica", node.url)
+        counter = self.counters[node.name]
+        for step in range(1, 200):
+            client = self.prepare_replacement(node, step)
+            counter.value = step
+            with contextlib.suppress(OSError):
+                os.rename(node.path(f"{step}.new"), node.path(f"{step}.db"))
+            client.kill()
+            node.kill()
+            counter.value, was_interrupted = 0, counter.value <= 0
+            node.start()
+            self.check_replacement(node, step)
+            if not was_interrupted:
+                return
+        self.fail("the rename has no end")
 
     def test_rename_on_a_replica_without_hot_restart(self):
         """A replica that needs a snapshot after the kill would lose the database if it became the primary."""
