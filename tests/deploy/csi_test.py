@@ -313,10 +313,10 @@ class Sidecars(PluginCase):
         acknowledged = set()
         for number in range(8):
             writers = [subprocess.Popen([*in_container(), sys.executable, "-Iuc", writer, node.path("app.db")], text=True,
-                                        stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) for node in nodes]
+                                        stdout=subprocess.PIPE) for node in nodes]
             for process in writers:
                 rows = [line.strip() for line in itertools.islice(process.stdout, 20)]
-                self.assertEqual(len(rows), 20)
+                self.assertEqual(len(rows), 20, "\n".join(node.log_tail() for node in nodes))
                 acknowledged.update(rows)
             victim = next(node for node in nodes if node.is_primary() == (number % 2 == 0))
             if number % 4 < 2:
