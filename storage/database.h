@@ -143,6 +143,10 @@ class Database {
   /// Gives the next change set a new identity, because it is not the result of a SQLite transaction (I11). A
   /// commit() that finds no change cancels this. Thread-safe.
   void renew_identity() { renew_identity_ = true; }
+  /// True while the WAL may have a forwarded commit that the node is about to add to the wal-index.
+  /// Thread-safe.
+  bool is_publishing() const { return is_publishing_; }
+  void set_publishing(bool value) { is_publishing_ = value; }
   /// The identity for `next`, a record that this node is about to append. Its other fields must be set.
   DatabaseId identity_for(const RecordInfo& next) const EXCLUDES(state_mutex_);
 
@@ -225,6 +229,7 @@ class Database {
   std::string branched_from_ GUARDED_BY(state_mutex_);
   std::atomic<bool> expired_{false};  ///< changes under the commit lock
   std::atomic<bool> renew_identity_{false};
+  std::atomic<bool> is_publishing_{false};
   std::atomic<DatabaseObserver*> observer_{nullptr};
 };
 

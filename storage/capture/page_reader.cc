@@ -11,6 +11,8 @@
 namespace sluice::storage {
 
 Result<void> PageReader::extend_overlay(bool use_index) {
+  // For an unpublished frame, the wal-index can still have the page number from before the WAL's restart.
+  if (database_.is_publishing()) use_index = false;
   return cursor_.overlay().extend(*files_.wal(), cursor_.header().page_size, cursor_.position().frame,
                                   use_index ? files_.index().get() : nullptr);
 }

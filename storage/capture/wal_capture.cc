@@ -165,6 +165,8 @@ Result<void> WalCapture::capture_live(const IndexState& index, Trigger trigger) 
       // client left. Until it shares that lock, the old content says nothing about the WAL. A gate comes from
       // a client that is past this point.
       if (!files_.index()->is_initialized()) return {};
+      // Before that client connected, capture_dead() may have taken a forwarded commit from the WAL alone.
+      if (database_.is_publishing()) return {};
       TRY_ASSIGN(const IndexState again, files_.index()->read());
       if (again.state != HeaderState::valid || again.position() != index.position()) return {};
     }

@@ -325,8 +325,11 @@ Result<void> MountWriter::publish(const CommitImage& image, const ChangeSetHeade
   }
   MutexLock lock(publish_mutex_);
   if (ended_) return ended();
-  TRY(writer_->seal(head.commit));  // the mount delays this write until the quorum has the commit
-  return writer_->publish(head.pos, head.commit);
+  database_->set_publishing(true);
+  Result<void> done = writer_->seal(head.commit);  // the mount delays this until the quorum has the commit
+  if (done.has_value()) done = writer_->publish(head.pos, head.commit);
+  database_->set_publishing(false);
+  return done;
 }
 
 void MountWriter::checkpoint_if_due() {

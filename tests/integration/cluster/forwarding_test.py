@@ -17,7 +17,7 @@ import unittest
 from cases import BINARY, FORWARD, OTHER_USER, USER, ClusterCase, as_root, as_user, connect, count, fill, integrity, wait_same_position, wait_until
 from cluster_nodes import ClusterNode, Etcd, Loopback
 from halt_test import IDLER, Halted
-from nodes import DIE_WITH_PARENT, SupervisedNode, detach, fill_disk, small_disk
+from nodes import DIE_WITH_PARENT, SupervisedNode, child_of, detach, fill_disk, small_disk
 from proxy import Proxy
 
 DATABASE = "app.db"
@@ -248,6 +248,39 @@ class Contention(ForwardingCase):
         self.assertEqual(halted.wait(), 0)
         query(nodes[2].path(DATABASE), "INSERT INTO t(text) VALUES('after')")
         self.expect_rows(nodes, 103)
+
+
+class FirstClientOfThePrimary(ForwardingCase):
+    """It connects while a forwarded commit is in the WAL, but not yet in the wal-index."""
+
+    def check_commit(self, *flags):
+        flags = [*FORWARD, "--io", "plain", *flags]  # a child process then updates the wal-index
+        primary = self.node("primary", extra=flags)
+        replica = self.node("replica", primary, flags)
+        replica.wait_ready()
+        writer = self.connection_process(replica.path(DATABASE), timeout=30)
+        writer.execute("PRAGMA journal_mode=wal", "CREATE TABLE t(x)", "BEGIN IMMEDIATE", "INSERT INTO t VALUES(1)")
+        reader = self.connection_process(primary.path(DATABASE), timeout=30)
+        index_process = child_of(primary.worker(), "internal-wal-index")
+        with concurrent.futures.ThreadPoolExecutor() as pool, contextlib.ExitStack() as stack:
+            os.kill(index_process, signal.SIGSTOP)
+            stack.callback(os.kill, index_process, signal.SIGCONT)
+            committed = pool.submit(writer.execute, "COMMIT")
+            time.sleep(0.3)
+            for suffix in ("", "-wal"):  # as a client does before it opens the -shm
+                stack.callback(os.close, os.open(primary.path(DATABASE + suffix), os.O_RDWR))
+            time.sleep(0.3)
+            read = pool.submit(reader.execute, "SELECT * FROM t")
+            time.sleep(0.3)
+        committed.result()
+        read.result()
+        self.assertEqual([count(node.path(DATABASE)) for node in (primary, replica)], [1, 1])
+
+    def test_asynchronous_commit_succeeds(self):
+        self.check_commit()
+
+    def test_quorum_commit_succeeds(self):
+        self.check_commit("--sync", "2")
 
 
 class Faults(ForwardingCase):
