@@ -741,7 +741,7 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
   RenamedDatabases renamed(context_, from, to,
                            moves.has_value() ? *moves : std::vector<RenamedDatabases::Move>());
   Result<void> begun = op.file == FileKind::database ? source->roll_back_hot_journal() : Result<void>();
-  if (begun.has_value()) begun = moves.has_value() ? renamed.begin() : moves.error();
+  if (begun.has_value()) begun = moves.has_value() ? renamed.begin(find(to)) : moves.error();
   if (begun.has_error()) {
     LOG_WARN("cannot rename {} to {}: {}", from, to, begun.error().message);
     return begun.error().code == Errc::no_space ? ENOSPC : EIO;
@@ -775,7 +775,8 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
       done.has_error())
     LOG_ERROR("{0}: {1}; rename {2}-wal to {0}-wal, or its last commits are lost", to, done.error().message,
               from);
-  if (receiver != nullptr) receiver->leftover_wal().set_origin(LeftoverWal::Origin::copied_in);
+  if (receiver != nullptr && !to.ends_with("-shm"))
+    receiver->leftover_wal().set_origin(LeftoverWal::Origin::copied_in);
   renamed.log(options_.recorder, carries_wal);
   std::set<DatabasePtr> unlogged(sources.begin(), sources.end());
   for (const RenamedDatabases::Move& move : renamed.moves()) {

@@ -11,15 +11,20 @@ using Coverage = CapturePipeline::Coverage;
 
 // A client can open a database in a renamed directory before the rename has returned. A target without
 // content has no clients yet, and is frozen first.
-Result<void> RenamedDatabases::begin() {
-  if (moves_.empty()) return {};
+Result<void> RenamedDatabases::begin(const std::shared_ptr<CapturedDatabase>& target) {
+  const bool has_stale_side_files =
+      target != nullptr && !target->pipeline().database().deleted() &&
+      target->leftover_wal().origin() != storage::LeftoverWal::Origin::copied_in;
+  if (moves_.empty()) {
+    if (!has_stale_side_files) return {};
+    TRY_ASSIGN(const bool has_begun, storage::begin_replacement(context_.store, from_, to_));
+    if (has_begun) replaced_without_move_ = target;
+    return {};
+  }
   for (const Move& move : moves_) {
     MutexLock lock(move.target->pipeline().mutex());
     TRY(move.target->pipeline().check_health());
   }
-  CapturedDatabase& target = *moves_.front().target;
-  const bool has_stale_side_files = target.name() == to_ && !target.pipeline().database().deleted() &&
-                                    target.leftover_wal().origin() != storage::LeftoverWal::Origin::copied_in;
   TRY(storage::begin_rename(context_.store, from_, to_, has_stale_side_files));
   for (const Move& move : moves_)
     if (move.target->name() != to_) move.target->pipeline().freeze();
@@ -32,7 +37,7 @@ Result<void> RenamedDatabases::begin() {
 void RenamedDatabases::cancel() {
   context_.store.manifest().end_batch();
   for (const Move& move : moves_) move.target->pipeline().expect_replacement(false);
-  if (!moves_.empty()) storage::end_rename(context_.store);
+  if (!moves_.empty() || replaced_without_move_ != nullptr) storage::end_rename(context_.store);
 }
 
 void RenamedDatabases::freeze() {
@@ -97,6 +102,11 @@ Result<void> RenamedDatabases::log_move(const Move& move, const storage::Rename&
 }
 
 void RenamedDatabases::log(const storage::ManifestRecorder* recorder, bool has_merged_wal) {
+  if (replaced_without_move_ != nullptr) {
+    // While the marker exists, the next start would remove the WAL of the new file's clients.
+    const Result<void> ended = storage::end_replacement(context_.store, to_);
+    if (ended.has_error()) replaced_without_move_->pipeline().reject(ended.error(), true);
+  }
   if (moves_.empty()) return context_.store.manifest().end_batch();
   storage::Renames renames;
   for (const Move& move : moves_) renames.push_back(describe(move));

@@ -22,8 +22,9 @@ class RenamedDatabases {
       : context_(context), from_(std::move(from)), to_(std::move(to)), moves_(std::move(moves)) {}
 
   const std::vector<Move>& moves() const { return moves_; }
-  /// Call before the rename. After an error, it must not happen.
-  Result<void> begin();
+  /// Call before the rename. After an error, it must not happen. `target` is the database that has the new
+  /// name, or null.
+  Result<void> begin(const std::shared_ptr<CapturedDatabase>& target);
   /// Call if the rename has failed.
   void cancel();
   /// Call as soon as the rename has happened.
@@ -42,6 +43,7 @@ class RenamedDatabases {
   const std::string from_;
   const std::string to_;
   std::vector<Move> moves_;
+  std::shared_ptr<CapturedDatabase> replaced_without_move_;  ///< see storage::begin_replacement()
 };
 
 }  // namespace sluice::fuse

@@ -15,6 +15,9 @@
 namespace sluice::storage {
 namespace {
 
+/// In the rename marker, it precedes an inode number. No path starts with it.
+constexpr char kInodePrefix = '/';
+
 Result<bool> exists_only_at(const Store& store, const std::string& present, const std::string& absent) {
   TRY_ASSIGN(const bool has_other, file_exists(store.fs(), store.backing_path(absent)));
   return has_other ? Result<bool>(false) : file_exists(store.fs(), store.backing_path(present));
@@ -90,6 +93,30 @@ Result<void> set_side_files_aside(Store& store, const std::string& name) {
   return store.fs().sync_directory(parent_directory(store.backing_path(name)));
 }
 
+// Returns the number as text, or an empty string if the file is missing.
+Result<std::string> inode_of(const Store& store, const std::string& name) {
+  struct stat st {};
+  const int err = confined::stat(store.fs().locate(store.backing_path(name)), st);
+  if (err != 0 && err != ENOENT && err != ENOTDIR) return errno_error("stat " + name, err);
+  return err == 0 ? std::to_string(st.st_ino) : std::string();
+}
+
+Result<void> write_marker(const Store& store, const std::string& content) {
+  TRY_ASSIGN(const bool is_unfinished, store.markers().exists(Marker::rename, ""));
+  if (is_unfinished)
+    return make_error(Errc::io, "an earlier rename could not be logged; fix the cause and restart the node");
+  Result<void> written = store.markers().write(Marker::rename, "", as_bytes(content));
+  if (written.has_error()) end_rename(store);  // the marker may exist, and would refuse the next rename
+  return written;
+}
+
+// A missing source would not prove that the rename has happened, because a power loss can undo its creation.
+Result<void> recover_replacement(Store& store, const std::string& to, const std::string& source_inode) {
+  TRY_ASSIGN(const std::string inode, inode_of(store, to));
+  if (inode == source_inode && !is_wal_copied_in(store, to)) TRY(set_side_files_aside(store, to));
+  return store.markers().remove(Marker::rename, "");
+}
+
 // The files may have commits that the source's log lacks, so the target is compared with them afterwards.
 Result<void> recover_on_primary(Store& store) {
   const auto marker =
@@ -100,6 +127,7 @@ Result<void> recover_on_primary(Store& store) {
   if (has_stale_side_files) paths.remove_suffix(1);
   const std::string from(paths.substr(0, paths.find('\0')));
   const std::string to(paths.substr(std::min(from.size() + 1, paths.size())));
+  if (from.starts_with(kInodePrefix)) return recover_replacement(store, to, from.substr(1));
   TRY_ASSIGN(Renames unlisted, find_unlisted(store, from, to));
   if (!unlisted.empty()) TRY(sync_parents(store, from, to));
   if (!unlisted.empty() && unlisted.front().from == from) {
@@ -238,14 +266,21 @@ Result<void> log_source(Database& source, const Rename& rename, NodeId node) {
 
 Result<void> begin_rename(const Store& store, const std::string& from, const std::string& to,
                           bool has_stale_side_files) {
-  TRY_ASSIGN(const bool is_unfinished, store.markers().exists(Marker::rename, ""));
-  if (is_unfinished)
-    return make_error(Errc::io, "an earlier rename could not be logged; fix the cause and restart the node");
   std::string paths = from + '\0' + to;
   if (has_stale_side_files) paths += '\0';
-  Result<void> written = store.markers().write(Marker::rename, "", as_bytes(paths));
-  if (written.has_error()) end_rename(store);  // the marker may exist, and would refuse the next rename
-  return written;
+  return write_marker(store, paths);
+}
+
+Result<bool> begin_replacement(const Store& store, const std::string& from, const std::string& to) {
+  TRY_ASSIGN(const std::string inode, inode_of(store, from));
+  if (inode.empty()) return false;
+  TRY(write_marker(store, kInodePrefix + inode + '\0' + to + '\0'));
+  return true;
+}
+
+Result<void> end_replacement(const Store& store, const std::string& to) {
+  TRY(store.fs().sync_directory(parent_directory(store.backing_path(to))));
+  return store.markers().remove(Marker::rename, "");
 }
 
 // Needs no sync. Capture syncs a rescan marker in the same directory before a database file is removed or

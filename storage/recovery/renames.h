@@ -28,6 +28,14 @@ Result<void> begin_rename(const Store& store, const std::string& from, const std
                           bool has_stale_side_files);
 void end_rename(const Store& store);
 
+/// Takes the place of begin_rename() if a file without a change log, such as an encrypted copy, replaces the
+/// database `to`. The mount moves the old WAL and journal to lost+found after the rename; after a crash,
+/// recovery does. Durable. Does nothing and returns false if `from` was renamed before a hot restart.
+Result<bool> begin_replacement(const Store& store, const std::string& from, const std::string& to);
+/// Call it before replying to the rename, while the kernel keeps clients from creating a new WAL. Durable.
+/// If the rename has failed, call end_rename() instead.
+Result<void> end_replacement(const Store& store, const std::string& to);
+
 /// Completes a rename that the previous process has begun, in either role. Call it before any other recovery.
 Result<void> recover_renames(Store& store);
 

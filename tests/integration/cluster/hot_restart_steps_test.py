@@ -8,6 +8,7 @@ import ctypes
 import itertools
 import mmap
 import os
+import shutil
 import sqlite3
 import subprocess
 import unittest
@@ -19,6 +20,11 @@ FLAGS = ["--replica-writes", "forward", "--sync", "2", "--sync-timeout", "60s"]
 BANK = "bank.db"
 ACCOUNTS = "abc"
 BALANCES = "SELECT a.n, b.n, c.n FROM a, b, c"
+
+
+def sqlcipher(path, script):
+    """Returns the words of the output."""
+    return subprocess.check_output(["sqlcipher", path, f"PRAGMA key='k'; PRAGMA kdf_iter=1; {script}"], text=True, timeout=60).split()
 
 
 class StepCase(ClusterCase):
@@ -285,16 +291,28 @@ class AtEveryStep(StepCase):
     def test_rename_of_a_database_whose_client_was_killed(self):
         self.sweep_renames_with_a_wal(kills_client=True)
 
-    def prepare_replacement(self, node, step):
+    def prepare_replacement(self, node, step, is_encrypted_copy):
         """Creates STEP.new, and STEP.db with a table that is only in its WAL. Returns the connection to STEP.db."""
-        with contextlib.closing(connect(node.path(f"{step}.new"), timeout=60)) as db:
-            db.executescript("PRAGMA journal_mode=wal; CREATE TABLE t(new)")
+        script = "PRAGMA journal_mode=wal; CREATE TABLE t(new)"
+        if is_encrypted_copy:  # it is an ordinary file until SQLite opens it
+            original = os.path.join(self.root, f"{step}.original")
+            sqlcipher(original, script)
+            shutil.copyfile(original, node.path(f"{step}.new"))
+        else:
+            with contextlib.closing(connect(node.path(f"{step}.new"), timeout=60)) as db:
+                db.executescript(script)
         client = self.connection_process(node.path(f"{step}.db"), timeout=60)
         client.execute("PRAGMA journal_mode=wal", "CREATE TABLE t(old)")
         return client
 
-    def check_replacement(self, primary, step):
+    def check_replacement(self, primary, step, is_encrypted_copy):
         name, column = f"{step}.db", "old" if os.path.exists(primary.path(f"{step}.new")) else "new"
+        if is_encrypted_copy and column == "new":
+            sqlcipher(primary.path(name), "INSERT INTO t(new) VALUES(1)")
+            wait_same_position(primary, self.replica, name)
+            for node in (primary, self.replica):
+                self.assertEqual(sqlcipher(node.path(name), "SELECT new FROM t; PRAGMA integrity_check")[-2:], ["1", "ok"])
+            return
         with contextlib.closing(connect(primary.path(name), timeout=60)) as db:
             db.execute(f"INSERT INTO t({column}) VALUES(1)")
         wait_same_position(primary, self.replica, name)
@@ -302,16 +320,16 @@ class AtEveryStep(StepCase):
             self.assertEqual((count(node.path(name)), integrity(node.path(name))), (1, "ok"))
             node.verify(name)
 
-    def sweep_replacements(self, kills_client):
+    def sweep_replacements(self, kills_client, is_encrypted_copy=False):
         clients = []
 
         def prepare(step):
-            clients.append(self.prepare_replacement(self.primary, step))
+            clients.append(self.prepare_replacement(self.primary, step, is_encrypted_copy))
             if kills_client:
                 clients[-1].kill()
 
         def check(step):
-            self.check_replacement(self.primary, step)
+            self.check_replacement(self.primary, step, is_encrypted_copy)
             clients[-1].kill()
             prepare(step + 1)
 
@@ -324,12 +342,21 @@ class AtEveryStep(StepCase):
     def test_rename_over_a_database_whose_client_was_killed(self):
         self.sweep_replacements(kills_client=True)
 
+    def test_rename_of_an_encrypted_copy_over_a_database(self):
+        self.sweep_replacements(kills_client=True, is_encrypted_copy=True)
+
     def test_rename_over_an_open_database_without_hot_restart(self):
+        self.sweep_replacements_without_hot_restart(is_encrypted_copy=False)
+
+    def test_rename_of_an_encrypted_copy_over_a_database_without_hot_restart(self):
+        self.sweep_replacements_without_hot_restart(is_encrypted_copy=True)
+
+    def sweep_replacements_without_hot_restart(self, is_encrypted_copy):
         node = self.start("cold", None, Node, ["SLUICE_STEP_WITHOUT_SUPERVISOR=1"])
         self.replica = self.start("cold-replica", node.url)
         counter = self.counters[node.name]
         for step in range(1, 200):
-            client = self.prepare_replacement(node, step)
+            client = self.prepare_replacement(node, step, is_encrypted_copy)
             counter.value = step
             with contextlib.suppress(OSError):
                 os.rename(node.path(f"{step}.new"), node.path(f"{step}.db"))
@@ -337,7 +364,7 @@ class AtEveryStep(StepCase):
             node.kill()
             counter.value, was_interrupted = 0, counter.value <= 0
             node.start()
-            self.check_replacement(node, step)
+            self.check_replacement(node, step, is_encrypted_copy)
             if not was_interrupted:
                 return
         self.fail("the rename has no end")

@@ -452,6 +452,16 @@ class AfterRestart(RenameCase):
         self.rename(primary, "a.db", "b.db")
         self.assert_replicated(primary, replica, {"b.db": 3})
 
+    def test_wal_stays_with_its_database_when_the_index_is_replaced(self):
+        primary, replica = self.pair()
+        for name in ("a.db", "other.db"):
+            self.create(primary, name, 1)
+            client = self.connection_process(primary.path(name))
+            client.execute("INSERT INTO t(text) VALUES('only in the WAL')")
+            client.kill()
+        self.rename(primary, "other.db-shm", "a.db-shm", "a.db", "b.db")
+        self.assert_replicated(primary, replica, {"b.db": 2, "other.db": 2})
+
     def test_returning_replica_reports_no_divergence_for_a_reused_name(self):
         primary, replica = self.pair()
         for name, rows in (("live.db", 5), ("new.db", 1)):
