@@ -189,6 +189,9 @@ Result<void> LeftoverWal::run_backfill(int probe, const ShmView* own_index) {
     if (cache_is_stale_) return make_error(Errc::busy, "an earlier backfill has not finished");
     const bool closed = context_.is_closed(pipeline_.name() + "-wal");
     if (!exists_locked() || (!closed && probe < 0) || context_.refuse_commits) return {};
+    // The gate would revert a forwarded commit that the log has and the clients' wal-index still lacks.
+    if (pipeline_.database().is_publishing() && !is_only_used_by_node())
+      return make_error(Errc::busy, "a replica is committing");
     if (pipeline_.files().shm_state() == ShmState::closing) return {};  // SQLite is removing it
     TRY(pipeline_.gate(Trigger::gate));                                 // I1
     const sqlite::WalPosition end = pipeline_.wal_position();
