@@ -63,7 +63,9 @@ std::optional<Bytes> FileSender::read_all(storage::Store& store, const std::vect
       continue;
     }
     if (read.error().code != Errc::not_found) {
-      table.report(request.path, {"it cannot be read: " + read.error().message});
+      // The removal of a path clears its report, so a report after the removal would stay.
+      if (MutexLock lock(store.manifest().tree_mutex()); store.manifest().find(request.path).is_file())
+        table.report(request.path, {"it cannot be read: " + read.error().message});
       if (has_disk_failed(store)) return std::nullopt;
     }
     append_frame(frames, FileData{read.error().message.substr(0, kMaxText)});
