@@ -34,6 +34,15 @@ VARIANTS = {"plain_io": 0.25, "five_members": 0.15, "false_clock": 0.2, "respons
 # The faults kill with signal 9.
 CRASH = re.compile(r"CHECK failed.*|was killed by signal (?!9\b).*|which served .* ended with status.*")
 
+# The object store and the administrator would have their own machines. At the priority of the busy nodes and clients,
+# each request of a restore waits for a processor several times, and the restore takes minutes instead of seconds.
+HIGH_PRIORITY = ["nice", "-n", "-15"]
+
+
+class PrioritizedMinio(Minio):
+    def command(self):
+        return HIGH_PRIORITY + super().command()
+
 
 class Machine(ClusterNode):
     """A node with its own network namespace, disk, boot ID, clock and client processes."""
@@ -176,7 +185,7 @@ class Cluster:
 
     def choose_backup_store(self, cleanup):
         use_credentials()
-        minio = Minio(self.directory, self.etcd.address)
+        minio = PrioritizedMinio(self.directory, self.etcd.address)
         try:
             minio.command()
         except unittest.SkipTest as missing:
@@ -217,7 +226,7 @@ class Cluster:
     def sluice(self, *arguments, on=None):
         """Runs a command as an administrator. On the machine `on`, it must find the node and the credentials by itself.
         Returns its error message, or None after success."""
-        prefix = [*on.enter, "env", "--ignore-environment"] if on else []
+        prefix = [*on.enter, "env", "--ignore-environment"] if on else HIGH_PRIORITY
         done = subprocess.run([*prefix, self.binary, *arguments], capture_output=True, text=True, timeout=300, check=False)
         return None if done.returncode == 0 else f"sluice {' '.join(arguments)}: {done.stderr.strip() or done.stdout.strip()}"
 
