@@ -25,6 +25,7 @@
 #include "fuse/mount/mount_point.h"
 #include "fuse/mount/session.h"
 #include "fuse/ops/operations.h"
+#include "fuse/ops/tree_change.h"
 #include "fuse/restart/state.h"
 #include "fuse/session/invalidator.h"
 #include "fuse/session/lowlevel.h"
@@ -223,6 +224,7 @@ Result<void> MountImpl::resume_serving(const MountOptions& options) {
   for (const OpenFile& file : handles_.list()) invalidator_.assume_invalidated(file.node);
   if (options.before_serving) TRY(options.before_serving(access_));
   invalidator_.start(session_->handle());
+  resume_invalidations(operations_.parts, operations_.dispatcher);
   TRY(session_->start(kInitDeadline_ms));
   operations_.fence.resume();
   operations_.publisher.start();

@@ -3,6 +3,8 @@
 #include <algorithm>
 
 #include "base/log.h"
+#include "base/os.h"
+#include "fuse/restart/state.h"
 
 namespace sluice::fuse {
 namespace {
@@ -12,11 +14,42 @@ int fail_without_quorum() {
   return EIO;
 }
 
-void invalidate(const OperationParts& parts, const std::vector<ChangedName>& names) {
-  for (const ChangedName& one : names) parts.entries.invalidate(one.parent, one.name);
+/// A RenameRecord whose `node` has this value in its upper 16 bits stands for a StaleEntry.
+constexpr std::uint64_t kStaleEntryTag = 0xfffe;
+
+/// A directory entry that the kernel keeps because its change was answered with an error.
+struct StaleEntry {
+  std::uint64_t record;  ///< RenameRecord::node
+  InodeId parent;
+  std::string name;
+};
+
+// Call before the reply. The invalidation can only follow the reply, and the process may die in between.
+std::vector<StaleEntry> note_stale(const OperationParts& parts, const std::vector<ChangedName>& names) {
+  std::vector<StaleEntry> entries;
+  for (const ChangedName& one : names) {
+    entries.push_back({kStaleEntryTag << 48 | random_u64() >> 16, one.parent, one.name});
+    if (parts.state != nullptr) parts.state->note_rename(entries.back().record, one.parent.value(), one.name);
+  }
+  return entries;
+}
+
+void invalidate(const OperationParts& parts, const std::vector<StaleEntry>& entries) {
+  for (const StaleEntry& one : entries) {
+    parts.entries.invalidate(one.parent, one.name);
+    if (parts.state != nullptr) parts.state->forget_rename(one.record);
+  }
 }
 
 }  // namespace
+
+void resume_invalidations(const OperationParts& parts, Dispatcher& dispatcher) {
+  std::vector<StaleEntry> stale;
+  for (const restart::RenameRecord& record : parts.state->renames())
+    if (const std::uint64_t key = record.node; key >> 48 == kStaleEntryTag)
+      stale.push_back({key, InodeId(record.new_parent), std::string(restart::load_name(record.new_name))});
+  if (!stale.empty()) dispatcher.post([&parts, stale] { invalidate(parts, stale); });
+}
 
 void TreeChange::require_quorum() {
   waits_ = true;
@@ -60,8 +93,10 @@ void TreeChange::reply(Request request, std::function<void(Request&, int)> answe
         const TreeChange& change = parked->first;
         const int outcome =
             change.quorum_ != nullptr ? change.quorum_->await_manifest(change.paths_) : fail_without_quorum();
+        if (outcome == 0) return send(parked->second, 0);
+        const auto stale = note_stale(change.p_, change.names_);
         send(parked->second, outcome);
-        if (outcome != 0) invalidate(change.p_, change.names_);
+        invalidate(change.p_, stale);
       },
       pool);
 }
@@ -78,15 +113,17 @@ void run_and_reply(const OperationParts& parts, Dispatcher& dispatcher, Observer
       changed |= err == 0;
       return err;
     });
+    if (rc == 0 || !changed) return request.error(rc);
+    const auto stale = note_stale(parts, names);
     request.error(rc);
-    if (rc != 0 && changed) invalidate(parts, names);
-    return;
+    return invalidate(parts, stale);
   }
   const int rc = perform();
   if (!request.flight().needs_quorum() || (rc != 0 && !happened)) return request.error(rc);
+  const auto stale = note_stale(parts, names);
   request.error(fail_without_quorum());
   // This may be a FUSE worker, which must not wait for a directory's lock.
-  dispatcher.post([&parts, names] { invalidate(parts, names); });
+  dispatcher.post([&parts, stale] { invalidate(parts, stale); });
 }
 
 }  // namespace sluice::fuse

@@ -62,4 +62,8 @@ void run_and_reply(const OperationParts& parts, Dispatcher& dispatcher, Observer
                    const Op& op, bool happened, const std::vector<ChangedName>& names,
                    FunctionRef<int()> perform);
 
+/// Invalidates, in the background, the names whose change the previous process answered with an error just
+/// before it died. Call it during a hot restart, before the first request.
+void resume_invalidations(const OperationParts& parts, Dispatcher& dispatcher);
+
 }  // namespace sluice::fuse

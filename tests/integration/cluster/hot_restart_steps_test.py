@@ -36,11 +36,11 @@ class StepCase(ClusterCase):
         self.nodes = (self.primary, self.replica)
         self.replica.wait_ready()
 
-    def start(self, name, primary_url, kind=SupervisedNode, environment=()):
+    def start(self, name, primary_url, kind=SupervisedNode, environment=(), flags=FLAGS):
         path = self.file(name + ".steps", "\0" * 8)
         with open(path, "r+b") as file:
             self.counters[name] = ctypes.c_int64.from_buffer(mmap.mmap(file.fileno(), 8))
-        node = kind(BINARY, self.root, name, primary_url, FLAGS)
+        node = kind(BINARY, self.root, name, primary_url, flags)
         node.prefix = [*node.prefix, "env", *environment, "LD_PRELOAD=" + os.environ["SLUICE_KILL_AT_STEP"],
                        "SLUICE_STEP_COUNTER=" + path]
         self.addCleanup(node.close)
@@ -295,7 +295,7 @@ class AtEveryStep(StepCase):
         """Creates STEP.new, and STEP.db with a table that is only in its WAL. Returns the connection to STEP.db."""
         script = "PRAGMA journal_mode=wal; CREATE TABLE t(new)"
         if is_encrypted_copy:  # it is an ordinary file until SQLite opens it
-            original = os.path.join(self.root, f"{step}.original")
+            original = node.path(f"{step}.original")
             sqlcipher(original, script)
             shutil.copyfile(original, node.path(f"{step}.new"))
         else:
@@ -368,6 +368,13 @@ class AtEveryStep(StepCase):
             if not was_interrupted:
                 return
         self.fail("the rename has no end")
+
+    def test_rename_without_a_quorum(self):
+        """The rename takes effect and reports an error, so the kernel keeps the old name until a worker invalidates it."""
+        node = self.start("alone", None, flags=["--sync", "2", "--sync-timeout", "100ms"])
+        self.assertRaises(OSError, os.mkdir, node.path("1"))
+        self.sweep(node, lambda step: self.assertRaises(OSError, os.rename, node.path(str(step)), node.path(str(step + 1))),
+                   lambda step: wait_until(lambda: not os.path.exists(node.path(str(step))), 10, "the old name is gone"))
 
     def test_rename_on_a_replica_without_hot_restart(self):
         """A replica that needs a snapshot after the kill would lose the database if it became the primary."""
