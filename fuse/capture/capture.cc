@@ -63,6 +63,7 @@ class CaptureImpl final : public Capture {
   Result<void> recover() override;
   Result<void> start(storage::MountAccess& access) override;
   Result<void> capture_now(const std::string& name) override;
+  Result<void> check_logged(const std::string& name) override;
   using Capture::capture_all;
   Result<void> capture_all(FunctionRef<bool(const storage::Database&, const Error&)> matters) override;
   Result<void> adopt_withheld(const std::string& name) override;
@@ -150,6 +151,7 @@ class CaptureImpl final : public Capture {
                                        const DatabasePtr& source) EXCLUDES(mutex_);
   DatabasePtr owner_of_side_file(std::string_view path) EXCLUDES(mutex_);
   Result<std::vector<RenamedDatabases::Move>> moves_of(const Op& op, const std::vector<DatabasePtr>& sources);
+  Result<void> check_replacement(const std::string& from, CapturedDatabase& target);
   int rename(const Op& op, FunctionRef<int()> perform) REQUIRES(rename_mutex_);
   int run_on_database(const Op& op, FunctionRef<int()> perform);
   Result<void> place_branch(const std::string& source, const std::string& name, const std::string& file);
@@ -401,6 +403,16 @@ Result<void> CaptureImpl::capture_now(const std::string& name) {
   }
   (void)database->capture_deferred(CapturedDatabase::Caller::position);
   return database->scheduler().capture_and_sync();
+}
+
+Result<void> CaptureImpl::check_logged(const std::string& name) {
+  const DatabasePtr database = find(name);
+  if (database == nullptr) return check_leading();
+  MutexLock lock(database->pipeline().mutex());
+  if (context_.store.unreplicated().has(name, storage::Unreplicated::Cause::format))
+    TRY(database->pipeline().check_replicated());
+  if (!database->pipeline().has_uncaptured_writes()) return {};
+  return make_error(Errc::busy, "a program on the primary is still writing or replacing " + name);
 }
 
 Result<void> CaptureImpl::capture_all(FunctionRef<bool(const storage::Database&, const Error&)> matters) {
@@ -718,6 +730,27 @@ Result<std::vector<RenamedDatabases::Move>> CaptureImpl::moves_of(const Op& op,
   return moves;
 }
 
+// I14: if capture skipped the new file, the quorum would keep the old database, and a failover would undo an
+// acknowledged rename. A WAL or journal that has arrived first gives capture the page size.
+Result<void> CaptureImpl::check_replacement(const std::string& from, CapturedDatabase& target) {
+  storage::Store& store = context_.store;
+  if (!target.pipeline().uses_quorum() || target.pipeline().database().deleted() ||
+      target.leftover_wal().origin() == LeftoverWal::Origin::copied_in ||
+      storage::cannot_be_database(store, from))
+    return {};
+  UniqueFd file;
+  std::array<std::byte, sqlite::kHeadSize> head{};
+  if (confined::open_regular(store.fs().locate(store.backing_path(from)), O_RDONLY, 0, file) != 0 ||
+      read_full(file.get(), 0, head, from).has_error())
+    return {};  // it is a symbolic link, too short for a database, or was renamed before a hot restart
+  if (sqlite::describe_database(head, head.size(), context_.cipher_page_sizes.find(head)).has_value())
+    return {};
+  return make_error(
+      Errc::unsupported,
+      "the replicas cannot get a database with an unknown page size; if the file is encrypted, "
+      "first commit any change to it on the primary, and otherwise first remove the old database");
+}
+
 int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
   const std::string from(op.path);
   const std::string to(op.new_path);
@@ -741,6 +774,7 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
   RenamedDatabases renamed(context_, from, to,
                            moves.has_value() ? *moves : std::vector<RenamedDatabases::Move>());
   Result<void> begun = op.file == FileKind::database ? source->roll_back_hot_journal() : Result<void>();
+  if (begun.has_value() && target != nullptr) begun = check_replacement(from, *target);
   if (begun.has_value()) begun = moves.has_value() ? renamed.begin(find(to)) : moves.error();
   if (begun.has_error()) {
     LOG_WARN("cannot rename {} to {}: {}", from, to, begun.error().message);

@@ -42,6 +42,9 @@ class Capture : public Observer {
   /// Captures the committed transactions and makes them durable. Blocks, so a FUSE worker must not call it.
   /// Errc::not_found for an unknown database; Errc::unavailable after stop() or hand_over().
   virtual Result<void> capture_now(const std::string& database) = 0;
+  /// capture_now() can succeed although the files have content that the log lacks. This then returns
+  /// Errc::busy while a program is writing or replacing them, or Errc::unsupported if capture skips them.
+  virtual Result<void> check_logged(const std::string& database) = 0;
   /// Like capture_now(), for every database that has uncaptured commits. It visits only those that have been
   /// written recently. Continues after an error, and returns the first one that `matters`: Errc::unavailable
   /// while a client writes without a journal, Errc::io if the database has stopped, and Errc::unsupported if

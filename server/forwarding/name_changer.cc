@@ -134,7 +134,8 @@ class NameChanger {
   int compare_checksum(const NameRequest& request) const {
     const auto database = parts_.store.find(request.path);
     if (request.checksum == Checksum(0) || database == nullptr || database->deleted()) return 0;
-    const Result<void> captured = parts_.capture(request.path);
+    Result<void> captured = parts_.capture(request.path);
+    if (captured.has_value()) captured = parts_.check_logged(request.path);
     const bool has_uncaptured = captured.has_error() && captured.error().code != Errc::not_found;
     if (!has_uncaptured && (database->pos().checksum == request.checksum || database->deleted())) return 0;
     LOG_WARN(

@@ -26,10 +26,12 @@ PrimaryForwarding::LocalClients::LocalClients(const std::function<Pos(const std:
       halts(holder, position) {}
 
 PrimaryForwarding::PrimaryForwarding(const ForwardingParts& parts, Epoch epoch, storage::QuorumWaiter* quorum,
-                                     std::function<Result<void>(const std::string&)> capture)
+                                     std::function<Result<void>(const std::string&)> capture,
+                                     std::function<Result<void>(const std::string&)> check_logged)
     : parts_(parts),
       quorum_(quorum),
       capture_(std::move(capture)),
+      check_logged_(std::move(check_logged)),
       queue_(parts_.store, queue_options(epoch)),
       recorder_(parts_.store, epoch) {
   if (local_ == nullptr) return;
@@ -72,7 +74,7 @@ replication::TokenQueueOptions PrimaryForwarding::queue_options(Epoch epoch) {
 }
 
 storage::ForwardedWriterParts PrimaryForwarding::writer_parts() const {
-  return {parts_.store, *access_, wal_index_process_.get(), capture_, quorum_};
+  return {parts_.store, *access_, wal_index_process_.get(), capture_, check_logged_, quorum_};
 }
 
 // ---- starting and stopping ----

@@ -19,10 +19,11 @@ namespace sluice::server {
 /// Thread-safe.
 class PrimaryForwarding final : public replication::ForwardingHandler, public fuse::LockArbiter {
  public:
-  /// `quorum`, `capture`: see storage::ForwardedWriterParts. `quorum` must outlive this object, and `capture`
-  /// is not called after stop().
+  /// For the last three, see storage::ForwardedWriterParts. `quorum` must outlive this object. The functions
+  /// are not called after stop().
   PrimaryForwarding(const ForwardingParts& parts, Epoch epoch, storage::QuorumWaiter* quorum,
-                    std::function<Result<void>(const std::string&)> capture);
+                    std::function<Result<void>(const std::string&)> capture,
+                    std::function<Result<void>(const std::string&)> check_logged);
   ~PrimaryForwarding() override;
 
   /// Starts granting tokens. `access` must stay valid until stop() returns.
@@ -81,6 +82,7 @@ class PrimaryForwarding final : public replication::ForwardingHandler, public fu
   const ForwardingParts parts_;
   storage::QuorumWaiter* const quorum_;
   const std::function<Result<void>(const std::string&)> capture_;
+  const std::function<Result<void>(const std::string&)> check_logged_;
   std::atomic<State> state_{State::paused};
   Mutex quorum_waits_mutex_;                                                        ///< leaf
   std::map<std::string, QuorumWait> quorum_waits_ GUARDED_BY(quorum_waits_mutex_);  ///< by database

@@ -49,7 +49,8 @@ PrimaryRole::PrimaryRole(const NodeParts& parts, Epoch epoch, bool connected) : 
   publisher_options.gate = &parts_.gate;
   forwarding_ = std::make_unique<PrimaryForwarding>(
       parts_.for_forwarding(), epoch_, commit_quorum_,
-      [this](const std::string& name) { return capture_->capture_now(name); });
+      [this](const std::string& name) { return capture_->capture_now(name); },
+      [this](const std::string& name) { return capture_->check_logged(name); });
   publisher_options.forwarding = forwarding_.get();
   publisher_ = replication::Publisher::create(parts_.store, system_clock(), parts_.pool, publisher_options);
   fuse::CaptureOptions capture_options;

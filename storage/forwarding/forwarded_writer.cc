@@ -103,7 +103,7 @@ void MountWriter::admit_readers() {
 }
 
 Result<Pos> MountWriter::lock_for_commit(MonotonicTime deadline) {
-  if (files_ != nullptr && has_lost_files()) close();
+  if (files_ != nullptr && (has_lost_files() || parts_.check_logged(name_).has_error())) close();
   if (writer_ != nullptr) return database_->pos();
   // Capture first: it reverts a refused commit only while no writer holds the lock.
   const Result<void> captured = parts_.capture(name_);
@@ -119,7 +119,9 @@ Result<Pos> MountWriter::lock_for_commit(MonotonicTime deadline) {
     return parts_.quorum != nullptr ? parts_.quorum->wait(name_, database_->pos().txid, deadline)
                                     : Result<void>();
   };
-  Result<void> locked = await_quorum();
+  // A replica builds its commit on the log, so that commit would corrupt a file with other content.
+  Result<void> locked = parts_.check_logged(name_);
+  if (locked.has_value()) locked = await_quorum();
   if (locked.has_value()) locked = files_ != nullptr ? relock(deadline) : open_locked(deadline);
   if (locked.has_value()) locked = parts_.capture(name_);
   if (locked.has_value() && database_->is_tentative())
@@ -142,6 +144,7 @@ Result<void> MountWriter::open_locked(MonotonicTime deadline) {
   if (held->lock == LockedFiles::Lock::unindexed)  // its readers hold READ0 during a transaction
     TRY(files_->lock(ShmLock::read0, 1, ms_until(deadline, kLockWaitMs)));
   TRY(parts_.capture(name_));
+  TRY(parts_.check_logged(name_));  // a client may have replaced the file before this writer opened it
   TRY(files_->write_as_client());
   if (held->lock == LockedFiles::Lock::reserved && sqlite::is_rollback_database(read_head())) {
     const auto journal = parts_.store.fs().open(parts_.store.backing_path(name_) + "-journal", {});

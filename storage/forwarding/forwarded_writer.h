@@ -26,7 +26,7 @@ class ForwardedWriter {
   /// Takes the write locks and returns the position, or Pos{} if the database does not exist. Waits for write
   /// transactions to end, for a quorum to have the position and, in rollback mode, for readers too.
   /// Errc::busy or Errc::deadline on timeout. In rollback mode, a mount that serves locks keeps none until
-  /// the commit, because its own clients wait for the token.
+  /// the commit, because its own clients wait for the token. Errc::unsupported if the file is not replicated.
   virtual Result<Pos> lock(MonotonicTime deadline) = 0;
   /// Releases the write locks, and keeps the files open.
   virtual void unlock() = 0;
@@ -52,6 +52,8 @@ struct ForwardedWriterParts {
   WalIndexProcess* wal_index_process;  ///< nullptr with passthrough
   /// Durably captures all commits. Errc::not_found if capture does not know the database.
   std::function<Result<void>(const std::string& name)> capture;
+  /// Call after `capture`. Fails if the database's files still have content that its log lacks (I14).
+  std::function<Result<void>(const std::string& name)> check_logged;
   QuorumWaiter* quorum = nullptr;  ///< nullptr if all commits are asynchronous
 };
 

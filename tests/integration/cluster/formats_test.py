@@ -8,7 +8,7 @@ import struct
 import subprocess
 from pathlib import Path
 
-from cases import BINARY, ClusterCase, as_root, connect, count, fill, wait_until
+from cases import BINARY, FORWARD, ClusterCase, as_root, connect, count, fill, wait_until
 from cluster_nodes import ClusterNode, Etcd, Loopback
 
 COUNT = "SELECT count(*) FROM t;"
@@ -231,6 +231,55 @@ class Encrypted(FormatCase):
             node.start()
             self.assertEqual({name: Path(node.path(name)).read_bytes() for name in files}, files)
             self.assertEqual(node.status()["databases"], [])
+
+
+class ReplacedByUnreplicatedFile(FormatCase):
+    """The replica still has the former database, so its commits do not fit the primary's file."""
+
+    def start_forwarding(self, *extra):
+        flags = [*FORWARD, "--write-wait", "0", *extra]
+        self.primary = self.node("primary", extra=flags)
+        self.replica = self.node("replica", self.primary, flags)
+        self.replica.wait_ready()
+
+    def create(self, mode):
+        cipher(self.primary.path(mode), f"PRAGMA journal_mode={mode};" + CREATE + rows(50))
+        self.assert_encrypted_rows(mode, 50)
+        return self.primary.path(mode)
+
+    def assert_write_is_refused(self, name):
+        with self.assertRaisesRegex(sqlite3.OperationalError, "locked"):
+            cipher(self.replica.path(name), "PRAGMA busy_timeout=0;" + rows(1))
+
+    def assert_primary_must_write_first(self, name):
+        self.assert_write_is_refused(name)
+        cipher(self.primary.path(name), rows(1))
+        self.assert_encrypted_rows(name, 21)
+        cipher(self.replica.path(name), rows(1))
+        self.assert_encrypted_rows(name, 22)
+
+    def test_copy(self):
+        self.start_forwarding()
+        for mode in ("delete", "wal"):
+            shutil.copy(self.encrypted_file(mode, mode), self.create(mode))
+            self.assert_primary_must_write_first(mode)
+
+    def test_copy_that_is_still_open(self):
+        self.start_forwarding()
+        with open(self.create("wal"), "wb", buffering=0) as file:
+            file.write(Path(self.encrypted_file("wal", "wal")).read_bytes())
+            self.assert_write_is_refused("wal")
+        self.assert_primary_must_write_first("wal")
+
+    def test_rename_with_sync_is_refused_until_the_first_commit(self):
+        self.start_forwarding(*SYNC)
+        path = self.create("wal")
+        shutil.copy(self.encrypted_file("wal", "wal"), path + ".tmp")
+        self.assertRaisesRegex(OSError, "Input/output", os.rename, path + ".tmp", path)
+        self.assert_encrypted_rows("wal", 50)
+        cipher(path + ".tmp", rows(1))
+        os.rename(path + ".tmp", path)
+        self.assert_encrypted_rows("wal", 21)
 
 
 class Checksummed(FormatCase):

@@ -63,9 +63,10 @@ class ForwardedWriterTest : public testing::Test {
   }
   void lock() {
     if (writer_ == nullptr) {
-      writer_ = make_forwarded_writer({*store_, *access_, access_->passthrough() ? nullptr : &helper_,
-                                       [this](const auto&) { return capture(); }},
-                                      "a.db");
+      writer_ = make_forwarded_writer(
+          {*store_, *access_, access_->passthrough() ? nullptr : &helper_,
+           [this](const auto&) { return capture(); }, [](const auto&) { return Result<void>(); }},
+          "a.db");
     }
     const auto pos = writer_->lock(deadline_in(std::chrono::seconds(5)));
     ASSERT_TRUE(pos.has_value()) << pos.error().to_string();
