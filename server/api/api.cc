@@ -20,6 +20,7 @@
 #include "server/page/status_page.h"
 #include "storage/ltx/decoder.h"
 #include "storage/manifest/manifest_format.h"
+#include "storage/sqlite/database_format.h"
 #include "storage/tree/ordinary_files.h"
 
 namespace sluice::server {
@@ -525,15 +526,24 @@ Api::Response Api::adopt(const Call& call) {
 }
 
 Api::Response Api::backup(const Call& call) {
-  return backup_request(node_.backup(), call.request, [&](const std::string& name) -> Result<void> {
-    if (!name.empty()) {
-      TRY(find(name));
-      return call.role->capture_now(name);
-    }
-    // A database that cannot be captured must not keep the others from being uploaded. The status reports it.
-    for (const auto& database : node_.store().list()) (void)call.role->capture_now(database->name());
-    return {};
-  });
+  Response response =
+      backup_request(node_.backup(), call.request, [&](const std::string& name) -> Result<void> {
+        if (!name.empty()) {
+          TRY(find(name));
+          return call.role->capture_now(name);
+        }
+        // A database that cannot be captured must not keep the others from being uploaded. The status reports
+        // it.
+        for (const auto& database : node_.store().list()) (void)call.role->capture_now(database->name());
+        return {};
+      });
+  // I14. After the upload, so that the backup still gets the last logged commits.
+  const std::string name = call.request.parameter("database");
+  const storage::Unreplicated& reports = node_.store().unreplicated();
+  if (response.has_value() && call.request.path[2] == "sync" && reports.differs_from_log(name))
+    return make_error(Errc::unsupported,
+                      "the backup lacks the current content of " + name + ": " + reports.reason(name));
+  return response;
 }
 
 Api::Response Api::diverged(const Call& call) {
@@ -585,6 +595,14 @@ Api::Response Api::import_upload(const Call& call) {
     return make_error(Errc::exists,
                       fmt::format("the {} '{}' exists already; replace it with --replace (?replace=1)",
                                   has_content ? "database" : "file", name));
+  }
+  // Capture skips a file with a valid header only for its WAL, which SQLite would apply when it opens the
+  // file.
+  if (has_content) (void)call.role->capture_now(name);
+  if (store.unreplicated().has(name, storage::Unreplicated::Cause::format)) {
+    const auto file = store.fs().open(store.backing_path(name), {});
+    if (file.has_value() && sqlite::describe_database(**file, 0).has_value())
+      return make_error(Errc::unsupported, name + " is not replicated: " + store.unreplicated().reason(name));
   }
   const std::vector<std::string> created = missing_paths(store, name);
   progress.set({"writing"});

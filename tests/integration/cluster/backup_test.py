@@ -114,6 +114,17 @@ class Restore(BackupCase):
         self.sluice("restore", "--in-place", "--url", primary.url, "--timestamp", out.split()[-1], self.url("app.db"))
         self.assertEqual(count(primary.path("app.db")), 5)
 
+    def test_in_place_needs_force_for_a_file_that_is_not_replicated(self):
+        node = self.backed_up()
+        content = add_rows(node.path("app.db"))
+        self.sync(node)
+        with open(node.path("app.db"), "r+b") as file:
+            file.write(b"damage")
+        command = ("restore", "--in-place", "--url", node.url, self.url("app.db"))
+        self.assertIn("--force", self.sluice(*command, code=1)[1])
+        self.sluice(*command, "--force")
+        self.assertEqual(dump(node.path("app.db")), content)
+
     def test_deleted_database_returns_in_place_with_its_owner(self):
         node = self.backed_up()
         os.mkdir(node.path("private"), 0o700)
