@@ -224,8 +224,9 @@ Result<void> MountImpl::resume_serving(const MountOptions& options) {
   for (const OpenFile& file : handles_.list()) invalidator_.assume_invalidated(file.node);
   if (options.before_serving) TRY(options.before_serving(access_));
   invalidator_.start(session_->handle());
-  resume_invalidations(operations_.parts, operations_.dispatcher);
+  std::function<void()> invalidations = unfinished_invalidations(operations_.parts);
   TRY(session_->start(kInitDeadline_ms));
+  operations_.dispatcher.post(std::move(invalidations));
   operations_.fence.resume();
   operations_.publisher.start();
   invalidator_.post(kRootNode);  // the listing may have changed during the restart

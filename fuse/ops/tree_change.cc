@@ -43,12 +43,12 @@ void invalidate(const OperationParts& parts, const std::vector<StaleEntry>& entr
 
 }  // namespace
 
-void resume_invalidations(const OperationParts& parts, Dispatcher& dispatcher) {
+std::function<void()> unfinished_invalidations(const OperationParts& parts) {
   std::vector<StaleEntry> stale;
   for (const restart::RenameRecord& record : parts.state->renames())
     if (const std::uint64_t key = record.node; key >> 48 == kStaleEntryTag)
       stale.push_back({key, InodeId(record.new_parent), std::string(restart::load_name(record.new_name))});
-  if (!stale.empty()) dispatcher.post([&parts, stale] { invalidate(parts, stale); });
+  return [&parts, stale] { invalidate(parts, stale); };
 }
 
 void TreeChange::require_quorum() {

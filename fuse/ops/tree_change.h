@@ -62,8 +62,9 @@ void run_and_reply(const OperationParts& parts, Dispatcher& dispatcher, Observer
                    const Op& op, bool happened, const std::vector<ChangedName>& names,
                    FunctionRef<int()> perform);
 
-/// Invalidates, in the background, the names whose change the previous process answered with an error just
-/// before it died. Call it during a hot restart, before the first request.
-void resume_invalidations(const OperationParts& parts, Dispatcher& dispatcher);
+/// Returns a task that invalidates the names whose change the previous process answered with an error just
+/// before it died. Call this before a hot restart serves requests, and run the task once it does: the task
+/// waits for the locks of directories.
+std::function<void()> unfinished_invalidations(const OperationParts& parts);
 
 }  // namespace sluice::fuse
