@@ -596,8 +596,7 @@ Api::Response Api::import_upload(const Call& call) {
                       fmt::format("the {} '{}' exists already; replace it with --replace (?replace=1)",
                                   has_content ? "database" : "file", name));
   }
-  // Capture skips a file with a valid header only for its WAL, which SQLite would apply when it opens the
-  // file.
+  // If capture skips a file with a valid header, its WAL has another page size. The import would apply it.
   if (has_content) (void)call.role->capture_now(name);
   if (store.unreplicated().has(name, storage::Unreplicated::Cause::format)) {
     const auto file = store.fs().open(store.backing_path(name), {});

@@ -161,6 +161,8 @@ class OtherPageSize(RestoreCase):
         wait_until(lambda: "another page size" in status(), 20, status)
         _, error = self.sluice("verify", "--url", self.primary.url, "a.db", code=1)
         self.assertIn("not replicated", error)
+        _, error = self.sluice("import", "--url", self.primary.url, "--replace", "--name", "a.db", self.database_file("other.db"), code=1)
+        self.assertIn("belongs to another database", error)
         os.unlink(path + "-wal")
         self.expect("a.db", 0)
         self.assertNotIn("another page size", status())
