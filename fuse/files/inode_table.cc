@@ -95,7 +95,8 @@ NodeView InodeTable::view(InodeId id, const Node& node) const {
                   node.incarnation,
                   node.links == Links::shared,
                   node.accessed,
-                  node.shown_counter};
+                  node.shown_counter,
+                  node.regular};
 }
 
 std::optional<NodeView> InodeTable::find(InodeId id) const {
@@ -407,6 +408,18 @@ OpenState InodeTable::drop_open(InodeId id) {
 void InodeTable::set_accessed(InodeId id) {
   MutexLock lock(mutex_);
   if (Node* node = get(id)) node->accessed = true;
+}
+
+void InodeTable::set_former_path(InodeId id, std::string path) {
+  MutexLock lock(mutex_);
+  Node* node = get(id);
+  if (node != nullptr && !node->linked && node->kind == FileKind::plain && node->opens == 0)
+    node->names = make_names(std::move(path), node->kind);
+}
+
+void InodeTable::set_regular(InodeId id) {
+  MutexLock lock(mutex_);
+  if (Node* node = get(id)) node->regular = true;
 }
 
 void InodeTable::show_counter(InodeId id, std::uint32_t counter) {

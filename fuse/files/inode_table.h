@@ -56,6 +56,7 @@ struct NodeView {
   bool shared = false;              ///< has or had hard links; `names` is any one of its names
   bool accessed = false;            ///< see InodeTable::set_accessed()
   std::uint32_t shown_counter = 0;  ///< see InodeTable::show_counter()
+  bool regular = false;             ///< see InodeTable::set_regular()
 };
 
 /// State shared by all opens of a node. `backing_id` is 0 without passthrough. After a hot restart, `file` is
@@ -128,6 +129,10 @@ class InodeTable {
 
   /// Records the node's first READ or WRITE. Until then, neither the kernel nor a client has cached content.
   void set_accessed(InodeId id) EXCLUDES(mutex_);
+  /// Changes the path of an unlinked, closed ordinary file, until a hot restart. Ignores other nodes.
+  void set_former_path(InodeId id, std::string path) EXCLUDES(mutex_);
+  /// Records that the kernel knows the node as a regular file. A hot restart forgets this.
+  void set_regular(InodeId id) EXCLUDES(mutex_);
   /// Sets the change counter that reads of a database show instead of the stored one, or 0 for none
   /// (storage/sqlite/change_counter.h).
   void show_counter(InodeId id, std::uint32_t counter) EXCLUDES(mutex_);
@@ -161,6 +166,7 @@ class InodeTable {
     bool linked = false;
     bool stale = false;
     bool accessed = false;
+    bool regular = false;
     std::uint8_t incarnation = 0;
     FileKind kind = FileKind::plain;
     std::uint32_t shown_counter = 0;

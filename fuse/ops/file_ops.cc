@@ -148,7 +148,7 @@ bool FileOps::open_created(Request& request, InodeId parent, const std::string& 
   return true;
 }
 
-void FileOps::open(Request request, InodeId id, int flags, bool is_retry) {
+void FileOps::open(Request request, InodeId id, int flags, bool is_retry, const std::string& fetched) {
   if (replay_.answer_open_again(request, (flags & O_ACCMODE) != O_RDONLY)) return;
   const auto node = names_.find_reclassified(id);
   if (!node || node->stale) return retries_.refuse(request);
@@ -164,7 +164,7 @@ void FileOps::open(Request request, InodeId id, int flags, bool is_retry) {
     // The kernel can still have the name of a file that replication has just replaced or removed.
     const bool has_name = p_.tree.stat(node->names->path, st) == 0;
     if (!is_retry && (has_name ? st.st_ino != node->backing_ino : is_replica))
-      return retries_.refuse(request);
+      return retries_.refuse(request, fetched);
     if (op.write_access && is_replica && !(st.st_size == 0 && may_be_sqlite_open(flags)) &&
         !(p_.serves_locks &&
           publisher_.may_write(p_.store->files().track(node->names->path, node->backing_ino))))
@@ -182,7 +182,7 @@ void FileOps::open(Request request, InodeId id, int flags, bool is_retry) {
     return;
   }
   dispatcher_.observe(
-      std::move(request), op, [this, id](const ObserverSwitch::Use& observer, Request& r, Op o) {
+      std::move(request), op, [this, id, fetched](const ObserverSwitch::Use& observer, Request& r, Op o) {
         int err = observer->run(o, [] { return 0; });
         const bool falls_back = err == EACCES && needs_fallback(o);
         if (falls_back) {
@@ -192,7 +192,7 @@ void FileOps::open(Request request, InodeId id, int flags, bool is_retry) {
         if (err == 0 && o.parked && fence_.is_stale(id)) err = ESTALE;  // fenced while it waited
         OpenState state;
         if (err == 0) err = open_nodes_.open_node(id, o.write_access, state);
-        if (err == ESTALE) return retries_.refuse(r);
+        if (err == ESTALE) return retries_.refuse(r, fetched);
         if (err != 0) return r.error(err);
         const HandleId handle = add_handle(observer, r, id, o);
         OpenReply reply = open_nodes_.make_open_reply(state, handle, o.file, o.write_access, r.thread_id());
@@ -481,11 +481,38 @@ void FileOps::getattr(Request request, InodeId node, bool by_handle) {
   if (fence_.is_stale(node))
     return fence_.answer_getattr(request, node, by_handle && err == 0 ? &st : nullptr);
   if (kind == FileKind::plain) hard_links::keep_kernel_link_count(p_, node);
-  if (err == ESTALE && kind == FileKind::plain) return retries_.refuse(request);
+  if (err == ESTALE && kind == FileKind::plain) return getattr_replaced(std::move(request), node);
   if (err != 0)
     request.error(err);
   else
     request.attr(st, names_.attr_timeout_s(kind, st));
+}
+
+// This GETATTR may be the permission check of a writer's open(2). The kernel repeats that call only once, and
+// OPEN needs the repetition if it fetches a newer version.
+void FileOps::getattr_replaced(Request request, InodeId id) {
+  const auto node = p_.nodes.find(id);
+  if (!node || !p_.serves_locks || p_.store == nullptr ||
+      OwnThreads::is_in_this_process(request.thread_id()) ||
+      ObserverSwitch::Use(p_.observers)->tree_access() != Observer::TreeAccess::read_only)
+    return retries_.refuse(request);
+  if (!node->shared) {
+    // The kernel accepts the attributes of the file that has the name now, unless its type differs.
+    struct stat st {};
+    if (!node->regular || p_.tree.stat(node->names->path, st) != 0 || !S_ISREG(st.st_mode) ||
+        p_.store->files().find(node->names->path).file == nullptr)
+      return retries_.refuse(request);
+    p_.store->files().hide_append(st);
+    request.attr(st, 0);
+    return;
+  }
+  // The request does not say which name the client has used. Replication replaces them one by one, so the
+  // repetition has to wait for the last.
+  dispatcher_.post([this, parked = std::make_shared<Request>(std::move(request))] {
+    const EntryInvalidator::Deferral deferral(p_.entries);
+    const MutexLock lock(p_.store->manifest().tree_mutex());
+    retries_.refuse(*parked);
+  });
 }
 
 void FileOps::setattr(Request request, InodeId id, const AttrChange& change) {

@@ -39,8 +39,8 @@ class FileOps {
   /// Answers a CREATE with the ordinary file that the primary has created or found. Returns false, and leaves
   /// `request` unanswered, if the name has no such file.
   bool open_created(Request& request, InodeId parent, const std::string& name, int flags);
-  /// `is_retry`: see StaleRetries::take().
-  void open(Request request, InodeId id, int flags, bool is_retry);
+  /// `is_retry`: see StaleRetries::take(). `fetched`: see StaleRetries::refuse().
+  void open(Request request, InodeId id, int flags, bool is_retry, const std::string& fetched = {});
   /// Continues a FLUSH with `then` once the ordinary file is published.
   void flush(Request request, InodeId id, const FilePublisher::Then& then);
   void release(Request request, InodeId id, HandleId handle);
@@ -65,6 +65,7 @@ class FileOps {
   bool holds_back_writers() const { return writers_wait_.load(); }
 
  private:
+  void getattr_replaced(Request request, InodeId id);
   bool allows_read(const NodeView& node, HandleId handle, std::size_t size, std::uint64_t offset);
   Op open_op(OpKind kind, const Request& request, int flags) const;
   HandleId add_handle(const ObserverSwitch::Use& observer, const Request& request, InodeId node,

@@ -10,6 +10,7 @@
 namespace sluice::fuse {
 
 using ChangeKind = NameChange::Kind;
+using Attempt = StaleRetries::Attempt;
 
 /// For restart::Flight::begin(). A local change stores a flag or an inode number there.
 constexpr std::uint64_t kForwarded = ~std::uint64_t{0};
@@ -89,15 +90,21 @@ void ForwardedOps::create(Request request, InodeId parent, const std::string& na
 
 // As on NFS, a writer begins with the content of the last close on any node.
 void ForwardedOps::open(Request request, InodeId id, int flags) {
-  const bool is_retry = retries_.take(request.thread_id(), id);
-  const auto node = p_.serves_locks && (flags & O_ACCMODE) != O_RDONLY ? p_.nodes.find(id) : std::nullopt;
-  if (!node || node->kind != FileKind::plain || !node->linked || is_retry)
-    return files_.open(std::move(request), id, flags, is_retry);
-  const auto open_here = [=, this](Request r) { files_.open(std::move(r), id, flags, false); };
-  run(std::move(request), {{{ChangeKind::refresh, node->names->path}}, open_here, [=](Request r, int err) {
-                             err == 0 || (err == EROFS && may_be_sqlite_open(flags)) ? open_here(std::move(r))
-                                                                                     : r.error(err);
-                           }});
+  const auto node = p_.nodes.find(id);
+  const Attempt attempt = node ? retries_.take(request.thread_id(), *node) : Attempt::first;
+  const auto open_here = [=, this](Request r) {
+    files_.open(std::move(r), id, flags, attempt != Attempt::first);
+  };
+  if (!node || !p_.serves_locks || (flags & O_ACCMODE) == O_RDONLY || node->kind != FileKind::plain ||
+      attempt == Attempt::retry_after_fetch)
+    return open_here(std::move(request));
+  const auto open_if_current = [=, this](Request r, int err) {
+    if (err != 0 && !(err == EROFS && may_be_sqlite_open(flags))) return r.error(err);
+    // If this request is the kernel's retry, the thread's next one belongs to another call.
+    files_.open(std::move(r), id, flags, false,
+                err == 0 && attempt == Attempt::first ? node->names->path : "");
+  };
+  run(std::move(request), {{{ChangeKind::refresh, node->names->path}}, open_here, open_if_current});
 }
 
 // A replica's copy of an ordinary file may be outdated, and a local change would publish all of it. The
@@ -113,12 +120,13 @@ void ForwardedOps::set_size_or_time(Request request, const NodeView& node, const
   if (has_own_content) return set_here(std::move(request));
   if (resizes) {
     // The open of the handle or the first attempt has fetched the file, and size 0 needs no content.
-    if (change.by_handle || change.attr.st_size == 0 || retries_.take(request.thread_id(), id))
+    if (change.by_handle || change.attr.st_size == 0 ||
+        retries_.take(request.thread_id(), node) == Attempt::retry_after_fetch)
       return set_here(std::move(request));
     const auto truncate = [=, this, inode = node.backing_ino](Request r, int err) {
       if (err != 0) return r.error(err);
       struct stat st {};
-      p_.tree.stat(path, st) == 0 && st.st_ino == inode ? set_here(std::move(r)) : retries_.refuse(r);
+      p_.tree.stat(path, st) == 0 && st.st_ino == inode ? set_here(std::move(r)) : retries_.refuse(r, path);
     };
     return run(std::move(request), {{{ChangeKind::refresh, path}}, set_here, truncate});
   }
@@ -181,11 +189,15 @@ void ForwardedOps::rmdir(Request request, InodeId parent, const std::string& nam
 
 void ForwardedOps::rename(Request request, InodeId parent, const std::string& name, InodeId new_parent,
                           const std::string& new_name, unsigned flags) {
+  const auto source = p_.nodes.child(parent, name);
+  const InodeId source_id = source ? source->id : InodeId();
   const Route route{{{ChangeKind::rename, path_of(parent, name), path_of(new_parent, new_name), flags}},
                     [=, this](Request r) {
                       names_.rename(std::move(r), parent, name.c_str(), new_parent, new_name.c_str(), flags);
                     },
                     [=, this](Request r, int err) {
+                      // The kernel moves the file's node even if replication has replaced it already.
+                      if (err == 0) p_.nodes.set_former_path(source_id, path_of(new_parent, new_name));
                       // The kernel moves the entry of a directory, but replication has made a new one.
                       const auto moved = err == 0 ? p_.nodes.child(new_parent, new_name) : std::nullopt;
                       if (err == 0 && (!moved || moved->kind == FileKind::directory))

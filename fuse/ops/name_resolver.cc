@@ -228,6 +228,7 @@ int NameResolver::enter(InodeId parent, std::string_view name, const std::string
   const bool shared = kind == FileKind::plain && st.st_nlink > 1;
   const auto node = p_.nodes.enter(parent, name, st.st_ino, kind, fresh, shared);
   if (!node) return ESTALE;
+  if (S_ISREG(st.st_mode)) p_.nodes.set_regular(*node);
   reply = EntryReply{*node, st, must_see_lookups(parent, name) ? 0 : entry_timeout_s(kind),
                      attr_timeout_s(kind, st)};
   show_pending_size(kind, path, st.st_ino, reply.attr);

@@ -8,13 +8,18 @@ constexpr std::size_t kMaxHeldFiles = 256;
 
 }  // namespace
 
-void StaleRetries::refuse(Request& request) {
+void StaleRetries::refuse(Request& request, std::string fetched) {
   {
     MutexLock lock(mutex_);
-    retries_[request.thread_id()] = {{}, deadline_in(kRetryTime)};
+    retries_[request.thread_id()] = {{}, deadline_in(kRetryTime), std::move(fetched)};
   }
   timer_.schedule("", deadline_in(kRetryTime));
   request.error(ESTALE);
+}
+
+void StaleRetries::forget(pid_t thread) {
+  MutexLock lock(mutex_);
+  if (thread != 0) retries_.erase(thread);  // see hold()
 }
 
 bool StaleRetries::is_retrying(pid_t thread) const {
@@ -32,7 +37,7 @@ bool StaleRetries::hold(pid_t thread, InodeId node) {
     held_.push_back({node, deadline_in(kRetryTime)});
     // All clients in other PID namespaces have the ID 0, so any of their lookups may be the retry. take()
     // must not mistake a first attempt for one, because that open could get an outdated version of the file.
-    if (thread != 0) retries_[thread] = held_.back();
+    if (thread != 0) retries_[thread] = {node, held_.back().expires, retries_[thread].fetched};
     if (held_.size() > kMaxHeldFiles) {
       oldest = held_.front().node;
       held_.erase(held_.begin());
@@ -43,12 +48,16 @@ bool StaleRetries::hold(pid_t thread, InodeId node) {
   return true;
 }
 
-bool StaleRetries::take(pid_t thread, InodeId node) {
+StaleRetries::Attempt StaleRetries::take(pid_t thread, const NodeView& node) {
   MutexLock lock(mutex_);
   const auto it = retries_.find(thread);
-  if (it == retries_.end() || it->second.node != node) return false;
+  if (it == retries_.end()) return Attempt::first;
+  const std::string fetched = std::exchange(it->second.fetched, {});
+  if (it->second.node != node.id) return Attempt::first;
   retries_.erase(it);
-  return true;
+  // A node with hard links shows any one of its names.
+  return !fetched.empty() && (node.shared || fetched == node.names->path) ? Attempt::retry_after_fetch
+                                                                          : Attempt::retry;
 }
 
 void StaleRetries::release_expired() {

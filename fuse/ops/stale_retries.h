@@ -3,6 +3,8 @@
 // A request for a replaced file fails with ESTALE. The kernel then looks the name up and repeats the request,
 // but only once. The file that such a lookup finds is therefore held open for a moment, so that the repeated
 // request succeeds even if the file has been replaced again.
+//
+// On a replica, a writer may use that file only if its first attempt has fetched the primary's last version.
 #pragma once
 
 #include <map>
@@ -15,21 +17,30 @@ namespace sluice::fuse {
 /// Thread-safe. `thread` is that of a client's request.
 class StaleRetries {
  public:
+  enum class Attempt {
+    first,
+    retry,              ///< may also be a new call that follows a repeated one, such as open(2) after stat(2)
+    retry_after_fetch,  ///< the refused request was a writer's, and has fetched the primary's last version
+  };
+
   explicit StaleRetries(OpenNodes& open_nodes) : open_nodes_(open_nodes) {}
 
-  /// Answers `request` with ESTALE.
-  void refuse(Request& request) EXCLUDES(mutex_);
+  /// Answers `request` with ESTALE. `fetched` is the path that it has fetched from the primary, if any.
+  void refuse(Request& request, std::string fetched = {}) EXCLUDES(mutex_);
+  /// Call if a lookup fails, after which the thread's call ends or creates the file.
+  void forget(pid_t thread) EXCLUDES(mutex_);
   /// True if the thread's lookup follows refuse().
   bool is_retrying(pid_t thread) const EXCLUDES(mutex_);
   /// Holds the regular file `node` for the thread. Returns false if it has been replaced already.
   bool hold(pid_t thread, InodeId node) EXCLUDES(mutex_);
-  /// True, once, if `node` is held for the thread.
-  bool take(pid_t thread, InodeId node) EXCLUDES(mutex_);
+  /// Attempt::first unless `node` is held for the thread. Reports each retry once.
+  Attempt take(pid_t thread, const NodeView& node) EXCLUDES(mutex_);
 
  private:
   struct Retry {
     InodeId node{};  ///< 0 before the lookup
     MonotonicTime expires{};
+    std::string fetched{};
   };
   void release_expired() EXCLUDES(mutex_);
 

@@ -678,6 +678,25 @@ class Forwarding(FilesCase):
             expected += record
             self.assertEqual(read(node.path("a")), expected)
 
+    def test_writer_fetches_the_last_version_after_a_stale_stat(self):
+        primary, link, replica = self.linked_pair(FORWARD)
+        os.mkdir(primary.path("uncached"))
+        for name in ("uncached/a", "removed"):
+            write(primary.path(name), b"old")
+        wait_content(replica, "removed", b"old")
+        removed = os.open(replica.path("removed"), os.O_PATH)
+        self.addCleanup(os.close, removed)
+        os.unlink(primary.path("removed"))
+        wait_until(lambda: "removed" not in os.listdir(replica.path("")), 15, "the file is removed")
+        link.stall_target()
+        write(primary.path("uncached/a"), b"newer")
+        with contextlib.suppress(OSError):
+            os.fstat(removed)
+        threading.Timer(0.1, link.heal).start()
+        with open(replica.path("uncached/a"), "ab") as file:
+            file.write(b"!")
+        self.assertEqual(read(primary.path("uncached/a")), b"newer!")
+
     def test_new_time_or_size_from_a_lagging_replica_does_not_bring_back_old_content(self):
         primary, link, replica = self.linked_pair(FORWARD)
         changes = ((os.utime, b"newer"), (lambda path: os.truncate(path, 3), b"new"), (lambda path: os.utime(path, (7, 7)), b"newer"))
