@@ -88,6 +88,14 @@ void ForwardedOps::create(Request request, InodeId parent, const std::string& na
       {{{.kind = ChangeKind::create, .path = path, .mode = mode & 07777}}, create_here, answer});
 }
 
+// All names of an ordinary file. If a fetch changes them, the client's path may now lead to another file.
+static std::vector<std::string> names_of_file(const OperationParts& parts, InodeId id) {
+  const auto node = parts.nodes.find(id);
+  if (!node) return {};
+  const std::string& path = node->names->path;
+  return node->shared && parts.store != nullptr ? parts.store->files().find(path).names : std::vector{path};
+}
+
 // As on NFS, a writer begins with the content of the last close on any node.
 void ForwardedOps::open(Request request, InodeId id, int flags) {
   const auto node = p_.nodes.find(id);
@@ -98,11 +106,12 @@ void ForwardedOps::open(Request request, InodeId id, int flags) {
   if (!node || !p_.serves_locks || (flags & O_ACCMODE) == O_RDONLY || node->kind != FileKind::plain ||
       attempt == Attempt::retry_after_fetch)
     return open_here(std::move(request));
-  const auto open_if_current = [=, this](Request r, int err) {
+  const auto open_if_current = [=, this, names = names_of_file(p_, id)](Request r, int err) {
     if (err != 0 && !(err == EROFS && may_be_sqlite_open(flags))) return r.error(err);
     // If this request is the kernel's retry, the thread's next one belongs to another call.
-    files_.open(std::move(r), id, flags, false,
-                err == 0 && attempt == Attempt::first ? node->names->path : "");
+    const std::string fetched = err == 0 && attempt == Attempt::first ? node->names->path : "";
+    if (names_of_file(p_, id) != names) return retries_.refuse(r, fetched);
+    files_.open(std::move(r), id, flags, false, fetched);
   };
   run(std::move(request), {{{ChangeKind::refresh, node->names->path}}, open_here, open_if_current});
 }
@@ -123,10 +132,13 @@ void ForwardedOps::set_size_or_time(Request request, const NodeView& node, const
     if (change.by_handle || change.attr.st_size == 0 ||
         retries_.take(request.thread_id(), node) == Attempt::retry_after_fetch)
       return set_here(std::move(request));
-    const auto truncate = [=, this, inode = node.backing_ino](Request r, int err) {
+    const auto truncate = [=, this, inode = node.backing_ino, names = names_of_file(p_, id)](Request r,
+                                                                                             int err) {
       if (err != 0) return r.error(err);
       struct stat st {};
-      p_.tree.stat(path, st) == 0 && st.st_ino == inode ? set_here(std::move(r)) : retries_.refuse(r, path);
+      const bool is_current =
+          p_.tree.stat(path, st) == 0 && st.st_ino == inode && names_of_file(p_, id) == names;
+      is_current ? set_here(std::move(r)) : retries_.refuse(r, path);
     };
     return run(std::move(request), {{{ChangeKind::refresh, path}}, set_here, truncate});
   }

@@ -697,6 +697,21 @@ class Forwarding(FilesCase):
             file.write(b"!")
         self.assertEqual(read(primary.path("uncached/a")), b"newer!")
 
+    def test_writer_leaves_a_file_alone_that_has_lost_the_name(self):
+        primary, link, replica = self.linked_pair(FORWARD)
+        for name, is_linked in (("renamed", False), ("linked", True)):
+            path = primary.path(name)
+            write(path, b"old")
+            if is_linked:
+                os.link(path, path + ".kept")
+            wait_same_tree(primary, replica)
+            link.stall_target()
+            os.unlink(path) if is_linked else os.rename(path, path + ".kept")
+            write(path, b"new")
+            threading.Timer(0.2, link.heal).start()
+            write(replica.path(name), b"!", "ab")
+            self.assertEqual((read(path), read(path + ".kept")), (b"new!", b"old"))
+
     def test_new_time_or_size_from_a_lagging_replica_does_not_bring_back_old_content(self):
         primary, link, replica = self.linked_pair(FORWARD)
         changes = ((os.utime, b"newer"), (lambda path: os.truncate(path, 3), b"new"), (lambda path: os.utime(path, (7, 7)), b"newer"))
