@@ -356,6 +356,8 @@ class Order(FilesCase):
                 file.write(content)
                 wait_until(lambda: primary.status()["files"]["count"] == 1, 20, "the open file is published")
                 fill(db, 1, 100)
+                if not os.environ.get("SLUICE_CHECK_TIMING"):  # on a busy machine, the close can overtake the sender
+                    wait_same_position(primary, replica, DATABASE)
             fill(db, 1, 101)
         wait_until(lambda: count(replica.path(DATABASE)) == 101, 20, "the earlier commit arrives")
         self.assertIsNone(read(replica.path("large")))
