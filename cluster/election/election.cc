@@ -61,8 +61,8 @@ class Election::Machine {
 
   PeerState peer_state() const {
     const ElectionStatus status = ctx_.status.snapshot(ctx_.keeper, ctx_.tasks.clock());
-    PeerState state{ctx_.node_id(), Eligibility::none, std::nullopt, ctx_.watch.lost(),
-                    ctx_.now() - started_};
+    PeerState state{ctx_.node_id(),    Eligibility::none,     std::nullopt,
+                    ctx_.watch.lost(), ctx_.now() - started_, ctx_.membership.started_removed()};
     if (ctx_.role.disk_health().state == DiskHealth::State::healthy) {
       // The holder's answer shows that it is alive, so it must not wait for the list of databases.
       const bool has_obstacle = held_.load() == Epoch(0) &&

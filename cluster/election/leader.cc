@@ -50,7 +50,7 @@ void Leader::reset_timers() {
   last_connected_.clear();
   for (const Member& member : ctx_.membership.record().members)
     if (member.in_sync) in_sync_until_[member.id] = ctx_.after(kInSyncGrace);
-  for (const NodeId id : ctx_.membership.record().forgotten) forgotten_at_[id] = ctx_.now();
+  forgotten_at_.clear();
 }
 
 void Leader::report_lost_lease() {
@@ -289,8 +289,11 @@ void Leader::update_members(Record& record, const std::vector<Member>& connected
   std::vector<Member> removed = connected;
   std::erase_if(removed, [&](const Member& m) { return std::ranges::count(record.forgotten, m.id) == 0; });
   const MonotonicTime asked_at = ctx_.now();
-  for (const PeerState& state : ctx_.ask_states(removed, asked_at + ctx_.options.ask_timeout))
-    if (state.uptime < asked_at - forgotten_at_[state.id]) std::erase(record.forgotten, state.id);
+  for (const PeerState& state : ctx_.ask_states(removed, asked_at + ctx_.options.ask_timeout)) {
+    const auto removal = forgotten_at_.find(state.id);  // missing if an earlier primary has removed the node
+    if (removal != forgotten_at_.end() ? state.uptime < asked_at - removal->second : state.started_removed)
+      std::erase(record.forgotten, state.id);
+  }
   for (Member& member : record.members) {
     const auto until = in_sync_until_.find(member.id);
     member.in_sync = member.id == self || (until != in_sync_until_.end() && ctx_.now() < until->second);

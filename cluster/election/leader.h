@@ -78,7 +78,7 @@ class Leader {
   std::uint64_t progress_ = 0;
   std::map<NodeId, MonotonicTime> in_sync_until_;
   std::map<NodeId, MonotonicTime> last_connected_;
-  std::map<NodeId, MonotonicTime> forgotten_at_;  ///< or when this node began to lead, if that is later
+  std::map<NodeId, MonotonicTime> forgotten_at_;  ///< only of the removals in this term
 };
 
 }  // namespace sluice::cluster

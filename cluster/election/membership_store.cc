@@ -10,6 +10,8 @@ Result<void> MembershipStore::read() {
   TRY_ASSIGN(const ClusterRecord stored, leaser_.read_record(clock_.now() + timeout_));
   TRY_ASSIGN(record_, parse_record(stored.text));
   version_ = stored.version;
+  if (seen_ != Seen::not_removed)
+    seen_ = std::ranges::count(record_.forgotten, self_()) != 0 ? Seen::always_removed : Seen::not_removed;
   return {};
 }
 

@@ -1,5 +1,7 @@
 #pragma once
 
+#include <atomic>
+
 #include "base/function_ref.h"
 #include "cluster/election/election.h"
 
@@ -15,6 +17,8 @@ class MembershipStore {
 
   /// The record as last read or written.
   const Record& record() const { return record_; }
+  /// True if this process has read the record, and has found this node removed each time. Thread-safe.
+  bool started_removed() const { return seen_ == Seen::always_removed; }
 
   Result<void> read();
   /// Compare-and-swap against the cached version. Errc::busy: the stored record has changed.
@@ -43,6 +47,8 @@ class MembershipStore {
   static std::optional<storage::SyncMode> saved_sync_mode(const NodeRole& role);
 
  private:
+  enum class Seen { nothing, always_removed, not_removed };
+
   Result<void> check_cluster_id(NodeRole& role) const;
 
   Leaser& leaser_;
@@ -50,6 +56,7 @@ class MembershipStore {
   const Duration timeout_;
   const std::function<NodeId()> self_;
   Record record_;
+  std::atomic<Seen> seen_{Seen::nothing};
   std::string version_;
   std::string saved_;  ///< the text of the last save()
 };

@@ -73,9 +73,10 @@ enum class Eligibility {
 struct PeerState {
   NodeId id;
   Eligibility eligibility = Eligibility::none;
-  std::optional<Epoch> held{};  ///< the epoch of its lease, or 0; nullopt while it starts
-  Epoch lost{};                 ///< the epoch of the primary that it has lost, or 0 (decision 0026)
-  Duration uptime{};            ///< of its process
+  std::optional<Epoch> held{};   ///< the epoch of its lease, or 0; nullopt while it starts
+  Epoch lost{};                  ///< the epoch of the primary that it has lost, or 0 (decision 0026)
+  Duration uptime{};             ///< of its process
+  bool started_removed = false;  ///< its process began after `sluice forget` had removed it
 };
 
 /// Only the election thread calls these methods, with exceptions that may come from any thread at any time:

@@ -173,13 +173,13 @@ Result<cluster::Promise> ask_promise(const cluster::Member& member, const net::C
 }
 
 std::string peer_state_json(const cluster::PeerState& state) {
-  return json::serialize(
-             json::object{{"node_id", to_hex(state.id.value())},
-                          {"eligibility", kEligibilities.at(static_cast<std::size_t>(state.eligibility))},
-                          {"held", state.held ? json::value(state.held->value()) : json::value()},
-                          {"lost", state.lost.value()},
-                          {"uptime_ms", state.uptime / std::chrono::milliseconds(1)}}) +
-         "\n";
+  json::object object{{"node_id", to_hex(state.id.value())},
+                      {"eligibility", kEligibilities.at(static_cast<std::size_t>(state.eligibility))},
+                      {"held", state.held ? json::value(state.held->value()) : json::value()},
+                      {"lost", state.lost.value()},
+                      {"uptime_ms", state.uptime / std::chrono::milliseconds(1)}};
+  if (state.started_removed) object["started_removed"] = true;
+  return json::serialize(object) + "\n";
 }
 
 Result<cluster::PeerState> ask_state(const cluster::Member& member, const net::Credentials& credentials,
@@ -197,6 +197,8 @@ Result<cluster::PeerState> ask_state(const cluster::Member& member, const net::C
     constexpr std::uint64_t kLongestUptimeMs = std::uint64_t{1} << 40;
     state.uptime = std::chrono::milliseconds(
         std::min(value.at("uptime_ms").to_number<std::uint64_t>(), kLongestUptimeMs));
+    if (const json::value* removed = value.as_object().if_contains("started_removed"))
+      state.started_removed = removed->as_bool();
     return state;
   } catch (const std::exception& e) {
     return make_error(Errc::protocol, member.url + " reports an invalid state: " + e.what());

@@ -329,6 +329,13 @@ class Members(ElectedCase):
         gone.start()  # a removed member can join again
         wait_until(lambda: len(members()) == 3, 60, "it has joined again")
 
+        self.sluice("forget", gone.name, *url)
+        for node in (gone, other, primary):
+            node.kill()
+        for node in (gone, other, primary):
+            node.start()
+        wait_until(lambda: len(members()) == 3, 60, "a primary that does not know the time of the removal has admitted it")
+
 
 if __name__ == "__main__":
     unittest.main()

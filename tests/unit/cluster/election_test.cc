@@ -563,6 +563,24 @@ TEST_F(Healing, ForgottenNodeJoinsAgainAfterARestartButNotAfterAPartition) {
   EXPECT_TRUE(has_members(3));
 }
 
+TEST_F(Healing, NextPrimaryAdmitsAForgottenNodeOnlyIfItHasRestarted) {
+  ASSERT_NO_FATAL_FAILURE(start(24, {.clients = false}));
+  const std::size_t node = (old_ + 1) % 3;
+  ASSERT_TRUE(forget(*world_, old_, node));
+  for (const bool restarts : {false, true}) {
+    const std::size_t primary = world_->primary().value();
+    world_->kill(primary);
+    if (restarts) {
+      world_->kill(node);
+      world_->start(node);
+    }
+    world_->simulation().sleep(5s);
+    world_->start(primary);
+    world_->simulation().sleep(60s);
+    EXPECT_EQ(world_->status(world_->primary().value()).members.size(), restarts ? 3u : 2u);
+  }
+}
+
 TEST_F(Healing, PrimaryStepsDownIfItsNewMembersDieAtOnce) {
   ASSERT_NO_FATAL_FAILURE(start(25, {.clients = false, .not_started = {1, 2}}));
   world_->start(1);
