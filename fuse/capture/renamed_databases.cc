@@ -16,7 +16,11 @@ Result<void> RenamedDatabases::begin(const std::shared_ptr<CapturedDatabase>& ta
       target != nullptr && !target->pipeline().database().deleted() &&
       target->leftover_wal().origin() != storage::LeftoverWal::Origin::copied_in;
   if (moves_.empty()) {
-    if (!has_stale_side_files) return {};
+    // The marker needs disk space. The kernel locks the directory, so no side file can appear meanwhile.
+    const auto may_exist = [this](const char* suffix) {
+      return value_or(context_.store.fs().exists(context_.store.backing_path(to_) + suffix), true);
+    };
+    if (!has_stale_side_files || !(may_exist("-wal") || may_exist("-journal"))) return {};
     TRY_ASSIGN(const bool has_begun, storage::begin_replacement(context_.store, from_, to_));
     if (has_begun) replaced_without_move_ = target;
     return {};
