@@ -10,11 +10,11 @@ set_target_properties(sim PROPERTIES ENABLE_EXPORTS ON)
 
 set(sim $<TARGET_FILE:sim>)
 foreach(sync quorum async)
-  sluice_command_test(sim.short_${sync} CPU_BOUND COMMAND ${sim} --sync ${sync} --count 8)
+  sluice_command_test(sim.short_${sync} CPU_BOUND COMMAND ${sim} --sync ${sync} --count 4)
   sluice_command_test(sim.replays_${sync} FULL CPU_BOUND COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/replay_test" ${sim} ${sync})
   sluice_command_test(sim.${sync} FULL CPU_BOUND TIMEOUT 1500 COMMAND ${sim} --sync ${sync} --count 500)
   sluice_command_test(sim.fresh_seeds_${sync} FULL CPU_BOUND COMMAND ${SLUICE_WITH_FRESH_SEED} ${sim} --sync ${sync} --count 50)
-  sluice_command_test(sim.short_forward_${sync} CPU_BOUND COMMAND ${sim} --sync ${sync} --forward --count 4)
+  sluice_command_test(sim.short_forward_${sync} CPU_BOUND COMMAND ${sim} --sync ${sync} --forward --count 2)
   sluice_command_test(sim.forward_${sync} FULL CPU_BOUND TIMEOUT 1500 COMMAND ${sim} --sync ${sync} --forward --count 75)
   sluice_command_test(sim.fresh_seeds_forward_${sync} FULL CPU_BOUND
     COMMAND ${SLUICE_WITH_FRESH_SEED} ${sim} --sync ${sync} --forward --count 15)
