@@ -1,5 +1,6 @@
 #include "cluster/election/failsafe.h"
 
+#include "base/log.h"
 #include "cluster/election/members.h"
 
 namespace sluice::cluster {
@@ -72,6 +73,7 @@ void Failsafe::run() {
   constexpr Duration kShortestInterval =
       std::chrono::milliseconds(20);  // any client can cause a confirmation
   const Duration term = options_.vouch_term;
+  bool is_failing = false;
   for (MonotonicTime asked_at = kLongAgo;;) {
     Voters voters;
     bool wants_confirmation = false;
@@ -85,6 +87,7 @@ void Failsafe::run() {
     const std::optional<LeaseKeeper::Stored> lease = keeper_.stored();
     const bool leads = lease && lease->epoch == voters.epoch;
     const bool is_late = leads && lease->expires - term / 2 < now;
+    if (!is_late) is_failing = false;
     const MonotonicTime due = asked_at + (wants_confirmation ? kShortestInterval : term / 20);
     if (!leads || (!is_late && !wants_confirmation)) {
       wakeup_->wait_until(now + term / 20);
@@ -92,14 +95,17 @@ void Failsafe::run() {
       wakeup_->wait_until(due);
     } else {
       asked_at = now;
-      ask_members(voters, is_late ? term : Duration::zero());
+      const Result<void> vouched = ask_members(voters, is_late ? term : Duration::zero());
+      const bool was_failing = std::exchange(is_failing, is_late && vouched.has_error());
+      if (is_failing && !was_failing)
+        LOG_WARN("the renewal of the lease is late, and {}", vouched.error().message);
     }
   }
 }
 
 // The lease is extended as soon as enough members have answered, because the others may take until the
 // deadline.
-void Failsafe::ask_members(const Voters& voters, Duration term) {
+Result<void> Failsafe::ask_members(const Voters& voters, Duration term) {
   const MonotonicTime began = tasks_.clock().now();
   PrimaryInfo self = options_.self;
   self.epoch = voters.epoch;
@@ -108,6 +114,7 @@ void Failsafe::ask_members(const Voters& voters, Duration term) {
     wants_confirmation_ = false;
   }
   std::optional<Error> refusal;
+  std::string failures;
   std::set<NodeId> vouching;
   Duration shortest = term;
   const auto count = [&](NodeId member, Duration granted) {
@@ -124,15 +131,32 @@ void Failsafe::ask_members(const Voters& voters, Duration term) {
     for (const Member& member : list)
       if (member.id != voters.self && std::ranges::count(others, member.id, &Member::id) == 0)
         others.push_back(member);
+  // A frozen member makes this round last until the deadline, and the lease has time for only two rounds.
+  // A member that fails sooner, as during its hot restart, is therefore asked again within the round.
+  const MonotonicTime deadline = began + options_.vouch_term / 4;
+  const Duration retry = options_.vouch_term / 20;
+  const auto may_retry = [&](const Error& error) {
+    MutexLock lock(mutex_);
+    return term > Duration::zero() && error.code != Errc::stale_epoch && !refusal && !stopping_ &&
+           !are_enough(voters, vouching) && tasks_.clock().now() + retry < deadline;
+  };
   ask_all(tasks_, others, [&](const Member& member) {
-    const Result<Duration> granted = role_.ask_vouch(member, self, term, began + options_.vouch_term / 4);
+    Result<Duration> granted = role_.ask_vouch(member, self, term, deadline);
+    while (granted.has_error() && may_retry(granted.error())) {
+      tasks_.make_wakeup()->wait_until(tasks_.clock().now() + retry);
+      granted = role_.ask_vouch(member, self, term, deadline);
+    }
     if (granted.has_value()) count(member.id, *granted);
     MutexLock lock(mutex_);
+    if (granted.has_error()) failures += "; " + granted.error().message;
     if (granted.has_error() && granted.error().code == Errc::stale_epoch) refusal = granted.error();
   });
-  if (!refusal || are_enough(voters, vouching)) return;  // one member deposes no primary that has a quorum
-  LOG_WARN("a later epoch has begun: {}", refusal->message);
-  keeper_.give_up(voters.epoch);
+  if (are_enough(voters, vouching)) return {};  // one member deposes no primary that has a quorum
+  if (refusal) {
+    LOG_WARN("a later epoch has begun: {}", refusal->message);
+    keeper_.give_up(voters.epoch);
+  }
+  return make_error(Errc::unavailable, "too few members have vouched for this node" + failures);
 }
 
 bool Failsafe::are_enough(const Voters& voters, const std::set<NodeId>& vouching) const {

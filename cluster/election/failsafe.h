@@ -61,7 +61,8 @@ class Failsafe {
 
  private:
   void run() EXCLUDES(mutex_);
-  void ask_members(const Voters& voters, Duration term) EXCLUDES(mutex_);
+  /// Extends the lease if enough members vouch for `term`. Otherwise Errc::unavailable, with their errors.
+  Result<void> ask_members(const Voters& voters, Duration term) EXCLUDES(mutex_);
   bool are_enough(const Voters& voters, const std::set<NodeId>& vouching) const;
 
   Tasks& tasks_;

@@ -69,6 +69,9 @@ class StatusBoard {
     status.holds_lease = clock.now() < ends;
     if (status.state == ElectionState::leading && ends != MonotonicTime::max())
       status.lease_left = std::max(ends - clock.now(), Duration::zero());
+    // The election thread publishes this only after its current request to the store, which can take seconds.
+    if (status.state == ElectionState::leading && !status.holds_lease)
+      status.state = ElectionState::stepping_down;
     return status;
   }
 

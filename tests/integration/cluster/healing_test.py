@@ -189,6 +189,12 @@ class StoreOutage(HealingCase):
         self.assertEqual(self.first.request("POST", f"/v1/promise?epoch={self.epoch + 1}&cluster={1:016x}")[0], 400)
         self.end_outage()
 
+    def test_primary_names_the_member_that_does_not_vouch(self):
+        self.outlast("async")
+        self.nodes[2].kill()
+        wait_until(lambda: not self.first.is_primary(), 60, "the lease ends")
+        self.assertRegex(self.first.log_tail(1000), f"too few members have vouched.*:{self.nodes[2].port}")
+
     def test_member_starts_and_follows_during_an_outage(self):
         self.outlast("quorum")
         self.nodes[2].stop()

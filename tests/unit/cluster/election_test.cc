@@ -483,6 +483,28 @@ TEST_F(Healing, OnlyASynchronousClusterOutlastsTheStoreAndAMember) {
   }
 }
 
+TEST_F(Healing, FrozenMemberDoesNotDelayTheVouchOfARestartingOne) {
+  ASSERT_NO_FATAL_FAILURE(start(6, {}));
+  world_->cut_off(other(1), false, true);
+  world_->store_hangs(true);
+  // A round of requests lasts 2.5 s, so several rounds in a row begin while the member is down.
+  for (int restart = 0; restart < 25; ++restart) {
+    world_->refuse_requests(other(2), true);
+    world_->simulation().sleep(1200ms);
+    world_->refuse_requests(other(2), false);
+    world_->simulation().sleep(1200ms);
+  }
+  EXPECT_TRUE(keeps_committing(5s)) << world_->describe();
+}
+
+TEST_F(Healing, PrimaryDoesNotReportLeadingAfterItsLease) {
+  ASSERT_NO_FATAL_FAILURE(start(6, {.copies = 1}));
+  world_->store_hangs(true);
+  world_->cut_off(old_, false, true);  // the primary now tries to record that the members lag
+  ASSERT_TRUE(world_->wait(10s, [&] { return !world_->status(old_).holds_lease; }));
+  EXPECT_NE(world_->status(old_).state, ElectionState::leading);
+}
+
 TEST_F(Healing, RestartedMemberOutlastsTheVouchOfItsPreviousProcess) {
   ASSERT_NO_FATAL_FAILURE(start(7, {.copies = 1}));
   world_->cut_off(old_, true, false);

@@ -62,6 +62,8 @@ class World {
   void cut_link(std::size_t a, std::size_t b) { cut_links_.insert({{a, b}, {b, a}}); }
   /// Refuses the node's incoming connections. It can still connect to the others.
   void close_port(std::size_t node) { nodes_[node]->has_closed_port = true; }
+  /// Makes requests to the node fail at once, as between two workers of a hot restart.
+  void refuse_requests(std::size_t node, bool refuses) { nodes_[node]->refuses_requests = refuses; }
   void set_disk(std::size_t node, DiskHealth::State state) {
     nodes_[node]->disk_health = {state, state == DiskHealth::State::healthy ? "" : "simulated fault"};
   }
@@ -120,6 +122,7 @@ class World {
     bool without_store = false;
     bool without_nodes = false;
     bool has_closed_port = false;
+    bool refuses_requests = false;
     DiskHealth disk_health;
     bool watch_frozen = false;
     int calls = 0;  ///< calls from other nodes in progress

@@ -47,7 +47,8 @@ Result<T> World::Role::call(const std::string& url, MonotonicTime deadline,
   Clock& clock = world_.simulation_.machine(node_).clock();
   const auto other = find(url);
   simulation().sleep(simulation().random(100us, 3ms));
-  if (!other || world_.nodes_[*other]->dead) return make_error(Errc::unavailable, "connection refused");
+  if (!other || world_.nodes_[*other]->dead || world_.nodes_[*other]->refuses_requests)
+    return make_error(Errc::unavailable, "connection refused");
   Result<T> answer = make_error(Errc::deadline, "no answer");
   if (can_connect_to(*other)) {
     Tasks& there = world_.simulation_.machine(*other);
