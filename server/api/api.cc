@@ -91,12 +91,8 @@ json::object record_json(const storage::RecordInfo& r) {
                       {"base", r.base}};
 }
 
-Result<DatabaseCopy> copy_with_progress(storage::Database& database, const storage::Store& store,
-                                        const net::ServerRequest& request,
-                                        const ProgressBoard::Entry& progress) {
-  return copy_to_temp(database, store, request.cancelled, [&](std::uint64_t done, std::uint64_t total) {
-    progress.set({"copying", done, total});
-  });
+CopyProgress show_copying(const ProgressBoard::Entry& progress) {
+  return [&progress](std::uint64_t done, std::uint64_t total) { progress.set({"copying", done, total}); };
 }
 
 /// `name` and its directories, as far as they do not exist; `name` comes first.
@@ -553,7 +549,8 @@ Api::Response Api::diverged(const Call& call) {
 Api::Response Api::export_copy(const Call& call) {
   const ProgressBoard::Entry progress(progress_, call.request.parameter("progress"));
   TRY_ASSIGN(const auto database, captured_database(call));
-  TRY_ASSIGN(DatabaseCopy copied, copy_with_progress(*database, node_.store(), call.request, progress));
+  TRY_ASSIGN(DatabaseCopy copied,
+             copy_complete(*database, node_.store(), call.request.cancelled, show_copying(progress)));
   const auto copy = std::make_shared<DatabaseCopy>(std::move(copied));
   net::ServerResponse response;
   response.content_type = "application/vnd.sqlite3";
@@ -675,7 +672,7 @@ Api::Response Api::verify(const Call& call) {
                                              reports.reason(database.name()));
   }
   if (flag(request, "integrity")) {
-    const auto copy = copy_with_progress(database, store, request, progress);
+    const auto copy = copy_to_temp(database, store, request.cancelled, show_copying(progress));
     if (copy.has_error() && copy.error().code != Errc::corrupt) return copy.error();
     Result<std::string> findings = std::string(kIntegritySkipped);
     if (copy.has_error()) {

@@ -18,7 +18,7 @@ Result<DatabaseCopy> copy_live(storage::Store& store, const std::string& source,
                       source + " is not replicated: " + store.unreplicated().reason(source));
   const DatabaseId identity = database->identity();
   TRY_ASSIGN(DatabaseCopy copy,
-             copy_to_temp(*database, store, cancelled, [](std::uint64_t, std::uint64_t) {}));
+             copy_complete(*database, store, cancelled, [](std::uint64_t, std::uint64_t) {}));
   // I13: the permissions may be those of another database.
   if (copy.end.commit == 0 || copy.end.identity != identity)
     return make_error(Errc::busy, source + " was deleted or replaced during the copy; try again");

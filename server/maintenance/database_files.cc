@@ -148,6 +148,27 @@ Result<DatabaseCopy> copy_to_temp(storage::Database& database, const storage::St
   return DatabaseCopy{std::move(file), end};
 }
 
+Result<DatabaseCopy> copy_complete(storage::Database& database, storage::Store& store,
+                                   std::function<bool()> cancelled, const CopyProgress& progress) {
+  const std::string& name = database.name();
+  // Writes without a journal need no check here, because the copy waits until they are captured.
+  using Cause = storage::Unreplicated::Cause;
+  const storage::Unreplicated& reports = store.unreplicated();
+  if (reports.has(name, Cause::format) || reports.has(name, Cause::incomplete))
+    return make_error(Errc::unsupported, name + " is not replicated: " + reports.reason(name));
+  Result<DatabaseCopy> copy = copy_to_temp(database, store, std::move(cancelled), progress);
+  if (copy.has_error()) return copy;
+  // Only the primary lists truncated databases in unreplicated(), so compare the copy's size with its header.
+  std::array<std::byte, sqlite::kHeadSize> head{};
+  TRY(copy->file.read_at(0, head));
+  const auto format = sqlite::describe_database(head, head.size(), copy->end.page_size);
+  if (format.has_error() || format->claimed_pages <= copy->end.commit) return copy;
+  return make_error(Errc::corrupt,
+                    fmt::format("{} is truncated: it has {} of the {} pages that its header claims; restore "
+                                "or replace it. To save the pages that exist, copy the file with cp",
+                                name, copy->end.commit, format->claimed_pages));
+}
+
 Result<std::string> integrity_check() {
   sandbox::enter_for_reading();
   TRY_ASSIGN(const Db db,

@@ -20,6 +20,11 @@ using CopyProgress = std::function<void(std::uint64_t done, std::uint64_t total)
 /// not_found (no content), cancelled, busy (a rollback-journal transaction stayed open).
 Result<DatabaseCopy> copy_to_temp(storage::Database& database, const storage::Store& store,
                                   std::function<bool()> cancelled, const CopyProgress& progress);
+/// Like copy_to_temp(), for a copy that a user will rely on. Also returns Errc::unsupported if the file's
+/// format keeps content out of its change log (I14), and Errc::corrupt if it has fewer pages than its header
+/// claims.
+Result<DatabaseCopy> copy_complete(storage::Database& database, storage::Store& store,
+                                   std::function<bool()> cancelled, const CopyProgress& progress);
 
 /// Implements `sluice internal-integrity`: enters the sandbox and runs PRAGMA integrity_check on standard
 /// input, which must not change. Returns "ok" or SQLite's findings.

@@ -93,6 +93,11 @@ class FormatCase(ClusterCase):
         self.assertEqual(code, 200, content)
         return content
 
+    def assert_export_fails(self, node, name, text):
+        code, content = node.get(f"/v1/databases/{name}/export")
+        self.assertNotEqual(code, 200)
+        self.assertIn(text.encode(), content)
+
 
 class Encrypted(FormatCase):
     def write_shrink_and_rekey(self, modes):
@@ -387,6 +392,9 @@ class UntrustedSizes(FormatCase):
             self.copy_in(source, mode)
             self.assert_reported(mode, "claims pages")
             self.assert_replica_has_at_most(mode, os.path.getsize(source))
+            for node in (self.primary, self.replica):
+                self.assert_export_fails(node, mode, "is truncated")
+            self.assertIn("is truncated", self.sluice("branch", "--url", self.primary.url, mode, "copy", code=1)[1])
 
     def test_commit_frame_claims_more_pages(self):
         self.start()
@@ -440,6 +448,17 @@ class Imports(FormatCase):
             self.assertEqual(count(node.path("a.db")), 100)
 
 
+class Exports(FormatCase):
+    def test_transactions_without_a_journal_fail_no_export(self):
+        self.primary = self.node("primary")
+        writer = self.connection_process(self.primary.path("a.db"))
+        writer.execute("PRAGMA journal_mode=memory", "PRAGMA cache_size=5", CREATE, "BEGIN", rows(1000))
+        self.assert_reported("a.db", "without a journal")
+        copy = Path(self.root, "copy.db")
+        copy.write_bytes(self.exported(self.primary, "a.db"))
+        self.assertEqual(count(copy), 0)
+
+
 class Reports(FormatCase):
     def damage(self, name, offset, data):
         db = connect(self.primary.path(name))
@@ -472,6 +491,8 @@ class Reports(FormatCase):
         shutil.copy(source, self.primary.path("a.db"))
         self.assert_reported("a.db", "MVCC")
         self.assertRaises(OSError, open, self.primary.path("a.db-log"), "w+b")
+        self.assert_export_fails(self.primary, "a.db", "MVCC")
+        self.assertEqual(self.primary.request("POST", "/v1/databases/a.db/verify?integrity=1")[0], 200)
 
     def test_role_changes_keep_reported_files(self):
         self.primary, self.replica = self.elected_pair()
