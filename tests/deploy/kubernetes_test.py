@@ -294,3 +294,39 @@ class ChartWithoutOptions(unittest.TestCase):
         first, second = (request(url, b"text=hello")["id"] for url in urls)
         self.assertEqual(second, first + 1)
         run("helm uninstall --namespace forward any --cascade foreground --wait=legacy")
+
+    def test_tls_is_turned_on_and_off_while_clients_write(self):
+        values = {**self.VALUES, "proxy": {"enabled": True}, "replicas": 3, "sync": "quorum"}
+        run(f"kubectl create namespace tls; kubectl label namespace tls {RESTRICTED}; kubectl config set-context --current --namespace tls")
+        self.addCleanup(run, "kubectl config set-context --current --namespace default")
+        upgrade = f"helm upgrade --install notes {TOP}/deploy/helm/sluice --values - <<<'{json.dumps(values)}'"
+        run(f"{upgrade}; kubectl rollout status statefulset/notes; kubectl exec notes-0 -- python3 -m django migrate", seconds=300)
+        writer = NoteWriter(get("service/notes")["spec"]["clusterIP"])
+        writer.start()
+        self.addCleanup(writer.stop)
+
+        def expect_writes():
+            count = len(writer.acknowledged)
+            eventually(lambda: len(writer.acknowledged) >= count + 10, lambda: f"writes succeed: {writer.errors[-3:]}")
+
+        def schemes():
+            status = json.loads(run("kubectl exec notes-0 -c sluice -- sluice status --json"))
+            return [member["url"].split(":")[0] for member in status["election"]["members"]]
+
+        def change_tls(enabled, scheme):
+            expect_writes()
+            errors = len(writer.errors)
+            self.assertIn("tls.optional=true", attempt(f"{upgrade} --set tls.enabled={enabled}")[1])
+            for settings in ("tls.enabled=true,tls.optional=true", f"tls.enabled={enabled}"):
+                run(f"{upgrade} --set {settings}; kubectl rollout status statefulset/notes", seconds=300)
+            eventually(lambda: schemes() == [scheme] * 3, f"the members use {scheme}", 30)
+            self.assertEqual(writer.errors[errors:], [])
+
+        change_tls("true", "https")
+        token = get("secret/notes-token")["data"]
+        run(code_blocks("kubernetes.md", "Turn TLS on or off")[0], cwd=TOP, seconds=300)
+        self.assertNotEqual(get("secret/notes-token")["data"], token)
+        change_tls("false", "http")
+        writer.stop()
+        eventually(lambda: set(writer.acknowledged) <= stored_notes("notes-0"), "every acknowledged note is stored", 20)
+        run("helm uninstall notes --cascade foreground --wait=legacy")

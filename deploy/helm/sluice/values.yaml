@@ -57,6 +57,7 @@ token:
 
 tls:
   enabled: true              # mutual TLS between the nodes
+  optional: false            # the nodes accept TLS but connect without it; set this only while you turn TLS on or off
   secretName: ""             # a Secret with tls.crt, tls.key and ca.crt; by default, the chart generates one
 
 backup:

@@ -9,7 +9,7 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end }}
 
 {{- define "sluice.scheme" -}}
-{{ if .Values.tls.enabled }}https{{ else }}http{{ end }}
+{{ if and .Values.tls.enabled (not .Values.tls.optional) }}https{{ else }}http{{ end }}
 {{- end }}
 
 {{/* The pod's port for the application's clients. */}}

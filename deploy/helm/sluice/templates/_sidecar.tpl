@@ -41,6 +41,9 @@ args:
   - --tls-ca=$(SLUICE_TLS_CA)
   - --tls-cert=$(SLUICE_TLS_CERT)
   - --tls-key=$(SLUICE_TLS_KEY)
+  {{- if .Values.tls.optional }}
+  - --tls-optional
+  {{- end }}
   {{- end }}
   {{- with .Values.backup.url }}
   - {{ print "--backup=" . | quote }}
@@ -62,7 +65,7 @@ env:
   - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
   - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
   - {name: NODE_URL, value: "{{ include "sluice.scheme" . }}://$(POD_NAME).{{ include "sluice.domain" . }}:20202"}
-  - {name: NODE_URLS, valueFrom: {configMapKeyRef: {name: {{ .Release.Name }}-members, key: urls}}}
+  - {name: NODE_URLS, valueFrom: {configMapKeyRef: {name: {{ .Release.Name }}-members, key: {{ include "sluice.scheme" . }} }}}
   # The commands that `kubectl exec` runs read these too.
   - {name: SLUICE_TOKEN_FILE, value: /run/secrets/token/token}
   {{- if .Values.tls.enabled }}
@@ -104,15 +107,17 @@ readinessProbe:
   timeoutSeconds: 2
 lifecycle:
   # The kubelet stops the application before this container, so a primary hands over here, while writes can still finish.
+  # It names the members by their hosts, because their URLs have different schemes during a change of `tls`.
   preStop:
     exec:
       command:
         - sh
         - -c
         - |
-          for url in `tr , ' ' < /run/members/urls`; do
+          for url in `tr , ' ' < /run/members/http`; do
             [ ! -e /sluice/databases/.primary ] || break
-            [ "$url" = "$NODE_URL" ] || ! timeout 10 sluice promote "$url" || break
+            address=${url#http://}
+            [ "${address%%.*}" = "$POD_NAME" ] || ! timeout 10 sluice promote "${address%:*}" || break
           done
 volumeMounts:
   - {name: mount, mountPath: /sluice, mountPropagation: HostToContainer}

@@ -22,3 +22,17 @@
 {{- fail (printf "the volume name %q belongs to the sidecar; choose another name" .name) }}
 {{- end }}
 {{- end }}
+{{- /* Refuses a change of tls.enabled unless the running pods or the new pods have tls.optional. A pod that requires TLS
+cannot connect to a pod without TLS, so the rolling update would never complete. */}}
+{{- range (lookup "v1" "Pod" .Release.Namespace "").items }}
+{{- if and (eq (.spec.subdomain | default "") (print $.Release.Name "-nodes")) (not .metadata.deletionTimestamp) }}
+{{- $pod := .metadata.name }}
+{{- range .spec.initContainers }}
+{{- if and (eq .name "sluice") (not (has "--tls-optional" .args)) (not (and $.Values.tls.enabled $.Values.tls.optional)) }}
+{{- if ne (has "--tls-ca=$(SLUICE_TLS_CA)" .args) $.Values.tls.enabled }}
+{{- fail (printf "the pod %s runs with a different tls.enabled, so the new pods could not connect to it; first upgrade with tls.enabled=true and tls.optional=true, and wait for the rollout" $pod) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}

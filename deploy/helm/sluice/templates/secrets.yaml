@@ -25,8 +25,10 @@ data:
   access: {{ printf "monitor %s\n" (b64dec $token) | b64enc }}
 {{- end }}
 
-{{- if and .Values.tls.enabled (not .Values.tls.secretName) }}
+{{- /* The Secret stays when TLS is turned off, because the old pods mount it during the rollout. */}}
 {{- $name := include "sluice.tlsSecret" . }}
+{{- $existing := lookup "v1" "Secret" .Release.Namespace $name }}
+{{- if and (or .Values.tls.enabled $existing) (not .Values.tls.secretName) }}
 ---
 apiVersion: v1
 kind: Secret
@@ -35,7 +37,7 @@ metadata:
   name: {{ $name }}
   labels: {{- include "sluice.labels" . | nindent 4 }}
 data:
-  {{- with lookup "v1" "Secret" .Release.Namespace $name }}
+  {{- with $existing }}
   {{- toYaml .data | nindent 2 }}
   {{- else }}
   {{- /* The authority's key is discarded, so nobody can issue another certificate. */}}

@@ -15,7 +15,7 @@ spec:
       interval: {{ .Values.serviceMonitor.interval }}
       authorization:
         credentials: {name: {{ include "sluice.monitorSecret" . | quote }}, key: token}
-      {{- if .Values.tls.enabled }}
+      {{- if eq (include "sluice.scheme" .) "https" }}
       # Prometheus connects to addresses, and all nodes have the same certificate.
       tlsConfig:
         serverName: {{ .Release.Name }}-0.{{ include "sluice.domain" . }}
