@@ -167,26 +167,36 @@ Destination::Outcomes Destination::sync(const std::string& name, const UploadReq
                                         const Cancelled& cancelled) {
   if (policy_.excluded.matches(name))
     return {{name, make_error(Errc::invalid_argument, "--backup-exclude keeps it out of the backup")}};
-  std::map<std::string, std::uint64_t> tickets;
   if (request.take_over) {  // it can remove the cause of a failed verification
     verify_retries_ = 0;
     schedule(Chore::verify_again, std::chrono::seconds(1));
   }
   // The uploads of the databases wait for the files.
   if (name.empty() && request.take_over && prepare().has_value()) (void)save_tree(request, nullptr);
-  for (const std::string& one : names_of(name)) tickets[one] = uploads_.request(one, request);
   Outcomes outcomes;
   std::optional<Error> outage;
-  for (const auto& [one, ticket] : tickets) {
-    const auto head = uploads_.await(one, ticket, [&] { return outage || cancelled_ || cancelled(); });
-    if (head.has_value() && *head) outcomes.emplace(one, **head);
-    if (head.has_value()) continue;
-    if (!outage && is_outage(head.error())) outage = head.error();
-    outcomes.emplace(one, head.error().code == Errc::cancelled ? *outage : head.error());
-  }
+  std::set<std::string> requested;
+  const auto upload_new_databases = [&] {
+    std::map<std::string, std::uint64_t> tickets;
+    for (const std::string& one : names_of(name))
+      if (requested.insert(one).second) tickets[one] = uploads_.request(one, request);
+    for (const auto& [one, ticket] : tickets) {
+      const auto head = uploads_.await(one, ticket, [&] { return outage || cancelled_ || cancelled(); });
+      if (head.has_value() && *head) outcomes.emplace(one, **head);
+      if (head.has_value()) continue;
+      if (!outage && is_outage(head.error())) outage = head.error();
+      outcomes.emplace(one, head.error().code == Errc::cancelled ? *outage : head.error());
+    }
+    return !tickets.empty();
+  };
+  upload_new_databases();
   if (!name.empty() || outage) return outcomes;
   Result<void> saved = prepare();
   if (saved.has_value()) saved = save_tree(request, &outcomes);
+  // The first upload of the tree waits for every database, and a recovery or a client may just have added
+  // one.
+  while (saved.has_error() && saved.error().code == Errc::busy && upload_new_databases() && !outage)
+    saved = save_tree(request, &outcomes);
   board_.report(StatusBoard::Work::upload, "", saved);
   if (saved.has_error()) outcomes.insert_or_assign("", saved.error());
   if (!request.check || cancelled()) return outcomes;

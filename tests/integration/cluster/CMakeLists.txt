@@ -50,7 +50,7 @@ set(long hands_over_before_it_stops healing_test.FullDisk healing_test.StoreOuta
          read_while_its_other_names_change fail_no_request_and_keep_websockets test_frozen_worker_is_replaced
          elected_cluster_recovers_after_losing_every_disk DuringCommits.test_exchange_of_files failover_continues_one_history
          hot_restart_test.Primary.test_kills_under_load failover_moves_discarded_files large_file_delays_only
-         start_frees_a_killed_worker Names.test_commands_and_output killed_primary_that_restarts_at_once every_point_survives_compaction)
+         while_restored_databases_appear start_frees_a_killed_worker Names.test_commands_and_output killed_primary_that_restarts_at_once every_point_survives_compaction)
 list(JOIN long "|" long)
 # --full repeats these cases on the plain I/O path.
 set(everyday_use backup branch delta durability early_recovery follower confinement containment file_sets files formats identity metadata name_races names ordinary_files replica_clients

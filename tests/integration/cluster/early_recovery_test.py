@@ -152,6 +152,13 @@ class Static(EarlyRecoveryCase):
         self.assertEqual(dump(node.path("held.db")), content)
         self.assertNotIn("lost in a failover", node.log_tail(1000) + original.log_tail(1000))
 
+    def test_sync_succeeds_while_restored_databases_appear(self):
+        for number in range(8):
+            node = self.backed_up(f"recovered{number}")
+            node.wait_ready()
+            self.sync(node)
+            node.stop()
+
     def test_damaged_database_is_withheld(self):
         with as_root():
             os.truncate(min(glob.glob(f"{self.directory}/tenants/7.db/ltx/9/*")), 200)
