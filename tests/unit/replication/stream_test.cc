@@ -151,7 +151,8 @@ TEST(Stream, WritersContinueDuringSnapshot) {
   TestReplica replica(primary.url());
   replica.start();
   for (int i = 0; i < 300; ++i) db.commit(5000, 20);
-  ASSERT_TRUE(replica.reaches("a.db", db.database().pos()));
+  // The fake replica hashes all its pages for each change set, which is slow under a sanitizer.
+  ASSERT_TRUE(replica.reaches("a.db", db.database().pos(), std::chrono::seconds(100)));
   expect_same(db, replica);
 }
 
