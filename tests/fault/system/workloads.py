@@ -628,6 +628,7 @@ class Change:
     creates: str = None
     removes: str = None  # the path whose database is deleted or replaced
     chmod: tuple = None  # (path, mode)
+    renames: tuple = None  # (old path, new path)
 
 
 def identity_of(content):
@@ -643,11 +644,18 @@ def application_id(identity):
     return zlib.crc32(identity.encode()) >> 1
 
 
+def renamed(path, old, new):
+    """Returns what `path` becomes when the file or directory `old` is renamed to `new`."""
+    return new + path[len(old):] if (path + "/").startswith(old + "/") else path
+
+
 class NameHistory:
     """The names that the clients have tried to give each database in a round. Paths are relative to the mount."""
 
     def __init__(self, before, records=()):
         self.names = collections.defaultdict(list)  # identity: paths, oldest first
+        # Also the paths that a database gets if a failover undoes its rename, and a later rename moves its former path.
+        self.possible_names = collections.defaultdict(list)
         self.removed = set()  # identities that a client has tried to delete or replace
         self.forwarding_areas = set()
         self._paths = {}  # area: the (identity, path) pairs of its last state
@@ -660,10 +668,18 @@ class NameHistory:
         pairs = {(identity_of(content), f"{Names.name}/{area}/{path}") for path, (content, _) in state.items() if identity_of(content)}
         for identity, path in sorted(pairs - self._paths.get(area, set())):
             self.names[identity].append(path)
+            self.possible_names[identity].append(path)
         self._paths[area] = pairs
+
+    def _add_rename(self, area, old, new):
+        old, new = (f"{Names.name}/{area}/{path}" for path in (old, new))
+        for paths in self.possible_names.values():
+            paths += sorted({renamed(path, old, new) for path in paths if renamed(path, old, new) != path})
 
     def add(self, record):
         if record["kind"] == "maybe":
+            if record["renames"]:
+                self._add_rename(record["area"], *record["renames"])
             self._add_state(record["area"], record["state"])
             self.removed.add(record["removes"])
             if record["forwarded"]:
@@ -736,10 +752,15 @@ class NameWatcher:
             raise OSError(errno.EBUSY, "the header may be in the WAL")
         return False
 
-    def is_in_area(self, identity, area):
-        """After a failover has undone a rename, the rename of a directory can give a database a name that no record has."""
-        return any(self.is_at(identity, os.path.join(directory, file))
-                   for directory, _, files in os.walk(os.path.join(self.client.mount, area)) for file in files if file.endswith(".db"))
+    def has_possible_name(self, identity):
+        """Searches in the order of the renames. A walk of the directories would miss a database that moves during the walk."""
+        paths, searched = self.history.possible_names[identity], 0
+        while searched < len(paths):
+            if any(self.is_at(identity, path) for path in paths[searched:]):
+                return True
+            searched = len(paths)
+            self.read_ledger(self.client.new_records())  # can extend `paths`
+        return False
 
     def follow(self, identity):
         """A name appears before the previous one disappears (I17), so a search in the same direction cannot miss the database.
@@ -754,10 +775,9 @@ class NameWatcher:
                     self.workload.note("followed", identity=identity)
                 self.seen_at[identity] = index
                 return
-        if previous is None or self.is_in_area(identity, "/".join(names[0].split("/")[:2])):
+        if previous is None or self.has_possible_name(identity):
             return
         os.stat(self.workload.folder)  # fails if the node has stopped
-        self.read_ledger(self.client.new_records())
         if len(names) > 1 and names == self.history.names[identity] and identity not in self.history.removed:
             self.workload.note("missing", identity=identity, names=names[previous:])
             del self.seen_at[identity]
@@ -774,8 +794,8 @@ class Names(Workload):
     The client of OTHER_USER is a NameWatcher.
 
     The state of an area maps the paths in it to Entries. Records, each with the `area`:
-        maybe    the area may have the new `state` from now on; with the Change's `creates` and `chmod`, the identity that it
-                 `removes`, and whether it is `forwarded`
+        maybe    the area may have the new `state` from now on; with the Change's `creates`, `chmod` and `renames`, the
+                 identity that it `removes`, and whether it is `forwarded`
         ack      it has that state; with the `operation`, the identity that it has `created`, and the path that it has
                  `vacated` if it has renamed the database that is never deleted
         failed   the operation had no effect
@@ -846,7 +866,7 @@ class Names(Workload):
         change = self.choose_rotation(root, state) if area.endswith(".rotating") else self.choose(root, state, area.endswith(".mixed"))
         if change is None or not self.is_as_expected(root, state, change.after):
             return
-        self.note("maybe", area=area, state=change.after, creates=change.creates, chmod=change.chmod,
+        self.note("maybe", area=area, state=change.after, creates=change.creates, chmod=change.chmod, renames=change.renames,
                   removes=identity_of(state[change.removes].content) if change.removes in state else None,
                   forwarded=not self.client.is_primary())
         try:
@@ -941,10 +961,10 @@ class Names(Workload):
 
     @staticmethod
     def renaming(root, state, old, new):
-        after = {new + path[len(old):] if (path + "/").startswith(old + "/") else path: entry
-                 for path, entry in without(state, new).items()}
+        after = {renamed(path, old, new): entry for path, entry in without(state, new).items()}
         operation = "rename directory" if state[old].content == DIRECTORY else "replace" if new in state else "rename"
-        return Change(operation, after, lambda: os.rename(os.path.join(root, old), os.path.join(root, new)), removes=new)
+        return Change(operation, after, lambda: os.rename(os.path.join(root, old), os.path.join(root, new)), removes=new,
+                      renames=(old, new))
 
     def could_write(self, database):
         """A node that is becoming a replica refuses the write lock before it shows `.primary`."""
