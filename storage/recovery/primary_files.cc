@@ -177,21 +177,49 @@ class PrimaryFiles {
   Result<bool> journal_continues_log() {
     TRY_ASSIGN(const std::uint64_t bytes, rolled_back_->size());
     if (bytes != std::uint64_t{last_.commit} * last_.page_size) return false;
-    TRY_ASSIGN(const ByteView first, read_page(*rolled_back_, Pgno(1)));
-    bool continues = may_be_logged(Pgno(1), first);
-    TRY(rolled_back_->for_each_change([&](std::uint64_t offset, ByteView page) -> Result<void> {
+    bool differs = false;
+    std::map<Pgno, Checksum> unverified;
+    const auto compare = [&](std::uint64_t offset, ByteView page) -> Result<void> {
       const Pgno pgno(static_cast<std::uint32_t>(offset / page.size() + 1));
-      continues = continues && page.size() == last_.page_size && may_be_logged(pgno, page);
+      const Checksum restored = ltx::page_checksum(pgno, page);
+      const std::optional<Checksum> logged = cached_checksum(pgno);
+      if (!logged) unverified[pgno] = restored;
+      differs = differs || page.size() != last_.page_size || (logged && *logged != restored);
       return {};
-    }));
-    return continues;
+    };
+    TRY_ASSIGN(const ByteView first, read_page(*rolled_back_, Pgno(1)));
+    TRY(compare(0, first));
+    TRY(rolled_back_->for_each_change(compare));
+    if (differs || unverified.empty()) return !differs;
+
+    // A missing checksum is not a match: the power failure that cost the checksums can also have brought back
+    // the journal of the last commit. The database checksum and the retained change sets decide instead.
+    TRY_ASSIGN(const Checksum with_rollback, checksum(*rolled_back_, last_.commit));
+    if (with_rollback == last_.pos.checksum) return true;
+    TRY_ASSIGN(const Checksum without_rollback, checksum(*file_, last_.commit));
+    if (without_rollback == last_.pos.checksum) return false;
+    TRY_ASSIGN(const auto retained, retained_checksums());
+    return std::ranges::all_of(unverified, [&retained](const auto& restored) {
+      const auto logged = retained.find(restored.first);
+      return logged == retained.end() || logged->second == restored.second;
+    });
   }
 
-  /// A power failure or a full disk can cost page checksums.
-  bool may_be_logged(Pgno pgno, ByteView page) const {
+  /// The page's checksum at the last position, or nullopt if a power failure or a full disk has cost it.
+  std::optional<Checksum> cached_checksum(Pgno pgno) const {
     MutexLock lock(database_.commit_mutex());
     const Checksum logged = database_.checksums().get(pgno);
-    return logged == Checksum{} || logged == ltx::page_checksum(pgno, page);
+    return logged == Checksum{} ? std::nullopt : std::optional(logged);
+  }
+
+  /// The checksums, at the last position, of the pages that the retained change sets contain.
+  Result<std::map<Pgno, Checksum>> retained_checksums() const {
+    std::map<Pgno, Checksum> logged;
+    TRY(for_each_logged_page([&logged](Pgno pgno, ByteView page) -> Result<void> {
+      logged[pgno] = ltx::page_checksum(pgno, page);
+      return {};
+    }));
+    return logged;
   }
 
   // True if the hot journal belongs to an unfinished transaction over several databases, and this database's
@@ -203,7 +231,9 @@ class PrimaryFiles {
     TRY_ASSIGN(const auto journal, store_.fs().open(path_ + "-journal", {}));
     TRY_ASSIGN(const auto super_journal, sqlite::read_super_journal_name(*journal));
     TRY_ASSIGN(const ByteView first, read_page(*file_, Pgno(1)));
-    return super_journal && (may_be_logged(Pgno(1), first) || (next && next->pos == last_.pos));
+    const std::optional<Checksum> logged = cached_checksum(Pgno(1));
+    const bool may_be_logged = !logged || *logged == ltx::page_checksum(Pgno(1), first);
+    return super_journal && (may_be_logged || (next && next->pos == last_.pos));
   }
 
   // Each restart of a WAL adds one to its first salt, and a new WAL begins with a random one.
@@ -284,11 +314,7 @@ class PrimaryFiles {
   }
 
   Result<bool> log_completes(const File& base) {
-    std::map<Pgno, Checksum> logged;
-    TRY(for_each_logged_page([&logged](Pgno pgno, ByteView page) -> Result<void> {
-      logged[pgno] = ltx::page_checksum(pgno, page);
-      return {};
-    }));
+    TRY_ASSIGN(const auto logged, retained_checksums());
     TRY_ASSIGN(const Checksum sum, checksum(base, last_.commit, logged));
     return sum == last_.pos.checksum;
   }
