@@ -440,7 +440,14 @@ Result<int> CapturePipeline::end_journal(bool removes, FunctionRef<int()> perfor
     TRY(prepare_journal_commit());
   }
   if (const int rc = perform(); rc != 0) return rc;
-  removes ? durability_.names_changed() : durability_.journal_ended();
+  if (uses_quorum_) {
+    // I2: the change set has left the node already, and the reply acknowledges the commit. SQLite may not
+    // sync the end of its journal, and a journal that returned after a power failure could undo the commit.
+    const Result<void> synced = removes ? sync_directories(false) : sync_journal();
+    if (synced.has_error()) return fail_sync(synced.error());
+  } else {
+    removes ? durability_.names_changed() : durability_.journal_ended();
+  }
   finish_transaction();
   return 0;
 }
@@ -604,6 +611,11 @@ Result<void> CapturePipeline::sync_directories(bool ancestors) {
   }
 }
 
+Result<void> CapturePipeline::sync_journal() {
+  TRY_ASSIGN(const auto journal, files_.open("-journal"));
+  return journal != nullptr ? journal->sync_data() : Result<void>();
+}
+
 Result<void> CapturePipeline::make_durable() {
   // I2: the kernel reports a failed write-back once per descriptor. Of two concurrent syncs, one would get
   // the error while the other succeeded and released the change sets.
@@ -626,10 +638,7 @@ Result<void> CapturePipeline::make_durable() {
   const Result<void> files = [&]() -> Result<void> {
     if (wal != nullptr) TRY(wal->sync_data());
     if (file != nullptr) TRY(file->sync_data());
-    if (plan.journal) {
-      TRY_ASSIGN(const auto journal, files_.open("-journal"));
-      if (journal != nullptr) TRY(journal->sync_data());
-    }
+    if (plan.journal) TRY(sync_journal());
     return plan.names || plan.ancestors ? sync_directories(plan.ancestors) : Result<void>();
   }();
   // A client's sync may have failed meanwhile.
