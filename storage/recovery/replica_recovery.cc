@@ -312,15 +312,20 @@ class Recovery {
     const std::uint32_t lock_byte_page = lock_page(page_size).value();
     Bytes page(page_size);
     MutexLock lock(database_.commit_mutex());
+    Checksum total = kEmptyChecksum;
     for (std::uint64_t p = 1; p <= last; ++p) {
       const Pgno pgno(static_cast<std::uint32_t>(p));
       const Checksum expected = database_.checksums().get(pgno);
-      if (expected == Checksum{} || pgno.value() == lock_byte_page) continue;
+      if (pgno.value() == lock_byte_page) continue;
       TRY_ASSIGN(const std::size_t n, file.read_at((p - 1) * page_size, page));
-      if (n == page.size() && ltx::page_checksum(pgno, page) == expected) continue;
+      const Checksum found = ltx::page_checksum(pgno, page);
+      total = ltx::toggle(total, found);
+      if (expected == Checksum{} || (n == page.size() && found == expected)) continue;
       mismatch(fmt::format("page {} does not match the change log", pgno));
-      break;
+      return {};
     }
+    // The database checksum also covers the pages whose own checksums a reboot has discarded.
+    if (all && total != database_.pos().checksum) mismatch("the database file does not match the change log");
     return {};
   }
 

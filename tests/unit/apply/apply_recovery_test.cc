@@ -340,7 +340,7 @@ TEST_F(ApplyRecovery, ForeignWalWriterIsDetected) {
 /// A client that was connected to a replica writes when the node has died, and the next node starts.
 class ApplyUnlogged : public ApplyRecovery {
  protected:
-  void commit_alone(bool checkpointed) {
+  void commit_alone(bool checkpointed, bool loses_checksums = false) {
     const std::string left = dir.path() + "/left";
     {
       Connection client(node.path("app.db"), SQLITE_OPEN_READWRITE);
@@ -356,6 +356,10 @@ class ApplyUnlogged : public ApplyRecovery {
     auto opened = Store::open(real_file_system(), system_clock(), options);
     ASSERT_TRUE(opened.has_value()) << opened.error().to_string();
     store = std::move(*opened);
+    if (const auto database = store->find("app.db"); loses_checksums) {
+      MutexLock lock(database->commit_mutex());
+      ASSERT_TRUE(database->checksums().truncate(0).has_value());
+    }
     const auto kept = keep_unlogged_commits(*store);
     ASSERT_TRUE(kept.has_value()) << kept.error().to_string();
     const auto reports = LostAndFound(*store).list();
@@ -374,6 +378,11 @@ class ApplyUnlogged : public ApplyRecovery {
 TEST_F(ApplyUnlogged, WalCommitIsSavedButNotServed) {
   commit_alone(false);
   EXPECT_EQ(difference(store->backing_path("app.db"), source.content()), "");
+}
+
+TEST_F(ApplyUnlogged, UnloggedPagesAreFoundWithoutPageChecksums) {
+  commit_alone(true, true);
+  EXPECT_FALSE(exists(store->backing_path("app.db"))) << "a snapshot is needed";
 }
 
 TEST_F(ApplyUnlogged, FileWithUnloggedPagesIsNotServed) {
