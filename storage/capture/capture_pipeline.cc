@@ -7,6 +7,7 @@
 
 #include "base/log.h"
 #include "storage/recovery/file_set.h"
+#include "storage/sqlite/journal.h"
 
 namespace sluice::storage {
 
@@ -66,6 +67,7 @@ Result<void> CapturePipeline::open_files() {
   if (shm != nullptr && !context_.is_closed(name() + "-shm")) files_.set_shm_state(ShmState::present);
   durability_.reset_wal();
   durability_.file_changed();
+  durability_.journal_ended();
   durability_.names_changed();
   durability_.ancestors_changed();
   return {};
@@ -439,10 +441,12 @@ Result<int> CapturePipeline::end_journal(bool removes, FunctionRef<int()> perfor
     }
     TRY(prepare_journal_commit());
   }
+  // I2: SQLite may not sync the end of its journal, and a journal that returns after a power failure can undo
+  // the commit. The reply therefore waits for that sync if other nodes or other databases have committed
+  // already.
+  const bool syncs_end = uses_quorum_ || value_or(has_super_journal(), true);
   if (const int rc = perform(); rc != 0) return rc;
-  if (uses_quorum_) {
-    // I2: the change set has left the node already, and the reply acknowledges the commit. SQLite may not
-    // sync the end of its journal, and a journal that returned after a power failure could undo the commit.
+  if (syncs_end) {
     const Result<void> synced = removes ? sync_directories(false) : sync_journal();
     if (synced.has_error()) return fail_sync(synced.error());
   } else {
@@ -452,12 +456,19 @@ Result<int> CapturePipeline::end_journal(bool removes, FunctionRef<int()> perfor
   return 0;
 }
 
+Result<bool> CapturePipeline::has_super_journal() {
+  TRY_ASSIGN(const auto journal, files_.open("-journal"));
+  if (journal == nullptr) return false;
+  TRY_ASSIGN(const auto super_journal, sqlite::read_super_journal_name(*journal));
+  return super_journal.has_value();
+}
+
 // The content of the database file is committed.
 void CapturePipeline::finish_transaction() {
   journal_.finish();
   acknowledged_.rolling_back = false;
   acknowledged_.pos = database_->pos();
-  if (database_->log().release_hold()) request_sync();
+  if (database_->log().release_hold() || marker_is_obsolete()) request_sync();
 }
 
 void CapturePipeline::wal_opened(bool connects) {

@@ -139,8 +139,8 @@ class CapturePipeline final : public PageSource {
   void begin_journal() REQUIRES(mutex_) { journal_.begin(); }
   /// Puts the open journal transaction in the durable log, but holds it back from replicas.
   Result<void> prepare_journal_commit() REQUIRES(mutex_);
-  /// Runs the operation that ends the journal, which `removes` or overwrites it. With a quorum, that end is
-  /// durable on return.
+  /// Runs the operation that ends the journal, which `removes` or overwrites it. With a quorum or a
+  /// super-journal, that end is durable on return.
   Result<int> end_journal(bool removes, FunctionRef<int()> perform) EXCLUDES(mutex_);
   /// Makes the next capture compare the whole file set, because a journal may end unobserved.
   void distrust_journal() REQUIRES(mutex_) { rescans_.set(Rescan::replaced); }
@@ -204,6 +204,7 @@ class CapturePipeline final : public PageSource {
   void persist_rescan(bool always = false) REQUIRES(mutex_);
   void defer_rescan() REQUIRES(mutex_);
   void finish_transaction() REQUIRES(mutex_);
+  Result<bool> has_super_journal();
   Result<void> sync_journal();
   void drop_wal() REQUIRES(mutex_);
   void thaw() REQUIRES(mutex_);
