@@ -44,7 +44,7 @@ class PrimaryFiles {
   }
 
   Result<bool> has_last_change_set() {
-    if (rolled_back_ != nullptr) return journal_continues_log();
+    if (rolled_back_ != nullptr) return journal_continues_log(LastStop::other);
     if (wal_ != nullptr) return wal_has_logged_frame();
     // SQLite writes a rollback-mode commit to the file itself, so the file's times cover it.
     if (logged_.frame == 0 && !wal_may_be_lost()) return true;
@@ -61,7 +61,7 @@ class PrimaryFiles {
 
   Result<FileState> reconcile(LastStop stop) {
     TRY_ASSIGN(const bool continues,
-               rolled_back_ != nullptr ? journal_continues_log() : wal_continues_log(stop));
+               rolled_back_ != nullptr ? journal_continues_log(stop) : wal_continues_log(stop));
     if (continues) return FileState::current;
 
     TRY_ASSIGN(const CommittedView::FilePtr content, committed_content(store_, path_));
@@ -174,9 +174,12 @@ class PrimaryFiles {
 
   // True if the journal belongs to a transaction that began at the last position. The free pages that it has
   // overwritten are not in the journal, so the rollback need not give the logged checksum of the database.
-  Result<bool> journal_continues_log() {
+  Result<bool> journal_continues_log(LastStop stop) {
     TRY_ASSIGN(const std::uint64_t bytes, rolled_back_->size());
     if (bytes != std::uint64_t{last_.commit} * last_.page_size) return false;
+    TRY_ASSIGN(const bool may_lack_pages, stop == LastStop::power_failure ? is_journal_unsynced() : false);
+    if (may_lack_pages) return has_logged_content(*rolled_back_);
+
     bool differs = false;
     std::map<Pgno, Checksum> unverified;
     const auto compare = [&](std::uint64_t offset, ByteView page) -> Result<void> {
@@ -192,17 +195,31 @@ class PrimaryFiles {
     TRY(rolled_back_->for_each_change(compare));
     if (differs || unverified.empty()) return !differs;
 
-    // A missing checksum is not a match: the power failure that cost the checksums can also have brought back
-    // the journal of the last commit. The database checksum and the retained change sets decide instead.
-    TRY_ASSIGN(const Checksum with_rollback, checksum(*rolled_back_, last_.commit));
-    if (with_rollback == last_.pos.checksum) return true;
-    TRY_ASSIGN(const Checksum without_rollback, checksum(*file_, last_.commit));
-    if (without_rollback == last_.pos.checksum) return false;
+    // Some page checksums are missing, so this may be the journal of a logged commit.
+    TRY_ASSIGN(const bool restores_logged_content, has_logged_content(*rolled_back_));
+    if (restores_logged_content) return true;
+    TRY_ASSIGN(const bool undoes_logged_content, has_logged_content(*file_));
+    if (undoes_logged_content) return false;
+    // The transaction has overwritten free pages, unless the retained change sets show that the files are
+    // old.
     TRY_ASSIGN(const auto retained, retained_checksums());
     return std::ranges::all_of(unverified, [&retained](const auto& restored) {
       const auto logged = retained.find(restored.first);
       return logged == retained.end() || logged->second == restored.second;
     });
+  }
+
+  Result<bool> has_logged_content(const File& file) {
+    TRY_ASSIGN(const Checksum sum, checksum(file, last_.commit));
+    return sum == last_.pos.checksum;
+  }
+
+  /// True if the journal's writer had synchronous=OFF, and so changed pages before their records were on
+  /// disk.
+  Result<bool> is_journal_unsynced() const {
+    TRY_ASSIGN(const auto journal, store_.fs().open(path_ + "-journal", {}));
+    TRY_ASSIGN(const sqlite::JournalSummary summary, sqlite::scan_journal(*journal, [](Pgno) {}));
+    return summary.first.record_count == sqlite::kJournalCountUnsynced;
   }
 
   /// The page's checksum at the last position, or nullopt if a power failure or a full disk has cost it.
@@ -231,6 +248,7 @@ class PrimaryFiles {
     TRY_ASSIGN(const auto journal, store_.fs().open(path_ + "-journal", {}));
     TRY_ASSIGN(const auto super_journal, sqlite::read_super_journal_name(*journal));
     TRY_ASSIGN(const ByteView first, read_page(*file_, Pgno(1)));
+    // Without the checksum, the rollback is safe too: the super-journal shows that COMMIT has not returned.
     const std::optional<Checksum> logged = cached_checksum(Pgno(1));
     const bool may_be_logged = !logged || *logged == ltx::page_checksum(Pgno(1), first);
     return super_journal && (may_be_logged || (next && next->pos == last_.pos));

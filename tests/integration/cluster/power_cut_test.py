@@ -1,8 +1,9 @@
-"""A rollback journal that outlives its commit does not undo that commit after a power cut (I2, decision 0007)."""
+"""After a power cut, a rollback journal undoes its whole open transaction, and no commit (I2, decision 0007)."""
 
 import glob
 import os
 import pathlib
+import subprocess
 import unittest
 
 from cases import ClusterCase, as_root, count, wait_same_position, wait_until
@@ -32,7 +33,7 @@ class PowerCut(ClusterCase):
         self.primary.detach_dead()
         self.disk.unmount()
         self.disk.mount()
-        os.unlink(f"{self.primary.data}/lock")  # names the boot
+        os.unlink(f"{self.primary.data}/lock")  # it has the boot ID, so the node will assume a reboot
 
     def assert_restarts_with(self, name, rows):
         self.primary.start()
@@ -54,8 +55,8 @@ class PowerCut(ClusterCase):
                     pathlib.Path(f"{self.primary.data}/state/rescan-{name}").touch()
                 self.assert_restarts_with(name, 1)
 
-    def test_old_journal_is_ignored_without_page_checksums(self):
-        """A node can rebuild the page checksums from its change log only while it has the log's beginning."""
+    def start_with_expired_log(self):
+        """Returns a client of a.db. Without the log's beginning, the node cannot rebuild the page checksums from the log."""
         self.start_nodes(*SHORT_LOG)
         client = self.connection_process(self.primary.path("a.db"))
         client.execute("CREATE TABLE t(x)", "CREATE TABLE filler(x)")
@@ -63,7 +64,39 @@ class PowerCut(ClusterCase):
             first_segment, = glob.glob(f"{self.primary.data}/log/a.db/*.seg")
         client.execute(*["INSERT INTO filler VALUES(randomblob(70000))"] * 3)
         wait_until(as_root()(lambda: not os.path.exists(first_segment)), 20, "the first change sets expire")
-        client.execute("PRAGMA synchronous=OFF", "BEGIN", "INSERT INTO t VALUES(1)")
+        return client
+
+    @as_root()
+    def write_back(self):
+        subprocess.run(["sync", "--file-system", self.primary.data], check=True, timeout=60)
+
+    def test_open_transaction_in_free_pages_is_rolled_back_without_page_checksums(self):
+        client = self.start_with_expired_log()
+        client.execute("PRAGMA secure_delete=OFF", "DELETE FROM filler", "INSERT INTO t VALUES(1)", "PRAGMA cache_size=1", "BEGIN",
+                       "INSERT INTO t VALUES(randomblob(150000))")
+        self.write_back()
+        self.cut_power(client)
+        with as_root():
+            os.unlink(f"{self.primary.data}/checksums/a.db")
+        self.assert_restarts_with("a.db", 1)
+
+    def test_journal_that_has_lost_records_leaves_no_part_of_its_transaction(self):
+        self.start_nodes()
+        client = self.connection_process(self.primary.path("a.db"))
+        client.execute("CREATE TABLE t(x, pad)", "INSERT INTO t VALUES" + ",".join(["('old', randomblob(3000))"] * 50))
+        client.execute("PRAGMA synchronous=OFF", "PRAGMA cache_size=1", "BEGIN", "UPDATE t SET x = 'new'")
+        self.write_back()
+        self.cut_power(client)
+        with as_root():
+            os.truncate(f"{self.primary.data}/fs/a.db-journal", 16384)
+        self.assert_restarts_with("a.db", 50)
+        for node in (self.primary, self.replica):
+            self.assertEqual(self.connection_process(node.path("a.db")).execute("SELECT DISTINCT x FROM t"), [("old",)])
+
+    def test_old_journal_is_ignored_without_page_checksums(self):
+        client = self.start_with_expired_log()
+        # The small cache makes SQLite complete the journal before the commit.
+        client.execute("PRAGMA cache_size=1", "BEGIN", "INSERT INTO t VALUES(1)", "UPDATE filler SET x = randomblob(70000)")
         journal = pathlib.Path(self.primary.path("a.db-journal")).read_bytes()
         client.execute("COMMIT")
         self.cut_power(client)
