@@ -68,6 +68,7 @@ class PrimaryWorld final : public World, public ShipObserver {
     bool exists = false;
     std::int64_t count = 0;
     std::string trouble;
+    bool has_rescan_marker = false;  ///< before the node starts
   };
 
   std::uint64_t pick(std::uint64_t n) { return random_() % n; }
@@ -401,6 +402,10 @@ std::string PrimaryWorld::check_database(PrimaryNode& node, const Use& use, cons
   const Found found = look(use);
   node.capture(use.name);
   if (!use.safe && !reference.trouble.empty()) {
+    // A rescan marker makes the node trust the files, and the log cannot repair a database that it lacks.
+    const bool can_detect = !reference.has_rescan_marker && promise.count > promise.deleted_at;
+    if (can_detect && node.withheld(use.name).empty() && !found.trouble.empty())
+      return describe(use.name, "neither repaired nor withheld: " + found.trouble);
     const std::string pages = node.check_pages(use.name);
     return pages.empty() ? "" : describe(use.name, pages);
   }
@@ -443,7 +448,11 @@ std::string PrimaryWorld::check(const std::string& image, std::size_t point) {
     make_directory(reference_);
   }
   AppMount::instance().serve(mount_, reference_, nullptr);
-  for (const Use& use : uses_) references[use.name] = look(use);
+  for (const Use& use : uses_) {
+    references[use.name] = look(use);
+    references[use.name].has_rescan_marker =
+        exists(image + "/state/rescan-" + storage::escape_name(use.name));
+  }
   storage_boot(++boots_);
   PrimaryNode node(image, mount_, nullptr);
   const std::string started = node.start();
