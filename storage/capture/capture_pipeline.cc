@@ -20,7 +20,7 @@ CapturePipeline::CapturePipeline(CaptureContext& context, std::shared_ptr<Databa
       files_(context.store.fs(), name(), context.store.backing_path(name())),
       rescans_(context.store.markers(), name()),
       format_(context, *database_, files_, rescans_),
-      wal_(context, *database_, files_, rescans_, format_),
+      wal_(context, *database_, files_, rescans_, format_, durability_),
       journal_(context, *database_, files_, rescans_, format_, durability_) {
   MutexLock lock(mutex_);
   database_->set_page_source(this);
@@ -104,6 +104,7 @@ std::shared_ptr<const ShmView> CapturePipeline::make_index_view(MountAccess& acc
 // A client that writes the WAL has finished its writes to the file, and its frames build on them.
 bool CapturePipeline::has_commits_after_unjournaled() {
   if (files_.wal() == nullptr || journal_.is_active() || !journal_.dirty().any()) return false;
+  if (wal_.pending().blocks_writer()) return true;  // a quorum commit, which the wal-index does not show yet
   const auto work = wal_.has_work();
   return work.has_value() && *work && sqlite::read_wal_header(*files_.wal()).has_value();
 }
@@ -578,7 +579,6 @@ Result<void> CapturePipeline::rescan(std::string_view why) {
   Result<void> compared = wal_.rescan(why);
   if (compared.has_error() && compared.error().code == Errc::unsupported)
     return {};  // format_ has reported it
-  durability_.captured_from_file();
   return compared;
 }
 

@@ -507,6 +507,7 @@ Result<void> WalCapture::compare_all() {
     return pages_.as_backfilled(page_, page_);
   };
   const CommitInput input{page_size, visible.commit, pages, read, kNoOldContent, visible.end};
+  durability_.captured_from_file();  // I2
   TRY(commit_or_rebase(context_, database_, input));
   pending_.resolve();  // its pages were compared too
   return {};

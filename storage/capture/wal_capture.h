@@ -3,6 +3,7 @@
 #include <map>
 
 #include "storage/capture/commit.h"
+#include "storage/capture/durability_tracker.h"
 #include "storage/capture/page_reader.h"
 #include "storage/capture/pending_commit.h"
 #include "storage/capture/rescan_tracker.h"
@@ -22,8 +23,13 @@ enum class Trigger {
 class WalCapture {
  public:
   WalCapture(CaptureContext& context, Database& database, DatabaseFiles& files, RescanTracker& rescans,
-             FormatTracker& format)
-      : context_(context), database_(database), files_(files), rescans_(rescans), format_(format) {}
+             FormatTracker& format, DurabilityTracker& durability)
+      : context_(context),
+        database_(database),
+        files_(files),
+        rescans_(rescans),
+        format_(format),
+        durability_(durability) {}
 
   const WalCursor& cursor() const { return cursor_; }
   PendingCommit& pending() { return pending_; }
@@ -102,6 +108,7 @@ class WalCapture {
   DatabaseFiles& files_;
   RescanTracker& rescans_;
   FormatTracker& format_;
+  DurabilityTracker& durability_;
   WalCursor cursor_{context_.counters};
   FrameReader frames_{files_, cursor_, context_.counters, context_.options.stream_bytes};
   PageReader pages_{database_, files_, cursor_, frames_, format_};

@@ -1,12 +1,13 @@
-"""After a power cut, a rollback journal undoes its whole open transaction, and no commit (I2, decision 0007)."""
+"""A power cut of the primary undoes no commit that it has sent, and leaves no part of an open transaction (I2, decision 0007)."""
 
+import contextlib
 import glob
 import os
 import pathlib
 import subprocess
 import unittest
 
-from cases import ClusterCase, as_root, count, wait_same_position, wait_until
+from cases import ClusterCase, as_root, connect, count, fill, wait_same_position, wait_until
 from loop_disk import LoopDisk
 from volume_test import SHORT_LOG
 
@@ -14,32 +15,33 @@ from volume_test import SHORT_LOG
 class PowerCut(ClusterCase):
     """The primary has its own ext4 file system, and its commits wait for the replica."""
 
-    def start_nodes(self, *flags):
+    def start_nodes(self, *flags, sync=2):
         data = os.path.join(self.root, "primary-data")
         with as_root():
             os.mkdir(data)
             self.disk = LoopDisk(data + ".img", data, 64)
             self.addCleanup(as_root()(self.disk.close))
             self.disk.format()
-        self.primary = self.node("primary", extra=["--sync", "2", *flags])
+        self.primary = self.node("primary", extra=["--sync", str(sync), *flags])
         self.replica = self.node("replica", self.primary)
         self.replica.wait_ready()
 
     @as_root()
-    def cut_power(self, client):
+    def cut_power(self, *clients):
         self.disk.fail()
-        client.kill()
+        for client in clients:
+            client.kill()
         self.primary.kill()
         self.primary.detach_dead()
         self.disk.unmount()
         self.disk.mount()
         os.unlink(f"{self.primary.data}/lock")  # it has the boot ID, so the node will assume a reboot
 
-    def assert_restarts_with(self, name, rows):
+    def assert_restarts_with(self, name, expected):
         self.primary.start()
-        self.assertEqual(count(self.primary.path(name)), rows, name)
+        self.assertEqual(count(self.primary.path(name)), expected, name)
         wait_same_position(self.primary, self.replica, name)
-        self.assertEqual(count(self.replica.path(name)), rows, name)
+        self.assertEqual(count(self.replica.path(name)), expected, name)
 
     def test_commit_survives_with_a_rescan_marker(self):
         """A database has that marker just after a copy. The next start then trusts the files instead of the change log."""
@@ -54,6 +56,31 @@ class PowerCut(ClusterCase):
                 with as_root():
                     pathlib.Path(f"{self.primary.data}/state/rescan-{name}").touch()
                 self.assert_restarts_with(name, 1)
+
+    def test_wal_commit_makes_an_uncaptured_copy_durable(self):
+        """The open descriptor delays the capture of the copy, and the stopped replica delays the end of the commit."""
+        self.start_nodes("--sync-timeout", "60s", sync=3)
+        stopped = self.node("stopped", self.primary)
+        stopped.wait_ready()
+        template = pathlib.Path(self.root, "template.db")
+        with contextlib.closing(connect(str(template))) as db:
+            db.execute("PRAGMA journal_mode=wal")
+            fill(db, 100)
+        copier = subprocess.Popen(["dd", "status=none", "bs=1M", "of=" + self.primary.path("a.db")], stdin=subprocess.PIPE)
+        self.enterContext(copier)
+        copier.stdin.write(template.read_bytes())
+        copier.stdin.flush()
+        copy = pathlib.Path(self.primary.path("a.db"))
+        wait_until(lambda: copy.exists() and copy.stat().st_size == template.stat().st_size, 20, "the copy is complete")
+        client = self.connection_process(str(copy))
+        client.execute("BEGIN", "INSERT INTO t DEFAULT VALUES")
+        stopped.suspend()
+        client.send("COMMIT")
+        replicated = pathlib.Path(self.replica.path("a.db"))
+        wait_until(lambda: replicated.exists() and replicated.stat().st_size and count(str(replicated)) == 101, 20, "the commit arrives")
+        self.cut_power(client, copier)
+        stopped.resume()
+        self.assert_restarts_with("a.db", 101)
 
     def start_with_expired_log(self):
         """Returns a client of a.db. Without the log's beginning, the node cannot rebuild the page checksums from the log."""
