@@ -59,9 +59,17 @@ def wait_content(node, name, content):
     wait_until(lambda: read(node.path(name)) == content, 20, lambda: f"{name} has not reached {node.name}\n{node.log_tail()}")
 
 
+def has_same_tree(first, other):
+    try:
+        found = tree(other.mount)
+    except PermissionError:  # a replica keeps a database private until it has applied its deletion
+        return False
+    return found == tree(first.mount)
+
+
 def wait_same_tree(first, *others):
     for other in others:
-        wait_until(lambda other=other: tree(other.mount) == tree(first.mount), 20,
+        wait_until(lambda other=other: has_same_tree(first, other), 20,
                    lambda other=other: f"{other.name}: {set(tree(other.mount).items()) ^ set(tree(first.mount).items())}")
 
 
