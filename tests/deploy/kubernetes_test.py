@@ -27,7 +27,7 @@ SERVICE_MONITORS = {
 
 def setUpModule():
     use_podman()
-    kubernetes_node.start(["sluice", "sluice-csi", "notes"], volumes=14)
+    kubernetes_node.start(["sluice", "sluice-csi", "notes"], volumes=40)  # the node never reuses a volume, and all cases share them
     os.makedirs("/var/lib/minio/backups")
     start_daemon("minio", "env", "MINIO_ROOT_USER=testkey", "MINIO_ROOT_PASSWORD=testsecret", "MINIO_UPDATE=off", "MINIO_BROWSER=off",
                  PROGRAMS / "minio-server/bin/minio", "server", "/var/lib/minio")
