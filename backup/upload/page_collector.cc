@@ -131,6 +131,14 @@ Result<DatabaseState> PageCollector::read_files(const std::vector<Checksum>& kno
              : end;
 }
 
+// After a restart, capture restores the tentative mark of the last change set only.
+Result<Txid> PageCollector::skip_possibly_refused(Txid txid) const {
+  const Txid last_at_start(first_marked_.value() - 1);
+  if (takes_tentative_ || !options_.has_quorum_commits || txid >= last_at_start) return txid;
+  TRY(await_commit(last_at_start));
+  return committed();
+}
+
 Result<void> PageCollector::await_commit(Txid txid) const {
   for (const auto deadline = deadline_in(kCommitWait); committed() < txid;) {
     if (options_.cancelled()) return make_error(Errc::cancelled, "the upload was cancelled");

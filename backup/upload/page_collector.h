@@ -38,6 +38,9 @@ class PageCollector {
                                    PageSpool& spool) const;
   /// Waits until committed() has reached `txid`. Errc::busy after ten seconds.
   Result<void> await_commit(Txid txid) const;
+  /// Takes a result of committed() and returns it, unless an earlier process may have refused that commit.
+  /// Then it waits for a later one, like await_commit().
+  Result<Txid> skip_possibly_refused(Txid txid) const;
 
  private:
   bool is_known_committed(Txid txid) const;

@@ -42,13 +42,16 @@ Result<bool> Uploader::upload(const Attributes& attributes, UploadRequest reques
   held_by_.reset();
   if (request.snapshot) owes_snapshot_ = true;
   if (request.snapshot || request.check) head_.reset();
-  const Txid committed = collector_.committed();
+  Txid committed = collector_.committed();
   if (committed == Txid(0) || (head_ && is_current(committed, attributes, request))) return false;
   for (int conflicts = 0;;) {
     Result<void> done = head_ ? Result<void>() : load_head(request.take_over);
-    if (done.has_value()) report_uploaded();
-    if (done.has_value() && is_current(committed, attributes, request)) return true;
-    if (done.has_value()) done = upload_next(committed, attributes, request);
+    if (done.has_value()) {
+      report_uploaded();
+      if (is_current(committed, attributes, request)) return true;
+      TRY_ASSIGN(committed, collector_.skip_possibly_refused(committed));
+      done = upload_next(committed, attributes, request);
+    }
     if (held_by_) return true;
     if (done.has_value()) continue;
     head_.reset();  // a failed write may have reached the store

@@ -1,6 +1,8 @@
 // Plans, retention, and the rules by which a primary continues a backup.
 #include <gmock/gmock.h>
 
+#include <future>
+
 #include "backup/restore/page_reader.h"
 #include "tests/unit/backup/fixtures.h"
 
@@ -158,6 +160,23 @@ TEST_F(BackupTest, NewPrimaryDoesNotEndAnUploadAtARefusedCommit) {
   node_.lead(Epoch(2));
   ASSERT_TRUE(node_.upload().has_value());
   EXPECT_TRUE(restored(Txid(2)) == committed);
+}
+
+TEST_F(BackupTest, RestartDuringACommitDoesNotUploadTheRefusedOneBeforeIt) {
+  commit_and_upload(node_);
+  const Image committed = node_.image();
+  node_.commit(changed(committed, 5, ++seed_));  // the mark of its refusal has ended with the process
+  node_.commit(changed(committed, 5, ++seed_), true);
+  node_.lead(Epoch(2));
+  auto uploaded = std::async(std::launch::async, [this] { return node_.upload(); });
+  EXPECT_EQ(uploaded.wait_for(std::chrono::milliseconds(200)), std::future_status::timeout);
+  {
+    storage::Database& database = node_.database();
+    MutexLock lock(database.commit_mutex());
+    database.confirm(database.pos().txid);
+  }
+  ASSERT_TRUE(uploaded.get().has_value());
+  EXPECT_TRUE(restored(Txid(2)) == node_.image());
 }
 
 TEST_F(BackupTest, RefusedCreationDoesNotStallTheUploads) {
