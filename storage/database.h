@@ -130,9 +130,9 @@ class Database {
   Result<std::optional<Pos>> commit(const CommitInput& input, Epoch epoch, NodeId node)
       REQUIRES(commit_mutex_);
 
-  /// Marks the last change set as waiting for a quorum. The mark stays if the commit is refused.
+  /// Marks the last change set as a commit that can still fail. The mark stays if the commit is reverted.
   void mark_tentative() REQUIRES(commit_mutex_);
-  /// Records that the quorum has the change set `txid`.
+  /// Removes the mark of the change set `txid`, which has taken effect.
   void confirm(Txid txid) REQUIRES(commit_mutex_);
   /// The latest durable TXID that is not tentative. The application has been able to read its content.
   Txid committed() EXCLUDES(commit_mutex_);

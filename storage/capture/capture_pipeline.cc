@@ -119,9 +119,18 @@ Result<void> CapturePipeline::capture(Step step) {
 }
 
 // Neither the backup nor the holder of a write token may build on a position that readers may never see.
+// I15: a position that readers see is not tentative, even if it has missed its quorum. A rollback or a write
+// without a journal can leave such a position, and no later change set need follow it.
 void CapturePipeline::track_publication() {
   const bool ahead = wal_.is_ahead_of_readers();
-  if (ahead != std::exchange(was_ahead_, ahead)) ahead ? mark_tentative() : confirm(database_->pos().txid);
+  const bool was_ahead = std::exchange(was_ahead_, ahead);
+  if (ahead && !was_ahead) mark_tentative();
+  const bool has_other_content = rescans_.has(Rescan::replaced) || rescans_.has(Rescan::interrupted) ||
+                                 (rescans_.has(Rescan::unreadable) && !database_->deleted());
+  if (ahead || has_other_content) return;
+  // The outcome of a WAL commit does not depend on programs that are writing the database file.
+  const bool has_file_writer = has_uncaptured_journal() || rescans_.has(Rescan::unjournaled);
+  if (was_ahead || !has_file_writer) confirm(database_->pos().txid);
 }
 
 // A replacement comes before any newer change. Applied to the old file, that change would produce a database
@@ -168,6 +177,7 @@ Result<void> CapturePipeline::capture_through_journal() {
     acknowledged_.rolling_back = false;
   }
   release_committed();
+  track_publication();
   return {};
 }
 
@@ -230,8 +240,7 @@ Result<bool> CapturePipeline::capture_if_unlocked(int probe) {
     if (written && is_write_locked(probe, sqlite::kSharedFirst, sqlite::kSharedSize)) return false;
     TRY(capture_unjournaled());
     rescans_.clear(Rescan::unjournaled);
-    // The writer has finished. If its commit was refused, nothing is going to roll that back.
-    if (!has_journal() && !wal_.is_ahead_of_readers()) confirm(database_->pos().txid);
+    track_publication();
     context_.counters.unjournaled.fetch_add(1, std::memory_order_relaxed);
   }
   if (!has_uncaptured_journal()) return true;
@@ -399,6 +408,7 @@ void CapturePipeline::file_removed() {
       LOG_ERROR("{}: deleted, but that could not be recorded yet: {}", name(), logged.error().message);
       return;
     }
+    track_publication();
   }
   (void)make_durable();
 }
@@ -454,6 +464,7 @@ Result<int> CapturePipeline::end_journal(bool removes, FunctionRef<int()> perfor
     removes ? durability_.names_changed() : durability_.journal_ended();
   }
   finish_transaction();
+  track_publication();
   return 0;
 }
 

@@ -28,6 +28,9 @@ Result<void> CapturePipeline::rewrite_files() {
 Result<void> CapturePipeline::recover_hot_journal(bool rescan, bool connected) {
   // The last change set may belong to the transaction that SQLite is about to roll back.
   database_->log().hold(database_->pos().txid);
+  // QuorumCommit releases that hold before the outcome is known, so the backup needs a mark. A database
+  // without pages has no logged commit to undo.
+  if (uses_quorum_ && !database_->deleted()) mark_tentative();
   if (rescan) {
     journal_.mark_all_dirty();
     TRY(rescans_.create_marker());  // stays while the journal is active
@@ -116,6 +119,7 @@ Result<void> CapturePipeline::recover(std::string_view rescan_reason) {
     MutexLock lock(mutex_);
     files_.set_shm_state(ShmState::absent);
     acknowledged_.pos = database_->pos();
+    track_publication();  // this node's previous term may have left a mark
   }
   if (!sync_failed) return {};
   TRY(make_durable());

@@ -49,6 +49,8 @@ Result<void> QuorumCommit::replicate(CapturePipeline::Step capture, MonotonicTim
       before = pipeline_.database().pos();
       captured = pipeline_.capture(capture);
       if (pipeline_.database().pos() != before) pipeline_.mark_tentative();
+      // A failed capture may have logged only earlier, published commits, which must not keep that mark.
+      if (captured.has_error()) pipeline_.track_publication();
       if (captured.has_value()) captured = pipeline_.format_.check_replicated();  // I14
       pos = pipeline_.database().pos();
       changes = pipeline_.durability().file_changes();
@@ -68,7 +70,8 @@ Result<void> QuorumCommit::replicate(CapturePipeline::Step capture, MonotonicTim
     TRY(await_quorum(pos.txid, deadline, slice));
     MutexLock lock(pipeline_.mutex());
     if (pipeline_.database().pos() != pos) continue;  // another change set has altered the transaction's base
-    pipeline_.confirm(pos.txid);
+    // SQLite can roll back until the journal ends, for example if an attached database misses its quorum.
+    if (!pipeline_.has_uncaptured_journal()) pipeline_.confirm(pos.txid);
     pipeline_.acknowledged_.pos = pos;
     pipeline_.acknowledged_.file_changes = changes;
     return {};

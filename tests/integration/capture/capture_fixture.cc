@@ -250,6 +250,7 @@ std::string CaptureFixture::ask_image(const Bytes& image, const std::string& sta
 void CaptureFixture::expect_same(const std::string& name) {
   const auto captured = capture_->capture_now(name);
   ASSERT_FALSE(captured.has_error()) << captured.error().to_string();
+  EXPECT_FALSE(store_->find(name)->is_tentative()) << name << ": the backup would not take this content";
   const Bytes image = replica_image(name);
   const Bytes file = read_all(backing(name));
   const auto header = sqlite::parse_database_header(file);

@@ -23,6 +23,7 @@ class Members final : public storage::QuorumWaiter {
   Result<void> wait(const std::string& database, Txid txid, MonotonicTime deadline) override {
     MutexLock lock(mutex_);
     asked_[database] = txid;
+    if (database == refused_) return make_error(Errc::unavailable, "the test refuses this database");
     ++waiting_;
     while (answer_ == Answer::later && changed_.wait_until(mutex_, deadline)) {
     }
@@ -42,6 +43,11 @@ class Members final : public storage::QuorumWaiter {
     MutexLock lock(mutex_);
     answer_ = answer;
     changed_.notify_all();
+  }
+  /// Refuses the commits of one database, whatever the answer for the others is.
+  void refuse(const std::string& database) {
+    MutexLock lock(mutex_);
+    refused_ = database;
   }
   /// Returns the newest TXID for which a quorum was requested.
   Txid asked(const std::string& database) {
@@ -64,6 +70,7 @@ class Members final : public storage::QuorumWaiter {
   Mutex mutex_;
   CondVar changed_;
   Answer answer_ GUARDED_BY(mutex_) = Answer::yes;
+  std::string refused_ GUARDED_BY(mutex_);
   int waiting_ GUARDED_BY(mutex_) = 0;
   std::map<std::string, Txid> asked_ GUARDED_BY(mutex_);
 };
@@ -120,6 +127,7 @@ TEST_P(QuorumCommitModes, CommitIsInvisibleUntilTheQuorumAcknowledges) {
   members_.say(Members::Answer::yes);
   commit.join();
   EXPECT_EQ(answer, "");
+  EXPECT_EQ(database->committed(), members_.asked("a.db")) << "the backup would lack the commit";
   EXPECT_EQ(rows(), "old,new\n");
   expect_all_asked("a.db", "an insert");
   writer.quit();
@@ -353,6 +361,20 @@ TEST_F(QuorumCommits, MultiDatabaseTransactionIsAtomic) {
   EXPECT_EQ(sql("b.db", "select group_concat(x) from t;"), "old,new\n");
   expect_same("a.db");
   expect_same("b.db");
+}
+
+TEST_F(QuorumCommits, PartOfARefusedTransactionStaysTentativeDespiteItsQuorum) {
+  sql("a.db", "create table t(x); insert into t values('old');");
+  sql("b.db", "create table t(x);");
+  const Txid part = txid("a.db").next();
+  members_.refuse("b.db");
+  const std::string both = "begin; insert into t values('new'); insert into b.t values('new'); commit;";
+  EXPECT_NE(sql("a.db", "attach '" + path("b.db") + "' as b;" + both, false).find("disk I/O error"),
+            std::string::npos);
+  const auto database = store_->find("a.db");
+  EXPECT_TRUE(database->is_tentative(part));
+  EXPECT_EQ(database->committed(), part.next()) << "the backup must take the rollback";
+  EXPECT_EQ(rows(), "old\n");
 }
 
 // The commits outnumber the workers and disk threads, so neither may wait for the network.

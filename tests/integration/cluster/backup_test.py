@@ -24,6 +24,50 @@ def attributes(path):
     return st.st_uid, st.st_gid, stat.S_IMODE(st.st_mode)
 
 
+class RollbackWithoutQuorum(BackupCase):
+    """A rollback can need a change set of its own. If that one misses its quorum, it is still the database's content."""
+
+    def setUp(self):
+        super().setUp()
+        flags = ["--sync", "2", "--sync-timeout", "2s", "--replica-writes", "forward"]
+        self.primary = SupervisedNode(BINARY, self.root, "primary", None, [*flags, "--backup", self.url(), "--backup-interval", "10ms"])
+        self.addCleanup(self.primary.close)
+        self.primary.start()
+        self.replica = self.node("replica", self.primary, flags)
+        self.replica.wait_ready()
+        self.path = self.primary.path("app.db")
+        execute(self.path, "PRAGMA secure_delete=OFF; BEGIN; CREATE TABLE t(x); INSERT INTO t VALUES(zeroblob(200000)); DELETE FROM t; COMMIT")
+        self.content = dump(self.path)
+        self.sync(self.primary)
+        self.points = len(self.ranges("app.db", "--points"))
+        self.replica.stop()
+
+    def check_backup_and_forwarded_write(self):
+        self.replica.start()
+        self.replica.wait_ready()
+        # No client opens the database, so the node must finish the rollback by itself.
+        wait_until(lambda: len(self.ranges("app.db", "--points")) > self.points, 30, "the backup has the rollback", interval=0.1)
+        for point in self.ranges("app.db", "--points"):
+            self.assertEqual(self.restored("app.db", "--txid", point["last_txid"]), self.content)
+        self.assertEqual(dump(self.path), self.content)
+        execute(self.replica.path("app.db"), "INSERT INTO t VALUES('accepted')")
+
+    def test_transaction_that_has_overwritten_free_pages(self):
+        """The small cache makes SQLite write before the commit. Without secure_delete, it does not journal the free pages."""
+        with contextlib.suppress(sqlite3.OperationalError):  # SQLite may report the missed quorum
+            execute(self.path, "PRAGMA secure_delete=OFF; PRAGMA cache_size=5; BEGIN; INSERT INTO t VALUES(randomblob(150000)); ROLLBACK")
+        self.check_backup_and_forwarded_write()
+
+    def test_commit_that_a_dead_worker_has_logged(self):
+        before = self.primary.position("app.db")
+        writer = subprocess.Popen(["sqlite3", self.path, "INSERT INTO t VALUES('refused')"], stderr=subprocess.DEVNULL)
+        self.addCleanup(writer.kill)
+        wait_until(lambda: self.primary.position("app.db") != before, 30, "the commit waits for its quorum")
+        self.primary.wait_worker(after=self.primary.kill_worker())
+        self.assertNotEqual(writer.wait(60), 0)
+        self.check_backup_and_forwarded_write()
+
+
 class Restore(BackupCase):
     def test_every_point_survives_compaction(self):
         node = self.backed_up(extra=COMPACTING)
