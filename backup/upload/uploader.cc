@@ -49,7 +49,9 @@ Result<bool> Uploader::upload(const Attributes& attributes, UploadRequest reques
     if (done.has_value()) {
       report_uploaded();
       if (is_current(committed, attributes, request)) return true;
-      TRY_ASSIGN(committed, collector_.skip_possibly_refused(committed));
+      if (head_->uploaded.value_or(Txid(0)) < committed) {  // the upload adds commits
+        TRY_ASSIGN(committed, collector_.skip_possibly_refused(committed));
+      }
       done = upload_next(committed, attributes, request);
     }
     if (held_by_) return true;
