@@ -125,11 +125,11 @@ void CapturePipeline::track_publication() {
   const bool ahead = wal_.is_ahead_of_readers();
   const bool was_ahead = std::exchange(was_ahead_, ahead);
   if (ahead && !was_ahead) mark_tentative();
-  const bool has_other_content = rescans_.has(Rescan::replaced) || rescans_.has(Rescan::interrupted) ||
-                                 (rescans_.has(Rescan::unreadable) && !database_->deleted());
-  if (ahead || has_other_content) return;
-  // The outcome of a WAL commit does not depend on programs that are writing the database file.
+  const bool files_differ_from_log = rescans_.has(Rescan::replaced) || rescans_.has(Rescan::interrupted) ||
+                                     (rescans_.has(Rescan::unreadable) && !database_->deleted());
+  if (ahead || files_differ_from_log) return;
   const bool has_file_writer = has_uncaptured_journal() || rescans_.has(Rescan::unjournaled);
+  // The outcome of a WAL commit does not depend on programs that are writing the database file.
   if (was_ahead || !has_file_writer) confirm(database_->pos().txid);
 }
 
@@ -226,7 +226,10 @@ Result<bool> CapturePipeline::capture_committed() {
   if (context_.stopping.load(std::memory_order_relaxed)) files_.set_index(nullptr);
   const Pos after = database_->pos();
   CHECK(after == before || after.txid > before.txid);  // I3
-  if (after != before && !has_journal() && wal_.pending().state() == PendingCommit::State::none)
+  // Without a shared wal-index, a captured WAL commit may be unpublished and still need its quorum.
+  if (uses_quorum_ && after != before && !has_journal() &&
+      wal_.pending().state() == PendingCommit::State::none &&
+      (!wal_.has_logged_frames() || files_.liveness() == Liveness::live))
     acknowledged_.pos = after;  // readers can already see it
   return sync_requested_.exchange(false, std::memory_order_relaxed) || needs_sync();
 }

@@ -28,8 +28,8 @@ Result<void> CapturePipeline::rewrite_files() {
 Result<void> CapturePipeline::recover_hot_journal(bool rescan, bool connected) {
   // The last change set may belong to the transaction that SQLite is about to roll back.
   database_->log().hold(database_->pos().txid);
-  // QuorumCommit releases that hold before the outcome is known, so the backup needs a mark. A database
-  // without pages has no logged commit to undo.
+  // QuorumCommit releases that hold before the transaction ends, so the backup needs the tentative mark. A
+  // database without pages has no logged commit to undo.
   if (uses_quorum_ && !database_->deleted()) mark_tentative();
   if (rescan) {
     journal_.mark_all_dirty();

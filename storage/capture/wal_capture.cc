@@ -63,13 +63,20 @@ Result<void> WalCapture::restore_pending() {
   TRY_ASSIGN(const IndexState index, liveness == Liveness::live ? files_.index()->read() : IndexState{});
   const sqlite::WalIndexHeader& live = index.header;
   const WalPosition end = cursor_.position();
+  bool restarts = false;
   if (index.state == HeaderState::invalid) {
-    // SQLite's recovery will publish every complete commit.
+    // SQLite's recovery will publish every complete commit. But a writer with a private wal-index may have
+    // restarted the WAL, which erases the logged one.
+    const auto header = sqlite::read_wal_header(*files_.wal());
+    if (header.has_error() && !means_no_frames(header.error())) return header.error();
+    restarts = liveness == Liveness::dead && (header.has_error() || header->salts != end.salts);
   } else if (live.salts == end.salts && live.mx_frame < end.frame) {
     const Result<void> restored = reread_unpublished(live);
     if (restored.has_error()) TRY(rescan(kUnpublishedLost));
-  } else if (live.mx_frame == 0) {
-    // The WAL is about to restart. Only the file shows whether the commit was published and backfilled.
+  } else {
+    restarts = live.mx_frame == 0;
+  }
+  if (restarts) {  // only the file shows whether the commit was published and backfilled
     TRY_ASSIGN(const bool backfilled, file_has_last_change_set());
     if (!backfilled) TRY(rescan(kUnpublishedLost));
   }
@@ -359,9 +366,13 @@ Result<void> WalCapture::capture_unpublished(std::uint32_t last) {
   const Liveness liveness = files_.liveness();
   if (liveness == Liveness::unknown) return busy(kLivenessUnknown);
   if (rescans_.has(Rescan::unreadable)) TRY(rescan(kWasUnreadable));
-  if (liveness == Liveness::dead && is_last(cursor_.position())) {  // captured before a hot restart
-    pending_.block_writer();
-    return {};
+  if (liveness == Liveness::dead) {
+    if (!cursor_.tracks(header.salts)) cursor_.follow(header);
+    // The writer may have overwritten a refused commit that is not reverted yet. The rescan also resolves
+    // pending frames after the cursor.
+    if (cursor_.position().frame >= last && logged_position().frame > last) TRY(rescan(kUnpublishedLost));
+    TRY(chain_continues());  // only for its rescan, if the frame at the cursor has changed
+    if (is_last(cursor_.position())) return make_last_commit_pending();
   }
   TRY(liveness == Liveness::live ? catch_up_live(header) : catch_up_dead(header, last));
   const WalPosition begin = cursor_.position();
@@ -373,6 +384,26 @@ Result<void> WalCapture::capture_unpublished(std::uint32_t last) {
   TRY(commit_batch(Trigger::gate));
   cursor_.seek(begin);
   pending_.set_logged(std::move(frames), pages_before);
+  return {};
+}
+
+// Without a shared wal-index, a commit can be logged before its writer's last write returns, for example by a
+// rescan or around a hot restart. This moves the cursor back before that commit, because after a refusal the
+// writer's next commit overwrites its frames.
+Result<void> WalCapture::make_last_commit_pending() {
+  rescans_.set(Rescan::interrupted);  // an error leaves the cursor in the wrong place
+  sqlite::WalIndexHeader published{};
+  for (std::uint32_t frame = cursor_.position().frame - 1; frame != 0 && published.mx_frame == 0; --frame) {
+    TRY_ASSIGN(const auto header, frames_.header(frame));
+    if (!header) return busy(kWalChanging);
+    if (header->commit == 0) continue;
+    published.mx_frame = frame;
+    published.frame_checksum = header->checksum;
+    published.page_count = header->commit;
+  }
+  TRY(reread_unpublished(published));
+  rescans_.clear(Rescan::interrupted);
+  pending_.block_writer();
   return {};
 }
 
@@ -391,7 +422,6 @@ Result<void> WalCapture::catch_up_live(const sqlite::WalHeader& header) {
 
 // The same for a writer with a private wal-index, whose earlier commits show only in the checksum chain.
 Result<void> WalCapture::catch_up_dead(const sqlite::WalHeader& header, std::uint32_t last) {
-  if (!cursor_.tracks(header.salts)) cursor_.follow(header);
   std::uint32_t previous = cursor_.position().frame;
   const auto visit = [&](const sqlite::ScannedFrame& frame) -> Result<void> {
     if (frame.commit != 0 && frame.frame < last) previous = frame.frame;

@@ -95,6 +95,7 @@ class WalCapture {
   Result<void> catch_up_dead(const sqlite::WalHeader& header, std::uint32_t last);
   Result<void> restore_pending();
   Result<void> reread_unpublished(const sqlite::WalIndexHeader& live);
+  Result<void> make_last_commit_pending();
   Result<bool> file_has_last_change_set();
   Result<bool> resolve_pending(const sqlite::WalIndexHeader& live);
   Result<void> capture_mispredicted();

@@ -158,6 +158,32 @@ class StuckWorker(ClusterCase):
         primary.stop()
 
 
+class PrivateWalIndex(ClusterCase):
+    def test_commit_replaces_one_that_was_refused_across_a_hot_restart(self):
+        """Both commits end at the same frame, and no shared wal-index shows that the first one has failed."""
+        flags = ["--replica-writes", "forward", "--sync", "2", "--sync-timeout", "2s"]
+        primary = SupervisedNode(BINARY, self.root, "primary", None, flags)
+        self.addCleanup(primary.close)
+        primary.start()
+        replica = self.node("replica", primary, flags)
+        replica.wait_ready()
+        writer = self.connection_process(primary.path(BANK), timeout=60)
+        writer.execute("PRAGMA locking_mode=EXCLUSIVE", "PRAGMA journal_mode=WAL", "CREATE TABLE a(x)", "CREATE TABLE b(x)")
+        before = wait_same_position(primary, replica, BANK)
+        replica.stop()
+        writer.send("INSERT INTO a VALUES('refused')")
+        wait_until(lambda: primary.position(BANK) != before, 30, "the commit waits for its quorum")
+        self.sluice("upgrade", "--url", primary.url)
+        self.assertRaises(sqlite3.OperationalError, writer.receive)
+        replica.start()
+        replica.wait_ready()
+        writer.execute("INSERT INTO b VALUES('acknowledged')")
+        # Asking for the primary's position would make it capture the commit late.
+        with contextlib.closing(connect(replica.path(BANK))) as db:
+            wait_until(lambda: db.execute("SELECT x FROM a UNION ALL SELECT x FROM b").fetchall() == [("acknowledged",)], 10,
+                       "the replica has the acknowledged commit, and not the refused one")
+
+
 class AtEveryStep(StepCase):
     def test_forwarded_commit_on_the_primary(self):
         self.sweep_open_writer(self.primary, self.replica)
