@@ -4,8 +4,6 @@
 #include <cerrno>
 #include <thread>
 
-#include "storage/sqlite/wal_commit.h"
-
 namespace sluice::storage {
 
 // A transaction is complete once its commit frame is; its writer, which holds the WRITE lock, only has to
@@ -14,7 +12,7 @@ namespace sluice::storage {
 Result<std::uint32_t> QuorumCommit::commit_frame(std::uint64_t offset, ByteView data) {
   const std::shared_ptr<File> wal = pipeline_.files().share_wal();
   if (wal == nullptr) return make_error(Errc::not_found, pipeline_.name() + ": cannot read its WAL");
-  return sqlite::commit_ended_by(*wal, offset, data);
+  return detector_.commit_ended_by(*wal, offset, data);
 }
 
 Result<void> QuorumCommit::await_quorum(Txid txid, MonotonicTime& deadline, std::optional<Duration> slice) {

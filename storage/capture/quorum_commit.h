@@ -3,6 +3,7 @@
 #include <optional>
 
 #include "storage/capture/capture_pipeline.h"
+#include "storage/sqlite/wal_commit.h"
 
 namespace sluice::storage {
 
@@ -44,6 +45,7 @@ class QuorumCommit {
   std::atomic<std::uint64_t> commit_offset_{0};  ///< of the last committing write, while SQLite can repeat it
   std::atomic<MonotonicTime> commit_began_{};
   std::atomic<MonotonicTime> commit_deadline_{};
+  sqlite::CommitDetector detector_;
 };
 
 }  // namespace sluice::storage

@@ -7,7 +7,6 @@
 #include "base/log.h"
 #include "storage/change_set_writer.h"
 #include "storage/sqlite/checksum_vfs.h"
-#include "storage/sqlite/wal_commit.h"
 #include "storage/sqlite/wal_reader.h"
 
 namespace sluice::storage {
@@ -192,7 +191,7 @@ std::shared_ptr<const File> WriteForwarder::wal_file() const {
 Result<bool> WriteForwarder::ends_commit(std::uint64_t offset, ByteView data) const {
   const auto wal = wal_file();
   if (wal == nullptr) return false;
-  TRY_ASSIGN(const std::uint32_t frame, sqlite::commit_ended_by(*wal, offset, data));
+  TRY_ASSIGN(const std::uint32_t frame, detector_.commit_ended_by(*wal, offset, data));
   return frame != 0;
 }
 
@@ -201,7 +200,7 @@ Result<std::shared_ptr<const CommitImage>> WriteForwarder::make_commit(std::uint
   MutexLock lock(database_.commit_mutex());
   if (state_ != State::delegated || !files_.is_open() || file == nullptr)
     return make_error(Errc::read_only, name_ + ": this node no longer has the write token");
-  TRY_ASSIGN(const std::uint32_t last, sqlite::commit_ended_by(*file, offset, data));
+  TRY_ASSIGN(const std::uint32_t last, detector_.commit_ended_by(*file, offset, data));
   if (last == 0) return nullptr;
   const WalAfterWrite wal{*file, offset, data};
   const std::uint32_t page_size = files_.writer().view().page_size;

@@ -2,6 +2,7 @@
 
 #include "storage/replica/change_set_applier.h"
 #include "storage/replica/forwarding_database.h"
+#include "storage/sqlite/wal_commit.h"
 
 namespace sluice::storage {
 
@@ -77,6 +78,7 @@ class WriteForwarder {
   Epoch epoch_ GUARDED_BY(database_.commit_mutex());
   mutable Mutex wal_mutex_;
   std::shared_ptr<const File> wal_ GUARDED_BY(wal_mutex_);
+  mutable sqlite::CommitDetector detector_;
 };
 
 }  // namespace sluice::storage
