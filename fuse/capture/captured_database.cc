@@ -29,6 +29,13 @@ bool replaces_database(const Op& op) {
          (op.kind == OpKind::write && op.write_only);
 }
 
+Error needs_journal() {
+  return make_error(Errc::io,
+                    "its commits have to be acknowledged by other nodes (sync), which needs a "
+                    "journal on disk: use journal_mode WAL, DELETE, TRUNCATE or PERSIST. To copy a "
+                    "database into the mount, use cp, mv or `sluice import`");
+}
+
 }  // namespace
 
 bool CapturedDatabase::reads_mount() const {
@@ -240,6 +247,7 @@ Result<int> CapturedDatabase::write_database(const Op& op, FunctionRef<int()> pe
     if (pipeline_->failed()) return EIO;
     TRY(pipeline_->refresh_database_file());
     const Pos before = database_.pos();
+    if (pipeline_->uses_quorum() && classifier_.ignores_journal(*pipeline_, op)) return needs_journal();
     const bool external = classifier_.is_external(*pipeline_, op);
     if (!external) TRY(pipeline_->before_backfill());
     TRY_ASSIGN(WriteFacts facts, classifier_.gather(*pipeline_, op, external));
@@ -266,6 +274,7 @@ Result<int> CapturedDatabase::write_database(const Op& op, FunctionRef<int()> pe
     TRY(pipeline_->before_change(op.offset, op.data, op.write_only));
     rc = perform();
     durability_.file_changed();
+    if (change == Change::journaled && is_write) journaled_writer_ = op.handle;
     if (change == Change::backfill && is_write) {
       classifier_.note_backfill(op);
       start_writeback(op.data.size());
@@ -284,11 +293,7 @@ Result<bool> CapturedDatabase::before_unjournaled(const Op& op, const WriteFacts
   const bool needs_quorum = pipeline_->uses_quorum() && !facts.external;
   TRY_ASSIGN(const Verdict verdict,
              needs_quorum ? classifier_.judge_unjournaled(*pipeline_, op) : Verdict::proceed);
-  if (verdict == Verdict::refuse)
-    return make_error(Errc::io,
-                      "its commits have to be acknowledged by other nodes (sync), which needs a "
-                      "journal on disk: use journal_mode WAL, DELETE, TRUNCATE or PERSIST. To copy a "
-                      "database into the mount, use cp, mv or `sluice import`");
+  if (verdict == Verdict::refuse) return needs_journal();
   TRY(pipeline_->mark_unjournaled());
   const bool foreign = facts.external || !can_be_backfill(op) || op.data.size() > database_.page_size();
   if (foreign) database_.renew_identity();
@@ -315,6 +320,7 @@ void CapturedDatabase::start_writeback(std::size_t bytes) {
 }
 
 Result<int> CapturedDatabase::sync_database(const Op& op, FunctionRef<int()> perform) {
+  bool is_writer = false;
   {
     MutexLock syncing(database_sync_mutex_);
     std::uint64_t covered = 0;
@@ -330,6 +336,8 @@ Result<int> CapturedDatabase::sync_database(const Op& op, FunctionRef<int()> per
       return rc;
     }
     durability_.file_synced(covered);
+    // Another program can sync the file in the middle of a transaction.
+    is_writer = op.own || journaled_writer_.value_or(op.handle) == op.handle;
     // Without a journal, SQLite syncs the file only at the end of a transaction.
     // With `sync`, a write has ended the commit already, and a sync before that is in the middle of a copy.
     const bool ends_commit = classifier_.unjournaled(op) != nullptr && !pipeline_->uses_quorum();
@@ -341,7 +349,7 @@ Result<int> CapturedDatabase::sync_database(const Op& op, FunctionRef<int()> per
       scheduler_->schedule();
     }
   }
-  if (pipeline_->uses_quorum()) TRY(quorum_.commit_journal());
+  if (pipeline_->uses_quorum() && is_writer) TRY(quorum_.commit_journal());
   return 0;
 }
 

@@ -47,6 +47,14 @@ bool WriterClassifier::is_external(storage::CapturePipeline& pipeline, const Op&
          files_.liveness() != storage::Liveness::live;
 }
 
+bool WriterClassifier::ignores_journal(storage::CapturePipeline& pipeline, const Op& op) {
+  if (op.kind != OpKind::write || op.write_only || op.own || database_.deleted()) return false;
+  // Readers do not count: SQLite has just checked whether the journal is hot, and closes arrive late.
+  const storage::MountAccess* const access = context_.access.load();
+  return pipeline.has_journal() && files_.wal() == nullptr && access != nullptr &&
+         !access->has_writers(database_.name() + "-journal");
+}
+
 UnjournaledWriter* WriterClassifier::unjournaled(const Op& op) {
   return writer_ && writer_->handle == op.handle ? &*writer_ : nullptr;
 }

@@ -45,6 +45,8 @@ class WriterClassifier {
 
   /// True if SQLite cannot be the source of this write or truncation.
   bool is_external(storage::CapturePipeline& pipeline, const Op& op) REQUIRES(pipeline.mutex());
+  /// True if `op` can come from journal_mode MEMORY or OFF, while an earlier transaction's journal remains.
+  bool ignores_journal(storage::CapturePipeline& pipeline, const Op& op) REQUIRES(pipeline.mutex());
   Result<WriteFacts> gather(storage::CapturePipeline& pipeline, const Op& op, bool external)
       REQUIRES(pipeline.mutex());
   /// Records that `op` is part of a checkpoint, so that is_external() attributes the handle's later writes to
