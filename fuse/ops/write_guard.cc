@@ -31,6 +31,7 @@ int WriteGuard::refuse(const Op& op) const {
     case OpKind::fsync:
       return 0;
     case OpKind::unlink:
+      if (op.file == FileKind::super_journal) return EROFS;  // its removal would be a commit
       if (op.file == FileKind::database && !names_.is_replicated(op.path)) return 0;
       return is_database_file(op.file) && names_.is_replicated(op.database) ? EROFS : 0;
     case OpKind::write:

@@ -5,6 +5,7 @@
 
 #include "base/check.h"
 #include "storage/ltx/checksum.h"
+#include "storage/tree/super_journal.h"
 #include "storage/wal/live_files.h"
 
 namespace sluice::storage {
@@ -26,16 +27,6 @@ Result<CommittedView::FilePtr> open_member(Store& store, const std::string& path
   if (file.has_value()) return CommittedView::FilePtr(std::move(*file));
   if (file.error().code == Errc::not_found) return CommittedView::FilePtr();
   return file.error();
-}
-
-// A client may see the mount under any path, so each tail of `client_path` is tried as a name in the mount.
-bool exists_in_mount(Store& store, const std::string& client_path) {
-  for (std::size_t at = client_path.find('/'); at != std::string::npos; at = client_path.find('/', at + 1)) {
-    if ((client_path.substr(at) + "/").find("/../") != std::string::npos) continue;
-    const auto exists = store.fs().exists(store.backing_path(client_path.substr(at + 1)));
-    if (exists.has_value() && *exists) return true;
-  }
-  return false;
 }
 
 // True if every page that `journal` would restore has the content in `file` that the change log records.
@@ -116,11 +107,11 @@ Result<sqlite::CommittedView::Ptr> rolled_back_view(Store& store, const std::str
   if (journal == nullptr) return CommittedView::Ptr();
   TRY_ASSIGN(const CommittedView::FilePtr database, store.fs().open(path, {}));
   // A super-journal is beside the transaction's main database, and its removal is the commit. If that
-  // database is outside the mount, the outcome is unknown. COMMIT has not returned, so a rollback loses
-  // nothing.
+  // database is outside the mount, the outcome is unknown. COMMIT has not returned, so the node rolls back
+  // (decision 0025).
   const auto is_uncommitted = [&](const std::string& super) -> Result<bool> {
-    if (logged == nullptr || exists_in_mount(store, super)) return true;
-    if (!exists_in_mount(store, super.substr(0, super.rfind("-mj")))) return true;
+    if (logged == nullptr || !find_in_mount(store, super).empty()) return true;
+    if (find_in_mount(store, super.substr(0, super.rfind("-mj"))).empty()) return true;
     // An outside database can have the same name. Capture logs a commit before it allows the removal.
     TRY_ASSIGN(const bool committed, file_matches_log(*database, *journal, *logged));
     return !committed;
@@ -140,7 +131,8 @@ Result<sqlite::CommittedView::FilePtr> committed_content(Store& store, const std
 Result<void> merge_file_set(Store& store, const std::string& path) {
   FileSystem& fs = store.fs();
   TRY_ASSIGN(const auto rolled_back, locked_rolled_back_view(store, path));
-  if (rolled_back != nullptr) TRY(merge_view(fs, *rolled_back, "-journal"));
+  if (rolled_back != nullptr)
+    TRY(discard_journal(store, path + "-journal", [&] { return merge_view(fs, *rolled_back, "-journal"); }));
   TRY_ASSIGN(const auto checkpointed, checkpointed_view(store, path));
   if (checkpointed != nullptr) TRY(merge_view(fs, *checkpointed, "-wal"));
   TRY(unlink_if_exists(fs, path + "-shm"));

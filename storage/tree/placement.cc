@@ -12,6 +12,7 @@
 #include "storage/sqlite/database_format.h"
 #include "storage/tree/file_placement.h"
 #include "storage/tree/manifest_applier.h"
+#include "storage/tree/super_journal.h"
 #include "storage/wal/fresh_wal.h"
 
 namespace sluice::storage {
@@ -366,15 +367,18 @@ Result<std::string> Placement::quarantine(const std::string& name, const std::st
   }
   if (files.empty()) return std::string();
   TRY_ASSIGN(const std::string directory, make_directory(name, tag));
-  for (const std::string& file : files) {
-    const std::string from = store.backing_path(file);
-    const std::string to = directory + "/" + from.substr(from.rfind('/') + 1);
-    const auto move = [&] { return displace(file, [&] { return fs.rename(from, to); }); };
-    if (before_wal && file == name + "-wal") before_wal(name);
-    TRY(file == name ? supersede(name, move) : move());
-  }
-  TRY(fs.sync_directory(directory));
-  TRY(sync_parent(name));
+  const auto move_files = [&]() -> Result<void> {
+    for (const std::string& file : files) {
+      const std::string from = store.backing_path(file);
+      const std::string to = directory + "/" + from.substr(from.rfind('/') + 1);
+      const auto move = [&] { return displace(file, [&] { return fs.rename(from, to); }); };
+      if (before_wal && file == name + "-wal") before_wal(name);
+      TRY(file == name ? supersede(name, move) : move());
+    }
+    TRY(fs.sync_directory(directory));
+    return sync_parent(name);
+  };
+  TRY(discard_journal(store, store.backing_path(name) + "-journal", move_files));
   return directory;
 }
 

@@ -1,0 +1,57 @@
+#include "storage/tree/super_journal.h"
+
+#include <algorithm>
+#include <sstream>
+
+#include "storage/files/local_patterns.h"
+#include "storage/sqlite/journal.h"
+
+namespace sluice::storage {
+namespace {
+
+/// The backing path of the super-journal that the journal at `journal_path` names, or "".
+Result<std::string> find_super_journal(Store& store, const std::string& journal_path) {
+  const auto journal = store.fs().open(journal_path, {});
+  if (journal.has_error() && journal.error().code == Errc::not_found) return std::string();
+  if (journal.has_error()) return journal.error();
+  TRY_ASSIGN(const auto named, sqlite::read_super_journal_name(**journal));
+  const bool is_valid = named && named->starts_with(side_file_base(*named) + "-mj");
+  return is_valid ? find_in_mount(store, *named) : std::string();
+}
+
+/// The backing paths of the existing journals in the mount that the file `super_journal` lists.
+std::vector<std::string> listed_journals(Store& store, const std::string& super_journal) {
+  constexpr std::uint64_t kMaxBytes = 1u << 20;
+  const Bytes list = value_or(read_file(store.fs(), super_journal, kMaxBytes), Bytes());
+  std::istringstream names(std::string(reinterpret_cast<const char*>(list.data()), list.size()));
+  std::vector<std::string> journals;
+  for (std::string name; std::getline(names, name, '\0');)
+    if (std::string path = find_in_mount(store, name); !path.empty()) journals.push_back(std::move(path));
+  return journals;
+}
+
+}  // namespace
+
+std::string find_in_mount(Store& store, const std::string& client_path) {
+  for (std::size_t at = client_path.find('/'); at != std::string::npos; at = client_path.find('/', at + 1)) {
+    if ((client_path.substr(at) + "/").find("/../") != std::string::npos) continue;
+    std::string path = store.backing_path(client_path.substr(at + 1));
+    if (value_or(store.fs().exists(path), false)) return path;
+  }
+  return {};
+}
+
+Result<void> discard_journal(Store& store, const std::string& path, FunctionRef<Result<void>()> remove) {
+  const std::string super_journal = value_or(find_super_journal(store, path), std::string());
+  const auto journals =
+      super_journal.empty() ? std::vector<std::string>() : listed_journals(store, super_journal);
+  TRY(remove());
+  // The super-journal must list this journal, because any user can name another user's file in one.
+  if (std::ranges::find(journals, path) == journals.end()) return {};
+  const bool is_needed = std::ranges::any_of(journals, [&](const std::string& journal) {
+    return value_or(find_super_journal(store, journal), super_journal) == super_journal;
+  });
+  return is_needed ? Result<void>() : unlink_if_exists(store.fs(), super_journal);
+}
+
+}  // namespace sluice::storage
