@@ -3,11 +3,22 @@
 #include "base/log.h"
 #include "storage/sqlite/journal.h"
 #include "storage/tree/placement.h"
+#include "storage/tree/super_journal.h"
 
 namespace sluice::server {
 
 using fuse::FileKind;
 using fuse::OpKind;
+
+namespace {
+
+// A journal records its super-journal's path as the client sees it. This part is random enough to identify
+// the file.
+std::string last_component(std::string_view path) {
+  return std::string(path.substr(path.rfind('/') + 1));
+}
+
+}  // namespace
 
 // ---- beginning and ending ----
 
@@ -82,13 +93,19 @@ void JournalTransactions::end_all(MonotonicTime deadline) {
     }
     open = transactions_;
   }
-  for (const auto& [name, transaction] : open) {
+  for (const auto& entry : open) {
+    const std::string& name = entry.first;
     LOG_WARN("{}: a client's transaction is still open at a promotion; fencing the connections", name);
     // The replica's own descriptors are fenced too, so it has to open the database again.
     const auto database = databases_.position(name) != Pos{} ? databases_.find_forwarding(name) : nullptr;
-    if (database == nullptr || database->disconnect().has_error())
-      (void)databases_.access()->supersede(name, [] { return Result<void>(); });
-    end(name, transaction.owner);
+    const Result<void> discarded =
+        storage::discard_journal(store_, store_.backing_path(name) + "-journal", [&] {
+          if (database == nullptr || database->disconnect().has_error())
+            (void)databases_.access()->supersede(name, [] { return Result<void>(); });
+          end(name, entry.second.owner);
+          return Result<void>();
+        });
+    if (discarded.has_error()) LOG_ERROR("{}: {}", name, discarded.error().message);
   }
   MutexLock lock(mutex_);
   while (!transactions_.empty())
@@ -132,6 +149,13 @@ std::shared_ptr<const storage::PendingFile> JournalTransactions::pending_file(st
   return transaction && transaction->file->is_dirty() ? transaction->file : nullptr;
 }
 
+/// Returns the last component of the path, or "" if the database's journal names no super-journal.
+std::string JournalTransactions::super_journal_of(const std::string& name) const {
+  const auto journal = store_.fs().open(store_.backing_path(name) + "-journal", {});
+  if (journal.has_error()) return {};
+  return last_component(value_or(sqlite::read_super_journal_name(**journal), std::nullopt).value_or(""));
+}
+
 // ---- the client's operations ----
 
 bool JournalTransactions::ends_commit(const fuse::Op& op) const {
@@ -157,25 +181,33 @@ std::optional<int> JournalTransactions::run(const fuse::Op& op, FunctionRef<int(
   }
   if (transaction->state >= State::failed) return op.write_access || fuse::ends_journal(op) ? EIO : perform();
   if (op.kind == OpKind::create && !databases_.has_replicated_directory(name)) return EACCES;
-  const int err = fuse::ends_journal(op) ? commit(name) : 0;
-  return err != 0 ? err : perform();
+  if (!fuse::ends_journal(op)) return perform();
+  int err = commit(name);
+  if (err == 0) err = perform();
+  if (err == 0)
+    update(name, [](Transaction& current) {
+      if (current.state == State::truncated) current.state = State::writing;
+    });
+  return err;
 }
 
 std::optional<int> JournalTransactions::run_on_database(const fuse::Op& op, const Transaction& transaction) {
   const std::string name(op.database);
   if (op.kind == OpKind::fsync) {
-    // Another program can sync the file at any time. A transaction with a super-journal commits at its
-    // removal.
-    if (op.handle != transaction.writer) return 0;
-    const auto journal = store_.fs().open(store_.backing_path(name) + "-journal", {});
-    const bool has_super =
-        journal.has_value() && value_or(sqlite::read_super_journal_name(**journal), std::nullopt);
-    return has_super ? 0 : commit(name);
+    if (op.handle != transaction.writer) return 0;  // another program can sync the file at any time
+    // A transaction commits at the removal of its super-journal. If this node will not see that removal, this
+    // sync is the last request whose error SQLite reports.
+    return transaction.super_journals.contains(super_journal_of(name)) ? 0 : commit(name);
   }
   if (op.kind != OpKind::write && op.kind != OpKind::truncate) return std::nullopt;
   if (op.kind == OpKind::truncate && op.database_in_use) return EBUSY;
   // SQLite shrinks the file after the commit, when the backfill has done so already.
   if (op.kind == OpKind::truncate && value_or(transaction.file->size(), op.size + 1) == op.size) return 0;
+  if (transaction.state == State::truncated) {
+    LOG_WARN("{}: a client's COMMIT has failed, but has taken effect in this database", name);
+    update(name, [](Transaction& current) { current.state = State::failed; });
+    return EIO;
+  }
   if (op.kind == OpKind::write && !transaction.file->is_dirty() && !databases_.has_journal_content(name)) {
     LOG_WARN("{}: a client of a replica needs a journal on disk; do not use journal_mode MEMORY or OFF",
              name);
@@ -193,23 +225,20 @@ std::optional<int> JournalTransactions::run_on_database(const fuse::Op& op, cons
 }
 
 // The databases commit one after the other (decision 0025). After an error, SQLite rolls all of them back,
-// which is a further commit for those that have succeeded.
+// which is a further commit for those that have succeeded. That fails for one that was created or has shrunk.
 std::optional<int> JournalTransactions::run_on_super_journal(const fuse::Op& op, FunctionRef<int()> perform) {
-  if (op.kind != OpKind::unlink) return perform();
+  const std::string base = last_component(op.path);
   std::vector<std::string> names;
   {
     MutexLock lock(mutex_);
-    for (const auto& [name, transaction] : transactions_) names.push_back(name);
+    for (auto& [name, transaction] : transactions_) {
+      names.push_back(name);
+      if (op.kind == OpKind::create) transaction.super_journals.insert(base);
+      if (op.kind == OpKind::unlink) transaction.super_journals.erase(base);
+    }
   }
-  // A journal records the path that the client sees. The base name is random enough to identify the file.
-  const auto base = [](std::string_view path) { return path.substr(path.rfind('/') + 1); };
-  const auto names_it = [&](const std::string& name) {
-    const auto journal = store_.fs().open(store_.backing_path(name) + "-journal", {});
-    const auto named = journal.has_value()
-                           ? value_or(sqlite::read_super_journal_name(**journal), std::nullopt)
-                           : std::nullopt;
-    return named && base(*named) == base(op.path);
-  };
+  if (op.kind != OpKind::unlink) return perform();
+  const auto names_it = [&](const std::string& name) { return super_journal_of(name) == base; };
   // SQLite ignores errors after this removal, so it must fail if a hot restart has lost one of the
   // transactions.
   for (const auto& database : store_.list())
@@ -232,9 +261,12 @@ int JournalTransactions::commit(const std::string& name) {
     tokens_.abandon(name);  // this node may be behind the primary now
     return EIO;
   }
+  const Result<std::uint64_t> before = transaction->file->size();
   transaction->file->clear();
-  update(name, [&pos](Transaction& current) {
-    current.state = State::writing;
+  const Result<std::uint64_t> after = transaction->file->size();
+  const bool keeps_pages = before.has_value() && after.has_value() && *after >= *before;
+  update(name, [&](Transaction& current) {
+    current.state = keeps_pages ? State::writing : State::truncated;
     current.base = *pos;
   });
   return 0;

@@ -11,6 +11,7 @@
 #pragma once
 
 #include <map>
+#include <set>
 
 #include "fuse/observer.h"
 #include "replication/forwarding/token_holder.h"
@@ -49,6 +50,9 @@ class JournalTransactions {
     reading,
     writing,
     committing,
+    /// The commit has shrunk the file, and its journal has not ended. A rollback would corrupt the database,
+    /// because SQLite does not journal the pages that it cuts off after the commit.
+    truncated,
     failed,  ///< further writes fail
     ending,
   };
@@ -59,7 +63,8 @@ class JournalTransactions {
     Pos base{};      ///< the content of the database file; Pos{} if it is empty
     Pos expected{};  ///< while it is committing; Pos{} for a creation
     State state = State::reading;
-    std::optional<std::uint64_t> writer{};  ///< the handle of the last write
+    std::optional<std::uint64_t> writer{};   ///< the handle of the last write
+    std::set<std::string> super_journals{};  ///< those that any client has created in the mount meanwhile
   };
 
   Result<void> open(const std::string& name, std::uint64_t owner, Epoch epoch) EXCLUDES(mutex_);
@@ -72,6 +77,7 @@ class JournalTransactions {
   int commit(const std::string& name) EXCLUDES(mutex_);
   Result<Pos> send(const std::string& name, const Transaction& transaction) EXCLUDES(mutex_);
   Result<Pos> send_whole_file(const std::string& name, const storage::PendingFile& file);
+  std::string super_journal_of(const std::string& name) const;
   void discard_writes(const std::string& name) const;
 
   const ReplicaDatabases& databases_;
