@@ -62,6 +62,12 @@ class OwnAccess final : public storage::MountAccess {
                                        [&](const Op& op) { found |= !op.own && op.path == path; });
     return found;
   }
+  bool has_writers(const std::string& path) const override {
+    bool found = false;
+    AppMount::instance().for_each_open(
+        mountpoint_, [&](const Op& op) { found |= !op.own && op.write_access && op.path == path; });
+    return found;
+  }
   void invalidate(const std::string&, std::uint64_t, std::uint64_t) override {}
   void invalidate_entry(const std::string&) override {}
   std::string backing_path(const std::string& path) const override { return directory_.backing_path(path); }
