@@ -111,12 +111,18 @@ class Diverged(ClusterCase):
             db.close()
             wait_same_position(primary, replica, name)
         writers = {name: Waiting(self, replica.path(name)) for name in names if name != "idle.db"}
+        # These readers hold back the backfill after an idle second. It would drop cached pages, which a dead mount cannot read.
+        readers = [self.connection_process(replica.path(name)) for name in writers]
+        for reader in readers:
+            reader.execute("BEGIN", "SELECT count(*) FROM t")
         for db in (connect(primary.path(name)) for name in names):  # frames of the node's own are there, too
             db.execute("UPDATE t SET text = 'from the primary' WHERE id % 10 = 0")
             db.close()
         for name in names:
             wait_same_position(primary, replica, name)
         replica.kill()
+        for reader in readers:
+            reader.kill()
         for name, writer in writers.items():
             self.assertEqual(writer.result(), "committed", name)
             if name != "running.db":
