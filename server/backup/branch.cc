@@ -21,7 +21,8 @@ Result<DatabaseCopy> copy_live(storage::Store& store, const std::string& source,
              copy_complete(*database, store, cancelled, [](std::uint64_t, std::uint64_t) {}));
   // I13: the permissions may be those of another database.
   if (copy.end.commit == 0 || copy.end.identity != identity)
-    return make_error(Errc::busy, source + " was deleted or replaced during the copy; try again");
+    return make_error(Errc::busy,
+                      source + " was deleted, replaced or rolled back during the copy; try again");
   return copy;
 }
 
