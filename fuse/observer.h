@@ -70,6 +70,7 @@ struct Op {
   bool own = false;              ///< issued by this process through its own mount (MountAccess)
   bool parked = false;           ///< running on a pool thread, which may send requests to the mount
   bool closes = false;           ///< fsync: stands for close(2) of a PendingFile's copier
+  bool by_last_writer = true;    ///< fsync of a database: OpenFile::last_writer of `handle`, if it is known
   /// Identifies the open file in write, fsync, opened() and released(). For a truncation of a database to
   /// nothing, it is the caller's if that is known.
   std::uint64_t handle = 0;

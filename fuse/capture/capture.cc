@@ -16,6 +16,7 @@
 #include "fuse/capture/tailer.h"
 #include "fuse/files/kind.h"
 #include "storage/tree/ordinary_files.h"
+#include "storage/tree/super_journal.h"
 
 namespace sluice::fuse {
 namespace {
@@ -684,7 +685,20 @@ bool CaptureImpl::is_damaged(std::string_view path) {
 // Removing the super-journal commits a multi-database transaction, so its databases are captured first.
 int CaptureImpl::remove_super_journal(const Op& op, FunctionRef<int()> perform) {
   if (op.kind != OpKind::unlink) return perform();
+  // If a hot restart has failed to recover a database, only its journal shows that it takes part.
+  const auto blocks_commit = [&](const std::string& name) {
+    const bool blocks = storage::takes_part(context_.store, name, op.path);
+    if (blocks)
+      LOG_WARN(
+          "refused to remove {}, because that would commit a transaction in {}, which has stopped; see "
+          "`sluice status`",
+          op.path, name);
+    return blocks;
+  };
+  for (const auto& [name, error] : context_.store.damaged())
+    if (blocks_commit(name)) return EIO;
   for (const DatabasePtr& database : list()) {
+    if (database->pipeline().failed() && blocks_commit(database->name())) return EIO;
     if (!database->has_open_journal()) continue;
     const bool abandoned = !database->has_uncaptured_journal();  // no client will end the journal
     const int rc = database->prepare_super_journal_commit(op.path);

@@ -7,7 +7,7 @@
 #include "base/log.h"
 #include "storage/recovery/file_set.h"
 #include "storage/sqlite/database_format.h"
-#include "storage/sqlite/journal.h"
+#include "storage/tree/super_journal.h"
 
 namespace sluice::fuse {
 namespace {
@@ -274,7 +274,6 @@ Result<int> CapturedDatabase::write_database(const Op& op, FunctionRef<int()> pe
     TRY(pipeline_->before_change(op.offset, op.data, op.write_only));
     rc = perform();
     durability_.file_changed();
-    if (change == Change::journaled && is_write) journaled_writer_ = op.handle;
     if (change == Change::backfill && is_write) {
       classifier_.note_backfill(op);
       start_writeback(op.data.size());
@@ -320,7 +319,6 @@ void CapturedDatabase::start_writeback(std::size_t bytes) {
 }
 
 Result<int> CapturedDatabase::sync_database(const Op& op, FunctionRef<int()> perform) {
-  bool is_writer = false;
   {
     MutexLock syncing(database_sync_mutex_);
     std::uint64_t covered = 0;
@@ -336,8 +334,6 @@ Result<int> CapturedDatabase::sync_database(const Op& op, FunctionRef<int()> per
       return rc;
     }
     durability_.file_synced(covered);
-    // Another program can sync the file in the middle of a transaction.
-    is_writer = op.own || journaled_writer_.value_or(op.handle) == op.handle;
     // Without a journal, SQLite syncs the file only at the end of a transaction.
     // With `sync`, a write has ended the commit already, and a sync before that is in the middle of a copy.
     const bool ends_commit = classifier_.unjournaled(op) != nullptr && !pipeline_->uses_quorum();
@@ -349,7 +345,9 @@ Result<int> CapturedDatabase::sync_database(const Op& op, FunctionRef<int()> per
       scheduler_->schedule();
     }
   }
-  if (pipeline_->uses_quorum() && is_writer) TRY(quorum_.commit_journal());
+  // Another program can sync the file in the middle of a transaction. If that sync missed the quorum,
+  // commit_journal() would expect a rollback, and would let the writer's COMMIT pass without a quorum.
+  if (pipeline_->uses_quorum() && (op.own || op.by_last_writer)) TRY(quorum_.commit_journal());
   return 0;
 }
 
@@ -366,15 +364,7 @@ Result<int> CapturedDatabase::end_journal(const Op& op, FunctionRef<int()> perfo
 
 // The change set stays held back until the database's own journal ends.
 int CapturedDatabase::prepare_super_journal_commit(std::string_view super_journal) {
-  if (!has_open_journal()) return 0;
-  {
-    const auto journal = files_.open("-journal");
-    if (journal.has_error() || *journal == nullptr) return 0;
-    const auto named = sqlite::read_super_journal_name(**journal);
-    // The journal records the path that the client sees. The base name is random enough to identify the file.
-    const auto base = [](std::string_view path) { return path.substr(path.rfind('/') + 1); };
-    if (named.has_error() || !named->has_value() || base(**named) != base(super_journal)) return 0;
-  }
+  if (!has_open_journal() || !storage::takes_part(context_.store, name(), super_journal)) return 0;
   Result<void> prepared;
   if (pipeline_->uses_quorum()) {
     prepared = quorum_.commit_journal();

@@ -122,8 +122,6 @@ class CapturedDatabase {
   Mutex wal_sync_mutex_;
   std::atomic<bool> has_ended_journal_{false};  ///< SQLite has run a write transaction with a journal
   std::optional<MonotonicTime> deferred_since_ GUARDED_BY(pipeline_->mutex());
-  /// The handle of the last write under a journal. It is unknown after a hot restart.
-  std::optional<std::uint64_t> journaled_writer_ GUARDED_BY(pipeline_->mutex());
   std::uint64_t bytes_since_writeback_ GUARDED_BY(pipeline_->mutex()) = 0;
 };
 

@@ -16,7 +16,7 @@ enum class FirstCommitWrite {
 
 /// Decides on a write of `data` at byte `offset`, through a read-write handle, to a database without captured
 /// pages. `head` (up to sqlite::kHeadSize bytes) and `file_bytes` describe the file before the write. The
-/// result does not depend on the writing program or on earlier writes, so a hot restart cannot change it.
+/// result depends only on these arguments, so a hot restart loses no state that it needs.
 FirstCommitWrite judge_first_commit_write(std::uint64_t offset, ByteView data, ByteView head,
                                           std::uint64_t file_bytes);
 

@@ -9,10 +9,10 @@ namespace sluice::fuse {
 namespace {
 
 std::uint8_t flags_of(const OpenFile& file) {
-  return static_cast<std::uint8_t>((file.write_access ? restart::kWriteAccess : 0) |
-                                   (file.write_only ? restart::kWriteOnly : 0) |
-                                   (file.own ? restart::kOwn : 0) | (file.copying ? restart::kCopying : 0) |
-                                   (file.incomplete ? restart::kIncomplete : 0));
+  return static_cast<std::uint8_t>(
+      (file.write_access ? restart::kWriteAccess : 0) | (file.write_only ? restart::kWriteOnly : 0) |
+      (file.own ? restart::kOwn : 0) | (file.copying ? restart::kCopying : 0) |
+      (file.incomplete ? restart::kIncomplete : 0) | (file.last_writer ? restart::kLastWriter : 0));
 }
 
 HandleId id_of(std::uint32_t slot, std::uint32_t generation) {
@@ -41,6 +41,7 @@ OpenFiles::OpenFiles(restart::State* state) : state_(state) {
     entry.file.gid = record.gid;
     entry.file.copying = (record.flags & restart::kCopying) != 0;
     entry.file.incomplete = (record.flags & restart::kIncomplete) != 0;
+    entry.file.last_writer = (record.flags & restart::kLastWriter) != 0;
     by_node_.emplace(entry.file.node, slot);
     if (record.unique != 0) restored_[record.unique] = id_of(slot, entry.generation);
   }
@@ -128,6 +129,18 @@ void OpenFiles::set_flag(HandleId id, bool OpenFile::*flag, bool value) {
   if (slot == nullptr) return;
   slot->file.*flag = value;
   if (state_ != nullptr) state_->open(static_cast<std::uint32_t>(id.value())).flags = flags_of(slot->file);
+}
+
+void OpenFiles::set_last_writer(HandleId id) {
+  const auto file = find(id);
+  if (!file || file->last_writer) return;
+  clear_last_writer(file->node);
+  set_flag(id, &OpenFile::last_writer, true);
+}
+
+void OpenFiles::clear_last_writer(InodeId node) {
+  for (const OpenFile& file : of_node(node))
+    if (file.last_writer) set_flag(file.id, &OpenFile::last_writer, false);
 }
 
 std::optional<OpenFile> OpenFiles::remove(HandleId id) {

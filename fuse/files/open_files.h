@@ -38,6 +38,8 @@ struct OpenFile {
   bool incomplete = false;
   /// The opener's thread. 0 if it is outside the node's PID namespace, or the handle predates a hot restart.
   pid_t thread_id = 0;
+  /// It made the latest write to its database, and no client has written the journal's header since then.
+  bool last_writer = false;
 };
 
 /// Thread-safe; every call is short.
@@ -54,8 +56,12 @@ class OpenFiles {
   std::vector<OpenFile> of_node(InodeId node) const EXCLUDES(mutex_);
   std::optional<OpenFile> find(HandleId id) const EXCLUDES(mutex_);
   void set_content(HandleId id, std::shared_ptr<const std::string> content) EXCLUDES(mutex_);
-  /// Sets `copying` or `incomplete`.
+  /// Sets a flag, and records it for a hot restart.
   void set_flag(HandleId id, bool OpenFile::*flag, bool value) EXCLUDES(mutex_);
+  /// Moves `last_writer` to `id` from the other handles of its node. This is not atomic, so call it during
+  /// a write, for which the kernel locks the inode.
+  void set_last_writer(HandleId id) EXCLUDES(mutex_);
+  void clear_last_writer(InodeId node) EXCLUDES(mutex_);
   /// Returns nullopt if the handle was already removed.
   std::optional<OpenFile> remove(HandleId id) EXCLUDES(mutex_);
 

@@ -48,6 +48,14 @@ Op with_handle(Op op, HandleId handle) {
   return op;
 }
 
+/// Updates OpenFile::last_writer. In each transaction, SQLite writes the journal's header before any page.
+/// That clears the flag, so that a sync by the previous writer cannot commit the new transaction.
+void track_writer(OpenFiles& handles, const InodeTable& nodes, const Op& write) {
+  if (write.file == FileKind::database) return handles.set_last_writer(HandleId(write.handle));
+  if (write.file != FileKind::journal || write.offset != 0 || write.unlinked) return;
+  if (const auto database = nodes.find_path(write.database)) handles.clear_last_writer(*database);
+}
+
 /// Grows to the largest read this thread has served (the kernel asks for max_readahead or 1 MiB at most).
 ByteSpan read_buffer(std::size_t size) {
   thread_local Bytes buffer;
@@ -369,6 +377,7 @@ void FileOps::write(Request request, InodeId id, HandleId handle, ByteView data,
                         const int err = observer->run(o, [&] {
                           if (o.file != FileKind::shm && o.is_fenced())
                             return ESTALE;  // fenced while it waited
+                          track_writer(p_.handles, p_.nodes, o);
                           done = 0;
                           const int rc = write_all(backing->fd.get(), o.offset, o.data, done);
                           if (rc == 0 && ends_shown_counter) p_.nodes.show_counter(id, 0);
@@ -414,6 +423,7 @@ void FileOps::sync_observed(Request request, const NodeView& node, Op op, std::f
   const auto file = p_.handles.find(handle);
   if (file && has_lost_copy(node, handle, *file)) return request.error(EIO);
   op.own = (file && file->own) || p_.own_threads.contains(request.thread_id());
+  op.by_last_writer = !file || file->last_writer;
   const bool is_copy = file && file->copying;
   dispatcher_.observe(std::move(request), op,
                       [this, is_copy, sync = std::move(perform)](const ObserverSwitch::Use& observer,

@@ -58,7 +58,14 @@ struct OpenRecord {
   std::uint32_t gid;
 };
 static_assert(sizeof(OpenRecord) == 32);
-enum OpenFlag : std::uint8_t { kWriteAccess = 1, kWriteOnly = 2, kOwn = 4, kCopying = 8, kIncomplete = 16 };
+enum OpenFlag : std::uint8_t {
+  kWriteAccess = 1,
+  kWriteOnly = 2,
+  kOwn = 4,
+  kCopying = 8,
+  kIncomplete = 16,
+  kLastWriter = 32
+};
 
 enum class Phase : std::uint32_t {
   taken = 0,  ///< read from the kernel; nothing has happened

@@ -10,16 +10,6 @@ namespace sluice::server {
 using fuse::FileKind;
 using fuse::OpKind;
 
-namespace {
-
-// A journal records its super-journal's path as the client sees it. This part is random enough to identify
-// the file.
-std::string last_component(std::string_view path) {
-  return std::string(path.substr(path.rfind('/') + 1));
-}
-
-}  // namespace
-
 // ---- beginning and ending ----
 
 Result<void> JournalTransactions::begin(const std::string& name, std::uint64_t owner, Epoch epoch) {
@@ -149,11 +139,8 @@ std::shared_ptr<const storage::PendingFile> JournalTransactions::pending_file(st
   return transaction && transaction->file->is_dirty() ? transaction->file : nullptr;
 }
 
-/// Returns the last component of the path, or "" if the database's journal names no super-journal.
 std::string JournalTransactions::super_journal_of(const std::string& name) const {
-  const auto journal = store_.fs().open(store_.backing_path(name) + "-journal", {});
-  if (journal.has_error()) return {};
-  return last_component(value_or(sqlite::read_super_journal_name(**journal), std::nullopt).value_or(""));
+  return value_or(storage::read_super_journal_id(store_, name), std::string());
 }
 
 // ---- the client's operations ----
@@ -227,7 +214,7 @@ std::optional<int> JournalTransactions::run_on_database(const fuse::Op& op, cons
 // The databases commit one after the other (decision 0025). After an error, SQLite rolls all of them back,
 // which is a further commit for those that have succeeded. That fails for one that was created or has shrunk.
 std::optional<int> JournalTransactions::run_on_super_journal(const fuse::Op& op, FunctionRef<int()> perform) {
-  const std::string base = last_component(op.path);
+  const std::string base = storage::super_journal_id(op.path);
   std::vector<std::string> names;
   {
     MutexLock lock(mutex_);
@@ -238,7 +225,7 @@ std::optional<int> JournalTransactions::run_on_super_journal(const fuse::Op& op,
     }
   }
   if (op.kind != OpKind::unlink) return perform();
-  const auto names_it = [&](const std::string& name) { return super_journal_of(name) == base; };
+  const auto names_it = [&](const std::string& name) { return storage::takes_part(store_, name, op.path); };
   // SQLite ignores errors after this removal, so it must fail if a hot restart has lost one of the
   // transactions.
   for (const auto& database : store_.list())

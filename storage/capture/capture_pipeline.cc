@@ -444,7 +444,7 @@ Result<int> CapturePipeline::end_journal(bool removes, FunctionRef<int()> perfor
   if (failed()) return EIO;
   // capture_if_unlocked() has reverted the commit since the quorum acknowledged it. This can happen only to a
   // client without POSIX locks.
-  const bool reverted = files_.has_rolled_back_view() && has_dirty_pages() && !journal_.is_hot();
+  const bool reverted = files_.has_rolled_back_view() && has_dirty_pages() && !journal_.must_roll_back();
   if (uses_quorum_ && reverted && !acknowledged_.rolling_back) return EIO;
   const bool logged = uses_quorum_ && acknowledged_.file_changes == durability_.file_changes();
   if (has_dirty_pages() && !logged) {

@@ -32,6 +32,8 @@ class JournalCapture {
   bool is_hot() const { return state_ == State::hot_journal; }
   /// True if an open transaction has written the database file.
   bool has_uncommitted_pages() const { return is_active() && dirty_.any(); }
+  /// True for a hot journal, unless its writer may have outlived a hot restart.
+  bool must_roll_back() const { return is_hot() && !context_.options.clients_connected; }
   const DirtyPages& dirty() const { return dirty_; }
 
   void begin();

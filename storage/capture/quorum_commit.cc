@@ -161,8 +161,8 @@ Result<void> QuorumCommit::commit_journal() {
     MutexLock lock(pipeline_.mutex());
     TRY(pipeline_.check_health());
     // A rollback needs no quorum, because it restores acknowledged content.
-    const bool hot = pipeline_.journal_.is_hot() && !context_.options.clients_connected;
-    if (hot || pipeline_.acknowledged_.rolling_back || !pipeline_.journal_.has_uncommitted_pages()) return {};
+    const bool rolls_back = pipeline_.journal_.must_roll_back() || pipeline_.acknowledged_.rolling_back;
+    if (rolls_back || !pipeline_.journal_.has_uncommitted_pages()) return {};
     if (pipeline_.acknowledged_.file_changes == pipeline_.durability().file_changes()) return {};
     (void)pipeline_.database().log().release_hold();  // set for a journal that was open at a hot restart
   }

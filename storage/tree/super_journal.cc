@@ -9,14 +9,20 @@
 namespace sluice::storage {
 namespace {
 
-/// The backing path of the super-journal that the journal at `journal_path` names, or "".
-Result<std::string> find_super_journal(Store& store, const std::string& journal_path) {
+/// The client's path of the super-journal that the journal at `journal_path` names, or "".
+Result<std::string> read_client_path(Store& store, const std::string& journal_path) {
   const auto journal = store.fs().open(journal_path, {});
   if (journal.has_error() && journal.error().code == Errc::not_found) return std::string();
   if (journal.has_error()) return journal.error();
   TRY_ASSIGN(const auto named, sqlite::read_super_journal_name(**journal));
-  const bool is_valid = named && named->starts_with(side_file_base(*named) + "-mj");
-  return is_valid ? find_in_mount(store, *named) : std::string();
+  return named.value_or("");
+}
+
+/// Like read_client_path(), but returns the backing path.
+Result<std::string> find_super_journal(Store& store, const std::string& journal_path) {
+  TRY_ASSIGN(const std::string named, read_client_path(store, journal_path));
+  const bool is_valid = !named.empty() && named.starts_with(side_file_base(named) + "-mj");
+  return is_valid ? find_in_mount(store, named) : std::string();
 }
 
 /// The backing paths of the existing journals in the mount that the file `super_journal` lists.
@@ -39,6 +45,22 @@ std::string find_in_mount(Store& store, const std::string& client_path) {
     if (value_or(store.fs().exists(path), false)) return path;
   }
   return {};
+}
+
+std::string super_journal_id(std::string_view path) {
+  return std::string(path.substr(path.rfind('/') + 1));
+}
+
+Result<std::string> read_super_journal_id(Store& store, const std::string& database) {
+  TRY_ASSIGN(const std::string path, read_client_path(store, store.backing_path(database) + "-journal"));
+  return super_journal_id(path);
+}
+
+bool takes_part(Store& store, const std::string& database, std::string_view super_journal) {
+  const auto named = read_super_journal_id(store, database);
+  if (named.has_value()) return *named == super_journal_id(super_journal);
+  const auto journals = listed_journals(store, store.backing_path(std::string(super_journal)));
+  return std::ranges::find(journals, store.backing_path(database) + "-journal") != journals.end();
 }
 
 Result<void> discard_journal(Store& store, const std::string& path, FunctionRef<Result<void>()> remove) {

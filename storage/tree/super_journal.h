@@ -9,6 +9,17 @@ namespace sluice::storage {
 /// see the mount under any path, so each tail of `client_path` is tried as a name in the mount.
 std::string find_in_mount(Store& store, const std::string& client_path);
 
+/// Returns the last component of a super-journal's path. A journal records the path as the client sees it,
+/// and this part is random enough to identify the file.
+std::string super_journal_id(std::string_view path);
+
+/// Returns the super_journal_id() that the journal of `database` names, or "" if there is none. Thread-safe.
+Result<std::string> read_super_journal_id(Store& store, const std::string& database);
+
+/// True if the removal of `super_journal`, a path in the mount, commits the journal of `database`. If that
+/// journal is unreadable, the list in the super-journal decides. Thread-safe.
+bool takes_part(Store& store, const std::string& database, std::string_view super_journal);
+
 /// Runs `remove`, which must remove the journal at the backing path `path` without committing it. Then
 /// removes the super-journal if no other journal in the mount names it, like pager_delsuper() in SQLite's
 /// pager.c. A fenced client's own removal of the super-journal then fails, and so does its COMMIT.
