@@ -6,7 +6,8 @@ import os
 import sqlite3
 import subprocess
 
-from cases import FORWARD, ClusterCase, connect, wait_same_position, wait_until
+from cases import FORWARD, ClusterCase, as_root, connect, wait_same_position, wait_until
+from nodes import Node, SupervisedNode
 
 QUORUM = ["--sync", "2", "--sync-timeout", "2s"]
 BOTH = "BEGIN; INSERT INTO main.t VALUES(1); INSERT INTO other.t VALUES(1);"
@@ -43,8 +44,8 @@ class CommitPointCase(ClusterCase):
                 db.execute("CREATE TABLE t(x)")
             wait_same_position(primary, replica, name)
 
-    def static_pair(self, flags):
-        primary = self.node("primary", None, flags)
+    def static_pair(self, flags, primary_class=Node):
+        primary = self.node("primary", None, flags, node_class=primary_class)
         replica = self.node("replica", primary, flags)
         replica.wait_ready()
         self.create(primary, replica, "a.db")
@@ -56,15 +57,29 @@ class CommitPointCase(ClusterCase):
 
 class Quorum(CommitPointCase):
     def test_sync_by_another_program_does_not_commit(self):
-        primary, replica = self.static_pair(QUORUM)
+        primary, replica = self.static_pair(QUORUM, SupervisedNode)
         db = self.open(primary.path("a.db"))
         db.execute("INSERT INTO t VALUES(randomblob(200000))")
         before = primary.position("a.db")
         db.executescript("PRAGMA cache_size=5; BEGIN; UPDATE t SET x = randomblob(200000)")
         replica.stop()
         subprocess.run(["sync", primary.path("a.db")], check=True, timeout=60)
+        primary.wait_worker(after=primary.kill_worker())  # the next worker must know which handle is the writer's
+        subprocess.run(["sync", primary.path("a.db")], check=True, timeout=60)
         self.assertEqual(primary.position("a.db"), before)
         self.assertRaises(sqlite3.OperationalError, db.execute, "COMMIT")
+
+    def test_sync_by_an_earlier_writer_does_not_commit(self):
+        primary, replica = self.static_pair(QUORUM, SupervisedNode)
+        db = self.open(primary.path("a.db"))
+        db.execute("INSERT INTO t VALUES(0)")
+        [descriptor] = (int(fd) for fd in os.listdir("/proc/self/fd") if os.path.realpath(f"/proc/self/fd/{fd}") == primary.path("a.db"))
+        writer = self.connection_process(primary.path("a.db"), timeout=60)
+        writer.execute("PRAGMA synchronous=OFF", "BEGIN", "INSERT INTO t VALUES(1)")
+        replica.stop()
+        primary.wait_worker(after=primary.kill_worker())
+        os.fsync(descriptor)
+        self.assertRaises(sqlite3.OperationalError, writer.execute, "COMMIT")
 
     def test_leftover_journal_does_not_admit_a_writer_without_one(self):
         primary, _ = self.static_pair(QUORUM)
@@ -101,6 +116,24 @@ class SuperJournal(CommitPointCase):
         db.execute("INSERT INTO main.t VALUES(1)")
         for node in (primary, replica):
             self.assertEqual(self.connection_process(node.path("a.db"), timeout=60).value("PRAGMA integrity_check"), "ok")
+
+    def test_database_that_a_hot_restart_rejects_fails_the_commit(self):
+        primary, replica = self.static_pair(QUORUM, SupervisedNode)
+        self.create(primary, replica, "b.db")
+        db = self.open(primary.path("a.db"))
+        db.executescript(f"ATTACH '{primary.path('b.db')}' AS other; {BOTH}")
+
+        def restart_after_a_failed_sync():
+            with as_root():
+                os.mknod(os.path.join(primary.data, "state", "sync-failed-b.db"))
+            primary.wait_worker(after=primary.kill_worker())
+
+        with before_super_journal_removal(restart_after_a_failed_sync):
+            self.assertRaises(sqlite3.OperationalError, db.execute, "COMMIT")
+        db.close()
+        primary.kill()
+        primary.start()
+        self.assertEqual([self.rows(primary.path(name)) for name in ("a.db", "b.db")], [0, 0])
 
     def commit_across_a_handoff(self, writer):
         """Returns whether COMMIT has succeeded on the node with the number `writer`, and the rows on the new primary."""

@@ -133,9 +133,7 @@ class StuckWorker(ClusterCase):
     def test_commit_survives_a_worker_that_waits_for_a_directory_lock(self):
         """The journal's removal waits for the quorum and holds the directory's lock, which the forwarded mkdir needs."""
         flags = ["--replica-writes", "forward", "--sync", "3", "--sync-timeout", "60s"]
-        primary = SupervisedNode(BINARY, self.root, "primary", None, flags)
-        self.addCleanup(primary.close)
-        primary.start()
+        primary = self.node("primary", None, flags, node_class=SupervisedNode)
         replica, slow = (self.node(name, primary, flags) for name in ("replica", "slow"))
         for node in (replica, slow):
             node.wait_ready()
@@ -162,9 +160,7 @@ class PrivateWalIndex(ClusterCase):
     def test_commit_replaces_one_that_was_refused_across_a_hot_restart(self):
         """Both commits end at the same frame, and no shared wal-index shows that the first one has failed."""
         flags = ["--replica-writes", "forward", "--sync", "2", "--sync-timeout", "2s"]
-        primary = SupervisedNode(BINARY, self.root, "primary", None, flags)
-        self.addCleanup(primary.close)
-        primary.start()
+        primary = self.node("primary", None, flags, node_class=SupervisedNode)
         replica = self.node("replica", primary, flags)
         replica.wait_ready()
         writer = self.connection_process(primary.path(BANK), timeout=60)
