@@ -597,9 +597,14 @@ class Forwarding(FilesCase):
         successor = self.node("successor", primary, FORWARD)
         file = os.open(replica.path("upload"), os.O_CREAT | os.O_WRONLY)
         wait_content(successor, "upload", b"")
-        successor.stop()
+        link.bytes_per_s = MB // 4
+        with open(primary.path("large"), "wb") as large:  # its close delays the manifest, but not the primary's answers
+            large.write(os.urandom(60 * MB))
+            # The replica would refuse a successor that lacks a periodic version of the open file.
+            copy = successor.path("large")
+            wait_until(lambda: os.path.exists(copy) and os.path.getsize(copy) == 60 * MB, 60, "the successor has the last periodic version")
+            successor.stop()
         link.bytes_per_s = 2 * MB
-        write(primary.path("large"), os.urandom(60 * MB))  # delays the manifest, but not the primary's answers
 
         def fail_primary():
             wait_until(lambda: read(primary.path("upload")) == b"content", 30, "the primary has the version")
@@ -617,7 +622,7 @@ class Forwarding(FilesCase):
         primary.kill()
         successor.primary_url = None
         successor.start()
-        link.target_port = successor.port
+        link.target_port, link.bytes_per_s = successor.port, None
         link.heal()
         wait_same_tree(successor, replica)
 
