@@ -89,4 +89,8 @@ class PocketBase(UnmodifiedTestsWithFiles, UnmodifiedCase):
         token = json.loads(http(port, "POST", "/api/files/token", headers=headers))["token"]
         with zipfile.ZipFile(io.BytesIO(http(port, "GET", f"/api/backups/{node.name}.zip?token={token}"))) as archive:
             archive.extractall(os.path.join(node.home, "restored"))
+        # The server has closed its database's files after copying them, which released its POSIX locks. The next
+        # connection of this test could therefore remove the server's WAL, as it would in a plain directory.
+        self.kill_server(node.app)
+        self.start_servers([node])
         return os.path.join(node.home, "restored", "data.db")
