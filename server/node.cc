@@ -158,7 +158,7 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   Result<void> begin_static_epoch();
   Result<void> start_primary(const storage::RecoveryPlan& plan);
   Result<void> start_replica(const storage::RecoveryPlan& plan,
-                             const std::vector<std::string>& unlisted_files);
+                             const std::vector<std::string>& undecided_files);
   Result<void> mount(fuse::Observer& observer,
                      std::function<Result<void>(storage::MountAccess&)> before_serving);
   NodeFiles::Sources file_sources();
@@ -260,7 +260,7 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
     TRY(resume_lease());
   }
   TRY(fence_orphans());
-  TRY_ASSIGN(const std::vector<std::string> unlisted_files, storage::adopt_files(*store_, is_hot_restart_));
+  TRY_ASSIGN(const std::vector<std::string> undecided_files, storage::adopt_files(*store_, is_hot_restart_));
   TRY(storage::recover_renames(*store_));
   TRY_ASSIGN(const auto static_role, take_static_role());
   using Trigger = storage::RecoveryTrigger;
@@ -293,7 +293,7 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   if (config_.lease.elects() ? sync_.policy().holds_responses() : config_.sync.wait == SyncWait::response)
     gate_.begin_doubt();
   const Result<void> serving =
-      role == Role::primary ? start_primary(plan) : start_replica(plan, unlisted_files);
+      role == Role::primary ? start_primary(plan) : start_replica(plan, undecided_files);
   // Log the cause now, because a failed unmount ends the process.
   if (serving.has_error() && mount_) LOG_WARN("unmounting: {}", serving.error().message);
   TRY(serving);
@@ -578,7 +578,7 @@ Result<void> NodeImpl::start_primary(const storage::RecoveryPlan& plan) {
 }
 
 Result<void> NodeImpl::start_replica(const storage::RecoveryPlan& plan,
-                                     const std::vector<std::string>& unlisted_files) {
+                                     const std::vector<std::string>& undecided_files) {
   if (!elector_) backup_->cancel_recovery();
   const auto role = std::make_shared<ReplicaRole>(*parts_);
   roles_->begin(role);
@@ -588,7 +588,7 @@ Result<void> NodeImpl::start_replica(const storage::RecoveryPlan& plan,
   }));
   const bool stuck = plan.clients_connected && lease_state_ && lease_state_->frozen();
   TRY(role->serve(mount_->access(), plan.clients_connected, stuck ? &roles_->find_stuck(*mount_) : nullptr));
-  storage::add_unused_files_to_manifest(*store_, mount_->access(), unlisted_files);
+  storage::add_unused_files_to_manifest(*store_, mount_->access(), undecided_files);
   if (config_.backup.follow) return role->follow_backup();
   if (!elector_) role->follow(primary_);
   return {};

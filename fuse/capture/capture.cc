@@ -613,7 +613,8 @@ int CaptureImpl::publish(const storage::FilePtr& file, int fd, Publication occas
   const Result<void> published =
       options_.recorder->publish(file, occasion == Publication::periodic, {context_.store, access}, fd);
   if (published.has_error()) return published.error().code == Errc::no_space ? ENOSPC : EIO;
-  const std::vector<std::string> names = table.view(file).names;
+  // If another node's version had replaced `file`, the publication has given its names to a new inode.
+  const std::vector<std::string> names = table.find(table.view(file).version.id).names;
   if (occasion == Publication::periodic || !tree_quorum_ || names.empty() ||
       !tree_quorum_->needs_quorum(names.front()))
     return 0;

@@ -371,7 +371,10 @@ void InodeTable::first_open(InodeId id, OpenState state) {
   node->opens = 1;
   if (node->stale) stale_.insert(slot_of(id));
   node->open = std::move(state);
-  if (auto* stored = records_.find(slot_of(id))) stored->backing_id = node->open.backing_id;
+  if (auto* stored = records_.find(slot_of(id))) {
+    stored->backing_id = node->open.backing_id;
+    stored->write_state = restart::WriteState::published;
+  }
 }
 
 void InodeTable::set_hidden(InodeId id) {
@@ -428,6 +431,23 @@ void InodeTable::show_counter(InodeId id, std::uint32_t counter) {
   if (node == nullptr) return;
   node->shown_counter = counter;
   if (auto* stored = records_.find(slot_of(id))) stored->shown_counter = counter;
+}
+
+void InodeTable::store_file_id(InodeId id, std::uint64_t file_id) {
+  MutexLock lock(mutex_);
+  if (auto* record = get(id) != nullptr ? records_.find(slot_of(id)) : nullptr) record->file_id = file_id;
+}
+
+void InodeTable::store_write_state(InodeId id, restart::WriteState state) {
+  MutexLock lock(mutex_);
+  auto* record = get(id) != nullptr ? records_.find(slot_of(id)) : nullptr;
+  if (record != nullptr && record->write_state != restart::WriteState::discarded) record->write_state = state;
+}
+
+restart::NodeRecord InodeTable::stored_record(InodeId id) const {
+  MutexLock lock(mutex_);
+  const auto* record = get(id) != nullptr ? records_.find(slot_of(id)) : nullptr;
+  return record != nullptr ? *record : restart::NodeRecord{};
 }
 
 void InodeTable::set_stale(InodeId id) {

@@ -136,6 +136,13 @@ class InodeTable {
   /// Sets the change counter that reads of a database show instead of the stored one, or 0 for none
   /// (storage/sqlite/change_counter.h).
   void show_counter(InodeId id, std::uint32_t counter) EXCLUDES(mutex_);
+  /// These store what the next worker has to know about an open ordinary file (restart::NodeRecord).
+  /// first_open() resets the write state, and nothing else ends `discarded`. Without hot restart, they do
+  /// nothing.
+  void store_file_id(InodeId id, std::uint64_t file_id) EXCLUDES(mutex_);
+  void store_write_state(InodeId id, restart::WriteState state) EXCLUDES(mutex_);
+  /// A copy of the node's record, or all zeros if it has none.
+  restart::NodeRecord stored_record(InodeId id) const EXCLUDES(mutex_);
   /// Marks the node as fenced for the rest of its life. The caller must follow with lost_name().
   void set_stale(InodeId id) EXCLUDES(mutex_);
   /// The stale nodes that are open.

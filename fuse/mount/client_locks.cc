@@ -10,8 +10,10 @@
 #include "fuse/files/kind.h"
 #include "fuse/files/shown_inode.h"
 #include "fuse/ops/own_directory.h"
+#include "storage/files/file_table.h"
 #include "storage/manifest/manifest_format.h"
 #include "storage/sqlite/change_counter.h"
+#include "storage/store.h"
 #include "storage/types/ids.h"
 
 namespace sluice::fuse {
@@ -103,10 +105,15 @@ Result<void> ClientLocks::displace(const std::string& path, FunctionRef<Result<v
   if (!keep) return change();
   if (const int err = p_.hidden->link_hidden(p_.tree, path, *id); err != 0)
     return errno_error("preserve " + path + " for its open handles", err);
+  const storage::FilePtr file = node->file ? node->file->tracked : nullptr;
+  // A failover can have changed the id since the open.
+  if (file != nullptr) p_.nodes.store_file_id(*id, p_.store->files().view(file).version.id);
   Result<void> changed = change();
   if (changed.has_error()) {
     p_.hidden->remove(*id);
   } else {
+    if (file != nullptr && p_.store->files().view(file).state == storage::TrackedFile::State::discarded)
+      p_.nodes.store_write_state(*id, restart::WriteState::discarded);
     p_.nodes.set_hidden(*id);
     p_.nodes.lost_name(*id);
     p_.invalidator.attributes(*id);

@@ -223,6 +223,7 @@ Result<void> MountImpl::resume_serving(const MountOptions& options) {
   operations_.locks.persist_in(*descriptors_);
   for (const OpenFile& file : handles_.list()) invalidator_.assume_invalidated(file.node);
   if (options.before_serving) TRY(options.before_serving(access_));
+  operations_.publisher.resume();
   invalidator_.start(session_->handle());
   std::function<void()> invalidations = unfinished_invalidations(operations_.parts);
   TRY(session_->start(kInitDeadline_ms));

@@ -259,13 +259,13 @@ void FileOps::detect_ordinary_file(const NodeView& node) {
 
 void FileOps::flush(Request request, InodeId id, const FilePublisher::Then& then) {
   const auto node = open_nodes_.find_node(id);
-  publisher_.publish(std::move(request), node ? node->file : nullptr, Publication::closed, then);
+  publisher_.publish(std::move(request), id, node ? node->file : nullptr, Publication::closed, then);
 }
 
 int FileOps::change_plain(const NodeView& node, std::uint64_t offset, FunctionRef<int()> perform) {
   const storage::FilePtr& tracked = node.file->tracked;
   if (tracked == nullptr) return perform();
-  return publisher_.may_write(tracked) ? p_.store->files().write(tracked, offset, perform) : EROFS;
+  return publisher_.may_write(tracked) ? open_nodes_.change_file(node.id, tracked, offset, perform) : EROFS;
 }
 
 // A copy of a file that lacks commits can be damaged (decision 0029). The mount cannot refuse the open,
@@ -328,7 +328,11 @@ void FileOps::write(Request request, InodeId id, HandleId handle, ByteView data,
   if (!node->accessed) p_.nodes.set_accessed(id);
   // The kernel takes the end of the file from its cache, which may lack another node's append.
   if (appends && node->kind == FileKind::plain && node->file->tracked != nullptr) {
-    const std::uint64_t end = value_or(file_size(node->file->fd.get(), ""), offset);
+    // A WRITE that the kernel resends after a hot restart must not append its bytes a second time.
+    const std::uint64_t end = request.flight().begun_before()
+                                  ? request.flight().before(0)
+                                  : value_or(file_size(node->file->fd.get(), ""), offset);
+    request.flight().begin(end);
     if (std::exchange(offset, end) != end) p_.invalidator.post(id);
   }
   if (!hard_links::allows_write(*node, offset, data)) return request.error(EPERM);
@@ -411,7 +415,7 @@ void FileOps::fsync(Request request, InodeId id, HandleId handle, bool data_only
   };
   if (node->kind == FileKind::plain) {
     if (const int err = perform(); err != 0) return request.error(err);
-    return publisher_.publish(std::move(request), node->file, Publication::synced,
+    return publisher_.publish(std::move(request), id, node->file, Publication::synced,
                               [](Request r) { r.error(0); });
   }
   if (node->kind != FileKind::database && node->kind != FileKind::wal) return request.error(perform());
@@ -588,7 +592,7 @@ void FileOps::set_plain_attributes(Request request, const NodeView& node, const 
   if (changes_only_time && before.names.empty()) return finish_setattr(std::move(request), id, change);
   AttrChange times = change;
   times.what &= FUSE_SET_ATTR_ATIME | FUSE_SET_ATTR_ATIME_NOW | kTouch;
-  err = p_.store->files().write(file, UINT64_MAX, [&] { return apply_attr(id, times); });
+  err = open_nodes_.change_file(id, file, UINT64_MAX, [&] { return apply_attr(id, times); });
   if (err != 0) return err == ESTALE ? retries_.refuse(request) : request.error(err);
   AttrChange rest = change;
   rest.what &= ~times.what;
@@ -596,7 +600,7 @@ void FileOps::set_plain_attributes(Request request, const NodeView& node, const 
   // With its descriptor, a truncated file is published even if another version has replaced it.
   const auto published =
       resizes && node.file ? node.file : std::make_shared<const BackingFile>(BackingFile{{}, false, file});
-  publisher_.publish(std::move(request), published, Publication::closed,
+  publisher_.publish(std::move(request), id, published, Publication::closed,
                      [this, id, rest](Request r) { finish_setattr(std::move(r), id, rest); });
 }
 

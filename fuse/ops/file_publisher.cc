@@ -12,17 +12,29 @@ constexpr auto kPublicationInterval = std::chrono::milliseconds(500);
 
 }  // namespace
 
-void FilePublisher::start() {
-  if (p_.store == nullptr) return;
-  storage::FileTable& table = p_.store->files();
-  // After a hot restart, a replica has to send what its clients had written.
+void FilePublisher::resume() {
+  using FileState = storage::TrackedFile::State;
   for (const OpenFile& handle : p_.handles.list()) {
-    const auto node = handle.write_access ? open_nodes_.find_node(handle.node) : std::nullopt;
+    const restart::NodeRecord stored = p_.nodes.stored_record(handle.node);
+    if (!handle.write_access || stored.file_id == 0) continue;
+    const auto node = open_nodes_.find_node(handle.node);
     const storage::FilePtr file = node && node->file ? node->file->tracked : nullptr;
-    if (file != nullptr && table.view(file).state == storage::TrackedFile::State::found)
-      table.set_state(file, storage::TrackedFile::State::changed);
+    if (file == nullptr) continue;
+    storage::FileTable& table = p_.store->files();
+    table.restore_id(file, stored.file_id);
+    if (stored.write_state == restart::WriteState::discarded) table.set_state(file, FileState::discarded);
+    if (stored.write_state != restart::WriteState::unpublished) continue;
+    const FileState state = table.view(file).state;
+    if (state == FileState::found) table.set_state(file, FileState::changed);
+    // The manifest lists this content, or another node's version has replaced the inode. The close still has
+    // to publish it and wait for the quorum, but a periodic publication must not overwrite that version.
+    if (state == FileState::unchanged) table.set_state(file, FileState::open);
   }
-  table.set_listener([this] { timer_.schedule("", deadline_in(kPublicationInterval)); });
+}
+
+void FilePublisher::start() {
+  if (p_.store != nullptr)
+    p_.store->files().set_listener([this] { timer_.schedule("", deadline_in(kPublicationInterval)); });
 }
 
 void FilePublisher::stop() {
@@ -44,18 +56,23 @@ bool FilePublisher::is_published(const storage::FilePtr& file) const {
   return !view.needs_publication(false) && view.state != storage::TrackedFile::State::discarded;
 }
 
-void FilePublisher::publish(Request request, const std::shared_ptr<const BackingFile>& file,
+void FilePublisher::publish(Request request, InodeId id, const std::shared_ptr<const BackingFile>& file,
                             Publication occasion, const Then& then) {
-  attempt(std::move(request), file, occasion, then, MonotonicTime::max());
+  if (file == nullptr && p_.nodes.stored_record(id).write_state != restart::WriteState::published)
+    return request.error(EIO);  // the worker could not reopen the file after a hot restart
+  if (file == nullptr || file->tracked == nullptr) return then(std::move(request));
+  const auto finish = [this, id, tracked = file->tracked, then](Request published) {
+    open_nodes_.note_publication(id, [&] { return is_published(tracked); });
+    then(std::move(published));
+  };
+  attempt(std::move(request), file, occasion, finish, MonotonicTime::max());
 }
 
 // An attempt can take so long that WaitingWrites sees a new outage each time, so the request has a deadline
 // of its own, from its first wait on.
 void FilePublisher::attempt(Request request, const std::shared_ptr<const BackingFile>& file,
                             Publication occasion, const Then& then, MonotonicTime deadline) {
-  if (file == nullptr || file->tracked == nullptr ||
-      (occasion != Publication::synced && is_published(file->tracked)))
-    return then(std::move(request));
+  if (occasion != Publication::synced && is_published(file->tracked)) return then(std::move(request));
   const auto wait = [this, file, occasion, then, deadline](Request waiting) {
     if (monotonic_now() >= deadline) return waiting.error(EIO);
     const MonotonicTime until = std::min(deadline, deadline_in(waiting_.limit()));
@@ -84,7 +101,7 @@ void FilePublisher::publish(Request request, const std::string& path, const Then
   const auto id = file != nullptr ? p_.nodes.find_path(path) : std::nullopt;
   const auto node = id ? p_.nodes.find(*id) : std::nullopt;
   if (!node || node->kind != FileKind::plain) return then(std::move(request));
-  publish(std::move(request), std::make_shared<const BackingFile>(BackingFile{{}, false, file}),
+  publish(std::move(request), *id, std::make_shared<const BackingFile>(BackingFile{{}, false, file}),
           Publication::closed, then);
 }
 
@@ -101,18 +118,20 @@ void FilePublisher::publish_later(const std::shared_ptr<const BackingFile>& file
 void FilePublisher::publish_changed_files() {
   storage::FileTable& table = p_.store->files();
   const std::vector<storage::FilePtr> due = table.changed_files(kPublicationAge);
-  std::map<storage::FilePtr, std::shared_ptr<const BackingFile>> writers;
+  std::map<storage::FilePtr, NodeView> writers;
   for (const OpenFile& handle : due.empty() ? std::vector<OpenFile>() : p_.handles.list()) {
     const auto node = handle.write_access ? p_.nodes.find(handle.node) : std::nullopt;
-    if (node && node->file && node->file->tracked) writers.emplace(node->file->tracked, node->file);
+    if (node && node->file && node->file->tracked) writers.emplace(node->file->tracked, *node);
   }
   for (const storage::FilePtr& file : due) {
     if (!timer_.sleep_until(kLongAgo) || waiting_.is_paused(WaitingWrites::tree_change)) return;
     const auto writer = writers.find(file);
     const bool is_open = writer != writers.end();
     (void)ObserverSwitch::Use(p_.observers)
-        ->publish(file, is_open ? writer->second->fd.get() : -1,
+        ->publish(file, is_open ? writer->second.file->fd.get() : -1,
                   is_open ? Publication::periodic : Publication::closed);
+    if (is_open && table.view(file).state == storage::TrackedFile::State::discarded)
+      p_.nodes.store_write_state(writer->second.id, restart::WriteState::discarded);
   }
   if (!table.changed_files().empty()) timer_.schedule("", deadline_in(kPublicationInterval));
 }

@@ -18,6 +18,9 @@ class FilePublisher {
       : p_(parts), dispatcher_(dispatcher), open_nodes_(open_nodes), waiting_(waiting) {}
   ~FilePublisher() { stop(); }
 
+  /// After a hot restart, restores the state of the files that clients have open for writing. Call it before
+  /// the first request, which may be a close.
+  void resume();
   /// Begins to publish the files that have had changes for two seconds. Call it once the mount is serving.
   void start();
   /// Ends that, and waits for it. Idempotent.
@@ -25,10 +28,11 @@ class FilePublisher {
 
   /// True if clients may change `file` on this node.
   bool may_write(const std::shared_ptr<storage::TrackedFile>& file) const;
-  /// Publishes `file` if that is needed, and then continues with `then`, at once or on another thread. If it
-  /// fails, it answers `request` with the error instead. While there is no primary, it waits like any write.
-  void publish(Request request, const std::shared_ptr<const BackingFile>& file, Publication occasion,
-               const Then& then);
+  /// Publishes `file`, that of node `id`, if that is needed, and then continues with `then`, at once or on
+  /// another thread. If it fails, it answers `request` with the error instead. While there is no primary, it
+  /// waits like any write.
+  void publish(Request request, InodeId id, const std::shared_ptr<const BackingFile>& file,
+               Publication occasion, const Then& then);
   /// The same for the file at `path`, before a rename or a link makes its content visible under a new name.
   void publish(Request request, const std::string& path, const Then& then);
   /// For changes that no request waits for, such as those through a mapping after close(2).

@@ -63,10 +63,25 @@ int OpenNodes::truncate_node(InodeId id, std::uint64_t size) {
     return ::ftruncate(file->fd.get(), static_cast<off_t>(size)) == 0 ? 0 : errno;
   };
   const bool is_tracked = file->tracked != nullptr && node->kind == FileKind::plain;
-  if (const int err = is_tracked ? p_.store->files().write(file->tracked, size, truncate) : truncate())
-    return err;
+  if (const int err = is_tracked ? change_file(id, file->tracked, size, truncate) : truncate()) return err;
   if (size == 0 && node->shown_counter != 0) p_.nodes.show_counter(id, 0);
   return 0;
+}
+
+int OpenNodes::change_file(InodeId id, const storage::FilePtr& file, std::uint64_t offset,
+                           FunctionRef<int()> perform) {
+  return p_.store->files().write(file, offset, [&] {
+    {
+      MutexLock lock(write_state_mutex_);
+      p_.nodes.store_write_state(id, restart::WriteState::unpublished);
+    }
+    return perform();
+  });
+}
+
+void OpenNodes::note_publication(InodeId id, FunctionRef<bool()> is_published) {
+  MutexLock lock(write_state_mutex_);
+  if (is_published()) p_.nodes.store_write_state(id, restart::WriteState::published);
 }
 
 int OpenNodes::open_node(InodeId id, bool write, OpenState& state) {
@@ -148,6 +163,7 @@ std::shared_ptr<const BackingFile> OpenNodes::make_backing(UniqueFd fd, bool wri
     if (is_new && ObserverSwitch::Use(p_.observers)->tree_access() != Observer::TreeAccess::read_only)
       p_.store->files().set_state(tracked, storage::TrackedFile::State::changed);
   }
+  p_.nodes.store_file_id(node.id, tracked != nullptr ? p_.store->files().view(tracked).version.id : 0);
   return std::make_shared<const BackingFile>(BackingFile{std::move(fd), writable, std::move(tracked)});
 }
 
@@ -271,13 +287,29 @@ void OpenNodes::reopen(NodeView& node) {
 std::shared_ptr<const BackingFile> OpenNodes::reopen_file(const NodeView& node) {
   for (const bool writable : {true, false}) {
     UniqueFd fd;
-    if (open_inherited(node, writable ? O_RDWR : O_RDONLY, fd) == 0)
-      return make_backing(std::move(fd), writable, node, node.kind);
+    if (open_inherited(node, writable ? O_RDWR : O_RDONLY, fd) != 0) continue;
+    storage::FilePtr tracked = track_inherited(node, fd.get());
+    if (tracked == nullptr) return make_backing(std::move(fd), writable, node, node.kind);
+    return std::make_shared<const BackingFile>(BackingFile{std::move(fd), writable, std::move(tracked)});
   }
   return nullptr;
 }
 
-// Tries the file's name, its hidden name, and the target of an unfinished RENAME.
+// Returns nullptr unless the previous process knew the node as an ordinary file. If another node's version
+// has replaced the inode, only the stored id tells which file a close has to publish.
+storage::FilePtr OpenNodes::track_inherited(const NodeView& node, int fd) const {
+  const std::uint64_t file_id = p_.nodes.stored_record(node.id).file_id;
+  if (file_id == 0 || node.kind != FileKind::plain) return nullptr;
+  storage::FileTable& table = p_.store->files();
+  if (node.linked && !is_ordinary(node.kind, node.names->path)) return nullptr;
+  if (auto named = node.linked ? table.track(node.names->path, node.backing_ino) : nullptr) return named;
+  struct stat st {};
+  const bool has_only_hidden_name = node.hidden && ::fstat(fd, &st) == 0 && st.st_nlink == 1;
+  return table.track_inherited(node.backing_ino, file_id, !has_only_hidden_name);
+}
+
+// Tries the file's name, its hidden name, the target of an unfinished RENAME, and the name that replication
+// has given to an ordinary file.
 int OpenNodes::open_inherited(const NodeView& node, int flags, UniqueFd& fd) {
   int first = ENOENT;
   const auto matches = [&](int err) {
@@ -295,6 +327,13 @@ int OpenNodes::open_inherited(const NodeView& node, int flags, UniqueFd& fd) {
     const auto path = p_.nodes.child_path(InodeId(rename.new_parent), restart::load_name(rename.new_name));
     if (path && matches(p_.tree.open_file(*path, flags, 0, fd))) return 0;
   }
+  const std::uint64_t file_id = p_.nodes.stored_record(node.id).file_id;
+  if (file_id == 0) return first;
+  storage::FileTable& table = p_.store->files();
+  const storage::FileTable::View moved = table.view(table.track_inherited(node.backing_ino, file_id, true));
+  const bool is_same = moved.version.id == file_id || moved.state == storage::TrackedFile::State::found;
+  if (is_same && !moved.names.empty() && matches(p_.tree.open_file(moved.names.front(), flags, 0, fd)))
+    return 0;
   return first;
 }
 

@@ -2,6 +2,7 @@
 
 #include <atomic>
 
+#include "base/function_ref.h"
 #include "fuse/ops/name_resolver.h"
 
 namespace sluice::fuse {
@@ -29,6 +30,13 @@ class OpenNodes {
   std::optional<NodeView> find_node(InodeId id);
   int stat_node(InodeId id, struct stat& st, FileKind& kind);
   int truncate_node(InodeId id, std::uint64_t size);
+  /// FileTable::write() for the ordinary file of node `id`. Every change by a client must use this function,
+  /// which tells the next worker that the file needs a publication (I18).
+  int change_file(InodeId id, const std::shared_ptr<storage::TrackedFile>& file, std::uint64_t offset,
+                  FunctionRef<int()> perform) EXCLUDES(write_state_mutex_);
+  /// Tells the next worker that the file needs no publication, if `is_published` returns true. No
+  /// change_file() can come between the two steps.
+  void note_publication(InodeId id, FunctionRef<bool()> is_published) EXCLUDES(write_state_mutex_);
   int open_node(InodeId id, bool write, OpenState& state);
   /// Creates and opens a file.
   int create_node(const Creation& creation, EntryReply& entry, OpenState& state);
@@ -49,6 +57,7 @@ class OpenNodes {
   bool wal_changes_externally() const;
   void reopen(NodeView& node);
   std::shared_ptr<const BackingFile> reopen_file(const NodeView& node);
+  std::shared_ptr<storage::TrackedFile> track_inherited(const NodeView& node, int fd) const;
   int open_inherited(const NodeView& node, int flags, UniqueFd& fd);
 
   const OperationParts& p_;
@@ -57,6 +66,7 @@ class OpenNodes {
   std::atomic<IoPath> io_path_{IoPath::automatic};  ///< automatic: not known yet
   Mutex wal_mutex_;                                 ///< held during the first open of a -wal
   bool allows_wal_passthrough_ GUARDED_BY(wal_mutex_) = true;
+  Mutex write_state_mutex_;
 };
 
 }  // namespace sluice::fuse

@@ -11,7 +11,7 @@
 namespace sluice::fuse::restart {
 
 inline constexpr std::uint64_t kMagic = 0x31454741'54535546;  // "FUSTAGE1" in memory
-inline constexpr std::uint32_t kLayoutVersion = 3;
+inline constexpr std::uint32_t kLayoutVersion = 4;
 
 inline constexpr std::uint32_t kMaxNodes = 1u << 20;
 inline constexpr std::uint32_t kMaxOpens = 1u << 18;
@@ -26,6 +26,13 @@ struct NameRecord {
   std::uint8_t padding;
 };
 static_assert(sizeof(NameRecord) == 258);
+
+/// What has become of the clients' writes to an open ordinary file.
+enum class WriteState : std::uint32_t {
+  published = 0,    ///< a close, sync or rename has published all of them
+  unpublished = 1,  ///< stored before each write; a periodic publication does not end it
+  discarded = 2,    ///< the file is in lost+found
+};
 
 /// A node, indexed by slot. `used` is set last and cleared first. The generation persists in a free slot.
 struct NodeRecord {
@@ -42,9 +49,10 @@ struct NodeRecord {
   std::uint8_t stale;
   std::uint8_t incarnation;
   std::uint32_t shown_counter;
-  std::uint32_t padding;
+  WriteState write_state;
+  std::uint64_t file_id;  ///< the FileVersion::id of an open ordinary file, or 0
 };
-static_assert(sizeof(NodeRecord) == 304);
+static_assert(sizeof(NodeRecord) == 312);
 
 /// An open file. The open counts of nodes are rebuilt from these records.
 struct OpenRecord {

@@ -213,6 +213,7 @@ int NameForwarder::send_file(const storage::FilePtr& file, int fd, fuse::Publica
   // I18, I19: the file counts as changed until this node's manifest lists the version. Before that, the
   // output gate delays no response for it, and no update would correct the file after a failover.
   if (primary_has_version && !shows_outcome) return keep_for_retry();
+  store_.manifest_file().save();  // the next worker would otherwise take the version for an unconfirmed one
   return reply.error == ENOENT && is_removed() ? 0 : reply.error;
 }
 

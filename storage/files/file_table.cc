@@ -135,6 +135,24 @@ void FileTable::adopt(const std::string& path, ino_t inode, const FileVersion& v
   set_version(file, version);
 }
 
+FilePtr FileTable::track_inherited(ino_t inode, std::uint64_t id, bool may_have_name) {
+  MutexLock lock(mutex_);
+  if (may_have_name)
+    for (const auto& [name, file] : by_name_)
+      if (file->inode_ == inode) return file;
+  auto file = std::make_shared<TrackedFile>(inode);
+  file->version_ = {.id = id, .generation = random_u64()};
+  return file;
+}
+
+void FileTable::restore_id(const FilePtr& file, std::uint64_t id) {
+  MutexLock lock(mutex_);
+  if (file->state_ != FileState::found || by_id_.contains(id)) return;
+  FileVersion version = file->version_;
+  version.id = id;
+  set_version_locked(file, version, file->content_);
+}
+
 void FileTable::forget(const std::string& path) {
   MutexLock lock(mutex_);
   const auto it = by_name_.find(path);

@@ -136,6 +136,14 @@ class FileTable {
   FilePtr track(const std::string& path, ino_t inode, bool is_new = false) EXCLUDES(mutex_);
   /// For a node's start, when no client can change the tree: adds the file at `path` with a known version.
   void adopt(const std::string& path, ino_t inode, const FileVersion& version) EXCLUDES(mutex_);
+  /// After a hot restart, the file for a handle whose path no longer leads to `inode`. If `may_have_name`, it
+  /// searches all files for that inode. Otherwise, or without a match, it returns a new file without a name,
+  /// whose publication replaces the file with this FileVersion::id.
+  FilePtr track_inherited(ino_t inode, std::uint64_t id, bool may_have_name) EXCLUDES(mutex_);
+  /// Gives a file in State::found its former FileVersion::id, unless another file has it. A node loses the id
+  /// if it dies between a rename and the saving of its manifest, but the file's writers still publish under
+  /// it.
+  void restore_id(const FilePtr& file, std::uint64_t id) EXCLUDES(mutex_);
   /// Call when `path` stops being an ordinary file. Its version may become unreadable.
   void forget(const std::string& path) EXCLUDES(mutex_);
 
@@ -175,6 +183,8 @@ class FileTable {
   /// be synced. With one, it has a hole in place of the first `base_size` bytes.
   ContentPtr stage(const std::string& path, const Hasher& hasher, ContentPtr base = nullptr,
                    std::uint64_t base_size = 0) const;
+  /// A Content whose bytes are lost.
+  ContentPtr lost_content() const { return std::make_shared<Content>(trash_); }
   /// True if `content` is staged, and begins with the bytes of `base`.
   bool continues(const ContentPtr& content, const ContentPtr& base) const EXCLUDES(mutex_);
   /// If `content` is the unchanged `file` with a staged end, appends that end, and makes `version` the

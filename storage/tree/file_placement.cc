@@ -130,10 +130,11 @@ Result<void> FilePlacement::quarantine(const std::string& path, const std::strin
   TRY(store.fs().make_directories(parent_directory(target)));
   const FileTable::View file = store.files().find(path);
   TRY(displace(path, [&] {
-    return store.files().remove(path,
-                                [&] { return confined::rename(locate(path), store.fs().locate(target)); });
+    const int err =
+        store.files().remove(path, [&] { return confined::rename(locate(path), store.fs().locate(target)); });
+    if (err == 0 && file.names.size() == 1) store.files().set_state(file.file, TrackedFile::State::discarded);
+    return err;
   }));
-  if (file.names.size() == 1) store.files().set_state(file.file, TrackedFile::State::discarded);
   LOG_WARN("{}: {}; moved to {}", path, reason, target);
   return store.fs().sync_directory(parent_directory(target));
 }

@@ -61,6 +61,18 @@ std::vector<std::string> list_if_only_side_files(const confined::Path& directory
   return names;
 }
 
+/// True if `arriving` is an earlier version of `own`, whose entry has the version `listed`. Either only the
+/// attributes are new, or this node has sent the beginning of `own` and missed the answer.
+bool is_earlier_version(FileTable& table, const FileVersion& arriving, const FileVersion& listed,
+                        const FileTable::View& own) {
+  if (own.content == nullptr || arriving.id != own.version.id) return false;
+  if (arriving.generation == listed.generation && arriving.has_same_content(listed)) return true;
+  // Every file begins with an empty version, which may be another node's truncation.
+  if (!arriving.is_open || arriving.size == 0 || arriving.size >= own.version.size) return false;
+  const Result<Hasher> beginning = table.hash(own.content, arriving.size);
+  return beginning.has_value() && beginning->digest() == arriving.digest;
+}
+
 }  // namespace
 
 ManifestApplier::Failures ManifestApplier::apply(ManifestUpdate update) {
@@ -292,6 +304,14 @@ Result<void> ManifestApplier::place_file(const std::string& path, ManifestEntry&
         own.content != nullptr ? own.version.has_same_content(entry.file) : is_empty && entry.file.size == 0;
     const bool moves_on = own.version.id != entry.file.id && arriving_ids_.contains(own.version.id);
     const bool is_confirmed = before.is_file() && !before.file.is_unconfirmed() && !entry.file.is_found;
+    // A writer keeps its name, so that programs on this node can read what it has written.
+    const bool is_being_sent = before.is_file() && !before.file.has_same_content(own.version) &&
+                               placement_.access != nullptr && placement_.access->is_being_written(path);
+    if (!is_equal && (own.has_changed() || is_being_sent) &&
+        is_earlier_version(table, entry.file, before.file, own)) {
+      if (entry.content == nullptr) entry.content = before.content;
+      return set_attributes(path, entry);
+    }
     if (is_equal && own.version.id != entry.file.id) {
       // After a failover or a recovery, the same file can have another id.
       if (!moves_on && !own.has_changed() && own.names.size() == 1 &&

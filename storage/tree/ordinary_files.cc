@@ -1,6 +1,7 @@
 #include "storage/tree/ordinary_files.h"
 
 #include <array>
+#include <map>
 #include <set>
 #include <unordered_map>
 #include <unordered_set>
@@ -115,6 +116,42 @@ void hash_found_file(Store& store, const FoundFile& found, bool is_hot_restart) 
   table.note_unsynced(path);
 }
 
+/// A node that crashes can have renamed a file without having saved its manifest. Returns those of the sorted
+/// `listed` paths whose file is among `unknown`. A primary gives these files their former ids, under which
+/// the replicas' writers will publish. A replica gets the ids from the primary.
+std::set<std::string> match_renamed_files(Store& store, const std::vector<std::string>& listed,
+                                          const std::vector<FoundFile>& unknown) {
+  FileTable& table = store.files();
+  struct Names {
+    std::vector<std::string> former;
+    std::vector<std::string> present;
+  };
+  std::map<std::pair<std::int64_t, Digest>, Names> equal_files;
+  for (const FoundFile& one : unknown)
+    if (const FileTable::View found = table.view(one.file); found.state == TrackedFile::State::found)
+      equal_files[{found.version.modified_ns, found.version.digest}].present.push_back(found.names.front());
+  if (equal_files.empty()) return {};
+  for (const std::string& path : listed) {
+    if (table.find(path).file != nullptr) continue;
+    const FileVersion missing = store.manifest().find(path).file;
+    equal_files[{missing.modified_ns, missing.digest}].former.push_back(path);
+  }
+  const auto base_name = [](const std::string& path) { return path.substr(path.rfind('/') + 1); };
+  std::set<std::string> renamed;
+  for (auto& [key, names] : equal_files) {
+    // The rename of a directory keeps the order and the base names of its files.
+    std::ranges::sort(names.present);
+    const bool is_unambiguous = (names.former.size() == 1 && names.present.size() == 1) ||
+                                std::ranges::equal(names.former, names.present, {}, base_name, base_name);
+    for (std::size_t i = 0; i < std::min(names.former.size(), names.present.size()); ++i) {
+      renamed.insert(names.former[i]);
+      if (is_unambiguous && store.last_role() == Role::primary)
+        table.restore_id(table.find(names.present[i]).file, store.manifest().find(names.former[i]).file.id);
+    }
+  }
+  return renamed;
+}
+
 /// True if the listed file `path` is missing, and this node has not removed it.
 bool is_lost(const Store& store, const std::string& path, const ManifestEntry& listed, bool is_hot_restart) {
   if (read_head(store, path)) return false;       // it has become a database or a local file
@@ -224,20 +261,15 @@ Result<std::vector<std::string>> adopt_files(Store& store, bool is_hot_restart) 
     if (entry.is_file()) paths.push_back(path);
   });
   const Placement placement{store, nullptr};
-  // A node that crashes can have renamed a file without having saved its manifest.
-  const auto key_of = [](const FileVersion& version) {
-    return std::pair(version.modified_ns, version.digest);
-  };
+  const std::set<std::string> renamed = match_renamed_files(store, paths, unknown);
   const bool has_missing_files =
       std::ranges::any_of(paths, [&](const std::string& path) { return table.find(path).file == nullptr; });
   // A cold start has no connections, and the primary sends an empty file again if it has one. But an empty
   // file may be the new name of a missing file, and this node may become the primary.
   const bool removes_empty_files =
       !is_hot_restart && store.last_role() == Role::replica && !has_missing_files;
-  std::multiset<decltype(key_of({}))> under_new_names;
   for (const auto& [file, id] : unknown) {
     const FileTable::View found = table.view(file);
-    if (found.state == TrackedFile::State::found) under_new_names.insert(key_of(found.version));
     for (const std::string& path : found.names) {
       if (!is_unlisted(manifest, path)) continue;
       // An empty file stays unlisted, because a connection may be waiting in it for a database.
@@ -251,21 +283,27 @@ Result<std::vector<std::string>> adopt_files(Store& store, bool is_hot_restart) 
   }
   ManifestUpdate update{manifest.version()};
   bool has_lost_files = false;
+  const bool resumes_replica = is_hot_restart && store.last_role() == Role::replica;
+  std::vector<std::string> undecided;
   for (const std::string& path : paths) {
     const FileTable::View found = table.find(path);
     ManifestEntry entry = manifest.find(path);
     if (found.content != nullptr && entry.is_file() && entry.file == found.version) {
       manifest.set_content(path, found.content);
+    } else if (found.content != nullptr && entry.is_file() && resumes_replica) {
+      // The listed bytes are lost unless the file still begins with them.
+      const bool has_grown = entry.file.generation == found.version.generation;
+      manifest.set_content(path, has_grown ? found.content : table.lost_content());
+      undecided.push_back(path);
     } else if (found.content != nullptr) {
-      const bool was_arriving = is_hot_restart && !entry.is_file() && store.last_role() == Role::replica;
       if (!entry.is_file()) entry = {EntryType::file, ::geteuid(), ::getegid(), 0600};
       entry.file = found.version;
-      entry.file.sequence = was_arriving ? update.version.sequence : 0;
+      // Only replication can have given a running replica a new name, so that file counts as confirmed.
+      entry.file.sequence = resumes_replica ? update.version.sequence : 0;
       entry.content = found.content;
       update.entries[path] = entry;
     } else if (found.file != nullptr ||  // it is unreadable
-               (under_new_names.extract(key_of(entry.file)).empty() &&
-                is_lost(store, path, entry, is_hot_restart))) {
+               (!renamed.contains(path) && is_lost(store, path, entry, is_hot_restart))) {
       if (found.file == nullptr)
         table.report(
             path, {"it is missing from this node's data directory; write it again, or create and remove it"});
@@ -279,8 +317,9 @@ Result<std::vector<std::string>> adopt_files(Store& store, bool is_hot_restart) 
   }
   if (MutexLock lock(manifest.tree_mutex()); !update.entries.empty()) manifest.apply(update);
   if (has_lost_files) ManifestApplier(placement).restore();  // their directories
-  std::erase_if(unlisted, [&](const std::string& path) { return !is_unlisted(manifest, path); });
-  return unlisted;
+  for (const std::string& path : unlisted)
+    if (is_unlisted(manifest, path)) undecided.push_back(path);
+  return undecided;
 }
 
 void add_unused_files_to_manifest(Store& store, const MountAccess& access,
@@ -290,6 +329,14 @@ void add_unused_files_to_manifest(Store& store, const MountAccess& access,
   ManifestUpdate update{manifest.version()};
   for (const std::string& path : paths) {
     const FileTable::View found = store.files().find(path);
+    if (ManifestEntry listed = manifest.find(path); listed.is_file()) {
+      if (found.state != TrackedFile::State::found) continue;
+      listed.file = found.version;
+      listed.file.sequence = 0;
+      listed.content = found.content;
+      update.entries[path] = listed;
+      continue;
+    }
     struct stat st {};
     if (found.content == nullptr || !is_unlisted(manifest, path) || has_database(store, path) ||
         confined::stat_regular(store.fs().locate(store.backing_path(path)), st) != 0 ||

@@ -37,13 +37,17 @@ bool cannot_be_database(const Store& store, const std::string& path);
 /// stays listed and is reported, so that the other nodes keep their copies. `is_hot_restart`: only the
 /// previous process can have changed the tree.
 ///
-/// Returns the names that it has not listed: those of empty files, and further hard links to listed files.
+/// Returns the names whose entries depend on the mount's clients: those of unlisted empty files, further hard
+/// links to listed files and, after a replica's hot restart, the listed files that have changed.
 Result<std::vector<std::string>> adopt_files(Store& store, bool is_hot_restart);
 
 /// A replica calls this with the result of adopt_files(), before it connects. Its previous process may have
 /// placed these files without saving their entries, and replication removes only listed files. An empty
 /// file with one name that a client has open stays unlisted, because that connection may be waiting for a
 /// database.
+///
+/// A listed file that has changed gets an unconfirmed entry, unless a client's unpublished writes explain the
+/// change. The primary resends each entry that differs, and its content would replace the writer's file.
 void add_unused_files_to_manifest(Store& store, const MountAccess& access,
                                   const std::vector<std::string>& paths);
 
