@@ -24,7 +24,7 @@ from cases import BINARY, FORWARD, as_root, connect, count, fill, wait_same_posi
 from cluster_nodes import SupervisedClusterNode
 from forwarding_test import DATABASE, ForwardingCase, in_parallel, query
 from loop_disk import LoopDisk
-from nodes import SupervisedNode, detach, fill_disk, small_disk
+from nodes import Node, SupervisedNode, detach, fill_disk, small_disk
 from proxy import Proxy
 
 MB = 1 << 20
@@ -126,12 +126,12 @@ def rows_without_files(directory, last=-1):
 
 
 class FilesCase(ForwardingCase):
-    def linked_pair(self, extra=()):
+    def linked_pair(self, extra=(), replica_class=Node):
         """Returns (primary, link, replica). The link counts and limits the bytes."""
         primary = self.node("primary", extra=extra)
         link = Proxy(primary.port)
         self.addCleanup(link.close)
-        replica = self.node("replica", extra=[*extra, "--primary-url", f"http://127.0.0.1:{link.port}"])
+        replica = self.node("replica", extra=[*extra, "--primary-url", f"http://127.0.0.1:{link.port}"], node_class=replica_class)
         replica.wait_ready()
         return primary, link, replica
 
@@ -780,21 +780,6 @@ class Forwarding(FilesCase):
         for node in nodes:
             shell(node, f"cd repository; {git} fsck --strict; test $(git rev-list --count main) = 6")
 
-    def test_open_file_survives_a_hot_restart(self):
-        primary = self.node("primary", extra=FORWARD)
-        replica = SupervisedNode(BINARY, self.root, "replica", primary.url, FORWARD)
-        self.addCleanup(replica.close)
-        replica.start()
-        replica.wait_ready()
-        with open(replica.path("a"), "wb", 0) as file:
-            file.write(b"one")
-            replica.wait_worker(replica.kill_worker())
-            replica.wait_ready()
-            file.write(b"two")
-        self.assertEqual(read(primary.path("a")), b"onetwo")
-        wait_content(replica, "a", b"onetwo")
-        self.assertEqual(discarded(replica), {})
-
     def test_handoffs_fail_no_upload(self):
         nodes = self.elected_trio("--sync", "quorum", node_class=SupervisedClusterNode)
         self.create(nodes)
@@ -811,3 +796,92 @@ class Forwarding(FilesCase):
         wait_same_tree(*nodes)
         self.assertEqual(read(nodes[1].path("log")), b"xxx")
         self.assertEqual([(rows_without_files(node.mount), discarded(node)) for node in nodes], [([], {})] * 3)
+
+
+class HotRestart(FilesCase):
+    """No test starts a process while it has a file open, because the child's close would publish the file."""
+
+    def supervised_pair(self, *extra):
+        primary = self.node("primary", extra=[*FORWARD, *extra], node_class=SupervisedNode)
+        replica = self.node("replica", primary, [*FORWARD, *extra], node_class=SupervisedNode)
+        replica.wait_ready()
+        return primary, replica
+
+    def restart(self, node, nodes):
+        """Returns once the replica has a manifest update from after the restart."""
+        node.wait_worker(worker := node.kill_worker())
+        write(nodes[0].path(str(worker)), b"mark")
+        wait_content(nodes[1], str(worker), b"mark")
+
+    def test_writer_keeps_its_file(self):
+        nodes = primary, replica = self.supervised_pair()
+        write(primary.path("old"), b"old")
+        wait_content(replica, "old", b"old")
+        with open(replica.path("new"), "wb", 0) as new, open(replica.path("old"), "r+b", 0) as old:
+            for content in (b"onetwo", b"onetwo" * 2):
+                for file in (new, old):
+                    file.write(b"one")
+                self.restart(replica, nodes)
+                for file in (new, old):
+                    file.write(b"two")
+                    os.fchmod(file.fileno(), 0o600 + len(content))
+                    self.assertEqual(read(file.name), content)
+        self.assertEqual([read(node.path(name)) for node in nodes for name in ("new", "old")], [content] * 4)
+        self.assertEqual(discarded(replica), {})
+
+    def test_last_close_wins_unless_its_writes_were_synced(self):
+        nodes = self.supervised_pair()
+        for node, other in itertools.permutations(nodes):
+            with contextlib.ExitStack() as stack:
+                files = {name: stack.enter_context(open(node.path(name), "wb", 0)) for name in ("early", "late", "synced")}
+                for file in files.values():
+                    file.write(b"own")
+                    os.fsync(file.fileno())
+                for name in files:
+                    write(other.path(name), b"other")
+                    wait_content(node, name, b"other")
+                files["early"].write(b"!")
+                self.restart(node, nodes)
+                files["late"].write(b"!")
+            self.assertEqual([read(node.path(name)) for name in files], [b"own!", b"own!", b"other"])
+            wait_same_tree(*nodes)
+
+    def test_close_on_the_primary_waits_for_the_quorum(self):
+        primary, replica = self.supervised_pair("--sync", "2", "--sync-timeout", "2s")
+        with open(primary.path("kept"), "wb", 0) as kept, open(primary.path("replaced"), "wb", 0) as replaced:
+            os.fsync(replaced.fileno())
+            write(replica.path("replaced"), b"other")
+            for file in (kept, replaced):
+                file.write(b"own")
+            self.addCleanup(replica.kill_worker, signal.SIGCONT)
+            replica.suspend()
+            primary.wait_worker(primary.kill_worker())
+            for file in (kept, replaced):
+                self.expect_error(errno.EIO, file.close)
+
+    def test_writer_keeps_its_file_if_the_answer_to_a_periodic_publication_is_lost(self):
+        primary, link, replica = self.linked_pair(FORWARD, SupervisedNode)
+        with open(replica.path("log"), "ab", 0) as log:
+            link.stall_target()
+            log.write(b"one")
+            wait_content(primary, "log", b"one")
+            log.write(b"two")
+            replica.wait_worker(replica.kill_worker())
+            link.heal()
+            wait_content(primary, "log", b"onetwo")
+            log.write(b"three")
+            self.assertEqual(read(log.name), b"onetwothree")
+
+    def test_closes_during_the_restart_publish_their_files(self):
+        primary, replica = self.supervised_pair()
+        with concurrent.futures.ThreadPoolExecutor(20) as pool:
+            for round_ in range(10):
+                names = [f"{round_}-{i}" for i in range(20)]
+                files = [os.open(replica.path(name), os.O_CREAT | os.O_WRONLY) for name in names]
+                for file in files:
+                    os.write(file, b"content")
+                replica.suspend()
+                closes = pool.map(os.close, files)
+                replica.kill_worker()
+                list(closes)
+                self.assertEqual(({read(primary.path(name)) for name in names}, discarded(replica)), ({b"content"}, {}))

@@ -14,6 +14,7 @@ import subprocess
 import unittest
 
 from cases import BINARY, ClusterCase, as_root, connect, count, integrity, wait_same_position, wait_until
+from files_test import discarded, read
 from nodes import Node, SupervisedNode
 
 FLAGS = ["--replica-writes", "forward", "--sync", "2", "--sync-timeout", "60s"]
@@ -248,6 +249,58 @@ class AtEveryStep(StepCase):
 
     def test_forwarded_creation_on_the_replica(self):
         self.sweep_creations(self.replica)
+
+    def sweep_file_writes(self, victim, node):
+        """The file is opened outside the sweep, because a forwarded creation may report an unknown outcome."""
+        def open_file(step):
+            return os.open(node.path(f"file{step}"), os.O_CREAT | os.O_WRONLY | os.O_APPEND)
+
+        def operation(step):
+            os.write(files[step], b"one")
+            os.fsync(files[step])
+            os.write(files[step], b"two")
+            self.assertEqual(read(node.path(f"file{step}")), b"onetwo")
+            os.close(files.pop(step))
+
+        def check(step):
+            self.assertEqual([(read(one.path(f"file{step}")), discarded(one)) for one in self.nodes], [(b"onetwo", {})] * 2)
+            files[step + 1] = open_file(step + 1)
+
+        files = {1: open_file(1)}
+        self.addCleanup(lambda: [os.close(file) for file in files.values()])
+        self.sweep(victim, operation, check)
+
+    def test_file_writes(self):
+        self.sweep_file_writes(self.primary, self.primary)
+
+    def test_forwarded_file_writes_on_the_primary(self):
+        self.sweep_file_writes(self.primary, self.replica)
+
+    def test_forwarded_file_writes_on_the_replica(self):
+        self.sweep_file_writes(self.replica, self.replica)
+
+    def sweep_renames_of_an_open_file(self, victim):
+        def open_file():
+            os.mkdir(self.replica.path("new"))
+            files.append(os.open(self.replica.path("new/file"), os.O_CREAT | os.O_WRONLY))
+            os.write(files[-1], b"one")
+
+        def check(step):
+            os.write(files[-1], b"two")
+            os.close(files.pop())
+            self.assertEqual([read(node.path(f"{step}/file")) for node in self.nodes], [b"onetwo"] * 2)
+            open_file()
+
+        files = []
+        self.addCleanup(lambda: [os.close(file) for file in files])
+        open_file()
+        self.sweep(victim, lambda step: os.rename(self.primary.path("new"), self.primary.path(str(step))), check)
+
+    def test_rename_of_a_replicas_open_file_on_the_primary(self):
+        self.sweep_renames_of_an_open_file(self.primary)
+
+    def test_rename_of_a_replicas_open_file_on_the_replica(self):
+        self.sweep_renames_of_an_open_file(self.replica)
 
     def sweep_renames(self, victim):
         self.open_bank()
