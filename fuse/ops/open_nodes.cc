@@ -71,6 +71,7 @@ int OpenNodes::truncate_node(InodeId id, std::uint64_t size) {
 int OpenNodes::change_file(InodeId id, const storage::FilePtr& file, std::uint64_t offset,
                            FunctionRef<int()> perform) {
   return p_.store->files().write(file, offset, [&] {
+    p_.nodes.store_file_id(id, p_.store->files().view(file).version.id);  // a failover can have changed it
     {
       MutexLock lock(write_state_mutex_);
       p_.nodes.store_write_state(id, restart::WriteState::unpublished);

@@ -290,16 +290,16 @@ Result<std::vector<std::string>> adopt_files(Store& store, bool is_hot_restart) 
     ManifestEntry entry = manifest.find(path);
     if (found.content != nullptr && entry.is_file() && entry.file == found.version) {
       manifest.set_content(path, found.content);
-    } else if (found.content != nullptr && entry.is_file() && resumes_replica) {
+    } else if (found.state == TrackedFile::State::found && entry.is_file() && resumes_replica) {
       // The listed bytes are lost unless the file still begins with them.
       const bool has_grown = entry.file.generation == found.version.generation;
       manifest.set_content(path, has_grown ? found.content : table.lost_content());
       undecided.push_back(path);
     } else if (found.content != nullptr) {
+      const bool was_arriving = resumes_replica && !entry.is_file();
       if (!entry.is_file()) entry = {EntryType::file, ::geteuid(), ::getegid(), 0600};
       entry.file = found.version;
-      // Only replication can have given a running replica a new name, so that file counts as confirmed.
-      entry.file.sequence = resumes_replica ? update.version.sequence : 0;
+      entry.file.sequence = was_arriving ? update.version.sequence : 0;
       entry.content = found.content;
       update.entries[path] = entry;
     } else if (found.file != nullptr ||  // it is unreadable
