@@ -223,6 +223,16 @@ int ReplicaForwarding::publish(const storage::FilePtr& file, int fd, fuse::Publi
   const bool is_new = before.needs_publication(occasion == fuse::Publication::periodic);
   if (!is_new && (!serves_locks_ || !before.has_version())) return 0;
   if (!serves_locks_ && !before.has_changed()) {  // this node has published all of it as the primary
+    // I18: only the next primary's manifest shows whether that version has survived.
+    const auto lineage = parts_.store.epochs().lineage();
+    if (lineage->current() == nullptr || lineage->current()->primary == parts_.store.node_id() ||
+        parts_.store.manifest().version().epoch != lineage->number())
+      return ENOTCONN;
+    for (const std::string& path : before.names)
+      if (const auto listed = parts_.store.manifest().find(path);
+          listed.is_file() && listed.file.is_unconfirmed())
+        return ENOTCONN;
+    if (table.view(file).state == storage::TrackedFile::State::discarded) return EIO;
     table.set_state(file, storage::TrackedFile::State::unchanged);
     return 0;
   }

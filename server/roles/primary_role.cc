@@ -8,6 +8,7 @@
 #include "server/maintenance/maintenance.h"
 #include "storage/capture/counters.h"
 #include "storage/manifest/manifest_file.h"
+#include "storage/tree/ordinary_files.h"
 
 namespace sluice::server {
 namespace {
@@ -119,6 +120,8 @@ Result<void> PrimaryRole::serve(storage::MountAccess& access) {
   return {};
 }
 
+// Nothing waits for a quorum here, and a deposed primary has none. A file with a writer therefore stays in
+// State::open, so that its close has to find out whether the next primary has the content (I18).
 void PrimaryRole::publish_open_files() {
   storage::FileTable& table = parts_.store.files();
   std::vector<storage::FilePtr> files = table.changed_files();
@@ -126,14 +129,29 @@ void PrimaryRole::publish_open_files() {
   parts_.store.manifest().for_each([&open](const std::string& path, const storage::ManifestEntry& entry) {
     if (entry.file.is_open) open.push_back(path);
   });
-  for (const std::string& path : open) {
-    const storage::FileTable::View file = table.find(path);
-    if (file.file == nullptr || file.has_changed()) continue;
-    table.set_state(file.file, storage::TrackedFile::State::open);
-    files.push_back(file.file);
+  for (const std::string& path : open)
+    if (const auto file = table.find(path); file.file != nullptr && !file.has_changed())
+      files.push_back(file.file);
+  const storage::MountAccess* const access = access_;
+  for (const storage::FilePtr& file : files) {
+    MutexLock publishing(file->publication_mutex());
+    const storage::FileTable::View before = table.view(file);
+    if (before.names.empty()) continue;
+    if (!storage::is_ordinary_file(parts_.store, before.names.front())) {
+      table.set_state(file, storage::TrackedFile::State::unchanged);
+      continue;
+    }
+    if (const auto taken = table.take_version(file, false); taken.has_error()) {
+      LOG_ERROR("{}: cannot publish its last changes: {}", before.names.front(), taken.error().message);
+      continue;
+    }
+    for (const std::string& path : before.names) {
+      if (before.needs_publication(false) && access != nullptr && access->is_being_written(path))
+        table.set_state(file, storage::TrackedFile::State::open);
+      table.note_unsynced(path);
+    }
+    recorder_->record_subtrees(before.names);
   }
-  for (const storage::FilePtr& file : files)
-    if (!table.view(file).names.empty()) (void)recorder_->publish(file, false, {parts_.store, access_}, -1);
   recorder_->sync();
 }
 

@@ -235,7 +235,8 @@ int FileTable::link(const std::string& from, const std::string& to, FunctionRef<
 
 void FileTable::set_state(const FilePtr& file, FileState state) {
   MutexLock lock(mutex_);
-  set_state_locked(file, state);
+  // A client may have written since the caller took the version.
+  if (state != FileState::open || file->state_ != FileState::changed) set_state_locked(file, state);
 }
 
 void FileTable::set_state_locked(const FilePtr& file, FileState state) {

@@ -425,6 +425,25 @@ class Order(FilesCase):
         wait_content(replica, "later", b"text")
         self.assertNotIn("follow --force", replica.log_tail(100))
 
+    def check_close_on_a_former_primary(self, extra):
+        primary, replica = self.elected_pair([*extra, "--write-wait", "3s"], ttl="3s")
+        with open(primary.path("handed-over"), "wb", 0) as file:
+            file.write(b"text")
+            self.assertEqual(replica.request("POST", "/v1/promote")[0], 200)
+        self.assertEqual(read(replica.path("handed-over")), b"text")
+        primary.kill()
+        with open(replica.path("unconfirmed"), "wb", 0) as file:
+            file.write(b"text")
+            self.store.kill()
+            wait_until(lambda: "this node is a replica now" in replica.log_tail(30), 30, replica.log_tail)
+            self.expect_error(errno.EIO, file.close)
+
+    def test_close_on_a_former_primary_needs_the_next_one(self):
+        self.check_close_on_a_former_primary([])
+
+    def test_close_on_a_former_primary_needs_the_next_one_with_forwarding(self):
+        self.check_close_on_a_former_primary(FORWARD)
+
     def test_failover_moves_discarded_files_to_lost_and_found(self):
         primary, replica = self.elected_pair(ttl="3s")
         shell(primary, "echo 1 >kept; echo 1 >changed; echo 1 >removed")
