@@ -120,7 +120,7 @@ Result<void> PrimaryRole::serve(storage::MountAccess& access) {
   return {};
 }
 
-// Nothing waits for a quorum here, and a deposed primary has none. A file with a writer therefore stays in
+// Nothing waits for a quorum here, and a deposed primary has none. With `sync`, a file with a writer stays in
 // State::open, so that its close has to find out whether the next primary has the content (I18).
 void PrimaryRole::publish_open_files() {
   storage::FileTable& table = parts_.store.files();
@@ -146,7 +146,8 @@ void PrimaryRole::publish_open_files() {
       continue;
     }
     for (const std::string& path : before.names) {
-      if (before.needs_publication(false) && access != nullptr && access->is_being_written(path))
+      if (before.needs_publication(false) && parts_.sync.policy().holds_commits(path) && access != nullptr &&
+          access->is_being_written(path))
         table.set_state(file, storage::TrackedFile::State::open);
       table.note_unsynced(path);
     }

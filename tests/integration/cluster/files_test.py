@@ -426,13 +426,13 @@ class Order(FilesCase):
         self.assertNotIn("follow --force", replica.log_tail(100))
 
     def check_close_on_a_former_primary(self, extra):
-        primary, replica = self.elected_pair([*extra, "--write-wait", "3s"], ttl="3s")
+        primary, replica = self.elected_pair([*extra, "--sync", "quorum", "--write-wait", "3s"], ttl="3s")
         with open(primary.path("handed-over"), "wb", 0) as file:
             file.write(b"text")
-            self.assertEqual(replica.request("POST", "/v1/promote")[0], 200)
+            replica.promote()
         self.assertEqual(read(replica.path("handed-over")), b"text")
-        primary.kill()
         with open(replica.path("unconfirmed"), "wb", 0) as file:
+            primary.kill()
             file.write(b"text")
             self.store.kill()
             wait_until(lambda: "this node is a replica now" in replica.log_tail(30), 30, replica.log_tail)
