@@ -610,15 +610,16 @@ int CaptureImpl::publish(const storage::FilePtr& file, int fd, Publication occas
     for (const DatabasePtr& database : list())
       if (!database->pipeline().is_durable()) (void)database->scheduler().capture_and_sync();
   }
-  const Result<void> published =
+  const auto published =
       options_.recorder->publish(file, occasion == Publication::periodic, {context_.store, access}, fd);
   if (published.has_error()) return published.error().code == Errc::no_space ? ENOSPC : EIO;
+  if (occasion == Publication::periodic) return 0;
   // If another node's version had replaced `file`, the publication has given its names to a new inode.
   const std::vector<std::string> names = table.find(table.view(file).version.id).names;
-  if (occasion == Publication::periodic || !tree_quorum_ || names.empty() ||
-      !tree_quorum_->needs_quorum(names.front()))
-    return 0;
-  return tree_quorum_->await_manifest(names);
+  if (tree_quorum_ && !names.empty() && tree_quorum_->needs_quorum(names.front()))
+    if (const int err = tree_quorum_->await_manifest(names)) return err;
+  table.finish_publication(*published);
+  return 0;
 }
 
 Observer::History CaptureImpl::history(const std::string& name) {

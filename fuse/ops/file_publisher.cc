@@ -56,6 +56,30 @@ bool FilePublisher::is_published(const storage::FilePtr& file) const {
   return !view.needs_publication(false) && view.state != storage::TrackedFile::State::discarded;
 }
 
+int FilePublisher::publish_now(const storage::FilePtr& file, int fd, Publication occasion) {
+  const int err = ObserverSwitch::Use(p_.observers)->publish(file, fd, occasion);
+  if (err != 0) finish_without_writer(file);
+  return err;
+}
+
+// After a missed quorum, the close of each remaining descriptor publishes the file again. That must end with
+// the last writer, or this node would later send its outdated copy over another node's version.
+void FilePublisher::finish_without_writer(const storage::FilePtr& file) {
+  const storage::FileTable::View view = p_.store->files().view(file);
+  if (view.state == storage::TrackedFile::State::open && !view.version.is_open &&
+      !files_with_writers().contains(file))
+    p_.store->files().finish_publication(view);
+}
+
+std::map<storage::FilePtr, NodeView> FilePublisher::files_with_writers() const {
+  std::map<storage::FilePtr, NodeView> writers;
+  for (const OpenFile& handle : p_.handles.list()) {
+    const auto node = handle.write_access ? p_.nodes.find(handle.node) : std::nullopt;
+    if (node && node->file && node->file->tracked) writers.emplace(node->file->tracked, *node);
+  }
+  return writers;
+}
+
 void FilePublisher::publish(Request request, InodeId id, const std::shared_ptr<const BackingFile>& file,
                             Publication occasion, const Then& then) {
   if (file == nullptr && p_.nodes.stored_record(id).write_state != restart::WriteState::published)
@@ -87,7 +111,7 @@ void FilePublisher::attempt(Request request, const std::shared_ptr<const Backing
         {
           // A rename has locked its directories, and may wait for an inode that an FSYNC has locked.
           const EntryInvalidator::Deferral deferral(p_.entries);
-          err = ObserverSwitch::Use(p_.observers)->publish(file->tracked, file->fd.get(), occasion);
+          err = publish_now(file->tracked, file->fd.get(), occasion);
         }
         if (err == ENOTCONN) return wait(std::move(*parked));
         if (ticket != nullptr) waiting_.end_outage(WaitingWrites::kTree);
@@ -106,30 +130,24 @@ void FilePublisher::publish(Request request, const std::string& path, const Then
 }
 
 void FilePublisher::publish_later(const std::shared_ptr<const BackingFile>& file) {
-  if (file == nullptr || file->tracked == nullptr || is_published(file->tracked)) return;
-  dispatcher_.post(
-      [this, file] {
-        (void)ObserverSwitch::Use(p_.observers)->publish(file->tracked, file->fd.get(), Publication::closed);
-      },
-      &pool_);
+  if (file == nullptr || file->tracked == nullptr) return;
+  finish_without_writer(file->tracked);
+  if (is_published(file->tracked)) return;
+  dispatcher_.post([this, file] { (void)publish_now(file->tracked, file->fd.get(), Publication::closed); },
+                   &pool_);
 }
 
 // A file whose publication fails stays changed, so the next round tries again.
 void FilePublisher::publish_changed_files() {
   storage::FileTable& table = p_.store->files();
   const std::vector<storage::FilePtr> due = table.changed_files(kPublicationAge);
-  std::map<storage::FilePtr, NodeView> writers;
-  for (const OpenFile& handle : due.empty() ? std::vector<OpenFile>() : p_.handles.list()) {
-    const auto node = handle.write_access ? p_.nodes.find(handle.node) : std::nullopt;
-    if (node && node->file && node->file->tracked) writers.emplace(node->file->tracked, *node);
-  }
+  const auto writers = due.empty() ? std::map<storage::FilePtr, NodeView>() : files_with_writers();
   for (const storage::FilePtr& file : due) {
     if (!timer_.sleep_until(kLongAgo) || waiting_.is_paused(WaitingWrites::tree_change)) return;
     const auto writer = writers.find(file);
     const bool is_open = writer != writers.end();
-    (void)ObserverSwitch::Use(p_.observers)
-        ->publish(file, is_open ? writer->second.file->fd.get() : -1,
-                  is_open ? Publication::periodic : Publication::closed);
+    (void)publish_now(file, is_open ? writer->second.file->fd.get() : -1,
+                      is_open ? Publication::periodic : Publication::closed);
     if (is_open && table.view(file).state == storage::TrackedFile::State::discarded)
       p_.nodes.store_write_state(writer->second.id, restart::WriteState::discarded);
   }

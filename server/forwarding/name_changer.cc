@@ -83,7 +83,10 @@ class NameChanger {
   int publish(const std::string& path, int err) const {
     const storage::FilePtr file = parts_.store.files().find(path).file;
     if ((err != 0 && err != EEXIST) || file == nullptr || type_of(path) != EntryType::absent) return err;
-    return recorder_.publish(file, false, {parts_.store, &parts_.access}, -1).has_value() ? err : EIO;
+    const auto published = recorder_.publish(file, false, {parts_.store, &parts_.access}, -1);
+    if (published.has_error()) return EIO;
+    if (!parts_.access.is_being_written(path)) parts_.store.files().finish_publication(*published);
+    return err;
   }
 
   int create(const NameRequest& request) const {

@@ -214,7 +214,9 @@ int NameForwarder::send_file(const storage::FilePtr& file, int fd, fuse::Publica
   // output gate delays no response for it, and no update would correct the file after a failover.
   if (primary_has_version && !shows_outcome) return keep_for_retry();
   store_.manifest_file().save();  // the next worker would otherwise take the version for an unconfirmed one
-  return reply.error == ENOENT && is_removed() ? 0 : reply.error;
+  if (reply.error != 0 && !(reply.error == ENOENT && is_removed())) return reply.error;
+  if (!is_open) table.finish_publication(*taken);
+  return 0;
 }
 
 replication::NameReply NameForwarder::send_pieces(replication::NameRequest request,

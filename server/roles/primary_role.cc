@@ -141,16 +141,17 @@ void PrimaryRole::publish_open_files() {
       table.set_state(file, storage::TrackedFile::State::unchanged);
       continue;
     }
-    if (const auto taken = table.take_version(file, false); taken.has_error()) {
+    const auto taken = table.take_version(file, false);
+    if (taken.has_error()) {
       LOG_ERROR("{}: cannot publish its last changes: {}", before.names.front(), taken.error().message);
       continue;
     }
-    for (const std::string& path : before.names) {
-      if (before.needs_publication(false) && parts_.sync.policy().holds_commits(path) && access != nullptr &&
-          access->is_being_written(path))
-        table.set_state(file, storage::TrackedFile::State::open);
-      table.note_unsynced(path);
-    }
+    const auto has_waiting_writer = [&](const std::string& path) {
+      return parts_.sync.policy().holds_commits(path) && access != nullptr && access->is_being_written(path);
+    };
+    if (!before.needs_publication(false) || std::ranges::none_of(before.names, has_waiting_writer))
+      table.finish_publication(*taken);
+    for (const std::string& path : before.names) table.note_unsynced(path);
     recorder_->record_subtrees(before.names);
   }
   recorder_->sync();

@@ -85,7 +85,8 @@ std::string FileTable::temporary_path() const {
 // ---- Names ----
 
 FileTable::View FileTable::view_of(const FilePtr& file) {
-  return {file, file->state_, file->names_, file->version_, file->content_, file->closed_size_};
+  return {file,           file->state_,       file->names_,         file->version_,
+          file->content_, file->closed_size_, file->versions_taken_};
 }
 
 FileTable::View FileTable::view(const FilePtr& file) const {
@@ -327,7 +328,8 @@ Result<FileTable::View> FileTable::take_version(const FilePtr& file, bool is_ope
     version.modified_ns = modified_ns_of(st);
     version.is_open = is_open;
     version.is_found = false;
-    set_state_locked(file, is_open ? FileState::open : FileState::unchanged);
+    ++file->versions_taken_;
+    set_state_locked(file, FileState::open);
   }
   // No client has overwritten the former bytes, so a difference is damage. It must not replace good copies.
   if (version.generation == former.generation && former.size <= version.size) {
@@ -351,6 +353,13 @@ Result<FileTable::View> FileTable::take_version(const FilePtr& file, bool is_ope
   View taken = view_of(file);
   taken.content = std::move(content);
   return taken;
+}
+
+void FileTable::finish_publication(const View& taken) {
+  MutexLock lock(mutex_);
+  const FilePtr& file = taken.file;
+  if (file != nullptr && file->state_ == FileState::open && file->versions_taken_ == taken.versions_taken)
+    set_state_locked(file, FileState::unchanged);
 }
 
 void FileTable::set_version_locked(const FilePtr& file, const FileVersion& version, ContentPtr content) {

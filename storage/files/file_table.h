@@ -40,7 +40,7 @@ class TrackedFile {
   enum class State {
     unchanged,  ///< since its version, if it has one
     changed,
-    open,       ///< unchanged since this node published it for a writer that has not closed it yet
+    open,       ///< unchanged since this node took its version, but a close still has to publish that
     found,      ///< it had changed when the node started
     discarded,  ///< it is in lost+found, and its handles must fail
   };
@@ -63,6 +63,7 @@ class TrackedFile {
   std::weak_ptr<Content> frozen_;     ///< the Content that reads from this inode
   std::uint64_t frozen_size_ = 0;     ///< bytes that it relies on
   std::uint64_t closed_size_ = 0;     ///< those of them that a closed version has
+  std::uint64_t versions_taken_ = 0;  ///< the calls of FileTable::take_version()
   bool may_have_grown_ = false;       ///< see FileTable::may_have_grown()
 };
 using FilePtr = std::shared_ptr<TrackedFile>;
@@ -102,6 +103,7 @@ class FileTable {
     FileVersion version{};  ///< only `id` is set while the file has never had a version
     ContentPtr content{};
     std::uint64_t closed_size = 0;  ///< the bytes at its beginning that a closed version has
+    std::uint64_t versions_taken = 0;
 
     bool has_changed() const { return state == TrackedFile::State::changed; }
     bool has_version() const { return version.generation != 0; }
@@ -165,8 +167,13 @@ class FileTable {
   /// `listener` runs when changed_files() stops being empty. It must not block or use the table.
   void set_listener(std::function<void()> listener) EXCLUDES(mutex_);
   /// Makes the file's present content its version, and hashes what is new. `fd` is a descriptor of a file
-  /// that may have lost its name, or -1. The caller holds its publication_mutex().
+  /// that may have lost its name, or -1. The caller holds its publication_mutex(). The file is then in
+  /// State::open until finish_publication().
   Result<View> take_version(const FilePtr& file, bool is_open, int fd = -1) EXCLUDES(mutex_);
+  /// Lets later closes of the file succeed at once. Call it when the closed version in `taken` is as durable
+  /// as `sync` requires, or when the file has no writer (I18). Does nothing if `taken` has no file, or if a
+  /// write or another take_version() has followed it.
+  void finish_publication(const View& taken) EXCLUDES(mutex_);
   /// Sets the file's version without hashing. Keeps the file's Content, or creates one from its bytes.
   View set_version(const FilePtr& file, const FileVersion& version) EXCLUDES(mutex_);
 

@@ -160,29 +160,30 @@ void ManifestRecorder::sync() const {
   (void)store_.manifest_file().sync();
 }
 
-Result<void> ManifestRecorder::publish(const FilePtr& file, bool is_open, const Placement& placement,
-                                       int fd) const {
+Result<FileTable::View> ManifestRecorder::publish(const FilePtr& file, bool is_open,
+                                                  const Placement& placement, int fd) const {
   FileTable& table = store_.files();
   MutexLock publishing(file->publication_mutex());
   const FileTable::View before = table.view(file);
   if (before.state == TrackedFile::State::discarded) return errno_error("publish a discarded file", EIO);
-  if (!before.needs_publication(is_open)) return {};
+  if (!before.needs_publication(is_open)) return FileTable::View();
   const bool is_replaced = before.names.empty() && table.find(before.version.id).file != nullptr;
   if ((!is_replaced || fd < 0) && (before.names.empty() || !is_ordinary_file(store_, before.names.front()))) {
     table.set_state(file, TrackedFile::State::unchanged);
-    return {};
+    return FileTable::View();
   }
-  const auto taken = table.take_version(file, is_open, fd);
+  auto taken = table.take_version(file, is_open, fd);
   if (taken.has_error()) {
     const std::vector<std::string> names = table.view(file).names;
-    if (names.empty()) return {};  // it was removed meanwhile
+    if (names.empty()) return FileTable::View();  // it was removed meanwhile
     table.report(names.front(),
                  {"it is not replicated, because it cannot be read: " + taken.error().message});
     return taken.error();
   }
   if (is_replaced) {
     const Result<void> replaced = replace(taken->version, taken->content, placement);
-    return replaced.has_error() && replaced.error().code == Errc::not_found ? Result<void>() : replaced;
+    if (replaced.has_error() && replaced.error().code != Errc::not_found) return replaced.error();
+    return taken;
   }
   // The next commit waits for this sync, unless it happens now.
   if (!is_open && taken->version.size - before.closed_size >= kContentPieceBytes && !taken->names.empty())
@@ -193,7 +194,7 @@ Result<void> ManifestRecorder::publish(const FilePtr& file, bool is_open, const 
     table.clear_problem(path);
   }
   record(names, Depth::entry);
-  return {};
+  return taken;
 }
 
 // A client can rename, replace or remove the file at any moment, and the function then begins again.

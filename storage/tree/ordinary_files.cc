@@ -94,6 +94,7 @@ void hash_found_file(Store& store, const FoundFile& found, bool is_hot_restart) 
   const std::string path = table.view(file).names.front();
   auto taken = table.take_version(file, false);
   if (taken.has_error()) return table.report(path, {"it cannot be read: " + taken.error().message});
+  table.finish_publication(*taken);
   ManifestEntry listed = store.manifest().find(path);
   listed.file.id = found.id;
   if (listed.is_file() && listed.file.has_same_content(taken->version)) {
