@@ -83,6 +83,7 @@ ManifestApplier::Failures ManifestApplier::apply(ManifestUpdate update) {
     renames_ = std::move(renames);
   }
   changes_ = manifest.difference(update);
+  is_complete_ = update.complete;
   for (const auto& [path, entry] : changes_)
     if (entry.is_file()) arriving_ids_.insert(entry.file.id);
   write_new_paths_ahead();
@@ -250,9 +251,19 @@ Result<void> ManifestApplier::remove_file(const std::string& path, const Manifes
   unsynced_.insert(parent_directory(store_.backing_path(path)));
   const FilePlacement files{placement_};
   // Another name keeps the content. A hard link in lost+found would go on changing with that name.
-  return before.file.is_unconfirmed() && st.st_size != 0 && file.names.size() == 1
-             ? files.quarantine(path, "the primary does not have it")
-             : files.remove(path);
+  if (file.names.size() != 1) return files.remove(path);
+  if (before.file.is_unconfirmed() && st.st_size != 0)
+    return files.quarantine(path, "the primary does not have it");
+  // A complete update follows a reconnection, and does not show that a client has removed the file. A primary
+  // that crashed during a rename may list it under a new name and a new id. The writer's close must not
+  // succeed then, because no node would get its content.
+  if (is_complete_ && !arriving_ids_.contains(file.version.id) && placement_.access != nullptr &&
+      placement_.access->is_being_written(path)) {
+    if (st.st_size != 0)
+      return files.quarantine(path, "it lost its name while this node was disconnected and writing it");
+    table.set_state(file.file, TrackedFile::State::discarded);
+  }
+  return files.remove(path);
 }
 
 // In the order of their publication, so that a reader finds what a file refers to.

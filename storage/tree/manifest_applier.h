@@ -96,6 +96,7 @@ class ManifestApplier {
   std::shared_ptr<const Renames> renames_ = store_.manifest().renames();
   ManifestEntries changes_;               ///< during apply()
   std::set<std::uint64_t> arriving_ids_;  ///< of the files in changes_
+  bool is_complete_ = false;              ///< ManifestUpdate::complete, during apply()
   bool lacks_space_ = false;
   std::set<std::string> unsynced_;  ///< directories, as absolute paths
 };
