@@ -178,6 +178,8 @@ Result<int> CapturedDatabase::dispatch(const Op& op, FunctionRef<int()> perform,
         return change_side_file(perform);
       if (ends_journal(op)) return end_journal(op, perform);
       if (op.kind == OpKind::write) {
+        if (pipeline_->uses_quorum() && storage::names_foreign_super_journal(context_.store, name(), op.data))
+          return EIO;
         MutexLock lock(pipeline_->mutex());
         if (pipeline_->failed()) return EIO;
         pipeline_->begin_journal();

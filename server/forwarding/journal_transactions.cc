@@ -168,6 +168,7 @@ std::optional<int> JournalTransactions::run(const fuse::Op& op, FunctionRef<int(
   }
   if (transaction->state >= State::failed) return op.write_access || fuse::ends_journal(op) ? EIO : perform();
   if (op.kind == OpKind::create && !databases_.has_replicated_directory(name)) return EACCES;
+  if (op.kind == OpKind::write && storage::names_foreign_super_journal(store_, name, op.data)) return EIO;
   if (!fuse::ends_journal(op)) return perform();
   int err = commit(name);
   if (err == 0) err = perform();

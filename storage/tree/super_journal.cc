@@ -3,8 +3,10 @@
 #include <algorithm>
 #include <sstream>
 
+#include "base/log.h"
 #include "storage/files/local_patterns.h"
 #include "storage/sqlite/journal.h"
+#include "storage/tree/ordinary_files.h"
 
 namespace sluice::storage {
 namespace {
@@ -18,11 +20,14 @@ Result<std::string> read_client_path(Store& store, const std::string& journal_pa
   return named.value_or("");
 }
 
+bool is_super_journal_path(const std::string& path) {
+  return path.starts_with(side_file_base(path) + "-mj");
+}
+
 /// Like read_client_path(), but returns the backing path.
 Result<std::string> find_super_journal(Store& store, const std::string& journal_path) {
   TRY_ASSIGN(const std::string named, read_client_path(store, journal_path));
-  const bool is_valid = !named.empty() && named.starts_with(side_file_base(named) + "-mj");
-  return is_valid ? find_in_mount(store, named) : std::string();
+  return is_super_journal_path(named) ? find_in_mount(store, named) : std::string();
 }
 
 /// The backing paths of the existing journals in the mount that the file `super_journal` lists.
@@ -61,6 +66,22 @@ bool takes_part(Store& store, const std::string& database, std::string_view supe
   if (named.has_value()) return *named == super_journal_id(super_journal);
   const auto journals = listed_journals(store, store.backing_path(std::string(super_journal)));
   return std::ranges::find(journals, store.backing_path(database) + "-journal") != journals.end();
+}
+
+bool names_foreign_super_journal(Store& store, const std::string& database, ByteView written) {
+  const std::string_view text = as_text(written);
+  // Page images and headers have zero bytes, unless they are encrypted. Those do not end like this name.
+  if (!text.starts_with('/') || text.find('\0') != std::string_view::npos) return false;
+  const std::string named(text);
+  if (!is_super_journal_path(named)) return false;
+  const std::string found = find_in_mount(store, named);
+  if (!found.empty() && !is_local(store, found.substr(store.backing_path("").size()))) return false;
+  LOG_WARN(
+      "{}: refused a transaction over attached databases, because a failover could undo it after its COMMIT. "
+      "Its main "
+      "database {} must be a replicated one, and the client must see the root of the mount; or use WAL mode",
+      database, side_file_base(named));
+  return true;
 }
 
 Result<void> discard_journal(Store& store, const std::string& path, FunctionRef<Result<void>()> remove) {

@@ -20,6 +20,12 @@ Result<std::string> read_super_journal_id(Store& store, const std::string& datab
 /// journal is unreadable, the list in the super-journal decides. Thread-safe.
 bool takes_part(Store& store, const std::string& database, std::string_view super_journal);
 
+/// True if `written`, the data of one write to the journal of `database`, is the path of a super-journal that
+/// is local or not in the mount (writeSuperJournal() in SQLite's pager.c). The node could not refuse that
+/// file's removal, and SQLite ignores later errors, so the caller must refuse this write. Logs the cause.
+/// Thread-safe.
+bool names_foreign_super_journal(Store& store, const std::string& database, ByteView written);
+
 /// Runs `remove`, which must remove the journal at the backing path `path` without committing it. Then
 /// removes the super-journal if no other journal in the mount names it, like pager_delsuper() in SQLite's
 /// pager.c. A fenced client's own removal of the super-journal then fails, and so does its COMMIT.
