@@ -77,9 +77,8 @@ bool names_foreign_super_journal(Store& store, const std::string& database, Byte
   const std::string found = find_in_mount(store, named);
   if (!found.empty() && !is_local(store, found.substr(store.backing_path("").size()))) return false;
   LOG_WARN(
-      "{}: refused a transaction over attached databases, because a failover could undo it after its COMMIT. "
-      "Its main "
-      "database {} must be a replicated one, and the client must see the root of the mount; or use WAL mode",
+      "{}: refused a transaction over attached databases, because its main database {} is not a replicated "
+      "database below the root of the mount. Open such a database as the main one, or use WAL mode",
       database, side_file_base(named));
   return true;
 }

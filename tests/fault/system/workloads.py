@@ -569,6 +569,115 @@ class Uploads(Bank):
                 yield record["how"]
 
 
+class Appends(Workload):
+    """Appends numbered records to a log that stays open through the faults, and sometimes syncs, closes or renames it.
+
+    Each client has its own logs. It leaves a log after an error of a write, an open or a rename. Records, each with the `log`:
+        ack    an fsync or a close succeeded after `count` records
+        stale  an open found another size than the client had closed, and `how`
+    """
+
+    name = "appends"
+    RECORD_BYTES = 512  # a record lies within one page, so the kernel sends it in one request
+    MOST_RECORDS = 200
+
+    def __init__(self, client, rng):
+        super().__init__(client, rng)
+        self.logs = (f"{client.name}-{number}" for number in itertools.count())
+        self.log = self.path = self.descriptor = None
+        self.count = 0
+
+    @classmethod
+    def record(cls, log, number):
+        return f"{log} {number}\n".encode().rjust(cls.RECORD_BYTES)
+
+    def run(self):
+        super().run()
+        self.close()
+
+    def step(self):
+        try:
+            if self.descriptor is None:
+                self.log, self.count = next(self.logs), 0
+                self.path = os.path.join(self.folder, self.log)
+                self.descriptor = os.open(self.path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_EXCL, 0o644)
+            os.write(self.descriptor, self.record(self.log, self.count))
+            self.count += 1
+            self.random.choices((lambda: None, self.sync, self.close_duplicate, self.reopen, self.rename), (80, 5, 8, 4, 3))[0]()
+        except OSError:
+            self.close(is_whole=False)
+        if self.count == self.MOST_RECORDS:
+            self.close()
+
+    def confirm(self, call, descriptor, is_durable=False):
+        """As in a plain directory, a close promises nothing about a power failure."""
+        try:
+            call(descriptor)
+        except OSError:
+            return False
+        if is_durable or not self.client.may_lose_power:
+            self.note("ack", log=self.log, count=self.count)
+        return True
+
+    def sync(self):
+        self.confirm(os.fsync, self.descriptor, is_durable=True)
+
+    def close_duplicate(self):
+        """The first result is lost, as that of a child process would be."""
+        with contextlib.suppress(OSError):
+            os.close(os.dup(self.descriptor))
+        self.confirm(os.close, os.dup(self.descriptor))
+
+    def close(self, is_whole=True):
+        descriptor, self.descriptor = self.descriptor, None
+        if descriptor is not None and is_whole:
+            return self.confirm(os.close, descriptor)
+        if descriptor is not None:
+            with contextlib.suppress(OSError):
+                os.close(descriptor)
+        return False
+
+    def reopen(self):
+        if not self.close():
+            return
+        self.descriptor = os.open(self.path, os.O_WRONLY | os.O_APPEND)
+        size = os.fstat(self.descriptor).st_size
+        if size != self.count * self.RECORD_BYTES:
+            self.note("stale", log=self.log, how=f"{self.client.node} reopened it with {size} bytes after {self.count} records")
+            self.close(is_whole=False)
+
+    def rename(self):
+        target = os.path.join(self.folder, f"{self.log}@{self.count}")
+        os.rename(self.path, target)
+        self.path = target
+
+    @classmethod
+    def count_records(cls, log, digest):
+        """Returns None unless the digest is that of the log's first records."""
+        content = b""
+        for count in range(cls.MOST_RECORDS + 1):
+            if digest_of(content) == digest:
+                return count
+            content += cls.record(log, count)
+        return None
+
+    @classmethod
+    def judge(cls, round_, before, after):
+        yield from (f"{path} has changed since the last check" for path, digest in before.files.items() if after.files.get(path) != digest)
+        counts = collections.defaultdict(int)
+        for path in after.files.keys() - before.files.keys():
+            log = os.path.basename(path).partition("@")[0]
+            count = cls.count_records(log, after.files[path])
+            if count is None and not round_.may_lose_power:
+                yield f"{path} has a wrong, missing or doubled record"
+            counts[log] = max(counts[log], count or 0)
+        for record in round_.records(cls):
+            if record["kind"] == "ack" and counts[record["log"]] < record["count"] and round_.must_survive(record):
+                yield f"{cls.name}/{record['log']} has {counts[record['log']]} records, but {record['node']} acknowledged {record['count']}"
+            if record["kind"] == "stale" and not round_.may_lose_commits() and not round_.may_lose_power:
+                yield f"{cls.name}/{record['log']}: {record['how']}"
+
+
 class Imports(Workload):
     """An administrator who slowly uploads a database through the API, so that requests last across role changes."""
 
@@ -1070,7 +1179,7 @@ class Names(Workload):
                         for path, content in restored.databases.items() if content and path not in history.names[content[0]])
 
 
-WORKLOADS = {workload.name: workload for workload in (Bank, Rollback, Large, Outcomes, Attached, Web, Uploads, Imports, Names)}
+WORKLOADS = {workload.name: workload for workload in (Bank, Rollback, Large, Outcomes, Attached, Web, Uploads, Appends, Imports, Names)}
 EDGE_FOLDERS = (Bank.name, Rollback.name, Uploads.name, Names.name)
 
 

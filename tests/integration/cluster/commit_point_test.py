@@ -2,6 +2,7 @@
 
 import contextlib
 import ctypes
+import itertools
 import os
 import sqlite3
 import subprocess
@@ -92,15 +93,25 @@ class Quorum(CommitPointCase):
 
 
 class SuperJournal(CommitPointCase):
-    def test_refusal_reaches_a_client_whose_main_database_is_outside(self):
-        primary, replica = self.static_pair(FORWARD)
-        outside = os.path.join(self.root, "outside.db")
-        db = self.open(outside)
-        db.executescript(f"CREATE TABLE t(x); ATTACH '{replica.path('a.db')}' AS other; {BOTH}")
-        primary.kill()
-        self.assertRaises(sqlite3.OperationalError, db.execute, "COMMIT")
-        db.close()
-        self.assertEqual(self.rows(outside), 0)
+    def test_main_database_must_be_replicated(self):
+        """The node cannot refuse the removal of any other super-journal, and SQLite ignores later errors."""
+        nodes = self.static_pair([*FORWARD, *QUORUM, "--local", "local.db"])
+        commits = 0
+        for node, mode in itertools.product(nodes, ("DELETE", "PERSIST")):
+            for main in (os.path.join(self.root, "outside.db"), node.path("local.db")):
+                with contextlib.closing(connect(main)) as db:
+                    db.executescript(f"CREATE TABLE IF NOT EXISTS t(x); ATTACH '{node.path('a.db')}' AS other; PRAGMA journal_mode={mode}; {BOTH}")
+                    self.assertRaises(sqlite3.OperationalError, db.execute, "COMMIT")
+                    self.assertIn(f"its main database {main} is not", node.log_tail())
+                    db.execute("INSERT INTO other.t VALUES(2)")  # a transaction in one database has no super-journal
+                commits += 1
+                self.assertEqual([self.rows(main), self.rows(nodes[0].path("a.db"))], [0, commits])
+
+    def test_asynchronous_primary_accepts_any_main_database(self):
+        primary, replica = self.static_pair([])
+        self.open(os.path.join(self.root, "outside.db")).executescript(f"CREATE TABLE t(x); ATTACH '{primary.path('a.db')}' AS other; {BOTH} COMMIT")
+        wait_same_position(primary, replica, "a.db")
+        self.assertEqual(self.rows(replica.path("a.db")), 1)
 
     def test_rollback_does_not_corrupt_a_database_that_has_shrunk(self):
         """The primary commits a.db, and then refuses b.db because of its reader."""

@@ -387,7 +387,26 @@ class Order(FilesCase):
             link.cut()
             file.write(b"more")
             self.expect_error(errno.EIO, os.fsync, file.fileno())
+            self.expect_error(errno.EIO, file.close)
         self.expect_error(errno.EIO, write, primary.path("b"), b"text")
+
+    def test_close_of_every_descriptor_waits_for_the_quorum(self):
+        """A shell's redirection or a child process closes one descriptor and ignores the result."""
+        flags = [*FORWARD, "--sync", "3", "--sync-timeout", "1s"]
+        primary, link, _ = self.linked_pair(flags)
+        writer = self.node("writer", primary, flags)
+        writer.wait_ready()
+        for node in (primary, writer):
+            with open(node.path(node.name), "wb", 0) as file, concurrent.futures.ThreadPoolExecutor(1) as pool:
+                link.cut()
+                file.write(b"text")
+                first = pool.submit(os.close, os.dup(file.fileno()))
+                wait_content(writer if node is primary else primary, node.name, b"text")
+                self.expect_error(errno.EIO, os.close, os.dup(file.fileno()))  # during the first close
+                self.expect_error(errno.EIO, first.result)
+                self.expect_error(errno.EIO, os.close, os.dup(file.fileno()))  # after it has failed
+                link.heal()
+                wait_until(lambda: len(primary.status()["replicas"]) == 2, 20, primary.log_tail)
 
     def test_rename_that_a_crashed_replica_had_not_recorded_is_no_loss(self):
         primary, replica = self.pair()
@@ -644,6 +663,25 @@ class Forwarding(FilesCase):
         link.target_port, link.bytes_per_s = successor.port, None
         link.heal()
         wait_same_tree(successor, replica)
+
+    def test_close_fails_if_a_crashed_primary_has_lost_track_of_the_file(self):
+        """The primary has renamed files that look alike, and has not saved its manifest."""
+        primary, replica = self.pair()
+        renames = {"a": "z", "b": "y", "c": "x"}
+        shell(primary, "touch -d 2020-01-02 a b c")
+        wait_same_tree(primary, replica)
+        with open(replica.path("a"), "ab", 0) as written, open(replica.path("b"), "ab", 0) as idle:
+            primary.stop()
+            written.write(b"text")
+            with as_root():
+                for old, new in renames.items():
+                    os.rename(f"{primary.data}/fs/{old}", f"{primary.data}/fs/{new}")
+            primary.start()
+            wait_until(lambda: sorted(os.listdir(replica.mount)) == [".primary", "x", "y", "z"], 20, replica.log_tail)
+            self.expect_error(errno.EIO, idle.write, b"text")
+            for file in (written, idle):
+                self.expect_error(errno.EIO, file.close)
+        self.assertEqual(discarded(replica), {"a": b"text"})
 
     def test_lock_files_exclude_other_nodes(self):
         """Git changes a reference in this way."""
