@@ -28,7 +28,7 @@ void FilePublisher::resume() {
     if (state == FileState::found) table.set_state(file, FileState::changed);
     // The manifest lists this content, or another node's version has replaced the inode. The close still has
     // to publish it and wait for the quorum, but a periodic publication must not overwrite that version.
-    if (state == FileState::unchanged) table.set_state(file, FileState::open);
+    if (state == FileState::unchanged) table.set_state(file, FileState::publishing);
   }
 }
 
@@ -58,15 +58,17 @@ bool FilePublisher::is_published(const storage::FilePtr& file) const {
 
 int FilePublisher::publish_now(const storage::FilePtr& file, int fd, Publication occasion) {
   const int err = ObserverSwitch::Use(p_.observers)->publish(file, fd, occasion);
-  if (err != 0) finish_without_writer(file);
+  if (err != 0) finish_if_no_writer(file);
   return err;
 }
 
-// After a missed quorum, the close of each remaining descriptor publishes the file again. That must end with
-// the last writer, or this node would later send its outdated copy over another node's version.
-void FilePublisher::finish_without_writer(const storage::FilePtr& file) {
+// If a close misses the quorum, each later close publishes the file again. That must end with the last
+// writer, or a later close on this node could overwrite another node's newer version.
+void FilePublisher::finish_if_no_writer(const storage::FilePtr& file) {
+  if (!file->publication_mutex().try_lock()) return;  // the running publication may be a periodic one
   const storage::FileTable::View view = p_.store->files().view(file);
-  if (view.state == storage::TrackedFile::State::open && !view.version.is_open &&
+  file->publication_mutex().unlock();
+  if (view.state == storage::TrackedFile::State::publishing && !view.version.is_open &&
       !files_with_writers().contains(file))
     p_.store->files().finish_publication(view);
 }
@@ -131,7 +133,7 @@ void FilePublisher::publish(Request request, const std::string& path, const Then
 
 void FilePublisher::publish_later(const std::shared_ptr<const BackingFile>& file) {
   if (file == nullptr || file->tracked == nullptr) return;
-  finish_without_writer(file->tracked);
+  finish_if_no_writer(file->tracked);
   if (is_published(file->tracked)) return;
   dispatcher_.post([this, file] { (void)publish_now(file->tracked, file->fd.get(), Publication::closed); },
                    &pool_);

@@ -41,7 +41,7 @@ class FilePublisher {
  private:
   bool is_published(const std::shared_ptr<storage::TrackedFile>& file) const;
   int publish_now(const std::shared_ptr<storage::TrackedFile>& file, int fd, Publication occasion);
-  void finish_without_writer(const std::shared_ptr<storage::TrackedFile>& file);
+  void finish_if_no_writer(const std::shared_ptr<storage::TrackedFile>& file);
   std::map<std::shared_ptr<storage::TrackedFile>, NodeView> files_with_writers() const;
   void attempt(Request request, const std::shared_ptr<const BackingFile>& file, Publication occasion,
                const Then& then, MonotonicTime deadline);

@@ -85,7 +85,9 @@ class NameChanger {
     if ((err != 0 && err != EEXIST) || file == nullptr || type_of(path) != EntryType::absent) return err;
     const auto published = recorder_.publish(file, false, {parts_.store, &parts_.access}, -1);
     if (published.has_error()) return EIO;
-    if (!parts_.access.is_being_written(path)) parts_.store.files().finish_publication(*published);
+    const bool is_created = err == 0 && published->version.size == 0;  // create() is then the writer
+    if (is_created || !parts_.access.is_being_written(path))
+      parts_.store.files().finish_publication(*published);
     return err;
   }
 

@@ -161,7 +161,7 @@ int NameForwarder::send_file(const storage::FilePtr& file, int fd, fuse::Publica
       table.find(before.version.id);  // another version may have its names
   if (listed.file == nullptr || (listed.file != file && fd < 0)) {
     table.set_state(file, storage::TrackedFile::State::unchanged);
-    return 0;  // it has been removed
+    return table.view(file).state == storage::TrackedFile::State::discarded ? EIO : 0;  // it has been removed
   }
   const bool is_open = occasion == fuse::Publication::periodic;
   replication::NameRequest request{

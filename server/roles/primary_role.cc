@@ -121,7 +121,7 @@ Result<void> PrimaryRole::serve(storage::MountAccess& access) {
 }
 
 // Nothing waits for a quorum here, and a deposed primary has none. With `sync`, a file with a writer stays in
-// State::open, so that its close has to find out whether the next primary has the content (I18).
+// State::publishing, so that its close has to find out whether the next primary has the content (I18).
 void PrimaryRole::publish_open_files() {
   storage::FileTable& table = parts_.store.files();
   std::vector<storage::FilePtr> files = table.changed_files();
@@ -146,10 +146,10 @@ void PrimaryRole::publish_open_files() {
       LOG_ERROR("{}: cannot publish its last changes: {}", before.names.front(), taken.error().message);
       continue;
     }
-    const auto has_waiting_writer = [&](const std::string& path) {
+    const auto has_quorum_writer = [&](const std::string& path) {
       return parts_.sync.policy().holds_commits(path) && access != nullptr && access->is_being_written(path);
     };
-    if (!before.needs_publication(false) || std::ranges::none_of(before.names, has_waiting_writer))
+    if (!before.needs_publication(false) || std::ranges::none_of(before.names, has_quorum_writer))
       table.finish_publication(*taken);
     for (const std::string& path : before.names) table.note_unsynced(path);
     recorder_->record_subtrees(before.names);

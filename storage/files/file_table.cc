@@ -237,7 +237,7 @@ int FileTable::link(const std::string& from, const std::string& to, FunctionRef<
 void FileTable::set_state(const FilePtr& file, FileState state) {
   MutexLock lock(mutex_);
   // A client may have written since the caller took the version.
-  if (state != FileState::open || file->state_ != FileState::changed) set_state_locked(file, state);
+  if (state != FileState::publishing || file->state_ != FileState::changed) set_state_locked(file, state);
 }
 
 void FileTable::set_state_locked(const FilePtr& file, FileState state) {
@@ -329,7 +329,7 @@ Result<FileTable::View> FileTable::take_version(const FilePtr& file, bool is_ope
     version.is_open = is_open;
     version.is_found = false;
     ++file->versions_taken_;
-    set_state_locked(file, FileState::open);
+    set_state_locked(file, FileState::publishing);
   }
   // No client has overwritten the former bytes, so a difference is damage. It must not replace good copies.
   if (version.generation == former.generation && former.size <= version.size) {
@@ -358,7 +358,8 @@ Result<FileTable::View> FileTable::take_version(const FilePtr& file, bool is_ope
 void FileTable::finish_publication(const View& taken) {
   MutexLock lock(mutex_);
   const FilePtr& file = taken.file;
-  if (file != nullptr && file->state_ == FileState::open && file->versions_taken_ == taken.versions_taken)
+  if (file != nullptr && file->state_ == FileState::publishing &&
+      file->versions_taken_ == taken.versions_taken)
     set_state_locked(file, FileState::unchanged);
 }
 

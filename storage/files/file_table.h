@@ -40,9 +40,9 @@ class TrackedFile {
   enum class State {
     unchanged,  ///< since its version, if it has one
     changed,
-    open,       ///< unchanged since this node took its version, but a close still has to publish that
-    found,      ///< it had changed when the node started
-    discarded,  ///< it is in lost+found, and its handles must fail
+    publishing,  ///< unchanged since take_version(), but the next close must still publish that version
+    found,       ///< it had changed when the node started
+    discarded,   ///< the cluster will not get its content, so its writes and closes must fail
   };
   explicit TrackedFile(ino_t inode) : inode_(inode) {}
   ino_t inode() const { return inode_; }
@@ -63,7 +63,7 @@ class TrackedFile {
   std::weak_ptr<Content> frozen_;     ///< the Content that reads from this inode
   std::uint64_t frozen_size_ = 0;     ///< bytes that it relies on
   std::uint64_t closed_size_ = 0;     ///< those of them that a closed version has
-  std::uint64_t versions_taken_ = 0;  ///< the calls of FileTable::take_version()
+  std::uint64_t versions_taken_ = 0;  ///< lets finish_publication() ignore an outdated View
   bool may_have_grown_ = false;       ///< see FileTable::may_have_grown()
 };
 using FilePtr = std::shared_ptr<TrackedFile>;
@@ -109,7 +109,7 @@ class FileTable {
     bool has_version() const { return version.generation != 0; }
     /// False if a publication, of an open or of a closed version, would repeat the last one.
     bool needs_publication(bool is_open) const {
-      return has_changed() || (!is_open && state == TrackedFile::State::open);
+      return has_changed() || (!is_open && state == TrackedFile::State::publishing);
     }
   };
   /// Why this node cannot store or read a file.
@@ -168,7 +168,7 @@ class FileTable {
   void set_listener(std::function<void()> listener) EXCLUDES(mutex_);
   /// Makes the file's present content its version, and hashes what is new. `fd` is a descriptor of a file
   /// that may have lost its name, or -1. The caller holds its publication_mutex(). The file is then in
-  /// State::open until finish_publication().
+  /// State::publishing until finish_publication().
   Result<View> take_version(const FilePtr& file, bool is_open, int fd = -1) EXCLUDES(mutex_);
   /// Lets later closes of the file succeed at once. Call it when the closed version in `taken` is as durable
   /// as `sync` requires, or when the file has no writer (I18). Does nothing if `taken` has no file, or if a

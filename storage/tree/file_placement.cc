@@ -129,11 +129,11 @@ Result<void> FilePlacement::quarantine(const std::string& path, const std::strin
     target = fmt::format("{}-{}/{}", directory, n, path);
   TRY(store.fs().make_directories(parent_directory(target)));
   const FileTable::View file = store.files().find(path);
+  // The state changes first, because a close takes any other file without a name for a removed one.
+  if (file.names.size() == 1) store.files().set_state(file.file, TrackedFile::State::discarded);
   TRY(displace(path, [&] {
-    const int err =
-        store.files().remove(path, [&] { return confined::rename(locate(path), store.fs().locate(target)); });
-    if (err == 0 && file.names.size() == 1) store.files().set_state(file.file, TrackedFile::State::discarded);
-    return err;
+    return store.files().remove(path,
+                                [&] { return confined::rename(locate(path), store.fs().locate(target)); });
   }));
   LOG_WARN("{}: {}; moved to {}", path, reason, target);
   return store.fs().sync_directory(parent_directory(target));

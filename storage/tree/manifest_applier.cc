@@ -106,6 +106,7 @@ ManifestApplier::Failures ManifestApplier::apply(ManifestUpdate update) {
   if (store_.files().lacks_files()) update.version = manifest.version();
   manifest.apply(update);
   changes_.clear();
+  is_complete_ = false;
   for (const Rename& rename : update.renames)
     if (txid_of(rename.from) <= rename.last) place_renamed(rename.from);
   return failures;
@@ -251,19 +252,22 @@ Result<void> ManifestApplier::remove_file(const std::string& path, const Manifes
   unsynced_.insert(parent_directory(store_.backing_path(path)));
   const FilePlacement files{placement_};
   // Another name keeps the content. A hard link in lost+found would go on changing with that name.
-  if (file.names.size() != 1) return files.remove(path);
-  if (before.file.is_unconfirmed() && st.st_size != 0)
+  if (before.file.is_unconfirmed() && st.st_size != 0 && file.names.size() == 1)
     return files.quarantine(path, "the primary does not have it");
-  // A complete update follows a reconnection, and does not show that a client has removed the file. A primary
-  // that crashed during a rename may list it under a new name and a new id. The writer's close must not
-  // succeed then, because no node would get its content.
-  if (is_complete_ && !arriving_ids_.contains(file.version.id) && placement_.access != nullptr &&
-      placement_.access->is_being_written(path)) {
-    if (st.st_size != 0)
-      return files.quarantine(path, "it lost its name while this node was disconnected and writing it");
-    table.set_state(file.file, TrackedFile::State::discarded);
-  }
+  fail_writers_if_lost(path);
   return files.remove(path);
+}
+
+// Call before the listed file `path` loses that name. A complete update does not show why an id has gone: a
+// client may have removed the file, or a primary that crashed during a rename may have given it a new id. In
+// the second case no node would get a writer's bytes, so its writes and its close must fail.
+void ManifestApplier::fail_writers_if_lost(const std::string& path) {
+  const FileTable::View file = store_.files().find(path);
+  if (!is_complete_ || file.names.size() != 1 || arriving_ids_.contains(file.version.id)) return;
+  if (placement_.access != nullptr && placement_.access->is_being_written(path))
+    LOG_WARN("{}: the primary no longer has this file, so the program that is writing it gets an error",
+             path);
+  store_.files().set_state(file.file, TrackedFile::State::discarded);
 }
 
 // In the order of their publication, so that a reader finds what a file refers to.
@@ -333,6 +337,7 @@ Result<void> ManifestApplier::place_file(const std::string& path, ManifestEntry&
       TRY(files.quarantine(path, entry.file.is_found ? "it has changed on another node's disk"
                                                      : "the primary has other content"));
     }
+    if (before.is_file()) fail_writers_if_lost(path);  // does nothing if the file has the entry's id
   }
   unsynced_.insert(parent_directory(store_.backing_path(path)));
   return files.put(path, entry, [this, &entry](const std::string& name) {

@@ -67,6 +67,7 @@ class ManifestApplier {
   /// Removes what changes_ removes or gives another type, at the paths that `is_due` accepts.
   void remove_changed(FunctionRef<bool(const std::string&)> is_due);
   Result<void> remove_file(const std::string& path, const ManifestEntry& before, EntryType next);
+  void fail_writers_if_lost(const std::string& path);
   Failures place_files(ManifestEntries& entries);
   /// For entries that the manifest has already.
   void place_listed_files(ManifestEntries entries);

@@ -27,7 +27,8 @@ class ManifestRecorder {
   void record_renames(Renames renames) const;
   /// Publishes the present content of `file` (I18), and blocks while it is hashed. If another node's version
   /// has replaced the file, this content replaces that version, which needs `placement` and `fd`, a
-  /// descriptor of `file`. Returns the argument for FileTable::finish_publication().
+  /// descriptor of `file`. Returns the published version for FileTable::finish_publication(), or an empty
+  /// View if there was nothing to publish.
   Result<FileTable::View> publish(const FilePtr& file, bool is_open, const Placement& placement,
                                   int fd) const;
   /// Makes `content` the next version of the file with the id of `version`, under all of its names.

@@ -666,22 +666,33 @@ class Forwarding(FilesCase):
 
     def test_close_fails_if_a_crashed_primary_has_lost_track_of_the_file(self):
         """The primary has renamed files that look alike, and has not saved its manifest."""
-        primary, replica = self.pair()
+        primary, link, replica = self.linked_pair(FORWARD)
         renames = {"a": "z", "b": "y", "c": "x"}
         shell(primary, "touch -d 2020-01-02 a b c")
         wait_same_tree(primary, replica)
         with open(replica.path("a"), "ab", 0) as written, open(replica.path("b"), "ab", 0) as idle:
+            link.cut()
             primary.stop()
-            written.write(b"text")
             with as_root():
                 for old, new in renames.items():
                     os.rename(f"{primary.data}/fs/{old}", f"{primary.data}/fs/{new}")
             primary.start()
-            wait_until(lambda: sorted(os.listdir(replica.mount)) == [".primary", "x", "y", "z"], 20, replica.log_tail)
+            written.write(b"text")
+            link.heal()
+            wait_until(lambda: sorted(set(os.listdir(replica.mount)) - {".primary"}) == ["x", "y", "z"], 20, replica.log_tail)
             self.expect_error(errno.EIO, idle.write, b"text")
             for file in (written, idle):
                 self.expect_error(errno.EIO, file.close)
-        self.assertEqual(discarded(replica), {"a": b"text"})
+
+    def test_close_fails_if_the_name_has_another_file_after_a_reconnection(self):
+        primary, link, replica = self.linked_pair(FORWARD)
+        with open(replica.path("log"), "ab", 0) as log:
+            link.cut()
+            shell(primary, "echo other >new; mv new log")
+            log.write(b"text")
+            link.heal()
+            wait_content(replica, "log", b"other\n")
+            self.expect_error(errno.EIO, log.close)
 
     def test_lock_files_exclude_other_nodes(self):
         """Git changes a reference in this way."""
