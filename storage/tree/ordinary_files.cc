@@ -42,6 +42,14 @@ bool has_database(const Store& store, const std::string& name) {
   return database != nullptr ? !database->deleted() : store.is_damaged(name);
 }
 
+/// True if SQLite may be using `path`, so that `path`-wal and the like are its side files.
+bool may_have_side_files(const Store& store, const std::string& path) {
+  if (sqlite::has_database_extension(path) || store.find(path) != nullptr || store.is_damaged(path))
+    return true;
+  const auto head = read_head(store, path);
+  return head && (all_zero(head->bytes) || sqlite::looks_like_database(head->bytes));
+}
+
 struct FoundFile {
   FilePtr file;
   std::uint64_t id;  ///< the listed one, unless another inode has taken it
@@ -183,10 +191,14 @@ bool is_unlisted(const Manifest& manifest, const std::string& path) {
 }  // namespace
 
 bool is_local(const Store& store, const std::string& path) {
-  if (!store.options().local.matches(path)) return false;
+  const LocalPatterns& local = store.options().local;
+  if (!local.matches(path) || store.manifest().find(path).type != EntryType::absent ||
+      has_database(store, path))
+    return false;
   const std::string base = side_file_base(path);
-  return store.manifest().find(path).type == EntryType::absent && !has_database(store, path) &&
-         (base.empty() || !has_database(store, base));
+  if (base.empty()) return true;
+  // Capture has to see the journal of a new database, even if a pattern such as *-journal matches it.
+  return local.matches(base) ? !has_database(store, base) : !may_have_side_files(store, base);
 }
 
 bool changes_locality_below(const Store& store, const std::string& from, const std::string& to) {
@@ -209,11 +221,7 @@ bool changes_locality_below(const Store& store, const std::string& from, const s
 bool is_ordinary_name(const Store& store, const std::string& path) {
   if (is_local(store, path)) return false;
   const std::string base = side_file_base(path);
-  if (base.empty()) return true;
-  if (sqlite::has_database_extension(base) || store.find(base) != nullptr || store.is_damaged(base))
-    return false;
-  const auto head = read_head(store, base);
-  return !head || !(all_zero(head->bytes) || sqlite::looks_like_database(head->bytes));
+  return base.empty() || !may_have_side_files(store, base);
 }
 
 // An encrypted database that nothing has revealed yet is an ordinary file (decision 0016).

@@ -10,8 +10,8 @@
 
 namespace sluice::storage {
 
-/// True if `--local` keeps `path` on this node. A pattern does not apply to what is replicated already. Does
-/// no I/O.
+/// True if `--local` keeps `path` on this node. A pattern does not apply to what is replicated already, or
+/// to the side files of a database that it does not match. Does I/O only for the name of such a side file.
 bool is_local(const Store& store, const std::string& path);
 /// True if renaming the directory `from` to `to` would make a path below it begin or cease to match
 /// `--local`. Lists only as deep as the patterns reach. The caller keeps the directory from changing.

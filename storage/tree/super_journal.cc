@@ -77,8 +77,9 @@ bool names_foreign_super_journal(Store& store, const std::string& database, Byte
   const std::string found = find_in_mount(store, named);
   if (!found.empty() && !is_local(store, found.substr(store.backing_path("").size()))) return false;
   LOG_WARN(
-      "{}: refused a transaction over attached databases, because its main database {} is not a replicated "
-      "database below the root of the mount. Open such a database as the main one, or use WAL mode",
+      "{}: refused a transaction over attached databases, because the path of its main database, {}, is not "
+      "that of a replicated database. Open one as the main database, by its real path below the root of the "
+      "mount, or put the attached databases in WAL mode",
       database, side_file_base(named));
   return true;
 }

@@ -102,7 +102,7 @@ class SuperJournal(CommitPointCase):
                 with contextlib.closing(connect(main)) as db:
                     db.executescript(f"CREATE TABLE IF NOT EXISTS t(x); ATTACH '{node.path('a.db')}' AS other; PRAGMA journal_mode={mode}; {BOTH}")
                     self.assertRaises(sqlite3.OperationalError, db.execute, "COMMIT")
-                    self.assertIn(f"its main database {main} is not", node.log_tail())
+                    self.assertIn(f"its main database, {main}, is not", node.log_tail())
                     db.execute("INSERT INTO other.t VALUES(2)")  # a transaction in one database has no super-journal
                 commits += 1
                 self.assertEqual([self.rows(main), self.rows(nodes[0].path("a.db"))], [0, commits])

@@ -588,6 +588,17 @@ class Local(FilesCase):
         self.assertEqual([count(node.path("data/sessions.db")) for node in (primary, replica)], [1, 2])
         self.assertEqual((primary.status()["files"]["count"], primary.status()["databases"]), (1, []))
 
+    def test_pattern_for_side_files_does_not_hide_a_first_commit(self):
+        flags = ["--sync", "2", "--local", "*-journal,*-wal,*-shm"]
+        primary = self.node("primary", extra=flags)
+        replica = self.node("replica", primary, flags)
+        replica.wait_ready()
+        for name in ("new.db", "new"):
+            query(primary.path(name), "CREATE TABLE t(x)")
+            wait_until(lambda name=name: replica.position(name), 20, f"{name} reaches the replica")
+        write(primary.path("system-journal"), b"text")
+        self.assertEqual(primary.status()["files"]["count"], 0)
+
     def test_rename_of_a_directory_changes_no_locality_below_it(self):
         primary = self.node("primary", extra=["--local", "kept/*/tmp"])
         replica = self.node("replica", primary)
