@@ -159,11 +159,17 @@ int NameForwarder::send_file(const storage::FilePtr& file, int fd, fuse::Publica
   const storage::FileTable::View before = table.view(file);
   const storage::FileTable::View listed =
       table.find(before.version.id);  // another version may have its names
+  const bool is_open = occasion == fuse::Publication::periodic;
+  // Only the primary knows whether the file has been removed. This node also lacks the id in the middle of a
+  // rename, and until it has caught up after a hot restart.
+  if (listed.file == nullptr && fd >= 0 && before.needs_publication(is_open) &&
+      !primary_lacks_file(before.version.id))
+    return ENOTCONN;
+  // Nothing can be sent if the file is removed, discarded, or replaced and closed.
   if (listed.file == nullptr || (listed.file != file && fd < 0)) {
     table.set_state(file, storage::TrackedFile::State::unchanged);
-    return table.view(file).state == storage::TrackedFile::State::discarded ? EIO : 0;  // it has been removed
+    return table.view(file).state == storage::TrackedFile::State::discarded ? EIO : 0;
   }
-  const bool is_open = occasion == fuse::Publication::periodic;
   replication::NameRequest request{
       .operation = Operation::refresh, .path = listed.names.front(), .is_synced = !is_open};
   if (!before.needs_publication(is_open)) {
@@ -217,6 +223,15 @@ int NameForwarder::send_file(const storage::FilePtr& file, int fd, fuse::Publica
   if (reply.error != 0 && !(reply.error == ENOENT && is_removed())) return reply.error;
   if (!is_open) table.finish_publication(*taken);
   return 0;
+}
+
+// Sends an empty append to a generation that does not exist. A primary that has the file answers ESTALE.
+// The primary finds the file by its id, but rejects a request without a valid path.
+bool NameForwarder::primary_lacks_file(std::uint64_t id) {
+  replication::NameRequest append{.operation = replication::NameRequest::Operation::write, .path = "unnamed"};
+  append.version = {.id = id, .generation = random_u64()};
+  append.version.size = append.base_size = append.offset = 1;
+  return ask(append).error == ENOENT;
 }
 
 replication::NameReply NameForwarder::send_pieces(replication::NameRequest request,

@@ -46,6 +46,8 @@ class NameForwarder final : public replication::ForwardingHandler {
   bool is_listed(const std::string& path) const;
   bool has_local_files(const std::string& directory) const;
   replication::NameReply ask(replication::NameRequest request, ByteView payload = {}) EXCLUDES(mutex_);
+  /// False also if the primary does not answer.
+  bool primary_lacks_file(std::uint64_t id) EXCLUDES(mutex_);
   replication::NameReply send_pieces(replication::NameRequest request, const storage::ContentPtr& content);
   /// Waits for `has_arrived` for as long as files keep arriving.
   bool await(std::uint64_t generation, FunctionRef<bool()> has_arrived) EXCLUDES(mutex_);

@@ -165,7 +165,7 @@ void FileTable::forget(const std::string& path) {
 void FileTable::add_name(const FilePtr& file, const std::string& path) {
   drop_name(path);
   by_name_[path] = file;
-  by_id_[file->version_.id] = file;
+  by_id_.try_emplace(file->version_.id, file);
   file->names_.push_back(path);
 }
 
@@ -364,12 +364,12 @@ void FileTable::finish_publication(const View& taken) {
 }
 
 void FileTable::set_version_locked(const FilePtr& file, const FileVersion& version, ContentPtr content) {
-  if (const auto it = by_id_.find(file->version_.id); it != by_id_.end() && it->second == file)
-    by_id_.erase(it);
-  file->version_ = version;
+  const std::uint64_t former_id = std::exchange(file->version_, version).id;
+  if (const auto it = by_id_.find(former_id); it != by_id_.end() && it->second == file) by_id_.erase(it);
   if (!version.is_open && file->frozen_.lock() == content) file->closed_size_ = version.size;
   if (file->names_.empty()) return;
-  by_id_[version.id] = file;
+  // A replaced inode that still has a name must not take the id back from its successor.
+  if (version.id != former_id || !by_id_.contains(version.id)) by_id_[version.id] = file;
   file->content_ = std::move(content);
 }
 
@@ -558,6 +558,7 @@ Result<FileTable::View> FileTable::install(
     file->frozen_size_ = version.size;
     file->version_.id = version.id;
     add_name(file, path);
+    by_id_[version.id] = file;
     set_version_locked(file, version, staged);
     installed = view_of(file);
     return 0;

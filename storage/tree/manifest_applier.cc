@@ -258,9 +258,9 @@ Result<void> ManifestApplier::remove_file(const std::string& path, const Manifes
   return files.remove(path);
 }
 
-// Call before the listed file `path` loses that name. A complete update does not show why an id has gone: a
-// client may have removed the file, or a primary that crashed during a rename may have given it a new id. In
-// the second case no node would get a writer's bytes, so its writes and its close must fail.
+// Call before the listed file `path` can lose that name. A complete update does not show why an id has gone:
+// a client may have removed the file, or a primary that crashed during a rename may have given it a new id.
+// In the second case no node would get a writer's bytes, so its writes and its close must fail.
 void ManifestApplier::fail_writers_if_lost(const std::string& path) {
   const FileTable::View file = store_.files().find(path);
   if (!is_complete_ || file.names.size() != 1 || arriving_ids_.contains(file.version.id)) return;
@@ -330,14 +330,14 @@ Result<void> ManifestApplier::place_file(const std::string& path, ManifestEntry&
     if (is_equal && own.version.id != entry.file.id) {
       // After a failover or a recovery, the same file can have another id.
       if (!moves_on && !own.has_changed() && own.names.size() == 1 &&
-          table.find(entry.file.id).file == nullptr)
+          own.state != TrackedFile::State::discarded && table.find(entry.file.id).file == nullptr)
         table.set_version(own.file, entry.file);
     } else if (!is_equal && !is_confirmed && !is_empty && !own.has_changed() && !moves_on &&
                !table.continues(entry.content, own.content)) {
       TRY(files.quarantine(path, entry.file.is_found ? "it has changed on another node's disk"
                                                      : "the primary has other content"));
     }
-    if (before.is_file()) fail_writers_if_lost(path);  // does nothing if the file has the entry's id
+    if (before.is_file()) fail_writers_if_lost(path);
   }
   unsynced_.insert(parent_directory(store_.backing_path(path)));
   return files.put(path, entry, [this, &entry](const std::string& name) {

@@ -705,6 +705,36 @@ class Forwarding(FilesCase):
             wait_content(replica, "log", b"other\n")
             self.expect_error(errno.EIO, log.close)
 
+    def test_writer_follows_a_rename_that_arrives_during_its_close(self):
+        primary, link, replica = self.linked_pair(FORWARD)
+        names = [str(number) for number in range(10)]
+        files = [os.open(replica.path(name), os.O_CREAT | os.O_WRONLY) for name in names]
+        link.cut()
+        for name, file in zip(names, files):
+            os.rename(primary.path(name), primary.path(name + ".old"))
+            if int(name) % 2:  # the new file arrives first, and takes the name from the writer's file
+                write(primary.path(name), b"next")
+                write(primary.path(name + ".old"), b"")
+            os.write(file, b"text")
+        with concurrent.futures.ThreadPoolExecutor(len(files)) as pool:
+            closes = pool.map(os.close, files)
+            link.heal()
+            list(closes)
+        self.assertEqual([read(primary.path(name + ".old")) for name in names], [b"text"] * len(names))
+        wait_same_tree(primary, replica)
+
+    def test_removed_file_stays_writable(self):
+        primary, _, replica = self.linked_pair(FORWARD)
+        for remover in (primary, replica):
+            with open(replica.path("temporary"), "w+b", 0) as file:
+                os.unlink(remover.path("temporary"))
+                wait_content(replica, "temporary", None)
+                file.write(b"one")
+                os.fsync(file.fileno())
+                file.write(b"two")
+                self.assertEqual(os.pread(file.fileno(), 10, 0), b"onetwo")
+        self.assertEqual(tree(primary.mount), {})
+
     def test_lock_files_exclude_other_nodes(self):
         """Git changes a reference in this way."""
         nodes = self.trio(None)
