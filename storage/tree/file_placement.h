@@ -27,13 +27,14 @@ struct FilePlacement {
   /// missing or an ordinary file.
   Result<void> put(const std::string& path, ManifestEntry& entry,
                    FunctionRef<bool(const std::string&)> is_leaving) const;
+  /// Gives `file` the name `path`, by a rename from a name that `is_leaving`, or else by a link.
+  Result<void> give_name(const FileTable::View& file, const std::string& path,
+                         FunctionRef<bool(const std::string&)> is_leaving) const;
   Result<void> remove(const std::string& path) const;
   /// Moves the file to DATA/lost+found/files/, and logs `reason`. Its handles can no longer write.
   Result<void> quarantine(const std::string& path, const std::string& reason) const;
 
  private:
-  Result<void> give_name(const FileTable::View& file, const std::string& path,
-                         FunctionRef<bool(const std::string&)> is_leaving) const;
   /// Runs `change`, which takes the name `path` from its inode, and returns 0 or an errno.
   Result<void> displace(const std::string& path, FunctionRef<int()> change) const;
   confined::Path locate(const std::string& path) const;

@@ -106,6 +106,7 @@ ManifestApplier::Failures ManifestApplier::apply(ManifestUpdate update) {
   if (store_.files().lacks_files()) update.version = manifest.version();
   manifest.apply(update);
   changes_.clear();
+  ahead_ids_.clear();
   is_complete_ = false;
   for (const Rename& rename : update.renames)
     if (txid_of(rename.from) <= rename.last) place_renamed(rename.from);
@@ -340,12 +341,33 @@ Result<void> ManifestApplier::place_file(const std::string& path, ManifestEntry&
     if (before.is_file()) fail_writers_if_lost(path);
   }
   unsynced_.insert(parent_directory(store_.backing_path(path)));
-  return files.put(path, entry, [this, &entry](const std::string& name) {
+  const auto is_leaving = [this, &entry](const std::string& name) {
     const auto change = changes_.find(name);
-    const bool is_leaving = change != changes_.end() && change->second.file.id != entry.file.id;
-    if (is_leaving) unsynced_.insert(parent_directory(store_.backing_path(name)));
-    return is_leaving;
+    const bool leaves = change != changes_.end() && change->second.file.id != entry.file.id;
+    if (leaves) unsynced_.insert(parent_directory(store_.backing_path(name)));
+    return leaves;
+  };
+  const FileTable::View same = table.find(entry.file.id);
+  if (!is_ahead(same, entry.file)) return files.put(path, entry, is_leaving);
+  // A copy of the listed version under the new name would split a hard link from the writer's inode.
+  ahead_ids_.insert(entry.file.id);
+  if (std::ranges::count(same.names, path) == 0) TRY(files.give_name(same, path, is_leaving));
+  return set_attributes(path, entry);
+}
+
+// True if a client of this node has written `own` after the version `arriving`.
+bool ManifestApplier::is_ahead(const FileTable::View& own, const FileVersion& arriving) const {
+  if (own.content == nullptr || own.version.has_same_content(arriving)) return false;
+  if (ahead_ids_.contains(arriving.id)) return true;  // its listed name may have moved
+  const bool has_writer = std::ranges::any_of(own.names, [this](const std::string& name) {
+    return placement_.access != nullptr && placement_.access->is_being_written(name);
   });
+  return (has_writer || own.has_changed()) && std::ranges::any_of(own.names, [&](const std::string& name) {
+           const ManifestEntry listed = store_.manifest().find(name);
+           return listed.is_file() && listed.file.id == arriving.id &&
+                  (own.has_changed() || !listed.file.has_same_content(own.version)) &&
+                  is_earlier_version(store_.files(), arriving, listed.file, own);
+         });
 }
 
 // ---- Databases, directories and links ----

@@ -67,6 +67,7 @@ class ManifestApplier {
   /// Removes what changes_ removes or gives another type, at the paths that `is_due` accepts.
   void remove_changed(FunctionRef<bool(const std::string&)> is_due);
   Result<void> remove_file(const std::string& path, const ManifestEntry& before, EntryType next);
+  bool is_ahead(const FileTable::View& own, const FileVersion& arriving) const;
   void fail_writers_if_lost(const std::string& path);
   Failures place_files(ManifestEntries& entries);
   /// For entries that the manifest has already.
@@ -97,6 +98,7 @@ class ManifestApplier {
   std::shared_ptr<const Renames> renames_ = store_.manifest().renames();
   ManifestEntries changes_;               ///< during apply()
   std::set<std::uint64_t> arriving_ids_;  ///< of the files in changes_
+  std::set<std::uint64_t> ahead_ids_;     ///< those of them for which is_ahead() has been true
   bool is_complete_ = false;              ///< ManifestUpdate::complete, during apply()
   bool lacks_space_ = false;
   std::set<std::string> unsynced_;  ///< directories, as absolute paths

@@ -723,6 +723,22 @@ class Forwarding(FilesCase):
         self.assertEqual([read(primary.path(name + ".old")) for name in names], [b"text"] * len(names))
         wait_same_tree(primary, replica)
 
+    def test_new_names_of_a_file_with_unsent_writes_share_its_inode(self):
+        primary, link, replica = self.linked_pair([*FORWARD, "--write-wait", "1s"])
+        files = {name: self.enterContext(open(replica.path(name), "wb", 0)) for name in ("linked", "moved")}
+        link.cut()
+        for name, file in files.items():
+            file.write(b"text")
+            self.expect_error(errno.EIO, os.fsync, file.fileno())  # the replica has taken a version that the primary lacks
+            os.link(primary.path(name), primary.path(name + "1"))
+        os.rename(primary.path("moved"), primary.path("moved2"))
+        link.heal()
+        wait_until(lambda: read(replica.path("moved2")) is not None and read(replica.path("moved")) is None, 20, replica.log_tail)
+        for name, names in (("linked", ("linked", "linked1")), ("moved", ("moved1", "moved2"))):
+            self.assertEqual({os.stat(replica.path(one)).st_ino for one in names}, {os.fstat(files[name].fileno()).st_ino})
+            files[name].close()
+            self.assertEqual([read(primary.path(one)) for one in names], [b"text"] * 2)
+
     def test_removed_file_stays_writable(self):
         primary, _, replica = self.linked_pair(FORWARD)
         for remover in (primary, replica):
