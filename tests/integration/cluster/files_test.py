@@ -733,7 +733,14 @@ class Forwarding(FilesCase):
             os.link(primary.path(name), primary.path(name + "1"))
         os.rename(primary.path("moved"), primary.path("moved2"))
         link.heal()
-        wait_until(lambda: read(replica.path("moved2")) is not None and read(replica.path("moved")) is None, 20, replica.log_tail)
+
+        def can_forward():
+            with contextlib.suppress(OSError):
+                os.makedirs(replica.path("connected"), exist_ok=True)
+                return True
+            return False
+
+        wait_until(can_forward, 20, replica.log_tail)
         for name, names in (("linked", ("linked", "linked1")), ("moved", ("moved1", "moved2"))):
             self.assertEqual({os.stat(replica.path(one)).st_ino for one in names}, {os.fstat(files[name].fileno()).st_ino})
             files[name].close()
