@@ -500,7 +500,7 @@ class Uploads(Bank):
     """Writes a file under a temporary name, closes and renames it, and then commits a row that refers to it (I18).
 
     The key of the transaction is the name of the file, and ends with its digest. A further record, with the `key`:
-        dangling  a read found the row without the correct file, and `how`
+        dangling  a read found the row without the correct file, and `how`; `via` names the edge replica's upstream node
     """
 
     name = "uploads"
@@ -544,7 +544,8 @@ class Uploads(Bank):
             os.stat(self.folder)  # fails if the node has stopped
             error = self.file_error(key, None)
         if error:
-            self.note("dangling", key=key, how=f"at {time.strftime('%H:%M:%S', time.gmtime())} on {self.client.node}, {error}")
+            self.note("dangling", key=key, via=["node0"] if self.client.is_edge else [],
+                      how=f"at {time.strftime('%H:%M:%S', time.gmtime())} on {self.client.node}, {error}")
 
     @staticmethod
     def file_error(key, digest):
@@ -559,13 +560,14 @@ class Uploads(Bank):
 
     @classmethod
     def judge(cls, round_, before, after):
-        """If a failover discards a row, its file may disappear first. A replica with a full disk may lack a file that it reports (I18)."""
+        """If a failover discards a row, its file may disappear first. A replica with a full disk may lack a file that it reports,
+        and so may the replicas that follow it (I18)."""
         yield from super().judge(round_, before, after)
         kept = set(after.databases.get(f"{cls.name}/index.db", []))
         for record in round_.records(cls):
             if record["kind"] != "dangling" or record["key"] not in kept:
                 continue
-            if not round_.has_lacked_space(record["node"], f"{cls.name}/{record['key']}"):
+            if not any(round_.has_lacked_space(node, f"{cls.name}/{record['key']}") for node in (record["node"], *record["via"])):
                 yield record["how"]
 
 
