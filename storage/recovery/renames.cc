@@ -11,6 +11,7 @@
 #include "storage/sqlite/committed_view.h"
 #include "storage/tree/manifest_applier.h"
 #include "storage/tree/manifest_recorder.h"
+#include "storage/wal/write_stop.h"
 
 namespace sluice::storage {
 namespace {
@@ -55,6 +56,13 @@ Result<Renames> find_unlisted(Store& store, const std::string& from, const std::
   return found;
 }
 
+// If the lease has expired during a hot restart, every WAL is immutable until the node has locked its
+// database (I6). The WAL of a renamed or replaced database needs no lock, because the mount fenced its
+// connections before it renamed the file (I11). If the flag stays, the caller's change reports the error.
+void make_fenced_wal_mutable(const Store& store, const std::string& name) {
+  (void)set_immutable(store.backing_path(name) + "-wal", false);
+}
+
 Result<void> merge_wal_into(const Store& store, const std::string& wal_path, const std::string& to) {
   TRY_ASSIGN(const std::shared_ptr<File> wal, store.fs().open(wal_path, {.write = true}));
   TRY_ASSIGN(const std::shared_ptr<File> file, store.fs().open(store.backing_path(to), {.write = true}));
@@ -71,6 +79,7 @@ Result<void> carry_wal(const Store& store, const std::string& from, const std::s
   const std::string wal_path = store.backing_path(from) + "-wal";
   TRY_ASSIGN(const bool has_wal, file_exists(store.fs(), wal_path));
   if (!has_wal || is_wal_copied_in(store, from)) return {};
+  make_fenced_wal_mutable(store, from);
   const Result<void> merged = merge_wal_into(store, wal_path, to);
   if (merged.has_value()) return {};
   LOG_WARN("{}: {}; renaming its WAL instead of merging it", to, merged.error().message);
@@ -81,6 +90,7 @@ Result<void> carry_wal(const Store& store, const std::string& from, const std::s
 // The previous process may have died before it had removed the WAL or journal of the replaced database.
 // SQLite would apply them to the renamed file.
 Result<void> set_side_files_aside(Store& store, const std::string& name) {
+  make_fenced_wal_mutable(store, name);
   for (const std::string& side : {name + "-wal", name + "-journal"}) {
     TRY_ASSIGN(const bool exists, file_exists(store.fs(), store.backing_path(side)));
     if (!exists) continue;

@@ -46,19 +46,22 @@ class NativeWriter(threading.Thread):
 
 
 class ElectedCase(HotRestartCase):
-    def cluster(self, sync="async", ttl="10s", nodes=3, extra=()):
+    def cluster(self, sync="async", ttl="10s", nodes=3, extra=(), replica_writes="wait"):
         network = Loopback(nodes)
         self.store = Etcd(network, self.root)
         self.addCleanup(self.store.kill)
         self.store.start()
         members = ",".join(f"http://{network.address(number)}:{PORT}" for number in range(nodes))
-        extra = ["--members", members, "--sync", sync, "--lease-ttl", ttl, "--replica-writes", "wait", *extra]
+        extra = ["--members", members, "--sync", sync, "--lease-ttl", ttl, "--replica-writes", replica_writes, *extra]
         self.nodes = [SupervisedClusterNode(BINARY, self.root, network, self.store, number, extra) for number in range(nodes)]
         for node in self.nodes:
             self.addCleanup(node.close)
-            node.start()
+            self.start_node(node)
         primary = wait_until(self.primary, 60, "a first primary")
         return primary, [node for node in self.nodes if node is not primary]
+
+    def start_node(self, node):
+        node.start()
 
     def primary(self):
         """Returns the primary if there is exactly one and all nodes are ready."""

@@ -28,6 +28,15 @@ def sqlcipher(path, script):
     return subprocess.check_output(["sqlcipher", path, f"PRAGMA key='k'; PRAGMA kdf_iter=1; {script}"], text=True, timeout=60).split()
 
 
+def count_steps(node, environment=()):
+    """Preloads kill_at_step.cc into a node that has not started yet. Returns the counter, which is zero."""
+    path = node.mount + ".steps"
+    node.prefix = [*node.prefix, "env", *environment, "LD_PRELOAD=" + os.environ["SLUICE_KILL_AT_STEP"], "SLUICE_STEP_COUNTER=" + path]
+    with open(path, "w+b") as file:
+        file.truncate(8)
+        return ctypes.c_int64.from_buffer(mmap.mmap(file.fileno(), 8))
+
+
 class StepCase(ClusterCase):
     def setUp(self):
         super().setUp()
@@ -38,12 +47,8 @@ class StepCase(ClusterCase):
         self.replica.wait_ready()
 
     def start(self, name, primary_url, kind=SupervisedNode, environment=(), flags=FLAGS):
-        path = self.file(name + ".steps", "\0" * 8)
-        with open(path, "r+b") as file:
-            self.counters[name] = ctypes.c_int64.from_buffer(mmap.mmap(file.fileno(), 8))
         node = kind(BINARY, self.root, name, primary_url, flags)
-        node.prefix = [*node.prefix, "env", *environment, "LD_PRELOAD=" + os.environ["SLUICE_KILL_AT_STEP"],
-                       "SLUICE_STEP_COUNTER=" + path]
+        self.counters[name] = count_steps(node, environment)
         self.addCleanup(node.close)
         node.start()
         return node

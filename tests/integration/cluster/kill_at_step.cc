@@ -2,8 +2,11 @@
 // a file, takes a lock, or sends something to the kernel or a peer.
 //
 // SLUICE_STEP_COUNTER names a file with one 64-bit integer. Each step decrements it if it is positive, and
-// the step that reaches zero is not executed. SLUICE_STEP_WITHOUT_SUPERVISOR is for a node without hot
-// restart.
+// the step that reaches zero is not executed. These variables are optional:
+//
+//   SLUICE_STEP_WITHOUT_SUPERVISOR   set it for a node without hot restart
+//   SLUICE_STEP_SUSPENDS_SUPERVISOR  no next worker starts until the test sends SIGCONT to the supervisor
+//   SLUICE_STEP_UNLESS_EXISTS        a path; no step counts while it exists
 #include <dlfcn.h>
 #include <fcntl.h>
 #include <sys/mman.h>
@@ -31,7 +34,11 @@ std::atomic<std::int64_t>* map_counter() {
 std::atomic<std::int64_t>* const counter = map_counter();
 
 void step() {
-  if (counter == nullptr || counter->load() <= 0 || counter->fetch_sub(1) != 1) return;
+  if (counter == nullptr || counter->load() <= 0) return;
+  const char* const path = std::getenv("SLUICE_STEP_UNLESS_EXISTS");
+  if (path != nullptr && ::access(path, F_OK) == 0) return;
+  if (counter->fetch_sub(1) != 1) return;
+  if (std::getenv("SLUICE_STEP_SUSPENDS_SUPERVISOR") != nullptr) ::kill(::getppid(), SIGSTOP);
   ::kill(::getpid(), SIGKILL);
   for (;;) ::pause();
 }
