@@ -455,8 +455,16 @@ void InodeTable::set_stale(InodeId id) {
   Node* node = get(id);
   if (node == nullptr) return;
   node->stale = true;
-  if (auto* stored = records_.find(slot_of(id))) stored->stale = 1;
+  if (auto* stored = records_.find(slot_of(id))) stored->fence = restart::FenceState::begun;
   if (node->opens > 0) stale_.insert(slot_of(id));
+}
+
+void InodeTable::store_fence_complete(InodeId id) {
+  MutexLock lock(mutex_);
+  const Node* node = get(id);
+  if (node == nullptr) return;
+  CHECK(node->stale);
+  if (auto* stored = records_.find(slot_of(id))) stored->fence = restart::FenceState::complete;
 }
 
 std::vector<NodeView> InodeTable::stale_nodes() const {
@@ -527,10 +535,10 @@ void InodeTable::load(std::uint32_t slot) {
   if (from.used == 0) return;
   node.used = true;
   node.accessed = true;  // the record lacks this flag, so assume an access
-  node.stale = from.stale != 0;
+  node.stale = from.fence != restart::FenceState::none;
   node.incarnation = from.incarnation;
   node.shown_counter = from.shown_counter;
-  node.linked = from.linked != 0 && !node.stale;
+  node.linked = from.linked != 0 && from.fence != restart::FenceState::complete;
   node.links = static_cast<Links>(from.links);
   node.kind = static_cast<FileKind>(from.kind);
   node.parent = InodeId(from.parent);
@@ -585,6 +593,7 @@ std::vector<int> InodeTable::restore(const std::unordered_map<std::uint64_t, uns
       records_.find(slot)->backing_id = 0;
     }
     if (node.stale && node.opens > 0) stale_.insert(slot);
+    if (node.stale && node.opens == 0) node.linked = false;
     link_up(slot);
   }
   restore_aliases(slots);

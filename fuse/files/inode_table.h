@@ -144,7 +144,10 @@ class InodeTable {
   /// A copy of the node's record, or all zeros if it has none.
   restart::NodeRecord stored_record(InodeId id) const EXCLUDES(mutex_);
   /// Marks the node as fenced for the rest of its life. The caller must follow with lost_name().
+  /// After a hot restart, a stale node has its name only if it is open and its fence was not complete.
   void set_stale(InodeId id) EXCLUDES(mutex_);
+  /// Records that the next process need not continue the fence of this stale node.
+  void store_fence_complete(InodeId id) EXCLUDES(mutex_);
   /// The stale nodes that are open.
   std::vector<NodeView> stale_nodes() const EXCLUDES(mutex_);
   /// The nodes that were unlinked from `path` or renamed, and have been open ever since.

@@ -307,6 +307,7 @@ Result<void> MountImpl::restore(int device_fd) {
       hot_restart_.hidden->remove(id);
   }
   operations_.open_nodes.set_device(device_fd);
+  operations_.fence.find_interrupted();
   operations_.files.announce_opens();
   return boost::system::in_place_value;
 }

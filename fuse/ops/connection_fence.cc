@@ -47,12 +47,51 @@ void ConnectionFence::set_directories(std::string mountpoint, std::string lost_f
   side_files_.set_lost_found(std::move(lost_found));
 }
 
+// ---- hot restart ----
+
+void ConnectionFence::find_interrupted() {
+  interrupted_ = p_.nodes.stale_nodes();
+  std::erase_if(interrupted_, [](const NodeView& node) { return !node.linked; });
+}
+
 void ConnectionFence::resume() {
-  for (NodeView& node : p_.nodes.stale_nodes()) {
-    if (node.kind != FileKind::shm || !node.hidden) continue;
-    reopen(node);
-    revoker_.poison(node);
+  std::call_once(resumed_, [this] {
+    complete_interrupted();
+    for (NodeView& node : p_.nodes.stale_nodes()) {
+      if (node.kind != FileKind::shm || !node.hidden) continue;
+      reopen(node);
+      revoker_.poison(node);
+    }
+  });
+}
+
+// A connection whose database file is stale can still commit to its WAL. The resent request cannot stop that:
+// it finds no connection on a stale node, and a node that steps down refuses it.
+void ConnectionFence::complete_interrupted() {
+  const ObserverSwitch::Use observer(p_.observers);
+  const auto is_side = [](const NodeView& node) {
+    return is_side_file(node.kind) || node.kind == FileKind::journal;
+  };
+  std::vector<NodeView> sides;
+  std::ranges::copy_if(interrupted_, std::back_inserter(sides), is_side);
+  for (NodeView& side : sides) fence_side_file(side);
+  for (NodeView file : interrupted_) {
+    if (is_side(file)) continue;
+    Fenced fenced{file.names->path};
+    LOG_INFO("{}: completing the interrupted fence of its connections, which must be reopened",
+             fenced.database);
+    make_stale(file);
+    fence_side_files(fenced, [&](const NodeView& side, FileKind) {
+      return observer->changes_side_files() ? side.opens != 0 : has_connections(side);
+    });
+    // Only a primary that continues will let the resent request remove or replace the database.
+    if (observer->tree_access() == Observer::TreeAccess::writable)
+      side_files_.note(fenced.database, p_.nodes.stale_nodes(), 0);
+    fenced.nodes.push_back(std::move(file));
+    observer->disconnected(fenced.database);
+    finish(fenced);
   }
+  finish({"", std::move(sides)});
 }
 
 // ---- finding connections ----
@@ -129,6 +168,11 @@ std::set<std::string> ConnectionFence::connected_below(const std::string& direct
 
 int ConnectionFence::run(const ObserverSwitch::Use& observer, const Op& op, FunctionRef<int()> perform) {
   if (op.own || op.unlinked) return observer->run(op, perform);
+  // Other operations must not wait here, because a fence needs a free FUSE worker.
+  const auto is_affected = [&op](const NodeView& node) {
+    return op.kind == OpKind::rename || node.names->database == op.database;
+  };
+  if (std::ranges::any_of(interrupted_, is_affected)) resume();
   if (op.kind == OpKind::rename) {  // SQLite never renames or replaces these files
     for (const auto& side : {side_file(op.path), side_file(op.new_path)}) {
       if (side && (side->kind == FileKind::wal || side->kind == FileKind::shm) &&
@@ -137,11 +181,15 @@ int ConnectionFence::run(const ObserverSwitch::Use& observer, const Op& op, Func
     }
   }
   std::vector<Fenced> fenced;
+  const auto change = [&] {
+    for (const Fenced& one : fenced) store_complete(one);
+    return perform();
+  };
   const int rc = observer->run(op, [&] {
-    if (op.kind == OpKind::unlink) return unlink(op, perform, fenced);
-    if (op.kind == OpKind::truncate) return truncate(op, perform, fenced);
-    return op.file == FileKind::directory ? rename_directory(op, perform, fenced)
-                                          : rename(observer, op, perform, fenced);
+    if (op.kind == OpKind::unlink) return unlink(op, change, fenced);
+    if (op.kind == OpKind::truncate) return truncate(op, change, fenced);
+    return op.file == FileKind::directory ? rename_directory(op, change, fenced)
+                                          : rename(observer, op, change, fenced);
   });
   for (const Fenced& one : fenced) {
     observer->disconnected(one.database);
@@ -160,7 +208,7 @@ int ConnectionFence::unlink(const Op& op, FunctionRef<int()> perform, std::vecto
   if (!has_connections(wal, true)) return perform();
   // Commits to an unlinked WAL would be lost. The database's node stays valid, because this may be SQLite's
   // own unlink, which can overtake the RELEASE of the WAL.
-  make_stale(*wal);
+  fence_side_file(*wal);
   const int rc = perform();
   p_.nodes.lost_name(wal->id);
   return rc;
@@ -217,29 +265,38 @@ int ConnectionFence::rename_directory(const Op& op, FunctionRef<int()> perform, 
   return 0;
 }
 
+// `op` empties a file that has content.
+bool ConnectionFence::ends_connections(const Op& op) const {
+  if (op.file == FileKind::shm || !has_connections(node_at(op.path))) return false;
+  const auto file = node_at(op.database);
+  if (!file || !has_connections(file)) return false;  // the side file is open only for a copy
+  // SQLite reads the header when it opens a database, so a single handle without reads belongs to the
+  // caller's O_RDWR | O_TRUNC. Do not fence it: the kernel retries an open only once after ESTALE, and may
+  // have used that retry.
+  return op.file != FileKind::database || file->opens != 1 || file->accessed;
+}
+
 // cp starts by emptying its target.
 int ConnectionFence::truncate(const Op& op, FunctionRef<int()> perform, std::vector<Fenced>& fenced) {
   const std::string database(op.database);
   struct stat st {};
-  const bool empties = op.size == 0 && p_.tree.stat(std::string(op.path), st) == 0 && st.st_size != 0;
-  if (!empties || database.empty() || op.file == FileKind::shm || !has_connections(node_at(op.path)))
-    return perform();
-  const auto file = node_at(database);
-  if (!file || !has_connections(file)) return perform();  // the side file is open only for a copy
-  // SQLite reads the header when it opens a database, so a single handle without reads belongs to the
-  // caller's O_RDWR | O_TRUNC. Do not fence it: the kernel retries an open only once after ESTALE, and may
-  // have used that retry.
-  if (op.file == FileKind::database && file->opens == 1 && !file->accessed) return perform();
-  fenced.push_back(begin(database));
+  if (op.size != 0 || database.empty() || p_.tree.stat(std::string(op.path), st) != 0) return perform();
+  if (st.st_size != 0 && ends_connections(op)) {
+    fenced.push_back(begin(database));
+    if (op.file == FileKind::database) side_files_.note(database, fenced.back().nodes, 0);
+  }
   const int rc = perform();
   if (rc != 0 || op.file != FileKind::database) return rc;
-  side_files_.note(fenced.back().database, fenced.back().nodes, 0);
-  remove_leftovers(database, 0);
+  // After a hot restart, the request finds no connections, but their side files are marked.
+  if (remove_leftovers(database, fenced.empty() ? st.st_ino : 0) && fenced.empty())
+    fenced.push_back({database});
   return 0;
 }
 
 Result<void> ConnectionFence::supersede(const std::string& database, FunctionRef<Result<void>()> change) {
+  if (!interrupted_.empty()) resume();
   const Fenced fenced = begin(database, Handles::all);
+  store_complete(fenced);
   Result<void> changed = change();
   finish(fenced);
   // A client may have created the file just before `change` replaced it.
@@ -425,7 +482,6 @@ std::optional<bool> ConnectionFence::is_index_mapped(const std::string& path) {
 ConnectionFence::Fenced ConnectionFence::begin(const std::string& database, Handles handles) {
   Fenced fenced{database};
   auto file = node_at(database);
-  // Without a node, the previous process may have died here after it fenced only the database file.
   if (file && (file->stale || file->shared || file->kind == FileKind::directory)) return fenced;
   struct stat st {};
   if (file && file->kind == FileKind::plain && p_.tree.stat(database, st) == 0 && st.st_size != 0)
@@ -439,28 +495,45 @@ ConnectionFence::Fenced ConnectionFence::begin(const std::string& database, Hand
   const bool committing = connected && node_at(database + "-journal") && revoker_.has_writer(database);
   if (connected) check_journals_until_ = monotonic_now() + kLateJournalWindow;
   if (file) make_stale(*file);
+  fence_side_files(fenced, [&](const NodeView& side, FileKind kind) {
+    if (committing && kind == FileKind::journal) return true;
+    return handles == Handles::all ? side.opens != 0 : connected && has_connections(side);
+  });
+  if (file) fenced.nodes.push_back(std::move(*file));
+  return fenced;
+}
+
+// Call it before the database's file changes, because complete_interrupted() finds the side files by name.
+void ConnectionFence::store_complete(const Fenced& fenced) {
+  for (const NodeView& node : fenced.nodes) p_.nodes.store_fence_complete(node.id);
+}
+
+// Adds the nodes to `fenced`. That includes those that have lost their names while they were open.
+void ConnectionFence::fence_side_files(Fenced& fenced,
+                                       FunctionRef<bool(const NodeView&, FileKind)> is_in_use) {
   for (const auto& [suffix, kind] : {std::pair("-shm", FileKind::shm), std::pair("-wal", FileKind::wal),
                                      std::pair("-journal", FileKind::journal)}) {
-    std::vector<NodeView> sides = p_.nodes.formerly_at(database + suffix);
-    const auto named = node_at(database + suffix);
+    std::vector<NodeView> sides = p_.nodes.formerly_at(fenced.database + suffix);
+    const auto named = node_at(fenced.database + suffix);
     if (named) sides.push_back(*named);
     for (const NodeView& found : sides) {
       auto side = p_.nodes.find(found.id);
-      if (!side || side->stale) continue;
-      const bool in_use =
-          handles == Handles::all ? side->opens != 0 : (connected || !file) && has_connections(side);
-      if (!in_use && !(committing && kind == FileKind::journal)) continue;
+      if (!side || side->stale || !is_in_use(*side, kind)) continue;
       side->kind = kind;  // a rename may have changed it
       p_.nodes.set_kind(side->id, kind);
-      make_stale(*side);
-      if (kind == FileKind::shm && side->linked) replace_index(*side);
-      // SQLite reports a read from a revoked WAL as corruption, so new transactions have to fail earlier.
-      if (kind == FileKind::shm && side->backing_id != 0) revoker_.poison(*side);
+      fence_side_file(*side);
       fenced.nodes.push_back(std::move(*side));
     }
   }
-  if (file) fenced.nodes.push_back(std::move(*file));
-  return fenced;
+}
+
+// The next process can repeat this after a crash at any step.
+void ConnectionFence::fence_side_file(NodeView& side) {
+  make_stale(side);
+  if (side.kind == FileKind::shm && side.linked) replace_index(side);
+  // SQLite reports a read from a revoked WAL as corruption, so new transactions have to fail earlier.
+  if (side.kind == FileKind::shm && side.backing_id != 0) revoker_.poison(side);
+  p_.nodes.store_fence_complete(side.id);
 }
 
 // On the plain path, the poison contains an outdated header, so capture must have stopped reading it.
@@ -472,7 +545,9 @@ void ConnectionFence::finish(const Fenced& fenced) {
 }
 
 void ConnectionFence::make_stale(NodeView& node) {
-  const bool bypasses = node.kind == FileKind::wal && node.backing_id != 0 && has_connections(node, true);
+  const bool may_have_writers =
+      node.stale || has_connections(node, true);  // stale: its fence was interrupted
+  const bool bypasses = node.kind == FileKind::wal && node.backing_id != 0 && may_have_writers;
   reopen(node);
   struct stat st {};
   if (node.file && ::fstat(node.file->fd.get(), &st) == 0) {
@@ -522,13 +597,17 @@ void ConnectionFence::file_created(const std::string& path) {
   if (used_ || !side_file(path)) remove_leftovers(path, 0);  // every rollback commit creates a side file
 }
 
-void ConnectionFence::remove_leftovers(const std::string& database, ino_t arrived) {
-  side_files_.remove(database, arrived, [this](const std::string& path) {
+// Returns true if there were any.
+bool ConnectionFence::remove_leftovers(const std::string& database, ino_t arrived) {
+  bool has_removed = false;
+  side_files_.remove(database, arrived, [&](const std::string& path) {
+    has_removed = true;
     if (auto node = node_at(path)) {  // the kernel must look the name up again
       if (!node->stale) make_stale(*node);
       p_.nodes.lost_name(node->id);
     }
   });
+  return has_removed;
 }
 
 // ---- requests for stale nodes ----

@@ -7,6 +7,7 @@
 
 #include <atomic>
 #include <map>
+#include <mutex>
 #include <set>
 
 #include "base/clock.h"
@@ -25,8 +26,11 @@ class ConnectionFence {
   void set_directories(std::string mountpoint, std::string lost_found);
   /// `callback` runs after a node has become stale, and must not block. Call it before the first request.
   void on_stale(std::function<void(InodeId)> callback) { on_stale_ = std::move(callback); }
-  /// After a hot restart, once requests are served: poisons the stale wal-indexes, in case the previous
-  /// process died before it did so.
+  /// After a hot restart, before the first request: finds the fences that the previous process has begun
+  /// but not completed.
+  void find_interrupted();
+  /// After a hot restart, once requests are served: completes those fences and poisons the stale
+  /// wal-indexes. Only the first call does that; concurrent calls wait for it.
   void resume();
 
   /// Observer::run() for an unlink, a rename or a truncation by path. If the observer allows the operation,
@@ -103,15 +107,20 @@ class ConnectionFence {
   int rename(const ObserverSwitch::Use& observer, const Op& op, FunctionRef<int()> perform,
              std::vector<Fenced>& fenced);
   int rename_directory(const Op& op, FunctionRef<int()> perform, std::vector<Fenced>& fenced);
+  bool ends_connections(const Op& op) const;
   int truncate(const Op& op, FunctionRef<int()> perform, std::vector<Fenced>& fenced);
   Fenced begin(const std::string& database, Handles handles = Handles::clients);
+  void fence_side_files(Fenced& fenced, FunctionRef<bool(const NodeView&, FileKind)> is_in_use);
+  void fence_side_file(NodeView& side);
+  void store_complete(const Fenced& fenced);
+  void complete_interrupted();
   void finish(const Fenced& fenced);
   void disconnect_from_wal(const ObserverSwitch::Use& observer, const std::string& database);
   void make_stale(NodeView& node) EXCLUDES(mutex_);
   void reopen(NodeView& node) const;
   bool has_foreign_wal(const std::string& database) const;
   void replace_index(const NodeView& index);
-  void remove_leftovers(const std::string& database, ino_t arrived) EXCLUDES(mutex_);
+  bool remove_leftovers(const std::string& database, ino_t arrived) EXCLUDES(mutex_);
 
   const OperationParts& p_;
   NodeRevoker revoker_{p_};
@@ -119,6 +128,8 @@ class ConnectionFence {
   std::atomic<bool> used_;
   std::function<void(InodeId)> on_stale_;
   std::atomic<MonotonicTime> check_journals_until_{};
+  std::vector<NodeView> interrupted_;  ///< constant after find_interrupted()
+  std::once_flag resumed_;
   Mutex mutex_;
   std::map<InodeId, FileStamp> stamps_ GUARDED_BY(mutex_);  ///< of open stale nodes
   std::set<InodeId> overwritten_ GUARDED_BY(mutex_);

@@ -3,6 +3,7 @@
 #include <fcntl.h>
 #include <sys/xattr.h>
 
+#include <algorithm>
 #include <array>
 
 #include "base/clock.h"
@@ -41,26 +42,22 @@ void FencedSideFiles::mark(const std::string& path, ino_t renamed) {
   unsaved_[path] = value;
 }
 
-// Returns an empty string if the file has no mark.
-std::string FencedSideFiles::take_mark(const std::string& path) {
+// Returns an empty string if the file has no mark. `file` is a descriptor of `path`, or -1.
+std::string FencedSideFiles::read_mark(const std::string& path, int file) {
   {
     MutexLock lock(mutex_);
-    if (auto entry = unsaved_.extract(path)) return std::move(entry.mapped());
+    if (const auto entry = unsaved_.find(path); entry != unsaved_.end()) return entry->second;
   }
-  UniqueFd file;
   std::array<char, 512> value{};
-  if (p_.tree.open_file(path, O_RDONLY, 0, file) != 0) return {};
-  const ssize_t size = ::fgetxattr(file.get(), kMarkAttribute, value.data(), value.size());
-  if (size <= 0) return {};
-  (void)::fremovexattr(file.get(), kMarkAttribute);
-  return {value.data(), static_cast<std::size_t>(size)};
+  const ssize_t size = ::fgetxattr(file, kMarkAttribute, value.data(), value.size());
+  return size > 0 ? std::string(value.data(), static_cast<std::size_t>(size)) : std::string();
 }
 
 void FencedSideFiles::note(const std::string& database, const std::vector<NodeView>& nodes, ino_t renamed) {
-  for (const NodeView& node : nodes) {
-    const std::string& path = node.names->path;
-    if (path != database + "-wal" && path != database + "-journal") continue;
-    if (struct stat st{}; p_.tree.stat(path, st) == 0 && st.st_ino == node.backing_ino) mark(path, renamed);
+  for (const std::string& path : {database + "-wal", database + "-journal"}) {
+    struct stat st {};
+    if (p_.tree.stat(path, st) == 0 && std::ranges::count(nodes, st.st_ino, &NodeView::backing_ino) != 0)
+      mark(path, renamed);
   }
 }
 
@@ -73,12 +70,20 @@ void FencedSideFiles::remove(const std::string& database, ino_t arrived,
   for (const std::string& path : {database + "-wal", database + "-journal"}) {
     struct stat st {};
     if (p_.tree.stat(path, st) != 0 || !S_ISREG(st.st_mode)) continue;
-    const std::string mark = take_mark(path);
+    UniqueFd file;
+    (void)p_.tree.open_file(path, O_RDONLY, 0, file);
+    const std::string mark = read_mark(path, file.get());
+    if (mark.empty()) continue;
     const std::string identity = identify(path, st);
     const bool has_returned = arrived != 0 && mark == identity + std::to_string(arrived);
-    if (!mark.starts_with(identity) || has_returned) continue;
-    detach(path);
-    set_aside(path, st.st_size == 0);
+    if (mark.starts_with(identity) && !has_returned) {
+      detach(path);
+      set_aside(path, st.st_size == 0);
+    }
+    // The mark goes last, so that a request that is repeated after a crash still finds it.
+    (void)::fremovexattr(file.get(), kMarkAttribute);
+    MutexLock lock(mutex_);
+    unsaved_.erase(path);
   }
 }
 

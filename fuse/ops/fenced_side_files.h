@@ -34,7 +34,7 @@ class FencedSideFiles {
  private:
   std::string identify(const std::string& path, const struct stat& st) const;
   void mark(const std::string& path, ino_t renamed) EXCLUDES(mutex_);
-  std::string take_mark(const std::string& path) EXCLUDES(mutex_);
+  std::string read_mark(const std::string& path, int file) EXCLUDES(mutex_);
   void set_aside(const std::string& path, bool empty);
 
   const OperationParts& p_;

@@ -640,7 +640,8 @@ void FileOps::announce_opens() {
   const ObserverSwitch::Use observer(p_.observers);
   const std::unique_lock announcing(announce_mutex_);
   for (const OpenFile& file : p_.handles.list()) {
-    const auto node = p_.nodes.find(file.node);
+    auto node = p_.nodes.find(file.node);
+    if (node && node->stale) node->linked = false;  // its fence is about to take its name
     const bool known = !node || node->kind == FileKind::virtual_file || file.told == observer.generation();
     if (!known) observer->opened(with_handle(op_of_open(*node, file), file.id));
   }

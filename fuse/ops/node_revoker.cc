@@ -68,6 +68,8 @@ bool NodeRevoker::answer_getattr(Request& request, InodeId node) {
   struct stat st {};
   st.st_mode = S_IFIFO;
   request.attr(st, 0);
+  // A second revocation would look the name up again, and wait for the directory that its caller has locked.
+  p_.nodes.store_fence_complete(node);
   return true;
 }
 

@@ -34,6 +34,13 @@ enum class WriteState : std::uint32_t {
   discarded = 2,    ///< the file is in lost+found
 };
 
+/// How far ConnectionFence has got with a node. The node is stale in every state but `none`.
+enum class FenceState : std::uint8_t {
+  none = 0,
+  complete = 1,
+  begun = 2,  ///< clients may still write through passthrough, or to a database's side files
+};
+
 /// A node, indexed by slot. `used` is set last and cleared first. The generation persists in a free slot.
 struct NodeRecord {
   std::uint32_t generation;
@@ -46,7 +53,7 @@ struct NodeRecord {
   std::uint64_t lookups;    ///< incremented before the reply: may be too high, never too low
   std::int32_t backing_id;  ///< 0: none. Cleared before the id is closed
   NameRecord name;
-  std::uint8_t stale;
+  FenceState fence;
   std::uint8_t incarnation;
   std::uint32_t shown_counter;
   WriteState write_state;

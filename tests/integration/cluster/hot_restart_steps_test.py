@@ -53,7 +53,7 @@ class StepCase(ClusterCase):
         node.start()
         return node
 
-    def sweep(self, victim, operation, check, stride=1):
+    def sweep(self, victim, operation, check, stride=1, last_step=None):
         """Runs operation(step) with a kill before that step, and then check(step), until an operation has fewer steps."""
         counter = self.counters[victim.name]
         for step in itertools.count(1, stride):
@@ -70,7 +70,7 @@ class StepCase(ClusterCase):
             except Exception as error:
                 logs = "\n".join(node.log_tail(15) for node in self.nodes)
                 raise AssertionError(f"after a kill of the {victim.name} before step {step}: {error}\n{logs}") from error
-            if not killed:
+            if not killed or step == last_step:
                 self.assertGreater(step, 4, "the library has not counted the steps")
                 return
 
@@ -133,6 +133,80 @@ class StepCase(ClusterCase):
 class AtSomeSteps(StepCase):
     def test_forwarded_commit_on_the_primary(self):
         self.sweep_open_writer(self.primary, self.replica, stride=3)
+
+
+class FenceCase(StepCase):
+    """I11: the connections that an operation fences must not commit after it, wherever the worker has died."""
+
+    def setUp(self):
+        ClusterCase.setUp(self)
+        self.counters = {}
+
+    def sweep_fences(self, operation, rows, flags=(), last_step=None):
+        """operation(folder) changes folder/old/a.db, which has one row. `rows` maps the resulting names to their numbers of rows."""
+        primary = self.start("primary", None, flags=flags)
+        replica = self.start("replica", primary.url, flags=flags)
+        self.nodes, clients = (primary, replica), []
+        replica.wait_ready()
+
+        def prepare(step):
+            os.makedirs(primary.path(f"{step}/old"))
+            clients[:] = idle, writing = [self.connection_process(primary.path(f"{step}/old/a.db")) for _ in range(2)]
+            idle.execute("PRAGMA journal_mode=wal", "CREATE TABLE t(x)", "INSERT INTO t VALUES(1)")
+            # Without a sync, a commit on the native path sends no request that the node could refuse.
+            idle.execute("PRAGMA synchronous=NORMAL")
+            writing.execute("PRAGMA synchronous=NORMAL", "BEGIN", "INSERT INTO t VALUES(2)")
+            wait_same_position(primary, replica, f"{step}/old/a.db")
+
+        def check(step):
+            idle, writing = clients
+            self.assertRaises(sqlite3.OperationalError, writing.execute, "COMMIT")
+            self.assertRaises(sqlite3.OperationalError, idle.execute, "INSERT INTO t VALUES(3)")
+            for name, expected in rows.items():
+                name = f"{step}/{name}"
+                self.assertEqual((count(primary.path(name)), integrity(primary.path(name))), (expected, "ok"))
+                wait_same_position(primary, replica, name)
+                self.assertEqual(count(replica.path(name)), expected)
+            for client in clients:
+                client.kill()
+            prepare(step + 1)
+
+        prepare(1)
+        self.sweep(primary, lambda step: operation(primary.path(str(step))), check, last_step=last_step)
+
+    def sweep_renames(self, **options):
+        self.sweep_fences(lambda folder: os.rename(f"{folder}/old/a.db", f"{folder}/old/b.db"), {"old/b.db": 1}, **options)
+
+
+class FenceAtSomeSteps(FenceCase):
+    def test_rename(self):
+        self.sweep_renames(last_step=24)  # the fence comes early
+
+
+class FenceAtEveryStep(FenceCase):
+    def test_rename(self):
+        self.sweep_renames()
+
+    def test_rename_on_the_plain_path(self):
+        self.sweep_renames(flags=["--io", "plain"])
+
+    def test_directory_rename_with_a_quorum(self):
+        self.sweep_fences(lambda folder: os.rename(f"{folder}/old", f"{folder}/new"), {"new/a.db": 1}, FLAGS)
+
+    def test_removal(self):
+        self.sweep_fences(lambda folder: os.unlink(f"{folder}/old/a.db"), {})
+
+    def test_copy_over_the_database(self):
+        original = self.database_file("original.db", rows=50, journal_mode="wal")
+        self.sweep_fences(lambda folder: subprocess.run(["cp", original, f"{folder}/old/a.db"], check=True, timeout=60), {"old/a.db": 50})
+
+    def test_removal_and_copy(self):
+        def replace(folder):
+            os.unlink(f"{folder}/old/a.db")
+            shutil.copyfile(original, f"{folder}/old/a.db")
+
+        original = self.database_file("original.db", rows=50, journal_mode="wal")
+        self.sweep_fences(replace, {"old/a.db": 50})
 
 
 class StuckWorker(ClusterCase):

@@ -109,7 +109,7 @@ class ExpiryCase(ElectedCase):
         wait_until(lambda: all(one.status()["adopted"] > epoch for one in self.nodes), 60, "all nodes adopt the next epoch")
         content = self.agreed_content(folder)
         self.assertIn(content, [after] if has_succeeded and sync == "quorum" else [before, after])
-        self.assertNotRegex(node.log_tail(200), "ended with status|killed by signal (?!9)")
+        self.assertNotRegex(node.log_tail(200), "ended with status|killed by signal (?!9)|cannot become a replica")
 
         for name in content:  # the former primary can write its WALs again
             with contextlib.closing(connect(self.primary().path(f"{folder}/{name}"), timeout=60)) as db:
