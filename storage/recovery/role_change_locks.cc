@@ -39,6 +39,12 @@ sqlite::HeaderState read_index(int mount_shm, sqlite::WalIndexHeader& header) {
   return read.has_error() ? sqlite::HeaderState::invalid : sqlite::read_header(bytes.data(), header);
 }
 
+// A client's change of a name keeps its directory locked while it waits for the role change, so a lookup in
+// that directory would wait until the change has timed out.
+Result<std::unique_ptr<LiveFiles>> open_files(MountAccess& access, const std::string& name) {
+  return LiveFiles::open(access, name, LiveFiles::Lookup::direct);
+}
+
 bool is_lock_timeout(const Error& error) {
   return error.code == Errc::busy || error.code == Errc::deadline;
 }
@@ -98,7 +104,7 @@ Result<LockedFiles> RoleChangeLocks::try_hold(const std::string& name, Monotonic
 
 Result<LockedFiles> RoleChangeLocks::hold_file(const std::string& name, MonotonicTime deadline) {
   LockedFiles held;
-  TRY_ASSIGN(held.files, LiveFiles::open(access_, name));
+  TRY_ASSIGN(held.files, open_files(access_, name));
   const int wait_ms = ms_until(deadline, kExclusiveWaitMs);
   std::array<std::byte, sqlite::kHeadSize> head{};
   (void)read_full(held.files->database(), 0, head, name);  // a shorter file has no connection in WAL mode
@@ -141,7 +147,7 @@ Result<LockedFiles> RoleChangeLocks::hold_live(const std::string& name, Monotoni
     TRY_ASSIGN(const bool connected, ofd_is_locked(shm.get(), static_cast<std::uint64_t>(ShmLock::dms), 1));
     if (!connected) return make_error(Errc::not_found, name + ": no client is connected");
   }
-  TRY_ASSIGN(auto files, LiveFiles::open(access_, name));
+  TRY_ASSIGN(auto files, open_files(access_, name));
   TRY(files->lock_shared(ms_until(deadline, kExclusiveWaitMs)));
   return join_clients(name, std::move(files), deadline);
 }
