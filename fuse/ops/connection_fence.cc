@@ -50,8 +50,13 @@ void ConnectionFence::set_directories(std::string mountpoint, std::string lost_f
 // ---- hot restart ----
 
 void ConnectionFence::find_interrupted() {
-  interrupted_ = p_.nodes.stale_nodes();
-  std::erase_if(interrupted_, [](const NodeView& node) { return !node.linked; });
+  open_at_restart_ = p_.nodes.stale_nodes();
+  std::ranges::copy_if(open_at_restart_, std::back_inserter(interrupted_), &NodeView::linked);
+  for (const NodeView& file : interrupted_) {
+    for (const char* suffix : {"-wal", "-journal"})
+      if (const auto side = node_at(file.names->path + suffix); has_connections(side))
+        open_at_restart_.push_back(*side);
+  }
 }
 
 void ConnectionFence::resume() {
@@ -66,7 +71,7 @@ void ConnectionFence::resume() {
 }
 
 // A connection whose database file is stale can still commit to its WAL. The resent request cannot stop that:
-// it finds no connection on a stale node, and a node that steps down refuses it.
+// has_connections() ignores stale nodes, and a primary that is stepping down does not run the request.
 void ConnectionFence::complete_interrupted() {
   const ObserverSwitch::Use observer(p_.observers);
   const auto is_side = [](const NodeView& node) {
@@ -80,13 +85,15 @@ void ConnectionFence::complete_interrupted() {
     Fenced fenced{file.names->path};
     LOG_INFO("{}: completing the interrupted fence of its connections, which must be reopened",
              fenced.database);
+    check_journals_until_ = monotonic_now() + kLateJournalWindow;
     make_stale(file);
     fence_side_files(fenced, [&](const NodeView& side, FileKind) {
       return observer->changes_side_files() ? side.opens != 0 : has_connections(side);
     });
-    // Only a primary that continues will let the resent request remove or replace the database.
+    // If this is still the primary, the resent request may remove or replace the database. The marks have no
+    // effect unless other content takes its name.
     if (observer->tree_access() == Observer::TreeAccess::writable)
-      side_files_.note(fenced.database, p_.nodes.stale_nodes(), 0);
+      side_files_.note(fenced.database, open_at_restart_, 0);
     fenced.nodes.push_back(std::move(file));
     observer->disconnected(fenced.database);
     finish(fenced);
@@ -168,9 +175,12 @@ std::set<std::string> ConnectionFence::connected_below(const std::string& direct
 
 int ConnectionFence::run(const ObserverSwitch::Use& observer, const Op& op, FunctionRef<int()> perform) {
   if (op.own || op.unlinked) return observer->run(op, perform);
-  // Other operations must not wait here, because a fence needs a free FUSE worker.
+  // Wait only if the operation may touch the files of an interrupted fence. The wait can block a FUSE worker,
+  // and resume() needs one to revoke a WAL.
   const auto is_affected = [&op](const NodeView& node) {
-    return op.kind == OpKind::rename || node.names->database == op.database;
+    const std::string& database = node.names->database;
+    return database.starts_with(op.path) || op.path.starts_with(database) ||
+           op.new_path.starts_with(database);
   };
   if (std::ranges::any_of(interrupted_, is_affected)) resume();
   if (op.kind == OpKind::rename) {  // SQLite never renames or replaces these files
@@ -265,8 +275,8 @@ int ConnectionFence::rename_directory(const Op& op, FunctionRef<int()> perform, 
   return 0;
 }
 
-// `op` empties a file that has content.
-bool ConnectionFence::ends_connections(const Op& op) const {
+// `op` must truncate a file with content to size 0.
+bool ConnectionFence::truncation_needs_fence(const Op& op) const {
   if (op.file == FileKind::shm || !has_connections(node_at(op.path))) return false;
   const auto file = node_at(op.database);
   if (!file || !has_connections(file)) return false;  // the side file is open only for a copy
@@ -281,13 +291,14 @@ int ConnectionFence::truncate(const Op& op, FunctionRef<int()> perform, std::vec
   const std::string database(op.database);
   struct stat st {};
   if (op.size != 0 || database.empty() || p_.tree.stat(std::string(op.path), st) != 0) return perform();
-  if (st.st_size != 0 && ends_connections(op)) {
+  if (st.st_size != 0 && truncation_needs_fence(op)) {
     fenced.push_back(begin(database));
     if (op.file == FileKind::database) side_files_.note(database, fenced.back().nodes, 0);
   }
   const int rc = perform();
   if (rc != 0 || op.file != FileKind::database) return rc;
-  // After a hot restart, the request finds no connections, but their side files are marked.
+  // After a hot restart, the request finds no connections, but their side files are marked. Passing the
+  // file's inode spares a WAL that was marked although its database stayed (disconnect_from_wal()).
   if (remove_leftovers(database, fenced.empty() ? st.st_ino : 0) && fenced.empty())
     fenced.push_back({database});
   return 0;
@@ -503,7 +514,8 @@ ConnectionFence::Fenced ConnectionFence::begin(const std::string& database, Hand
   return fenced;
 }
 
-// Call it before the database's file changes, because complete_interrupted() finds the side files by name.
+// Call it before the database's file changes. The next process could otherwise fence the side files of a new
+// database with that name.
 void ConnectionFence::store_complete(const Fenced& fenced) {
   for (const NodeView& node : fenced.nodes) p_.nodes.store_fence_complete(node.id);
 }
@@ -580,13 +592,20 @@ void ConnectionFence::reopen(NodeView& node) const {
 void ConnectionFence::replace_index(const NodeView& index) {
   const std::string& path = index.names->path;
   struct stat st {};
-  if (p_.tree.stat(path, st) != 0 || st.st_ino != index.backing_ino) return;
-  const bool hidden = p_.hidden != nullptr && p_.hidden->hide(p_.tree, path, index.id) == 0;
-  if (hidden) p_.nodes.set_hidden(index.id);
-  if (const int err = hidden ? 0 : p_.tree.unlink(path); err != 0)
-    LOG_ERROR("{}", errno_error("remove " + path, err).to_string());
+  // The previous process may have died before it had created the new file, or set its permissions.
+  const bool was_hidden = index.stale && index.hidden;
+  if (was_hidden) {
+    if (!index.file || ::fstat(index.file->fd.get(), &st) != 0) return;
+  } else {
+    if (p_.tree.stat(path, st) != 0 || st.st_ino != index.backing_ino) return;
+    const bool hidden = p_.hidden != nullptr && p_.hidden->hide(p_.tree, path, index.id) == 0;
+    if (hidden) p_.nodes.set_hidden(index.id);
+    if (const int err = hidden ? 0 : p_.tree.unlink(path); err != 0)
+      LOG_ERROR("{}", errno_error("remove " + path, err).to_string());
+  }
   UniqueFd fd;
-  if (p_.tree.open_file(path, O_RDWR | O_CREAT | O_EXCL, 0600, fd) != 0) return;  // SQLite creates it
+  const int flags = O_RDWR | O_CREAT | (was_hidden ? 0 : O_EXCL);
+  if (p_.tree.open_file(path, flags, 0600, fd) != 0) return;  // SQLite creates it
   (void)p_.tree.chown(path, st.st_uid, st.st_gid);
   (void)p_.tree.chmod(path, st.st_mode & 0777);
 }
@@ -597,7 +616,7 @@ void ConnectionFence::file_created(const std::string& path) {
   if (used_ || !side_file(path)) remove_leftovers(path, 0);  // every rollback commit creates a side file
 }
 
-// Returns true if there were any.
+// Returns true if it has found a marked WAL or journal to set aside.
 bool ConnectionFence::remove_leftovers(const std::string& database, ino_t arrived) {
   bool has_removed = false;
   side_files_.remove(database, arrived, [&](const std::string& path) {

@@ -107,7 +107,7 @@ class ConnectionFence {
   int rename(const ObserverSwitch::Use& observer, const Op& op, FunctionRef<int()> perform,
              std::vector<Fenced>& fenced);
   int rename_directory(const Op& op, FunctionRef<int()> perform, std::vector<Fenced>& fenced);
-  bool ends_connections(const Op& op) const;
+  bool truncation_needs_fence(const Op& op) const;
   int truncate(const Op& op, FunctionRef<int()> perform, std::vector<Fenced>& fenced);
   Fenced begin(const std::string& database, Handles handles = Handles::clients);
   void fence_side_files(Fenced& fenced, FunctionRef<bool(const NodeView&, FileKind)> is_in_use);
@@ -128,7 +128,10 @@ class ConnectionFence {
   std::atomic<bool> used_;
   std::function<void(InodeId)> on_stale_;
   std::atomic<MonotonicTime> check_journals_until_{};
-  std::vector<NodeView> interrupted_;  ///< constant after find_interrupted()
+  // Both are constant after find_interrupted().
+  std::vector<NodeView> interrupted_;
+  /// The files of fenced connections, which may close them before resume() can mark their WALs and journals.
+  std::vector<NodeView> open_at_restart_;
   std::once_flag resumed_;
   Mutex mutex_;
   std::map<InodeId, FileStamp> stamps_ GUARDED_BY(mutex_);  ///< of open stale nodes

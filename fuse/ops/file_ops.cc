@@ -641,7 +641,7 @@ void FileOps::announce_opens() {
   const std::unique_lock announcing(announce_mutex_);
   for (const OpenFile& file : p_.handles.list()) {
     auto node = p_.nodes.find(file.node);
-    if (node && node->stale) node->linked = false;  // its fence is about to take its name
+    if (node && node->stale) node->linked = false;  // ConnectionFence is about to unlink it
     const bool known = !node || node->kind == FileKind::virtual_file || file.told == observer.generation();
     if (!known) observer->opened(with_handle(op_of_open(*node, file), file.id));
   }

@@ -68,7 +68,8 @@ bool NodeRevoker::answer_getattr(Request& request, InodeId node) {
   struct stat st {};
   st.st_mode = S_IFIFO;
   request.attr(st, 0);
-  // A second revocation would look the name up again, and wait for the directory that its caller has locked.
+  // Record this at once. If the next process revoked the node again, its stat would wait for the directory
+  // that the resent request has locked.
   p_.nodes.store_fence_complete(node);
   return true;
 }

@@ -58,7 +58,7 @@ Result<Renames> find_unlisted(Store& store, const std::string& from, const std::
 
 // If the lease has expired during a hot restart, every WAL is immutable until the node has locked its
 // database (I6). The WAL of a renamed or replaced database needs no lock, because the mount fenced its
-// connections before it renamed the file (I11). If the flag stays, the caller's change reports the error.
+// connections before it renamed the file (I11). If this fails, the caller's open or rename reports it.
 void make_fenced_wal_mutable(const Store& store, const std::string& name) {
   (void)set_immutable(store.backing_path(name) + "-wal", false);
 }

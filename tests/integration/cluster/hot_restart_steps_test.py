@@ -160,8 +160,9 @@ class FenceCase(StepCase):
 
         def check(step):
             idle, writing = clients
-            self.assertRaises(sqlite3.OperationalError, writing.execute, "COMMIT")
-            self.assertRaises(sqlite3.OperationalError, idle.execute, "INSERT INTO t VALUES(3)")
+            for client, statement in ((writing, "COMMIT"), (idle, "INSERT INTO t VALUES(3)")):
+                self.assertRaisesRegex(sqlite3.OperationalError, "^(?!database is locked)", client.execute, statement)
+            self.assertEqual(os.path.exists(primary.path(f"{step}/old/a.db")), "old/a.db" in rows)
             for name, expected in rows.items():
                 name = f"{step}/{name}"
                 self.assertEqual((count(primary.path(name)), integrity(primary.path(name))), (expected, "ok"))
@@ -173,6 +174,7 @@ class FenceCase(StepCase):
 
         prepare(1)
         self.sweep(primary, lambda step: operation(primary.path(str(step))), check, last_step=last_step)
+        self.assertIn("completing the interrupted fence", primary.log_tail(10000))
 
     def sweep_renames(self, **options):
         self.sweep_fences(lambda folder: os.rename(f"{folder}/old/a.db", f"{folder}/old/b.db"), {"old/b.db": 1}, **options)

@@ -109,10 +109,11 @@ class ExpiryCase(ElectedCase):
         wait_until(lambda: all(one.status()["adopted"] > epoch for one in self.nodes), 60, "all nodes adopt the next epoch")
         content = self.agreed_content(folder)
         self.assertIn(content, [after] if has_succeeded and sync == "quorum" else [before, after])
-        self.assertNotRegex(node.log_tail(200), "ended with status|killed by signal (?!9)|cannot become a replica")
+        self.assertNotRegex(node.log_tail(200), "ended with status|killed by signal (?!9)|cannot become a replica|cannot make the WALs immutable")
 
-        for name in content:  # the former primary can write its WALs again
-            with contextlib.closing(connect(self.primary().path(f"{folder}/{name}"), timeout=60)) as db:
+        primary = wait_until(self.primary, 60, "all nodes are ready")
+        for name in content:  # the former primary must apply this commit to a WAL that was immutable
+            with contextlib.closing(connect(primary.path(f"{folder}/{name}"), timeout=60)) as db:
                 db.execute("INSERT INTO t VALUES(3)")
         self.assertEqual(self.agreed_content(folder), {name: rows + 1 for name, rows in content.items()})
         while self.connections:
