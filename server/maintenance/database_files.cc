@@ -1,7 +1,9 @@
 #include "server/maintenance/database_files.h"
 
+#include <poll.h>
 #include <sqlite3.h>
 #include <sys/stat.h>
+#include <unistd.h>
 
 #include <array>
 #include <memory>
@@ -117,6 +119,12 @@ Result<void> match_page_size(sqlite3* source, sqlite3* destination, const std::s
                   name, to, from));
 }
 
+// The worker is the only reader of this process's standard error (run_process()).
+bool has_worker_ended() {
+  pollfd pipe{STDERR_FILENO, 0, 0};
+  return ::poll(&pipe, 1, 0) > 0 && (pipe.revents & POLLERR) != 0;
+}
+
 Result<void> restore_in_transaction(const std::string& destination) {
   TRY_ASSIGN(const Db from,
              open_db(sandbox::kSourceUri, SQLITE_OPEN_READONLY | SQLITE_OPEN_URI, "the imported file"));
@@ -125,7 +133,10 @@ Result<void> restore_in_transaction(const std::string& destination) {
   TRY(match_page_size(from.get(), to.get(), destination));
   sqlite3_backup* backup = sqlite3_backup_init(to.get(), "main", from.get(), "main");
   if (backup == nullptr) return sqlite_error(to.get(), sqlite3_errcode(to.get()), "restore " + destination);
-  const int step = sqlite3_backup_step(backup, -1);
+  int step = sqlite3_backup_step(backup, 0);  // takes the write lock, and keeps it
+  // If the worker has died during the wait, the import has reported a failure. It must not erase the commits
+  // that clients have made since.
+  if (step == SQLITE_OK) step = has_worker_ended() ? SQLITE_ABORT : sqlite3_backup_step(backup, -1);
   const int finish = sqlite3_backup_finish(backup);
   if (step != SQLITE_DONE)
     return sqlite_error(finish == SQLITE_OK ? nullptr : to.get(), step, "restore " + destination);

@@ -1,4 +1,4 @@
-"""API and file requests that last while the node changes its role."""
+"""API and file requests that last while the node changes its role or its worker."""
 
 import concurrent.futures
 import contextlib
@@ -7,6 +7,25 @@ import os
 import threading
 
 from cases import ClusterCase, as_root, connect, wait_until
+from nodes import SupervisedNode, child_of, has_exited
+
+
+class HotRestart(ClusterCase):
+    def test_import_that_has_failed_does_not_erase_later_commits(self):
+        node = self.node("primary", node_class=SupervisedNode)
+        source = self.database_file("source.db")
+        writer = self.connection_process(node.path("app.db"))
+        writer.execute("PRAGMA journal_mode=wal", "CREATE TABLE t(x)", "BEGIN", "INSERT INTO t VALUES('kept')")
+        upload = http.client.HTTPConnection(node.host, node.port, timeout=60)
+        self.addCleanup(upload.close)
+        with as_root(), open(source, "rb") as file:
+            upload.request("POST", "/v1/databases/app.db/import?replace=1", file.read())
+        helper = wait_until(lambda: child_of(node.worker(), "internal-restore"), 30, "the import begins")
+        node.wait_worker(after=node.kill_worker())
+        self.assertRaises(OSError, upload.getresponse)
+        writer.execute("COMMIT")
+        wait_until(lambda: has_exited(helper), 30, "the import's process ends")
+        self.assertEqual(writer.execute("SELECT * FROM t"), [("kept",)])
 
 
 class Handoff(ClusterCase):
