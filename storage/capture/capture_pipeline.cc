@@ -532,7 +532,7 @@ Result<int> CapturePipeline::remove_shm(FunctionRef<int()> perform) {
   wal_.note_backfilled();
   const bool live = files_.liveness() == Liveness::live;
   const int rc = perform();
-  if (rc == 0) files_.set_shm_state(live ? ShmState::closing : ShmState::absent);
+  if (rc == 0) live ? wal_.begin_closing() : files_.set_shm_state(ShmState::absent);
   return rc;
 }
 

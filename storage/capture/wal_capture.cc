@@ -119,8 +119,24 @@ void WalCapture::forget() {
   all_backfilled_ = false;
 }
 
+void WalCapture::begin_closing() {
+  files_.set_shm_state(ShmState::closing);
+  last_commit_at_closing_ = last_commit_in_wal(files_, cursor_.position());
+}
+
+// SQLite holds the EXCLUSIVE lock when it removes the -shm. But so does a connection that has changed to
+// locking_mode=EXCLUSIVE, which goes on committing if another program removes the file.
+bool WalCapture::has_commit_since_closing() const {
+  const auto last = last_commit_in_wal(files_, cursor_.position());
+  return last && last->frame != 0 && last != last_commit_at_closing_;
+}
+
 Result<void> WalCapture::capture(Trigger trigger) {
   if (files_.wal() == nullptr) return {};
+  if (files_.shm_state() == ShmState::closing && has_commit_since_closing()) {
+    files_.cancel_closing();  // the connection's wal-index is now a private one
+    all_backfilled_ = false;
+  }
   const Liveness liveness = files_.liveness();
   if (liveness == Liveness::unknown)
     return trigger == Trigger::tail ? Result<void>() : busy(kLivenessUnknown);
@@ -321,7 +337,7 @@ Result<bool> WalCapture::has_work() {
     if (index.header.mx_frame == 0) return has_lost_all(index.header, cursor_.position());
     return !cursor_.tracks(index.header.salts) || index.header.mx_frame != cursor_.position().frame;
   }
-  if (files_.shm_state() == ShmState::closing) return false;
+  if (files_.shm_state() == ShmState::closing) return has_commit_since_closing();
   if (chain_unverified_) return true;
   const auto header = sqlite::read_wal_header(*files_.wal());
   if (header.has_error()) return cursor_.first_unsalted() != 0;

@@ -73,6 +73,8 @@ class WalCapture {
   Result<bool> check_backfill(std::uint64_t begin, std::uint64_t end);
   /// Records whether all captured frames are backfilled. Call before the -shm or the frames disappear.
   void note_backfilled();
+  /// Enters ShmState::closing. Call after the removal of an -shm that was in use.
+  void begin_closing();
   bool is_backfilled() const { return all_backfilled_ || !cursor_.has_frames(); }
   /// Makes a change set that reverts the captured frames that were lost with the WAL, if any.
   Result<void> wal_removed();
@@ -86,6 +88,7 @@ class WalCapture {
  private:
   Result<void> capture_live(const IndexState& index, Trigger trigger);
   Result<void> capture_dead(Trigger trigger);
+  bool has_commit_since_closing() const;
   Result<void> verify_chain(const sqlite::WalHeader& header);
   Result<bool> chain_continues();
   Result<bool> note_unsalted(const sqlite::WalScan& scan);
@@ -116,6 +119,7 @@ class WalCapture {
   PendingCommit pending_;
   /// The pages that check_backfill() found to differ, with their logged checksums at that time.
   std::map<Pgno, Checksum> mispredicted_;
+  std::optional<sqlite::WalPosition> last_commit_at_closing_;
   bool chain_unverified_ = false;    ///< the cursor comes from a wal-index or the log, not from a scan
   bool may_be_unpublished_ = false;  ///< after a hot restart, until restore_pending() has seen the wal-index
   bool all_backfilled_ = false;

@@ -368,6 +368,22 @@ class WalIndex(IdentityCase):
             wait_same_position(primary, replica, "a.db")
             self.assertEqual([reader.process.poll() for reader in readers], [None, None])
 
+    def test_exclusive_connection_is_replicated_after_the_removal_of_its_index(self):
+        for sync in ("async", "2"):
+            primary = self.node("primary-" + sync, extra=["--sync", sync])
+            replica = self.node("replica-" + sync, primary)
+            replica.wait_ready()
+            client = self.connection_process(primary.path("a.db"))
+            client.execute("PRAGMA journal_mode=wal", "CREATE TABLE t(x)", "PRAGMA locking_mode=EXCLUSIVE", "INSERT INTO t VALUES(1)")
+            os.unlink(primary.path("a.db-shm"))
+            client.execute("INSERT INTO t VALUES(randomblob(30000))")
+            wait_same_position(primary, replica, "a.db")
+            self.assertEqual(self.connection_process(replica.path("a.db")).value("SELECT count(*) FROM t"), 2)
+            client.close()
+            wait_same_position(primary, replica, "a.db")
+            for node in (primary, replica):
+                node.verify("a.db")
+
     def test_truncation_is_refused_while_it_is_mapped(self):
         primary, replica = self.pair()
         self.replicated(primary, replica, mode="wal")
