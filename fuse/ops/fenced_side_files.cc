@@ -30,9 +30,13 @@ std::string FencedSideFiles::identify(const std::string& path, const struct stat
 void FencedSideFiles::mark(const std::string& path, ino_t renamed) {
   struct stat st {};
   if (p_.tree.stat(path, st) != 0) return;
-  const std::string value = identify(path, st) + std::to_string(renamed);
   UniqueFd file;
   int err = p_.tree.open_file(path, O_RDONLY, 0, file);
+  // An earlier copy can have the same size and time. If the user restored it, cp -p would reproduce the
+  // marked identity, and rsync would skip the file. rsync compares whole seconds.
+  const std::array times{timespec{0, UTIME_OMIT}, timespec{st.st_mtim.tv_sec + 1, st.st_mtim.tv_nsec}};
+  if (err == 0 && ::futimens(file.get(), times.data()) == 0) st.st_mtim = times[1];
+  const std::string value = identify(path, st) + std::to_string(renamed);
   if (err == 0 && ::fsetxattr(file.get(), kMarkAttribute, value.data(), value.size(), 0) != 0) err = errno;
   if (err == 0) return;
   LOG_WARN("{}; remove that file before a new database takes the name after a restart",

@@ -2,7 +2,8 @@
 // the database's name, because the user may still move or copy it to the database's new location.
 //
 // An extended attribute of the backing file marks it, so that the mark survives restarts and renames of its
-// directory. The mark no longer applies once the file has been written or renamed.
+// directory. The mark no longer applies once the file has been written or renamed. Marking a file
+// advances its modification time by a second.
 #pragma once
 
 #include <map>

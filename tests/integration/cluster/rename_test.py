@@ -368,6 +368,21 @@ class LeftoverWal(RenameCase):
         self.rename(primary, "a.db", "b.db")
         self.assert_replicated(primary, replica, {"b.db": 2})
 
+    def test_restored_wal_is_kept_although_the_leftover_had_its_size_and_time(self):
+        primary, replica = self.pair()
+        self.create(primary, "a.db", 1)
+        client = self.connection_process(primary.path("a.db"))
+        client.execute("INSERT INTO t(text) VALUES('only in the WAL')")
+        copies = [shutil.copy2(primary.path(name), self.root) for name in ("a.db-wal", "a.db")]
+        os.unlink(primary.path("a.db"))
+        client.kill()
+        self.assertNotEqual(int(os.path.getmtime(copies[0])), int(os.path.getmtime(primary.path("a.db-wal"))), "rsync would skip it")
+        for copy in copies:
+            shutil.copy2(copy, primary.mount)
+        self.assertEqual(count(primary.path("a.db")), 2)
+        wait_same_position(primary, replica, "a.db")
+        self.assertEqual(count(replica.path("a.db")), 2)
+
     def test_wal_of_a_removed_database_is_not_applied_to_its_successor(self):
         primary = self.node("primary", extra=FORWARD)
         replica = self.node("replica", primary, FORWARD)
