@@ -10,6 +10,7 @@
 #include "base/log.h"
 #include "base/os.h"
 #include "fuse/files/kind.h"
+#include "fuse/ops/name_resolver.h"
 #include "storage/sqlite/database_format.h"
 #include "storage/sqlite/wal_index.h"
 
@@ -605,7 +606,11 @@ void ConnectionFence::replace_index(const NodeView& index) {
   }
   UniqueFd fd;
   const int flags = O_RDWR | O_CREAT | (was_hidden ? 0 : O_EXCL);
-  if (p_.tree.open_file(path, flags, 0600, fd) != 0) return;  // SQLite creates it
+  {
+    // A cold start does not repeat these steps, so the file must have its owner from the beginning.
+    const CreatingAs owner({.parent = {}, .name = {}, .uid = st.st_uid, .gid = st.st_gid});
+    if (p_.tree.open_file(path, flags, 0600, fd) != 0) return;  // SQLite creates it
+  }
   (void)p_.tree.chown(path, st.st_uid, st.st_gid);
   (void)p_.tree.chmod(path, st.st_mode & 0777);
 }
