@@ -13,7 +13,6 @@ import urllib.error
 import urllib.request
 
 from cases import integrity, wait_same_position, wait_until
-from cluster_nodes import SupervisedClusterNode
 from forwarding_test import ForwardingCase, query
 from nodes import DIE_WITH_PARENT, PATIENCE, TestFailure, free_port
 
@@ -84,7 +83,7 @@ class UnmodifiedCase(ForwardingCase):
     def setUp(self):
         super().setUp()
         self.acknowledged = []
-        self.nodes = self.elected_trio("--sync", "quorum", node_class=SupervisedClusterNode, add_flags=self.node_flags)
+        self.nodes = self.elected_trio("--sync", "quorum", add_flags=self.node_flags)
         self.addCleanup(self.print_logs)
         for node in self.nodes:
             node.home = os.path.join(self.root, node.name + "-home")

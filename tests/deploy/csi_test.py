@@ -13,9 +13,9 @@ import unittest
 
 import grpc
 
-from cluster_nodes import Etcd, Loopback, SupervisedClusterNode
+from cluster_nodes import ClusterNode, Etcd, Loopback
 from csi_plugin import Plugin, children, field, in_container, signal_container
-from nodes import SupervisedNode, child_of, is_mounted, wait_until
+from nodes import Node, child_of, is_mounted, wait_until
 from shell import BUILD, PROGRAMS, attempt, run
 from users import ROOT, USER
 
@@ -230,7 +230,7 @@ class Sidecars(PluginCase):
         store = Etcd(network, self.root)
         self.addCleanup(store.kill)
         store.start()
-        nodes = [SupervisedClusterNode(BINARY, self.root, network, store, number, ["--sync=quorum"]) for number in range(3)]
+        nodes = [ClusterNode(BINARY, self.root, network, store, number, ["--sync=quorum"]) for number in range(3)]
         for node in nodes:
             node.extra += ["--members", ",".join(member.url for member in nodes)]
             self.start(node)
@@ -239,7 +239,7 @@ class Sidecars(PluginCase):
         return sorted(nodes, key=lambda node: not node.is_primary())
 
     def test_hot_restart_and_stop_need_no_plugin(self):
-        node = self.start(SupervisedNode(BINARY, self.root, "node"))
+        node = self.start(Node(BINARY, self.root, "node"))
         self.plugin.kill()
         with Client(node) as db:
             db.execute("PRAGMA journal_mode=WAL; CREATE TABLE t(x)")
@@ -260,7 +260,7 @@ class Sidecars(PluginCase):
             self.assertEqual(db.execute("SELECT count(*) FROM t"), "3")
 
     def test_connection_fails_after_its_sidecar_was_killed(self):
-        node = self.start(SupervisedNode(BINARY, self.root, "node"))
+        node = self.start(Node(BINARY, self.root, "node"))
         with Client(node) as db:
             db.execute("PRAGMA journal_mode=WAL; PRAGMA synchronous=OFF; CREATE TABLE t(x); INSERT INTO t VALUES(1);"
                        "BEGIN; INSERT INTO t VALUES(2)")
@@ -274,7 +274,7 @@ class Sidecars(PluginCase):
             self.assertEqual(db.execute("SELECT x FROM t"), "1")
 
     def test_application_cannot_lock_its_sidecar_out(self):
-        node = self.start(SupervisedNode(BINARY, self.root, "node"))
+        node = self.start(Node(BINARY, self.root, "node"))
         run(f"""cd {node.mount}; mkdir directory; sqlite3 directory/app.db 'CREATE TABLE t(x)'; chmod 444 directory/app.db; chmod 0 directory
                 umask 777; echo text | dd of=file conv=fsync""", prefix=in_container())
         signal_container(node.process)

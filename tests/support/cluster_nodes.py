@@ -3,11 +3,10 @@
 import json
 import os
 import shutil
-import signal
 import subprocess
 import urllib.request
 
-from nodes import DIE_WITH_PARENT, Supervised, Node, TestFailure, wait_until
+from nodes import DIE_WITH_PARENT, Node, TestFailure, wait_until
 from users import as_root
 
 PORT = 20202
@@ -106,16 +105,3 @@ class ClusterNode(Node):
         done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
         if done.returncode != 0:
             raise TestFailure(f"{self.name}: {' '.join(command[1:])}: {done.stderr}")
-
-
-class SupervisedClusterNode(Supervised, ClusterNode):
-    """A ClusterNode with a supervisor."""
-
-    def suspend(self):
-        """Suspends both processes. The supervisor goes first because it would replace a suspended worker."""
-        super().suspend()
-        self.kill_worker(signal.SIGSTOP)
-
-    def resume(self):
-        self.kill_worker(signal.SIGCONT)
-        super().resume()

@@ -45,6 +45,9 @@ def user_prefix(user):
     return [*DIE_WITH_PARENT, "--reuid", str(user), "--regid", str(user), "--clear-groups"]
 
 
+# Nodes get only the flags that a test asks for, so they have hot restart unless it passes these.
+WITHOUT_HOT_RESTART = ["--hot-restart=false"]
+
 # The I/O path that every node takes: "native", "plain", "auto"; empty: the node's own default.
 IO_PATH = os.environ.get("SLUICE_TEST_IO", "")
 
@@ -169,8 +172,6 @@ class Node:
     owner = None
     # The credentials of request(): an ssl.SSLContext and a token.
     tls = token = None
-    # The mixin Supervised uses the default instead.
-    supervision = ["--hot-restart=false"]
 
     @as_root()
     def __init__(self, binary, root, name, primary_url=None, extra=(), user=None):
@@ -222,7 +223,7 @@ class Node:
         command = [self.binary, "mount", "--data", self.data, "--listen", f"{self.host}:{self.port}"]
         if self.primary_url:
             command += ["--primary-url", self.primary_url]
-        command += self.supervision + self.owner_flags() + self.extra + [self.mount]
+        command += self.owner_flags() + self.extra + [self.mount]
         with open(self.log_path, "ab") as log:
             log.write(f"==== {time.monotonic():.6f} {' '.join(command)}\n".encode())
             log.flush()
@@ -276,7 +277,7 @@ class Node:
         return pid
 
     def suspend(self):
-        """Sends SIGSTOP to the worker, and returns once it has stopped."""
+        """Sends SIGSTOP to the worker, and returns once it has stopped. The supervisor replaces such a worker after 30 s."""
         pid = self.kill_worker(signal.SIGSTOP)
 
         def stopped():
@@ -494,13 +495,3 @@ def child_of(parent, command):
         if len(words) > 1 and words[1] == command.encode():
             return int(child)
     return None
-
-
-class Supervised:
-    """Node mixin that leaves hot restart on, which is the default."""
-
-    supervision = []
-
-
-class SupervisedNode(Supervised, Node):
-    """A Node with hot restart."""

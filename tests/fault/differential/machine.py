@@ -142,7 +142,7 @@ def with_rules(machine_class):
 
 def configuration(*replica_writes):
     return initialize(lease=one_of("static", "etcd", "etcd"), sync=one_of("async", "async", "2"), replica_writes=one_of(*replica_writes),
-                      hot_restart=one_of(False, False, True), wait_for_replica=st.booleans(), _padding=PADDING)
+                      hot_restart=one_of(True, True, False), wait_for_replica=st.booleans(), _padding=PADDING)
 
 
 @with_rules

@@ -3,15 +3,16 @@
 import os
 import subprocess
 
-from nodes import PATIENCE, Node, SupervisedNode, TestFailure, wait_until
+from nodes import PATIENCE, WITHOUT_HOT_RESTART, Node, TestFailure, wait_until
 
 
 class Pair:
     """`etcd` is the lease store, or None for a static lease. `flags` apply to both nodes."""
 
     def __init__(self, binary, root, etcd, hot_restart, flags):
-        node_class = SupervisedNode if hot_restart else Node
-        self.nodes = [node_class(binary, root, name, extra=["--allow-other", "--hostname", name, *flags])
+        if not hot_restart:
+            flags = [*flags, *WITHOUT_HOT_RESTART]
+        self.nodes = [Node(binary, root, name, extra=["--allow-other", "--hostname", name, *flags])
                       for name in ("node0", "node1")]
         self.primary, self.replica = self.nodes
         self.running = []

@@ -14,7 +14,7 @@ import uuid
 from cluster_nodes import PORT, ClusterNode, Etcd
 from loop_disk import LoopDisk, run
 from network import Network
-from nodes import DIE_WITH_PARENT, Node, TestFailure, detach, small_disk, wait_until
+from nodes import DIE_WITH_PARENT, WITHOUT_HOT_RESTART, Node, TestFailure, detach, small_disk, wait_until
 from object_stores import Minio, use_credentials
 from users import USER
 from workloads import APPLICATION_PORT, EDGE_FOLDERS, PROXY_PORT
@@ -251,8 +251,8 @@ class Cluster:
                 machine.use_tls(self.certificates, "edge" if machine.is_edge else "node")
         for machine in self.machines:
             machine.extra += self.flags(machine)
-            if "hot_restart" in self.features:
-                machine.supervision = ["--hot-restart=auto"]
+            if "hot_restart" not in self.features:
+                machine.extra += WITHOUT_HOT_RESTART
             machine.replace_disk()
             machine.start()
         if self.follower:

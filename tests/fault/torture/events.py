@@ -14,7 +14,7 @@ DECK = [
     ("kill_primary", 3), ("kill_replica", 3), ("kill_both", 1), ("restart_primary", 1), ("restart_replica", 1),
     ("wipe_replica", 1), ("outlive_log", 2), ("cut", 4), ("stall", 2), ("corrupt", 2),
     ("orphan_primary", 6), ("orphan_replica", 4),
-    ("kill_worker_of_primary", 12), ("kill_worker_of_replica", 8), ("crash_worker", 2),  # --hot-restart only
+    ("kill_worker_of_primary", 12), ("kill_worker_of_replica", 8), ("crash_worker", 2),  # only with hot restart
 ]
 
 

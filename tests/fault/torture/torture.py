@@ -20,7 +20,7 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."
 from clients import Client, hash_seed  # noqa: E402
 from events import DECK, Events  # noqa: E402
 from layout import make_clients, make_databases  # noqa: E402
-from nodes import PATIENCE, SupervisedNode, Node, TestFailure, end_on_signals, use_io_path, wait_until  # noqa: E402
+from nodes import PATIENCE, WITHOUT_HOT_RESTART, Node, TestFailure, end_on_signals, use_io_path, wait_until  # noqa: E402
 from oracle import Oracle  # noqa: E402
 from proxy import Proxy  # noqa: E402
 
@@ -78,11 +78,12 @@ class Torture:
         short = ["--log-segment", "256KiB", "--retention-bytes", "256KiB", "--retention-interval", "500ms"]
         extra = short if self.options.seed % 2 == 0 else []
         extra = extra + ["--scrub-interval", "5s", "--set", "data.scrub-rate=0"]
-        kind = SupervisedNode if self.options.hot_restart else Node
-        self.primary = kind(binary, self.directory, "primary", None, extra)
+        if not self.options.hot_restart:
+            extra += WITHOUT_HOT_RESTART
+        self.primary = Node(binary, self.directory, "primary", None, extra)
         self.nodes.append(self.primary)
         self.proxy = Proxy(self.primary.port, self.options.seed)
-        self.replica = kind(binary, self.directory, "replica", f"http://127.0.0.1:{self.proxy.port}",
+        self.replica = Node(binary, self.directory, "replica", f"http://127.0.0.1:{self.proxy.port}",
                             extra)
         self.nodes.append(self.replica)
         self.primary.start()
@@ -322,7 +323,7 @@ def parse_arguments():
     parser.add_argument("--worker", default=None, help="default: torture_worker in the binary's build directory")
     parser.add_argument("--io", choices=("native", "plain", "auto"), default="", help="the I/O path of both nodes")
     parser.add_argument("--raw", action="store_true", help="run on a plain directory to validate the test itself")
-    parser.add_argument("--hot-restart", action="store_true", help="run supervised nodes and also kill their workers")
+    parser.add_argument("--no-hot-restart", dest="hot_restart", action="store_false", help="turn hot restart off, and kill no worker alone")
     parser.add_argument("--sabotage", metavar="HOW", help="damage a database and check that the oracle detects it")
     parser.add_argument("--keep", action="store_true", help="keep the directory even after success")
     options = parser.parse_args()

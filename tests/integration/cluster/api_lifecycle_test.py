@@ -7,12 +7,12 @@ import os
 import threading
 
 from cases import ClusterCase, as_root, connect, wait_until
-from nodes import SupervisedNode, child_of, has_exited
+from nodes import child_of, has_exited
 
 
 class HotRestart(ClusterCase):
     def test_import_that_has_failed_does_not_erase_later_commits(self):
-        node = self.node("primary", node_class=SupervisedNode)
+        node = self.node("primary")
         source = self.database_file("source.db")
         writer = self.connection_process(node.path("app.db"))
         writer.execute("PRAGMA journal_mode=wal", "CREATE TABLE t(x)", "BEGIN", "INSERT INTO t VALUES('kept')")

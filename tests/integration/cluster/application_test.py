@@ -8,20 +8,19 @@ import sys
 import unittest
 
 from cases import BINARY, ClusterCase, as_root, connect, fill, wait_until
-from cluster_nodes import Etcd, Loopback, SupervisedClusterNode
-from nodes import SupervisedNode, free_port, is_mounted, user_prefix
+from cluster_nodes import ClusterNode, Etcd, Loopback
+from nodes import WITHOUT_HOT_RESTART, free_port, is_mounted, user_prefix
 
 
 class Application(ClusterCase):
-    supervision = []
+    flags = []
 
     @as_root()
     def run_with(self, *application, extra=()):
         """A primary with an application; (process, node)."""
-        node = SupervisedNode(BINARY, self.root, "app")
-        self.addCleanup(node.close)
+        node = self.node("app", start=False)
         command = [BINARY, "mount", "--data", node.data, "--listen", f"127.0.0.1:{node.port}", *node.owner_flags(), *extra,
-                   *self.supervision, node.mount, "--", *application]
+                   *self.flags, node.mount, "--", *application]
         with open(node.log_path, "wb") as log:
             node.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True)
         return node
@@ -122,7 +121,7 @@ exec:
 
 
 class WithoutHotRestart(Application):
-    supervision = ["--hot-restart=false"]
+    flags = WITHOUT_HOT_RESTART
 
 
 class PromotionAtStart(ClusterCase):
@@ -131,7 +130,7 @@ class PromotionAtStart(ClusterCase):
         store = Etcd(network, self.root)
         self.addCleanup(store.kill)
         store.start()
-        nodes = first, second = [SupervisedClusterNode(BINARY, self.root, network, store, number) for number in range(2)]
+        nodes = first, second = [ClusterNode(BINARY, self.root, network, store, number) for number in range(2)]
         for node in nodes:
             self.addCleanup(node.close)
             migration = f"sh -c 'until [ -e {self.root}/migrated ]; do sleep 0.02; done; mkdir {node.path(node.name)}'"

@@ -7,8 +7,7 @@ import stat
 
 from backup_case import COMPACTING, FAST, add_rows, dump, execute, now
 from backup_trust_test import NO_COMPACTION, TrustCase
-from cases import BINARY, as_root
-from nodes import SupervisedNode
+from cases import as_root
 
 SECRET = "the quick brown fox"
 
@@ -82,9 +81,7 @@ class Encryption(TrustCase):
         self.assertEqual(dump(node.path("app.db")), content)
 
     def test_mount_survives_the_loss_of_the_key_file(self):
-        node = SupervisedNode(BINARY, self.root, "primary", None, ["--backup", self.url(), *self.key])
-        self.addCleanup(node.close)
-        node.start()
+        node = self.node("primary", extra=["--backup", self.url(), *self.key])
         os.unlink(self.key[1])
         self.assertIn("key file", self.sluice("upgrade", "--url", node.url, code=1)[1])
         node.wait_worker(after=node.kill_worker())

@@ -16,7 +16,7 @@ import time
 from backup_case import COMPACTING, FAST, NO_COMPACTION, BackupCase, add_rows, dump, execute, now
 from cases import BINARY, OTHER_USER, USER, as_root, as_user, connect, count, wait_same_position, wait_until
 from cluster_nodes import ClusterNode, Etcd, Loopback
-from nodes import SupervisedNode, detach, fill_disk, small_disk
+from nodes import detach, fill_disk, small_disk
 
 
 def attributes(path):
@@ -30,9 +30,7 @@ class RollbackWithoutQuorum(BackupCase):
     def setUp(self):
         super().setUp()
         flags = ["--sync", "2", "--sync-timeout", "2s", "--replica-writes", "forward"]
-        self.primary = SupervisedNode(BINARY, self.root, "primary", None, [*flags, "--backup", self.url(), "--backup-interval", "10ms"])
-        self.addCleanup(self.primary.close)
-        self.primary.start()
+        self.primary = self.node("primary", extra=[*flags, "--backup", self.url(), "--backup-interval", "10ms"])
         self.replica = self.node("replica", self.primary, flags)
         self.replica.wait_ready()
         self.path = self.primary.path("app.db")
@@ -577,9 +575,7 @@ class History(BackupCase):
             self.assertEqual(count(past + "/kept.db"), 50)
 
     def test_hot_restart_keeps_backup_and_history(self):
-        node = SupervisedNode(BINARY, self.root, "primary", extra=["--backup", self.url(), *FAST])
-        self.addCleanup(node.close)
-        node.start()
+        node = self.node("primary", extra=["--backup", self.url(), *FAST])
         (moment, content), = self.write_history(node, 1)
         past = node.path(f".history/{moment}/app.db")
         self.assertEqual(dump(past), content)

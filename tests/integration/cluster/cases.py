@@ -53,8 +53,8 @@ class ClusterCase(unittest.TestCase):
         if "SLUICE_CHECK_TIMING" in os.environ:
             self.assertLess(elapsed, limit)
 
-    def node(self, name, primary=None, extra=(), start=True, node_class=Node):
-        node = node_class(BINARY, self.root, name, primary.url if primary else None, extra)
+    def node(self, name, primary=None, extra=(), start=True):
+        node = Node(BINARY, self.root, name, primary.url if primary else None, extra)
         self.addCleanup(node.close)
         if start:
             node.start()

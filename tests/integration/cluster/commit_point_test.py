@@ -8,7 +8,6 @@ import sqlite3
 import subprocess
 
 from cases import FORWARD, ClusterCase, as_root, connect, wait_same_position, wait_until
-from nodes import Node, SupervisedNode
 
 QUORUM = ["--sync", "2", "--sync-timeout", "2s"]
 BOTH = "BEGIN; INSERT INTO main.t VALUES(1); INSERT INTO other.t VALUES(1);"
@@ -45,8 +44,8 @@ class CommitPointCase(ClusterCase):
                 db.execute("CREATE TABLE t(x)")
             wait_same_position(primary, replica, name)
 
-    def static_pair(self, flags, primary_class=Node):
-        primary = self.node("primary", None, flags, node_class=primary_class)
+    def static_pair(self, flags):
+        primary = self.node("primary", None, flags)
         replica = self.node("replica", primary, flags)
         replica.wait_ready()
         self.create(primary, replica, "a.db")
@@ -58,7 +57,7 @@ class CommitPointCase(ClusterCase):
 
 class Quorum(CommitPointCase):
     def test_sync_by_another_program_does_not_commit(self):
-        primary, replica = self.static_pair(QUORUM, SupervisedNode)
+        primary, replica = self.static_pair(QUORUM)
         db = self.open(primary.path("a.db"))
         db.execute("INSERT INTO t VALUES(randomblob(200000))")
         before = primary.position("a.db")
@@ -71,7 +70,7 @@ class Quorum(CommitPointCase):
         self.assertRaises(sqlite3.OperationalError, db.execute, "COMMIT")
 
     def test_sync_by_an_earlier_writer_does_not_commit(self):
-        primary, replica = self.static_pair(QUORUM, SupervisedNode)
+        primary, replica = self.static_pair(QUORUM)
         db = self.open(primary.path("a.db"))
         db.execute("INSERT INTO t VALUES(0)")
         [descriptor] = (int(fd) for fd in os.listdir("/proc/self/fd") if os.path.realpath(f"/proc/self/fd/{fd}") == primary.path("a.db"))
@@ -129,7 +128,7 @@ class SuperJournal(CommitPointCase):
             self.assertEqual(self.connection_process(node.path("a.db"), timeout=60).value("PRAGMA integrity_check"), "ok")
 
     def test_database_that_a_hot_restart_rejects_fails_the_commit(self):
-        primary, replica = self.static_pair(QUORUM, SupervisedNode)
+        primary, replica = self.static_pair(QUORUM)
         self.create(primary, replica, "b.db")
         db = self.open(primary.path("a.db"))
         db.executescript(f"ATTACH '{primary.path('b.db')}' AS other; {BOTH}")

@@ -9,7 +9,8 @@ import sqlite3
 import unittest
 
 from cases import BINARY, ClusterCase, as_root, connect, count, fill, wait_same_position, wait_until
-from cluster_nodes import ClusterNode, Loopback, SupervisedClusterNode
+from cluster_nodes import ClusterNode, Loopback
+from nodes import WITHOUT_HOT_RESTART
 
 
 def create(node, *names):
@@ -29,16 +30,12 @@ class WithoutImmutableFiles(ClusterNode):
         self.prefix = [*self.prefix, "--bounding-set", "-linux_immutable", "--inh-caps", "-linux_immutable"]
 
 
-class SupervisedWithoutImmutableFiles(WithoutImmutableFiles, SupervisedClusterNode):
-    pass
-
-
 class LeaseLossWithoutImmutableFiles(ClusterCase):
     NAMES = ("open.db", "exclusive.db", "idle.db")
 
-    def start_writers(self, io, node_class=WithoutImmutableFiles):
+    def start_writers(self, io, extra=()):
         """Returns the primary, the replica and the primary's connections. Each database has one committed row."""
-        old, new = self.elected_pair(extra=["--io", io, "--replica-writes", "wait"], ttl="5s", node_class=node_class)
+        old, new = self.elected_pair(extra=["--io", io, "--replica-writes", "wait", *extra], ttl="5s", node_class=WithoutImmutableFiles)
         wait_until(lambda: len(old.status()["election"]["members"]) == 2, 30, "two members")  # a sole member needs no store
         writers = {name: self.connection_process(old.path(name), timeout=0) for name in self.NAMES}
         writers["exclusive.db"].execute("PRAGMA locking_mode=EXCLUSIVE")
@@ -48,8 +45,8 @@ class LeaseLossWithoutImmutableFiles(ClusterCase):
         writers["open.db"].execute("BEGIN", "INSERT INTO t VALUES(2)")
         return old, new, writers
 
-    def lose_lease(self, node_class):
-        old, new, writers = self.start_writers("native", node_class)
+    def lose_lease(self, extra=()):
+        old, new, writers = self.start_writers("native", extra)
         new.kill()  # it would vouch for the primary
         self.assertIn("--io native is unsafe", old.log_tail(200))
         self.store.kill()
@@ -94,7 +91,7 @@ class LeaseLossWithoutImmutableFiles(ClusterCase):
         self.assertEqual(old.status()["io"], "native")
 
     def test_writers_are_stopped_before_the_node_exits(self):
-        old, writers = self.lose_lease(WithoutImmutableFiles)
+        old, writers = self.lose_lease(WITHOUT_HOT_RESTART)
         wait_until(lambda: not old.alive(), 30, old.log_tail)
         self.assert_cannot_commit(writers)
         old.kill()
@@ -103,7 +100,7 @@ class LeaseLossWithoutImmutableFiles(ClusterCase):
         self.assert_commits_are_kept(old)
 
     def test_writers_stay_stopped_after_a_hot_restart(self):
-        old, writers = self.lose_lease(SupervisedWithoutImmutableFiles)
+        old, writers = self.lose_lease()
         wait_until(lambda: "this node is a replica now" in old.log_tail(200), 30, old.log_tail)
         self.store.start()
         self.assert_commits_are_kept(old)

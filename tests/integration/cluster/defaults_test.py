@@ -4,21 +4,18 @@ import os
 import sqlite3
 import subprocess
 
-from cases import BINARY, ClusterCase, as_root, connect, count, fill, wait_same_position, wait_until
-from cluster_nodes import SupervisedClusterNode
-from nodes import SupervisedNode
+from cases import ClusterCase, as_root, connect, count, fill, wait_same_position, wait_until
 
 
 class Defaults(ClusterCase):
     def default_node(self, *prefix):
-        node = SupervisedNode(BINARY, self.root, "primary")
-        self.addCleanup(node.close)
+        node = self.node("primary", start=False)
         node.prefix = [*node.prefix, *prefix]
         node.start()
         return node
 
     def test_connection_writes_on_a_replica_and_survives_a_crash_and_a_promotion(self):
-        primary, replica = self.elected_pair(node_class=SupervisedClusterNode)
+        primary, replica = self.elected_pair()
         db = connect(primary.path("a.db"))
         db.execute("PRAGMA journal_mode=WAL")
         fill(db, 10)

@@ -7,9 +7,9 @@ import stat
 import subprocess
 
 from backup_case import FAST, BackupCase, add_rows, dump, execute
-from cases import BINARY, as_root, count, wait_until
+from cases import as_root, count, wait_until
 from files_test import read, shell, write
-from nodes import DIE_WITH_PARENT, SupervisedNode
+from nodes import DIE_WITH_PARENT
 
 TENANTS = 64
 
@@ -103,8 +103,7 @@ class Static(EarlyRecoveryCase):
         self.assertEqual({one["name"] for one in self.ranges("") if not one["deleted"] and one["name"].startswith("moved")}, {f"moved/{number}.db" for number in range(TENANTS)})
 
     def test_restarts_continue_and_keep_the_changes(self):
-        node = SupervisedNode(BINARY, self.root, "primary")
-        self.addCleanup(node.close)
+        node = self.node("primary", start=False)
         self.start_held(node)
         shell(node, "rm tenants/5.db")
         changed = add_rows(node.path("tenants/6.db"))

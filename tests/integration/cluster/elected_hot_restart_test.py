@@ -11,7 +11,7 @@ import time
 import unittest
 
 from cases import BINARY, as_root, connect, count, fill, integrity, wait_until
-from cluster_nodes import PORT, Etcd, SupervisedClusterNode, Loopback
+from cluster_nodes import PORT, ClusterNode, Etcd, Loopback
 from hot_restart_test import SECONDS, SEED, HotRestartCase
 
 DATABASES = ("wal.db", "wal-full.db", "delete.db")
@@ -53,7 +53,7 @@ class ElectedCase(HotRestartCase):
         self.store.start()
         members = ",".join(f"http://{network.address(number)}:{PORT}" for number in range(nodes))
         extra = ["--members", members, "--sync", sync, "--lease-ttl", ttl, "--replica-writes", replica_writes, *extra]
-        self.nodes = [SupervisedClusterNode(BINARY, self.root, network, self.store, number, extra) for number in range(nodes)]
+        self.nodes = [ClusterNode(BINARY, self.root, network, self.store, number, extra) for number in range(nodes)]
         for node in self.nodes:
             self.addCleanup(node.close)
             self.start_node(node)

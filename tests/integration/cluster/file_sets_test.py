@@ -13,8 +13,7 @@ import sys
 import threading
 import time
 
-from cases import BINARY, ClusterCase, connect, fill, wait_same_position, wait_until
-from nodes import SupervisedNode
+from cases import ClusterCase, connect, fill, wait_same_position, wait_until
 from users import as_root
 
 CHANGED = "SELECT count(*), count(*) FILTER (WHERE text LIKE 'changed%') FROM t"
@@ -389,9 +388,7 @@ class FirstCommit(FileSetCase):
 
 class HotRestart(FileSetCase):
     def start_nodes(self):
-        primary = SupervisedNode(BINARY, self.root, "primary")
-        self.addCleanup(primary.close)
-        primary.start()
+        primary = self.node("primary")
         return primary, self.node("replica", primary)
 
     def test_unfinished_changes_continue(self):

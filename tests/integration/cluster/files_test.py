@@ -20,11 +20,10 @@ import threading
 import time
 import traceback
 
-from cases import BINARY, FORWARD, as_root, connect, count, fill, wait_same_position, wait_until
-from cluster_nodes import SupervisedClusterNode
+from cases import FORWARD, as_root, connect, count, fill, wait_same_position, wait_until
 from forwarding_test import DATABASE, ForwardingCase, in_parallel, query
 from loop_disk import LoopDisk
-from nodes import Node, SupervisedNode, detach, fill_disk, small_disk
+from nodes import detach, fill_disk, small_disk
 from proxy import Proxy
 
 MB = 1 << 20
@@ -126,12 +125,12 @@ def rows_without_files(directory, last=-1):
 
 
 class FilesCase(ForwardingCase):
-    def linked_pair(self, extra=(), replica_class=Node):
+    def linked_pair(self, extra=()):
         """Returns (primary, link, replica). The link counts and limits the bytes."""
         primary = self.node("primary", extra=extra)
         link = Proxy(primary.port)
         self.addCleanup(link.close)
-        replica = self.node("replica", extra=[*extra, "--primary-url", f"http://127.0.0.1:{link.port}"], node_class=replica_class)
+        replica = self.node("replica", extra=[*extra, "--primary-url", f"http://127.0.0.1:{link.port}"])
         replica.wait_ready()
         return primary, link, replica
 
@@ -483,9 +482,7 @@ class Order(FilesCase):
 class Faults(FilesCase):
     def test_worker_that_dies_before_it_saves_the_manifest_leaves_no_name_behind(self):
         primary = self.node("primary")
-        replica = SupervisedNode(BINARY, self.root, "replica", primary.url)
-        self.addCleanup(replica.close)
-        replica.start()
+        replica = self.node("replica", primary)
         manifest = os.path.join(replica.data, "manifest")
         shell(primary, "for n in $(seq 9); do echo $n >file$n; done")
         with as_root():
@@ -913,7 +910,7 @@ class Forwarding(FilesCase):
             shell(node, f"cd repository; {git} fsck --strict; test $(git rev-list --count main) = 6")
 
     def test_handoffs_fail_no_upload(self):
-        nodes = self.elected_trio("--sync", "quorum", node_class=SupervisedClusterNode)
+        nodes = self.elected_trio("--sync", "quorum")
         self.create(nodes)
         uploads = [self.uploads(node, node.name) for node in nodes]
         with open(nodes[0].path("log"), "ab", 0) as log:
@@ -934,8 +931,8 @@ class HotRestart(FilesCase):
     """No test starts a process while it has a file open, because the child's close would publish the file."""
 
     def supervised_pair(self, *extra):
-        primary = self.node("primary", extra=[*FORWARD, *extra], node_class=SupervisedNode)
-        replica = self.node("replica", primary, [*FORWARD, *extra], node_class=SupervisedNode)
+        primary = self.node("primary", extra=[*FORWARD, *extra])
+        replica = self.node("replica", primary, [*FORWARD, *extra])
         replica.wait_ready()
         return primary, replica
 
@@ -992,7 +989,7 @@ class HotRestart(FilesCase):
                 self.expect_error(errno.EIO, file.close)
 
     def test_writer_keeps_its_file_if_the_answer_to_a_periodic_publication_is_lost(self):
-        primary, link, replica = self.linked_pair(FORWARD, SupervisedNode)
+        primary, link, replica = self.linked_pair(FORWARD)
         with open(replica.path("log"), "ab", 0) as log:
             link.stall_target()
             log.write(b"one")

@@ -8,9 +8,9 @@ import sqlite3
 import threading
 
 from backup_case import COMPACTING, FAST, BackupCase, add_rows, dump, execute
-from cases import BINARY, as_root, connect, count, wait_same_position, wait_until
+from cases import as_root, connect, count, wait_same_position, wait_until
 from files_test import discarded, read, shell, wait_same_tree, write
-from nodes import SupervisedNode, TestFailure
+from nodes import TestFailure
 
 
 @as_root()
@@ -142,9 +142,7 @@ class Follower(FollowerCase):
     def test_hot_restart_keeps_readers(self):
         primary = self.backed_up()
         self.write_history(primary, 1)
-        follower = SupervisedNode(BINARY, self.root, "follower", None, ["--follow", self.url(), "--follow-interval", "50ms"])
-        self.addCleanup(follower.close)
-        follower.start()
+        follower = self.node("follower", extra=["--follow", self.url(), "--follow-interval", "50ms"])
         follower.wait_ready()
         with contextlib.closing(connect(follower.path("app.db"))) as reader:
             for rows in (100, 150, 200):

@@ -12,9 +12,9 @@ import subprocess
 import time
 
 import forwarding_test
-from cases import BINARY, FORWARD, ROOT, as_root, connect, count, fill, integrity, wait_same_position, wait_until
+from cases import FORWARD, ROOT, as_root, connect, count, fill, integrity, wait_same_position, wait_until
 from forwarding_test import DATABASE, query
-from nodes import SupervisedNode, detach, fill_disk, small_disk
+from nodes import detach, fill_disk, small_disk
 from proxy import Proxy
 from users import OTHER_USER, USER
 
@@ -37,9 +37,7 @@ class FilesCase(forwarding_test.ForwardingCase):
 
     def supervised_duo(self):
         primary = self.node("primary", extra=FORWARD)
-        replica = SupervisedNode(BINARY, self.root, "replica", primary.url, FORWARD)
-        self.addCleanup(replica.close)
-        replica.start()
+        replica = self.node("replica", primary, FORWARD)
         replica.wait_ready()
         self.create([primary, replica], "delete")
         return primary, replica

@@ -17,7 +17,7 @@ import unittest
 from cases import BINARY, FORWARD, OTHER_USER, USER, ClusterCase, as_root, as_user, connect, count, fill, integrity, wait_same_position, wait_until
 from cluster_nodes import ClusterNode, Etcd, Loopback
 from halt_test import IDLER, Halted
-from nodes import DIE_WITH_PARENT, SupervisedNode, child_of, detach, fill_disk, small_disk
+from nodes import DIE_WITH_PARENT, child_of, detach, fill_disk, small_disk
 from proxy import Proxy
 
 DATABASE = "app.db"
@@ -44,13 +44,13 @@ class ForwardingCase(ClusterCase):
             self.create(nodes, journal_mode)
         return nodes
 
-    def elected_trio(self, *extra, node_class=ClusterNode, add_flags=lambda node: []):
+    def elected_trio(self, *extra, add_flags=lambda node: []):
         """Returns three nodes, the primary first. add_flags(node) returns the flags that differ between the nodes."""
         network = Loopback(3)
         store = Etcd(network, self.root)
         self.addCleanup(store.kill)
         store.start()
-        nodes = [node_class(BINARY, self.root, network, store, number, [*FORWARD, *extra]) for number in range(3)]
+        nodes = [ClusterNode(BINARY, self.root, network, store, number, [*FORWARD, *extra]) for number in range(3)]
         for node in nodes:
             self.addCleanup(node.close)
             node.extra += ["--members", ",".join(member.url for member in nodes), *add_flags(node)]
@@ -419,9 +419,7 @@ class HotRestart(ForwardingCase):
     def supervised_pair(self):
         nodes = []
         for name in ("primary", "replica"):
-            nodes.append(SupervisedNode(BINARY, self.root, name, nodes[0].url if nodes else None, FORWARD))
-            self.addCleanup(nodes[-1].close)
-            nodes[-1].start()
+            nodes.append(self.node(name, nodes[0] if nodes else None, FORWARD))
             nodes[-1].wait_ready()
         self.create(nodes)
         return nodes
@@ -437,9 +435,7 @@ class HotRestart(ForwardingCase):
         self.expect_rows(nodes, 110)
 
     def test_new_worker_ignores_changes_to_the_configuration_file(self):
-        node = SupervisedNode(BINARY, self.root, "node", None, ["--config", self.file("sluice.yml", "replica: {writes: wait}")])
-        self.addCleanup(node.close)
-        node.start()
+        node = self.node("node", extra=["--config", self.file("sluice.yml", "replica: {writes: wait}")])
         db = self.open(node)
         for number, text in enumerate(("replica: {writes: forward}", "not: [valid")):
             self.file("sluice.yml", text)
@@ -821,9 +817,7 @@ class OrdinaryLocks(ForwardingCase):
         return waiter
 
     def test_blocked_lock_ends_with_a_signal_or_when_the_holder_closes_the_file(self):
-        node = SupervisedNode(BINARY, self.root, "node", None, FORWARD)
-        self.addCleanup(node.close)
-        node.start()
+        node = self.node("node", extra=FORWARD)
         with open(node.path("job.lock"), "w", encoding="utf-8") as file:
             fcntl.lockf(file, fcntl.LOCK_EX)
             killed, patient = self.start_waiter(file.name), self.start_waiter(file.name)

@@ -12,7 +12,7 @@ import unittest
 import urllib.parse
 
 from cases import BINARY, FORWARD, OTHER_USER, ClusterCase, as_root, connect, count, fill, integrity, wait_same_position, wait_until
-from nodes import DIE_WITH_PARENT, SupervisedNode, TestFailure, user_prefix
+from nodes import DIE_WITH_PARENT, TestFailure, user_prefix
 from proxy import Proxy
 from role_test import RoleCase
 
@@ -323,9 +323,7 @@ class HotRestart(HaltCase):
     """A worker dies, its supervisor starts another one; clients stay connected."""
 
     def supervised_node(self, name, primary=None):
-        node = SupervisedNode(BINARY, self.root, name, primary.url if primary else None, FORWARD if primary else ())
-        self.addCleanup(node.close)
-        node.start()
+        node = self.node(name, primary, FORWARD if primary else ())
         return node
 
     def check_holder(self, program):

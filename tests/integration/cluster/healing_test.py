@@ -8,7 +8,7 @@ import threading
 import time
 
 from cases import BINARY, ROOT, ClusterCase, connect, count, fill, wait_same_position, wait_until
-from cluster_nodes import Etcd, Loopback, SupervisedClusterNode
+from cluster_nodes import ClusterNode, Etcd, Loopback
 from network import Network
 from nodes import detach, fill_disk, small_disk
 
@@ -58,7 +58,7 @@ class HealingCase(ClusterCase):
         self.writer.start()
 
     def add_node(self):
-        node = SupervisedClusterNode(BINARY, self.root, self.network, self.store, len(self.nodes), self.flags)
+        node = ClusterNode(BINARY, self.root, self.network, self.store, len(self.nodes), self.flags)
         self.nodes.append(node)
         self.addCleanup(node.close)
         node.start()

@@ -15,7 +15,7 @@ import unittest
 
 from cases import BINARY, ClusterCase, as_root, connect, count, integrity, wait_same_position, wait_until
 from files_test import discarded, read
-from nodes import Node, SupervisedNode
+from nodes import WITHOUT_HOT_RESTART, Node
 
 FLAGS = ["--replica-writes", "forward", "--sync", "2", "--sync-timeout", "60s"]
 BANK = "bank.db"
@@ -46,8 +46,8 @@ class StepCase(ClusterCase):
         self.nodes = (self.primary, self.replica)
         self.replica.wait_ready()
 
-    def start(self, name, primary_url, kind=SupervisedNode, environment=(), flags=FLAGS):
-        node = kind(BINARY, self.root, name, primary_url, flags)
+    def start(self, name, primary_url, environment=(), flags=FLAGS):
+        node = Node(BINARY, self.root, name, primary_url, flags)
         self.counters[name] = count_steps(node, environment)
         self.addCleanup(node.close)
         node.start()
@@ -215,7 +215,7 @@ class StuckWorker(ClusterCase):
     def test_commit_survives_a_worker_that_waits_for_a_directory_lock(self):
         """The journal's removal waits for the quorum and holds the directory's lock, which the forwarded mkdir needs."""
         flags = ["--replica-writes", "forward", "--sync", "3", "--sync-timeout", "60s"]
-        primary = self.node("primary", None, flags, node_class=SupervisedNode)
+        primary = self.node("primary", None, flags)
         replica, slow = (self.node(name, primary, flags) for name in ("replica", "slow"))
         for node in (replica, slow):
             node.wait_ready()
@@ -242,7 +242,7 @@ class PrivateWalIndex(ClusterCase):
     def test_commit_replaces_one_that_was_refused_across_a_hot_restart(self):
         """Both commits end at the same frame, and no shared wal-index shows that the first one has failed."""
         flags = ["--replica-writes", "forward", "--sync", "2", "--sync-timeout", "2s"]
-        primary = self.node("primary", None, flags, node_class=SupervisedNode)
+        primary = self.node("primary", None, flags)
         replica = self.node("replica", primary, flags)
         replica.wait_ready()
         writer = self.connection_process(primary.path(BANK), timeout=60)
@@ -508,7 +508,7 @@ class AtEveryStep(StepCase):
         self.sweep_replacements_without_hot_restart(is_encrypted_copy=True)
 
     def sweep_replacements_without_hot_restart(self, is_encrypted_copy):
-        node = self.start("cold", None, Node, ["SLUICE_STEP_WITHOUT_SUPERVISOR=1"])
+        node = self.start("cold", None, ["SLUICE_STEP_WITHOUT_SUPERVISOR=1"], [*FLAGS, *WITHOUT_HOT_RESTART])
         self.replica = self.start("cold-replica", node.url)
         counter = self.counters[node.name]
         for step in range(1, 200):
@@ -535,7 +535,7 @@ class AtEveryStep(StepCase):
     def test_rename_on_a_replica_without_hot_restart(self):
         """A replica that needs a snapshot after the kill would lose the database if it became the primary."""
         self.open_bank()
-        node = self.start("cold", self.primary.url, Node, ["SLUICE_STEP_WITHOUT_SUPERVISOR=1"])
+        node = self.start("cold", self.primary.url, ["SLUICE_STEP_WITHOUT_SUPERVISOR=1"], [*FLAGS, *WITHOUT_HOT_RESTART])
         counter, name = self.counters[node.name], BANK
         wait_same_position(self.primary, node, name)
         for step in itertools.count(1):

@@ -15,7 +15,7 @@ import time
 import unittest
 
 from cases import BINARY, FORWARD, ClusterCase, as_root, connect, count, fill, integrity, script_command, wait_same_position, wait_until
-from nodes import SupervisedNode, child_of, detach, has_exited, is_mounted
+from nodes import Node, child_of, detach, has_exited, is_mounted
 
 CLIENT = script_command("hot_restart_client.py")
 SECONDS = float(os.environ.get("SLUICE_HOT_RESTART_SECONDS", "6"))
@@ -47,9 +47,7 @@ def packet_sockets(process):
 
 class HotRestartCase(ClusterCase):
     def supervised_node(self, name, primary=None, extra=()):
-        node = SupervisedNode(BINARY, self.root, name, primary.url if primary else None, extra)
-        self.addCleanup(node.close)
-        node.start()
+        node = self.node(name, primary, extra)
         return node
 
     def clients(self, directory, *roles):
@@ -466,8 +464,7 @@ class Ends(HotRestartCase):
         self.fail("no kill left the worker waiting")
 
     def test_application_survives_hot_restart(self):
-        node = SupervisedNode(BINARY, self.root, "app")
-        self.addCleanup(node.close)
+        node = self.node("app", start=False)
         pid_file = os.path.join(self.root, "pid")
         script = f"echo $$ > {pid_file}.t; mv {pid_file}.t {pid_file}; trap 'exit 7' TERM; while :; do sleep 0.05; done"
         command = [BINARY, "mount", "--hot-restart", "--data", node.data, "--listen", f"127.0.0.1:{node.port}", node.mount,
@@ -499,7 +496,7 @@ class Upgrade(HotRestartCase):
             os.rename(self.program + ".new", self.program)
 
     def test_upgrade_switches_to_new_binary(self):
-        node = SupervisedNode(self.program, self.root, "primary")
+        node = Node(self.program, self.root, "primary")
         self.addCleanup(node.close)
         node.start()
         db = connect(node.path("a.db"))

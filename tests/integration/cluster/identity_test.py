@@ -13,9 +13,8 @@ import sys
 import threading
 import time
 
-from cases import BINARY, OTHER_USER, ROOT, ClusterCase, as_root, as_user, connect, wait_same_position, wait_until
+from cases import OTHER_USER, ROOT, ClusterCase, as_root, as_user, connect, wait_same_position, wait_until
 from connection_process import PAUSED, ConnectionProcess, pausing_client, python_client
-from nodes import SupervisedNode
 from proxy import Proxy
 
 RESERVED_BYTE = 0x40000001
@@ -238,9 +237,7 @@ class Restore(IdentityCase):
     def test_fence_survives_hot_restart(self):
         nodes = []
         for name in ("primary", "replica"):
-            nodes.append(SupervisedNode(BINARY, self.root, name, nodes[0].url if nodes else None))
-            self.addCleanup(nodes[-1].close)
-            nodes[-1].start()
+            nodes.append(self.node(name, nodes[0] if nodes else None))
         primary, replica = nodes
 
         def restart():
@@ -666,9 +663,7 @@ class EarlyConnection(IdentityCase):
 
     def test_owner_and_group_keep_their_connections_to_a_private_database(self):
         primary = self.node("primary")
-        replica = SupervisedNode(BINARY, self.root, "replica", primary.url)
-        self.addCleanup(replica.close)
-        replica.start()
+        replica = self.node("replica", primary)
         os.close(os.open(primary.path("a.db"), os.O_CREAT, 0o640))
         self.replicated(primary, replica)
         in_group = ["setpriv", f"--reuid={OTHER_USER}", f"--regid={OTHER_USER}", f"--groups={self.user}"]

@@ -11,7 +11,7 @@ import subprocess
 
 from cases import BINARY, ROOT, ClusterCase, connect, count, fill, wait_same_position, wait_until
 from lease_stores import Consul
-from nodes import DIE_WITH_PARENT, SupervisedNode, child_of
+from nodes import DIE_WITH_PARENT, child_of
 
 FLY_EXAMPLE = os.path.join(os.path.dirname(os.path.abspath(__file__)), "../../../deploy/examples/fly")
 
@@ -35,8 +35,7 @@ class LitefsCase(ClusterCase):
 
     def litefs(self, name, config, *flags, **environment):
         """Runs `litefs mount` in a directory that has litefs.yml, with a link named litefs in PATH. DIR is its mount point."""
-        node = SupervisedNode(BINARY, self.root, name)
-        self.addCleanup(node.close)
+        node = self.node(name, start=False)
         node.mount += "/created"
         node.token = environment.get("SLUICE_TOKEN")
         directory = os.path.join(self.root, name + "-home")

@@ -9,8 +9,7 @@ import stat
 import subprocess
 import threading
 
-from cases import BINARY, OTHER_USER, USER, ClusterCase, as_root, as_user, connect, count, fill, wait_same_position, wait_until
-from nodes import SupervisedNode
+from cases import OTHER_USER, USER, ClusterCase, as_root, as_user, connect, count, fill, wait_same_position, wait_until
 from proxy import Proxy
 
 F2FS_IOC_GET_FEATURES = 0x8004F50C
@@ -96,11 +95,8 @@ class Tree(MetadataCase):
         self.wait_same_tree(primary, replica)
 
     def test_changes_continue_after_hot_restarts(self):
-        primary = SupervisedNode(BINARY, self.root, "primary")
-        replica = SupervisedNode(BINARY, self.root, "replica", primary.url)
-        for node in (primary, replica):
-            self.addCleanup(node.close)
-            node.start()
+        primary = self.node("primary")
+        replica = self.node("replica", primary)
         populate(primary)
         self.wait_same_tree(primary, replica)
         for node in (primary, replica):

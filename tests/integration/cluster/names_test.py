@@ -6,8 +6,7 @@ import os
 import shutil
 import unittest
 
-from cases import BINARY, ClusterCase, as_root, connect, count, fill, wait_same_position, wait_until
-from nodes import SupervisedNode
+from cases import ClusterCase, as_root, connect, count, fill, wait_same_position, wait_until
 
 LONG = "d" * 200 + "/" + "%" * 247
 NAMES = (LONG, "e" * 255 + "/a", "n" * 220, "a %2F?x=1#y+", "line\nbreak\t\x1b[1m", "\udcff", "\udcfe", "-dash", ".dot", "x-pos")
@@ -23,11 +22,8 @@ def write(node, name, start=0):
 
 class Names(ClusterCase):
     def test_replication_across_restarts(self):
-        primary = SupervisedNode(BINARY, self.root, "p")
-        replica = SupervisedNode(BINARY, self.root, "r", primary.url)
-        for node in (primary, replica):
-            self.addCleanup(node.close)
-            node.start()
+        primary = self.node("p")
+        replica = self.node("r", primary)
 
         def check(rows):
             for name in NAMES:

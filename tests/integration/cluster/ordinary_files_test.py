@@ -10,16 +10,13 @@ import subprocess
 import tempfile
 import unittest
 
-from cases import BINARY, ClusterCase, connect, count, fill, wait_until
-from nodes import SupervisedNode
+from cases import ClusterCase, connect, count, fill, wait_until
 
 
 class OrdinaryFiles(ClusterCase):
     def setUp(self):
         super().setUp()
-        self.primary = SupervisedNode(BINARY, self.root, "primary")
-        self.addCleanup(self.primary.close)
-        self.primary.start()
+        self.primary = self.node("primary")
         self.mount = pathlib.Path(self.primary.mount)
         db = connect(self.mount / "app.db")
         fill(db, 3)

@@ -10,7 +10,7 @@ import sys
 import time
 
 from cases import BINARY, ClusterCase, Node, as_root, connect, count, fill, integrity, wait_same_position, wait_until
-from nodes import DIE_WITH_PARENT, SupervisedNode
+from nodes import DIE_WITH_PARENT
 
 # Commits continuously and flushes one line per acknowledged transaction before it begins the next. After an
 # error, it retries on the same connection.
@@ -172,7 +172,7 @@ class Orphans(ClusterCase):
     @staticmethod
     @as_root()
     def start_without_waiting(node):
-        command = [node.binary, "mount", "--data", node.data, "--listen", f"127.0.0.1:{node.port}", *node.supervision, node.mount]
+        command = [node.binary, "mount", "--data", node.data, "--listen", f"127.0.0.1:{node.port}", node.mount]
         with open(node.log_path, "ab") as log:
             return subprocess.Popen(DIE_WITH_PARENT + command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
@@ -205,7 +205,7 @@ class Orphans(ClusterCase):
         """A new worker cannot distinguish orphans from clients, so it keeps the decisions of the previous
         worker."""
         disk = self.disk_without_fences()
-        node = SupervisedNode(BINARY, disk, "primary")
+        node = Node(BINARY, disk, "primary")
         self.addCleanup(node.close)
         node.start()
         for name in ("a.db", "b.db"):

@@ -14,7 +14,7 @@ import urllib.parse
 
 from cases import FORWARD, ClusterCase, as_root, script_command, wait_until
 from cluster_nodes import ClusterNode
-from nodes import DIE_WITH_PARENT, Supervised, free_port, has_exited
+from nodes import DIE_WITH_PARENT, free_port, has_exited
 from proxy import Proxy
 
 
@@ -23,11 +23,7 @@ def add_proxy(node, app_port=None):
     node.extra += ["--proxy-listen", f"{node.host}:{node.proxy_port}", "--proxy-target", f"{node.host}:{node.app_port}"]
 
 
-class ProxiedNode(Supervised, ClusterNode):
-    """kill() also ends the worker if a test turns hot restart on."""
-
-    supervision = ClusterNode.supervision
-
+class ProxiedNode(ClusterNode):
     def __init__(self, *arguments):
         super().__init__(*arguments)
         add_proxy(self)
@@ -47,11 +43,9 @@ class ProxyCase(ClusterCase):
         self.addCleanup(node.app.kill)
         wait_until(lambda: accepts_connections(node.host, node.app_port), 30, "the application listens")
 
-    def proxied(self, name, upstream_url=None, extra=(), certificates=None, hot_restart=False):
+    def proxied(self, name, upstream_url=None, extra=(), certificates=None):
         node = self.node(name, extra=["--hostname", name, *extra], start=False)
         node.primary_url = upstream_url
-        if hot_restart:
-            node.supervision = []
         add_proxy(node)
         if certificates:
             node.use_tls(certificates)
@@ -344,7 +338,7 @@ class Failures(ProxyCase):
             node.app_log = self.file(node.name + ".requests")
             command = shlex.join([*DIE_WITH_PARENT, *script_command("web_app.py"), node.host, str(node.app_port), node.mount, node.app_log])
             node.extra += ["--config", self.file(node.name + ".yml", json.dumps({"exec": command}))]
-            node.supervision = ["--hot-restart=" + mode]
+            node.extra += ["--hot-restart=" + mode]
             node.start()
             node.wait_ready()
         for old, new in (nodes, reversed(nodes)):
@@ -379,7 +373,7 @@ class Failures(ProxyCase):
 
 class HotRestart(ProxyCase):
     def test_port_stays_open_without_a_worker_and_closes_at_the_stop(self):
-        node = self.proxied("primary", hot_restart=True)
+        node = self.proxied("primary")
         node.process.send_signal(signal.SIGSTOP)  # the supervisor cannot start the next worker
         worker = node.kill_worker()
         wait_until(lambda: has_exited(worker), 30, "the worker exits")
@@ -392,8 +386,8 @@ class HotRestart(ProxyCase):
         self.assertFalse(accepts_connections(node.host, node.proxy_port))
 
     def test_upgrade_keeps_running_requests_and_idle_connections(self):
-        primary = self.proxied("primary", hot_restart=True)
-        replica = self.proxied("replica", primary.url, hot_restart=True)
+        primary = self.proxied("primary")
+        replica = self.proxied("replica", primary.url)
         for rows, node in enumerate((primary, replica), start=1):
             idle = self.connection(node)
             idle.request("GET", "/")

@@ -6,8 +6,7 @@ import os
 import sqlite3
 import threading
 
-from cases import BINARY, ClusterCase, connect, integrity, wait_same_position, wait_until
-from nodes import SupervisedNode
+from cases import ClusterCase, connect, integrity, wait_same_position, wait_until
 
 TABLE = "CREATE TABLE IF NOT EXISTS t(n INTEGER PRIMARY KEY, pad)"
 
@@ -180,9 +179,7 @@ class Quorum(ClusterCase):
 
 class HotRestart(ClusterCase):
     def test_commit_keeps_waiting_across_hot_restart(self):
-        primary = SupervisedNode(BINARY, self.root, "primary", extra=["--sync", "2", "--sync-timeout", "60s"])
-        self.addCleanup(primary.close)
-        primary.start()
+        primary = self.node("primary", extra=["--sync", "2", "--sync-timeout", "60s"])
         replica = self.node("replica", primary)
         replica.wait_ready()
 

@@ -10,7 +10,6 @@ import sys
 import unittest
 
 from cases import BINARY, ROOT, USER, ClusterCase, connect, count, wait_same_position, wait_until
-from cluster_nodes import SupervisedClusterNode
 from file_sets_test import CHANGED, FileSetCase, content, copy_by_rename, read
 
 
@@ -29,7 +28,7 @@ class RestoreCase(FileSetCase):
 
 class AfterPromotion(RestoreCase):
     def start_nodes(self):
-        return self.elected_pair(["--replica-writes", "wait"], node_class=SupervisedClusterNode)
+        return self.elected_pair(["--replica-writes", "wait"])
 
     def promote_with_reader(self, mode):
         self.replicated("a.db", mode)

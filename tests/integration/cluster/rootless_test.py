@@ -6,7 +6,6 @@ import stat
 import subprocess
 
 from cases import BINARY, ROOT, ClusterCase, Node, wait_until
-from nodes import SupervisedNode
 
 USER = 65534
 EVERYBODY = stat.S_IROTH | stat.S_IWOTH
@@ -96,7 +95,7 @@ class Rootless(ClusterCase):
         primary.stop()
 
     def test_defaults_and_doctor(self):
-        node = SupervisedNode(self.binary, self.root, "primary", user=USER)
+        node = Node(self.binary, self.root, "primary", user=USER)
         self.addCleanup(node.close)
         doctor = subprocess.run([*node.prefix, self.binary, "doctor", "--data", node.data, node.mount], capture_output=True, text=True,
                                 timeout=60, check=True)

@@ -3,8 +3,7 @@
 import contextlib
 import sqlite3
 
-from cases import BINARY, ClusterCase, connect, wait_same_position
-from nodes import SupervisedNode
+from cases import ClusterCase, connect, wait_same_position
 
 FILL = "WITH RECURSIVE s(i) AS (VALUES(1) UNION ALL SELECT i + 1 FROM s WHERE i < {0}) INSERT INTO big SELECT randomblob(3000) FROM s"
 OVERWRITE = "UPDATE big SET x = randomblob(3000) WHERE rowid > {0}"
@@ -16,9 +15,7 @@ class SavepointCase(ClusterCase):
 
     def setUp(self):
         super().setUp()
-        self.primary = SupervisedNode(BINARY, self.root, "primary", None, self.flags)
-        self.addCleanup(self.primary.close)
-        self.primary.start()
+        self.primary = self.node("primary", extra=self.flags)
         self.replica = self.node("replica", self.primary, self.flags)
         self.replica.wait_ready()
         with contextlib.closing(connect(self.primary.path("app.db"))) as db:

@@ -5,7 +5,6 @@ import contextlib
 import os
 
 from cases import ClusterCase, as_root, connect, count, fill, wait_same_position, wait_until
-from cluster_nodes import SupervisedClusterNode
 
 MAX_IDLE_THREADS = 32
 
@@ -22,7 +21,7 @@ def thread_names(node):
 class Threads(ClusterCase):
     def test_idle_node_has_few_threads_after_200_concurrent_quorum_commits(self):
         primary, replica = self.elected_pair(["--sync", "2", "--sync-timeout", "120s", "--replica-writes", "forward",
-                                              "--backup", f"file://{self.root}/backup"], "60s", SupervisedClusterNode)
+                                              "--backup", f"file://{self.root}/backup"], "60s")
         names = [f"{number}.db" for number in range(200)]
 
         def commit(name):

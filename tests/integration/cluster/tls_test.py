@@ -11,7 +11,7 @@ import subprocess
 
 from cases import BINARY, ROOT, ClusterCase, connect, count, fill, wait_same_position, wait_until
 from cluster_nodes import ClusterNode, Etcd, Loopback
-from nodes import SupervisedNode, tls_context, tls_flags
+from nodes import Node, tls_context, tls_flags
 from proxy import Proxy
 
 
@@ -271,7 +271,7 @@ class Reloading(TlsCase):
 
     def test_broken_files_keep_the_previous_secrets(self):
         access = self.file("access", "monitor first\n")
-        primary = SupervisedNode(BINARY, self.root, "primary", extra=["--access-file", access])
+        primary = Node(BINARY, self.root, "primary", extra=["--access-file", access])
         self.addCleanup(primary.close)
         primary.use_tls(self.tls)
         primary.start()
@@ -294,8 +294,7 @@ class Reloading(TlsCase):
         self.assertEqual(primary.get("/v1/status")[0], 200)
 
     def test_sighup_reloads_and_stops_neither_the_node_nor_its_application(self):
-        supervised = SupervisedNode(BINARY, self.root, "supervised")
-        self.addCleanup(supervised.close)
+        supervised = self.node("supervised", start=False)
         for node in (self.node("plain", start=False), supervised):
             node.use_tls(self.tls)
             started = f"{self.root}/{node.name}.started"

@@ -8,8 +8,8 @@ import shutil
 import stat
 import time
 
-from cases import BINARY, FORWARD, OTHER_USER, ClusterCase, as_root, connect, count, fill, wait_same_position, wait_until
-from nodes import SupervisedNode, detach, fill_disk, small_disk
+from cases import FORWARD, OTHER_USER, ClusterCase, as_root, connect, count, fill, wait_same_position, wait_until
+from nodes import detach, fill_disk, small_disk
 from proxy import Proxy
 
 ROWS = 20
@@ -260,9 +260,7 @@ class Forwarded(TreeCase):
 
 class HotRestart(TreeCase):
     def check(self, names):
-        primary = SupervisedNode(BINARY, self.root, "primary", extra=self.flags("60s"))
-        self.addCleanup(primary.close)
-        primary.start()
+        primary = self.node("primary", extra=self.flags("60s"))
         _, link, replica = self.linked_pair("60s", primary=primary)
         with concurrent.futures.ThreadPoolExecutor(1) as pool:
             for name in names:
@@ -279,9 +277,7 @@ class HotRestart(TreeCase):
 
     def test_start_does_not_wait_for_the_directory_of_a_waiting_change(self):
         """The new worker inherits the files of a forwarded commit, and invalidates their entries."""
-        primary = SupervisedNode(BINARY, self.root, "primary", extra=[*self.flags("20s"), *FORWARD])
-        self.addCleanup(primary.close)
-        primary.start()
+        primary = self.node("primary", extra=[*self.flags("20s"), *FORWARD])
         _, link, replica = self.linked_pair("20s", FORWARD, primary)
         with contextlib.closing(connect(primary.path("forwarded.db"))) as db:
             db.execute("PRAGMA journal_mode=wal")

@@ -6,9 +6,8 @@ import shutil
 import sqlite3
 from pathlib import Path
 
-from cases import BINARY, as_root, connect, count, wait_until
+from cases import as_root, connect, count, wait_until
 from formats_test import COUNT, CREATE, SYNC, FormatCase, cipher, rows
-from nodes import SupervisedNode
 
 SETTINGS = [f"PRAGMA journal_mode={mode}; PRAGMA synchronous={synchronous}; PRAGMA cache_size=2;"
             for mode in ("MEMORY", "OFF") for synchronous in ("OFF", "FULL")]
@@ -69,9 +68,7 @@ class FirstCommit(FormatCase):
                 self.assertGreaterEqual(file.tell() + size, len(content))
 
     def test_first_commit_waits_for_the_quorum_across_a_hot_restart(self):
-        self.primary = SupervisedNode(BINARY, self.root, "primary", extra=(*SYNC, "--sync-timeout", "100ms"))
-        self.addCleanup(self.primary.close)
-        self.primary.start()
+        self.primary = self.node("primary", extra=(*SYNC, "--sync-timeout", "100ms"))
         content = Path(self.database_file("source.db")).read_bytes()
         with open(self.primary.path("a.db"), "w+b", buffering=0) as file:
             file.write(content[:4096])

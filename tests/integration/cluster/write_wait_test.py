@@ -10,9 +10,8 @@ import threading
 import time
 
 from cases import BINARY, FORWARD, connect, wait_until
-from cluster_nodes import Etcd, Loopback, SupervisedClusterNode
+from cluster_nodes import ClusterNode, Etcd, Loopback
 from forwarding_test import DATABASE, ForwardingCase, query
-from nodes import SupervisedNode
 
 CHECKPOINT_BYTE = 121
 PENDING_BYTE = 1 << 30
@@ -111,9 +110,7 @@ class Upgrade(WaitingCase):
     def supervised_pair(self):
         nodes = []
         for name in ("primary", "replica"):
-            nodes.append(SupervisedNode(BINARY, self.root, name, nodes[0].url if nodes else None, [*FORWARD, "--write-wait", "60s"]))
-            self.addCleanup(nodes[-1].close)
-            nodes[-1].start()
+            nodes.append(self.node(name, nodes[0] if nodes else None, [*FORWARD, "--write-wait", "60s"]))
             nodes[-1].wait_ready()
         self.create(nodes)
         return nodes
@@ -208,7 +205,7 @@ class RollingChanges(WaitingCase):
         store = Etcd(network, self.root)
         self.addCleanup(store.kill)
         store.start()
-        nodes = [SupervisedClusterNode(BINARY, self.root, network, store, number, [*FORWARD, *extra]) for number in range(3)]
+        nodes = [ClusterNode(BINARY, self.root, network, store, number, [*FORWARD, *extra]) for number in range(3)]
         for node in nodes:
             self.addCleanup(node.close)
             node.extra += ["--members", ",".join(member.url for member in nodes)]
