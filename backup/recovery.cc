@@ -397,7 +397,7 @@ Result<Replayed> Recovery::download_database(const std::string& name, const Sour
 }
 
 bool Recovery::is_present(const std::string& name) const {
-  struct stat st {};
+  struct stat st{};
   return confined::stat_regular(local_.fs().locate(local_.backing_path(name)), st) == 0 && st.st_size != 0;
 }
 

@@ -87,7 +87,7 @@ int open_regular(const Path& path, int flags, mode_t mode, UniqueFd& out) {
   if (err == ENAMETOOLONG && (flags & O_CREAT) == 0) return ENOENT;
   if (err != 0) return err == ELOOP || err == EISDIR || err == ENXIO || err == ENOTDIR ? other_type : err;
   // Asking only for the type sends no request to a FUSE server.
-  struct statx st {};
+  struct statx st{};
   if (::statx(fd.get(), "", AT_EMPTY_PATH | AT_STATX_DONT_SYNC, STATX_TYPE, &st) != 0) return errno;
   if (!S_ISREG(st.stx_mode)) return other_type;
   out = std::move(fd);

@@ -56,7 +56,7 @@ class RealFileSystem final : public FileSystem {
   }
 
   Result<bool> exists(const std::string& path) override {
-    struct stat st {};
+    struct stat st{};
     const int err = confined::stat(locate(path), st);
     if (err == 0) return true;
     if (err == ENOENT || err == ENOTDIR || err == ENAMETOOLONG) return false;
@@ -88,7 +88,7 @@ class RealFileSystem final : public FileSystem {
       if (name == "." || name == "..") continue;
       bool is_directory = entry->d_type == DT_DIR;
       if (entry->d_type == DT_UNKNOWN) {
-        struct stat st {};
+        struct stat st{};
         is_directory = confined::stat({listed, name}, st) == 0 && S_ISDIR(st.st_mode);
       }
       entries.push_back({name, is_directory});
@@ -144,7 +144,7 @@ Result<std::string> canonical_path(const std::string& path) {
 }
 
 Result<bool> file_exists(FileSystem& fs, const std::string& path) {
-  struct stat st {};
+  struct stat st{};
   const int err = confined::stat_regular(fs.locate(path), st);
   if (err != 0 && err != ENOENT) return errno_error("stat " + path, err);
   return err == 0;
@@ -224,7 +224,7 @@ Result<void> write_full(int fd, std::uint64_t offset, ByteView data, const std::
 }
 
 Result<std::uint64_t> file_size(int fd, const std::string& what) {
-  struct stat st {};
+  struct stat st{};
   if (::fstat(fd, &st) != 0) return errno_error("stat " + what, errno);
   return static_cast<std::uint64_t>(st.st_size);
 }
@@ -244,7 +244,7 @@ Result<void> allocate(int fd, std::uint64_t offset, std::uint64_t length, const 
 }
 
 void inherit_owner(int fd, const std::string& model, unsigned mode_mask) {
-  struct stat st {};
+  struct stat st{};
   if (confined::stat_regular(confined::absolute(model), st) != 0) return;
   // Best effort: only root can change the owner.
   if (::fchmod(fd, st.st_mode & mode_mask & 0777) != 0) LOG_DEBUG("fchmod like {}: errno {}", model, errno);

@@ -33,7 +33,7 @@ struct Identity {
 
 /// Returns nullopt if the file is unlinked.
 std::optional<Identity> identity_of(int fd) {
-  struct statx st {};
+  struct statx st{};
   if (::statx(fd, "", AT_EMPTY_PATH, STATX_INO | STATX_NLINK | STATX_BTIME, &st) != 0 || st.stx_nlink == 0)
     return std::nullopt;
   Identity identity;
@@ -194,7 +194,7 @@ class RealFile final : public File, private PooledResource {
   bool close_resource() override {
     if (dirty()) return false;
     identity_ = identity_of(fd_.get());
-    struct stat named {};
+    struct stat named{};
     if (!identity_ || confined::stat(fs_.locate(path_), named) != 0 || named.st_ino != identity_->inode)
       return false;
     fd_.reset();
@@ -223,7 +223,7 @@ bool FilePool::make_closable() {
     for_each_open([&](PooledResource& member) {
       auto& file = static_cast<RealFile&>(member);
       file.syncing_ = 0;
-      struct stat st {};
+      struct stat st{};
       if (!file.dirty() || file.sync_failed_ || ::fstat(file.fd_.get(), &st) != 0) return;
       file.syncing_ = file.changes_.load();
       auto& [count, fd] = devices[st.st_dev];
@@ -236,7 +236,7 @@ bool FilePool::make_closable() {
       if (::syncfs(most->second.second.get()) == 0) {
         for_each_open([&, device = most->first](PooledResource& member) {
           auto& file = static_cast<RealFile&>(member);
-          struct stat st {};
+          struct stat st{};
           if (file.syncing_ == 0 || ::fstat(file.fd_.get(), &st) != 0 || st.st_dev != device) return;
           file.note_synced(file.syncing_);
         });

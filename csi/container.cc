@@ -45,7 +45,7 @@ int read_status(pid_t pid, std::string& status) {
 Result<Process> find_process(pid_t pid) {
   const Error ended = make_error(Errc::not_found, "the container is exiting");
   const UniqueFd handle = open_pidfd(pid);
-  struct stat identity {};
+  struct stat identity{};
   std::string status;
   const int err = !handle || ::fstat(handle.get(), &identity) != 0 ? errno : read_status(pid, status);
   if (err == ESRCH || err == ENOENT || err == EINVAL) return ended;  // EINVAL: a thread has the ID now

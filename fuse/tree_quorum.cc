@@ -62,7 +62,7 @@ bool TreeQuorum::needs_quorum(const std::string& path) const {
   if (!quorum_.needs_quorum(path)) return false;
   if (!path.ends_with(kLockSuffix)) return true;
   const std::string locked = store_.backing_path(path.substr(0, path.size() - kLockSuffix.size()));
-  struct stat st {};
+  struct stat st{};
   return confined::stat_regular(store_.fs().locate(locked), st) != 0;
 }
 

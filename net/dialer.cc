@@ -66,8 +66,7 @@ Result<Addresses> look_up(const HostPort& endpoint) {
 // Keeps a peer's control characters out of the log.
 std::string printable(std::string_view text) {
   std::string out(text.substr(0, 400));
-  std::replace_if(
-      out.begin(), out.end(), [](char c) { return c < 0x20 || c > 0x7e; }, '?');
+  std::replace_if(out.begin(), out.end(), [](char c) { return c < 0x20 || c > 0x7e; }, '?');
   return out;
 }
 

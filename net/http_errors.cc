@@ -49,8 +49,7 @@ ServerResponse error_response(unsigned status, std::string_view code, std::strin
   const boost::json::object body{{"code", code}, {"message", clean_utf8(message)}};
   response.body = boost::json::serialize(body) + "\n";
   std::string& header = response.headers["Sluice-Error"] = message.substr(0, kMaxErrorHeader);
-  std::replace_if(
-      header.begin(), header.end(), [](char c) { return c < ' ' || c > '~'; }, '?');
+  std::replace_if(header.begin(), header.end(), [](char c) { return c < ' ' || c > '~'; }, '?');
   return response;
 }
 

@@ -365,9 +365,8 @@ Result<void> NodeImpl::check_subscription() const {
 }
 
 void NodeImpl::observe_store() {
-  events_ = std::make_unique<EventHub>(*store_, [this] {
-    return PrimaryEvent{is_primary(), roles_->now()->primary_host()};
-  });
+  events_ = std::make_unique<EventHub>(
+      *store_, [this] { return PrimaryEvent{is_primary(), roles_->now()->primary_host()}; });
   observer_.subscribe({[this](const std::string& name) { events_->changed(name); }, {}});
   observer_.subscribe({[this](const std::string&) { stamper_.changed(); }, [this] { stamper_.changed(); }});
   observer_.subscribe(

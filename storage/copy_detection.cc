@@ -22,7 +22,7 @@ std::string volume_stamp_path(const Store& store) {
 }
 
 Result<VolumeStamp> volume_stamp_of(const File& file) {
-  struct statx st {};
+  struct statx st{};
   if (::statx(file.fd(), "", AT_EMPTY_PATH, STATX_INO | STATX_BTIME, &st) != 0)
     return errno_error("stat " + file.path(), errno);
   VolumeStamp stamp;

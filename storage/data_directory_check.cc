@@ -11,7 +11,7 @@ namespace {
 // A node creates its lock file after its directories, and before any other file.
 bool is_data_directory(const std::string& path) {
   const auto has = [&](const char* name) {
-    struct stat st {};
+    struct stat st{};
     return confined::stat(confined::absolute(path + name), st) == 0;
   };
   return has("/node.json") || (has("/lock") && has("/checksums"));

@@ -23,7 +23,7 @@ namespace {
 constexpr auto kRetry = std::chrono::milliseconds(1);
 
 struct flock make_lock(short type, std::uint64_t start, std::uint64_t length) {
-  struct flock lock {};
+  struct flock lock{};
   lock.l_type = type;
   lock.l_whence = SEEK_SET;
   lock.l_start = static_cast<off_t>(start);
@@ -110,7 +110,7 @@ bool has_wal_write_lock(const std::string& path) {
 }
 
 std::string lock_holders(int fd, std::uint64_t start, std::uint64_t length) {
-  struct stat st {};
+  struct stat st{};
   if (::fstat(fd, &st) != 0) return {};
   const std::uint64_t last = length == 0 ? std::numeric_limits<std::uint64_t>::max() : start + length - 1;
   std::set<long> pids;

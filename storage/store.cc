@@ -58,7 +58,7 @@ int lock_file(int fd) {
   constexpr auto kEnding = std::chrono::seconds(15);
   const auto began = steady_clock::now();
   for (;;) {
-    struct flock lock {};
+    struct flock lock{};
     lock.l_type = F_WRLCK;
     lock.l_whence = SEEK_SET;
     if (::fcntl(fd, F_OFD_SETLK, &lock) == 0) return 0;
@@ -219,7 +219,7 @@ Result<void> Store::make_layout() {
 // of fs/ is that of the mount's root.
 Result<void> Store::make_private() {
   for (const std::string& dir : layout()) {
-    struct stat st {};
+    struct stat st{};
     if (const int err = confined::stat(fs_.locate(dir + "/"), st)) {
       return errno_error(dir + " must be a directory (use a bind mount instead of a symbolic link)", err);
     }

@@ -11,7 +11,7 @@ Result<std::optional<ltx::Decoder::Progress>> CheckedCopy::begin(const RestorePl
   file_.reset();
   static Mutex reserving;  // the verifications of several stores must not count on the same space
   MutexLock lock(reserving);
-  struct statvfs disk {};
+  struct statvfs disk{};
   if (check_.run && ::statvfs(check_.tmp_dir.c_str(), &disk) == 0 &&
       plan.point.size_bytes() <= disk.f_bavail * disk.f_frsize / 2) {
     auto created = TempFile::create(check_.tmp_dir, "verify-");

@@ -62,7 +62,7 @@ void add_databases(storage::ManifestEntries& entries,
                    const std::map<std::string, std::optional<Attributes>>& databases,
                    const storage::Store& local) {
   using storage::EntryType;
-  struct stat root {};
+  struct stat root{};
   (void)confined::stat(local.fs().locate(local.fs_dir()), root);
   for (const auto& [name, recorded] : databases) {
     const Attributes attributes = recorded.value_or(Attributes{root.st_uid, root.st_gid, 0644});

@@ -36,8 +36,8 @@ Result<void> make_parents(const std::string& root, const std::string& key) {
 
 /// True if `directory` is missing, or is empty and has nothing mounted on it.
 bool may_be_missing_mount(const std::string& directory) {
-  struct stat own {};
-  struct stat parent {};
+  struct stat own{};
+  struct stat parent{};
   if (::stat(directory.c_str(), &own) != 0 || ::stat((directory + "/..").c_str(), &parent) != 0) return true;
   const auto entries = real_file_system().list(directory);
   return own.st_dev == parent.st_dev && entries.has_value() && entries->empty();
@@ -199,7 +199,7 @@ class FileStore final : public ObjectStore {
       const dirent* const entry = ::readdir(stream.get());
       if (entry == nullptr) break;
       const std::string name = entry->d_name;
-      struct stat st {};
+      struct stat st{};
       if (name == "." || name == "..") continue;
       if (::fstatat(::dirfd(stream.get()), entry->d_name, &st, AT_SYMLINK_NOFOLLOW) == 0) {
         // Skipping a link would hide a part of the backup, and following it would let retention remove other

@@ -92,7 +92,7 @@ Result<std::uint64_t> generate_key(const std::string& path, KeyFile mode) {
                         static_cast<int>(key.secret.size())) == 1);
   std::string content = format_key(key) + "\n";
   std::string target = path;
-  struct stat former {};
+  struct stat former{};
   if (mode == KeyFile::extend) {
     TRY(read_key_file(path));
     TRY_ASSIGN(target, canonical_path(path));

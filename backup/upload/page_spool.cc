@@ -15,7 +15,7 @@ constexpr std::uint64_t kMaxReserveBytes = std::uint64_t{1} << 30;
 
 /// The spool leaves a twentieth of the disk free, up to kMaxReserveBytes.
 Result<void> check_free_space(const TempFile& file) {
-  struct statvfs disk {};
+  struct statvfs disk{};
   if (::fstatvfs(file.fd(), &disk) != 0) return errno_error("statvfs " + file.path(), errno);
   const std::uint64_t reserve = std::min<std::uint64_t>(disk.f_blocks * disk.f_frsize / 20, kMaxReserveBytes);
   if (disk.f_bavail * disk.f_frsize >= reserve + kTailBytes) return {};

@@ -603,7 +603,7 @@ int CaptureImpl::publish(const storage::FilePtr& file, int fd, Publication occas
   if (tree_access() == TreeAccess::ending || access == nullptr) return ENOTCONN;
   storage::FileTable& table = context_.store.files();
   // I18: later change sets wait until a replica has the file, so the earlier commits must get ahead of it.
-  struct stat st {};
+  struct stat st{};
   if (occasion != Publication::periodic && ::fstat(fd, &st) == 0 &&
       static_cast<std::uint64_t>(st.st_size) >= table.view(file).closed_size + storage::kContentPieceBytes) {
     (void)capture_all();
@@ -634,7 +634,7 @@ Observer::History CaptureImpl::history(const std::string& name) {
 
 // If the change log cannot be opened, the file still becomes a database, whose writes then fail.
 bool CaptureImpl::adopt(const std::string& name) {
-  struct stat st {};
+  struct stat st{};
   const int err = confined::stat_regular(context_.store.fs().locate(context_.store.backing_path(name)), st);
   if (err != 0 || st.st_size == 0) return err == 0;
   const auto database = open_database(name);

@@ -27,7 +27,7 @@ constexpr std::string_view kCleanStopFile = "/clean-stop";
 std::string stamp(FileSystem& fs, const std::string& path) {
   std::string text;
   for (const char* suffix : {"", "-wal", "-journal"}) {
-    struct stat st {};
+    struct stat st{};
     if (confined::stat_regular(fs.locate(path + suffix), st) != 0) {
       text += "- ";
       continue;
@@ -40,7 +40,7 @@ std::string stamp(FileSystem& fs, const std::string& path) {
 
 // Uses ctime, which programs cannot set, so a copy or a replacement is detected too.
 bool changed_after(FileSystem& fs, const std::string& path, const timespec& time) {
-  struct stat st {};
+  struct stat st{};
   if (confined::stat(fs.locate(path), st) != 0) return false;
   return std::pair(st.st_ctim.tv_sec, st.st_ctim.tv_nsec) > std::pair(time.tv_sec, time.tv_nsec);
 }
@@ -104,7 +104,7 @@ bool CleanStop::may_have_changed(storage::Store& store, const std::string& name)
 
 bool CleanStop::was_removed_offline(storage::Store& store, const std::string& name) const {
   const std::string path = store.backing_path(name);
-  struct stat st {};
+  struct stat st{};
   if (confined::stat(store.fs().locate(path), st) != ENOENT) return false;
   if (was_clean_) {
     const auto it = stamps_.find(printable(storage::escape_name(name)));
@@ -131,7 +131,7 @@ CleanStop read_clean_stop(storage::Store& store) {
   CleanStop clean;
   const std::string life = store.data_dir() + std::string(storage::kLifeFile);
   const auto life_state = read_file(store.fs(), life, 64);
-  struct stat st {};
+  struct stat st{};
   if (life_state.has_value() && as_text(*life_state) == storage::kEnded &&
       confined::stat(store.fs().locate(life), st) == 0)
     clean.ended_ = st.st_ctim;

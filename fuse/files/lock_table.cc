@@ -20,7 +20,7 @@ std::string lock_label(const LockTable::Owner& owner, HandleId handle) {
 
 // Closing is not enough, because the supervisor closes its duplicate later.
 void unlock_whole_file(int file) {
-  struct flock all {};
+  struct flock all{};
   all.l_type = F_UNLCK;
   (void)::fcntl(file, F_OFD_SETLK, &all);
 }
@@ -108,7 +108,7 @@ bool LockTable::holds_write_lock(const Owner& owner, std::uint64_t byte) {
   MutexLock lock(mutex_);
   const auto it = entries_.find(owner);
   const auto finds_lock = [&it, byte](int command) {
-    struct flock probe {};
+    struct flock probe{};
     probe.l_type = F_RDLCK;
     probe.l_start = static_cast<off_t>(byte);
     probe.l_len = 1;

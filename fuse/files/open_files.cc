@@ -123,7 +123,7 @@ void OpenFiles::set_content(HandleId id, std::shared_ptr<const std::string> cont
   if (const Slot* slot = get(id)) const_cast<Slot*>(slot)->file.content = std::move(content);
 }
 
-void OpenFiles::set_flag(HandleId id, bool OpenFile::*flag, bool value) {
+void OpenFiles::set_flag(HandleId id, bool OpenFile::* flag, bool value) {
   MutexLock lock(mutex_);
   auto* slot = const_cast<Slot*>(get(id));
   if (slot == nullptr) return;

@@ -57,7 +57,7 @@ class OpenFiles {
   std::optional<OpenFile> find(HandleId id) const EXCLUDES(mutex_);
   void set_content(HandleId id, std::shared_ptr<const std::string> content) EXCLUDES(mutex_);
   /// Sets a flag, and records it for a hot restart.
-  void set_flag(HandleId id, bool OpenFile::*flag, bool value) EXCLUDES(mutex_);
+  void set_flag(HandleId id, bool OpenFile::* flag, bool value) EXCLUDES(mutex_);
   /// Moves `last_writer` to `id` from the other handles of its node. This is not atomic, so call it during
   /// a write, for which the kernel locks the inode.
   void set_last_writer(HandleId id) EXCLUDES(mutex_);

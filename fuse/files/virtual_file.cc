@@ -18,7 +18,7 @@ std::optional<VirtualKind> virtual_kind(std::string_view path) {
 }
 
 ino_t virtual_inode(std::string_view path) {
-  return (std::hash<std::string_view>{}(path)&0x0fffffffffffffffULL) | 0x7000000000000000ULL;
+  return (std::hash<std::string_view>{}(path) & 0x0fffffffffffffffULL) | 0x7000000000000000ULL;
 }
 
 int virtual_attr(VirtualFiles& files, VirtualKind kind, std::string_view path, struct stat& st) {

@@ -22,7 +22,7 @@ constexpr std::size_t kEventsPerRound = 100;
 
 Result<void> touch_position_file(storage::MountAccess& mount, const std::string& path) {
   TRY_ASSIGN(const UniqueFd file, mount.open(path, O_RDONLY | O_NONBLOCK | O_NOFOLLOW));
-  struct stat st {};
+  struct stat st{};
   if (::fstat(file.get(), &st) != 0) return errno_error("stat " + path, errno);
   if (!is_shown_inode(st.st_ino, virtual_inode(path), st.st_dev))
     return make_error(Errc::unavailable, "an application's file has the name " + path);

@@ -43,7 +43,7 @@ Result<UniqueFd> ClientLocks::open_mount_point() const {
   // that files are never created in the underlying directory after an external unmount.
   UniqueFd root(::open(mountpoint_.c_str(), O_PATH | O_DIRECTORY | O_CLOEXEC));
   if (!root) return errno_error("open mount point " + mountpoint_, errno);
-  struct stat st {};
+  struct stat st{};
   if (::fstat(root.get(), &st) != 0) return errno_error("stat mount point " + mountpoint_, errno);
   if (st.st_dev != device_)
     return make_error(Errc::unavailable, "mount point " + mountpoint_ + " is not mounted any more");
@@ -100,7 +100,7 @@ Result<void> ClientLocks::displace(const std::string& path, FunctionRef<Result<v
   if (!id) return change();
   MutexLock lock(p_.nodes.open_mutex(*id));  // blocks opens between the check and the change
   const auto node = p_.nodes.find(*id);
-  struct stat st {};
+  struct stat st{};
   const bool keep = node && node->opens > 0 && p_.tree.stat(path, st) == 0 && st.st_ino == node->backing_ino;
   if (!keep) return change();
   if (const int err = p_.hidden->link_hidden(p_.tree, path, *id); err != 0)
@@ -183,7 +183,7 @@ void ClientLocks::directory_found(const std::string& path) {
   const auto id = p_.nodes.find_path(path);
   const auto node = id ? p_.nodes.find(*id) : std::nullopt;
   if (!node) return directory_created(path);
-  struct stat st {};
+  struct stat st{};
   if (node->kind != FileKind::directory || p_.tree.stat(path, st) != 0 || st.st_ino != node->backing_ino)
     invalidate_entry(path);
 }

@@ -19,7 +19,7 @@ Result<CoveredDirectory> CoveredDirectory::open(const std::string& path) {
 }
 
 Result<UniqueFd> CoveredDirectory::mount(bool allow_other) const {
-  struct stat st {};
+  struct stat st{};
   if (::geteuid() == 0 || ::fstat(directory_.get(), &st) != 0) return mount_fuse(path_, allow_other);
   ::fchmod(directory_.get(), (st.st_mode & ALLPERMS) | S_IWUSR);  // after a failure, fusermount3 explains
   Result<UniqueFd> device = mount_fuse(path_, allow_other);
@@ -32,7 +32,7 @@ Result<void> CoveredDirectory::protect(bool immutable) const {
   const int fd = directory_.get();
   unsigned flags = 0;
   if (::ioctl(fd, FS_IOC_GETFLAGS, &flags) == 0 && (flags & FS_IMMUTABLE_FL) != 0) return {};
-  struct stat st {};
+  struct stat st{};
   if (::fstat(fd, &st) != 0) return errno_error("stat " + path_, errno);
   if ((st.st_mode & kWrite) != 0 && ::fchmod(fd, st.st_mode & ALLPERMS & ~kWrite) != 0 && errno != EROFS)
     return errno_error("make " + path_ + " read-only", errno);

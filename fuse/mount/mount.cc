@@ -490,7 +490,7 @@ Result<std::unique_ptr<Mount>> Mount::start(const MountOptions& options, Observe
   auto mountpoint = hot_restart.is_inherited() ? resolve_mount_point(options.mountpoint)
                                                : check_mount_point(options.mountpoint, tree.directory());
   if (!mountpoint) return std::move(mountpoint).error();
-  struct stat root {};
+  struct stat root{};
   if (const int err = tree.stat("", root); err != 0) return errno_error("stat " + tree.directory(), err);
   auto mount = std::make_unique<MountImpl>(std::move(tree), root.st_ino, std::move(hot_restart), observer,
                                            virtual_files, pool, options);

@@ -40,7 +40,7 @@ bool is_inside(const std::string& path, const std::string& directory) {
 /// the underlying directory while nothing is mounted. The next mount can safely hide them.
 bool is_leftover_side_file(const std::string& directory, std::string_view name) {
   const auto side = side_file(name);
-  struct stat st {};
+  struct stat st{};
   return side && ::lstat((directory + "/" + std::string(side->base)).c_str(), &st) != 0 && errno == ENOENT;
 }
 
@@ -85,7 +85,7 @@ bool process_uses(const std::string& proc, const std::string& path, dev_t device
 Result<void> detach_if_dead(const std::string& path) {
   if (is_in_csi_volume(path)) return {};  // the plugin detaches it
   // stat(2) may use cached attributes, but statfs(2) always sends a request.
-  struct statfs answer {};
+  struct statfs answer{};
   if (::statfs(path.c_str(), &answer) == 0 || (errno != ENOTCONN && errno != ECONNABORTED))
     return boost::system::in_place_value;
   if (mounted_at(path).type != kSluiceMountType)
@@ -109,7 +109,7 @@ Result<std::string> check_mount_point(const std::string& path, const std::string
                            fmt::format("in a CSI volume, use the directory {}", csi_volume::kMountPoint));
   }
   TRY(detach_if_dead(path));
-  struct stat st {};
+  struct stat st{};
   if (::stat(path.c_str(), &st) != 0) {
     if (errno == ENOENT) return bad_mount_point(path, "no such directory; create it first");
     return errno_error("mount point " + path, errno);

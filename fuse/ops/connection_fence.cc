@@ -131,13 +131,13 @@ bool ConnectionFence::writes_for_replicas(const std::string& database) const {
 
 bool ConnectionFence::clients_have_rights(const std::string& name, const struct stat* former) const {
   const auto may_reach = [&](uid_t uid, gid_t gid) {
-    struct stat directory {};
+    struct stat directory{};
     for (std::size_t slash = name.find('/'); slash != std::string::npos; slash = name.find('/', slash + 1))
       if (p_.tree.stat(name.substr(0, slash), directory) != 0 || !mode_permits(directory, uid, gid, X_OK))
         return false;
     return true;
   };
-  struct stat st {};
+  struct stat st{};
   if (p_.tree.stat(name, st) != 0 || (former != nullptr && !may_reach(former->st_uid, former->st_gid)))
     return false;
   const auto has_rights = [&](const OpenFile& file) {
@@ -229,7 +229,7 @@ int ConnectionFence::rename(const ObserverSwitch::Use& observer, const Op& op, F
                             std::vector<Fenced>& fenced) {
   const std::string from(op.path);
   const std::string to(op.new_path);
-  struct stat source {};
+  struct stat source{};
   if (p_.tree.stat(from, source) != 0) {  // it was renamed before a hot restart
     const int rc = perform();
     if (rc == 0 && p_.tree.stat(to, source) == 0) remove_leftovers(to, source.st_ino);
@@ -290,7 +290,7 @@ bool ConnectionFence::truncation_needs_fence(const Op& op) const {
 // cp starts by emptying its target.
 int ConnectionFence::truncate(const Op& op, FunctionRef<int()> perform, std::vector<Fenced>& fenced) {
   const std::string database(op.database);
-  struct stat st {};
+  struct stat st{};
   if (op.size != 0 || database.empty() || p_.tree.stat(std::string(op.path), st) != 0) return perform();
   if (st.st_size != 0 && truncation_needs_fence(op)) {
     fenced.push_back(begin(database));
@@ -312,7 +312,7 @@ Result<void> ConnectionFence::supersede(const std::string& database, FunctionRef
   Result<void> changed = change();
   finish(fenced);
   // A client may have created the file just before `change` replaced it.
-  struct stat st {};
+  struct stat st{};
   const auto late = node_at(database);
   if (late && p_.tree.stat(database, st) == 0 && st.st_ino != late->backing_ino) p_.nodes.lost_name(late->id);
   fence_empty_predecessors(database);
@@ -323,7 +323,7 @@ void ConnectionFence::fence_empty_predecessors(std::string_view path) {
   for (NodeView& node : p_.nodes.formerly_at(path)) {
     if (node.stale || (node.linked && node.names->path == path)) continue;
     reopen(node);
-    struct stat st {};
+    struct stat st{};
     if (!node.file || ::fstat(node.file->fd.get(), &st) != 0 || st.st_size != 0) continue;
     make_stale(node);
     p_.nodes.lost_name(node.id);
@@ -388,7 +388,7 @@ bool ConnectionFence::may_be_late_unlink(FileKind kind, const std::string& path,
   if (has_connections(current)) return has_connections(node_at(path), true);
   // The journal has moved with its directory. Its removal would commit, but without a quorum.
   UniqueFd journal;
-  struct stat st {};
+  struct stat st{};
   return kind == FileKind::journal && p_.tree.stat(database, st) == 0 &&
          p_.tree.open_file(path, O_RDONLY, 0, journal) == 0 && has_journal_header(journal.get());
 }
@@ -495,7 +495,7 @@ ConnectionFence::Fenced ConnectionFence::begin(const std::string& database, Hand
   Fenced fenced{database};
   auto file = node_at(database);
   if (file && (file->stale || file->shared || file->kind == FileKind::directory)) return fenced;
-  struct stat st {};
+  struct stat st{};
   if (file && file->kind == FileKind::plain && p_.tree.stat(database, st) == 0 && st.st_size != 0)
     return fenced;  // an ordinary file
   const bool connected = has_connections(file);
@@ -562,7 +562,7 @@ void ConnectionFence::make_stale(NodeView& node) {
       node.stale || has_connections(node, true);  // stale: its fence was interrupted
   const bool bypasses = node.kind == FileKind::wal && node.backing_id != 0 && may_have_writers;
   reopen(node);
-  struct stat st {};
+  struct stat st{};
   if (node.file && ::fstat(node.file->fd.get(), &st) == 0) {
     MutexLock lock(mutex_);
     if (stamps_.size() % kPruneStep == 0)
@@ -582,7 +582,7 @@ void ConnectionFence::reopen(NodeView& node) const {
   UniqueFd fd;
   const int err = node.hidden ? p_.hidden->open_file(node.id, O_RDWR, fd)
                               : p_.tree.open_file(node.names->path, O_RDWR, 0, fd);
-  struct stat st {};
+  struct stat st{};
   if (err != 0 || ::fstat(fd.get(), &st) != 0 || st.st_ino != node.backing_ino) return;
   node.file = std::make_shared<const BackingFile>(BackingFile{std::move(fd), true});
   p_.nodes.restore_file(node.id, node.file);
@@ -592,7 +592,7 @@ void ConnectionFence::reopen(NodeView& node) const {
 // already have listed the name.
 void ConnectionFence::replace_index(const NodeView& index) {
   const std::string& path = index.names->path;
-  struct stat st {};
+  struct stat st{};
   // The previous process may have died before it had created the new file, or set its permissions.
   const bool was_hidden = index.stale && index.hidden;
   if (was_hidden) {
@@ -643,7 +643,7 @@ bool ConnectionFence::is_stale(InodeId id) const {
 
 bool ConnectionFence::is_intact(const NodeView& node) {
   if (node.kind == FileKind::shm || node.hidden) return true;
-  struct stat st {};
+  struct stat st{};
   if (::fstat(node.file->fd.get(), &st) != 0) return false;
   MutexLock lock(mutex_);
   const auto stamp = stamps_.find(node.id);
@@ -660,7 +660,7 @@ void ConnectionFence::answer_getattr(Request& request, InodeId id, const struct 
 
 bool ConnectionFence::is_being_replaced(InodeId parent, std::string_view name) const {
   const auto node = used_ ? p_.nodes.child(parent, name) : std::nullopt;
-  struct stat st {};
+  struct stat st{};
   return node && node->stale && node->kind == FileKind::database &&
          p_.tree.stat(node->names->path, st) == 0 && st.st_ino == node->backing_ino;
 }

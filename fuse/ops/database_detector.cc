@@ -24,7 +24,7 @@ Bytes head_of_file(int fd) {
 
 // A file with hard links stays ordinary; see hard_links.h.
 bool may_be_encrypted(int fd, ByteView head) {
-  struct stat st {};
+  struct stat st{};
   return ::fstat(fd, &st) == 0 && st.st_nlink <= 1 &&
          sqlite::may_be_encrypted_database(head, static_cast<std::uint64_t>(st.st_size));
 }

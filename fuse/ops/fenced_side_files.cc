@@ -21,14 +21,14 @@ constexpr const char* kMarkAttribute = "user.sluice.fenced";
 // Names the content and the directory entry, but not the directory's path.
 std::string FencedSideFiles::identify(const std::string& path, const struct stat& st) const {
   const std::size_t slash = path.rfind('/');
-  struct stat directory {};
+  struct stat directory{};
   if (slash != std::string::npos) (void)p_.tree.stat(path.substr(0, slash), directory);
   return fmt::format("{} {} {}.{} {}/{}/", st.st_ino, st.st_size, st.st_mtim.tv_sec, st.st_mtim.tv_nsec,
                      directory.st_ino, path.substr(slash + 1));
 }
 
 void FencedSideFiles::mark(const std::string& path, ino_t renamed) {
-  struct stat st {};
+  struct stat st{};
   if (p_.tree.stat(path, st) != 0) return;
   UniqueFd file;
   int err = p_.tree.open_file(path, O_RDONLY, 0, file);
@@ -59,7 +59,7 @@ std::string FencedSideFiles::read_mark(const std::string& path, int file) {
 
 void FencedSideFiles::note(const std::string& database, const std::vector<NodeView>& nodes, ino_t renamed) {
   for (const std::string& path : {database + "-wal", database + "-journal"}) {
-    struct stat st {};
+    struct stat st{};
     if (p_.tree.stat(path, st) == 0 && std::ranges::count(nodes, st.st_ino, &NodeView::backing_ino) != 0)
       mark(path, renamed);
   }
@@ -72,7 +72,7 @@ void FencedSideFiles::note_wal(const std::string& database) {
 void FencedSideFiles::remove(const std::string& database, ino_t arrived,
                              FunctionRef<void(const std::string&)> detach) {
   for (const std::string& path : {database + "-wal", database + "-journal"}) {
-    struct stat st {};
+    struct stat st{};
     if (p_.tree.stat(path, st) != 0 || !S_ISREG(st.st_mode)) continue;
     UniqueFd file;
     (void)p_.tree.open_file(path, O_RDONLY, 0, file);

@@ -97,7 +97,7 @@ void FileOps::create(Request request, InodeId parent, const char* name, mode_t m
         return request.error(EROFS);
     }
     // The node's side files have the database's attributes from the start, because the kernel caches them.
-    struct stat database {};
+    struct stat database{};
     if (op.own && (is_side_file(op.file) || op.file == FileKind::journal) &&
         p_.tree.stat(std::string(database_of(op.file, path)), database) == 0) {
       creation.mode = database.st_mode & 0666;
@@ -168,7 +168,7 @@ void FileOps::open(Request request, InodeId id, int flags, bool is_retry, const 
   if (open_nodes_.is_ordinary(node->kind, node->names->path) && (op.write_access || node->opens != 0)) {
     const bool is_replica =
         ObserverSwitch::Use(p_.observers)->tree_access() == Observer::TreeAccess::read_only;
-    struct stat st {};
+    struct stat st{};
     // The kernel can still have the name of a file that replication has just replaced or removed.
     const bool has_name = p_.tree.stat(node->names->path, st) == 0;
     if (!is_retry && (has_name ? st.st_ino != node->backing_ino : is_replica))
@@ -246,7 +246,7 @@ bool FileOps::has_writer(InodeId id) const {
 
 void FileOps::detect_ordinary_file(const NodeView& node) {
   const std::string& path = node.names->path;
-  struct stat st {};
+  struct stat st{};
   if (p_.store == nullptr || !node.linked || p_.tree.stat(path, st) != 0 || st.st_size == 0 ||
       ObserverSwitch::Use(p_.observers)->tree_access() == Observer::TreeAccess::read_only ||
       !storage::is_ordinary_file(*p_.store, path))
@@ -489,7 +489,7 @@ bool FileOps::needs_fallback(const Op& op) const {
 }
 
 void FileOps::getattr(Request request, InodeId node, bool by_handle) {
-  struct stat st {};
+  struct stat st{};
   FileKind kind{};
   const int err = open_nodes_.stat_node(node, st, kind);
   if (fence_.is_stale(node))
@@ -512,7 +512,7 @@ void FileOps::getattr_replaced(Request request, InodeId id) {
     return retries_.refuse(request);
   if (!node->shared) {
     // The kernel accepts the attributes of the file that has the name now, unless its type differs.
-    struct stat st {};
+    struct stat st{};
     if (!node->regular || p_.tree.stat(node->names->path, st) != 0 || !S_ISREG(st.st_mode) ||
         p_.store->files().find(node->names->path).file == nullptr)
       return retries_.refuse(request);
@@ -552,7 +552,7 @@ void FileOps::setattr(Request request, InodeId id, const AttrChange& change) {
     return;
   }
   // The node's own access to a mapped wal-index that has shrunk would end the process with SIGBUS.
-  struct stat st {};
+  struct stat st{};
   const bool shrinks_index = node->kind == FileKind::shm && node->linked &&
                              p_.tree.stat(node->names->path, st) == 0 && change.attr.st_size < st.st_size;
   const bool is_own = shrinks_index && p_.own_threads.contains(request.thread_id());
@@ -671,7 +671,7 @@ HandleId FileOps::add_handle(const ObserverSwitch::Use& observer, const Request&
                              const Op& op) {
   // ConnectionFence::clients_have_rights() needs the supplementary group that gave access, if there is one.
   gid_t gid = request.gid();
-  struct stat st {};
+  struct stat st{};
   const auto view = request.uid() != 0 && is_database_file(op.file) ? p_.nodes.find(node) : std::nullopt;
   if (view && view->file && ::fstat(view->file->fd.get(), &st) == 0 && st.st_uid != request.uid() &&
       st.st_gid != gid && (st.st_mode & (op.write_access ? S_IWOTH : S_IROTH)) == 0 &&
@@ -745,7 +745,7 @@ void FileOps::read_virtual(Request request, const NodeView& node, HandleId handl
 }
 
 int FileOps::apply_attr(InodeId id, const AttrChange& change) {
-  struct stat st {};
+  struct stat st{};
   FileKind kind{};
   if (const int err = open_nodes_.stat_node(id, st, kind); err != 0) return err;
   if (kind == FileKind::virtual_file) return 0;
@@ -802,11 +802,11 @@ int FileOps::apply_attr(InodeId id, const AttrChange& change) {
 // The node keeps -wal and -shm files where SQLite would have removed them, so they must follow their
 // database. Files of another user are skipped, because the caller has no right to change them.
 void FileOps::update_side_files(const std::string& database, uid_t former_owner) {
-  struct stat wanted {};
+  struct stat wanted{};
   if (p_.tree.stat(database, wanted) != 0) return;
   for (const std::string& path : {database + "-wal", database + "-shm"}) {
     UniqueFd file;
-    struct stat st {};
+    struct stat st{};
     if (p_.tree.open_file(path, O_RDONLY, 0, file) != 0 || ::fstat(file.get(), &st) != 0) continue;
     if (!S_ISREG(st.st_mode) || st.st_uid != former_owner) continue;
     if (::fchown(file.get(), wanted.st_uid, wanted.st_gid) != 0 ||
@@ -828,7 +828,7 @@ void FileOps::finish_setattr(Request request, InodeId id, const AttrChange& chan
   if (const int err = apply_attr(id, change); err != 0)
     return err == ESTALE ? retries_.refuse(request) : request.error(err);
   std::move(tree_change).reply(std::move(request), [this, id](Request& r, int outcome) {
-    struct stat st {};
+    struct stat st{};
     FileKind kind{};
     if (outcome != 0) p_.invalidator.attributes(id);
     const int err = outcome != 0 ? outcome : open_nodes_.stat_node(id, st, kind);
@@ -847,7 +847,7 @@ void FileOps::drop_cached_wal(std::string_view database) {
   const auto id = p_.nodes.find_path(std::string(database) + "-wal");
   const auto wal = id ? p_.nodes.find(*id) : std::nullopt;
   if (!wal || wal->backing_id != 0) return;
-  struct stat st {};
+  struct stat st{};
   const bool empty = wal->file && ::fstat(wal->file->fd.get(), &st) == 0 && st.st_size == 0;
   if (!empty) p_.invalidator.drop(*id, 0, 0);
 }

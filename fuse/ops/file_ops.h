@@ -14,7 +14,7 @@ namespace sluice::fuse {
 /// The arguments of SETATTR. `what` holds the FUSE_SET_ATTR_* bits.
 struct AttrChange {
   int what = 0;
-  struct stat attr {};
+  struct stat attr{};
   bool by_handle = false;       ///< ftruncate(2), as opposed to truncate(2) or O_TRUNC
   bool has_lock_owner = false;  ///< a client that still has the file open has locked it, as SQLite does
 };

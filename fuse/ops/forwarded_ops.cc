@@ -69,7 +69,7 @@ void ForwardedOps::create(Request request, InodeId parent, const std::string& na
     const bool opens_existing = err == EEXIST && (flags & O_EXCL) == 0;
     if (err != 0 && !opens_existing)
       return err == EROFS && may_be_sqlite_open(flags) ? create_here(std::move(r)) : r.error(err);
-    struct stat st {};
+    struct stat st{};
     const bool exists = p_.tree.stat(path, st) == 0;
     // The kernel checks no rights after a creation. ESTALE makes it open the file as an existing one.
     if (exists && opens_existing && !may_read_and_write(r, st)) return retries_.refuse(r);
@@ -135,7 +135,7 @@ void ForwardedOps::set_size_or_time(Request request, const NodeView& node, const
     const auto truncate = [=, this, inode = node.backing_ino, names = names_of_file(p_, id)](Request r,
                                                                                              int err) {
       if (err != 0) return r.error(err);
-      struct stat st {};
+      struct stat st{};
       const bool is_current =
           p_.tree.stat(path, st) == 0 && st.st_ino == inode && names_of_file(p_, id) == names;
       is_current ? set_here(std::move(r)) : retries_.refuse(r, path);
@@ -161,7 +161,7 @@ void ForwardedOps::setattr(Request request, InodeId id, const AttrChange& change
   if (!sets_rights && sets(FUSE_SET_ATTR_SIZE | FUSE_SET_ATTR_MTIME) && node->kind == FileKind::plain &&
       p_.serves_locks && p_.store != nullptr && !p_.own_threads.contains(request.thread_id()))
     return set_size_or_time(std::move(request), *node, change);
-  struct stat st {};
+  struct stat st{};
   if (!sets_rights || p_.tree.stat(node->names->path, st) != 0) return set_here(std::move(request));
   NameChange chown{ChangeKind::chown, node->names->path};
   if (sets(FUSE_SET_ATTR_UID) && change.attr.st_uid != st.st_uid) chown.owner = change.attr.st_uid;

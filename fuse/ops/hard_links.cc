@@ -19,12 +19,12 @@ bool has_other_name(const NodeView& node, const struct stat& st) {
 }  // namespace
 
 bool has_other_name(const NodeView& node, int fd) {
-  struct stat st {};
+  struct stat st{};
   return node.shared && (::fstat(fd, &st) != 0 || has_other_name(node, st));
 }
 
 bool allows_name(const BackingTree& tree, const std::string& path) {
-  struct stat st {};
+  struct stat st{};
   return !side_file(path) && tree.stat(path + "-journal", st) != 0 && tree.stat(path + "-wal", st) != 0;
 }
 
@@ -34,7 +34,7 @@ bool is_beside_linked_file(const BackingTree& tree, const InodeTable& nodes, con
   const auto id = nodes.find_path(side->base);
   const auto base = id ? nodes.find(*id) : std::nullopt;
   if (base && !base->shared) return false;
-  struct stat st {};
+  struct stat st{};
   if (confined::stat_regular(tree.locate(std::string(side->base)), st) != 0) return false;
   return base ? has_other_name(*base, st) : st.st_nlink > 1;
 }

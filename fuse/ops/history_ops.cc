@@ -15,7 +15,7 @@ namespace {
 constexpr double kHistoryTimeout_s = 1;
 
 struct stat history_attr(InodeId id, const HistoryEntry& entry) {
-  struct stat st {};
+  struct stat st{};
   st.st_ino = id.value() | std::uint64_t{1} << 62;
   st.st_mode = entry.read ? S_IFREG | (entry.mode & 0444) : S_IFDIR | (entry.mode & 0555);
   if (!entry.target.empty()) st.st_mode = S_IFLNK | 0777;
@@ -41,7 +41,7 @@ HistoryOps::HistoryOps(HistorySource* source, const BackingTree& tree, Dispatche
 
 bool HistoryOps::owns(InodeId parent, std::string_view name) const {
   if (owns(parent)) return true;
-  struct stat st {};
+  struct stat st{};
   return source_ != nullptr && parent == kRootNode && name == kHistoryName &&
          tree_.stat(std::string(name), st) == ENOENT;
 }

@@ -17,7 +17,7 @@ class Listing {
 
   /// Returns false if the entry does not fit. `next` is the offset at which the listing continues after it.
   bool add(const std::string& name, ino_t ino, mode_t mode, std::int64_t next) {
-    struct stat st {};
+    struct stat st{};
     st.st_ino = ino;
     st.st_mode = mode;
     const std::size_t space = buffer_.size() - used_;

@@ -14,7 +14,7 @@ namespace sluice::fuse {
 struct LockRequest {
   LockTable::Owner owner;
   HandleId handle;
-  struct flock lock {};
+  struct flock lock{};
   bool blocks = false;  ///< F_SETLKW
 };
 

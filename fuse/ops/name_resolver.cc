@@ -21,7 +21,7 @@ int NameResolver::find_entry(InodeId parent, std::string_view name, EntryReply& 
   const std::shared_lock tree(tree_mutex_);
   const auto path = p_.nodes.child_path(parent, name);
   if (!path) return ESTALE;
-  struct stat st {};
+  struct stat st{};
   const int err = p_.tree.stat(*path, st);
   if (err == 0) return enter(parent, name, *path, st, false, reply);
   if (err != ENOENT) return err;
@@ -64,7 +64,7 @@ int NameResolver::make_node(const Creation& creation, EntryReply& entry, UniqueF
   if (!path) return ESTALE;
   if (virtual_kind(*path) && is_virtual(creation.parent, creation.name, *path)) return EACCES;
   if (hard_links::is_beside_linked_file(p_.tree, p_.nodes, *path)) return EPERM;
-  struct stat st {};
+  struct stat st{};
   const restart::Flight& flight = creation.flight;
   const bool existed = existed_before(flight, *path);
   const auto former = p_.nodes.child(creation.parent, creation.name);
@@ -123,7 +123,7 @@ bool NameResolver::before_lookup(InodeId parent, std::string_view name) {
   if (detector_.note_lookup(*base, side->kind)) {
     adopt(*base);
     // A replica adopts nothing, but it must refuse SQLite's commits to an encrypted file too.
-    struct stat st {};
+    struct stat st{};
     if (p_.tree.stat(base->names->path, st) == 0 && st.st_size != 0)
       p_.nodes.set_kind(base->id, FileKind::database);
   }
@@ -256,7 +256,7 @@ void NameResolver::promote_base(InodeId parent, std::string_view name, const std
   fence_.fence_empty_predecessors(database_of(side->kind, path));
   const auto base = p_.nodes.child(parent, side->base);
   if (!base || base->kind != FileKind::plain) return;
-  struct stat st {};
+  struct stat st{};
   if (p_.tree.stat(std::string(database_of(side->kind, path)), st) == 0 && S_ISREG(st.st_mode) &&
       st.st_size == 0)
     become_database(*base);
@@ -264,7 +264,7 @@ void NameResolver::promote_base(InodeId parent, std::string_view name, const std
 
 int NameResolver::take_ownership(const Creation& creation, const std::string& path, struct stat& st) const {
   const std::size_t slash = path.rfind('/');
-  struct stat parent {};
+  struct stat parent{};
   if (const int err = p_.tree.stat(slash == std::string::npos ? "" : path.substr(0, slash), parent); err != 0)
     return err;
   // In a set-group-id directory the file system has chosen the group.
@@ -297,7 +297,7 @@ bool NameResolver::may_pair(const Request& caller, const std::string& path, cons
     return false;
   };
   if (caller.uid() == 0 || (moved != nullptr && !S_ISREG(moved->st_mode))) return true;
-  struct stat st {};
+  struct stat st{};
   for (const char* suffix : {"-wal", "-journal"})
     if (p_.tree.stat(path + suffix, st) == 0 && !allows(moved, st)) return false;
   const auto side = moved != nullptr ? side_file(path) : std::nullopt;
@@ -306,25 +306,25 @@ bool NameResolver::may_pair(const Request& caller, const std::string& path, cons
 
 bool NameResolver::existed_before(const restart::Flight& flight, const std::string& path) const {
   if (flight.begun_before()) return flight.before(0) != 0;
-  struct stat st {};
+  struct stat st{};
   return flight.unique() == 0 || p_.tree.stat(path, st) == 0;
 }
 
 bool NameResolver::removed_before(const restart::Flight& flight, const std::string& path) const {
   if (flight.done_before()) return flight.result() == 0;
   if (!flight.begun_before() || flight.before(0) == 0) return false;
-  struct stat st {};
+  struct stat st{};
   const int err = p_.tree.stat(path, st);
   return err == ENOENT || (err == 0 && st.st_ino != flight.before(0));
 }
 
 bool NameResolver::is_regular(const std::string& path) const {
-  struct stat st {};
+  struct stat st{};
   return p_.tree.stat(path, st) == 0 && S_ISREG(st.st_mode);
 }
 
 bool NameResolver::is_database(InodeId parent, std::string_view name, const std::string& path) const {
-  struct stat st {};
+  struct stat st{};
   if (p_.tree.stat(path, st) != 0) return false;
   return kind_of_child(parent, name, path, st) == FileKind::database;
 }

@@ -176,7 +176,7 @@ int NamespaceOps::link_now(const restart::Flight& flight, InodeId id, InodeId pa
   if (!node || !node->linked || !path) return ESTALE;
   if (node->kind != FileKind::plain) return EPERM;
   const std::string& from = node->names->path;
-  struct stat st {};
+  struct stat st{};
   if (p_.tree.stat(from, st) != 0 || st.st_ino != node->backing_ino) return ESTALE;
   // Symbolic links are replicated by name, so they cannot share an inode either.
   if (S_ISLNK(st.st_mode) || names_.detector().is_named_like_database(from) ||
@@ -208,7 +208,7 @@ void NamespaceOps::unlink(Request request, InodeId parent, const char* name) {
     const std::shared_lock tree(names_.tree_mutex());
     if (const auto found = p_.nodes.child_path(parent, name)) {
       path = *found;
-      struct stat st {};
+      struct stat st{};
       err = p_.tree.stat(path, st);
       removal.happened = names_.removed_before(removal.flight, path);
       if (removal.happened) {
@@ -309,7 +309,7 @@ void NamespaceOps::rmdir(Request request, InodeId parent, const char* name) {
     if (const auto path = p_.nodes.child_path(parent, name)) {
       change.will_move({{parent, name, *path}});
       const restart::Flight& flight = request.flight();
-      struct stat st {};
+      struct stat st{};
       if (names_.removed_before(flight, *path)) {
         err = flight.result();
       } else if (!ObserverSwitch::Use(p_.observers)->may_remove(*path)) {
@@ -446,7 +446,7 @@ void NamespaceOps::fsyncdir(Request request, InodeId id) {
 }
 
 void NamespaceOps::statfs(Request request) {
-  struct statvfs st {};
+  struct statvfs st{};
   if (const int err = p_.tree.statfs(st); err != 0)
     request.error(err);
   else
@@ -488,7 +488,7 @@ void NamespaceOps::reply_with_entry(TreeChange change, Request request, const En
 int NamespaceOps::make_entry_now(const Creation& creation, const std::string& path,
                                  FunctionRef<int(const std::string&)> make, EntryReply& reply) {
   const restart::Flight& flight = creation.flight;
-  struct stat st {};
+  struct stat st{};
   const bool existed = names_.existed_before(flight, path);
   flight.begin(existed ? 1 : 0);
   int err = 0;
@@ -583,7 +583,7 @@ int NamespaceOps::describe_rename(const Request& caller, Renaming& r, Op& op, st
     op.replaces = r.kinds >> 16 != 0;
     return r.flight.result();
   }
-  struct stat st {};
+  struct stat st{};
   const int err = p_.tree.stat(path, st);
   if (err != 0) return err == ENOENT && names_.is_virtual(r.parent, r.name, path) ? EACCES : err;
   if (const ObserverSwitch::Use observer(p_.observers);
@@ -657,7 +657,7 @@ int NamespaceOps::rename_now(const Renaming& r) {
 // A side file is classified by its name, but a database remains a database.
 void NamespaceOps::reclassify(const Renaming& r, const std::string& to) {
   const auto node = p_.nodes.child(r.new_parent, r.new_name);
-  struct stat st {};
+  struct stat st{};
   if (!node || node->kind == FileKind::directory || p_.tree.stat(to, st) != 0) return;
   const FileKind kind = names_.classify(to, st);
   if (kind != node->kind && (kind != FileKind::plain || node->kind != FileKind::database))

@@ -38,7 +38,7 @@ void NodeRevoker::run_and_wait(const std::string& path, std::function<void()> ta
 void NodeRevoker::revoke(InodeId node, const std::string& path) {
   run_and_wait(path, [this, node, mounted = mountpoint_ + "/" + path] {
     revoking_ = node.value();
-    struct stat st {};
+    struct stat st{};
     (void)confined::stat(confined::absolute(mounted), st);  // sends GETATTR, and fails
     revoking_ = 0;
   });
@@ -52,7 +52,7 @@ std::optional<int> NodeRevoker::find_lock(const std::string& path, short type, o
     UniqueFd fd;
     const confined::Path file = p_.serves_locks ? p_.tree.locate(path) : confined::absolute(mounted);
     if (confined::open(file, O_RDONLY, 0, fd) != 0) return;
-    struct flock lock {};
+    struct flock lock{};
     lock.l_type = type;
     lock.l_start = offset;
     lock.l_len = length;
@@ -65,7 +65,7 @@ std::optional<int> NodeRevoker::find_lock(const std::string& path, short type, o
 // If a file's type changes, the kernel marks its inode as bad for good (fuse_make_bad() in fs/fuse/dir.c).
 bool NodeRevoker::answer_getattr(Request& request, InodeId node) {
   if (revoking_ != node.value()) return false;
-  struct stat st {};
+  struct stat st{};
   st.st_mode = S_IFIFO;
   request.attr(st, 0);
   // Record this at once. If the next process revoked the node again, its stat would wait for the directory

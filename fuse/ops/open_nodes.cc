@@ -203,7 +203,7 @@ int OpenNodes::open_backing(const NodeView& node, bool write, std::shared_ptr<co
   }
   if (err == ENOENT) return ESTALE;
   if (err != 0) return err;
-  struct stat st {};
+  struct stat st{};
   if (::fstat(fd.get(), &st) != 0) return errno;
   // The backing file was replaced. ESTALE makes the kernel repeat the lookup.
   if (st.st_ino != node.backing_ino) return ESTALE;
@@ -304,7 +304,7 @@ storage::FilePtr OpenNodes::track_inherited(const NodeView& node, int fd) const 
   storage::FileTable& table = p_.store->files();
   if (node.linked && !is_ordinary(node.kind, node.names->path)) return nullptr;
   if (auto named = node.linked ? table.track(node.names->path, node.backing_ino) : nullptr) return named;
-  struct stat st {};
+  struct stat st{};
   const bool has_only_hidden_name = node.hidden && ::fstat(fd, &st) == 0 && st.st_nlink == 1;
   return table.track_inherited(node.backing_ino, file_id, !has_only_hidden_name);
 }
@@ -314,7 +314,7 @@ storage::FilePtr OpenNodes::track_inherited(const NodeView& node, int fd) const 
 int OpenNodes::open_inherited(const NodeView& node, int flags, UniqueFd& fd) {
   int first = ENOENT;
   const auto matches = [&](int err) {
-    struct stat st {};
+    struct stat st{};
     if (err == 0 && ::fstat(fd.get(), &st) == 0 && st.st_ino == node.backing_ino) return true;
     if (err != 0 && err != ENOENT) first = err;
     return false;

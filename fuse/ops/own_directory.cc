@@ -8,7 +8,7 @@ namespace {
 constexpr double kOwnTimeout_s = 365 * 24 * 3600;
 
 struct stat own_directory_attr() {
-  struct stat st {};
+  struct stat st{};
   st.st_ino = OwnDirectory::kNode.value();
   st.st_mode = S_IFDIR | 0500;
   st.st_nlink = 2;

@@ -12,7 +12,7 @@ std::optional<PendingSource::Database> PendingOps::find(InodeId node) const {
 
 // With the inode number of the real file, cp does not take the download for a replacement.
 std::optional<struct stat> PendingOps::attributes(const PendingSource::Database& database) const {
-  struct stat st {};
+  struct stat st{};
   if (p_.tree.stat(database.path, st) != 0) return std::nullopt;
   if (S_ISREG(st.st_mode)) return st;  // it is being captured
   st.st_mode = S_IFREG | (st.st_mode & 0777);

@@ -13,13 +13,13 @@ namespace sluice::fuse {
 namespace {
 
 ino_t inode_of(const std::string& path) {
-  struct stat st {};
+  struct stat st{};
   return confined::stat_regular(confined::absolute(path), st) == 0 ? st.st_ino : 0;
 }
 
 // Copies the owner and mode of `model`, so that the same users can open its replacement.
 void inherit_rights(int fd, const std::string& model) {
-  struct stat st {};
+  struct stat st{};
   if (confined::stat_regular(confined::absolute(model), st) != 0) return;
   if (::fchown(fd, st.st_uid, st.st_gid) != 0) LOG_DEBUG("{}: cannot copy its owner", model);
   if (::fchmod(fd, st.st_mode & 0777) != 0) LOG_WARN("{}: cannot copy its permissions", model);

@@ -27,7 +27,7 @@ namespace {
 // Without CAP_LEASE, which containers lack, only a file's owner may take a lease. Any user can create files
 // in the mount, so temporarily assume the owner's identity.
 int set_lease_as_owner(int fd, int type) {
-  struct stat st {};
+  struct stat st{};
   if (::fstat(fd, &st) != 0) return -1;
   const auto self = static_cast<uid_t>(::setfsuid(st.st_uid));  // affects only this thread
   const int rc = ::fcntl(fd, F_SETLEASE, type);

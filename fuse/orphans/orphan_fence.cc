@@ -174,7 +174,7 @@ class Run {
     std::vector<FileIdentity> files;
     const std::string base = name.substr(name.rfind('/') + 1);
     for (const char* suffix : {"", "-wal", "-shm"}) {
-      struct stat st {};
+      struct stat st{};
       if (confined::stat_regular(store_.fs().locate(store_.backing_path(name) + suffix), st) == 0)
         files.push_back({base + suffix, st.st_ino});
     }

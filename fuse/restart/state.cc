@@ -53,7 +53,7 @@ Result<void> State::check(int file) {
             "the running node keeps its hot restart state in layout {}, this program reads layout {}: "
             "stop the node and start the new program instead",
             header.version, kLayoutVersion));
-  struct stat st {};
+  struct stat st{};
   if (::fstat(file, &st) != 0 || static_cast<std::size_t>(st.st_size) != kSize)
     return make_error(Errc::unsupported, "the hot restart state has an unexpected size");
   if (header.init_reply_size == 0) return make_error(Errc::unsupported, "the previous process never mounted");

@@ -76,7 +76,7 @@ void close_backing_id(int device_fd, int backing_id) {
 }
 
 unsigned required_stack_depth(int directory_fd) {
-  struct statfs st {};
+  struct statfs st{};
   if (::fstatfs(directory_fd, &st) == 0 && st.f_type == OVERLAYFS_SUPER_MAGIC) return 2;
   return 1;
 }

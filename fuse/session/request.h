@@ -20,7 +20,7 @@ namespace sluice::fuse {
 /// The reply to LOOKUP, MKDIR, CREATE and similar requests.
 struct EntryReply {
   InodeId node;
-  struct stat attr {};
+  struct stat attr{};
   double entry_timeout_s = 0;
   double attr_timeout_s = 0;
 };

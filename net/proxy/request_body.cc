@@ -31,7 +31,7 @@ Result<void> RequestBody::write_tail(std::uint64_t offset, std::uint64_t spooled
     TRY_ASSIGN(TempFile created, TempFile::create(spool_.directory, "body-"));
     file_ = std::make_shared<TempFile>(std::move(created));
   }
-  struct statvfs disk {};
+  struct statvfs disk{};
   if (::fstatvfs(file_->fd(), &disk) != 0) return errno_error("statvfs " + spool_.directory, errno);
   if (spooled_bytes > std::uint64_t{disk.f_bavail} * disk.f_frsize)
     return make_error(Errc::no_space, "uploads take half of the free space for " + spool_.directory +

@@ -138,8 +138,7 @@ void Connection::write() {
     self->finish_if_flushed();
   };
   // A slow peer is not stalled as long as it accepts some data.
-  c.stream->write(
-      std::span(buffers).first(c.writing), [&c] { c.taken = monotonic_now(); }, done);
+  c.stream->write(std::span(buffers).first(c.writing), [&c] { c.taken = monotonic_now(); }, done);
 }
 
 std::size_t Connection::queued_bytes() const {

@@ -15,7 +15,7 @@ Result<std::string> read_secret(const std::string& path) {
   constexpr off_t kMaxBytes = 1 << 20;
   if (path.empty()) return std::string();
   const UniqueFd file(::open(path.c_str(), O_RDONLY | O_CLOEXEC | O_NONBLOCK));
-  struct stat st {};
+  struct stat st{};
   if (!file || ::fstat(file.get(), &st) != 0)
     return make_error(Errc::invalid_argument, errno_error("cannot read " + path, errno).message);
   if (!S_ISREG(st.st_mode) || st.st_size > kMaxBytes)

@@ -14,7 +14,7 @@ constexpr auto kLongestWaitWithoutProgress = std::chrono::seconds(30);
 constexpr std::size_t kRequestsPerPendingDatabase = 4;
 
 bool has_placeholder(const storage::Store& local, const std::string& name) {
-  struct stat st {};
+  struct stat st{};
   return confined::stat(local.fs().locate(local.backing_path(name)), st) == 0 && S_ISSOCK(st.st_mode);
 }
 
@@ -92,7 +92,7 @@ std::optional<fuse::PendingSource::Database> PendingDatabases::find(const std::s
   const backup::DeferredDatabase& listed = listed_[entry->second.number];
   const std::string staged = backup::staged_path(local_, path);
   if (!entry->second.download) (void)local_.fs().open(staged, {.write = true, .create = true});
-  struct stat st {};
+  struct stat st{};
   (void)confined::stat(local_.fs().locate(staged), st);
   return Database{entry->second.number, path, listed.size, listed.modified_ms, st.st_ino};
 }

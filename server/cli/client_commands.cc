@@ -55,7 +55,7 @@ Result<net::HttpResponse> upload_database(const ApiClient& client, const std::st
 
 Result<void> import_file(const ApiClient& client, const ClientArguments& a, CopySource copy_source) {
   std::string target = database_target(a, a.replace ? "import?replace=1" : "import?replace=0");
-  struct stat st {};
+  struct stat st{};
   if (confined::stat_regular({AT_FDCWD, a.path, true}, st) != 0 || (st.st_mode & S_IROTH) == 0)
     target += "&private=1";
   TRY_ASSIGN(const net::HttpResponse reply, upload_database(client, target, a.name, copy_source));

@@ -77,7 +77,7 @@ Result<ApiClient> make_client(NodeArguments arguments) {
 
 Result<void> write_new_file(const std::string& path, bool force,
                             const std::function<Result<void>(int fd)>& write) {
-  struct stat old {};
+  struct stat old{};
   const bool exists = ::stat(path.c_str(), &old) == 0;
   if (exists && !S_ISREG(old.st_mode))
     return make_error(Errc::invalid_argument, path + " is not a regular file; choose another output path");

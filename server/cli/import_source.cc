@@ -33,7 +33,7 @@ Result<CommittedView::FilePtr> open_source_file(const std::string& path) {
 
 // Changes when the database file is written or the WAL restarts, but not when the WAL grows.
 Result<std::string> source_version(const File& database, const CommittedView::FilePtr& wal) {
-  struct stat st {};
+  struct stat st{};
   if (::fstat(database.fd(), &st) != 0) return errno_error("stat " + database.path(), errno);
   std::array<std::byte, sqlite::kWalHeaderSize> header{};
   if (wal != nullptr) TRY(wal->read_at(0, header));

@@ -73,7 +73,7 @@ std::optional<LocalNode> read_announcement(const std::filesystem::path& process)
     // Another user's announcement could make the command send any file, as its token, to any address. That
     // user can pass a memfd to a set-user-ID program, so the memfd's own owner decides.
     const UniqueFd pinned(::open(descriptor.c_str(), O_PATH | O_CLOEXEC));
-    struct stat st {};
+    struct stat st{};
     if (::fstat(pinned.get(), &st) != 0 || st.st_uid != ::geteuid()) continue;
     std::ifstream content(fmt::format("/proc/self/fd/{}", pinned.get()));
     LocalNode node;

@@ -86,7 +86,7 @@ class RestoreRun {
  private:
   /// Implements --if-db-not-exists.
   bool is_kept(const std::string& path) const {
-    struct stat st {};
+    struct stat st{};
     if (!a_.if_db_not_exists || ::stat(path.c_str(), &st) != 0) return false;
     print_line(path + " exists; it was not restored");
     return true;

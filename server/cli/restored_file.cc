@@ -62,7 +62,7 @@ Result<void> RestoredFile::make_directories(const std::string& root, const std::
     const auto entry = tree.find(name.substr(0, slash));
     const bool is_recorded = entry != tree.end() && entry->second.type == storage::EntryType::directory;
     const int err = confined::make_directory(directory, is_recorded ? 0700 : 0777);
-    struct stat st {};
+    struct stat st{};
     if (err != 0 && err != EEXIST) return errno_error("create " + path, err);
     if (confined::stat(directory, st) != 0 || !S_ISDIR(st.st_mode))
       return make_error(Errc::exists, path + " is a link or a file, where the backup has a directory");
@@ -74,7 +74,7 @@ Result<void> RestoredFile::make_directories(const std::string& root, const std::
 }
 
 Result<void> RestoredFile::check_output() const {
-  struct stat st {};
+  struct stat st{};
   const bool exists = confined::stat(files_->locate(path_), st) == 0;
   if (exists && !S_ISREG(st.st_mode))
     return make_error(Errc::invalid_argument, path_ + " is not a regular file; choose another output path");
@@ -92,7 +92,7 @@ Result<void> RestoredFile::check_output() const {
 Result<void> RestoredFile::lock(const std::string& hidden) {
   if (const int err = confined::open_regular(files_->locate(hidden), O_RDWR | O_CREAT, 0600, locked_))
     return errno_error("create " + hidden, err);
-  struct stat st {};
+  struct stat st{};
   if (::fstat(locked_.get(), &st) != 0 || st.st_uid != ::geteuid() || st.st_nlink != 1)
     return make_error(Errc::exists, hidden + " is not from an earlier restore by this user; remove it");
   if (::flock(locked_.get(), LOCK_EX | LOCK_NB) != 0 && errno == EWOULDBLOCK)

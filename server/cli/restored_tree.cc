@@ -65,7 +65,7 @@ class TreeRestore {
 
   Result<void> make_directory(const std::string& path) const {
     const int err = confined::make_directory(at(path), 0700);
-    struct stat st {};
+    struct stat st{};
     if (err == 0 || (confined::stat(at(path), st) == 0 && S_ISDIR(st.st_mode))) return {};
     return errno_error("create the directory", err);
   }

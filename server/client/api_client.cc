@@ -49,7 +49,7 @@ Result<net::HttpResponse> ApiClient::post_file(const std::string& target, const 
                                                TransferProgress progress) const {
   const UniqueFd file(::open(path.c_str(), O_RDONLY | O_CLOEXEC));
   if (!file) return errno_error("open " + path, errno);
-  struct stat st {};
+  struct stat st{};
   if (::fstat(file.get(), &st) != 0) return errno_error("stat " + path, errno);
   if (!S_ISREG(st.st_mode)) return make_error(Errc::invalid_argument, path + " is not a file");
   net::HttpRequest request;

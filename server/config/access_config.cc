@@ -7,7 +7,7 @@ namespace {
 
 using Message = std::optional<std::string>;
 
-template <std::string SecretFiles::*field>
+template <std::string SecretFiles::* field>
 Message set_secret_file(Config& c, const std::string& v) {
   c.secrets.*field = v;
   return std::nullopt;

@@ -23,7 +23,7 @@ Message set_backup_urls(Config& c, const std::string& v) {
   return std::nullopt;
 }
 
-template <std::optional<backup::Location> BackupConfig::*field>
+template <std::optional<backup::Location> BackupConfig::* field>
 Message set_source_url(Config& c, const std::string& v) {
   auto location = backup::Location::parse(v);
   if (location.has_error()) return location.error().message;
@@ -40,7 +40,7 @@ Message set_period(std::int64_t& target, const std::string& v, bool may_be_zero)
   return std::nullopt;
 }
 
-template <std::int64_t backup::Policy::*field, bool may_be_zero = false>
+template <std::int64_t backup::Policy::* field, bool may_be_zero = false>
 Message set_policy(Config& c, const std::string& v) {
   return set_period(c.backup.policy.*field, v, may_be_zero);
 }

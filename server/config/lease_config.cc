@@ -19,13 +19,13 @@ Message set_type(Config& c, const std::string& v) {
   return std::nullopt;
 }
 
-template <std::string LeaseConfig::*field>
+template <std::string LeaseConfig::* field>
 Message set_text(Config& c, const std::string& v) {
   c.lease.*field = v;
   return std::nullopt;
 }
 
-template <std::int64_t LeaseConfig::*field>
+template <std::int64_t LeaseConfig::* field>
 Message set_time(Config& c, const std::string& v) {
   const auto parsed = parse_duration_ms(v);
   if (!parsed || *parsed < 0) return "'" + v + "' is not a duration such as 10s";
@@ -33,7 +33,7 @@ Message set_time(Config& c, const std::string& v) {
   return std::nullopt;
 }
 
-template <std::vector<std::string> LeaseConfig::*field>
+template <std::vector<std::string> LeaseConfig::* field>
 Message set_list(Config& c, const std::string& v) {
   std::vector<std::string>& list = c.lease.*field;
   list.clear();

@@ -11,7 +11,7 @@ namespace {
 using Message = std::optional<std::string>;
 using net::ProxyOptions;
 
-template <net::HostPort ProxyOptions::*field>
+template <net::HostPort ProxyOptions::* field>
 Message set_proxy_address(Config& c, const std::string& v) {
   const auto address = v.empty() ? net::HostPort{} : net::parse_host_port(v);
   if (address.has_error()) return address.error().message;
@@ -19,7 +19,7 @@ Message set_proxy_address(Config& c, const std::string& v) {
   return std::nullopt;
 }
 
-template <std::vector<std::string> ProxyOptions::*field>
+template <std::vector<std::string> ProxyOptions::* field>
 Message set_proxy_paths(Config& c, const std::string& v) {
   for (const std::string& pattern : c.proxy.options.*field = split_list(v, "\n"))
     if (!pattern.starts_with('/') && !pattern.starts_with('*'))
@@ -27,7 +27,7 @@ Message set_proxy_paths(Config& c, const std::string& v) {
   return std::nullopt;
 }
 
-template <Duration ProxyOptions::*field>
+template <Duration ProxyOptions::* field>
 Message set_proxy_time(Config& c, const std::string& v) {
   constexpr std::int64_t kYear_ms = std::int64_t{365} * 24 * 3'600'000;
   const auto parsed = parse_duration_ms(v);

@@ -42,7 +42,7 @@ Result<void> check_writable(const std::string& directory) {
 
 bool is_locked(const std::string& data_dir) {
   const UniqueFd file(::open((data_dir + "/lock").c_str(), O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK));
-  struct flock range {};
+  struct flock range{};
   range.l_type = F_WRLCK;
   return file && ::fcntl(file.get(), F_OFD_GETLK, &range) == 0 && range.l_type != F_UNLCK;
 }
@@ -68,7 +68,7 @@ Result<void> check_data(const Config& config, const std::string& existing) {
 std::filesystem::path closed_parent(const std::filesystem::path& mountpoint, const Owner& owner) {
   for (std::filesystem::path path = mountpoint.parent_path(); owner.uid != 0 && path.has_relative_path();
        path = path.parent_path()) {
-    struct stat st {};
+    struct stat st{};
     if (::stat(path.c_str(), &st) != 0) continue;
     const mode_t search = st.st_uid == owner.uid ? S_IXUSR : st.st_gid == owner.gid ? S_IXGRP : S_IXOTH;
     if ((st.st_mode & search) == 0) return path;
@@ -88,7 +88,7 @@ Finding check_file_system(const std::string& directory) {
       {CEPH_SUPER_MAGIC, kRemote},
       {TMPFS_MAGIC, "in memory, so a reboot erases it"},
       {OVERLAYFS_SUPER_MAGIC, "in the container, so removing the container erases it"}};
-  struct statfs found {};
+  struct statfs found{};
   if (::statfs(directory.c_str(), &found) != 0)
     return {Level::error, "file system", errno_error("statfs " + directory, errno).message};
   if (const auto unsuitable = kUnsuitable.find(static_cast<std::uint32_t>(found.f_type));

@@ -53,7 +53,7 @@ std::shared_ptr<storage::PendingFile> Copies::pending_file(std::string_view name
   if (it == copies_.end()) return nullptr;
   if (!it->second.is_released) return it->second.file;
   // Replication replaces an emptied file before its copy ends, and a client can use the name again at once.
-  struct stat st {};
+  struct stat st{};
   const storage::Store& store = databases_.store();
   const bool has_name = confined::stat(confined::absolute(store.backing_path(it->first)), st) == 0 &&
                         st.st_ino == it->second.file->inode();

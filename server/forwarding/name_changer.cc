@@ -60,7 +60,7 @@ class NameChanger {
   confined::Path at(const std::string& path) const { return {root_, path}; }
   EntryType type_of(const std::string& path) const { return parts_.store.manifest().find(path).type; }
   bool exists(const std::string& path) const {
-    struct stat st {};
+    struct stat st{};
     return confined::stat(at(path), st) == 0;
   }
 
@@ -73,7 +73,7 @@ class NameChanger {
 
   int make_directory(const NameRequest& request) const {
     int err = as_client(request, [&] { return confined::make_directory(at(request.path), request.mode); });
-    struct stat st {};
+    struct stat st{};
     if (err == 0) err = confined::stat(at(request.path), st);
     if (err != 0) return err;
     return confined::chmod(at(request.path), request.mode | (st.st_mode & S_ISGID));  // overrides the umask
@@ -126,7 +126,7 @@ class NameChanger {
 
   int touch(const NameRequest& request) const {
     if (type_of(request.path) == EntryType::absent) return ENOENT;
-    struct stat st {};
+    struct stat st{};
     if (const int err = confined::stat(at(request.path), st)) return err;
     // The replica's kernel has checked the client's rights, which may come from a supplementary group.
     const storage::ActingUser client(parts_.store, request.uid, request.gid, {request.path}, st.st_gid);
@@ -225,7 +225,7 @@ class NameChanger {
   }
 
   bool is_local_content(const std::string& path) const {
-    struct stat st {};
+    struct stat st{};
     return parts_.store.files().classify(path) == storage::FileTable::Entry::other &&
            confined::stat(at(path), st) == 0 && st.st_size != 0;
   }

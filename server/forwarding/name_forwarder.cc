@@ -294,7 +294,7 @@ bool NameForwarder::has_arrived(const fuse::NameChange& change, const replicatio
   if (!is_listed(change.path) && exists(change.path)) return false;
   if (!is_listed(change.new_path)) return true;
   if (store_.manifest().find(change.new_path).type == storage::EntryType::symlink) {
-    struct stat st {};  // a database of that name has to go first
+    struct stat st{};  // a database of that name has to go first
     return confined::stat(store_.fs().locate(store_.backing_path(change.new_path)), st) == 0 &&
            S_ISLNK(st.st_mode);
   }

@@ -193,7 +193,7 @@ void PrimaryForwarding::change_name_later(const replication::PeerPtr& peer,
 // ---- local clients ----
 
 bool PrimaryForwarding::is_empty_file(const std::string& name) const {
-  struct stat st {};
+  struct stat st{};
   return confined::stat(parts_.store.fs().locate(parts_.store.backing_path(name)), st) == 0 &&
          st.st_size == 0;
 }

@@ -51,7 +51,7 @@ class ReplicaDatabases {
   }
   /// True if the file `name` is missing or has no bytes.
   bool is_empty(const std::string& name) const {
-    struct stat st {};
+    struct stat st{};
     return confined::stat_regular(store_.fs().locate(store_.backing_path(name)), st) != 0 || st.st_size == 0;
   }
   /// True if the manifest lists the directory of `name`. Otherwise the primary cannot create the file.

@@ -259,7 +259,7 @@ bool ReplicaForwarding::file_lacks_commits(std::string_view database) const {
   const std::string name(database);
   if (const auto open = databases_.find_forwarding(name)) return open->has_failed_backfill();
   const confined::Path wal = parts_.store.fs().locate(parts_.store.backing_path(name) + "-wal");
-  struct stat st {};
+  struct stat st{};
   return databases_.is_logged(name) && confined::stat_regular(wal, st) == 0 &&
          st.st_size > off_t{sqlite::kWalHeaderSize};
 }

@@ -152,11 +152,11 @@ Result<void> enter_for_writing(const std::string& mountpoint, const std::string&
                       mountpoint + " is no longer mounted; start the node and repeat the import");
   std::string rest = name;
   TRY(descend(directory, rest, false));
-  struct stat owner {};
+  struct stat owner{};
   if (confined::stat_regular({directory.get(), rest}, owner) != 0 && ::fstat(directory.get(), &owner) != 0)
     return errno_error("stat the directory of " + name, errno);
   become(owner.st_uid, owner.st_gid, [&] {
-    struct stat st {};
+    struct stat st{};
     if (::fstat(directory.get(), &st) != 0) return Access::root_only;  // mounted without allow_other
     for (const char* suffix : kSuffixes)
       if (::faccessat(directory.get(), (rest + suffix).c_str(), R_OK | W_OK, 0) != 0 && errno == EACCES)

@@ -72,7 +72,7 @@ Result<std::shared_ptr<File>> DiskMonitor::open_unlinked() const {
 void DiskMonitor::keep_reserve() {
   constexpr std::uint64_t kMaxBytes = 32u << 20;  // several WALs of SQLite's default size
   if (MutexLock lock(mutex_); reserve_ != nullptr) return;
-  struct statvfs disk {};
+  struct statvfs disk{};
   if (::statvfs(store_.data_dir().c_str(), &disk) != 0) return;
   const std::uint64_t bytes = std::min<std::uint64_t>(kMaxBytes, disk.f_blocks * disk.f_frsize / 50);
   if (disk.f_bavail * disk.f_frsize < 4 * bytes) return;

@@ -118,7 +118,7 @@ std::set<std::string> NodeRoles::unclean_databases() const {
   std::set<std::string> names;
   for (const auto& database : parts_.store.list()) {
     const std::string path = parts_.store.backing_path(database->name());
-    struct stat wal {};
+    struct stat wal{};
     const bool frames = confined::stat_regular(parts_.store.fs().locate(path + "-wal"), wal) == 0 &&
                         wal.st_size > static_cast<off_t>(sqlite::kWalHeaderSize);
     if (!database->deleted() && (frames || may_exist(parts_.store.fs(), path + "-journal")))

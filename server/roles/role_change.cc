@@ -25,7 +25,7 @@ Result<void> begin_epoch(storage::Store& store, Epoch epoch, storage::EpochStart
 
 bool has_space(const std::string& directory) {
   constexpr std::uint64_t kMinFreeBytes = 1u << 20;
-  struct statvfs disk {};
+  struct statvfs disk{};
   return ::statvfs(directory.c_str(), &disk) != 0 || disk.f_bavail * disk.f_frsize >= kMinFreeBytes;
 }
 

@@ -19,7 +19,7 @@ namespace json = boost::json;
 
 // Capture reports such a database only on the primary, but the log stays on the node after a demotion.
 bool has_mvcc_log(FileSystem& fs, const std::string& path) {
-  struct stat st {};
+  struct stat st{};
   if (confined::stat_regular(fs.locate(path + "-log"), st) != 0 || st.st_size == 0) return false;
   const auto file = fs.open(path, {});
   if (file.has_error()) return false;

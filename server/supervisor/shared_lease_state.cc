@@ -34,7 +34,7 @@ SharedLeaseState::Layout& SharedLeaseState::layout() const {
 }
 
 Result<std::unique_ptr<SharedLeaseState>> SharedLeaseState::map(int file) {
-  struct stat st {};
+  struct stat st{};
   if (::fstat(file, &st) != 0 || static_cast<std::size_t>(st.st_size) < sizeof(Layout))
     return make_error(Errc::unsupported, "the shared lease state has an unexpected size");
   void* const memory = ::mmap(nullptr, sizeof(Layout), PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);

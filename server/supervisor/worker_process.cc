@@ -91,8 +91,8 @@ bool waits_for_mount(const std::string& thread, const std::string& mountpoint) {
   const auto stat = [](const std::string& path, struct statx& out) {
     return ::statx(AT_FDCWD, path.c_str(), AT_STATX_DONT_SYNC, STATX_TYPE, &out) == 0;
   };
-  struct statx file {};
-  struct statx root {};
+  struct statx file{};
+  struct statx root{};
   if (!stat(fmt::format("{}/fd/{}", thread, fd), file) || !stat(mountpoint, root)) return false;
   // An invalidation is a write to /dev/fuse. It waits for locked pages and directories.
   if (S_ISCHR(file.stx_mode)) return file.stx_rdev_major == 10 && file.stx_rdev_minor == 229;
@@ -109,8 +109,8 @@ std::string find_abort_file(pid_t process) {
     for (const int fd : list_proc(directory)) {
       std::string path = fmt::format("{}/{}", directory, fd);
       std::error_code ignored;
-      struct statfs type {};
-      struct statx file {};
+      struct statfs type{};
+      struct statx file{};
       // The name and the mode come first, because statfs(2) of a file in the mount would wait for a worker.
       if (std::filesystem::read_symlink(path, ignored).filename() == "abort" &&
           ::statx(AT_FDCWD, path.c_str(), AT_STATX_DONT_SYNC, STATX_MODE, &file) == 0 &&
@@ -158,7 +158,7 @@ std::vector<std::string> own_arguments() {
 void KeptDescriptors::drop_exclusive(bool release) {
   for (auto it = kept_.lower_bound(kExclusivePrefix);
        it != kept_.end() && it->first.starts_with(kExclusivePrefix);) {
-    struct flock everything {};
+    struct flock everything{};
     everything.l_type = F_UNLCK;
     const int fd = it->second.get();
     if (release && ::shutdown(fd, SHUT_RDWR) != 0) ::fcntl(fd, F_OFD_SETLK, &everything);

@@ -65,7 +65,7 @@ Result<bool> restore_checksums(Database& database, const CommitInput& input)
 /// A quarter of the free space. A database below 1 MiB counts as fitting, so that a full disk fails its
 /// commit.
 std::uint64_t spare_bytes(const std::string& directory) {
-  struct statvfs disk {};
+  struct statvfs disk{};
   if (::statvfs(directory.c_str(), &disk) != 0) return UINT64_MAX;
   return std::max<std::uint64_t>(disk.f_bavail * disk.f_frsize / 4, 1u << 20);
 }

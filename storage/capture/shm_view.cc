@@ -13,7 +13,7 @@ namespace sluice::storage {
 using sqlite::HeaderState;
 
 bool is_write_locked(int probe, std::uint64_t start, std::uint64_t length) {
-  struct flock range {};
+  struct flock range{};
   range.l_type = F_RDLCK;
   range.l_whence = SEEK_SET;
   range.l_start = static_cast<off_t>(start);
@@ -52,7 +52,7 @@ Liveness ShmView::liveness() const {
 }
 
 bool ShmView::is_initialized() const {
-  struct flock range {};
+  struct flock range{};
   range.l_type = F_WRLCK;
   range.l_start = static_cast<off_t>(sqlite::ShmLock::dms);
   range.l_len = 1;

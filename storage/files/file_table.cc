@@ -110,7 +110,7 @@ FileTable::Entry FileTable::classify(const std::string& path) const {
   MutexLock lock(mutex_);
   if (const auto it = by_name_.find(path); it != by_name_.end())
     return it->second->version_.is_unconfirmed() ? Entry::unconfirmed_file : Entry::confirmed_file;
-  struct stat st {};
+  struct stat st{};
   return confined::stat(locate(path), st) == 0 ? Entry::other : Entry::absent;
 }
 
@@ -310,7 +310,7 @@ Result<FileTable::View> FileTable::take_version(const FilePtr& file, bool is_ope
   {
     const std::unique_lock no_writes(file->writes_);
     MutexLock lock(mutex_);
-    struct stat st {};
+    struct stat st{};
     const int err = !file->names_.empty()   ? confined::stat(locate(file->names_.front()), st)
                     : ::fstat(fd, &st) == 0 ? 0
                                             : ENOENT;
@@ -542,7 +542,7 @@ Result<FileTable::View> FileTable::install(
     staged = stage(copied, Hasher());
   }
   const confined::Path source = staged->kept_;  // only this thread installs it
-  struct stat st {};
+  struct stat st{};
   if (const int err = confined::stat(source, st)) return errno_error("stat", err);
   View installed;
   TRY(prepare(source, [&] {

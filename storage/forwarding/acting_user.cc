@@ -20,7 +20,7 @@ void set_thread_groups(const std::vector<gid_t>& groups) {
 std::vector<gid_t> needed_groups(const Store& store, uid_t uid, const std::vector<std::string>& paths) {
   std::vector<gid_t> groups;
   const auto need = [&](const std::string& directory, mode_t rights) {
-    struct stat st {};
+    struct stat st{};
     if (confined::stat(store.fs().locate(store.backing_path(directory)), st) != 0) return;
     if (S_ISDIR(st.st_mode) && st.st_uid != uid && (st.st_mode & rights) != rights)
       groups.push_back(st.st_gid);

@@ -33,7 +33,7 @@ Result<Checksum> checksum_of(const CommitImage& image, const std::string& name) 
 }
 
 Result<void> check_space(const Store& store, const std::string& name, std::uint64_t bytes) {
-  struct statvfs disk {};
+  struct statvfs disk{};
   if (::statvfs(store.data_dir().c_str(), &disk) != 0 || disk.f_bavail * disk.f_frsize >= 2 * bytes)
     return {};
   return make_error(Errc::no_space, name + ": the primary has no space for the copy and its change set");
@@ -58,7 +58,7 @@ Result<UniqueFd> open_target(const Store& store, int root, const std::string& na
   bool is_owner = false;
   {
     const ActingUser user(store, copier.uid, copier.gid, {name});
-    struct stat st {};
+    struct stat st{};
     is_owner = confined::stat_regular({root, name}, st) == 0 && st.st_uid == copier.uid;
     err = check_side_files(root, name);
     if (err == 0) err = confined::open_regular({root, name}, O_WRONLY, 0, target);
@@ -107,7 +107,7 @@ Result<Checksum> write_copy(const Store& store, MountAccess& access, const std::
   TRY(check_space(store, name, image.size()));
   TRY_ASSIGN(const UniqueFd root, access.open_root());
   TRY_ASSIGN(UniqueFd target, open_target(store, root.get(), name, file));
-  struct stat former {};
+  struct stat former{};
   if (::fstat(target.get(), &former) != 0) return errno_error("stat " + name, errno);
   const auto database = store.find(name);
   const bool exists = database != nullptr && !database->deleted();
@@ -116,7 +116,7 @@ Result<Checksum> write_copy(const Store& store, MountAccess& access, const std::
     return make_error(Errc::exists, name + " exists on the primary, and is not replicated");
   if (exists && image.size() != 0) {
     target.reset();
-    struct stat wal {};
+    struct stat wal{};
     if (confined::stat_regular({root.get(), name + "-wal"}, wal) == 0 && wal.st_size != 0 &&
         access.file_use(name + "-wal") == FileUse::closed)
       return make_error(Errc::busy, name + " has a WAL that SQLite would apply to the copy; copy it again");

@@ -82,8 +82,8 @@ void RoleChangeLocks::release_renamed_or_removed() {
   MutexLock lock(mutex_);
   std::erase_if(held_, [this](const auto& one) {
     const LiveFiles& files = *one.second.files;
-    struct stat locked {};
-    struct stat named {};
+    struct stat locked{};
+    struct stat named{};
     const int err = confined::stat_regular(store_.fs().locate(store_.backing_path(one.first)), named);
     // is_fenced() misses a database without clients, so compare the inodes too.
     return files.is_fenced() || err == ENOENT ||

@@ -15,13 +15,13 @@ PendingFile::PendingFile(Store& store, const std::string& name, std::unique_ptr<
 Result<std::shared_ptr<PendingFile>> PendingFile::open(Store& store, const std::string& name,
                                                        std::uint64_t copier) {
   TRY_ASSIGN(auto base, store.fs().open(store.backing_path(name), {}));
-  struct stat st {};
+  struct stat st{};
   if (::fstat(base->fd(), &st) != 0) return errno_error("stat " + name, errno);
   return std::shared_ptr<PendingFile>(new PendingFile(store, name, std::move(base), st.st_ino, copier));
 }
 
 Result<NewDatabase> PendingFile::attributes() const {
-  struct stat st {};
+  struct stat st{};
   if (::fstat(base_->fd(), &st) != 0) return errno_error("stat " + base_->path(), errno);
   return NewDatabase{0, st.st_uid, st.st_gid, st.st_mode & 0777};
 }

@@ -605,7 +605,7 @@ Result<bool> SnapshotInstaller::fill_empty_file(const std::string& image) {
   constexpr int kEmptyFileWaitMs = 1000;
   FileSystem& fs = context_.store.fs();
   const std::string path = context_.store.backing_path(name_);
-  struct stat st {};
+  struct stat st{};
   if (confined::stat_regular(fs.locate(path), st) != 0 || st.st_size != 0 || st.st_nlink != 1) return false;
   const Placement placement = context_.placement();
   TRY_ASSIGN(const bool journal, fs.exists(path + "-journal"));

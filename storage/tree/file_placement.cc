@@ -12,7 +12,7 @@
 namespace sluice::storage {
 
 Result<void> set_owner_and_mode(const confined::Path& file, const ManifestEntry& entry) {
-  struct stat st {};
+  struct stat st{};
   if (confined::stat(file, st) != 0) return {};
   mode_t current = st.st_mode & 07777;
   const auto set_mode = [&](mode_t mode) -> Result<void> {

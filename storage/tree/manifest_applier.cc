@@ -144,7 +144,7 @@ void ManifestApplier::restore_former_attributes() {
     if (entry.type == EntryType::database) by_name[key.substr(key.find('/') + 1)].push_back(entry);
   for (auto& [name, entries] : by_name) {
     const auto database = store_.find(name);
-    struct stat st {};
+    struct stat st{};
     if (database == nullptr || database->deleted() || confined::stat_regular(locate(name), st) != 0) continue;
     if (manifest.find(name).type == EntryType::database && present_name(name, txid_of(name)) == name)
       continue;
@@ -209,7 +209,7 @@ bool ManifestApplier::is_in_the_way(const std::string& path) const {
 
 // True if `name` is an empty file that has been waiting for the first change set of its database.
 bool ManifestApplier::is_unfilled_database(const std::string& name) const {
-  struct stat st {};
+  struct stat st{};
   return store_.manifest().find(name).type == EntryType::database &&
          confined::stat_regular(locate(name), st) == 0 && st.st_size == 0 && !holds_database(name);
 }
@@ -240,7 +240,7 @@ Result<void> ManifestApplier::remove_file(const std::string& path, const Manifes
   FileTable& table = store_.files();
   table.clear_problem(path);
   const FileTable::View file = table.find(path);
-  struct stat st {};
+  struct stat st{};
   if (file.file == nullptr || confined::stat_regular(locate(path), st) != 0) return {};  // it has moved
   // An arriving database fills an empty file, so that its connections keep working.
   const bool stays = next == EntryType::database
@@ -306,7 +306,7 @@ Result<void> ManifestApplier::place_file(const std::string& path, ManifestEntry&
   FileTable& table = store_.files();
   const FilePlacement files{placement_};
   if (is_side_file(path)) return make_error(Errc::exists, "a database needs this name");
-  struct stat st {};
+  struct stat st{};
   const int err = confined::stat(locate(path), st);
   if (err == ENOTDIR || (err == 0 && holds_database(path))) return {};  // database_removed() continues
   if (err != 0 && err != ENOENT) return errno_error("stat", err);
@@ -427,7 +427,7 @@ ManifestEntry ManifestApplier::entry_of(const std::string& name) const {
 Result<void> ManifestApplier::change_files(const std::string& name,
                                            FunctionRef<ManifestEntry(const struct stat&)> wanted) {
   for (const std::string suffix : {"", "-wal", "-shm"}) {
-    struct stat st {};
+    struct stat st{};
     if (confined::stat_regular(locate(name + suffix), st) != 0) continue;
     ManifestEntry entry = wanted(st);
     if (!suffix.empty()) entry.mode &= 0666;
@@ -509,7 +509,7 @@ Result<void> ManifestApplier::place(const std::string& path, const ManifestEntry
   if (entry.type == EntryType::absent || entry.is_file()) return {};
   if (entry.type == EntryType::database) return place_database(path, entry);
   if (is_side_file(path)) return make_error(Errc::exists, "a database needs this name on a replica");
-  struct stat st {};
+  struct stat st{};
   const int err = confined::stat(locate(path), st);
   if (err == ENOENT) return create(path, entry);
   if (err == ENOTDIR) return {};  // a database is still in the way of a directory above
@@ -582,7 +582,7 @@ void ManifestApplier::adopt_directory(const std::string& path) {
 
 bool ManifestApplier::remove(const std::string& path) {
   const confined::Path file = locate(path);
-  struct stat st {};
+  struct stat st{};
   if (confined::stat(file, st) != 0) return false;
   int err = S_ISLNK(st.st_mode) ? confined::unlink(file) : confined::remove_directory(file);
   if (err == ENOTEMPTY) {
@@ -606,7 +606,7 @@ Result<void> ManifestApplier::remove_leftovers(const std::string& directory) {
   for (const std::string& path : paths) {
     // A WAL or journal may have the last commits of a database that was renamed without it. For an unknown
     // database, only the name says that this is a side file.
-    struct stat st {};
+    struct stat st{};
     const bool has_no_data = path.ends_with("-shm") ||
                              (confined::stat(locate(path), st) == 0 &&
                               st.st_size <= (path.ends_with("-wal") ? off_t{sqlite::kWalHeaderSize} : 0));
@@ -625,7 +625,7 @@ Result<void> ManifestApplier::remove_leftovers(const std::string& directory) {
 // True if the replica may remove the side file `path`. The caller has checked that its database has no file.
 bool ManifestApplier::is_leftover(const std::string& path) const {
   const std::string name = database_of_side_file(path);
-  struct stat st {};
+  struct stat st{};
   if (confined::stat_regular(locate(path), st) != 0 || store_.is_damaged(name) || holds_database(path))
     return false;
   // Placement::prepare_move() creates the side files before the database arrives.
@@ -645,7 +645,7 @@ bool ManifestApplier::is_side_file(const std::string& path) const {
 
 // True if `path` is a replicated database, or a directory with one below it.
 bool ManifestApplier::holds_database(const std::string& path) const {
-  struct stat st {};
+  struct stat st{};
   if (confined::stat(locate(path), st) != 0) return false;
   if (S_ISREG(st.st_mode)) {
     // A deletion is logged before the files are removed. Another file has no WAL and no database header.
@@ -662,7 +662,7 @@ bool ManifestApplier::holds_database(const std::string& path) const {
 
 // Invalidates even if nothing changes: before a hot restart, the process may have died between the two steps.
 Result<void> ManifestApplier::set_attributes(const std::string& path, const ManifestEntry& entry) {
-  struct stat st {};
+  struct stat st{};
   if (entry.type == EntryType::directory && !renames_->empty() && confined::stat(locate(path), st) == 0 &&
       (st.st_uid != entry.uid || st.st_gid != entry.gid || (entry.mode & ~st.st_mode) != 0))
     TRY(protect_renamed_databases(path));

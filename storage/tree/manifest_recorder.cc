@@ -65,7 +65,7 @@ void keep_former_entries(const Manifest& manifest, const std::string& name, Mani
 Result<ManifestEntry> describe_file(FileSystem& fs, const std::string& backing) {
   const confined::Path file = fs.locate(backing);
   ManifestEntry entry;
-  struct stat st {};
+  struct stat st{};
   int err = confined::stat(file, st);
   if (err == 0 && S_ISLNK(st.st_mode)) err = confined::read_symlink(file, entry.target);
   if (err == ENOENT || err == ENOTDIR) return ManifestEntry{};
@@ -333,7 +333,7 @@ Result<ManifestEntry> ManifestRecorder::describe(const std::string& path) const 
 ManifestEntry ManifestRecorder::describe_ordinary_file(const std::string& path, ManifestEntry entry) const {
   FileTable& table = store_.files();
   FileTable::View file = table.find(path);
-  struct stat st {};
+  struct stat st{};
   if (file.file == nullptr) {  // a rename has brought it, or a database has ended
     if (!is_ordinary_file(store_, path) || confined::stat(store_.fs().locate(backing(path)), st) != 0)
       return {};

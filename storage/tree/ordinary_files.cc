@@ -26,7 +26,7 @@ struct Head {
 /// nullopt unless `path` is a regular file. The bytes are missing if it cannot be read.
 std::optional<Head> read_head(const Store& store, const std::string& path) {
   const confined::Path file = store.fs().locate(store.backing_path(path));
-  struct stat st {};
+  struct stat st{};
   if (confined::stat_regular(file, st) != 0) return std::nullopt;
   Head head{Bytes(sqlite::kHeadSize), static_cast<std::uint64_t>(st.st_size)};
   UniqueFd fd;
@@ -69,7 +69,7 @@ Result<std::vector<FoundFile>> track_files(Store& store, std::vector<std::string
     if (std::exchange(directory, parent_directory(backing)) != directory &&
         confined::open(store.fs().locate(directory), O_PATH | O_DIRECTORY, 0, directory_fd) != 0)
       directory_fd.reset();
-    struct stat st {};
+    struct stat st{};
     if (confined::stat_regular(directory_fd
                                    ? confined::Path{directory_fd.get(), path.substr(path.rfind('/') + 1)}
                                    : store.fs().locate(backing),
@@ -167,7 +167,7 @@ bool is_lost(const Store& store, const std::string& path, const ManifestEntry& l
   if (listed.file.is_unconfirmed()) return true;  // as an earlier start has found
   if (is_hot_restart) return false;
   if (store.last_role() != Role::primary) return true;
-  struct stat directory {};
+  struct stat directory{};
   std::string above = manifest_parent(path);
   while (confined::stat(store.fs().locate(above.empty() ? store.fs_dir() : store.backing_path(above)),
                         directory) != 0 &&
@@ -175,7 +175,7 @@ bool is_lost(const Store& store, const std::string& path, const ManifestEntry& l
     above = manifest_parent(above);
   // Without the time of the node's end, as after a power failure, only an empty tree shows a loss.
   const std::string life = store.data_dir() + std::string(kLifeFile);
-  struct stat ended {};
+  struct stat ended{};
   if (as_text(value_or(read_file(store.fs(), life, kEnded.size()), {})) != kEnded ||
       confined::stat(store.fs().locate(life), ended) != 0)
     return store.manifest().file_count() > 1 && value_or(store.fs().list(store.fs_dir()), {}).empty();
@@ -236,7 +236,7 @@ bool is_ordinary_file(const Store& store, const std::string& path) {
 Result<void> check_name_is_free(const Store& store, const std::string& name) {
   if (store.options().local.matches(name))
     return make_error(Errc::invalid_argument, "'" + name + "' matches --local; choose another name");
-  struct stat st {};
+  struct stat st{};
   const std::string directory = manifest_parent(name);
   if (!directory.empty() && store.manifest().find(directory).type != EntryType::directory)
     return make_error(Errc::not_found,
@@ -346,7 +346,7 @@ void add_unused_files_to_manifest(Store& store, const MountAccess& access,
       update.entries[path] = listed;
       continue;
     }
-    struct stat st {};
+    struct stat st{};
     if (found.content == nullptr || !is_unlisted(manifest, path) || has_database(store, path) ||
         confined::stat_regular(store.fs().locate(store.backing_path(path)), st) != 0 ||
         (st.st_nlink == 1 && access.has_clients(path)))

@@ -28,7 +28,7 @@ bool has_listed_file(const Store& store, const std::string& name) {
 constexpr const char* kBeside[] = {"-wal", "-shm", "-journal"};
 
 bool is_directory(const std::string& path) {
-  struct stat st {};
+  struct stat st{};
   return confined::stat(confined::absolute(path), st) == 0 && S_ISDIR(st.st_mode);
 }
 
@@ -215,10 +215,10 @@ Result<void> Placement::fill(const std::string& name, const std::string& image, 
   TRY_ASSIGN(const auto to, fs.open(path, {.write = true}));
   {
     ManifestApplier metadata(*this);
-    struct stat former {};
+    struct stat former{};
     if (::fstat(to->fd(), &former) != 0) return errno_error("stat " + path, errno);
     TRY(metadata.prepare_database(name, path));
-    struct stat now {};
+    struct stat now{};
     const bool keeps_rights = is_its_own && ::fstat(to->fd(), &now) == 0 && now.st_uid == former.st_uid &&
                               now.st_gid == former.st_gid && now.st_mode == former.st_mode;
     if (access != nullptr && !keeps_rights && !access->clients_have_rights(name, &former))
@@ -298,7 +298,7 @@ Result<void> Placement::clear_way(const std::string& name) const {
 
 Result<void> Placement::clear_side_names(const std::string& name) const {
   for (const char* suffix : kBeside) {
-    struct stat st {};
+    struct stat st{};
     if (confined::stat(store.fs().locate(store.backing_path(name + suffix)), st) != 0 || S_ISREG(st.st_mode))
       continue;
     TRY_ASSIGN(const std::string moved, quarantine(name + suffix, "local"));

@@ -94,8 +94,8 @@ UniqueFd LiveFiles::take_inherited(const std::string& label, int backing) const 
   DescriptorStore* const descriptors = access_.descriptors();
   if (descriptors == nullptr) return {};
   UniqueFd left = descriptors->take(label);
-  struct stat there {};
-  struct stat wanted {};
+  struct stat there{};
+  struct stat wanted{};
   const bool same = left && ::fstat(left.get(), &there) == 0 && ::fstat(backing, &wanted) == 0 &&
                     access_.is_same_file(there.st_ino, wanted.st_ino);
   if (left && !same) descriptors->drop(label);
@@ -220,8 +220,8 @@ Result<void> LiveFiles::downgrade_to_reserved() {
 }
 
 Result<void> LiveFiles::check_name() const {
-  struct stat opened {};
-  struct stat named {};
+  struct stat opened{};
+  struct stat named{};
   const bool is_same = ::fstat(database_.get(), &opened) == 0 &&
                        confined::stat_regular(confined::absolute(access_.backing_path(name_)), named) == 0 &&
                        opened.st_ino == named.st_ino;
@@ -230,7 +230,7 @@ Result<void> LiveFiles::check_name() const {
 
 // Prefers the file that has the name now, because its clients will open the side file.
 void LiveFiles::copy_owner_to(int side_file) const {
-  struct stat st {};
+  struct stat st{};
   if (confined::stat_regular(confined::absolute(access_.backing_path(name_)), st) != 0 &&
       ::fstat(database_.get(), &st) != 0)
     return;
@@ -327,7 +327,7 @@ Result<void> LiveFiles::sync_wal() {
 
 bool LiveFiles::is_fenced() const {
   const auto is_gone = [](const UniqueFd& file) {
-    struct stat st {};
+    struct stat st{};
     return file && (::fstat(file.get(), &st) != 0 || st.st_nlink == 0);
   };
   return is_gone(mount_database_) || is_gone(mount_shm_) || is_gone(mount_wal_);

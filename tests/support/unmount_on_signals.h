@@ -16,7 +16,7 @@ inline char unmount_this[4096] = {};
 /// time.
 inline void unmount_on_signals(const std::string& mountpoint) {
   std::strncpy(unmount_this, mountpoint.c_str(), sizeof unmount_this - 1);
-  struct sigaction action {};
+  struct sigaction action{};
   action.sa_handler = [](int number) {
     ::umount2(unmount_this, MNT_DETACH);
     ::_exit(128 + number);

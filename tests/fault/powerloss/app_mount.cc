@@ -143,7 +143,7 @@ int app_open(const char* path, int flags, int mode) {
     if (fd >= 0 && is_below_a_mount(real)) backing_files.insert(fd);
     return fd;
   }
-  struct stat st {};
+  struct stat st{};
   if (::stat(real.c_str(), &st) == 0 && S_ISDIR(st.st_mode)) {
     const int fd = ::open(real.c_str(), flags, mode);
     if (fd >= 0) add_directory(*mount, fd, false);
@@ -239,7 +239,7 @@ bool app_sync(int fd, int& result) {
 int app_unlink(const char* path) {
   if (mount_of(path) == nullptr) return ::unlink(path);
   const std::string real = backing(path);
-  struct stat st {};
+  struct stat st{};
   if (::lstat(real.c_str(), &st) != 0) return -1;
   const AppFile file = describe(path);
   FuseOp op = operation(OpKind::unlink, file);

@@ -34,7 +34,7 @@ Recorder& recorder() {
 }
 
 bool is_there(const char* path) {
-  struct stat st {};
+  struct stat st{};
   return ::lstat(path, &st) == 0;
 }
 

@@ -17,7 +17,7 @@ namespace {
 constexpr std::size_t kPiece = 512;
 
 Bytes content_of(int fd) {
-  struct stat st {};
+  struct stat st{};
   if (::fstat(fd, &st) != 0) std::abort();
   Bytes content(static_cast<std::size_t>(st.st_size));
   for (std::size_t done = 0; done < content.size();) {
@@ -54,7 +54,7 @@ void Recorder::start(const std::string& root) {
   ops_.clear();
   numbers_.clear();
   shared_memory_.clear();
-  struct stat st {};
+  struct stat st{};
   if (::stat(root.c_str(), &st) != 0) std::abort();
   (void)number_of(st.st_dev, st.st_ino, true);
   on_ = true;
@@ -129,7 +129,7 @@ int Recorder::number_of(dev_t device, ino_t inode, bool add_it) {
 }
 
 int Recorder::number_of_fd(int fd, bool* directory) {
-  struct stat st {};
+  struct stat st{};
   if (!on_ || ::fstat(fd, &st) != 0) return -1;
   if (directory != nullptr) *directory = S_ISDIR(st.st_mode);
   if (!S_ISREG(st.st_mode) && !S_ISDIR(st.st_mode)) return -1;
@@ -140,20 +140,20 @@ int Recorder::parent_of(const char* path, std::string& name) {
   const std::string text(path);
   const std::size_t slash = text.rfind('/');
   name = text.substr(slash + 1);
-  struct stat st {};
+  struct stat st{};
   if (::stat(text.substr(0, slash).c_str(), &st) != 0) return -1;
   return number_of(st.st_dev, st.st_ino, true);
 }
 
 int Recorder::file_at(const char* path) {
-  struct stat st {};
+  struct stat st{};
   if (::lstat(path, &st) != 0) return -1;
   return number_of(st.st_dev, st.st_ino, true);
 }
 
 void Recorder::opened(const char* path, int fd, bool created, bool truncated_it) {
   if (created) {
-    struct stat st {};
+    struct stat st{};
     if (::fstat(fd, &st) != 0) std::abort();
     look_often();
     Op op;
@@ -252,7 +252,7 @@ void Recorder::mapped(int fd) {
 void Recorder::scan_mappings() {
   static thread_local Bytes now(std::size_t{64} * 1024);
   for (auto& [file, mapping] : mapped_) {
-    struct stat st {};
+    struct stat st{};
     if (::fstat(mapping.fd, &st) != 0) std::abort();
     mapping.known.resize(static_cast<std::size_t>(st.st_size));
     off_t at = 0;

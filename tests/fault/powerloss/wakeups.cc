@@ -28,7 +28,7 @@ extern "C" {
 
 // Also suppresses the tail's timeouts while wakeups are disabled.
 int ppoll(struct pollfd* fds, nfds_t n, const struct timespec* timeout, const sigset_t* mask) {
-  struct timespec left {};  // the kernel writes to it
+  struct timespec left{};  // the kernel writes to it
   if (timeout != nullptr) left = *timeout;
   const bool forever = timeout == nullptr || !pl::wakeups;
   return static_cast<int>(::syscall(SYS_ppoll, fds, n, forever ? nullptr : &left, mask, std::size_t{8}));

@@ -18,7 +18,7 @@ using Verdict = fuse::LockArbiter::Verdict;
 constexpr std::uint64_t kProcess = 1;  ///< SQLite treats all connections as those of one process
 
 LockTable::Owner owner_of(const AppFile& file) {
-  struct stat st {};
+  struct stat st{};
   CHECK(::fstat(file.fd, &st) == 0);
   return {fuse::InodeId(st.st_ino), kProcess};
 }

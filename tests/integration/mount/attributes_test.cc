@@ -12,12 +12,12 @@ namespace {
 class AttributesTest : public MountFixture {};
 
 off_t size_by_name(const std::string& path) {
-  struct stat st {};
+  struct stat st{};
   return ::stat(path.c_str(), &st) == 0 ? st.st_size : -1;
 }
 
 off_t size_by_descriptor(int fd) {
-  struct stat st {};
+  struct stat st{};
   return ::fstat(fd, &st) == 0 ? st.st_size : -1;
 }
 

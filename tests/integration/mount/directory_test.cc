@@ -29,7 +29,7 @@ class DirectoryTest : public MountFixture {
     return names;
   }
   static struct stat stat_of(const std::string& path) {
-    struct stat st {};
+    struct stat st{};
     EXPECT_EQ(::lstat(path.c_str(), &st), 0) << path;
     return st;
   }
@@ -102,7 +102,7 @@ TEST_F(DirectoryTest, CachedReadsCostNoRequest) {
 
 TEST_F(DirectoryTest, LookupsOfExistingFilesAreCached) {
   write_text(at("f"), "x");
-  struct stat st {};
+  struct stat st{};
   ASSERT_EQ(::stat(at("f").c_str(), &st), 0);
   const auto before = all_requests();
   for (int i = 0; i < 10; ++i) EXPECT_EQ(::stat(at("f").c_str(), &st), 0);
@@ -128,7 +128,7 @@ TEST_F(DirectoryTest, RenameMovesAndReplaces) {
   EXPECT_EQ(c, 'b');
   EXPECT_EQ(::pwrite(old_b.get(), "zz", 2, 0), 2);
   EXPECT_EQ(read_text(at("b")), "a");
-  struct stat st {};
+  struct stat st{};
   ASSERT_EQ(::fstat(old_b.get(), &st), 0);
   EXPECT_EQ(st.st_nlink, 0u);
 
@@ -166,7 +166,7 @@ TEST_F(DirectoryTest, UnlinkedFileWorksUntilClosed) {
   char buffer[8] = {};
   EXPECT_EQ(::pread(fd.get(), buffer, 8, 0), 5);
   EXPECT_STREQ(buffer, "abcxy");
-  struct stat st {};
+  struct stat st{};
   ASSERT_EQ(::fstat(fd.get(), &st), 0);
   EXPECT_EQ(st.st_size, 5);
   EXPECT_EQ(st.st_nlink, 0u);
@@ -235,8 +235,8 @@ TEST_F(DirectoryTest, SymlinksModesTimesAndRefusals) {
   EXPECT_EQ(::open(at(std::string(256, 'n')).c_str(), O_CREAT | O_RDWR, 0600), -1);
   EXPECT_EQ(errno, ENAMETOOLONG);
   EXPECT_GE(UniqueFd(::open(at(std::string(255, 'n')).c_str(), O_CREAT | O_RDWR, 0600)).get(), 0);
-  struct statvfs here {};
-  struct statvfs there {};
+  struct statvfs here{};
+  struct statvfs there{};
   ASSERT_EQ(::statvfs(mountpoint_.c_str(), &here), 0);
   ASSERT_EQ(::statvfs(backing_.c_str(), &there), 0);
   EXPECT_EQ(here.f_blocks, there.f_blocks);

@@ -237,7 +237,7 @@ TEST_F(LifecycleTest, InvalidateShowsChangedPages) {
 TEST_F(LifecycleTest, FilesInstalledInBackingDirectoryAppear) {
   write_text(at("f"), "old");
   const UniqueFd old_file(::open(at("f").c_str(), O_RDWR));
-  struct stat before {};
+  struct stat before{};
   ASSERT_EQ(::fstat(old_file.get(), &before), 0);
   EXPECT_FALSE(std::filesystem::exists(at("fresh")));
   write_text(backing("tmp"), "new content");
@@ -247,7 +247,7 @@ TEST_F(LifecycleTest, FilesInstalledInBackingDirectoryAppear) {
   mount_->access().invalidate_entry("fresh");
   EXPECT_EQ(read_text(at("f")), "new content");
   EXPECT_EQ(read_text(at("fresh")), "1");
-  struct stat after {};
+  struct stat after{};
   ASSERT_EQ(::stat(at("f").c_str(), &after), 0);
   EXPECT_NE(after.st_ino, before.st_ino);
   // An open descriptor still refers to the old file.
@@ -297,7 +297,7 @@ TEST_F(LifecycleTest, LocksConflictBetweenClientsAndNode) {
   auto try_posix = [&](const std::string& file, short type, off_t start) {
     return in_child([&] {
       const int fd = ::open(at(file).c_str(), O_RDWR);
-      struct flock lock {};
+      struct flock lock{};
       lock.l_type = type;
       lock.l_whence = SEEK_SET;
       lock.l_start = start;
@@ -325,7 +325,7 @@ TEST_F(LifecycleTest, LocksConflictBetweenClientsAndNode) {
     const pid_t child = ::fork();
     if (child == 0) {
       const int fd = ::open(at(file).c_str(), O_RDWR);
-      struct flock lock {};
+      struct flock lock{};
       lock.l_type = F_WRLCK;
       lock.l_start = 128;
       lock.l_len = 1;
@@ -361,7 +361,7 @@ TEST_F(LifecycleTest, VirtualFiles) {
   EXPECT_EQ(read_text(at(".primary")), "node-a\n");
   virtual_files_.set_primary("node-bb\n");
   EXPECT_EQ(read_text(at(".primary")), "node-bb\n");
-  struct stat st {};
+  struct stat st{};
   ASSERT_EQ(::stat(at(".primary").c_str(), &st), 0);
   EXPECT_EQ(st.st_size, 8);
   EXPECT_EQ(st.st_mode, static_cast<mode_t>(S_IFREG | 0444));

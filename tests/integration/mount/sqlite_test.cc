@@ -225,7 +225,7 @@ TEST_F(SqliteMountTest, NonRootClient) {
     });
     EXPECT_EQ(failed, 0);
   }
-  struct stat st {};
+  struct stat st{};
   ASSERT_EQ(::stat(backing("WAL.db").c_str(), &st), 0);
   EXPECT_EQ(st.st_uid, 65534u);
 }

@@ -68,7 +68,7 @@ TEST(LiveFiles, SideFilesGetTheOwnerOfADatabaseThatWasJustRenamed) {
   ASSERT_EQ(::rename(path.c_str(), (path + ".old").c_str()), 0);
   ASSERT_TRUE((*files)->open_wal(4096, 1000).has_value());
   for (const char* suffix : {"-wal", "-shm"}) {
-    struct stat st {};
+    struct stat st{};
     ASSERT_EQ(::stat((path + suffix).c_str(), &st), 0) << suffix;
     EXPECT_EQ(st.st_uid, kOwner) << suffix;
     EXPECT_EQ(st.st_mode & 0777, 0600u) << suffix;
@@ -195,7 +195,9 @@ TEST_F(WalIndexProcessTest, ExitsWithTheNode) {
   ASSERT_GT(pid, 0);
   index_.reset();
   files_.reset();
-  { WalIndexProcess gone(start_wal_index_process); }  // never needed, never started
+  {
+    WalIndexProcess gone(start_wal_index_process);
+  }  // never needed, never started
   EXPECT_EQ(helper_.pid(), pid);
   auto process = start_wal_index_process();
   ASSERT_TRUE(process.has_value());

@@ -346,7 +346,9 @@ TEST_F(Apply, ClosingClientsDoNotRemoveTheWal) {
   create_accounts(source.sql(), 100);
   ASSERT_TRUE(node.apply("app.db", source.next()).has_value());
   for (int i = 1; i <= 3; ++i) {
-    { EXPECT_EQ(Connection(node.path("app.db")).integer("SELECT n FROM meta"), i - 1); }
+    {
+      EXPECT_EQ(Connection(node.path("app.db")).integer("SELECT n FROM meta"), i - 1);
+    }
     ASSERT_TRUE(exists(node.path("app.db-wal")));
     EXPECT_GE(file_content(node.path("app.db-wal")).size(), 32u)
         << "never empty: SQLite would read in rollback mode";

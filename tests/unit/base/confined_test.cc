@@ -40,7 +40,7 @@ void check_confinement() {
   ASSERT_EQ(confined::make_node(fs->locate(data + "/fifo"), S_IFIFO | 0600), 0);
 
   EXPECT_TRUE(fs->open(data + "/a/b/file", create).has_value());
-  struct stat st {};
+  struct stat st{};
   EXPECT_EQ(confined::stat(confined::absolute(data + "/a/b/file"), st), 0);
   EXPECT_EQ(confined::stat(confined::absolute(data + "/a/out/secret"), st), ENOTDIR);
   for (const char* name : {"/a/out/secret", "/a/link", "/../secret", "/fifo", "/a"}) {

@@ -90,9 +90,9 @@ TEST_F(FilePool, ExposedDescriptorStaysOpen) {
   const auto file = create(1);
   const int fd = file->fd();
   push_out();
-  struct stat st {};
+  struct stat st{};
   ASSERT_EQ(::fstat(fd, &st), 0);
-  struct stat named {};
+  struct stat named{};
   ASSERT_EQ(::stat(path(1).c_str(), &named), 0);
   EXPECT_EQ(st.st_ino, named.st_ino);
   EXPECT_EQ(file->fd(), fd);

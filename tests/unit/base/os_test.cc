@@ -68,7 +68,7 @@ TEST_F(Os, OpenModes) {
   ASSERT_TRUE(written.has_error());
   EXPECT_EQ(written.error().sys_errno, EBADF);
   EXPECT_NE(written.error().message.find(path("a")), std::string::npos) << "names the file";
-  struct stat st {};
+  struct stat st{};
   ASSERT_EQ(::stat(path("a").c_str(), &st), 0);
   EXPECT_EQ(st.st_mode & 0133u, 0u) << "0644 less the umask";
 }

@@ -306,8 +306,7 @@ TEST_F(DocumentLeaserTest, ReadsAndWritesClusterRecord) {
 TEST_F(DocumentLeaserTest, RejectsInconsistentDurations) {
   const auto make = [this](DocumentLeaserOptions options) {
     const auto store = [this] {
-      return std::make_unique<MemoryStore>(
-          documents_, [] { return WriteFault::none; }, [] {});
+      return std::make_unique<MemoryStore>(documents_, [] { return WriteFault::none; }, [] {});
     };
     return make_document_leaser(store(), store(), options).has_value();
   };

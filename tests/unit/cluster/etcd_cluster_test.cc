@@ -183,9 +183,8 @@ auto at_last(const Call& call) {
 TEST_F(EtcdClusterTest, SurvivesLossOfEtcdLeader) {
   const auto first = *make_etcd_leaser(options());
   const auto second = *make_etcd_leaser(options());
-  auto lease = at_last([&] {
-    return first->acquire({"a", "http://a", Epoch(0)}, Epoch(0), deadline_in(kEtcdPatience));
-  });
+  auto lease = at_last(
+      [&] { return first->acquire({"a", "http://a", Epoch(0)}, Epoch(0), deadline_in(kEtcdPatience)); });
   ASSERT_TRUE(lease.has_value());
   const auto known = at_last([&] { return second->primary(deadline_in(kEtcdPatience)); });
   ASSERT_TRUE(known.has_value() && known->has_value());
@@ -199,9 +198,8 @@ TEST_F(EtcdClusterTest, SurvivesLossOfEtcdLeader) {
   });
   EXPECT_TRUE(at_last([&] { return (*lease)->release(deadline_in(seconds(10))); }).has_value());
   EXPECT_EQ(*seen.get(), std::nullopt);
-  const auto next = at_last([&] {
-    return second->acquire({"b", "http://b", Epoch(0)}, Epoch(0), deadline_in(seconds(10)));
-  });
+  const auto next = at_last(
+      [&] { return second->acquire({"b", "http://b", Epoch(0)}, Epoch(0), deadline_in(seconds(10))); });
   ASSERT_TRUE(next.has_value());
   EXPECT_GT((*next)->epoch(), (*lease)->epoch());
 

@@ -351,16 +351,11 @@ Result<void> only_error(const Result<T>& result) {
 std::vector<Call> calls_of(Leaser& leaser, Lease& lease) {
   return {
       {"acquire",
-       [&](MonotonicTime at) {
-         return only_error(leaser.acquire({"x", "", Epoch(0)}, Epoch(0), at));
-       }},
+       [&](MonotonicTime at) { return only_error(leaser.acquire({"x", "", Epoch(0)}, Epoch(0), at)); }},
       {"primary", [&](MonotonicTime at) { return only_error(leaser.primary(at)); }},
       {"await_change", [&](MonotonicTime at) { return only_error(leaser.await_change(std::nullopt, at)); }},
       {"read_record", [&](MonotonicTime at) { return only_error(leaser.read_record(at)); }},
-      {"write_record",
-       [&](MonotonicTime at) {
-         return only_error(leaser.write_record({"text", ""}, at));
-       }},
+      {"write_record", [&](MonotonicTime at) { return only_error(leaser.write_record({"text", ""}, at)); }},
       {"renew", [&](MonotonicTime at) { return lease.renew(at); }},
   };
 }

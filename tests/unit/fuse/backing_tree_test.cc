@@ -42,7 +42,7 @@ TEST(BackingTree, FollowsNoSymlinkOutOfTheTree) {
   ASSERT_EQ(tree->make_symlink("/etc/passwd", "link"), 0);
   UniqueFd fd;
   EXPECT_EQ(tree->open_file("link", O_RDONLY, 0, fd), ELOOP);
-  struct stat st {};
+  struct stat st{};
   ASSERT_EQ(tree->stat("link", st), 0);
   EXPECT_TRUE(S_ISLNK(st.st_mode));
 }

@@ -293,9 +293,7 @@ TEST(HardLinkState, NodeKeepsItsOtherNameAtEveryPrefixOfAnUnlink) {
     restored.forget(id, 2);
     EXPECT_EQ(restored.size(), 1u);
   };
-  EXPECT_GT(at_every_prefix(
-                *state, [&] { table.removed(kRootNode, "a"); }, look),
-            2);
+  EXPECT_GT(at_every_prefix(*state, [&] { table.removed(kRootNode, "a"); }, look), 2);
 }
 
 }  // namespace

@@ -53,7 +53,7 @@ TEST_F(OfdLockTest, BadDescriptorIsNotBusy) {
 
 TEST_F(OfdLockTest, HoldersAreProcessesWithPosixLocksInTheRange) {
   const UniqueFd a = open();
-  struct flock lock {};
+  struct flock lock{};
   lock.l_type = F_WRLCK;
   lock.l_start = 100;
   lock.l_len = 0;  // to the end

@@ -36,7 +36,9 @@ TEST(ObserverSwitch, ExchangeWaitsForRequestsUsingOldObserver) {
   ObserverSwitch::Use moved(std::move(*request));
   request.reset();
   EXPECT_FALSE(exchanged);
-  { const ObserverSwitch::Use last(std::move(moved)); }
+  {
+    const ObserverSwitch::Use last(std::move(moved));
+  }
   changer.join();
 }
 

@@ -32,7 +32,7 @@ constexpr std::uint32_t kCommitted = 3;
 constexpr int kEnding_ms = 10;
 
 ino_t inode(const std::string& path) {
-  struct stat st {};
+  struct stat st{};
   return ::stat(path.c_str(), &st) == 0 ? st.st_ino : 0;
 }
 
@@ -143,7 +143,7 @@ class OrphanFenceTest : public ::testing::Test {
   void expect_fenced(const std::string& name) {
     EXPECT_EQ(content(path(name) + "-wal"), committed_);
     EXPECT_NE(inode(path(name) + "-wal"), 0u);
-    struct stat st {};
+    struct stat st{};
     ASSERT_EQ(::fstat(wal_fd(), &st), 0);
     EXPECT_NE(inode(path(name) + "-wal"), st.st_ino) << "the database still has the orphan's WAL";
     EXPECT_EQ(inode(path(name) + "-shm"), 0u) << "the database still has the orphan's wal-index";
@@ -180,7 +180,7 @@ TEST_F(OrphanFenceTest, FencesAndCleansUpAfterOrphanExits) {
   EXPECT_TRUE(fence.refused().empty());
   expect_fenced("a.db");
   EXPECT_EQ(fence.orphans().count("a.db"), 1u);
-  struct stat st {};
+  struct stat st{};
   ASSERT_EQ(::stat(path("a.db-wal").c_str(), &st), 0);
   EXPECT_EQ(st.st_mode & 07777, 0640u);
   fence.sweep();

@@ -26,7 +26,7 @@ TEST(VirtualFile, KindsByPath) {
 
 TEST(VirtualFile, Attributes) {
   Files files;
-  struct stat st {};
+  struct stat st{};
   EXPECT_EQ(virtual_attr(files, VirtualKind::primary, ".primary", st), ENOENT);
   files.primary_ = "host\n";
   ASSERT_EQ(virtual_attr(files, VirtualKind::primary, ".primary", st), 0);

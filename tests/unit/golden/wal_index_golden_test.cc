@@ -160,7 +160,7 @@ class SharedIndex {
     lock(F_RDLCK, ShmLock::dms);
   }
   void lock(short type, ShmLock which) {
-    struct flock range {};
+    struct flock range{};
     range.l_type = type;
     range.l_whence = SEEK_SET;
     range.l_start = static_cast<off_t>(which);

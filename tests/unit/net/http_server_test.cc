@@ -390,8 +390,7 @@ TEST_F(HttpServerTest, HandsUpgradedConnectionsOverWithEarlyBytes) {
   loop.run([&] {
     stream->attach(loop);
     stream->read_some(buffer, [&](Result<std::size_t> bytes) { received.set_value(bytes.value()); });
-    stream->write(
-        reply, [] {}, [](const Result<std::size_t>& bytes) { EXPECT_TRUE(bytes); });
+    stream->write(reply, [] {}, [](const Result<std::size_t>& bytes) { EXPECT_TRUE(bytes); });
   });
   buffer.resize(received.get_future().get());
   loop.stop();

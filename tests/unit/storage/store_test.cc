@@ -117,7 +117,7 @@ TEST_F(StoreTest, WaitsForExitingProcess) {
   siginfo_t info{};
   ASSERT_EQ(::waitid(P_PID, static_cast<id_t>(dead), &info, WEXITED | WNOWAIT), 0);
   UniqueFd held(::open((data() + "/lock").c_str(), O_RDWR | O_CLOEXEC));
-  struct flock lock {};
+  struct flock lock{};
   lock.l_type = F_WRLCK;
   ASSERT_EQ(::fcntl(held.get(), F_OFD_SETLK, &lock), 0);
   const std::string text = std::to_string(dead) + "\n-\n";

@@ -92,7 +92,7 @@ void Database::close() noexcept {
 }
 
 void Database::check_mount() const {
-  struct statfs st {};  // the kernel never caches statfs
+  struct statfs st{};  // the kernel never caches statfs
   if (::fstatfs(directory_, &st) == 0) return;
   throw SqlError(SQLITE_IOERR, path_ + ": its mount is gone: " + std::strerror(errno));
 }

@@ -18,7 +18,7 @@ namespace {
 void* map_file(const std::string& path, std::size_t size) {
   const int fd = ::open(path.c_str(), O_RDWR | O_CREAT | O_CLOEXEC, 0644);
   if (fd < 0) throw std::runtime_error("open " + path + ": " + std::strerror(errno));
-  struct stat info {};
+  struct stat info{};
   const bool sized = ::fstat(fd, &info) == 0 && (static_cast<std::size_t>(info.st_size) >= size ||
                                                  ::ftruncate(fd, static_cast<off_t>(size)) == 0);
   void* memory = sized ? ::mmap(nullptr, size, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0) : MAP_FAILED;

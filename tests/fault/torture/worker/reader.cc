@@ -30,7 +30,7 @@ class PinnedFile {
   bool exists() const { return fd_ >= 0; }
   /// True if the mount has fenced the file's connections, which must then fail (I11).
   bool is_fenced() const {
-    struct statx st {};
+    struct statx st{};
     return ::statx(fd_, "", AT_EMPTY_PATH | AT_STATX_FORCE_SYNC, STATX_SIZE, &st) != 0 && errno == ESTALE;
   }
 
