@@ -111,6 +111,7 @@ class Uploads:
     def wait(self, more):
         goal = self.done + more
         wait_until(lambda: self.done >= goal or self.errors, 60, "the uploads continue")
+        assert not self.errors, "".join(self.errors)
 
     def stop(self):
         self._stop.set()
@@ -719,6 +720,25 @@ class Forwarding(FilesCase):
             list(closes)
         self.assertEqual([read(primary.path(name + ".old")) for name in names], [b"text"] * len(names))
         wait_same_tree(primary, replica)
+
+    def test_waiting_rename_sends_the_bytes_of_an_open_file_that_was_replaced_meanwhile(self):
+        primary, link, replica = self.linked_pair(FORWARD)
+        folders = [str(number) for number in range(10)]  # a rename locks its folder
+        for folder in folders:
+            os.mkdir(replica.path(folder))
+        logs = [self.enterContext(open(replica.path(folder + "/log"), "wb", 0)) for folder in folders]
+        link.cut()
+        for folder, log in zip(folders, logs):
+            write(primary.path(folder + "/log"), b"older")
+            log.write(b"newer text")
+        with concurrent.futures.ThreadPoolExecutor(len(folders)) as pool:
+            renames = [pool.submit(os.rename, replica.path(folder + "/log"), replica.path(folder + "/log.1")) for folder in folders]
+            self.assertFalse(concurrent.futures.wait(renames, 0.3).done)
+            link.heal()
+        for folder, log, rename in zip(folders, logs, renames):
+            rename.result()
+            log.close()
+            self.assertEqual(read(primary.path(folder + "/log.1")), b"newer text")
 
     def test_new_names_of_a_file_with_unsent_writes_share_its_inode(self):
         primary, link, replica = self.linked_pair([*FORWARD, "--write-wait", "1s"])
