@@ -1,8 +1,8 @@
-# Finds the third-party libraries. deploy/setup lists their Debian 12 packages.
+# Finds the third-party libraries. deploy/setup lists their Debian packages.
 find_package(Threads REQUIRED)
 find_package(PkgConfig REQUIRED)
 set(Boost_USE_STATIC_LIBS OFF)
-find_package(Boost 1.81 REQUIRED COMPONENTS json url)
+find_package(Boost 1.81 CONFIG REQUIRED COMPONENTS json url)
 find_package(Protobuf REQUIRED)
 find_package(spdlog REQUIRED)
 find_package(fmt REQUIRED)

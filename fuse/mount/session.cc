@@ -86,8 +86,10 @@ Result<std::unique_ptr<Session>> Session::create(UniqueFd device, Operations& op
   fuse_opt_free_args(&args);
   if (session->session_ == nullptr) return make_error(Errc::internal, "libfuse refused to create a session");
   // All threads share one /dev/fuse description (no clone_fd), so a hot restart can resume it as a whole.
-  static constexpr fuse_custom_io kHooks = {write_hook, read_hook, nullptr, nullptr};
-  const int rc = fuse_session_custom_io(session->session_, &kHooks, device.get());
+  fuse_custom_io hooks{};  // libfuse copies it; its other members depend on the version
+  hooks.writev = write_hook;
+  hooks.read = read_hook;
+  const int rc = fuse_session_custom_io(session->session_, &hooks, device.get());
   if (rc != 0) return errno_error("attach /dev/fuse to the session", rc < 0 ? -rc : EINVAL);
   operations.open_nodes.set_device(device.release());  // closed by fuse_session_destroy
   return session;

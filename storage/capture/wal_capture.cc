@@ -313,7 +313,7 @@ Result<void> WalCapture::commit_batch(Trigger trigger) {
   TRY_ASSIGN(const std::uint32_t commit, format_.check_commit(page_size, batch.commit, batch.end.frame));
   const FunctionRef<Result<ByteView>(Pgno)> guess_old = read_old;
   const CommitInput input{page_size, commit, pages, read, read_old, batch.end, &guess_old};
-  const auto committed = commit_or_rebase(context_, database_, input);
+  auto committed = commit_or_rebase(context_, database_, input);
   pages_.drop_read_ahead();
   TRY_ASSIGN(const auto made, committed);
   CHECK(batch.end.frame >= cursor_.position().frame);  // I1: the cursor never skips back over captured frames

@@ -277,7 +277,7 @@ Result<Pos> MountWriter::copy(const CommitImage& image, const NewDatabase& file)
     // the grant. In rollback mode, this rolls a hot journal back.
     TRY(lock(deadline_in(std::chrono::milliseconds(kLockWaitMs))));
   }
-  const Result<Checksum> written = write_copy(parts_.store, parts_.access, name_, image, file);
+  Result<Checksum> written = write_copy(parts_.store, parts_.access, name_, image, file);
   close();
   TRY_ASSIGN(const Checksum checksum, written);
   // Capture reads a copy after its RELEASE, which the kernel sends some time after close(2).

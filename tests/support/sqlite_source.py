@@ -19,15 +19,15 @@ TOP = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))
 DEFAULT_CACHE = os.path.join(TOP, "build", "sqlite-source")
 
 # Each entry inserts sluice_fault_hook(n) before or after a unique text in the amalgamation.
-# (number, enclosing function, text, "before" | "after")
+# (number, text, "before" | "after")
 HOOKS = [
-    (1, "sqlite3WalFrames", "      walIndexWriteHdr(pWal);\n      pWal->iCallback = iFrame;", "before"),
-    (2, "walIndexWriteHdr", "  memcpy((void*)&aHdr[0], (const void*)&pWal->hdr, sizeof(WalIndexHdr));", "before"),
-    (3, "sqlite3WalCheckpoint", "      rc = walCheckpoint(pWal, db, eMode2, xBusy2, pBusyArg, sync_flags, zBuf);", "before"),
-    (4, "walRestartHdr", "  assert( pInfo->aReadMark[0]==0 );", "after"),
-    (5, "sqlite3WalFrames", "    rc = sqlite3OsWrite(pWal->pWalFd, aWalHdr, sizeof(aWalHdr), 0);", "after"),
-    (6, "sqlite3PagerCommitPhaseTwo", "  rc = pager_end_transaction(pPager, pPager->setSuper, 1);", "before"),
-    (7, "pager_end_transaction", "    rc = pager_truncate(pPager, pPager->dbSize);", "before"),
+    (1, "      walIndexWriteHdr(pWal);\n      pWal->iCallback = iFrame;", "before"),
+    (2, "  memcpy((void*)&aHdr[0], (const void*)&pWal->hdr, sizeof(WalIndexHdr));", "before"),
+    (3, "      rc = walCheckpoint(pWal, db, ", "before"),
+    (4, "  assert( pInfo->aReadMark[0]==0 );", "after"),
+    (5, "    rc = sqlite3OsWrite(pWal->pWalFd, aWalHdr, sizeof(aWalHdr), 0);", "after"),
+    (6, "  rc = pager_end_transaction(pPager, pPager->setSuper, 1);", "before"),
+    (7, "    rc = pager_truncate(pPager, pPager->dbSize);", "before"),
 ]
 
 
@@ -102,27 +102,14 @@ def amalgamate(cache, source):
     return build
 
 
-def body_of(text, function):
-    """(start, end) of the definition of a function in the amalgamation."""
-    for match in re.finditer(r"^[A-Za-z][^\n]*\b" + function + r"\(", text, re.M):
-        signature = re.match(r"(?:/\*.*?\*/|[^;{])*", text[match.start():match.start() + 4000], re.S)
-        opening = match.start() + signature.end()
-        if text[opening] == "{":
-            return match.start(), text.index("\n}\n", opening) + 3
-    raise SourceError(f"SQLite's source has no function {function}: the fault hooks need another look")
-
-
 def add_hooks(amalgamation, target):
     with open(amalgamation, encoding="utf-8") as file:
         text = file.read()
-    for number, function, place, side in HOOKS:
-        start, end = body_of(text, function)
-        body = text[start:end]
-        if body.count(place) != 1:
-            raise SourceError(f"{function} of this SQLite has {body.count(place)} places for fault hook {number}, not 1")
+    for number, place, side in HOOKS:
+        if text.count(place) != 1:
+            raise SourceError(f"this SQLite has {text.count(place)} places for fault hook {number}, not 1; adapt HOOKS in {__file__}")
         hook = f"if( sluice_fault_hook ) sluice_fault_hook({number});"
-        body = body.replace(place, f"{hook}\n{place}" if side == "before" else f"{place}\n{hook}")
-        text = text[:start] + body + text[end:]
+        text = text.replace(place, f"{hook}\n{place}" if side == "before" else f"{place}\n{hook}")
     with open(target, "w", encoding="utf-8") as file:
         file.write("void (*sluice_fault_hook)(int) = 0;\n" + text)
 

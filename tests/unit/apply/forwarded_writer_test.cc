@@ -127,7 +127,7 @@ TEST_F(ForwardedWriterTest, MergeKeepsTheWalWhileItsDirectoryIsBeingRenamed) {
   transfer(source_.sql(), 1);
   ASSERT_EQ(commit(source_.next()), std::nullopt);
   writer_.reset();
-  const auto files = std::move(LiveFiles::open(*access_, "a.db").value());
+  const auto files = LiveFiles::open(*access_, "a.db").value();
   ASSERT_TRUE(files->write_as_client().has_value());
   access_->renamed_root = store_->fs_dir() + ".renamed";
   std::filesystem::rename(store_->fs_dir(), access_->renamed_root);

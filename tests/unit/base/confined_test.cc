@@ -35,7 +35,7 @@ void check_confinement() {
   std::ofstream(dir.path() + "/secret") << "x";
   std::filesystem::create_symlink(dir.path(), data + "/a/out");
   std::filesystem::create_symlink(dir.path() + "/secret", data + "/a/link");
-  const auto fs = std::move(*file_system_beneath(data));
+  const auto fs = *file_system_beneath(data);
   const OpenMode create{.write = true, .create = true};
   ASSERT_EQ(confined::make_node(fs->locate(data + "/fifo"), S_IFIFO | 0600), 0);
 

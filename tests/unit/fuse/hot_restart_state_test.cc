@@ -24,14 +24,14 @@ using restart::State;
 constexpr std::uint32_t kUsed = 16;  // records that these tests use at most
 
 std::unique_ptr<State> new_state() {
-  auto state = std::move(*State::create());
+  auto state = *State::create();
   state->header().init_reply_size = sizeof(protocol::InitOut);
   return state;
 }
 
 /// The state as the process after this one finds it.
 std::unique_ptr<State> next(const State& state) {
-  return std::move(*State::adopt(UniqueFd(::dup(state.fd()))));
+  return *State::adopt(UniqueFd(::dup(state.fd())));
 }
 
 /// A copy, so that restoring changes nothing.

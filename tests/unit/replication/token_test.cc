@@ -89,7 +89,7 @@ class TokenTest : public testing::Test {
   std::unique_ptr<storage::Store> open_store() {
     storage::StoreOptions options;
     options.data_dir = directory_.file("data");
-    return std::move(*storage::Store::open(real_file_system(), system_clock(), options));
+    return *storage::Store::open(real_file_system(), system_clock(), options);
   }
 
   test::TempDir directory_;

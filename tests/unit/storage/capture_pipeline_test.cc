@@ -33,7 +33,7 @@ struct CapturePipelineTest : testing::Test {
   std::unique_ptr<Store> open_store() {
     StoreOptions store_options;
     store_options.data_dir = dir.path();
-    return std::move(*Store::open(real_file_system(), system_clock(), store_options));
+    return *Store::open(real_file_system(), system_clock(), store_options);
   }
 
   test::TempDir dir;
