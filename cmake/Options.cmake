@@ -11,9 +11,14 @@ set(CMAKE_UNITY_BUILD_BATCH_SIZE 0)
 option(SLUICE_BUILD_TESTS "Build the tests" OFF)
 option(SLUICE_CSI "Build the Kubernetes CSI plugin, which needs gRPC" OFF)
 option(SLUICE_FUZZ "Build the libFuzzer targets (clang only)" OFF)
-option(SLUICE_WERROR "Treat warnings as errors" OFF)
+option(SLUICE_WERROR "Treat warnings as errors; deploy/setup turns this on for the tests in CI" OFF)
 set(SLUICE_SANITIZE "" CACHE STRING "Sanitizers: empty, 'address' (with UBSan) or 'thread'")
 
 if(NOT CMAKE_BUILD_TYPE)
   set(CMAKE_BUILD_TYPE Release)
+endif()
+
+# g++ builds a little faster if it collects its garbage only from 512 MiB on.
+if(CMAKE_CXX_COMPILER_ID STREQUAL "GNU")
+  add_compile_options(--param=ggc-min-heapsize=524288)
 endif()

@@ -1,6 +1,6 @@
 # The node: configuration, HTTP API, command line, and the roles that connect the other libraries.
 # The simulator replaces the SEPARATE files at link time, or must not link what they need.
-sluice_library(sluice_server SEPARATE config/make_leaser.cc maintenance/client_process.cc supervisor/connection_watch.cc
+sluice_library(sluice_server OPTIMIZE_LESS SEPARATE config/make_leaser.cc maintenance/client_process.cc supervisor/connection_watch.cc
                supervisor/supervisor.cc)
 target_compile_definitions(sluice_server PUBLIC SLUICE_VERSION="${PROJECT_VERSION}")
 target_link_libraries(sluice_server
@@ -16,5 +16,6 @@ configure_file(page/page_files.h.in generated/page_files.h @ONLY)
 target_include_directories(sluice_server PRIVATE "${CMAKE_CURRENT_BINARY_DIR}/generated")
 
 add_executable(sluice cli/main.cc)
+target_compile_options(sluice PRIVATE ${SLUICE_OPTIMIZE_LESS})
 target_link_libraries(sluice PRIVATE sluice_server)
 set_target_properties(sluice PROPERTIES RUNTIME_OUTPUT_DIRECTORY "${CMAKE_BINARY_DIR}")
