@@ -64,7 +64,7 @@ class OpenApi(ClusterCase):
 
     def test_every_operation(self):
         self.called = set()
-        first, second = self.elected_pair(["--backup", f"file://{self.root}/backup", "--replica-writes", "forward"], ttl="2s", node_class=ProxiedNode)
+        first, second = self.elected_pair(["--backup", f"file://{self.root}/backup"], ttl="2s", node_class=ProxiedNode)
         self.call(first, "POST", "/v1/databases/a.db/import", body=pathlib.Path(self.database_file("a.db", journal_mode="wal")).read_bytes())
         wait_same_position(first, second, "a.db")
         for action in ("sync", "verify", "take-over"):

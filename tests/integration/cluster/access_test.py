@@ -54,18 +54,21 @@ def write(node, name):
 
 
 class Endpoints(ClusterCase):
-    def expect_rights(self, role, request):
+    def expect_rights(self, node, role, request):
         for endpoint, allowed in ENDPOINTS.items():
+            worker = node.worker()
             status = request(endpoint)
             self.assertEqual(status not in (401, 403), role in allowed, f"{role}: {endpoint}: {status}")
+            if endpoint == "POST /v1/upgrade" and status < 300:
+                node.wait_worker(after=worker)
 
     def test_every_endpoint_against_every_role_with_tokens(self):
         node = self.node("primary", extra=["--access-file", self.file("access", "".join(f"{role} {role}-token\n" for role in ROLES))])
         write(node, "a.db")
         for role in PUBLIC:
-            self.expect_rights(role, lambda endpoint: status_of(node, endpoint, {"Authorization": f"Bearer {role}-token"}))
+            self.expect_rights(node, role, lambda endpoint: status_of(node, endpoint, {"Authorization": f"Bearer {role}-token"}))
         with as_root():
-            self.expect_rights(None, lambda endpoint: status_of(node, endpoint))
+            self.expect_rights(node, None, lambda endpoint: status_of(node, endpoint))
 
     def test_every_endpoint_against_every_role_with_certificates(self):
         tls = self.root + "/tls"
@@ -78,9 +81,9 @@ class Endpoints(ClusterCase):
             if role:
                 self.sluice("cert", tls, "127.0.0.1", "--role", role, "--name", role)
             context = tls_context(tls, role)
-            self.expect_rights(role, lambda endpoint: status_of(node, endpoint, tls=context))
+            self.expect_rights(node, role, lambda endpoint: status_of(node, endpoint, tls=context))
         with as_root():
-            self.expect_rights(None, lambda endpoint: status_of(node, endpoint))
+            self.expect_rights(node, None, lambda endpoint: status_of(node, endpoint))
 
 
 class WithoutSecrets(ClusterCase):
@@ -222,7 +225,7 @@ class EdgeReplicas(ClusterCase):
         for name in ("a.db", "b.db"):
             write(primary, name)
         wait_same_position(primary, partial, "a.db")
-        self.sluice("promote", "--url", partial.url, code=1)
+        self.assertIn("lease.candidate is false", self.sluice("promote", "--url", partial.url, code=1)[1])
         self.sluice("promote", "--url", primary.url, partial.name, code=1)
         primary.stop()
         self.assertIn("only some databases", self.sluice("promote", "--url", partial.url, "--force", code=1)[1])

@@ -50,16 +50,19 @@ class Handoff(ClusterCase):
     def test_successor_gets_the_last_commits_while_clients_make_directories(self):
         old, new = self.elected_pair(["--replica-writes", "forward"])
         done = threading.Event()
+        changes = []
 
         def make_directories():
             while not done.is_set():
                 for change in (os.mkdir, os.rmdir):
                     with contextlib.suppress(OSError):
                         change(old.path("directory"))
+                        changes.append(change)
 
         with concurrent.futures.ThreadPoolExecutor(1) as pool:
             pool.submit(make_directories)
             try:
+                wait_until(lambda: len(changes) > 2, 30, "directories come and go")
                 with contextlib.closing(connect(old.path("app.db"))) as db:
                     db.executescript("PRAGMA journal_mode=WAL; CREATE TABLE t(x); INSERT INTO t VALUES(randomblob(4000000))")
                     new.promote()

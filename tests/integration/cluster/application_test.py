@@ -108,12 +108,12 @@ exec:
   - cmd: "sh -c 'echo second >> {trace}; exit 3'"
 """)
         os.makedirs(mount)
-        self.sluice("mount", "--config", config, code=3)
+        self.sluice("mount", *self.flags, "--config", config, code=3)
         with open(trace, encoding="ascii") as file:
             self.assertEqual(file.read(), "first\nsecond\n")
 
     def test_external_unmount_stops_the_node(self):
-        node = self.node("primary")
+        node = self.node("primary", extra=self.flags)
         with as_root():
             subprocess.run(["umount", node.mount], check=True, timeout=30)
         self.assertEqual(node.process.wait(30), 1)

@@ -188,9 +188,11 @@ class Store(S3Case):
         node = self.backed_up()
         (moment, content), = self.write_history(node, 1)
         proxy.stall()
-        readers = [subprocess.Popen([*DIE_WITH_PARENT, "cat", node.path(f".history/{moment}/{number}.db")], stderr=subprocess.DEVNULL) for number in range(20)]
+        readers = [subprocess.Popen([*DIE_WITH_PARENT, "cat", node.path(f".history/{moment}/{number}.db")], stderr=subprocess.PIPE) for number in range(20)]
         self.addCleanup(proxy.heal)
         wait_until(lambda: all(reader.poll() == 1 for reader in readers), 100, "all readers fail", interval=0.1)
+        for reader in readers:
+            self.assertIn(b"Input/output error", reader.communicate()[1])
         proxy.heal()
         wait_until(lambda: os.path.exists(node.path(f".history/{moment}/app.db")), 30, "the history is back", interval=0.1)
         self.assertEqual(dump(node.path(f".history/{moment}/app.db")), content)

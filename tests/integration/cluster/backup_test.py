@@ -252,7 +252,7 @@ class Uploads(BackupCase):
     def test_full_store_and_full_disk_do_not_block_commits(self):
         small_disk(self.directory, 1)
         self.addCleanup(detach, self.directory)
-        node = self.backed_up()
+        node = self.backed_up(extra=[*FAST, *NO_COMPACTION])
         self.write_history(node, 1)
         filler = fill_disk(self.directory)
         content = add_rows(node.path("app.db"), 3000)
@@ -264,6 +264,11 @@ class Uploads(BackupCase):
             os.unlink(filler)
         wait_until(lambda: self.backup_status(node)["lag_ms"] == 0, 30, "the backup catches up")
         self.assertEqual(self.restored(), content)
+        # A stop that cannot upload the last commits fails.
+        fill_disk(self.directory)
+        add_rows(node.path("app.db"), 3000)
+        node.stop(status=1)
+        self.assertIn("may lack the last commits", node.log_tail())
 
     def test_snapshot_leaves_room_on_the_local_disk(self):
         node = self.node("primary", start=False)

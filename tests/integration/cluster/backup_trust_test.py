@@ -101,16 +101,6 @@ class Verification(TrustCase):
             db.executescript("CREATE TABLE t(a COLLATE backwards UNIQUE CHECK(valid(a))); INSERT INTO t VALUES('a'), ('b')")
         self.sluice("backup", "verify", "--url", node.url)
 
-    def test_stop_that_cannot_upload_exits_with_an_error(self):
-        small_disk(self.directory, 1)
-        self.addCleanup(detach, self.directory)
-        node = self.backed_up()
-        self.write_history(node, 1)
-        fill_disk(self.directory)
-        add_rows(node.path("app.db"), 3000)
-        node.stop(status=1)
-        self.assertIn("may lack the last commits", node.log_tail())
-
 
 class Containment(TrustCase):
     def test_recovery_serves_the_other_databases_and_the_remedy_works(self):

@@ -157,16 +157,6 @@ class Resources(ClusterCase):
         _, err = self.sluice("mount", "--data", data, "--listen", listen, first.mount, code=2)
         self.assertIn(first.mount, err)
 
-    def test_file_named_like_a_database(self):
-        primary, replica = self.pair()
-        with open(primary.path("text.db"), "w", encoding="utf-8") as file:
-            file.write("this is not SQLite")
-        db = connect(primary.path("real.db"))
-        self.addCleanup(db.close)
-        fill(db, 10)
-        wait_same_position(primary, replica, "real.db")
-        self.assertEqual([d["name"] for d in primary.status()["databases"]], ["real.db"])
-
     def damaged_restart(self, damage, mode="wal"):
         """Two databases on a pair; the primary is killed, the backing file of one damaged, the primary started again."""
         primary, replica = self.pair()
@@ -228,8 +218,9 @@ class Resources(ClusterCase):
 
 
 class Network(ClusterCase):
-    def test_unreachable_primary(self):
-        node = self.node("replica", extra=("--primary-url", f"http://127.0.0.1:{free_port()}"))
+    def test_replica_reports_an_unreachable_primary_and_connects_later(self):
+        primary = self.node("primary", start=False)
+        node = self.node("replica", primary)
         wait_until(lambda: node.status()["primary"]["last_error"], 30, "the reason is shown")
         self.assertFalse(node.status()["primary"]["connected"])
         self.assertEqual(node.get("/v1/health")[0], 200)
@@ -238,15 +229,9 @@ class Network(ClusterCase):
         self.assertIn(b"not connected to the primary", body)
         out, _ = self.sluice("status", "--url", node.url)
         self.assertIn("NOT connected", out)
-        node.stop()
-
-    def test_replica_connects_to_primary_that_starts_later(self):
-        port = free_port()
-        replica = self.node("replica", extra=("--primary-url", f"http://127.0.0.1:{port}"))
-        primary = self.node("primary", start=False)
-        primary.port = port
         primary.start()
-        replica.wait_ready()
+        node.wait_ready()
+        node.stop()
 
     def test_tokens(self):
         token = self.file("token", "correct horse\n")

@@ -45,7 +45,7 @@ class Branch(BackupCase):
         primary, replica = self.elected_pair(["--sync", "2"])
         wait_until(lambda: len(primary.status()["election"]["members"]) == 2, 20, "both nodes are members")
         execute(primary.path("app.db"), "PRAGMA journal_mode=wal; CREATE TABLE a(n); CREATE TABLE b(n);" + LARGE.format(10))
-        done = threading.Event()
+        committed, done = threading.Event(), threading.Event()
         errors = []
 
         def insert():
@@ -53,6 +53,7 @@ class Branch(BackupCase):
                 while not done.is_set() and not errors:
                     try:
                         db.executescript("BEGIN IMMEDIATE; INSERT INTO a VALUES(randomblob(2000)); INSERT INTO b VALUES(1); COMMIT")
+                        committed.set()
                     except Exception as error:
                         errors.append(error)
 
@@ -60,6 +61,7 @@ class Branch(BackupCase):
         writer.start()
         self.addCleanup(writer.join)
         self.addCleanup(done.set)
+        wait_until(lambda: errors or committed.is_set(), 30, "the writer commits")
         for number in range(4):
             self.branch(primary, "app.db", f"{number}.db")
         done.set()
@@ -96,7 +98,8 @@ class Branch(BackupCase):
         before = sorted(os.listdir(primary.mount))
         for arguments, message in ((["app.db", "app.db"], "exists"), (["app.db", "file"], "exists"), (["app.db", "stale.db"], "stale.db-wal' exists"),
                                    (["app.db", "no/b.db"], "create it first"), (["app.db", "outside/b.db"], "create it first"),
-                                   (["app.db", "../b.db"], ".."), (["app.db", "app.db-wal"], "reserved"), (["app.db", "cache.db"], "--local"),
+                                   (["app.db", "../b.db"], "is not a clean relative path"),
+                                   (["app.db", "app.db-wal"], "reserved"), (["app.db", "cache.db"], "--local"),
                                    (["file", "b.db"], "there is no database"), (["missing.db", "b.db"], "there is no database"),
                                    (["app.db", "b.db", "--timestamp", "2020-01-01T00:00:00Z"], "only a backup has past states"),
                                    (["app.db", "b.db", "--timestamp", "2999-01-01T00:00:00Z"], "not a past time")):

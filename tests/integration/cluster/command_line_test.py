@@ -1,12 +1,13 @@
 """Tests the subcommands that connect to a running node."""
 
+import concurrent.futures
 import json
 import os
 import re
 import threading
 import unittest
 
-from cases import ClusterCase, as_root, connect, count, fill, integrity, wait_same_position
+from cases import ClusterCase, as_root, connect, count, fill, integrity, wait_same_position, wait_until
 
 
 class Status(ClusterCase):
@@ -39,7 +40,7 @@ class ImportExport(ClusterCase):
         db.execute("CREATE TABLE pair(a INTEGER, b INTEGER)")
         db.execute("INSERT INTO pair VALUES(0, 0)")
         fill(db, 5000)
-        wait_same_position(primary, replica, "a.db")
+        idle = wait_same_position(primary, replica, "a.db")
         stop = threading.Event()
 
         def write():
@@ -52,9 +53,9 @@ class ImportExport(ClusterCase):
                 db.execute("UPDATE pair SET b = ?", (n,))
                 db.execute("COMMIT")
 
-        writer = threading.Thread(target=write)
-        writer.start()
+        writer = self.enterContext(concurrent.futures.ThreadPoolExecutor(1)).submit(write)
         try:
+            wait_until(lambda: writer.done() or replica.position("a.db") != idle, 30, "the writer's commits reach the replica")
             for n, node in enumerate((primary, replica, primary, replica)):
                 out = os.path.join(self.root, f"out{n}.db")
                 self.sluice_to_file(out, "export", "--name", "a.db", "--url", node.url)
@@ -65,7 +66,7 @@ class ImportExport(ClusterCase):
                 self.assertEqual(a, b)
         finally:
             stop.set()
-            writer.join()
+            writer.result()
 
     def test_export_does_not_overwrite(self):
         primary = self.node("primary")
@@ -133,7 +134,7 @@ class ImportExport(ClusterCase):
         _, err = self.sluice("import", "--url", replica.url, good, code=3)
         self.assertIn(primary.url, err)
         _, err = self.sluice("import", "--url", primary.url, "--name", "../x.db", good, code=1)
-        self.assertIn("..", err)
+        self.assertIn("is not a clean relative path", err)
 
 
 class VerifyAndLog(ClusterCase):

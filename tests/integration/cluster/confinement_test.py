@@ -133,6 +133,7 @@ class Confinement(ClusterCase):
         source = self.database_file("source.db")
         for name in ("d/app.db", "d/new.db", "d/sub/new.db", "link.db"):
             self.sluice("import", "--url", node.url, "--replace", "--name", name, source, code=1)
+        self.sluice("import", "--url", node.url, "--replace", "--name", "plain.db", source)
 
     def test_import_leaves_a_named_super_journal_alone(self):
         node = self.node("primary")

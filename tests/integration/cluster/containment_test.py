@@ -86,10 +86,6 @@ class LeaseLossWithoutImmutableFiles(ClusterCase):
         old.kill()
         self.assert_cannot_commit(writers)
 
-    def test_node_with_immutable_files_keeps_the_native_path(self):
-        old, _ = self.elected_pair(extra=["--io", "auto"])
-        self.assertEqual(old.status()["io"], "native")
-
     def test_writers_are_stopped_before_the_node_exits(self):
         old, writers = self.lose_lease(WITHOUT_HOT_RESTART)
         wait_until(lambda: not old.alive(), 30, old.log_tail)

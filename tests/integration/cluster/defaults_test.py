@@ -32,6 +32,7 @@ class Defaults(ClusterCase):
 
     def test_promoting_the_primary_changes_nothing(self):
         primary, _ = self.elected_pair()
+        self.assertEqual(primary.status()["io"], "native")  # an elected node keeps it if it can make files immutable
         wait_until(lambda: [member["in_sync"] for member in primary.status()["election"]["members"]] == [True, True], 30, "two members")
         self.assertEqual(primary.request("POST", "/v1/promote")[0], 200)
         self.assertEqual(primary.status()["election"]["handoffs"], 0)

@@ -6,7 +6,7 @@ import subprocess
 import sys
 import unittest
 
-from cases import ClusterCase, connect, count, fill, integrity, wait_same_position, wait_until
+from cases import ClusterCase, connect, count, fill, integrity, wait_same_position
 
 
 class Diverged(ClusterCase):
@@ -53,7 +53,7 @@ class Diverged(ClusterCase):
             self.assertEqual(integrity(before.path(mode + ".db")), "ok")
         # Only the differing pages were transferred.
         size = sum(os.path.getsize(now.path(mode + ".db")) for mode in modes)
-        self.assertLess(before.status()["primary"]["bytes_received"], size / 4)
+        self.assertLess(before.bytes_received(), size / 4)
 
         reports = {report["database"]: report for report in before.status()["diverged"]}
         self.assertEqual(set(reports), {mode + ".db" for mode in modes} | {"alone.db"})
@@ -78,7 +78,8 @@ class Diverged(ClusterCase):
             self.sluice_to_file(rebuilt, "diverged", "export", *url, "--base", common, name, report["id"])
             self.assertEqual(count(rebuilt), 20_050)
             self.assertEqual(integrity(rebuilt), "ok")
-            self.sluice("diverged", "export", *url, "--force", "--base", old, name, report["id"], rebuilt, code=1)
+            _, err = self.sluice("diverged", "export", *url, "--force", "--base", old, name, report["id"], rebuilt, code=1)
+            self.assertIn("the ancestor position", err)
 
     def test_cleanly_stopped_primary_does_not_diverge(self):
         primary, replica = self.pair()

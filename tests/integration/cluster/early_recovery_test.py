@@ -94,10 +94,13 @@ class Static(EarlyRecoveryCase):
     def test_rename_and_removal_wait(self):
         node = self.start_held(self.node("primary", start=False))
         self.wait_pending(node, 2)
-        client = self.run_in(node, "mv tenants moved; rm held.db")
-        wait_until(lambda: read(f"/proc/{client.pid}/task/{client.pid}/children"), 20, "mv starts")
-        self.release()
-        self.assertEqual(client.wait(60), 0)
+        # One after the other, because a waiting client keeps the directory locked.
+        for script, obstacle in zip(("rm held.db", "mv tenants moved"), self.obstacles):
+            client = self.run_in(node, script)
+            self.assertRaises(subprocess.TimeoutExpired, client.wait, 0.3)
+            with as_root():
+                os.rmdir(obstacle)
+            self.assertEqual(client.wait(60), 0)
         self.assertEqual((count(node.path("moved/9.db")), os.path.exists(node.path("held.db"))), (3, False))
         self.sync(node)
         self.assertEqual({one["name"] for one in self.ranges("") if not one["deleted"] and one["name"].startswith("moved")}, {f"moved/{number}.db" for number in range(TENANTS)})

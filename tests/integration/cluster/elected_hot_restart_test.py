@@ -173,8 +173,13 @@ class Replica(ElectedCase):
         connected = [connect(node.path(name), timeout=60) for node in self.nodes for name in ("wal.db", "delete.db")]
         for db in connected:
             self.assertEqual(db.execute("SELECT count(*) FROM t").fetchone()[0], 100)
-        for delay in range(0, 120, 10):
+        leaders = set()
+        # Only a slow machine needs the long delays, because all the earlier kills may precede the handoff.
+        for delay in (*range(0, 120, 10), 250, 1000, 4000, 16000):
             old = wait_until(self.primary, 60, lambda: "one primary\n" + "\n".join(node.log_tail() for node in self.nodes))
+            leaders.add(old)
+            if delay > 120 and len(leaders) > 1:
+                break
             new = self.nodes[(self.nodes.index(old) + 1) % len(self.nodes)]
             handover = threading.Thread(target=new.request, args=("POST", "/v1/promote"))
             handover.start()
@@ -184,7 +189,8 @@ class Replica(ElectedCase):
             handover.join(60)
             for db in connected:
                 self.assertEqual(db.execute("SELECT count(*) FROM t").fetchone()[0], 100)
-        self.expect_equal(["wal.db", "delete.db"])
+        leaders.add(self.expect_equal(["wal.db", "delete.db"]))
+        self.assertGreater(len(leaders), 1, "no role has changed")
         for db in connected:
             db.close()
 

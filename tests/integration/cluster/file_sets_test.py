@@ -1,6 +1,7 @@
 """Tests that a database is its file together with its WAL or journal (I3), and that the node leaves an application's
 journal and locks alone (I10). Opening a database recovers it, so most tests read only the replica and an export."""
 
+import concurrent.futures
 import contextlib
 import glob
 import itertools
@@ -10,7 +11,6 @@ import sqlite3
 import struct
 import subprocess
 import sys
-import threading
 import time
 
 from cases import ClusterCase, connect, fill, wait_same_position, wait_until
@@ -316,8 +316,10 @@ class Copies(FileSetCase):
     def test_replica_refuses_a_journal(self):
         self.create(self.primary.path("a.db"))
         self.expect("a.db", 0)
-        with self.assertRaises(OSError):
-            copy_by_rename(self.with_hot_journal(self.outside("a.db")) + "-journal", self.replica.path("a.db-journal"))
+        own, journal = self.replica.path("own"), self.replica.path("a.db-journal")
+        os.mkfifo(own)  # a replica cannot create an ordinary file
+        self.assertRaisesRegex(OSError, "Read-only", os.rename, own, journal)
+        self.assertRaises(PermissionError, open, journal, "wb")
 
 
 class Quorum(FileSetCase):
@@ -440,11 +442,10 @@ class Handoff(FileSetCase):
         self.replica.wait_ready()
         with open(self.primary.path("copy.db"), "wb", buffering=0) as copy:
             copy.write(content(self.create(self.outside("source.db"))))
-            stopping = threading.Thread(target=self.primary.stop)
-            stopping.start()
-            self.addCleanup(stopping.join)
+            stopping = self.enterContext(concurrent.futures.ThreadPoolExecutor(1)).submit(self.primary.stop)
             wait_until(lambda: "handing over" in self.primary.log_tail(20), 30, "the handoff begins")
             time.sleep(0.3)  # stands for the delay with which the kernel reports the close
+        stopping.result()
         self.replica.wait_primary()
         self.assertEqual(read(self.replica.path("copy.db")), (300, 0))
 
@@ -567,11 +568,11 @@ class WithoutJournal(FileSetCase):
     def test_only_client_is_never_locked_out(self):
         client = self.connection_process(self.create(self.primary.path("a.db")), timeout=0)
         client.execute("PRAGMA journal_mode=MEMORY", "PRAGMA synchronous=OFF")
+        pool = self.enterContext(concurrent.futures.ThreadPoolExecutor(1))
         for row in range(200):
-            capture = threading.Thread(target=content, args=[self.primary.path("a.db-pos")])
-            capture.start()
+            capture = pool.submit(content, self.primary.path("a.db-pos"))
             client.execute(f"UPDATE t SET text = 'changed' WHERE id = {row}")
-            capture.join()
+            self.assertTrue(capture.result())
         self.expect("a.db", 200)
 
 

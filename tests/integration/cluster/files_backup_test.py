@@ -124,7 +124,7 @@ class Restore(FilesBackupCase):
         replica.stop()
         uploads = self.uploads(primary)
         uploads.wait(10)
-        uploads.stop()
+        self.assertEqual(uploads.stop(), [])
         self.sync(primary)
         primary.kill()
         primary.detach_dead()

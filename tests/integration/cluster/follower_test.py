@@ -270,7 +270,8 @@ class Staging(BackupCase):
         self.assertIn("give this cluster a backup URL of its own", error)
         os.mkdir(self.directory)
         os.symlink(self.directory, self.root + "/link")
-        self.sluice("mount", "--data", self.root + "/d", "--restore-from", self.url(), "--backup", f"file://{self.root}/link", self.root + "/m", code=2)
+        error = self.sluice("mount", "--data", self.root + "/d", "--restore-from", self.url(), "--backup", f"file://{self.root}/link", self.root + "/m", code=2)[1]
+        self.assertIn("give this cluster a backup URL of its own", error)
 
     def test_backup_without_data_counts_as_none(self):
         production, staging = self.backed_up(), self.node("first", extra=["--backup", f"file://{self.root}/staging"])

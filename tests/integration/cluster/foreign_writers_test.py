@@ -187,6 +187,7 @@ class Becoming(ForeignCase):
         with open(self.primary.path("a.db"), "w", encoding="utf-8") as file:
             file.write("not yet")
         self.assertEqual(self.primary.position("a.db"), "")
+        self.assertEqual(self.primary.status()["databases"], [])
         run("cp", self.database_file("source.db", 60), self.primary.path("a.db"))
         self.equal("a.db", 60)
         run("truncate", "-s", "0", self.primary.path("b.db"))
@@ -306,6 +307,6 @@ class NamesComeAndGo(ForeignCase):
                         lambda: os.rename(self.replica.path("own"), self.replica.path("a.db")),
                         lambda: os.truncate(self.replica.path("a.db"), 0),
                         lambda: open(self.replica.path("a.db"), "r+b").close()):
-            with self.assertRaises(OSError):
+            with self.assertRaisesRegex(OSError, "Read-only"):
                 attempt()
         self.equal("a.db", 10)

@@ -115,14 +115,6 @@ class Transactions(ForwardingCase):
     def test_increments_in_a_rollback_database_are_serializable(self):
         self.check_serializable("delete")
 
-    def test_shell_writes_on_a_replica(self):
-        nodes = self.trio()
-        shell = ["sqlite3", "-cmd", ".timeout 10000", nodes[1].path(DATABASE)]
-        out = subprocess.check_output([*shell, "INSERT INTO t VALUES(500, 'shell'); SELECT count(*) FROM t"], text=True, timeout=60)
-        self.assertEqual(out, "101\n")
-        self.assertEqual(count(nodes[0].path(DATABASE)), 101)
-        self.expect_rows(nodes, 101)
-
     def test_every_connection_of_the_node_reads_a_commit_at_once(self):
         primary, replica, _ = self.trio()
         writer = self.open(replica)

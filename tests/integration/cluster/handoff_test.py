@@ -85,9 +85,12 @@ class Elected(HandoffCase):
         self.assert_replica_leads_with_the_last_commit()
 
     def test_stop_waits_for_a_member_that_is_no_longer_in_sync(self):
-        wait_until(lambda: not self.counts_on_replica(self.primary) or count(self.replica.path("app.db")) == 2, 30, "the lag shows")
-        self.primary.stop()
-        self.assert_replica_leads_with_the_last_commit()
+        with contextlib.closing(connect(self.primary.path("app.db"))) as db:  # makes the transfer outlast the wait below
+            db.execute("INSERT INTO t VALUES(2, randomblob(?))", (3 * LAST_COMMIT_BYTES,))
+        wait_until(lambda: not self.counts_on_replica(self.primary), 30, "the lag shows")
+        self.primary.stop(seconds=120)
+        self.replica.wait_primary()
+        self.assertEqual(count(self.replica.path("app.db")), 3)
 
     def test_promote_waits_for_the_last_commit(self):
         self.sluice("promote", "--url", self.replica.url)

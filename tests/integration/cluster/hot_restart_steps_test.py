@@ -386,13 +386,15 @@ class AtEveryStep(StepCase):
     def sweep_renames(self, victim):
         self.open_bank()
         names = [BANK, "renamed.db"]
+        successes = []
 
         def listed(node):
             return [name for name in names if os.path.exists(node.path(name))]
 
-        def operation(_step):
+        def operation(step):
             with contextlib.suppress(OSError):
                 os.rename(self.replica.path(names[0]), self.replica.path(names[1]))
+                successes.append(step)
 
         def check(step):
             os.mkdir(self.replica.path(str(step)))  # the primary performs it after the rename
@@ -406,6 +408,7 @@ class AtEveryStep(StepCase):
                 names.reverse()
 
         self.sweep(victim, operation, check)
+        self.assertTrue(successes, "every rename has failed")
 
     def test_forwarded_rename_on_the_primary(self):
         self.sweep_renames(self.primary)
@@ -485,6 +488,7 @@ class AtEveryStep(StepCase):
                 clients[-1].kill()
 
         def check(step):
+            self.assertFalse(os.path.exists(self.primary.path(f"{step}.new")))
             self.check_replacement(self.primary, step, is_encrypted_copy)
             clients[-1].kill()
             prepare(step + 1)
@@ -522,6 +526,7 @@ class AtEveryStep(StepCase):
             node.start()
             self.check_replacement(node, step, is_encrypted_copy)
             if not was_interrupted:
+                self.assertGreater(step, 4, "the library has not counted the steps")
                 return
         self.fail("the rename has no end")
 
@@ -549,8 +554,9 @@ class AtEveryStep(StepCase):
                 counter.value, has_moved = 0, os.path.exists(moved)
             node.start()
             wait_same_position(self.primary, node, name)
-            self.assertNotIn("a snapshot is needed", node.log_tail(30), f"after a kill before step {step}")
+            self.assertNotRegex(node.log_tail(30), "snapshot is needed|needs a snapshot", f"after a kill before step {step}")
             if has_moved:
+                self.assertGreater(step, 1, "the library has not counted the steps")
                 return
 
 

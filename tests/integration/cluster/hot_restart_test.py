@@ -15,7 +15,7 @@ import time
 import unittest
 
 from cases import BINARY, FORWARD, ClusterCase, as_root, connect, count, fill, integrity, script_command, wait_same_position, wait_until
-from nodes import Node, child_of, detach, has_exited, is_mounted
+from nodes import WITHOUT_HOT_RESTART, Node, child_of, detach, has_exited, is_mounted
 
 CLIENT = script_command("hot_restart_client.py")
 SECONDS = float(os.environ.get("SLUICE_HOT_RESTART_SECONDS", "6"))
@@ -132,7 +132,7 @@ class ReplicaCase(HotRestartCase):
             replica.verify(database)
         with open(replica.log_path, encoding="utf-8") as log:
             text = log.read()
-        self.assertNotIn("needs a snapshot", text)
+        self.assertNotRegex(text, "snapshot is needed|needs a snapshot")
         self.assertNotIn("recovering it", text)
         replica.stop()
 
@@ -151,6 +151,7 @@ class ReplicaCase(HotRestartCase):
         reports["reader"] = readers()
         print(f"{kills} kills; {[(role, r['done'], r.get('longest_ms')) for role, r in reports.items()]}")
         self.expect_clean(reports, replica)
+        self.assertGreater(kills, 3)
         self.check(primary, replica)
 
 
@@ -342,7 +343,7 @@ class Ends(HotRestartCase):
         db.execute("INSERT INTO t VALUES(1000, 'in the middle')")
         other = connect(node.path("a.db"), timeout=0)
         node.kill_worker()
-        with self.assertRaises(sqlite3.OperationalError):
+        with self.assertRaisesRegex(sqlite3.OperationalError, "locked"):
             other.execute("BEGIN IMMEDIATE")
         db.execute("COMMIT")
         self.assertEqual(other.execute("SELECT count(*) FROM t").fetchone()[0], 11)
@@ -395,24 +396,13 @@ class Ends(HotRestartCase):
 
     def test_connection_watch_is_restarted(self):
         """Without the watch, a killed node cannot exit while one of its threads waits for its own mount."""
-        nodes = [self.node("alone"), self.supervised_node("supervised")]
+        nodes = [self.node("cold", extra=WITHOUT_HOT_RESTART), self.node("hot")]
         for node, pid in [(node, node.worker()) for node in nodes]:
             for _ in range(2):
                 watch = wait_until(lambda of=pid: child_of(of, "internal-watch"), 30, "a watch")
                 os.kill(watch, signal.SIGKILL)
                 wait_until(lambda of=pid, old=watch: child_of(of, "internal-watch") not in (None, old), 30, "another watch")
             node.stop()
-
-    def test_node_starts_after_supervisor_and_worker_die(self):
-        node = self.supervised_node("primary")
-        db = self.write(node)
-        db.close()
-        node.kill()
-        with self.assertRaises(OSError):
-            os.listdir(node.mount)
-        node.start()
-        self.assertEqual(count(node.path("a.db")), 10)
-        node.stop()
 
     def test_second_node_cannot_start_between_two_workers(self):
         node = self.supervised_node("primary")

@@ -346,7 +346,7 @@ class WalIndex(IdentityCase):
         primary, replica = self.pair()
         self.replicated(primary, replica, mode="wal")
         reader = self.open(replica.path("a.db"), READ)
-        with self.assertRaises(OSError):
+        with self.assertRaisesRegex(OSError, "Read-only"):
             os.unlink(replica.path("a.db-shm"))
         self.assertEqual(values(reader), ["a old"])
 

@@ -100,8 +100,13 @@ class EveryStore:
         self.assertEqual((nodes[0].status()["role"], nodes[0].status()["epoch"]), ("primary", epoch))
 
     def test_nodes_serve_reads_during_an_outage_without_a_primary(self):
+        def promotions():
+            return sum(node.log_tail(10000).count("this node is the primary now") for node in nodes)
+
         nodes = self.cluster()
         self.store.kill()
+        before = promotions()
+        self.assertGreater(before, 0)
         nodes[2].stop()  # an asynchronous cluster needs every member
         wait_until(lambda: not nodes[0].is_primary(), 30, "the primary steps down")
         nodes[2].start()
@@ -109,7 +114,7 @@ class EveryStore:
             node.wait_ready()
             self.assertEqual(count(node.path("a.db")), 10)
             self.assertTrue(os.path.exists(node.path(".primary")))
-            self.assertNotIn("became primary", node.log_tail(1000))
+        self.assertEqual(promotions(), before)
         self.store.start()
         wait_until(lambda: any(node.is_primary() for node in nodes), 60, "an election")
 

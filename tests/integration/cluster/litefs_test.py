@@ -79,7 +79,9 @@ class DropIn(LitefsCase):
         wait_same_position(primary, replica, "a.db")
         path = os.path.join(self.root, "link")
         os.symlink(replica.path("a.db"), path)
-        self.sluice("run", "-url", replica.url, "-with-halt-lock-on", path, "--", "sqlite3", path, "DELETE FROM t")
+        # The replica forwards the write even without a halt, so only the primary's lock shows one.
+        script = f"sqlite3 {primary.path('a.db')} 'BEGIN IMMEDIATE' 2>&1 | grep -q locked && sqlite3 {path} 'DELETE FROM t'"
+        self.sluice("run", "-url", replica.url, "-with-halt-lock-on", path, "--", "sh", "-c", script)
         self.assertEqual(count(primary.path("a.db")), 0)
 
     def test_failed_start_waits_without_exit_on_error(self):

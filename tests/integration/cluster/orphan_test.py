@@ -4,7 +4,7 @@ systems that do not support fencing."""
 import json
 import os
 import random
-import signal
+import sqlite3
 import subprocess
 import sys
 import time
@@ -146,6 +146,7 @@ class Orphans(ClusterCase):
         for round_number in range(int(os.environ.get("SLUICE_FENCE_ROUNDS", "2"))):
             for name in ("a.db", "b.db"):
                 writers.append((name, Orphan(self, primary.path(name), (round_number + 1) * 1_000_000)))
+            wait_until(lambda: all(len(writer.acknowledged()) > 10 for _, writer in writers[-2:]), 30, "they commit")
             primary.kill()
             for _ in range(3):
                 process = self.start_without_waiting(primary)
@@ -188,7 +189,7 @@ class Orphans(ClusterCase):
         fill(db, 20, 100)
         db.close()
         replica.start()
-        with self.assertRaises(Exception):
+        with self.assertRaises(sqlite3.DatabaseError):
             idle.execute("SELECT count(*) FROM t").fetchone()
         wait_same_position(primary, replica, "a.db")
         self.assertEqual(count(replica.path("a.db")), 21)
@@ -201,9 +202,9 @@ class Orphans(ClusterCase):
         self.addCleanup(subprocess.run, ["umount", "-l", disk], check=True, timeout=30)
         return disk
 
-    def test_refused_databases_stay_refused_after_hot_restart(self):
-        """A new worker cannot distinguish orphans from clients, so it keeps the decisions of the previous
-        worker."""
+    def test_only_affected_database_is_refused_when_fencing_is_unsupported(self):
+        """It stays refused after a hot restart. A new worker cannot distinguish orphans from clients, so it keeps
+        the decisions of the previous worker."""
         disk = self.disk_without_fences()
         node = Node(BINARY, disk, "primary")
         self.addCleanup(node.close)
@@ -213,14 +214,15 @@ class Orphans(ClusterCase):
         orphan = Orphan(self, node.path("a.db"), 1000)
         # The first commit syncs the WAL's header, which needs the node.
         wait_until(lambda: len(orphan.acknowledged()) > 10, 30, "the client commits")
-        worker = node.worker()
-        node.kill()  # the supervisor
-        wait_until(lambda: not os.path.exists(f"/proc/{worker}"), 30, "the worker ends with its supervisor")
+        node.kill()
         node.start()
         for round_number in range(2):
             status = {d["name"]: d for d in node.status()["databases"]}
             # The list can also name a process of another test, whose tmpfs has the same name and inode number.
             self.assertIn(f" {orphan.process.pid} (python3", status["a.db"]["fault"])
+            self.assertIn("cannot be fenced off", status["a.db"]["fault"])
+            self.assertNotIn("fault", status["b.db"])
+            self.assertIn('sluice_db_stopped{db="a.db"} 1', node.get("/metrics")[1].decode())
             with self.assertRaises(OSError):
                 open(node.path("a.db"), "rb").close()
             db = connect(node.path("b.db"))
@@ -228,32 +230,6 @@ class Orphans(ClusterCase):
             db.close()
             node.wait_worker(after=node.kill_worker())
         orphan.end()
-        node.stop()
-        node.start()
-        self.assertTrue(orphan.acknowledged() <= ids(node.path("a.db")), "acknowledged commits are missing")
-
-    def test_only_affected_database_is_refused_when_fencing_is_unsupported(self):
-        disk = self.disk_without_fences()
-        node = Node(BINARY, disk, "primary")
-        self.addCleanup(node.close)
-        node.start()
-        for name in ("a.db", "b.db"):
-            wal_database(node, name)
-        orphan = Orphan(self, node.path("a.db"), 1000)
-        node.kill()
-        node.start()
-        status = {d["name"]: d for d in node.status()["databases"]}
-        self.assertIn(f" {orphan.process.pid} (python3", status["a.db"]["fault"])
-        self.assertIn("cannot be fenced off", status["a.db"]["fault"])
-        self.assertNotIn("fault", status["b.db"])
-        self.assertIn('sluice_db_stopped{db="a.db"} 1', node.get("/metrics")[1].decode())
-        with self.assertRaises(OSError):
-            open(node.path("a.db"), "rb").close()
-        db = connect(node.path("b.db"))
-        fill(db, 10, 100)
-        db.close()
-        orphan.process.send_signal(signal.SIGKILL)
-        orphan.process.wait(30)
         node.stop()
         node.start()
         self.assertTrue(orphan.acknowledged() <= ids(node.path("a.db")), "acknowledged commits are missing")

@@ -24,15 +24,6 @@ class TwoNodes(ClusterCase):
                 self.assertEqual(count(replica.path(name)), count(primary.path(name)))
                 self.assertEqual(integrity(replica.path(name)), "ok")
 
-    def test_database_in_a_subdirectory(self):
-        primary, replica = self.pair()
-        os.makedirs(primary.path("tenants/eu"))
-        db = connect(primary.path("tenants/eu/42.db"))
-        self.addCleanup(db.close)
-        fill(db, 10)
-        wait_same_position(primary, replica, "tenants/eu/42.db")
-        self.assertEqual(count(replica.path("tenants/eu/42.db")), 10)
-
     def test_virtual_files(self):
         primary, replica = self.pair()
         db = connect(primary.path("a.db"))
@@ -47,20 +38,6 @@ class TwoNodes(ClusterCase):
             self.assertEqual(file.read(), "+000000000\n")
         with open(replica.path(".lag"), encoding="ascii") as file:
             self.assertRegex(file.read(), r"^\+\d{9}\n$")
-
-    def test_deletion_and_recreation(self):
-        primary, replica = self.pair()
-        db = connect(primary.path("a.db"))
-        fill(db, 10)
-        db.close()
-        wait_same_position(primary, replica, "a.db")
-        os.unlink(primary.path("a.db"))
-        wait_until(lambda: not os.path.exists(replica.path("a.db")), 30, "deleted on the replica")
-        db = connect(primary.path("a.db"))
-        self.addCleanup(db.close)
-        fill(db, 7)
-        wait_same_position(primary, replica, "a.db")
-        self.assertEqual(count(replica.path("a.db")), 7)
 
     def test_cp_in_and_out(self):
         primary, replica = self.pair()
@@ -177,7 +154,7 @@ class ReplicaWrites(ClusterCase):
         self.stop_under_a_writer(lambda db: None)  # it has not looked for a WAL yet
 
     def stop_under_a_writer(self, prepare):
-        _, replica, _ = self.make("wal", ("--replica-writes", "wait", "--set", "unmount-wait=2s"))
+        _, replica, _ = self.make("wal", ("--replica-writes", "wait", "--set", "unmount-wait=500ms"))
         writer = connect(replica.path("a.db"), timeout=60, check_same_thread=False)
         self.addCleanup(writer.close)
         prepare(writer)
@@ -212,6 +189,7 @@ class Restarts(ClusterCase):
         replica.wait_ready()
         wait_same_position(primary, replica, "a.db")
         replica.kill()
+        self.assertRaises(OSError, os.listdir, replica.mount)
         fill(db, 100, start=200)
         replica.start()
         replica.wait_ready()

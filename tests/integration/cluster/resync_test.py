@@ -79,8 +79,7 @@ class Resync(ClusterCase):
         self.assertEqual(count(replica.path("a.db")), 60100)
         self.assertEqual(integrity(replica.path("a.db")), "ok")
         self.assertTrue(json.loads(replica.verify("a.db"))["ok"])
-        received = replica.status()["primary"]["bytes_received"]
-        self.assertLess(received, size / 4, "more than what differs")
+        self.assertLess(replica.bytes_received(), size / 4, "more than what differs")
 
     def test_flipped_page_is_repaired_from_the_primary(self):
         primary = self.node("primary")
@@ -96,7 +95,7 @@ class Resync(ClusterCase):
         wait_until(lambda: replica.status()["databases"][0]["scrub"]["bad_pages"] == 0, 30, "it is repaired")
         self.assertTrue(json.loads(replica.verify("a.db"))["ok"])
         self.assertEqual(integrity(replica.path("a.db")), "ok")
-        self.assertLess(replica.status()["primary"]["bytes_received"], 2 << 20)
+        self.assertLess(replica.bytes_received(), 8 * PAGE, "more than the damaged page")
         db.execute("INSERT INTO t VALUES(99999, 'x')")
         wait_same_position(primary, replica, "a.db")
 

@@ -6,7 +6,6 @@ import os
 import sqlite3
 import subprocess
 import threading
-import time
 import unittest
 
 from cases import BINARY, ClusterCase, as_root, connect, fill, integrity, script_command, wait_until
@@ -264,7 +263,7 @@ class Roles(RoleCase):
         one.wait_ready()
         self.expect_all((one, two), {"delete.db": [("before", writer.done())]})
         with open(one.log_path, encoding="utf-8") as log:
-            self.assertNotIn("a snapshot is needed", log.read())
+            self.assertNotRegex(log.read(), "snapshot is needed|needs a snapshot")
 
     def test_long_reader_keeps_snapshot_without_blocking_role_change(self):
         one, two = self.role_pair()
@@ -294,7 +293,7 @@ class Roles(RoleCase):
         one.wait_ready()
         self.expect_all((one, two), {"wal.db": [("before", before), ("after", on_two.done())]})
         with open(one.log_path, encoding="utf-8") as log:
-            self.assertNotIn("a snapshot is needed", log.read())
+            self.assertNotRegex(log.read(), "snapshot is needed|needs a snapshot")
 
     def test_read_locks_on_the_wal_index_do_not_prevent_a_promotion(self):
         one, two = self.role_pair("reject")

@@ -37,9 +37,9 @@ class Init(ClusterCase):
         self.assertEqual({name for name in before if after[name] != before[name]}, {"a/sluice.yml", "10.0.0.2/sluice.yml"})
         self.assertEqual(after["fd00::3/ca.pem"], before["a/ca.pem"])
         self.assertEqual({os.stat(f"{self.root}/cluster/{name}").st_mode & 0o777 for name in after if name.endswith(".key")}, {0o600})
-        for lost in "backup.key", "ca.key", "ca.pem":
+        for lost, message in ("backup.key", "backup key file"), ("ca.key", "ca.key is missing"), ("ca.pem", "has no ca.key"):
             os.unlink(f"{self.root}/cluster/{lost}")
-            self.init("d", code=1)
+            self.assertIn(message, self.init("d", owner="1:1", code=1))
 
     def test_mistake_writes_nothing(self):
         for host in "b,c", "https://b", "b:20202", "../b", "..", "*.b", "A", "":

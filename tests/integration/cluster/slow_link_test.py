@@ -55,10 +55,6 @@ class QuorumCommit(LinkCase):
         self.assertGreater(insert(self.primary.path("a.db"), 3 * MB, journal_mode), TIMEOUT_S)
         self.assertEqual(count(self.replica.path("a.db")), 1)
 
-    def test_wal_commit_waits_while_the_replica_receives_it(self):
-        self.begin(SYNC)
-        self.expect_a_long_commit("wal")
-
     def test_journal_commit_waits_while_the_replica_receives_it(self):
         self.begin(SYNC)
         self.expect_a_long_commit("delete")

@@ -11,7 +11,7 @@ import subprocess
 
 from cases import BINARY, ROOT, ClusterCase, connect, count, fill, wait_same_position, wait_until
 from cluster_nodes import ClusterNode, Etcd, Loopback
-from nodes import Node, tls_context, tls_flags
+from nodes import WITHOUT_HOT_RESTART, Node, tls_context, tls_flags
 from proxy import Proxy
 
 
@@ -113,6 +113,7 @@ class Certificates(TlsCase):
         self.assertRegex(self.sluice(*doctor, code=1)[0], "ERROR +security .*" + problem)
         self.assertIn(problem.encode(), node.get("/v1/cluster")[1])
         self.sluice("cert", self.tls, "127.0.0.1", "node1", "--force")
+        node.process.send_signal(signal.SIGHUP)
         self.sluice(*doctor)
         wait_until(lambda: problem.encode() not in node.get("/v1/cluster")[1], 30, "the node uses the new certificate")
 
@@ -294,8 +295,7 @@ class Reloading(TlsCase):
         self.assertEqual(primary.get("/v1/status")[0], 200)
 
     def test_sighup_reloads_and_stops_neither_the_node_nor_its_application(self):
-        supervised = self.node("supervised", start=False)
-        for node in (self.node("plain", start=False), supervised):
+        for node in (self.node("cold", extra=WITHOUT_HOT_RESTART, start=False), self.node("hot", start=False)):
             node.use_tls(self.tls)
             started = f"{self.root}/{node.name}.started"
             node.extra += ["--config", self.file("sluice.yml", f"exec: sh -c 'trap \"exit 0\" TERM; touch {started}; while sleep 0.1; do true; done'")]

@@ -222,7 +222,7 @@ class SlowLink(TreeCase):
         began = time.monotonic()
         os.rename(primary.path("free.db"), primary.path("large.db"))
         self.assertGreater(time.monotonic() - began, 2)
-        wait_until(lambda: replica.position("large.db") == primary.position("large.db"), 60, "the replica has the new name")
+        wait_same_position(primary, replica, "large.db")
 
 
 class Forwarded(TreeCase):
@@ -259,11 +259,11 @@ class Forwarded(TreeCase):
 
 
 class HotRestart(TreeCase):
-    def check(self, names):
+    def test_changes_keep_waiting(self):
         primary = self.node("primary", extra=self.flags("60s"))
         _, link, replica = self.linked_pair("60s", primary=primary)
         with concurrent.futures.ThreadPoolExecutor(1) as pool:
-            for name in names:
+            for name in ("mkdir", "chmod", "rename_link", "unlink_link", "rmdir", "unlink", "rename", "rename_directory"):
                 link.stall()
                 change = pool.submit(make, name, primary)
                 self.wait_waiting(primary)
@@ -291,9 +291,3 @@ class HotRestart(TreeCase):
             primary.kill_worker()
             link.heal()
             change.result()
-
-    def test_changes_of_the_manifest_keep_waiting(self):
-        self.check(["mkdir", "chmod", "rename_link", "unlink_link", "rmdir"])
-
-    def test_changes_of_databases_keep_waiting(self):
-        self.check(["unlink", "rename", "rename_directory"])

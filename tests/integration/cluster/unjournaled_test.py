@@ -78,6 +78,7 @@ class FirstCommit(FormatCase):
             with self.assertRaises(OSError):
                 for at in range(4096, len(content), 4096):
                     file.write(content[at:at + 4096])
+            self.assertGreaterEqual(file.tell() + 4096, len(content))
 
     def test_page_by_page_copy_of_a_longer_file(self):
         self.start(SYNC)
