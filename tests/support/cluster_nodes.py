@@ -46,8 +46,6 @@ class Etcd:
     def start(self):
         command = [self.program, "--data-dir", self.data, "--listen-client-urls", self.url, "--advertise-client-urls", self.url,
                    "--listen-peer-urls", f"http://{self.address}:{STORE_PORT + 1}", "--log-level", "error", "--unsafe-no-fsync"]
-        if "--unsafe-no-fsync" not in subprocess.run([self.program, "--help"], capture_output=True, text=True, check=False).stdout:
-            command.remove("--unsafe-no-fsync")
         with open(self.log, "ab") as log:
             self.process = subprocess.Popen(DIE_WITH_PARENT + command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
         wait_until(self.healthy, 60, "etcd answers")

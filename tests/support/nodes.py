@@ -79,17 +79,22 @@ def free_port():
 PATIENCE = float(os.environ.get("SLUICE_TEST_PATIENCE", "1"))
 
 
-def wait_until(condition, seconds, what, interval=0.01):
-    """Returns the first true value of condition(); TestFailure after `seconds`."""
+def wait_until(condition, seconds, what, interval=None):
+    """Returns the first true value of condition(); TestFailure after `seconds`.
+
+    Polling takes processor time from the nodes, so the default interval grows from 10 to 100 ms during a long wait.
+    Pass an `interval` in seconds to catch a state that passes quickly.
+    """
     seconds *= PATIENCE
-    deadline = time.monotonic() + seconds
+    began = time.monotonic()
     while True:
         value = condition()
         if value:
             return value
-        if time.monotonic() > deadline:
+        waited = time.monotonic() - began
+        if waited > seconds:
             raise TestFailure(f"not within {seconds} s: {what() if callable(what) else what}")
-        time.sleep(interval)
+        time.sleep(min(max(waited / 8, 0.01), 0.1) if interval is None else interval)
 
 
 def is_mounted(path):
@@ -300,8 +305,8 @@ class Node:
         found = []
         for entry in filter(str.isdigit, os.listdir("/proc")):
             try:
-                with open(f"/proc/{entry}/cmdline", "rb") as file:
-                    words = file.read().split(b"\0")
+                with open(f"/proc/{entry}/cmdline", "rb", buffering=0) as file:
+                    words = file.read(1 << 16).split(b"\0")
             except OSError:
                 continue
             if len(words) > 2 and words[1] == b"mount" and os.fsencode(self.mount) in words:
@@ -320,10 +325,15 @@ class Node:
                 raise TestFailure(f"{self.name} (pid {self.process.pid}) survives SIGKILL") from late
             # Its command line goes before its locks and ports do.
             wait_until(lambda: not worker or has_exited(worker), 30, f"{self.name}: the worker ends")
-        for pid in self.orphans():
+        wait_until(lambda: not self.kill_orphans(), 30, f"{self.name}: the workers end")
+
+    def kill_orphans(self):
+        """Returns whether there were any."""
+        orphans = self.orphans()
+        for pid in orphans:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
-        wait_until(lambda: not self.orphans(), 30, f"{self.name}: the workers end")
+        return bool(orphans)
 
     def detach_dead(self):
         detach(self.mount)

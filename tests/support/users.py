@@ -8,7 +8,6 @@ Child processes inherit it too and cannot return to root. Each user has one grou
 import contextlib
 import ctypes
 import os
-import platform
 
 ROOT = 0
 USER = 4001  # the application's user; needs no entry in /etc/passwd
@@ -16,7 +15,7 @@ OTHER_USER = 4002
 
 _LIBC = ctypes.CDLL(None, use_errno=True)
 # The second row is the kernel's generic table, which arm64 and RISC-V use.
-_SETGROUPS, _SETRESUID, _SETRESGID = ((116, 117, 119) if platform.machine() == "x86_64" else
+_SETGROUPS, _SETRESUID, _SETRESGID = ((116, 117, 119) if os.uname().machine == "x86_64" else
                                       (159, 147, 149))
 _CAPABILITY_VERSION_3 = 0x20080522
 _CAP_KILL = 5

@@ -8,3 +8,6 @@ sluice_test(test_lease_stores SOURCES lease_conformance.cc consul_test.cc etcd_c
 sluice_test(test_election SOURCES election_test.cc simulation.cc world.cc world_role.cc world_store.cc
             LIBS sluice_cluster TIMEOUT 300
             FULL "Election.PrimaryThatNoMemberCanReach*:Healing.StoreOutageStopsNoWrites:Healing.GrowsAndShrinks*:ElectionAtRandom.*")
+# Optimised, because the simulations take a minute otherwise.
+target_compile_options(test_election PRIVATE $<$<CONFIG:Release>:-O1>)
+set_target_properties(test_election PROPERTIES DISABLE_PRECOMPILE_HEADERS ON)
