@@ -45,8 +45,7 @@ Result<BackfillResult> Checkpointer::run_locked(Record record) {
     has_failed_ = health_.failed();
     return nothing;
   }
-  Result<BackfillResult> attempt =
-      files_.has_private_wal() ? backfill_private_wal() : backfill_frames();
+  Result<BackfillResult> attempt = files_.has_private_wal() ? backfill_private_wal() : backfill_frames();
   has_failed_ = attempt.has_error();
   TRY_ASSIGN(const BackfillResult result, attempt);
   // In this order, so that a concurrent after_append() either comes later or is counted.
