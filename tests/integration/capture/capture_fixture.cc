@@ -133,7 +133,8 @@ int CaptureFixture::shell(const std::string& command, std::string* output) {
 std::string CaptureFixture::sql(const std::string& database, const std::string& statements,
                                 bool expect_success) {
   const std::string file = dir_ + "/statements.sql";
-  std::ofstream(file) << statements;
+  // From SQLite 3.42 on, the shell starts in defensive mode, in which it ignores journal_mode=OFF.
+  std::ofstream(file) << ".once /dev/null\n.dbconfig defensive off\n" << statements;
   std::string output;
   const int rc = shell("sqlite3 -bail '" + path(database) + "' < '" + file + "'", &output);
   if (expect_success) {

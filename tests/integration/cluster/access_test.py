@@ -32,7 +32,8 @@ ENDPOINTS = {
 
 
 def status_of(node, endpoint, headers=None, tls=None):
-    """Makes one request as the current user."""
+    """Makes one request as the current user. If that starts an upgrade, it waits for the next worker."""
+    worker = node.worker()
     if tls:
         connection = http.client.HTTPSConnection(node.host, node.port, timeout=30, context=tls)
     else:
@@ -40,9 +41,12 @@ def status_of(node, endpoint, headers=None, tls=None):
     try:
         connection.request(*endpoint.split(), headers=headers or {})
         with connection.getresponse() as response:
-            return response.status
+            status = response.status
     finally:
         connection.close()
+    if endpoint == "POST /v1/upgrade" and status < 300:
+        node.wait_worker(after=worker)
+    return status
 
 
 def write(node, name):
@@ -54,21 +58,18 @@ def write(node, name):
 
 
 class Endpoints(ClusterCase):
-    def expect_rights(self, node, role, request):
+    def expect_rights(self, role, request):
         for endpoint, allowed in ENDPOINTS.items():
-            worker = node.worker()
             status = request(endpoint)
             self.assertEqual(status not in (401, 403), role in allowed, f"{role}: {endpoint}: {status}")
-            if endpoint == "POST /v1/upgrade" and status < 300:
-                node.wait_worker(after=worker)
 
     def test_every_endpoint_against_every_role_with_tokens(self):
         node = self.node("primary", extra=["--access-file", self.file("access", "".join(f"{role} {role}-token\n" for role in ROLES))])
         write(node, "a.db")
         for role in PUBLIC:
-            self.expect_rights(node, role, lambda endpoint: status_of(node, endpoint, {"Authorization": f"Bearer {role}-token"}))
+            self.expect_rights(role, lambda endpoint: status_of(node, endpoint, {"Authorization": f"Bearer {role}-token"}))
         with as_root():
-            self.expect_rights(node, None, lambda endpoint: status_of(node, endpoint))
+            self.expect_rights(None, lambda endpoint: status_of(node, endpoint))
 
     def test_every_endpoint_against_every_role_with_certificates(self):
         tls = self.root + "/tls"
@@ -81,9 +82,9 @@ class Endpoints(ClusterCase):
             if role:
                 self.sluice("cert", tls, "127.0.0.1", "--role", role, "--name", role)
             context = tls_context(tls, role)
-            self.expect_rights(node, role, lambda endpoint: status_of(node, endpoint, tls=context))
+            self.expect_rights(role, lambda endpoint: status_of(node, endpoint, tls=context))
         with as_root():
-            self.expect_rights(node, None, lambda endpoint: status_of(node, endpoint))
+            self.expect_rights(None, lambda endpoint: status_of(node, endpoint))
 
 
 class WithoutSecrets(ClusterCase):

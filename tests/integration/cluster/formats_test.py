@@ -27,8 +27,9 @@ def unlock(key="secret", page_size=1024):
 
 def cipher(path, sql, **settings):
     """Runs the SQLCipher shell and returns its last line of output."""
-    done = subprocess.run(["sqlcipher", path, unlock(**settings) + sql], capture_output=True, text=True, timeout=60,
-                          check=False)
+    # Newer shells ignore journal_mode=OFF in their defensive mode. Older ones lack that mode, and ignore the command.
+    done = subprocess.run(["sqlcipher", "-cmd", ".dbconfig defensive off", path, unlock(**settings) + sql], capture_output=True,
+                          text=True, timeout=60, check=False)
     if done.returncode != 0:
         raise sqlite3.OperationalError(done.stderr)
     return done.stdout.split()[-1]

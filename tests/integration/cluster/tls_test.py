@@ -67,8 +67,10 @@ class Certificates(TlsCase):
     def test_expired_certificate(self):
         shutil.copy(self.tls + "/node.key", self.tls + "/expired.key")
         for arguments in ("req -new -key node.key -subj /CN=expired -addext subjectAltName=IP:127.0.0.1 -out expired.csr",
-                          "x509 -req -in expired.csr -copy_extensions copy -CA ca.pem -CAkey ca.key -days -1 -out expired.pem"):
+                          "x509 -req -in expired.csr -copy_extensions copy -CA ca.pem -CAkey ca.key -days 0 -out expired.pem"):
             subprocess.run(["openssl", *arguments.split()], cwd=self.tls, check=True, capture_output=True, timeout=30)
+        wait_until(lambda: subprocess.run(["openssl", "verify", "-CAfile", "ca.pem", "expired.pem"], cwd=self.tls, capture_output=True,
+                                          timeout=30, check=False).returncode != 0, 30, "the certificate expires")
         self.expect_refusal("expired", "has expired")
 
     def test_foreign_certificate(self):
@@ -104,7 +106,7 @@ class Certificates(TlsCase):
         replica.start()
         self.expect_log(replica, "is not valid for this host name")
         self.expect_log(primary, "may not list the host name")
-        self.assertIn("host name", self.sluice("status", "--url", replica.primary_url, *tls_flags(self.tls), code=3)[1])
+        self.assertIn("subject name matches", self.sluice("status", "--url", replica.primary_url, *tls_flags(self.tls), code=3)[1])
 
     def test_doctor_and_status_report_a_certificate_without_the_advertised_host(self):
         node = self.tls_node("primary", extra=["--advertise-url", "https://node1:20202"])
