@@ -14,15 +14,15 @@ endforeach()
 # An early acknowledgement is harmful only if the election also ignores the epoch of a copy's last commit.
 model_test(finds_ack_before_adopted --finds -D BROKEN_ACK_BEFORE_ADOPTED -D BROKEN_ONLY_ADOPTED)
 model_test(finds_too_few_answers --finds -D R=1)
-model_test(finds_only_adopted --finds -D ASYNC -D BROKEN_ONLY_ADOPTED)
-model_test(finds_record_not_claimed --finds -D ASYNC -D BROKEN_RECORD)
+model_test(finds_only_adopted --finds -D ASYNC -D COMMITS=1 -D BROKEN_ONLY_ADOPTED)
+model_test(finds_record_not_claimed --finds -D ASYNC -D COMMITS=1 -D BROKEN_RECORD)
 model_test(static -D STATIC -D COMMITS=1)
 model_test(finds_static_primary --finds -D STATIC -D COMMITS=1 -D BROKEN_STATIC_PRIMARY)
 model_test(restore -D RESTORE -D COMMITS=1)
 model_test(finds_counter --finds -D RESTORE -D COMMITS=1 -D BROKEN_COUNTER)
 model_test(finds_counter_before_data --finds -D RESTORE -D COMMITS=1 -D BROKEN_COUNTER_BEFORE_DATA)
 model_test(backup -D ASYNC -D BACKUP -D COMMITS=1)
-model_test(finds_backup_epoch --finds -D ASYNC -D BACKUP -D BROKEN_BACKUP_EPOCH)
+model_test(finds_backup_epoch --finds -D ASYNC -D BACKUP -D COMMITS=1 -D BROKEN_BACKUP_EPOCH)
 
 # The write token (decision 0023).
 model_test(token --model token)
@@ -33,7 +33,7 @@ foreach(rule SUCCESS_BY_POSITION LOCK_BEFORE_CATCH_UP RELEASE_BEFORE_RETRY RELEA
 endforeach()
 
 # Renames (decision 0024).
-foreach(script REPLACE CHAIN ROTATION REUSE SWAP)
+foreach(script SINGLE REPLACE CHAIN ROTATION REUSE SWAP)
   string(TOLOWER ${script} name)
   model_test(renames_${name} --model renames -D SCRIPT=${script} -D EPOCHS=3)
   model_test(renames_${name}_async --model renames -D SCRIPT=${script} -D EPOCHS=3 -D ASYNC)

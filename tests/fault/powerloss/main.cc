@@ -222,6 +222,10 @@ int main_inner(int argc, char** argv) {
       seconds, static_cast<unsigned long long>(totals.images_of_sqlite_damage),
       static_cast<unsigned long long>(totals.failures));
   if (!options.keep) remove_tree(scratch);
+  if (totals.images_of_sqlite_damage * 2 > totals.points && options.at < 0) {
+    std::printf("FAILED: SQLite's own damage has excused most images, so they show nothing about Sluice\n");
+    return 1;
+  }
   return totals.failures == 0 ? 0 : 1;
 }
 

@@ -344,6 +344,7 @@ void PrimaryWorld::record(int steps) {
   for (Use& use : uses_) use.connection.reset();
   node_.reset();
   remove_tree(data_);
+  if (std::ranges::none_of(notes_, &Note::shipped)) throw std::runtime_error("the node has shipped nothing");
 }
 
 std::map<std::string, PrimaryWorld::Promise> PrimaryWorld::promises(std::size_t point) const {

@@ -128,6 +128,12 @@ void ReplicaWorld::change(History& history) {
   if (pick(25) == 0) sql.exec("pragma page_size=" + std::to_string(1024 << pick(3)) + "; vacuum");
 }
 
+// A replica that refused everything would acknowledge nothing, and so pass every check.
+template <class T>
+void require(const Result<T>& result, const std::string& what) {
+  if (result.has_error()) throw std::runtime_error(what + ": " + result.error().to_string());
+}
+
 void ReplicaWorld::remember(History& history, std::optional<at::ChangeSet> change) {
   const at::Source& source = *history.source;
   history.versions[source.pos().txid.value()] = {source.pos(), source.content(), std::move(change)};
@@ -137,8 +143,7 @@ void ReplicaWorld::next(History& history) {
   change(history);
   const at::ChangeSet set = history.source->next();
   remember(history, set);
-  const Result<void> applied = at::apply_to(*node_->database(history.name), set);
-  if (applied.has_error()) LOG_ERROR("{}: {}", history.name, applied.error().to_string());
+  require(at::apply_to(*node_->database(history.name), set), history.name);
 }
 
 void ReplicaWorld::snapshot(History& history) {
@@ -150,9 +155,7 @@ void ReplicaWorld::snapshot(History& history) {
   const at::Source& source = *history.source;
   const auto to = node_->database(history.name);
   if (pick(2) == 0) {  // send only the differing pages
-    if (const auto sent = at::send_differences(*to, source.content(), source.end()); sent.has_error()) {
-      LOG_ERROR("{}: snapshot: {}", history.name, sent.error().to_string());
-    }
+    require(at::send_differences(*to, source.content(), source.end()), history.name + ": snapshot");
     return;
   }
   Result<void> done = to->begin_snapshot(source.page_size(), source.pages());
@@ -162,14 +165,14 @@ void ReplicaWorld::snapshot(History& history) {
         ByteView(source.content()).subspan(std::size_t{p - 1} * source.page_size(), source.page_size()));
   }
   if (!done.has_error()) done = to->finish_snapshot(source.end());
-  if (done.has_error()) LOG_ERROR("{}: snapshot: {}", history.name, done.error().to_string());
+  require(done, history.name + ": snapshot");
 }
 
 void ReplicaWorld::recreate(History& history) {
   if (history.source->pos().txid == Txid(0)) return next(history);  // nothing to remove yet
   const at::ChangeSet removed = history.source->remove();
   remember(history, removed);
-  (void)at::apply_to(*node_->database(history.name), removed);
+  require(at::apply_to(*node_->database(history.name), removed), history.name + ": removal");
   if (pick(2) == 0) node_->drain();
   if (pick(2) == 0) (void)node_->database(history.name)->sync();
   history.source->create(static_cast<std::uint32_t>(1024 << pick(3)), "delete");

@@ -45,14 +45,16 @@ Cluster::Cluster(const Options& options) : options_(options) {
 std::string Cluster::run() {
   Scheduler& scheduler = Scheduler::instance();
   std::string wrong = await_rest();
+  if (!wrong.empty())
+    return "before any fault: " + (ledger_.violation().empty() ? wrong : ledger_.violation());
   // The other nodes hold all data of the replaced disk. The new disk does not count until it has joined.
-  if (wrong.empty() && random(4) == 0) replace_disk(random(kNodes));
-  for (int i = 0; i < kDisturbances && wrong.empty() && ledger_.violation().empty(); ++i) {
+  if (random(4) == 0) replace_disk(random(kNodes));
+  for (int i = 0; i < kDisturbances && ledger_.violation().empty(); ++i) {
     disturb();
     scheduler.sleep(scheduler.random(10ms, 3s));
     if (random(3) == 0) heal();
   }
-  if (wrong.empty() && ledger_.violation().empty()) {
+  if (ledger_.violation().empty()) {
     heal();
     wrong = await_rest();
   }

@@ -6,8 +6,7 @@ target_include_directories(sluice_mount_support PUBLIC "${CMAKE_SOURCE_DIR}")
 sluice_test(
   mount_core_test
   SOURCES attributes_test.cc directory_test.cc lifecycle_test.cc observer_test.cc sqlite_test.cc
-  LIBS sluice_mount_support PkgConfig::SQLITE3 BOTH_PATHS
-  FULL "All/JournalModes.*_16384_*:All/JournalModes.*_32768_*:All/JournalModes.*_65536_*")
+  LIBS sluice_mount_support PkgConfig::SQLITE3 BOTH_PATHS)
 
 sluice_test(
   dying_process_test

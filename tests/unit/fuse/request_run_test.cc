@@ -188,7 +188,7 @@ TEST_F(RequestRunTest, RunnerOnBusyMachineDoesNotBlockOtherWorkers) {
   RecordProperty("longest_ms", std::to_string(longest_ms));
   EXPECT_GT(run_.runs(), 0u);
   // Some 130 ms on a machine that does nothing else; a held mutex takes seconds.
-  EXPECT_ELAPSED_LT(longest_ms, 5000);
+  EXPECT_ELAPSED_LT(longest_ms, 1500);
 }
 
 }  // namespace
