@@ -1,7 +1,11 @@
-# Functions that register tests with CTest. Every test runs through tests/support/isolate. The gate skips the label "full".
+# Functions that register tests with CTest. Every test runs through tests/support/isolate.
+# A FULL test gets the label ${SLUICE_PART}, which names its part of tests/run --full. The gate runs the tests without a label.
 include(GoogleTest)
 find_program(SLUICE_PYTHON python3 HINTS /usr/bin REQUIRED)  # prefer the one that deploy/setup installs
-set(SLUICE_ISOLATE "${CMAKE_SOURCE_DIR}/tests/support/isolate")
+set(SLUICE_LAUNCHER "${CMAKE_SOURCE_DIR}/tests/support/isolate")
+if(SLUICE_SANITIZE)
+  list(APPEND SLUICE_LAUNCHER "${CMAKE_SOURCE_DIR}/tests/support/check_sanitizers")
+endif()
 set(SLUICE_WITH_FRESH_SEED "${CMAKE_SOURCE_DIR}/tests/support/with_fresh_seed")
 
 # sluice_test(NAME SOURCES files... [LIBS targets...] [TIMEOUT seconds] [BOTH_PATHS] [FULL filter])
@@ -12,8 +16,9 @@ function(sluice_test name)
   cmake_parse_arguments(ARG "BOTH_PATHS" "TIMEOUT;FULL" "SOURCES;LIBS" ${ARGN})
   add_executable(${name} ${ARG_SOURCES})
   target_link_libraries(${name} PRIVATE ${ARG_LIBS} sluice_test_support GTest::gtest GTest::gmock GTest::gtest_main)
+  target_precompile_headers(${name} REUSE_FROM sluice_test_headers)
   # CMake 3.25 has no other way to put a launcher in front of discovered tests.
-  set_target_properties(${name} PROPERTIES CROSSCOMPILING_EMULATOR "${SLUICE_ISOLATE}")
+  set_target_properties(${name} PROPERTIES CROSSCOMPILING_EMULATOR "${SLUICE_LAUNCHER}")
   if(SLUICE_SANITIZE OR CMAKE_CROSSCOMPILING)
     set(ARG_TIMEOUT 600)
   elseif(NOT ARG_TIMEOUT)
@@ -26,9 +31,9 @@ function(sluice_test name)
     gtest_discover_tests(${name} TEST_FILTER "*-${ARG_FULL}" ${plain})
   endif()
   if(ARG_FULL)
-    gtest_discover_tests(${name} TEST_FILTER "${ARG_FULL}" ${common} LABELS full)
+    gtest_discover_tests(${name} TEST_FILTER "${ARG_FULL}" ${common} LABELS ${SLUICE_PART})
     if(ARG_BOTH_PATHS)
-      gtest_discover_tests(${name} TEST_FILTER "${ARG_FULL}" ${plain} LABELS full)
+      gtest_discover_tests(${name} TEST_FILTER "${ARG_FULL}" ${plain} LABELS ${SLUICE_PART})
     endif()
   endif()
 endfunction()
@@ -38,20 +43,21 @@ endfunction()
 #   FULL       only tests/run --full runs it
 #   CPU_BOUND  it keeps a core busy
 #   SERIAL     no other test runs beside it
-#   EXPECT     it passes if its output matches, whatever its exit status
+#   EXPECT     it passes if its output matches, whatever its exit status; a failed setup must not print that
 function(sluice_command_test name)
   cmake_parse_arguments(ARG "FULL;CPU_BOUND;SERIAL" "TIMEOUT;EXPECT" "ENV;COMMAND" ${ARGN})
   if(NOT ARG_TIMEOUT)
     set(ARG_TIMEOUT 300)
   endif()
-  add_test(NAME ${name} COMMAND "${SLUICE_ISOLATE}" ${ARG_COMMAND})
-  set_tests_properties(${name} PROPERTIES TIMEOUT ${ARG_TIMEOUT} RUN_SERIAL ${ARG_SERIAL} SKIP_REGULAR_EXPRESSION "OK [(]skipped=1[)]")
+  add_test(NAME ${name} COMMAND ${SLUICE_LAUNCHER} ${ARG_COMMAND})
+  set_tests_properties(${name} PROPERTIES TIMEOUT ${ARG_TIMEOUT} RUN_SERIAL ${ARG_SERIAL} SKIP_REGULAR_EXPRESSION "OK [(]skipped=[0-9]+[)]")
   set_property(TEST ${name} PROPERTY ENVIRONMENT PYTHONDONTWRITEBYTECODE=1 ${ARG_ENV})
   if(ARG_FULL)
-    set_property(TEST ${name} PROPERTY LABELS full)
+    set_property(TEST ${name} PROPERTY LABELS ${SLUICE_PART})
   endif()
   if(ARG_CPU_BOUND)
-    set_property(TEST ${name} PROPERTY PROCESSORS 2)
+    # It takes the slots of one core (tests/runner/ctest.py). CTest starts the costliest tests first.
+    set_tests_properties(${name} PROPERTIES PROCESSORS 3 COST ${ARG_TIMEOUT})
   endif()
   if(ARG_EXPECT)
     set_property(TEST ${name} PROPERTY PASS_REGULAR_EXPRESSION "${ARG_EXPECT}")

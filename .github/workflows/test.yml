@@ -7,6 +7,10 @@ on:
   schedule:
     - cron: "17 2 * * *"
   workflow_dispatch:
+    inputs:
+      release:
+        description: Test for a release, as tests/run --release does
+        type: boolean
 
 permissions:
   contents: read
@@ -15,10 +19,14 @@ permissions:
 # FUSE passthrough and immutable files do not work on the container's overlay file system.
 jobs:
   gate:
+    strategy:
+      fail-fast: false
+      matrix:
+        debian: [12, 13]
     runs-on: ubuntu-24.04
     timeout-minutes: 45
     container:
-      image: debian:12
+      image: debian:${{ matrix.debian }}
       options: --privileged --init --volume /tmp
     steps:
       - uses: actions/checkout@v4
@@ -28,13 +36,27 @@ jobs:
 
   full:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [gate, slow, faults, compat, lint, asan, tsan, fuzz, debian13, models, arm64, deploy]
     runs-on: ubuntu-24.04
-    timeout-minutes: 360
+    timeout-minutes: 120
     container:
       image: debian:12
       options: --privileged --init --volume /tmp
+    env:
+      PART: ${{ matrix.part }}
+      XDG_CACHE_HOME: /var/cache/tests
     steps:
       - uses: actions/checkout@v4
       - uses: mamba-org/setup-micromamba@v2
         with: {micromamba-binary-path: /usr/local/bin/micromamba, init-shell: none}
-      - run: tests/run --full
+      # With the earlier results, these parts run only if their inputs have changed. The others run every night, with new seeds.
+      - if: contains(fromJSON('["models", "arm64", "deploy"]'), matrix.part)
+        uses: actions/cache@v4
+        with:
+          path: /var/cache/tests/sluice/test-results
+          key: results-${{ matrix.part }}-${{ github.run_id }}
+          restore-keys: results-${{ matrix.part }}-
+      - run: tests/run --only "$PART" ${{ inputs.release && '--release' || '' }}

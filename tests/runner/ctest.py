@@ -1,0 +1,77 @@
+"""Lists and runs the tests of a build folder with CTest."""
+
+import contextlib
+import json
+import os
+import re
+import signal
+import subprocess
+from dataclasses import dataclass
+from pathlib import Path
+
+# Most tests wait for timers or other processes, so several share a core. CPU_BOUND in cmake/Testing.cmake takes several slots.
+SLOTS_PER_CORE = 3
+
+AS_ROOT = () if os.geteuid() == 0 else ("sudo", "--preserve-env", "env", "PATH=" + os.environ["PATH"])
+RESULT = re.compile(r" *\d+/\d+ +Test +#(?P<number>\d+): (?P<name>\S+) \.* *(?:\*\*\*)?(?P<result>\w+)")
+
+
+@dataclass(frozen=True)
+class Test:
+    number: int  # CTest counts from 1
+    name: str
+    definition: str  # the name, command and properties, without the path of the checkout
+
+
+def command(part, *options):
+    return [*AS_ROOT, *part.launcher, "ctest", "--test-dir", part.build, *options]
+
+
+def list_tests(part):
+    """Returns the tests of the part, which must be built. Raises CalledProcessError if CTest fails."""
+    output = subprocess.run(command(part, "--show-only=json-v1"), stdout=subprocess.PIPE, text=True, check=True).stdout
+    tests = []
+    for number, entry in enumerate(json.loads(output[output.index("{"):])["tests"], start=1):
+        properties = {item["name"]: item["value"] for item in entry.get("properties", [])}
+        labels = properties.pop("LABELS", None) or ["gate"]
+        if part.label in (None, *labels) and not (part.excluded and re.search(part.excluded, entry["name"])):
+            definition = json.dumps([entry["name"], entry.get("command"), properties], sort_keys=True)
+            tests.append(Test(number, entry["name"], definition.replace(os.getcwd(), "")))
+    return tests
+
+
+def report_of(part):
+    return Path(part.build, f"{part.name}.xml")
+
+
+def run_tests(part, tests, on_result):
+    """Runs the tests, shows CTest's output, and calls on_result(test, "passed" or "failed") as each one ends.
+
+    A test that is skipped, or that CTest does not reach, has no result. Returns whether CTest reports success.
+    """
+    by_number = {test.number: test for test in tests}
+    report_of(part).unlink(missing_ok=True)
+    options = ["--output-on-failure", "--output-junit", report_of(part).name, f"-j{SLOTS_PER_CORE * len(os.sched_getaffinity(0))}",
+               "-I", "0,0,0," + ",".join(map(str, by_number))]
+    with subprocess.Popen(command(part, *options), stdout=subprocess.PIPE, text=True, errors="replace") as process:
+        try:
+            for line in process.stdout:
+                print(line, end="", flush=True)
+                match = RESULT.match(line)
+                test = match and by_number.get(int(match["number"]))
+                if test and test.name == match["name"] and match["result"] != "Skipped":
+                    on_result(test, "passed" if match["result"] == "Passed" else "failed")
+        except KeyboardInterrupt:
+            stop(process.pid)
+            raise
+    return process.returncode == 0
+
+
+def stop(pid):
+    """Sends SIGTERM to a process and its descendants. CTest would leave its tests running."""
+    with contextlib.suppress(OSError):
+        children = [child for file in Path(f"/proc/{pid}/task").glob("*/children") for child in file.read_text().split()]
+        with contextlib.suppress(OSError):
+            os.kill(pid, signal.SIGTERM)
+        for child in children:
+            stop(int(child))

@@ -1,0 +1,258 @@
+"""The program behind tests/run, which describes the options. It runs in the top folder."""
+
+import argparse
+import os
+import random
+import re
+import shlex
+import signal
+import subprocess
+import sys
+import time
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import ctest
+from failures import print_failures
+from parts import GATE, PARTS
+from records import Inputs, Records
+
+RECORDS = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "sluice", "test-results")
+
+
+@dataclass
+class Outcome:
+    """What one call has done with one part. The lists hold the names of tests."""
+
+    # "passed", "passed earlier", "FAILED", "incomplete" or "not run"
+    state: str = "not run"
+    seconds: float = 0
+    passed: list = field(default_factory=list)
+    passed_earlier: list = field(default_factory=list)
+    failed: list = field(default_factory=list)
+    not_run: list = field(default_factory=list)
+    # Tests that have passed now, but had failed with the same inputs.
+    intermittent: list = field(default_factory=list)
+
+
+def parse_options():
+    parser = argparse.ArgumentParser(prog="tests/run", add_help=False, allow_abbrev=False, usage="see tests/run --help")
+    for flag in "--full", "--release", "--again", "--list":
+        parser.add_argument(flag, action="store_true")
+    parser.add_argument("--only", nargs="+", action="extend", choices=[part.name for part in PARTS])
+    parser.add_argument("-R", dest="regex", default="")
+    options = parser.parse_args()
+    try:
+        re.compile(options.regex)
+    except re.error as error:
+        parser.error(f"-R needs a regular expression: {error}")
+    options.is_gate = not (options.full or options.release or options.only or options.list)
+    return options
+
+
+def check_machine():
+    if not os.path.exists("/dev/fuse"):
+        sys.exit("run: /dev/fuse is missing; run 'modprobe fuse', or start the container with --device /dev/fuse")
+    if not run_commands(["$ROOT unshare --net --mount true"]):
+        sys.exit("run: the tests mount file systems and create namespaces; run them as root, and in a container with --privileged")
+
+
+def run_commands(commands):
+    """Runs shell commands until one fails. Returns whether all have succeeded."""
+    sys.stdout.flush()
+    script = " && ".join(commands).replace("$ROOT", shlex.join(ctest.AS_ROOT))
+    with subprocess.Popen(script, shell=True) as process:
+        try:
+            return process.wait() == 0
+        except KeyboardInterrupt:
+            ctest.stop(process.pid)
+            raise
+
+
+def run_gate(regex):
+    """Runs the gate without the records, so that it always tests everything. A test may skip itself here."""
+    began = time.monotonic()
+    if not run_commands(GATE.commands):
+        sys.exit("run: the setup or the build has failed; see above")
+    built = time.monotonic()
+    tests = [test for test in ctest.list_tests(GATE) if re.search(regex, test.name)]
+    if not tests:
+        sys.exit(f"run: no test of the gate matches '{regex}'; add --full to search all parts")
+    has_passed = ctest.run_tests(GATE, tests, lambda test, result: None)
+    if not has_passed:
+        print_failures(ctest.report_of(GATE))
+    print(f"run: setup and build: {built - began:.0f} s; gate {'passed' if has_passed else 'FAILED'}: {time.monotonic() - built:.0f} s")
+    return has_passed
+
+
+class PartRun:
+    """Runs those tests of one part that have not passed with their present inputs, and records the results."""
+
+    def __init__(self, part, options):
+        self.part = part
+        self.options = options
+        self.records = Records(RECORDS / part.name)
+        self.outcome = Outcome()
+        self.inputs = []
+
+    def read_inputs(self):
+        """Returns the inputs to record a result under. The first decides whether a test must run."""
+        own = Inputs(".", self.part)
+        if not self.part.is_occasional:
+            return [own]
+        with_code = Inputs(".", self.part, with_code=True)
+        return [with_code, own] if self.options.release else [own, with_code]
+
+    def has_passed_earlier(self):
+        return self.records.earlier_result(self.read_inputs()[0].key) == "passed"
+
+    def run(self):
+        began = time.monotonic()
+        self.inputs = self.read_inputs()
+        self.outcome.state = "incomplete"
+        try:
+            if self.part.build:
+                self.run_tests()
+            else:
+                self.run_script()
+        finally:
+            self.outcome.seconds = time.monotonic() - began
+            if self.read_inputs()[0].key != self.inputs[0].key:
+                print(f"run: the inputs of the part {self.part.name} have changed while it ran, so its results are not recorded")
+                self.records.forget_additions()
+                if self.outcome.state == "passed":
+                    self.outcome.state = "incomplete"
+
+    def run_script(self):
+        has_passed = run_commands(self.part.commands)
+        self.outcome.state = "passed" if has_passed else "FAILED"
+        self.record_part("passed" if has_passed else "failed")
+
+    def run_tests(self):
+        if not run_commands(self.part.commands):
+            self.outcome.state = "FAILED"
+            self.outcome.failed.append("(the setup or the build)")
+            return
+        tests = ctest.list_tests(self.part)
+        pending = []
+        for test in tests:
+            is_selected = re.search(self.options.regex, test.name)
+            if self.earlier_result(test) == "passed" and not (self.options.again and is_selected):
+                self.outcome.passed_earlier.append(test.name)
+                continue
+            self.outcome.not_run.append(test.name)
+            if is_selected:
+                pending.append(test)
+        if pending:
+            ctest.run_tests(self.part, pending, self.record_test)
+        if tests and not self.outcome.failed and not self.outcome.not_run:
+            self.outcome.state = "passed"
+            self.record_part("passed")
+
+    def earlier_result(self, test):
+        return self.records.earlier_result(self.inputs[0].key_of(test.definition))
+
+    def record_test(self, test, result):
+        self.records.add(result, [inputs.key_of(test.definition) for inputs in self.inputs])
+        self.outcome.not_run.remove(test.name)
+        if result == "failed":
+            self.outcome.state = "FAILED"
+            self.outcome.failed.append(test.name)
+            self.record_part("failed")
+            return
+        self.outcome.passed.append(test.name)
+        if self.earlier_result(test) == "failed":
+            self.outcome.intermittent.append(test.name)
+
+    def record_part(self, result):
+        self.records.add(result, [inputs.key for inputs in self.inputs])
+
+
+def choose_seed(seed_file):
+    """A seed stays until the part `faults` has passed with it. Otherwise a second call would hide what the first has found."""
+    if not seed_file.exists():
+        seed_file.write_text(str(random.randrange(1000, 10**9)), encoding="ascii")
+    os.environ.setdefault("SLUICE_FRESH_SEED", seed_file.read_text(encoding="ascii"))
+    print(f"run: SLUICE_FRESH_SEED={os.environ['SLUICE_FRESH_SEED']}")
+
+
+def print_names(title, names, limit=20):
+    for name in names[:limit]:
+        print(f"      {title}: {name}")
+    if len(names) > limit:
+        print(f"      {title}: {len(names) - limit} more")
+
+
+def print_summary(runs):
+    for run in runs:
+        if run.outcome.failed and run.part.build:
+            print_failures(ctest.report_of(run.part))
+    print("\nrun: summary")
+    for run in runs:
+        outcome = run.outcome
+        counts = [f"{len(names)} {title}" for title, names in (
+            ("passed", outcome.passed), ("passed earlier", outcome.passed_earlier), ("failed", outcome.failed),
+            ("not run", outcome.not_run)) if names]
+        seconds = f"{outcome.seconds:5.0f} s" if outcome.seconds else ""
+        print(f"  {run.part.name:9} {outcome.state:14} {seconds}  {', '.join(counts)}".rstrip())
+        print_names("failed", outcome.failed)
+        print_names("not run", outcome.not_run)
+        print_names("passed now, but has failed with the same inputs; find out why", outcome.intermittent)
+    left = [run.part.name for run in runs if not run.outcome.state.startswith("passed")]
+    total = f"{sum(run.outcome.seconds for run in runs) / 60:.0f} minutes in this call"
+    print(f"run: {total}; " + (f"these parts have not passed yet: {' '.join(left)}" if left else "all parts have passed"))
+
+
+def run_parts(parts, options):
+    """Returns whether everything that the options select has passed."""
+    runs = [PartRun(part, options) for part in parts]
+    selected = [run for run in runs if run.part.name in (options.only or [run.part.name])]
+    if options.regex:
+        selected = [run for run in selected if run.part.build]
+    for run in runs:
+        if run.has_passed_earlier():
+            run.outcome.state = "passed earlier"
+    if options.list:
+        print_summary(runs)
+        return True
+
+    os.environ["SLUICE_CHECK_TIMING"] = "1"
+    seed_file = RECORDS / "seed"
+    choose_seed(seed_file)
+    try:
+        for run in selected:
+            if options.again or run.outcome.state == "not run":
+                print(f"==== {run.part.name}")
+                run.run()
+                if run.part.name == "faults" and run.outcome.state == "passed":
+                    seed_file.unlink(missing_ok=True)
+    finally:
+        print_summary(runs)
+
+    outcomes = [run.outcome for run in selected]
+    if not options.regex:
+        return all(outcome.state.startswith("passed") for outcome in outcomes)
+    if not any(outcome.passed or outcome.failed for outcome in outcomes):
+        print(f"run: no test that matches '{options.regex}' has run; to repeat tests that have passed, add --again")
+        return False
+    return not any(outcome.failed for outcome in outcomes)
+
+
+def main():
+    options = parse_options()
+    for number in signal.SIGTERM, signal.SIGHUP:
+        signal.signal(number, signal.default_int_handler)
+    if not options.list:
+        check_machine()
+    try:
+        has_passed = run_gate(options.regex) if options.is_gate else run_parts(PARTS, options)
+    except KeyboardInterrupt:
+        print("run: interrupted" + ("" if options.is_gate else "; the same command continues from here"))
+        return 130
+    except subprocess.CalledProcessError as error:
+        sys.exit(f"run: CTest cannot list the tests: {error}")
+    return 0 if has_passed else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())
