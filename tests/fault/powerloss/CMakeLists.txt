@@ -17,14 +17,15 @@ set(powerloss $<TARGET_FILE:powerloss>)
 sluice_command_test(powerloss.smoke CPU_BOUND COMMAND ${powerloss} --seed 1 --points 240 --steps 50)
 sluice_command_test(powerloss.fresh_seed FULL CPU_BOUND COMMAND ${SLUICE_WITH_FRESH_SEED} ${powerloss} --points 1200)
 
-# The suite must fail when the node's syncs of the paths that end in `suffix` are left out. A primary
+# The suite must report `loss` when the node's syncs of the paths that end in `suffix` are left out. A primary
 # rolls its files forward from its log, so only the syncs of that log qualify there.
-function(finds_missing_sync name suffix world seed)
-  sluice_command_test(powerloss.finds_${name} FULL CPU_BOUND EXPECT "FAILED: "
-    COMMAND ${powerloss} --seed ${seed} --points 1200 --world ${world} --forget ${suffix})
+function(finds_missing_sync name suffix world loss)
+  sluice_command_test(powerloss.finds_${name} FULL CPU_BOUND EXPECT "FAILED: ${world}, seed [0-9]+, point [^\n]*${loss}"
+    COMMAND ${powerloss} --seed 1 --points 1200 --world ${world} --forget ${suffix})
 endfunction()
-finds_missing_sync(primary_log .seg primary 1)
-finds_missing_sync(log .seg replica 1)
-finds_missing_sync(database fs/a.db replica 1)
-finds_missing_sync(checksums checksums/a.db replica 1)
-finds_missing_sync(install /data/install replica 1)
+set(lost_commit " was acknowledged, the replica is at ")
+finds_missing_sync(primary_log .seg primary " was shipped, ")
+finds_missing_sync(log .seg replica "${lost_commit}")
+finds_missing_sync(database fs/a.db replica ": a[.]db: at [0-9a-f/]+: ")  # other content than that of its position
+finds_missing_sync(checksums checksums/a.db replica ": a[.]db: [0-9a-f]+${lost_commit}")
+finds_missing_sync(install /data/install replica "${lost_commit}")

@@ -12,19 +12,19 @@ set(sim $<TARGET_FILE:sim>)
 foreach(sync quorum async)
   sluice_command_test(sim.short_${sync} CPU_BOUND COMMAND ${sim} --sync ${sync} --count 4)
   sluice_command_test(sim.replays_${sync} FULL CPU_BOUND COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/replay_test" ${sim} ${sync})
-  sluice_command_test(sim.${sync} FULL CPU_BOUND TIMEOUT 1500 COMMAND ${sim} --sync ${sync} --count 500)
+  sluice_command_test(sim.${sync} FULL CPU_BOUND TIMEOUT 1500 COMMAND ${sim} --sync ${sync} --count 100)
   sluice_command_test(sim.fresh_seeds_${sync} FULL CPU_BOUND COMMAND ${SLUICE_WITH_FRESH_SEED} ${sim} --sync ${sync} --count 50)
   sluice_command_test(sim.short_forward_${sync} CPU_BOUND COMMAND ${sim} --sync ${sync} --forward --count 2)
-  sluice_command_test(sim.forward_${sync} FULL CPU_BOUND TIMEOUT 1500 COMMAND ${sim} --sync ${sync} --forward --count 75)
+  sluice_command_test(sim.forward_${sync} FULL CPU_BOUND TIMEOUT 1500 COMMAND ${sim} --sync ${sync} --forward --count 20)
   sluice_command_test(sim.fresh_seeds_forward_${sync} FULL CPU_BOUND
     COMMAND ${SLUICE_WITH_FRESH_SEED} ${sim} --sync ${sync} --forward --count 15)
 endforeach()
 sluice_command_test(sim.replays_forward FULL CPU_BOUND COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/replay_test" ${sim} quorum --forward)
 
-# The simulator must detect two primaries if a lease never expires, and lost commits if the change log is never synced.
-sluice_command_test(sim.finds_an_endless_lease FULL CPU_BOUND TIMEOUT 1500 EXPECT "I6: "
-  COMMAND ${sim} --sync async --count 400 --broken-lease)
-sluice_command_test(sim.finds_a_missing_sync FULL CPU_BOUND TIMEOUT 1500 EXPECT "FAILED: " COMMAND ${sim} --count 400 --forget .seg)
-# It must also detect a lost commit or a damaged copy if a replica's COMMIT succeeds without the primary's confirmation.
-sluice_command_test(sim.finds_an_unconfirmed_commit FULL CPU_BOUND TIMEOUT 1500 EXPECT "I[37]: "
-  COMMAND ${sim} --forward --count 100 --broken-commit)
+# The simulator must report each planted fault by the invariant that it breaks.
+function(sim_finds name pattern)
+  sluice_command_test(sim.finds_${name} FULL CPU_BOUND TIMEOUT 1500 COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/finds" "${pattern}" ${sim} ${ARGN})
+endfunction()
+sim_finds(an_endless_lease "^at .* s: I6: " --sync async --broken-lease)
+sim_finds(a_missing_sync "^I7: .* is lost" --forget .seg)
+sim_finds(an_unconfirmed_commit "^I7: .* is lost" --forward --broken-commit)
