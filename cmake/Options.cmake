@@ -18,7 +18,7 @@ if(NOT CMAKE_BUILD_TYPE)
   set(CMAKE_BUILD_TYPE Release)
 endif()
 
-# g++ builds a little faster if it collects its garbage only from 512 MiB on.
+# Delay g++'s garbage collection until its heap reaches 512 MiB, which compiles a little faster.
 if(CMAKE_CXX_COMPILER_ID STREQUAL "GNU")
   add_compile_options(--param=ggc-min-heapsize=524288)
 endif()

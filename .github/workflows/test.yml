@@ -52,7 +52,8 @@ jobs:
       - uses: actions/checkout@v4
       - uses: mamba-org/setup-micromamba@v2
         with: {micromamba-binary-path: /usr/local/bin/micromamba, init-shell: none}
-      # With the earlier results, these parts run only if their inputs have changed. The others run every night, with new seeds.
+      # Restore earlier results, so that these three parts run only if their inputs have changed.
+      # The others run every night, with new seeds.
       - if: contains(fromJSON('["models", "arm64", "deploy"]'), matrix.part)
         uses: actions/cache@v4
         with:

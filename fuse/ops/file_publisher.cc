@@ -56,9 +56,9 @@ bool FilePublisher::is_published(const storage::FilePtr& file) const {
   return !view.needs_publication(false) && view.state != storage::TrackedFile::State::discarded;
 }
 
-// If another node's version has taken the file's names, only a descriptor still reaches its bytes. Without
-// one, the observer drops them, and a writer's close would succeed although they are lost (I18). So a
-// publication that began by path uses the descriptor of a writer, if the file has one.
+// A publication by path borrows a writer's descriptor, if there is one. Another node's version may have
+// replaced the file, and then only that descriptor reaches the writer's bytes. Without it they would be
+// dropped, and the writer's close would still succeed (I18).
 int FilePublisher::publish_now(const storage::FilePtr& file, int fd, Publication occasion) {
   const auto writers = fd < 0 ? files_with_writers() : std::map<storage::FilePtr, NodeView>();
   if (const auto writer = writers.find(file); writer != writers.end()) fd = writer->second.file->fd.get();

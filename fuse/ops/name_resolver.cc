@@ -82,7 +82,7 @@ int NameResolver::make_node(const Creation& creation, EntryReply& entry, UniqueF
   }
   if (err != 0) return err;
   err = ::fstat(file.get(), &st) != 0 ? errno : take_ownership(creation, *path, st);
-  // FileTable::track() will need one more descriptor, and by then it is too late to remove the file.
+  // FileTable::track() needs a spare descriptor later. Check for one while the file can still be removed.
   if (err == 0 && !UniqueFd(::fcntl(file.get(), F_DUPFD_CLOEXEC, 0))) err = errno;
   if (err != 0) {
     // The kernel keeps its negative entry after an error, so the file must not stay. Closing it first frees a

@@ -21,6 +21,10 @@ class Test:
     number: int  # CTest counts from 1
     name: str
     definition: str  # the name, command and properties, without the path of the checkout
+    cases: tuple  # the Python cases that it runs
+
+    def matches(self, regex):
+        return any(re.search(regex, name) for name in (self.name, *self.cases))
 
 
 def command(part, *options):
@@ -36,7 +40,8 @@ def list_tests(part):
         labels = properties.pop("LABELS", None) or ["gate"]
         if part.label in (None, *labels) and not (part.excluded and re.search(part.excluded, entry["name"])):
             definition = json.dumps([entry["name"], entry.get("command"), properties], sort_keys=True)
-            tests.append(Test(number, entry["name"], definition.replace(os.getcwd(), "")))
+            cases = tuple(word for word in entry.get("command", []) if "_test." in word and "/" not in word)
+            tests.append(Test(number, entry["name"], definition.replace(os.getcwd(), ""), cases))
     return tests
 
 
@@ -44,23 +49,24 @@ def report_of(part):
     return Path(part.build, f"{part.name}.xml")
 
 
-def run_tests(part, tests, on_result):
-    """Runs the tests, shows CTest's output, and calls on_result(test, "passed" or "failed") as each one ends.
+def run_tests(part, tests, on_result, checks_timing=False):
+    """Runs the tests, shows CTest's output, and calls on_result(test, result) as each one ends.
 
-    A test that is skipped, or that CTest does not reach, has no result. Returns whether CTest reports success.
+    The result is "passed", "failed" or "skipped". Returns whether CTest reports success.
     """
     by_number = {test.number: test for test in tests}
     report_of(part).unlink(missing_ok=True)
     options = ["--output-on-failure", "--output-junit", report_of(part).name, f"-j{SLOTS_PER_CORE * len(os.sched_getaffinity(0))}",
                "-I", "0,0,0," + ",".join(map(str, by_number))]
-    with subprocess.Popen(command(part, *options), stdout=subprocess.PIPE, text=True, errors="replace") as process:
+    environment = {**os.environ, **({"SLUICE_CHECK_TIMING": "1"} if checks_timing else {})}
+    with subprocess.Popen(command(part, *options), env=environment, stdout=subprocess.PIPE, text=True, errors="replace") as process:
         try:
             for line in process.stdout:
                 print(line, end="", flush=True)
                 match = RESULT.match(line)
                 test = match and by_number.get(int(match["number"]))
-                if test and test.name == match["name"] and match["result"] != "Skipped":
-                    on_result(test, "passed" if match["result"] == "Passed" else "failed")
+                if test and test.name == match["name"]:
+                    on_result(test, {"Passed": "passed", "Skipped": "skipped"}.get(match["result"], "failed"))
         except KeyboardInterrupt:
             stop(process.pid)
             raise

@@ -18,18 +18,20 @@ from parts import GATE, PARTS
 from records import Inputs, Records
 
 RECORDS = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "sluice", "test-results")
+SEEDED_PARTS = ("slow", "faults")
 
 
 @dataclass
 class Outcome:
     """What one call has done with one part. The lists hold the names of tests."""
 
-    # "passed", "passed earlier", "FAILED", "incomplete" or "not run"
+    # "passed", "passed earlier", "FAILED", "FAILED earlier", "incomplete", "outdated" or "not run"
     state: str = "not run"
     seconds: float = 0
     passed: list = field(default_factory=list)
     passed_earlier: list = field(default_factory=list)
     failed: list = field(default_factory=list)
+    skipped: list = field(default_factory=list)
     not_run: list = field(default_factory=list)
     # Tests that have passed now, but had failed with the same inputs.
     intermittent: list = field(default_factory=list)
@@ -70,12 +72,12 @@ def run_commands(commands):
 
 
 def run_gate(regex):
-    """Runs the gate without the records, so that it always tests everything. A test may skip itself here."""
+    """Runs the gate without the records, so that it always tests everything. Unlike in --full, a skipped test does not fail the run."""
     began = time.monotonic()
     if not run_commands(GATE.commands):
         sys.exit("run: the setup or the build has failed; see above")
     built = time.monotonic()
-    tests = [test for test in ctest.list_tests(GATE) if re.search(regex, test.name)]
+    tests = [test for test in ctest.list_tests(GATE) if test.matches(regex)]
     if not tests:
         sys.exit(f"run: no test of the gate matches '{regex}'; add --full to search all parts")
     has_passed = ctest.run_tests(GATE, tests, lambda test, result: None)
@@ -96,15 +98,16 @@ class PartRun:
         self.inputs = []
 
     def read_inputs(self):
-        """Returns the inputs to record a result under. The first decides whether a test must run."""
-        own = Inputs(".", self.part)
-        if not self.part.is_occasional:
+        """Results are recorded under all of the returned inputs, but looked up only under the first."""
+        own = Inputs(self.part)
+        if not self.part.ignores_code_until_release:
             return [own]
-        with_code = Inputs(".", self.part, with_code=True)
-        return [with_code, own] if self.options.release else [own, with_code]
+        for_release = Inputs(self.part, for_release=True)
+        return [for_release, own] if self.options.release else [own, for_release]
 
-    def has_passed_earlier(self):
-        return self.records.earlier_result(self.read_inputs()[0].key) == "passed"
+    def recorded_result(self):
+        """Returns the result of the whole part with the files as they are now."""
+        return self.records.result(self.read_inputs()[0].key)
 
     def run(self):
         began = time.monotonic()
@@ -117,16 +120,14 @@ class PartRun:
                 self.run_script()
         finally:
             self.outcome.seconds = time.monotonic() - began
-            if self.read_inputs()[0].key != self.inputs[0].key:
-                print(f"run: the inputs of the part {self.part.name} have changed while it ran, so its results are not recorded")
-                self.records.forget_additions()
-                if self.outcome.state == "passed":
-                    self.outcome.state = "incomplete"
+            if changes := [path for now, before in zip(self.read_inputs(), self.inputs) for path in now.changes_since(before)]:
+                print(f"run: {changes[0]} has changed while the part {self.part.name} ran, so its results are not recorded")
+                self.records.undo_additions()
 
     def run_script(self):
         has_passed = run_commands(self.part.commands)
         self.outcome.state = "passed" if has_passed else "FAILED"
-        self.record_part("passed" if has_passed else "failed")
+        self.records.add("passed" if has_passed else "failed", [inputs.key for inputs in self.inputs])
 
     def run_tests(self):
         if not run_commands(self.part.commands):
@@ -136,41 +137,38 @@ class PartRun:
         tests = ctest.list_tests(self.part)
         pending = []
         for test in tests:
-            is_selected = re.search(self.options.regex, test.name)
-            if self.earlier_result(test) == "passed" and not (self.options.again and is_selected):
+            is_selected = test.matches(self.options.regex)
+            if self.result_of(test, self.inputs[0]) == "passed" and not (self.options.again and is_selected):
                 self.outcome.passed_earlier.append(test.name)
                 continue
             self.outcome.not_run.append(test.name)
             if is_selected:
                 pending.append(test)
         if pending:
-            ctest.run_tests(self.part, pending, self.record_test)
-        if tests and not self.outcome.failed and not self.outcome.not_run:
+            # The bounds on elapsed time do not allow for a sanitizer or an emulator.
+            ctest.run_tests(self.part, pending, self.record_test, checks_timing=self.part.build == GATE.build)
+        complete = [inputs for inputs in self.inputs if tests and all(self.result_of(test, inputs) == "passed" for test in tests)]
+        self.records.add("passed", [inputs.key for inputs in complete])
+        if self.inputs[0] in complete and not self.outcome.not_run:
             self.outcome.state = "passed"
-            self.record_part("passed")
 
-    def earlier_result(self, test):
-        return self.records.earlier_result(self.inputs[0].key_of(test.definition))
+    def result_of(self, test, inputs):
+        return self.records.result(inputs.key_of(test.definition))
 
     def record_test(self, test, result):
+        if result == "passed" and self.result_of(test, self.inputs[0]) == "failed":
+            self.outcome.intermittent.append(test.name)
         self.records.add(result, [inputs.key_of(test.definition) for inputs in self.inputs])
         self.outcome.not_run.remove(test.name)
+        {"passed": self.outcome.passed, "failed": self.outcome.failed, "skipped": self.outcome.skipped}[result].append(test.name)
         if result == "failed":
             self.outcome.state = "FAILED"
-            self.outcome.failed.append(test.name)
-            self.record_part("failed")
-            return
-        self.outcome.passed.append(test.name)
-        if self.earlier_result(test) == "failed":
-            self.outcome.intermittent.append(test.name)
-
-    def record_part(self, result):
-        self.records.add(result, [inputs.key for inputs in self.inputs])
+            self.records.add("failed", [inputs.key for inputs in self.inputs])
 
 
 def choose_seed(seed_file):
-    """A seed stays until the part `faults` has passed with it. Otherwise a second call would hide what the first has found."""
-    if not seed_file.exists():
+    """A seed stays until the parts that use it have passed. Otherwise a second call would hide what the first has found."""
+    if not seed_file.exists() or not seed_file.read_bytes().isdigit():
         seed_file.write_text(str(random.randrange(1000, 10**9)), encoding="ascii")
     os.environ.setdefault("SLUICE_FRESH_SEED", seed_file.read_text(encoding="ascii"))
     print(f"run: SLUICE_FRESH_SEED={os.environ['SLUICE_FRESH_SEED']}")
@@ -192,42 +190,48 @@ def print_summary(runs):
         outcome = run.outcome
         counts = [f"{len(names)} {title}" for title, names in (
             ("passed", outcome.passed), ("passed earlier", outcome.passed_earlier), ("failed", outcome.failed),
-            ("not run", outcome.not_run)) if names]
+            ("skipped", outcome.skipped), ("not run", outcome.not_run)) if names]
         seconds = f"{outcome.seconds:5.0f} s" if outcome.seconds else ""
         print(f"  {run.part.name:9} {outcome.state:14} {seconds}  {', '.join(counts)}".rstrip())
         print_names("failed", outcome.failed)
+        print_names("skipped, because this machine lacks something", outcome.skipped)
         print_names("not run", outcome.not_run)
         print_names("passed now, but has failed with the same inputs; find out why", outcome.intermittent)
     left = [run.part.name for run in runs if not run.outcome.state.startswith("passed")]
     total = f"{sum(run.outcome.seconds for run in runs) / 60:.0f} minutes in this call"
-    print(f"run: {total}; " + (f"these parts have not passed yet: {' '.join(left)}" if left else "all parts have passed"))
+    print(f"run: {total}; " + (f"left for a complete run: {' '.join(left)}" if left else "all parts have passed"))
 
 
 def run_parts(parts, options):
     """Returns whether everything that the options select has passed."""
-    runs = [PartRun(part, options) for part in parts]
+    try:
+        RECORDS.mkdir(parents=True, exist_ok=True)
+        runs = [PartRun(part, options) for part in parts]
+    except OSError as error:
+        sys.exit(f"run: cannot keep the results: {error}; set XDG_CACHE_HOME to a folder that you can write")
     selected = [run for run in runs if run.part.name in (options.only or [run.part.name])]
     if options.regex:
         selected = [run for run in selected if run.part.build]
     for run in runs:
-        if run.has_passed_earlier():
-            run.outcome.state = "passed earlier"
+        run.outcome.state = {"passed": "passed earlier", "failed": "FAILED earlier"}.get(run.recorded_result(), "not run")
     if options.list:
         print_summary(runs)
         return True
 
-    os.environ["SLUICE_CHECK_TIMING"] = "1"
     seed_file = RECORDS / "seed"
     choose_seed(seed_file)
     try:
         for run in selected:
-            if options.again or run.outcome.state == "not run":
+            if options.again or run.recorded_result() != "passed":
                 print(f"==== {run.part.name}")
                 run.run()
-                if run.part.name == "faults" and run.outcome.state == "passed":
-                    seed_file.unlink(missing_ok=True)
     finally:
+        for run in runs:
+            if run.outcome.state.startswith("passed") and run.recorded_result() != "passed":
+                run.outcome.state = "outdated"  # an input has changed during this call
         print_summary(runs)
+    if all(run.outcome.state.startswith("passed") for run in runs if run.part.name in SEEDED_PARTS):
+        seed_file.unlink(missing_ok=True)
 
     outcomes = [run.outcome for run in selected]
     if not options.regex:
@@ -247,7 +251,7 @@ def main():
     try:
         has_passed = run_gate(options.regex) if options.is_gate else run_parts(PARTS, options)
     except KeyboardInterrupt:
-        print("run: interrupted" + ("" if options.is_gate else "; the same command continues from here"))
+        print("run: interrupted" + ("" if options.is_gate else "; the tests that have passed are recorded"))
         return 130
     except subprocess.CalledProcessError as error:
         sys.exit(f"run: CTest cannot list the tests: {error}")

@@ -4,6 +4,7 @@ from dataclasses import dataclass
 
 # Stands for Sluice's source code and build files in a list of inputs; see records.is_code().
 CODE = "<code>"
+RELEASE_INPUTS = (CODE, "tests/", "deploy/", "docs/internals/formats.md")
 
 
 @dataclass(frozen=True)
@@ -23,51 +24,52 @@ class Part:
     excluded: str = ""
     # The words before `ctest`.
     launcher: tuple = ()
-    # If true, the result also depends on Sluice's code, but rarely enough that only a release waits for it.
-    is_occasional: bool = False
+    # If true, the result also depends on RELEASE_INPUTS, but so rarely that only `tests/run --release` considers them.
+    ignores_code_until_release: bool = False
 
 
-SHARED = ("deploy/setup", "tests/CMakeLists.txt", "tests/support/")
+SHARED = ("deploy/setup", "cmake/Testing.cmake", "tests/CMakeLists.txt", "tests/support/")
 NODE_TESTS = (CODE, *SHARED, "tests/unit/", "tests/integration/", "tests/golden/", "deploy/sluice.yml", "deploy/examples/fly/")
 PACKAGING = (*SHARED, "CMakeLists.txt", "cmake/Packaging.cmake", "deploy/docker/", "deploy/package/", "deploy/helm/", "tests/deploy/")
 
-PACKAGES = "deploy/setup --full --no-build"
-EVERYTHING = "deploy/setup --full"
+INSTALL_PACKAGES = "deploy/setup --full --no-build"
+INSTALL_AND_BUILD = "deploy/setup --full"
 PROGRAMS = "build/release/sluice build/release/sluice-csi"
 
 
 def sanitized(name, excluded):
     # StreamSpeed measures speed. ManySeeds repeats a shorter test, and takes minutes under a sanitizer.
     return Part(name, (*NODE_TESTS, "tests/fuzz/"),
-                (PACKAGES, "tests/support/install_servers --full", f"cmake --preset {name} >/dev/null",
+                (INSTALL_PACKAGES, "tests/support/install_servers --full", f"cmake --preset {name} >/dev/null",
                  f'cmake --build build/{name} -j"$(nproc)"'),
                 f"build/{name}", excluded="StreamSpeed|ManySeeds|" + excluded)
 
 
+# What plain `tests/run` runs. It installs less than the first of the PARTS, which has the same tests.
 GATE = Part("gate", ("",), ("deploy/setup --tests",), "build/release", "gate")
 
 # In the order in which they run.
 PARTS = (
-    Part("gate", ("",), (EVERYTHING,), "build/release", "gate"),
-    Part("slow", NODE_TESTS, (EVERYTHING,), "build/release", "slow"),
-    Part("faults", (CODE, *SHARED, "tests/fault/", "tests/unit/apply/"), (EVERYTHING,), "build/release", "faults"),
+    Part("gate", ("",), (INSTALL_AND_BUILD,), "build/release", "gate"),
+    Part("slow", NODE_TESTS, (INSTALL_AND_BUILD,), "build/release", "slow"),
+    Part("faults", (CODE, *SHARED, "tests/fault/", "tests/unit/apply/"), (INSTALL_AND_BUILD,), "build/release", "faults"),
     Part("compat", (CODE, *SHARED, "tests/compat/", "tests/bench/", "tests/integration/cluster/", "deploy/examples/", "deploy/monitoring/",
-                    "docs/guides/monitoring.md", "docs/reference/openapi.yaml"), (EVERYTHING,), "build/release", "compat"),
-    Part("lint", (CODE, "tests/lint/tidy"), (PACKAGES, "tests/lint/tidy")),
+                    "docs/guides/monitoring.md", "docs/reference/openapi.yaml"), (INSTALL_AND_BUILD,), "build/release", "compat"),
+    Part("lint", (CODE, "tests/lint/tidy"), (INSTALL_PACKAGES, "tests/lint/tidy")),
     # The plain I/O path has little code and no threads of its own. The thread sanitizer also skips long single-threaded tests.
     sanitized("asan", "plain[.]All/"),
     sanitized("tsan", "plain[.]|PastTheLockPage|HotRestartStateTest[.].*(IsAtomic|FreeTheNode)|AtEveryPrefix|StepsDownForGood"),
-    Part("fuzz", (CODE, *SHARED, "tests/fuzz/", "tests/unit/sqlite/"), (PACKAGES, "tests/fuzz/run")),
+    Part("fuzz", (CODE, *SHARED, "tests/fuzz/", "tests/unit/sqlite/"), (INSTALL_PACKAGES, "tests/fuzz/run")),
     Part("debian13", (CODE, "deploy/setup", "deploy/demo", "tests/deploy/minimal_debian"),
-         (PACKAGES, "$ROOT tests/deploy/minimal_debian 13 deploy/demo")),
-    Part("models", ("tests/fault/model/",), (PACKAGES, "cmake --preset release -DSLUICE_BUILD_TESTS=ON >/dev/null"),
-         "build/release", "models", is_occasional=True),
-    Part("arm64", (*PACKAGING, "cmake/", "CMakePresets.json", "deploy/arm64/", "deploy/release", "tests/arm64/",
+         (INSTALL_PACKAGES, "$ROOT tests/deploy/minimal_debian 13 deploy/demo")),
+    Part("models", (*SHARED, "tests/fault/model/"), (INSTALL_PACKAGES, "cmake --preset release -DSLUICE_BUILD_TESTS=ON >/dev/null"),
+         "build/release", "models", ignores_code_until_release=True),
+    Part("arm64", (*PACKAGING, "cmake/", "CMakePresets.json", "deploy/arm64/", "deploy/release", "tests/arm64/", "tests/golden/",
                    ".github/workflows/", "docs/internals/releasing.md"),
-         (PACKAGES, "tests/support/install_servers --full", "deploy/setup --release", "cmake --preset arm64 -DSLUICE_BUILD_TESTS=ON >/dev/null",
-          'cmake --build build/arm64 -j"$(nproc)"', f"$ROOT tests/deploy/prepare {PROGRAMS}",
-          f"$ROOT deploy/arm64/emulate tests/deploy/prepare --arm64 {PROGRAMS}"),
-         "build/arm64", "gate", launcher=("deploy/arm64/emulate",), is_occasional=True,
+         (INSTALL_PACKAGES, "tests/support/install_servers --full", "deploy/setup --release",
+          "cmake --preset arm64 -DSLUICE_BUILD_TESTS=ON >/dev/null", 'cmake --build build/arm64 -j"$(nproc)"',
+          f"$ROOT tests/deploy/prepare {PROGRAMS}", f"$ROOT deploy/arm64/emulate tests/deploy/prepare --arm64 {PROGRAMS}"),
+         "build/arm64", "gate", launcher=("deploy/arm64/emulate",), ignores_code_until_release=True,
          excluded="|".join((
              # qemu-user 7.2 lacks seccomp, ptrace, execveat and the ioctls of FUSE.
              "Confined.FollowsNoLinksWithoutOpenat2", "HotRestartStateTest.*(IsAtomic|FreeTheNode)",
@@ -79,5 +81,5 @@ PARTS = (
              "SpilledTransactionKilledMidway.*_32768_"))),
     Part("deploy", (*PACKAGING, "deploy/", ".dockerignore", "csi/", "README.md",
                     *(f"docs/guides/{guide}.md" for guide in ("docker", "kubernetes", "litefs", "production", "systemd"))),
-         (EVERYTHING, f"$ROOT tests/deploy/prepare {PROGRAMS}"), "build/release", "deploy", is_occasional=True),
+         (INSTALL_AND_BUILD, f"$ROOT tests/deploy/prepare {PROGRAMS}"), "build/release", "deploy", ignores_code_until_release=True),
 )

@@ -7,6 +7,7 @@ import sys
 import tempfile
 import time
 import unittest
+import unittest.mock
 from pathlib import Path
 
 from parts import PARTS
@@ -19,19 +20,21 @@ import sys, main
 from parts import CODE, Part
 main.PARTS = (Part("quick", (CODE, "tests/"), ("true",), "build", "quick"),
               Part("script", ("script",), ("echo script >>build/ran", "test ! -e build/script_fails")),
-              Part("rare", ("rare",), ("true",), "build", "rare", is_occasional=True))
+              Part("rare", ("rare",), ("true",), "build", "rare", ignores_code_until_release=True))
 sys.exit(main.main())
 """
 
 TESTS = """
 foreach(name first_test second_test third_test)
-  add_test(${name} sh -c "echo ${name} >>ran; test ! -e ${name}.sh || . ./${name}.sh")
+  add_test(${name} sh -c "echo ${name} >>ran; test ! -e ${name}.sh || . ./${name}.sh" unittest)
   set_tests_properties(${name} PROPERTIES LABELS quick RUN_SERIAL TRUE SKIP_RETURN_CODE 77)
 endforeach()
 set_tests_properties(first_test PROPERTIES COST 3000)  # CTest starts with the highest cost
 set_tests_properties(second_test PROPERTIES COST 2000)
-add_test(rare sh -c "echo rare >>ran")
-set_tests_properties(rare PROPERTIES LABELS rare)
+add_test(rare sh -c "echo rare >>ran" unittest)
+add_test(rare_test sh -c "echo rare_test >>ran" unittest)
+set_tests_properties(rare PROPERTIES COST 1000 RUN_SERIAL TRUE)
+set_tests_properties(rare rare_test PROPERTIES LABELS rare)
 """
 QUICK = ["first_test", "second_test", "third_test"]
 
@@ -63,22 +66,26 @@ class Runner(unittest.TestCase):
         return self.finish(self.start(*options.split()), ran, status)
 
     def test_only_changed_inputs_make_a_test_run_again(self):
-        self.assertIn("all parts have passed", self.expect("--full", [*QUICK, "script", "rare"]))
+        self.assertIn("all parts have passed", self.expect("--full", [*QUICK, "script", "rare", "rare_test"]))
         self.write("page.md", "no input")
         self.expect("--release", [])
         self.write("tests/first_test.py", "changed")
         self.expect("--full", ["first_test", "second_test"])
         self.write("new_folder/code.cc", "")
         self.expect("--full", QUICK)
+        self.write("rare/rare_test.py", "changed")
+        self.expect("--full", ["rare_test"])
         self.expect("--release", ["rare"])
         self.expect("--only quick --again -R third", ["third_test"])
+        with unittest.mock.patch.dict(os.environ, SLUICE_FRESH_SEED="7"):
+            self.expect("--only quick", QUICK)
 
     def test_failed_and_skipped_tests_are_listed_and_run_again(self):
         self.write("build/first_test.sh", "exit 1")
         self.write("build/second_test.sh", "exit 77")
         self.write("build/script_fails", "")
         summary = self.expect("--only quick script", [*QUICK, "script"], status=1)
-        for text in "failed: first_test", "not run: second_test", "have not passed yet: quick script rare":
+        for text in "failed: first_test", "lacks something: second_test", "left for a complete run: quick script rare":
             self.assertIn(text, summary)
         self.write("build/first_test.sh", "")
         self.assertIn("find out why: first_test", self.expect("--only quick", ["first_test", "second_test"], status=1))

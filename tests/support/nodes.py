@@ -45,7 +45,7 @@ def user_prefix(user):
     return [*DIE_WITH_PARENT, "--reuid", str(user), "--regid", str(user), "--clear-groups"]
 
 
-# Nodes get only the flags that a test asks for, so they have hot restart unless it passes these.
+# Nodes have hot restart by default. Pass these flags to turn it off.
 WITHOUT_HOT_RESTART = ["--hot-restart=false"]
 
 # The I/O path that every node takes: "native", "plain", "auto"; empty: the node's own default.

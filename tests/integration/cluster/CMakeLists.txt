@@ -25,7 +25,7 @@ set(slow become_idle beyond_the_lock_page orphans_in_every_state lost_member_can
          lease_stores_test backup_clouds_test reflinks failed_disk_sends brings_the_version_back backup_trust_test.Clock litefs_test.Fly NewestLitestream Seaweed restore_resumes snapshot_in_parts server_side_encryption)
 list(JOIN slow "|" slow)
 
-# read_cases(FILE): sets the variable FILE to the cases that the file of that name lists.
+# read_cases(NAME): reads the file NAME into the variable NAME, and fails on an unknown case.
 function(read_cases file)
   file(STRINGS ${file} listed REGEX "^[^#]")
   set(${file} ${listed} PARENT_SCOPE)
