@@ -14,7 +14,7 @@ from pathlib import Path
 
 import ctest
 from failures import print_failures
-from parts import GATE, PARTS
+from parts import DISTRIBUTION_CHECK, GATE, PARTS
 from records import Inputs, Records
 
 RECORDS = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "sluice", "test-results")
@@ -52,11 +52,13 @@ def parse_options():
     return options
 
 
-def check_machine():
+def check_machine(options):
     if not os.path.exists("/dev/fuse"):
-        sys.exit("run: /dev/fuse is missing; run 'modprobe fuse', or start the container with --device /dev/fuse")
+        sys.exit("run: /dev/fuse is missing; run 'modprobe fuse', or start the container with --privileged")
     if not run_commands(["$ROOT unshare --net --mount true"]):
         sys.exit("run: the tests mount file systems and create namespaces; run them as root, and in a container with --privileged")
+    if not options.is_gate and not run_commands([DISTRIBUTION_CHECK]):
+        sys.exit("run: only the gate runs on this distribution: use tests/run without --full, --release or --only")
 
 
 def run_commands(commands):
@@ -198,8 +200,9 @@ def print_summary(runs):
         print_names("not run", outcome.not_run)
         print_names("passed now, but has failed with the same inputs; find out why", outcome.intermittent)
     left = [run.part.name for run in runs if not run.outcome.state.startswith("passed")]
-    total = f"{sum(run.outcome.seconds for run in runs) / 60:.0f} minutes in this call"
-    print(f"run: {total}; " + (f"left for a complete run: {' '.join(left)}" if left else "all parts have passed"))
+    if seconds := sum(run.outcome.seconds for run in runs):
+        print(f"run: this call has taken {seconds / 60:.0f} minutes")
+    print("run: " + (f"left for a complete run: {' '.join(left)}" if left else "all parts have passed"))
 
 
 def run_parts(parts, options):
@@ -237,7 +240,8 @@ def run_parts(parts, options):
     if not options.regex:
         return all(outcome.state.startswith("passed") for outcome in outcomes)
     if not any(outcome.passed or outcome.failed for outcome in outcomes):
-        print(f"run: no test that matches '{options.regex}' has run; to repeat tests that have passed, add --again")
+        print(f"run: no test that matches '{options.regex}' has run. Without --again, tests that have passed do not run.\n"
+              "     The parts lint, fuzz and debian13 have no named tests, and run only without -R.")
         return False
     return not any(outcome.failed for outcome in outcomes)
 
@@ -247,7 +251,7 @@ def main():
     for number in signal.SIGTERM, signal.SIGHUP:
         signal.signal(number, signal.default_int_handler)
     if not options.list:
-        check_machine()
+        check_machine(options)
     try:
         has_passed = run_gate(options.regex) if options.is_gate else run_parts(PARTS, options)
     except KeyboardInterrupt:

@@ -32,6 +32,7 @@ SHARED = ("deploy/setup", "cmake/Testing.cmake", "tests/CMakeLists.txt", "tests/
 NODE_TESTS = (CODE, *SHARED, "tests/unit/", "tests/integration/", "tests/golden/", "deploy/sluice.yml", "deploy/examples/fly/")
 PACKAGING = (*SHARED, "CMakeLists.txt", "cmake/Packaging.cmake", "deploy/docker/", "deploy/package/", "deploy/helm/", "tests/deploy/")
 
+DISTRIBUTION_CHECK = "deploy/setup --full --no-build --no-packages"
 INSTALL_PACKAGES = "deploy/setup --full --no-build"
 INSTALL_AND_BUILD = "deploy/setup --full"
 PROGRAMS = "build/release/sluice build/release/sluice-csi"

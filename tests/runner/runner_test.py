@@ -21,6 +21,7 @@ from parts import CODE, Part
 main.PARTS = (Part("quick", (CODE, "tests/"), ("true",), "build", "quick"),
               Part("script", ("script",), ("echo script >>build/ran", "test ! -e build/script_fails")),
               Part("rare", ("rare",), ("true",), "build", "rare", ignores_code_until_release=True))
+main.DISTRIBUTION_CHECK = "true"
 sys.exit(main.main())
 """
 
