@@ -375,6 +375,16 @@ void FileTable::set_version_locked(const FilePtr& file, const FileVersion& versi
 
 FileTable::View FileTable::set_version(const FilePtr& file, const FileVersion& version) {
   MutexLock lock(mutex_);
+  return set_known_version_locked(file, version);
+}
+
+FileTable::View FileTable::set_version_if_same_content(const FilePtr& file, const FileVersion& version) {
+  MutexLock lock(mutex_);
+  if (file->content_ != nullptr && !file->version_.has_same_content(version)) return view_of(file);
+  return set_known_version_locked(file, version);
+}
+
+FileTable::View FileTable::set_known_version_locked(const FilePtr& file, const FileVersion& version) {
   ContentPtr content = file->content_;
   if (content == nullptr) {
     content = std::make_shared<Content>(trash_);

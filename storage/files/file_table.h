@@ -176,6 +176,9 @@ class FileTable {
   void finish_publication(const View& taken) EXCLUDES(mutex_);
   /// Sets the file's version without hashing. Keeps the file's Content, or creates one from its bytes.
   View set_version(const FilePtr& file, const FileVersion& version) EXCLUDES(mutex_);
+  /// Like set_version(), for a caller that has found the content of `version` in the file. Does nothing if a
+  /// client has published other content since then, which must not be undone.
+  View set_version_if_same_content(const FilePtr& file, const FileVersion& version) EXCLUDES(mutex_);
 
   // ---- Content ----
 
@@ -241,6 +244,7 @@ class FileTable {
   void set_state_locked(const FilePtr& file, TrackedFile::State state) REQUIRES(mutex_);
   void set_version_locked(const FilePtr& file, const FileVersion& version, ContentPtr content)
       REQUIRES(mutex_);
+  View set_known_version_locked(const FilePtr& file, const FileVersion& version) REQUIRES(mutex_);
   void add_name(const FilePtr& file, const std::string& path) REQUIRES(mutex_);
   void note_unsynced_locked(const std::string& path) REQUIRES(mutex_);
   void drop_name(const std::string& path) REQUIRES(mutex_);

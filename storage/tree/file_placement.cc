@@ -76,7 +76,7 @@ Result<void> FilePlacement::put(const std::string& path, ManifestEntry& entry,
   }
   TRY(set_attributes(locate(own.names.front()), own.has_changed()));
   if (std::ranges::count(own.names, path) == 0) TRY(give_name(own, path, is_leaving));
-  entry.content = table.set_version(own.file, entry.file).content;
+  entry.content = table.set_version_if_same_content(own.file, entry.file).content;
   if (placement.access == nullptr) return {};
   constexpr std::uint64_t kPageMask = 65535;  // of the largest page size
   placement.access->invalidate(path, own.version.size & ~kPageMask, 0);

@@ -332,7 +332,7 @@ Result<void> ManifestApplier::place_file(const std::string& path, ManifestEntry&
       // After a failover or a recovery, the same file can have another id.
       if (!moves_on && !own.has_changed() && own.names.size() == 1 &&
           own.state != TrackedFile::State::discarded && table.find(entry.file.id).file == nullptr)
-        table.set_version(own.file, entry.file);
+        table.set_version_if_same_content(own.file, entry.file);
     } else if (!is_equal && !is_confirmed && !is_empty && !own.has_changed() && !moves_on &&
                !table.continues(entry.content, own.content)) {
       TRY(files.quarantine(path, entry.file.is_found ? "it has changed on another node's disk"

@@ -6,6 +6,7 @@
 
 #include "storage/manifest/manifest_file.h"
 #include "storage/recovery/renames.h"
+#include "storage/tree/file_placement.h"
 #include "storage/tree/manifest_recorder.h"
 #include "storage/tree/ordinary_files.h"
 #include "storage/tree/placement.h"
@@ -94,6 +95,28 @@ class ApplyTree : public testing::Test {
   Manifest::Cursor cursor = 0;
   int sources = 0;
 };
+
+// Without its version, the client's append would never reach another node.
+TEST_F(ApplyTree, PlacingAVersionKeepsOneThatAClientPublishesMeanwhile) {
+  FileTable& table = primary.store().files();
+  const auto append_and_publish = [&](const char* text) {
+    std::ofstream(primary.path("log"), std::ios::app) << text;
+    struct stat st{};
+    EXPECT_EQ(::stat(primary.path("log").c_str(), &st), 0);
+    const FilePtr file = table.track("log", st.st_ino);
+    MutexLock lock(file->publication_mutex());
+    return table.take_version(file, false).value();
+  };
+  const FileTable::View first = append_and_publish("first");
+  ManifestEntry entry{EntryType::file, ::geteuid(), ::getegid(), 0644, {}, first.version, first.content};
+  const Placement placement{primary.store(), nullptr};
+  const auto meanwhile = [&](const std::string&) {
+    append_and_publish(", second");
+    return false;
+  };
+  ASSERT_TRUE(FilePlacement{placement}.put("link", entry, meanwhile).has_value());
+  EXPECT_EQ(table.find("log").version.size, std::string_view("first, second").size());
+}
 
 TEST_F(ApplyTree, CompletedRenameKeepsTheMode) {
   create("a.db", 0664);
