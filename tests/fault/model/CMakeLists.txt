@@ -22,7 +22,8 @@ model_test(restore -D RESTORE -D COMMITS=1)
 model_test(finds_counter --finds -D RESTORE -D COMMITS=1 -D BROKEN_COUNTER)
 model_test(finds_counter_before_data --finds -D RESTORE -D COMMITS=1 -D BROKEN_COUNTER_BEFORE_DATA)
 model_test(backup -D ASYNC -D BACKUP -D COMMITS=1)
-model_test(finds_backup_epoch --finds -D ASYNC -D BACKUP -D COMMITS=1 -D BROKEN_BACKUP_EPOCH)
+# This fault needs two commits. With those, the search of the unbroken model is too large to run here.
+model_test(finds_backup_epoch --finds -D ASYNC -D BACKUP -D BROKEN_BACKUP_EPOCH)
 
 # The write token (decision 0023).
 model_test(token --model token)
