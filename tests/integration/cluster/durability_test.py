@@ -11,6 +11,7 @@ import time
 from backup_case import BackupCase, add_rows, dump, execute
 from cases import connect, count, wait_same_position, wait_until
 from files_test import read, write
+from nodes import WITHOUT_HOT_RESTART
 from object_stores import Minio, use_credentials
 from proxy import Proxy
 from proxy_test import ProxiedNode, ProxyCase
@@ -167,8 +168,8 @@ class Response(HeldCase):
 
 
 class Elected(HeldCase):
-    def held_pair(self):
-        nodes = self.elected_pair(["--sync", "quorum", *RESPONSE], node_class=ProxiedNode)
+    def held_pair(self, extra=()):
+        nodes = self.elected_pair(["--sync", "quorum", *RESPONSE, *extra], node_class=ProxiedNode)
         wait_until(lambda: len(nodes[0].status()["election"]["members"]) == 2, 20, "both nodes are members")
         for node in nodes:
             self.start_app(node)
@@ -176,6 +177,7 @@ class Elected(HeldCase):
         return nodes
 
     def replace(self, primary, stopped_replica):
+        """The primary must run without hot restart. Its supervisor would replace the suspended worker when the lease expires."""
         primary.suspend()
         try:
             stopped_replica.start()
@@ -209,7 +211,7 @@ class Elected(HeldCase):
 
     def test_read_of_a_discarded_commit_is_repeated(self):
         """The application counts the rows before a failover, and responds after its node has recovered."""
-        primary, replica = self.held_pair()
+        primary, replica = self.held_pair(WITHOUT_HOT_RESTART)
         replica.stop()
         insert(primary)
         trigger = os.path.join(self.root, "trigger")
@@ -222,7 +224,7 @@ class Elected(HeldCase):
         self.assertEqual(response.result(60).json["rows"], 1)
 
     def test_reader_that_keeps_a_discarded_commit_in_place_stops_local_reads(self):
-        primary, replica = self.held_pair()
+        primary, replica = self.held_pair(WITHOUT_HOT_RESTART)
         add_rows(primary.path("journal.db"), 1, journal_mode="delete")
         self.send(primary, "GET", "/")
         replica.stop()
