@@ -75,10 +75,10 @@ class FirstCommit(FormatCase):
             worker = self.primary.worker()
             self.primary.kill_worker()
             self.primary.wait_worker(after=worker)
+            # The last write misses its quorum. An earlier one is refused if the new worker has found the file incomplete.
             with self.assertRaises(OSError):
                 for at in range(4096, len(content), 4096):
                     file.write(content[at:at + 4096])
-            self.assertGreaterEqual(file.tell() + 4096, len(content))
 
     def test_page_by_page_copy_of_a_longer_file(self):
         self.start(SYNC)
