@@ -195,12 +195,14 @@ Result<void> Uploader::load_head(bool take_over) {
   const Pos pos = database_->pos();
   if (const auto logged = logged_head()) {
     head_->uploaded = logged->pos.txid;
-  } else if (pos.checksum == kEmptyChecksum && (!head.point || head.point->is_deletion())) {
-    head_->uploaded = pos.txid;
-  } else if (head.point && !head.point->is_deletion() && pos.checksum == head.checksum &&
-             relation_to(*head.point) == storage::Relation::foreign) {
-    head_->uploaded = pos.txid;  // a restored database takes over the backup only with its first change
+    return {};
   }
+  const bool has_content = head.point && !head.point->is_deletion();
+  const bool are_both_empty = !has_content && pos.checksum == kEmptyChecksum;
+  // A restored database takes over the backup only with its first change.
+  const bool is_unchanged_restore =
+      has_content && pos.checksum == head.checksum && relation_to(*head.point) == storage::Relation::foreign;
+  if (are_both_empty || is_unchanged_restore) head_->uploaded = pos.txid;
   return {};
 }
 
