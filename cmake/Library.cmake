@@ -1,5 +1,8 @@
 # For code that spends its time in system calls and in other libraries. -O1 takes a quarter less time to compile than -O2.
 set(SLUICE_OPTIMIZE_LESS $<$<CONFIG:Release>:-O1>)
+if(SLUICE_SANITIZE)
+  set(SLUICE_OPTIMIZE_LESS -Og)  # compiles in half the time of -O1, which is what the sanitizer presets use otherwise
+endif()
 
 # The precompiled header that the libraries share, once for each level of optimisation. CMake needs a source file to attach it to.
 file(CONFIGURE OUTPUT empty.cc CONTENT "")
