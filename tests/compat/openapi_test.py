@@ -78,7 +78,6 @@ class OpenApi(ClusterCase):
         txid = self.call(first, "GET", "/v1/databases/a.db/log")["records"][-1]["max_txid"]
         self.call(first, "GET", f"/v1/databases/a.db/log/{txid}.ltx")
         self.call(first, "GET", "/v1/progress/none", 404)
-        self.call(first, "POST", "/v1/upgrade", 409)
         self.call(first, "POST", "/v1/follow?force=true", 400)
         self.call(first, "POST", "/v1/forget?node=none", 404)
         self.call(first, "POST", "/v1/sync-mode?mode=fast", 400)
@@ -106,4 +105,5 @@ class OpenApi(ClusterCase):
         for node in (first, second):
             for path in ("/v1/health", "/v1/ready", "/v1/primary", "/metrics", "/v1/status", "/v1/cluster", "/v1/events", "/v1/databases/a.db/export"):
                 self.call(node, "GET", path)
+        self.call(first, "POST", "/v1/upgrade")
         self.assertEqual(self.called, set(OPERATIONS))
