@@ -39,11 +39,11 @@ PROGRAMS = "build/release/sluice build/release/sluice-csi"
 
 
 def sanitized(name, excluded):
-    # StreamSpeed measures speed. ManySeeds repeats a shorter test, and takes minutes under a sanitizer.
+    # StreamSpeed measures speed. ManySeeds and StepsDownForGood repeat simulations, and take many minutes under a sanitizer.
     return Part(name, (*NODE_TESTS, "tests/fuzz/"),
                 (INSTALL_PACKAGES, "tests/support/install_servers --full", f"cmake --preset {name} >/dev/null",
                  f'cmake --build build/{name} -j"$(nproc)"'),
-                f"build/{name}", excluded="StreamSpeed|ManySeeds|" + excluded)
+                f"build/{name}", excluded="StreamSpeed|ManySeeds|StepsDownForGood|" + excluded)
 
 
 # What plain `tests/run` runs. It installs less than the first of the PARTS, which has the same tests.
@@ -59,7 +59,7 @@ PARTS = (
     Part("lint", (CODE, "tests/lint/tidy"), (INSTALL_PACKAGES, "tests/lint/tidy")),
     # The plain I/O path has little code and no threads of its own. The thread sanitizer also skips long single-threaded tests.
     sanitized("asan", "plain[.]All/"),
-    sanitized("tsan", "plain[.]|PastTheLockPage|HotRestartStateTest[.].*(IsAtomic|FreeTheNode)|AtEveryPrefix|StepsDownForGood"),
+    sanitized("tsan", "plain[.]|PastTheLockPage|HotRestartStateTest[.].*(IsAtomic|FreeTheNode)|AtEveryPrefix"),
     Part("fuzz", (CODE, *SHARED, "tests/fuzz/", "tests/unit/sqlite/"), (INSTALL_PACKAGES, "tests/fuzz/run")),
     Part("debian13", (CODE, "deploy/setup", "deploy/demo", "tests/deploy/minimal_debian"),
          (INSTALL_PACKAGES, "$ROOT tests/deploy/minimal_debian 13 deploy/demo")),

@@ -13,7 +13,7 @@ sys.path.insert(0, SUPPORT)
 
 from cluster_nodes import ClusterNode, Etcd, Loopback  # noqa: E402
 from connection_process import ConnectionProcess, python_client  # noqa: E402
-from nodes import Node, detach, end_on_signals, user_prefix, wait_same_position, wait_until  # noqa: E402  (the path comes first)
+from nodes import PATIENCE, Node, detach, end_on_signals, user_prefix, wait_same_position, wait_until  # noqa: E402  (the path comes first)
 from users import OTHER_USER, ROOT, USER, as_root, as_user, become  # noqa: E402
 
 BINARY = os.environ.get("SLUICE_BINARY", "")
@@ -116,8 +116,8 @@ class ClusterCase(unittest.TestCase):
     @as_root()
     def sluice(self, *arguments, code=0, environment=None, seconds=60, user=ROOT):
         """Runs the command line as `user`; checks its exit code; (stdout, stderr)."""
-        done = subprocess.run([*user_prefix(user), BINARY, *arguments], capture_output=True, text=True, timeout=seconds, check=False,
-                              env={**os.environ, **(environment or {})})
+        done = subprocess.run([*user_prefix(user), BINARY, *arguments], capture_output=True, text=True, timeout=seconds * PATIENCE,
+                              check=False, env={**os.environ, **(environment or {})})
         self.assertEqual(done.returncode, code, f"{arguments}\n{done.stdout}\n{done.stderr}")
         return done.stdout, done.stderr
 

@@ -13,7 +13,10 @@ import unittest
 from cases import BINARY, as_root, connect, count, fill, integrity, wait_until
 from cluster_nodes import PORT, ClusterNode, Etcd, Loopback
 from hot_restart_test import SECONDS, SEED, HotRestartCase
+from nodes import PATIENCE
 
+# The members' wait for a silent primary grows with the lease time. Under a sanitizer, a worker starts too slowly for the default.
+LEASE_TTL = f"{10 * PATIENCE:.0f}s"
 DATABASES = ("wal.db", "wal-full.db", "delete.db")
 
 
@@ -46,7 +49,7 @@ class NativeWriter(threading.Thread):
 
 
 class ElectedCase(HotRestartCase):
-    def cluster(self, sync="async", ttl="10s", nodes=3, extra=(), replica_writes="wait"):
+    def cluster(self, sync="async", ttl=LEASE_TTL, nodes=3, extra=(), replica_writes="wait"):
         network = Loopback(nodes)
         self.store = Etcd(network, self.root)
         self.addCleanup(self.store.kill)
