@@ -103,8 +103,7 @@ class Primary(ElectedCase):
         primary, _ = self.cluster(sync)
         epoch = self.epoch(primary)
         finish = self.clients(primary.mount, "wal", "wal-full", "delete", "files", "ping", "read")
-        # On a slow machine, the kills could otherwise leave no time to create the reader's table.
-        wait_until(lambda: int((primary.position("wal.db") or "0").split("/")[0], 16) > 3, 60, "the first rows")
+        self.wait_for_first_rows(primary)
         kills = self.kill_for(primary, SECONDS, seed=SEED)
         reports = finish()
         print(f"{sync}: {kills} kills; done, longest ms: { {role: (r['done'], r.get('longest_ms')) for role, r in reports.items()} };"

@@ -83,6 +83,11 @@ class HotRestartCase(ClusterCase):
                 node.wait_worker(after=pid)
         return kills
 
+    @staticmethod
+    def wait_for_first_rows(primary):
+        """On a slow machine, the kills could otherwise leave no time to create the reader's table."""
+        wait_until(lambda: int((primary.position("wal.db") or "0").split("/")[0], 16) > 3, 60, "the first rows")
+
     def expect_clean(self, reports, node):
         errors = [error for report in reports.values() for error in report["errors"]]
         self.assertEqual(errors, [], node.log_tail(60))
@@ -95,6 +100,7 @@ class Primary(HotRestartCase):
         replica = self.node("replica", primary)
         replica.wait_ready()
         finish = self.clients(primary.mount, "wal", "wal-full", "delete", "files", "ping", "read")
+        self.wait_for_first_rows(primary)
         kills = self.kill_for(primary, SECONDS, seed=SEED)
         reports = finish()
         summary = {role: (r["done"], r.get("longest_ms")) for role, r in reports.items()}
