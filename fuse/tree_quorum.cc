@@ -51,7 +51,6 @@ Result<void> sync_tree_changes(storage::Store& store, const std::vector<std::str
   } else {
     for (const std::string& path : inodes) TRY(sync_inode(store, path));
   }
-  TRY(store.files().sync());
   return store.manifest_file().sync();
 }
 

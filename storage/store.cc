@@ -161,8 +161,11 @@ Result<std::unique_ptr<Store>> Store::open(FileSystem& fs, Clock& clock, StoreOp
   TRY_ASSIGN(store->epochs_, EpochStore::open(fs, store->options_.data_dir + "/epochs"));
   TRY(store->clear_tmp());
   store->files_ = std::make_unique<FileTable>(fs, store->data_dir());
-  store->manifest_file_ = std::make_unique<ManifestFile>(store->fs(), store->data_dir() + "/manifest");
+  store->manifest_file_ = std::make_unique<ManifestFile>(store->fs(), store->data_dir() + "/manifest",
+                                                         [&files = store->files()] { return files.sync(); });
   TRY(store->manifest_file_->load());
+  for (const std::string& path : store->manifest_file_->unsynced_at_load())
+    store->files_->note_unsynced(path);
   TRY(store->open_existing());
   MutexLock lock(store->tombstones_mutex_);
   TRY_ASSIGN(store->tombstones_, read_tombstones(store->fs(), store->tombstones_path()));

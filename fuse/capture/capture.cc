@@ -15,6 +15,7 @@
 #include "fuse/capture/renamed_databases.h"
 #include "fuse/capture/tailer.h"
 #include "fuse/files/kind.h"
+#include "storage/manifest/manifest_file.h"
 #include "storage/tree/ordinary_files.h"
 #include "storage/tree/super_journal.h"
 
@@ -614,6 +615,8 @@ int CaptureImpl::publish(const storage::FilePtr& file, int fd, Publication occas
       options_.recorder->publish(file, occasion == Publication::periodic, {context_.store, access}, fd);
   if (published.has_error()) return published.error().code == Errc::no_space ? ENOSPC : EIO;
   if (occasion == Publication::periodic) return 0;
+  // After a power failure, content that the manifest does not list counts as damage.
+  if (occasion == Publication::synced && context_.store.manifest_file().sync().has_error()) return EIO;
   // If another node's version had replaced `file`, the publication has given its names to a new inode.
   const std::vector<std::string> names = table.find(table.view(file).version.id).names;
   if (tree_quorum_ && !names.empty() && tree_quorum_->needs_quorum(names.front()))

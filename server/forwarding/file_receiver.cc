@@ -20,7 +20,7 @@ int FileReceiver::run(const replication::ForwardingPeer* peer, const replication
   }
   if (!request.is_synced || quorum_ == nullptr || !quorum_->needs_quorum(request.path)) return 0;
   const storage::Manifest::Cursor end = store_.manifest().end();
-  if (store_.files().sync().has_error() || store_.manifest_file().sync().has_error()) return ETIMEDOUT;
+  if (store_.manifest_file().sync().has_error()) return ETIMEDOUT;
   const Result<void> confirmed = quorum_->wait_for_manifest(end, quorum_->needed(request.path));
   return confirmed.has_value() ? 0 : confirmed.error().code == Errc::cancelled ? ENOTCONN : ETIMEDOUT;
 }

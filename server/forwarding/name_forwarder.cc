@@ -6,7 +6,7 @@
 
 #include "base/log.h"
 #include "fuse/files/kind.h"
-#include "storage/manifest/manifest.h"
+#include "storage/manifest/manifest_file.h"
 #include "storage/tree/ordinary_files.h"
 
 namespace sluice::server {
@@ -222,6 +222,7 @@ int NameForwarder::send_file(const storage::FilePtr& file, int fd, fuse::Publica
   store_.manifest_file().save();  // the next worker would otherwise take the version for an unconfirmed one
   if (reply.error != 0 && !(reply.error == ENOENT && is_removed())) return reply.error;
   if (!is_open) table.finish_publication(*taken);
+  if (occasion == fuse::Publication::synced && store_.manifest_file().sync().has_error()) return EIO;
   return 0;
 }
 

@@ -151,7 +151,6 @@ void PrimaryRole::publish_open_files() {
     };
     if (!before.needs_publication(false) || std::ranges::none_of(before.names, has_quorum_writer))
       table.finish_publication(*taken);
-    for (const std::string& path : before.names) table.note_unsynced(path);
     recorder_->record_subtrees(before.names);
   }
   recorder_->sync();

@@ -229,6 +229,7 @@ int FileTable::link(const std::string& from, const std::string& to, FunctionRef<
   if (const int err = take_name(to, perform); err != 0 || file == nullptr) return err;
   add_name(file, to);
   file->version_.is_open = false;
+  if (unsynced_.contains(from)) note_unsynced_locked(to);
   return 0;
 }
 
@@ -307,6 +308,7 @@ Result<FileTable::View> FileTable::take_version(const FilePtr& file, bool is_ope
   FileVersion former;
   FileVersion version;
   ContentPtr content;
+  bool syncs_now = false;
   {
     const std::unique_lock no_writes(file->writes_);
     MutexLock lock(mutex_);
@@ -328,6 +330,9 @@ Result<FileTable::View> FileTable::take_version(const FilePtr& file, bool is_ope
     version.modified_ns = modified_ns_of(st);
     version.is_open = is_open;
     version.is_found = false;
+    // The next commit waits for sync(), which must not have much to write for a file that it does not need.
+    syncs_now = !file->names_.empty() && version.size != 0 &&
+                (is_open || version.size - file->closed_size_ >= kContentPieceBytes);
     ++file->versions_taken_;
     set_state_locked(file, FileState::publishing);
   }
@@ -337,7 +342,8 @@ Result<FileTable::View> FileTable::take_version(const FilePtr& file, bool is_ope
     version.is_found = beginning.has_value() && beginning->digest() != former.digest;
     if (version.is_found) version.generation = random_u64();
   }
-  const Result<Hasher> hasher = hash(content, version.size);
+  const Result<void> synced = syncs_now ? sync_content(*content) : Result<void>();
+  const Result<Hasher> hasher = synced.has_value() ? hash(content, version.size) : synced.error();
   MutexLock lock(mutex_);
   if (version.is_found && !file->names_.empty())
     LOG_ERROR(
@@ -350,6 +356,8 @@ Result<FileTable::View> FileTable::take_version(const FilePtr& file, bool is_ope
   version.digest = hasher->digest();
   version.id = file->version_.id;
   set_version_locked(file, version, content);
+  if (!is_open)
+    for (const std::string& name : file->names_) note_unsynced_locked(name);
   View taken = view_of(file);
   taken.content = std::move(content);
   return taken;
@@ -597,6 +605,15 @@ void FileTable::note_unsynced(const std::string& path) {
 
 void FileTable::note_unsynced_locked(const std::string& path) {
   unsynced_[unsynced_.size() < kMaxSeparateSyncs ? path : ""] = ++unsynced_serial_;
+}
+
+Result<void> FileTable::sync_content(const Content& content) const {
+  UniqueFd fd;
+  {
+    MutexLock lock(mutex_);
+    TRY_ASSIGN(fd, open(content));
+  }
+  return sync_data(fd.get(), "the file");
 }
 
 // A path stays in unsynced_ until its sync has succeeded, so a rename or a failure cannot drop it.

@@ -168,7 +168,7 @@ class FileTable {
   void set_listener(std::function<void()> listener) EXCLUDES(mutex_);
   /// Makes the file's present content its version, and hashes what is new. `fd` is a descriptor of a file
   /// that may have lost its name, or -1. The caller holds its publication_mutex(). The file is then in
-  /// State::publishing until finish_publication().
+  /// State::publishing until finish_publication(). The version is on disk, or the next sync() includes it.
   Result<View> take_version(const FilePtr& file, bool is_open, int fd = -1) EXCLUDES(mutex_);
   /// Lets later closes of the file succeed at once. Call it when the closed version in `taken` is as durable
   /// as `sync` requires, or when the file has no writer (I18). Does nothing if `taken` has no file, or if a
@@ -220,7 +220,7 @@ class FileTable {
 
   /// Makes the next sync() include the file or directory `path` and its name.
   void note_unsynced(const std::string& path) EXCLUDES(mutex_);
-  /// Does no I/O if nothing is unsynced.
+  /// Does no I/O if nothing is unsynced. ManifestFile calls it before each of its own syncs.
   Result<void> sync() EXCLUDES(mutex_, sync_mutex_);
 
   // ---- Problems ----
@@ -251,6 +251,7 @@ class FileTable {
   /// Runs `perform`, which takes the name `path` from its file.
   int take_name(const std::string& path, FunctionRef<int()> perform) REQUIRES(mutex_);
   Result<UniqueFd> open(const Content& content) const REQUIRES(mutex_);
+  Result<void> sync_content(const Content& content) const EXCLUDES(mutex_);
   void thaw(const FilePtr& file) EXCLUDES(mutex_);
   Result<void> copy(const ContentPtr& content, std::uint64_t offset, std::uint64_t end, int fd) const;
   Result<std::string> copy_to_temporary(const ContentPtr& content, std::uint64_t size, bool is_durable) const;

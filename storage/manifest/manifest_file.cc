@@ -22,6 +22,10 @@ Result<void> ManifestFile::load() {
       return {};  // saved_ is 0, so save() rewrites the file
     }
     manifest_.apply(*update);
+    saved_version_ = update->version;
+    if (update->complete || *update == ManifestUpdate{saved_version_}) unsynced_at_load_.clear();
+    for (const auto& [path, entry] : update->entries)
+      if (entry.is_file() && !update->complete) unsynced_at_load_.insert(path);
     if (first_update_bytes_ == 0) first_update_bytes_ = content->size() - rest.size();
   }
   TRY_ASSIGN(file_, fs_.open(path_, {.write = true}));
@@ -37,8 +41,11 @@ void ManifestFile::save() {
 }
 
 Result<void> ManifestFile::sync() {
+  if (MutexLock lock(mutex_); state_ == State::synced && saved_ == manifest_.end()) return {};
+  Result<void> synced = sync_files_();  // leaves little to sync under the mutex, for which save() waits
   MutexLock lock(mutex_);
-  Result<void> synced = sync_changes();
+  if (synced.has_value()) synced = write_changes();
+  if (synced.has_value()) synced = sync_changes();
   note(synced);
   return synced;
 }
@@ -47,9 +54,8 @@ void ManifestFile::write_ahead(ManifestEntries entries) {
   CHECK(!manifest_.empty());
   MutexLock lock(mutex_);
   Result<void> written = write_changes();
-  if (written.has_value())
-    written = append(encode_manifest_update({manifest_.version(), false, std::move(entries)}));
-  note(written.has_value() ? file_->sync_data() : written);
+  if (written.has_value()) written = append({manifest_.version(), false, std::move(entries)});
+  note(written.has_value() ? sync_changes() : written);
 }
 
 Result<void> ManifestFile::write_changes() {
@@ -57,27 +63,30 @@ Result<void> ManifestFile::write_changes() {
   if (size_bytes_ > 2 * first_update_bytes_ + kManifestSlackBytes) saved_ = 0;
   const auto update = manifest_.read(saved_);
   if (!update) return {};
+  if (!update->complete) return append(*update);
+  TRY(sync_files_());
   const Bytes encoded = encode_manifest_update(*update);
-  if (update->complete) {
-    TRY(write_file_atomically(fs_, path_, encoded));
-    TRY_ASSIGN(file_, fs_.open(path_, {.write = true}));
-    size_bytes_ = first_update_bytes_ = encoded.size();
-    state_ = State::synced;
-    return {};
-  }
-  return append(encoded);
+  TRY(write_file_atomically(fs_, path_, encoded));
+  TRY_ASSIGN(file_, fs_.open(path_, {.write = true}));
+  size_bytes_ = first_update_bytes_ = encoded.size();
+  saved_version_ = update->version;
+  state_ = State::synced;
+  return {};
 }
 
-Result<void> ManifestFile::append(ByteView encoded) {
+Result<void> ManifestFile::append(const ManifestUpdate& update) {
+  const Bytes encoded = encode_manifest_update(update);
   TRY(file_->write_at(size_bytes_, encoded));
   size_bytes_ += encoded.size();
+  saved_version_ = update.version;
   state_ = State::unsynced;
   return {};
 }
 
 Result<void> ManifestFile::sync_changes() {
-  TRY(write_changes());
   if (state_ != State::unsynced) return {};
+  TRY(sync_files_());
+  TRY(append({saved_version_}));
   state_ = State::synced;
   return file_->sync_data();
 }

@@ -155,8 +155,6 @@ void ManifestRecorder::record_database(const Database& database) const {
 
 // I2, I18: a commit may depend on the files that were closed before it.
 void ManifestRecorder::sync() const {
-  if (const Result<void> synced = store_.files().sync(); synced.has_error())
-    LOG_ERROR("cannot sync the published files: {}", synced.error().message);
   (void)store_.manifest_file().sync();
 }
 
@@ -185,14 +183,8 @@ Result<FileTable::View> ManifestRecorder::publish(const FilePtr& file, bool is_o
     if (replaced.has_error() && replaced.error().code != Errc::not_found) return replaced.error();
     return taken;
   }
-  // The next commit waits for this sync, unless it happens now.
-  if (!is_open && taken->version.size - before.closed_size >= kContentPieceBytes && !taken->names.empty())
-    TRY(sync_paths(store_.fs(), {backing(taken->names.front())}, store_.data_dir()));
   const std::vector<std::string> names = table.view(file).names;
-  for (const std::string& path : names) {
-    if (!is_open) table.note_unsynced(path);
-    table.clear_problem(path);
-  }
+  for (const std::string& path : names) table.clear_problem(path);
   record(names, Depth::entry);
   return taken;
 }

@@ -122,7 +122,6 @@ void hash_found_file(Store& store, const FoundFile& found, bool is_hot_restart) 
   }
   table.set_version(file, version);
   table.set_state(file, TrackedFile::State::found);
-  table.note_unsynced(path);
 }
 
 /// A node that crashes can have renamed a file without having saved its manifest. Returns those of the sorted

@@ -103,7 +103,7 @@ TEST(ManifestFile, ContinuesAfterATornUpdate) {
   const test::TempDir directory;
   const std::string path = directory.path() + "/manifest";
   const auto reopen_and_apply = [&](const ManifestUpdate& update) {
-    ManifestFile file(real_file_system(), path);
+    ManifestFile file(real_file_system(), path, [] { return Result<void>(); });
     EXPECT_FALSE(file.load().has_error());
     const std::uint32_t before = file.manifest().find("d").uid;
     file.manifest().apply(update);
@@ -116,6 +116,33 @@ TEST(ManifestFile, ContinuesAfterATornUpdate) {
   std::filesystem::resize_file(path, std::filesystem::file_size(path) - 1);
   EXPECT_EQ(reopen_and_apply(one_change("d", directory_entry(9))), 7u);
   EXPECT_EQ(reopen_and_apply(sample_manifest()), 9u);
+}
+
+TEST(ManifestFile, NextProcessKnowsTheFilesThatWereNotSynced) {
+  const test::TempDir directory;
+  const std::string path = directory.path() + "/manifest";
+  Result<void> files_outcome;
+  ManifestFile file(real_file_system(), path, [&] { return files_outcome; });
+  const auto list_file = [&](const std::string& name) {
+    file.manifest().apply(one_change(name, {EntryType::file, 0, 0, 0600}));
+    file.save();
+  };
+  const auto unsynced_after_restart = [&] {
+    ManifestFile next(real_file_system(), path, [] { return Result<void>(); });
+    EXPECT_FALSE(next.load().has_error());
+    EXPECT_EQ(next.manifest().version(), file.manifest().version());
+    return next.unsynced_at_load();
+  };
+  file.manifest().apply(sample_manifest());
+  list_file("in the complete update");
+  list_file("first");
+  EXPECT_EQ(unsynced_after_restart(), std::set<std::string>{"first"});
+  EXPECT_FALSE(file.sync().has_error());
+  EXPECT_TRUE(unsynced_after_restart().empty());
+  list_file("second");
+  files_outcome = make_error(Errc::io, "the disk fails");
+  EXPECT_TRUE(file.sync().has_error());
+  EXPECT_EQ(unsynced_after_restart(), std::set<std::string>{"second"});
 }
 
 }  // namespace
