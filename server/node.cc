@@ -743,7 +743,8 @@ Result<void> NodeImpl::stop() {
   if (role) keep(role->stop());
   stamper_.stop();
   observer_.set_publisher(nullptr);
-  if (store_) (void)store_->manifest_file().sync();
+  const bool is_synced = store_ && store_->manifest_file().sync().has_value();
+  if (is_synced && role) storage::note_files_stopped(*store_);
   pool_.stop();
   return first;
 }

@@ -140,6 +140,23 @@ void prefer_lineage(storage::Lineage& chosen, const storage::Lineage& other, boo
   if (theirs > mine || (theirs == mine && (continues || supplies_data))) chosen = other;
 }
 
+/// The candidate fetches from these members, in this order. If a node has lost the content of a file, any
+/// other member may have it. The candidate takes it from such a member before a newer manifest asks for it.
+std::vector<Lacking> order_sources(const std::vector<Answer>& answers, std::map<std::size_t, Lacking> from) {
+  const bool needs_all =
+      std::ranges::any_of(answers, [](const Answer& a) { return a.promise.has_file_problems; });
+  std::vector<std::size_t> order;
+  for (std::size_t i = 1; i < answers.size(); ++i)
+    if (from.contains(i) || (needs_all && answers[i].promise.manifest.sequence != 0)) order.push_back(i);
+  if (needs_all)
+    std::ranges::stable_sort(order, {}, [&answers](std::size_t i) {
+      return std::pair(answers[i].promise.manifest, answers[i].promise.has_file_problems);
+    });
+  std::vector<Lacking> sources;
+  for (const std::size_t i : order) sources.push_back({answers[i].member, std::move(from[i].databases)});
+  return sources;
+}
+
 /// Returns a description of copies that have diverged, if any. The earlier answer then wins.
 std::string find_lacking(const Record& record, const std::vector<Answer>& answers, CatchUpPlan& result) {
   std::string conflict;
@@ -183,7 +200,7 @@ std::string find_lacking(const Record& record, const std::vector<Answer>& answer
   for (std::size_t i = 1; i < answers.size(); ++i)
     prefer_lineage(result.lineage, answers[i].promise.lineage,
                    from.contains(i) && !from[i].databases.empty());
-  for (auto& [index, lacking] : from) result.lacking.push_back(std::move(lacking));
+  result.lacking = order_sources(answers, std::move(from));
   result.complete.insert(answers[0].promise.id);
   return conflict;
 }

@@ -49,7 +49,8 @@ struct Promise {
   storage::ManifestVersion manifest{};
   storage::Lineage lineage{};
   LeaseKind lease = LeaseKind::elected;
-  std::uint64_t counter = 0;  ///< within `adopted`
+  std::uint64_t counter = 0;       ///< within `adopted`
+  bool has_file_problems = false;  ///< it may lack the content of a file that its manifest lists
 
   /// False if the node can join any cluster, because it has no databases and has followed no election.
   bool is_bound() const { return !databases.empty() || (!lineage.epochs.empty() && !lineage.is_static()); }

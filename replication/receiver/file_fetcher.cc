@@ -30,8 +30,12 @@ Result<void> FileFetcher::apply(storage::ManifestUpdate update, Epoch epoch, boo
     return update.complete || update.entries.contains(one.first);
   };
   std::erase_if(wanted_, is_superseded);
-  for (const auto& problem : store_.files().problems())
-    if (is_superseded(problem)) store_.files().clear_problem(problem.first);
+  for (const auto& problem : store_.files().problems()) {
+    // The report of a damaged or missing file ends only when the file is replaced or removed.
+    const ManifestEntry own = store_.manifest().find(problem.first);
+    const bool is_lost = own.is_file() && own.content == nullptr && !problem.second.is_lacking;
+    if (is_superseded(problem) && !is_lost) store_.files().clear_problem(problem.first);
+  }
 
   Waiting waiting{std::move(update), std::move(done)};
   std::map<std::pair<std::uint64_t, storage::Digest>, TransferPtr> by_version;
@@ -95,9 +99,9 @@ FileFetcher::TransferPtr FileFetcher::make_transfer(const std::string& path, con
 void FileFetcher::keep_own_entry(storage::ManifestUpdate& update, const std::string& path) const {
   ManifestEntry& entry = update.entries.at(path);
   const ManifestEntry own = store_.manifest().find(path);
-  if (!own.is_file() || own.content == nullptr) {
+  if (!own.is_file()) {
     entry = {};
-  } else if (own.file.id == entry.file.id) {  // with the new owner and mode
+  } else if (own.file.id == entry.file.id && own.content != nullptr) {  // with the new owner and mode
     entry.file = own.file;
     entry.content = own.content;
   } else {
@@ -184,7 +188,7 @@ void FileFetcher::fail(const TransferPtr& transfer, const Error& error, bool is_
       is_this_disk ? "this node cannot store it: " : upstream_->name() + " cannot send it: ";
   const bool is_required = transfer->version.sequence != store_.manifest().find(transfer->path).file.sequence;
   // An open file can be overwritten during its transfer, and its next version follows soon.
-  if (is_required || is_this_disk)
+  if (is_required || is_this_disk || transfer->version.is_found)
     store_.files().report(transfer->path, {cause + error.message, is_this_disk && is_required});
   end(transfer, Transfer::State::failed);
 }

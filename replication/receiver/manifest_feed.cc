@@ -30,11 +30,28 @@ storage::ManifestEntries former_entries_of_unlisted_databases(const storage::Man
   return added;
 }
 
+/// The entries of the files that `store` lists without their content, and that `other` has too.
+storage::ManifestEntries lost_files_in(const storage::ManifestUpdate& other, const storage::Store& store) {
+  storage::ManifestEntries wanted;
+  for (const auto& [path, problem] : store.files().problems()) {
+    storage::ManifestEntry own = store.manifest().find(path);
+    const auto theirs = other.entries.find(path);
+    if (!own.is_file() || own.content != nullptr || theirs == other.entries.end()) continue;
+    if (!theirs->second.file.has_same_content(own.file)) continue;
+    own.file.generation = theirs->second.file.generation;  // a request names it
+    own.file.is_found = false;
+    wanted.emplace(path, own);
+  }
+  return wanted;
+}
+
 }  // namespace
 
+// A member must not omit an entry whose content this node lacks.
 storage::ManifestSummary ManifestFeed::summary() const {
   const storage::Store* const store = context_.replica.store();
-  return store != nullptr ? storage::summarize(store->manifest()) : storage::ManifestSummary();
+  if (store == nullptr || (accept_ == Accept::newer && !store->files().problems().empty())) return {};
+  return storage::summarize(store->manifest());
 }
 
 bool ManifestFeed::lacks_files() const {
@@ -73,6 +90,10 @@ Result<void> ManifestFeed::begin(ByteView encoded, const ManifestPart& last, Epo
     if (update.version.epoch < own.epoch)
       TRY(context_.replica.apply_manifest(
           {.version = own, .former = former_entries_of_unlisted_databases(file->manifest(), update)}, epoch));
+    // I7: a member that is not ahead can still have the files that this node has lost.
+    if (auto lost = fetcher_ ? lost_files_in(update, *context_.replica.store()) : storage::ManifestEntries();
+        !lost.empty())
+      return fetcher_->apply({own, false, std::move(lost)}, epoch, last.has_files, done);
     done({});
     return {};
   }

@@ -10,6 +10,7 @@
 #include "net/url/url.h"
 #include "replication/receiver/puller.h"
 #include "server/client/api_client.h"
+#include "storage/files/file_table.h"
 #include "storage/manifest/manifest_file.h"
 
 namespace sluice::server {
@@ -52,6 +53,7 @@ cluster::Promise report_positions(storage::Store& store) {
   promise.lineage = *store.epochs().lineage();
   (void)store.manifest_file().sync();
   promise.manifest = store.manifest().version();
+  promise.has_file_problems = !store.files().problems().empty();
   for (const auto& database : store.list()) {
     const cluster::Holding holding = holding_of(*database);
     if (holding.pos.txid != Txid(0)) promise.databases[database->name()] = holding;
@@ -114,16 +116,16 @@ std::string promise_json(const cluster::Promise& promise) {
     databases.push_back(json::array{net::percent_encode(name), to_hex(holding.pos.txid.value()),
                                     to_hex(holding.pos.checksum.value()), holding.epoch.value()});
   }
-  return json::serialize(json::object{
-             {"node_id", to_hex(promise.id.value())},
-             {"adopted", promise.adopted.value()},
-             {"counter", promise.counter},
-             {"url", promise.url},
-             {"lease", std::string(kLeaseKinds.at(static_cast<std::size_t>(promise.lease)))},
-             {"lineage", cluster::to_base64(as_text(storage::encode_lineage(promise.lineage)))},
-             {"manifest", json::array{promise.manifest.epoch.value(), promise.manifest.sequence}},
-             {"databases", std::move(databases)}}) +
-         "\n";
+  json::object object{{"node_id", to_hex(promise.id.value())},
+                      {"adopted", promise.adopted.value()},
+                      {"counter", promise.counter},
+                      {"url", promise.url},
+                      {"lease", std::string(kLeaseKinds.at(static_cast<std::size_t>(promise.lease)))},
+                      {"lineage", cluster::to_base64(as_text(storage::encode_lineage(promise.lineage)))},
+                      {"manifest", json::array{promise.manifest.epoch.value(), promise.manifest.sequence}},
+                      {"databases", std::move(databases)}};
+  if (promise.has_file_problems) object["file_problems"] = true;
+  return json::serialize(object) + "\n";
 }
 
 Result<cluster::Promise> parse_promise(std::string_view text) {
@@ -147,6 +149,8 @@ Result<cluster::Promise> parse_promise(std::string_view text) {
     const json::array& manifest = o.at("manifest").as_array();
     promise.manifest = {Epoch(manifest.at(0).to_number<std::uint64_t>()),
                         manifest.at(1).to_number<std::uint64_t>()};
+    if (const json::value* problems = o.if_contains("file_problems"))
+      promise.has_file_problems = problems->as_bool();
     for (const json::value& v : o.at("databases").as_array()) {
       const json::array& entry = v.as_array();
       auto decoded = net::percent_decode(std::string_view(entry.at(0).as_string()));

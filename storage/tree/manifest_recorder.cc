@@ -214,7 +214,10 @@ Result<void> ManifestRecorder::replace(FileVersion version, ContentPtr content,
     if (placed.has_error() && attempt < kMaxAttempts &&
         (now.file != former.file || now.names != former.names))
       continue;
-    for (const std::string& path : now.names) table.note_unsynced(path);
+    for (const std::string& path : now.names) {
+      table.note_unsynced(path);
+      if (placed.has_value()) table.clear_problem(path);
+    }
     record(now.names, Depth::entry);
     return placed;
   }
@@ -345,8 +348,15 @@ ManifestEntry ManifestRecorder::describe_ordinary_file(const std::string& path, 
     const ManifestEntry listed = store_.manifest().find(path);
     return listed.is_file() ? listed : ManifestEntry();
   }
-  if (file.state == TrackedFile::State::found) table.set_state(file.file, TrackedFile::State::unchanged);
   entry.type = EntryType::file;
+  if (file.state == TrackedFile::State::found) {
+    // A damaged file keeps its listed version, without content, until a client changes it (adopt_files()).
+    if (const ManifestEntry listed = store_.manifest().find(path); listed.is_file() && !listed.content) {
+      entry.file = listed.file;
+      return entry;
+    }
+    table.set_state(file.file, TrackedFile::State::unchanged);
+  }
   entry.file = file.version;
   entry.content = file.content;
   return entry;

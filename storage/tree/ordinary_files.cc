@@ -18,6 +18,8 @@
 namespace sluice::storage {
 namespace {
 
+constexpr const char* kFilesStoppedFile = "/files-stopped";
+
 struct Head {
   Bytes bytes;
   std::uint64_t file_size = 0;
@@ -50,6 +52,27 @@ bool may_have_side_files(const Store& store, const std::string& path) {
   return head && (all_zero(head->bytes) || sqlite::looks_like_database(head->bytes));
 }
 
+/// Unconfirms the entry of a file that this node has lost, so that it differs from the other nodes' entries.
+void mark_as_lacking(ManifestEntry& entry) {
+  entry.file.sequence = 0;
+  entry.file.is_open = false;
+  entry.file.is_found = true;
+}
+
+bool is_marked_as_lacking(const ManifestEntry& entry) {
+  return entry.file.is_unconfirmed() && entry.file.is_found;
+}
+
+/// True if the machine has stopped while files may have had unsynced changes. Call it once.
+Result<bool> detect_power_failure(Store& store, bool is_hot_restart) {
+  const Result<void> removed = store.fs().unlink(store.data_dir() + kFilesStoppedFile);
+  if (removed.has_error() && removed.error().code == Errc::not_found)
+    return store.machine_restarted() && !is_hot_restart;
+  TRY(removed);
+  TRY(store.fs().sync_directory(store.data_dir()));
+  return false;
+}
+
 struct FoundFile {
   FilePtr file;
   std::uint64_t id;  ///< the listed one, unless another inode has taken it
@@ -57,7 +80,8 @@ struct FoundFile {
 
 /// Returns the files that the manifest does not list with their size and modification time. `links` receives
 /// the names of each file after its first one.
-Result<std::vector<FoundFile>> track_files(Store& store, std::vector<std::string>& links) {
+Result<std::vector<FoundFile>> track_files(Store& store, bool has_lost_power,
+                                           std::vector<std::string>& links) {
   FileTable& table = store.files();
   std::vector<FoundFile> unknown;
   std::unordered_set<std::uint64_t> ids;
@@ -76,7 +100,11 @@ Result<std::vector<FoundFile>> track_files(Store& store, std::vector<std::string
                                st) != 0)
       return {};
     const ManifestEntry listed = store.manifest().find(path);
-    const bool is_unchanged = listed.is_file() && listed.file.modified_ns == modified_ns_of(st) &&
+    // The size and the time can reach the disk without the content.
+    const bool is_in_doubt = is_marked_as_lacking(listed) ||
+                             (has_lost_power && store.manifest_file().unsynced_at_load().contains(path));
+    const bool is_unchanged = !is_in_doubt && listed.is_file() &&
+                              listed.file.modified_ns == modified_ns_of(st) &&
                               listed.file.size == static_cast<std::uint64_t>(st.st_size);
     if (!is_unchanged && !is_ordinary_file(store, path)) return {};
     if (st.st_nlink > 1 && !linked.try_emplace(st.st_ino, path).second) {
@@ -158,6 +186,26 @@ std::set<std::string> match_renamed_files(Store& store, const std::vector<std::s
     }
   }
   return renamed;
+}
+
+/// Returns those of the `listed` paths whose file is damaged. A file that begins with its listed bytes has
+/// lost nothing. Neither has one with the listed version of another name: the manifest lacks its rename.
+std::set<std::string> find_damaged_files(const Store& store, const std::vector<std::string>& listed,
+                                         bool has_lost_power) {
+  std::set<std::pair<std::int64_t, Digest>> moved;
+  std::map<std::string, FileVersion> suspects;
+  for (const std::string& path : listed) {
+    const ManifestEntry entry = store.manifest().find(path);
+    const FileTable::View found = store.files().find(path);
+    if (found.content != nullptr && found.version.generation == entry.file.generation) continue;
+    if (entry.file.size != 0) moved.emplace(entry.file.modified_ns, entry.file.digest);
+    if (found.content != nullptr && (has_lost_power || is_marked_as_lacking(entry)))
+      suspects.emplace(path, found.version);
+  }
+  std::set<std::string> damaged;
+  for (const auto& [path, version] : suspects)
+    if (!moved.contains({version.modified_ns, version.digest})) damaged.insert(path);
+  return damaged;
 }
 
 /// True if the listed file `path` is missing, and this node has not removed it.
@@ -256,7 +304,8 @@ bool cannot_be_database(const Store& store, const std::string& path) {
 
 Result<std::vector<std::string>> adopt_files(Store& store, bool is_hot_restart) {
   std::vector<std::string> unlisted;
-  TRY_ASSIGN(const std::vector<FoundFile> unknown, track_files(store, unlisted));
+  TRY_ASSIGN(const bool has_lost_power, detect_power_failure(store, is_hot_restart));
+  TRY_ASSIGN(const std::vector<FoundFile> unknown, track_files(store, has_lost_power, unlisted));
   if (unknown.size() > 1000) LOG_INFO("reading {} new or changed files", unknown.size());
   TRY(for_each_in_parallel(unknown.size(), [&](std::size_t i) -> Result<void> {
     hash_found_file(store, unknown[i], is_hot_restart);
@@ -270,6 +319,7 @@ Result<std::vector<std::string>> adopt_files(Store& store, bool is_hot_restart) 
   });
   const Placement placement{store, nullptr};
   const std::set<std::string> renamed = match_renamed_files(store, paths, unknown);
+  const std::set<std::string> damaged = find_damaged_files(store, paths, has_lost_power);
   const bool has_missing_files =
       std::ranges::any_of(paths, [&](const std::string& path) { return table.find(path).file == nullptr; });
   // A cold start has no connections, and the primary sends an empty file again if it has one. But an empty
@@ -298,6 +348,12 @@ Result<std::vector<std::string>> adopt_files(Store& store, bool is_hot_restart) 
     ManifestEntry entry = manifest.find(path);
     if (found.content != nullptr && entry.is_file() && entry.file == found.version) {
       manifest.set_content(path, found.content);
+    } else if (damaged.contains(path)) {
+      table.report(path,
+                   {"a power failure has damaged it; copy it from another node or from .history into the "
+                    "mount, or keep its present content with `touch`"});
+      mark_as_lacking(entry);
+      update.entries[path] = entry;
     } else if (found.state == TrackedFile::State::found && entry.is_file() && resumes_replica) {
       // The listed bytes are lost unless the file still begins with them.
       const bool has_grown = entry.file.generation == found.version.generation;
@@ -316,18 +372,24 @@ Result<std::vector<std::string>> adopt_files(Store& store, bool is_hot_restart) 
         table.report(
             path, {"it is missing from this node's data directory; write it again, or create and remove it"});
       has_lost_files = true;
-      entry.file.sequence = 0;
-      entry.file.is_open = false;
+      mark_as_lacking(entry);
       update.entries[path] = entry;
     } else if (store.last_role() != Role::primary) {  // a primary records the removal as a change
       update.entries[path] = {};
     }
   }
   if (MutexLock lock(manifest.tree_mutex()); !update.entries.empty()) manifest.apply(update);
+  if (!damaged.empty()) TRY(store.manifest_file().sync());   // the next start cannot detect the power failure
   if (has_lost_files) ManifestApplier(placement).restore();  // their directories
   for (const std::string& path : unlisted)
     if (is_unlisted(manifest, path)) undecided.push_back(path);
   return undecided;
+}
+
+// Without the file, the next start is only more careful, so a failure does not matter.
+void note_files_stopped(Store& store) {
+  if (store.files().changed_files().empty() && store.files().sync().has_value())
+    (void)store.fs().open(store.data_dir() + kFilesStoppedFile, {.write = true, .create = true});
 }
 
 void add_unused_files_to_manifest(Store& store, const MountAccess& access,

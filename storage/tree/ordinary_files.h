@@ -37,9 +37,17 @@ bool cannot_be_database(const Store& store, const std::string& path);
 /// stays listed and is reported, so that the other nodes keep their copies. `is_hot_restart`: only the
 /// previous process can have changed the tree.
 ///
+/// After a power failure, a file that has lost some of its listed bytes is damaged. It stays in place and is
+/// reported. Its entry keeps the listed version, without content, until replication brings that version or a
+/// client changes the file.
+///
 /// Returns the names whose entries depend on the mount's clients: those of unlisted empty files, further hard
 /// links to listed files and, after a replica's hot restart, the listed files that have changed.
 Result<std::vector<std::string>> adopt_files(Store& store, bool is_hot_restart);
+
+/// Call at the end of a clean stop, if adopt_files() has succeeded. The next start then takes a changed file
+/// for the operator's work, even if the machine has restarted.
+void note_files_stopped(Store& store);
 
 /// A replica calls this with the result of adopt_files(), before it connects. Its previous process may have
 /// placed these files without saving their entries, and replication removes only listed files. An empty

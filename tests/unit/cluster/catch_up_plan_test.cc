@@ -181,6 +181,18 @@ TEST(CatchUpPlan, FetchesTheNewestManifest) {
   EXPECT_EQ(result.lacking[0].member.id, NodeId(2));
 }
 
+TEST(CatchUpPlan, FetchesFromEveryMemberIfOneHasLostAFile) {
+  std::vector<Answer> answers{answer(1, 5, {}), answer(2, 5, {}), answer(3, 5, {}), answer(4, 5, {})};
+  for (Answer& one : answers) one.promise.manifest = {Epoch(5), 8};
+  answers[3].promise.manifest.sequence = 7;
+  EXPECT_TRUE(plan_catch_up(record_of({}), {2}, answers, {}).lacking.empty());
+  answers[1].promise.has_file_problems = true;
+  std::vector<NodeId> sources;
+  for (const Lacking& lacking : plan_catch_up(record_of({}), {2}, answers, {}).lacking)
+    sources.push_back(lacking.member.id);
+  EXPECT_EQ(sources, (std::vector{NodeId(4), NodeId(3), NodeId(2)}));
+}
+
 TEST(CatchUpPlan, NodeAtANewUrlCountsOnlyIfAllMembersAnswer) {
   const Record record = record_of({member(1, true), member(2), member(3)});
   for (const unsigned copies : {1U, 2U}) {
