@@ -86,6 +86,13 @@ void Lineage::begin(LineageEpoch next, const LogEnds& ends) {
   forget_oldest(epochs);
 }
 
+bool Lineage::is_lossless_after(Epoch epoch) const {
+  const LineageEpoch* const known = at_or_before(epoch);
+  if (known == nullptr || known == current()) return false;
+  return std::all_of(known + 1, current() + 1,
+                     [](const LineageEpoch& later) { return later.start == EpochStart::lossless_election; });
+}
+
 Lineage Lineage::with_ends(FunctionRef<bool(LogKey)> is_wanted) const {
   Lineage reduced = *this;
   for (LineageEpoch& epoch : reduced.epochs)
@@ -147,7 +154,7 @@ Result<Lineage> decode_lineage(ByteView encoded) {
     epoch.start = static_cast<EpochStart>(start_and_id >> 32);
     epoch.primary = NodeId(take());
     const std::uint64_t count = take();
-    if (start_and_id >> 32 > static_cast<std::uint64_t>(EpochStart::static_lease_on_copy)) return malformed;
+    if (start_and_id >> 32 > static_cast<std::uint64_t>(EpochStart::lossless_election)) return malformed;
     if (epoch.number <= lineage.number() || count > encoded.size() / kEncodedEndBytes) return malformed;
     for (std::uint64_t i = 0; i < count; ++i) {
       const LogKey key(take());

@@ -30,6 +30,7 @@ enum class EpochStart : std::uint8_t {
   election,
   static_lease,
   static_lease_on_copy,  ///< the data directory had been copied or restored
+  lossless_election,  ///< every earlier write had waited for a quorum, and the winner has all successful ones
 };
 
 struct LineageEpoch {
@@ -42,7 +43,7 @@ struct LineageEpoch {
   /// the epoch before. Empty in the current epoch.
   LogEnds ends{};
 
-  bool is_elected() const { return start == EpochStart::election; }
+  bool is_elected() const { return start == EpochStart::election || start == EpochStart::lossless_election; }
   bool is_same(const LineageEpoch& other) const { return number == other.number && id == other.id; }
   bool operator==(const LineageEpoch&) const = default;
 };
@@ -58,6 +59,9 @@ struct Lineage {
   Epoch number() const { return epochs.empty() ? Epoch(0) : epochs.back().number; }
   /// True if a static primary began the last epoch.
   bool is_static() const { return !epochs.empty() && !epochs.back().is_elected(); }
+  /// True if epochs follow `epoch`, and each began by EpochStart::lossless_election. No client has then been
+  /// told of the success of a write that these epochs have discarded.
+  bool is_lossless_after(Epoch epoch) const;
   /// The last epoch whose number is at most `limit`, or nullptr.
   const LineageEpoch* at_or_before(Epoch limit) const;
   /// The entry for an epoch of another lineage, or nullptr.

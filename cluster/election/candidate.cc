@@ -58,6 +58,7 @@ Result<void> Candidate::campaign() {
   if (!rules.is_synchronous()) TRY(outlast_vouch(vouch_ends, answers));
   if (!plan.lacking.empty()) ctx_.publish(ElectionState::catching_up, epoch_);
   for (const Lacking& lacking : plan.lacking) TRY(fetch(lacking));
+  const bool has_all_commits = plan.has_quorum_commits && rules.is_synchronous() && !ctx_.role.can_recover();
   if (ctx_.role.can_recover()) {
     TRY(recover_from_backup());
     // Only this node has the restored data. If the backup was empty, the members have everything,
@@ -76,7 +77,8 @@ Result<void> Candidate::campaign() {
     }
     TRY(ctx_.membership.begin_epoch(answers, plan, ctx_.role));
   }
-  ctx_.status.update([this](ElectionStatus& s) {
+  ctx_.status.update([&](ElectionStatus& s) {
+    s.has_all_commits = has_all_commits;
     s.last_resort = ctx_.forced() || ctx_.membership.record().members.size() == 1;
   });
   TRY(ctx_.membership.save(ctx_.role));

@@ -71,7 +71,8 @@ struct ElectionStatus {
   std::uint64_t leases_lost = 0;    ///< epochs ended by an expired or revoked lease
   std::uint64_t handoffs = 0;
   LatencyCounts renewals{};
-  bool last_resort = false;  ///< the latest candidacy was forced, or this node was the only member
+  bool last_resort = false;      ///< the latest candidacy was forced, or this node was the only member
+  bool has_all_commits = false;  ///< in the latest candidacy: all had waited for a quorum, and one answered
 };
 
 /// Thread-safe. `leaser` and `role` must outlive the election, which is the only caller of `role`.

@@ -51,8 +51,9 @@ Result<void> list(const DivergedArguments& a) {
   if (reports.as_array().empty()) std::puts("no diverged transactions");
   for (const boost::json::value& v : reports.as_array()) {
     TRY_ASSIGN(const Diverged lost, storage::parse_diverged(boost::json::serialize(v)));
-    print_line(fmt::format("{}  {}  {}  {} change sets{}", local_time(lost.when_ms), lost.database, lost.id,
-                           lost.change_sets, lost.copy.empty() ? "" : ", full copy"));
+    print_line(fmt::format("{}  {}  {}  {} change sets{}{}", local_time(lost.when_ms), lost.database, lost.id,
+                           lost.change_sets, lost.copy.empty() ? "" : ", full copy",
+                           lost.is_unacknowledged ? ", never acknowledged" : ""));
   }
   return {};
 }

@@ -427,8 +427,12 @@ Result<void> Elector::follow(const std::optional<cluster::PrimaryInfo>& primary)
 
 // If no other node can lead instead, one incomplete database must not keep the others from being served.
 Result<void> Elector::lead(Epoch epoch) {
-  return roles_.lead(epoch,
-                     status().last_resort ? storage::Incomplete::withhold : storage::Incomplete::refuse);
+  using storage::EpochStart;
+  const cluster::ElectionStatus won = status();
+  // With `sync-wait: response`, a commit succeeds before it has its quorum.
+  const bool is_lossless = won.has_all_commits && parts_.sync.policy().holds_commits();
+  return roles_.lead(epoch, won.last_resort ? storage::Incomplete::withhold : storage::Incomplete::refuse,
+                     is_lossless ? EpochStart::lossless_election : EpochStart::election);
 }
 
 }  // namespace sluice::server

@@ -253,11 +253,11 @@ Result<void> NodeRoles::follow(const std::optional<cluster::PrimaryInfo>& primar
   return {};
 }
 
-Result<void> NodeRoles::lead(Epoch epoch, storage::Incomplete incomplete) {
+Result<void> NodeRoles::lead(Epoch epoch, storage::Incomplete incomplete, storage::EpochStart start) {
   MutexLock lock(change_mutex_);
   if (ended_) return make_error(Errc::cancelled, "the node is stopping");
   if (primary() != nullptr) TRY(step_down(std::nullopt));  // changes captured so far belong to the old epoch
-  return step_up(epoch, incomplete);
+  return step_up(epoch, incomplete, start);
 }
 
 // Readers continue throughout; writers get SQLITE_BUSY, or wait if the mount serves locks.
@@ -323,7 +323,7 @@ Result<void> NodeRoles::make_replicas(std::set<std::string> unclean) {
 //   3. Recover capture and switch the mount to it.
 //   4. Capture the restored databases, so that no node reports that it is ready without them.
 //   5. Release the write locks.
-Result<void> NodeRoles::step_up(Epoch epoch, storage::Incomplete incomplete) {
+Result<void> NodeRoles::step_up(Epoch epoch, storage::Incomplete incomplete, storage::EpochStart start) {
   if (!has_space(parts_.store.data_dir()))
     return make_error(Errc::unavailable, parts_.store.data_dir() + " is full: this node cannot lead");
   TRY(storage::check_has_files(parts_.store));
@@ -344,7 +344,7 @@ Result<void> NodeRoles::step_up(Epoch epoch, storage::Incomplete incomplete) {
   const auto next = std::make_shared<PrimaryRole>(parts_, epoch, true);
   const Result<void> changed = [&]() -> Result<void> {
     TRY(prepare_role(parts_.store, storage::RecoveryTrigger::role_change, storage::Role::primary));
-    TRY(begin_epoch(parts_.store, epoch, storage::EpochStart::election));
+    TRY(begin_epoch(parts_.store, epoch, start));
     TRY(thaw());
     TRY(next->recover());
     mount_->exchange_observer(next->observer());

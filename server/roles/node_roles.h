@@ -43,8 +43,8 @@ class NodeRoles {
   /// Stops the commits of this node's clients, so that the positions in a promise are final.
   void stop_commits();
   Result<void> follow(const std::optional<cluster::PrimaryInfo>& primary) EXCLUDES(change_mutex_);
-  Result<void> lead(Epoch epoch, storage::Incomplete incomplete = storage::Incomplete::refuse)
-      EXCLUDES(change_mutex_);
+  Result<void> lead(Epoch epoch, storage::Incomplete incomplete = storage::Incomplete::refuse,
+                    storage::EpochStart start = storage::EpochStart::election) EXCLUDES(change_mutex_);
   void stop_writes(MonotonicTime deadline) EXCLUDES(stop_mutex_);
 
   /// Call before a voluntary handoff. Errc::unsupported if a client keeps a WAL locked and this node cannot
@@ -63,7 +63,8 @@ class NodeRoles {
   Result<void> thaw();
   Result<void> step_down(const std::optional<cluster::PrimaryInfo>& primary) REQUIRES(change_mutex_);
   Result<void> make_replicas(std::set<std::string> unclean) REQUIRES(change_mutex_);
-  Result<void> step_up(Epoch epoch, storage::Incomplete incomplete) REQUIRES(change_mutex_);
+  Result<void> step_up(Epoch epoch, storage::Incomplete incomplete, storage::EpochStart start)
+      REQUIRES(change_mutex_);
   [[noreturn]] static void give_up(const std::string& what, const Error& error);
 
   const NodeParts parts_;

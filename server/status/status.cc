@@ -191,6 +191,7 @@ void add_diverged(NodeStatus& status, storage::Store& store) {
     LOG_WARN("{}", reports.error().message);
   } else {
     status.diverged = std::move(*reports);
+    std::erase_if(status.diverged, [](const storage::Diverged& report) { return report.is_unacknowledged; });
   }
 }
 

@@ -73,7 +73,7 @@ struct NodeStatus {
   std::uint64_t waiting_commits = 0;                   ///< primary: awaiting acknowledgements
   std::uint64_t refused_commits = 0;                   ///< since the node started
   std::map<std::string, std::uint64_t> fuse_requests;  ///< by opcode
-  std::vector<storage::Diverged> diverged;             ///< reports in lost+found
+  std::vector<storage::Diverged> diverged;             ///< reports of losses in lost+found
   std::map<std::string, std::uint64_t> capture;        ///< primary: storage/capture/counters.h, by name
   std::size_t files = 0;                               ///< the replicated ordinary files
   std::map<std::string, std::string> file_problems{};  ///< by path: why this node cannot store or read it

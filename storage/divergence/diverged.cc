@@ -277,7 +277,8 @@ std::string diverged_json(const Diverged& lost) {
                                       {"change_sets", lost.change_sets},
                                       {"pages", lost.pages},
                                       {"files", std::move(files)},
-                                      {"copy", to_ascii(lost.copy)}});
+                                      {"copy", to_ascii(lost.copy)},
+                                      {"unacknowledged", lost.is_unacknowledged}});
 }
 
 Result<Diverged> parse_diverged(std::string_view text) {
@@ -300,6 +301,7 @@ Result<Diverged> parse_diverged(std::string_view text) {
     lost.pages = o.at("pages").to_number<std::uint64_t>();
     for (const json::value& file : o.at("files").as_array()) lost.files.emplace_back(file.as_string());
     lost.copy = from_ascii(std::string_view(o.at("copy").as_string()));
+    if (const json::value* flag = o.if_contains("unacknowledged")) lost.is_unacknowledged = flag->as_bool();
     return lost;
   } catch (const std::exception& e) {
     return make_error(Errc::corrupt, std::string("invalid divergence report: ") + e.what());

@@ -26,6 +26,7 @@ struct Diverged {
   std::uint64_t pages = 0;         ///< total over all saved LTX files
   std::vector<std::string> files;  ///< LTX file names in order, relative to the report
   std::string copy;                ///< SQLite file at `pos`, relative to DATA/lost+found; may be empty
+  bool is_unacknowledged = false;  ///< none of the commits has succeeded for its client, so nothing is lost
 };
 
 /// Databases up to this many bytes are also saved whole, so that they can be inspected directly.

@@ -1,6 +1,7 @@
 #include "storage/replica/divergence_tracker.h"
 
 #include <algorithm>
+#include <set>
 
 #include "base/log.h"
 #include "storage/manifest/manifest.h"
@@ -46,21 +47,51 @@ Result<void> DivergenceTracker::save_diverged() {
   lost.primary_epoch = history_.primary_epoch;
   lost.primary = history_.primary;
   lost.pos = mine;
+  lost.is_unacknowledged = has_only_unacknowledged_commits(numbers);
   const auto read = [this](Pgno pgno, ByteSpan out) { return files_.lock_and_read_page(pgno, out); };
   const LostAndFound::Content content{database_.page_size(), database_.page_count(), read};
   const bool readable = (files_.is_open() || files_.idle()) && !health_.failed() && content.pages != 0;
-  const bool whole = readable && (std::uint64_t{content.pages} * content.page_size <= kKeepWhole ||
-                                  !log_has_all(lost, numbers));
+  const bool is_small = std::uint64_t{content.pages} * content.page_size <= kKeepWhole;
+  // No warning asks the operator to remove unacknowledged commits, so they must take little space.
+  const bool whole = readable && !lost.is_unacknowledged && (is_small || !log_has_all(lost, numbers));
   LostAndFound lost_and_found(context_.store);
   TRY_ASSIGN(const Diverged kept,
              lost_and_found.keep(database_, std::move(lost), whole ? &content : nullptr));
   saved_ = mine;
+  if (kept.is_unacknowledged) {
+    LOG_INFO("{}: undoing the commits up to {} that had not reached their quorum", name_, mine.txid);
+    return {};
+  }
   LOG_ERROR(
       "{}: {} change sets up to {} that the cluster {} in epoch {} are kept in lost+found; see `sluice "
       "diverged show {} {}`",
       name_, kept.change_sets, mine.txid, kept.ancestor ? "does not have" : "may not have",
       history_.primary_epoch, name_, kept.id);
   return {};
+}
+
+// A lossless election discards only commits that were waiting for their quorum, or had missed it. But a copy
+// over the database succeeds without a quorum. It changes the identity, as otherwise only the reversal of a
+// commit does, which restores an earlier checksum.
+bool DivergenceTracker::has_only_unacknowledged_commits(const EpochNumbers& numbers) const {
+  const auto lineage = context_.store.epochs().lineage();
+  if (!lineage->is_lossless_after(numbers.adopted)) return false;
+  const Txid shared = last_shared_txid(log_key(name_), {*lineage, numbers.adopted, database_.pos().txid},
+                                       {*lineage, lineage->number(), Txid(UINT64_MAX)});
+  std::optional<DatabaseId> identity;
+  std::set<Checksum> earlier;
+  Pos reached;
+  const Result<void> read = database_.log().for_each(shared, [&](const ChangeLog::Handle& record) {
+    const RecordInfo& change = record.info;
+    const bool is_commit = identity ? change.identity == *identity || earlier.contains(change.pos.checksum)
+                                    : change.pos.txid == shared;
+    if (!is_commit) return false;
+    identity = change.identity;
+    earlier.insert(change.pre.checksum);
+    reached = change.pos;
+    return true;
+  });
+  return read.has_value() && reached == database_.pos() && shared < reached.txid;
 }
 
 // Decides for a replica that is too far behind to compare the logs.

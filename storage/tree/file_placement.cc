@@ -119,11 +119,13 @@ Result<void> FilePlacement::remove(const std::string& path) const {
   });
 }
 
-Result<void> FilePlacement::quarantine(const std::string& path, const std::string& reason) const {
+Result<void> FilePlacement::quarantine(const std::string& path, const std::string& reason,
+                                       bool is_unacknowledged) const {
   Store& store = placement.store;
   // One directory for each second keeps the files of a failover together, under their own paths.
-  const std::string directory =
-      store.lost_found_dir() + "/files/" + format_utc(store.clock().wall_ms() / 1000 * 1000);
+  const std::string directory = store.lost_found_dir() +
+                                (is_unacknowledged ? "/unacknowledged/" : "/files/") +
+                                format_utc(store.clock().wall_ms() / 1000 * 1000);
   std::string target = directory + "/" + path;
   for (unsigned n = 2; value_or(store.fs().exists(target), false); ++n)
     target = fmt::format("{}-{}/{}", directory, n, path);
@@ -135,7 +137,10 @@ Result<void> FilePlacement::quarantine(const std::string& path, const std::strin
     return store.files().remove(path,
                                 [&] { return confined::rename(locate(path), store.fs().locate(target)); });
   }));
-  LOG_WARN("{}: {}; moved to {}", path, reason, target);
+  if (is_unacknowledged)
+    LOG_INFO("{}: a failover has interrupted its writer; moved to {}", path, target);
+  else
+    LOG_WARN("{}: {}; moved to {}", path, reason, target);
   return store.fs().sync_directory(parent_directory(target));
 }
 

@@ -31,8 +31,10 @@ struct FilePlacement {
   Result<void> give_name(const FileTable::View& file, const std::string& path,
                          FunctionRef<bool(const std::string&)> is_leaving) const;
   Result<void> remove(const std::string& path) const;
-  /// Moves the file to DATA/lost+found/files/, and logs `reason`. Its handles can no longer write.
-  Result<void> quarantine(const std::string& path, const std::string& reason) const;
+  /// Moves the file to DATA/lost+found/, and logs `reason`. Its handles can no longer write. The status warns
+  /// of it unless `is_unacknowledged`: no close or fsync of its content has succeeded.
+  Result<void> quarantine(const std::string& path, const std::string& reason,
+                          bool is_unacknowledged = false) const;
 
  private:
   /// Runs `change`, which takes the name `path` from its inode, and returns 0 or an errno.

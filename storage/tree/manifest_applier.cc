@@ -73,6 +73,11 @@ bool is_earlier_version(FileTable& table, const FileVersion& arriving, const Fil
   return beginning.has_value() && beginning->digest() == arriving.digest;
 }
 
+/// True while this node catches up after failovers that have kept every write that succeeded.
+bool follows_lossless_failover(const Store& store) {
+  return store.epochs().lineage()->is_lossless_after(store.epochs().adopted());
+}
+
 }  // namespace
 
 ManifestApplier::Failures ManifestApplier::apply(ManifestUpdate update) {
@@ -254,7 +259,7 @@ Result<void> ManifestApplier::remove_file(const std::string& path, const Manifes
   const FilePlacement files{placement_};
   // Another name keeps the content. A hard link in lost+found would go on changing with that name.
   if (before.file.is_unconfirmed() && st.st_size != 0 && file.names.size() == 1)
-    return files.quarantine(path, "the primary does not have it");
+    return files.quarantine(path, "the primary does not have it", follows_lossless_failover(store_));
   fail_writers_if_lost(path);
   return files.remove(path);
 }
@@ -335,8 +340,10 @@ Result<void> ManifestApplier::place_file(const std::string& path, ManifestEntry&
         table.set_version_if_same_content(own.file, entry.file);
     } else if (!is_equal && !is_confirmed && !is_empty && !own.has_changed() && !moves_on &&
                !table.continues(entry.content, own.content)) {
-      TRY(files.quarantine(path, entry.file.is_found ? "it has changed on another node's disk"
-                                                     : "the primary has other content"));
+      // This node's content may be the only good copy, or an unfinished write.
+      TRY(entry.file.is_found ? files.quarantine(path, "it has changed on another node's disk")
+                              : files.quarantine(path, "the primary has other content",
+                                                 before.is_file() && follows_lossless_failover(store_)));
     }
     if (before.is_file()) fail_writers_if_lost(path);
   }
