@@ -218,8 +218,9 @@ class CurlClient final : public HttpClient {
     if (code == CURLE_COULDNT_CONNECT)
       why = "refused or unreachable; check the address and that the server runs";
     const char* const what = transfer.status() >= 200 ? "incomplete answer from " : "no answer from ";
-    return make_error(Errc::unavailable, (transfer.sent == 0 ? "no connection was made to " : what) +
-                                             transfer.shown + ": " + why);
+    return {Errc::unavailable,
+            (transfer.sent == 0 ? "no connection was made to " : what) + transfer.shown + ": " + why,
+            code == CURLE_PEER_FAILED_VERIFICATION ? EKEYREJECTED : 0};
   }
 
   static Error cancelled(const Transfer& transfer) {

@@ -344,7 +344,15 @@ Result<void> NodeImpl::listen() {
   options.identifies_local_users = access_.identifies_local_users();
   if (config_.secrets.has_tls()) options.tls = [this] { return secrets_->credentials().tls; };
   TRY_ASSIGN(http_, net::HttpServer::bind(std::move(options)));
-  secrets_->on_reload([this] { http_->recheck_access(); });
+  const auto check_certificate = [this] {
+    if (const auto host = host_missing_from_certificate(config_, secrets_->credentials()))
+      LOG_ERROR("the certificate lacks the advertised host {}; {}", *host, kWrongCertificateRemedy);
+  };
+  check_certificate();
+  secrets_->on_reload([this, check_certificate] {
+    check_certificate();
+    http_->recheck_access();
+  });
   if (config_.proxy.enabled()) {
     TRY_ASSIGN(proxy_, NodeProxy::bind(config_.proxy.options, store_->tmp_dir(), *secrets_, descriptors_));
   }

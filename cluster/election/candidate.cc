@@ -38,10 +38,12 @@ Result<void> Candidate::campaign() {
   if (!starts_over && !ctx_.forced() && ctx_.membership.record().excludes(ctx_.node_id()))
     return make_error(Errc::position, kNotAMember);
   if (!starts_over && !plan.enough) {
-    if (!ctx_.forced())
-      return make_error(
-          Errc::position,
-          plan.waits_for + "; start the missing nodes, or accept data loss with `sluice promote --force`");
+    const std::string remedy =
+        untrusted_url_.empty()
+            ? "start the missing nodes, or accept data loss with `sluice promote --force`"
+            : untrusted_url_ +
+                  " runs, but its certificate is not valid for that URL; run `sluice doctor` there";
+    if (!ctx_.forced()) return make_error(Errc::position, plan.waits_for + "; " + remedy);
     LOG_WARN("promoting by force, although {}", plan.waits_for);
   }
   CHECK(plan.complete.contains(answers.front().promise.id));  // I7: once it has fetched what it lacks
@@ -84,7 +86,7 @@ Result<void> Candidate::campaign() {
   TRY(ctx_.membership.save(ctx_.role));
   ctx_.set_voters(epoch_, {ctx_.membership.record().members});
   TRY(check_lease());
-  if (std::string obstacle = ctx_.role.passthrough_conflict(); !obstacle.empty())
+  if (std::string obstacle = ctx_.role.obstacle_to_leading(); !obstacle.empty())
     return make_error(Errc::unavailable, std::move(obstacle));
   return ctx_.role.lead(epoch_);
 }
@@ -156,6 +158,7 @@ Result<void> Candidate::collect_promises(std::vector<Answer>& answers, std::vect
         MutexLock lock(mutex);
         if (promise.has_value()) promises[i] = std::move(*promise);
         if (promise.has_error() && promise.error().code == Errc::stale_epoch) outdated = promise.error();
+        if (promise.has_error() && promise.error().sys_errno == EKEYREJECTED) untrusted_url_ = members[i].url;
         --left;
       }
       ctx_.jobs.notify();

@@ -31,6 +31,7 @@ class Candidate {
   Epoch epoch_;
   const std::set<std::string> silent_urls_;
   bool superseded_ = false;
+  std::string untrusted_url_;  ///< of a member that runs, but whose certificate is not valid
 };
 
 }  // namespace sluice::cluster

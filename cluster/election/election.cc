@@ -66,7 +66,7 @@ class Election::Machine {
     if (ctx_.role.disk_health().state == DiskHealth::State::healthy) {
       // The holder's answer shows that it is alive, so it must not wait for the list of databases.
       const bool has_obstacle = held_.load() == Epoch(0) &&
-                                (ctx_.role.waits_for_space() || !ctx_.role.passthrough_conflict().empty());
+                                (ctx_.role.waits_for_space() || !ctx_.role.obstacle_to_leading().empty());
       const bool can_lead = status.candidate && status.store_error.empty() && !has_obstacle;
       state.eligibility = can_lead ? Eligibility::candidate : Eligibility::replica;
     }

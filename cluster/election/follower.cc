@@ -54,15 +54,15 @@ std::optional<MonotonicTime> Follower::keep_following() {
   const bool is_forgotten = std::ranges::count(ctx_.membership.record().forgotten, ctx_.node_id()) != 0;
   ctx_.publish(ElectionState::following, epoch(),
                is_forgotten ? "`sluice forget` has removed this node from the members; stop it"
-                            : passthrough_conflict());
+                            : obstacle_to_leading());
   if (!lost_at_) return std::max(refresh_at_, ctx_.after(ctx_.options.retry));
   // The members lose a dead primary at about the same time. If they have not, this node's link is at fault.
   return ctx_.after(
       std::clamp<Duration>((ctx_.now() - *lost_at_) / 4, std::chrono::milliseconds(20), ctx_.options.retry));
 }
 
-std::string Follower::passthrough_conflict() const {
-  return ctx_.options.candidate || ctx_.forced() ? ctx_.role.passthrough_conflict() : std::string();
+std::string Follower::obstacle_to_leading() const {
+  return ctx_.options.candidate || ctx_.forced() ? ctx_.role.obstacle_to_leading() : std::string();
 }
 
 // The node can follow without the saved members, so it ignores a failure to save them.
@@ -133,7 +133,7 @@ std::optional<MonotonicTime> Follower::schedule_candidacy() {
   const DiskHealth disk = ctx_.role.disk_health();
   const bool is_healthy = disk.state == DiskHealth::State::healthy;
   if (const std::string reason =
-          is_healthy ? passthrough_conflict() : disk.problem + ": this node cannot lead";
+          is_healthy ? obstacle_to_leading() : disk.problem + ": this node cannot lead";
       !reason.empty()) {
     ctx_.publish(ElectionState::waiting, epoch(), reason);
     reset_timer();

@@ -25,7 +25,7 @@ class Follower {
   void follow(const PrimaryInfo& primary, bool is_vouched_for);
   std::optional<MonotonicTime> keep_following();
   void refresh_record();
-  std::string passthrough_conflict() const;
+  std::string obstacle_to_leading() const;
   bool have_members_lost_primary();
   std::optional<MonotonicTime> schedule_candidacy();
   Duration candidacy_delay(const Record& record);

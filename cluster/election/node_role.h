@@ -81,7 +81,7 @@ struct PeerState {
 };
 
 /// Only the election thread calls these methods, with exceptions that may come from any thread at any time:
-/// stop_writes(), newest_epoch(), lineage(), rules(), passthrough_conflict(), disk_health(),
+/// stop_writes(), newest_epoch(), lineage(), rules(), obstacle_to_leading(), disk_health(),
 /// reads_from_primary() and the ask_ methods.
 class NodeRole {
  public:
@@ -106,8 +106,8 @@ class NodeRole {
   virtual std::optional<storage::SyncMode> sync_mode() const = 0;
   /// The node must not be the primary.
   virtual void set_sync_mode(storage::SyncMode mode) = 0;
-  /// An error message if a database that needs a quorum has its WAL open with passthrough; otherwise empty.
-  virtual std::string passthrough_conflict() const { return {}; }
+  /// Why this node must not lead, such as a wrong certificate, with the remedy. Empty if it may.
+  virtual std::string obstacle_to_leading() const { return {}; }
   /// Does no I/O.
   virtual DiskHealth disk_health() const { return {}; }
   /// True if a database waits for disk space, although the disk may have some. Does no I/O. Any thread.

@@ -30,8 +30,7 @@ Finding check_secrets(const Config& config, const Secrets& secrets) {
     if (const auto host = host_missing_from_certificate(config, secrets.own);
         host && tls->check_certificate())
       return {Level::error, "security",
-              "the certificate lacks the advertised host " + *host +
-                  "; issue a certificate that lists this host, or correct --advertise-url"};
+              "the certificate lacks the advertised host " + *host + "; " + kWrongCertificateRemedy};
     return finding_of("security", tls->check_certificate(),
                       "the certificate is valid until " + format_utc(tls->certificate().expires_ms));
   }

@@ -5,6 +5,7 @@
 #include <algorithm>
 
 #include "cluster/election/member_url.h"
+#include "server/config/access_config.h"
 #include "server/config/sync_policy.h"
 
 namespace sluice::server {
@@ -220,7 +221,7 @@ std::vector<Problem> find_problems(const NodeStatus& status, std::int64_t now_ms
     list.add(Severity::error,
              "the node's certificate lacks the advertised host " + *host +
                  ", so other nodes cannot connect to that URL",
-             "issue a certificate that lists this host, or correct --advertise-url");
+             kWrongCertificateRemedy);
   std::vector<Problem> problems = list.take();
   for (Problem& problem : problems) problem.node_id = to_hex(status.node_id.value());
   return problems;

@@ -13,6 +13,7 @@
 #include "server/api/election_rpc.h"
 #include "server/backup/node_backup.h"
 #include "server/client/api_client.h"
+#include "server/config/access_config.h"
 #include "server/roles/role_change.h"
 #include "storage/tree/ordinary_files.h"
 
@@ -198,6 +199,13 @@ Result<void> Elector::prepare_sync_mode(SyncMode mode) {
   if (parts_.config.sync.wait == SyncWait::commit) roles_.mount().allow_wal_passthrough(false);
   std::string obstacle = find_passthrough_conflict(parts_.sync.with_mode(mode));
   return obstacle.empty() ? Result<void>() : make_error(Errc::busy, std::move(obstacle));
+}
+
+std::string Elector::obstacle_to_leading() const {
+  if (const auto host = host_missing_from_certificate(parts_.config, parts_.secrets.credentials()))
+    return fmt::format("{} cannot lead, because its certificate lacks the advertised host {}; {}",
+                       parts_.hostname, *host, kWrongCertificateRemedy);
+  return find_passthrough_conflict(parts_.sync.policy());
 }
 
 // I7: the node does not see a commit that reaches its WAL through passthrough, so it cannot delay it.

@@ -73,9 +73,7 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   unsigned most_copies() const override { return parts_.sync.policy().most_copies(); }
   std::optional<SyncMode> sync_mode() const override { return parts_.sync.cluster_mode(); }
   void set_sync_mode(SyncMode mode) override;
-  std::string passthrough_conflict() const override {
-    return find_passthrough_conflict(parts_.sync.policy());
-  }
+  std::string obstacle_to_leading() const override;
   cluster::DiskHealth disk_health() const override { return disk_.health(); }
   bool waits_for_space() const override;
   Result<cluster::PeerState> ask_state(const cluster::Member& member, MonotonicTime deadline) override;
