@@ -1,10 +1,13 @@
 #include "server/cli/litefs_directory.h"
 
+#include <lz4frame.h>
+
 #include <algorithm>
 #include <array>
 #include <cstdlib>
 #include <filesystem>
 
+#include "base/check.h"
 #include "base/os.h"
 #include "server/cli/import_source.h"
 #include "storage/ltx/checksum.h"
@@ -24,17 +27,61 @@ Result<void> link_file_set(const std::filesystem::path& source, const std::strin
   return {};
 }
 
+Error damaged_ltx_file(const File& file) {
+  return make_error(Errc::corrupt, file.path() + " is damaged; import from another LiteFS node");
+}
+
 /// The fields of an LTX file that have the same place in the version that LiteFS writes and in ours.
 struct LastLtxFile {
   std::string path;
   std::uint32_t page_size = 0;
   Checksum checksum;  ///< of the database after the transaction; 0 if there is no file, or it has none
+  bool is_compressed = false;
+};
+
+/// Reads what follows the header of an LTX file of LiteFS: a page number and a page, again and again, and
+/// then the page number 0. With `data.compress`, all that is one LZ4 frame.
+class LitefsPages {
+ public:
+  LitefsPages(const File& file, bool is_compressed) : file_(file) {
+    LZ4F_dctx* context = nullptr;
+    if (is_compressed) CHECK(LZ4F_isError(LZ4F_createDecompressionContext(&context, LZ4F_VERSION)) == 0);
+    lz4_.reset(context);
+  }
+
+  /// Fills `page`, and returns its number. Returns 0 after the last page.
+  Result<std::uint32_t> next(ByteSpan page) {
+    std::array<std::byte, 4> number{};
+    TRY(read(number));
+    if (!all_zero(number)) TRY(read(page));
+    return load_be<std::uint32_t>(number.data());
+  }
+
+ private:
+  Result<void> read(ByteSpan out) {
+    for (Bytes input(out.size()); !out.empty();) {
+      TRY_ASSIGN(std::size_t consumed, file_.read_at(offset_, lz4_ ? ByteSpan(input) : out));
+      std::size_t produced = lz4_ ? out.size() : consumed;
+      const bool has_failed = lz4_ && LZ4F_isError(LZ4F_decompress(lz4_.get(), out.data(), &produced,
+                                                                   input.data(), &consumed, nullptr)) != 0;
+      if (has_failed || consumed + produced == 0) return damaged_ltx_file(file_);
+      offset_ += consumed;
+      out = out.subspan(produced);
+    }
+    return {};
+  }
+
+  const File& file_;
+  std::unique_ptr<LZ4F_dctx, decltype(&LZ4F_freeDecompressionContext)> lz4_{nullptr,
+                                                                            LZ4F_freeDecompressionContext};
+  std::uint64_t offset_ = ltx::kHeaderSize;
 };
 
 Result<LastLtxFile> read_last_ltx_file(const std::filesystem::path& source) {
   constexpr std::size_t kMaxTxidAt = 17;  // in the name, MIN-MAX.ltx
   constexpr std::size_t kFlagsAt = 4;
   constexpr std::size_t kPageSizeAt = 8;
+  constexpr std::uint32_t kFlagCompressed = 1;
   std::string last;
   std::error_code error;
   for (const auto& entry : std::filesystem::directory_iterator(source / "ltx", error)) {
@@ -53,17 +100,28 @@ Result<LastLtxFile> read_last_ltx_file(const std::filesystem::path& source) {
   const auto page_size = load_be<std::uint32_t>(header.data() + kPageSizeAt);
   if (size >= header.size() + trailer.size()) TRY(file->read_at(size - trailer.size(), trailer));
   const Checksum checksum(ltx::parse_trailer(trailer).post_apply_checksum);
-  const bool has_none = (load_be<std::uint32_t>(header.data() + kFlagsAt) & ltx::kFlagNoChecksum) != 0;
+  const auto flags = load_be<std::uint32_t>(header.data() + kFlagsAt);
+  const bool has_none = (flags & ltx::kFlagNoChecksum) != 0;
   if (!valid_page_size(page_size) || (has_none ? checksum != Checksum{} : checksum < kEmptyChecksum))
-    return make_error(Errc::corrupt, file->path() + " is damaged; import from another LiteFS node");
-  return LastLtxFile{file->path(), page_size, checksum};
+    return damaged_ltx_file(*file);
+  return LastLtxFile{file->path(), page_size, checksum, (flags & kFlagCompressed) != 0};
 }
 
-// A LiteFS replica writes a transaction's pages straight into the database file, without a journal. If it
-// dies meanwhile, the file has half of the transaction and may still pass an integrity check. Only the
-// checksum in the LTX file, which LiteFS stores first, reveals that.
-Result<void> check_against_ltx(const TempFile& copy, const LastLtxFile& last) {
-  if (last.checksum == Checksum{}) return {};
+Result<bool> has_pages_of(const TempFile& copy, const LastLtxFile& last) {
+  TRY_ASSIGN(const auto file, real_file_system().open(last.path, {}));
+  TRY_ASSIGN(const std::uint64_t size, copy.size());
+  LitefsPages pages(*file, last.is_compressed);
+  for (Bytes wanted(last.page_size), found(last.page_size);;) {
+    TRY_ASSIGN(const std::uint64_t pgno, pages.next(wanted));
+    if (pgno == 0) return true;
+    if (pgno * found.size() > size) return false;
+    TRY(copy.read_at((pgno - 1) * found.size(), found));
+    if (found != wanted) return false;
+  }
+}
+
+Result<bool> has_checksum_of(const TempFile& copy, const LastLtxFile& last) {
+  if (last.checksum == Checksum{}) return true;
   TRY_ASSIGN(const std::uint64_t size, copy.size());
   Checksum checksum = kEmptyChecksum;
   Bytes page(last.page_size);
@@ -72,7 +130,18 @@ Result<void> check_against_ltx(const TempFile& copy, const LastLtxFile& last) {
     TRY(copy.read_at(index * page.size(), page));
     checksum = ltx::toggle(checksum, ltx::page_crc(Pgno(index + 1), page));
   }
-  if (checksum == last.checksum) return {};
+  return checksum == last.checksum;
+}
+
+// A LiteFS replica writes a transaction's pages straight into the database file, without a journal. If it
+// dies meanwhile, the file has half of the transaction and may still pass an integrity check. Only the LTX
+// file, which LiteFS stores first, reveals that. Its checksum does not suffice: it is an XOR of CRCs, in
+// which the same change to two pages cancels out.
+Result<void> check_against_ltx(const TempFile& copy, const LastLtxFile& last) {
+  if (last.path.empty()) return {};
+  TRY_ASSIGN(const bool has_pages, has_pages_of(copy, last));
+  TRY_ASSIGN(const bool has_checksum, has_checksum_of(copy, last));
+  if (has_pages && has_checksum) return {};
   return make_error(Errc::corrupt, "its content does not match " + last.path +
                                        ", so LiteFS stopped in the middle of a transaction; start LiteFS on "
                                        "this directory once and stop it again, or import from another node");
