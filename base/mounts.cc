@@ -4,6 +4,7 @@
 #include <fmt/format.h>
 #include <sys/mount.h>
 #include <sys/sysmacros.h>
+#include <unistd.h>
 
 #include <charconv>
 #include <fstream>
@@ -26,6 +27,21 @@ std::string unescape(const std::string& text) {
     }
   }
   return out;
+}
+
+Result<UniqueFd> open_fusectl_file(dev_t device, const char* name, int access) {
+  const std::string file = fmt::format("{}/{}", minor(device), name);
+  UniqueFd found(::open(("/sys/fs/fuse/connections/" + file).c_str(), access | O_CLOEXEC));
+  if (found) return found;
+  // Containers often do not mount fusectl. Use a detached instance, which disappears with its descriptor.
+  const UniqueFd context(::fsopen("fusectl", FSOPEN_CLOEXEC));
+  if (!context || ::fsconfig(context.get(), FSCONFIG_CMD_CREATE, nullptr, nullptr, 0) != 0)
+    return errno_error("open fusectl", errno);
+  const UniqueFd control(::fsmount(context.get(), FSMOUNT_CLOEXEC, 0));
+  if (!control) return errno_error("mount fusectl", errno);
+  found = UniqueFd(::openat(control.get(), file.c_str(), access | O_CLOEXEC));
+  if (!found) return errno_error("open fusectl's " + file, errno);
+  return found;
 }
 
 }  // namespace
@@ -55,18 +71,14 @@ MountEntry mounted_at(const std::string& path) {
 }
 
 Result<UniqueFd> open_fuse_abort_file(dev_t device) {
-  const std::string file = fmt::format("{}/abort", minor(device));
-  UniqueFd found(::open(("/sys/fs/fuse/connections/" + file).c_str(), O_WRONLY | O_CLOEXEC));
-  if (found) return found;
-  // Containers often do not mount fusectl. Use a detached instance, which disappears with its descriptor.
-  const UniqueFd context(::fsopen("fusectl", FSOPEN_CLOEXEC));
-  if (!context || ::fsconfig(context.get(), FSCONFIG_CMD_CREATE, nullptr, nullptr, 0) != 0)
-    return errno_error("open fusectl", errno);
-  const UniqueFd control(::fsmount(context.get(), FSMOUNT_CLOEXEC, 0));
-  if (!control) return errno_error("mount fusectl", errno);
-  found = UniqueFd(::openat(control.get(), file.c_str(), O_WRONLY | O_CLOEXEC));
-  if (!found) return errno_error("open fusectl's " + file, errno);
-  return found;
+  return open_fusectl_file(device, "abort", O_WRONLY);
+}
+
+Result<bool> has_fuse_requests(dev_t device) {
+  TRY_ASSIGN(const UniqueFd file, open_fusectl_file(device, "waiting", O_RDONLY));
+  char first_digit = 0;
+  if (::read(file.get(), &first_digit, 1) != 1) return errno_error("read the number of FUSE requests", errno);
+  return first_digit != '0';
 }
 
 }  // namespace sluice

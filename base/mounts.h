@@ -30,5 +30,7 @@ MountEntry mounted_at(const std::string& path);
 /// Opens a FUSE connection's fusectl abort file. Any process may later write "1" to the descriptor to abort
 /// this connection; it never affects a later connection with the same number.
 Result<UniqueFd> open_fuse_abort_file(dev_t device);
+/// True while the kernel has requests of a FUSE connection that have not ended. Unmounting waits for them.
+Result<bool> has_fuse_requests(dev_t device);
 
 }  // namespace sluice

@@ -10,6 +10,7 @@
 #include <csignal>
 #include <future>
 #include <map>
+#include <thread>
 
 #include "base/confined.h"
 #include "base/csi_volume.h"
@@ -158,6 +159,10 @@ std::string fuse_container(const std::string& volume) {
 }
 
 // The mount keeps its device number from being reused, so the abort cannot hit another pod's connection.
+//
+// The abort cannot end a request that the kernel is copying to or from a process, and that process can delay
+// the copy for ever with a page that never arrives. umount2(2) would wait for the request, and not even
+// SIGKILL would end this process. An aborted connection gets no new requests, so it is safe once it has none.
 Result<void> unmount_fuse(const std::string& volume) {
   const std::vector<MountEntry> mounts = list_mounts();
   if (mounts.empty()) return make_error(Errc::io, "cannot read /proc/self/mountinfo");
@@ -167,7 +172,14 @@ Result<void> unmount_fuse(const std::string& volume) {
   if (mount.type != kSluiceMountType) return {};
   TRY_ASSIGN(const UniqueFd abort_file, open_fuse_abort_file(mount.device));
   if (::write(abort_file.get(), "1", 1) != 1) return errno_error("abort " + mount.path, errno);
-  return detach(mount.path);
+  for (int attempt = 0; attempt < 50; ++attempt) {
+    TRY_ASSIGN(const bool has_requests, has_fuse_requests(mount.device));
+    if (!has_requests) return detach(mount.path);
+    std::this_thread::sleep_for(std::chrono::milliseconds(10));
+  }
+  return make_error(Errc::busy, "cannot unmount " + mount.path +
+                                    " yet, because a process holds one of its requests; if this lasts, "
+                                    "delete the pods that share a volume with this pod");
 }
 
 }  // namespace sluice::csi

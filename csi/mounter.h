@@ -31,7 +31,8 @@ Result<FuseConnection> mount_fuse(const std::string& volume, const ucred& server
                                   const std::string& container);
 /// Returns the container that mount_fuse() was given, or "" if the volume has no FUSE mount.
 std::string fuse_container(const std::string& volume);
-/// Aborts the connection and detaches the mount, if there is one.
+/// Aborts the connection and detaches the mount, if there is one. Errc::busy: a process keeps one of the
+/// connection's requests from ending, so the mount stays until a later call.
 Result<void> unmount_fuse(const std::string& volume);
 
 }  // namespace sluice::csi

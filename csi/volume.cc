@@ -1,5 +1,6 @@
 #include "csi/volume.h"
 
+#include <csignal>
 #include <thread>
 
 #include "base/descriptor_passing.h"
@@ -22,10 +23,21 @@ bool has_peer_exited(int connection) {
 
 }  // namespace
 
-std::shared_ptr<Volume> Volume::start(std::string path, UniqueFd listener) {
+std::shared_ptr<Volume> Volume::start(std::string path, UniqueFd listener) noexcept {
+  (void)::signal(SIGURG, [](int) {});  // only a signal with a handler ends a lingering close
   std::shared_ptr<Volume> volume(new Volume(std::move(path), listener.get()));
-  std::thread([volume, owned = std::move(listener)] { volume->serve_requests(); }).detach();
-  std::thread([volume] { volume->watch_container(); }).detach();
+  std::thread server([volume, owned = std::move(listener)]() mutable {
+    ::pthread_setname_np(::pthread_self(), "csi-volume");
+    volume->serve_requests();
+    owned.reset();
+    volume->is_listener_closed_ = true;
+  });
+  std::thread([volume, server = std::move(server)]() mutable {
+    volume->watch_container();
+    for (; !volume->is_listener_closed_; std::this_thread::sleep_for(std::chrono::milliseconds(100)))
+      ::pthread_kill(server.native_handle(), SIGURG);
+    server.join();
+  }).detach();
   return volume;
 }
 

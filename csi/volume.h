@@ -1,5 +1,6 @@
 #pragma once
 
+#include <atomic>
 #include <memory>
 #include <string>
 
@@ -12,12 +13,13 @@ namespace sluice::csi {
 /// container ends. Thread-safe.
 ///
 /// A pod may be able to block the two threads of its volume. For example, closing a connection also closes
-/// the descriptors that the pod has sent, such as a lingering TCP socket. The threads hold no lock then, and
-/// no other thread waits for them.
+/// the descriptors that the pod has sent, such as a lingering TCP socket. The threads then hold no lock that
+/// another volume needs. stop() interrupts them, so that deleted pods cannot use up the plugin's threads.
 class Volume {
  public:
-  /// `listener` comes from mount_socket(). The threads keep the object alive until stop().
-  static std::shared_ptr<Volume> start(std::string path, UniqueFd listener);
+  /// `listener` comes from mount_socket(). The threads keep the object alive until stop(). Ends the process
+  /// if it cannot start them; the next one resumes the volumes.
+  static std::shared_ptr<Volume> start(std::string path, UniqueFd listener) noexcept;
   /// When this returns, the object changes no more mounts.
   void stop() EXCLUDES(mutex_);
 
@@ -35,6 +37,7 @@ class Volume {
 
   const std::string path_;
   const int listener_;  ///< the thread of serve_requests() closes it after stop()
+  std::atomic<bool> is_listener_closed_{false};
   Mutex mutex_;
   CondVar stopping_;
   bool stopped_ GUARDED_BY(mutex_) = false;

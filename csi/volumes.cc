@@ -35,24 +35,43 @@ void Volumes::resume() {
   }
 }
 
+Result<void> Volumes::run_alone(const std::string& path, FunctionRef<Result<void>()> change) {
+  if (MutexLock lock(mutex_); !running_.insert(path).second)
+    return make_error(Errc::busy, "an earlier call for " + path + " is still running; try again");
+  Result<void> outcome = change();
+  MutexLock lock(mutex_);
+  running_.erase(path);
+  return outcome;
+}
+
+// No pod can delay these steps, because they touch no FUSE mount and no running Volume.
 Result<void> Volumes::publish(const std::string& path) {
   constexpr int kMaxPerPod = 4;  // Kubernetes does not limit inline volumes
   TRY_ASSIGN(const std::string pod, pod_of(path));
-  MutexLock lock(mutex_);
-  if (volumes_.contains(path)) return {};
-  if (std::ranges::count_if(volumes_, [&](const auto& v) { return v.first.starts_with(pod); }) >= kMaxPerPod)
-    return make_error(Errc::too_large, fmt::format("a pod can have at most {} Sluice volumes", kMaxPerPod));
-  TRY(mount_volume(path));
-  TRY_ASSIGN(UniqueFd listener, mount_socket(path, scratch_));
-  volumes_.emplace(path, Volume::start(path, std::move(listener)));
-  return {};
+  return run_alone(path, [&]() -> Result<void> {
+    MutexLock lock(mutex_);
+    if (volumes_.contains(path)) return {};
+    if (std::ranges::count_if(volumes_, [&](const auto& v) { return v.first.starts_with(pod); }) >=
+        kMaxPerPod)
+      return make_error(Errc::too_large, fmt::format("a pod can have at most {} Sluice volumes", kMaxPerPod));
+    TRY(mount_volume(path));
+    TRY_ASSIGN(UniqueFd listener, mount_socket(path, scratch_));
+    volumes_.emplace(path, Volume::start(path, std::move(listener)));
+    return {};
+  });
 }
 
 Result<void> Volumes::unpublish(const std::string& path) {
   TRY(pod_of(path));
-  MutexLock lock(mutex_);
-  if (const auto entry = volumes_.extract(path)) entry.mapped()->stop();
-  return unmount_volume(path);
+  return run_alone(path, [&] {
+    std::shared_ptr<Volume> volume;
+    {
+      MutexLock lock(mutex_);
+      if (const auto entry = volumes_.extract(path)) volume = entry.mapped();
+    }
+    if (volume != nullptr) volume->stop();
+    return unmount_volume(path);
+  });
 }
 
 }  // namespace sluice::csi

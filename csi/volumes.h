@@ -2,14 +2,19 @@
 
 #include <map>
 #include <memory>
+#include <set>
 #include <string>
 
+#include "base/function_ref.h"
 #include "csi/volume.h"
 
 namespace sluice::csi {
 
 /// The volumes of one machine, by their target paths. The mount table is their only lasting record.
 /// Thread-safe. Errc::invalid_argument: the path is not in a pod's directory, or contains a symbolic link.
+///
+/// A pod can delay the calls for its own volume, so they hold no lock that another volume needs. Each takes
+/// one thread at most: Errc::busy means that an earlier call for that volume is still running.
 class Volumes {
  public:
   /// `pods` is the canonical path of the kubelet's directory of that name. `scratch`: see mount_socket().
@@ -23,6 +28,8 @@ class Volumes {
   Result<void> unpublish(const std::string& path) EXCLUDES(mutex_);
 
  private:
+  /// Runs `change` as the only call for the volume.
+  Result<void> run_alone(const std::string& path, FunctionRef<Result<void>()> change) EXCLUDES(mutex_);
   /// Returns the start of `path` that names its pod.
   Result<std::string> pod_of(const std::string& path) const;
 
@@ -30,6 +37,7 @@ class Volumes {
   const int scratch_;
   Mutex mutex_;
   std::map<std::string, std::shared_ptr<Volume>> volumes_ GUARDED_BY(mutex_);
+  std::set<std::string> running_ GUARDED_BY(mutex_);  ///< the paths with a call
 };
 
 }  // namespace sluice::csi

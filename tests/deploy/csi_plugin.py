@@ -74,5 +74,12 @@ class Plugin:
     def unpublish(self, target):
         return self.call("Node/NodeUnpublishVolume", field(1, "id") + field(2, target))
 
+    def volume_threads(self):
+        names = []
+        for task in Path(f"/proc/{self.process.pid}/task").iterdir():
+            with contextlib.suppress(OSError):
+                names.append((task / "comm").read_text().strip())
+        return names.count("csi-volume")
+
     def mounts(self):
         return [line for line in Path("/proc/self/mounts").read_text().splitlines() if f" {self.root}/" in line]

@@ -22,7 +22,7 @@ from users import ROOT, USER
 BINARY = "/var/lib/sluice"  # the pods' user may be unable to enter the build directory
 
 POD_LIBRARY = """
-import os, socket, struct, sys, threading, time
+import mmap, os, socket, struct, sys, threading, time
 def connect():
     connection = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     connection.connect("mount.sock")
@@ -36,6 +36,24 @@ def deadlock():
     os.write(device, struct.pack("=Ii8sII56x", 80, 0, os.read(device, 1 << 20)[8:16], 7, 31))
     threading.Thread(target=os.stat, args=["databases/file"], daemon=True).start()
     os.read(device, 1 << 20)
+def page_that_never_arrives():
+    "Mounts a file system with one file, and maps it. Prints a line when the kernel asks for the page."
+    device = ask()
+    def attributes(node):
+        return struct.pack("=QQ44xII20x", node, 1 << 20, 0o40777 if node == 1 else 0o100666, 1)
+    def serve():
+        INIT, LOOKUP, GETATTR, OPEN, READ = 26, 1, 3, 14, 15
+        while True:
+            opcode, unique, node = struct.unpack_from("=4xIQQ", os.read(device, 1 << 20))
+            body = {INIT: struct.pack("=II56x", 7, 31), LOOKUP: struct.pack("=Q8xQQ8x", 2, 600, 600) + attributes(2),
+                    GETATTR: struct.pack("=Q8x", 600) + attributes(node), OPEN: bytes(16)}.get(opcode, b"")
+            if opcode == READ:
+                return print("stalled")
+            os.write(device, struct.pack("=IiQ", 16 + len(body), 0 if body else -38, unique) + body)
+    if os.fork() == 0:
+        serve()
+        time.sleep(120)
+    return mmap.mmap(os.open("databases/file", os.O_RDONLY), 1 << 20, mmap.MAP_PRIVATE)
 """
 
 
@@ -178,9 +196,38 @@ class HostilePods(PluginCase):
                 if number == 7:
                     print("floods")""")
         self.assertEqual(answer, "floods")
-        self.mount(self.volume("other"))
+        other = self.volume("other")
+        self.mount(other)
         self.assertLess(len(os.listdir(f"/proc/{self.plugin.process.pid}/fd")), 40)
-        self.assertEqual(self.plugin.unpublish(volume), "OK")
+        self.assertEqual(self.plugin.volume_threads(), 2)
+        self.assertEqual([self.plugin.unpublish(one) for one in (volume, other)], ["OK"] * 2)
+        wait_until(lambda: not self.plugin.volume_threads(), 30, "the threads of the volumes end")
+
+    def test_request_that_cannot_end_delays_only_its_own_volume(self):
+        """One pod gives its connection to another one, which reads a request into a page that never arrives."""
+        given, kept = self.volume("giver"), self.volume("keeper")
+        address = f"\0{self.root}"
+        giver, _ = self.pod(given, f"""
+            device = ask()
+            server = socket.create_server({address!r}, family=socket.AF_UNIX)
+            print("listens")
+            socket.send_fds(server.accept()[0], [b"x"], [device])""")
+        keeper, answer = self.pod(kept, f"""
+            link = socket.socket(socket.AF_UNIX)
+            link.connect({address!r})
+            os.readv(socket.recv_fds(link, 1, 1)[1][0], [page_that_never_arrives()])""")
+        self.assertEqual(answer, "stalled")
+        signal_container(giver)
+        with concurrent.futures.ThreadPoolExecutor(8) as pool:
+            removals = [pool.submit(self.plugin.unpublish, given) for _ in range(8)]
+            other = self.volume("other")
+            self.mount(other)
+            self.assertEqual(self.plugin.unpublish(other), "OK")
+            self.assertEqual({removal.result() for removal in removals}, {"UNAVAILABLE"})
+        self.plugin.kill()  # a thread that waits in umount2() would keep the process from ending
+        self.plugin.start()
+        signal_container(keeper)
+        wait_until(lambda: self.plugin.unpublish(given) == "OK", 30, "the volume is removed")
 
     def test_volumes_of_a_pod_are_limited(self):
         self.assertEqual([self.plugin.publish(self.plugin.target("pod", name)) for name in "abcde"], ["OK"] * 4 + ["INVALID_ARGUMENT"])
