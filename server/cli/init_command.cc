@@ -26,6 +26,7 @@ struct InitArguments {
   std::string proxy_target;
   std::vector<std::string> application;
   bool force = false;
+  const CLI::App* command = nullptr;
 };
 
 struct NodeFiles {
@@ -60,6 +61,8 @@ Result<std::string> node_config(const InitArguments& a, const std::string& host)
   const std::optional<Owner> owner = parse_owner(a.owner);
   if (!owner)
     return make_error(Errc::invalid_argument, "--owner must be a numeric UID:GID, such as 1000:1000");
+  if (!a.proxy_target.empty() && net::parse_host_port(a.proxy_target).has_error())
+    return make_error(Errc::invalid_argument, "--proxy-target must be HOST:PORT, such as 127.0.0.1:8000");
   std::vector<std::string> members;
   std::ranges::transform(a.hosts, std::back_inserter(members), member_url);
   std::string text = fmt::format(
@@ -96,8 +99,21 @@ backup:
   MountArguments mount;
   mount.config_file = "sluice.yml";
   mount.config_text = text;
-  TRY(make_config(std::move(mount)));
-  return text;
+  const Result<Config> config = make_config(std::move(mount));
+  if (config.has_value()) return text;
+  return make_error(Errc::invalid_argument, boost::replace_all_copy(config.error().message, "\n", "; "));
+}
+
+/// Without `--`, the words of the application's command would become hosts.
+Result<void> check_hosts_are_adjacent(const InitArguments& a) {
+  const auto is_host = [](const CLI::Option* option) { return option->get_name() == "HOST"; };
+  const auto& order = a.command->parse_order();
+  const auto first = std::ranges::find_if(order, is_host);
+  const auto adjacent = static_cast<std::size_t>(std::find_if_not(first, order.end(), is_host) - first);
+  if (adjacent >= a.hosts.size()) return {};
+  return make_error(Errc::invalid_argument, "'" + a.hosts[adjacent] +
+                                                "' is apart from the other hosts; list the hosts together, "
+                                                "and put `--` before the application's command");
 }
 
 Result<void> check_hosts(const std::vector<std::string>& hosts) {
@@ -170,6 +186,7 @@ Result<void> write_node_files(const NodeFiles& node, const std::string& authorit
 
 Result<void> init_cluster(const InitArguments& a) {
   // Everything is checked before the first write.
+  TRY(check_hosts_are_adjacent(a));
   TRY(check_hosts(a.hosts));
   const std::string key_path = a.directory + "/backup.key";
   TRY_ASSIGN(const auto found, read_authority(a.directory + "/ca"));
@@ -218,6 +235,7 @@ void add_init_command(CLI::App& app, std::vector<std::string> application, Comma
       app.add_subcommand("init", "Write the files for a cluster with TLS, failover and an encrypted backup");
   auto a = std::make_shared<InitArguments>();
   a->application = std::move(application);
+  a->command = init;
   init->add_option("DIR", a->directory, "a new directory, for the cluster's keys and each node's files")
       ->required();
   init->add_option("HOST", a->hosts, "the names or IP addresses at which the nodes reach each other")

@@ -47,6 +47,8 @@ class Init(ClusterCase):
         self.assertIn("must be a bucket", self.init("a", backup="file:///backup", code=1))
         self.assertIn("numeric", self.init("a", owner="www-data", code=1))
         self.assertIn("another port", self.init("a", extra=["--proxy-target", "127.0.0.1:8080"], code=1))
+        self.assertRegex(self.init("a", extra=["--proxy-target", "8000"], code=1), r"^sluice: --proxy-target must be HOST:PORT[^\\]*$")
+        self.assertRegex(self.init("a", "b", extra=["python3", "app.py"], code=1), "'python3' .* `--` before")
         self.assertEqual(os.listdir(self.root), [])
 
     def test_application_gets_its_arguments_and_its_user(self):
