@@ -547,7 +547,8 @@ std::optional<std::string> ReplicaSession::why_read_only(const std::string& name
     return "this node's credential has the role replica; writing needs the role member";
   if (context_.options.forwarding == nullptr || pull_)
     return context_.options.hostname + " is a replica; only nodes that connect to the primary can write";
-  if (const auto valid = storage::check_database_name(name); valid.has_error()) return valid.error().message;
+  // The frames for databases have a shorter limit for their names.
+  if (!storage::is_path_in_mount(name)) return "it is not a clean relative path";
   if (!hello_.databases.matches(name)) return "this node's --databases does not select it";
   return std::nullopt;
 }

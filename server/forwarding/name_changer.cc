@@ -252,8 +252,8 @@ class NameChanger {
 replication::NameReply change_name(const storage::ForwardedWriterParts& parts,
                                    const storage::ManifestRecorder& recorder, const NameRequest& request) {
   const bool renames = request.operation == NameRequest::Operation::rename;
-  if (storage::check_database_name(request.path).has_error() ||
-      (has_two_names(request) && storage::check_database_name(request.new_path).has_error()))
+  if (!storage::is_path_in_mount(request.path) ||
+      (has_two_names(request) && !storage::is_path_in_mount(request.new_path)))
     return {request.serial, EINVAL};
   // The nodes have different `--local` patterns.
   if (storage::is_local(parts.store, request.path) ||

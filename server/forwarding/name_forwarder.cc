@@ -110,6 +110,7 @@ int NameForwarder::forward(const fuse::NameChange& change) {
   // The node needs these files and removes them with their database. `rm -r` may reach them first.
   if (change.kind == ChangeKind::unlink && is_side_file(change.path)) return 0;
   if (change.kind == ChangeKind::symlink && is_side_file(change.path)) return EROFS;
+  if (std::max(change.path.size(), change.new_path.size()) > storage::kMaxManifestPath) return ENAMETOOLONG;
   if ((change.rename_flags & ~static_cast<unsigned>(RENAME_NOREPLACE)) != 0) return EINVAL;
   if (change.kind == ChangeKind::rmdir && has_local_files(change.path)) return ENOTEMPTY;
   if (change.kind == ChangeKind::rename && has_local_files(change.path)) {

@@ -30,14 +30,10 @@ bool is_path_text(const std::string& text) {
 }
 
 bool is_valid_entry(const std::string& path, const ManifestEntry& entry) {
-  if (!is_path_text(path) || !is_path_text(entry.target)) return false;
+  if (!is_path_text(entry.target)) return false;
   if ((entry.mode & ~replicated_mode_bits(entry.type)) != 0) return false;
   if (entry.target.empty() == (entry.type == EntryType::symlink)) return false;
-  if (path.empty()) return entry.type == EntryType::directory;
-  const std::string delimited = "/" + path + "/";
-  for (const char* component : {"//", "/./", "/../"})
-    if (delimited.find(component) != std::string::npos) return false;
-  return true;
+  return path.empty() ? entry.type == EntryType::directory : is_path_in_mount(path);
 }
 
 Result<void> decode_entry(ByteView& input, ManifestUpdate& update) {
@@ -186,6 +182,13 @@ Result<ManifestUpdate> decode_manifest_update(ByteView& input) {
   if (update.complete && !update.entries.contains("")) return bad_update("lacks the root");
   input = rest.subspan(kUpdateTrailer);
   return update;
+}
+
+bool is_path_in_mount(const std::string& path) {
+  const std::string delimited = "/" + path + "/";
+  for (const char* component : {"//", "/./", "/../"})
+    if (delimited.find(component) != std::string::npos) return false;
+  return is_path_text(path);
 }
 
 std::string manifest_parent(const std::string& path) {

@@ -131,6 +131,8 @@ Bytes encode_manifest_update(const ManifestUpdate& update);
 /// truncated or damaged, or has an invalid entry, such as a path that leaves the mount.
 Result<ManifestUpdate> decode_manifest_update(ByteView& input);
 
+/// True for a relative path of 1 to kMaxManifestPath bytes without empty, "." or ".." components.
+bool is_path_in_mount(const std::string& path);
 /// The directory that contains `path`. The root is its own parent.
 std::string manifest_parent(const std::string& path);
 
