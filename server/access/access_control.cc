@@ -95,8 +95,11 @@ AccessControl::Decision AccessControl::identify_by_secret(const net::ServerReque
     return unauthorized(
         "the authority of the client's certificate has been removed; issue a new certificate");
   const bool has_tokens = secrets_.files().has_tokens();
+  // Without WWW-Authenticate, because no token would help. The status page then asks for none.
   if (!certificate && (is_between_nodes || !has_tokens))
-    return unauthorized("the client sent no certificate; set --tls-cert and --tls-key");
+    return net::error_response(401, "unauthorized",
+                               "the client sent no certificate; set --tls-cert and --tls-key, or import one "
+                               "into the browser (docs/guides/monitoring.md, \"The status page\")");
   if (!certificate || (has_tokens && !request.authorization.empty()))
     return identify_by_token(request.authorization, *secrets);
   return identify_by_certificate(*certificate, *secrets);

@@ -145,7 +145,7 @@ async function refresh() {
   try {
     const response = await fetch("v1/cluster", {headers: token ? {Authorization: `Bearer ${token}`} : {}, signal: AbortSignal.timeout(15000)});
     body = await response.json();
-    needsToken = response.status === 401 || (response.status === 403 && token !== null);
+    needsToken = response.headers.has("WWW-Authenticate") || (response.status === 403 && token !== null);
     if (response.ok) show(body);
     else failure = body.message;
   } catch (error) {
