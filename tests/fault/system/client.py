@@ -29,7 +29,8 @@ class Client:
         self.forwards = "forward" in settings["features"]
         self.has_quorum = "waiting_commits" in settings["features"]
         self.holds_responses = "response" in settings["features"]
-        self.may_lose_power = settings["may_lose_power"]  # in this round
+        # As in a plain directory, a close makes no file durable, unless it waits for the quorum.
+        self.may_lose_closed_files = settings["may_lose_power"] and "waiting_commits" not in settings["features"]
         self.api = settings["api"]  # (host, port)
         self.hosts = settings["hosts"]  # of all machines
         self.tls = tls_context(settings["certificates"], "node") if settings["certificates"] else None

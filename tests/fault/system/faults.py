@@ -19,7 +19,7 @@ from cluster import LEASE_SECONDS
 from cluster_nodes import PORT
 from nodes import PATIENCE, TestFailure, is_mounted, user_prefix, wait_until
 from oracle import STALL_SECONDS, Loss, fail_if_any
-from workloads import WORKLOADS, Bank, Large, Names, Rollback
+from workloads import WORKLOADS, Bank, Large, Names, Rollback, Uploads
 
 READER = 4003  # a user who runs no workload
 SILENT_OUTAGE_SECONDS = 20
@@ -661,6 +661,18 @@ def cut_power_of_replica(injector):
 @fault(Impact.DISK_LOSS, 2)
 def cut_power_of_all(injector):
     cut_power(injector, injector.available())
+
+
+@fault(Impact.DISK_LOSS, 2, needs={"forward"}, alone=True)
+def cut_power_after_uploads(injector):
+    """Every member writes a file and commits its row, and then all machines lose power."""
+    if Uploads not in injector.system.round.workloads:
+        raise NotApplicable
+    injector.speed_up()
+    injector.system.end_clients()
+    for machine in injector.cluster.members:
+        injector.commit(machine, workload=Uploads)
+    cut_power(injector, injector.cluster.machines)
 
 
 @fault(Impact.NONE, alone=True)

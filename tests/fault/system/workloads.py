@@ -513,7 +513,7 @@ class Uploads(Bank):
         try:
             with open(path + ".tmp", "wb") as file:
                 file.write(content)
-                if self.client.may_lose_power:  # as in a plain directory, close does not make a file durable
+                if self.client.may_lose_closed_files:
                     file.flush()
                     os.fsync(file.fileno())
             os.rename(path + ".tmp", path)
@@ -612,12 +612,11 @@ class Appends(Workload):
             self.close()
 
     def confirm(self, call, descriptor, is_durable=False):
-        """As in a plain directory, a close promises nothing about a power failure."""
         try:
             call(descriptor)
         except OSError:
             return False
-        if is_durable or not self.client.may_lose_power:
+        if is_durable or not self.client.may_lose_closed_files:
             self.note("ack", log=self.log, count=self.count)
         return True
 

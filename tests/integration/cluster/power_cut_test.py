@@ -1,4 +1,5 @@
-"""A power cut of the primary undoes no commit that it has sent, and leaves no part of an open transaction (I2, decision 0007)."""
+"""A power cut of the primary undoes no commit that it has sent, and leaves no part of an open transaction (I2, decision 0007).
+A power cut of any node destroys no copy of an ordinary file (I5)."""
 
 import contextlib
 import glob
@@ -7,7 +8,8 @@ import pathlib
 import subprocess
 import unittest
 
-from cases import ClusterCase, as_root, connect, count, fill, wait_same_position, wait_until
+from cases import FORWARD, ClusterCase, as_root, connect, count, fill, wait_same_position, wait_until
+from files_test import FilesCase, discarded, read, shell, wait_content, wait_same_tree, write
 from loop_disk import LoopDisk
 from volume_test import SHORT_LOG
 
@@ -132,6 +134,138 @@ class PowerCut(ClusterCase):
             pathlib.Path(f"{self.primary.data}/fs/a.db-journal").write_bytes(journal)
             os.chmod(f"{self.primary.data}/fs/a.db-journal", 0o666)
         self.assert_restarts_with("a.db", 1)
+
+
+class FilesOnDisk(FilesCase):
+    def node_on_disk(self, name, primary=None, extra=()):
+        """Returns a running node with its own ext4 file system."""
+        data = os.path.join(self.root, name + "-data")
+        with as_root():
+            os.mkdir(data)
+            disk = LoopDisk(data + ".img", data, 64)
+            self.addCleanup(as_root()(disk.close))
+            disk.format()
+        node = self.node(name, primary, extra)
+        node.disk = disk
+        node.wait_ready()
+        return node
+
+    @as_root()
+    def cut_power(self, node):
+        node.disk.fail()
+        node.kill()
+        node.detach_dead()
+        node.disk.unmount()
+        node.disk.mount()
+        os.unlink(f"{node.data}/lock")  # it has the boot ID, so the node will assume a reboot
+
+    @staticmethod
+    @as_root()
+    def on_disk(node, name):
+        return read(f"{node.data}/fs/{name}")
+
+    def test_replica_acknowledges_its_own_writers_file_only_from_its_disk(self):
+        primary = self.node("primary", extra=[*FORWARD, "--sync", "2"])
+        replica = self.node_on_disk("replica", primary, FORWARD)
+        write(replica.path("upload"), b"photo" * 4000)
+        write(replica.path("upload"), b"!", "ab")
+        self.cut_power(replica)
+        self.assertEqual(self.on_disk(replica, "upload"), b"photo" * 4000 + b"!")
+
+    def test_commit_after_a_crash_syncs_the_files_of_the_previous_process(self):
+        node = self.node_on_disk("primary")
+        self.create([node])
+        node.position("app.db")
+        write(node.path("upload"), b"photo")
+        node.wait_worker(after=node.kill_worker())
+        with contextlib.closing(connect(node.path("app.db"))) as db:
+            fill(db, 1, start=100)
+        node.position("app.db")
+        replica = self.node("replica", node)
+        wait_same_position(node, replica, "app.db")  # I2: the commit is durable
+        self.cut_power(node)
+        self.assertEqual(self.on_disk(node, "upload"), b"photo")
+
+    def test_single_server_keeps_what_its_application_has_synced(self):
+        node = self.node_on_disk("primary")
+        shell(node, "echo old >overwritten; echo old >replaced; sync overwritten replaced")
+        with contextlib.suppress(OSError), open(node.path("overwritten"), "r+b", 0) as file:
+            file.write(b"new")
+            os.fsync(file.fileno())
+            shell(node, "echo new >temporary; sync temporary; mv temporary replaced")
+            with as_root():  # the rename reaches the disk, but its entry in the manifest does not
+                subprocess.run(["sync", node.data + "/fs"], check=True, timeout=60)
+            self.cut_power(node)
+        node.start()
+        replica = self.node("replica", node)
+        for name in ("overwritten", "replaced"):
+            wait_content(replica, name, b"new\n")
+        self.assertEqual(self.problems(node), {})
+
+
+class DamagedFiles(FilesCase):
+    """A missing lock file makes a node assume a reboot."""
+
+    @as_root()
+    def damage(self, node, contents):
+        node.kill()
+        node.detach_dead()
+        os.unlink(f"{node.data}/lock")
+        for name, content in contents.items():
+            write(f"{node.data}/fs/{name}", content)
+
+    def test_static_primary_reports_the_file_and_publishes_nothing(self):
+        primary, replica = self.pair()
+        shell(primary, "for name in emptied torn grown hidden; do echo good >$name; done")
+        wait_same_tree(primary, replica)
+        self.damage(primary, {"emptied": b"", "torn": b"go\0\0\0", "grown": b"good\nmore", "hidden": bytes(5)})
+        with as_root():  # only its place after the manifest's last sync makes this file suspect
+            os.utime(f"{primary.data}/fs/hidden", ns=(0, os.stat(replica.path("hidden")).st_mtime_ns))
+        for _ in range(2):
+            primary.start()
+            self.assertCountEqual(self.problems(primary), ["emptied", "torn", "hidden"])
+            wait_content(replica, "grown", b"good\nmore")
+            primary.stop()
+        primary.start()
+        self.assertEqual(([read(replica.path(name)) for name in ("emptied", "torn", "hidden")], discarded(replica)), ([b"good\n"] * 3, {}))
+        shell(primary, f"cp {replica.path('emptied')} {replica.path('hidden')} .; touch torn")
+        wait_same_tree(primary, replica)
+        self.assertEqual((self.problems(primary), discarded(replica)), ({}, {"torn": b"good\n"}))
+
+    def test_change_after_a_clean_stop_is_a_new_version_despite_a_reboot(self):
+        primary, replica = self.pair()
+        write(primary.path("file"), b"old")
+        primary.stop()
+        self.damage(primary, {"file": b"new"})
+        primary.start()
+        wait_content(replica, "file", b"new")
+        self.assertEqual(self.problems(primary), {})
+
+    def test_every_node_gets_each_file_from_the_one_that_still_has_it(self):
+        """Two members hold an election. The winner needs the other one's file, and reports that of the late member."""
+        nodes = self.elected_trio("--sync", "quorum", "--lease-ttl", "3s")
+        wait_until(lambda: len(nodes[0].status()["election"]["members"]) == 3, 30, "all nodes are members")
+        for node in nodes:
+            write(node.path(node.name), b"good")
+        wait_same_tree(nodes[2], *nodes[:2])
+        for node in nodes:
+            node.suspend()
+        for node in nodes:
+            self.damage(node, {other.name: b"" for other in nodes if other is not node})
+        late, *early = nodes
+        for node in early:
+            node.start()
+        for node in early:
+            node.wait_ready()
+            self.assertEqual(([read(node.path(other.name)) for other in early], list(self.problems(node))), ([b"good"] * 2, [late.name]))
+        late.start()
+        late.wait_ready()
+        late.promote()
+        wait_same_tree(late, *early)
+        for node in nodes:
+            node.wait_ready()
+            self.assertEqual([read(node.path(other.name)) for other in nodes], [b"good"] * 3, node.name)
+            self.assertEqual((self.problems(node), discarded(node)), ({}, {}))
 
 
 if __name__ == "__main__":
