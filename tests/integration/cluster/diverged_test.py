@@ -1,12 +1,16 @@
 """Tests a former primary that rejoins with unreplicated commits, and the effect of promises on
 replication."""
 
+import contextlib
+import json
 import os
+import shutil
 import subprocess
 import sys
 import unittest
 
-from cases import ClusterCase, connect, count, fill, integrity, wait_same_position
+from cases import ClusterCase, connect, count, fill, integrity, wait_same_position, wait_until
+from files_test import FilesCase, read, wait_same_tree, write
 
 
 class Diverged(ClusterCase):
@@ -177,6 +181,116 @@ class Waiting:
         if self.process.poll() is None:
             self.process.kill()
         self.process.communicate()
+
+
+LOAD = """
+import itertools, os, sqlite3, sys
+mount, name, mode = sys.argv[1:]
+os.chdir(mount)
+log = open(f"{name}-{mode}.log", "ab", 0)
+db = sqlite3.connect(mode + ".db", isolation_level=None, timeout=60)
+try:
+    for number in itertools.count():
+        with open(f"{name}-{mode}.tmp", "wb") as file:
+            file.write(os.urandom(5000))
+        os.rename(f"{name}-{mode}.tmp", f"{name}-{mode}-{number}")
+        db.execute("INSERT INTO t(text) VALUES(?)", [name])
+        log.write(b"line")
+        if number == 2:
+            print("running")
+except (OSError, sqlite3.Error):
+    os._exit(0)
+"""
+
+
+class QuorumFailover(FilesCase):
+    """The status warns of lost+found only if a write has succeeded for its client and is lost."""
+
+    def start_cluster(self):
+        self.old, *self.others = self.elected_trio("--sync", "quorum", "--sync-timeout", "60s", "--lease-ttl", "4s")
+        wait_until(lambda: len(self.old.status()["election"]["members"]) == 3, 30, "all nodes are members")
+
+    def fail_over(self, force=False):
+        """The other members have been killed. They elect a primary without the old one, which then returns."""
+        self.old.kill()
+        self.old.detach_dead()
+        for node in self.others:
+            node.start()
+        if force:
+            wait_until(lambda: self.others[0].request("POST", "/v1/promote?force=1")[0] == 200, 60, self.others[0].log_tail)
+        new = wait_until(lambda: next((node for node in self.others if node.is_primary()), None), 60, "another node leads")
+        new.wait_ready()
+        self.old.start()
+        self.old.wait_ready()
+        wait_same_tree(new, self.old)
+
+    def warnings(self):
+        problems = json.loads(self.old.get("/v1/cluster")[1])["problems"]
+        return sorted(problem["message"].split(":")[0] for problem in problems if "lost+found" in problem["message"])
+
+    def test_unfinished_writes_leave_no_warning_but_a_copy_does(self):
+        self.start_cluster()
+        names = {"wal.db": "wal", "delete.db": "delete", "copied.db": "delete"}
+        for name, mode in names.items():
+            self.create([self.old, *self.others], mode, name)
+        source = self.database_file("source.db", rows=7)
+        clients = {name: self.connection_process(self.old.path(name)) for name in ("wal.db", "delete.db")}
+        before = self.txids()
+        with contextlib.suppress(OSError), open(self.old.path("upload"), "wb", 0) as upload:
+            for node in self.others:
+                node.kill()
+            upload.write(b"never closed")
+            for client in clients.values():
+                client.send("DELETE FROM t")
+            shutil.copyfile(source, self.old.path("copied.db"))
+            wait_until(lambda: all(self.txids()[name] != before[name] for name in names), 30, "the old primary logs the changes")
+            self.old.kill()
+            for client in clients.values():
+                client.kill()
+        self.fail_over()
+        self.assertEqual([count(self.old.path(name)) for name in names], [100] * 3)
+        self.assertFalse(read(self.old.path("upload")))
+        self.assertEqual(self.warnings(), ["copied.db"])
+        self.assertEqual(self.sluice("diverged", "list", "--url", self.old.url)[0].count("never acknowledged"), 2)
+        self.assertIn("unacknowledged", self.old.list_data("lost+found"))
+
+    def txids(self):
+        return {entry["name"]: entry["txid"] for entry in self.old.status()["databases"]}
+
+    def test_failovers_under_load_leave_no_warning(self):
+        self.start_cluster()
+        nodes = [self.old, *self.others]
+        for mode in ("wal", "delete"):
+            self.create(nodes, mode, mode + ".db")
+        for number in range(6):
+            writers = [subprocess.Popen([sys.executable, "-Iuc", LOAD, node.mount, f"{node.name}-{number}", mode], stdout=subprocess.PIPE)
+                       for node in nodes for mode in ("wal", "delete")]
+            for writer in writers:
+                self.addCleanup(writer.communicate)
+                self.addCleanup(writer.kill)
+            for writer in writers:
+                self.assertTrue(writer.stdout.readline())
+            primary = next(node for node in nodes if node.is_primary())
+            primary.kill()
+            wait_until(lambda: any(node.is_primary() for node in nodes if node.alive()), 60, "another node leads")
+            for writer in writers:
+                writer.kill()
+                writer.wait(60)
+            primary.start()
+            for node in nodes:
+                node.wait_ready()
+        self.assertEqual(self.warnings(), [])
+
+    def test_forced_promotion_leaves_warnings(self):
+        self.start_cluster()
+        self.create([self.old, *self.others])
+        self.others[0].kill()
+        with contextlib.closing(connect(self.old.path("app.db"))) as db:
+            db.execute("DELETE FROM t")
+        write(self.old.path("upload"), b"closed")
+        self.others.pop().kill()
+        self.fail_over(force=True)
+        self.assertEqual(self.warnings(), ["app.db", "lost+found has files that the cluster lacks"])
 
 
 if __name__ == "__main__":

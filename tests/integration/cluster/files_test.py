@@ -624,6 +624,20 @@ class Forwarding(FilesCase):
         self.assertEqual([read(primary.path(name)) for name in ("d/a", "d/nothing", "gone")], [b"one\ntwo\n", b"new\n", b"z\n"])
         self.assertEqual(os.stat(two.path("moved/large")).st_mtime, os.stat(plain + "/moved/large").st_mtime)
 
+    def test_replica_writes_paths_as_long_as_the_manifest_allows(self):
+        primary, replica, _ = self.trio(journal_mode=None)
+        directory = "/".join(["d" * 250] * 8)
+        os.makedirs(replica.path(directory))
+        write(replica.path(directory + "/new"), b"text")
+        os.rename(replica.path(directory + "/new"), replica.path(directory + "/file"))
+        self.assertEqual(read(primary.path(directory + "/file")), b"text")
+        inside = os.open(replica.path(directory), os.O_RDONLY)
+        self.addCleanup(os.close, inside)
+        with self.assertRaises(OSError) as caught:
+            for depth in range(1, 10):
+                os.mkdir("/".join(["e" * 250] * depth), dir_fd=inside)
+        self.assertEqual(caught.exception.errno, errno.ENAMETOOLONG)
+
     def test_waiting_request_does_not_block_the_arrival_of_an_existing_directory(self):
         primary, link, replica = self.linked_pair(FORWARD)
         os.mkdir(replica.path("uploads"))

@@ -16,8 +16,7 @@ from nodes import DIE_WITH_PARENT, child_of
 FLY_EXAMPLE = os.path.join(os.path.dirname(os.path.abspath(__file__)), "../../../deploy/examples/fly")
 
 
-def write_ltx_file(directory, txid, content, page_size=4096):
-    """Writes the header and the trailer of the LTX file that leads to the database `content`."""
+def litefs_checksum(content, page_size=4096):
     checksum = 0
     for at in range(0, len(content), page_size):
         crc = 2**64 - 1
@@ -26,8 +25,18 @@ def write_ltx_file(directory, txid, content, page_size=4096):
             for _ in range(8):
                 crc = crc >> 1 ^ (0xD800000000000000 if crc & 1 else 0)
         checksum ^= crc ^ (2**64 - 1)
-    header = struct.pack(">4sIIIQQ", b"LTX1", 0, page_size, len(content) // page_size, txid, txid).ljust(100, b"\0")
-    pathlib.Path(directory, f"{txid:016x}-{txid:016x}.ltx").write_bytes(header + struct.pack(">QQ", checksum | 1 << 63, 0))
+    return checksum | 1 << 63
+
+
+def write_ltx_file(directory, txid, before, after, is_compressed=False, page_size=4096):
+    """Writes the LTX file of LiteFS 0.5 that leads from the database `before` to `after`."""
+    changed = (at for at in range(0, len(after), page_size) if before[at:at + page_size] != after[at:at + page_size])
+    pages = b"".join(struct.pack(">I", at // page_size + 1) + after[at:at + page_size] for at in changed) + bytes(4)
+    if is_compressed:  # an LZ4 frame whose blocks are stored, and end within pages
+        blocks = (pages[at:at + 5000] for at in range(0, len(pages), 5000))
+        pages = bytes.fromhex("04224d18604082") + b"".join(struct.pack("<I", len(one) | 1 << 31) + one for one in blocks) + bytes(4)
+    header = struct.pack(">4sIIIQQ", b"LTX1", is_compressed, page_size, len(after) // page_size, txid, txid).ljust(100, b"\0")
+    pathlib.Path(directory, f"{txid:016x}-{txid:016x}.ltx").write_bytes(header + pages + struct.pack(">QQ", litefs_checksum(after), 0))
 
 
 class LitefsCase(ClusterCase):
@@ -116,24 +125,29 @@ class DropIn(LitefsCase):
         self.assertEqual((os.listdir(old), sorted(os.listdir(old + "/dbs/wal.db"))), (["dbs"], ["database", "ltx", "wal"]))
 
     def test_import_refuses_half_a_transaction(self):
-        source = pathlib.Path(self.database_file("source.db", rows=100))
-        before = source.read_bytes()
+        source = pathlib.Path(self.root, "source.db")
         with contextlib.closing(connect(source)) as db:
-            db.execute("UPDATE t SET text = upper(text)")
+            db.execute("CREATE TABLE t(state, padding)")
+            db.executemany("INSERT INTO t VALUES('old', zeroblob(3000))", [()] * 4)
+            before = source.read_bytes()
+            db.execute("UPDATE t SET state = 'new'")
         after = source.read_bytes()
+        odd, even = (after[:-pages * 4096] + before[-pages * 4096:] for pages in (1, 2))
+        self.assertEqual(litefs_checksum(even), litefs_checksum(after), "two equal changes cancel out")
+        halves = {"odd.db": odd, "even.db": even, "even-lz4.db": even, "unwritten.db": b""}
         old = self.root + "/old"
-        for name, content in {"half.db": after[:3 * 4096] + before[3 * 4096:], "unwritten.db": b"", "cut.db": before, "whole.db": after}.items():
+        for name, content in {**halves, "cut.db": before, "whole.db": after, "whole-lz4.db": after}.items():
             os.makedirs(f"{old}/dbs/{name}/ltx")
             pathlib.Path(f"{old}/dbs/{name}/database").write_bytes(content)
-            write_ltx_file(f"{old}/dbs/{name}/ltx", 9, before)
-            write_ltx_file(f"{old}/dbs/{name}/ltx", 10, after)
+            write_ltx_file(f"{old}/dbs/{name}/ltx", 9, b"", before)
+            write_ltx_file(f"{old}/dbs/{name}/ltx", 10, before, after, is_compressed="lz4" in name)
         os.truncate(max(pathlib.Path(old, "dbs/cut.db/ltx").iterdir()), 100)
         node = self.node("primary")
         errors = self.sluice("import", "-url", node.url, old, code=1)[1]
-        for name in ("half.db", "unwritten.db"):
+        for name in halves:
             self.assertIn(name + ": its content does not match", errors)
         self.assertIn(".ltx is damaged", errors)
-        self.assertEqual(os.listdir(node.mount), ["whole.db"])
+        self.assertCountEqual(os.listdir(node.mount), ["whole.db", "whole-lz4.db"])
 
     def test_process_1_reaps_orphans_and_passes_the_exit_status_on(self):
         node = self.node("init", start=False)

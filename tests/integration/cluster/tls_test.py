@@ -2,6 +2,7 @@
 
 import concurrent.futures
 import contextlib
+import http.client
 import os
 import shutil
 import signal
@@ -82,6 +83,10 @@ class Certificates(TlsCase):
         error = self.sluice("status", "--url", primary.url, "--tls-ca", self.tls + "/ca.pem", code=1)[1]
         self.assertIn("sent no certificate", error)
         self.expect_log(primary, "sent no certificate")
+        browser = http.client.HTTPSConnection(primary.host, primary.port, context=ssl.create_default_context(cafile=self.tls + "/ca.pem"), timeout=30)
+        with contextlib.closing(browser):
+            browser.request("GET", "/v1/cluster")
+            self.assertIsNone(browser.getresponse().getheader("WWW-Authenticate"), "the status page would ask for a token")
         plain = self.node("plain", start=False)
         plain.primary_url = f"http://127.0.0.1:{primary.port}"
         plain.start()
@@ -118,6 +123,30 @@ class Certificates(TlsCase):
         node.process.send_signal(signal.SIGHUP)
         self.sluice(*doctor)
         wait_until(lambda: problem.encode() not in node.get("/v1/cluster")[1], 30, "the node uses the new certificate")
+
+    def test_member_with_another_nodes_certificate_is_told_so_and_no_node_advises_force(self):
+        network = Loopback(2)
+        store = Etcd(network, self.root)
+        self.addCleanup(store.kill)
+        store.start()
+        right, wrong = nodes = [ClusterNode(BINARY, self.root, network, store, number) for number in range(2)]
+        self.sluice("cert", "--force", self.tls, right.host)
+        for node in nodes:
+            self.addCleanup(node.close)
+            node.use_tls(self.tls)
+            node.tls.check_hostname = False
+        for node in wrong, right:
+            node.extra += ["--members", f"{right.url},{wrong.url}"]
+            node.start()
+        problem = f"lacks the advertised host {wrong.host}; if it is another node's certificate"
+        self.assertIn(problem, self.sluice("doctor", "--data", wrong.data, *wrong.extra, wrong.mount, code=1)[0])
+        self.expect_log(wrong, problem)
+        for node, text in (wrong, problem), (right, f"{wrong.url} runs, but its certificate is not valid"):
+            wait_until(lambda node=node, text=text: text.encode() in node.get("/v1/cluster")[1], 30, node.log_tail)
+            self.assertNotIn("--force", node.get("/v1/cluster")[1].decode() + node.log_tail(1000))
+        self.sluice("cert", "--force", self.tls, right.host, wrong.host)
+        for node in nodes:
+            node.wait_ready()
 
     def test_replica_certificate_does_not_make_a_primary(self):
         self.sluice("cert", self.tls, "127.0.0.1", "--role", "replica")

@@ -84,6 +84,17 @@ TEST(Lineage, ListsOnlyChangedEndsAndKeepsThemWhenItForgetsEpochs) {
   EXPECT_EQ(lineage.epochs[0].ends, (LogEnds{{kLog, Txid(3)}, {kOtherLog, Txid(3)}}));
 }
 
+TEST(Lineage, IsLosslessOnlyIfEveryLaterElectionIs) {
+  Lineage lineage{7};
+  for (const std::uint64_t number : {2u, 3u, 4u, 6u})
+    lineage.begin(
+        {Epoch(number), 1, NodeId(1), number == 3 ? EpochStart::election : EpochStart::lossless_election},
+        {});
+  lineage = decode_lineage(encode_lineage(lineage)).value();
+  for (std::uint64_t adopted = 0; adopted <= 7; ++adopted)
+    EXPECT_EQ(lineage.is_lossless_after(Epoch(adopted)), adopted >= 3 && adopted < 6) << adopted;
+}
+
 TEST(Lineage, DecoderAcceptsOnlyWellFormedInput) {
   const Lineage lineage = continued(continued({7}, 1, 10, 0), 2, 20, 5);
   const Bytes encoded = encode_lineage(lineage);
