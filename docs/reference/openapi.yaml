@@ -350,6 +350,7 @@ components:
         pages: *integer
         files: &strings {type: array, items: *string}
         copy: *string
+        unacknowledged: {type: boolean, description: "No commit in it has succeeded for its client, so the status omits it"}
     Database:
       type: object
       properties:
