@@ -2,7 +2,6 @@
 
 #include <algorithm>
 
-#include "backup/archive/heartbeat.h"
 #include "backup/archive/kept_points.h"
 #include "base/check.h"
 #include "base/log.h"
@@ -31,12 +30,17 @@ std::string verified_key() {
   return kInternalDirectory + "verified";
 }
 
+std::optional<std::uint64_t> end_of_database(const RestorePoint& head) {
+  return head.is_deletion() ? std::nullopt : std::optional(head.txid.value());
+}
+
 /// Appends a restore point without pages, which repeats the content of `previous`.
 Result<RestorePoint> repeat_point(const Archive& archive, RestorePoint previous, PointKind kind,
                                   std::int64_t time_ms) {
   previous.txid = previous.txid.next();
   previous.timestamp_ms = time_ms;
   previous.origin->kind = kind;
+  previous.origin->span_ms = 0;
   TRY(archive.write(0, previous.txid, previous, [](ltx::Encoder&) { return Result<void>(); }));
   return previous;
 }
@@ -81,7 +85,7 @@ Destination::~Destination() {
 
 void Destination::start() {
   CHECK(lineage_->current() != nullptr);
-  for (const auto& database : local_.list()) changed(database->name());
+  for (const auto& database : local_.list()) schedule_upload(database->name(), Duration::zero());
   for (const Chore chore : {Chore::save_tree, Chore::find_absent, Chore::verify, Chore::watch_clock})
     schedule(chore, Duration::zero());
   schedule(Chore::heartbeat, milliseconds(policy_.upload_interval_ms));
@@ -95,9 +99,19 @@ void Destination::cancel() {
   remote_->cancel();
 }
 
-// An excluded database counts as uploaded at every TXID, because a rename of it waits for its source too.
+// The first commit of a new database often only sets its journal mode. Its first upload waits a moment for
+// the schema, because compaction keeps that point, and a restore to the next half minute can go back to it.
 void Destination::changed(const std::string& name) {
-  if (!policy_.excluded.matches(name)) return uploads_.changed(name);
+  schedule_upload(name, waiters_ != nullptr ? Duration::zero() : short_delay());
+}
+
+Duration Destination::short_delay() const {
+  return milliseconds(std::min(policy_.upload_interval_ms, Policy().upload_interval_ms));
+}
+
+// An excluded database counts as uploaded at every TXID, because a rename of it waits for its source too.
+void Destination::schedule_upload(const std::string& name, Duration first_delay) {
+  if (!policy_.excluded.matches(name)) return uploads_.changed(name, first_delay);
   if (waiters_ != nullptr) waiters_->uploaded(name, Txid(UINT64_MAX));
 }
 
@@ -159,6 +173,7 @@ Result<void> Destination::prepare() {
   MutexLock lock(prepare_mutex_);
   if (prepared_.has_value() || monotonic_now() < prepare_again_) return prepared_;
   prepared_ = remote_->prepare_for_writing();
+  if (prepared_.has_value()) prepared_ = heartbeats_.begin(initial_databases_);
   prepare_again_ = deadline_in(kPrepareRetry);
   return prepared_;
 }
@@ -167,6 +182,38 @@ Destination::Outcomes Destination::sync(const std::string& name, const UploadReq
                                         const Cancelled& cancelled) {
   if (policy_.excluded.matches(name))
     return {{name, make_error(Errc::invalid_argument, "--backup-exclude keeps it out of the backup")}};
+  Outcomes outcomes = upload_now(name, request, cancelled);
+  const auto shows_outage = [](const auto& outcome) {
+    return outcome.second.has_error() && is_outage(outcome.second.error());
+  };
+  // From now on, a restore notices it if these uploads vanish. They are in the store even if this fails.
+  if (std::ranges::none_of(outcomes, shows_outage) && !cancelled())
+    (void)write_heartbeat(HeartbeatWriter::When::if_inventory_changed);
+  for (const auto& [one, reason] : find_unreplicated())
+    if ((name.empty() || name == one) && !policy_.excluded.matches(one))
+      outcomes.insert_or_assign(one, make_error(Errc::unsupported, reason));
+  return outcomes;
+}
+
+/// The databases whose content is not in their change log, each with the reason. The empty name stands for
+/// the ordinary files.
+std::map<std::string, std::string> Destination::find_unreplicated() const {
+  std::map<std::string, std::string> reasons;
+  for (const auto& [name, error] : local_.damaged())
+    reasons.emplace(name, "the primary does not serve it: " + error.message);
+  for (const auto& database : local_.list())
+    if (const std::string fault = database->fault(); !fault.empty())
+      reasons.emplace(database->name(), "it has stopped: " + fault);
+  for (const auto& [name, reason] : local_.unreplicated().list())
+    if (local_.unreplicated().differs_from_log(name))
+      reasons.emplace(name, "the backup lacks its current content: " + reason);
+  for (const auto& [path, problem] : local_.files().problems())
+    reasons.emplace("", path + ": " + problem.message);
+  return reasons;
+}
+
+Destination::Outcomes Destination::upload_now(const std::string& name, const UploadRequest& request,
+                                              const Cancelled& cancelled) {
   if (request.take_over) {  // it can remove the cause of a failed verification
     verify_retries_ = 0;
     schedule(Chore::verify_again, std::chrono::seconds(1));
@@ -224,6 +271,7 @@ void Destination::schedule_maintenance(const std::string& name, std::int64_t wal
 
 // Only uploads within one interval of level 1 can be merged soon.
 void Destination::uploaded(const std::string& name) {
+  if (const auto head = uploads_.head(name)) note_end(name, end_of_database(*head));
   const std::int64_t now_ms = local_.clock().wall_ms();
   const std::int64_t interval_ms = policy_.compaction_intervals_ms[0];
   const std::int64_t previous_ms = maintained(name).uploaded_ms.exchange(now_ms);
@@ -296,9 +344,6 @@ Destination::Outcomes Destination::verify(const std::string& name, const Cancell
     if (absent.has_value()) outcomes.merge(*absent);
     if (absent.has_error()) outcomes.insert_or_assign(name, absent.error());
   }
-  for (const auto& [withheld, error] : local_.damaged())
-    if ((name.empty() || name == withheld) && !policy_.excluded.matches(withheld))
-      outcomes.insert_or_assign(withheld, with_context("the primary does not serve it", error));
   bool has_failed = false;
   for (auto& [one, outcome] : outcomes) {
     if (outcome.has_value() && !outcome->is_deletion()) outcome = verify_one(one, *outcome, cancelled);
@@ -340,15 +385,37 @@ void Destination::watch_clock() {
   schedule(Chore::watch_clock, kClockCheckInterval);
 }
 
-// The failure of a heartbeat concerns only the followers, which report it.
+// A failed heartbeat loses no data, and the followers report it.
 void Destination::beat() {
+  const bool has_beaten = write_heartbeat(HeartbeatWriter::When::always).has_value();
+  schedule(Chore::heartbeat, milliseconds(policy_.heartbeat_interval_ms() / (has_beaten ? 1 : 10)));
+}
+
+Result<void> Destination::write_heartbeat(HeartbeatWriter::When when) {
   const BackupStatus now = status();
-  const Heartbeat heartbeat{local_.clock().wall_ms(), policy_.heartbeat_interval_ms(), now.lag_ms,
-                            policy_.excluded};
-  const bool is_writer = now.uploaded_ms != 0 || uploads_.owns_backup();
-  const bool has_beaten =
-      is_writer && prepare().has_value() && write_heartbeat(*remote_, heartbeat).has_value();
-  schedule(Chore::heartbeat, milliseconds(heartbeat.interval_ms / (has_beaten ? 1 : 10)));
+  if (now.uploaded_ms == 0 && !uploads_.owns_backup())
+    return make_error(Errc::busy, "the backup may be another node's");
+  TRY(prepare());
+  return heartbeats_.write(now.lag_ms, when);
+}
+
+HeartbeatWriter::Ends Destination::ends() const {
+  HeartbeatWriter::Ends all;
+  for (const auto& [name, head] : uploads_.heads()) all[name] = end_of_database(head);
+  if (tree_.uploaded_identity() != 0) all[""] = end_of_files();
+  return all;
+}
+
+// A recovery goes on without a damaged tree that has only directories and links, so such a tree is not
+// listed.
+std::optional<std::uint64_t> Destination::end_of_files() const {
+  const std::uint64_t identity = tree_.uploaded_identity();
+  return identity != 0 && local_.manifest().file_count() != 0 ? std::optional(identity) : std::nullopt;
+}
+
+// The delay lets one heartbeat cover many new databases.
+void Destination::note_end(const std::string& name, std::optional<std::uint64_t> end) {
+  if (heartbeats_.needs_update(name, end)) schedule(Chore::heartbeat, short_delay());
 }
 
 void Destination::run_chore(Chore chore) {
@@ -418,6 +485,7 @@ Result<void> Destination::save_tree(const UploadRequest& request, Outcomes* outc
   }
   if (head.has_value() || head.error().code == Errc::no_space) schedule_tree_expiry();
   TRY(head);
+  note_end("", end_of_files());
   if (waiters_ != nullptr) {
     TRY(await_attributes());
     waiters_->uploaded_manifest(std::min(end, tree_.uploaded_end()));

@@ -8,6 +8,7 @@
 
 #include "backup/archive/recovered_states.h"
 #include "backup/maintenance/maintainer.h"
+#include "backup/upload/heartbeat_writer.h"
 #include "backup/upload/tree_uploader.h"
 #include "backup/upload_queue.h"
 #include "storage/manifest/manifest.h"
@@ -45,7 +46,8 @@ class Destination {
 
   /// Uploads the commits of `name` now, or of all databases if it is empty, and waits. Gives up at the first
   /// error that shows the store to be unavailable. A check of all databases includes those that only the
-  /// store has; if it cannot list them, the empty name has the error.
+  /// store has; if it cannot list them, the empty name has the error. Whatever this node has but does not
+  /// replicate is an error too, because the backup lacks it (I14).
   Outcomes sync(const std::string& name, const UploadRequest& request, const Cancelled& cancelled);
   /// Checks that a restore of `name`, or of everything, gives this node's data. A failure stays in the status
   /// until a repetition succeeds. Damage is followed by a new snapshot.
@@ -67,6 +69,8 @@ class Destination {
   /// The work on the store as a whole.
   enum class Chore { save_tree, expire_tree, find_absent, verify, verify_again, watch_clock, heartbeat };
 
+  Outcomes upload_now(const std::string& name, const UploadRequest& request, const Cancelled& cancelled);
+  std::map<std::string, std::string> find_unreplicated() const;
   std::vector<std::string> names_of(const std::string& name) const;
   std::int64_t oldest_report_ms() const;
   Result<void> report_kept(const std::string& name, const RestorePoint& point);
@@ -80,11 +84,17 @@ class Destination {
   void schedule(Chore chore, Duration delay);
   void watch_clock();
   void beat();
+  Result<void> write_heartbeat(HeartbeatWriter::When when);
+  HeartbeatWriter::Ends ends() const;
+  std::optional<std::uint64_t> end_of_files() const;
+  void note_end(const std::string& name, std::optional<std::uint64_t> end);
   void run_chore(Chore chore);
   Result<void> save_tree(const UploadRequest& request, Outcomes* outcomes) EXCLUDES(tree_mutex_);
   void note_entry(const std::string& path, storage::EntryType type) REQUIRES(tree_mutex_);
   Result<void> await_attributes() EXCLUDES(tree_mutex_);
   Duration tree_delay() const;
+  Duration short_delay() const;
+  void schedule_upload(const std::string& name, Duration first_delay);
   Result<void> expire_tree();
   void schedule_tree_expiry();
   Result<void> find_absent();
@@ -134,6 +144,7 @@ class Destination {
   Mutex maintained_mutex_;
   std::map<std::string, Maintained> maintained_ GUARDED_BY(maintained_mutex_);  ///< never erased
 
+  HeartbeatWriter heartbeats_{local_, *remote_, policy_, [this] { return ends(); }};
   UploadQueue uploads_;
   Scheduler maintenance_;
   Scheduler chores_;

@@ -34,6 +34,10 @@ bool is_same_object(const Object& a, const Object& b) {
   return a.level == b.level && a.max == b.max && a.size == b.size && a.stored_ms == b.stored_ms;
 }
 
+Error lost_objects(const std::string& url) {
+  return make_error(Errc::corrupt, url + " has lost objects, so this node keeps its copy");
+}
+
 /// Passes a replay to a replica as a snapshot, which verifies the checksum of the whole database.
 class SnapshotFeeder final : public PageConsumer {
  public:
@@ -158,6 +162,7 @@ void Follower::run() {
 Result<void> Follower::poll() {
   // The heartbeat comes first, because it vouches only for the objects that precede it.
   TRY_ASSIGN(const std::optional<Heartbeat> heartbeat, read_heartbeat(*remote_));
+  inventory_ = heartbeat ? std::optional(heartbeat->inventory) : std::nullopt;
   {
     MutexLock lock(mutex_);
     const MonotonicTime now = monotonic_now();
@@ -187,17 +192,7 @@ Result<void> Follower::poll() {
   }
 
   // I18: the tree is read after the restore points, so that it has the files of their commits.
-  TRY(read_tree(*remote_, kLatestTree, tree_));
-  if (tree_.damage) return *tree_.damage;
-  // A wrong URL or an emptied bucket must not delete this node's data.
-  const auto is_missing = [](const auto& change) { return change.second.head.object.max == Txid(0); };
-  if (tree_.points == 0 && (installed_tree_ != tree_.last_read || std::ranges::any_of(changes, is_missing))) {
-    TRY_ASSIGN(const auto archives, find_archives(*remote_));
-    if (archives.empty()) {
-      TRY(refuse_unknown_objects(*remote_, {}, [](const std::string&) { return false; }));
-      return make_error(Errc::not_found, "there is no backup at this URL; correct it, or start the primary");
-    }
-  }
+  TRY(read_latest_tree());
   TRY(update_tree(changes));
   // I17: the target of a rename comes before the deletion of its source.
   TRY(install_all(changes, true));
@@ -205,6 +200,31 @@ Result<void> Follower::poll() {
   MutexLock lock(mutex_);
   for (const auto& [name, failure] : failures_)
     if (!polled_ && is_temporary(failure.error)) return with_context(name, failure.error);
+  return {};
+}
+
+// A wrong URL, an emptied bucket or the loss of the last points must not take this node's files away.
+Result<void> Follower::read_latest_tree() {
+  TRY(read_tree(*remote_, kLatestTree, tree_, inventory_.value_or(Inventory())));
+  if (tree_.damage) return *tree_.damage;
+  if (tree_.points == 0 && installed_tree_ != tree_.last_read) {
+    TRY_ASSIGN(const auto archives, find_archives(*remote_));
+    if (archives.empty()) {
+      TRY(refuse_unknown_objects(*remote_, {}, [](const std::string&) { return false; }));
+      return make_error(Errc::not_found, "there is no backup at this URL; correct it, or start the primary");
+    }
+    if (!inventory_ && local_.manifest().file_count() != 0)
+      return lost_objects(remote_->url() + "/" + kTreeDirectory);
+  }
+  // The inventory can be a minute old.
+  if (newest_tree_) {
+    const auto& [identity, origin] = *newest_tree_;
+    const TreeOrigin& now = tree_.origin;
+    if (now.cluster == origin.cluster && tree_.identity() < identity &&
+        std::pair(now.epoch, now.sequence) < std::pair(origin.epoch, origin.sequence))
+      return lost_objects(remote_->url() + "/" + kTreeDirectory);
+  }
+  newest_tree_.emplace(tree_.identity(), tree_.origin);
   return {};
 }
 
@@ -237,6 +257,8 @@ Result<std::set<std::string>> Follower::find_names() {
              }));
   std::set<std::string> names;
   for (const std::string& name : found) (options_.is_wanted(name, false) ? names : unwanted_).insert(name);
+  for (const auto& [name, head] : inventory_.value_or(Inventory()))
+    if (!name.empty() && options_.is_wanted(name, false)) names.insert(name);
   for (const auto& [name, head] : installed_) names.insert(name);
   for (const auto& database : local_.list())
     if (!database->deleted()) names.insert(database->name());
@@ -249,7 +271,8 @@ Result<std::set<std::string>> Follower::find_names() {
 
 // Retention always leaves the last upload, so one short listing shows whether there is a change.
 Result<std::optional<Follower::Change>> Follower::find_change(const std::string& name) const {
-  const Archive archive(*remote_, name);
+  static const Inventory kNoInventory;
+  const Archive archive(*remote_, name, inventory_ ? *inventory_ : kNoInventory);
   const auto installed = installed_.find(name);
   const Object known =
       installed != installed_.end() ? installed->second.object : Object{kSnapshotLevel, {}, {}};
@@ -263,12 +286,36 @@ Result<std::optional<Follower::Change>> Follower::find_change(const std::string&
   }
   if (change.head.object.max == Txid(0)) {
     TRY_ASSIGN(const Catalog catalog, archive.list());
-    if (catalog.empty()) return std::optional(change);
+    if (catalog.empty()) return find_removal(name, archive);
     change.head.object = catalog.points().back();
   }
+  if (change.head.object.max < archive.recorded_head().value_or(Txid(0))) return lost_objects(archive.url());
   if (is_same_object(change.head.object, known)) return std::optional<Change>();
   TRY_ASSIGN(change.head.point, archive.read_point(change.head.object));
+  if (goes_back(name, change.head.point)) return lost_objects(archive.url());
   return std::optional(change);
+}
+
+/// For a database without objects. Retention removes those of a deleted one, but only the inventory can show
+/// that this is the cause.
+Result<std::optional<Follower::Change>> Follower::find_removal(const std::string& name,
+                                                               const Archive& archive) const {
+  const auto own = local_.find(name);
+  const bool has_copy = own != nullptr && !own->deleted();
+  if (archive.recorded_head() == Txid(kNotUploaded) && !has_copy) return std::optional<Change>();
+  if (archive.recorded_head() || (has_copy && !inventory_)) return lost_objects(archive.url());
+  return std::optional(Change());
+}
+
+/// True if `point` is an earlier state of the database that this node has. The inventory can be a minute old.
+bool Follower::goes_back(const std::string& name, const RestorePoint& point) const {
+  const auto own = local_.find(name);
+  if (own == nullptr || own->deleted()) return false;
+  const DatabaseState state = own->state();
+  const bool is_other_database = point.origin && point.origin->attributes.identity != state.identity;
+  const bool has_same_content = point.origin && point.origin->checksum == state.pos.checksum;
+  return !is_other_database && !has_same_content && point.txid < state.pos.txid &&
+         point.timestamp_ms < state.timestamp_ms;
 }
 
 /// The manifest that this node has once `changes` are installed.

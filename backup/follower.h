@@ -66,6 +66,9 @@ class Follower {
   Result<Changes> find_changes();
   Result<std::set<std::string>> find_names();
   Result<std::optional<Change>> find_change(const std::string& name) const;
+  Result<std::optional<Change>> find_removal(const std::string& name, const Archive& archive) const;
+  bool goes_back(const std::string& name, const RestorePoint& point) const;
+  Result<void> read_latest_tree();
   Result<void> update_tree(const Changes& changes) EXCLUDES(mutex_);
   storage::ManifestEntries wanted_entries(const Changes& changes) const;
   Result<void> install_all(const Changes& changes, bool with_content) EXCLUDES(mutex_);
@@ -83,8 +86,10 @@ class Follower {
   // Only poll() changes these.
   std::map<std::string, Head> installed_;
   std::set<std::string> unwanted_;
+  std::optional<Inventory> inventory_;  ///< nullopt if the backup has no heartbeat now
   Tree tree_;
-  std::optional<ObjectInfo> installed_tree_;  ///< Tree::last_read
+  std::optional<std::pair<Checksum, TreeOrigin>> newest_tree_;  ///< the identity and origin of tree_ so far
+  std::optional<ObjectInfo> installed_tree_;                    ///< Tree::last_read
 
   mutable Mutex mutex_;
   std::set<std::string> damaged_ GUARDED_BY(mutex_);            ///< see fetch_again()

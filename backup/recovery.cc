@@ -3,8 +3,10 @@
 #include <algorithm>
 #include <sstream>
 
+#include "backup/archive/heartbeat.h"
 #include "backup/archive/recovered_states.h"
 #include "backup/archive/unknown_objects.h"
+#include "backup/restore/moment.h"
 #include "backup/restore/partial_file.h"
 #include "backup/restore/tree_download.h"
 #include "base/log.h"
@@ -59,12 +61,11 @@ Result<std::vector<DeferredDatabase>> read_deferred(const storage::Store& local)
 }
 
 Result<Replayed> download_latest(const storage::Store& local, const std::string& name,
-                                 const std::vector<ObjectStore*>& stores, const ReplayOptions& options,
+                                 const std::vector<Archive>& archives, const ReplayOptions& options,
                                  Txid seen) {
   std::optional<Error> damage;
-  for (ObjectStore* const store : stores) {
+  for (const Archive& archive : archives) {
     if (damage) LOG_ERROR("{}; trying the next store, which may be older", damage->message);
-    const Archive archive(*store, name);
     PartialFile file(local.fs(), staged_path(local, name), archive.url());
     const auto replayed = replay(archive, options, file);
     if (replayed.has_value() && !damage && replayed->point.txid < seen) {
@@ -129,11 +130,13 @@ bool Recovery::is_needed(const storage::Store& local) {
 }
 
 Recovery::Recovery(storage::Store& local, std::vector<std::unique_ptr<ObjectStore>> remotes,
-                   std::unique_ptr<ObjectStore> restore_from, storage::LocalPatterns excluded)
+                   std::unique_ptr<ObjectStore> restore_from, storage::LocalPatterns excluded,
+                   std::optional<std::int64_t> restore_time_ms)
     : local_(local),
       remotes_(std::move(remotes)),
       restore_from_(std::move(restore_from)),
       excluded_(std::move(excluded)),
+      restore_time_ms_(restore_time_ms),
       thread_([this] { run(); }) {}
 
 Recovery::~Recovery() {
@@ -168,6 +171,7 @@ void Recovery::run() {
   std::optional<Errc> last_code;
   for (unsigned attempt = 0;; ++attempt) {
     Result<void> done = choose_stores();
+    if (done.has_value()) done = choose_moment();
     if (done.has_value()) done = download();
     // I17: the cluster of --restore-from is running, and may have renamed a database after the listing.
     if (done.has_value() && restore_from_ != nullptr) done = download();
@@ -193,18 +197,28 @@ void Recovery::run() {
 }
 
 Result<void> Recovery::choose_stores() {
-  const auto has_backup = [](ObjectStore& store) -> Result<bool> {
+  const auto has_backup = [this](ObjectStore& store) -> Result<bool> {
+    const Inventory& inventory = inventories_.at(&store);
+    if (std::ranges::any_of(inventory, [](const auto& entry) { return entry.second != kNotUploaded; }))
+      return true;
     Tree tree;
     TRY(read_tree(store, kLatestTree, tree));
-    if (tree.damage || tree.entries.size() > tree.entries.count("")) return true;
+    // A first upload that was interrupted before its first point has left at most packs, which are of no use.
+    const bool has_only_begun = !inventory.empty() && tree.points == 0;
+    if ((tree.damage && !has_only_begun) || tree.entries.size() > tree.entries.count("")) return true;
     TRY_ASSIGN(const auto names, find_archives(store));
     if (names.empty()) TRY(refuse_unknown_objects(store, {}, [](const std::string&) { return false; }));
     return !names.empty();
   };
+  const auto load_inventory = [this](ObjectStore& store) -> Result<void> {
+    TRY_ASSIGN(inventories_[&store], read_inventory(store));
+    return {};
+  };
   stores_.clear();
   bool has_no_backup = restore_from_ != nullptr;
   for (const auto& remote : remotes_) {
-    const Result<void> prepared = remote->prepare_for_writing();
+    Result<void> prepared = remote->prepare_for_writing();
+    if (prepared.has_value()) prepared = load_inventory(*remote);
     const Result<bool> found = prepared.has_error() ? prepared.error()
                                : has_no_backup      ? has_backup(*remote)
                                                     : true;
@@ -215,11 +229,47 @@ Result<void> Recovery::choose_stores() {
   if (!has_no_backup && restore_from_ != nullptr)
     LOG_INFO("--restore-from is not used, because this cluster has a backup of its own");
   if (!has_no_backup) return {};
-  const Result<bool> found = has_backup(*restore_from_);
+  const Result<void> loaded = load_inventory(*restore_from_);
+  const Result<bool> found = loaded.has_value() ? has_backup(*restore_from_) : loaded.error();
   if (found.has_error()) return with_context(restore_from_->url(), found.error());
   if (!*found) return make_error(Errc::not_found, "there is no backup at " + restore_from_->url());
   stores_ = {restore_from_.get()};
   return {};
+}
+
+Result<void> Recovery::choose_moment() {
+  if (!restore_time_ms_ || !uses_restore_from() || moment_ms_) return {};
+  TRY_ASSIGN(const auto names, find_archives(*restore_from_));
+  TRY_ASSIGN(moment_ms_, find_common_moment(*restore_from_, names, *restore_time_ms_));
+  LOG_INFO("restoring {} as it was at {}", restore_from_->url(), format_utc(*moment_ms_));
+  return {};
+}
+
+Archive Recovery::archive_of(ObjectStore* remote, const std::string& name) const {
+  return {*remote, name, inventories_.at(remote)};
+}
+
+/// nullopt if the database did not exist yet at the chosen moment.
+Result<std::optional<Recovery::Source>> Recovery::find_source(const std::string& name, ObjectStore* remote,
+                                                              const Catalog& catalog) const {
+  const Archive archive = archive_of(remote, name);
+  const std::optional<Source> damaged = Source{remote, std::nullopt};
+  if (moment_ms_) {
+    const auto plan = RestorePlanner(archive, AtTime{*moment_ms_}).plan();
+    if (plan.has_value()) return std::optional(Source{remote, plan->point});
+    if (plan.error().code == Errc::position) return std::optional<Source>();
+    if (plan.error().code == Errc::corrupt) return damaged;
+    return plan.error();
+  }
+  const bool has_lost_head = catalog.head() < archive.recorded_head().value_or(Txid(0));
+  for (auto object = catalog.objects().rbegin(); object != catalog.objects().rend(); ++object) {
+    const auto point = archive.read_point(*object);
+    if (point.has_error() && point.error().code != Errc::corrupt) return point.error();
+    if (point.has_error()) continue;
+    const bool is_head = !has_lost_head && point->txid == catalog.head();
+    return std::optional(is_head ? Source{remote, *point} : Source{remote, std::nullopt, *point});
+  }
+  return damaged;
 }
 
 Result<std::map<std::string, Recovery::Sources>> Recovery::find_sources() {
@@ -236,13 +286,17 @@ Result<std::map<std::string, Recovery::Sources>> Recovery::find_sources() {
                 name);
             return {};
           }
-          const auto head = Archive(*remote, name).read_point(*catalog.objects().rbegin());
-          if (head.has_error() && head.error().code != Errc::corrupt) return head.error();
+          TRY_ASSIGN(const auto source, find_source(name, remote, catalog));
           MutexLock lock(mutex);
-          sources[name].push_back({remote, head.has_value() ? std::optional(*head) : std::nullopt});
+          if (source) sources[name].push_back(*source);
           return {};
         });
     if (names.has_error()) return with_context(remote->url(), names.error());
+    for (const auto& [name, head] : inventories_.at(remote)) {
+      const bool has_vanished = !name.empty() && !std::ranges::binary_search(*names, name);
+      if (has_vanished && (uses_restore_from() || !excluded_.matches(name)))
+        sources[name].push_back({remote, std::nullopt});
+    }
     archives.push_back(std::move(*names));
   }
   const bool has_data = !sources.empty() || !value_or(local_.fs().list(local_.fs_dir()), {}).empty();
@@ -264,8 +318,7 @@ void Recovery::defer_if_large(std::vector<std::pair<std::string, Sources>>& miss
   std::uint64_t bytes = 0;
   for (const auto& [name, sources] : missing)
     bytes += sources.front().head ? sources.front().head->size_bytes() : 0;
-  if (stores_.front() == restore_from_.get() || (missing.size() < kManyDatabases && bytes < kManyBytes))
-    return;
+  if (uses_restore_from() || (missing.size() < kManyDatabases && bytes < kManyBytes)) return;
   for (const auto& [name, sources] : missing)
     if (sources.front().head && sources.front().head->origin) deferred_.emplace(name, sources.front());
   std::erase_if(missing, [this](const auto& database) { return deferred_.contains(database.first); });
@@ -279,8 +332,16 @@ Result<void> Recovery::download() {
   for (auto& [name, candidates] : sources) {
     const bool is_deleted = candidates.front().head && candidates.front().head->is_deletion();
     databases += is_deleted ? 0 : 1;
+    note_earlier_states(name, candidates);
     if (!is_deleted && !staged_.contains(name) && !is_present(name))
       missing.emplace_back(name, std::move(candidates));
+  }
+  if (moment_ms_ && databases == 0) {
+    Tree tree;
+    TRY(read_tree(*restore_from_, *moment_ms_, tree));
+    if (tree.entries.size() == tree.entries.count(""))
+      return make_error(Errc::not_found, fmt::format("{} had no data at {}; correct --restore-timestamp",
+                                                     restore_from_->url(), format_utc(*moment_ms_)));
   }
   defer_if_large(missing);
   if (missing.empty() && deferred_.empty()) return {};
@@ -298,6 +359,7 @@ Result<void> Recovery::download() {
     if (replayed.has_value()) staged_[missing[i].first] = *replayed;
     return {};
   }));
+  if (restore_from_ != nullptr && !uses_restore_from()) TRY(refuse_interrupted_copy());
   // With nothing else to serve, the node loses nothing by waiting for a repair of the store.
   if (unrestorable_.empty() || unrestorable_.size() < databases) return {};
   const auto& [name, error] = *unrestorable_.begin();
@@ -306,15 +368,36 @@ Result<void> Recovery::download() {
                                 error.message, local_.backing_path(name)));
 }
 
+// Withholding the missing databases would help nobody, because the start can simply be repeated.
+Result<void> Recovery::refuse_interrupted_copy() const {
+  for (ObjectStore* const remote : stores_)
+    for (const auto& [name, head] : inventories_.at(remote))
+      if (head == kNotUploaded && unrestorable_.contains(name))
+        return make_error(
+            Errc::corrupt,
+            fmt::format("{} lacks {}, because the first start with --restore-from was interrupted; "
+                        "remove all objects there to repeat that start",
+                        remote->url(), name));
+  return {};
+}
+
+Result<std::int64_t> Recovery::time_of_files() const {
+  if (moment_ms_ || !uses_restore_from()) return moment_ms_.value_or(kLatestTree);
+  Selection restored;  // the other cluster may have gone on during the downloads
+  for (const auto& [name, replayed] : staged_) restored[name] = replayed.point;
+  return find_time_of_files(*restore_from_, restored);
+}
+
 // I18: the tree is read after the databases, so that it has the files of their last commits. A node that has
 // listed files has served, and keeps them.
 Result<void> Recovery::download_tree() {
   if (tree_states_) return {};
   std::vector<std::pair<ObjectStore*, Tree>> trees;
   RecoveredStates states;
+  TRY_ASSIGN(const std::int64_t time_ms, time_of_files());
   for (ObjectStore* const remote : stores_) {
     Tree& tree = trees.emplace_back(remote, Tree()).second;
-    TRY(read_tree(*remote, kLatestTree, tree));
+    TRY(read_tree(*remote, time_ms, tree, inventories_.at(remote)));
     states.emplace(storage::log_key(""), tree.identity());
   }
   std::ranges::stable_sort(trees, std::greater(), [](const auto& one) {
@@ -330,11 +413,12 @@ Result<void> Recovery::download_tree() {
     if (!tree.damage || has_served || has_intact_tree) continue;
     const auto packs = list_packs(*remote);
     if (packs.has_error() && packs.error().code != Errc::not_found) return packs.error();
-    if (packs.has_value() && !packs->empty())
-      return make_error(Errc::corrupt, tree.damage->message +
-                                           "; put it back, or go without the later changes of files by "
-                                           "removing it and the objects after it in " +
-                                           kTreeDirectory);
+    if ((packs.has_value() && !packs->empty()) || inventories_.at(remote).contains(""))
+      return make_error(
+          Errc::corrupt,
+          fmt::format("the list of files is damaged: {}. To go without the later changes of files, "
+                      "remove the points from the damage on in {}, and {}heartbeat",
+                      tree.damage->message, kTreeDirectory, kInternalDirectory));
     LOG_ERROR("{}; no file in the backup has content, but directories, links or empty files may be missing",
               tree.damage->message);
   }
@@ -366,15 +450,28 @@ Result<void> Recovery::download_tree() {
   return {};
 }
 
+// A store that lags or has lost its last upload ends at an earlier state of the same cluster. The primary may
+// continue it too, although that state is not the one that it recovers.
+void Recovery::note_earlier_states(const std::string& name, const Sources& sources) {
+  const auto& latest = sources.front().head;
+  for (const Source& source : sources) {
+    const auto& point = source.head ? source.head : source.last_readable;
+    if (!latest || !latest->origin || !point || !point->origin) continue;
+    if (point->origin->cluster == latest->origin->cluster && point->timestamp_ms < latest->timestamp_ms)
+      earlier_states_.emplace(storage::log_key(name), point->origin->checksum);
+  }
+}
+
 // Without the record, the primary may refuse to continue a backup. The node starts even if the store
 // is full.
 Result<void> Recovery::record_states() {
   RecoveredStates states = *tree_states_;
+  states.insert(earlier_states_.begin(), earlier_states_.end());
   for (const auto& [name, replayed] : staged_) states.emplace(storage::log_key(name), replayed.checksum);
   for (const auto& [name, source] : deferred_)
     states.emplace(storage::log_key(name), source.head->origin->checksum);
   for (const auto& [name, error] : unrestorable_) states.emplace(storage::log_key(name), kUnrestorable);
-  if (states.empty() || stores_.front() == restore_from_.get()) return {};
+  if (states.empty() || uses_restore_from()) return {};
   for (const auto& remote : remotes_) {
     const auto added = add_recovered_states(*remote, local_.node_id(), states, local_.clock().wall_ms());
     if (added.has_value()) continue;
@@ -387,13 +484,17 @@ Result<void> Recovery::record_states() {
 
 Result<Replayed> Recovery::download_database(const std::string& name, const Sources& sources,
                                              std::size_t parallelism) {
-  std::vector<ObjectStore*> stores;
-  for (const Source& source : sources) stores.push_back(source.remote);
+  std::vector<Archive> archives;
+  for (const Source& source : sources) archives.push_back(archive_of(source.remote, name));
   const auto show_progress = [this, &name](std::uint64_t done, std::uint64_t total) {
     set_activity(fmt::format("restoring {}: {} %", name, done * 100 / total));
     return Result<void>();
   };
-  return download_latest(local_, name, stores, {Latest{}, parallelism, show_progress});
+  if (!moment_ms_) return download_latest(local_, name, archives, {Latest{}, parallelism, show_progress});
+  auto replayed = download_latest(local_, name, archives, {AtTime{*moment_ms_}, parallelism, show_progress});
+  const auto& planned = sources.front().head;
+  if (replayed.has_error() || !planned || replayed->point.txid >= planned->txid) return replayed;
+  return make_error(Errc::position, "compaction has just removed a restore point of " + name);
 }
 
 bool Recovery::is_present(const std::string& name) const {

@@ -29,10 +29,10 @@ Result<std::vector<DeferredDatabase>> read_deferred(const storage::Store& local)
 
 /// The file in DATA/restore that receives the database `name`.
 std::string staged_path(const storage::Store& local, const std::string& name);
-/// Downloads `name` to staged_path(), from the first of `stores` that has it intact. Errc::corrupt if none
-/// has. Errc::not_found if the first store no longer reaches the restore point `seen`.
+/// Downloads `name` to staged_path(), from the first of `archives` that has it intact. Errc::corrupt if none
+/// has. Errc::not_found if the first one no longer reaches the restore point `seen`.
 Result<Replayed> download_latest(const storage::Store& local, const std::string& name,
-                                 const std::vector<ObjectStore*>& stores, const ReplayOptions& options,
+                                 const std::vector<Archive>& archives, const ReplayOptions& options,
                                  Txid seen = {});
 /// Renames that file into the backing tree, with the owner and mode of `point`. Capture has to find it there.
 Result<void> place_restored(const storage::Placement& placement, const std::string& name,
@@ -49,9 +49,11 @@ class Recovery {
   static void remove_downloads(const storage::Store& local);
 
   /// Begins the download. With several stores, each database comes from the one with its latest state. If
-  /// none has a backup, everything comes from `restore_from`, which is only read, and may be nullptr.
+  /// none has a backup, everything comes from `restore_from`, which is only read, and may be nullptr. It is
+  /// restored to the last moment up to `restore_time_ms`, if that is set.
   Recovery(storage::Store& local, std::vector<std::unique_ptr<ObjectStore>> remotes,
-           std::unique_ptr<ObjectStore> restore_from = nullptr, storage::LocalPatterns excluded = {});
+           std::unique_ptr<ObjectStore> restore_from = nullptr, storage::LocalPatterns excluded = {},
+           std::optional<std::int64_t> restore_time_ms = std::nullopt);
   /// Cancels the download.
   ~Recovery();
 
@@ -68,15 +70,24 @@ class Recovery {
  private:
   struct Source {
     ObjectStore* remote = nullptr;
-    std::optional<RestorePoint> head;  ///< nullopt if its header is corrupt
+    std::optional<RestorePoint> head;  ///< nullopt if the store has lost it, or its header is corrupt
+    std::optional<RestorePoint> last_readable{};  ///< only without `head`
   };
   using Sources = std::vector<Source>;  ///< of one database, the latest first
 
   void run() EXCLUDES(mutex_);
   Result<void> choose_stores();
+  Result<void> choose_moment();
+  bool uses_restore_from() const { return stores_.front() == restore_from_.get(); }
+  Archive archive_of(ObjectStore* remote, const std::string& name) const;
   Result<void> download();
   Result<std::map<std::string, Sources>> find_sources();
+  Result<std::optional<Source>> find_source(const std::string& name, ObjectStore* remote,
+                                            const Catalog& catalog) const;
+  Result<void> refuse_interrupted_copy() const;
+  Result<std::int64_t> time_of_files() const;
   Result<void> download_tree();
+  void note_earlier_states(const std::string& name, const Sources& sources);
   Result<void> record_states();
   Result<Replayed> download_database(const std::string& name, const Sources& sources,
                                      std::size_t parallelism);
@@ -90,6 +101,7 @@ class Recovery {
   const std::vector<std::unique_ptr<ObjectStore>> remotes_;
   const std::unique_ptr<ObjectStore> restore_from_;
   const storage::LocalPatterns excluded_;
+  const std::optional<std::int64_t> restore_time_ms_;
   mutable Mutex mutex_;
   CondVar changed_;
   enum class State { downloading, downloaded, cancelled };
@@ -97,9 +109,12 @@ class Recovery {
   std::string activity_ GUARDED_BY(mutex_) = "looking for a backup to restore";
   // The thread owns these until the state is `downloaded`.
   std::vector<ObjectStore*> stores_;  ///< remotes_, or else restore_from_
+  std::map<ObjectStore*, Inventory> inventories_;
+  std::optional<std::int64_t> moment_ms_;  ///< found for restore_time_ms_
   storage::ManifestEntries tree_;
   storage::ManifestEntries damaged_files_;      ///< no store has their content
   std::optional<RecoveredStates> tree_states_;  ///< set once tree_ is complete
+  RecoveredStates earlier_states_;              ///< see note_earlier_states()
   std::map<std::string, Replayed> staged_;
   std::map<std::string, Source> deferred_;     ///< each head has an origin
   std::map<std::string, Error> unrestorable_;  ///< no store has their latest state intact

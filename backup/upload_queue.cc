@@ -44,9 +44,11 @@ UploadQueue::UploadQueue(storage::Store& local, ObjectStore& remote, const Uploa
       hooks_(std::move(hooks)),
       scheduler_("backup-upload", kUploadThreads, [this](const std::string& name) { run(name); }) {}
 
-void UploadQueue::changed(const std::string& name) {
+void UploadQueue::changed(const std::string& name, Duration first_delay) {
   MutexLock lock(mutex_);
+  const bool is_new = !entries_.contains(name);
   Entry& entry = entries_[name];
+  if (is_new) entry.not_before = deadline_in(first_delay);
   if (entry.waiting_since) return;
   entry.waiting_since = monotonic_now();
   if (entry.begun == entry.ended) scheduler_.schedule(name, std::max(*entry.waiting_since, entry.not_before));
@@ -110,7 +112,7 @@ void UploadQueue::run(const std::string& name) {
     is_awaited = is_awaited || entry->is_hurried;
     if (head && head->is_deletion()) entry->is_hurried = false;
     if (done.has_value()) {
-      entry->outcome = head;
+      entry->outcome = entry->head = head;
       entry->failures = 0;
       entry->uploading_since.reset();
       if (was_active || is_behind)
@@ -128,6 +130,20 @@ void UploadQueue::run(const std::string& name) {
     ended_.notify_all();
   }
   if (was_active || lacks_space(done)) hooks_.maintain(name);
+}
+
+std::optional<RestorePoint> UploadQueue::head(const std::string& name) const {
+  MutexLock lock(mutex_);
+  const auto entry = entries_.find(name);
+  return entry != entries_.end() ? entry->second.head : std::nullopt;
+}
+
+std::map<std::string, RestorePoint> UploadQueue::heads() const {
+  std::map<std::string, RestorePoint> all;
+  MutexLock lock(mutex_);
+  for (const auto& [name, entry] : entries_)
+    if (entry.head) all.emplace(name, *entry.head);
+  return all;
 }
 
 UploadQueue::Entry& UploadQueue::entry_of(const std::string& name) {

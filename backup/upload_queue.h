@@ -28,8 +28,9 @@ class UploadQueue {
   UploadQueue(storage::Store& local, ObjectStore& remote, const UploadContext& context, StatusBoard& board,
               Hooks hooks);
 
-  /// Schedules an upload. Does not block, and may be called with a commit lock held.
-  void changed(const std::string& name) EXCLUDES(mutex_);
+  /// Schedules an upload, after `first_delay` if the queue has not heard of `name` before. Does not block,
+  /// and may be called with a commit lock held.
+  void changed(const std::string& name, Duration first_delay = {}) EXCLUDES(mutex_);
   /// Uploads `name` without the usual interval, now and until the backup has its deletion.
   void hurry_until_deleted(const std::string& name) EXCLUDES(mutex_);
   /// Schedules an upload at once. Returns a ticket for await().
@@ -46,6 +47,11 @@ class UploadQueue {
   /// True if the last upload has succeeded, or has failed only for lack of space, which expiry can free.
   bool allows_maintenance(const std::string& name) const EXCLUDES(mutex_);
   bool has_succeeded(const std::string& name) const EXCLUDES(mutex_);
+
+  /// The latest restore point as of the last successful upload: of `name`, and of all databases that have
+  /// one.
+  std::optional<RestorePoint> head(const std::string& name) const EXCLUDES(mutex_);
+  std::map<std::string, RestorePoint> heads() const EXCLUDES(mutex_);
 
   Scheduler& scheduler() { return scheduler_; }
 
@@ -65,6 +71,7 @@ class UploadQueue {
     unsigned failures = 0;
     std::uint64_t begun = 0;  ///< uploads
     std::uint64_t ended = 0;
+    std::optional<RestorePoint> head;  ///< outlasts a failure
     Result<std::optional<RestorePoint>> outcome = make_error(Errc::busy, "it has not been uploaded yet");
   };
   void run(const std::string& name) EXCLUDES(mutex_);

@@ -84,8 +84,23 @@ Result<Catalog> examine(ObjectStore& store, const std::string& name, bool list_a
 
 }  // namespace
 
-Archive::Archive(ObjectStore& store, const std::string& name)
-    : store_(&store), directory_(directory_of(name)) {}
+Error vanished_error(const std::string& url, std::uint64_t recorded) {
+  const char* const cause = recorded == kNotUploaded
+                                ? "is missing, because the primary stopped before its first upload had "
+                                  "finished; start again from the "
+                                  "original data"
+                                : "has lost objects that the primary had uploaded; put them back";
+  return make_error(
+      Errc::corrupt,
+      fmt::format("{} {}, or go without the missing data by removing {}heartbeat from the backup", url, cause,
+                  kInternalDirectory));
+}
+
+Archive::Archive(ObjectStore& store, const std::string& name, const Inventory& inventory)
+    : store_(&store), directory_(directory_of(name)) {
+  if (const auto recorded = inventory.find(name); recorded != inventory.end())
+    recorded_head_ = Txid(recorded->second);
+}
 
 std::string Archive::url() const {
   return store_->url() + (directory_.empty() ? "" : "/" + directory_.substr(0, directory_.size() - 1));
@@ -124,8 +139,11 @@ Catalog Archive::to_catalog(const std::vector<ObjectInfo>& listed) const {
 }
 
 Result<Catalog> Archive::list() const {
-  TRY_ASSIGN(const auto listed, store_->list(directory_, ""));
-  return to_catalog(listed);
+  const auto listed = store_->list(directory_, "");
+  // A store in a directory fails if that is missing, and the directory may be this database's.
+  if (listed.has_error() && listed.error().code == Errc::not_found && recorded_head_) return Catalog();
+  TRY(listed);
+  return to_catalog(*listed);
 }
 
 Result<Catalog> Archive::list_uploads_after(Txid txid) const {
@@ -157,6 +175,11 @@ ltx::Source Archive::source(const Object& object) const {
 
 Result<Object> Archive::write(int level, Txid min, const RestorePoint& point,
                               FunctionRef<Result<void>(ltx::Encoder&)> add_pages) const {
+  if (point.origin && point.origin->epoch > Origin::kHighestEpoch)
+    return make_error(
+        Errc::unsupported,
+        fmt::format("a backup cannot record the epoch {}; start a new cluster with a new lease key",
+                    point.origin->epoch));
   Object object{level, min, point.txid};
   TRY_ASSIGN(const auto writer, store_->create(key(object), point.timestamp_ms, IfExists::fail));
   writer->expect_size(point.size_bytes());

@@ -5,6 +5,7 @@
 #include <vector>
 
 #include "backup/archive/catalog.h"
+#include "backup/archive/inventory.h"
 #include "backup/archive/restore_point.h"
 #include "backup/store/object_store.h"
 #include "base/function_ref.h"
@@ -23,11 +24,18 @@ inline bool is_outage(const Error& error) {
   return error.code == Errc::unavailable || error.code == Errc::deadline || error.code == Errc::cancelled;
 }
 
+/// Errc::corrupt, with the remedy, for the history at `url` that has not reached the `recorded` end of an
+/// Inventory.
+Error vanished_error(const std::string& url, std::uint64_t recorded);
+
 /// Access to the objects of one database, in the layout of Litestream 0.5. Keeps no state. Thread-safe.
 class Archive {
  public:
   /// `store` outlives the archive and its copies. `name` is empty if the store's root is the database's.
-  Archive(ObjectStore& store, const std::string& name);
+  Archive(ObjectStore& store, const std::string& name, const Inventory& inventory = {});
+
+  /// The database's entry in that inventory.
+  std::optional<Txid> recorded_head() const { return recorded_head_; }
 
   bool has_conditional_writes() const { return store_->has_conditional_writes(); }
   std::string url() const;
@@ -58,6 +66,7 @@ class Archive {
 
   ObjectStore* store_;
   std::string directory_;
+  std::optional<Txid> recorded_head_;
 };
 
 /// True if `store` has objects of the database `name`. Unlike Archive::list(), it is cheap for a large

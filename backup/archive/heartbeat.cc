@@ -3,31 +3,79 @@
 #include <sstream>
 
 #include "backup/archive/archive.h"
+#include "backup/store/location.h"
+#include "net/url/url.h"
+#include "storage/ltx/checksum.h"
+#include "storage/types/database_name.h"
 
 namespace sluice::backup {
+
 namespace {
 
 const std::string kHeartbeatKey = kInternalDirectory + "heartbeat";
+constexpr std::size_t kCrcLineBytes = 17;
+
+std::string crc_line(std::string_view text) {
+  return to_hex(ltx::crc64(as_bytes(text))) + "\n";
+}
+
+/// ObjectStore::get() would list the object first, and a primary can replace it between the two requests.
+Result<Bytes> read_heartbeat_object(ObjectStore& store) {
+  constexpr std::size_t kUsualBytes = 256u << 10;
+  Bytes bytes(kUsualBytes);
+  TRY_ASSIGN(std::size_t size, store.read_some(kHeartbeatKey, 0, bytes));
+  if (size == bytes.size()) {
+    bytes.resize(ObjectStore::kMaxReadBytes);
+    TRY_ASSIGN(size, store.read_some(kHeartbeatKey, 0, bytes));
+  }
+  bytes.resize(size);
+  return bytes;
+}
+
+std::optional<Heartbeat> parse_heartbeat(std::string_view text) {
+  constexpr std::int64_t kLargest = std::int64_t{1} << 48;  // keeps sums of the numbers from overflowing
+  const std::string_view body = text.substr(0, text.size() - std::min(text.size(), kCrcLineBytes));
+  if (text.substr(body.size()) != crc_line(body)) return std::nullopt;
+  std::istringstream fields{std::string(body)};
+  Heartbeat heartbeat;
+  for (std::int64_t* const number : {&heartbeat.time_ms, &heartbeat.interval_ms, &heartbeat.lag_ms})
+    if (!(fields >> *number) || *number < 0 || *number > kLargest) return std::nullopt;
+  for (std::string kind, rest; fields >> kind && fields.ignore() && std::getline(fields, rest);) {
+    if (kind == "exclude") heartbeat.excluded.patterns.push_back(rest);
+    const auto end = parse_hex(rest.substr(0, 16));
+    if (kind == "files" && end) heartbeat.inventory[""] = *end;
+    if (kind != "database" || !end || rest.size() <= 17) continue;
+    const auto name = net::percent_decode(rest.substr(17));
+    if (name.has_value() && storage::check_database_name(*name).has_value())
+      heartbeat.inventory[*name] = *end;
+  }
+  return heartbeat;
+}
 
 }  // namespace
 
 Result<void> write_heartbeat(ObjectStore& store, const Heartbeat& heartbeat) {
   std::string text = fmt::format("{} {} {}\n", heartbeat.time_ms, heartbeat.interval_ms, heartbeat.lag_ms);
-  for (const std::string& pattern : heartbeat.excluded.patterns) text += pattern + "\n";
+  for (const std::string& pattern : heartbeat.excluded.patterns) text += "exclude " + pattern + "\n";
+  for (const auto& [name, end] : heartbeat.inventory)
+    text += name.empty() ? fmt::format("files {}\n", to_hex(end))
+                         : fmt::format("database {} {}\n", to_hex(end), key_of_name(name));
+  text += crc_line(text);
   return store.put(kHeartbeatKey, as_bytes(text), heartbeat.time_ms, IfExists::replace);
 }
 
 Result<std::optional<Heartbeat>> read_heartbeat(ObjectStore& store) {
-  constexpr std::int64_t kLargest = std::int64_t{1} << 48;  // keeps sums of the numbers from overflowing
-  const auto bytes = store.get(kHeartbeatKey);
+  const auto bytes = read_heartbeat_object(store);
   if (bytes.has_error() && !is_object_damage(bytes.error())) return bytes.error();
-  std::istringstream lines{bytes.has_value() ? std::string(as_text(*bytes)) : ""};
-  Heartbeat heartbeat;
-  for (std::int64_t* const number : {&heartbeat.time_ms, &heartbeat.interval_ms, &heartbeat.lag_ms})
-    if (!(lines >> *number) || *number < 0 || *number > kLargest) return std::optional<Heartbeat>();
-  for (std::string line; std::getline(lines, line);)
-    if (!line.empty()) heartbeat.excluded.patterns.push_back(line);
-  return std::optional(heartbeat);
+  return bytes.has_value() ? parse_heartbeat(as_text(*bytes)) : std::nullopt;
+}
+
+Result<Inventory> read_inventory(ObjectStore& store) {
+  const auto heartbeat = read_heartbeat(store);
+  // A heartbeat alone does not make its key necessary. A key that the data needs fails the reads of the data.
+  if (heartbeat.has_error() && heartbeat.error().code == Errc::invalid_argument) return Inventory();
+  TRY(heartbeat);
+  return *heartbeat ? (*heartbeat)->inventory : Inventory();
 }
 
 }  // namespace sluice::backup

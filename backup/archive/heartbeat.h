@@ -1,9 +1,11 @@
-// The object with which a primary shows that it still writes the backup. Without it, a follower could not
-// tell idle databases from a primary that has stopped (docs/internals/formats.md).
+// The object with which a primary shows that it still writes the backup, and what it has written
+// (docs/internals/formats.md). Without it, a follower could not tell idle databases from a primary that has
+// stopped.
 #pragma once
 
 #include <optional>
 
+#include "backup/archive/inventory.h"
 #include "backup/archive/policy.h"
 #include "backup/store/object_store.h"
 
@@ -14,10 +16,13 @@ struct Heartbeat {
   std::int64_t interval_ms = 0;       ///< until the next heartbeat
   std::int64_t lag_ms = 0;            ///< BackupStatus::lag_ms at that time
   storage::LocalPatterns excluded{};  ///< the databases that the primary does not upload
+  Inventory inventory{};
 };
 
 Result<void> write_heartbeat(ObjectStore& store, const Heartbeat& heartbeat);
-/// Takes one request. nullopt if the object is missing or damaged.
+/// Takes one request, or two with thousands of databases. nullopt if the object is missing or damaged.
 Result<std::optional<Heartbeat>> read_heartbeat(ObjectStore& store);
+/// The inventory of the heartbeat; empty if there is none that can be read.
+Result<Inventory> read_inventory(ObjectStore& store);
 
 }  // namespace sluice::backup

@@ -1,17 +1,34 @@
 #include "backup/archive/restore_point.h"
 
+#include <algorithm>
+
+#include "storage/ltx/checksum.h"
+
 namespace sluice::backup {
 namespace {
 
 // Offsets in the header's reserved bytes.
-constexpr std::size_t kVersionAt = 0;
-constexpr std::size_t kKindAt = 1;
-constexpr std::size_t kModeAt = 2;
-constexpr std::size_t kEpochAt = 4;
+constexpr std::size_t kVersionAt = 0;  // one byte, followed by the span in three
+constexpr std::size_t kModeAt = 4;     // with the kind above the permission bits
+constexpr std::size_t kHashAt = 6;
+constexpr std::size_t kEpochAt = 8;
 constexpr std::size_t kChecksumAt = 12;
-constexpr std::byte kVersion{2};
+
+constexpr std::uint32_t kVersion = 3;
+constexpr int kSpanBits = 24;
+constexpr std::uint32_t kLongestSpanMs = (1u << kSpanBits) - 1;
+constexpr int kKindShift = 12;
 /// The WAL size holds the identity, and above it the id of the epoch.
 constexpr int kIdentityBits = 31;
+
+/// A restore chooses its objects by their headers alone, which the file checksum would cover too late. Every
+/// later version must keep this field, because it tells a new version from a damaged one.
+std::uint16_t header_hash(ltx::Header header) {
+  store_be<std::uint16_t>(header.reserved.data() + kHashAt, 0);
+  std::array<std::byte, ltx::kHeaderSize> bytes{};
+  ltx::write_header(header, bytes);
+  return static_cast<std::uint16_t>(ltx::hash64(bytes));
+}
 
 }  // namespace
 
@@ -19,18 +36,22 @@ Result<RestorePoint> RestorePoint::from_header(const ltx::Header& header) {
   RestorePoint point{header.max_txid, header.timestamp_ms, header.page_size, header.commit, std::nullopt};
   if (all_zero(header.reserved)) return point;
   const std::byte* const reserved = header.reserved.data();
-  const auto kind = static_cast<PointKind>(reserved[kKindAt]);
-  if (reserved[kVersionAt] != kVersion || kind > PointKind::deletion)
-    return make_error(Errc::unsupported, "it is damaged, or was written by another version of Sluice");
-  point.origin =
-      Origin{header.node_id,
-             Epoch(load_be<std::uint64_t>(reserved + kEpochAt)),
-             static_cast<std::uint32_t>(header.wal_size >> kIdentityBits),
-             Txid(static_cast<std::uint64_t>(header.wal_offset)),
-             Checksum(load_be<std::uint64_t>(reserved + kChecksumAt)),
-             {header.wal_salt1, header.wal_salt2, load_be<std::uint16_t>(reserved + kModeAt) & 0777u,
-              DatabaseId(static_cast<std::uint32_t>(header.wal_size) & kMaxDatabaseId)},
-             kind};
+  if (load_be<std::uint16_t>(reserved + kHashAt) != header_hash(header))
+    return make_error(Errc::corrupt, "its header is damaged");
+  const auto version_and_span = load_be<std::uint32_t>(reserved + kVersionAt);
+  const auto kind_and_mode = load_be<std::uint16_t>(reserved + kModeAt);
+  const auto kind = static_cast<PointKind>(kind_and_mode >> kKindShift);
+  if (version_and_span >> kSpanBits != kVersion || kind > PointKind::deletion)
+    return make_error(Errc::unsupported, "a later version of Sluice has written it; upgrade this one");
+  point.origin = Origin{header.node_id,
+                        Epoch(load_be<std::uint32_t>(reserved + kEpochAt)),
+                        static_cast<std::uint32_t>(header.wal_size >> kIdentityBits),
+                        Txid(static_cast<std::uint64_t>(header.wal_offset)),
+                        Checksum(load_be<std::uint64_t>(reserved + kChecksumAt)),
+                        {header.wal_salt1, header.wal_salt2, kind_and_mode & 0777u,
+                         DatabaseId(static_cast<std::uint32_t>(header.wal_size) & kMaxDatabaseId)},
+                        kind,
+                        version_and_span & kLongestSpanMs};
   return point;
 }
 
@@ -50,11 +71,15 @@ ltx::Header RestorePoint::to_header(Txid min_txid) const {
   header.wal_salt1 = origin->attributes.uid;
   header.wal_salt2 = origin->attributes.gid;
   std::byte* const reserved = header.reserved.data();
-  reserved[kVersionAt] = kVersion;
-  reserved[kKindAt] = static_cast<std::byte>(origin->kind);
-  store_be(reserved + kModeAt, static_cast<std::uint16_t>(origin->attributes.mode));
-  store_be(reserved + kEpochAt, origin->epoch.value());
+  // The uploader and the maintainer must write the same snapshot, so a snapshot has no span.
+  const std::int64_t span_ms =
+      min_txid == Txid(1) ? 0 : std::clamp<std::int64_t>(origin->span_ms, 0, kLongestSpanMs);
+  store_be(reserved + kVersionAt, kVersion << kSpanBits | static_cast<std::uint32_t>(span_ms));
+  store_be(reserved + kModeAt, static_cast<std::uint16_t>(static_cast<unsigned>(origin->kind) << kKindShift |
+                                                          (origin->attributes.mode & 0777u)));
+  store_be(reserved + kEpochAt, static_cast<std::uint32_t>(origin->epoch.value()));
   store_be(reserved + kChecksumAt, origin->checksum.value());
+  store_be(reserved + kHashAt, header_hash(header));
   return header;
 }
 

@@ -26,6 +26,8 @@ enum class PointKind : std::uint8_t {
 
 /// The fields that Sluice adds to Litestream's.
 struct Origin {
+  static constexpr Epoch kHighestEpoch{UINT32_MAX};
+
   std::uint64_t cluster = 0;
   Epoch epoch;                 ///< of the primary that uploaded the point
   std::uint32_t epoch_id = 0;  ///< see storage::LineageEpoch
@@ -33,6 +35,8 @@ struct Origin {
   Checksum checksum;           ///< of the point's pages
   Attributes attributes;
   PointKind kind = PointKind::change;
+  /// From the first commit in the point's object to the point's time. The header has room for 4.6 hours.
+  std::int64_t span_ms = 0;
 
   /// The part of its writer's lineage that the point records, for storage::compare().
   storage::Lineage lineage() const { return {cluster, {{epoch, epoch_id}}}; }
@@ -45,11 +49,13 @@ struct RestorePoint {
   std::uint32_t pages = 0;
   std::optional<Origin> origin;  ///< nullopt if Litestream wrote the object
 
-  /// Errc::unsupported if a later version of Sluice wrote the header.
+  /// Errc::corrupt if the header is damaged. Errc::unsupported if a later version of Sluice wrote it.
   static Result<RestorePoint> from_header(const ltx::Header& header);
   /// The header of an object that leads from before `min_txid` to this point.
   ltx::Header to_header(Txid min_txid) const;
 
+  /// Until this time, the database had the state from before the point's object.
+  std::int64_t first_change_ms() const { return timestamp_ms - (origin ? origin->span_ms : 0); }
   PointKind kind() const { return origin ? origin->kind : PointKind::change; }
   bool is_deletion() const { return kind() == PointKind::deletion; }
   /// True for the deletion of a database that a primary lacked. No application has asked for it.

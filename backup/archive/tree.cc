@@ -4,6 +4,7 @@
 #include <set>
 
 #include "backup/archive/archive.h"
+#include "base/check.h"
 #include "base/mutex.h"
 #include "base/parallel.h"
 #include "storage/files/hasher.h"
@@ -25,6 +26,7 @@ struct Point {
   TreeOrigin origin;
   storage::ManifestUpdate update;
   Contents contents;
+  ChangeTimes times{};
 };
 
 std::string point_key(std::uint64_t generation, std::uint64_t index) {
@@ -54,7 +56,7 @@ std::optional<TreeOrigin> decode_origin(ByteView bytes) {
                     load_be<std::uint32_t>(bytes.data() + 4), u64(32)};
 }
 
-// The extents of each file follow the update, in the order of its entries.
+// The update is followed by the extents of each file, and then by any times, in the order of its entries.
 std::optional<Point> decode_point(ByteView bytes) {
   const auto origin = decode_origin(bytes);
   if (!origin || bytes.size() < kPointHeaderBytes + 8 || !has_valid_crc(bytes)) return std::nullopt;
@@ -72,6 +74,12 @@ std::optional<Point> decode_point(ByteView bytes) {
       left -= extent.length;
     }
     if (!extents.empty()) point.contents[entry.file.digest] = std::move(extents);
+  }
+  if (rest.empty()) return point;
+  if (rest.size() != 8 * point.update.entries.size()) return std::nullopt;
+  for (const auto& [path, entry] : point.update.entries) {
+    point.times[path] = static_cast<std::int64_t>(load_be<std::uint64_t>(rest.data()));
+    rest = rest.subspan(8);
   }
   return point;
 }
@@ -111,14 +119,16 @@ Result<std::vector<ObjectInfo>> list_points(ObjectStore& store, std::uint64_t ge
   return points;
 }
 
-// Continues `tree` with the points of `generation` up to `time_ms`, or with at most `limit` points.
-Result<void> read_generation(ObjectStore& store, std::uint64_t generation, std::int64_t time_ms,
+/// Continues `tree` with the points of `generation` up to `time_ms`, or with at most `limit` points. Returns
+/// true if it has run out of points before it found a later change.
+Result<bool> read_generation(ObjectStore& store, std::uint64_t generation, std::int64_t time_ms,
                              std::size_t limit, Tree& tree) {
   TRY_ASSIGN(auto points, list_points(store, generation));
   points.resize(std::clamp<std::size_t>(points.size(), 1, limit), {point_key(generation, 0)});
   const bool is_replaced = !tree.last_read.key.empty() && std::ranges::count(points, tree.last_read) == 0;
-  if (is_replaced || tree.generation != generation || tree.origin.time_ms > time_ms ||
-      tree.points > points.size() || std::ranges::count(points, 0u, &ObjectInfo::size) != 0)
+  if (is_replaced || tree.lacks_later_changes || tree.generation != generation ||
+      tree.origin.time_ms > time_ms || tree.points > points.size() ||
+      std::ranges::count(points, 0u, &ObjectInfo::size) != 0)
     tree = {generation};
   tree.damage.reset();
   while (tree.points < points.size()) {
@@ -131,13 +141,30 @@ Result<void> read_generation(ObjectStore& store, std::uint64_t generation, std::
     }));
     for (Result<Point>& point : round) {
       if (point.has_error()) tree.damage = point.error();
-      if (point.has_error() || point->origin.time_ms > time_ms) return {};
+      if (point.has_error() || point->origin.time_ms > time_ms) return false;
       tree.last_read = points[tree.points];
-      tree.apply(point->origin, point->update);
+      tree.apply(point->origin, point->update, point->times, time_ms);
       for (auto& [digest, extents] : point->contents) tree.contents[digest] = std::move(extents);
+      if (tree.lacks_later_changes) return false;
     }
   }
-  return {};
+  return true;
+}
+
+/// `tree` has all remaining points of its generation. Returns an error if there were more. The `next`
+/// generation shows that, because it begins with the state of the last one. Without it, `inventory` does.
+std::optional<Error> find_lost_end(const ObjectStore& store, const Tree& tree, const Tree& next,
+                                   const Inventory& inventory) {
+  if (next.generation > tree.generation + 1) return bad_point(store, point_key(tree.generation + 1, 0));
+  if (next.generation != 0) {
+    if (next.origin.cluster != tree.origin.cluster || next.origin.sequence <= tree.origin.sequence)
+      return std::nullopt;
+    return bad_point(store, point_key(tree.generation, tree.points));
+  }
+  const auto recorded = inventory.find("");
+  if (recorded == inventory.end() || (tree.points != 0 && tree.identity().value() >= recorded->second))
+    return std::nullopt;
+  return vanished_error(store.url() + "/" + kTreeDirectory, recorded->second);
 }
 
 }  // namespace
@@ -146,11 +173,19 @@ std::string PackId::key() const {
   return kPackDirectory + to_hex(generation) + "-" + to_hex(random);
 }
 
-void Tree::apply(const TreeOrigin& writer, const storage::ManifestUpdate& update) {
+void Tree::apply(const TreeOrigin& writer, const storage::ManifestUpdate& update, const ChangeTimes& times,
+                 std::int64_t time_ms) {
   if (points++ == 0) began_ms = writer.time_ms;
   origin = writer;
   if (update.complete) entries.clear();
   for (const auto& [path, entry] : update.entries) {
+    const auto time = times.find(path);
+    const std::int64_t changed_ms = time != times.end() ? time->second : writer.time_ms;
+    if (changed_ms > time_ms) {
+      lacks_later_changes = true;
+      continue;
+    }
+    origin.time_ms = std::max(origin.time_ms, changed_ms);
     if (entry.type == storage::EntryType::absent) {
       entries.erase(path);
     } else {
@@ -198,24 +233,28 @@ Result<std::map<PackId, std::uint64_t>> list_packs(ObjectStore& store) {
   return packs;
 }
 
-Result<void> read_tree(ObjectStore& store, std::int64_t time_ms, Tree& tree) {
+Result<void> read_tree(ObjectStore& store, std::int64_t time_ms, Tree& tree, const Inventory& inventory) {
   TRY_ASSIGN(std::vector<std::uint64_t> generations, list_generations(store));
   const bool has_expired = !generations.empty() && generations.front() != 1;
+  Tree next;  // only the generation and origin of the first point after `time_ms` that begins a generation
   // From the end, because a generation can begin earlier than its predecessor if the clock was set back.
   for (; time_ms != kLatestTree && !generations.empty(); generations.pop_back()) {
     const auto origin = read_first_origin(store, generations.back());
     if (origin.has_error() && origin.error().code != Errc::corrupt) return origin.error();
     if (origin.has_error() || origin->time_ms <= time_ms) break;
+    next = {.generation = generations.back(), .origin = *origin};
   }
   if (generations.empty() && has_expired)
     return make_error(Errc::position, "retention has removed the files of that time");
   std::optional<Error> damage;
+  bool is_at_end = next.generation == 0;
   for (; !generations.empty(); generations.pop_back()) {
-    TRY(read_generation(store, generations.back(), time_ms, SIZE_MAX, tree));
+    TRY_ASSIGN(is_at_end, read_generation(store, generations.back(), time_ms, SIZE_MAX, tree));
     if (!damage) damage = tree.damage;
     if (tree.points != 0) break;
   }
   if (generations.empty()) tree = {};
+  if (is_at_end && !damage) damage = find_lost_end(store, tree, next, inventory);
   if (generations.empty() && !damage && time_ms == kLatestTree) {
     const auto packs = list_packs(store);
     if (packs.has_error() && packs.error().code != Errc::not_found) return packs.error();
@@ -233,7 +272,7 @@ Result<Tree> read_first_point(ObjectStore& store, std::uint64_t generation) {
 
 Result<void> write_point(ObjectStore& store, std::uint64_t generation, std::uint64_t index,
                          const TreeOrigin& origin, const storage::ManifestUpdate& update,
-                         const Contents& contents) {
+                         const Contents& contents, const ChangeTimes& times) {
   Bytes out;
   for (const std::uint64_t number :
        {std::uint64_t{kPointMagic} << 32 | origin.epoch_id, static_cast<std::uint64_t>(origin.time_ms),
@@ -249,6 +288,8 @@ Result<void> write_point(ObjectStore& store, std::uint64_t generation, std::uint
            {extent.pack.generation, extent.pack.random, extent.offset, extent.length})
         append_u64(out, number);
   }
+  CHECK(times.empty() || times.size() == update.entries.size());
+  for (const auto& [path, time_ms] : times) append_u64(out, static_cast<std::uint64_t>(time_ms));
   append_u64(out, ltx::crc64(out));
   return store.put(point_key(generation, index), out, origin.time_ms, IfExists::fail);
 }

@@ -7,6 +7,7 @@
 
 #include <optional>
 
+#include "backup/archive/inventory.h"
 #include "backup/store/object_store.h"
 #include "base/function_ref.h"
 #include "storage/lineage.h"
@@ -30,19 +31,20 @@ using Contents = std::map<storage::Digest, std::vector<Extent>>;
 
 /// The writer of a point.
 struct TreeOrigin {
-  /// The time of the point's first change, so that a restore point of a database never precedes a file that
-  /// it depends on (I18).
-  std::int64_t time_ms = 0;
+  std::int64_t time_ms = 0;  ///< of the point's first change; in a Tree, of the last change that it has
   std::uint64_t cluster = 0;
   Epoch epoch;
   std::uint32_t epoch_id = 0;  ///< see storage::LineageEpoch
-  std::uint64_t sequence = 0;  ///< of that primary's manifest; 0 if the point has only a part of an update
+  std::uint64_t sequence = 0;  ///< of that primary's manifest
 
   /// The part of its writer's lineage that the point records, for storage::compare().
   storage::Lineage lineage() const { return {cluster, {{epoch, epoch_id}}}; }
 };
 
-/// The state after a point.
+/// The time of each change in a point, by path. A change without an entry has the time of the point.
+using ChangeTimes = std::map<std::string, std::int64_t>;
+
+/// The state after a point, or at a time within it.
 struct Tree {
   std::uint64_t generation = 0;  ///< 0 if the store has no point
   std::uint64_t points = 0;      ///< read of that generation
@@ -53,9 +55,13 @@ struct Tree {
   std::optional<Error> damage{};       ///< a later point is missing or corrupt
   ObjectInfo last_read{};              ///< shows whether another backup has taken the place of this one
 
-  /// Identifies the point in the record of a recovery.
+  bool lacks_later_changes = false;  ///< of its last point
+
+  /// Identifies the point in the record of a recovery, and in an Inventory. It grows with each point.
   Checksum identity() const { return Checksum(generation << 32 | points); }
-  void apply(const TreeOrigin& writer, const storage::ManifestUpdate& update);
+  /// Applies the changes of the next point, up to `time_ms`.
+  void apply(const TreeOrigin& writer, const storage::ManifestUpdate& update, const ChangeTimes& times = {},
+             std::int64_t time_ms = INT64_MAX);
 };
 
 inline constexpr std::int64_t kLatestTree = INT64_MAX;
@@ -71,15 +77,16 @@ Result<std::optional<TreeOrigin>> read_latest_origin(ObjectStore& store);
 Result<std::map<PackId, std::uint64_t>> list_packs(ObjectStore& store);
 
 /// Makes `tree` the state at `time_ms`, and reads only the points that it lacks. It is empty if the backup
-/// began later. Errc::position if retention has removed that time.
-Result<void> read_tree(ObjectStore& store, std::int64_t time_ms, Tree& tree);
+/// began later. Sets Tree::damage if it has to stop at an earlier state, also because the points do not reach
+/// the end that `inventory` records. Errc::position if retention has removed that time.
+Result<void> read_tree(ObjectStore& store, std::int64_t time_ms, Tree& tree, const Inventory& inventory = {});
 /// Reads only the first point of `generation`.
 Result<Tree> read_first_point(ObjectStore& store, std::uint64_t generation);
 /// Creates the point `index` of `generation`, with the extents of its files from `contents`. Errc::exists if
 /// another writer has.
 Result<void> write_point(ObjectStore& store, std::uint64_t generation, std::uint64_t index,
                          const TreeOrigin& origin, const storage::ManifestUpdate& update,
-                         const Contents& contents);
+                         const Contents& contents, const ChangeTimes& times = {});
 
 /// Calls `visit` with the bytes [offset, end) of `file`, in order, without checking its digest.
 Result<void> read_content(ObjectStore& store, const Tree& tree, const storage::FileVersion& file,

@@ -69,7 +69,8 @@ Result<void> Merge::add_pages(const RestorePoint& point, bool is_snapshot, ltx::
 }
 
 Result<Object> Merge::write(int level) {
-  const RestorePoint point = inputs_.back().point;
+  RestorePoint point = inputs_.back().point;
+  if (point.origin) point.origin->span_ms = point.timestamp_ms - inputs_.front().point.first_change_ms();
   const Txid min = inputs_.front().object.min;
   return archive_.write(level, min, point,
                         [&](ltx::Encoder& encoder) { return add_pages(point, min == Txid(1), encoder); });

@@ -36,15 +36,20 @@ Result<RestorePlan> RestorePlanner::plan() {
 }
 
 Result<RestorePoint> RestorePlanner::read_point(const Object& object) {
+  if (const auto known = points_.find(object); known != points_.end()) return known->second;
   auto point = archive_.read_point(object);
   if (point.has_error()) TRY(report(object, point.error()));
+  if (point.has_value()) points_.emplace(object, *point);
   return point;
 }
 
 Result<RestorePlan> RestorePlanner::plan_once() {
   TRY_ASSIGN(Catalog catalog, archive_.list());
+  const std::optional<Txid> recorded = archive_.recorded_head();
+  if (catalog.empty() && recorded) return vanished_error(archive_.url(), recorded->value());
   if (catalog.empty()) return make_error(Errc::not_found, "there is no backup at " + archive_.url());
-  Txid txid = catalog.head();
+  const Txid head = std::max(catalog.head(), recorded.value_or(Txid(0)));
+  Txid txid = head;
   for (const Object& object : corrupt_) catalog.remove(object);
   const auto* const time = std::get_if<AtTime>(&target_);
   if (time != nullptr) {
@@ -70,7 +75,26 @@ Result<RestorePlan> RestorePlanner::plan_once() {
     planned.objects = std::move(without);
   }
   TRY_ASSIGN(planned.point, read_point(planned.objects.back()));
+  if (time != nullptr && txid != head) {
+    TRY_ASSIGN(planned.current_until_ms, current_until(catalog, planned.point, time->timestamp_ms));
+  }
   return planned;
+}
+
+// `point` is the last one up to `wanted_ms` among those that are left. It is the right one only if nothing is
+// missing after it. Every upload is in level 0 or 1 until it expires; the higher levels have fewer points.
+Result<std::int64_t> RestorePlanner::current_until(const Catalog& catalog, const RestorePoint& point,
+                                                   std::int64_t wanted_ms) {
+  const auto continues = [next = point.txid.next()](const Object& object) {
+    return object.level <= 1 && object.min <= next && next <= object.max;
+  };
+  const auto next = std::ranges::find_if(catalog.objects(), continues);
+  if (next == catalog.objects().end() || std::ranges::any_of(corrupt_, continues)) {
+    if (wanted_ms == point.timestamp_ms) return wanted_ms;
+    return damage_after(point.txid);
+  }
+  TRY_ASSIGN(const RestorePoint later, read_point(*next));
+  return std::max(point.timestamp_ms, later.first_change_ms() - 1);
 }
 
 // Only the headers have the times. They increase with the TXIDs, except at a snapshot or a deletion that
@@ -120,6 +144,10 @@ Error RestorePlanner::unreachable(const Catalog& catalog, Txid txid) const {
   Txid reached;
   for (const Object& point : catalog.restorable_points())
     if (point.max <= txid) reached = point.max;
+  return damage_after(reached);
+}
+
+Error RestorePlanner::damage_after(Txid reached) const {
   std::string cause = damage_.empty() ? "" : damage_.back().message;
   if (cause.empty()) {
     cause = reached == Txid(0) ? archive_.url() + " lacks its snapshot"

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <map>
 #include <variant>
 #include <vector>
 
@@ -17,10 +18,15 @@ struct AtTime {
 };
 using Target = std::variant<Latest, AtTime, Txid>;
 
+/// See RestorePlan::current_until_ms.
+inline constexpr std::int64_t kStillCurrent = INT64_MAX;
+
 struct RestorePlan {
   RestorePoint point;
   /// To apply in order. Objects with another page size than the point's are superseded by later ones.
   std::vector<Object> objects;
+  /// For AtTime: the last time at which the point is known to have been the database's state.
+  std::int64_t current_until_ms = kStillCurrent;
 
   std::uint64_t download_bytes() const;
 };
@@ -30,8 +36,10 @@ class RestorePlanner {
  public:
   RestorePlanner(Archive archive, Target target) : archive_(std::move(archive)), target_(target) {}
 
-  /// Lists the backup and plans. Never falls back to an earlier state than the latest.
-  ///   Errc::not_found         the backup has no objects
+  void set_target(Target target) { target_ = target; }
+
+  /// Lists the backup and plans. Never gives an earlier state because objects are missing or corrupt.
+  ///   Errc::not_found         the backup has no objects, and none is recorded
   ///   Errc::position          the target is before the database's first upload, or is not a restore point
   ///   kExpired                the target is older than the oldest remaining point
   ///   Errc::corrupt           a missing or corrupt object makes the target unreachable
@@ -46,11 +54,16 @@ class RestorePlanner {
  private:
   Result<RestorePlan> plan_once();
   Result<Txid> find_time(const Catalog& catalog, std::int64_t timestamp_ms);
+  Result<std::int64_t> current_until(const Catalog& catalog, const RestorePoint& point,
+                                     std::int64_t wanted_ms);
   Result<RestorePoint> read_point(const Object& object);
   Error unreachable(const Catalog& catalog, Txid txid) const;
+  /// `reached` is the last restorable point, or 0.
+  Error damage_after(Txid reached) const;
 
   const Archive archive_;
-  const Target target_;
+  Target target_;
+  std::map<Object, RestorePoint> points_;  ///< the headers that have been read
   std::vector<Object> corrupt_;
   std::vector<Error> damage_;
   int failures_ = 0;

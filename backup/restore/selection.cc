@@ -39,12 +39,12 @@ Txid txid_of(const std::optional<RestorePoint>& point) {
   return point ? point->txid : Txid(0);
 }
 
-Result<Selection> first_pass(ObjectStore& store, const Target& target) {
-  TRY_ASSIGN(const auto names, find_archives(store));
+Result<Selection> first_pass(ObjectStore& store, const Target& target, const Scope& scope) {
+  TRY_ASSIGN(const auto names, find_databases(store, scope));
   Selection selection;
   for (const std::string& name : names) selection[name];
   TRY(for_each_in_parallel(names.size(), [&](std::size_t i) -> Result<void> {
-    const auto plan = RestorePlanner(Archive(store, names[i]), target).plan();
+    const auto plan = RestorePlanner(Archive(store, names[i], scope.inventory), target).plan();
     if (plan.has_value()) selection.at(names[i]) = plan->point;
     return plan.has_error() && is_outage(plan.error()) ? plan.error() : Result<void>();
   }));
@@ -69,8 +69,8 @@ Result<std::vector<RestorePoint>> points_after(const Archive& archive, Txid afte
 
 /// The points that follow the selected ones, by name. Adds new names to `selection`.
 Result<std::map<std::string, std::vector<RestorePoint>>> next_pass(ObjectStore& store, const Target& target,
-                                                                   Selection& selection) {
-  TRY_ASSIGN(const auto names, find_archives(store));
+                                                                   const Scope& scope, Selection& selection) {
+  TRY_ASSIGN(const auto names, find_databases(store, scope));
   std::map<std::string, std::vector<RestorePoint>> later;
   for (const std::string& name : names) {
     selection[name];
@@ -119,11 +119,19 @@ Identities advance(Selection& selection, const std::map<std::string, std::vector
 
 }  // namespace
 
-Result<Selection> select_points(ObjectStore& store, const Target& target) {
-  TRY_ASSIGN(Selection selection, first_pass(store, target));
+Result<std::vector<std::string>> find_databases(ObjectStore& store, const Scope& scope) {
+  TRY_ASSIGN(const auto found, find_archives(store));
+  std::set<std::string> names(found.begin(), found.end());
+  for (const auto& [name, head] : scope.inventory) names.insert(name);
+  std::erase_if(names, [&scope](const std::string& name) { return name.empty() || !scope.contains(name); });
+  return std::vector(names.begin(), names.end());
+}
+
+Result<Selection> select_points(ObjectStore& store, const Target& target, const Scope& scope) {
+  TRY_ASSIGN(Selection selection, first_pass(store, target, scope));
   std::optional<Identities> wanted;
   for (int pass = 1; pass < kMaxPasses; ++pass) {
-    TRY_ASSIGN(const auto later, next_pass(store, target, selection));
+    TRY_ASSIGN(const auto later, next_pass(store, target, scope, selection));
     wanted = advance(selection, later, wanted);
     if (wanted->empty()) return selection;
   }

@@ -68,6 +68,13 @@ class EncryptingStore final : public ObjectStore {
   Result<void> prepare_for_writing() override {
     TRY(key_file_status_);
     TRY(store_->prepare_for_writing());
+    TRY(check_keys());
+    is_prepared_ = true;
+    return {};
+  }
+
+  Result<void> check_keys() override {
+    TRY(key_file_status_);
     TRY_ASSIGN(const auto used, store_->list(kKeyDirectory, ""));
     bool is_listed = false;
     for (const ObjectInfo& object : used) {
@@ -81,7 +88,6 @@ class EncryptingStore final : public ObjectStore {
     }
     if (!keys_.empty() && used.empty()) TRY(refuse_plain_backup());
     is_key_listed_ = is_listed;
-    is_prepared_ = true;
     return {};
   }
 

@@ -45,6 +45,9 @@ class ObjectStore {
   virtual std::string level_directory(int level) const = 0;
   /// Makes a writer's preparations, and tests that IfExists::fail works. Errc::unsupported if it does not.
   virtual Result<void> prepare_for_writing() = 0;
+  /// The part of those preparations that only reads. Errc::invalid_argument if this process lacks a key that
+  /// the backup uses, or has one for a plain backup.
+  virtual Result<void> check_keys() { return {}; }
   /// False if the store cannot enforce IfExists::fail. The last request of a process that has ended can then
   /// still replace the object that its successor creates first.
   virtual bool has_conditional_writes() const { return true; }

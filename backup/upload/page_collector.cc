@@ -94,7 +94,8 @@ Result<DatabaseState> PageCollector::read_log(const DatabaseState& from, Txid la
     if (info.pre != state.pos) return make_error(Errc::not_found, "the change log has been restarted");
     const bool is_first = state.pos == from.pos;
     if (is_first) first_ms = info.timestamp_ms;
-    const bool is_full = bytes > kMaxLogBytes || info.timestamp_ms - first_ms > options_.longest_span_ms;
+    const bool is_full =
+        bytes > kMaxLogBytes || info.timestamp_ms / options_.interval_ms != first_ms / options_.interval_ms;
     const bool wants_end = !whole && !is_first && (is_full || info.commit == 0);
     if (wants_end && is_known_committed(state.pos.txid)) break;
     TRY(spool_change_set(record, spool));

@@ -45,7 +45,7 @@ void TreeUploader::changed() {
   const auto update = local_.manifest().read(times_cursor_);
   if (!update || update->complete) return;
   for (const auto& [path, entry] : update->entries)
-    times_.try_emplace(path, ChangeTimes{now_ms}).first->second.last_ms = now_ms;
+    times_.try_emplace(path, FirstAndLast{now_ms}).first->second.last_ms = now_ms;
 }
 
 Result<TreeOrigin> TreeUploader::upload(const UploadRequest& request, Adoption adoption) {
@@ -54,9 +54,13 @@ Result<TreeOrigin> TreeUploader::upload(const UploadRequest& request, Adoption a
   for (int conflicts = 0;;) {
     Result<void> done = is_head_loaded_ ? Result<void>() : load_head(request.take_over, adoption);
     if (done.has_value() && !first_head_) first_head_ = head_.identity();
+    if (done.has_value() && request.check) done = forget_lost_contents();
     if (done.has_value()) done = upload_changes();
     if (done.has_value()) done = leave_first_point_behind();
-    if (done.has_value()) return head_.origin;
+    if (done.has_value()) {
+      uploaded_identity_ = head_.identity().value();
+      return head_.origin;
+    }
     is_head_loaded_ = false;  // a failed write may have reached the store
     if (done.error().code != Errc::exists || ++conflicts == kMaxPointConflicts) return done.error();
   }
@@ -78,6 +82,22 @@ Result<void> TreeUploader::load_head(bool take_over, Adoption adoption) {
   if (head_.damage) LOG_ERROR("{}; writing all files again", head_.damage->message);
   is_head_loaded_ = true;
   cursor_ = 0;
+  return {};
+}
+
+/// Makes the next upload repeat the files whose pack is missing or too short.
+Result<void> TreeUploader::forget_lost_contents() {
+  if (head_.contents.empty()) return {};
+  TRY_ASSIGN(const auto sizes, list_packs(remote_));
+  const auto is_lost = [&sizes](const Extent& extent) {
+    const auto size = sizes.find(extent.pack);
+    return size == sizes.end() || size->second < extent.offset + extent.length;
+  };
+  const std::size_t lost = std::erase_if(head_.contents, [&is_lost](const auto& content) {
+    return std::ranges::any_of(content.second, is_lost);
+  });
+  if (lost != 0)
+    LOG_ERROR("{} has lost {} version(s) of files; uploading the current ones again", remote_.url(), lost);
   return {};
 }
 
@@ -155,7 +175,7 @@ Result<void> TreeUploader::upload_changes() {
     times = times_;
   }
   TRY(starts_over ? write_all(update, since_ms != 0 ? since_ms : read_ms)
-                  : write_changes(std::move(update), times));
+                  : write_changes(update, times, read_ms));
   {
     MutexLock lock(times_mutex_);
     std::erase_if(times_, [read_ms](const auto& change) { return change.second.last_ms < read_ms; });
@@ -189,37 +209,27 @@ Result<void> TreeUploader::write_all(const storage::ManifestUpdate& update, std:
   return head_.entries.empty() ? Result<void>() : begin_generation(origin);
 }
 
-// I18: a file must be there from its first change on, and must not vanish before its removal. The changes of
-// an outage or of a long upload therefore become several points.
-Result<void> TreeUploader::write_changes(storage::ManifestUpdate update, const Times& times) {
-  constexpr std::int64_t kMaxPoints = 64;
-  const std::int64_t now_ms = context_.clock.wall_ms();
-  std::multimap<std::int64_t, std::string> by_time;
+// I18: a file must be there from its first change on, and must not vanish before its removal. `read_ms` is
+// when the changes were read from the manifest.
+Result<void> TreeUploader::write_changes(const storage::ManifestUpdate& update, const Times& times,
+                                         std::int64_t read_ms) {
+  if (update.entries.empty()) return {};
+  const auto time_of = [&](const std::string& path, const ManifestEntry& entry) -> std::int64_t {
+    if (const auto known = times.find(path); known != times.end())
+      return entry.type == EntryType::absent ? known->second.last_ms : known->second.first_ms;
+    // The change is from before this term. A directory must precede its files.
+    if (entry.type == EntryType::directory) return 0;
+    return entry.file.published_ms != 0 ? entry.file.published_ms : read_ms;
+  };
+  ChangeTimes changed;
+  std::int64_t first_ms = read_ms;
   for (const auto& [path, entry] : update.entries) {
-    const auto known = times.find(path);
-    const bool is_removal = entry.type == EntryType::absent;
-    std::int64_t time_ms = known != times.end()
-                               ? (is_removal ? known->second.last_ms : known->second.first_ms)
-                           : entry.type == EntryType::directory ? 0  // it must precede its files
-                                                                : now_ms;
-    // A former primary may have published the file.
-    if (entry.file.published_ms != 0 && entry.file.published_ms != entry_of(head_, path).file.published_ms)
-      time_ms = std::min(time_ms, entry.file.published_ms);
-    by_time.emplace(time_ms, path);
+    changed[path] = std::max(std::min(time_of(path, entry), read_ms), head_.origin.time_ms);
+    first_ms = std::min(first_ms, changed[path]);
   }
-  const auto first_dated = by_time.upper_bound(0);
-  const std::int64_t first_ms = first_dated != by_time.end() ? first_dated->first : now_ms;
-  const std::int64_t span_ms =
-      std::max(2 * context_.policy.upload_interval_ms, (now_ms - first_ms) / kMaxPoints);
-  for (auto next = by_time.begin(); next != by_time.end();) {
-    const std::int64_t time_ms = std::max(next->first, first_ms);
-    storage::ManifestUpdate part;
-    for (; next != by_time.end() && next->first <= time_ms + span_ms; ++next)
-      part.entries.insert(update.entries.extract(next->second));
-    const TreeOrigin origin = origin_at(time_ms, next == by_time.end() ? update.version.sequence : 0);
-    TRY(write_point(remote_, head_.generation, head_.points, origin, part, head_.contents));
-    head_.apply(origin, part);
-  }
+  const TreeOrigin origin = origin_at(first_ms, update.version.sequence);
+  TRY(write_point(remote_, head_.generation, head_.points, origin, update, head_.contents, changed));
+  head_.apply(origin, update, changed);
   return head_.points >= kPointsPerGeneration ? begin_generation(head_.origin) : Result<void>();
 }
 

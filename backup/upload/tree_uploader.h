@@ -11,7 +11,7 @@ namespace sluice::backup {
 
 /// Appends a primary's ordinary files, directories and links to its backup, and expires their old points.
 /// Each point is an object that must not exist, so two writers cannot both continue the same one (I15).
-/// Thread-safe; all functions but the first three block on the store.
+/// Thread-safe; the functions from upload() on block on the store.
 class TreeUploader {
  public:
   enum class Adoption {
@@ -32,6 +32,8 @@ class TreeUploader {
   /// True if the clock has been set back since the last upload, so that a restore by time would miss its
   /// files.
   bool is_ahead_of_clock() const { return is_in_future(uploaded_ms_, context_.clock.wall_ms()); }
+  /// Tree::identity() after the last successful upload(), or 0.
+  std::uint64_t uploaded_identity() const { return uploaded_identity_; }
   /// The time of the oldest change that is not uploaded, or 0.
   std::int64_t waiting_since_ms() const { return waiting_since_ms_; }
 
@@ -52,15 +54,17 @@ class TreeUploader {
 
  private:
   Result<void> load_head(bool take_over, Adoption adoption) REQUIRES(mutex_);
+  Result<void> forget_lost_contents() REQUIRES(mutex_);
   Result<void> check_may_continue(Adoption adoption) const REQUIRES(mutex_);
-  struct ChangeTimes {
+  struct FirstAndLast {
     std::int64_t first_ms = 0;
     std::int64_t last_ms = 0;
   };
-  using Times = std::map<std::string, ChangeTimes>;  ///< by path
+  using Times = std::map<std::string, FirstAndLast>;  ///< by path
 
   Result<void> upload_changes() REQUIRES(mutex_);
-  Result<void> write_changes(storage::ManifestUpdate update, const Times& times) REQUIRES(mutex_);
+  Result<void> write_changes(const storage::ManifestUpdate& update, const Times& times, std::int64_t read_ms)
+      REQUIRES(mutex_);
   Result<void> leave_first_point_behind() REQUIRES(mutex_);
   Result<void> write_all(const storage::ManifestUpdate& update, std::int64_t time_ms) REQUIRES(mutex_);
   Result<void> upload_contents(storage::ManifestEntries& entries, std::uint64_t generation) REQUIRES(mutex_);
@@ -74,6 +78,7 @@ class TreeUploader {
   storage::Store& local_;
   ObjectStore& remote_;
   std::atomic<std::int64_t> waiting_since_ms_{0};
+  std::atomic<std::uint64_t> uploaded_identity_{0};
   std::atomic<storage::Manifest::Cursor> uploaded_end_{0};
   std::atomic<std::int64_t> uploaded_ms_{0};  ///< the time of the latest point
   Mutex times_mutex_;                         ///< taken after mutex_, and not held during requests

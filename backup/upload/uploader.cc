@@ -44,11 +44,15 @@ Result<bool> Uploader::upload(const Attributes& attributes, UploadRequest reques
   if (request.snapshot || request.check) head_.reset();
   Txid committed = collector_.committed();
   if (committed == Txid(0) || (head_ && is_current(committed, attributes, request))) return false;
+  if (!behind_since_ms_) behind_since_ms_ = context_.clock.wall_ms();
   for (int conflicts = 0;;) {
     Result<void> done = head_ ? Result<void>() : load_head(request.take_over);
     if (done.has_value()) {
       report_uploaded();
-      if (is_current(committed, attributes, request)) return true;
+      if (is_current(committed, attributes, request)) {
+        behind_since_ms_.reset();
+        return true;
+      }
       if (head_->uploaded.value_or(Txid(0)) < committed) {  // the upload adds commits
         TRY_ASSIGN(committed, collector_.skip_possibly_refused(committed));
       }
@@ -267,6 +271,7 @@ Result<void> Uploader::keep_head() {
   if (kept.kind() == PointKind::change) {
     kept.txid = kept.txid.next();
     kept.origin->kind = PointKind::pinned;
+    kept.origin->span_ms = 0;
     ++kept.timestamp_ms;
     TRY(append(kept, PageSpool(context_.collector.tmp_dir)));
     head_->uploaded.reset();
@@ -404,6 +409,15 @@ std::int64_t Uploader::point_time(const DatabaseState& state) const {
   return is_in_future(previous_ms, now_ms) ? time_ms : std::max(time_ms, previous_ms + 1);
 }
 
+/// The time of the first commit after the head and up to `state`; INT64_MAX if there is none.
+std::int64_t Uploader::first_change_ms(const DatabaseState& state) const {
+  if (head_->uploaded == state.pos.txid) return INT64_MAX;
+  if (const auto logged = logged_head())
+    if (const auto next = database_->log().find(logged->pos.txid.next()); next.has_value())
+      return next->info.timestamp_ms;
+  return behind_since_ms_.value_or(INT64_MAX);  // the log no longer has that commit
+}
+
 RestorePoint Uploader::next_point(const DatabaseState& state, const Attributes& attributes,
                                   PointKind kind) const {
   // Compaction must not move the target of a rename to a later time than the deletion of its source.
@@ -411,11 +425,12 @@ RestorePoint Uploader::next_point(const DatabaseState& state, const Attributes& 
   // I15: see is_head_confirmed().
   if (kind == PointKind::change && head_->txid != Txid(0) && !has_written_head()) kind = PointKind::pinned;
   const storage::LineageEpoch& epoch = *context_.lineage.current();
+  const std::int64_t time_ms = std::max(point_time(state), not_before_ms_);
+  const std::int64_t span_ms = time_ms - std::min(first_change_ms(state), time_ms);
   const Origin origin{
       context_.lineage.cluster,         epoch.number, epoch.id, state.pos.txid, state.pos.checksum,
-      attributes_of(state, attributes), kind};
-  return {head_->txid.next(), std::max(point_time(state), not_before_ms_), state.page_size, state.commit,
-          origin};
+      attributes_of(state, attributes), kind,         span_ms};
+  return {head_->txid.next(), time_ms, state.page_size, state.commit, origin};
 }
 
 /// A deletion repeats the previous point's content.

@@ -119,6 +119,7 @@ class Uploader {
   Result<DatabaseState> read_difference(PageSpool& spool);
   Attributes attributes_of(const DatabaseState& state, const Attributes& current) const;
   std::int64_t point_time(const DatabaseState& state) const;
+  std::int64_t first_change_ms(const DatabaseState& state) const;
   RestorePoint deletion_point(const DatabaseState& state) const;
   RestorePoint next_point(const DatabaseState& state, const Attributes& attributes, PointKind kind) const;
   Result<void> write(int level, Txid min, const RestorePoint& point, const PageSpool& spool) const;
@@ -139,6 +140,7 @@ class Uploader {
   /// The first TXID that this uploader has claimed, or 0. See ObjectStore::has_conditional_writes().
   Txid first_claimed_;
   Txid announced_;  ///< the last restore point for which UploadWaiters::uploading() was called
+  std::optional<std::int64_t> behind_since_ms_;  ///< when upload() first found work that is still undone
   std::optional<storage::Rename> held_by_;
   Txid released_;                   ///< the renames with a `last` up to this one hold nothing back
   std::int64_t not_before_ms_ = 0;  ///< the earliest time of the next restore point

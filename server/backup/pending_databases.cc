@@ -162,8 +162,10 @@ Result<backup::Replayed> PendingDatabases::download(const backup::DeferredDataba
     entry->second.has_all_bytes = done == total;
     return {};
   };
+  std::vector<backup::Archive> archives;
+  for (backup::ObjectStore* const store : stores) archives.emplace_back(*store, database.name);
   auto replayed =
-      backup::download_latest(local_, database.name, stores,
+      backup::download_latest(local_, database.name, archives,
                               {backup::Latest{}, kRequestsPerPendingDatabase, progress}, Txid(database.txid));
   if (replayed.has_value() || replayed.error().code != Errc::not_found) return replayed;
   return make_error(Errc::not_found,

@@ -3,6 +3,7 @@
 
 #include <future>
 
+#include "backup/restore/moment.h"
 #include "backup/restore/page_reader.h"
 #include "tests/unit/backup/fixtures.h"
 
@@ -149,6 +150,68 @@ TEST_F(BackupTest, CatchingUpKeepsOnePointPerInterval) {
   maintain_after(Policy::kMinute);
   maintain_after(10 * Policy::kMinute);
   for (const auto& [time_ms, image] : states) EXPECT_TRUE(restored(AtTime{time_ms}) == image);
+}
+
+TEST_F(BackupTest, CommonMomentOfBusyDatabasesIsTheEndOfAnInterval) {
+  const std::int64_t boundary_ms = clock_.wall_ms() + 30'000;
+  ASSERT_EQ(boundary_ms % 30'000, 0);
+  MemoryStore second_store(clock_);
+  TestNode second(second_store, clock_, Policy());
+  second.lead(Epoch(1));
+  // Both commit all the time, and each uploads in the middle of the other's uploads.
+  clock_.advance(25'050);
+  for (int step = 0; step < 100; ++step, clock_.advance(100)) {
+    for (TestNode* const node : {&node_, &second}) node->commit(changed(node->image(), 4, ++seed_));
+    if (step % 4 != 0) continue;
+    ASSERT_TRUE((step % 8 == 0 ? node_ : second).upload().has_value());
+  }
+  const auto objects = second_store.list("app.db/", "");
+  for (const ObjectInfo& object : *objects)
+    ASSERT_TRUE(
+        store_.put("second-" + object.key, second_store.content(object.key), 0, IfExists::fail).has_value());
+  const std::int64_t wanted_ms = boundary_ms + 3000;
+  EXPECT_EQ(find_common_moment(store_, {"app.db", "second-app.db"}, wanted_ms).value(), boundary_ms - 50);
+  EXPECT_GT(find_common_moment(store_, {"app.db"}, wanted_ms).value(), wanted_ms - 800);
+}
+
+TEST_F(BackupTest, FilesOfTheLatestPointAreTheLatestUntilTheDatabaseGoesOn) {
+  commit_and_upload(node_);
+  const Selection restored = select_points(store_, Latest{}).value();
+  EXPECT_EQ(find_time_of_files(store_, restored).value(), INT64_MAX);
+  clock_.advance(Policy::kMinute);
+  const std::int64_t idle_ms = clock_.wall_ms();
+  clock_.advance(1000);
+  commit_and_upload(node_);
+  EXPECT_THAT(find_time_of_files(store_, restored).value(),
+              ::testing::AllOf(::testing::Ge(idle_ms), ::testing::Lt(clock_.wall_ms())));
+  EXPECT_EQ(find_common_moment(store_, {"app.db"}, clock_.wall_ms() - 1).value(), clock_.wall_ms() - 1);
+}
+
+TEST_F(BackupTest, EveryDamagedByteOfAHeaderIsDamage) {
+  for (int i = 0; i < 2; ++i) commit_and_upload(node_);
+  for (std::size_t offset = 0; offset < ltx::kHeaderSize; ++offset) {
+    std::byte& damaged = store_.content(key(0, 2, 2)).at(offset);
+    damaged ^= std::byte{4};
+    const auto point = archive_.read_point({0, Txid(2), Txid(2)});
+    EXPECT_TRUE(point.has_error() && point.error().code == Errc::corrupt) << "byte " << offset;
+    damaged ^= std::byte{4};
+  }
+}
+
+TEST_F(BackupTest, RestoreByTimeFailsIfOnlyAHigherLevelHasThatTime) {
+  commit_and_upload(node_);
+  std::int64_t time_ms = 0;
+  for (int interval = 0; interval < 2; ++interval) {
+    for (int i = 0; i < 2; ++i) commit_and_upload(node_);
+    if (interval == 0) time_ms = clock_.wall_ms() + 1;
+    maintain_after(Policy::kMinute);
+  }
+  maintain_after(10 * Policy::kMinute);
+  ASSERT_THAT(describe(archive_.list()->level(2)), ElementsAre("2:2-5"));
+  EXPECT_EQ(RestorePlanner(archive_, AtTime{time_ms}).plan().value().point.txid, Txid(3));
+  ASSERT_TRUE(store_.remove({key(1, 2, 3)}).has_value());
+  EXPECT_EQ(RestorePlanner(archive_, AtTime{time_ms}).plan().error().code, Errc::corrupt);
+  EXPECT_TRUE(restored() == node_.image());
 }
 
 TEST_F(BackupTest, NewPrimaryDoesNotEndAnUploadAtARefusedCommit) {

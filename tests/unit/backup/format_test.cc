@@ -39,7 +39,8 @@ TEST(BackupFormat, HeaderHasTheDocumentedLayout) {
                       Txid(0x33),
                       Checksum(0x8000000000000044),
                       {1000, 1001, 0640},
-                      PointKind::deletion};
+                      PointKind::deletion,
+                      0x55};
   const Bytes image = encode({Txid(5), 0x66, 512, 1, origin}, {Bytes(512)});
   EXPECT_EQ(hex(ByteView(image).subspan(48, 52)),
             "0000000000000033"
@@ -47,11 +48,14 @@ TEST(BackupFormat, HeaderHasTheDocumentedLayout) {
             "000003e8"
             "000003e9"
             "0000000000001111"
-            "02"
-            "02"
-            "01a0"
-            "0000000000000022"
+            "03"
+            "000000"  // a snapshot has no span
+            "21a0"
+            "0a8a"
+            "00000022"
             "8000000000000044");
+  const ltx::Header change = RestorePoint{Txid(5), 0x66, 512, 1, origin}.to_header(Txid(5));
+  EXPECT_EQ(hex(ByteView(change.reserved).first(4)), "03000055");
   EXPECT_EQ(hex(ByteView(image).subspan(100, 13)),
             "00000001"
             "0000"

@@ -1,0 +1,61 @@
+#include "backup/upload/heartbeat_writer.h"
+
+#include "backup/archive/archive.h"
+#include "base/confined.h"
+#include "storage/manifest/manifest.h"
+
+namespace sluice::backup {
+
+Result<void> HeartbeatWriter::begin(const std::vector<std::string>& databases) {
+  TRY_ASSIGN(const Inventory previous, read_inventory(remote_));
+  {
+    MutexLock writing(write_mutex_);
+    inherited_ = previous;
+    inherited_.try_emplace("", kNotUploaded);
+    for (const std::string& name : databases)
+      if (!local_.unreplicated().differs_from_log(name)) inherited_.try_emplace(name, kNotUploaded);
+    std::erase_if(inherited_, [this](const auto& entry) { return !is_still_held(entry.first); });
+    MutexLock lock(mutex_);
+    stored_ = previous;
+  }
+  // A backup that has an inventory may be another cluster's, which only the uploaders find out.
+  if (!previous.empty()) return {};
+  // A store that is full, or that lets no object be replaced, must still get the uploads that it accepts.
+  const Result<void> written = write(0, When::if_inventory_changed);
+  return written.has_error() && is_outage(written.error()) ? written : Result<void>();
+}
+
+/// True if this node has the data of `name`, withholds it, or is still restoring it.
+bool HeartbeatWriter::is_still_held(const std::string& name) const {
+  if (name.empty()) return local_.manifest().file_count() != 0;
+  if (policy_.excluded.matches(name) || local_.manifest().find(name).is_file()) return false;
+  if (local_.is_damaged(name)) return true;
+  struct stat st{};
+  if (confined::stat(local_.fs().locate(local_.backing_path(name)), st) != 0) return false;
+  return S_ISSOCK(st.st_mode) || (S_ISREG(st.st_mode) && st.st_size != 0);
+}
+
+bool HeartbeatWriter::needs_update(const std::string& name, std::optional<std::uint64_t> end) const {
+  MutexLock lock(mutex_);
+  const auto stored = stored_.find(name);
+  if (stored == stored_.end()) return end.has_value();
+  return !end || stored->second == kNotUploaded || *end < stored->second;
+}
+
+Result<void> HeartbeatWriter::write(std::int64_t lag_ms, When when) {
+  MutexLock writing(write_mutex_);
+  const Ends ends = ends_();
+  std::erase_if(inherited_,
+                [&](const auto& entry) { return ends.contains(entry.first) || !is_still_held(entry.first); });
+  Heartbeat heartbeat{local_.clock().wall_ms(), policy_.heartbeat_interval_ms(), lag_ms, policy_.excluded,
+                      inherited_};
+  for (const auto& [name, end] : ends)
+    if (end) heartbeat.inventory[name] = *end;
+  if (MutexLock lock(mutex_); when == When::if_inventory_changed && heartbeat.inventory == stored_) return {};
+  TRY(write_heartbeat(remote_, heartbeat));
+  MutexLock lock(mutex_);
+  stored_ = std::move(heartbeat.inventory);
+  return {};
+}
+
+}  // namespace sluice::backup
