@@ -72,6 +72,7 @@ backup:
   # url: s3://my-bucket/prod         # or gs://…, abs://…, file:///mnt/backup/sluice, or a list; the same on all nodes
   # exclude: [previews]              # databases that replicate, but are not backed up
   # restore-from: s3://my-bucket/prod  # for a staging cluster: start from this backup, and never write to it
+  # restore-timestamp: 2026-12-24T10:00:00Z  # start with the data of that time, instead of the latest
   # follow: s3://my-bucket/prod      # be a read-only replica of this backup
   # follow-interval: 1s
   interval: 1s

@@ -313,7 +313,7 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
       {[this] { return summary(); },
        [this] { return measure_lag(roles_->now()->replicas(), *store_, system_clock().wall_ms()); }});
   roles_->on_change([this](const std::shared_ptr<ServingRole>& next) { role_changed(next); });
-  if (role == Role::replica) backup_->check_access();
+  backup_->watch_access();
   roles_->serve(*mount_);
   notifier_.start(mount_->access());
   if (proxy_) proxy_->serve(*roles_, elector_.get(), gate_);
@@ -659,6 +659,7 @@ NodeStatus NodeImpl::status() const {
     s.databases.push_back(std::move(one));
   }
   s.pending_error = backup_->pending().error();
+  s.backup_access_error = backup_->access_error();
   add_unserved(s, store_->damaged());
   add_unreplicated(s, store_->unreplicated());
   s.files = store_->manifest().file_count();

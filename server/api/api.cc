@@ -522,24 +522,19 @@ Api::Response Api::adopt(const Call& call) {
 }
 
 Api::Response Api::backup(const Call& call) {
-  Response response =
-      backup_request(node_.backup(), call.request, [&](const std::string& name) -> Result<void> {
-        if (!name.empty()) {
-          TRY(find(name));
-          return call.role->capture_now(name);
-        }
-        // A database that cannot be captured must not keep the others from being uploaded. The status reports
-        // it.
-        for (const auto& database : node_.store().list()) (void)call.role->capture_now(database->name());
-        return {};
-      });
-  // I14. After the upload, so that the backup still gets the last logged commits.
-  const std::string name = call.request.parameter("database");
-  const storage::Unreplicated& reports = node_.store().unreplicated();
-  if (response.has_value() && call.request.path[2] == "sync" && reports.differs_from_log(name))
-    return make_error(Errc::unsupported,
-                      "the backup lacks the current content of " + name + ": " + reports.reason(name));
-  return response;
+  std::map<std::string, Error> uncaptured;
+  if (const std::string name = call.request.parameter("database"); name.empty()) {
+    // A database that cannot be captured must not keep the others from being uploaded.
+    for (const auto& database : node_.store().list()) {
+      const Result<void> captured = call.role->capture_now(database->name());
+      if (captured.has_error() && captured.error().code != Errc::not_found)
+        uncaptured.emplace(database->name(), captured.error());
+    }
+  } else if (node_.backup().is_configured() && !node_.backup().pending().covers(name)) {
+    TRY(find(name));
+    TRY(call.role->capture_now(name));
+  }
+  return backup_request(node_.backup(), call.request, uncaptured);
 }
 
 Api::Response Api::diverged(const Call& call) {

@@ -24,14 +24,13 @@ boost::json::object outcome_json(const std::string& url, const std::string& name
 }  // namespace
 
 Result<net::ServerResponse> backup_request(const NodeBackup& backup, const net::ServerRequest& request,
-                                           const std::function<Result<void>(const std::string&)>& capture) {
+                                           const std::map<std::string, Error>& uncaptured) {
   if (!backup.is_configured())
     return make_error(Errc::unsupported, "this node has no backup; start it with --backup URL");
   const std::string& action = request.path[2];
   const std::string name = request.parameter("database");
   if (backup.pending().covers(name))
     return make_error(Errc::unavailable, name + " is still being restored; try again later");
-  TRY(capture(name));
   const NodeBackup::Destinations destinations = backup.destinations();
   if (destinations.empty()) return make_error(Errc::unavailable, "this node is changing its role; try again");
   const backup::UploadRequest upload{
@@ -39,8 +38,13 @@ Result<net::ServerResponse> backup_request(const NodeBackup& backup, const net::
   boost::json::array results;
   for (const auto& destination : destinations) {
     const std::string url = destination->status().url;
-    const auto outcomes = action == "verify" ? destination->verify(name, request.cancelled)
-                                             : destination->sync(name, upload, request.cancelled);
+    auto outcomes = action == "verify" ? destination->verify(name, request.cancelled)
+                                       : destination->sync(name, upload, request.cancelled);
+    for (const auto& [database, error] : uncaptured) {
+      const auto outcome = outcomes.find(database);
+      if (outcome == outcomes.end() ? !backup.excludes(database) : outcome->second.has_value())
+        outcomes.insert_or_assign(database, with_context("its last commits cannot be captured", error));
+    }
     for (const auto& [database, outcome] : outcomes) results.push_back(outcome_json(url, database, outcome));
   }
   if (const std::size_t pending = backup.pending().count();

@@ -1,6 +1,6 @@
 #pragma once
 
-#include <functional>
+#include <map>
 #include <string>
 
 #include "net/http_server.h"
@@ -9,9 +9,10 @@ namespace sluice::server {
 
 class NodeBackup;
 
-/// Handles POST /v1/backup/sync, /verify and /take-over on the primary (docs/reference/api.md). `capture`
-/// captures the pending commits of one database, or of all for an empty name. Blocks on the stores.
+/// Handles POST /v1/backup/sync, /verify and /take-over on the primary (docs/reference/api.md). The caller
+/// has captured the pending commits, except those of the databases in `uncaptured`, which fail. Blocks on the
+/// stores.
 Result<net::ServerResponse> backup_request(const NodeBackup& backup, const net::ServerRequest& request,
-                                           const std::function<Result<void>(const std::string&)>& capture);
+                                           const std::map<std::string, Error>& uncaptured);
 
 }  // namespace sluice::server

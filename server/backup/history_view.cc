@@ -4,9 +4,9 @@
 
 #include <set>
 
+#include "backup/archive/heartbeat.h"
 #include "backup/restore/page_reader.h"
 #include "backup/store/location.h"
-#include "base/log.h"
 #include "base/parallel.h"
 #include "net/url/url.h"
 #include "storage/manifest/manifest.h"
@@ -47,14 +47,14 @@ auto HistoryView::unless_down(const backup::ObjectStore& store, Request request)
   return result;
 }
 
-void HistoryView::check_access() const {
+Result<void> HistoryView::check_keys() const {
   for (const auto& store : stores_) {
-    const auto listed = store->list(backup::kInternalDirectory, "");
+    const Result<void> checked = store->check_keys();
     // The primary creates a missing directory.
-    if (listed.has_error() && listed.error().code != Errc::cancelled &&
-        listed.error().code != Errc::not_found)
-      LOG_ERROR("backup to {}: {}", store->url(), listed.error().message);
+    if (checked.has_error() && checked.error().code != Errc::not_found)
+      return with_context(store->url(), checked.error());
   }
+  return {};
 }
 
 void HistoryView::cancel() {
@@ -114,23 +114,27 @@ Result<fuse::HistoryEntry> HistoryView::find_cached(std::int64_t time_ms, const 
   return entry;
 }
 
-Result<std::shared_ptr<const backup::Tree>> HistoryView::tree_at(backup::ObjectStore& store,
-                                                                 std::int64_t time_ms) {
-  MutexLock lock(trees_mutex_);
-  CachedTree& cached = trees_[&store];
-  if (cached.time_ms == time_ms && monotonic_now() < cached.expires) return cached.tree;
-  auto tree = std::make_shared<backup::Tree>(*cached.tree);
-  const Result<void> read = unless_down(store, [&] { return backup::read_tree(store, time_ms, *tree); });
+Result<std::shared_ptr<const HistoryView::Overview>> HistoryView::overview_at(backup::ObjectStore& store,
+                                                                              std::int64_t time_ms) {
+  MutexLock lock(overviews_mutex_);
+  CachedOverview& cached = overviews_[&store];
+  if (cached.time_ms == time_ms && monotonic_now() < cached.expires) return cached.overview;
+  auto overview = std::make_shared<Overview>(*cached.overview);
+  const Result<void> read = unless_down(store, [&]() -> Result<void> {
+    TRY_ASSIGN(overview->inventory, backup::read_inventory(store));
+    return backup::read_tree(store, time_ms, overview->tree, overview->inventory);
+  });
   if (read.has_error() && read.error().code != Errc::position) return read.error();
-  if (read.has_error()) *tree = {};
-  if (tree->damage) LOG_WARN("{}; {} shows the files before it", tree->damage->message, fuse::kHistoryName);
-  cached = {time_ms, std::move(tree), deadline_in(kHistoryCacheTime)};
-  return cached.tree;
+  if (read.has_error()) overview->tree = {};
+  cached = {time_ms, std::move(overview), deadline_in(kHistoryCacheTime)};
+  return cached.overview;
 }
 
 Result<fuse::HistoryEntry> HistoryView::find_in_tree(backup::ObjectStore& store, std::int64_t time_ms,
                                                      const std::string& path) {
-  TRY_ASSIGN(const auto tree, tree_at(store, time_ms));
+  TRY_ASSIGN(const auto overview, overview_at(store, time_ms));
+  const backup::Tree* const tree = &overview->tree;
+  if (tree->damage) return *tree->damage;
   const auto found = tree->entries.find(path);
   if (found == tree->entries.end()) return make_error(Errc::not_found, "no backup has " + path);
   const storage::ManifestEntry& listed = found->second;
@@ -179,16 +183,17 @@ Result<fuse::HistoryEntry> HistoryView::find_in_tree(backup::ObjectStore& store,
 Result<fuse::HistoryEntry> HistoryView::find_in(backup::ObjectStore& store, std::int64_t time_ms,
                                                 const std::string& path) {
   auto listed = find_in_tree(store, time_ms, path);
-  if (listed.has_value() ? !listed->read || listed->size != 0 : listed.error().code != Errc::not_found)
+  // The databases stay readable if the tree is damaged.
+  if (listed.has_value() ? !listed->read || listed->size != 0 : !backup::is_object_damage(listed.error()))
     return listed;
   auto database = find_database(store, time_ms, path);
-  return listed.has_value() && database.has_error() && database.error().code == Errc::not_found ? listed
-                                                                                                : database;
+  return database.has_error() && database.error().code == Errc::not_found ? listed : database;
 }
 
 Result<fuse::HistoryEntry> HistoryView::find_database(backup::ObjectStore& store, std::int64_t time_ms,
                                                       const std::string& path) {
-  const backup::Archive archive(store, path);
+  TRY_ASSIGN(const auto overview, overview_at(store, time_ms));
+  const backup::Archive archive(store, path, overview->inventory);
   auto plan = backup::RestorePlanner(archive, backup::AtTime{time_ms}).plan();
   if (plan.has_error() && plan.error().code == Errc::not_found) {
     TRY_ASSIGN(const auto children, store.list_directories(directory_key(path)));
@@ -216,27 +221,35 @@ Result<fuse::HistoryEntry> HistoryView::find_database(backup::ObjectStore& store
                             }};
 }
 
+Result<void> HistoryView::list_in(backup::ObjectStore& store, std::int64_t time_ms, const std::string& path,
+                                  std::set<std::string>& names) {
+  TRY_ASSIGN(const auto overview, overview_at(store, time_ms));
+  if (overview->tree.damage) return *overview->tree.damage;
+  TRY_ASSIGN(const auto keys,
+             unless_down(store, [&] { return store.list_directories(directory_key(path)); }));
+  for (const std::string& key : keys) {
+    const auto name = net::percent_decode(key);
+    if (name.has_value() && name->find('/') == std::string::npos &&
+        (!path.empty() || !backup::is_reserved_directory(key)))
+      names.insert(*name);
+  }
+  const std::string prefix = path.empty() ? "" : path + "/";
+  const auto add_children = [&](const auto& by_path) {
+    for (auto it = by_path.upper_bound(prefix); it != by_path.end() && it->first.starts_with(prefix); ++it)
+      if (it->first.find('/', prefix.size()) == std::string::npos)
+        names.insert(it->first.substr(prefix.size()));
+  };
+  add_children(overview->tree.entries);
+  add_children(overview->inventory);  // a database that has vanished must fail, and not be left out
+  return {};
+}
+
 Result<std::vector<std::string>> HistoryView::list(std::int64_t time_ms, const std::string& path) {
   std::set<std::string> all;
   Result<void> failure;
-  for (const auto& store : stores_) {
-    const auto keys = unless_down(*store, [&] { return store->list_directories(directory_key(path)); });
-    if (keys.has_error()) failure = keys.error();
-    for (const std::string& key : keys.has_value() ? *keys : std::vector<std::string>()) {
-      const auto name = net::percent_decode(key);
-      if (name.has_value() && name->find('/') == std::string::npos &&
-          (!path.empty() || !backup::is_reserved_directory(key)))
-        all.insert(*name);
-    }
-    const auto tree = tree_at(*store, time_ms);
-    if (tree.has_error()) failure = tree.error();
-    if (tree.has_error()) continue;
-    const std::string prefix = path.empty() ? "" : path + "/";
-    for (auto it = (*tree)->entries.upper_bound(prefix);
-         it != (*tree)->entries.end() && it->first.starts_with(prefix); ++it)
-      if (it->first.find('/', prefix.size()) == std::string::npos)
-        all.insert(it->first.substr(prefix.size()));
-  }
+  for (const auto& store : stores_)
+    if (Result<void> listed = list_in(*store, time_ms, path, all); listed.has_error())
+      failure = std::move(listed);
   if (all.empty()) TRY(failure);
   std::vector<std::string> names(all.begin(), all.end());
   const std::uint32_t owner = local_.manifest().find(path).uid;

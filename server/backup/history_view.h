@@ -2,6 +2,7 @@
 
 #include <map>
 #include <memory>
+#include <set>
 #include <string>
 #include <vector>
 
@@ -22,8 +23,8 @@ class HistoryView final : public fuse::HistorySource {
 
   Result<fuse::HistoryEntry> find(std::int64_t time_ms, const std::string& path) override;
   Result<std::vector<std::string>> list(std::int64_t time_ms, const std::string& path) override;
-  /// Logs the stores that cannot be read.
-  void check_access() const;
+  /// The first error of ObjectStore::check_keys(), after the URL of its store.
+  Result<void> check_keys() const;
   /// Fails pending and future reads, so that the mount can stop.
   void cancel();
 
@@ -33,10 +34,17 @@ class HistoryView final : public fuse::HistorySource {
                                      const std::string& path);
   Result<fuse::HistoryEntry> find_database(backup::ObjectStore& store, std::int64_t time_ms,
                                            const std::string& path);
-  /// The ordinary files, directories and links that `store` has for a time.
-  Result<std::shared_ptr<const backup::Tree>> tree_at(backup::ObjectStore& store, std::int64_t time_ms)
-      EXCLUDES(trees_mutex_);
-  /// Errc::not_found unless the tree at `time_ms` lists `path`.
+  /// Adds the names that `store` may have in the directory `path`. Adds none if it fails.
+  Result<void> list_in(backup::ObjectStore& store, std::int64_t time_ms, const std::string& path,
+                       std::set<std::string>& names);
+  /// What all lookups of one time in one store need.
+  struct Overview {
+    backup::Inventory inventory;
+    backup::Tree tree;  ///< the ordinary files, directories and links of that time
+  };
+  Result<std::shared_ptr<const Overview>> overview_at(backup::ObjectStore& store, std::int64_t time_ms)
+      EXCLUDES(overviews_mutex_);
+  /// Errc::not_found unless the tree at `time_ms` lists `path`. Errc::corrupt if that tree is unknown.
   Result<fuse::HistoryEntry> find_in_tree(backup::ObjectStore& store, std::int64_t time_ms,
                                           const std::string& path);
   /// Runs `request`, unless a request to `store` has just failed. Otherwise each of many waiting readers
@@ -49,13 +57,14 @@ class HistoryView final : public fuse::HistorySource {
 
   const storage::Store& local_;
   const std::vector<std::unique_ptr<backup::ObjectStore>> stores_;
-  struct CachedTree {
+  struct CachedOverview {
     std::int64_t time_ms = 0;
-    std::shared_ptr<const backup::Tree> tree = std::make_shared<backup::Tree>();
+    std::shared_ptr<const Overview> overview = std::make_shared<Overview>();
     MonotonicTime expires{};
   };
-  Mutex trees_mutex_;                                                                ///< held during requests
-  std::map<const backup::ObjectStore*, CachedTree> trees_ GUARDED_BY(trees_mutex_);  ///< the last one read
+  Mutex overviews_mutex_;  ///< held during requests
+  std::map<const backup::ObjectStore*, CachedOverview> overviews_
+      GUARDED_BY(overviews_mutex_);  ///< the last one read
   Mutex mutex_;
   /// Opening a database looks it up several times. The whole cache expires at once.
   std::map<std::pair<std::int64_t, std::string>, fuse::HistoryEntry> cache_ GUARDED_BY(mutex_);

@@ -1,5 +1,6 @@
 #include "server/backup/node_backup.h"
 
+#include "backup/archive/heartbeat.h"
 #include "base/log.h"
 #include "server/backup/backup_member.h"
 #include "server/maintenance/database_files.h"
@@ -87,8 +88,10 @@ Result<backup::RestorePoint> NodeBackup::replay_past(const std::string& name, st
     if (store_.find(name) != nullptr)
       for (const auto& [one, outcome] : uploading[i]->sync(name, {}, cancelled))
         if (outcome.has_error()) replayed = outcome.error();
-    if (replayed.has_value())
-      replayed = backup::replay(backup::Archive(*stores[i], name),
+    const auto inventory = replayed.has_value() ? backup::read_inventory(*stores[i]) : replayed.error();
+    if (inventory.has_error()) replayed = inventory.error();
+    if (inventory.has_value())
+      replayed = backup::replay(backup::Archive(*stores[i], name, *inventory),
                                 {backup::AtTime{time_ms}, 8, check_cancelled}, consumer);
     if (replayed.has_value()) return replayed->point;
     if (!first) first = replayed.error();
@@ -106,7 +109,7 @@ Result<void> NodeBackup::recover(storage::MountAccess* access, MonotonicTime dea
       TRY_ASSIGN(restore_from, open_store(*config_.restore_from));
     }
     recovery_ = std::make_unique<backup::Recovery>(store_, std::move(stores), std::move(restore_from),
-                                                   config_.policy.excluded);
+                                                   config_.policy.excluded, config_.restore_time_ms);
   }
   if (!recovery_->await(deadline)) return make_error(Errc::deadline, recovery_->activity());
   TRY(std::exchange(recovery_, nullptr)->install({store_, access}));
@@ -223,9 +226,23 @@ void NodeBackup::end_term() {
   pool_->post([ended = std::move(ended)]() mutable { ended.clear(); });
 }
 
+void NodeBackup::watch_access() {
+  if (is_configured()) access_checks_.schedule("", monotonic_now());
+}
+
+// It repeats, because the primary records a key only at its first upload with that key.
 void NodeBackup::check_access() {
-  if (!is_configured()) return;
-  pool_->post([this] { history_->check_access(); });
+  const Result<void> checked = destinations().empty() ? history_->check_keys() : Result<void>();
+  if (checked.has_error() && checked.error().code == Errc::cancelled) return;
+  access_checks_.schedule("", deadline_in(std::chrono::milliseconds(config_.policy.heartbeat_interval_ms())));
+  MutexLock lock(mutex_);
+  if (checked.has_error() && access_error_.empty()) LOG_ERROR("backup to {}", checked.error().message);
+  access_error_ = checked.has_error() ? checked.error().message : "";
+}
+
+std::string NodeBackup::access_error() const {
+  MutexLock lock(mutex_);
+  return destinations_.empty() ? access_error_ : "";
 }
 
 Result<void> NodeBackup::finish() {
@@ -237,6 +254,7 @@ Result<void> NodeBackup::finish() {
     for (const auto& [name, outcome] :
          destination->sync("", {}, [deadline] { return monotonic_now() > deadline; })) {
       if (outcome.has_value() || outcome.error().code == Errc::stale_epoch) continue;
+      if (store_.is_damaged(name)) continue;  // it has accepted no commits
       if (behind++ == 0) first = (name.empty() ? "files" : name) + ": " + outcome.error().message;
     }
     if (behind == 0) continue;

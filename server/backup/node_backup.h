@@ -8,6 +8,7 @@
 #include "backup/destination.h"
 #include "backup/follower.h"
 #include "backup/recovery.h"
+#include "base/scheduler.h"
 #include "replication/sender/quorum.h"
 #include "server/backup/history_view.h"
 #include "server/backup/pending_databases.h"
@@ -45,6 +46,7 @@ class NodeBackup {
 
   /// The databases that --backup-exclude matches.
   std::vector<std::string> excluded() const;
+  bool excludes(const std::string& name) const { return config_.policy.excluded.matches(name); }
 
   /// True if there is a URL to restore from, and the node has never had a database.
   bool can_recover() const {
@@ -68,8 +70,10 @@ class NodeBackup {
       EXCLUDES(mutex_);
   /// Stops the uploads without waiting. The next primary continues the backup.
   void end_term() EXCLUDES(mutex_);
-  /// Logs it in the background if a store cannot be read, which a replica would otherwise learn too late.
-  void check_access();
+  /// From now on, checks regularly that this node could continue the backup if it became the primary.
+  void watch_access();
+  /// Why it could not, or an empty string. A primary has the errors of its destinations() instead.
+  std::string access_error() const EXCLUDES(mutex_);
   /// Uploads the remaining commits, within the configured time, and ends the term. Errc::unavailable if a
   /// store may lack some.
   Result<void> finish();
@@ -88,6 +92,7 @@ class NodeBackup {
   NodeBackup(const BackupConfig& config, storage::Store& store) : config_(config), store_(store) {}
   Result<std::unique_ptr<backup::ObjectStore>> open_store(const backup::Location& location) const;
   Result<std::vector<std::unique_ptr<backup::ObjectStore>>> open_stores() const;
+  void check_access() EXCLUDES(mutex_);
   Result<bool> catch_up_from(backup::CatchUp& source, storage::Replica& replica, MonotonicTime began,
                              FunctionRef<Result<void>()> may_continue);
 
@@ -96,13 +101,15 @@ class NodeBackup {
   Result<backup::Keys> keys_;  ///< constant after create(); see backup::open_store()
   std::unique_ptr<HistoryView> history_;
   std::unique_ptr<PendingDatabases> pending_;
-  /// Compresses snapshots, checks access and destroys old destinations. Unlike the disk pool, no commit waits
+  /// Destroys old destinations. Unlike the disk pool, no commit waits
   /// for it.
   std::unique_ptr<ThreadPool> pool_;
   Mutex recovery_mutex_;
   std::unique_ptr<backup::Recovery> recovery_ GUARDED_BY(recovery_mutex_);
   mutable Mutex mutex_;
   Destinations destinations_ GUARDED_BY(mutex_);
+  std::string access_error_ GUARDED_BY(mutex_);
+  Scheduler access_checks_{"backup-access", 1, [this](const std::string&) { check_access(); }};
 };
 
 }  // namespace sluice::server

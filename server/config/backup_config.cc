@@ -4,6 +4,7 @@
 #include <filesystem>
 #include <sstream>
 
+#include "base/timestamp.h"
 #include "server/config/config.h"
 
 namespace sluice::server {
@@ -95,6 +96,13 @@ const std::vector<ConfigKey>& backup_keys() {
       {"backup.restore-from", "--restore-from", "URL",
        "start a new cluster with the data of another one's backup, which is only read",
        set_source_url<&BackupConfig::restore_from>},
+      {"backup.restore-timestamp", "--restore-timestamp", "TIME",
+       "with --restore-from, start with the data of this RFC 3339 time (default: the latest)",
+       [](Config& c, const std::string& v) -> Message {
+         c.backup.restore_time_ms = parse_timestamp_ms(v);
+         if (c.backup.restore_time_ms) return std::nullopt;
+         return "'" + v + "' is not a time with a zone, such as 2026-12-24T10:00:00Z";
+       }},
       {"backup.follow", "--follow", "URL",
        "be a read-only replica of this backup, without a connection to any node",
        set_source_url<&BackupConfig::follow>},
@@ -139,6 +147,10 @@ void finish_backup(const Config& config, std::vector<ConfigError>& errors) {
   std::vector<backup::Location> locations = config.backup.locations;
   if (config.backup.restore_from) locations.push_back(*config.backup.restore_from);
   if (config.backup.follow) check_follower(config, errors);
+  if (config.backup.restore_time_ms && !config.backup.restore_from)
+    errors.push_back(
+        {0, "backup.restore-timestamp",
+         "needs --restore-from; to rewind a running cluster, use `sluice restore --all --in-place`"});
   const std::string& key_file = config.backup.key_file;
   for (const std::string& own : {config.data_dir, config.mountpoint})
     if (!key_file.empty() && !own.empty() && overlap(key_file, own))

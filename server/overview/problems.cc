@@ -212,6 +212,9 @@ std::vector<Problem> find_problems(const NodeStatus& status, std::int64_t now_ms
              "start the application or check its log, and check --proxy-target");
   add_database_problems(list, status);
   for (const backup::BackupStatus& backup : status.backups) add_backup_problems(list, backup);
+  if (!status.backup_access_error.empty())
+    list.add(Severity::error, "this node could not continue the backup to " + status.backup_access_error,
+             "fix the cause before this node becomes the primary");
   if (const auto expires = status.certificate_expires_ms;
       expires && *expires - now_ms < kCertificateNotice_ms)
     list.add(*expires < now_ms ? Severity::error : Severity::warning,

@@ -88,6 +88,7 @@ struct NodeStatus {
   LatencyCounts log_sync_latency{};
   LatencyCounts apply_latency{};
   LatencyCounts quorum_latency{};     ///< primary, with `sync`
+  std::string backup_access_error{};  ///< why a replica could not continue the backup as the primary
   std::string recovery{};             ///< the activity of a static primary that is still restoring its backup
   std::size_t pending_databases = 0;  ///< that a recovery has yet to download, although the node serves
   std::string pending_error{};        ///< of one of those downloads
