@@ -88,7 +88,8 @@ Result<std::vector<PointRange>> list_archive(const backup::Archive& archive, boo
     TRY_ASSIGN(const backup::Catalog catalog, archive.list());
     auto ranges = read_ranges(archive, catalog, one_per_point);
     if (ranges.has_error() && ranges.error().code == Errc::not_found && attempt < kListings) continue;
-    if (!catalog.empty() && catalog.plan(catalog.head()).empty()) {
+    const Txid head = std::max(catalog.head(), archive.recorded_head().value_or(Txid(0)));
+    if ((!catalog.empty() || archive.recorded_head()) && catalog.plan(head).empty()) {
       if (const auto plan = backup::RestorePlanner(archive, backup::Latest{}).plan(); plan.has_error())
         damage = plan.error();
     }
@@ -98,12 +99,14 @@ Result<std::vector<PointRange>> list_archive(const backup::Archive& archive, boo
 
 Result<bool> list_backup(const BackupArguments& a) {
   TRY_ASSIGN(const auto store, InterruptibleStore::open(a.source, a.key_file));
-  TRY_ASSIGN(const auto names, archives_in(**store));
+  TRY_ASSIGN(const auto root, store->find_root());
+  const backup::Inventory inventory = databases_below(root);
+  TRY_ASSIGN(const auto names, archives_in(**store, inventory));
   Table table({"DATABASE", "FROM", "TO", "POINTS", "LAST TXID", "SIZE", "GRANULARITY"});
   boost::json::array all;
   bool intact = true;
   for (const std::string& name : names) {
-    const backup::Archive archive(**store, name);
+    const backup::Archive archive(**store, name, inventory);
     const std::string shown = name.empty() ? archive.url().substr(archive.url().rfind('/') + 1) : name;
     Result<void> damage;
     const auto ranges = list_archive(archive, a.points, damage);
@@ -125,8 +128,9 @@ Result<bool> list_backup(const BackupArguments& a) {
 
 Result<bool> verify_store(const BackupArguments& a) {
   TRY_ASSIGN(const auto store, InterruptibleStore::open(a.source, a.key_file));
+  TRY_ASSIGN(const auto root, store->find_root());
   backup::Tree tree;
-  TRY(backup::read_tree(**store, backup::kLatestTree, tree));
+  if (root.path.empty()) TRY(backup::read_tree(**store, backup::kLatestTree, tree, root.inventory));
   TRY_ASSIGN(const auto damaged, backup::find_damaged_files(**store, tree, [] { return false; }));
   const bool has_files = tree.damage || std::ranges::any_of(tree.entries, [](const auto& entry) {
                            return entry.second.is_file();
@@ -136,13 +140,14 @@ Result<bool> verify_store(const BackupArguments& a) {
   for (const auto& [digest, error] : damaged) print_line(files + ": FAILED: " + error.message);
   bool intact = !tree.damage && damaged.empty();
   if (has_files && intact) print_line(files + ": restores to " + format_utc(tree.origin.time_ms));
-  const auto names = archives_in(**store);
+  const backup::Inventory inventory = databases_below(root);
+  const auto names = archives_in(**store, inventory);
   if (names.has_error() && names.error().code == Errc::not_found && has_files) return intact;
   TRY(names);
   TRY_ASSIGN(const std::string tmp_dir, canonical_path(std::filesystem::temp_directory_path()));
   const backup::FileCheck check{tmp_dir, quick_check_in_child};
   for (const std::string& name : *names) {
-    const backup::Archive archive(**store, name);
+    const backup::Archive archive(**store, name, inventory);
     backup::CheckedCopy copy(check);
     const auto replayed = replay_with_progress(archive, {}, copy);
     const auto skipped = replayed.has_value() ? copy.check([] { return false; }) : replayed.error();
@@ -171,6 +176,13 @@ Result<bool> generate_backup_key(const BackupArguments& a) {
 Result<bool> run_on_primary(const BackupArguments& a, const std::string& action, const char* success) {
   TRY_ASSIGN(const ApiClient client, primary_client(a));
   TRY_ASSIGN(const auto outcomes, post_backup_action(client, action, a.source));
+  // A node with a mistyped URL starts empty, and its empty backup must not pass for the intended one.
+  if (outcomes.empty() && action == "verify")
+    return make_error(
+        Errc::not_found,
+        "there is nothing to verify, because the node and its backup have no database and no file; "
+        "if you expected data, check the node's --backup URL");
+  if (outcomes.empty()) print_line("there is no database and no file to back up");
   for (const BackupOutcome& outcome : outcomes) {
     if (outcome.is_excluded) {
       print_line(outcome.name + ": not backed up, because --backup-exclude matches it");

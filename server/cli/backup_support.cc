@@ -6,7 +6,9 @@
 #include <boost/json.hpp>
 #include <csignal>
 
+#include "backup/archive/heartbeat.h"
 #include "backup/archive/unknown_objects.h"
+#include "backup/restore/selection.h"
 #include "backup/store/location.h"
 #include "base/timestamp.h"
 #include "net/url/url.h"
@@ -27,7 +29,15 @@ Result<std::unique_ptr<InterruptibleStore>> InterruptibleStore::open(const std::
   TRY_ASSIGN(const backup::Keys keys, backup::read_key_file(key_file));
   TRY_ASSIGN(Signals signals, Signals::create());
   std::unique_ptr<InterruptibleStore> opened(new InterruptibleStore);
-  TRY_ASSIGN(opened->store_, backup::open_store(location, kCommandAttempts, keys));
+  for (backup::Location above = location;;) {
+    TRY_ASSIGN(auto store, backup::open_store(above, kCommandAttempts, keys));
+    std::string below = location.path.substr(above.path.size());
+    if (below.starts_with('/')) below.erase(0, 1);
+    opened->stores_.push_back({std::move(store), std::move(below)});
+    const std::size_t slash = above.path.rfind('/');
+    if (above.path.empty() || slash == 0) break;  // the root of a bucket, or a directory in /
+    above.path.resize(slash == std::string::npos ? 0 : slash);
+  }
   opened->watcher_ = std::thread([self = opened.get(), signals = std::move(signals)]() mutable {
     for (bool interrupted = false; !self->closing_;) {
       const auto received = signals.wait(kSignalPollMs);
@@ -35,7 +45,7 @@ Result<std::unique_ptr<InterruptibleStore>> InterruptibleStore::open(const std::
       if (!*received || (*received)->number == SIGCHLD) continue;
       if (std::exchange(interrupted, true))
         std::_Exit(kExitFailure);  // the command is waiting for something else
-      self->store_->cancel();
+      for (const Root& one : self->stores_) one.store->cancel();
     }
   });
   return opened;
@@ -44,6 +54,25 @@ Result<std::unique_ptr<InterruptibleStore>> InterruptibleStore::open(const std::
 InterruptibleStore::~InterruptibleStore() {
   closing_ = true;
   if (watcher_.joinable()) watcher_.join();
+}
+
+Result<InterruptibleStore::Root> InterruptibleStore::find_root() const {
+  for (Root root : stores_) {
+    const auto children = root.store->list_directories("");
+    if (children.has_error() && backup::is_outage(children.error())) return children.error();
+    if (children.has_error() || std::ranges::none_of(*children, backup::is_reserved_directory)) continue;
+    TRY_ASSIGN(root.inventory, backup::read_inventory(*root.store));
+    return root;
+  }
+  return stores_.front();
+}
+
+backup::Inventory databases_below(const InterruptibleStore::Root& root) {
+  const backup::Scope scope{{}, root.path};
+  backup::Inventory databases;
+  for (const auto& [name, head] : root.inventory)
+    if (!name.empty() && scope.contains(name)) databases[scope.relative(name)] = head;
+  return databases;
 }
 
 void add_key_option(CLI::App* command, std::string& key_file) {
@@ -58,12 +87,13 @@ std::string check_timestamp(const std::string& text) {
                                   : "'" + text + "' is not a time with a zone, such as 2026-12-24T10:00:00Z";
 }
 
-Result<std::vector<std::string>> archives_in(backup::ObjectStore& store) {
+Result<std::vector<std::string>> archives_in(backup::ObjectStore& store, const backup::Inventory& inventory) {
+  if (inventory.contains("")) return std::vector<std::string>{""};
   const Error none = make_error(Errc::not_found, "there is no backup at " + store.url());
   const auto is_single = backup::is_archive(store, "");
   if (is_single.has_error()) return is_single.error().code == Errc::not_found ? none : is_single.error();
   if (*is_single) return std::vector<std::string>{""};
-  TRY_ASSIGN(auto names, backup::find_archives(store));
+  TRY_ASSIGN(auto names, backup::find_databases(store, {inventory}));
   if (!names.empty()) return names;
   TRY(backup::refuse_unknown_objects(store, {}, [](const std::string&) { return false; }));
   return none;

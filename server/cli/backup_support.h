@@ -19,11 +19,21 @@ class InterruptibleStore {
   static Result<std::unique_ptr<InterruptibleStore>> open(const std::string& url,
                                                           const std::string& key_file);
   ~InterruptibleStore();
-  backup::ObjectStore& operator*() const { return *store_; }
+  backup::ObjectStore& operator*() const { return *stores_.front().store; }
+
+  /// The whole backup that the URL points into.
+  struct Root {
+    std::shared_ptr<backup::ObjectStore> store;
+    std::string path;  ///< of the URL's database, file or directory; empty if the URL is the root
+    backup::Inventory inventory{};
+  };
+  /// Looks for Sluice's own objects at the URL, and then above it. Returns the URL's own store if there are
+  /// none, as in a backup of Litestream, or if the credentials do not reach that far.
+  Result<Root> find_root() const;
 
  private:
   InterruptibleStore() = default;
-  std::unique_ptr<backup::ObjectStore> store_;
+  std::vector<Root> stores_;  ///< the URL, and each prefix of it, the longest first
   std::atomic<bool> closing_{false};
   std::thread watcher_;
 };
@@ -34,9 +44,13 @@ void add_key_option(CLI::App* command, std::string& key_file);
 /// Returns the mistake in a --timestamp, or an empty string.
 std::string check_timestamp(const std::string& text);
 
-/// The databases in `store`. If its root is one database's backup, the only name is empty. Errc::not_found if
-/// there are none; see also backup::refuse_unknown_objects().
-Result<std::vector<std::string>> archives_in(backup::ObjectStore& store);
+/// The databases in the inventory of `root`, by names that are relative to its path. If that path is a
+/// database, its name is empty.
+backup::Inventory databases_below(const InterruptibleStore::Root& root);
+
+/// The databases that `store` has or, by `inventory`, ought to have. If its root is one database's backup,
+/// the only name is empty. Errc::not_found if there are none; see also backup::refuse_unknown_objects().
+Result<std::vector<std::string>> archives_in(backup::ObjectStore& store, const backup::Inventory& inventory);
 
 /// Replays with a ProgressBar, and prints the damage that the replay has bypassed.
 Result<backup::Replayed> replay_with_progress(const backup::Archive& archive, backup::ReplayOptions options,

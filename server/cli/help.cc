@@ -53,6 +53,7 @@ constexpr std::string_view kExamples[] = {
     "sluice backup keygen /etc/sluice/backup.key",
     "sluice restore -o copy.db s3://BUCKET/PREFIX/app.db",
     "sluice restore --in-place --timestamp 2026-12-24T10:00:00Z s3://BUCKET/PREFIX/app.db",
+    "sluice restore --in-place --timestamp 2026-12-24T10:00:00Z s3://BUCKET/PREFIX/uploads",
     "sluice promote node2",
     "sluice forget node3",
     "sluice sync-mode quorum",

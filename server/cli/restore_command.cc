@@ -8,6 +8,7 @@
 
 #include "backup/archive/tree.h"
 #include "backup/archive/unknown_objects.h"
+#include "backup/restore/moment.h"
 #include "backup/restore/selection.h"
 #include "base/temp_file.h"
 #include "base/timestamp.h"
@@ -38,52 +39,54 @@ std::optional<std::uint64_t> parse_backup_txid(const std::string& text) {
   return text.size() < 16 ? parse_integer<std::uint64_t>(text) : parse_hex(text);
 }
 
+std::string base_name(const std::string& path) {
+  return path.substr(path.rfind('/') + 1);
+}
+
 class RestoreRun {
  public:
-  RestoreRun(const RestoreArguments& arguments, backup::ObjectStore& store) : a_(arguments), store_(store) {
+  RestoreRun(const RestoreArguments& arguments, const InterruptibleStore& source)
+      : a_(arguments), source_(source), store_(*source) {
     options_.parallelism = a_.parallelism;
-    if (!a_.timestamp.empty()) options_.target = backup::AtTime{parse_timestamp_ms(a_.timestamp).value_or(0)};
+    if (!a_.timestamp.empty()) time_ms_ = parse_timestamp_ms(a_.timestamp).value_or(0);
+    if (!a_.timestamp.empty()) options_.target = backup::AtTime{time_ms_};
     if (!a_.txid.empty()) options_.target = Txid(parse_backup_txid(a_.txid).value_or(0));
   }
 
-  /// Returns false if some databases have failed, which it has reported.
+  /// Returns false if some databases or files have failed, which it has reported.
   Result<bool> run() {
     if (a_.in_place) {
       TRY_ASSIGN(ApiClient client, primary_client(a_));
       primary_.emplace(std::move(client));
     }
-    const std::string base = store_.url().substr(store_.url().rfind('/') + 1);
-    const std::string output = a_.output.empty() ? (a_.all ? "." : base) : a_.output;
+    std::string output = a_.output.empty() ? (a_.all ? "." : base_name(store_.url())) : a_.output;
+    while (output.size() > 1 && output.ends_with('/')) output.pop_back();
     if (!a_.all && is_kept(output)) return true;
-    const auto names = archives_in(store_);
-    if (a_.all && names.has_error() && names.error().code == Errc::not_found) {  // there may be only files
-      backup::Tree latest;
-      TRY(backup::read_tree(store_, backup::kLatestTree, latest));
-      if (latest.entries.size() > 1) return restore_all(output);
-    }
-    if (names.has_error() && names.error().code == Errc::not_found && a_.if_replica_exists) {
+    TRY_ASSIGN(root_, source_.find_root());
+    scope_ = {root_.inventory, root_.path};
+    const auto source = identify_source();
+    if (source.has_error() && source.error().code == Errc::not_found && a_.if_replica_exists) {
       print_line("there is no backup at " + store_.url() + "; nothing was restored");
       return true;
     }
-    TRY(names);
-    if (a_.all == names->front().empty()) {
-      return make_error(
-          Errc::invalid_argument,
-          a_.all ? store_.url() + " is the backup of one database; omit --all, or the database's name"
-                 : fmt::format("{} holds {} database(s); append a name such as /{}, or add --all",
-                               store_.url(), names->size(), names->front()));
-    }
-    if (a_.all) {
-      TRY(backup::refuse_unknown_objects(store_, *names, [](const std::string&) { return true; }));
-      return restore_all(output);
-    }
-    TRY_ASSIGN(const std::string name,
-               a_.in_place ? live_name_of(base) : output.substr(output.rfind('/') + 1));
-    TRY(restore_one(backup::Archive(store_, ""), parent_directory(output), name, std::nullopt));
+    TRY(source);
+    if (*source == Source::database && a_.all)
+      return make_error(Errc::invalid_argument,
+                        store_.url() + " is the backup of one database; omit --all, or the database's name");
+    if (*source != Source::database && !a_.txid.empty())
+      return make_error(Errc::invalid_argument, "--txid needs the URL of one database; use --timestamp");
+    TRY(choose_destination(*source, output));
+    if (*source != Source::database) return restore_scope(*source);
+    TRY(restore_one(own_archive(), directory_, name_, std::nullopt,
+                    a_.if_replica_exists ? IfDeleted::skip : IfDeleted::restore_last_content));
     return true;
   }
 
  private:
+  /// What the URL names at the requested time.
+  enum class Source { database, file, directory, everything };
+  enum class IfDeleted { restore_last_content, skip };
+
   /// Implements --if-db-not-exists.
   bool is_kept(const std::string& path) const {
     struct stat st{};
@@ -92,82 +95,253 @@ class RestoreRun {
     return true;
   }
 
-  Result<bool> restore_all(const std::string& directory) {
-    TRY_ASSIGN(const backup::Selection selection, backup::select_points(store_, options_.target));
-    const std::int64_t time_ms = parse_timestamp_ms(a_.timestamp).value_or(backup::kLatestTree);
-    (void)backup::read_tree(store_, time_ms, tree_);  // for the databases' directories
-    bool succeeded = true;
-    std::size_t found = 0;
-    for (const auto& [name, selected] : selection) {
-      const Result<void> done = is_kept(directory + "/" + name)
-                                    ? Result<void>()
-                                    : restore_one(backup::Archive(store_, name), directory, name, selected);
-      if (done.has_error() &&
-          (done.error().code == Errc::unavailable || done.error().code == Errc::cancelled))
-        return done.error();
-      // The database may have been created after the requested time.
-      const bool is_too_new = !selected && done.has_error() && done.error().code == Errc::position;
-      if (done.has_error()) print_error(fmt::format("{} was not restored: {}", name, done.error().message));
-      succeeded = succeeded && (done.has_value() || is_too_new);
-      found += is_too_new ? 0 : 1;
-    }
-    // I18: the tree is read again, because a database may have been restored to a later point than the first
-    // read.
-    const Result<void> read = backup::read_tree(store_, time_ms, tree_);
+  backup::Archive own_archive() const { return {store_, "", databases_below(root_)}; }
+
+  /// Errc::not_found if the backup has nothing at the URL.
+  Result<Source> identify_source() {
+    const auto names = archives_in(store_, databases_below(root_));
+    if (names.has_error() && names.error().code != Errc::not_found) return names.error();
+    const bool is_database = names.has_value() && names->front().empty();
+    if (is_database && (root_.path.empty() || !a_.txid.empty() || was_database())) return Source::database;
+    // A file or a directory may have had the name of a database.
+    const Result<void> read = read_files(root_.path.empty() ? backup::kLatestTree : time_ms_);
     if (read.has_error() && read.error().code != Errc::position) return read.error();
-    if (read.has_error() || tree_.damage)
-      print_error("the files are not restored completely: " +
-                  (read.has_error() ? read.error() : *tree_.damage).message);
-    TRY_ASSIGN(const bool has_files, restore_files(directory, selection));
-    return succeeded && has_files && read.has_value() && !tree_.damage &&
-           (found != 0 || tree_.entries.size() > 1);
+    if (root_.path.empty()) {
+      if (names.has_error() && tree_.entries.size() <= 1 && !tree_.damage) return names.error();
+      if (a_.all) return Source::everything;
+      return make_error(Errc::invalid_argument,
+                        fmt::format("{} is a whole backup; append a name such as /{}, or add --all",
+                                    store_.url(), names.has_value() ? names->front() : "uploads"));
+    }
+    if (const auto entry = tree_.entries.find(root_.path); entry != tree_.entries.end())
+      return entry->second.type == storage::EntryType::directory ? Source::directory : Source::file;
+    if (is_database) return Source::database;                   // it is deleted, or was created later
+    if (a_.all && names.has_value()) return Source::directory;  // Litestream records no directories
+    TRY(read);
+    if (tree_.damage) return *tree_.damage;
+    return make_error(
+        Errc::not_found,
+        fmt::format("there is no backup at {}{}; if it was removed, pass a time before that as --timestamp",
+                    store_.url(), a_.timestamp.empty() ? "" : " for " + a_.timestamp));
+  }
+
+  /// False if the URL's database had been deleted at the requested time, or did not exist yet.
+  bool was_database() const {
+    const auto plan = backup::RestorePlanner(own_archive(), options_.target).plan();
+    return plan.has_value() ? !plan->point.is_deletion() : plan.error().code != Errc::position;
+  }
+
+  /// Sets directory_ and name_. With --in-place, restore_files() finds the directory when it needs it.
+  Result<void> choose_destination(Source source, const std::string& output) {
+    if (a_.in_place) {
+      TRY_ASSIGN(name_, source == Source::everything ? std::string() : live_name_of(base_name(store_.url())));
+      return {};
+    }
+    std::error_code ignored;
+    const bool fills_output =
+        source == Source::everything ||
+        (source == Source::directory && (a_.all || std::filesystem::is_directory(output, ignored)));
+    const std::string path = output == "." && !fills_output ? base_name(store_.url()) : output;
+    directory_ = fills_output ? path : parent_directory(path);
+    name_ = fills_output ? "" : base_name(path);
+    return {};
+  }
+
+  /// Where the backup's `path` goes, relative to the output directory or the mount.
+  std::string destination_of(const std::string& path) const {
+    const std::string below = scope_.relative(path);
+    return name_.empty() || below.empty() ? name_ + below : name_ + "/" + below;
+  }
+
+  Result<void> read_files(std::int64_t time_ms) {
+    Result<void> read = backup::read_tree(*root_.store, time_ms, tree_, root_.inventory);
+    if (read.has_error()) tree_ = {};
+    return read;
+  }
+
+  /// The entries of tree_ that this restore writes, by destination_of().
+  storage::ManifestEntries wanted_entries(const backup::Selection& databases) const {
+    storage::ManifestEntries entries;
+    for (const auto& [path, entry] : tree_.entries) {
+      // The database that replaced a file can have an earlier restore point than the removal of that file.
+      const auto database = databases.find(path);
+      const bool is_database =
+          database != databases.end() && database->second && !database->second->is_deletion();
+      if (scope_.contains(path) && !is_database) entries.emplace(destination_of(path), entry);
+    }
+    entries.erase("");
+    return entries;
+  }
+
+  /// Restores the databases and the files of scope_ to one moment.
+  Result<bool> restore_scope(Source source) {
+    backup::Selection selection;
+    if (source != Source::file) {
+      if (source == Source::everything) TRY(refuse_unknown_objects());
+      if (!a_.timestamp.empty()) TRY(move_to_common_moment());
+      TRY_ASSIGN(selection, backup::select_points(*root_.store, options_.target, scope_));
+    }
+    // In a mount, the files come first, so that no application sees a row before its file (I18).
+    if (a_.in_place) {
+      TRY_ASSIGN(const bool has_files, restore_files(selection));
+      if (!has_files && !a_.force)
+        return make_error(Errc::io, "no database was changed; fix that, or add --force");
+      TRY_ASSIGN(const bool has_databases, restore_databases(selection));
+      return has_files && has_databases && has_restored_anything();
+    }
+    (void)read_files(time_ms_);  // for the directories of the databases
+    TRY_ASSIGN(const bool has_databases, restore_databases(selection));
+    TRY_ASSIGN(const bool has_files, restore_files(selection));
+    return has_files && has_databases && has_restored_anything();
+  }
+
+  bool has_restored_anything() const {
+    if (!has_found_data_) print_error(store_.url() + " has no data of that time; see `sluice backup list`");
+    return has_found_data_;
+  }
+
+  Result<void> refuse_unknown_objects() const {
+    TRY_ASSIGN(const auto names, backup::find_archives(store_));
+    return backup::refuse_unknown_objects(store_, names, [](const std::string&) { return true; });
+  }
+
+  Result<void> move_to_common_moment() {
+    TRY_ASSIGN(const auto names, backup::find_databases(*root_.store, scope_));
+    TRY_ASSIGN(const std::int64_t moment_ms, backup::find_common_moment(*root_.store, names, time_ms_));
+    if (moment_ms != time_ms_)
+      print_line(fmt::format(
+          "a database changed between its restore points around {}; restoring {}, the last moment "
+          "before that for which the backup has everything",
+          format_utc(time_ms_), format_utc(moment_ms)));
+    time_ms_ = moment_ms;
+    options_.target = backup::AtTime{moment_ms};
+    return {};
+  }
+
+  /// Returns false if some have failed, which it has reported. Sets each point to the one that it has
+  /// restored.
+  Result<bool> restore_databases(backup::Selection& selection) {
+    directories_ = wanted_entries(selection);
+    bool succeeded = true;
+    for (auto& [path, selected] : selection) {
+      const std::string name = destination_of(path);
+      const backup::Archive archive(*root_.store, path, root_.inventory);
+      if (!name.empty() && is_kept(directory_ + "/" + name)) {
+        has_found_data_ = true;
+        continue;
+      }
+      const auto restored = restore_one(archive, directory_, name, selected, IfDeleted::skip);
+      if (restored.has_error() &&
+          (restored.error().code == Errc::unavailable || restored.error().code == Errc::cancelled))
+        return restored.error();
+      // The database may have been created after the requested time.
+      const bool is_too_new = !selected && restored.has_error() && restored.error().code == Errc::position;
+      if (restored.has_error())
+        print_error(fmt::format("{} was not restored: {}", path, restored.error().message));
+      if (restored.has_value()) selected = *restored;
+      succeeded = succeeded && (restored.has_value() || is_too_new);
+      has_found_data_ = has_found_data_ || !is_too_new;
+    }
+    return succeeded;
   }
 
   /// Returns false if some have failed, which it has reported.
-  Result<bool> restore_files(const std::string& directory, const backup::Selection& databases) {
-    // The database that replaced a file can have an earlier restore point than the removal of that file.
-    for (const auto& [name, point] : databases)
-      if (point && !point->is_deletion()) tree_.entries.erase(name);
+  Result<bool> restore_files(const backup::Selection& databases) {
+    // I18: the tree is read after the restore points. A running primary may have gone on in between.
+    TRY_ASSIGN(const std::int64_t time_ms,
+               a_.timestamp.empty() ? backup::find_time_of_files(*root_.store, databases) : time_ms_);
+    const Result<void> read = read_files(time_ms);
+    if (read.has_error() && read.error().code != Errc::position) return read.error();
+    if (read.has_error()) print_error("the files were not restored: " + read.error().message);
+    if (tree_.damage)
+      print_error(fmt::format("the files of that time cannot be restored: {}; {} those of {}",
+                              tree_.damage->message, a_.force ? "restoring" : "add --force to get",
+                              format_utc(tree_.origin.time_ms)));
+    if (read.has_error() || (tree_.damage && !a_.force)) return false;
+
+    backup::Tree wanted{.entries = wanted_entries(databases), .contents = tree_.contents};
+    if (wanted.entries.empty()) return !tree_.damage;
+    has_found_data_ = true;
     const auto files =
-        std::ranges::count_if(tree_.entries, [](const auto& entry) { return entry.second.is_file(); });
-    if (a_.in_place && files != 0)
-      print_line("--in-place restores only databases; copy the other files from .history in the mount");
-    if (a_.in_place || tree_.entries.size() <= 1) return true;
-    TRY(real_file_system().make_directories(directory));
-    TRY(RestoredFile::check_directory(directory));
-    const IfPresent if_present = a_.if_db_not_exists ? IfPresent::keep
-                                 : a_.force          ? IfPresent::replace
-                                                     : IfPresent::fail;
-    TRY_ASSIGN(const bool restored, restore_tree(store_, tree_, directory, if_present));
+        std::ranges::count_if(wanted.entries, [](const auto& entry) { return entry.second.is_file(); });
+    std::string undo;
+    if (a_.in_place) {
+      const auto mount = primary_mount();
+      if (mount.has_error() && files == 0) return true;  // an import creates the directories of its database
+      TRY_ASSIGN(directory_, mount);
+      TRY_ASSIGN(undo, files != 0 ? pin_current_state("") : std::string());
+      add_missing_parents(wanted.entries);
+    } else {
+      TRY(real_file_system().make_directories(directory_));
+      TRY(RestoredFile::check_directory(directory_));
+    }
+    const IfPresent if_present = a_.if_db_not_exists       ? IfPresent::keep
+                                 : a_.force || a_.in_place ? IfPresent::replace
+                                                           : IfPresent::fail;
+    TRY_ASSIGN(const bool restored, restore_tree(*root_.store, wanted, directory_, if_present));
     if (restored && files != 0)
-      print_line(fmt::format("restored {} file(s) in {} as of {}", files, directory,
-                             format_utc(tree_.origin.time_ms)));
-    return restored;
+      print_line(fmt::format(
+          "restored {} file(s) in {} as of {}", files, directory_,
+          format_utc(time_ms != backup::kLatestTree && !tree_.damage ? time_ms : tree_.origin.time_ms)));
+    if (!undo.empty()) print_line(undo);
+    return restored && !tree_.damage;
   }
 
-  /// Writes `name` below `directory`, or with --in-place replaces the live database `name`.
-  Result<void> restore_one(const backup::Archive& archive, const std::string& directory,
-                           const std::string& name, std::optional<backup::RestorePoint> selected) {
+  /// Adds the directories above the scope that the mount no longer has.
+  void add_missing_parents(storage::ManifestEntries& entries) const {
+    for (std::string path = storage::manifest_parent(name_); !path.empty();
+         path = storage::manifest_parent(path)) {
+      const auto entry = tree_.entries.find(path);
+      if (entry != tree_.entries.end() && ::access((directory_ + "/" + path).c_str(), F_OK) != 0)
+        entries.insert(*entry);
+    }
+  }
+
+  /// The API imports only databases, so the other files are written through the mount. Another cluster's
+  /// mount could have the same path on this machine, which the ID in the data directory rules out.
+  Result<std::string> primary_mount() const {
+    TRY_ASSIGN(const net::HttpResponse reply, expect_ok(primary_->get("/v1/status")));
+    const boost::json::value status = boost::json::parse(reply.body);
+    const auto field = [&status](std::string_view key) { return std::string(status.at(key).as_string()); };
+    constexpr std::size_t kMaxNodeFileBytes = 4096;
+    const auto node = read_file(real_file_system(), field("data_dir") + "/node.json", kMaxNodeFileBytes);
+    if (node.has_value() && as_text(*node).find(field("node_id")) != std::string_view::npos &&
+        is_in_sluice_mount(field("mount")))
+      return field("mount");
+    return make_error(
+        Errc::invalid_argument,
+        fmt::format("ordinary files are restored through the primary's mount; run this command on {}, as "
+                    "root or as the node's user",
+                    field("hostname")));
+  }
+
+  /// Writes `name` below `directory`, or with --in-place replaces the live database `name`. Returns the
+  /// point.
+  Result<backup::RestorePoint> restore_one(const backup::Archive& archive, const std::string& directory,
+                                           const std::string& name,
+                                           std::optional<backup::RestorePoint> selected,
+                                           IfDeleted if_deleted) {
     if (!selected) {
       TRY_ASSIGN(const backup::RestorePlan plan, backup::RestorePlanner(archive, options_.target).plan());
       selected = plan.point;
     }
     if (selected->is_deletion()) {
-      const bool skips = a_.all || a_.if_replica_exists;
+      const bool skips = if_deleted == IfDeleted::skip;
       print_line(fmt::format("{} was deleted at {}; {}", archive.url(), format_utc(selected->timestamp_ms),
                              skips ? "it was not restored" : "restoring its last content"));
-      if (skips) return {};
+      if (skips) return *selected;
     }
     if (a_.in_place) return rewind(archive, name, *selected);
+
     if (a_.all) TRY(real_file_system().make_directories(directory));
     const RestoredFile::Options output{directory, name, archive.url(), a_.force};
-    TRY_ASSIGN(const auto file, RestoredFile::open(output, tree_.entries));
+    TRY_ASSIGN(const auto file, RestoredFile::open(output, directories_));
     TRY_ASSIGN(const backup::Replayed replayed, download(archive, *selected, file->partial()));
     const auto& origin = replayed.point.origin;
     TRY(file->publish(origin ? std::optional(origin->attributes) : std::nullopt));
     print_line(
         fmt::format("restored {}/{} as of {}", directory, name, format_utc(replayed.point.timestamp_ms)));
-    return {};
+    return replayed.point;
   }
 
   /// Downloads the requested point, or `selected` if that point is a deletion or another database. The
@@ -175,6 +349,9 @@ class RestoreRun {
   Result<backup::Replayed> download(const backup::Archive& archive, const backup::RestorePoint& selected,
                                     backup::PartialFile& file) const {
     auto replayed = replay_with_progress(archive, options_, file);
+    if (replayed.has_value() && replayed->point.txid < selected.txid)
+      return make_error(Errc::busy,
+                        "compaction has just removed its restore point of that time; repeat the restore");
     if (replayed.has_error() || replayed->point.txid == selected.txid ||
         backup::is_same_database(replayed->point, selected))
       return replayed;
@@ -200,13 +377,17 @@ class RestoreRun {
                     store_.url(), fallback));
   }
 
-  /// Makes the live database's current state a lasting restore point. Returns how to go back to it.
+  /// Makes the current state of a live database, or for the empty name of the ordinary files, a lasting
+  /// restore point. Returns how to go back to it.
   Result<std::string> pin_current_state(const std::string& name) const {
-    const auto outcomes = post_backup_action(*primary_, "sync", name, true);
+    const auto outcomes = post_backup_action(*primary_, "sync", name, !name.empty());
     if (outcomes.has_error() && outcomes.error().code == Errc::not_found) return std::string();
     std::string failure = outcomes.has_error() ? outcomes.error().message : "";
     for (const BackupOutcome& outcome : outcomes.has_value() ? *outcomes : std::vector<BackupOutcome>()) {
+      if (outcome.name != name) continue;
       if (!outcome.error.empty()) failure = outcome.error;
+      if (outcome.error.empty() && name.empty())
+        return "the backup has the files from before this restore at --timestamp " + outcome.timestamp;
       if (outcome.error.empty())
         return outcome.is_deleted ? ""
                                   : fmt::format("to undo this, restore {}/{} in place with --timestamp {}",
@@ -219,8 +400,8 @@ class RestoreRun {
                           failure);
   }
 
-  Result<void> rewind(const backup::Archive& archive, const std::string& name,
-                      const backup::RestorePoint& selected) const {
+  Result<backup::RestorePoint> rewind(const backup::Archive& archive, const std::string& name,
+                                      const backup::RestorePoint& selected) const {
     TRY_ASSIGN(const std::string tmp_dir, canonical_path(std::filesystem::temp_directory_path()));
     TRY_ASSIGN(const TempFile temporary, TempFile::create(tmp_dir, "sluice-restore-"));
     backup::PartialFile file(real_file_system(), temporary.path(), archive.url());
@@ -238,19 +419,27 @@ class RestoreRun {
     TRY(expect_ok(primary_->post_file(target, temporary.path())));
     print_line(fmt::format("restored {} in place as of {}", name, format_utc(replayed->point.timestamp_ms)));
     if (!undo.empty()) print_line(undo);
-    return {};
+    return replayed->point;
   }
 
   const RestoreArguments& a_;
-  backup::ObjectStore& store_;
+  const InterruptibleStore& source_;
+  backup::ObjectStore& store_;  ///< at the URL
+  InterruptibleStore::Root root_;
+  backup::Scope scope_;  ///< in root_
+  std::int64_t time_ms_ = backup::kLatestTree;
   backup::ReplayOptions options_;
   std::optional<ApiClient> primary_;
-  backup::Tree tree_;
+  backup::Tree tree_;                     ///< of root_
+  storage::ManifestEntries directories_;  ///< for the parents of the restored databases
+  std::string directory_;                 ///< that receives the output
+  std::string name_;                      ///< of the source in directory_; empty if its content goes there
+  bool has_found_data_ = false;
 };
 
 Result<bool> run_restore(const RestoreArguments& a) {
   TRY_ASSIGN(const auto store, InterruptibleStore::open(a.source, a.key_file));
-  return RestoreRun(a, **store).run();
+  return RestoreRun(a, *store).run();
 }
 
 std::string check_backup_txid(const std::string& text) {
@@ -262,15 +451,17 @@ std::string check_backup_txid(const std::string& text) {
 }  // namespace
 
 void add_restore_command(CLI::App& app, Command& selected) {
-  auto* command =
-      app.add_subcommand("restore", "Restore a database from a backup; needs no node unless --in-place");
+  auto* command = app.add_subcommand(
+      "restore", "Restore databases and files from a backup; needs no node unless --in-place");
   const auto a = std::make_shared<RestoreArguments>();
-  command->add_option("SOURCE", a->source, "URL/NAME of a database's backup; with --all, the backup URL")
+  command
+      ->add_option("SOURCE", a->source,
+                   "URL/NAME of a database, a file or a directory; with --all, the backup URL")
       ->required();
   auto* output =
       command
           ->add_option("-o,--output", a->output,
-                       "file to write (default: the database's name); with --all, a directory (default: .)")
+                       "file or directory to write (default: its name in the backup; with --all: .)")
           ->type_name("PATH");
   auto* timestamp = command
                         ->add_option("--timestamp", a->timestamp,
@@ -291,14 +482,15 @@ void add_restore_command(CLI::App& app, Command& selected) {
                     "succeed without restoring if there is no backup");
   command->add_option("--parallelism", a->parallelism, "concurrent requests (default 8)")
       ->check(CLI::Range(1, 64));
-  auto* in_place = command
-                       ->add_flag("--in-place", a->in_place,
-                                  "replace the live database on the whole cluster, in one transaction")
-                       ->excludes(output)
-                       ->excludes(if_missing);
+  auto* in_place =
+      command
+          ->add_flag("--in-place", a->in_place,
+                     "restore into the running cluster; each database changes in one transaction")
+          ->excludes(output)
+          ->excludes(if_missing);
   command
       ->add_option("--name", a->name,
-                   "with --in-place, the database to replace (default: its name in the backup)")
+                   "with --in-place, the path in the mount (default: its name in the backup)")
       ->type_name("NAME")
       ->needs(in_place)
       ->excludes(all);

@@ -18,15 +18,14 @@ namespace {
 /// SQLite would apply these to the restored database.
 constexpr std::array kLeftoverSuffixes{"-wal", "-journal", "-shm"};
 
-/// True if `directory` is in a FUSE mount whose root has Sluice's status file.
+}  // namespace
+
 bool is_in_sluice_mount(std::string directory) {
   for (struct statfs mount{}; directory != "/" && ::statfs(directory.c_str(), &mount) == 0;
        directory = parent_directory(directory))
     if (mount.f_type == FUSE_SUPER_MAGIC && ::access((directory + "/.lag").c_str(), F_OK) == 0) return true;
   return false;
 }
-
-}  // namespace
 
 Result<std::string> RestoredFile::check_directory(const std::string& directory) {
   TRY_ASSIGN(std::string root, canonical_path(directory));

@@ -98,7 +98,11 @@ class TreeRestore {
   // A file gets its name only once it is verified. `first_name` is that of a hard link to it, or empty.
   Result<void> put(const std::string& path, const ManifestEntry& entry, const std::string& first_name) const {
     if (struct stat st{}; confined::stat(at(path), st) == 0) {
-      if (if_present_ == IfPresent::keep || is_restored(path, entry)) return {};
+      if (if_present_ == IfPresent::keep) return {};
+      if (is_restored(path, entry)) {
+        if (if_present_ == IfPresent::replace) set_attributes(at(path), entry);
+        return {};
+      }
       if (if_present_ == IfPresent::fail)
         return make_error(Errc::exists, "it exists; overwrite it with --force");
     }

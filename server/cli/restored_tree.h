@@ -10,8 +10,8 @@ namespace sluice::server {
 enum class IfPresent { fail, keep, replace };
 
 /// Writes the directories, links and ordinary files of `tree` below `directory`, which must exist. It follows
-/// no link there (I12), and skips files that have the right content already. Prints an error for each path
-/// that fails, and then returns false. Returns an error only if the store is unavailable.
+/// no link there (I12), and downloads no file that has the right content already. Prints an error for each
+/// path that fails, and then returns false. Returns an error only if the store is unavailable.
 Result<bool> restore_tree(backup::ObjectStore& store, const backup::Tree& tree, const std::string& directory,
                           IfPresent if_present);
 

@@ -1,0 +1,224 @@
+"""Objects that vanish from a backup, or never reach it, are an error. Nobody gets an older or an empty state instead."""
+
+import contextlib
+import glob
+import os
+import shutil
+
+from backup_case import FAST, NO_COMPACTION, add_rows, dump, now
+from backup_trust_test import TrustCase
+from cases import as_root, connect, wait_until
+from files_test import read, write
+from follower_test import FollowerCase
+
+
+class LossCase(TrustCase, FollowerCase):
+    def backed_up(self, name="primary", extra=(*FAST, *NO_COMPACTION), start=True):
+        return super().backed_up(name, extra, start)
+
+    @as_root()
+    def objects(self, pattern):
+        return sorted(glob.glob(f"{self.directory}/{pattern}"))
+
+    @contextlib.contextmanager
+    def without(self, *paths):
+        """Takes objects or directories out of the backup for a while."""
+        aside = {path: f"{self.root}/aside{next(self.outputs)}" for path in paths}
+        with as_root():
+            for path, place in aside.items():
+                os.rename(path, place)
+        yield
+        with as_root():
+            for path, place in aside.items():
+                os.rename(place, path)
+
+    def refused_restore(self, name, *options):
+        """Returns the error of a restore that must write nothing."""
+        output = self.output()
+        error = self.sluice("restore", "-o", output, *options, self.url(name), code=1)[1]
+        self.assertFalse(os.path.exists(output))
+        return error
+
+
+class Restore(LossCase):
+    def test_missing_or_damaged_upload_fails_every_way_to_its_time(self):
+        node = self.backed_up()
+        history = self.write_history(node, 4)
+        moment, content = history[2]
+        upload = self.objects("app.db/ltx/0/*")[-2]
+        self.assertEqual(self.restored("app.db", "--timestamp", moment), content)
+        with self.without(upload):
+            self.assertIn("is missing", self.refused_restore("app.db", "--timestamp", moment))
+            self.assertRaisesRegex(OSError, "Input/output", os.stat, node.path(f".history/{moment}/app.db"))
+            self.assertIn("is missing", self.sluice("branch", "--url", node.url, "--timestamp", moment, "app.db", "b.db", code=1)[1])
+            self.assertEqual(self.restored("app.db", "--timestamp", history[0][0]), history[0][1])
+        with as_root(), open(upload, "r+b") as file:
+            file.seek(34)  # in the timestamp, so that the upload seems to be from a later century
+            file.write(b"\x7f")
+        self.assertIn("is corrupt", self.refused_restore("app.db", "--timestamp", moment))
+
+    def test_missing_point_of_files_fails_its_time_but_not_the_databases(self):
+        node = self.backed_up()
+        content = add_rows(node.path("app.db"))
+        moments = []
+        for version in (b"1", b"2", b"3"):
+            write(node.path("f"), version)
+            self.sync(node)
+            moments.append(now())
+        for point, moment in zip(self.objects(".sluice-files/points/*/*")[-2:], moments[1:]):
+            with self.without(point):
+                self.assertRaisesRegex(OSError, "Input/output", os.stat, node.path(f".history/{moment}/f"))
+                self.assertRaisesRegex(OSError, "Input/output", os.listdir, node.path(f".history/{moment}"))
+                self.assertEqual(dump(node.path(f".history/{moment}/app.db")), content)
+                self.refused_restore("f", "--timestamp", moment)
+
+    def test_loss_of_the_last_upload_or_of_a_database_fails(self):
+        node = self.backed_up()
+        add_rows(node.path("other.db"))
+        self.write_history(node, 2)
+        node.stop()
+        for lost, cause in ((self.objects("app.db/ltx/0/*")[-1], "is missing"), (self.directory + "/app.db", "has lost objects")):
+            with self.without(lost):
+                self.assertIn(cause, self.refused_restore("app.db", "--if-replica-exists"))
+                self.assertIn(cause, self.sluice("restore", "--all", "-o", self.output(), self.url(), code=1)[1])
+                self.assertIn(cause, self.sluice("backup", "verify", self.url(), code=1)[0])
+                self.assertIn(cause, self.sluice("backup", "list", self.url(), code=1)[1])
+
+
+class Recovery(LossCase):
+    def test_node_does_not_start_empty_on_a_backup_whose_data_has_vanished(self):
+        node = self.backed_up()
+        write(node.path("f"), b"content")
+        content = self.write_history(node, 1)[0][1]
+        self.wipe(node)
+        database, files = self.directory + "/app.db", self.directory + "/.sluice-files"
+        for lost in ([database, files], [database], [files]):
+            with self.without(*lost):
+                self.assert_waits("has lost objects", "--backup", self.url())
+        with self.without(files):
+            with as_root():
+                os.remove(self.directory + "/.sluice/heartbeat")  # the remedy that the error names
+            node.start()
+            self.assertEqual((dump(node.path("app.db")), read(node.path("f"))), (content, None))
+            node.kill()
+            node.detach_dead()
+            with as_root():
+                shutil.rmtree(files, ignore_errors=True)
+
+    def test_deleted_database_is_not_missed_after_its_retention(self):
+        node = self.backed_up(extra=[*FAST, "--backup-retention", "1s"])
+        for name in ("app.db", "deleted.db"):
+            add_rows(node.path(name))
+        self.sync(node)
+        os.remove(node.path("deleted.db"))
+        wait_until(lambda: not self.objects("deleted.db/ltx/*/*"), 60, "the objects have expired", interval=0.1)
+        self.wipe(node)
+        node.start()
+        self.sluice("backup", "verify", "--url", node.url)
+
+    def test_other_store_replaces_one_with_a_damaged_version_or_a_lost_upload(self):
+        node = self.backed_up(extra=[*FAST, *NO_COMPACTION, "--backup", f"file://{self.root}/second"])
+        for damage in (lambda path: write_at(path, 80, b"\x09"), os.remove):
+            content = self.write_history(node, 2)[-1][1]
+            self.wipe(node)
+            with as_root():
+                damage(self.objects("app.db/ltx/0/*")[-1])
+            node.start()
+            self.assertEqual(dump(node.path("app.db")), content)
+        self.sync(node)
+        self.assertEqual(self.restored(), content)
+
+    def test_interrupted_start_from_another_backup_is_repeated_or_refused(self):
+        production = self.backed_up()
+        contents = {name: add_rows(production.path(name)) for name in ("a.db", "b.db")}
+        production.stop()
+        own = self.root + "/staging"
+        flags = ["--restore-from", self.url(), "--backup", f"file://{own}", *FAST]
+
+        def start_and_interrupt(*blocked):
+            """A directory in the place of a database's first object fails its uploads."""
+            with as_root():
+                os.makedirs(own, exist_ok=True)
+                for name in blocked:
+                    os.makedirs(f"{own}/{name}/ltx/9/0000000000000001-0000000000000001.ltx/blocked")
+            staging = self.node(f"staging{next(self.outputs)}", extra=flags)
+            self.assertEqual({name: dump(staging.path(name)) for name in contents}, contents)
+            self.sync(staging, code=1)
+            self.wipe(staging)
+            with as_root():
+                for name in blocked:
+                    shutil.rmtree(f"{own}/{name}")
+
+        start_and_interrupt("a.db", "b.db")
+        start_and_interrupt("b.db")
+        self.assert_waits("lacks b.db, because the first start with --restore-from was interrupted", *flags)
+
+
+def write_at(path, offset, content):
+    with open(path, "r+b") as file:
+        file.seek(offset)
+        file.write(content)
+
+
+class Follower(LossCase):
+    def test_keeps_its_copies_and_reports_the_loss(self):
+        primary = self.backed_up()
+        self.write_history(primary, 1)
+        for version in (b"old", b"new"):
+            write(primary.path("f"), version)
+            content = self.write_history(primary, 1)[0][1]
+        primary.stop()
+        follower = self.follower()
+        follower.wait_ready()
+        heartbeat = self.directory + "/.sluice/heartbeat"
+        upload, point = self.objects("app.db/ltx/0/*")[-1], self.objects(".sluice-files/points/*/*")[-1]
+        # Without the heartbeat, the follower has only its own copy to compare with.
+        for lost in ([self.directory + "/app.db"], [upload], [point], [heartbeat, upload], [heartbeat, point]):
+            reports = follower.log_tail(10_000).count("has lost objects")
+            with self.without(*lost):
+                wait_until(lambda: follower.log_tail(10_000).count("has lost objects") > reports, 30, follower.log_tail)
+                self.assertEqual((dump(follower.path("app.db")), read(follower.path("f"))), (content, b"new"))
+            wait_until(lambda: not follower.status()["follower"]["problems"] and int(read(follower.path(".lag"))) < 1000, 30,
+                       follower.log_tail)
+            requests = follower.status()["follower"]["requests"]
+            wait_until(lambda: follower.status()["follower"]["requests"] > requests + 20, 30, "another poll has ended")
+
+
+class Success(LossCase):
+    def test_sync_and_verify_fail_while_a_database_is_not_replicated(self):
+        node = self.backed_up()
+        add_rows(node.path("app.db"), journal_mode="delete")
+        add_rows(node.path("other.db"))
+        with contextlib.closing(connect(node.path("app.db"))) as db:
+            db.executescript("PRAGMA locking_mode=EXCLUSIVE; PRAGMA journal_mode=MEMORY; PRAGMA synchronous=OFF; DELETE FROM t")
+            for arguments in (["sync"], ["verify"], ["sync", "app.db"], ["verify", "app.db"]):
+                output = self.sluice("backup", *arguments, "--url", node.url, code=1)[0]
+                self.assertIn("app.db: FAILED: the backup lacks its current content", output)
+            self.sluice("backup", "sync", "--url", node.url, "other.db")
+        self.sluice("backup", "verify", "--url", node.url)
+        self.assertEqual(self.restored(), dump(node.path("app.db")))
+
+    def test_sync_uploads_a_lost_pack_again(self):
+        node = self.backed_up()
+        write(node.path("f"), b"content")
+        self.sync(node)
+        with as_root():
+            shutil.rmtree(self.directory + "/.sluice-files/packs")
+        self.sync(node)
+        self.sluice("backup", "verify", self.url())
+
+    def test_verify_of_an_empty_node_fails(self):
+        node = self.backed_up()
+        self.assertIn("nothing to verify", self.sluice("backup", "verify", "--url", node.url, code=1)[1])
+
+    def test_replica_reports_a_wrong_key(self):
+        keys = [f"{self.root}/{name}.key" for name in ("right", "wrong")]
+        for key in keys:
+            self.sluice("backup", "keygen", key)
+        flags = ["--backup", self.url(), "--backup-interval", "5ms", "--backup-key-file"]
+        primary = self.node("primary", extra=[*flags, keys[0]])
+        right, wrong = (self.node(name, primary, [*flags, key]) for name, key in zip(("right", "wrong"), keys))
+        self.write_history(primary, 1)  # only now does the backup record its key
+        problem = b"could not continue the backup"
+        wait_until(lambda: problem in wrong.get("/v1/cluster")[1], 30, wrong.log_tail)
+        self.assertNotIn("encrypted with the key", right.log_tail(10_000))
