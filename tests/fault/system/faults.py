@@ -8,6 +8,7 @@ import itertools
 import os
 import re
 import select
+import shutil
 import signal
 import subprocess
 import sys
@@ -731,8 +732,42 @@ def restore_recent_moment(injector):
     moments = [injector.random.uniform(injector.system.round.began, time.time())]
     moments += [time.time() - time.monotonic() + ack["at"] for ack in lasting_renames(injector)[-2:]]
     for seconds in moments:
-        moment = datetime.datetime.fromtimestamp(seconds, datetime.timezone.utc)
-        restore(injector, "--timestamp", moment.isoformat(timespec="milliseconds").replace("+00:00", "Z"))
+        restore(injector, "--timestamp", rfc3339(seconds))
+
+
+def rfc3339(seconds):
+    return datetime.datetime.fromtimestamp(seconds, datetime.timezone.utc).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+@fault(Impact.NONE, needs={"backup"}, alone=True)
+def remove_directory_and_restore_it(injector):
+    """An application replaces a picture several times, and its directory is removed. The operator brings it back as of some time."""
+    if injector.has("false_clock"):
+        raise NotApplicable
+    primary = injector.primary()
+    name = f"gallery{time.monotonic_ns()}"
+    folder = primary.path(name)
+    os.mkdir(folder, 0o751)
+    times = []
+    for number in range(5):
+        subprocess.run(["sh", "-ec", f"""umask 027; echo picture >{number}.png
+            sqlite3 -cmd '.timeout 30000' rows.db 'CREATE TABLE IF NOT EXISTS t(number); INSERT INTO t VALUES({number})'
+            sleep 0.2; rm -f {number - 1}.png"""], cwd=folder, check=True, timeout=120)
+        if number == 0:
+            sync_backup(injector, primary)
+        times.append(time.time())
+    shutil.rmtree(folder)
+    sync_backup(injector, primary)
+    moment = rfc3339(injector.random.choice(times))
+    if error := injector.cluster.sluice("restore", "--in-place", "--url", primary.url, "--timestamp", moment,
+                                        f"{injector.cluster.backup_url}/{name}"):
+        raise TestFailure(error)
+    number = subprocess.check_output(["sqlite3", "rows.db", "SELECT max(number) FROM t"], cwd=folder, text=True, timeout=60).strip()
+    modes = {path: os.stat(path).st_mode & 0o777 for path in (folder, f"{folder}/{number}.png") if os.path.exists(path)}
+    if list(modes.values()) != [0o751, 0o640]:
+        raise TestFailure(f"at {moment}, the row names picture {number}, but the directory has {os.listdir(folder)} and the modes {modes}")
+    shutil.rmtree(folder)
+    sync_backup(injector, primary)
 
 
 def sync_backup(injector, primary):
