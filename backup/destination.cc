@@ -67,7 +67,8 @@ Destination::Destination(storage::Store& local, std::unique_ptr<ObjectStore> rem
               TRY(tree_.upload({}, TreeUploader::Adoption::allowed));
             return {};
           },
-          waiters_.get()},
+          waiters_.get(),
+          [this](const std::string& name) { return heartbeats_.stored_end(name); }},
       board_(remote_->url(), local.clock()),
       uploads_(local, *remote_, context_, board_,
                {[this] { return prepare(); }, [this](const std::string& name) { uploaded(name); }}),

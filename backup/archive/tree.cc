@@ -245,7 +245,7 @@ Result<void> read_tree(ObjectStore& store, std::int64_t time_ms, Tree& tree, con
     next = {.generation = generations.back(), .origin = *origin};
   }
   if (generations.empty() && has_expired)
-    return make_error(Errc::position, "retention has removed the files of that time");
+    return make_error(Errc::position, "the files of that time have expired, or were lost from the backup");
   std::optional<Error> damage;
   bool is_at_end = next.generation == 0;
   for (; !generations.empty(); generations.pop_back()) {

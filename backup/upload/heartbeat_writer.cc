@@ -42,6 +42,12 @@ bool HeartbeatWriter::needs_update(const std::string& name, std::optional<std::u
   return !end || stored->second == kNotUploaded || *end < stored->second;
 }
 
+std::uint64_t HeartbeatWriter::stored_end(const std::string& name) const {
+  MutexLock lock(mutex_);
+  const auto stored = stored_.find(name);
+  return stored != stored_.end() ? stored->second : 0;
+}
+
 Result<void> HeartbeatWriter::write(std::int64_t lag_ms, When when) {
   MutexLock writing(write_mutex_);
   const Ends ends = ends_();

@@ -31,6 +31,9 @@ class HeartbeatWriter {
   /// `end`. An end that has merely advanced can wait for the next heartbeat. Does not block.
   bool needs_update(const std::string& name, std::optional<std::uint64_t> end) const EXCLUDES(mutex_);
 
+  /// The entry of `name` in the stored inventory, or 0. Does not block.
+  std::uint64_t stored_end(const std::string& name) const EXCLUDES(mutex_);
+
   enum class When { always, if_inventory_changed };
   /// `lag_ms` is BackupStatus::lag_ms.
   Result<void> write(std::int64_t lag_ms, When when) EXCLUDES(write_mutex_, mutex_);

@@ -76,8 +76,14 @@ Result<void> TreeUploader::skipped() const {
 
 // ---- Finding the end of the backup ----
 
+/// A Tree::identity() that the backup has had, or 0.
+std::uint64_t TreeUploader::known_end() const {
+  return std::max(uploaded_identity_.load(), context_.recorded_end(""));
+}
+
 Result<void> TreeUploader::load_head(bool take_over, Adoption adoption) {
-  TRY(read_tree(remote_, kLatestTree, head_));
+  const std::uint64_t known = known_end();
+  TRY(read_tree(remote_, kLatestTree, head_, known != 0 ? Inventory{{"", known}} : Inventory()));
   if (!take_over) TRY(check_may_continue(adoption));
   if (head_.damage) LOG_ERROR("{}; writing all files again", head_.damage->message);
   is_head_loaded_ = true;
@@ -161,7 +167,10 @@ Result<void> TreeUploader::upload_changes() {
   const bool starts_over = head_.points == 0 || head_.damage.has_value();
   if (starts_over) {
     TRY_ASSIGN(const auto generations, list_generations(remote_));
-    head_.generation = generations.empty() ? 0 : generations.back();
+    const std::uint64_t last = std::max(generations.empty() ? 0 : generations.back(), known_end() >> 32);
+    // After damage, one number stays unused. The gap tells a restore that the states of that time are
+    // unknown.
+    head_.generation = last == 0 ? 0 : last + 1;
   }
   // Times fall only at the first point of a generation (read_tree()).
   if (is_in_future(head_.origin.time_ms, read_ms)) {
@@ -209,14 +218,28 @@ Result<void> TreeUploader::write_all(const storage::ManifestUpdate& update, std:
   return head_.entries.empty() ? Result<void>() : begin_generation(origin);
 }
 
+/// The last removal of a file that came and went between two uploads, or 0. Such a file may have replaced one
+/// that the backup has. That one then stays until this time, so that no restore lacks them both.
+std::int64_t TreeUploader::end_of_unseen_files(const storage::ManifestUpdate& update,
+                                               const Times& times) const {
+  std::int64_t last_ms = 0;
+  for (const auto& [path, changed] : times)
+    if (!update.entries.contains(path) && !head_.entries.contains(path) &&
+        local_.manifest().find(path).type == EntryType::absent)
+      last_ms = std::max(last_ms, changed.last_ms);
+  return last_ms;
+}
+
 // I18: a file must be there from its first change on, and must not vanish before its removal. `read_ms` is
 // when the changes were read from the manifest.
 Result<void> TreeUploader::write_changes(const storage::ManifestUpdate& update, const Times& times,
                                          std::int64_t read_ms) {
   if (update.entries.empty()) return {};
+  const std::int64_t unseen_until_ms = end_of_unseen_files(update, times);
   const auto time_of = [&](const std::string& path, const ManifestEntry& entry) -> std::int64_t {
     if (const auto known = times.find(path); known != times.end())
-      return entry.type == EntryType::absent ? known->second.last_ms : known->second.first_ms;
+      return entry.type == EntryType::absent ? std::max(known->second.last_ms, unseen_until_ms)
+                                             : known->second.first_ms;
     // The change is from before this term. A directory must precede its files.
     if (entry.type == EntryType::directory) return 0;
     return entry.file.published_ms != 0 ? entry.file.published_ms : read_ms;

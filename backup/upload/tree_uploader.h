@@ -54,6 +54,7 @@ class TreeUploader {
 
  private:
   Result<void> load_head(bool take_over, Adoption adoption) REQUIRES(mutex_);
+  std::uint64_t known_end() const;
   Result<void> forget_lost_contents() REQUIRES(mutex_);
   Result<void> check_may_continue(Adoption adoption) const REQUIRES(mutex_);
   struct FirstAndLast {
@@ -64,6 +65,8 @@ class TreeUploader {
 
   Result<void> upload_changes() REQUIRES(mutex_);
   Result<void> write_changes(const storage::ManifestUpdate& update, const Times& times, std::int64_t read_ms)
+      REQUIRES(mutex_);
+  std::int64_t end_of_unseen_files(const storage::ManifestUpdate& update, const Times& times) const
       REQUIRES(mutex_);
   Result<void> leave_first_point_behind() REQUIRES(mutex_);
   Result<void> write_all(const storage::ManifestUpdate& update, std::int64_t time_ms) REQUIRES(mutex_);

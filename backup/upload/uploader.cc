@@ -156,7 +156,7 @@ Result<bool> Uploader::is_head_confirmed() {
   if (listed.empty()) {
     TRY_ASSIGN(listed, archive_.list());
   }
-  return listed.head() == head_->txid;
+  return listed.head() == head_->listed;
 }
 
 Result<void> Uploader::load_head(bool take_over) {
@@ -164,7 +164,11 @@ Result<void> Uploader::load_head(bool take_over) {
   Head head;
   head.confirmed = context_.clock.now();
   TRY_ASSIGN(const Catalog catalog, archive_.list());
-  head.txid = catalog.head();
+  head.txid = head.listed = catalog.head();
+  // The numbers of lost objects stay unused. The gap tells a restore that the states of that time are
+  // unknown.
+  if (!catalog.empty())
+    head.txid = std::max({head.txid, appended_, Txid(context_.recorded_end(database_->name()))});
   std::size_t tried = 0;
   for (auto it = catalog.objects().rbegin(); it != catalog.objects().rend() && !head.point; ++it) {
     auto point = archive_.read_point(*it);
@@ -471,6 +475,7 @@ Result<void> Uploader::append(const RestorePoint& point, const PageSpool& spool)
   if (first_claimed_ == Txid(0)) first_claimed_ = point.txid;
   TRY(write(point.txid == Txid(1) ? kSnapshotLevel : 0, point.txid, point, spool));
   head_ = Head{point.txid, point, point.origin->checksum, point.origin->log_txid, began};
+  appended_ = point.is_deletion() ? Txid(0) : point.txid;
   downloaded_.reset();
   return {};
 }

@@ -31,6 +31,11 @@ struct UploadContext {
   std::function<Result<void>()> upload_files = [] { return Result<void>(); };
   UploadWaiters* waiters = nullptr;  ///< only with `sync: backup`
 
+  /// The entry of a name in the store's Inventory, or 0.
+  std::function<std::uint64_t(const std::string& name)> recorded_end = [](const auto&) {
+    return kNotUploaded;
+  };
+
   bool is_awaited(const std::string& database) const {
     return waiters != nullptr && waiters->awaits(database);
   }
@@ -84,6 +89,7 @@ class Uploader {
     Checksum checksum;                  ///< of the point's pages
     std::optional<Txid> uploaded;       ///< the local TXID that has the point's content, if one is known
     MonotonicTime confirmed;            ///< when it was last seen to be the end
+    Txid listed = txid;                 ///< lower than `txid` if the store has lost the last objects
   };
 
   /// The page checksums of a restore point.
@@ -132,6 +138,7 @@ class Uploader {
   const std::shared_ptr<storage::Database> database_;
   const PageCollector collector_ = context_.collector_of(*database_);
   std::optional<Head> head_;  ///< nullopt until it has been read from the store, and after any error
+  Txid appended_;             ///< the last restore point that this uploader wrote; 0 after a deletion
   /// Saves the download when an upload is repeated.
   std::optional<Downloaded> downloaded_;
   /// A snapshot was requested, or is needed after the last object, and has not been written yet.

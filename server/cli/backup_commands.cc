@@ -146,19 +146,25 @@ Result<bool> verify_store(const BackupArguments& a) {
   TRY(names);
   TRY_ASSIGN(const std::string tmp_dir, canonical_path(std::filesystem::temp_directory_path()));
   const backup::FileCheck check{tmp_dir, quick_check_in_child};
+  bool is_from_sluice = false;
   for (const std::string& name : *names) {
     const backup::Archive archive(**store, name, inventory);
     backup::CheckedCopy copy(check);
     const auto replayed = replay_with_progress(archive, {}, copy);
+    if (replayed.has_error() && replayed.error().code == Errc::not_found)
+      continue;  // deleted, and just expired
+    is_from_sluice = is_from_sluice || (replayed.has_value() && replayed->point.origin && !name.empty());
     const auto skipped = replayed.has_value() ? copy.check([] { return false; }) : replayed.error();
     if (skipped.has_error() && backup::is_outage(skipped.error())) return skipped.error();
     intact = intact && skipped.has_value() && replayed->damage.empty();
     print_line(skipped.has_error()
                    ? fmt::format("{}: FAILED: {}", archive.url(), skipped.error().message)
-                   : fmt::format("{}: restores to {}, checksum {}{}{}", archive.url(),
+                   : fmt::format("{}: {} {}, checksum {}{}{}", archive.url(),
+                                 replayed->point.is_deletion() ? "deleted at" : "restores to",
                                  format_utc(replayed->point.timestamp_ms), to_hex(replayed->checksum.value()),
                                  skipped->empty() ? "" : "; ", *skipped));
   }
+  if (is_from_sluice) warn_of_incomplete_copy(root);
   return intact;
 }
 

@@ -59,12 +59,25 @@ InterruptibleStore::~InterruptibleStore() {
 Result<InterruptibleStore::Root> InterruptibleStore::find_root() const {
   for (Root root : stores_) {
     const auto children = root.store->list_directories("");
-    if (children.has_error() && backup::is_outage(children.error())) return children.error();
+    // A directory whose parent is missing fails like an absent disk, but the URL may name an ordinary file.
+    if (children.has_error() && backup::is_outage(children.error()) &&
+        !root.store->url().starts_with("file:"))
+      return children.error();
+    if (backup::is_reserved_directory(root.path.substr(0, root.path.find('/')))) continue;  // it is a user's
     if (children.has_error() || std::ranges::none_of(*children, backup::is_reserved_directory)) continue;
     TRY_ASSIGN(root.inventory, backup::read_inventory(*root.store));
+    root.has_own_objects = true;
     return root;
   }
   return stores_.front();
+}
+
+void warn_of_incomplete_copy(const InterruptibleStore::Root& root) {
+  if (root.has_own_objects) return;
+  print_error(fmt::format(
+      "{} has databases from Sluice, but neither {} nor {}, so it has no ordinary files; if it is a "
+      "copy, copy those directories too",
+      root.store->url(), backup::kInternalDirectory, backup::kTreeDirectory));
 }
 
 backup::Inventory databases_below(const InterruptibleStore::Root& root) {

@@ -26,6 +26,7 @@ class InterruptibleStore {
     std::shared_ptr<backup::ObjectStore> store;
     std::string path;  ///< of the URL's database, file or directory; empty if the URL is the root
     backup::Inventory inventory{};
+    bool has_own_objects = false;
   };
   /// Looks for Sluice's own objects at the URL, and then above it. Returns the URL's own store if there are
   /// none, as in a backup of Litestream, or if the credentials do not reach that far.
@@ -43,6 +44,10 @@ void add_key_option(CLI::App* command, std::string& key_file);
 
 /// Returns the mistake in a --timestamp, or an empty string.
 std::string check_timestamp(const std::string& text);
+
+/// Call for a whole backup that Sluice has written. A copy that was made with a shell's `*` lacks the hidden
+/// directories.
+void warn_of_incomplete_copy(const InterruptibleStore::Root& root);
 
 /// The databases in the inventory of `root`, by names that are relative to its path. If that path is a
 /// database, its name is empty.

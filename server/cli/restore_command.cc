@@ -6,6 +6,7 @@
 #include <boost/json.hpp>
 #include <filesystem>
 
+#include "backup/archive/policy.h"
 #include "backup/archive/tree.h"
 #include "backup/archive/unknown_objects.h"
 #include "backup/restore/moment.h"
@@ -62,6 +63,8 @@ class RestoreRun {
     std::string output = a_.output.empty() ? (a_.all ? "." : base_name(store_.url())) : a_.output;
     while (output.size() > 1 && output.ends_with('/')) output.pop_back();
     if (!a_.all && is_kept(output)) return true;
+    if (!a_.timestamp.empty() && backup::is_in_future(time_ms_, system_clock().wall_ms()))
+      print_error(a_.timestamp + " is in the future, so this restores the latest state");
     TRY_ASSIGN(root_, source_.find_root());
     scope_ = {root_.inventory, root_.path};
     const auto source = identify_source();
@@ -95,34 +98,46 @@ class RestoreRun {
     return true;
   }
 
-  backup::Archive own_archive() const { return {store_, "", databases_below(root_)}; }
-
   /// Errc::not_found if the backup has nothing at the URL.
   Result<Source> identify_source() {
+    if (!root_.path.empty()) return identify_path();
     const auto names = archives_in(store_, databases_below(root_));
     if (names.has_error() && names.error().code != Errc::not_found) return names.error();
-    const bool is_database = names.has_value() && names->front().empty();
-    if (is_database && (root_.path.empty() || !a_.txid.empty() || was_database())) return Source::database;
-    // A file or a directory may have had the name of a database.
-    const Result<void> read = read_files(root_.path.empty() ? backup::kLatestTree : time_ms_);
-    if (read.has_error() && read.error().code != Errc::position) return read.error();
-    if (root_.path.empty()) {
-      if (names.has_error() && tree_.entries.size() <= 1 && !tree_.damage) return names.error();
-      if (a_.all) return Source::everything;
-      return make_error(Errc::invalid_argument,
-                        fmt::format("{} is a whole backup; append a name such as /{}, or add --all",
-                                    store_.url(), names.has_value() ? names->front() : "uploads"));
+    if (names.has_value() && names->front().empty()) return Source::database;
+    if (names.has_error()) {  // there may be only files
+      TRY(read_files(backup::kLatestTree));
+      if (tree_.entries.size() <= 1 && !tree_.damage) return names.error();
     }
+    if (a_.all) return Source::everything;
+    return make_error(Errc::invalid_argument,
+                      fmt::format("{} is a whole backup; append a name such as /{}, or add --all",
+                                  store_.url(), names.has_value() ? names->front() : "uploads"));
+  }
+
+  /// The same for a URL within a backup. A database, a file and a directory can have had the name in turn.
+  Result<Source> identify_path() {
+    TRY_ASSIGN(const bool has_objects, backup::is_archive(*root_.store, root_.path));
+    const bool is_database = has_objects || root_.inventory.contains(root_.path);
+    if (is_database && (!a_.txid.empty() || was_database())) return Source::database;
+    const Result<void> read = read_files(time_ms_);
+    if (read.has_error() && read.error().code != Errc::position) return read.error();
     if (const auto entry = tree_.entries.find(root_.path); entry != tree_.entries.end())
       return entry->second.type == storage::EntryType::directory ? Source::directory : Source::file;
-    if (is_database) return Source::database;                   // it is deleted, or was created later
-    if (a_.all && names.has_value()) return Source::directory;  // Litestream records no directories
+    if (is_database) return Source::database;  // it is deleted, or was created later
     TRY(read);
     if (tree_.damage) return *tree_.damage;
+    if (a_.all) {  // Litestream records no directories
+      TRY_ASSIGN(const auto names, backup::find_databases(*root_.store, scope_));
+      if (!names.empty()) return Source::directory;
+    }
     return make_error(
         Errc::not_found,
         fmt::format("there is no backup at {}{}; if it was removed, pass a time before that as --timestamp",
                     store_.url(), a_.timestamp.empty() ? "" : " for " + a_.timestamp));
+  }
+
+  backup::Archive own_archive() const {
+    return {*root_.store, root_.path, root_.path.empty() ? backup::Inventory() : root_.inventory};
   }
 
   /// False if the URL's database had been deleted at the requested time, or did not exist yet.
@@ -181,18 +196,42 @@ class RestoreRun {
       if (!a_.timestamp.empty()) TRY(move_to_common_moment());
       TRY_ASSIGN(selection, backup::select_points(*root_.store, options_.target, scope_));
     }
-    // In a mount, the files come first, so that no application sees a row before its file (I18).
-    if (a_.in_place) {
-      TRY_ASSIGN(const bool has_files, restore_files(selection));
-      if (!has_files && !a_.force)
-        return make_error(Errc::io, "no database was changed; fix that, or add --force");
-      TRY_ASSIGN(const bool has_databases, restore_databases(selection));
-      return has_files && has_databases && has_restored_anything();
-    }
+    if (std::ranges::any_of(selection, [](const auto& one) { return one.second && one.second->origin; }))
+      warn_of_incomplete_copy(root_);
+    if (a_.in_place) return restore_scope_in_place(selection);
     (void)read_files(time_ms_);  // for the directories of the databases
     TRY_ASSIGN(const bool has_databases, restore_databases(selection));
     TRY_ASSIGN(const bool has_files, restore_files(selection));
     return has_files && has_databases && has_restored_anything();
+  }
+
+  // The files come first, so that no application sees a row before its file (I18).
+  Result<bool> restore_scope_in_place(backup::Selection& selection) {
+    TRY_ASSIGN(const bool has_files, restore_files(selection));
+    if (!has_files && !a_.force)
+      return make_error(Errc::io, "no database was changed; fix that, or add --force");
+    TRY_ASSIGN(const bool has_databases, restore_databases(selection));
+    return has_files && has_databases && has_restored_anything();
+  }
+
+  /// Backs up all that is about to be replaced, and prints the one time that has it.
+  Result<void> prepare_undo(const backup::Selection& databases, bool with_files) const {
+    std::vector<std::string> names;
+    if (with_files) names.emplace_back();
+    for (const auto& [path, point] : databases)
+      if (point && !point->is_deletion()) names.push_back(destination_of(path));
+    std::optional<BackupOutcome> last;
+    for (const std::string& name : names) {
+      TRY_ASSIGN(const auto pinned, pin_current_state(name));
+      if (pinned && (!last || pinned->timestamp > last->timestamp)) last = pinned;
+    }
+    if (last) print_undo(*last, name_);
+    return {};
+  }
+
+  static void print_undo(const BackupOutcome& pinned, const std::string& name) {
+    print_line(fmt::format("to undo this, restore {}{} in place with --timestamp {}", pinned.url,
+                           name.empty() ? " --all" : "/" + name, pinned.timestamp));
   }
 
   bool has_restored_anything() const {
@@ -239,6 +278,13 @@ class RestoreRun {
       if (restored.has_error())
         print_error(fmt::format("{} was not restored: {}", path, restored.error().message));
       if (restored.has_value()) selected = *restored;
+      // An import keeps the owner and mode of an existing database, which may be part of the mistake.
+      if (restored.has_value() && a_.in_place && !directory_.empty() && restored->origin &&
+          !restored->is_deletion()) {
+        const backup::Attributes& then = restored->origin->attributes;
+        restore_attributes(confined::absolute(directory_ + "/" + name),
+                           {storage::EntryType::database, then.uid, then.gid, then.mode});
+      }
       succeeded = succeeded && (restored.has_value() || is_too_new);
       has_found_data_ = has_found_data_ || !is_too_new;
     }
@@ -260,18 +306,19 @@ class RestoreRun {
     if (read.has_error() || (tree_.damage && !a_.force)) return false;
 
     backup::Tree wanted{.entries = wanted_entries(databases), .contents = tree_.contents};
-    if (wanted.entries.empty()) return !tree_.damage;
-    has_found_data_ = true;
     const auto files =
         std::ranges::count_if(wanted.entries, [](const auto& entry) { return entry.second.is_file(); });
-    std::string undo;
+    has_found_data_ = has_found_data_ || !wanted.entries.empty();
     if (a_.in_place) {
       const auto mount = primary_mount();
-      if (mount.has_error() && files == 0) return true;  // an import creates the directories of its database
-      TRY_ASSIGN(directory_, mount);
-      TRY_ASSIGN(undo, files != 0 ? pin_current_state("") : std::string());
+      if (files != 0) TRY(mount);
+      TRY(prepare_undo(databases, files != 0));
+      if (mount.has_error()) return !tree_.damage;  // an import creates the directories of its database
+      directory_ = *mount;
       add_missing_parents(wanted.entries);
-    } else {
+    }
+    if (wanted.entries.empty()) return !tree_.damage;
+    if (!a_.in_place) {
       TRY(real_file_system().make_directories(directory_));
       TRY(RestoredFile::check_directory(directory_));
     }
@@ -279,11 +326,11 @@ class RestoreRun {
                                  : a_.force || a_.in_place ? IfPresent::replace
                                                            : IfPresent::fail;
     TRY_ASSIGN(const bool restored, restore_tree(*root_.store, wanted, directory_, if_present));
-    if (restored && files != 0)
-      print_line(fmt::format(
-          "restored {} file(s) in {} as of {}", files, directory_,
-          format_utc(time_ms != backup::kLatestTree && !tree_.damage ? time_ms : tree_.origin.time_ms)));
-    if (!undo.empty()) print_line(undo);
+    const bool is_past = time_ms <= system_clock().wall_ms() && !tree_.damage;
+    if (restored && (files != 0 || databases.empty()))
+      print_line(fmt::format("restored {} in {} as of {}",
+                             files != 0 ? fmt::format("{} file(s)", files) : "the directories and links",
+                             directory_, format_utc(is_past ? time_ms : tree_.origin.time_ms)));
     return restored && !tree_.damage;
   }
 
@@ -378,22 +425,18 @@ class RestoreRun {
   }
 
   /// Makes the current state of a live database, or for the empty name of the ordinary files, a lasting
-  /// restore point. Returns how to go back to it.
-  Result<std::string> pin_current_state(const std::string& name) const {
+  /// restore point. Returns that point, if there is one.
+  Result<std::optional<BackupOutcome>> pin_current_state(const std::string& name) const {
+    const std::optional<BackupOutcome> nothing;
     const auto outcomes = post_backup_action(*primary_, "sync", name, !name.empty());
-    if (outcomes.has_error() && outcomes.error().code == Errc::not_found) return std::string();
+    if (outcomes.has_error() && outcomes.error().code == Errc::not_found) return nothing;
     std::string failure = outcomes.has_error() ? outcomes.error().message : "";
     for (const BackupOutcome& outcome : outcomes.has_value() ? *outcomes : std::vector<BackupOutcome>()) {
       if (outcome.name != name) continue;
-      if (!outcome.error.empty()) failure = outcome.error;
-      if (outcome.error.empty() && name.empty())
-        return "the backup has the files from before this restore at --timestamp " + outcome.timestamp;
-      if (outcome.error.empty())
-        return outcome.is_deleted ? ""
-                                  : fmt::format("to undo this, restore {}/{} in place with --timestamp {}",
-                                                outcome.url, name, outcome.timestamp);
+      if (outcome.error.empty()) return outcome.is_deleted ? nothing : outcome;
+      failure = outcome.error;
     }
-    if (failure.empty() || a_.force) return std::string();
+    if (failure.empty() || a_.force) return nothing;
     return make_error(Errc::io,
                       "the current content is not backed up, so the restore could not be undone; add --force "
                       "to restore anyway: " +
@@ -408,7 +451,7 @@ class RestoreRun {
     const auto replayed = download(archive, selected, file);
     file.discard();
     TRY(replayed);
-    TRY_ASSIGN(const std::string undo, pin_current_state(name));
+    TRY_ASSIGN(const auto pinned, pin_current_state(name));
     const auto& origin = replayed->point.origin;
     // These apply only if the database has been deleted.
     std::string target = "/v1/databases/" + net::percent_encode(name) + "/import?replace=1&private=1";
@@ -418,7 +461,7 @@ class RestoreRun {
                             origin->attributes.mode);
     TRY(expect_ok(primary_->post_file(target, temporary.path())));
     print_line(fmt::format("restored {} in place as of {}", name, format_utc(replayed->point.timestamp_ms)));
-    if (!undo.empty()) print_line(undo);
+    if (pinned && name == name_) print_undo(*pinned, name);  // see prepare_undo() for the others
     return replayed->point;
   }
 

@@ -42,7 +42,7 @@ class TreeRestore {
     // Last, because a directory's mode may forbid writing to it.
     for (auto it = tree_.entries.rbegin(); it != tree_.entries.rend(); ++it)
       if (it->second.type == EntryType::directory && !it->first.empty())
-        set_attributes(at(it->first), it->second);
+        restore_attributes(at(it->first), it->second);
     TRY(fs_.sync_everything(root_));
     return !has_failed_;
   }
@@ -55,12 +55,6 @@ class TreeRestore {
     print_error(path + " was not restored: " + outcome.error().message);
     has_failed_ = true;
     return {};
-  }
-
-  static void set_attributes(const confined::Path& file, const ManifestEntry& entry) {
-    if (::geteuid() == 0) (void)confined::chown(file, entry.uid, entry.gid);
-    if (entry.type != EntryType::symlink) (void)confined::chmod(file, entry.mode);
-    if (entry.is_file()) (void)storage::set_modified_ns(file, entry.file.modified_ns);
   }
 
   Result<void> make_directory(const std::string& path) const {
@@ -100,7 +94,7 @@ class TreeRestore {
     if (struct stat st{}; confined::stat(at(path), st) == 0) {
       if (if_present_ == IfPresent::keep) return {};
       if (is_restored(path, entry)) {
-        if (if_present_ == IfPresent::replace) set_attributes(at(path), entry);
+        if (if_present_ == IfPresent::replace) restore_attributes(at(path), entry);
         return {};
       }
       if (if_present_ == IfPresent::fail)
@@ -115,7 +109,7 @@ class TreeRestore {
                confined::link(at(first_name), hidden) != 0) {
       made = download(hidden, entry);
     }
-    if (made.has_value()) set_attributes(hidden, entry);
+    if (made.has_value()) restore_attributes(hidden, entry);
     if (const int err = made.has_value() ? confined::rename(hidden, at(path)) : 0)
       made = errno_error("create it", err);
     if (made.has_error()) (void)confined::unlink(hidden);
@@ -131,6 +125,12 @@ class TreeRestore {
 };
 
 }  // namespace
+
+void restore_attributes(const confined::Path& file, const ManifestEntry& entry) {
+  if (::geteuid() == 0) (void)confined::chown(file, entry.uid, entry.gid);
+  if (entry.type != EntryType::symlink) (void)confined::chmod(file, entry.mode);
+  if (entry.is_file()) (void)storage::set_modified_ns(file, entry.file.modified_ns);
+}
 
 Result<bool> restore_tree(backup::ObjectStore& store, const backup::Tree& tree, const std::string& directory,
                           IfPresent if_present) {

@@ -3,8 +3,13 @@
 #include <string>
 
 #include "backup/archive/tree.h"
+#include "base/confined.h"
 
 namespace sluice::server {
+
+/// Gives `file` the mode and time of `entry`, and its owner if this process is root. Ignores errors, because
+/// the output's file system may lack these attributes.
+void restore_attributes(const confined::Path& file, const storage::ManifestEntry& entry);
 
 /// What restore_tree() does where the output has another file or link.
 enum class IfPresent { fail, keep, replace };

@@ -4,6 +4,7 @@
 #include <filesystem>
 #include <sstream>
 
+#include "base/clock.h"
 #include "base/timestamp.h"
 #include "server/config/config.h"
 
@@ -100,8 +101,11 @@ const std::vector<ConfigKey>& backup_keys() {
        "with --restore-from, start with the data of this RFC 3339 time (default: the latest)",
        [](Config& c, const std::string& v) -> Message {
          c.backup.restore_time_ms = parse_timestamp_ms(v);
-         if (c.backup.restore_time_ms) return std::nullopt;
-         return "'" + v + "' is not a time with a zone, such as 2026-12-24T10:00:00Z";
+         if (!c.backup.restore_time_ms)
+           return "'" + v + "' is not a time with a zone, such as 2026-12-24T10:00:00Z";
+         if (backup::is_in_future(*c.backup.restore_time_ms, system_clock().wall_ms()))
+           return v + " is in the future";
+         return std::nullopt;
        }},
       {"backup.follow", "--follow", "URL",
        "be a read-only replica of this backup, without a connection to any node",

@@ -72,6 +72,28 @@ class Restore(LossCase):
                 self.assertEqual(dump(node.path(f".history/{moment}/app.db")), content)
                 self.refused_restore("f", "--timestamp", moment)
 
+    def test_repair_does_not_hide_the_lost_times(self):
+        node = self.backed_up()
+        for version in (b"1", b"2", b"3"):
+            write(node.path("f"), version)
+            moment, content = self.write_history(node, 1)[0]
+        with as_root():
+            for pattern in ("app.db/ltx/0/*", ".sluice-files/points/*/*"):
+                os.remove(self.objects(pattern)[-1])
+        self.sync(node)
+        for name in ("app.db", "f"):
+            self.assertIn("is missing", self.refused_restore(name, "--timestamp", moment))
+        self.assertEqual(self.restored("app.db", "--timestamp", now()), content)
+        self.sluice("backup", "verify", self.url())
+
+    def test_copy_without_the_hidden_directories_is_named(self):
+        node = self.backed_up()
+        self.write_history(node, 1)
+        node.stop()
+        with self.without(self.directory + "/.sluice", self.directory + "/.sluice-files"):
+            for command in (["backup", "verify"], ["restore", "--all", "-o", self.output()]):
+                self.assertIn("copy those directories too", self.sluice(*command, self.url())[1])
+
     def test_loss_of_the_last_upload_or_of_a_database_fails(self):
         node = self.backed_up()
         add_rows(node.path("other.db"))

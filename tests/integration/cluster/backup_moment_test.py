@@ -3,6 +3,7 @@
 import contextlib
 import glob
 import os
+import re
 import time
 
 from backup_case import FAST, add_rows, dump, execute, now
@@ -74,6 +75,17 @@ class Moment(TrustCase, FilesBackupCase):
         for moment, expected in history:
             self.assertEqual(tree(self.restored_tree("--timestamp", moment)), expected)
 
+    def test_file_stays_while_its_successors_are_too_short_lived_for_an_upload(self):
+        node = self.backed_up(extra=["--backup-interval", "1h"])
+        shell(node, "echo old >0")
+        self.sync(node)
+        shell(node, "echo new >1; rm 0")
+        moment = now()
+        shell(node, "echo new >2; rm 1")
+        self.sync(node)
+        self.assertEqual(os.listdir(self.restored_tree("--timestamp", moment)), ["0"])
+        self.assertEqual(os.listdir(self.restored_tree()), ["2"])
+
     def test_new_cluster_starts_from_a_time(self):
         node = self.backed_up()
         before = now()
@@ -125,14 +137,18 @@ class FilesBack(FilesBackupCase):
 
     @as_root()
     def test_everything_or_one_file_returns_in_place_and_that_can_be_undone(self):
+        database = self.primary.path("app/data/d/app.db")
+        mode = os.stat(database).st_mode
         shell(self.primary, "chmod -R 777 app; echo changed >other; echo new >new")
-        changed = tree(self.primary.mount)
-        undo = self.in_place("", "--all")[0].split("files from before this restore at --timestamp ")[1].split()[0]
-        self.assertEqual(tree(self.primary.mount), {**self.expected, "new": changed["new"]})
+        changed = tree(self.primary.mount), add_rows(database)
+        (undo,) = re.findall(r"to undo this.* --timestamp (.+)", self.in_place("", "--all")[0])
+        self.assertEqual(tree(self.primary.mount), {**self.expected, "new": changed[0]["new"]})
+        self.assertEqual((dump(database), os.stat(database).st_mode), (self.content, mode))
         self.moment = undo
-        self.in_place("other")
-        self.in_place("other", "--name", "app/again")
-        self.assertEqual([tree(self.primary.mount)[name] for name in ("other", "app/again")], [changed["other"]] * 2)
+        self.in_place("", "--all")
+        self.assertEqual((tree(self.primary.mount), dump(database)), changed)
+        self.in_place("app/data/moved/large", "--name", "app/again")
+        self.assertEqual(tree(self.primary.mount)["app/again"], changed[0]["app/data/moved/large"])
 
     @as_root()
     def test_file_and_directory_need_no_node(self):
