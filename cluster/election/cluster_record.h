@@ -17,7 +17,7 @@ struct Record {
   Epoch epoch;                  ///< the newest claimed epoch; older primaries no longer change the record
   NodeId preferred;             ///< the handoff target, which acquires the free lease first; 0 if none
   std::vector<Member> members;  ///< unique by id; only these count in elections
-  NodeId primary{};             ///< the last node that began an epoch; 0 after its planned stop
+  NodeId primary{};             ///< the last node that began an epoch; 0 once it has stepped down
   QuorumRules rules{};          ///< the weakest `sync` settings that an existing commit has had
   std::vector<NodeId> forgotten{};  ///< the last removed nodes; they join again only after a restart
   std::optional<storage::SyncMode> sync_mode{};  ///< from `sluice sync-mode`, for the following epochs

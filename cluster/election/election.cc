@@ -157,8 +157,17 @@ class Election::Machine {
 
   Result<void> hand_over(const std::string& node) {
     TRY(check_primary());
-    TRY_ASSIGN(const Member next, std::get<Leader>(state_).choose_successor(node));
-    return resign(node.empty() ? std::nullopt : std::optional(next), ElectionState::waiting);
+    TRY_ASSIGN(const std::optional<Member> next, std::get<Leader>(state_).choose_successor(node));
+    const std::shared_ptr<void> held = ctx_.options.hold_requests();
+    return resign(next, ElectionState::waiting);
+  }
+
+  Result<void> check_reachable() const {
+    constexpr int kRounds = 3;  // a member can use several DNS servers, each with its own cache
+    const Member self{ctx_.node_id(), ctx_.options.self.hostname, ctx_.options.self.url};
+    const std::vector<Member> members = ctx_.status.snapshot(ctx_.keeper, ctx_.tasks.clock()).members;
+    for (int round = 0; round < kRounds; ++round) TRY(ctx_.check_reachable(self, members));
+    return {};
   }
 
   Result<void> force() {
@@ -216,9 +225,10 @@ class Election::Machine {
         step(std::get<Follower>(state_));
     }
     if (check_primary().has_value()) {
-      if (const auto next = std::get<Leader>(state_).choose_successor(""); next.has_error())
-        LOG_INFO("stopping without a successor: {}", next.error().message);
-      (void)resign(std::nullopt, ElectionState::stopped);
+      const auto next = std::get<Leader>(state_).choose_successor("");
+      if (next.has_error()) LOG_INFO("stopping without a successor: {}", next.error().message);
+      const std::shared_ptr<void> held = ctx_.options.hold_requests();
+      (void)resign(next.has_value() ? *next : std::nullopt, ElectionState::stopped);
     } else if (is<Leader>()) {
       step_down(ElectionState::stopped);
     }
@@ -303,12 +313,13 @@ class Election::Machine {
     const auto become_replica = [this] {
       const Result<void> followed = ctx_.role.follow(std::nullopt);
       if (followed.has_error()) LOG_ERROR("the node could not step down: {}", followed.error().message);
+      return followed.has_value();
     };
     const bool demotes_first = was_leader && ctx_.role.disk_health().state == DiskHealth::State::healthy;
     if (demotes_first) {
       constexpr Duration kHungDemotion = std::chrono::seconds(20);  // its waits for clients total 10 s
       ctx_.keeper.stop_renewing_at(ctx_.after(kHungDemotion));
-      become_replica();
+      if (become_replica()) std::get<Leader>(state_).record_end_of_writes();
     }
     if (const auto lease = ctx_.keeper.detach()) {
       const Result<void> released = lease->release(ctx_.after(ctx_.options.store_timeout));
@@ -377,6 +388,9 @@ Result<Promise> Election::promise(Epoch epoch, MonotonicTime deadline) {
 }
 Result<void> Election::hand_over(const std::string& node, MonotonicTime deadline) {
   return machine_->call<void>([&] { return machine_->hand_over(node); }, deadline);
+}
+Result<void> Election::check_reachable() const {
+  return machine_->check_reachable();
 }
 Result<void> Election::forget(const std::string& node, MonotonicTime deadline) {
   return machine_->forget(node, deadline);

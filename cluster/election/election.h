@@ -26,6 +26,7 @@ struct ElectionOptions {
   std::vector<std::string> members;
   Duration jitter = std::chrono::milliseconds(200);     ///< longest random delay before a candidacy
   Duration ask_timeout = std::chrono::seconds(1);       ///< for the members' promises
+  Duration reach_timeout = std::chrono::seconds(2);     ///< until a member counts as unreachable
   Duration store_timeout = std::chrono::seconds(3);     ///< for one call to the lease store
   Duration stop_time = std::chrono::milliseconds(500);  ///< writes stop this early; below TTL / 3
   Duration handoff_timeout = std::chrono::seconds(2);   ///< for writers to end; the successor's head start
@@ -35,6 +36,9 @@ struct ElectionOptions {
   Duration loss_timeout = std::chrono::milliseconds(1250);
   Duration vouch_term = std::chrono::seconds(10);  ///< the lease time; a renewal is late after half of it
   std::function<void(const Lease* held)> note_lease{};  ///< see LeaseKeeperOptions::note
+  /// Runs once a handoff has a successor, and before writes stop. It may block until the running requests
+  /// have ended. New requests wait until its result is destroyed.
+  std::function<std::shared_ptr<void>()> hold_requests = [] { return nullptr; };
   /// If set, overrides `node_id`: a clone takes a new id while it follows a primary.
   std::function<NodeId()> current_node_id{};
 };
@@ -109,9 +113,13 @@ class Election {
   bool is_confirmed_at(MonotonicTime time);
   /// Hands the lease to `node` (16 hex digit id, hostname or URL; empty for any in-sync member) and returns
   /// when it has every commit and may acquire the lease. `deadline` limits only the wait for the start.
-  /// Errc::read_only: this node is not the primary. Errc::not_found: no member is in sync. Errc::busy: `node`
-  /// is disconnected or behind. After any other error of the transfer, the node has stepped down.
+  /// Errc::read_only: this node is not the primary. Errc::not_found: no member is in sync. Errc::busy: the
+  /// successor is disconnected or behind, or a member cannot connect to it. After any other error of the
+  /// transfer, the node has stepped down.
   Result<void> hand_over(const std::string& node, MonotonicTime deadline);
+  /// Asks the running members to connect to this node, as they must if it is to vote or lead. Errc::busy
+  /// names one that cannot.
+  Result<void> check_reachable() const;
   /// On the primary, removes `node` from the members, whether or not it runs (decision 0027). Errc::busy: too
   /// few other members are up to date. After Errc::deadline the removal may still complete. Also
   /// Errc::read_only and Errc::not_found.

@@ -41,6 +41,28 @@ std::vector<PeerState> ElectionContext::ask_states(const std::vector<Member>& me
   return states;
 }
 
+Result<void> ElectionContext::check_reachable(const Member& target,
+                                              const std::vector<Member>& members) const {
+  const MonotonicTime deadline = after(options.reach_timeout + options.ask_timeout);
+  Mutex mutex;
+  Result<void> outcome;
+  ask_all(tasks, members, [&](const Member& member) {
+    if (member.id == target.id) return;
+    const Result<std::string> obstacle = role.ask_to_reach(member, target, deadline);
+    if (obstacle.has_error() || obstacle->empty()) return;
+    MutexLock lock(mutex);
+    outcome = unreachable(member.hostname, target, *obstacle);
+  });
+  return outcome;
+}
+
+Error unreachable(const std::string& hostname, const Member& target, const std::string& cause) {
+  return make_error(Errc::busy,
+                    fmt::format("{} cannot connect to {} ({}). If that node has a new address, wait "
+                                "until the DNS caches have expired; otherwise check the network",
+                                hostname, target.hostname, cause));
+}
+
 void ElectionContext::set_voters(Epoch epoch, const MemberLists& lists) {
   role.set_voters(lists);
   failsafe.set_voters({epoch, node_id(), lists, role.rules().is_synchronous()});

@@ -61,6 +61,9 @@ struct ElectionContext {
   bool can_others_lead(MonotonicTime deadline) const;
   /// Asks `members` at the same time, and returns the states of those that answer under their id.
   std::vector<PeerState> ask_states(const std::vector<Member>& members, MonotonicTime deadline) const;
+  /// Asks `members` to connect to `target`. Errc::busy names one that cannot. Ignores those that do not
+  /// answer.
+  Result<void> check_reachable(const Member& target, const std::vector<Member>& members) const;
   /// Tells the node and the failsafe whose acknowledgements count in `epoch`.
   void set_voters(Epoch epoch, const MemberLists& lists);
   /// Gives the node the mode of the cached record. The node must belong to that cluster, and must not lead.
@@ -90,5 +93,8 @@ struct ElectionContext {
   LeaseKeeper keeper;
   Failsafe failsafe;
 };
+
+/// Errc::busy, which says that the member `hostname` cannot connect to `target`.
+Error unreachable(const std::string& hostname, const Member& target, const std::string& cause);
 
 }  // namespace sluice::cluster

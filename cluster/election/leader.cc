@@ -306,18 +306,50 @@ void Leader::update_members(Record& record, const std::vector<Member>& connected
   }
 }
 
-Result<Member> Leader::find_successor(const std::string& node) const {
-  std::string reason = "there is no connected member " + node;
-  for (const Member& member : ctx_.role.adopted_members()) {
+// Returns the connected members that have the name `node`, if that is set, and are in sync. Never empty.
+Result<std::vector<Member>> Leader::find_up_to_date(const std::string& node,
+                                                    const std::vector<Member>& connected) const {
+  std::vector<Member> found;
+  Error obstacle = make_error(Errc::busy, "there is no connected member " + node);
+  for (const Member& member : connected) {
     if (member.id == ctx_.node_id() || (!node.empty() && !has_name(member, node))) continue;
-    if (member.in_sync && ctx_.membership.record().lists(member.id, member.url)) return member;
-    if (!node.empty() && std::ranges::count(ctx_.membership.record().forgotten, member.id) != 0)
-      return make_error(Errc::not_found,
-                        "`sluice forget` has removed that node; restart it, so that it joins again");
-    reason = node + " is not up to date yet";
+    if (member.in_sync && ctx_.membership.record().lists(member.id, member.url))
+      found.push_back(member);
+    else if (std::ranges::count(ctx_.membership.record().forgotten, member.id) != 0)
+      obstacle = make_error(Errc::not_found,
+                            "`sluice forget` has removed that node; restart it, so that it joins again");
+    else
+      obstacle = make_error(Errc::busy, node + " is not up to date yet");
   }
-  if (node.empty()) return make_error(Errc::not_found, "no other member is up to date");
-  return make_error(Errc::busy, reason);
+  if (!found.empty()) return found;
+  return node.empty() ? make_error(Errc::not_found, "no other member is up to date") : obstacle;
+}
+
+// Returns those of find_up_to_date() that can take over at once. Never empty. A member's connection to this
+// node does not show that the others can connect to the member: a DNS cache can hide its new address.
+Result<std::vector<Member>> Leader::find_successors(const std::string& node,
+                                                    std::vector<Member> connected) const {
+  TRY_ASSIGN(const std::vector<Member> up_to_date, find_up_to_date(node, connected));
+  const std::vector<PeerState> states = ctx_.ask_states(connected, ctx_.after(ctx_.options.reach_timeout));
+  std::erase_if(connected,
+                [&](const Member& m) { return std::ranges::count(states, m.id, &PeerState::id) == 0; });
+  const auto check = [&](const Member& member) -> Result<void> {
+    const auto state = std::ranges::find(states, member.id, &PeerState::id);
+    if (state == states.end())
+      return unreachable(ctx_.options.self.hostname, member, "it does not answer at " + member.url);
+    if (state->eligibility != Eligibility::candidate)
+      return make_error(Errc::invalid_argument,
+                        member.hostname + " cannot lead now; see `sluice status` there");
+    return ctx_.check_reachable(member, connected);
+  };
+  std::vector<Member> successors;
+  Result<void> checked;
+  for (const Member& member : up_to_date) {
+    checked = check(member);
+    if (checked.has_value()) successors.push_back(member);
+  }
+  if (successors.empty()) return checked.error();
+  return successors;
 }
 
 std::optional<Member> Leader::successor_for_full_disk() {
@@ -326,7 +358,7 @@ std::optional<Member> Leader::successor_for_full_disk() {
       ctx_.status.is_store_failing() || !ctx_.can_others_lead(ctx_.after(ctx_.options.ask_timeout)))
     return std::nullopt;
   for (const Member& member : ctx_.role.adopted_members()) {
-    if (Result<Member> next = choose_successor(to_hex(member.id.value())); next.has_value()) {
+    if (auto next = choose_successor(to_hex(member.id.value())); next.has_value()) {
       LOG_ERROR("{}; another member takes over", disk.problem);
       return std::move(*next);
     }
@@ -346,24 +378,21 @@ void Leader::stop_writes_until_logged() {
   }
 }
 
-Result<Member> Leader::choose_successor(const std::string& node) {
+Result<std::optional<Member>> Leader::choose_successor(const std::string& node) {
   if (!record_loaded_) load_record();
   if (!record_loaded_) return make_error(Errc::unavailable, "cannot read the cluster record; try again");
   if (!superseded_) update_record();  // a node may have caught up since the last step
   if (superseded_) return make_error(Errc::read_only, "a later epoch has begun; retry on the new primary");
-  TRY_ASSIGN(Member next, find_successor(node));
+  const std::vector<Member> connected = ctx_.role.adopted_members();
+  TRY_ASSIGN(const std::vector<Member> successors, find_successors(node, connected));
+  const Member& next = successors.front();
   CHECK(next.in_sync && next.id != ctx_.node_id());
-  if (!node.empty()) {
-    const Result<PeerState> state = ctx_.role.ask_state(next, ctx_.after(ctx_.options.ask_timeout));
-    if (state.has_value() && state->eligibility != Eligibility::candidate)
-      return make_error(Errc::invalid_argument,
-                        next.hostname + " cannot lead now; see `sluice status` there");
-  }
   Record record = ctx_.membership.record();
   record.preferred = next.id;
   TRY(write_record(record));
   LOG_INFO("handing over to {}", next.hostname.empty() ? next.url : next.hostname);
-  return next;
+  const bool will_any_do = node.empty() && successors.size() == connected.size();
+  return will_any_do ? std::nullopt : std::optional(next);
 }
 
 // A clone, or a node that has not joined yet, does not count in the next election.
@@ -381,9 +410,6 @@ Result<void> Leader::record_backlogs(const std::vector<Backlog>& backlogs, NodeI
   Record record = ctx_.membership.record();
   if (record.epoch != epoch_) return make_error(Errc::stale_epoch, "a later epoch has begun");
   record.preferred = preferred;
-  // Writes have stopped, and this process will not answer the next candidate, which therefore need not wait
-  // for its vouch to end.
-  if (ctx_.jobs.stopping()) record.primary = NodeId(0);
   for (Member& member : record.members) {
     const auto is_complete = [&](const Backlog& b) { return b.id == member.id && b.is_empty(); };
     member.in_sync = member.id == ctx_.node_id() || std::ranges::any_of(backlogs, is_complete);
@@ -458,6 +484,16 @@ Result<void> Leader::send_last_commits(const std::optional<Member>& successor) {
   if (captured.has_error()) return with_context("some commits were not handed over", captured.error());
   if (first.has_error()) return make_error(Errc::busy, "another member will lead: " + first.error().message);
   return {};
+}
+
+// I6: before the demotion, a hot restart could still resume this epoch. After it, the node may exit before
+// the next candidate has asked for its promise.
+void Leader::record_end_of_writes() {
+  Record record = ctx_.membership.record();
+  if (record.epoch != epoch_ || record.rules.is_synchronous()) return;
+  if (!has_lease() || ctx_.status.is_store_failing()) return;
+  record.primary = NodeId(0);
+  (void)write_record(record);  // a failure can only delay the next primary
 }
 
 Result<void> Leader::check_can_change() const {

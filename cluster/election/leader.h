@@ -28,12 +28,15 @@ class Leader {
   std::optional<Member> successor_for_full_disk();
   /// Call before send_last_commits() on a full disk. Waits for space for as long as this node has the lease.
   void stop_writes_until_logged();
-  /// Chooses the successor for Election::hand_over(), and records it. An error leaves the primary unchanged.
-  Result<Member> choose_successor(const std::string& node);
+  /// Chooses the successor for Election::hand_over(), and records it. Returns the argument for
+  /// send_last_commits(). An error leaves the primary unchanged.
+  Result<std::optional<Member>> choose_successor(const std::string& node);
   /// Stops writes, and waits while there is progress until `successor` has every commit; without one, any
   /// member will do. The caller then steps down, also after an error, which names the data that no other
   /// member has. In that case the record keeps the other members from leading without this node.
   Result<void> send_last_commits(const std::optional<Member>& successor);
+  /// Call after the demotion. Tells the next candidate that it need not outlast its vouch for this node.
+  void record_end_of_writes();
   /// Begins the removal of a member for Election::forget(), and returns its id. Errc::deadline: another
   /// change is in progress; try again.
   Result<NodeId> begin_removal(const std::string& node);
@@ -59,7 +62,9 @@ class Leader {
   void apply_change(Record& record);
   void update_members(Record& record, const std::vector<Member>& connected);
   bool may_move(const Member& seen, const std::vector<Member>& connected) const;
-  Result<Member> find_successor(const std::string& node) const;
+  Result<std::vector<Member>> find_up_to_date(const std::string& node,
+                                              const std::vector<Member>& connected) const;
+  Result<std::vector<Member>> find_successors(const std::string& node, std::vector<Member> connected) const;
   std::vector<Backlog> member_backlogs() const;
   Result<NodeId> await_complete_member(std::optional<NodeId> wanted);
   Result<void> record_backlogs(const std::vector<Backlog>& backlogs, NodeId preferred);

@@ -117,6 +117,9 @@ class NodeRole {
   /// Likewise for Election::vouch(). Fails if another node answers at the member's URL.
   virtual Result<Duration> ask_vouch(const Member& member, const PrimaryInfo& self, Duration term,
                                      MonotonicTime deadline) = 0;
+  /// Makes `member` call ask_state() on `target`. Returns why that has failed, or an empty string.
+  virtual Result<std::string> ask_to_reach(const Member& member, const Member& target,
+                                           MonotonicTime deadline) = 0;
   /// A number that changes whenever bytes arrive from the followed primary; nullopt while the node is not
   /// connected to a primary. Does not block.
   virtual std::optional<std::uint64_t> reads_from_primary() const = 0;

@@ -180,6 +180,7 @@ const Api::Endpoint* Api::find_endpoint(const net::ServerRequest& request) {
       {"GET", "/v1/proxy", {replica, true}, with_role, reply, &Api::tunnel},
       {"POST", "/v1/promise", {member, true}, with_role, control, &Api::promise},
       {"GET", "/v1/election", {member, true}, with_role, probe, &Api::election},
+      {"POST", "/v1/reach", {member, true}, with_role, remote, &Api::reach},
       {"POST", "/v1/vouch", {member, true}, with_role, control, &Api::vouch},
       {"POST", "/v1/promote", {member}, with_role, control, &Api::promote},  // replicas pass it on
       {"POST", "/v1/forget", {member}, with_role, control, &Api::forget},    // likewise
@@ -306,6 +307,10 @@ Api::Response Api::health(const Call&) {
 Api::Response Api::ready(const Call& call) {
   const NodeStatus summary = node_status(call, &ApiNode::summary);
   if (!summary.ready()) return net::error_response(503, "not ready", summary.not_ready_reason());
+  if (flag(call.request, "reachable") && node_.election() != nullptr) {
+    const Result<void> reached = node_.election()->was_reached();
+    if (reached.has_error()) return net::error_response(503, "not ready", reached.error().message);
+  }
   return json_response({{"status", "ready"}});
 }
 
@@ -405,6 +410,17 @@ Api::Response Api::election(const Call&) {
   if (node_.election() == nullptr)
     return make_error(Errc::unsupported, "this node does not take part in elections");
   return text_response(peer_state_json(node_.election()->peer_state()));
+}
+
+Api::Response Api::reach(const Call& call) {
+  if (node_.election() == nullptr)
+    return make_error(Errc::unsupported, "this node does not take part in elections");
+  const auto node = parse_hex(call.request.parameter("node"));
+  const std::string url = call.request.parameter("url");
+  if (!node || !net::parse_url(url))
+    return make_error(Errc::invalid_argument, "expected the parameters node and url");
+  const Result<void> reached = node_.election()->reach({NodeId(*node), "", url});
+  return json_response({{"obstacle", reached.has_error() ? clean_utf8(reached.error().message) : ""}});
 }
 
 Api::Response Api::vouch(const Call& call) {

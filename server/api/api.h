@@ -56,6 +56,11 @@ class ApiElection {
   virtual Result<cluster::Promise> promise_to(Epoch epoch, std::uint64_t cluster) = 0;
   virtual cluster::PeerState peer_state() const = 0;
   virtual Result<Duration> vouch_for(const VouchRequest& request) = 0;
+  /// Tests whether this node can connect to `target`.
+  virtual Result<void> reach(const cluster::Member& target) = 0;
+  /// Succeeds once all running members have connected to this node, and from then on. Until then, each call
+  /// starts another test in the background. Does not block.
+  virtual Result<void> was_reached() = 0;
   virtual Result<void> promote(const std::string& node, bool force, bool passed_on) = 0;
   virtual Result<void> forget(const std::string& node, bool passed_on) = 0;
   virtual Result<void> change_sync_mode(storage::SyncMode mode, bool passed_on) = 0;
@@ -135,6 +140,7 @@ class Api final : public net::HttpHandler {
   Response tunnel(const Call& call);
   Response promise(const Call& call);
   Response election(const Call& call);
+  Response reach(const Call& call);
   Response vouch(const Call& call);
   Response promote(const Call& call);
   Response forget(const Call& call);

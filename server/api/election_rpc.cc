@@ -209,6 +209,18 @@ Result<cluster::PeerState> ask_state(const cluster::Member& member, const net::C
   }
 }
 
+Result<std::string> ask_to_reach(const cluster::Member& member, const net::Credentials& credentials,
+                                 const cluster::Member& target, MonotonicTime deadline) {
+  const std::string path =
+      fmt::format("/v1/reach?node={}&url={}", to_hex(target.id.value()), net::percent_encode(target.url));
+  TRY_ASSIGN(const std::string body, call(member, credentials, true, path, deadline));
+  try {
+    return std::string(json::parse(body).at("obstacle").as_string());
+  } catch (const std::exception& e) {
+    return make_error(Errc::protocol, member.url + " has sent an invalid answer: " + e.what());
+  }
+}
+
 Result<Duration> ask_vouch(const cluster::Member& member, const net::Credentials& credentials,
                            const VouchRequest& request, MonotonicTime deadline) {
   const std::string target =

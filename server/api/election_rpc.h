@@ -41,6 +41,10 @@ std::string peer_state_json(const cluster::PeerState& state);
 Result<cluster::PeerState> ask_state(const cluster::Member& member, const net::Credentials& credentials,
                                      MonotonicTime deadline);
 
+/// Sends POST /v1/reach; see cluster::NodeRole::ask_to_reach().
+Result<std::string> ask_to_reach(const cluster::Member& member, const net::Credentials& credentials,
+                                 const cluster::Member& target, MonotonicTime deadline);
+
 /// The parameters of POST /v1/vouch (decision 0026).
 struct VouchRequest {
   NodeId member;              ///< the node that is asked

@@ -70,6 +70,7 @@ Result<std::unique_ptr<Elector>> Elector::create(const NodeParts& parts, NodeRol
   options.stop_time = std::min(options.stop_time, parts.config.lease.ttl() / 5);
   options.loss_timeout = parts.config.lease.loss_timeout();
   options.vouch_term = parts.config.lease.ttl();
+  options.hold_requests = [proxy = parts.proxy] { return std::make_shared<WritePause>(proxy); };
   roles.set_lease_expiry(kLongAgo);  // a hot restart may have outlasted the previous process's lease
   options.note_lease = [&roles, lease_state = parts.lease_state](const cluster::Lease* held) {
     roles.set_lease_expiry(held != nullptr ? held->expires() : kLongAgo);
@@ -91,6 +92,8 @@ void Elector::resume(const std::optional<SharedLeaseState::HeldLease>& left, boo
   }
   if (lease == nullptr) parts_.lease_state->note(nullptr);
   election_->resume(std::move(lease), leads);
+  MutexLock lock(reachable_mutex_);
+  reachable_ = {};  // a hot restart keeps the address
 }
 
 void Elector::start() {
@@ -98,7 +101,6 @@ void Elector::start() {
 }
 Result<void> Elector::stop() {
   if (!election_) return {};  // the lease settings were invalid
-  const WritePause pause(parts_.proxy);
   return election_->stop();
 }
 
@@ -134,6 +136,25 @@ Result<Duration> Elector::vouch_for(const VouchRequest& request) {
   return election_->vouch(request.primary, request.term);
 }
 
+Result<void> Elector::reach(const cluster::Member& target) {
+  TRY_ASSIGN(const cluster::PeerState state,
+             ask_state(target, deadline_in(cluster::ElectionOptions().reach_timeout)));
+  if (state.id == target.id) return {};
+  return make_error(Errc::unavailable, "another node answers at " + target.url);
+}
+
+Result<void> Elector::was_reached() {
+  MutexLock lock(reachable_mutex_);
+  if (reachable_.has_error()) reach_checker_.schedule("", monotonic_now());
+  return reachable_;
+}
+
+void Elector::check_reachable() {
+  Result<void> checked = election_->check_reachable();
+  MutexLock lock(reachable_mutex_);
+  if (reachable_.has_error()) reachable_ = std::move(checked);
+}
+
 Result<void> Elector::promote(const std::string& node, bool force, bool passed_on) {
   const MonotonicTime deadline = system_clock().now() + kHandoverLimit;
   const cluster::Member self{parts_.store.node_id(), parts_.hostname, parts_.config.advertise_url, false};
@@ -156,7 +177,6 @@ Result<void> Elector::promote(const std::string& node, bool force, bool passed_o
   if (known.state == cluster::ElectionState::leading && node == to_hex(self.id.value())) return {};
   if (roles_.primary() != nullptr) {
     TRY(roles_.check_writers_can_stop());
-    const WritePause pause(parts_.proxy);
     return election_->hand_over(node, deadline);
   }
   const std::string wanted = node.empty() ? to_hex(parts_.store.node_id().value()) : node;
@@ -306,6 +326,11 @@ Result<Duration> Elector::ask_vouch(const cluster::Member& member, const cluster
                                     Duration term, MonotonicTime deadline) {
   return server::ask_vouch(member, parts_.secrets.credentials(), {member.id, lineage()->cluster, self, term},
                            deadline);
+}
+
+Result<std::string> Elector::ask_to_reach(const cluster::Member& member, const cluster::Member& target,
+                                          MonotonicTime deadline) {
+  return server::ask_to_reach(member, parts_.secrets.credentials(), target, deadline);
 }
 
 std::optional<std::uint64_t> Elector::reads_from_primary() const {

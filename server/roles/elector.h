@@ -5,6 +5,7 @@
 #include <string>
 
 #include "base/mutex.h"
+#include "base/scheduler.h"
 #include "cluster/election/election.h"
 #include "server/roles/disk_monitor.h"
 #include "server/roles/node_roles.h"
@@ -40,6 +41,8 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   cluster::PeerState peer_state() const override { return election_->peer_state(); }
   /// Handles POST /v1/vouch. Errc::invalid_argument if the request is for another node or cluster.
   Result<Duration> vouch_for(const VouchRequest& request) override;
+  Result<void> reach(const cluster::Member& target) override;
+  Result<void> was_reached() override EXCLUDES(reachable_mutex_);
   /// True if the record lists `node` at a URL other than `url`.
   bool has_moved(NodeId node, const std::string& url) const;
   /// See replication::Membership.
@@ -58,6 +61,7 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   Elector(const NodeParts& parts, NodeRoles& roles) : parts_(parts), roles_(roles) {}
 
   Result<void> check_issued(Epoch epoch, std::uint64_t cluster) const;
+  void check_reachable() EXCLUDES(reachable_mutex_);
   std::string find_passthrough_conflict(const SyncPolicy& policy) const;
   Result<void> pass_on(const std::string& url, const std::string& target) const;
   Result<void> ask_primary(const std::string& target, bool passed_on) const;
@@ -79,6 +83,8 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   Result<cluster::PeerState> ask_state(const cluster::Member& member, MonotonicTime deadline) override;
   Result<Duration> ask_vouch(const cluster::Member& member, const cluster::PrimaryInfo& self, Duration term,
                              MonotonicTime deadline) override;
+  Result<std::string> ask_to_reach(const cluster::Member& member, const cluster::Member& target,
+                                   MonotonicTime deadline) override;
   std::optional<std::uint64_t> reads_from_primary() const override;
   Result<void> save_members(const std::string& text) override;
   std::string load_members() const override;
@@ -113,8 +119,13 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   mutable Mutex voters_mutex_;
   std::shared_ptr<const replication::Membership::Voters> voters_ GUARDED_BY(voters_mutex_) =
       std::make_shared<const replication::Membership::Voters>();
+  Mutex reachable_mutex_;
+  Result<void> reachable_ GUARDED_BY(reachable_mutex_) =
+      make_error(Errc::busy, "the other members have not connected to this node yet");
   std::unique_ptr<cluster::Leaser> leaser_;
-  std::unique_ptr<cluster::Election> election_;  // last, because its threads use the other members
+  // These come last, because their threads use the other members.
+  std::unique_ptr<cluster::Election> election_;
+  Scheduler reach_checker_{"reach", 1, [this](const std::string&) { check_reachable(); }};
 };
 
 }  // namespace sluice::server

@@ -59,6 +59,9 @@ class LineageOnlyRole final : public NodeRole {
   Result<Duration> ask_vouch(const Member&, const PrimaryInfo&, Duration term, MonotonicTime) override {
     return term;
   }
+  Result<std::string> ask_to_reach(const Member&, const Member&, MonotonicTime) override {
+    return std::string();
+  }
   std::optional<std::uint64_t> reads_from_primary() const override { return std::nullopt; }
   Result<void> save_members(const std::string& text) override {
     saved = text;

@@ -82,6 +82,14 @@ Result<Duration> World::Role::ask_vouch(const Member& member, const PrimaryInfo&
   });
 }
 
+Result<std::string> World::Role::ask_to_reach(const Member& member, const Member& target,
+                                              MonotonicTime deadline) {
+  return call<std::string>(member.url, deadline, [&](Node& node, MonotonicTime until) -> Result<std::string> {
+    const Result<PeerState> state = node.role->ask_state(target, until - 1s);
+    return state.has_error() ? state.error().message : std::string();
+  });
+}
+
 std::optional<std::uint64_t> World::Role::reads_from_primary() const {
   const auto other = follows_ ? find(follows_->url) : std::nullopt;
   if (!other || !can_connect_to(*other) || world_.nodes_[*other]->role->leads_ != follows_->epoch)

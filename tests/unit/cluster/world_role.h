@@ -33,6 +33,8 @@ class World::Role final : public NodeRole {
   Result<PeerState> ask_state(const Member& member, MonotonicTime deadline) override;
   Result<Duration> ask_vouch(const Member& member, const PrimaryInfo& self, Duration term,
                              MonotonicTime deadline) override;
+  Result<std::string> ask_to_reach(const Member& member, const Member& target,
+                                   MonotonicTime deadline) override;
   std::optional<std::uint64_t> reads_from_primary() const override;
   Result<void> save_members(const std::string& text) override {
     disk().members = text;

@@ -75,6 +75,8 @@ class ApiTest : public ::testing::Test, public ApiNode, public ApiElection {
   Result<cluster::Promise> promise_to(Epoch, std::uint64_t) override { return cluster::Promise{}; }
   cluster::PeerState peer_state() const override { return {}; }
   Result<Duration> vouch_for(const VouchRequest&) override { return Duration::zero(); }
+  Result<void> reach(const cluster::Member&) override { return {}; }
+  Result<void> was_reached() override { return {}; }
   Result<void> forget(const std::string&, bool) override { return {}; }
   Result<void> change_sync_mode(storage::SyncMode, bool) override { return {}; }
   Result<void> prepare_sync_mode(storage::SyncMode) override { return {}; }

@@ -101,8 +101,9 @@ livenessProbe:
   httpGet: {path: /v1/health, port: 20202}
   timeoutSeconds: 5
   failureThreshold: 6
+# DNS caches hide a new pod's address for a while. A rolling update must not stop the next pod until the members can reach this one.
 readinessProbe:
-  httpGet: {path: /v1/ready, port: 20202}
+  httpGet: {path: "/v1/ready?reachable=1", port: 20202}
   periodSeconds: 2
   timeoutSeconds: 2
 lifecycle:
