@@ -714,6 +714,7 @@ void NodeImpl::drain() {
 
 void NodeImpl::prepare_upgrade() {
   LOG_INFO("preparing for the upgrade");
+  if (elector_) elector_->announce_restart();
   if (proxy_) proxy_->proxy().hand_over(deadline_in(net::Proxy::kDrainLimit));
   // The transactions of the primary's own clients survive a hot restart. Forwarded ones end with the
   // connection.

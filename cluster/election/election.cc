@@ -81,6 +81,8 @@ class Election::Machine {
     return granted;
   }
 
+  void expect_restart(Epoch epoch) { ctx_.watch.expect_restart(epoch); }
+
   void observe(const PrimaryInfo& holder) {
     if (ctx_.status.observe_later(holder)) ctx_.jobs.notify();
   }
@@ -403,6 +405,9 @@ PeerState Election::peer_state() const {
 }
 Result<Duration> Election::vouch(const PrimaryInfo& primary, Duration term) {
   return machine_->vouch(primary, term);
+}
+void Election::expect_restart(Epoch epoch) {
+  machine_->expect_restart(epoch);
 }
 void Election::observe(const PrimaryInfo& holder) {
   machine_->observe(holder);

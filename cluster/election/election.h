@@ -105,6 +105,8 @@ class Election {
   /// part of `term`. A term of zero only confirms the epoch. Errc::stale_epoch: this node has promised a
   /// later one. Does not wait for the election thread.
   Result<Duration> vouch(const PrimaryInfo& primary, Duration term);
+  /// Handles the announcement of the primary of `epoch` that it makes a hot restart (decision 0026).
+  void expect_restart(Epoch epoch);
   /// Reports a holder of the lease that the caller has read from the store, so that this node follows it
   /// before its next poll.
   void observe(const PrimaryInfo& holder);

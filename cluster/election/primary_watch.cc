@@ -32,6 +32,12 @@ void PrimaryWatch::watch(const std::optional<PrimaryInfo>& primary) {
   wakeup_->notify();
 }
 
+void PrimaryWatch::expect_restart(Epoch epoch) {
+  MutexLock lock(mutex_);
+  restarting_ = epoch;
+  announced_at_ = tasks_.clock().now();
+}
+
 Epoch PrimaryWatch::lost() const {
   MutexLock lock(mutex_);
   return lost_;
@@ -71,8 +77,9 @@ void PrimaryWatch::watch_until_replaced(const PrimaryInfo& primary) {
     return reads && std::exchange(last_reads, reads) != reads;
   };
   while (is_watching(primary)) {
+    const bool is_excused = is_restarting(primary, clock.now() + request_time);
     const MonotonicTime now = clock.now();
-    bool is_heard = has_new_data();
+    bool is_heard = has_new_data() || is_excused;
     // Until the primary has served this node, it may be a candidate that is still changing the rules.
     const bool has_served = last_reads || role_.lineage()->number() == primary.epoch;
     const bool may_lose = has_served && role_.rules().is_synchronous();
@@ -90,6 +97,16 @@ void PrimaryWatch::watch_until_replaced(const PrimaryInfo& primary) {
     report(primary, may_lose && soon - heard_at >= timeout && soon - request_time >= failing_since);
     wakeup_->wait_until(clock.now() + timeout / 12);
   }
+}
+
+bool PrimaryWatch::is_restarting(const PrimaryInfo& primary, MonotonicTime deadline) {
+  if (MutexLock lock(mutex_); restarting_ != primary.epoch) return false;
+  const MonotonicTime asked_at = tasks_.clock().now();
+  const Result<PeerState> state = role_.ask_state({NodeId(0), primary.hostname, primary.url}, deadline);
+  MutexLock lock(mutex_);
+  const bool is_next_process = state.has_value() && state->uptime < asked_at - announced_at_;
+  if (is_next_process) restarting_ = Epoch(0);
+  return true;
 }
 
 bool PrimaryWatch::holds_lease(const PrimaryInfo& primary, MonotonicTime deadline) {

@@ -19,6 +19,9 @@ class PrimaryWatch {
 
   /// Call whenever the node begins or ceases to follow a primary.
   void watch(const std::optional<PrimaryInfo>& primary) EXCLUDES(mutex_);
+  /// The primary of `epoch` is about to make a hot restart. It does not count as lost until its next process
+  /// has answered. If there is none, its lease expires.
+  void expect_restart(Epoch epoch) EXCLUDES(mutex_);
   /// The epoch of the watched primary while it is lost, otherwise 0. Always 0 unless the node's settings are
   /// those of a synchronous cluster.
   Epoch lost() const EXCLUDES(mutex_);
@@ -27,6 +30,7 @@ class PrimaryWatch {
   void run() EXCLUDES(mutex_);
   void watch_until_replaced(const PrimaryInfo& primary) EXCLUDES(mutex_);
   bool is_watching(const std::optional<PrimaryInfo>& primary) const EXCLUDES(mutex_);
+  bool is_restarting(const PrimaryInfo& primary, MonotonicTime deadline) EXCLUDES(mutex_);
   bool holds_lease(const PrimaryInfo& primary, MonotonicTime deadline);
   void report(const PrimaryInfo& primary, bool is_lost) EXCLUDES(mutex_);
 
@@ -40,6 +44,8 @@ class PrimaryWatch {
   mutable Mutex mutex_;
   std::optional<PrimaryInfo> primary_ GUARDED_BY(mutex_);
   Epoch lost_ GUARDED_BY(mutex_);
+  Epoch restarting_ GUARDED_BY(mutex_);  ///< see expect_restart(); 0 if there is none
+  MonotonicTime announced_at_ GUARDED_BY(mutex_){};
   bool stopping_ GUARDED_BY(mutex_) = false;
   std::unique_ptr<Tasks::Task> thread_;
 };

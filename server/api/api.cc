@@ -437,7 +437,8 @@ Api::Response Api::vouch(const Call& call) {
   const VouchRequest request{NodeId(*member),
                              *cluster,
                              {clean_utf8(call.request.parameter("hostname")), url, Epoch(*epoch)},
-                             std::chrono::milliseconds(*term_ms)};
+                             std::chrono::milliseconds(*term_ms),
+                             flag(call.request, "restart")};
   TRY_ASSIGN(const Duration granted, node_.election()->vouch_for(request));
   return text_response(fmt::format("{{\"term_ms\":{}}}\n", granted / std::chrono::milliseconds(1)));
 }

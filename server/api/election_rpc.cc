@@ -223,11 +223,11 @@ Result<std::string> ask_to_reach(const cluster::Member& member, const net::Crede
 
 Result<Duration> ask_vouch(const cluster::Member& member, const net::Credentials& credentials,
                            const VouchRequest& request, MonotonicTime deadline) {
-  const std::string target =
-      fmt::format("/v1/vouch?node={}&cluster={}&epoch={}&hostname={}&url={}&term-ms={}",
-                  to_hex(request.member.value()), to_hex(request.cluster),
-                  to_hex(request.primary.epoch.value()), net::percent_encode(request.primary.hostname),
-                  net::percent_encode(request.primary.url), request.term / std::chrono::milliseconds(1));
+  const std::string target = fmt::format(
+      "/v1/vouch?node={}&cluster={}&epoch={}&hostname={}&url={}&term-ms={}&restart={:d}",
+      to_hex(request.member.value()), to_hex(request.cluster), to_hex(request.primary.epoch.value()),
+      net::percent_encode(request.primary.hostname), net::percent_encode(request.primary.url),
+      request.term / std::chrono::milliseconds(1), request.announces_restart);
   TRY_ASSIGN(const std::string body, call(member, credentials, true, target, deadline));
   try {
     return Duration(std::chrono::milliseconds(json::parse(body).at("term_ms").to_number<std::uint32_t>()));

@@ -51,6 +51,7 @@ struct VouchRequest {
   std::uint64_t cluster = 0;  ///< the primary's
   cluster::PrimaryInfo primary;
   Duration term{};
+  bool announces_restart = false;  ///< the primary is about to make a hot restart
 };
 /// Returns the term that `member` has granted. Errc::stale_epoch: it has promised a later epoch.
 Result<Duration> ask_vouch(const cluster::Member& member, const net::Credentials& credentials,

@@ -8,6 +8,7 @@
 #include "base/log.h"
 #include "base/os.h"
 #include "cluster/election/member_url.h"
+#include "cluster/election/members.h"
 #include "cluster/election/membership_store.h"
 #include "net/url/url.h"
 #include "server/api/election_rpc.h"
@@ -133,7 +134,22 @@ Result<Duration> Elector::vouch_for(const VouchRequest& request) {
   if (const auto holder = status().primary;
       holder && holder->epoch == request.primary.epoch && *holder != request.primary)
     return make_error(Errc::invalid_argument, "the lease store names another holder for that epoch");
+  if (request.announces_restart) election_->expect_restart(request.primary.epoch);
   return election_->vouch(request.primary, request.term);
+}
+
+// A member that misses the announcement can only cause the failover that a crash would cause.
+void Elector::announce_restart() {
+  const cluster::ElectionStatus known = status();
+  if (known.state != cluster::ElectionState::leading || !rules().is_synchronous()) return;
+  const cluster::PrimaryInfo self{parts_.hostname, parts_.config.advertise_url, known.epoch};
+  const MonotonicTime deadline = deadline_in(cluster::ElectionOptions().reach_timeout);
+  cluster::ask_all(cluster::real_tasks(), known.members, [&](const cluster::Member& member) {
+    if (member.id == parts_.store.node_id()) return;
+    const VouchRequest request{member.id, lineage()->cluster, self, Duration::zero(), true};
+    const auto told = server::ask_vouch(member, parts_.secrets.credentials(), request, deadline);
+    if (told.has_error()) LOG_INFO("cannot announce the restart: {}", told.error().message);
+  });
 }
 
 Result<void> Elector::reach(const cluster::Member& target) {

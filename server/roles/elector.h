@@ -25,6 +25,8 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   void start();
   /// Leaves the election (see cluster::Election::stop). The role does not change afterwards.
   Result<void> stop();
+  /// On a primary, asks the members not to replace it during the hot restart that follows.
+  void announce_restart();
 
   cluster::ElectionStatus status() const { return election_->status(); }
   /// Removes `node` from the cluster (cluster::Election::forget). A replica forwards this to the primary.
