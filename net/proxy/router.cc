@@ -38,6 +38,7 @@ asio::awaitable<Router::Route> Router::route(const ProxyRequest& request, Socket
   if (request.kind == Kind::health) co_return co_await health();
   std::string forward_error;
   bool application_failed = false;
+  bool was_forward_last = false;  // a read that fails in both places tries them in turn
   for (;;) {
     // This proxy may exit before the request finishes, but the forwarding proxy can choose another node.
     if (refuses_tunnels() && request.source.is_tunnel) co_return tunnel_refusal();
@@ -45,7 +46,8 @@ asio::awaitable<Router::Route> Router::route(const ProxyRequest& request, Socket
     Choice choice = Choice::local;
     if (request.kind == Kind::write) choice = choose_for_write(request, destination.ticket);
     if (request.kind == Kind::read)
-      choice = choose_for_read(request, arrived, application_failed, !forward_error.empty());
+      choice = choose_for_read(request, arrived, application_failed, was_forward_last);
+    was_forward_last = choice == Choice::forward;
 
     if (choice == Choice::replay) {
       // Not 200, which a client that bypasses Fly's proxy would take for success.
