@@ -24,6 +24,8 @@ class ManifestFeed {
   storage::ManifestSummary summary() const;
   /// True while this node cannot store a file on which a commit may depend. It must not acknowledge anything.
   bool lacks_files() const;
+  /// Grows while an update is being applied.
+  std::uint64_t steps() const { return context_.replica.manifest_steps(); }
 
   /// A new connection's updates follow, and it answers the requests to `upstream`. nullptr: it has ended.
   void set_upstream(PeerPtr upstream);

@@ -252,12 +252,14 @@ void UpstreamSession::handle_manifest(const ManifestPart& part, ByteView payload
   if (is_fetching_files_) return refuse_violation("the primary sent a manifest update out of turn");
   manifest_parts_.insert(manifest_parts_.end(), payload.begin(), payload.end());
   if (!part.last) return;
+  is_applying_manifest_ = true;
   is_fetching_files_ = part.has_files;
   if (!part.has_files) connection_->pause();
   const auto done = [weak = std::weak_ptr<UpstreamSession*>(self_)](const Result<void>& applied) {
     const auto self = weak.lock();
     if (!self) return;
     const auto connection = (*self)->connection_;
+    (*self)->is_applying_manifest_ = false;
     const bool had_files = std::exchange((*self)->is_fetching_files_, false);
     if (applied.has_error()) {
       const bool stale = applied.error().code == Errc::stale_epoch;
@@ -644,6 +646,7 @@ void UpstreamSession::heartbeat() {
       return refuse(WireError::stale_epoch, valid.error());
   }
   if (welcomed_) send_heartbeat();
+  report_manifest_progress();
   owner_.manifest_feed().retry_files();
   if (lacks_files_ && !owner_.manifest_feed().lacks_files()) {
     lacks_files_ = false;
@@ -654,6 +657,14 @@ void UpstreamSession::heartbeat() {
   adopt_if_due();
   heartbeat_timer_.start(std::chrono::milliseconds(options_.heartbeat_ms), [this] { heartbeat(); });
   resume_if_due();  // a restart of a feed frees memory without a notification
+}
+
+// The rename of a large directory takes many seconds here, and all later changes wait behind it.
+void UpstreamSession::report_manifest_progress() {
+  const std::uint64_t steps = owner_.manifest_feed().steps();
+  if (std::exchange(manifest_steps_, steps) == steps || !is_applying_manifest_) return;
+  connection_->send(FileRequest{});
+  if (peer_ != nullptr) options_.forwarding->received(peer_, FileData{}, {});  // for this node's own clients
 }
 
 void UpstreamSession::counter_stored(bool stored) {

@@ -145,6 +145,7 @@ class UpstreamSession : public Connection::Handler {
   }
   void sync_later(Link& link);
   void heartbeat();
+  void report_manifest_progress();
   void send_heartbeat();
   void refuse(WireError code, const Error& error);
   void refuse_violation(const std::string& what);
@@ -184,9 +185,11 @@ class UpstreamSession : public Connection::Handler {
   Bytes lineage_parts_;                         // of the lineage that is arriving
   bool is_counter_outdated_ = false;            // see counter_stored()
   std::uint64_t unacknowledged_manifests_ = 0;  // applied updates that could not be acknowledged yet
-  bool is_fetching_files_ = false;              // until FilesPlaced is sent
-  bool lacks_files_ = false;                    // see ManifestFeed::lacks_files()
-  Bytes manifest_parts_;                        // of the update that is arriving
+  bool is_applying_manifest_ = false;
+  std::uint64_t manifest_steps_ = 0;  // ManifestFeed::steps() at the last heartbeat
+  bool is_fetching_files_ = false;    // until FilesPlaced is sent
+  bool lacks_files_ = false;          // see ManifestFeed::lacks_files()
+  Bytes manifest_parts_;              // of the update that is arriving
   /// Callbacks hold it weakly, because they can outlive the session.
   const std::shared_ptr<UpstreamSession*> self_ = std::make_shared<UpstreamSession*>(this);
   Timer sync_timer_;

@@ -173,7 +173,8 @@ void ReplicaSession::on_frame(Frame& frame) {
     if (auto* ack = std::get_if<Ack>(&message)) return handle_ack(*ack);
     if (std::holds_alternative<ManifestAck>(message)) return handle_manifest_ack();
     if (auto* request = std::get_if<FileRequest>(&message))
-      return handle_file_step(sender_->request_file(*request));
+      return request->length == 0 ? note_manifest_progress()
+                                  : handle_file_step(sender_->request_file(*request));
     if (std::holds_alternative<FilesPlaced>(message)) return handle_file_step(sender_->files_placed());
     if (is_forwarding_frame(message)) return handle_forwarding(frame);
     if (auto* summary = std::get_if<Summary>(&message))
@@ -509,10 +510,14 @@ void ReplicaSession::handle_manifest_ack() {
   if (Quorum* const quorum = counting_quorum()) quorum->record_manifest(node_id_, sender_->manifest_held());
 }
 
-// Commits wait behind a file, so its transfer counts as their progress.
 void ReplicaSession::handle_file_step(const Result<void>& accepted) {
   if (accepted.has_error()) return refuse(WireError::protocol, accepted.error().message);
-  if (!sender_->awaits_files()) return;
+  if (sender_->awaits_files()) note_manifest_progress();
+}
+
+// Commits wait behind a manifest update, so the transfer and the placement of its files count as their
+// progress.
+void ReplicaSession::note_manifest_progress() {
   ++progress_;
   if (Quorum* const quorum = counting_quorum()) quorum->note_file_progress(node_id_);
 }

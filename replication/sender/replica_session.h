@@ -97,6 +97,7 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   Result<void> check_cycle(const Upstream& upstream, NodeId replica) const;
   void handle_ack(const Ack& ack);
   void handle_manifest_ack();
+  void note_manifest_progress();
   void handle_file_step(const Result<void>& accepted);
   Quorum* counting_quorum() const;
   void handle_forwarding(const Frame& frame);

@@ -148,12 +148,14 @@ class StoreReplica final : public Replica, private RenameCompleter {
 
   Result<void> apply_manifest(const ManifestUpdate& update, Epoch epoch) override {
     TRY_ASSIGN(const auto pass, store_.epochs().enter(epoch));  // I4
-    ManifestApplier applier(context_.placement());
+    ManifestApplier applier(context_.placement(), [this] { ++manifest_steps_; });
     applier.apply(update);
     if (applier.lacks_space() && !manifest_lacks_space_.exchange(true))
       LOG_ERROR("the disk is full; the primary's directories and links wait for space");
     return {};
   }
+
+  std::uint64_t manifest_steps() const override { return manifest_steps_; }
 
   Result<void> sync_manifest() override {
     if (manifest_lacks_space_) {
@@ -368,6 +370,7 @@ class StoreReplica final : public Replica, private RenameCompleter {
   const std::unique_ptr<WalIndexProcess> wal_index_process_;
   const std::shared_ptr<OpenDatabases> open_databases_;
   ReplicaContext context_;
+  std::atomic<std::uint64_t> manifest_steps_{0};
   std::atomic<bool> manifest_lacks_space_{false};  ///< changes under the manifest's tree mutex
   NameLocks opening_;  ///< taken before mutex_; held during disk I/O, unlike mutex_
   mutable Mutex mutex_;

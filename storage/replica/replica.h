@@ -167,6 +167,8 @@ class Replica {
   virtual Result<void> apply_manifest(const ManifestUpdate&, Epoch) {
     return make_error(Errc::unsupported, "this replica keeps no manifest");
   }
+  /// Grows while apply_manifest() works. Does not block.
+  virtual std::uint64_t manifest_steps() const { return 0; }
   /// Makes the applied metadata durable. Errc::no_space while the disk is too full for some of it.
   virtual Result<void> sync_manifest() { return {}; }
   /// Both are nullptr if this replica keeps no manifest.

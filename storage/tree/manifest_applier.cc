@@ -224,6 +224,7 @@ void ManifestApplier::remove_changed(FunctionRef<bool(const std::string&)> is_du
     const auto& [path, entry] = *it;
     const ManifestEntry before = store_.manifest().find(path);
     if (before.type == EntryType::absent || before.type == entry.type || !is_due(path)) continue;
+    on_step_();
     Result<void> removed;
     if (before.is_file()) {
       removed = remove_file(path, before, entry.type);
@@ -284,6 +285,7 @@ ManifestApplier::Failures ManifestApplier::place_files(ManifestEntries& entries)
   std::ranges::stable_sort(files, {}, [](const auto* file) { return file->second.file.sequence; });
   Failures failures;
   for (auto* const file : files) {
+    on_step_();
     const Result<void> placed = place_file(file->first, file->second);
     if (placed.has_error()) failures.emplace(file->first, placed.error());
     if (placed.has_value()) store_.files().clear_problem(file->first);
@@ -490,6 +492,7 @@ Result<void> ManifestApplier::protect_renamed_databases(const std::string& direc
 
 void ManifestApplier::place_all(const ManifestEntries& entries) {
   for (const auto& [path, entry] : entries) {
+    on_step_();
     const Result<void> placed = place(path, entry);
     if (placed.has_error() && placed.error().code == Errc::no_space) {
       lacks_space_ = true;

@@ -1,6 +1,7 @@
 // Makes a replica's backing tree match the manifest (I13, I18).
 #pragma once
 
+#include <functional>
 #include <set>
 
 #include "storage/files/file_table.h"
@@ -17,8 +18,13 @@ namespace sluice::storage {
 /// stays only while it holds a database or a local file.
 class ManifestApplier {
  public:
-  explicit ManifestApplier(const Placement& placement)
-      : placement_(placement), store_(placement.store), lock_(store_.manifest().tree_mutex()) {}
+  /// `on_step` runs for each path that the applier changes.
+  explicit ManifestApplier(
+      const Placement& placement, std::function<void()> on_step = [] {})
+      : placement_(placement),
+        on_step_(std::move(on_step)),
+        store_(placement.store),
+        lock_(store_.manifest().tree_mutex()) {}
 
   using Failures = std::map<std::string, Error>;
 
@@ -93,6 +99,7 @@ class ManifestApplier {
   confined::Path locate(const std::string& path) const;
 
   const Placement placement_;
+  const std::function<void()> on_step_;
   Store& store_;
   MutexLock lock_;
   std::shared_ptr<const Renames> renames_ = store_.manifest().renames();
