@@ -19,6 +19,7 @@
 #include "fuse/files/backing_tree.h"
 #include "fuse/files/hidden_files.h"
 #include "fuse/files/shown_inode.h"
+#include "fuse/mount/abandoned_indexes.h"
 #include "fuse/mount/client_locks.h"
 #include "fuse/mount/covered_directory.h"
 #include "fuse/mount/csi_mount.h"
@@ -135,6 +136,7 @@ class MountImpl final : public Mount {
   Result<UniqueFd> open_device(const MountOptions& options);
   Result<UniqueFd> mount_anew(const MountOptions& options);
   bool abort_connection() const;
+  std::vector<std::string> indexes_in_use() const;
   Result<void> end_mount(bool detach);
   Result<void> restore(int device_fd);
   Result<void> resume_serving(const MountOptions& options);
@@ -152,6 +154,7 @@ class MountImpl final : public Mount {
   ObserverSwitch observers_;
   Operations operations_;
   ClientLocks access_;
+  AbandonedIndexes abandoned_;
   std::unique_ptr<Session> session_;
   DescriptorStore* descriptors_ = nullptr;  ///< the store that holds the connection
   std::uint64_t taken_ = 0;                 ///< request count at the last beat()
@@ -283,12 +286,26 @@ bool MountImpl::abort_connection() const {
   return file.has_value() && ::write(file->get(), "1", 1) == 1;
 }
 
+/// The -shm files whose clients depend on this mount for their locks.
+std::vector<std::string> MountImpl::indexes_in_use() const {
+  std::vector<std::string> paths;
+  if (!access_.serves_locks()) return paths;
+  for (const InodeId id : nodes_.side_files()) {
+    const auto node = nodes_.find(id);
+    if (node && node->kind == FileKind::shm && node->linked && access_.has_clients(node->names->path))
+      paths.push_back(node->names->path);
+  }
+  return paths;
+}
+
 /// Like unmount(). In a CSI volume it only ends the connection, so that a node can stop while the plugin is
 /// down. The plugin removes the mount when the container exits.
 Result<void> MountImpl::end_mount(bool detach) {
-  if (!is_in_csi_volume(mountpoint_)) return unmount(mountpoint_, device_, detach);
-  if (!detach && !handles_.list().empty())
+  const bool is_csi = is_in_csi_volume(mountpoint_);
+  // umount(2) overlooks the clients in other mount namespaces, and their indexes would then be out of reach.
+  if (!detach && (is_csi ? !handles_.list().empty() : !indexes_in_use().empty()))
     return make_error(Errc::busy, "mount point " + mountpoint_ + " is in use");
+  if (!is_csi) return unmount(mountpoint_, device_, detach);
   if (!abort_connection()) return make_error(Errc::io, "the FUSE connection could not be aborted");
   return {};
 }
@@ -333,6 +350,7 @@ Result<void> MountImpl::keep(const MountOptions& options, int device_fd) {
 MountImpl::~MountImpl() {
   if (auto stopped = stop(0); !stopped) LOG_ERROR("{}", stopped.error().to_string());
   invalidator_.stop();  // it uses the session, even after a failed hot restart
+  abandoned_.poison();  // not in stop(), after which a primary captures its last commits
 }
 
 Result<void> MountImpl::unmount_patiently(int wait_ms) {
@@ -377,12 +395,16 @@ Result<void> MountImpl::stop(int wait_ms) {
   // From here on, killing the process ends the mount instead of causing a hot restart.
   if (descriptors_ != nullptr)
     for (const char* name : {kConnectionName, kHotRestartStateName}) descriptors_->drop(name);
-  auto unmounted = unmount_patiently(wait_ms);
+  const bool is_aborted = session_ && session_->wait_ended(0);  // its handles are never released
+  auto unmounted = unmount_patiently(is_aborted ? 0 : wait_ms);
   if (!unmounted && unmounted.error().code == Errc::busy) {
     LOG_WARN("detaching {} from the processes that still use it", mountpoint_);
+    for (const std::string& path : indexes_in_use()) abandoned_.add(access_, path);
     unmounted = end_mount(true);
-    if (session_ && !session_->wait_ended(0) && !abort_connection())
+    if (session_ && !session_->wait_ended(0) && !abort_connection()) {
       LOG_WARN("the FUSE connection could not be aborted");
+      abandoned_ = {};  // the connection now lasts until its last file is closed
+    }
   }
   if (!unmounted && session_ && !session_->wait_ended(0) && !abort_connection()) {
     // Only the end of the process can stop the workers now. The next start recovers as after a crash.
