@@ -193,7 +193,7 @@ Result<Config> load_config(MountArguments& arguments, DescriptorLink* link) {
 }
 
 int run_mount(MountArguments arguments) {
-  if (const std::optional<int> code = run_as_init()) return *code;
+  run_as_init([] { kill_container(); });
   raise_file_limit();
   std::unique_ptr<DescriptorLink> link = DescriptorLink::from_environment();
   auto config = load_config(arguments, link.get());

@@ -246,6 +246,19 @@ Result<UniqueFd> reserve_data_directory(const std::string& data_dir) {
   return directory;
 }
 
+void kill_container() {
+  std::error_code ignored;
+  // A /proc of another PID namespace would show the connections of other nodes.
+  if (std::filesystem::read_symlink("/proc/self", ignored) != std::to_string(::getpid())) return;
+  std::vector<UniqueFd> abort_files;
+  for (const int process : list_proc("/proc"))
+    if (UniqueFd file{::open(find_abort_file(process).c_str(), O_WRONLY | O_CLOEXEC)})
+      abort_files.push_back(std::move(file));
+  ::kill(-1, SIGKILL);  // first, so that the worker does not take the abort for a reason to stop gracefully
+  for (const UniqueFd& file : abort_files)
+    if (::write(file.get(), "1", 1) != 1) continue;  // that connection has ended
+}
+
 int pending_exit_status(pid_t process) {
   // During a core dump, the kernel has not recorded the signal yet.
   if (status_field(process, "CoreDumping:", 10) != 0) return SIGABRT;

@@ -64,6 +64,10 @@ bool is_dying(pid_t process);
 /// worker's lock cannot do that, because it is free during a hot restart. Also aborts the FUSE connection of
 /// a killed worker that has not exited, if /proc shows it. Errc::in_use: another supervisor runs.
 Result<UniqueFd> reserve_data_directory(const std::string& data_dir);
+/// Kills the other processes of this PID namespace, and aborts their FUSE connections. Call it only when the
+/// namespace is ending. The kernel would kill the worker together with its watcher (connection_watch.h), and
+/// a worker that waits for its own mount would then keep the container from ever exiting.
+void kill_container();
 
 /// Names the descriptors of the resources that two workers cannot have at once: the lock of the data
 /// directory and the listening sockets. The supervisor can take these from a dead worker that cannot exit.
