@@ -288,6 +288,10 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   roles_ = std::make_unique<NodeRoles>(*parts_);
   if (config_.lease.elects()) {
     TRY_ASSIGN(elector_, Elector::create(*parts_, *roles_));
+    secrets_->on_reload([this] {
+      http_->recheck_access();
+      elector_->secrets_changed();
+    });
   }
   // A replica learns the mode from its upstream node. Until then, its own setting decides.
   if (config_.lease.elects() ? sync_.policy().holds_responses() : config_.sync.wait == SyncWait::response)

@@ -82,6 +82,7 @@ class Election::Machine {
   }
 
   void expect_restart(Epoch epoch) { ctx_.watch.expect_restart(epoch); }
+  void rewrite_record() { ctx_.must_rewrite_record = true; }
 
   void observe(const PrimaryInfo& holder) {
     if (ctx_.status.observe_later(holder)) ctx_.jobs.notify();
@@ -408,6 +409,9 @@ Result<Duration> Election::vouch(const PrimaryInfo& primary, Duration term) {
 }
 void Election::expect_restart(Epoch epoch) {
   machine_->expect_restart(epoch);
+}
+void Election::rewrite_record() {
+  machine_->rewrite_record();
 }
 void Election::observe(const PrimaryInfo& holder) {
   machine_->observe(holder);

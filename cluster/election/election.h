@@ -107,6 +107,8 @@ class Election {
   Result<Duration> vouch(const PrimaryInfo& primary, Duration term);
   /// Handles the announcement of the primary of `epoch` that it makes a hot restart (decision 0026).
   void expect_restart(Epoch epoch);
+  /// Makes a primary write the cluster record again soon, so that the store signs it with the current keys.
+  void rewrite_record();
   /// Reports a holder of the lease that the caller has read from the store, so that this node follows it
   /// before its next poll.
   void observe(const PrimaryInfo& holder);

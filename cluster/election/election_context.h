@@ -1,6 +1,7 @@
 #pragma once
 
 #include <algorithm>
+#include <atomic>
 #include <random>
 
 #include "cluster/election/job_queue.h"
@@ -83,6 +84,7 @@ struct ElectionContext {
   std::string failed_source;          ///< the URL of the member whose data the last campaign could not fetch
   /// No quorum connected during this node's last epoch, and no candidate has reached the node since.
   bool may_be_unreachable = false;
+  std::atomic<bool> must_rewrite_record{false};  ///< see Election::rewrite_record(); any thread
 
   JobQueue jobs;
   StatusBoard status;

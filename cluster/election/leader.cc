@@ -160,8 +160,12 @@ void Leader::update_record() {
   update_members(record, connected);
   // A failed change ends with a write too, because that invalidates its earlier writes.
   const bool ends_change = change != ChangeState::waiting;
-  if (!ends_change && encode_record(record) == encode_record(ctx_.membership.record())) return;
-  if (write_record(record).has_error()) return;
+  const bool must_write = ctx_.must_rewrite_record.exchange(false) || ends_change;
+  if (!must_write && encode_record(record) == encode_record(ctx_.membership.record())) return;
+  if (write_record(record).has_error()) {
+    if (must_write) ctx_.must_rewrite_record = true;
+    return;
+  }
   if (change == ChangeState::failed)
     LOG_WARN("gave up a change of the members, because a node has fallen behind");
   if (ends_change) next_members_.clear();

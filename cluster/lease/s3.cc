@@ -189,8 +189,9 @@ Result<std::unique_ptr<Leaser>> make_s3_leaser(S3LeaseOptions options) {
   const DocumentLeaserOptions timing{options.ttl, options.margin, options.poll_interval};
   const auto connect = [&]() -> Result<std::unique_ptr<DocumentStore>> {
     TRY_ASSIGN(auto client, net::BucketClient::create(bucket));
-    return std::unique_ptr<DocumentStore>(
-        std::make_unique<S3Store>(options.service, object_prefix(options.path), std::move(client)));
+    const std::string prefix = object_prefix(options.path);
+    return with_signatures(std::make_unique<S3Store>(options.service, prefix, std::move(client)),
+                           options.bucket + "/" + prefix, options.keys);
   };
   TRY_ASSIGN(auto store, connect());
   TRY_ASSIGN(auto parting, connect());

@@ -18,6 +18,7 @@
 
 #include "base/clock.h"
 #include "cluster/lease/lease.h"
+#include "cluster/lease/signed_store.h"
 
 namespace sluice::cluster {
 
@@ -37,6 +38,7 @@ struct S3LeaseOptions {
   std::string secret_access_key;
   std::string session_token;
   std::string ca_file;  ///< PEM; empty: AWS_CA_BUNDLE, or the machine's certificate authorities
+  DocumentKeySource keys = [] { return DocumentKeys(); };
   /// Time from the last renewal until a failed primary is replaced. The primary renews every TTL / 3.
   Duration ttl = std::chrono::seconds(30);
   /// A primary that cannot renew stops this long before the TTL.

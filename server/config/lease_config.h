@@ -3,6 +3,7 @@
 
 #include <algorithm>
 #include <cstdint>
+#include <functional>
 #include <memory>
 #include <optional>
 #include <string>
@@ -16,6 +17,7 @@ namespace sluice::server {
 struct Config;
 struct ConfigKey;
 struct ConfigError;
+struct Secrets;
 
 struct LeaseConfig {
   std::string type = "static";
@@ -55,7 +57,9 @@ const std::vector<ConfigKey>& lease_keys();
 /// Checks the settings of a node that takes part in elections and fills in their defaults.
 void finish_lease(Config& config, std::vector<ConfigError>& errors);
 
+/// Returns the node's current secrets. Thread-safe; does not block.
+using SecretSource = std::function<std::shared_ptr<const Secrets>()>;
 /// Creates a client of the configured store. Errc::invalid_argument: an invalid setting or a static lease.
-Result<std::unique_ptr<cluster::Leaser>> make_leaser(const LeaseConfig& config);
+Result<std::unique_ptr<cluster::Leaser>> make_leaser(const Config& node, const SecretSource& secrets);
 
 }  // namespace sluice::server

@@ -2,12 +2,13 @@
 #include <algorithm>
 #include <cstdlib>
 
+#include "backup/store/keys.h"
 #include "base/os.h"
 #include "cluster/lease/consul.h"
 #include "cluster/lease/etcd.h"
 #include "cluster/lease/kubernetes.h"
 #include "cluster/lease/s3.h"
-#include "server/config/lease_config.h"
+#include "server/config/config.h"
 
 namespace sluice::server {
 namespace {
@@ -66,9 +67,33 @@ Store kubernetes(const LeaseConfig& config) {
   return cluster::make_kubernetes_leaser(std::move(options));
 }
 
-Store s3(const LeaseConfig& config) {
+// I16. A node signs with all its backup keys, so that it agrees with the members that lack the newest one.
+// Only a node without such keys signs with its token, because a signature lets its reader test guesses.
+cluster::DocumentKeys document_keys(const backup::Keys& backup_keys, const Secrets& secrets) {
+  cluster::DocumentKeys keys;
+  for (const backup::Key& key : backup_keys)
+    keys.signing.emplace_back(as_text(key.derive({}, "sluice lease")));
+  keys.accepted = keys.signing;
+  const std::string& token = secrets.own.token;
+  if (!backup_keys.empty() || token.empty()) return keys;
+  keys.signing = {token};
+  // Certificates identify the other nodes, which then need not know each other's tokens.
+  if (secrets.own.tls && !secrets.own.is_tls_optional) return keys;
+  keys.accepted = {token};
+  for (const TokenGrant& other : secrets.accepted)
+    if (other.grant.includes(AccessRole::member)) keys.accepted.push_back(other.token);
+  return keys;
+}
+
+Store s3(const Config& node, const SecretSource& secrets) {
+  const LeaseConfig& config = node.lease;
   cluster::S3LeaseOptions options;
   set_common(config, options);
+  options.keys = [secrets,
+                  keys = backup::read_key_file(node.backup.key_file)]() -> Result<cluster::DocumentKeys> {
+    TRY(keys);  // after a hot restart, the mount goes on without the store
+    return document_keys(*keys, *secrets());
+  };
   options.service = config.type;
   options.account = config.azure_account;
   options.bucket = config.s3_bucket;
@@ -81,11 +106,12 @@ Store s3(const LeaseConfig& config) {
 
 }  // namespace
 
-Result<std::unique_ptr<cluster::Leaser>> make_leaser(const LeaseConfig& config) {
+Result<std::unique_ptr<cluster::Leaser>> make_leaser(const Config& node, const SecretSource& secrets) {
+  const LeaseConfig& config = node.lease;
   if (config.type == "etcd") return etcd(config);
   if (config.type == "consul") return consul(config);
   if (config.type == "kubernetes") return kubernetes(config);
-  if (config.uses_bucket()) return s3(config);
+  if (config.uses_bucket()) return s3(node, secrets);
   return make_error(Errc::invalid_argument, "lease type " + config.type + " has no store");
 }
 

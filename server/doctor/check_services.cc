@@ -93,9 +93,9 @@ Finding check_lease_holder(const std::string& url, const net::Credentials& crede
           "the last lease holder does not answer, which is harmless if it is down: " + finding.message};
 }
 
-Findings check_lease_store(const Config& config, const net::Credentials& credentials) {
+Findings check_lease_store(const Config& config, const Secrets& secrets) {
   const auto holder = [&]() -> Result<std::optional<cluster::PrimaryInfo>> {
-    TRY_ASSIGN(const auto leaser, make_leaser(config.lease));
+    TRY_ASSIGN(const auto leaser, make_leaser(config, [&] { return std::make_shared<Secrets>(secrets); }));
     TRY(leaser->check(deadline_in(std::chrono::milliseconds(kServiceLimit_ms))));
     return leaser->primary(deadline_in(std::chrono::milliseconds(kServiceLimit_ms)));
   }();
@@ -103,7 +103,7 @@ Findings check_lease_store(const Config& config, const net::Credentials& credent
                                config.lease.type + " answers, and the lease can be read" +
                                    (config.lease.uses_bucket() ? "; conditional writes work" : ""))};
   if (holder.has_value() && *holder && (*holder)->url != config.advertise_url)
-    findings.push_back(check_lease_holder((*holder)->url, credentials));
+    findings.push_back(check_lease_holder((*holder)->url, secrets.own));
   return findings;
 }
 
@@ -141,7 +141,7 @@ Findings check_services(const Config& config) {
   findings.push_back(secrets.has_value() ? check_secrets(config, *secrets)
                                          : finding_of("security", secrets, ""));
   if (secrets.has_value() && config.lease.elects())
-    std::ranges::move(check_lease_store(config, secrets->own), std::back_inserter(findings));
+    std::ranges::move(check_lease_store(config, *secrets), std::back_inserter(findings));
   if (secrets.has_value() && !config.primary_url.empty())
     findings.push_back(finding_of("primary", check_upstream(config.primary_url, secrets->own),
                                   config.primary_url + " accepts this node"));

@@ -58,7 +58,7 @@ std::string members_path(const storage::Store& store) {
 
 Result<std::unique_ptr<Elector>> Elector::create(const NodeParts& parts, NodeRoles& roles) {
   std::unique_ptr<Elector> elector(new Elector(parts, roles));
-  TRY_ASSIGN(elector->leaser_, make_leaser(parts.config.lease));
+  TRY_ASSIGN(elector->leaser_, make_leaser(parts.config, [&parts] { return parts.secrets.current(); }));
   if (const auto mode = cluster::MembershipStore::saved_sync_mode(*elector))
     parts.sync.set_cluster_mode(*mode);
   cluster::ElectionOptions options;

@@ -27,6 +27,8 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   Result<void> stop();
   /// On a primary, asks the members not to replace it during the hot restart that follows.
   void announce_restart();
+  /// Call after a reload of the secrets, with which a lease in a bucket is signed. Does not block.
+  void secrets_changed() { election_->rewrite_record(); }
 
   cluster::ElectionStatus status() const { return election_->status(); }
   /// Removes `node` from the cluster (cluster::Election::forget). A replica forwards this to the primary.

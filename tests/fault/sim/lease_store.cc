@@ -4,7 +4,7 @@
 #include <thread>
 
 #include "cluster/lease/document_leaser.h"
-#include "server/config/lease_config.h"
+#include "server/config/config.h"
 #include "tests/fault/sim/broken_lease.h"
 #include "tests/fault/sim/network.h"
 
@@ -68,10 +68,10 @@ LeaseStore& LeaseStore::instance() {
 
 namespace sluice::server {
 
-Result<std::unique_ptr<cluster::Leaser>> make_leaser(const LeaseConfig& config) {
+Result<std::unique_ptr<cluster::Leaser>> make_leaser(const Config& node, const SecretSource&) {
   using namespace std::chrono_literals;
   cluster::DocumentLeaserOptions options;
-  options.ttl = std::chrono::milliseconds(config.ttl_ms);
+  options.ttl = std::chrono::milliseconds(node.lease.ttl_ms);
   options.margin = options.ttl / 10;
   options.poll_interval = 200ms;
   TRY_ASSIGN(auto leaser, cluster::make_document_leaser(std::make_unique<sim::Client>(),
