@@ -66,7 +66,7 @@ byte key_left = TTL;  /* until the store deletes the key */
 byte lease_left[N];   /* until the node stops its writers */
 byte term_left[N];    /* until the node's last vouch ends */
 byte request_left[N]; /* until the extension ends that the primary's request can give */
-byte last_primary;    /* in the cluster record */
+byte last_primary;    /* in the cluster record; NOBODY once it has stepped down */
 #ifdef JOIN
 byte members = 3; /* in the cluster record */
 #else
@@ -276,7 +276,7 @@ inline tick() {
 #ifdef BROKEN_TERM_WAIT
 #define HAS_WAITED(x) true
 #else
-#define HAS_WAITED(x) (term_left[x] == 0 || IN(answers[x], LAST_PRIMARY(x)))
+#define HAS_WAITED(x) (term_left[x] == 0 || LAST_PRIMARY(x) == NOBODY || IN(answers[x], LAST_PRIMARY(x)))
 #endif
 #ifdef BROKEN_ONLY_MEMBERS_LEAD /* the primary needs no vouch from a node outside the record */
 #define MAY_LEAD(x) ((answers[x] & members) && HAS_WAITED(x))
@@ -356,6 +356,7 @@ end:
        lease_left[me] = MAX(lease_left[me], EXTENSION(me));
        forget_request(me) }
   :: d_step { step_down(me); term_left[me] = TERM_AFTER_RESTART } /* a restart */
+  :: d_step { role[me] == leading && record_epoch == epoch[me] -> step_down(me); last_primary = NOBODY } /* a handoff */
 #ifdef BROKEN_LAST_PRIMARY_BEFORE_WAIT /* the record names a candidate that is still waiting (M) */
   :: d_step { role[me] == candidate && record_epoch == epoch[me] -> last_primary = me }
 #endif

@@ -22,7 +22,7 @@ ENDPOINTS = {
     "GET /v1/stream": REPLICA, "GET /v1/proxy": REPLICA,
     "POST /v1/promise?epoch=1": MEMBER, "POST /v1/halt": MEMBER, "DELETE /v1/halt": MEMBER,
     "GET /v1/election": MEMBER, "POST /v1/vouch": MEMBER, "POST /v1/promote": MEMBER, "POST /v1/forget": MEMBER,
-    "POST /v1/sync-mode": MEMBER,
+    "POST /v1/sync-mode": MEMBER, "POST /v1/reach": MEMBER,
     "POST /v1/follow": ADMIN, "POST /v1/upgrade": ADMIN, "GET /v1/diverged": ADMIN, "GET /v1/diverged/a.db/1/export": ADMIN,
     "POST /v1/backup/sync": ADMIN, "POST /v1/backup/verify": ADMIN, "POST /v1/backup/take-over": ADMIN,
     "GET /v1/databases/a.db/export": ADMIN, "POST /v1/databases/a.db/import": ADMIN, "POST /v1/databases/a.db/verify": ADMIN,

@@ -1,5 +1,6 @@
 """A planned stop or handoff loses nothing, even if the last commit takes long to reach another node."""
 
+import concurrent.futures
 import contextlib
 import os
 import signal
@@ -112,8 +113,11 @@ class Elected(HandoffCase):
         self.assert_replica_waits_for_the_former_primary()
 
     def test_primary_leads_again_after_a_failed_promotion(self):
-        self.replica.suspend()
-        self.sluice("promote", "--url", self.primary.url, self.replica.name, code=3)
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            promotion = pool.submit(self.sluice, "promote", "--url", self.primary.url, self.replica.name, code=3)
+            wait_until(lambda: "handing over" in self.primary.log_tail(), 30, self.primary.log_tail)
+            self.replica.suspend()
+            promotion.result()
         self.replica.resume()
         self.primary.wait_primary()
         self.assertEqual(count(self.primary.path("app.db")), 2)

@@ -2,14 +2,17 @@
 // a file, takes a lock, or sends something to the kernel or a peer.
 //
 // SLUICE_STEP_COUNTER names a file with one 64-bit integer. Each step decrements it if it is positive, and
-// the step that reaches zero is not executed. These variables are optional:
+// the step that reaches zero is not executed. If it is negative, each rename in the data directory takes that
+// many milliseconds. These variables are optional:
 //
 //   SLUICE_STEP_WITHOUT_SUPERVISOR   set it for a node without hot restart
 //   SLUICE_STEP_SUSPENDS_SUPERVISOR  no next worker starts until the test sends SIGCONT to the supervisor
 //   SLUICE_STEP_UNLESS_EXISTS        a path; no step counts while it exists
 #include <dlfcn.h>
 #include <fcntl.h>
+#include <linux/magic.h>
 #include <sys/mman.h>
+#include <sys/vfs.h>
 #include <unistd.h>
 
 #include <atomic>
@@ -43,6 +46,14 @@ void step() {
   for (;;) ::pause();
 }
 
+bool delay_rename(long directory) {
+  struct statfs where{};
+  if (counter != nullptr && counter->load() < 0 && ::fstatfs(static_cast<int>(directory), &where) == 0 &&
+      where.f_type != FUSE_SUPER_MAGIC)
+    ::usleep(static_cast<useconds_t>(-counter->load() * 1000));
+  return true;
+}
+
 }  // namespace
 
 // All of these take at most six integers or pointers.
@@ -67,7 +78,7 @@ COUNT_IF(fchownat, true)
 COUNT_IF(fsetxattr, true)
 COUNT_IF(fremovexattr, true)
 COUNT_IF(mkdirat, true)
-COUNT_IF(renameat, true)
-COUNT_IF(renameat2, true)
+COUNT_IF(renameat, delay_rename(a))
+COUNT_IF(renameat2, delay_rename(a))
 COUNT_IF(unlinkat, true)
 COUNT_IF(fcntl, static_cast<int>(b) == F_OFD_SETLK)

@@ -314,6 +314,19 @@ class Failures(ProxyCase):
         self.send(replica, "GET", "/a.png", status=502)
         self.assertIn("--proxy-target", replica.log_tail())
 
+    def test_replica_without_its_application_forwards_a_read_once_the_primary_is_back(self):
+        _, replica = self.proxied_pair()
+        replica.app.kill()
+        replica.app.wait()
+        self.link.cut()
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            held = pool.submit(self.served_by, replica, "GET", "/")
+            wait_until(lambda: replica.status()["proxy"]["waiting"] == 1, 30, "the proxy holds the read")
+            wait_until(lambda: not replica.status()["primary"]["connected"], 30, "the replica has lost its primary")
+            time.sleep(0.2)  # the status does not show that the read has failed to reach the primary
+            self.link.heal()
+            self.assertEqual(held.result(), "primary")
+
     def test_status_reports_an_application_that_does_not_answer(self):
         primary = self.proxied("primary", extra=["--proxy-primary-timeout", "100ms"])
 

@@ -1,5 +1,5 @@
 sluice_test(test_cluster
-            SOURCES cluster_record_test.cc membership_store_test.cc document_leaser_test.cc catch_up_plan_test.cc
+            SOURCES cluster_record_test.cc membership_store_test.cc document_leaser_test.cc catch_up_plan_test.cc signed_store_test.cc
             LIBS sluice_cluster sluice_test_support)
 # Conformance tests and store-specific tests of the lease stores. Tests of lease expiry take seconds.
 sluice_test(test_lease_stores SOURCES lease_conformance.cc consul_test.cc etcd_cluster_test.cc etcd_conformance.cc etcd_process.cc

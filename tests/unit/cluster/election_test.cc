@@ -231,14 +231,13 @@ TEST(Election, PrimaryThatNoMemberCanReachStepsDownForGood) {
     world.simulation().sleep(3s);
     const std::size_t old = *world.primary();
     const std::size_t closed = (old + 1) % 3;
+    auto caller = world.simulation().machine(old).start("api", [&] {
+      (void)world.election(old).hand_over("node" + std::to_string(closed), MonotonicTime::max());
+    });
+    ASSERT_TRUE(
+        world.wait(5s, [&] { return !world.commit(old); }));  // the members have reached the successor
     world.close_port(closed);
-    world.simulation()
-        .machine(old)
-        .start("api",
-               [&] {
-                 (void)world.election(old).hand_over("node" + std::to_string(closed), MonotonicTime::max());
-               })
-        .reset();
+    caller.reset();
     ASSERT_TRUE(world.wait(30s, [&] { return world.primary() == closed; })) << world.describe();
     ASSERT_TRUE(world.wait(15s, [&] { return world.primary() && world.primary() != closed; }))
         << world.describe();
@@ -514,6 +513,72 @@ TEST_F(Healing, RestartedMemberOutlastsTheVouchOfItsPreviousProcess) {
   world_->start(other(1));
   EXPECT_TRUE(world_->wait(10s, [&] { return world_->primary() && world_->primary() != old_; }))
       << world_->describe();
+}
+
+Result<void> hand_over(World& world, std::size_t primary, const std::string& node) {
+  return on_node(world, primary,
+                 [&](MonotonicTime deadline) { return world.election(primary).hand_over(node, deadline); });
+}
+
+TEST_F(Healing, HandoffToANodeThatAMemberCannotReachIsRefused) {
+  for (const bool is_port_closed : {true, false}) {
+    ASSERT_NO_FATAL_FAILURE(start(20, {}));
+    is_port_closed ? world_->close_port(other(1)) : world_->cut_link(other(1), other(2));
+    const Result<void> handed = hand_over(*world_, old_, "node" + std::to_string(other(1)));
+    ASSERT_TRUE(handed.has_error());
+    EXPECT_NE(handed.error().message.find("cannot connect to node"), std::string::npos)
+        << handed.error().message;
+    EXPECT_TRUE(keeps_committing(3s));
+    // A node cannot tell a member that is cut off from one that is down.
+    const auto check = [&](MonotonicTime) { return world_->election(other(1)).check_reachable(); };
+    EXPECT_EQ(on_node(*world_, other(1), check).has_error(), is_port_closed);
+  }
+}
+
+TEST_F(Healing, StoppingPrimaryChoosesTheMemberThatTheOthersReach) {
+  for (std::uint64_t seed = 0; seed < 6; ++seed) {
+    ASSERT_NO_FATAL_FAILURE(start(seed, {}));
+    world_->close_port(other(1 + seed % 2));
+    EXPECT_TRUE(hand_over(*world_, old_, ""));
+    EXPECT_TRUE(commits_within(2s)) << world_->describe();
+    ASSERT_TRUE(world_->wait_for_primary(2s));
+    EXPECT_EQ(world_->primary(), other(2 - seed % 2)) << "seed " << seed;
+  }
+}
+
+// A new process has to assume that its predecessor has vouched for the primary.
+TEST_F(Healing, NewSuccessorDoesNotWaitForAPrimaryThatExitsAfterItsHandoff) {
+  ASSERT_NO_FATAL_FAILURE(start(21, {.nodes = 2, .copies = 1}));
+  const std::size_t next = 1 - old_;
+  world_->kill(next);
+  world_->start(next);
+  world_->simulation().sleep(1s);
+  world_->freeze_watch(next, true);
+  ASSERT_TRUE(hand_over(*world_, old_, ""));
+  world_->kill(old_);
+  world_->freeze_watch(next, false);
+  EXPECT_TRUE(world_->wait_for_primary(3s)) << world_->describe();
+}
+
+TEST_F(Healing, MembersWaitForAnAnnouncedRestartUntilItEnds) {
+  ASSERT_NO_FATAL_FAILURE(start(22, {}));
+  for (const std::size_t member : {other(1), other(2)}) world_->election(member).expect_restart(epoch_);
+  world_->simulation().sleep(1s);  // the former process still answers
+  world_->cut_off(old_, true, true);
+  world_->simulation().sleep(3s);
+  world_->hot_restart(old_);
+  world_->cut_off(old_, false, false);
+  ASSERT_TRUE(commits_within(1s));
+  EXPECT_TRUE(keeps_committing(2s));
+  world_->kill(old_);
+  EXPECT_TRUE(commits_within(2s));
+}
+
+TEST_F(Healing, AnnouncedRestartThatNeverEndsCostsOneLeaseTime) {
+  ASSERT_NO_FATAL_FAILURE(start(23, {}));
+  for (const std::size_t member : {other(1), other(2)}) world_->election(member).expect_restart(epoch_);
+  world_->kill(old_);
+  EXPECT_TRUE(commits_within(12s));
 }
 
 TEST_F(Healing, GrowsAndShrinksWithoutAnElection) {
