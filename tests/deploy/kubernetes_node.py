@@ -63,7 +63,6 @@ cni = {{bin_dir = "/usr/lib/cni", conf_dir = "{STATE}/cni"}}
 runtime_type = "io.containerd.runc.v2"
 options = {{BinaryName = "{STATE}/runtime"}}
 """,
-    "Corefile": f"cluster.local {{\n bind {ADDRESS}\n kubernetes {{\n kubeconfig {KUBECONFIG} test\n }}\n}}\n",
 }
 
 
@@ -79,6 +78,17 @@ def start_control_plane():
     start_daemon("kube-scheduler", "kube-scheduler", *options)
     start_daemon("kube-controller-manager", "kube-controller-manager", *options, f"--root-ca-file={STATE}/certs/apiserver.crt",
                  f"--service-account-private-key-file={STATE}/accounts.key", f"--flex-volume-plugin-dir={STATE}/plugins")
+
+
+def start_dns(cache_seconds=0):
+    """Replaces the DNS server. With a cache, it answers with a pod's former address for that long, as many real clusters do."""
+    for process in start_daemon.processes:
+        if process.args[0] == "coredns":
+            process.kill()
+            process.wait()
+    cache, ttl = (f"cache {cache_seconds}", f"ttl {cache_seconds}") if cache_seconds else ("", "")
+    (STATE / "Corefile").write_text(f"cluster.local {{\n bind {ADDRESS}\n {cache}\n kubernetes {{\n kubeconfig {KUBECONFIG} test\n {ttl}\n }}\n}}\n")
+    start_daemon("coredns", "coredns", "-conf", STATE / "Corefile")
 
 
 def wait_for(command, daemon):
@@ -105,7 +115,7 @@ def start(images, volumes):
     start_daemon("kubelet", "kubelet", f"--config={STATE}/kubelet.json", f"--kubeconfig={KUBECONFIG}", f"--node-ip={ADDRESS}")
     start_daemon("kube-proxy", "kube-proxy", f"--kubeconfig={KUBECONFIG}", "--oom-score-adj=0", "--conntrack-max-per-core=0",
                  "--conntrack-tcp-timeout-established=0", "--conntrack-tcp-timeout-close-wait=0")
-    start_daemon("coredns", "coredns", "-conf", STATE / "Corefile")
+    start_dns()
 
     # Unlike hostPath volumes, local volumes get the pod's fsGroup, as a cloud's disks do.
     run(f"mkdir -p {STATE}/volumes/{{0..{volumes}}}")

@@ -244,6 +244,39 @@ r.urlopen("https://127.0.0.1:20202/v1/status", context=ssl._create_unverified_co
         self.assertFalse(volumes & {claim["spec"]["volumeName"] for claim in get("pvc")["items"]})
 
 
+class Upgrades(unittest.TestCase):
+    def test_three_upgrades_in_a_row_fail_no_write(self):
+        """Each new pod has a new address, which the DNS cache hides at first."""
+        kubernetes_node.start_dns(cache_seconds=30)
+        self.addCleanup(kubernetes_node.start_dns)
+        values = {"extraVolumes": ChartWithoutOptions.VALUES["extraVolumes"], "app": ChartWithoutOptions.VALUES["app"]}
+        run(f"kubectl create namespace up; kubectl label namespace up {RESTRICTED}; kubectl config set-context --current --namespace up")
+        self.addCleanup(run, "kubectl config set-context --current --namespace default")
+        upgrade = f"helm upgrade --install notes {TOP}/deploy/helm/sluice --values - <<<'{json.dumps(values)}'"
+        run(f"{upgrade}; kubectl rollout status statefulset/notes; kubectl exec notes-0 -- python3 -m django migrate", seconds=300)
+        address = get("service/notes")["spec"]["clusterIP"]
+        eventually(lambda: isinstance(request(f"http://{address}/notes", b"text=first"), dict), "the Service accepts a write", 30)
+        writers = [NoteWriter(address) for _ in range(3)]
+        for writer in writers:
+            writer.start()
+            self.addCleanup(writer.stop)
+
+        for number in range(3):
+            before = {pod["metadata"]["uid"] for pod in pods().values()}
+            run(f"{upgrade} --set-string podAnnotations.upgrade={number}; kubectl rollout status statefulset/notes", seconds=400)
+            self.assertFalse(before & {pod["metadata"]["uid"] for pod in pods().values()})
+            print(f"upgrade {number + 1}: {sum(len(writer.acknowledged) for writer in writers)} writes, "
+                  f"longest wait {max(writer.longest_wait for writer in writers):.1f} s so far", flush=True)
+        for writer in writers:
+            writer.stop()
+            self.assertEqual(writer.errors, [])
+            self.assertGreater(len(writer.acknowledged), 100)
+        acknowledged = {note for writer in writers for note in writer.acknowledged}
+        for name in PODS:
+            eventually(lambda name=name: acknowledged <= stored_notes(name), f"{name} has every acknowledged note", 20)
+        run("helm uninstall notes --cascade foreground --wait=legacy")
+
+
 class ChartWithoutOptions(unittest.TestCase):
     """Releases without the proxy, TLS, a backup and hot restart, in other namespaces."""
 

@@ -4,6 +4,7 @@ import http.client
 import itertools
 import json
 import threading
+import time
 import urllib.request
 
 
@@ -22,13 +23,16 @@ class NoteWriter(threading.Thread):
         self.url = f"http://{address}/notes"
         self.acknowledged = []  # (id, text)
         self.errors = []
+        self.longest_wait = 0.0  # for a response, in seconds
         self.stopping = threading.Event()
 
     def run(self):
         for number in itertools.count():
             if self.stopping.wait(0.1):
                 return
+            began = time.monotonic()
             note = request(self.url, f"text=note-{number}".encode())
+            self.longest_wait = max(self.longest_wait, time.monotonic() - began)
             if isinstance(note, dict):
                 self.acknowledged.append((note["id"], note["text"]))
             else:
