@@ -22,6 +22,8 @@ paths:
       operationId: ready
       summary: Readiness probe
       security: []
+      parameters:
+        - {name: reachable, in: query, schema: {type: boolean}, description: Also requires that the members have connected to this node}
       responses: {"200": {$ref: "#/components/responses/Ok"}, "503": &error {$ref: "#/components/responses/Error"}}
   /v1/primary:
     get:

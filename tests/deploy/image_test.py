@@ -45,7 +45,7 @@ class Image(unittest.TestCase):
                 docker network create nodes
                 docker run --rm -v certs:/certs --entrypoint sluice portable cert /certs primary""")
         tls = "--tls-ca /certs/ca.pem --tls-cert /certs/node.pem --tls-key /certs/node.key"
-        options = (f"-d --init {FUSE_OPTIONS} --network nodes -v certs:/certs "
+        options = (f"-d {FUSE_OPTIONS} --network nodes -v certs:/certs "
                    "-e SLUICE_TLS_CA=/certs/ca.pem -e SLUICE_TLS_CERT=/certs/node.pem -e SLUICE_TLS_KEY=/certs/node.key")
         run(f"docker run --name primary {options} -v primary:/var/lib/sluice sluice --listen :20202 {tls}")
         status("primary")

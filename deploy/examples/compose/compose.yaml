@@ -3,7 +3,6 @@ name: notes
 
 x-node: &node
   build: .
-  init: true
   restart: unless-stopped
   stop_grace_period: 60s
   devices: [/dev/fuse]
