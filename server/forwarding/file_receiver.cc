@@ -18,9 +18,14 @@ int FileReceiver::run(const replication::ForwardingPeer* peer, const replication
     }
     if (request.offset + payload.size() < request.version.size) return 0;
   }
-  if (!request.is_synced || quorum_ == nullptr || !quorum_->needs_quorum(request.path)) return 0;
+  // A client's fsync needs this node's disk in every mode, and its close only as a part of the quorum.
+  const bool is_fsync =
+      request.is_synced && request.operation == replication::NameRequest::Operation::refresh;
+  const bool needs_quorum = request.is_synced && quorum_ != nullptr && quorum_->needs_quorum(request.path);
+  if (!is_fsync && !needs_quorum) return 0;
   const storage::Manifest::Cursor end = store_.manifest().end();
   if (store_.manifest_file().sync().has_error()) return ETIMEDOUT;
+  if (!needs_quorum) return 0;
   const Result<void> confirmed = quorum_->wait_for_manifest(end, quorum_->needed(request.path));
   return confirmed.has_value() ? 0 : confirmed.error().code == Errc::cancelled ? ENOTCONN : ETIMEDOUT;
 }

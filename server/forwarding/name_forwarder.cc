@@ -173,10 +173,12 @@ int NameForwarder::send_file(const storage::FilePtr& file, int fd, fuse::Publica
   }
   replication::NameRequest request{
       .operation = Operation::refresh, .path = listed.names.front(), .is_synced = !is_open};
-  if (!before.needs_publication(is_open)) {
-    const int err = occasion == fuse::Publication::synced ? ask(request).error : 0;
+  // After a power failure, the primary's version counts. So fsync must reach its disk, and not only this one.
+  const auto finish = [this, occasion, refresh = request] {
+    const int err = occasion == fuse::Publication::synced ? ask(refresh).error : 0;
     return err == kLostReply ? ENOTCONN : err;
-  }
+  };
+  if (!before.needs_publication(is_open)) return finish();
   if (!storage::is_ordinary_file(store_, request.path)) {
     // Replication has just removed or renamed the file. The next attempt finds its present name, if any.
     if (table.find(before.version.id).names != listed.names) return ENOTCONN;
@@ -224,7 +226,7 @@ int NameForwarder::send_file(const storage::FilePtr& file, int fd, fuse::Publica
   if (reply.error != 0 && !(reply.error == ENOENT && is_removed())) return reply.error;
   if (!is_open) table.finish_publication(*taken);
   if (occasion == fuse::Publication::synced && store_.manifest_file().sync().has_error()) return EIO;
-  return 0;
+  return finish();
 }
 
 // Sends an empty append to a generation that does not exist. A primary that has the file answers ESTALE.

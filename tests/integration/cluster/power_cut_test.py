@@ -172,6 +172,17 @@ class FilesOnDisk(FilesCase):
         self.cut_power(replica)
         self.assertEqual(self.on_disk(replica, "upload"), b"photo" * 4000 + b"!")
 
+    def test_fsync_on_an_asynchronous_replica_reaches_the_disk_of_the_primary(self):
+        primary = self.node_on_disk("primary", extra=FORWARD)
+        replica = self.node("replica", primary, FORWARD)
+        replica.wait_ready()
+        with open(replica.path("upload"), "wb", 0) as file:
+            file.write(b"photo")
+            os.fsync(file.fileno())
+        self.cut_power(primary)
+        primary.start()
+        self.assertEqual(read(primary.path("upload")), b"photo")
+
     def test_commit_after_a_crash_syncs_the_files_of_the_previous_process(self):
         node = self.node_on_disk("primary")
         self.create([node])
