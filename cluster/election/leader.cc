@@ -382,10 +382,30 @@ void Leader::stop_writes_until_logged() {
   }
 }
 
+// A member that has just moved counts only once the record has its new address, which takes a few seconds
+// (may_move()). Only a primary can record it, and the election after this node's stop may need that member.
+void Leader::await_moved_members() {
+  const auto has_unrecorded_move = [this] {
+    const Record& record = ctx_.membership.record();
+    const std::vector<Member> connected = ctx_.role.adopted_members();
+    return std::ranges::any_of(connected, [&](const Member& seen) {
+      const bool has_twin = std::ranges::count(connected, seen.id, &Member::id) > 1;
+      return record.find(seen.id) != nullptr && !record.lists(seen.id, seen.url) && !has_twin;
+    });
+  };
+  const MonotonicTime deadline = ctx_.after(kInSyncGrace + 2 * kRecordInterval);
+  const std::unique_ptr<Wakeup> timer = ctx_.tasks.make_wakeup();
+  while (has_unrecorded_move() && has_lease() && !superseded_ && ctx_.now() < deadline) {
+    timer->wait_until(ctx_.after(kChangeInterval));
+    update_record();
+  }
+}
+
 Result<std::optional<Member>> Leader::choose_successor(const std::string& node) {
   if (!record_loaded_) load_record();
   if (!record_loaded_) return make_error(Errc::unavailable, "cannot read the cluster record; try again");
   if (!superseded_) update_record();  // a node may have caught up since the last step
+  if (ctx_.jobs.stopping()) await_moved_members();
   if (superseded_) return make_error(Errc::read_only, "a later epoch has begun; retry on the new primary");
   const std::vector<Member> connected = ctx_.role.adopted_members();
   TRY_ASSIGN(const std::vector<Member> successors, find_successors(node, connected));

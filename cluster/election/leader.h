@@ -28,8 +28,8 @@ class Leader {
   std::optional<Member> successor_for_full_disk();
   /// Call before send_last_commits() on a full disk. Waits for space for as long as this node has the lease.
   void stop_writes_until_logged();
-  /// Chooses the successor for Election::hand_over(), and records it. Returns the argument for
-  /// send_last_commits(). An error leaves the primary unchanged.
+  /// Chooses the successor for Election::hand_over(), and records it. Returns nullopt if `node` is empty and
+  /// every connected member could take over. An error leaves the primary unchanged.
   Result<std::optional<Member>> choose_successor(const std::string& node);
   /// Stops writes, and waits while there is progress until `successor` has every commit; without one, any
   /// member will do. The caller then steps down, also after an error, which names the data that no other
@@ -54,6 +54,7 @@ class Leader {
   bool quorum_lost();
   bool commits_reach_no_quorum();
   void update_record();
+  void await_moved_members();
   Result<void> write_record(const Record& record);
   void begin_wanted_change(const std::vector<Member>& connected);
   Result<void> begin_change(std::vector<Member> next);

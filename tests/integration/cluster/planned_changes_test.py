@@ -41,6 +41,22 @@ class UnreachableMember(HealingCase):
         moved.promote()
 
 
+class MovedMember(HealingCase):
+    def test_stopping_primary_records_the_new_address_that_its_successor_needs(self):
+        self.begin(Loopback(3), "--sync", "quorum")
+        self.grow(3)
+        self.writer.end()
+        moved = self.nodes[1]
+        moved.stop()
+        former_url = moved.url
+        moved.port += 1
+        moved.extra[moved.extra.index(former_url)] = moved.url
+        moved.start()
+        moved.wait_ready()
+        self.first.stop()
+        wait_until(lambda: any(node.is_primary() for node in self.nodes[1:]), 30, self.nodes[2].log_tail)
+
+
 class Upgrade(HealingCase):
     def test_members_wait_for_an_announced_restart_but_not_for_the_next_crash(self):
         ttl = 24 * PATIENCE
