@@ -349,14 +349,16 @@ ManifestEntry ManifestRecorder::describe_ordinary_file(const std::string& path, 
     return listed.is_file() ? listed : ManifestEntry();
   }
   entry.type = EntryType::file;
-  if (file.state == TrackedFile::State::found) {
+  const bool is_found = file.state == TrackedFile::State::found;
+  if (const ManifestEntry listed = store_.manifest().find(path); listed.is_file() && !listed.content) {
     // A damaged file keeps its listed version, without content, until a client changes it (adopt_files()).
-    if (const ManifestEntry listed = store_.manifest().find(path); listed.is_file() && !listed.content) {
+    if (is_found) {
       entry.file = listed.file;
       return entry;
     }
-    table.set_state(file.file, TrackedFile::State::unchanged);
+    table.clear_problem(path);  // a client has put an intact file in its place
   }
+  if (is_found) table.set_state(file.file, TrackedFile::State::unchanged);
   entry.file = file.version;
   entry.content = file.content;
   return entry;
