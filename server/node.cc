@@ -146,6 +146,7 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   auto run_with_heartbeats(Work work);
   Result<void> open_store();
   Result<void> listen();
+  void apply_secrets();
   Result<void> check_subscription() const;
   Result<void> resume_lease();
   Result<void> fence_orphans();
@@ -289,7 +290,7 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   if (config_.lease.elects()) {
     TRY_ASSIGN(elector_, Elector::create(*parts_, *roles_));
     secrets_->on_reload([this] {
-      http_->recheck_access();
+      apply_secrets();
       elector_->secrets_changed();
     });
   }
@@ -348,19 +349,18 @@ Result<void> NodeImpl::listen() {
   options.identifies_local_users = access_.identifies_local_users();
   if (config_.secrets.has_tls()) options.tls = [this] { return secrets_->credentials().tls; };
   TRY_ASSIGN(http_, net::HttpServer::bind(std::move(options)));
-  const auto check_certificate = [this] {
-    if (const auto host = host_missing_from_certificate(config_, secrets_->credentials()))
-      LOG_ERROR("the certificate lacks the advertised host {}; {}", *host, kWrongCertificateRemedy);
-  };
-  check_certificate();
-  secrets_->on_reload([this, check_certificate] {
-    check_certificate();
-    http_->recheck_access();
-  });
+  apply_secrets();
+  secrets_->on_reload([this] { apply_secrets(); });
   if (config_.proxy.enabled()) {
     TRY_ASSIGN(proxy_, NodeProxy::bind(config_.proxy.options, store_->tmp_dir(), *secrets_, descriptors_));
   }
   return {};
+}
+
+void NodeImpl::apply_secrets() {
+  if (const auto host = host_missing_from_certificate(config_, secrets_->credentials()))
+    LOG_ERROR("the certificate lacks the advertised host {}; {}", *host, kWrongCertificateRemedy);
+  http_->recheck_access();
 }
 
 // A database that --databases excludes would stay at its position for ever. Removing it could lose the
