@@ -100,8 +100,8 @@ void Destination::cancel() {
   remote_->cancel();
 }
 
-// The first commit of a new database often only sets its journal mode. Its first upload waits a moment for
-// the schema, because compaction keeps that point, and a restore to the next half minute can go back to it.
+// The first commit of a new database often only sets its journal mode, so the first upload waits a moment for
+// the schema. Otherwise a restore to a time in the next 30 seconds could give a database without tables.
 void Destination::changed(const std::string& name) {
   schedule_upload(name, waiters_ != nullptr ? Duration::zero() : short_delay());
 }

@@ -306,7 +306,8 @@ Result<std::map<std::string, Recovery::Sources>> Recovery::find_sources() {
     }));
   for (auto& [name, candidates] : sources)
     std::ranges::stable_sort(candidates, std::greater(), [](const Source& source) {
-      return source.head ? source.head->timestamp_ms : 0;
+      const auto& point = source.head ? source.head : source.last_readable;
+      return point ? point->timestamp_ms : 0;
     });
   return sources;
 }
@@ -410,7 +411,12 @@ Result<void> Recovery::download_tree() {
        local_.manifest().version() >= storage::ManifestVersion{latest.origin.epoch, latest.origin.sequence});
   const bool has_intact_tree = latest.points != 0 && !latest.damage;
   for (const auto& [remote, tree] : trees) {
-    if (!tree.damage || has_served || has_intact_tree) continue;
+    if (!tree.damage || has_served) continue;
+    if (has_intact_tree) {
+      LOG_ERROR("{}; taking the files from {}, which may be older", tree.damage->message,
+                trees.front().first->url());
+      continue;
+    }
     const auto packs = list_packs(*remote);
     if (packs.has_error() && packs.error().code != Errc::not_found) return packs.error();
     if ((packs.has_value() && !packs->empty()) || inventories_.at(remote).contains(""))

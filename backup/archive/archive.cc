@@ -86,14 +86,12 @@ Result<Catalog> examine(ObjectStore& store, const std::string& name, bool list_a
 
 Error vanished_error(const std::string& url, std::uint64_t recorded) {
   const char* const cause = recorded == kNotUploaded
-                                ? "is missing, because the primary stopped before its first upload had "
-                                  "finished; start again from the "
-                                  "original data"
+                                ? "is missing, because the primary stopped during its first upload; start a "
+                                  "node that still has the data"
                                 : "has lost objects that the primary had uploaded; put them back";
-  return make_error(
-      Errc::corrupt,
-      fmt::format("{} {}, or go without the missing data by removing {}heartbeat from the backup", url, cause,
-                  kInternalDirectory));
+  return make_error(Errc::corrupt,
+                    fmt::format("{} {}, or remove {}heartbeat from the backup to continue without that data",
+                                url, cause, kInternalDirectory));
 }
 
 Archive::Archive(ObjectStore& store, const std::string& name, const Inventory& inventory)

@@ -133,9 +133,10 @@ Result<Txid> RestorePlanner::find_time(const Catalog& catalog, std::int64_t time
   }
   if (low != 0) return points[low - 1].max;
   if (points.front().max != Txid(1))
-    return make_error(kExpired,
-                      fmt::format("the backup at {} begins at {}; earlier restore points have expired",
-                                  archive_.url(), format_utc(next_ms)));
+    return make_error(
+        kExpired,
+        fmt::format("the backup at {} begins at {}; earlier restore points have expired, or were lost",
+                    archive_.url(), format_utc(next_ms)));
   return make_error(Errc::position, fmt::format("the backup at {} begins at {}, after the requested time",
                                                 archive_.url(), format_utc(next_ms)));
 }

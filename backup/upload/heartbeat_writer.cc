@@ -1,5 +1,7 @@
 #include "backup/upload/heartbeat_writer.h"
 
+#include <algorithm>
+
 #include "backup/archive/archive.h"
 #include "base/confined.h"
 #include "storage/manifest/manifest.h"
@@ -18,8 +20,10 @@ Result<void> HeartbeatWriter::begin(const std::vector<std::string>& databases) {
     MutexLock lock(mutex_);
     stored_ = previous;
   }
-  // A backup that has an inventory may be another cluster's, which only the uploaders find out.
+  // A store that has data may belong to another cluster or to Litestream, which only the uploaders find out.
   if (!previous.empty()) return {};
+  TRY_ASSIGN(const auto directories, remote_.list_directories(""));
+  if (!std::ranges::all_of(directories, is_reserved_directory)) return {};
   // A store that is full, or that lets no object be replaced, must still get the uploads that it accepts.
   const Result<void> written = write(0, When::if_inventory_changed);
   return written.has_error() && is_outage(written.error()) ? written : Result<void>();

@@ -167,8 +167,9 @@ Result<void> Uploader::load_head(bool take_over) {
   head.txid = head.listed = catalog.head();
   // The numbers of lost objects stay unused. The gap tells a restore that the states of that time are
   // unknown.
-  if (!catalog.empty())
-    head.txid = std::max({head.txid, appended_, Txid(context_.recorded_end(database_->name()))});
+  head.txid = std::max(head.txid, Txid(context_.recorded_end(database_->name())));
+  // Without any object, a later primary may have deleted the database long ago, and would begin again at 1.
+  if (!catalog.empty()) head.txid = std::max(head.txid, appended_);
   std::size_t tried = 0;
   for (auto it = catalog.objects().rbegin(); it != catalog.objects().rend() && !head.point; ++it) {
     auto point = archive_.read_point(*it);

@@ -85,9 +85,12 @@ Result<backup::RestorePoint> NodeBackup::replay_past(const std::string& name, st
   std::optional<Error> first;
   for (std::size_t i = 0; i < uploading.size(); ++i) {
     Result<backup::Replayed> replayed = backup::Replayed();
-    if (store_.find(name) != nullptr)
+    if (const auto database = store_.find(name))
       for (const auto& [one, outcome] : uploading[i]->sync(name, {}, cancelled))
-        if (outcome.has_error()) replayed = outcome.error();
+        // What is not replicated is later than the last logged commit, and does not concern an earlier time.
+        if (outcome.has_error() &&
+            (outcome.error().code != Errc::unsupported || time_ms >= database->timestamp_ms()))
+          replayed = outcome.error();
     const auto inventory = replayed.has_value() ? backup::read_inventory(*stores[i]) : replayed.error();
     if (inventory.has_error()) replayed = inventory.error();
     if (inventory.has_value())

@@ -311,7 +311,10 @@ class RestoreRun {
     has_found_data_ = has_found_data_ || !wanted.entries.empty();
     if (a_.in_place) {
       const auto mount = primary_mount();
-      if (files != 0) TRY(mount);
+      const auto is_directory = [](const auto& entry) {
+        return entry.second.type == storage::EntryType::directory;
+      };
+      if (databases.empty() || !std::ranges::all_of(wanted.entries, is_directory)) TRY(mount);
       TRY(prepare_undo(databases, files != 0));
       if (mount.has_error()) return !tree_.damage;  // an import creates the directories of its database
       directory_ = *mount;
@@ -326,11 +329,15 @@ class RestoreRun {
                                  : a_.force || a_.in_place ? IfPresent::replace
                                                            : IfPresent::fail;
     TRY_ASSIGN(const bool restored, restore_tree(*root_.store, wanted, directory_, if_present));
+    const auto top = wanted.entries.find(name_);
+    const bool source_is_directory =
+        top != wanted.entries.end() && top->second.type == storage::EntryType::directory;
     const bool is_past = time_ms <= system_clock().wall_ms() && !tree_.damage;
     if (restored && (files != 0 || databases.empty()))
       print_line(fmt::format("restored {} in {} as of {}",
                              files != 0 ? fmt::format("{} file(s)", files) : "the directories and links",
-                             directory_, format_utc(is_past ? time_ms : tree_.origin.time_ms)));
+                             source_is_directory ? directory_ + "/" + name_ : directory_,
+                             format_utc(is_past ? time_ms : tree_.origin.time_ms)));
     return restored && !tree_.damage;
   }
 
@@ -395,6 +402,10 @@ class RestoreRun {
   /// requested point comes first, because compaction can remove a recent point during a long download.
   Result<backup::Replayed> download(const backup::Archive& archive, const backup::RestorePoint& selected,
                                     backup::PartialFile& file) const {
+    backup::ReplayOptions exact = options_;
+    exact.target = selected.txid;
+    // A later point could need files that the mount has not got (I18).
+    if (a_.in_place && !directory_.empty()) return replay_with_progress(archive, exact, file);
     auto replayed = replay_with_progress(archive, options_, file);
     if (replayed.has_value() && replayed->point.txid < selected.txid)
       return make_error(Errc::busy,
@@ -402,8 +413,6 @@ class RestoreRun {
     if (replayed.has_error() || replayed->point.txid == selected.txid ||
         backup::is_same_database(replayed->point, selected))
       return replayed;
-    backup::ReplayOptions exact = options_;
-    exact.target = selected.txid;
     file.discard();
     return replay_with_progress(archive, exact, file);
   }

@@ -86,6 +86,16 @@ class Restore(LossCase):
         self.assertEqual(self.restored("app.db", "--timestamp", now()), content)
         self.sluice("backup", "verify", self.url())
 
+    def test_database_that_was_uploaded_again_is_not_left_out_of_earlier_times(self):
+        node = self.backed_up()
+        add_rows(node.path("other.db"))
+        moment = self.write_history(node, 2)[0][0]
+        with as_root():
+            shutil.rmtree(self.directory + "/app.db")
+        self.sync(node)
+        error = self.sluice("restore", "--all", "--timestamp", moment, "-o", self.output(), self.url(), code=1)[1]
+        self.assertIn("or were lost", error)
+
     def test_copy_without_the_hidden_directories_is_named(self):
         node = self.backed_up()
         self.write_history(node, 1)
@@ -228,6 +238,21 @@ class Success(LossCase):
             shutil.rmtree(self.directory + "/.sluice-files/packs")
         self.sync(node)
         self.sluice("backup", "verify", self.url())
+
+    def test_refused_node_leaves_no_record_in_a_backup_without_one(self):
+        owner = self.backed_up()
+        self.write_history(owner, 1)
+        owner.stop()
+        other = self.node("other")
+        write(other.path("f"), b"content")
+        add_rows(other.path("app.db"))
+        other.stop()
+        other.extra += ["--backup", self.url(), *FAST]
+        with as_root():
+            os.remove(self.directory + "/.sluice/heartbeat")  # as in a backup of Litestream
+        other.start()
+        self.sync(other, code=1)
+        self.assertEqual(self.objects(".sluice/heartbeat"), [])
 
     def test_verify_of_an_empty_node_fails(self):
         node = self.backed_up()

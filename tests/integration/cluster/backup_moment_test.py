@@ -4,6 +4,7 @@ import contextlib
 import glob
 import os
 import re
+import shutil
 import time
 
 from backup_case import FAST, add_rows, dump, execute, now
@@ -149,6 +150,18 @@ class FilesBack(FilesBackupCase):
         self.assertEqual((tree(self.primary.mount), dump(database)), changed)
         self.in_place("app/data/moved/large", "--name", "app/again")
         self.assertEqual(tree(self.primary.mount)["app/again"], changed[0]["app/data/moved/large"])
+
+    @as_root()
+    def test_files_that_a_recovery_lacked_return_and_end_the_report(self):
+        packs = self.directory + "/.sluice-files/packs"
+        self.wipe(self.primary)
+        os.rename(packs, self.root + "/packs")
+        self.primary.start()
+        self.assertIn("other", self.problems(self.primary))
+        shutil.copytree(self.root + "/packs", packs, dirs_exist_ok=True)
+        self.in_place("", "--all", "--force")
+        self.assertEqual((tree(self.primary.mount), self.problems(self.primary)), (self.expected, {}))
+        self.sluice("backup", "verify", "--url", self.primary.url)
 
     @as_root()
     def test_file_and_directory_need_no_node(self):
