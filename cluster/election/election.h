@@ -75,8 +75,10 @@ struct ElectionStatus {
   std::uint64_t leases_lost = 0;    ///< epochs ended by an expired or revoked lease
   std::uint64_t handoffs = 0;
   LatencyCounts renewals{};
-  bool last_resort = false;      ///< the latest candidacy was forced, or this node was the only member
-  bool has_all_commits = false;  ///< in the latest candidacy: all had waited for a quorum, and one answered
+  bool last_resort = false;  ///< the latest candidacy was forced, or this node was the only member
+  /// The latest candidacy has found every successful commit: each commit had waited for a quorum, and a
+  /// quorum of members has answered.
+  bool has_all_commits = false;
 };
 
 /// Thread-safe. `leaser` and `role` must outlive the election, which is the only caller of `role`.

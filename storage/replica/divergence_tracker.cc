@@ -71,8 +71,8 @@ Result<void> DivergenceTracker::save_diverged() {
 }
 
 // A lossless election discards only commits that were waiting for their quorum, or had missed it. But a copy
-// over the database succeeds without a quorum. It changes the identity, as otherwise only the reversal of a
-// commit does, which restores an earlier checksum.
+// over the database succeeds without a quorum, so it must count as a loss. A copy changes the identity. So
+// does the reversal of a commit, but that also returns to an earlier checksum.
 bool DivergenceTracker::has_only_unacknowledged_commits(const EpochNumbers& numbers) const {
   const auto lineage = context_.store.epochs().lineage();
   if (!lineage->is_lossless_after(numbers.adopted)) return false;
