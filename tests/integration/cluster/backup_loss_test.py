@@ -245,7 +245,7 @@ class Success(LossCase):
         owner.stop()
         other = self.node("other")
         write(other.path("f"), b"content")
-        add_rows(other.path("app.db"))
+        add_rows(other.path("app.db"), 3)
         other.stop()
         other.extra += ["--backup", self.url(), *FAST]
         with as_root():
