@@ -752,7 +752,7 @@ def remove_directory_and_restore_it(injector):
     for number in range(5):
         subprocess.run(["sh", "-ec", f"""umask 027; echo picture >{number}.png
             sqlite3 -cmd '.timeout 30000' rows.db 'CREATE TABLE IF NOT EXISTS t(number); INSERT INTO t VALUES({number})'
-            sleep 0.2; rm -f {number - 1}.png"""], cwd=folder, check=True, timeout=120)
+            sleep 0.2; rm -f ./{number - 1}.png"""], cwd=folder, check=True, timeout=120)
         if number == 0:
             sync_backup(injector, primary)
         times.append(time.time())
