@@ -16,6 +16,7 @@ constexpr std::size_t kChecksumAt = 12;
 
 constexpr std::uint32_t kVersion = 3;
 constexpr int kSpanBits = 24;
+/// Stands for every span that the header has no room for.
 constexpr std::uint32_t kLongestSpanMs = (1u << kSpanBits) - 1;
 constexpr int kKindShift = 12;
 /// The WAL size holds the identity, and above it the id of the epoch.
@@ -43,6 +44,9 @@ Result<RestorePoint> RestorePoint::from_header(const ltx::Header& header) {
   const auto kind = static_cast<PointKind>(kind_and_mode >> kKindShift);
   if (version_and_span >> kSpanBits != kVersion || kind > PointKind::deletion)
     return make_error(Errc::unsupported, "a later version of Sluice has written it; upgrade this one");
+  // Without its length, the span may reach back to any earlier restore point.
+  const std::uint32_t stored_span_ms = version_and_span & kLongestSpanMs;
+  const std::int64_t span_ms = stored_span_ms == kLongestSpanMs ? header.timestamp_ms : stored_span_ms;
   point.origin = Origin{header.node_id,
                         Epoch(load_be<std::uint32_t>(reserved + kEpochAt)),
                         static_cast<std::uint32_t>(header.wal_size >> kIdentityBits),
@@ -51,7 +55,7 @@ Result<RestorePoint> RestorePoint::from_header(const ltx::Header& header) {
                         {header.wal_salt1, header.wal_salt2, kind_and_mode & 0777u,
                          DatabaseId(static_cast<std::uint32_t>(header.wal_size) & kMaxDatabaseId)},
                         kind,
-                        version_and_span & kLongestSpanMs};
+                        span_ms};
   return point;
 }
 

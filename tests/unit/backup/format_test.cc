@@ -64,6 +64,19 @@ TEST(BackupFormat, HeaderHasTheDocumentedLayout) {
       << "not a change set";
 }
 
+TEST(BackupFormat, SpanThatIsTooLongForTheHeaderCoversAllEarlierTimes) {
+  constexpr std::int64_t kNowMs = 1'800'000'000'000;
+  constexpr std::int64_t kHourMs = 3'600'000;
+  const auto first_change_after_storing = [](std::int64_t span_ms) {
+    Origin origin{1, Epoch(1), 1, Txid(9), Checksum(0x8000000000000044), {}};
+    origin.span_ms = span_ms;
+    const ltx::Header header = RestorePoint{Txid(5), kNowMs, 512, 1, origin}.to_header(Txid(5));
+    return RestorePoint::from_header(header).value().first_change_ms();
+  };
+  EXPECT_EQ(first_change_after_storing(4 * kHourMs), kNowMs - 4 * kHourMs);
+  EXPECT_EQ(first_change_after_storing(5 * kHourMs), 0);
+}
+
 TEST(BackupFormat, DecoderResumesBetweenAnyTwoPages) {
   std::vector<Bytes> pages(3, Bytes(65536));
   std::uint64_t state = 1;
