@@ -314,8 +314,8 @@ bool Follower::goes_back(const std::string& name, const RestorePoint& point) con
   const DatabaseState state = own->state();
   const bool is_other_database = point.origin && point.origin->attributes.identity != state.identity;
   const bool has_same_content = point.origin && point.origin->checksum == state.pos.checksum;
-  return !is_other_database && !has_same_content && point.txid < state.pos.txid &&
-         point.timestamp_ms < state.timestamp_ms;
+  const bool is_older = point.txid < state.pos.txid && point.timestamp_ms < state.timestamp_ms;
+  return is_older && !is_other_database && !has_same_content;
 }
 
 /// The manifest that this node has once `changes` are installed.

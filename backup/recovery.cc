@@ -460,10 +460,12 @@ Result<void> Recovery::download_tree() {
 // continue it too, although that state is not the one that it recovers.
 void Recovery::note_earlier_states(const std::string& name, const Sources& sources) {
   const auto& latest = sources.front().head;
+  if (!latest || !latest->origin) return;
   for (const Source& source : sources) {
     const auto& point = source.head ? source.head : source.last_readable;
-    if (!latest || !latest->origin || !point || !point->origin) continue;
-    if (point->origin->cluster == latest->origin->cluster && point->timestamp_ms < latest->timestamp_ms)
+    const bool is_of_same_cluster =
+        point && point->origin && point->origin->cluster == latest->origin->cluster;
+    if (is_of_same_cluster && point->timestamp_ms < latest->timestamp_ms)
       earlier_states_.emplace(storage::log_key(name), point->origin->checksum);
   }
 }

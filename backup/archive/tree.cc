@@ -126,10 +126,10 @@ Result<bool> read_generation(ObjectStore& store, std::uint64_t generation, std::
   TRY_ASSIGN(auto points, list_points(store, generation));
   points.resize(std::clamp<std::size_t>(points.size(), 1, limit), {point_key(generation, 0)});
   const bool is_replaced = !tree.last_read.key.empty() && std::ranges::count(points, tree.last_read) == 0;
-  if (is_replaced || tree.lacks_later_changes || tree.generation != generation ||
-      tree.origin.time_ms > time_ms || tree.points > points.size() ||
-      std::ranges::count(points, 0u, &ObjectInfo::size) != 0)
-    tree = {generation};
+  const bool has_empty_point = std::ranges::count(points, 0u, &ObjectInfo::size) != 0;
+  const bool is_past_target = tree.origin.time_ms > time_ms || tree.points > points.size();
+  const bool can_continue = tree.generation == generation && !tree.lacks_later_changes && !is_past_target;
+  if (!can_continue || is_replaced || has_empty_point) tree = {generation};
   tree.damage.reset();
   while (tree.points < points.size()) {
     std::vector<Result<Point>> round(std::min<std::size_t>(kPointsPerRound, points.size() - tree.points),

@@ -390,7 +390,8 @@ void Leader::await_moved_members() {
     const std::vector<Member> connected = ctx_.role.adopted_members();
     return std::ranges::any_of(connected, [&](const Member& seen) {
       const bool has_twin = std::ranges::count(connected, seen.id, &Member::id) > 1;
-      return record.find(seen.id) != nullptr && !record.lists(seen.id, seen.url) && !has_twin;
+      const bool has_moved = record.find(seen.id) != nullptr && !record.lists(seen.id, seen.url);
+      return has_moved && !has_twin;
     });
   };
   const MonotonicTime deadline = ctx_.after(kInSyncGrace + 2 * kRecordInterval);

@@ -1,4 +1,4 @@
-"""Whoever can only write the bucket that holds the lease gets no connection from a node (SECURITY.md)."""
+"""An attacker with write access to the bucket that holds the lease gets no connection from a node (SECURITY.md)."""
 
 import select
 import socket
