@@ -117,7 +117,7 @@ def one_round(directory, number):
 def use_files(directory, stop):
     os.mkdir(directory)
     done = 0
-    while not os.path.exists(stop):
+    while done == 0 or not os.path.exists(stop):  # on a slow machine, the mkdir above can wait through all the restarts
         one_round(directory, done % 7)
         done += 1
     check(os.listdir(directory) == [], f"left: {os.listdir(directory)}")
