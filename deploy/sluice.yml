@@ -38,6 +38,7 @@ proxy:                       # sends HTTP writes to the primary; set addr and ta
   max-lag: 10s               # a replica that lags more forwards reads
   position-timeout: 1s       # a read waits this long for the client's last write, then is forwarded
   primary-redirect-timeout: 30s   # a write waits this long for a primary, then gets status 503
+  start-delay: 300ms         # with run-on primary, requests wait this long after the application has begun to listen
   response-timeout: 60s      # until the application begins its response
   read-header-timeout: 10s
   read-timeout: 60s          # longest pause while receiving a body
@@ -84,7 +85,7 @@ backup:
   stop-timeout: 30s          # how long a stopping node tries to upload its last commits
 
 replica:
-  ## The default is forward on a node that can be elected, and otherwise reject.
+  ## The default is forward on a node that can be elected, or wait with `run-on: primary`. Other nodes have reject.
   # writes: reject                   # a write on a replica gets SQLITE_READONLY (reject) or SQLITE_BUSY (wait),
                                      # or commits through the primary (forward; set it on all nodes)
   write-wait: 15s            # with forward, how long a write waits for a handoff, an upgrade or an election
@@ -94,6 +95,9 @@ sync-wait: commit            # response: the proxy's responses wait instead of t
 sync-timeout: 5s             # a commit or response fails if its wait makes no progress for this time
 sync-databases: ""           # per-database overrides: "cache/*=async,payments.db=3"
 
+run-on: all                  # primary: only the primary runs the application, which may then keep state in memory
+stop-timeout: 20s            # with run-on primary, the time from SIGTERM to SIGKILL
+runner-socket: ""            # with run-on primary, replaces exec for an application in another container
 skip-sync: false             # true: start the application before a replica has caught up
 unmount-wait: 5s
 exit-on-error: true           # false: after a failed start, wait for a stop signal

@@ -25,13 +25,17 @@ namespace sluice::net {
 /// A timeout of zero means no limit, except for `primary_timeout` and `position_timeout`.
 struct ProxyOptions {
   HostPort listen;
-  HostPort target;                              ///< the local application
-  std::vector<std::string> passthrough;         ///< paths that always go to `target`; '*' matches any text
-  std::vector<std::string> always_forward;      ///< paths that are writes whatever their method
-  bool fly_replay = false;                      ///< ask Fly's proxy to send writes to the primary
-  Duration max_lag = std::chrono::seconds(10);  ///< a replica that lags more forwards reads
+  HostPort target;                          ///< the local application
+  std::vector<std::string> passthrough;     ///< paths that always go to `target`; '*' matches any text
+  std::vector<std::string> always_forward;  ///< paths that are writes whatever their method
+  /// Only the primary runs the application, so every request is routed and drained like a write.
+  bool runs_on_primary = false;
+  bool fly_replay = false;                              ///< ask Fly's proxy to send writes to the primary
+  Duration max_lag = std::chrono::seconds(10);          ///< a replica that lags more forwards reads
   Duration primary_timeout = std::chrono::seconds(30);  ///< the wait for a primary or an application
   Duration position_timeout = std::chrono::seconds(1);  ///< until a read that waits for a write is forwarded
+  /// With `runs_on_primary`, requests wait for this long after the application has begun to listen.
+  Duration start_delay = std::chrono::milliseconds(300);
   Duration header_timeout = std::chrono::seconds(10);
   Duration read_timeout = std::chrono::seconds(60);      ///< without progress in a body
   Duration write_timeout = std::chrono::seconds(60);     ///< without progress
@@ -122,6 +126,13 @@ class Proxy {
   /// `deadline` passes. Pauses nest.
   virtual void pause_writes(MonotonicTime deadline) = 0;
   virtual void resume_writes() = 0;
+  /// Blocks until the requests that have arrived so far are answered, except WebSockets and event streams, or
+  /// until `deadline`.
+  virtual void finish_requests(MonotonicTime deadline) = 0;
+  /// Call when the application has been started. Connects to it in the background until that succeeds.
+  virtual void probe_application() = 0;
+  /// True if the last attempt to connect to the application, since probe_application(), has succeeded.
+  virtual bool is_application_listening() const = 0;
   virtual ProxyStatus status() const = 0;
   /// Prepares a hot restart, and needs `descriptors`. Leaves new connections to the next process, and stores
   /// the idle ones for it. Blocks until the running requests have finished, except WebSockets and event

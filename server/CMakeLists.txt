@@ -1,7 +1,7 @@
 # The node: configuration, HTTP API, command line, and the roles that connect the other libraries.
 # The simulator replaces the SEPARATE files at link time, or must not link what they need.
-sluice_library(sluice_server OPTIMIZE_LESS SEPARATE config/make_leaser.cc maintenance/client_process.cc supervisor/connection_watch.cc
-               supervisor/supervisor.cc)
+sluice_library(sluice_server OPTIMIZE_LESS SEPARATE application/runner.cc config/make_leaser.cc maintenance/client_process.cc
+               supervisor/connection_watch.cc supervisor/supervisor.cc)
 target_compile_definitions(sluice_server PUBLIC SLUICE_VERSION="${PROJECT_VERSION}")
 target_link_libraries(sluice_server
   PUBLIC sluice_base sluice_net sluice_storage sluice_fuse sluice_replication sluice_cluster sluice_backup

@@ -1,6 +1,5 @@
 #include "server/node.h"
 
-#include <poll.h>
 #include <signal.h>
 #include <sys/eventfd.h>
 #include <unistd.h>
@@ -8,6 +7,7 @@
 #include <atomic>
 #include <future>
 #include <limits>
+#include <thread>
 
 #include "base/log.h"
 #include "cluster/lease/lease.h"
@@ -85,13 +85,12 @@ bool has_member_certificate(const net::Credentials& credentials) {
 
 class NodeImpl final : public Node, private ApiNode, private replication::Membership {
  public:
-  NodeImpl(Config config, std::unique_ptr<SecretStore> secrets, DescriptorStore* descriptors,
-           UniqueFd preparation)
+  NodeImpl(Config config, std::unique_ptr<SecretStore> secrets, DescriptorStore* descriptors, UniqueFd runner)
       : config_(std::move(config)),
         secrets_(std::move(secrets)),
         access_(*secrets_, access_options(config_)),
         descriptors_(descriptors),
-        preparation_(std::move(preparation)),
+        runner_socket_(std::move(runner)),
         is_hot_restart_(fuse::Mount::is_hot_restart(descriptors)) {}
   ~NodeImpl() override {
     const auto stopped = stop();
@@ -128,7 +127,7 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   StatusHistory history() override { return sampler_.history(); }
   net::Credentials credentials() const override { return secrets_->credentials(); }
   Result<void> upgrade() override;
-  bool prepares_application() const override;
+  bool prepares_application() const override { return application_->is_preparing(); }
   const std::string& mountpoint() const override { return config_.mountpoint; }
   storage::Store& store() override { return *store_; }
   EventHub& events() override { return *events_; }
@@ -165,13 +164,15 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   NodeFiles::Sources file_sources();
   NodeStatus basic_status() const;
   bool is_primary() const;
+  void hand_over();
+  void stop_application();
 
   const Config config_;
   SyncSettings sync_{config_.sync};
   const std::unique_ptr<SecretStore> secrets_;
   const AccessControl access_;
   DescriptorStore* const descriptors_;
-  const UniqueFd preparation_;
+  UniqueFd runner_socket_;  // until application_ exists
   const bool is_hot_restart_;
   const MonotonicTime started_ = system_clock().now();
   std::string hostname_;
@@ -203,6 +204,7 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   std::unique_ptr<NodeRoles> roles_;
   std::unique_ptr<EventHub> events_;
   std::unique_ptr<NodeProxy> proxy_;  // if configured
+  std::unique_ptr<NodeApplication> application_;
   std::unique_ptr<Elector> elector_;  // unless the lease is static
   std::unique_ptr<fuse::Mount> mount_;
   Api api_{*this, access_};
@@ -213,6 +215,8 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   StartupPromotion promotion_;
   bool is_copy_ = false;  // the data directory was copied or restored before this start
   bool serves_http_ = false;
+  bool has_started_ = false;
+  std::shared_ptr<void> final_pause_;  // see NodeApplication::pause()
   bool stopped_ = false;
 };
 
@@ -280,8 +284,9 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   parts_->apply_latency = &apply_latency_;
   if (config_.lease.elects()) parts_->membership = this;
   parts_->on_applied = [this](const std::string& database) { notifier_.changed(database); };
+  application_ = std::make_unique<NodeApplication>(config_, std::move(runner_socket_), proxy());
+  parts_->application = application_.get();
   if (proxy_) {
-    parts_->proxy = &proxy_->proxy();
     parts_->on_watermark = [this](Watermark watermark) { proxy_->reached(watermark); };
     parts_->issue_watermark = [this] { return proxy_->issue_watermark(); };
     parts_->on_forwarded_commit = [this](Watermark watermark) { proxy_->note_forwarded_commit(watermark); };
@@ -336,6 +341,8 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   // A request that waits for the quorum locks its directory, so nothing above may wait for such a lock.
   storage::refresh_held(*store_, mount_->access(), held);
   if (primary != nullptr && (!elector_ || remains_primary_)) primary->start_forwarding(mount_->access());
+  application_->start([this] { return elector_ ? elector_->run_period() : roles_->run_period(); });
+  has_started_ = true;
   LOG_INFO("{} {} serves {} from {}, API on port {}", role == Role::primary ? "primary" : "replica",
            hostname_, config_.mountpoint, config_.data_dir, http_->port());
   return {};
@@ -605,11 +612,6 @@ Result<void> NodeImpl::start_replica(const storage::RecoveryPlan& plan,
   return {};
 }
 
-bool NodeImpl::prepares_application() const {
-  pollfd pipe{preparation_.get(), 0, 0};
-  return preparation_ && ::poll(&pipe, 1, 0) <= 0;  // POLLHUP once the supervisor has closed its end
-}
-
 // The main thread handles SIGUSR2.
 Result<void> NodeImpl::upgrade() {
   if (descriptors_ == nullptr)
@@ -648,6 +650,8 @@ NodeStatus NodeImpl::summary() const {
   NodeStatus s = basic_status();
   s.role = role->role();
   if (elector_) s.election = elector_->status();
+  s.application = application_->status();
+  s.runs_on_primary = config_.run_on == RunOn::primary;
   role->add_summary(s);
   return s;
 }
@@ -699,26 +703,50 @@ auto NodeImpl::run_with_heartbeats(Work work) {
 
 bool NodeImpl::prepare_for_application() {
   if (!summary().ready()) return false;
-  if (!config_.promote || !elector_ || !config_.is_candidate() || is_hot_restart_) return true;
-  return elector_->status().state == cluster::ElectionState::leading ||
-         run_with_heartbeats([this] { return promotion_.attempt(*elector_); });
+  const bool wants_promotion = config_.promote && elector_ && config_.is_candidate() && !is_hot_restart_ &&
+                               elector_->status().state != cluster::ElectionState::leading;
+  if (wants_promotion && !run_with_heartbeats([this] { return promotion_.attempt(*elector_); })) return false;
+  application_->allow_start();
+  return true;
+}
+
+void NodeImpl::hand_over() {
+  if (!elector_ || !roles_->is_leading()) return;
+  const Result<void> handed = run_with_heartbeats([this] { return elector_->promote("", false, false); });
+  if (handed.has_error()) LOG_INFO("stopping without a handoff: {}", handed.error().message);
+}
+
+// The requests that this node's proxy holds during the handoff are answered when the next primary's
+// application has started.
+void NodeImpl::stop_application() {
+  constexpr auto kRequestsLimit = std::chrono::seconds(20);
+  const bool was_leading = roles_->is_leading();
+  if (elector_) elector_->withdraw();
+  hand_over();
+  final_pause_ = application_->pause();
+  const std::shared_ptr<ReplicaRole> replica = roles_->replica();
+  if (proxy_ && replica != nullptr && (was_leading || replica->connected()))
+    proxy_->proxy().finish_requests(deadline_in(kRequestsLimit));
+  if (elector_) elector_->announce_stop();
 }
 
 // Without the proxy, the application may still have writes to make while it stops.
 void NodeImpl::drain() {
   if (!proxy_) return;
   const MonotonicTime deadline = deadline_in(net::Proxy::kDrainLimit);
-  if (elector_ && roles_->is_leading()) {
-    const Result<void> handed = run_with_heartbeats([this] { return elector_->promote("", false, false); });
-    if (handed.has_error())
-      LOG_INFO("stopping the application without a handoff: {}", handed.error().message);
-  }
+  hand_over();
   proxy_->proxy().pause_writes(deadline);
 }
 
 void NodeImpl::prepare_upgrade() {
   LOG_INFO("preparing for the upgrade");
+  // The next process would not know of a handoff, and would send requests to an application that is stopping.
+  while (config_.run_on == RunOn::primary && application_->is_paused()) {
+    std::this_thread::sleep_for(std::chrono::milliseconds(50));
+    beat();
+  }
   if (elector_) elector_->announce_restart();
+  application_->sync_with_runner();
   if (proxy_) proxy_->proxy().hand_over(deadline_in(net::Proxy::kDrainLimit));
   // The transactions of the primary's own clients survive a hot restart. Forwarded ones end with the
   // connection.
@@ -730,10 +758,11 @@ void NodeImpl::prepare_upgrade() {
     replica->databases()->record_positions();
 }
 
-// Graceful stop, after the application has exited: stop API requests, close the role's files in the mount,
+// Graceful stop: once the application has exited, stop API requests, close the role's files in the mount,
 // unmount (capture or apply finishes pending work), sync the log and checksums, then release the store.
 Result<void> NodeImpl::stop() {
   if (std::exchange(stopped_, true)) return {};
+  if (has_started_ && config_.run_on == RunOn::primary) stop_application();
   stopping_ = true;
   Result<void> first;
   const auto keep = [&first](Result<void> result) {
@@ -742,6 +771,7 @@ Result<void> NodeImpl::stop() {
   if (elector_) keep(elector_->stop());  // a primary hands off to another node
   secrets_->on_reload([] {});
   if (http_) http_->stop();
+  if (application_) application_->stop();
   if (proxy_) proxy_->stop();
   sampler_.stop();
   scrubber_.stop();
@@ -766,13 +796,13 @@ Result<void> NodeImpl::stop() {
 }  // namespace
 
 Result<std::unique_ptr<Node>> Node::start(const Config& config, DescriptorStore* descriptors,
-                                          const std::function<bool()>& keep_waiting, UniqueFd preparation) {
+                                          const std::function<bool()>& keep_waiting, UniqueFd runner) {
   TRY_ASSIGN(auto secrets, SecretStore::open(config.secrets));
   if (config.is_candidate() && !has_member_certificate(secrets->credentials()))
     return make_error(Errc::invalid_argument,
                       "this node's certificate lacks the role member, so the node cannot be the primary; set "
                       "--primary-url, or use another certificate");
-  auto node = std::make_unique<NodeImpl>(config, std::move(secrets), descriptors, std::move(preparation));
+  auto node = std::make_unique<NodeImpl>(config, std::move(secrets), descriptors, std::move(runner));
   TRY(node->start(keep_waiting));
   return std::unique_ptr<Node>(std::move(node));
 }

@@ -24,11 +24,10 @@ class Node {
   /// A static primary with an empty disk first restores its backup, however long that takes. Meanwhile it
   /// calls `keep_waiting` several times a second, and fails with Errc::cancelled if that returns false.
   ///
-  /// `preparation` is the pipe that kPreparationName describes, if there is one. While it is open, the node
-  /// refuses the handoff that another node requests for `lease.promote`.
+  /// `runner` is the socket that kRunnerSocketName describes, if there is one.
   static Result<std::unique_ptr<Node>> start(const Config& config, DescriptorStore* descriptors = nullptr,
                                              const std::function<bool()>& keep_waiting = {},
-                                             UniqueFd preparation = {});
+                                             UniqueFd runner = {});
   virtual ~Node() = default;
 
   virtual NodeStatus status() const = 0;
@@ -42,19 +41,20 @@ class Node {
   virtual void note_refused_upgrade() = 0;
   /// Loads the certificates and tokens again, and logs the outcome.
   virtual Result<void> reload_secrets() = 0;
-  /// True once the node is ready and, with `lease.promote`, has become the primary or given that up. Call it
-  /// repeatedly from one thread; a call may block during the handoff.
+  /// Lets the application start once the node is ready and, with `lease.promote`, has become the primary or
+  /// given that up. Call it from one thread until it returns true; a call may block during the handoff.
   virtual bool prepare_for_application() = 0;
-  /// Call before the application is told to stop. With the proxy, lets its writes finish, sends it no more,
-  /// and hands the primary role over if possible. Blocks while the last commits are transferred.
+  /// With `run-on: all`, call before the application is told to stop. With the proxy, lets its writes finish,
+  /// sends it no more, and hands the primary role over if possible. Blocks while the last commits are
+  /// transferred.
   virtual void drain() = 0;
   /// Lets the work finish that a hot restart would fail, and begins no more of it. Blocks for several seconds
   /// at most. The process must then end without stop(). Needs hot restart.
   virtual void prepare_upgrade() = 0;
   /// Changes the role as an election would; for tests. Valid while the node runs.
   virtual NodeRoles& role() = 0;
-  /// Stops serving, unmounts, and captures or applies pending changes. Idempotent. Continues after an error
-  /// and returns the first one.
+  /// With `run-on: primary`, first stops the application and hands over. Stops serving, unmounts, and
+  /// captures or applies pending changes. Idempotent. Continues after an error and returns the first one.
   virtual Result<void> stop() = 0;
 };
 

@@ -81,6 +81,7 @@ Result<void> Candidate::campaign() {
   }
   ctx_.status.update([&](ElectionStatus& s) {
     s.has_all_commits = has_all_commits;
+    s.follows_handoff = plan.is_handoff;
     s.last_resort = ctx_.forced() || ctx_.membership.record().members.size() == 1;
   });
   TRY(ctx_.membership.save(ctx_.role));

@@ -70,6 +70,7 @@ class Election::Machine {
       const bool can_lead = status.candidate && status.store_error.empty() && !has_obstacle;
       state.eligibility = can_lead ? Eligibility::candidate : Eligibility::replica;
     }
+    state.can_run_application = ctx_.role.application_health() == ApplicationHealth::good;
     if (status.state != ElectionState::starting) state.held = held_;
     return state;
   }
@@ -290,8 +291,14 @@ class Election::Machine {
       return step_down(ElectionState::waiting);
     }
     if (const std::optional<Member> successor = leader.successor_for_full_disk()) {
+      const std::shared_ptr<void> held = ctx_.options.hold_requests();
       leader.stop_writes_until_logged();
       (void)resign(successor, ElectionState::waiting);  // it logs its error
+      return;
+    }
+    if (const std::optional<Member> successor = leader.successor_for_failed_application()) {
+      const std::shared_ptr<void> held = ctx_.options.hold_requests();
+      (void)resign(successor, ElectionState::waiting);
       return;
     }
     const Result<Leader::NextStep> next = leader.step();

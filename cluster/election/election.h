@@ -35,9 +35,11 @@ struct ElectionOptions {
   /// A member of a synchronous cluster has lost a primary that is silent for this long (decision 0026).
   Duration loss_timeout = std::chrono::milliseconds(1250);
   Duration vouch_term = std::chrono::seconds(10);  ///< the lease time; a renewal is late after half of it
+  /// A new primary's application has this long to start before its failure can cause a handoff.
+  Duration application_grace = std::chrono::seconds(10);
   std::function<void(const Lease* held)> note_lease{};  ///< see LeaseKeeperOptions::note
-  /// Runs once a handoff has a successor, and before writes stop. It may block until the running requests
-  /// have ended. New requests wait until its result is destroyed.
+  /// Runs once a handoff has a successor, and before writes stop. It may block until the running requests,
+  /// and possibly the application, have ended. New requests wait until its result is destroyed.
   std::function<std::shared_ptr<void>()> hold_requests = [] { return nullptr; };
   /// If set, overrides `node_id`: a clone takes a new id while it follows a primary.
   std::function<NodeId()> current_node_id{};
@@ -79,6 +81,7 @@ struct ElectionStatus {
   /// The latest candidacy has found every successful commit: each commit had waited for a quorum, and a
   /// quorum of members has answered.
   bool has_all_commits = false;
+  bool follows_handoff = false;  ///< the latest candidacy had the promise of a primary that was handing over
 };
 
 /// Thread-safe. `leaser` and `role` must outlive the election, which is the only caller of `role`.

@@ -168,7 +168,7 @@ std::optional<MonotonicTime> Follower::schedule_candidacy() {
   return std::nullopt;
 }
 
-// The target of a handoff goes first, then the members that are in sync.
+// The target of a handoff goes first, then the members that are in sync and can run the application.
 Duration Follower::candidacy_delay(const Record& record) {
   Duration delay = ctx_.random_up_to(ctx_.options.jitter);
   if (record.preferred != NodeId(0)) delay += ctx_.options.handoff_timeout;
@@ -177,6 +177,9 @@ Duration Follower::candidacy_delay(const Record& record) {
                                              : self == nullptr || !self->in_sync ||
                                                    !is_same_address(self->url, ctx_.options.self.url);
   if (behind) delay += 4 * ctx_.options.jitter;
+  const ApplicationHealth health = ctx_.role.application_health();
+  if (health == ApplicationHealth::unproven) delay += 2 * ctx_.options.jitter;
+  if (health == ApplicationHealth::failed) delay += ctx_.options.handoff_timeout;
   if (ctx_.may_be_unreachable) delay += ctx_.options.cut_off_timeout;
   return delay;
 }

@@ -329,7 +329,8 @@ Result<std::vector<Member>> Leader::find_up_to_date(const std::string& node,
   return node.empty() ? make_error(Errc::not_found, "no other member is up to date") : obstacle;
 }
 
-// Returns those of find_up_to_date() that can take over at once. Never empty. A member's connection to this
+// Returns those of find_up_to_date() that can take over at once, and of these the ones that can run the
+// application, if any can. Never empty. A member's connection to this
 // node does not show that the others can connect to the member: a DNS cache can hide its new address.
 Result<std::vector<Member>> Leader::find_successors(const std::string& node,
                                                     std::vector<Member> connected) const {
@@ -353,6 +354,11 @@ Result<std::vector<Member>> Leader::find_successors(const std::string& node,
     if (checked.has_value()) successors.push_back(member);
   }
   if (successors.empty()) return checked.error();
+  const auto cannot_run_application = [&states](const Member& member) {
+    return !std::ranges::find(states, member.id, &PeerState::id)->can_run_application;
+  };
+  if (!std::ranges::all_of(successors, cannot_run_application))
+    std::erase_if(successors, cannot_run_application);
   return successors;
 }
 
@@ -364,6 +370,23 @@ std::optional<Member> Leader::successor_for_full_disk() {
   for (const Member& member : ctx_.role.adopted_members()) {
     if (auto next = choose_successor(to_hex(member.id.value())); next.has_value()) {
       LOG_ERROR("{}; another member takes over", disk.problem);
+      return std::move(*next);
+    }
+  }
+  return std::nullopt;
+}
+
+// A member reports a failed application until the application runs there again, so the lease cannot circle.
+std::optional<Member> Leader::successor_for_failed_application() {
+  const bool is_due = ctx_.now() >= std::max(record_due_, began_ + ctx_.options.application_grace);
+  if (!is_due || ctx_.role.application_health() != ApplicationHealth::failed ||
+      ctx_.status.is_store_failing())
+    return std::nullopt;
+  for (const PeerState& state :
+       ctx_.ask_states(ctx_.role.adopted_members(), ctx_.after(ctx_.options.ask_timeout))) {
+    if (!state.can_run_application || state.eligibility != Eligibility::candidate) continue;
+    if (auto next = choose_successor(to_hex(state.id.value())); next.has_value()) {
+      LOG_ERROR("the application stays down on this node; another member takes over");
       return std::move(*next);
     }
   }

@@ -26,6 +26,8 @@ class Leader {
   /// Returns a member that can take over without a loss, if this node's disk is full and some commits are
   /// asynchronous. A failover would lose those that wait in a WAL for space in the log.
   std::optional<Member> successor_for_full_disk();
+  /// If the application has failed on this node, chooses a member that can run it, and records the choice.
+  std::optional<Member> successor_for_failed_application();
   /// Call before send_last_commits() on a full disk. Waits for space for as long as this node has the lease.
   void stop_writes_until_logged();
   /// Chooses the successor for Election::hand_over(), and records it. Returns nullopt if `node` is empty and
@@ -72,6 +74,7 @@ class Leader {
 
   ElectionContext& ctx_;
   Epoch epoch_;
+  const MonotonicTime began_ = ctx_.now();
   bool record_loaded_;  ///< false at first after a hot restart
   bool superseded_ = false;
   MonotonicTime record_due_{};

@@ -70,19 +70,28 @@ enum class Eligibility {
   candidate,
 };
 
+/// Whether a node could serve its application's clients as the primary. It only affects which member is
+/// preferred, so a cluster whose application is broken everywhere still has a primary.
+enum class ApplicationHealth {
+  good,      ///< it runs or can be started; also if the node knows of no application
+  unproven,  ///< it is starting
+  failed,    ///< it stays down, or did when this node last ran it
+};
+
 /// A node's part in the election, as it reports it to the other members.
 struct PeerState {
   NodeId id;
   Eligibility eligibility = Eligibility::none;
-  std::optional<Epoch> held{};   ///< the epoch of its lease, or 0; nullopt while it starts
-  Epoch lost{};                  ///< the epoch of the primary that it has lost, or 0 (decision 0026)
-  Duration uptime{};             ///< of its process
-  bool started_removed = false;  ///< its process began after `sluice forget` had removed it
+  std::optional<Epoch> held{};      ///< the epoch of its lease, or 0; nullopt while it starts
+  Epoch lost{};                     ///< the epoch of the primary that it has lost, or 0 (decision 0026)
+  Duration uptime{};                ///< of its process
+  bool started_removed = false;     ///< its process began after `sluice forget` had removed it
+  bool can_run_application = true;  ///< ApplicationHealth::good
 };
 
 /// Only the election thread calls these methods, with exceptions that may come from any thread at any time:
 /// stop_writes(), newest_epoch(), lineage(), rules(), obstacle_to_leading(), disk_health(),
-/// reads_from_primary() and the ask_ methods.
+/// application_health(), reads_from_primary() and the ask_ methods.
 class NodeRole {
  public:
   virtual ~NodeRole() = default;
@@ -110,6 +119,8 @@ class NodeRole {
   virtual std::string obstacle_to_leading() const { return {}; }
   /// Does no I/O.
   virtual DiskHealth disk_health() const { return {}; }
+  /// Does no I/O.
+  virtual ApplicationHealth application_health() const { return ApplicationHealth::good; }
   /// True if a database waits for disk space, although the disk may have some. Does no I/O. Any thread.
   virtual bool waits_for_space() const { return false; }
   /// Calls Election::peer_state() on `member` over the network. Does not use this node's disk.

@@ -82,6 +82,7 @@ paths:
       parameters:
         - {name: node, in: query, schema: *string, description: "Host name, URL or id; by default this node"}
         - {name: force, in: query, schema: *boolean, description: Leads without enough members. This can lose commits}
+        - {name: other, in: query, schema: *boolean, description: A primary hands over to the best other member}
         - {name: at-start, in: query, schema: *boolean, description: Fails with 409 until the node has begun its last exec command}
       responses: &ok {"200": {$ref: "#/components/responses/Ok"}, default: *error}
   /v1/forget:
@@ -421,6 +422,10 @@ components:
           type: object
           properties: {waiting: *integer, local: *integer, forwarded: *integer, replayed: *integer, rejected: *integer, failed: *integer,
                        application_failure: *string}
+        application:
+          type: object
+          required: [state]
+          properties: {state: {enum: [standby, starting, running, failing]}, cause: *string, exit_status: *integer, last_output: *string}
         primary:
           type: object
           properties:
@@ -498,6 +503,7 @@ components:
               is_primary: *boolean
               is_member: *boolean
               is_follower: *boolean
+              run_on: {enum: [primary, all, ""]}
               upstream_id: *string
               version: *string
               epoch: *integer

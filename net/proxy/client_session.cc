@@ -32,7 +32,9 @@ asio::awaitable<UniqueFd> ClientSession::run(bool is_new) {
       next = co_await send_reply(std::move(reply), false);
     } else if (*has_request) {
       ++counts_.active;
+      request_began_ = monotonic_now();
       next = co_await serve_request();
+      request_began_ = MonotonicTime::max();
       --counts_.active;
     } else {
       // The forwarding proxy may already have sent a write, and reads this refusal as its response. That

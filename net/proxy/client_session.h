@@ -36,6 +36,10 @@ class ClientSession {
   bool is_tunnel() const { return source_.is_tunnel; }
   /// False if the session has sent its last response, or relays one that need never end.
   bool delays_restart() const { return !is_closing_ && (exchange_ == nullptr || !exchange_->is_endless()); }
+  /// True while the session serves a request that had arrived by `time`, and whose response will end.
+  bool serves_request_begun_by(MonotonicTime time) const {
+    return request_began_ <= time && delays_restart();
+  }
 
  private:
   enum class Next { request, close };
@@ -56,6 +60,7 @@ class ClientSession {
   const asio::ip::address address_;
   const RequestSource source_;
   ConnectionTable::Slot slot_;
+  MonotonicTime request_began_ = MonotonicTime::max();  ///< while one is served
   bool awaits_head_ = false;
   bool is_closing_ = false;
   const Exchange* exchange_ = nullptr;  ///< while one runs

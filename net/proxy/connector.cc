@@ -8,6 +8,7 @@ namespace sluice::net {
 namespace {
 
 constexpr auto kConnectTimeout = std::chrono::seconds(3);
+constexpr auto kProbeInterval = std::chrono::milliseconds(250);
 
 }  // namespace
 
@@ -34,7 +35,10 @@ asio::awaitable<Result<BackendConnection>> Connector::to_application() {
     if (backend.connection->timed_out()) failure = asio::error::timed_out;
     if (failure) continue;
     target_addresses_.assign(1, address);
-    if (std::exchange(is_refusing_, false)) set_application_failure({});
+    if (is_refusing_.exchange(false)) {
+      listening_since_ = monotonic_now();
+      set_application_failure({});
+    }
     co_return backend;
   }
   target_addresses_.clear();
@@ -42,7 +46,7 @@ asio::awaitable<Result<BackendConnection>> Connector::to_application() {
   const std::string cause =
       "cannot connect to the application at " + target_.to_string() + ": " + failure.message();
   set_application_failure(cause);
-  probe_timer_.start(std::chrono::seconds(1), [this] { spawn(loop_.context(), probe_application()); });
+  probe_timer_.start(kProbeInterval, [this] { spawn(loop_.context(), probe_application()); });
   co_return make_error(Errc::unavailable, cause + "; start it, or correct --proxy-target");
 }
 
@@ -50,6 +54,11 @@ asio::awaitable<Result<BackendConnection>> Connector::to_application() {
 // after the application's return, so the proxy tries to connect until it succeeds.
 asio::awaitable<void> Connector::probe_application() {
   if (is_refusing_) (void)co_await to_application();
+}
+
+void Connector::begin_probing() {
+  is_refusing_ = true;
+  spawn(loop_.context(), probe_application());
 }
 
 void Connector::set_application_failure(std::string cause) {

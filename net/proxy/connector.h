@@ -1,5 +1,6 @@
 #pragma once
 
+#include <atomic>
 #include <deque>
 
 #include "base/async.h"
@@ -20,7 +21,7 @@ struct BackendConnection {
 inline constexpr auto kTunnelIdle = std::chrono::seconds(30);
 
 /// Opens the connections to the application and the tunnels to the upstream node. A failure means that
-/// nothing was sent. Loop thread only, except application_failure().
+/// nothing was sent. Loop thread only, unless a method says otherwise.
 ///
 /// A connection to the application carries a single request. An application may send bytes after its response
 /// at any time, or take an unread body for another request, and on a shared connection the next client would
@@ -35,6 +36,12 @@ class Connector {
   void give_back(BackendConnection tunnel);
   void close_idle_tunnels() { idle_.clear(); }
 
+  /// See Proxy::probe_application().
+  void begin_probing();
+  /// Thread-safe.
+  bool is_application_listening() const { return !is_refusing_; }
+  /// When is_application_listening() last became true.
+  MonotonicTime listening_since() const { return listening_since_; }
   /// Records why the application gave no response to a request, or an empty string after a response.
   void set_application_failure(std::string cause) EXCLUDES(mutex_);
   /// See ProxyStatus::application_failure. Thread-safe.
@@ -53,10 +60,11 @@ class Connector {
   EventLoop& loop_;
   const HostPort target_;
   std::vector<tcp::endpoint> target_addresses_;  ///< resolved again after a failure
+  MonotonicTime listening_since_ = kLongAgo;
   Timer probe_timer_{loop_};
-  bool is_refusing_ = false;     ///< the last attempt to connect to the application failed
-  std::string tunnel_url_;       ///< of the tunnels in idle_
-  std::deque<IdleTunnel> idle_;  ///< oldest first
+  std::atomic<bool> is_refusing_{false};  ///< the last attempt to connect to the application failed
+  std::string tunnel_url_;                ///< of the tunnels in idle_
+  std::deque<IdleTunnel> idle_;           ///< oldest first
   Timer idle_timer_{loop_};
   mutable Mutex mutex_;
   std::string application_failure_ GUARDED_BY(mutex_);

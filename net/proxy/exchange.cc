@@ -170,7 +170,8 @@ std::optional<Watermark> Exchange::end_write() {
   const auto before = destination_.ended_writes;
   if (destination_.issues_position || (before && *before != context_.node.ended_writes()))
     position = context_.node.issue_watermark();
-  destination_.ticket.reset();
+  // A handoff that stops the application would cut the rest of the response off.
+  if (!options_.runs_on_primary || is_endless_) destination_.ticket.reset();
   return position;
 }
 

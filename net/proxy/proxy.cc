@@ -102,6 +102,20 @@ class ProxyImpl final : public Proxy {
     node_changed();
   }
 
+  void finish_requests(MonotonicTime deadline) override {
+    const MonotonicTime now = monotonic_now();
+    const auto is_awaited = [now](const ClientSession* session) {
+      return session->serves_request_begun_by(now);
+    };
+    poll_until(deadline, [&] { return !has_session(is_awaited); });
+  }
+
+  void probe_application() override {
+    loop_.run([this] { connector_.begin_probing(); });
+  }
+
+  bool is_application_listening() const override { return connector_.is_application_listening(); }
+
   ProxyStatus status() const override {
     return {{{"local", counts_.local},
              {"forwarded", counts_.forwarded},
@@ -175,7 +189,7 @@ class ProxyImpl final : public Proxy {
   }
 
   /// Also true while a session is starting.
-  bool has_session(bool (ClientSession::*matches)() const) {
+  bool has_session(const std::function<bool(const ClientSession*)>& matches) {
     bool found = false;
     loop_.run([&] { found = starting_sessions_ != 0 || std::ranges::any_of(sessions_, matches); });
     return found;

@@ -17,7 +17,13 @@ struct RequestSource {
 };
 
 struct ProxyRequest {
-  enum class Kind { read, write, passthrough, health };
+  enum class Kind {
+    read,
+    write,
+    passthrough,
+    health,
+    probe,  ///< a liveness probe of an application that runs only on the primary
+  };
 
   /// `head` must outlive the request.
   ProxyRequest(const MessageHead& head, const RequestSource& source, const ProxyOptions& options);

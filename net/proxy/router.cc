@@ -36,6 +36,8 @@ asio::awaitable<Router::Route> Router::route(const ProxyRequest& request, Socket
                                              MonotonicTime arrived) {
   using Kind = ProxyRequest::Kind;
   if (request.kind == Kind::health) co_return co_await health();
+  if (request.kind == Kind::probe) co_return co_await route_probe();
+  const bool is_for_primary = request.kind == Kind::write || options_.runs_on_primary;
   std::string forward_error;
   bool application_failed = false;
   bool was_forward_last = false;  // a read that fails in both places tries them in turn
@@ -44,8 +46,9 @@ asio::awaitable<Router::Route> Router::route(const ProxyRequest& request, Socket
     if (refuses_tunnels() && request.source.is_tunnel) co_return tunnel_refusal();
     Destination destination;
     Choice choice = Choice::local;
-    if (request.kind == Kind::write) choice = choose_for_write(request, destination.ticket);
-    if (request.kind == Kind::read)
+    if (is_for_primary)
+      choice = choose_for_write(request, destination.ticket);
+    else if (request.kind == Kind::read)
       choice = choose_for_read(request, arrived, application_failed, was_forward_last);
     was_forward_last = choice == Choice::forward;
 
@@ -65,11 +68,14 @@ asio::awaitable<Router::Route> Router::route(const ProxyRequest& request, Socket
       auto connected = co_await connector_.to_application();
       if (connected.has_value()) {
         destination.backend = std::move(*connected);
+        if (options_.runs_on_primary) co_await await_start_delay();
         co_return destination;
       }
-      if (failures_.admits(connected.error().message)) LOG_WARN("proxy: {}", connected.error().message);
-      if (monotonic_now() - arrived >= options_.primary_timeout && application_failed)
-        co_return ProxyReply{502, kNoApplication};
+      // An application that moves with the primary is expected to be absent for a while.
+      const bool is_overdue = monotonic_now() - arrived >= options_.primary_timeout && application_failed;
+      if ((is_overdue || !options_.runs_on_primary) && failures_.admits(connected.error().message))
+        LOG_WARN("proxy: {}", connected.error().message);
+      if (is_overdue) co_return ProxyReply{502, kNoApplication};
       if (!std::exchange(application_failed, true) && request.kind == Kind::read) continue;
       destination.ticket.reset();
     } else if (choice == Choice::forward) {
@@ -86,8 +92,7 @@ asio::awaitable<Router::Route> Router::route(const ProxyRequest& request, Socket
 
     if (stopping_)
       co_return request.source.is_tunnel ? tunnel_refusal() : unavailable("this node is stopping");
-    const bool needs_primary =
-        choice != Choice::local && (request.kind == Kind::write || needs_newer_data(request));
+    const bool needs_primary = choice != Choice::local && (is_for_primary || needs_newer_data(request));
     if (needs_primary && monotonic_now() - arrived >= longest_wait(request))
       co_return unavailable(forward_error.empty() ? "the cluster has no primary" : forward_error);
     // Timeouts, and servers that start to listen, cause no wake().
@@ -97,6 +102,15 @@ asio::awaitable<Router::Route> Router::route(const ProxyRequest& request, Socket
     if (client.has_peer_closed())
       co_return ProxyReply{400, "the client closed the connection, and the request was not executed"};
   }
+}
+
+// Some applications, such as Node-RED, listen a moment before they have their routes. Every request that was
+// held during a handoff would arrive in that moment, and get 404.
+asio::awaitable<void> Router::await_start_delay() {
+  const MonotonicTime ready_at = connector_.listening_since() + options_.start_delay;
+  if (monotonic_now() >= ready_at) co_return;
+  asio::steady_timer delay(woken_.get_executor(), ready_at);
+  co_await delay.async_wait(kUseTuple);
 }
 
 // A read is forwarded only after the position timeout, so it must be able to wait for that long.
@@ -157,7 +171,21 @@ const ProxyNode::Upstream& Router::upstream() {
   return upstream_;
 }
 
+// The kubelet restarts a container whose probe fails. That would not help a standby, or an application that
+// is still starting.
+asio::awaitable<Router::Route> Router::route_probe() {
+  ProxyReply ok{200, "OK"};
+  if (!node_.is_leading()) co_return ok;
+  Destination destination;
+  destination.generation = node_.generation();
+  Result<BackendConnection> connected = co_await connector_.to_application();
+  if (connected.has_error()) co_return ok;
+  destination.backend = std::move(*connected);
+  co_return destination;
+}
+
 asio::awaitable<ProxyReply> Router::health() {
+  if (options_.runs_on_primary && !node_.is_leading()) co_return replication_health();
   Result<BackendConnection> connected = co_await connector_.to_application();
   if (connected.has_error()) co_return ProxyReply{503, kNoApplication};
   co_return replication_health();

@@ -57,6 +57,8 @@ class Router {
   bool needs_newer_data(const ProxyRequest& request) const;
   bool lags();
   const ProxyNode::Upstream& upstream();
+  asio::awaitable<void> await_start_delay();
+  asio::awaitable<Route> route_probe();
   asio::awaitable<ProxyReply> health();
   ProxyReply replication_health();
   ProxyReply unavailable(const std::string& cause);

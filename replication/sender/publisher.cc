@@ -67,6 +67,7 @@ class PublisherImpl final : public Publisher, public ReplicaSession::Owner {
   void accept(std::unique_ptr<net::Stream> stream, std::string peer, ReplicaRights rights) override;
   void publish_watermark(Watermark watermark) override EXCLUDES(mutex_);
   std::vector<ReplicaStatus> replicas() const override EXCLUDES(mutex_);
+  std::map<NodeId, MonotonicTime> last_heard() const override EXCLUDES(mutex_);
   std::vector<Backlog> backlogs() override EXCLUDES(mutex_);
   void database_added(const std::string& name) override EXCLUDES(mutex_);
   void manifest_changed() override EXCLUDES(mutex_);
@@ -380,6 +381,12 @@ std::vector<ReplicaStatus> PublisherImpl::replicas() const {
   for (const auto& session : current_sessions())
     if (auto status = session->status()) all.push_back(std::move(*status));
   return all;
+}
+
+std::map<NodeId, MonotonicTime> PublisherImpl::last_heard() const {
+  std::map<NodeId, MonotonicTime> times;
+  for (const auto& session : current_sessions()) session->add_last_heard(times);
+  return times;
 }
 
 // Gives every replica a moment to receive the last commits, so that it need not wait for its next primary.

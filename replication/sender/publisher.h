@@ -3,6 +3,7 @@
 #pragma once
 
 #include <cstdint>
+#include <map>
 #include <memory>
 #include <optional>
 #include <string>
@@ -91,6 +92,9 @@ class Publisher : public storage::DatabaseObserver {
   /// `watermark`. Does not block.
   virtual void publish_watermark(Watermark watermark) = 0;
   virtual std::vector<ReplicaStatus> replicas() const = 0;
+  /// When each connected replica last sent something. Lags by up to one heartbeat.
+  /// Unlike replicas(), it does not visit the databases.
+  virtual std::map<NodeId, MonotonicTime> last_heard() const = 0;
   /// The backlogs of the members that are connected, or have been. Visits every database. Not during or after
   /// stop().
   virtual std::vector<Backlog> backlogs() = 0;

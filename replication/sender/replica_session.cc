@@ -601,6 +601,7 @@ void ReplicaSession::handle_heartbeat(const Heartbeat& heartbeat) {
   std::vector<std::string> names;
   {
     MutexLock lock(status_mutex_);
+    heard_at_ = connection_->last_heard();
     status_.promised = heartbeat.promised;
     status_.confirmed = confirmed;
     status_.manifest_held = sender_->manifest_held();
@@ -702,6 +703,12 @@ void ReplicaSession::heartbeat() {
   }
   status_.bytes_sent = connection_->bytes_sent();
   status_.bytes_received = connection_->bytes_received();
+  heard_at_ = connection_->last_heard();
+}
+
+void ReplicaSession::add_last_heard(std::map<NodeId, MonotonicTime>& times) const {
+  MutexLock lock(status_mutex_);
+  if (greeted_) times[status_.node_id] = std::max(times[status_.node_id], heard_at_);
 }
 
 void ReplicaSession::on_broken(const Error& error) {

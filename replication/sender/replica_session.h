@@ -61,6 +61,8 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   bool is_clone_of(const ReplicaSession& other) const;
   /// Thread-safe. nullopt before the handshake is done.
   std::optional<ReplicaStatus> status() const EXCLUDES(status_mutex_);
+  /// Thread-safe. See Publisher::last_heard().
+  void add_last_heard(std::map<NodeId, MonotonicTime>& times) const EXCLUDES(status_mutex_);
 
  private:
   /// A session passes through these in order, and may skip some.
@@ -150,6 +152,7 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
 
   mutable Mutex status_mutex_;
   ReplicaStatus status_ GUARDED_BY(status_mutex_);
+  MonotonicTime heard_at_ GUARDED_BY(status_mutex_) = kLongAgo;
   bool greeted_ GUARDED_BY(status_mutex_) = false;
   std::map<std::string, ReplicaDatabaseStatus> databases_ GUARDED_BY(status_mutex_);
 };

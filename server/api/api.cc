@@ -182,6 +182,7 @@ const Api::Endpoint* Api::find_endpoint(const net::ServerRequest& request) {
       {"GET", "/v1/election", {member, true}, with_role, probe, &Api::election},
       {"POST", "/v1/reach", {member, true}, with_role, remote, &Api::reach},
       {"POST", "/v1/vouch", {member, true}, with_role, control, &Api::vouch},
+      {"POST", "/v1/leave", {member, true}, with_role, control, &Api::leave},
       {"POST", "/v1/promote", {member}, with_role, control, &Api::promote},  // replicas pass it on
       {"POST", "/v1/forget", {member}, with_role, control, &Api::forget},    // likewise
       {"POST", "/v1/sync-mode", {member}, with_role, control, &Api::sync_mode},
@@ -452,11 +453,22 @@ Api::Response Api::promote(const Call& call) {
   if (flag(call.request, "at-start") && node_.prepares_application())
     return make_error(Errc::in_use, node_.summary().hostname +
                                         " has not finished the commands that precede its application");
+  if (flag(call.request, "other")) {
+    TRY(node_.election()->hand_over_to_other());
+    return ok_response();
+  }
   std::string node = call.request.parameter("node");
   const bool force = flag(call.request, "force");
   // To a primary's election, an empty name means any other member.
   if (node.empty() && !force) node = to_hex(node_.summary().node_id.value());
   TRY(node_.election()->promote(node, force, flag(call.request, "passed-on")));
+  return ok_response();
+}
+
+Api::Response Api::leave(const Call& call) {
+  const auto member = parse_hex(call.request.parameter("node"));
+  if (!member) return make_error(Errc::invalid_argument, "expected parameter node=ID");
+  if (node_.election() != nullptr) node_.election()->release_member(NodeId(*member));
   return ok_response();
 }
 

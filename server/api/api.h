@@ -62,6 +62,8 @@ class ApiElection {
   /// starts another test in the background. Does not block.
   virtual Result<void> was_reached() = 0;
   virtual Result<void> promote(const std::string& node, bool force, bool passed_on) = 0;
+  virtual Result<void> hand_over_to_other() = 0;
+  virtual void release_member(NodeId member) = 0;
   virtual Result<void> forget(const std::string& node, bool passed_on) = 0;
   virtual Result<void> change_sync_mode(storage::SyncMode mode, bool passed_on) = 0;
   virtual Result<void> prepare_sync_mode(storage::SyncMode mode) = 0;
@@ -143,6 +145,7 @@ class Api final : public net::HttpHandler {
   Response reach(const Call& call);
   Response vouch(const Call& call);
   Response promote(const Call& call);
+  Response leave(const Call& call);
   Response forget(const Call& call);
   Response sync_mode(const Call& call);
   Response follow(const Call& call);

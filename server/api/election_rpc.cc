@@ -183,6 +183,7 @@ std::string peer_state_json(const cluster::PeerState& state) {
                       {"lost", state.lost.value()},
                       {"uptime_ms", state.uptime / std::chrono::milliseconds(1)}};
   if (state.started_removed) object["started_removed"] = true;
+  if (!state.can_run_application) object["can_run_application"] = false;
   return json::serialize(object) + "\n";
 }
 
@@ -203,6 +204,8 @@ Result<cluster::PeerState> ask_state(const cluster::Member& member, const net::C
         std::min(value.at("uptime_ms").to_number<std::uint64_t>(), kLongestUptimeMs));
     if (const json::value* removed = value.as_object().if_contains("started_removed"))
       state.started_removed = removed->as_bool();
+    if (const json::value* can_run = value.as_object().if_contains("can_run_application"))
+      state.can_run_application = can_run->as_bool();
     return state;
   } catch (const std::exception& e) {
     return make_error(Errc::protocol, member.url + " reports an invalid state: " + e.what());

@@ -12,6 +12,7 @@
 #include <thread>
 
 #include "net/url/url.h"
+#include "server/application/runner.h"
 #include "server/cli/client_support.h"
 #include "server/forwarding/halt_api.h"
 #include "server/process/app_runner.h"
@@ -27,6 +28,7 @@ constexpr auto kStatusPoll = std::chrono::milliseconds(20);
 struct PromoteArguments : NodeArguments {
   std::string node;
   bool force = false;
+  bool other = false;
 };
 struct AdoptArguments : NodeArguments {
   std::string name;
@@ -40,6 +42,7 @@ struct SyncModeArguments : NodeArguments {
 };
 struct RunArguments : NodeArguments {
   std::string halt;
+  std::string socket;
   bool if_candidate = false;
   bool promote = false;
 };
@@ -147,6 +150,11 @@ Result<void> become_primary(ApiClient& client, Promotion kind) {
 
 Result<void> promote(const PromoteArguments& a) {
   TRY_ASSIGN(ApiClient client, make_client(a));
+  if (a.other) {
+    TRY(expect_ok(client.post("/v1/promote?other=1")));
+    std::printf("this node is not the primary now\n");
+    return {};
+  }
   if (!a.node.empty()) {
     TRY(expect_ok(
         client.post("/v1/promote?node=" + net::percent_encode(a.node) + (a.force ? "&force=1" : ""))));
@@ -241,6 +249,7 @@ Result<int> run_halted(ApiClient& client, const RunArguments& a, std::string_vie
 Result<int> run(RunArguments a, const std::vector<std::string>& application) {
   if (application.empty())
     return make_error(Errc::invalid_argument, "no program: sluice run [options] -- PROGRAM ARGUMENTS…");
+  if (!a.socket.empty()) return run_for_socket(a.socket, application);
   TRY_ASSIGN(ApiClient client, make_client(a));
   if (a.if_candidate) {
     TRY_ASSIGN(const json::object status, get_status(client));
@@ -285,6 +294,10 @@ void add_cluster_commands(CLI::App& app, const std::vector<std::string>& applica
       "--force", promotion->force,
       "if there is no primary and the node is out of date, promote it with the data of the reachable nodes; "
       "other nodes move any newer transactions to lost+found when they return");
+  command
+      ->add_flag("--other", promotion->other,
+                 "if this node is the primary, hand over to the best other member")
+      ->excludes("NODE", "--force");
   on_selected(command, promotion, selected, promote);
 
   command = app.add_subcommand("follow", "Make this replica follow a primary that lacks its transactions");
@@ -332,6 +345,12 @@ void add_cluster_commands(CLI::App& app, const std::vector<std::string>& applica
                    "--replica-writes forward")
       ->type_name("DATABASE")
       ->excludes(promote_first);
+  command
+      ->add_option("--socket", arguments->socket,
+                   "start and stop PROGRAM for a node in another container, which has --run-on primary and "
+                   "--set runner-socket=PATH")
+      ->type_name("PATH")
+      ->excludes("--if-candidate", "--promote", "--halt");
   on_selected(command, arguments, selected,
               [application](const RunArguments& a) { return run(a, application); });
 }

@@ -36,7 +36,7 @@ constexpr std::string_view kExamples[] = {
     "sluice mount --data /var/lib/sluice --owner 1000:1000 --backup s3://BUCKET/PREFIX /srv/databases",
     "sluice mount --data /tmp/b-data --listen 127.0.0.1:20203 --primary-url http://127.0.0.1 /tmp/b",
     "sluice mount --config /etc/sluice/sluice.yml -- my-app serve",
-    "sluice init my-cluster node1 node2 node3 --owner 1000:1000 --backup s3://BUCKET/PREFIX",
+    "sluice init my-cluster node1 node2 node3 --owner 1000:1000 --backup s3://BUCKET/PREFIX -- my-app",
     "sluice doctor --config /etc/sluice/sluice.yml",
     "sluice status --watch",
     "sluice upgrade",
@@ -69,7 +69,7 @@ constexpr std::string_view kExamples[] = {
     "sluice log extract app.db 42 42.ltx"};
 constexpr std::string_view kRootExamples =
     "  sluice mount --data /var/lib/sluice --backup s3://BUCKET/PREFIX /srv/databases\n"
-    "  sluice init my-cluster node1 node2 node3 --owner 1000:1000 --backup s3://BUCKET/PREFIX\n"
+    "  sluice init my-cluster node1 node2 node3 --owner 1000:1000 --backup s3://BUCKET/PREFIX -- my-app\n"
     "  sluice status\n";
 
 /// Such as "sluice backup list".
@@ -237,6 +237,8 @@ void report_usage_error(const CLI::App& root, const std::string& message) {
     return;
   }
   print_error(usage_error(*command, message));
+  if (command->get_name() == "init" && !command->remaining().empty())
+    std::fputs("If that belongs to the application, put `--` before the application's command.\n", stderr);
   fmt::print(stderr, "Run '{} --help'.\n", full_name(*command));
 }
 

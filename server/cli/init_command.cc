@@ -1,6 +1,7 @@
 // `sluice init`: writes the configuration, the certificates and the backup key of a cluster (decision 0040).
 #include <fmt/format.h>
 #include <sys/stat.h>
+#include <unistd.h>
 
 #include <CLI/CLI.hpp>
 #include <boost/algorithm/string.hpp>
@@ -24,6 +25,8 @@ struct InitArguments {
   std::string backup;
   std::string owner;
   std::string proxy_target;
+  std::string run_on = "primary";
+  std::vector<std::string> environment;
   std::vector<std::string> application;
   bool force = false;
   const CLI::App* command = nullptr;
@@ -40,12 +43,25 @@ std::string yaml_scalar(const std::string& text) {
   return boost::replace_all_copy(boost::json::serialize(boost::json::string(text)), "$", "\\x24");
 }
 
-/// The reverse of split_command().
-std::string join_command(std::vector<std::string> words) {
-  for (std::string& word : words)
-    if (word.empty() || word.find_first_of(" \t\r\n'\"\\") != std::string::npos)
-      word = "'" + boost::replace_all_copy(word, "'", "'\\''") + "'";
-  return boost::join(words, " ");
+/// Returns the command that starts the application as its owner, with only that user's login variables and
+/// --env.
+Result<std::string> application_command(const InitArguments& a, const Owner& owner) {
+  std::vector<std::string> words = a.environment;
+  for (std::string& setting : words) {
+    const std::string name = setting.substr(0, setting.find('='));
+    if (name.empty() || name.starts_with('-'))
+      return make_error(Errc::invalid_argument, "--env must be NAME=VALUE or NAME, such as PORT=8000");
+    if (name != setting) continue;
+    const char* const value = std::getenv(name.c_str());
+    if (value == nullptr)
+      return make_error(Errc::invalid_argument,
+                        "--env " + name + " is not set; export it, or write NAME=VALUE");
+    setting += std::string("=") + value;
+  }
+  if (!words.empty()) words.insert(words.begin(), "env");
+  words.insert(words.end(), a.application.begin(), a.application.end());
+  return fmt::format("setpriv --reuid {} --regid {} --clear-groups --reset-env -- {}", owner.uid, owner.gid,
+                     join_command(std::move(words)));
 }
 
 std::string member_url(const std::string& host) {
@@ -77,6 +93,7 @@ http:
   tls-ca: /etc/sluice/ca.pem
   tls-cert: /etc/sluice/node.pem
   tls-key: /etc/sluice/node.key
+  access-file: /etc/sluice/access
 lease:
   type: {}
   hostname: {}
@@ -91,11 +108,11 @@ backup:
       yaml_scalar(member_url(host)), yaml_scalar(boost::join(members, ",")), yaml_scalar(a.backup));
   if (!a.proxy_target.empty())
     text += fmt::format("proxy:\n  addr: \":8080\"\n  target: {}\n", yaml_scalar(a.proxy_target));
-  if (!a.application.empty())
-    text += "exec: " +
-            yaml_scalar(fmt::format("setpriv --reuid {} --regid {} --clear-groups --reset-env -- {}",
-                                    owner->uid, owner->gid, join_command(a.application))) +
-            "\n";
+  text += a.run_on == "primary" ? "run-on: primary\n" : "run-on: all\n";
+  if (!a.application.empty()) {
+    TRY_ASSIGN(const std::string command, application_command(a, *owner));
+    text += "exec: " + yaml_scalar(command) + "\n";
+  }
   MountArguments mount;
   mount.config_file = "sluice.yml";
   mount.config_text = text;
@@ -105,7 +122,17 @@ backup:
 }
 
 /// Without `--`, the words of the application's command would become hosts.
-Result<void> check_hosts_are_adjacent(const InitArguments& a) {
+Result<void> check_has_dashes(const InitArguments& a) {
+  if (a.run_on != "primary" && a.run_on != "all" && a.run_on != "none")
+    return make_error(Errc::invalid_argument, "--run-on must be primary, all or none");
+  if (a.run_on == "none" && !(a.application.empty() && a.environment.empty()))
+    return make_error(Errc::invalid_argument,
+                      "with --run-on none, Sluice starts no application; remove its command and --env");
+  if (a.run_on != "none" && a.application.empty())
+    return make_error(Errc::invalid_argument,
+                      fmt::format("the application's command is missing, and the hosts would be: {}. End the "
+                                  "line with `-- APP ARG...`",
+                                  boost::join(a.hosts, " ")));
   const auto is_host = [](const CLI::Option* option) { return option->get_name() == "HOST"; };
   const auto& order = a.command->parse_order();
   const auto first = std::ranges::find_if(order, is_host);
@@ -158,7 +185,7 @@ Result<std::string> merge_config(const std::string& path, const std::string& gen
                                                 "run, or discard the file and its edits with --force",
                                                 path, boost::trim_copy(key)));
   };
-  for (const std::string key : {"  owner:", "  url:", "  target:", "exec:"})
+  for (const std::string key : {"  owner:", "  url:", "  target:", "run-on:", "exec:"})
     if (text.find(line_of(generated, key)) == std::string::npos) return differs(key);
   for (const std::string key : {"  hostname:", "  advertise-url:", "  members:"}) {
     if (line_of(text, key).empty()) return differs(key);
@@ -173,7 +200,7 @@ Result<void> make_private_directory(const std::string& path) {
 }
 
 /// Replaces only sluice.yml, because a node may be using the other files.
-Result<void> write_node_files(const NodeFiles& node, const std::string& authority) {
+Result<void> write_node_files(const NodeFiles& node, const std::string& authority, const std::string& token) {
   TRY(make_private_directory(node.directory));
   const auto is_missing = [&node](const char* name) {
     return !value_or(real_file_system().exists(node.directory + name), true);
@@ -181,12 +208,24 @@ Result<void> write_node_files(const NodeFiles& node, const std::string& authorit
   if (is_missing("/ca.pem")) TRY(write_text_file(node.directory + "/ca.pem", authority, 0644));
   if (is_missing("/node.pem") || is_missing("/node.key"))
     TRY(write_key_pair(node.directory + "/node", node.certificate));
-  return write_text_file(node.directory + "/sluice.yml", node.config, 0644);
+  if (is_missing("/access")) TRY(write_text_file(node.directory + "/access", "monitor " + token, 0600));
+  return write_text_file(node.directory + "/sluice.yml", node.config, 0600);  // --env may have secrets
+}
+
+/// Returns the content of the file with the token for the status page, which it creates if necessary.
+Result<std::string> monitor_token(const std::string& path) {
+  if (const auto earlier = read_file(real_file_system(), path, kMaxInitFileBytes))
+    return std::string(as_text(*earlier));
+  std::array<unsigned char, 24> secret{};
+  if (::getentropy(secret.data(), secret.size()) != 0) return errno_error("getentropy", errno);
+  std::string token = fmt::format("{:02x}\n", fmt::join(secret, ""));
+  TRY(write_text_file(path, token, 0600));
+  return token;
 }
 
 Result<void> init_cluster(const InitArguments& a) {
   // Everything is checked before the first write.
-  TRY(check_hosts_are_adjacent(a));
+  TRY(check_has_dashes(a));
   TRY(check_hosts(a.hosts));
   const std::string key_path = a.directory + "/backup.key";
   TRY_ASSIGN(const auto found, read_authority(a.directory + "/ca"));
@@ -216,13 +255,28 @@ Result<void> init_cluster(const InitArguments& a) {
     TRY(backup::generate_key(key_path, backup::KeyFile::create));
     TRY(write_key_pair(a.directory + "/ca", authority));
   }
+  TRY_ASSIGN(const std::string token, monitor_token(a.directory + "/monitor.token"));
   for (const NodeFiles& node : nodes) {
-    TRY(write_node_files(node, authority.certificate));
+    TRY(write_node_files(node, authority.certificate, token));
     print_line("wrote " + node.directory + "/");
   }
   print_line("Copy each node's files and backup.key to its /etc/sluice, and run `sluice doctor` there.");
   print_line("Keep " + a.directory + " in a safe place, apart from the nodes and the bucket:");
   print_line("no backup can be restored without backup.key, and no node can be added without ca.key.");
+  print_line(fmt::format("For the status page, open {}/ and enter the token from {}/monitor.token.",
+                         member_url(a.hosts.front()), a.directory));
+  print_line("Your browser warns about the certificate until you import " + a.directory + "/ca.pem.");
+  if (a.run_on == "primary") {
+    print_line(
+        "Only the primary runs the application. If it keeps all its state in the mount's databases and has");
+    print_line(
+        "no timers of its own, as a typical Rails or Django application, --run-on all runs it on every "
+        "node.");
+  } else {
+    print_line(
+        "Every node runs the application. That loses data if it keeps state in memory or runs timers, as");
+    print_line("Node-RED and most other off-the-shelf applications do. Those need --run-on primary.");
+  }
   if (nodes.size() < 3)
     print_error("warning: with fewer than three nodes, writes stop when any node is down");
   return {};
@@ -248,9 +302,19 @@ void add_init_command(CLI::App& app, std::vector<std::string> application, Comma
   init->add_option("--proxy-target", a->proxy_target,
                    "where a web application listens; the proxy serves it on port 8080")
       ->type_name("HOST:PORT");
+  init->add_option(
+          "--run-on", a->run_on,
+          "primary (default): one instance, which moves with the primary; suits any application. all: an "
+          "instance on every node; only for applications that keep no state in memory. none: you start such "
+          "an application yourself")
+      ->type_name("primary|all|none");
+  init->add_option("--env", a->environment,
+                   "a variable for the application; without a value, the current one; repeatable")
+      ->type_name("NAME[=VALUE]")
+      ->allow_extra_args(false);
   init->add_flag("--force", a->force, "discard the settings of an earlier run, but keep its keys");
   init->footer(
-      "Add `-- APP ARG...` to have each node run the application as --owner. To add a node, repeat the "
+      "Add `-- APP ARG...` to have Sluice run the application as --owner. To add a node, repeat the "
       "command with one more HOST.");
   on_selected(init, a, selected, init_cluster);
 }

@@ -4,7 +4,8 @@
 #include <memory>
 
 #include "fuse/mount/mount.h"
-#include "server/cli/commands.h"
+#include "server/application/runner.h"
+#include "server/cli/client_support.h"
 #include "server/maintenance/database_files.h"
 #include "server/process/index_process.h"
 #include "server/supervisor/connection_watch.h"
@@ -41,6 +42,11 @@ void add_internal_commands(CLI::App& app, Command& selected) {
   app.add_subcommand("internal-wal-index", "Update the wal-indexes of a mount on behalf of its node")
       ->group("")
       ->callback([&selected] { selected = [] { return run_index_process(); }; });
+  auto* runner =
+      app.add_subcommand("internal-run", "Run the application for the supervisor at SOCKET")->group("");
+  auto socket = std::make_shared<int>(-1);
+  runner->add_option("SOCKET", *socket)->required();
+  on_selected(runner, socket, selected, run_for_supervisor);
   auto* watch =
       app.add_subcommand("internal-watch", "Abort the mount of PROCESS if it is killed but cannot exit")
           ->group("");

@@ -19,6 +19,7 @@
 #include "base/os.h"
 #include "base/subprocess.h"
 #include "fuse/mount/mount.h"
+#include "server/application/runner_protocol.h"
 #include "server/cli/commands.h"
 #include "server/cli/local_node.h"
 #include "server/cli/mount_arguments.h"
@@ -36,7 +37,7 @@ constexpr auto kSyncCheck = std::chrono::milliseconds(20);  // the subscriber ha
 constexpr auto kBeat = std::chrono::milliseconds(1000);
 
 void log_wait_for_node(const Config& config, const Node& node) {
-  if (config.exec.empty() || config.skip_sync) return;
+  if (config.exec.empty() || config.skip_sync || config.run_on == RunOn::primary) return;
   const NodeStatus status = node.summary();
   if (!status.ready())
     LOG_INFO("the application waits until this node is ready: {}", status.not_ready_reason());
@@ -73,10 +74,7 @@ int serve(const Config& config, Signals& signals, Node& node, const DescriptorLi
       link.notify("UPGRADING=1");
       ::raise(SIGKILL);  // the next worker resumes as after a crash
     }
-    if (!synced && node.prepare_for_application()) {
-      synced = true;
-      link.notify("SYNCED=1");
-    }
+    synced = synced || node.prepare_for_application();
     if (monotonic_now() < next_beat) continue;
     next_beat = monotonic_now() + kBeat;
     node.beat();
@@ -158,7 +156,7 @@ int run_worker(const Config& config, DescriptorLink& link) {
       return !was_told_to_stop(*signals);
     };
     return Node::start(config, *config.hot_restart ? &link : nullptr, keep_waiting,
-                       link.take(kPreparationName));
+                       link.take(kRunnerSocketName));
   }();
   if (node.has_error()) return report_failed_start(node.error());
   die_with_supervisor(link);  // the search for orphans has changed the fsuid, which clears the setting
@@ -219,8 +217,11 @@ void add_mount_command(CLI::App& app, std::vector<std::string> application, Comm
   arguments->application = std::move(application);
   add_mount_options(mount, *arguments);
   mount->footer(
-      "Add `-- APP ARG...` to run an application once the node is ready.\n"
-      "Sluice forwards SIGTERM and other common signals to the application, and exits with its status.\n"
+      "Add `-- APP ARG...` to run an application once the node is ready, or with --run-on primary while it "
+      "is the primary.\n"
+      "With elections, Sluice restarts an application that fails; otherwise it exits with the application's "
+      "status.\n"
+      "It forwards SIGTERM and other common signals to the application.\n"
       "SIGHUP reloads the certificates and tokens.");
   mount->callback([arguments, &selected] { selected = [arguments] { return run_mount(*arguments); }; });
 }

@@ -74,6 +74,12 @@ Message set_replica_writes(Config& c, const std::string& v) {
   return std::nullopt;
 }
 
+Message set_run_on(Config& c, const std::string& v) {
+  if (v != "primary" && v != "all") return "'" + v + "' is not primary or all";
+  c.run_on = v == "primary" ? RunOn::primary : RunOn::all;
+  return std::nullopt;
+}
+
 Message set_sync(Config& c, const std::string& v) {
   const auto mode = parse_sync_mode(v);
   if (!mode) return "'" + v + "' is not async, quorum, backup or a number of members";
@@ -326,14 +332,27 @@ const std::vector<ConfigKey>& node_keys() {
        "at its start, a candidate takes the primary role over before it runs APP; it waits until the primary "
        "has begun its own last exec command",
        [](Config& c, const std::string& v) { return set_bool(c.promote, v); }},
+      {"run-on", "--run-on", "primary|all",
+       "the nodes that run APP: only the primary, for an application that expects to be alone, or all "
+       "(default)",
+       set_run_on},
+      {"stop-timeout", "", "DURATION",
+       "with run-on primary, how long APP may take to stop before it is killed (default 20s)",
+       [](Config& c, const std::string& v) { return set_duration(c.stop_timeout_ms, v); }},
+      {"runner-socket", "", "PATH",
+       "with run-on primary, the socket of the `sluice run --socket` that runs APP in another container",
+       [](Config& c, const std::string& v) -> Message {
+         c.runner_socket = v;
+         return std::nullopt;
+       }},
       {"exit-on-error", "", "true|false",
        "false: after a failed start, wait for a stop signal, so that the machine can be inspected",
        [](Config& c, const std::string& v) { return set_bool(c.exit_on_error, v); }},
       {"replica.writes", "--replica-writes", "reject|wait|forward",
        "writes on a replica fail immediately (reject), get SQLITE_BUSY (wait) or commit through the primary "
-       "(forward; set it on the primary too); the default is forward on a node that can be elected, "
-       "otherwise "
-       "reject",
+       "(forward; set it on the primary too); a node that can be elected has forward by default, or wait "
+       "with "
+       "--run-on primary; others have reject",
        set_replica_writes},
       {"replica.write-wait", "--write-wait", "DURATION",
        "with forward, how long a write waits for a handoff, an upgrade or an election before it gets "
@@ -380,10 +399,24 @@ const std::vector<ConfigKey>& node_keys() {
 
 void choose_automatic_settings(Config& config) {
   if (!config.hot_restart) config.hot_restart = kernel_is_at_least(6, 9);  // FUSE_NOTIFY_RESEND
-  // An application must be able to start on any node that can be elected, and most write when they start.
-  if (config.replica_writes == ReplicaWrites::automatic)
-    config.replica_writes =
-        config.lease.elects() && config.is_candidate() ? ReplicaWrites::forward : ReplicaWrites::reject;
+  if (config.replica_writes != ReplicaWrites::automatic) return;
+  // Most applications write when they start, also on a replica. Without forwarding, the kernel serves the
+  // locks.
+  if (config.lease.elects() && config.is_candidate())
+    config.replica_writes = config.run_on == RunOn::all ? ReplicaWrites::forward : ReplicaWrites::wait;
+  else
+    config.replica_writes = ReplicaWrites::reject;
+}
+
+void check_run_on(const Config& config, std::vector<ConfigError>& errors) {
+  constexpr std::int64_t kDay_ms = 24 * 3'600'000;
+  if (config.run_on == RunOn::primary && config.is_candidate() && !config.has_runner())
+    errors.push_back(
+        {0, "run-on", "primary needs a command that Sluice can start and stop; add `-- APP ARG...`"});
+  if (!config.runner_socket.empty() && (config.run_on != RunOn::primary || !config.exec.empty()))
+    errors.push_back({0, "runner-socket", "needs --run-on primary, and replaces `-- APP` and exec"});
+  if (config.stop_timeout_ms <= 0 || config.stop_timeout_ms > kDay_ms)
+    errors.push_back({0, "stop-timeout", "must be more than 0, and at most a day"});
 }
 
 }  // namespace
@@ -454,6 +487,7 @@ std::vector<ConfigError> finish_config(Config& config) {
   }
   finish_access(config, errors);
   finish_proxy(config, errors);
+  check_run_on(config, errors);
   choose_automatic_settings(config);
   finish_backup(config, errors);
   if (const auto mistake = config.sync.validate(config.lease.elects()))
@@ -505,6 +539,12 @@ std::string format_errors(const std::string& file, const std::vector<ConfigError
     out += e.message;
   }
   return out;
+}
+
+std::vector<ExecCommand> Config::commands() const {
+  std::vector<ExecCommand> own = exec;
+  std::erase_if(own, [this](const ExecCommand& command) { return command.if_candidate && !is_candidate(); });
+  return own;
 }
 
 WriteModes Config::write_modes() const {

@@ -22,6 +22,8 @@ namespace sluice::server {
 /// finish_config() replaces `automatic`.
 enum class ReplicaWrites { reject, wait, forward, automatic };
 enum class IoChoice { native, plain, automatic };
+/// The nodes that run the application.
+enum class RunOn { all, primary };
 
 /// How the mount and the replica handle clients that want to write.
 struct WriteModes {
@@ -81,13 +83,20 @@ struct Config {
   bool log_json = false;
   bool debug = false;
   std::vector<ExecCommand> exec;
-  std::vector<std::string> warnings;  ///< such as LiteFS settings that have no effect
+  RunOn run_on = RunOn::all;
+  std::int64_t stop_timeout_ms = 20'000;  ///< with RunOn::primary, from SIGTERM to SIGKILL
+  std::string runner_socket;              ///< replaces `exec` if the application is in another container
+  std::vector<std::string> warnings;      ///< such as LiteFS settings that have no effect
 
   /// Meaningful only with a static lease.
   bool is_replica() const { return !primary_url.empty() || backup.follow; }
   /// Valid after finish_config().
   WriteModes write_modes() const;
   bool is_candidate() const { return lease.elects() ? candidate.value_or(true) : !is_replica(); }
+  /// Those of `exec` that are meant for this node.
+  std::vector<ExecCommand> commands() const;
+  /// True if the node starts and stops an application.
+  bool has_runner() const { return !commands().empty() || !runner_socket.empty(); }
 };
 
 /// A configuration error. `line` is 1-based, or 0 if the error has no position in a file.
@@ -144,5 +153,7 @@ std::optional<Owner> parse_owner(std::string_view text);
 std::vector<std::string> split_list(std::string_view text, std::string_view separators);
 /// Splits words like a POSIX shell, without expansion. Returns nullopt for an unterminated quote.
 std::optional<std::vector<std::string>> split_command(std::string_view text);
+/// The reverse of split_command().
+std::string join_command(std::vector<std::string> words);
 
 }  // namespace sluice::server

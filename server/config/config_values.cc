@@ -1,5 +1,6 @@
 // The parsers of single values: durations, sizes, addresses, commands, environment references.
 
+#include <boost/algorithm/string.hpp>
 #include <cctype>
 #include <charconv>
 #include <cmath>
@@ -203,6 +204,13 @@ std::optional<std::vector<std::string>> split_command(std::string_view text) {
   if (quote != 0) return std::nullopt;
   if (in_word) words.push_back(std::move(word));
   return words;
+}
+
+std::string join_command(std::vector<std::string> words) {
+  for (std::string& word : words)
+    if (word.empty() || word.find_first_of(" \t\r\n\f\v'\"\\") != std::string::npos)
+      word = "'" + boost::replace_all_copy(word, "'", "'\\''") + "'";
+  return boost::join(words, " ");
 }
 
 }  // namespace sluice::server

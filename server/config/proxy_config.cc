@@ -87,6 +87,10 @@ const std::vector<ConfigKey>& proxy_keys() {
       {"proxy.primary-redirect-timeout", "--proxy-primary-timeout", "DURATION",
        "how long a request waits for a primary or a starting application (default 30s)",
        set_proxy_time<&ProxyOptions::primary_timeout>},
+      {"proxy.start-delay", "", "DURATION",
+       "with run-on primary, how long requests wait after the application has begun to listen (default "
+       "300ms)",
+       set_proxy_time<&ProxyOptions::start_delay>},
       {"proxy.response-timeout", "--proxy-response-timeout", "DURATION",
        "how long the application may take to begin a response (default 60s; 0: no limit)",
        set_proxy_time<&ProxyOptions::response_timeout>},
@@ -121,6 +125,7 @@ void finish_proxy(Config& config, std::vector<ConfigError>& errors) {
   if (leads_to(options.target, options.listen) || (api && leads_to(options.target, *api)))
     errors.push_back(
         {0, "proxy.target", "is an address of Sluice itself; give the application another port"});
+  options.runs_on_primary = config.run_on == RunOn::primary;
   options.fly_replay = config.proxy.fly_replay.value_or(std::getenv("FLY_APP_NAME") != nullptr);
 }
 

@@ -50,21 +50,30 @@ Result<void> check_ports(const Config& config) {
   return {};
 }
 
-/// `sluice init` starts the application as `setpriv OPTION... -- PROGRAM`.
+/// `sluice init` starts the application as `setpriv OPTION... -- [env NAME=VALUE...] PROGRAM`.
 std::vector<std::string> programs_of(const std::vector<std::string>& argv) {
   const auto dashes = std::ranges::find(argv, "--");
   if (argv.front() != "setpriv" || argv.end() - dashes < 2) return {argv.front()};
-  return {argv.front(), dashes[1]};
+  const auto is_setting = [](const std::string& word) {
+    return word == "env" || word.find('=') != std::string::npos;
+  };
+  const auto program = std::find_if_not(dashes + 1, argv.end() - 1, is_setting);
+  return {argv.front(), *program};
 }
 
-Result<void> check_program(const std::string& program) {
-  const char* const search = std::getenv("PATH");
+Result<void> check_program(const std::string& program, const std::vector<std::string>& argv) {
+  const bool has_login_path = program != argv.front() && std::ranges::count(argv, "--reset-env") != 0;
+  const char* search =
+      has_login_path ? "/usr/local/bin:/bin:/usr/bin" : std::getenv("PATH");  // see setpriv(1)
+  for (const std::string& word : argv)
+    if (has_login_path && word.starts_with("PATH=")) search = word.c_str() + word.find('=') + 1;
   std::vector<std::string> candidates = split_list(search != nullptr ? search : "/bin:/usr/bin", ":");
   for (std::string& directory : candidates) directory += "/" + program;
   if (program.find('/') != std::string::npos) candidates = {program};
   for (const std::string& path : candidates)
     if (::access(path.c_str(), X_OK) == 0) return {};
-  return make_error(Errc::not_found, program + " is missing or not executable; correct the command or PATH");
+  return make_error(Errc::not_found,
+                    program + " is missing or not executable; give its full path, or correct PATH");
 }
 
 /// A request for the stream without an upgrade tests the credentials and starts nothing.
@@ -136,7 +145,8 @@ Findings check_services(const Config& config) {
     findings.push_back(finding_of("port", check_ports(config), config.listen + " is free"));
   for (const ExecCommand& command : config.exec)
     for (const std::string& program : programs_of(command.argv))
-      findings.push_back(finding_of("application", check_program(program), program + " is executable"));
+      findings.push_back(
+          finding_of("application", check_program(program, command.argv), program + " is executable"));
   const auto secrets = Secrets::load(config.secrets);
   findings.push_back(secrets.has_value() ? check_secrets(config, *secrets)
                                          : finding_of("security", secrets, ""));

@@ -13,7 +13,7 @@ BOOST_DESCRIBE_ENUM(NodeState, ready, not_ready, connected, unreachable, disconn
 BOOST_DESCRIBE_STRUCT(Problem, (), (severity, message, remedy, node_id, node))
 BOOST_DESCRIBE_STRUCT(ClusterNode, (),
                       (id, name, url, state, is_primary, is_member, upstream_id, version, epoch, lag_ms,
-                       lag_history, is_follower))
+                       lag_history, is_follower, run_on))
 BOOST_DESCRIBE_STRUCT(DatabaseSummary, (), (name, txid, bytes, journal_mode, changed_ms, condition))
 BOOST_DESCRIBE_STRUCT(BackupSummary, (), (url, lag_ms, uploaded_ms, verified_ms, is_failing))
 BOOST_DESCRIBE_STRUCT(PrimaryChange, (),

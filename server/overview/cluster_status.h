@@ -54,6 +54,7 @@ struct ClusterNode {
   std::optional<std::int64_t> lag_ms{};
   LagHistory lag_history{};
   bool is_follower = false;  ///< of a backup
+  std::string run_on{};      ///< "primary" or "all"; empty if the node knows of no application
 };
 
 struct DatabaseSummary {

@@ -19,6 +19,7 @@ ClusterNode own_node(const NodeStatus& status, const StatusHistory& history) {
                    status.ready() ? NodeState::ready : NodeState::not_ready};
   node.is_primary = status.role == storage::Role::primary && !status.has_lost_lease();
   node.is_follower = status.follower.has_value();
+  if (status.application) node.run_on = status.runs_on_primary ? "primary" : "all";
   node.upstream_id = upstream_id_of(status);
   node.version = SLUICE_VERSION;
   node.epoch = status.epochs.adopted.value();

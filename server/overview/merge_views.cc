@@ -82,7 +82,13 @@ void add_cluster_problems(ClusterStatus& all) {
     all.problems.insert(all.problems.begin(),
                         {Severity::error, "no primary is known to be running",
                          "see the problems below; with a lease store, an election takes about one TTL"});
+  const bool expects_one_instance = std::ranges::count(all.nodes, "primary", &ClusterNode::run_on) != 0;
   for (const ClusterNode& node : all.nodes) {
+    if (expects_one_instance && node.run_on == "all")
+      all.problems.push_back({Severity::error,
+                              "the node has `run-on: all` while others have `primary`, so several instances "
+                              "of the application can run",
+                              "give all nodes the same setting, and restart those that you change", node.id});
     if (node.state == NodeState::disconnected && !node.upstream_id.empty())
       all.problems.push_back({Severity::warning, "the replica has disconnected",
                               "run `sluice status` there; if it was removed, this warning ends after an hour",

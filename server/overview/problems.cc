@@ -6,6 +6,7 @@
 
 #include "cluster/election/member_url.h"
 #include "server/config/access_config.h"
+#include "server/config/config.h"
 #include "server/config/sync_policy.h"
 
 namespace sluice::server {
@@ -178,6 +179,34 @@ void add_election_problems(ProblemList& list, const cluster::ElectionStatus& ele
              fmt::format("the election is {}: {}", to_string(election.state), election.waits_for), "");
 }
 
+void add_application_problems(ProblemList& list, const ApplicationStatus& application,
+                              const NodeStatus& status) {
+  using enum ApplicationStatus::State;
+  constexpr std::size_t kShownOutputBytes = 300;
+  constexpr auto kLongStart = std::chrono::seconds(30);  // by default, held requests fail then
+  std::string cause = application.cause;
+  if (!application.last_output.empty()) {
+    const std::string output =
+        fmt::format("{}", fmt::join(split_list(application.last_output, "\r\n"), " | "));
+    const std::size_t hidden = output.size() - std::min(output.size(), kShownOutputBytes);
+    cause += fmt::format("; its last output: {}{}", hidden != 0 ? "..." : "", output.substr(hidden));
+  }
+  const char* const remedy =
+      "check the application's log and its command, and that it listens at --proxy-target";
+  if (application.state == failing)
+    list.add(Severity::error, "the application is FAILING: " + cause, remedy);
+  else if (application.state == starting)
+    list.add(application.down_for > kLongStart ? Severity::error : Severity::warning,
+             "the application is not up: " + cause, std::string("wait, or ") + remedy);
+  else if (application.state == standby && !application.cause.empty())
+    list.add(Severity::warning, "the application failed when this node was last the primary: " + cause,
+             "fix the cause; then restart this node, or try again with `sluice promote`");
+  else if (application.state == running && status.proxy && !status.proxy->application_failure.empty())
+    list.add(Severity::error,
+             "the application does not answer the proxy: " + status.proxy->application_failure,
+             "check the application's log");
+}
+
 void add_backup_problems(ProblemList& list, const backup::BackupStatus& backup) {
   list.add_each(backup.failing, Severity::error, "databases are not backed up",
                 "fix the cause; the backup then catches up", [&](const auto& failure) {
@@ -206,10 +235,7 @@ std::vector<Problem> find_problems(const NodeStatus& status, std::int64_t now_ms
   ProblemList list;
   if (status.election) add_election_problems(list, *status.election);
   add_replication_problems(list, status);
-  if (status.proxy && !status.proxy->application_failure.empty())
-    list.add(Severity::error,
-             "the application does not answer the proxy: " + status.proxy->application_failure,
-             "start the application or check its log, and check --proxy-target");
+  if (status.application) add_application_problems(list, *status.application, status);
   add_database_problems(list, status);
   for (const backup::BackupStatus& backup : status.backups) add_backup_problems(list, backup);
   if (!status.backup_access_error.empty())

@@ -5,12 +5,16 @@
 #include <sys/socket.h>
 #include <sys/un.h>
 #include <sys/wait.h>
+#include <unistd.h>
 
 #include <array>
 #include <cerrno>
 #include <cstddef>
 #include <cstdlib>
+#include <filesystem>
+#include <fstream>
 
+#include "base/bytes.h"
 #include "base/log.h"
 #include "base/subprocess.h"
 
@@ -53,11 +57,39 @@ void wait_after_failed_start(Signals& signals) {
   }
 }
 
+void signal_descendants(int number, pid_t spared) {
+  std::error_code ignored;
+  // A /proc of another PID namespace has other numbers.
+  if (std::filesystem::read_symlink("/proc/self", ignored) != std::to_string(::getpid())) return;
+  std::multimap<pid_t, pid_t> children;
+  for (const auto& entry : std::filesystem::directory_iterator("/proc", ignored)) {
+    const std::optional<pid_t> process = parse_integer<pid_t>(entry.path().filename().string());
+    std::string stat;
+    if (!process || !std::getline(std::ifstream(entry.path() / "stat"), stat, '\0')) continue;
+    pid_t parent = 0;  // it follows the name, which may contain anything, and the state
+    if (std::sscanf(stat.c_str() + stat.rfind(')') + 1, " %*c %d", &parent) == 1)
+      children.emplace(parent, *process);
+  }
+  for (std::vector<pid_t> parents{::getpid()}; !parents.empty();) {
+    auto child = children.extract(parents.back());
+    if (child.empty()) {
+      parents.pop_back();
+    } else if (child.mapped() != spared) {
+      ::kill(child.mapped(), number);
+      parents.push_back(child.mapped());
+    }
+  }
+}
+
 Result<Child> Child::start(const std::vector<std::string>& argv) {
   SpawnOptions options;
   options.argv = argv;
   options.environment = environment_without({"SLUICE_TOKEN="});
   options.signals = ChildSignals::reset;
+  return spawn(std::move(options));
+}
+
+Result<Child> Child::spawn(SpawnOptions options) {
   TRY_ASSIGN(const pid_t started, spawn_process(std::move(options)));
   return Child(started);
 }

@@ -1,5 +1,5 @@
-// Runs the application of `sluice mount ... -- APP ARG...`. Sluice starts it when the node is ready, forwards
-// signals to it, and exits with its status. The classes here are not thread-safe.
+// Signals, child processes and the service manager, for the processes of `sluice mount` and `sluice run`. The
+// classes here are not thread-safe.
 #pragma once
 
 #include <sys/types.h>
@@ -11,6 +11,7 @@
 
 #include "base/errors.h"
 #include "base/fd.h"
+#include "base/subprocess.h"
 #include "server/process/exit_code.h"
 
 namespace sluice::server {
@@ -52,11 +53,16 @@ class Signals {
   UniqueFd fd_;
 };
 
+/// Signals this process's children, their children, and so on, except `spared` and its descendants. To reach
+/// those whose parent has exited, this process must be a subreaper (PR_SET_CHILD_SUBREAPER).
+void signal_descendants(int number, pid_t spared = 0);
+
 class Child {
  public:
   /// Runs argv[0] (looked up in PATH) with ChildSignals::reset, and without SLUICE_TOKEN. Errc::not_found: no
   /// such program; Errc::io: the program cannot be executed.
   static Result<Child> start(const std::vector<std::string>& argv);
+  static Result<Child> spawn(SpawnOptions options);
   Child(Child&& other) noexcept;
   Child& operator=(Child&& other) noexcept;
   /// Does not kill or reap the child.

@@ -34,21 +34,18 @@ Result<void> force_election(cluster::Election& election) {
   }
 }
 
-/// Holds the proxy's writes for its lifetime, so that none meets an application that can no longer commit.
-class WritePause {
- public:
-  explicit WritePause(net::Proxy* proxy) : proxy_(proxy) {
-    if (proxy_ != nullptr) proxy_->pause_writes(deadline_in(net::Proxy::kDrainLimit));
-  }
-  ~WritePause() {
-    if (proxy_ != nullptr) proxy_->resume_writes();
-  }
-  WritePause(const WritePause&) = delete;
-  WritePause& operator=(const WritePause&) = delete;
-
- private:
-  net::Proxy* const proxy_;
-};
+// I20. The members of a synchronous cluster can replace a primary before its lease ends. With the default
+// times, counted from the start of a partition:
+//
+//   1.25 s  the members have lost the primary (the loss timeout), and elect another one
+//   2.00 s  kill_after_silence(): the former primary's runner kills the application
+//   2.25 s  the new primary starts its application, successor_delay() after its election
+Duration kill_after_silence(const LeaseConfig& lease) {
+  return lease.loss_timeout() * 8 / 5;
+}
+Duration successor_delay(const LeaseConfig& lease) {
+  return lease.loss_timeout() * 4 / 5;
+}
 
 std::string members_path(const storage::Store& store) {
   return store.data_dir() + "/members";
@@ -71,7 +68,7 @@ Result<std::unique_ptr<Elector>> Elector::create(const NodeParts& parts, NodeRol
   options.stop_time = std::min(options.stop_time, parts.config.lease.ttl() / 5);
   options.loss_timeout = parts.config.lease.loss_timeout();
   options.vouch_term = parts.config.lease.ttl();
-  options.hold_requests = [proxy = parts.proxy] { return std::make_shared<WritePause>(proxy); };
+  options.hold_requests = [application = parts.application] { return application->pause(); };
   roles.set_lease_expiry(kLongAgo);  // a hot restart may have outlasted the previous process's lease
   options.note_lease = [&roles, lease_state = parts.lease_state](const cluster::Lease* held) {
     roles.set_lease_expiry(held != nullptr ? held->expires() : kLongAgo);
@@ -150,6 +147,84 @@ void Elector::announce_restart() {
     const auto told = server::ask_vouch(member, parts_.secrets.credentials(), request, deadline);
     if (told.has_error()) LOG_INFO("cannot announce the restart: {}", told.error().message);
   });
+  restarting_epoch_ = known.epoch;
+}
+
+std::optional<RunPeriod> Elector::run_period() {
+  constexpr auto kKillTime = std::chrono::milliseconds(100);
+  std::optional<RunPeriod> period = roles_.run_period();
+  const std::shared_ptr<PrimaryRole> primary = roles_.primary();
+  if (!period || primary == nullptr) return std::nullopt;
+  period->begins = application_may_start_at_;
+  period->ends -= kKillTime;
+  if (!rules().is_synchronous()) return period;
+  std::map<NodeId, MonotonicTime> last_heard = primary->publisher().last_heard();
+  if (restarting_epoch_.load() != period->epoch)
+    period->ends =
+        std::min(period->ends, quorum_heard_at(last_heard) + kill_after_silence(parts_.config.lease));
+
+  MutexLock lock(leaving_mutex_);
+  std::erase_if(leaving_until_, [&](const auto& member) {
+    return last_heard.erase(member.first) == 0 || monotonic_now() > member.second;
+  });
+  period->is_quorum_leaving = quorum_heard_at(last_heard) == kLongAgo;
+  return period;
+}
+
+// The time at which this node last heard enough members for a commit. Every election needs one of them.
+MonotonicTime Elector::quorum_heard_at(const std::map<NodeId, MonotonicTime>& last_heard) const {
+  MonotonicTime heard_at = monotonic_now();
+  const auto lists = voters();
+  for (const std::vector<NodeId>& others : *lists) {
+    std::vector<MonotonicTime> times{monotonic_now()};  // this node
+    for (const NodeId member : others)
+      if (last_heard.contains(member)) times.push_back(last_heard.at(member));
+    const std::size_t needed = rules().copies_needed(others.size() + 1);
+    if (times.size() < needed) return kLongAgo;
+    std::ranges::sort(times, std::greater());
+    heard_at = std::min(heard_at, times[needed - 1]);
+  }
+  return heard_at;
+}
+
+void Elector::announce_stop() {
+  const std::shared_ptr<ReplicaRole> replica = roles_.replica();
+  if (replica == nullptr || !replica->connected() || !rules().is_synchronous()) return;
+  const auto primary = replica->followed();
+  const Result<void> told =
+      primary ? pass_on(primary->url, "/v1/leave?node=" + to_hex(parts_.store.node_id().value()))
+              : Result<void>();
+  if (told.has_error()) LOG_INFO("cannot tell the primary that this node stops: {}", told.error().message);
+}
+
+// Without this, stopping a whole cluster would take the quorum away from an application that has yet to save
+// its state.
+void Elector::release_member(NodeId member) {
+  const auto note_leaving = [this, member] {
+    MutexLock lock(leaving_mutex_);
+    leaving_until_[member] =
+        deadline_in(std::chrono::seconds(10));  // in case it is back before a call notices its absence
+  };
+  if (parts_.config.run_on != RunOn::primary) return;
+  note_leaving();
+  const std::optional<RunPeriod> period = run_period();
+  if (!period || !period->is_quorum_leaving) return;
+  LOG_WARN("a member is stopping, and commits will have no quorum without it");
+  const std::shared_ptr<void> pause = parts_.application->pause();
+  note_leaving();
+}
+
+Result<void> Elector::hand_over_to_other() {
+  if (roles_.primary() == nullptr) return {};
+  const auto can_run_application = [this](const cluster::Member& member) {
+    const auto state = ask_state(member, deadline_in(cluster::ElectionOptions().reach_timeout));
+    return state.has_value() && state->can_run_application;
+  };
+  if (std::ranges::none_of(adopted_members(), can_run_application))
+    return make_error(
+        Errc::busy,
+        "no other member is connected and can run the application; see `sluice status`, or name a node");
+  return promote("", false, true);
 }
 
 Result<void> Elector::reach(const cluster::Member& target) {
@@ -212,6 +287,10 @@ Result<void> Elector::forget(const std::string& node, bool passed_on) {
 Result<void> Elector::change_sync_mode(SyncMode mode, bool passed_on) {
   const std::string target = "/v1/sync-mode?mode=" + to_string(mode);
   if (roles_.primary() == nullptr) return ask_primary(target, passed_on);
+  const bool is_change = sync_mode() != mode;
+  std::shared_ptr<void> pause;
+  // Stopping the application closes its connections, which may be an obstacle.
+  if (is_change && parts_.config.run_on == RunOn::primary) pause = parts_.application->pause();
   // Every member prepares, also after an obstacle, so that one round of restarts removes all obstacles.
   std::string obstacles;
   for (const cluster::Member& member : mode.waits() ? status().members : std::vector<cluster::Member>()) {
@@ -226,7 +305,7 @@ Result<void> Elector::change_sync_mode(SyncMode mode, bool passed_on) {
   if (!obstacles.empty())
     return make_error(Errc::busy, obstacles + "The mode is unchanged; run this command again afterwards");
   TRY(roles_.check_writers_can_stop());
-  const WritePause pause(parts_.proxy);
+  if (is_change && pause == nullptr) pause = parts_.application->pause();
   return election_->set_sync_mode(mode, system_clock().now() + kHandoverLimit);
 }
 
@@ -238,6 +317,7 @@ Result<void> Elector::prepare_sync_mode(SyncMode mode) {
 }
 
 std::string Elector::obstacle_to_leading() const {
+  if (has_withdrawn_) return parts_.hostname + " is stopping";
   if (const auto host = host_missing_from_certificate(parts_.config, parts_.secrets.credentials()))
     return fmt::format("{} cannot lead, because its certificate lacks the advertised host {}; {}",
                        parts_.hostname, *host, kWrongCertificateRemedy);
@@ -480,6 +560,8 @@ Result<void> Elector::lead(Epoch epoch) {
   const cluster::ElectionStatus won = status();
   // With `sync-wait: response`, a commit succeeds before it has its quorum.
   const bool is_lossless = won.has_all_commits && parts_.sync.policy().holds_commits();
+  const bool may_overlap = rules().is_synchronous() && epoch > Epoch(1) && !won.follows_handoff;
+  application_may_start_at_ = may_overlap ? deadline_in(successor_delay(parts_.config.lease)) : kLongAgo;
   return roles_.lead(epoch, won.last_resort ? storage::Incomplete::withhold : storage::Incomplete::refuse,
                      is_lossless ? EpochStart::lossless_election : EpochStart::election);
 }

@@ -27,6 +27,17 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   Result<void> stop();
   /// On a primary, asks the members not to replace it during the hot restart that follows.
   void announce_restart();
+  /// Like NodeRoles::run_period(), but also considers that the members can replace the primary early.
+  std::optional<RunPeriod> run_period() EXCLUDES(leaving_mutex_);
+  /// Call when the node begins to stop. It is then no candidate any more.
+  void withdraw() { has_withdrawn_ = true; }
+  /// On a replica, calls release_member() on the primary.
+  void announce_stop();
+  /// Handles POST /v1/leave. If commits will have no quorum without `member`, it first stops an application
+  /// that runs only on the primary.
+  void release_member(NodeId member) override EXCLUDES(leaving_mutex_);
+  /// Implements `sluice promote --other`. Errc::busy if no other member can run the application.
+  Result<void> hand_over_to_other() override;
   /// Call after a reload of the secrets, with which a lease in a bucket is signed. Does not block.
   void secrets_changed() { election_->rewrite_record(); }
 
@@ -66,6 +77,7 @@ class Elector final : public ApiElection, private cluster::NodeRole {
 
   Result<void> check_issued(Epoch epoch, std::uint64_t cluster) const;
   void check_reachable() EXCLUDES(reachable_mutex_);
+  MonotonicTime quorum_heard_at(const std::map<NodeId, MonotonicTime>& last_heard) const;
   std::string find_passthrough_conflict(const SyncPolicy& policy) const;
   Result<void> pass_on(const std::string& url, const std::string& target) const;
   Result<void> ask_primary(const std::string& target, bool passed_on) const;
@@ -83,6 +95,7 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   void set_sync_mode(SyncMode mode) override;
   std::string obstacle_to_leading() const override;
   cluster::DiskHealth disk_health() const override { return disk_.health(); }
+  cluster::ApplicationHealth application_health() const override { return parts_.application->health(); }
   bool waits_for_space() const override;
   Result<cluster::PeerState> ask_state(const cluster::Member& member, MonotonicTime deadline) override;
   Result<Duration> ask_vouch(const cluster::Member& member, const cluster::PrimaryInfo& self, Duration term,
@@ -120,6 +133,11 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   // Election thread: the time of the last set_voters(), and the end of the manifest then.
   MonotonicTime voters_set_at_{};
   storage::Manifest::Cursor manifest_when_voters_set_ = 0;
+  std::atomic<MonotonicTime> application_may_start_at_{kLongAgo};
+  std::atomic<Epoch> restarting_epoch_{};  ///< set by announce_restart()
+  std::atomic<bool> has_withdrawn_{false};
+  Mutex leaving_mutex_;
+  std::map<NodeId, MonotonicTime> leaving_until_ GUARDED_BY(leaving_mutex_);  ///< see release_member()
   mutable Mutex voters_mutex_;
   std::shared_ptr<const replication::Membership::Voters> voters_ GUARDED_BY(voters_mutex_) =
       std::make_shared<const replication::Membership::Voters>();

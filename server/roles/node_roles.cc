@@ -94,6 +94,12 @@ std::shared_ptr<ReplicaRole> NodeRoles::replica() const {
   return std::dynamic_pointer_cast<ReplicaRole>(now());
 }
 
+std::optional<RunPeriod> NodeRoles::run_period() const {
+  const std::shared_ptr<PrimaryRole> role = primary();
+  if (role == nullptr || stop_by_.load() != MonotonicTime::max() || !is_leading()) return std::nullopt;
+  return RunPeriod{.epoch = role->epoch(), .ends = lease_expires_};
+}
+
 void NodeRoles::become(std::shared_ptr<ServingRole> role) {
   if (changed_) changed_(role);
   {
@@ -196,6 +202,7 @@ void NodeRoles::stop_writes(MonotonicTime deadline) {
   ++stops_;
   for (MonotonicTime by = stop_by_.load(); deadline < by && !stop_by_.compare_exchange_weak(by, deadline);) {
   }
+  parts_.application->wake();  // I20
   MutexLock lock(stop_mutex_);
   if (leading_) {
     const auto role = primary();
@@ -369,6 +376,7 @@ Result<void> NodeRoles::step_up(Epoch epoch, storage::Incomplete incomplete, sto
   held_->release();
   next->start_forwarding(mount_->access());
   mount_->hold_back_writers(false);
+  parts_.application->wake();
   LOG_INFO("this node is the primary now, in epoch {}", epoch);
   return {};
 }

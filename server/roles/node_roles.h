@@ -31,6 +31,8 @@ class NodeRoles {
   std::shared_ptr<ServingRole> now() const EXCLUDES(state_mutex_);
   /// True while this node's clients may write, and no other node can be the primary.
   bool is_leading() const { return leading_ && system_clock().now() < lease_expires_.load(); }
+  /// Returns the rest of the lease, or nullopt unless the node is leading and has not begun to stop writes.
+  std::optional<RunPeriod> run_period() const;
   /// Call whenever an elected node's lease is acquired, renewed or given up.
   void set_lease_expiry(MonotonicTime expires) { lease_expires_ = expires; }
   /// Return the current role if it has that type, otherwise nullptr.

@@ -124,6 +124,10 @@ void ReplicaRole::follow(const std::optional<cluster::PrimaryInfo>& primary) {
   options.node_id = parts_.store.node_id();
   options.credentials = [&secrets = parts_.secrets] { return secrets.credentials(); };
   options.databases = parts_.config.databases;
+  if (parts_.config.run_on == RunOn::primary)  // the primary kills its application when these heartbeats stop
+    options.heartbeat_ms =
+        std::min(options.heartbeat_ms,
+                 static_cast<int>(parts_.config.lease.loss_timeout() / std::chrono::milliseconds(5)));
   options.on_watermark = [this](Watermark watermark) {
     publisher_->publish_watermark(watermark);
     if (parts_.on_watermark) parts_.on_watermark(watermark);

@@ -12,6 +12,7 @@
 #include "replication/sender/publisher.h"
 #include "server/access/secret_store.h"
 #include "server/api/api.h"
+#include "server/application/node_application.h"
 #include "server/config/config.h"
 #include "server/forwarding/forwarding_parts.h"
 #include "server/roles/store_observer.h"
@@ -44,7 +45,7 @@ struct NodeParts {
   /// See replication::SubscriberOptions::on_watermark. Optional; set before creating a role.
   std::function<void(Watermark)> on_watermark{};
   LatencyHistogram* apply_latency = nullptr;  ///< see storage::ReplicaOptions
-  net::Proxy* proxy = nullptr;                ///< if the node has one
+  NodeApplication* application = nullptr;     ///< set before creating NodeRoles
   /// See ForwardingParts. Optional; set before creating a role.
   std::function<Watermark()> issue_watermark{};
   std::function<void(Watermark)> on_forwarded_commit{};

@@ -240,6 +240,9 @@ std::string metrics_text(const NodeStatus& s) {
   if (s.election) add_election(m, *s.election);
   for (const backup::BackupStatus& b : s.backups) add_backup(m, b);
   if (s.proxy) add_proxy(m, *s.proxy);
+  if (s.application)
+    m.gauge("sluice_application_failing", "1 while this node's application stays down.", {},
+            s.application->state == ApplicationStatus::State::failing);
   if (s.certificate_expires_ms)
     m.gauge("sluice_certificate_expiry_timestamp_seconds", "When this node's TLS certificate expires.", {},
             to_seconds(*s.certificate_expires_ms));

@@ -289,6 +289,15 @@ std::string status_json(const NodeStatus& s) {
       proxy["application_failure"] = clean_utf8(cause);
     out["proxy"] = std::move(proxy);
   }
+  if (s.application) {
+    json::object application{{"state", to_string(s.application->state)}};
+    if (!s.application->cause.empty()) application["cause"] = clean_utf8(s.application->cause);
+    if (s.application->exit_status) {
+      application["exit_status"] = *s.application->exit_status;
+      application["last_output"] = s.application->last_output;
+    }
+    out["application"] = std::move(application);
+  }
   json::array backups;
   for (const backup::BackupStatus& b : s.backups) backups.push_back(backup_json(b));
   if (!backups.empty()) out["backups"] = std::move(backups);

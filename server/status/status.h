@@ -13,6 +13,7 @@
 #include "net/proxy.h"
 #include "replication/receiver/subscriber.h"
 #include "replication/sender/publisher.h"
+#include "server/application/application_status.h"
 #include "server/maintenance/scrub.h"
 #include "server/status/forwarding_status.h"
 #include "storage/database.h"
@@ -83,6 +84,8 @@ struct NodeStatus {
   std::optional<std::int64_t> certificate_expires_ms{};  ///< with TLS; since 1970
   std::optional<std::string> host_missing_from_certificate{};
   std::optional<net::ProxyStatus> proxy{};
+  std::optional<ApplicationStatus> application{};
+  bool runs_on_primary = false;  ///< `run-on: primary`
   ForwardingStatus forwarding{};
   LatencyCounts fuse_latency{};
   LatencyCounts log_sync_latency{};

@@ -4,6 +4,7 @@
 
 #include <algorithm>
 #include <boost/json.hpp>
+#include <sstream>
 
 #include "base/utf8.h"
 #include "server/status/table.h"
@@ -73,6 +74,19 @@ std::string access_lines(const json::object& status) {
   return lines;
 }
 
+std::string application_lines(const json::object& status) {
+  const json::value* const found = status.if_contains("application");
+  if (found == nullptr) return {};
+  const json::object& application = found->as_object();
+  std::string lines = "app       " + text(application, "state");
+  if (!application.contains("exit_status")) return lines + "\n";
+  lines +=
+      fmt::format("; it last ended with status {}, after this output:\n", text(application, "exit_status"));
+  std::istringstream output(std::string(application.at("last_output").as_string()));
+  for (std::string line; std::getline(output, line);) lines += "          | " + printable(line) + "\n";
+  return lines;
+}
+
 std::string backup_errors(const json::object& status) {
   std::string lines;
   const json::value* const backups = status.if_contains("backups");
@@ -98,7 +112,7 @@ std::string node_settings(const json::object& status) {
     out += fmt::format("sync      {}, {} commits waiting, {} refused\n", text(o, "mode"), text(o, "waiting"),
                        text(o, "refused"));
   }
-  return out + access_lines(status) + backup_errors(status);
+  return out + access_lines(status) + application_lines(status) + backup_errors(status);
 }
 
 /// Lists the `limit` databases that changed last, by name, and sums up all.

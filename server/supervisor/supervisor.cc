@@ -3,6 +3,7 @@
 #include <fcntl.h>
 #include <poll.h>
 #include <sys/mman.h>
+#include <sys/prctl.h>
 #include <sys/resource.h>
 #include <sys/socket.h>
 #include <sys/wait.h>
@@ -22,6 +23,8 @@
 #include "base/subprocess.h"
 #include "fuse/mount/mount.h"
 #include "fuse/mount/mount_point.h"
+#include "server/application/runner.h"
+#include "server/application/runner_protocol.h"
 #include "server/process/app_runner.h"
 #include "server/supervisor/shared_lease_state.h"
 #include "server/supervisor/worker_process.h"
@@ -92,9 +95,11 @@ class Supervisor {
   void abandon_mount();
   void stop_worker();
   void end_drain();
+  void signal_application(int number);
   void finish(int code);
-  void run_application();
-  void check_application();
+  Result<void> launch_runner();
+  void check_runner();
+  void check_orphans();
   void upgrade();
 
   const Config& config_;
@@ -117,15 +122,12 @@ class Supervisor {
   std::optional<Clock::time_point> start_at_;
   int failures_ = 0;
   bool served_ = false;  ///< at least one worker has become ready
-  bool synced_ = false;
   bool upgrading_ = false;
-  bool stop_ = false;        ///< shutdown was requested
-  std::optional<int> code_;  ///< exit with this code once the worker and the application have exited
-  std::vector<const ExecCommand*> commands_;
-  std::size_t next_command_ = 0;
-  UniqueFd preparation_;  ///< see kPreparationName
-  std::optional<Child> application_;
+  bool stop_ = false;            ///< shutdown was requested
+  std::optional<int> code_;      ///< exit with this code once the worker and the application have exited
+  std::optional<Child> runner_;  ///< until it has exited
   std::optional<int> signal_after_drain_;  ///< for the application, once the worker has drained or died
+  bool adopts_orphans_ = false;
   bool interrupted_ = false;
   bool sent_sigterm_ = false;
 };
@@ -146,25 +148,20 @@ Result<void> Supervisor::prepare(std::string_view config_text) {
     return errno_error("socketpair", errno);
   socket_ = UniqueFd(ends[0]);
   worker_socket_ = UniqueFd(ends[1]);
-  for (const ExecCommand& command : config_.exec)
-    if (!command.if_candidate || config_.is_candidate()) commands_.push_back(&command);
-  if (commands_.size() > 1) {
-    if (::pipe2(ends.data(), O_CLOEXEC) != 0) return errno_error("pipe", errno);
-    kept_.keep(kPreparationName, UniqueFd(ends[0]));
-    preparation_ = UniqueFd(ends[1]);
-  }
   return {};
 }
 
 int Supervisor::run() {
-  if (const Result<UniqueFd> reservation = reserve_data_directory(config_.data_dir)) {
+  const Result<UniqueFd> reservation = reserve_data_directory(config_.data_dir);
+  const Result<void> launched = reservation.has_value() ? launch_runner() : reservation.error();
+  if (launched.has_value()) {
     start();
     while (!code_ || worker_.pid >= 0) poll_once();
   } else {
-    LOG_ERROR("cannot start: {}", reservation.error().message);
-    code_ = reservation.error().code == Errc::invalid_argument ? kExitUsage : kExitFailure;
+    LOG_ERROR("cannot start: {}", launched.error().message);
+    code_ = launched.error().code == Errc::invalid_argument ? kExitUsage : kExitFailure;
   }
-  while (application_) poll_once();
+  while (runner_) poll_once();
   if (!served_ && !stop_ && *code_ != kExitOk && !config_.exit_on_error) wait_after_failed_start(signals_);
   return *code_;
 }
@@ -198,7 +195,8 @@ void Supervisor::poll_once() {
   if ((fds[0].revents & POLLIN) != 0) handle_signals();
   if (worker_.pid >= 0 && (fds[2].revents & POLLIN) != 0) reap_worker();
   std::erase_if(unreaped_, [](pid_t pid) { return ::waitpid(pid, nullptr, WNOHANG) == pid; });
-  check_application();
+  check_runner();
+  if (adopts_orphans_) check_orphans();
   const auto now = Clock::now();
   if (worker_.pid >= 0) check_worker(now);
   check_lease_deadline(now);
@@ -235,8 +233,6 @@ void Supervisor::handle(std::string_view message, UniqueFd fd) {
     worker_ready();
   } else if (message.starts_with("EXTEND_TIMEOUT_USEC=")) {  // the worker is restoring a backup
     manager_.notify(std::string(message));
-  } else if (message == "SYNCED=1") {
-    synced_ = true;
   } else if (message == "DRAINED=1") {
     end_drain();
   } else if (message == "STOPPING=1") {
@@ -272,7 +268,7 @@ void Supervisor::handle_signals() {
     if (received.has_error() || !*received) return;
     const int number = (*received)->number;
     if (number == SIGCHLD || number == kUpgradeSignal) continue;
-    if (number == SIGUSR2 && commands_.empty()) {  // an application has its own use for the signal
+    if (number == SIGUSR2 && config_.commands().empty()) {  // an application has its own use for the signal
       upgrade();
       continue;
     }
@@ -282,21 +278,26 @@ void Supervisor::handle_signals() {
       continue;
     }
     const bool is_first_stop = is_stop(number) && !std::exchange(interrupted_, true);
-    if (application_ && is_first_stop && config_.proxy.enabled() && worker_.ready &&
-        !(*received)->from_terminal) {
+    if (is_stop(number) && (!runner_ || config_.run_on == RunOn::primary)) {
+      finish(kExitOk);  // the worker stops any application itself
+    } else if (!runner_ || (*received)->from_terminal) {
+      continue;
+    } else if (is_first_stop && config_.proxy.enabled() && worker_.ready) {
       signal_after_drain_ = number;
       ::kill(worker_.pid, kDrainSignal);
-    } else if (application_) {
-      if (!(*received)->from_terminal) application_->signal(number);
-    } else if (is_stop(number)) {
-      finish(kExitOk);
+    } else {
+      signal_application(number);
     }
   }
 }
 
 void Supervisor::end_drain() {
   const std::optional<int> number = std::exchange(signal_after_drain_, std::nullopt);
-  if (number && application_) application_->signal(*number);
+  if (number && runner_) signal_application(*number);
+}
+
+void Supervisor::signal_application(int number) {
+  send_message(kept_.find(kRunnerSocketName), RunnerRequest{.signal = number});
 }
 
 void Supervisor::finish(int code) {
@@ -497,40 +498,40 @@ void Supervisor::check_dying_worker(Clock::time_point now) {
   }
 }
 
-void Supervisor::run_application() {
-  if (application_ || next_command_ >= commands_.size() || code_ || stop_) return;
-  if (!served_ || (!synced_ && !config_.skip_sync)) return;
-  if (next_command_ + 1 == commands_.size()) preparation_.reset();
-  const ExecCommand& command = *commands_[next_command_];
-  auto child = Child::start(command.argv);
-  if (child.has_error()) {
-    LOG_ERROR("{}", child.error().message);
-    finish(child.error().code == Errc::not_found ? kExitNotFound : kExitNotExecutable);
-    return;
-  }
-  LOG_INFO("started {} as process {}", command.argv[0], child->pid());
-  application_.emplace(std::move(*child));
+Result<void> Supervisor::launch_runner() {
+  if (config_.commands().empty()) return {};
+  adopts_orphans_ = config_.run_on == RunOn::primary && ::prctl(PR_SET_CHILD_SUBREAPER, 1) == 0;
+  UniqueFd socket;
+  TRY_ASSIGN(runner_, start_runner(config_, socket));
+  kept_.keep(kRunnerSocketName, std::move(socket));
+  return {};
 }
 
-void Supervisor::check_application() {
-  if (!application_) {
-    run_application();
-    return;
+// If the runner itself is killed, the application's processes become children of this one. So do the helpers
+// of a worker that has exited.
+void Supervisor::check_orphans() {
+  if (!runner_) signal_descendants(SIGKILL, worker_.pid);
+  for (;;) {
+    siginfo_t ended{};
+    ::waitid(P_ALL, 0, &ended, WEXITED | WNOHANG | WNOWAIT);
+    const bool is_own = ended.si_pid == worker_.pid || (runner_ && ended.si_pid == runner_->pid());
+    if (ended.si_pid == 0 || is_own) return;
+    ::waitpid(ended.si_pid, nullptr, 0);
+    std::erase(unreaped_, ended.si_pid);
   }
-  if (code_ && worker_.pid < 0 && !sent_sigterm_) {  // the node is gone
-    sent_sigterm_ = true;
-    application_->signal(SIGTERM);
-  }
-  const auto ended = application_->try_wait();
+}
+
+void Supervisor::check_runner() {
+  if (!runner_) return;
+  const bool is_node_gone = code_ && worker_.pid < 0;
+  if (is_node_gone && !std::exchange(sent_sigterm_, true)) signal_application(SIGTERM);
+  const std::optional<int> ended = runner_->try_wait();
   if (!ended) return;
-  LOG_INFO("{} ended with status {}", commands_[next_command_]->argv[0], *ended);
-  application_.reset();
-  ++next_command_;
-  if (sent_sigterm_) {
-    code_ = *ended == 0 ? kExitFailure : *ended;
-  } else if (*ended != 0 || next_command_ == commands_.size() || interrupted_) {
+  runner_.reset();
+  if (!is_node_gone)
     finish(*ended);
-  }
+  else if (*ended != kExitOk)
+    code_ = *ended;
 }
 
 // Replaces the worker with the program now installed at path_, if that accepts the hot restart state.

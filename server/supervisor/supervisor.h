@@ -1,7 +1,7 @@
-// `sluice mount` is a supervisor: the parent of the application and of the worker, which runs the node. It
-// never accesses the mount: blocked there, it could not restart the worker. All three share a process group,
-// and the worker dies with the supervisor. Without hot restart, the supervisor exits with the worker. A hot
-// restart has these steps:
+// `sluice mount` is a supervisor: the parent of the worker, which runs the node, and of the runner, which
+// runs the application (server/application/runner.h). It never accesses the mount: blocked there, it could
+// not restart the worker. The worker and the application die with the supervisor. Without hot restart, the
+// supervisor exits with the worker. A hot restart has these steps:
 //
 // 1. The worker mounts, sends the descriptors that must outlive it (/dev/fuse, ...), and reports READY=1.
 // 2. The worker dies. Requests wait in the kernel while the supervisor reaps it.
@@ -15,9 +15,6 @@ namespace sluice::server {
 
 /// The stored descriptor from which a worker reads the text of the configuration file.
 inline constexpr const char* kConfigName = "config";
-/// The stored read end of a pipe. The supervisor closes the write end when only the last `exec` command
-/// remains. The earlier commands prepare the application, for example with a migration.
-inline constexpr const char* kPreparationName = "exec-preparation";
 
 /// Runs until the node stops and returns the exit code. The process must be single-threaded. `config_text` is
 /// the content of the configuration file, if there is one.

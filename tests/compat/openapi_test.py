@@ -60,7 +60,7 @@ class OpenApi(ClusterCase):
                 self.assertEqual(operation.get("x-role"), roles[0], endpoint)
             elif endpoint.split()[1].startswith("/v1/") and ".." not in endpoint:
                 undocumented.add(endpoint.split()[1].split("?")[0])
-        self.assertEqual(undocumented, {"/v1/stream", "/v1/proxy", "/v1/promise", "/v1/election", "/v1/reach", "/v1/vouch"})
+        self.assertEqual(undocumented, {"/v1/stream", "/v1/proxy", "/v1/promise", "/v1/election", "/v1/reach", "/v1/vouch", "/v1/leave"})
 
     def test_every_operation(self):
         self.called = set()

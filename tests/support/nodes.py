@@ -189,6 +189,7 @@ class Node:
         self.port = free_port()
         self.primary_url = primary_url
         self.extra = list(extra)
+        self.command = []  # of the application
         if IO_PATH and "--io" not in self.extra:
             self.extra += ["--io", IO_PATH]
         self.user = user
@@ -228,7 +229,7 @@ class Node:
         command = [self.binary, "mount", "--data", self.data, "--listen", f"{self.host}:{self.port}"]
         if self.primary_url:
             command += ["--primary-url", self.primary_url]
-        command += self.owner_flags() + self.extra + [self.mount]
+        command += self.owner_flags() + self.extra + [self.mount] + (["--", *self.command] if self.command else [])
         with open(self.log_path, "ab") as log:
             log.write(f"==== {time.monotonic():.6f} {' '.join(command)}\n".encode())
             log.flush()

@@ -5,11 +5,12 @@ import os
 import signal
 import subprocess
 import sys
+import time
 import unittest
 
 from cases import BINARY, ClusterCase, as_root, connect, fill, wait_until
 from cluster_nodes import ClusterNode, Etcd, Loopback
-from nodes import WITHOUT_HOT_RESTART, free_port, is_mounted, user_prefix
+from nodes import WITHOUT_HOT_RESTART, child_of, free_port, is_mounted, user_prefix
 
 
 class Application(ClusterCase):
@@ -66,6 +67,18 @@ class Application(ClusterCase):
             os.killpg(node.process.pid, signal.SIGTERM)
         os.unlink(ready)
         self.assertEqual(self.finish(node), 0, node.log_tail())
+
+    def test_stop_signal_to_every_process_of_sluice_reaches_the_application(self):
+        ready = os.path.join(self.root, "ready")
+        node = self.run_with("sh", "-c", f"trap 'exit 7' TERM; : > {ready}; while :; do sleep 0.05; done")
+        wait_until(lambda: os.path.exists(ready), 30, node.log_tail)
+        with as_root():
+            runner = child_of(node.process.pid, "internal-run")
+            for pid, number in (runner, signal.SIGSTOP), (runner, signal.SIGTERM), (node.process.pid, signal.SIGTERM):
+                os.kill(pid, number)
+            time.sleep(0.1)  # the supervisor passes its signal on while the runner's own is still pending
+            os.kill(runner, signal.SIGCONT)
+        self.assertEqual(self.finish(node), 7, node.log_tail())
 
     def test_application_of_a_replica_waits_until_it_has_caught_up(self):
         primary = self.node("primary")
@@ -145,9 +158,6 @@ class PromotionAtStart(ClusterCase):
         wait_until(lambda: "started sleep" in second.log_tail(100), 60, second.log_tail)
         self.assertTrue(second.is_primary())
         self.assertEqual(sorted(name for name in os.listdir(second.mount) if name.startswith("node")), ["node0", "node1"])
-        for node in nodes:
-            node.process.terminate()  # kill() would leave the application running
-            node.process.wait(60)
 
 
 if __name__ == "__main__":

@@ -330,17 +330,18 @@ class Failures(ProxyCase):
     def test_status_reports_an_application_that_does_not_answer(self):
         primary = self.proxied("primary", extra=["--proxy-primary-timeout", "100ms"])
 
-        def is_reported():
-            return b"the application does not answer the proxy" in primary.get("/v1/cluster")[1]
+        def is_reported(problem=b"the application"):
+            return problem in primary.get("/v1/cluster")[1]
 
+        wait_until(lambda: not is_reported(), 30, "the node notices that the application has started")
         self.send(primary, "POST", "/crash", status=502)
-        self.assertTrue(is_reported())
+        self.assertTrue(is_reported(b"the application does not answer the proxy"))
         self.send(primary, "GET", "/")
         self.assertFalse(is_reported())
         primary.app.kill()
         primary.app.wait()
         self.send(primary, "GET", "/", status=502)
-        self.assertTrue(is_reported())
+        wait_until(lambda: is_reported(b"it accepts no connections"), 30, "the status reports the application")
         self.start_app(primary)
         wait_until(lambda: not is_reported(), 30, "the report ends without a request")
 

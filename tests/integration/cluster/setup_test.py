@@ -10,14 +10,14 @@ import unittest.mock
 
 from cases import BINARY, ROOT, USER, ClusterCase, as_user, wait_until
 from cluster_nodes import ClusterNode, Etcd, Loopback
-from nodes import free_port, user_prefix
+from nodes import free_port, tls_context, user_prefix
 
 
 class Init(ClusterCase):
     user = ROOT
 
-    def init(self, *hosts, backup="s3://bucket/prod", owner="33:33", extra=(), code=0):
-        return self.sluice("init", self.root + "/cluster", *hosts, "--backup", backup, "--owner", owner, *extra, code=code)[1]
+    def init(self, *hosts, backup="s3://bucket/prod", owner="33:33", extra=(), command=("--", "app"), code=0):
+        return self.sluice("init", self.root + "/cluster", *hosts, "--backup", backup, "--owner", owner, *extra, *command, code=code)[1]
 
     def files(self):
         top = pathlib.Path(self.root, "cluster")
@@ -48,16 +48,37 @@ class Init(ClusterCase):
         self.assertIn("numeric", self.init("a", owner="www-data", code=1))
         self.assertIn("another port", self.init("a", extra=["--proxy-target", "127.0.0.1:8080"], code=1))
         self.assertRegex(self.init("a", extra=["--proxy-target", "8000"], code=1), r"^sluice: --proxy-target must be HOST:PORT[^\\]*$")
-        self.assertRegex(self.init("a", "b", extra=["python3", "app.py"], code=1), "'python3' .* `--` before")
+        self.assertRegex(self.init("a", "b", extra=["--run-on", "none"], command=["python3", "app.py"], code=1), "'python3' .* `--` before")
+        for extra in [], ["--run-on", "all"]:
+            self.assertRegex(self.init("a", "b", "gitea", extra=extra, command=[], code=1), "the hosts would be: a b gitea. .*`-- APP")
+        self.assertIn("put `--` before", self.init("a", command=["node-red", "--userDir", "/srv"], code=2))
+        self.assertIn("primary, all or none", self.init("a", extra=["--run-on", "one"], code=1))
+        self.assertIn("UNSET is not set", self.init("a", extra=["--env", "UNSET"], code=1))
         self.assertEqual(os.listdir(self.root), [])
 
-    def test_application_gets_its_arguments_and_its_user(self):
+    def test_application_gets_its_arguments_its_user_and_its_environment(self):
         words = ["two words", "it's", '"$HOME"', "", "a\\b", "#: é"]
-        self.init("a", extra=["--", "sh", "-c", 'id -u; printf "%s\\n" "$HOME" "$@"', "sh", *words])
-        config = self.file("exec.yml", self.files()["a/sluice.yml"].splitlines()[-1])
+        with unittest.mock.patch.dict(os.environ, SECRET="it's $secret", OTHER="the node's"):
+            self.init("a", extra=["--env", "PORT=1, 2", "--env", "SECRET"],
+                      command=["--", "sh", "-c", 'id -u; printf "%s\\n" "$HOME" "$PORT" "$SECRET" "$OTHER" "$@"', "sh", *words])
+        self.assertEqual(os.stat(self.root + "/cluster/a/sluice.yml").st_mode & 0o777, 0o600)
+        run_on, command = self.files()["a/sluice.yml"].splitlines()[-2:]
+        self.assertEqual(run_on, "run-on: primary")
+        config = self.file("exec.yml", f"{run_on}\n{command}")
         node = self.node("node", start=False)
-        out, _ = self.sluice("mount", "--config", config, "--data", node.data, "--listen", f"127.0.0.1:{node.port}", node.mount)
-        self.assertEqual(out.splitlines(), ["33", "/var/www", *words])
+        out, _ = self.sluice("mount", "--config", config, "--data", node.data, "--listen", f"127.0.0.1:{node.port}", node.mount,
+                             environment={"OTHER": "the node's"})
+        self.assertEqual(out.splitlines(), ["33", "/var/www", "1, 2", "it's $secret", "", *words])
+
+    def test_token_opens_the_status_page_without_a_certificate(self):
+        self.init("127.0.0.1")
+        files = self.root + "/cluster/127.0.0.1"
+        node = self.node("node", extra=["--access-file", files + "/access"], start=False)
+        node.use_tls(files)
+        node.start()
+        self.assertIn("access-file: /etc/sluice/access", self.files()["127.0.0.1/sluice.yml"])
+        node.tls, node.token = tls_context(files), self.files()["monitor.token"].strip()
+        self.assertEqual([node.get(path)[0] for path in ("/", "/v1/cluster", "/v1/diverged")], [200, 200, 403])
 
 
 class LocalNode(ClusterCase):

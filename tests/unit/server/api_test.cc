@@ -71,6 +71,8 @@ class ApiTest : public ::testing::Test, public ApiNode, public ApiElection {
   EventHub& events() override { throw std::logic_error("no events"); }
   const NodeBackup& backup() override { throw std::logic_error("no backup"); }
   ApiElection* election() override { return this; }
+  Result<void> hand_over_to_other() override { return {}; }
+  void release_member(NodeId) override {}
   net::Proxy* proxy() override { return nullptr; }
   Result<cluster::Promise> promise_to(Epoch, std::uint64_t) override { return cluster::Promise{}; }
   cluster::PeerState peer_state() const override { return {}; }

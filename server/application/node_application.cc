@@ -1,0 +1,228 @@
+#include "server/application/node_application.h"
+
+#include <fcntl.h>
+#include <sys/stat.h>
+#include <sys/sysmacros.h>
+
+#include <csignal>
+#include <thread>
+
+#include "base/log.h"
+
+namespace sluice::server {
+namespace {
+
+constexpr auto kRequestInterval = std::chrono::milliseconds(200);
+/// Replaces kRequestInterval while clients wait for the start or the stop of the application.
+constexpr auto kShortInterval = std::chrono::milliseconds(10);
+constexpr auto kRunnerTimeout = std::chrono::seconds(5);
+
+// The application is failing after this many failures in a row, or when it has been down for one of these
+// times. A process that has not begun to listen yet may be migrating its database.
+constexpr std::uint64_t kFailureLimit = 3;
+constexpr auto kDownLimit = std::chrono::seconds(10);
+constexpr auto kStartLimit = std::chrono::minutes(5);
+
+}  // namespace
+
+void NodeApplication::start(Period period) {
+  if (!has_runner_ && proxy_ == nullptr) return;
+  if (proxy_ != nullptr && config_.run_on == RunOn::all) proxy_->probe_application();
+  struct statx mount{};
+  ::statx(AT_FDCWD, config_.mountpoint.c_str(), AT_STATX_DONT_SYNC, STATX_TYPE,
+          &mount);  // sends no FUSE request
+  {
+    MutexLock lock(mutex_);
+    mount_device_ = makedev(mount.stx_dev_major, mount.stx_dev_minor);
+    period_ = std::move(period);
+    down_since_ = reported_at_ = monotonic_now();
+  }
+  wake();
+}
+
+void NodeApplication::allow_start() {
+  {
+    MutexLock lock(mutex_);
+    may_start_ = true;
+  }
+  wake();
+}
+
+void NodeApplication::sync_with_runner() {
+  MutexLock lock(mutex_);
+  if (!period_) return;
+  const std::optional<RunPeriod> period = period_();
+  reconnect();
+  receive_reports();
+  const RunnerRequest request = make_request(period);
+  send_message(socket_.get(), request);
+  update_status(period.has_value());
+  const bool awaits_start = has_runner_ && period && config_.run_on == RunOn::primary && pauses_ == 0 &&
+                            report_.state == RunnerReport::State::idle && !has_lost_runner();
+  scheduler_.schedule("", deadline_in(awaits_start ? kShortInterval : kRequestInterval));
+}
+
+void NodeApplication::reconnect() {
+  if (socket_ && is_hung_up(socket_.get())) socket_.reset();
+  if (socket_ || config_.runner_socket.empty()) return;
+  socket_ = connect_to_runner(config_.runner_socket);
+  if (socket_) report_ = {};  // the application's container has been started again
+}
+
+RunnerRequest NodeApplication::make_request(const std::optional<RunPeriod>& period) const {
+  using enum RunnerRequest::Action;
+  RunnerRequest request{.stop_timeout = std::chrono::milliseconds(config_.stop_timeout_ms),
+                        .sent_at = monotonic_now(),
+                        .mount_device = mount_device_};
+  if (config_.run_on == RunOn::all) {
+    request.action = may_start_ ? run : keep;
+  } else if (!period) {
+    request.action = kill;
+  } else if (request.sent_at < period->begins || request.sent_at >= period->ends) {
+    // Before the period, nothing may start. After it, the runner's own deadline applies. Do not send `kill`:
+    // after a hot restart, the period only looks over because the members have not connected again yet.
+    request.action = keep;
+  } else {
+    const bool must_stay_stopped = period->is_quorum_leaving && report_.state == RunnerReport::State::idle;
+    request.action = pauses_ != 0 || must_stay_stopped ? stop : run;
+    request.epoch = period->epoch.value();
+    request.kill_at = period->ends;
+  }
+  return request;
+}
+
+void NodeApplication::receive_reports() {
+  const std::uint64_t starts = report_.starts;
+  while (std::optional<RunnerReport> report = receive_report(socket_.get())) {
+    report_ = std::move(*report);
+    reported_at_ = monotonic_now();
+  }
+  if (report_.starts == starts) return;
+  has_been_up_ = false;
+  if (proxy_ != nullptr) proxy_->probe_application();
+}
+
+bool NodeApplication::has_lost_runner() const {
+  return has_runner_ && (!socket_ || monotonic_now() - reported_at_ > kRunnerTimeout);
+}
+
+/// Returns an empty string if the application is up.
+std::string NodeApplication::why_down() const {
+  using State = RunnerReport::State;
+  if (has_lost_runner()) {
+    return config_.runner_socket.empty() ? "the process sluice-runner does not answer"
+                                         : "no `sluice run` answers at " + config_.runner_socket;
+  }
+  const bool is_started = !has_runner_ || report_.state == State::running;
+  if (is_started && (proxy_ == nullptr || proxy_->is_application_listening())) return {};
+  const char* const hint = report_.exit_status == 0 ? " (it must stay in the foreground)" : "";
+  if (report_.failures > 1)
+    return fmt::format("it has ended {} times in a row, last with status {}{}", report_.failures,
+                       report_.exit_status, hint);
+  if (report_.failures == 1) return fmt::format("it has ended with status {}{}", report_.exit_status, hint);
+  if (report_.state == State::preparing) return "an earlier command of `exec` is still running";
+  if (!is_started) return "it is being started";
+  return "it accepts no connections at " + config_.proxy.options.target.to_string();
+}
+
+ApplicationStatus::State NodeApplication::next_state(bool is_primary, bool is_up) const {
+  using enum ApplicationStatus::State;
+  using Reported = RunnerReport::State;
+  const bool is_stopped = report_.state == Reported::idle || report_.state == Reported::stopping;
+  if (has_runner_ && is_stopped && !has_lost_runner()) return standby;
+  if (!has_runner_ && config_.run_on == RunOn::primary && !is_primary) return standby;
+  if (is_up) return running;
+  const bool is_starting = report_.state == Reported::running && !has_been_up_ && !has_lost_runner();
+  const Duration limit = is_starting ? Duration(kStartLimit) : Duration(kDownLimit);
+  return report_.failures >= kFailureLimit || monotonic_now() - down_since_ > limit ? failing : starting;
+}
+
+void NodeApplication::update_status(bool is_primary) {
+  using enum ApplicationStatus::State;
+  const std::string cause = why_down();
+  // The commands before the last one have no time limit.
+  if (report_.state == RunnerReport::State::preparing && !has_lost_runner()) down_since_ = monotonic_now();
+  const ApplicationStatus::State state = next_state(is_primary, cause.empty());
+  if (state == standby || state == running) down_since_ = monotonic_now();
+  if (state == running) has_been_up_ = true;
+  if (state == running && report_.failures < kFailureLimit) last_failure_.clear();
+  if (state == failing && status_.state != failing) LOG_ERROR("the application is failing: {}", cause);
+  // A runner that was idle says nothing about the application. Any other may have been killed together with
+  // it.
+  if (state == failing && (!has_runner_ || report_.state != RunnerReport::State::idle)) last_failure_ = cause;
+
+  status_ = {state, state == standby ? last_failure_ : cause, monotonic_now() - down_since_};
+  if (report_.failures != 0 && (state != standby || !last_failure_.empty())) {
+    status_.exit_status = report_.exit_status;
+    status_.last_output = report_.last_output;
+  }
+}
+
+bool NodeApplication::is_paused() const {
+  MutexLock lock(mutex_);
+  return pauses_ != 0;
+}
+
+std::shared_ptr<void> NodeApplication::pause() {
+  if (proxy_ != nullptr) proxy_->pause_writes(deadline_in(net::Proxy::kDrainLimit));
+  {
+    MutexLock lock(mutex_);
+    ++pauses_;
+  }
+  if (config_.run_on == RunOn::primary && has_runner_) await_stop();
+  return {this, [](NodeApplication* self) { self->resume(); }};
+}
+
+// I20. The runner kills the application at the stop timeout, so only a process that hangs in the kernel
+// outlasts this wait, or a runner that hangs in another container.
+void NodeApplication::await_stop() {
+  const MonotonicTime began = monotonic_now();
+  const MonotonicTime deadline = began + std::chrono::milliseconds(config_.stop_timeout_ms) + kRunnerTimeout;
+  for (; monotonic_now() < deadline; std::this_thread::sleep_for(kShortInterval)) {
+    sync_with_runner();
+    MutexLock lock(mutex_);
+    if (!period_ || !socket_) return;  // the supervisor, or the end of its container, kills the application
+    if (report_.answers >= began && report_.state == RunnerReport::State::idle) return;
+    const bool hangs = has_lost_runner() && monotonic_now() - began > kRunnerTimeout;
+    if (hangs && config_.runner_socket.empty() && report_.runner > 0) {
+      LOG_ERROR(
+          "the process sluice-runner does not answer; killing it and the application, which stops this node");
+      ::kill(std::exchange(report_.runner, 0), SIGKILL);
+    }
+  }
+  LOG_ERROR("cannot confirm that the application has ended; going on, although it may still run");
+}
+
+void NodeApplication::resume() {
+  {
+    MutexLock lock(mutex_);
+    --pauses_;
+  }
+  if (proxy_ != nullptr) proxy_->resume_writes();
+  wake();
+}
+
+std::optional<ApplicationStatus> NodeApplication::status() const {
+  MutexLock lock(mutex_);
+  return period_ ? std::optional(status_) : std::nullopt;
+}
+
+cluster::ApplicationHealth NodeApplication::health() const {
+  using enum ApplicationStatus::State;
+  using Health = cluster::ApplicationHealth;
+  MutexLock lock(mutex_);
+  if (!period_) return Health::good;
+  if (status_.state == failing || (status_.state == standby && !last_failure_.empty())) return Health::failed;
+  const bool is_usable =
+      status_.state == running || (status_.state == standby && config_.run_on == RunOn::primary);
+  return is_usable && last_failure_.empty() ? Health::good : Health::unproven;
+}
+
+bool NodeApplication::is_preparing() const {
+  MutexLock lock(mutex_);
+  const bool has_begun = report_.starts != 0;
+  return config_.commands().size() > 1 && report_.failures < kFailureLimit &&
+         (!has_begun || report_.state == RunnerReport::State::preparing);
+}
+
+}  // namespace sluice::server

@@ -1,0 +1,116 @@
+#include "server/application/runner_protocol.h"
+
+#include <poll.h>
+#include <sys/socket.h>
+#include <sys/un.h>
+#include <unistd.h>
+
+#include <array>
+#include <boost/json.hpp>
+#include <filesystem>
+
+namespace sluice::server {
+namespace {
+
+namespace json = boost::json;
+
+void send_object(int socket, const json::object& message) {
+  const std::string text = json::serialize(message);
+  (void)::send(socket, text.data(), text.size(), MSG_DONTWAIT | MSG_NOSIGNAL);
+}
+
+std::optional<json::object> receive_object(int socket) {
+  std::array<char, 32 * 1024> buffer;
+  const ssize_t size = ::recv(socket, buffer.data(), buffer.size(), MSG_DONTWAIT);
+  if (size <= 0) return std::nullopt;
+  boost::system::error_code error;
+  const json::value value = json::parse({buffer.data(), static_cast<std::size_t>(size)}, error);
+  return value.is_object() ? std::optional(value.get_object()) : std::nullopt;
+}
+
+/// A missing or invalid field counts as 0.
+template <class T>
+T number_field(const json::object& message, std::string_view name) {
+  const json::value* const value = message.if_contains(name);
+  return static_cast<T>(value != nullptr && value->is_int64() ? value->get_int64() : 0);
+}
+
+MonotonicTime time_field(const json::object& message, std::string_view name) {
+  return MonotonicTime(Duration(number_field<Duration::rep>(message, name)));
+}
+
+/// Calls bind(2) or connect(2) for a new socket. On failure, see errno.
+UniqueFd open_socket(const std::string& path, int (*attach)(int, const sockaddr*, socklen_t)) {
+  sockaddr_un address{AF_UNIX, {}};
+  errno = ENAMETOOLONG;
+  if (path.copy(address.sun_path, sizeof address.sun_path) == sizeof address.sun_path) return {};
+  UniqueFd socket(::socket(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC | SOCK_NONBLOCK, 0));
+  if (attach(socket.get(), reinterpret_cast<const sockaddr*>(&address), sizeof address) != 0) return {};
+  return socket;
+}
+
+}  // namespace
+
+Result<UniqueFd> listen_for_node(const std::string& path) {
+  if (connect_to_runner(path)) return make_error(Errc::in_use, "another `sluice run` listens at " + path);
+  if (std::error_code ignored; std::filesystem::is_socket(path, ignored)) ::unlink(path.c_str());
+  UniqueFd listener = open_socket(path, ::bind);
+  if (!listener || ::listen(listener.get(), 1) != 0) return errno_error("listen at " + path, errno);
+  return listener;
+}
+
+UniqueFd connect_to_runner(const std::string& path) {
+  return open_socket(path, ::connect);
+}
+
+void send_message(int socket, const RunnerRequest& request) {
+  send_object(socket, {{"action", static_cast<int>(request.action)},
+                       {"epoch", request.epoch},
+                       {"kill_at_ns", request.kill_at.time_since_epoch().count()},
+                       {"stop_timeout_ns", request.stop_timeout.count()},
+                       {"sent_at_ns", request.sent_at.time_since_epoch().count()},
+                       {"mount_device", request.mount_device},
+                       {"signal", request.signal}});
+}
+
+void send_message(int socket, const RunnerReport& report) {
+  send_object(socket, {{"state", static_cast<int>(report.state)},
+                       {"answers_ns", report.answers.time_since_epoch().count()},
+                       {"starts", report.starts},
+                       {"failures", report.failures},
+                       {"exit_status", report.exit_status},
+                       {"runner", report.runner},
+                       {"last_output", report.last_output}});
+}
+
+std::optional<RunnerRequest> receive_request(int socket) {
+  const std::optional<json::object> message = receive_object(socket);
+  if (!message) return std::nullopt;
+  return RunnerRequest{number_field<RunnerRequest::Action>(*message, "action"),
+                       number_field<std::uint64_t>(*message, "epoch"),
+                       time_field(*message, "kill_at_ns"),
+                       Duration(number_field<Duration::rep>(*message, "stop_timeout_ns")),
+                       time_field(*message, "sent_at_ns"),
+                       number_field<std::uint64_t>(*message, "mount_device"),
+                       number_field<int>(*message, "signal")};
+}
+
+std::optional<RunnerReport> receive_report(int socket) {
+  const std::optional<json::object> message = receive_object(socket);
+  if (!message) return std::nullopt;
+  RunnerReport report{
+      number_field<RunnerReport::State>(*message, "state"), time_field(*message, "answers_ns"),
+      number_field<std::uint64_t>(*message, "starts"),      number_field<std::uint64_t>(*message, "failures"),
+      number_field<int>(*message, "exit_status"),           number_field<pid_t>(*message, "runner")};
+  if (const json::value* output = message->if_contains("last_output");
+      output != nullptr && output->is_string())
+    report.last_output = output->get_string();
+  return report;
+}
+
+bool is_hung_up(int socket) {
+  pollfd entry{socket, 0, 0};
+  return ::poll(&entry, 1, 0) > 0;
+}
+
+}  // namespace sluice::server

@@ -1,0 +1,72 @@
+// The messages between a node and the runner, which is the parent of the application (decision 0042). The
+// node repeats its request several times a second, and the runner answers each one with a report. Every
+// message has the sender's whole state, so a lost message or a hot restart of the node needs no recovery.
+//
+// Each message is one JSON object in one packet of a SOCK_SEQPACKET socket. Times are CLOCK_MONOTONIC, which
+// the containers of a pod share. After an upgrade, the node is newer than its runner, so never rename a
+// field or reorder an enum, and ignore unknown fields.
+#pragma once
+
+#include <optional>
+#include <string>
+
+#include "base/clock.h"
+#include "base/errors.h"
+#include "base/fd.h"
+
+namespace sluice::server {
+
+/// The name of the node's end of the socket in the DescriptorStore, if the supervisor has started the runner.
+inline constexpr const char* kRunnerSocketName = "runner";
+
+struct RunnerRequest {
+  enum class Action {
+    keep,  ///< the earlier request remains in force
+    run,
+    stop,  ///< SIGTERM, and SIGKILL after `stop_timeout`
+    kill,
+  };
+  Action action = Action::keep;
+  std::uint64_t epoch = 0;  ///< the runner kills an application that it has started in another epoch
+  MonotonicTime kill_at = MonotonicTime::max();  ///< unless a later request postpones it
+  Duration stop_timeout{};
+  MonotonicTime sent_at{};
+  std::uint64_t mount_device =
+      0;  ///< the st_dev of the node's mount, which the runner must see; 0 if unknown
+  /// A signal that the supervisor passes on, with Action::keep. The kernel could merge a real signal with one
+  /// from another sender.
+  int signal = 0;
+};
+
+struct RunnerReport {
+  enum class State {
+    idle,       ///< no process runs, and the node wants none
+    preparing,  ///< a command before the last one runs
+    running,
+    restarting,  ///< waits after a failure
+    stopping,
+  };
+  State state = State::idle;
+  MonotonicTime answers{};     ///< RunnerRequest::sent_at
+  std::uint64_t starts = 0;    ///< of any command
+  std::uint64_t failures = 0;  ///< in a row
+  int exit_status = 0;         ///< of the last failure; see shell_exit_code()
+  pid_t runner = 0;            ///< in the runner's own PID namespace
+  std::string last_output{};   ///< the end of that command's output, in UTF-8
+};
+
+/// For a runner in another container. Errc::in_use if another one listens at `path`.
+Result<UniqueFd> listen_for_node(const std::string& path);
+/// Does not block. Returns an invalid descriptor if no runner listens at `path`.
+UniqueFd connect_to_runner(const std::string& path);
+
+/// These never block. A message is dropped if the other process has exited, or has stopped reading.
+void send_message(int socket, const RunnerRequest& request);
+void send_message(int socket, const RunnerReport& report);
+/// Return the oldest message that has arrived, or nullopt if there is none or it is malformed.
+std::optional<RunnerRequest> receive_request(int socket);
+std::optional<RunnerReport> receive_report(int socket);
+/// True once the other end of `socket` is closed.
+bool is_hung_up(int socket);
+
+}  // namespace sluice::server
