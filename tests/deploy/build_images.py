@@ -34,6 +34,10 @@ def main():
     # This image has no shared libraries and no loader.
     build("my-app", 'FROM scratch\nCOPY busybox /bin/\nRUN ["/bin/busybox", "--install", "-s", "/bin"]\nENV PATH=/bin',
           shutil.which("busybox"))
+    migration = SCRATCH / "1800000001_create_notes.js"
+    migration.write_text('migrate((app) => app.save(new Collection({type: "base", name: "notes", createRule: "", listRule: "",\n'
+                         '                                          fields: [{type: "text", name: "text"}]})))')
+    build("pocketbase", f"FROM scratch\nCOPY pocketbase /\nCOPY {migration.name} /migrations/", PROGRAMS / "pocketbase/bin/pocketbase", migration)
 
 
 if __name__ == "__main__":

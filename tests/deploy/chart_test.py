@@ -7,7 +7,7 @@ import yaml
 from shell import PROGRAMS, TOP, attempt, run
 
 HELM = PROGRAMS / "kubernetes-helm/bin/helm"
-TEMPLATE = f"{HELM} template test {TOP}/deploy/helm/sluice --kube-version 1.30.0 --set app.image=app"
+TEMPLATE = f"{HELM} template test {TOP}/deploy/helm/sluice --kube-version 1.30.0 --set app.image=app,app.command[0]=serve"
 
 
 def render(kind, values):
@@ -17,14 +17,16 @@ def render(kind, values):
 
 class Charts(unittest.TestCase):
     def test_lint(self):
-        run(f"{HELM} lint --strict sluice-csi; {HELM} lint --strict sluice --set app.image=app", cwd=TOP / "deploy/helm")
+        run(f"{HELM} lint --strict sluice-csi; {HELM} lint --strict sluice --set app.image=app,app.command[0]=serve", cwd=TOP / "deploy/helm")
 
     def test_wrong_values_are_named(self):
         for setting, message in [("replica=3", "replica"), ("app.user=0", "user"), ("sync=always", "sync"), ("app.image=", "app.image"),
                                  ("app.securityContext.runAsUser=5", "runAsUser"), ("serviceMonitor.enabled=true", "apiFrom"),
                                  ("syncWait=response,proxy.enabled=false", "needs the proxy"), ("app.port=8080", "another proxy.port"),
                                  ("service.port=20202", "API"), ("sync=4", "lower sync"), ("backup.secretName=a", "backup.url"),
-                                 ("app.livenessProbe.tcpSocket.port=1,replicaWrites=wait", "old data"),
+                                 ("app.livenessProbe.tcpSocket.port=1,replicaWrites=wait,runOn=all", "old data"), ("runOn=one", "runOn"),
+                                 ("app.livenessProbe.tcpSocket.port=1", "kill the standbys"), ("app.command=null", "set app.command"),
+                                 ("app.startupProbe.tcpSocket.port=1", "fail on a standby"),
                                  ("'extraVolumes[0].name=data'", "belongs to the sidecar")]:
             status, output = attempt(f"{TEMPLATE} --set {setting}")
             self.assertNotEqual(status, 0, setting)
@@ -39,8 +41,16 @@ class Charts(unittest.TestCase):
         self.assertEqual(policy["ingress"], [{"from": [{"podSelector": policy["podSelector"]}]}, {"ports": [{"port": 8080}]},
                                              {"ports": [{"port": 20202}], "from": [{"podSelector": {}}]}])
 
+    def test_liveness_probe_of_a_single_instance_passes_the_proxy(self):
+        pod = render("StatefulSet", "app: {livenessProbe: {httpGet: {path: /up, port: 8000}}}")[0]["spec"]["template"]["spec"]
+        self.assertEqual(pod["containers"][0]["livenessProbe"],
+                         {"httpGet": {"path": "/up", "port": 8080, "httpHeaders": [{"name": "Sluice-Probe", "value": "1"}]}})
+
+    def test_without_the_proxy_no_service_leads_to_a_standby(self):
+        self.assertEqual([service["metadata"]["name"] for service in render("Service", "proxy: {enabled: false}")], ["test-nodes", "test-primary"])
+
     def test_pod_takes_the_given_settings_and_spreads_over_machines(self):
-        spec = render("StatefulSet", "{podLabels: {a: b}, podAnnotations: {c: d}, affinity: {nodeAffinity: {}}, "
+        spec = render("StatefulSet", "{podLabels: {a: b}, podAnnotations: {c: d}, affinity: {nodeAffinity: {}}, runOn: all, "
                                      "app: {livenessProbe: {httpGet: {port: 1}}}}")[0]["spec"]
         pod = spec["template"]
         self.assertEqual(pod["spec"]["containers"][0]["livenessProbe"], {"httpGet": {"port": 1}})

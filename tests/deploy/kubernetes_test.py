@@ -27,7 +27,7 @@ SERVICE_MONITORS = {
 
 def setUpModule():
     use_podman()
-    kubernetes_node.start(["sluice", "sluice-csi", "notes"], volumes=40)  # the node never reuses a volume, and all cases share them
+    kubernetes_node.start(["sluice", "sluice-csi", "notes", "pocketbase"], volumes=45)  # the node never reuses a volume, and all cases share them
     os.makedirs("/var/lib/minio/backups")
     start_daemon("minio", "env", "MINIO_ROOT_USER=testkey", "MINIO_ROOT_PASSWORD=testsecret", "MINIO_UPDATE=off", "MINIO_BROWSER=off",
                  PROGRAMS / "minio-server/bin/minio", "server", "/var/lib/minio")
@@ -244,12 +244,81 @@ r.urlopen("https://127.0.0.1:20202/v1/status", context=ssl._create_unverified_co
         self.assertFalse(volumes & {claim["spec"]["volumeName"] for claim in get("pvc")["items"]})
 
 
+class SingleInstance(unittest.TestCase):
+    """PocketBase with the chart's defaults, from an image that has nothing but its program."""
+
+    def test_handoff_upgrade_kill_and_mistyped_image(self):
+        run(f"kubectl create namespace one; kubectl label namespace one {RESTRICTED}; kubectl config set-context --current --namespace one")
+        self.addCleanup(run, "kubectl config set-context --current --namespace default")
+        self.top = copy_repository()
+        try:
+            run(code_blocks("kubernetes.md", "Install an application that expects to be alone")[0].replace("/pocketbase,", "/pocketbase, --migrationsDir=/migrations,"),
+                cwd=self.top, seconds=300)
+            self.writer = NoteWriter(get("service/pocketbase")["spec"]["clusterIP"], "/api/collections/notes/records")
+            eventually(lambda: isinstance(request(self.writer.url, b"text=first"), dict), "the Service accepts a write", 60)
+            self.writer.start()
+            self.addCleanup(self.writer.stop)
+            for step in self.hand_off, self.upgrade, self.delete_primary, self.mistype_image, self.kill_primary_sidecar:
+                step()
+                self.check_cluster()
+                if step != self.kill_primary_sidecar:
+                    self.assertEqual(self.writer.errors, [], step.__name__)
+                    self.assertEqual([container(pod, "app")["restartCount"] for pod in pods()], [0] * 3, "no probe kills a standby")
+                print(f"{step.__name__}: {len(self.writer.acknowledged)} writes, longest wait {self.writer.longest_wait:.1f} s so far", flush=True)
+        except Exception:
+            print(attempt("set +e; kubectl get pods; kubectl events | tail -n 25\n"
+                          "kubectl logs --selector app.kubernetes.io/name=sluice --all-containers --prefix --tail 30")[1])
+            raise
+        run("helm uninstall pocketbase --cascade foreground --wait=legacy")
+
+    @staticmethod
+    def primary():
+        return get("lease/pocketbase")["spec"].get("holderIdentity", "").split(".")[0]
+
+    def check_cluster(self):
+        eventually(lambda: sum(map(is_ready, pods().values())) == 3, "all pods are ready")
+        count = len(self.writer.acknowledged)
+        eventually(lambda: len(self.writer.acknowledged) >= count + 10, lambda: f"writes succeed: {self.writer.errors[-3:]}")
+        acknowledged = set(self.writer.acknowledged)
+        stored = {(note["id"], note["text"]) for page in range(1, 2 + (len(acknowledged) + 100) // 500)
+                  for note in request(f"{self.writer.url}?perPage=500&page={page}")["items"]}
+        self.assertEqual(acknowledged - stored, set())
+        self.assertEqual(run("pgrep --count --exact pocketbase"), "1")
+        eventually(lambda: run(f"kubectl exec {self.primary()} -c sluice -- sluice status").startswith("No problems"), "no problem remains", 30)
+
+    def hand_off(self):
+        run(f"kubectl exec {next(name for name in pods() if name != self.primary())} -c sluice -- sluice promote")
+
+    def upgrade(self, setting="podAnnotations.upgrade=first"):
+        run(f"helm upgrade pocketbase deploy/helm/sluice --values pocketbase.yaml --set {setting}; kubectl rollout status statefulset/pocketbase",
+            cwd=self.top, seconds=400)
+
+    def delete_primary(self):
+        run(f"kubectl delete pod {self.primary()} --timeout 60s")
+
+    def mistype_image(self):
+        """The rollout stops at the first pod, which must not be chosen as the next primary."""
+        run("helm upgrade pocketbase deploy/helm/sluice --values pocketbase.yaml --set app.image=typo,app.imagePullPolicy=Never", cwd=self.top)
+        eventually(lambda: "no `sluice run` answers" in attempt("kubectl exec pocketbase-0 -c sluice -- sluice status")[1], "the status names the pod")
+        for _ in range(3):
+            eventually(lambda: attempt(f"kubectl exec {self.primary()} -c sluice -- sluice promote --other")[0] == 0, "a handoff", 30)
+            count = len(self.writer.acknowledged)
+            eventually(lambda count=count: len(self.writer.acknowledged) >= count + 10, "writes succeed")
+            self.assertNotEqual(self.primary(), "pocketbase-2")
+        self.upgrade()
+
+    def kill_primary_sidecar(self):
+        leader = self.primary()
+        kill_sidecar(leader)
+        eventually(lambda: self.primary() != leader, "a failover", 60)
+
+
 class Upgrades(unittest.TestCase):
     def test_three_upgrades_in_a_row_fail_no_write(self):
         """Each new pod has a new address, which the DNS cache hides at first."""
         kubernetes_node.start_dns(cache_seconds=30)
         self.addCleanup(kubernetes_node.start_dns)
-        values = {"extraVolumes": ChartWithoutOptions.VALUES["extraVolumes"], "app": ChartWithoutOptions.VALUES["app"]}
+        values = {"runOn": "all", "extraVolumes": ChartWithoutOptions.VALUES["extraVolumes"], "app": ChartWithoutOptions.VALUES["app"]}
         run(f"kubectl create namespace up; kubectl label namespace up {RESTRICTED}; kubectl config set-context --current --namespace up")
         self.addCleanup(run, "kubectl config set-context --current --namespace default")
         upgrade = f"helm upgrade --install notes {TOP}/deploy/helm/sluice --values - <<<'{json.dumps(values)}'"
@@ -281,7 +350,7 @@ class ChartWithoutOptions(unittest.TestCase):
     """Releases without the proxy, TLS, a backup and hot restart, in other namespaces."""
 
     ENVIRONMENT = {"DATABASE_PATH": "/sluice/databases/notes.db", "ALLOWED_HOSTS": "*", "SECRET_KEY": "test"}
-    VALUES = {"proxy": {"enabled": False}, "tls": {"enabled": False}, "hotRestart": False, "replicas": 2, "sync": "async",
+    VALUES = {"runOn": "all", "proxy": {"enabled": False}, "tls": {"enabled": False}, "hotRestart": False, "replicas": 2, "sync": "async",
               "extraVolumes": [{"name": "tmp", "emptyDir": {}}],
               # Gunicorn's default worker has one connection to the database, and keeps it.
               "app": {"image": "notes", "command": ["gunicorn"], "args": ["--bind", ":8000", "notes.wsgi"], "user": 1000, "group": 1000,

@@ -1,4 +1,4 @@
-"""Posts notes to the Django example, and records those that it acknowledges."""
+"""Posts notes to the Django example or to PocketBase, and records those that it acknowledges."""
 
 import http.client
 import itertools
@@ -18,9 +18,9 @@ def request(url, data=None, seconds=40):
 
 
 class NoteWriter(threading.Thread):
-    def __init__(self, address):
+    def __init__(self, address, path="/notes"):
         super().__init__(daemon=True)
-        self.url = f"http://{address}/notes"
+        self.url = f"http://{address}{path}"
         self.acknowledged = []  # (id, text)
         self.errors = []
         self.longest_wait = 0.0  # for a response, in seconds

@@ -19,6 +19,7 @@ HOSTS = "127.0.0.1 localhost\n" + "".join(f"10.88.0.{number} {name}\nfd88::{numb
 # These two enter the machine's namespaces instead of its SSH server.
 SSH = '#!/bin/sh\nnode=${1#root@}; shift; exec "enter-$node" HOME=/root bash -c "$*"\n'
 SCP = """#!/bin/bash -e
+[ "$1" != -p ] || shift
 target=${!#}
 for file in "${@:1:$#-1}"; do ssh "${target%:*}" "install -m $(stat -c %a "$file") /dev/stdin ${target#*:}${file##*/}" <"$file"; done
 """
@@ -84,7 +85,7 @@ class Production(unittest.TestCase):
         self.assertIn("encrypted", attempt('sluice restore "$BACKUP/guestbook.db"', cwd=SCRATCH)[1])
         self.assertIn("requires TLS", run("curl -s http://node1:20202/v1/status"))
         self.assertEqual(self.machines["node3"].run("stat -c %U /srv/databases/guestbook.db"), "www-data")
-        self.machines["node3"].run("for key in node.key backup.key; do runuser -u www-data -- test ! -r /etc/sluice/$key; done")
+        self.machines["node3"].run("for key in node.key backup.key access sluice.yml; do runuser -u www-data -- test ! -r /etc/sluice/$key; done")
 
         for machine in self.machines.values():
             machine.run("systemctl restart sluice")

@@ -3,7 +3,7 @@
 app:
   image: ""                  # required; the application opens its databases in /sluice/databases
   imagePullPolicy: IfNotPresent
-  command: []
+  command: []                # required with `runOn: primary`, because Sluice starts the application itself
   args: []
   env: []
   envFrom: []
@@ -16,9 +16,9 @@ app:
     allowPrivilegeEscalation: false
     capabilities: {drop: [ALL]}
   volumeMounts: []           # of extraVolumes
-  startupProbe: {}
-  readinessProbe: {}         # by default, the application is ready when it accepts connections
-  livenessProbe: {}          # must read a table: it replaces the probe that restarts the application with the sidecar
+  startupProbe: {}           # only with `runOn: all`
+  readinessProbe: {}         # likewise; by default, the application is ready when it accepts connections
+  livenessProbe: {}          # with `runOn: primary`, only httpGet; with `runOn: all`, it must read a table
 
 sluice:
   image: sluice              # built from deploy/docker/Dockerfile
@@ -30,19 +30,20 @@ sluice:
     requests: {cpu: 100m, memory: 128Mi}
 
 replicas: 3
+runOn: primary               # one instance, on the primary; or all, for an application that keeps no state in memory
 sync: quorum                 # or async, or a number of nodes
 syncWait: commit             # or response: only the proxy's responses wait for `sync`
-replicaWrites: forward       # the application can write on every pod; wait is faster if all writes pass the proxy
+replicaWrites: forward       # with `runOn: all`: the application can write on every pod; wait is faster if all writes pass the proxy
 hotRestart: auto             # on with Linux 6.9 or later; also true or false
 
 lease:
   ttl: 10s                   # with `sync: async`, a failed primary is replaced after about this time
 
 proxy:
-  enabled: true              # sends HTTP writes to the primary
+  enabled: true              # sends HTTP requests to the primary; with `runOn: all`, only the writes
   port: 8080
-  passthrough: []            # paths that always go to the local application
-  alwaysForward: []          # paths that write even with GET
+  passthrough: []            # with `runOn: all`: paths that always go to the local application
+  alwaysForward: []          # with `runOn: all`: paths that write even with GET
 
 service:
   type: ClusterIP

@@ -3,6 +3,9 @@ name: sluice
 image: {{ .Values.sluice.image | quote }}
 imagePullPolicy: {{ .Values.sluice.imagePullPolicy }}
 restartPolicy: Always
+{{- if eq .Values.runOn "primary" }}
+command: [sluice, mount, /sluice/databases]
+{{- else }}
 command:
   - sh
   - -ec
@@ -17,6 +20,7 @@ command:
     fi
     exec sluice mount "$@" /sluice/databases
   - sh
+{{- end }}
 args:
   - --data=/var/lib/sluice/data
   - --listen=:20202
@@ -28,7 +32,12 @@ args:
   - --lease-ttl={{ .Values.lease.ttl }}
   - --sync={{ .Values.sync }}
   - --sync-wait={{ .Values.syncWait }}
+  - --run-on={{ .Values.runOn }}
+  {{- if eq .Values.runOn "primary" }}
+  - --set=runner-socket=/run/sluice-runner/socket
+  {{- else }}
   - --replica-writes={{ .Values.replicaWrites }}
+  {{- end }}
   - --hot-restart={{ .Values.hotRestart }}
   - --token-file=$(SLUICE_TOKEN_FILE)
   {{- if .Values.serviceMonitor.enabled }}
@@ -108,23 +117,16 @@ readinessProbe:
   timeoutSeconds: 2
 lifecycle:
   # The kubelet stops the application before this container, so a primary hands over here, while writes can still finish.
-  # It names the members by their hosts, because their URLs have different schemes during a change of `tls`.
   preStop:
     exec:
-      command:
-        - sh
-        - -c
-        - |
-          for url in `tr , ' ' < /run/members/http`; do
-            [ ! -e /sluice/databases/.primary ] || break
-            address=${url#http://}
-            [ "${address%%.*}" = "$POD_NAME" ] || ! timeout 10 sluice promote "${address%:*}" || break
-          done
+      command: [sh, -c, sluice promote --other || true]
 volumeMounts:
   - {name: mount, mountPath: /sluice, mountPropagation: HostToContainer}
   - {name: sluice-tmp, mountPath: /tmp}
   - {name: data, mountPath: /var/lib/sluice}
-  - {name: members, mountPath: /run/members, readOnly: true}
+  {{- if eq .Values.runOn "primary" }}
+  - {name: runner-socket, mountPath: /run/sluice-runner}
+  {{- end }}
   - {name: token, mountPath: /run/secrets/token, readOnly: true}
   - {name: service-account, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
   {{- if .Values.tls.enabled }}

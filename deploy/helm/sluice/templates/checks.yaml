@@ -14,11 +14,24 @@
 {{- if and (or .Values.backup.secretName .Values.backup.keySecretName) (not .Values.backup.url) }}
 {{- fail "the backup has a Secret but no URL; set backup.url" }}
 {{- end }}
-{{- if and .Values.app.livenessProbe (ne .Values.replicaWrites "forward") }}
+{{- if eq .Values.runOn "primary" }}
+{{- if and .Values.app.image (not .Values.app.command) }}
+{{- fail "set app.command, so that Sluice can start the application on the primary; `docker image inspect` shows it as the image's Entrypoint and Cmd" }}
+{{- end }}
+{{- if or .Values.app.startupProbe .Values.app.readinessProbe }}
+{{- fail "app.startupProbe and app.readinessProbe would fail on a standby, and Sluice checks the application itself; remove them" }}
+{{- end }}
+{{- if and .Values.app.livenessProbe (not (and .Values.app.livenessProbe.httpGet .Values.proxy.enabled)) }}
+{{- fail "app.livenessProbe would kill the standbys unless it passes the proxy; use httpGet with proxy.enabled, or remove the probe" }}
+{{- end }}
+{{- if not (or .Values.proxy.enabled .Values.primaryService.enabled) }}
+{{- fail "no Service would reach the application; set proxy.enabled or primaryService.enabled" }}
+{{- end }}
+{{- else if and .Values.app.livenessProbe (ne .Values.replicaWrites "forward") }}
 {{- fail "app.livenessProbe needs replicaWrites: forward, or it would not notice old data after a restart of the sidecar; remove the probe" }}
 {{- end }}
 {{- range concat .Values.extraVolumes .Values.app.volumeMounts }}
-{{- if has .name (list "data" "mount" "sluice-tmp" "members" "token" "tls" "monitor" "backup-key" "service-account") }}
+{{- if has .name (list "data" "mount" "sluice-tmp" "runner-program" "runner-socket" "token" "tls" "monitor" "backup-key" "service-account") }}
 {{- fail (printf "the volume name %q belongs to the sidecar; choose another name" .name) }}
 {{- end }}
 {{- end }}

@@ -1,4 +1,5 @@
-# All ready pods.
+{{- if or .Values.proxy.enabled (eq .Values.runOn "all") }}
+# All ready pods. Without the proxy, a standby cannot serve the application's clients.
 apiVersion: v1
 kind: Service
 metadata:
@@ -10,6 +11,7 @@ spec:
   selector: {{- include "sluice.labels" . | nindent 4 }}
   ports:
     - {name: app, port: {{ .Values.service.port }}, targetPort: {{ include "sluice.clientPort" . }}}
+{{- end }}
 ---
 # Gives each node a DNS name, which the nodes need before they are ready.
 apiVersion: v1

@@ -1,3 +1,4 @@
+{{- $onPrimary := eq .Values.runOn "primary" -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -34,17 +35,42 @@ spec:
         - {{ merge (deepCopy .) (dict "labelSelector" (dict "matchLabels" (include "sluice.labels" $ | fromYaml))) | toJson }}
         {{- end }}
       initContainers:
+        {{- if $onPrimary }}
+        # The application's container runs this copy, which needs nothing from the application's image.
+        - name: copy-sluice
+          image: {{ .Values.sluice.image | quote }}
+          imagePullPolicy: {{ .Values.sluice.imagePullPolicy }}
+          command: [cp, -Rf, /opt/sluice/., /copy]
+          securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}, readOnlyRootFilesystem: true}
+          resources: {{ toJson .Values.sluice.resources }}
+          volumeMounts:
+            - {name: runner-program, mountPath: /copy}
+        {{- end }}
         - {{- include "sluice.node" . | nindent 10 }}
       containers:
         - name: app
           image: {{ required "set app.image to the application's image" .Values.app.image | quote }}
           imagePullPolicy: {{ .Values.app.imagePullPolicy }}
-          {{- range $key, $value := pick .Values.app "command" "args" "env" "envFrom" "resources" "securityContext" "startupProbe" "livenessProbe" "readinessProbe" }}
+          {{- range $key, $value := pick .Values.app "args" "env" "envFrom" "resources" "securityContext" "startupProbe" "readinessProbe" }}
           {{- with $value }}
           {{ $key }}: {{ toJson . }}
           {{- end }}
           {{- end }}
-          {{- if not .Values.app.livenessProbe }}
+          {{- if $onPrimary }}
+          # It starts the application while this pod's node is the primary.
+          command: {{ concat (list "/opt/sluice/bin/sluice" "run" "--socket=/run/sluice-runner/socket" "--") .Values.app.command | toJson }}
+          {{- else if .Values.app.command }}
+          command: {{ toJson .Values.app.command }}
+          {{- end }}
+          {{- if and $onPrimary .Values.app.livenessProbe.httpGet }}
+          # The proxy passes this request on to a running application, and otherwise answers it.
+          {{- $probe := deepCopy .Values.app.livenessProbe }}
+          {{- $_ := set $probe.httpGet "port" (int .Values.proxy.port) }}
+          {{- $_ := set $probe.httpGet "httpHeaders" (append ($probe.httpGet.httpHeaders | default list) (dict "name" "Sluice-Probe" "value" "1")) }}
+          livenessProbe: {{ toJson $probe }}
+          {{- else if .Values.app.livenessProbe }}
+          livenessProbe: {{ toJson .Values.app.livenessProbe }}
+          {{- else if not $onPrimary }}
           # Restarts the application when the sidecar has died, because its open files are then unusable.
           livenessProbe:
             httpGet: {path: /v1/health, port: 20202}
@@ -52,7 +78,7 @@ spec:
             timeoutSeconds: 2
             failureThreshold: 4
           {{- end }}
-          {{- if not .Values.app.readinessProbe }}
+          {{- if and (not .Values.app.readinessProbe) (or .Values.proxy.enabled (not $onPrimary)) }}
           readinessProbe:
             {{- if .Values.proxy.enabled }}
             httpGet: {path: /litefs/health, port: {{ .Values.proxy.port }}}
@@ -69,6 +95,10 @@ spec:
               sleep: {seconds: 5}
           volumeMounts:
             - {name: mount, mountPath: /sluice, mountPropagation: HostToContainer}
+            {{- if $onPrimary }}
+            - {name: runner-program, mountPath: /opt/sluice, readOnly: true}
+            - {name: runner-socket, mountPath: /run/sluice-runner}
+            {{- end }}
             {{- range .Values.app.volumeMounts }}
             - {{ toJson . }}
             {{- end }}
@@ -77,8 +107,12 @@ spec:
           csi: {driver: sluice-csi}
         - name: sluice-tmp
           emptyDir: {}
-        - name: members
-          configMap: {name: {{ .Release.Name }}-members}
+        {{- if $onPrimary }}
+        - name: runner-program
+          emptyDir: {}
+        - name: runner-socket
+          emptyDir: {}
+        {{- end }}
         - name: token
           secret: {secretName: {{ include "sluice.tokenSecret" . | quote }}, defaultMode: 0440}
         {{- if .Values.tls.enabled }}
