@@ -129,3 +129,10 @@ groups:
         annotations:
           summary: "The proxy of {{ $labels.instance }} returns errors"
           description: "Read the log of this node."
+      - alert: SluiceApplicationFailing
+        expr: sluice_application_failing == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The application on {{ $labels.instance }} stays down"
+          description: "Run sluice status, which shows its exit status and its last output."

@@ -99,3 +99,8 @@ tests:
     interval: 1m
     promql_expr_test:
       - {expr: 'count(ALERTS{alertname="SluiceProxyErrors", alertstate="firing"})', eval_time: 20m, exp_samples: [{value: 1}]}
+  - input_series:
+      - {series: 'sluice_application_failing{job="sluice", instance="a"}', values: 1+0x30}
+    interval: 1m
+    promql_expr_test:
+      - {expr: 'count(ALERTS{alertname="SluiceApplicationFailing", alertstate="firing"})', eval_time: 20m, exp_samples: [{value: 1}]}

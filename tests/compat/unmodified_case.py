@@ -21,10 +21,10 @@ WRITES_PER_STEP = 3  # by each client, between two changes of the cluster
 COMMAND_SECONDS = 300
 
 
-def http(port, method, path, body=None, headers=None):
+def http(port, method, path, body=None, headers=None, host="127.0.0.1"):
     """Sends `body`, as JSON unless it is bytes, and returns the response's body. Raises TestFailure unless the status is 2xx."""
     data = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
-    request = urllib.request.Request(f"http://127.0.0.1:{port}{path}", data,
+    request = urllib.request.Request(f"http://{host}:{port}{path}", data,
                                      {"Content-Type": "application/json", **(headers or {})}, method=method)
     try:
         with urllib.request.urlopen(request, timeout=90 * PATIENCE) as response:
