@@ -1,6 +1,7 @@
 """The benchmark environment: three directories on one file system (raw, a mount, and a mount with a
 replica), worker processes, and probes for positions, FUSE requests, CPU time and memory."""
 
+import contextlib
 import json
 import os
 import select
@@ -12,6 +13,7 @@ import tempfile
 import time
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "support"))
+from init_cluster import create_init_cluster, wait_for_members  # noqa: E402
 from nodes import DIE_WITH_PARENT, Node, TestFailure, use_io_path, wait_until  # noqa: E402,F401
 
 NOBODY = 65534
@@ -204,6 +206,8 @@ class Stage:
         self.binary = options.binary
         self.worker = options.worker
         self.flags = ["--allow-other"] + (["--replica-writes", "forward"] if options.forward else [])
+        self.uses_init = options.init
+        self.cleanup = contextlib.ExitStack()
         self.keep = options.keep
         self.parent = options.dir
         self.root = None
@@ -228,6 +232,7 @@ class Stage:
                 node.close()
             except (TestFailure, subprocess.SubprocessError, OSError) as failure:
                 problems.append(f"closing {node.name}: {failure}")
+        self.cleanup.close()
         if self.keep or problems:
             print(f"kept: {self.root}", file=sys.stderr)
         else:
@@ -256,6 +261,12 @@ class Stage:
             if name == "raw":
                 target = Target(name, os.path.join(self.root, "raw"))
                 os.makedirs(target.directory)
+            elif name == "replica" and self.uses_init:
+                nodes = create_init_cluster(self.binary, self.root, self.cleanup, lambda node: ["sleep", "infinity"])
+                for node in nodes:
+                    node.start()
+                primary, replica, _ = wait_for_members(nodes)
+                target = Target(name, primary.mount, primary, replica)
             else:
                 primary = self.start_node("alone" if name == "mount" else "primary")
                 replica = self.start_node("replica", primary) if name == "replica" else None

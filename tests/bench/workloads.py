@@ -95,6 +95,10 @@ def workloads(options):
         for workload in found:
             if not workload.no_requests:
                 workload.target_ratio = PLAIN_WRITE_TARGETS.get(workload.name)
+    if options.init:  # the targets of the commits assume that they wait for no other node
+        for workload in found:
+            if not workload.no_requests:
+                workload.target_ratio = None
     if options.forward:
         for workload in found:
             workload.target_ratio, workload.no_requests = FORWARD_TARGETS.get(workload.name), False
