@@ -221,6 +221,7 @@ class Success(LossCase):
         node = self.backed_up()
         add_rows(node.path("app.db"), journal_mode="delete")
         add_rows(node.path("other.db"))
+        self.sync(node)  # an upload that is still due would wait a minute for the lock below
         with contextlib.closing(connect(node.path("app.db"))) as db:
             db.executescript("PRAGMA locking_mode=EXCLUSIVE; PRAGMA journal_mode=MEMORY; PRAGMA synchronous=OFF; DELETE FROM t")
             for arguments in (["sync"], ["verify"], ["sync", "app.db"], ["verify", "app.db"]):

@@ -27,7 +27,8 @@ def rows(node):
 @as_root()
 def files_with_the_old_row(node):
     found = []
-    for path in pathlib.Path(node.data).rglob("*"):
+    # Unlike rglob(), os.walk() skips a directory that the node removes meanwhile.
+    for path in (pathlib.Path(directory, name) for directory, _, names in os.walk(node.data) for name in names):
         with contextlib.suppress(OSError):
             if OLD_ROW.encode() in path.read_bytes():
                 found.append(path)
