@@ -24,6 +24,18 @@ bool frees_name(const fuse::NameChange& change) {
          change.kind == ChangeKind::rename;
 }
 
+/// True if replication may have just made a directory or symbolic link at `path`. The manifest lists it only
+/// at the end of the update, and until then it looks like a local one.
+bool may_be_arriving(storage::Store& store, const std::string& path) {
+  if (store.manifest().tree_mutex().try_lock()) {
+    store.manifest().tree_mutex().unlock();
+    return false;
+  }
+  struct stat st{};
+  const int err = confined::stat(store.fs().locate(store.backing_path(path)), st);
+  return err == 0 && (S_ISDIR(st.st_mode) || S_ISLNK(st.st_mode));
+}
+
 replication::NameRequest request_for(const fuse::NameChange& change) {
   using Operation = replication::NameRequest::Operation;
   static_assert(static_cast<int>(ChangeKind::refresh) ==
@@ -87,6 +99,7 @@ bool NameForwarder::forwards(const fuse::NameChange& change) const {
   // The removal of a journal is a commit.
   if (change.kind == ChangeKind::unlink && is_side_file(change.path))
     return !change.path.ends_with("-journal");
+  if (may_be_arriving(store_, change.path)) return true;
   const storage::EntryType type = store_.manifest().find(change.path).type;
   return type == storage::EntryType::directory || type == storage::EntryType::symlink;
 }
