@@ -7,6 +7,7 @@
 #include <algorithm>
 #include <cstdlib>
 #include <cstring>
+#include <filesystem>
 
 namespace sluice::powerloss {
 namespace {
@@ -34,6 +35,8 @@ bool changes_names(OpKind kind) {
     case OpKind::unlink:
     case OpKind::remove_directory:
     case OpKind::rename:
+    case OpKind::link:
+    case OpKind::symlink:
       return true;
     default:
       return false;
@@ -51,19 +54,31 @@ Policy policy_of(std::mt19937_64& random) {
   return {random() % 2 == 0 ? Names::journal : Names::names, kinds[random() % 6]};
 }
 
+void Disk::sync(File& file) const {
+  for (const std::size_t at : file.since) perform(file.synced, ops_[at]);
+  file.since.clear();
+  if (!file.attributes.empty()) file.attributes = {file.attributes.back()};
+}
+
 void Disk::advance(std::size_t upto) {
   for (; point_ < upto; ++point_) {
     const Op& op = ops_[point_];
     if (changes_names(op.kind)) {
       names_.push_back({point_, false, {}});
+      if (op.kind == OpKind::symlink) symlinks_[op.file] = op.to_name;
     } else if (op.kind == OpKind::write || op.kind == OpKind::truncate) {
       files_[op.file].since.push_back(point_);
-    } else if (op.kind == OpKind::sync) {
-      File& file = files_[op.file];
-      for (const std::size_t at : file.since) perform(file.synced, ops_[at]);
-      file.since.clear();
+    } else if (op.kind == OpKind::attributes) {
+      files_[op.file].attributes.push_back(point_);
+    } else if (op.kind == OpKind::sync || op.kind == OpKind::sync_directory) {
+      sync(files_[op.file]);
+    } else if (op.kind == OpKind::sync_everything) {
+      for (auto& [number, file] : files_) sync(file);
+      for (NameOp& name : names_) name.synced_in = {ops_[name.at].directory, ops_[name.at].to_directory};
     }
-    if (op.kind != OpKind::sync && op.kind != OpKind::sync_directory) continue;
+    if (op.kind != OpKind::sync && op.kind != OpKind::sync_directory && op.kind != OpKind::sync_everything)
+      continue;
+    last_sync_ = point_;
     for (NameOp& name : names_) {
       name.synced_by_journal = true;
       if (op.kind == OpKind::sync_directory) name.synced_in.insert(op.file);
@@ -124,6 +139,8 @@ void Disk::build(const std::vector<bool>& kept, std::map<int, std::map<std::stri
     switch (op.kind) {
       case OpKind::create:
       case OpKind::make_directory:
+      case OpKind::link:
+      case OpKind::symlink:
         entries[op.name] = op.file;
         break;
       case OpKind::unlink:
@@ -168,18 +185,44 @@ Bytes Disk::content(int file, std::mt19937_64& random, Data data, std::size_t cu
   return content;
 }
 
+std::optional<Attributes> Disk::choose_attributes(int file, std::mt19937_64& random, Policy policy,
+                                                  const std::vector<bool>& kept) const {
+  const auto found = files_.find(file);
+  if (found == files_.end() || found->second.attributes.empty()) return std::nullopt;
+  std::size_t certain =
+      policy.keeps_attributes ? point_ : last_sync_;  // the changes before this point survive
+  for (std::size_t i = 0; i < names_.size(); ++i)
+    if (kept[i]) certain = std::max(certain, names_[i].at);
+  const std::vector<std::size_t>& changes = found->second.attributes;
+  std::size_t first = 0;
+  while (first + 1 < changes.size() && changes[first + 1] < certain) ++first;
+  return ops_[changes[first + up_to(random, changes.size() - 1 - first)]].attributes;
+}
+
 Image Disk::sample(std::mt19937_64& random, Policy policy) const {
   std::map<int, std::map<std::string, int>> directories;
   std::set<int> known;
-  build(choose_names(random, policy.names), directories, known);
+  const std::vector<bool> kept = choose_names(random, policy.names);
+  build(kept, directories, known);
   const std::size_t cut = up_to(random, point_);
   Image image;
+  std::map<int, std::string> first_names;
   std::vector<std::pair<std::string, int>> left{{"", 0}};
   while (!left.empty()) {
     const auto [path, directory] = left.back();
     left.pop_back();
     for (const auto& [name, file] : directories[directory]) {
       const std::string below = path.empty() ? name : path + "/" + name;
+      if (const auto symlink = symlinks_.find(file); symlink != symlinks_.end()) {
+        image.symlinks[below] = symlink->second;
+        continue;
+      }
+      if (!known.contains(file) && !first_names.try_emplace(file, below).second) {
+        image.links[below] = first_names[file];
+        continue;
+      }
+      if (const auto attributes = choose_attributes(file, random, policy, kept))
+        image.attributes[below] = *attributes;
       if (known.contains(file)) {
         image.directories.insert(below);
         left.emplace_back(below, file);
@@ -188,6 +231,34 @@ Image Disk::sample(std::mt19937_64& random, Policy policy) const {
         const Data data = policy.data == Data::luck && random() % 4 == 0 ? Data::all : policy.data;
         image.files[below] = content(file, random, data, cut);
       }
+    }
+  }
+  return image;
+}
+
+Image read_image(const std::string& directory) {
+  std::set<std::string> paths;
+  for (const auto& entry : std::filesystem::recursive_directory_iterator(directory))
+    paths.insert(entry.path().string().substr(directory.size() + 1));
+  Image image;
+  std::map<ino_t, std::string> first_names;
+  for (const std::string& path : paths) {
+    const std::string full = directory + "/" + path;
+    struct stat st{};
+    if (::lstat(full.c_str(), &st) != 0) std::abort();
+    if (S_ISLNK(st.st_mode)) {
+      image.symlinks[path] = std::filesystem::read_symlink(full);
+    } else if (!first_names.try_emplace(st.st_ino, path).second) {
+      image.links[path] = first_names[st.st_ino];
+    } else if (S_ISDIR(st.st_mode)) {
+      image.directories.insert(path);
+      image.attributes[path] = {st.st_mode & 07777, st.st_mtim};
+    } else {
+      Bytes& content = image.files[path] = Bytes(static_cast<std::size_t>(st.st_size));
+      const int fd = real_open(full.c_str(), O_RDONLY | O_CLOEXEC, 0);
+      if (::pread(fd, content.data(), content.size(), 0) != st.st_size) std::abort();
+      ::close(fd);
+      image.attributes[path] = {st.st_mode & 07777, st.st_mtim};
     }
   }
   return image;
@@ -208,6 +279,15 @@ void write_image(const Image& image, const std::string& directory) {
         std::abort();
     }
     ::close(fd);
+  }
+  const std::filesystem::path root = directory;
+  for (const auto& [path, first] : image.links) std::filesystem::create_hard_link(root / first, root / path);
+  for (const auto& [path, target] : image.symlinks) std::filesystem::create_symlink(target, root / path);
+  for (const auto& [path, attributes] : image.attributes) {
+    const timespec times[2] = {{0, UTIME_OMIT}, attributes.modified};
+    if (::chmod((root / path).c_str(), attributes.mode) != 0 ||
+        ::utimensat(AT_FDCWD, (root / path).c_str(), times, 0) != 0)
+      std::abort();
   }
 }
 

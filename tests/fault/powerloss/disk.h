@@ -10,6 +10,9 @@
 // In both models, a file has the content of its last sync plus a subset of the later writes, split at 4 KiB
 // boundaries: none, all, a prefix in write order (with a torn last piece), or a random selection. A lost
 // piece may still extend the file with zeros. Truncations survive or are lost in the same way.
+//
+// A mode and a modification time, if they are recorded, follow ext4 in both models: they survive if any
+// later sync or change of a name does.
 #pragma once
 
 #include <map>
@@ -29,6 +32,7 @@ enum class Data { none, all, prefix, luck };
 struct Policy {
   Names names{};
   Data data{};
+  bool keeps_attributes = false;  ///< every mode and modification time survives
 };
 
 /// Chooses a random loss policy.
@@ -37,6 +41,9 @@ Policy policy_of(std::mt19937_64& random);
 struct Image {
   std::map<std::string, Bytes> files;  ///< by path relative to the root
   std::set<std::string> directories;
+  std::map<std::string, std::string> links;     ///< further names of `files`, each with the first name
+  std::map<std::string, std::string> symlinks;  ///< with their targets
+  std::map<std::string, Attributes> attributes;
 };
 
 /// The state of the disk at a point in a trace. The point only moves forward.
@@ -51,7 +58,8 @@ class Disk {
  private:
   struct File {
     Bytes synced;
-    std::vector<std::size_t> since;  ///< writes and truncations since the last sync
+    std::vector<std::size_t> since;       ///< writes and truncations since the last sync
+    std::vector<std::size_t> attributes;  ///< the durable ones, and then the later changes
   };
   struct NameOp {
     std::size_t at;
@@ -59,6 +67,9 @@ class Disk {
     std::set<int> synced_in;  ///< directories that were synced since
   };
 
+  void sync(File& file) const;
+  std::optional<Attributes> choose_attributes(int file, std::mt19937_64& random, Policy policy,
+                                              const std::vector<bool>& kept) const;
   std::vector<bool> choose_names(std::mt19937_64& random, Names names) const;
   Bytes content(int file, std::mt19937_64& random, Data data, std::size_t cut) const;
   void build(const std::vector<bool>& kept, std::map<int, std::map<std::string, int>>& directories,
@@ -66,10 +77,14 @@ class Disk {
 
   const std::vector<Op>& ops_;
   std::size_t point_ = 0;
+  std::size_t last_sync_ = 0;
+  std::map<int, std::string> symlinks_;
   std::map<int, File> files_;
   std::vector<NameOp> names_;
 };
 
+/// Returns the present content of a directory.
+Image read_image(const std::string& directory);
 /// Writes the image to an empty directory.
 void write_image(const Image& image, const std::string& directory);
 

@@ -88,6 +88,16 @@ int recorded_remove(const char* path, bool directory) {
   return rc;
 }
 
+/// Makes a system call on `path`, and passes that to `record` if it succeeds.
+int recorded(const std::string& path, void (Recorder::*record)(const char*),
+             const std::function<long()>& call) {
+  if (!recorder().watches(path.c_str())) return static_cast<int>(call());
+  const std::lock_guard lock(recorder().lock());
+  const int rc = static_cast<int>(call());
+  if (rc == 0) (recorder().*record)(path.c_str());
+  return rc;
+}
+
 void* recorded_mmap(void* address, std::size_t length, int protection, int flags, int fd, off_t offset) {
   if (fd >= 0 && (flags & MAP_SHARED) != 0 && (protection & PROT_WRITE) != 0) {
     const std::lock_guard lock(recorder().lock());
@@ -183,8 +193,9 @@ int rename(const char* from, const char* to) noexcept {
   if (!pl::recorder().watches(from)) return static_cast<int>(::syscall(SYS_rename, from, to));
   const std::lock_guard lock(pl::recorder().lock());
   const int file = pl::recorder().file_at(from);
+  const bool is_same_file = file == pl::recorder().file_at(to);  // both names then stay
   const int rc = static_cast<int>(::syscall(SYS_rename, from, to));
-  if (rc == 0) pl::recorder().renamed(from, to, file);
+  if (rc == 0 && !is_same_file) pl::recorder().renamed(from, to, file);
   return rc;
 }
 
@@ -222,6 +233,33 @@ int renameat2(int directory, const char* name, int new_directory, const char* ne
 }
 int mkdirat(int directory, const char* name, mode_t mode) noexcept {
   return mkdir(pl::full_path(directory, name).c_str(), mode);
+}
+int linkat(int directory, const char* name, int new_directory, const char* new_name, int flags) noexcept {
+  return pl::recorded(pl::full_path(new_directory, new_name), &pl::Recorder::linked,
+                      [&] { return ::syscall(SYS_linkat, directory, name, new_directory, new_name, flags); });
+}
+int symlinkat(const char* target, int directory, const char* name) noexcept {
+  return pl::recorded(pl::full_path(directory, name), &pl::Recorder::made_symlink,
+                      [&] { return ::syscall(SYS_symlinkat, target, directory, name); });
+}
+int fchmodat(int directory, const char* name, mode_t mode, int flags) noexcept {
+  if (struct stat st{}; flags != 0 && ::fstatat(directory, name, &st, flags) == 0 && S_ISLNK(st.st_mode)) {
+    errno = EOPNOTSUPP;
+    return -1;
+  }
+  return pl::recorded(pl::full_path(directory, name), &pl::Recorder::changed_attributes,
+                      [&] { return ::syscall(SYS_fchmodat, directory, name, mode); });
+}
+int utimensat(int directory, const char* name, const timespec times[2], int flags) noexcept {
+  return pl::recorded(pl::full_path(directory, name), &pl::Recorder::changed_attributes,
+                      [&] { return ::syscall(SYS_utimensat, directory, name, times, flags); });
+}
+
+int syncfs(int) noexcept {
+  if (pl::sync_hook) pl::sync_hook();
+  const std::lock_guard lock(pl::recorder().lock());
+  pl::recorder().synced_everything();
+  return 0;
 }
 
 void* mmap(void* address, size_t length, int protection, int flags, int fd, off_t offset) noexcept {

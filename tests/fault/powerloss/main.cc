@@ -133,8 +133,9 @@ class Run {
   }
 
   static void dump(const std::vector<Op>& ops, std::size_t point) {
-    static const char* const kinds[] = {"write",  "truncate", "sync",   "create",  "mkdir",
-                                        "unlink", "rmdir",    "rename", "syncdir", "note"};
+    static const char* const kinds[] = {"write",  "truncate", "sync",       "create",  "mkdir",
+                                        "unlink", "rmdir",    "rename",     "syncdir", "note",
+                                        "link",   "symlink",  "attributes", "syncfs"};
     for (std::size_t i = 0; i < point; ++i) {
       const Op& op = ops[i];
       if (op.kind == OpKind::write && i + 100 < point) continue;

@@ -48,6 +48,24 @@ void Recorder::add(Op op) {
   if (done_) done_();
 }
 
+// Does not count as an operation, because it is a part of the next one.
+void Recorder::add_attributes(const struct stat& st) {
+  Op op;
+  op.kind = OpKind::attributes;
+  op.file = number_of(st.st_dev, st.st_ino, false);
+  op.attributes = {st.st_mode & 07777, st.st_mtim};
+  if (records_attributes_ && op.file >= 0) ops_.push_back(std::move(op));
+}
+
+void Recorder::touch(int fd) {
+  if (!records_attributes_) return;
+  timespec times[2] = {{0, UTIME_OMIT}, {}};
+  ::clock_gettime(CLOCK_REALTIME, &times[1]);
+  struct stat st{};
+  if ((!is_starting_ && ::futimens(fd, times) != 0) || ::fstat(fd, &st) != 0) std::abort();
+  add_attributes(st);
+}
+
 void Recorder::start(const std::string& root) {
   const std::lock_guard lock(mutex_);
   root_ = root;
@@ -57,14 +75,24 @@ void Recorder::start(const std::string& root) {
   struct stat st{};
   if (::stat(root.c_str(), &st) != 0) std::abort();
   (void)number_of(st.st_dev, st.st_ino, true);
-  on_ = true;
+  on_ = is_starting_ = true;
   add_existing(root);
+  is_starting_ = false;
+  if (records_attributes_) synced_everything();
 }
 
 void Recorder::add_existing(const std::string& directory) {
   if (std::filesystem::is_empty(directory)) return;
   for (const auto& entry : std::filesystem::directory_iterator(directory)) {
     const std::string path = entry.path();
+    if (entry.is_symlink()) {
+      made_symlink(path.c_str());
+      continue;
+    }
+    if (struct stat st{}; ::lstat(path.c_str(), &st) == 0 && number_of(st.st_dev, st.st_ino, false) >= 0) {
+      linked(path.c_str());
+      continue;
+    }
     if (entry.is_directory()) {
       made_directory(path.c_str());
       add_existing(path);
@@ -161,6 +189,7 @@ void Recorder::opened(const char* path, int fd, bool created, bool truncated_it)
     op.file = number_of(st.st_dev, st.st_ino, true);
     op.directory = parent_of(path, op.name);
     if (op.name.ends_with("-shm")) shared_memory_[op.file] = true;
+    touch(fd);
     add(std::move(op));
   } else if (truncated_it) {
     truncated(fd, 0);
@@ -182,6 +211,7 @@ void Recorder::written(int fd, std::uint64_t offset, const void* data, std::size
   op.offset = offset;
   const auto* bytes = static_cast<const std::byte*>(data);
   op.data.assign(bytes, bytes + n);
+  touch(fd);
   add(std::move(op));
 }
 
@@ -195,6 +225,7 @@ void Recorder::truncated(int fd, std::uint64_t size) {
   op.kind = OpKind::truncate;
   op.file = file;
   op.offset = size;
+  touch(fd);
   add(std::move(op));
 }
 
@@ -218,6 +249,41 @@ void Recorder::made_directory(const char* path) {
   op.kind = OpKind::make_directory;
   op.directory = parent_of(path, op.name);
   op.file = file_at(path);
+  if (struct stat st{}; ::lstat(path, &st) == 0) add_attributes(st);
+  add(std::move(op));
+}
+
+void Recorder::linked(const char* path) {
+  look_often();
+  Op op;
+  op.kind = OpKind::link;
+  op.directory = parent_of(path, op.name);
+  op.file = file_at(path);
+  add(std::move(op));
+}
+
+void Recorder::made_symlink(const char* path) {
+  look_often();
+  Op op;
+  op.kind = OpKind::symlink;
+  op.directory = parent_of(path, op.name);
+  op.file = file_at(path);
+  op.to_name = std::filesystem::read_symlink(path);
+  add(std::move(op));
+}
+
+void Recorder::changed_attributes(const char* path) {
+  struct stat st{};
+  if (!records_attributes_ || ::lstat(path, &st) != 0) return;
+  add_attributes(st);
+  if (done_) done_();
+}
+
+void Recorder::synced_everything() {
+  if (!on_) return;
+  scan_mappings();
+  Op op;
+  op.kind = OpKind::sync_everything;
   add(std::move(op));
 }
 

@@ -5,6 +5,7 @@
 // by comparing the file with its known content in 512-byte blocks.
 #pragma once
 
+#include <sys/stat.h>
 #include <sys/types.h>
 
 #include <cstdint>
@@ -29,7 +30,16 @@ enum class OpKind {
   remove_directory,
   rename,
   sync_directory,
-  note
+  note,
+  link,     ///< a further name of `file`
+  symlink,  ///< `to_name` is its target
+  attributes,
+  sync_everything
+};
+
+struct Attributes {
+  mode_t mode = 0;
+  timespec modified{};
 };
 
 /// One recorded operation. Inodes are numbered in order of appearance, and the root is 0.
@@ -43,6 +53,7 @@ struct Op {
   std::uint64_t offset = 0;  ///< write offset, or the new size
   Bytes data;
   int note = -1;  ///< the number passed to note()
+  Attributes attributes;
 };
 
 /// Only one recorder is active at a time. Thread-safe.
@@ -62,6 +73,9 @@ class Recorder {
   std::size_t size();
   /// Detects stores through mappings only at syncs and at the end. This is faster but loses their order.
   void look_rarely() { rarely_ = true; }
+  /// Also records modes and modification times. A write then takes its time from clock_gettime(), which a
+  /// simulator controls, instead of the kernel's clock. Call before start().
+  void record_attributes() { records_attributes_ = true; }
   /// Called after each operation that was recorded, with lock() held.
   void on_operation(std::function<void()> done) { done_ = std::move(done); }
 
@@ -78,6 +92,10 @@ class Recorder {
   int file_at(const char* path);
   void removed(const char* path, int file, bool directory);
   void renamed(const char* from, const char* to, int file);
+  void linked(const char* path);
+  void made_symlink(const char* path);
+  void changed_attributes(const char* path);
+  void synced_everything();
   void mapped(int fd);
 
  private:
@@ -95,10 +113,14 @@ class Recorder {
   void compare_mapped(int file, MappedFile& mapping, std::size_t offset, ByteView now);
   void add_existing(const std::string& directory);
   void add(Op op);
+  void add_attributes(const struct stat& st);
+  void touch(int fd);
 
   std::recursive_mutex mutex_;
   bool on_ = false;
   bool rarely_ = false;
+  bool records_attributes_ = false;
+  bool is_starting_ = false;
   std::function<void()> done_;
   std::string root_;
   std::vector<Op> ops_;
