@@ -8,6 +8,7 @@
 
 #include "tests/fault/powerloss/app_mount.h"
 #include "tests/fault/sim/application.h"
+#include "tests/fault/sim/file_workload.h"
 #include "tests/fault/sim/lease_store.h"
 #include "tests/fault/sim/log.h"
 #include "tests/fault/sim/mount.h"
@@ -19,6 +20,7 @@ namespace {
 using namespace std::chrono_literals;
 
 constexpr int kDisturbances = 12;
+constexpr int kFileRounds = 3;
 constexpr Time kLongestRepair = 120s;
 
 double seconds(Time time) {
@@ -35,6 +37,7 @@ Cluster::Cluster(const Options& options) : options_(options) {
   Network::instance().begin(kNodes);
   LeaseStore::instance().broken = options_.broken_lease;
   hide_forwarding_errors(options_.broken_commit);
+  if (options_.files) simulate_files();
   powerloss::forget_syncs(options_.forget);
   for (std::size_t i = 0; i < kNodes; ++i) {
     nodes_[i] = std::make_unique<Computer>(i, options_, ledger_);
@@ -43,6 +46,7 @@ Cluster::Cluster(const Options& options) : options_(options) {
 }
 
 std::string Cluster::run() {
+  if (options_.files) return run_files();
   Scheduler& scheduler = Scheduler::instance();
   std::string wrong = await_rest();
   if (!wrong.empty())
@@ -61,7 +65,47 @@ std::string Cluster::run() {
   return !ledger_.violation().empty() ? ledger_.violation() : wrong;
 }
 
+// The first round has no faults. The workload runs beside the faults, which can therefore interrupt a call.
+std::string Cluster::run_files() {
+  Scheduler& scheduler = Scheduler::instance();
+  FileWorkload workload(nodes_, options_);
+  std::string wrong = workload.settle();
+  for (int round = 0; round < kFileRounds && wrong.empty() && ledger_.violation().empty(); ++round) {
+    const std::uint64_t faults = round == 0 ? 0 : 1 + random(3);
+    workload.start(faults != 0);
+    scheduler.sleep(scheduler.random(50ms, 300ms));
+    for (std::uint64_t i = 0; i < faults; ++i) {
+      disturb_files();
+      scheduler.sleep(random(3) == 0 ? scheduler.random(3s, 5s) : scheduler.random(1ms, 300ms));
+      if (random(2) == 0) heal();
+    }
+    heal();
+    wrong = workload.finish();
+    if (wrong.empty()) wrong = workload.settle();
+  }
+  return !ledger_.violation().empty() ? ledger_.violation() : wrong;
+}
+
 // ---- faults ----
+
+// Adds the crashes that matter most to files: in the middle of a call, and of all nodes at once.
+void Cluster::disturb_files() {
+  const std::uint64_t what = random(6);
+  if (what >= 3) return disturb();
+  const std::size_t any = random(kNodes);
+  const std::size_t node = random(3) == 0 ? any : primary().value_or(any);
+  if (!nodes_[node]->on()) return;
+  const std::uint64_t operations = 1 + random(40);
+  const End how = what == 0 ? End::killed : End::power;
+  say(fmt::format("node {} {} in {} operations", node, what == 0 ? "is killed" : "loses its power",
+                  operations));
+  nodes_[node]->end_at(operations, how);
+  for (int i = 0; i < 300 && nodes_[node]->on(); ++i) Scheduler::instance().sleep(1ms);
+  if (what != 2) return;
+  say("all nodes lose their power");
+  for (const auto& other : nodes_)
+    if (other->on()) other->end(End::power);
+}
 
 void Cluster::disturb() {
   const std::size_t any = random(kNodes);

@@ -16,6 +16,8 @@ class Cluster {
   std::string run();
 
  private:
+  std::string run_files();
+  void disturb_files();
   void disturb();
   void disturb_network(std::size_t node);
   void disturb_store(std::size_t node);

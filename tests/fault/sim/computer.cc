@@ -10,6 +10,7 @@
 #include "tests/fault/powerloss/app_mount.h"
 #include "tests/fault/powerloss/disk.h"
 #include "tests/fault/sim/application.h"
+#include "tests/fault/sim/mount.h"
 #include "tests/fault/sim/network.h"
 
 namespace sluice::sim {
@@ -80,12 +81,14 @@ void Computer::make_disk() {
   const std::string before = data_;
   data_ = fmt::format("{}/{}", options_.scratch, machine_->name);
   std::filesystem::create_directory(data_);
-  if (end_ == End::killed) std::filesystem::copy(before, data_, std::filesystem::copy_options::recursive);
+  if (end_ == End::killed) powerloss::write_image(powerloss::read_image(before), data_);
   if (end_ != End::power) return;
   std::mt19937_64 random(Scheduler::instance().random(UINT64_MAX));
   powerloss::Disk disk(trace_);
   disk.advance(trace_.size());
-  powerloss::write_image(disk.sample(random, powerloss::policy_of(random)), data_);
+  powerloss::Policy policy = powerloss::policy_of(random);
+  policy.keeps_attributes = options_.avoids_known;
+  powerloss::write_image(disk.sample(random, policy), data_);
 }
 
 void Computer::start() {
@@ -101,6 +104,7 @@ void Computer::start() {
   stopping_ = false;
   Network::instance().attach(number_, *machine_);
   machine_->recorder.look_rarely();
+  if (options_.files) machine_->recorder.record_attributes();
   machine_->recorder.on_operation([this] { operation_done(); });
   scheduler.on_machine(*machine_, [this] {
     machine_->recorder.start(data_);
@@ -115,11 +119,13 @@ void Computer::run() {
   node_ = started->get();
   std::vector<std::thread> applications;
   for (const Database& database : kDatabases) {
+    if (options_.files) break;  // the FileWorkload starts its own, with run_application()
     applications.emplace_back([this, &database] {
       Application(ledger_, *node_, number_, "/" + machine_->name, database).run(stopping_, machine_->busy);
     });
   }
   for (std::thread& application : applications) application.join();
+  while (options_.files && (!stopping_ || busy())) Scheduler::instance().wait(this, kNever);
   const auto stopped = node_->stop();
   // Errc::unavailable: a fault has kept the node from handing its last commits over.
   if (stopped.has_error() && stopped.error().code != Errc::unavailable)
@@ -131,11 +137,13 @@ void Computer::run() {
 
 void Computer::operation_done() {
   ++machine_->io;  // for inotify
-  if (operations_left_ != 0 && --operations_left_ == 0) end(End::power);
+  if (operations_left_ != 0 && --operations_left_ == 0) end(scheduled_end_);
 }
 
 void Computer::end(End how) {
   end_ = how;
+  if (how == End::power) ++power_failures_;
+  Scheduler::instance().wake(this, true);
   node_ = nullptr;
   trace_ = machine_->recorder.abandon();
   Network::instance().detach(number_, how == End::power);
@@ -144,6 +152,7 @@ void Computer::end(End how) {
 
 void Computer::stop() {
   stopping_ = true;
+  Scheduler::instance().wake(this, true);
   while (on()) Scheduler::instance().sleep(10ms);
 }
 
@@ -157,6 +166,7 @@ void Computer::promote() {
     std::thread([this] {
       (void)post("/v1/promote");
       --machine_->busy;
+      Scheduler::instance().wake(this, true);
     }).detach();
   });
 }
@@ -171,6 +181,27 @@ std::string Computer::post(const std::string& target) {
     answer = reply.has_value() ? reply->body : reply.error().to_string();
   });
   return answer;
+}
+
+FileClient* Computer::files() const {
+  return serves() && !stopping_ ? file_client("/" + machine_->name) : nullptr;
+}
+
+bool Computer::run_application(const std::function<void()>& body) {
+  Scheduler& scheduler = Scheduler::instance();
+  Booted& machine = *machine_;
+  bool is_done = false;
+  ++machine.busy;
+  scheduler.on_machine(machine, [&] {
+    std::thread([&] {
+      body();
+      is_done = true;
+      --machine.busy;
+      scheduler.wake(this, true);
+    }).detach();
+  });
+  while (!is_done && !machine.dead) scheduler.wait(this, kNever);
+  return is_done;
 }
 
 std::string Computer::content(const std::string& database) {

@@ -15,6 +15,8 @@
 
 namespace sluice::sim {
 
+class FileClient;
+
 inline constexpr std::size_t kNodes = 3;
 
 /// How a node ends.
@@ -31,11 +33,16 @@ class Computer {
   void start();
   void end(End how);
   /// Schedules a crash after `operations` further disk operations.
-  void end_at(std::uint64_t operations) { operations_left_ = operations; }
+  void end_at(std::uint64_t operations, End how = End::power) {
+    operations_left_ = operations;
+    scheduled_end_ = how;
+  }
   /// Simulates SIGTERM and waits until the node has exited.
   void stop();
   void pause(Time duration);
 
+  /// The number of times that the node has lost its power.
+  unsigned power_failures() const { return power_failures_; }
   bool on() const { return machine_ != nullptr && !machine_->dead; }
   bool serves() const { return on() && node_ != nullptr; }
   /// An application is in a transaction, or promote() has no answer yet.
@@ -47,6 +54,13 @@ class Computer {
   void promote();
   /// Sends a POST request to the node's API. Returns the response or an error message.
   std::string post(const std::string& target);
+
+  /// The mount's system calls for ordinary files, or nullptr unless applications run. Only with `--files`.
+  FileClient* files() const;
+  /// Runs `body` as an application, and waits for it. Returns false if the node has ended before it.
+  bool run_application(const std::function<void()>& body);
+  /// The directory with the files that applications see.
+  std::string tree() const { return data_ + "/fs"; }
 
   /// Returns the rows of a database as this node's applications see them.
   std::string content(const std::string& database);
@@ -80,8 +94,10 @@ class Computer {
   std::string data_;
   std::vector<powerloss::Op> trace_;  ///< file operations of the last boot
   unsigned boots_ = 0;
+  unsigned power_failures_ = 0;
   std::uint64_t boot_ = 0;
   End end_ = End::wiped;
+  End scheduled_end_ = End::power;
   std::uint64_t operations_left_ = 0;
   bool stopping_ = false;
 };

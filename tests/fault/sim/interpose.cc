@@ -1,6 +1,7 @@
 // Replaces the C library's threads, locks, waits and clocks with the scheduler's. File calls are replaced in
 // tests/fault/powerloss/interpose.cc, and socket calls in network.cc.
 #include <dlfcn.h>
+#include <fcntl.h>
 #include <linux/futex.h>
 #include <pthread.h>
 #include <sched.h>
@@ -268,6 +269,12 @@ ssize_t write(int fd, const void* data, size_t size) {
 }
 int eventfd_write(int fd, eventfd_t value) {
   return write(fd, &value, sizeof value) == sizeof value ? 0 : -1;
+}
+
+// No simulated disk fills up, and reserving space for each boot would take a third of the time.
+int fallocate(int fd, int mode, off_t offset, off_t length) {
+  if (mode == FALLOC_FL_KEEP_SIZE) return 0;
+  return static_cast<int>(sim::system_call(SYS_fallocate, fd, mode, offset, length));
 }
 
 // Handles a node that exits after an unrecoverable error.

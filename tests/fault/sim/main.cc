@@ -2,6 +2,7 @@
 #include <fcntl.h>
 #include <sched.h>
 #include <sys/personality.h>
+#include <sys/stat.h>
 #include <sys/syscall.h>
 #include <sys/wait.h>
 #include <unistd.h>
@@ -15,6 +16,7 @@
 #include "storage/wal/write_stop.h"
 #include "tests/fault/sim/cluster.h"
 #include "tests/fault/sim/log.h"
+#include "tests/fault/sim/planted_faults.h"
 
 namespace {
 
@@ -25,6 +27,7 @@ constexpr unsigned kLimit_s = 120;  ///< real-time limit per seed
 
 [[noreturn]] void live(const Options& options) {
   ::alarm(kLimit_s);
+  ::umask(022);
   // One thread runs at a time: it is woken sooner on the same processor.
   cpu_set_t here;
   CPU_ZERO(&here);
@@ -63,9 +66,10 @@ bool run(Options options) {
   clear_away(options.scratch);
   if (waited && WIFEXITED(status) && WEXITSTATUS(status) == 0) return true;
   const char* const why = WIFSIGNALED(status) ? ::strsignal(WTERMSIG(status)) : "see above";
-  std::fprintf(stderr, "FAILED: --seed %llu --sync %s%s (%s)\n",
+  std::fprintf(stderr, "FAILED: --seed %llu --sync %s%s%s%s (%s)\n",
                static_cast<unsigned long long>(options.seed), options.quorum ? "quorum" : "async",
-               options.forward ? " --forward" : "", why);
+               options.forward ? " --forward" : "", options.files ? " --files" : "",
+               options.avoids_known ? " --avoid-known" : "", why);
   return false;
 }
 
@@ -85,6 +89,9 @@ int main(int argc, char** argv) {
       ->check(CLI::IsMember({"quorum", "async"}))
       ->capture_default_str();
   app.add_flag("--forward", options.forward, "write on every node, with replica.writes: forward");
+  app.add_flag("--files", options.files, "change ordinary files and directories instead of databases");
+  app.add_flag("--avoid-known", options.avoids_known,
+               "with --files, avoid the faults that are not fixed yet");
   app.add_flag("--trace", options.trace, "print every event");
   app.add_flag("--go-on", keep_going, "continue after a failure");
   app.add_flag("--broken-lease", options.broken_lease,
@@ -92,6 +99,9 @@ int main(int argc, char** argv) {
   app.add_flag("--broken-commit", options.broken_commit,
                "hide the errors of forwarded commits; the run must fail");
   app.add_option("--forget", options.forget, "skip syncs of paths with this suffix; the run must fail");
+  app.add_option("--plant", sluice::sim::planted,
+                 "bring back a fixed fault of ordinary files; the run must fail")
+      ->transform(CLI::CheckedTransformer(sluice::sim::kPlants));
   CLI11_PARSE(app, argc, argv);
   options.quorum = sync == "quorum";
   std::uint64_t failed = 0;

@@ -1,0 +1,339 @@
+#include "tests/fault/sim/file_workload.h"
+
+#include <fmt/format.h>
+
+#include <cstring>
+
+#include "tests/fault/sim/file_client.h"
+#include "tests/fault/sim/log.h"
+
+namespace sluice::sim {
+namespace {
+
+using namespace std::chrono_literals;
+using Kind = FileCall::Kind;
+
+constexpr Time kLongestSettling = 60s;
+constexpr std::size_t kMostWriters = 3;
+constexpr int kNodeEnded = ECONNABORTED;  ///< the result of a call that has not returned
+
+std::size_t random(std::size_t below) {
+  return Scheduler::instance().random(below);
+}
+
+template <class T>
+T one_of(std::initializer_list<T> choices) {
+  return choices.begin()[random(choices.size())];
+}
+
+/// True for the errors after which a call may have taken effect.
+bool is_unknown(int err) {
+  return err == EIO || err == kNodeEnded;
+}
+
+std::string describe(const FileCall& call) {
+  static constexpr const char* kNames[] = {"create",
+                                           "open",
+                                           "mkdir",
+                                           "symlink",
+                                           "link",
+                                           "rename",
+                                           "unlink",
+                                           "rmdir",
+                                           "chmod",
+                                           "write",
+                                           "truncate",
+                                           "fsync",
+                                           "close a duplicate of",
+                                           "close"};
+  std::string text = fmt::format("{} {}", kNames[static_cast<int>(call.kind)], call.path);
+  if (!call.other.empty()) text += ' ' + call.other;
+  if (call.mode != 0) text += fmt::format(" {:o}", call.mode);
+  if (call.kind == Kind::write) text += fmt::format(" {}*{}", call.data[0], call.data.size());
+  if (call.kind == Kind::write || call.kind == Kind::truncate) text += fmt::format(" at {}", call.offset);
+  return text;
+}
+
+}  // namespace
+
+void FileWorkload::start(bool has_faults) {
+  has_faults_ = has_faults;
+  is_finishing_ = may_have_split_rename_ = false;
+  thread_ = std::thread([this] {
+    Scheduler& scheduler = Scheduler::instance();
+    // The calls slow down, so that few of them span a failover.
+    for (int steps = 0; !is_finishing_ && violation_.empty(); ++steps) {
+      step();
+      scheduler.sleep(scheduler.random(10us, steps < 50 ? 8ms : 200ms));
+    }
+  });
+}
+
+std::string FileWorkload::finish() {
+  is_finishing_ = true;
+  thread_.join();
+  for (Writer& writer : writers_)
+    if (writer.fd >= 0 && !writer.machine->dead) call_with_writer(writer, {Kind::close});
+  drop_dead_writers();
+  writers_.clear();
+  return violation_;
+}
+
+// ---- choosing calls ----
+
+void FileWorkload::step() {
+  drop_dead_writers();
+  std::vector<Writer*> open;
+  for (Writer& writer : writers_)
+    if (writer.fd >= 0) open.push_back(&writer);
+  if (!open.empty() && random(2) == 0) {
+    Writer& writer = *open[random(open.size())];
+    return call_with_writer(writer, random_call(writer));
+  }
+  const std::optional<std::size_t> node = options_.forward ? random(kNodes) : random_primary();
+  if (!node || nodes_[*node]->files() == nullptr) return;
+  for (int tries = 0; tries < 20; ++tries) {
+    const FileCall call = random_path_call();
+    const bool opens = call.kind == Kind::create || call.kind == Kind::open;
+    if (!(opens && open.size() >= kMostWriters) && may_call(*node, call)) return call_with_paths(*node, call);
+  }
+}
+
+FileCall FileWorkload::random_path_call() {
+  FileCall call{
+      one_of({Kind::create, Kind::create, Kind::open, Kind::open, Kind::open, Kind::mkdir, Kind::symlink,
+              Kind::link, Kind::rename, Kind::rename, Kind::rename, Kind::unlink, Kind::rmdir, Kind::chmod})};
+  call.path =
+      random_path(call.kind != Kind::create && call.kind != Kind::mkdir && call.kind != Kind::symlink);
+  if (call.has_two_names()) call.other = random_path(false);
+  if (call.kind == Kind::symlink) call.other = fmt::format("target{}", calls_);
+  if (call.kind == Kind::create || call.kind == Kind::mkdir || call.kind == Kind::chmod)
+    call.mode = one_of<mode_t>({0700, 0740, 0750, 0755});
+  return call;
+}
+
+// Files and directories share the names, so a name often changes its type.
+std::string FileWorkload::random_path(bool exists) {
+  const FileModel::Names& names = model_.names();
+  if (exists && !names.empty())
+    return std::next(names.begin(), static_cast<long>(random(names.size())))->first;
+  std::string path = one_of({"a", "b", "c", "d"});
+  for (std::size_t depth = random(3); depth > 0; --depth) path += one_of({"/a", "/b"});
+  return path;
+}
+
+FileCall FileWorkload::random_call(const Writer& writer) {
+  FileCall call{one_of({Kind::write, Kind::write, Kind::write, Kind::write, Kind::truncate, Kind::fsync,
+                        Kind::close_duplicate, Kind::close, Kind::close})};
+  const std::size_t size = writer.content.size();
+  if (call.kind == Kind::truncate)
+    call.offset = one_of<std::size_t>({0, random(size + 1), size + random(100)});
+  if (call.kind == Kind::write) {
+    call.offset = random(3) == 0 ? random(size + 1) : size;
+    call.data.assign(1 + random(one_of<std::size_t>({100, 6000})), static_cast<char>('a' + calls_ % 26));
+  }
+  return call;
+}
+
+bool FileWorkload::may_call(std::size_t node, const FileCall& call) {
+  if (!model_.accepts(call) || (call.kind == Kind::open && writer_of(call.path) != nullptr)) return false;
+  // Only its writer's node is sure to know a new file.
+  for (const std::string& path : {call.path, call.other}) {
+    const auto inode = model_.find(path);
+    const Writer* const writer = writer_of(path);
+    if (inode && model_.inode(*inode).may_be_absent && (writer == nullptr || writer->node != node))
+      return false;
+  }
+  return true;
+}
+
+// ---- making calls ----
+
+void FileWorkload::call_with_paths(std::size_t node, FileCall call) {
+  // docs/limits.md, "Writing through a path that another node has just changed": a node that a fault has
+  // left behind would find other files than the model. Without faults, it must ask the primary.
+  Tree tree = read_tree(nodes_[node]->tree());
+  const bool is_current = model_.difference(tree).empty();
+  if (!is_current && has_faults_ && is_exact()) return;
+  Writer opened{node, &nodes_[node]->machine(), nodes_[node]->power_failures()};
+  Writer* const moved = call.has_two_names() ? writer_of(call.path) : nullptr;
+  const int err = run(node, call);
+  if (err != 0 && !is_unknown(err)) return;
+  const bool may_be_undone = options_.avoids_known && has_faults_ && excuse_known_faults(call, err);
+  model_.apply(call, (err == 0 && !may_be_undone) || !is_exact());
+  if (err != 0) return;
+  // A rename or link publishes the writes, unless a failover has given the name to another version.
+  if (moved != nullptr && moved->node == node && moved->fd >= 0 && is_current &&
+      tree[call.path].content == moved->content)
+    confirm(*moved);
+  if (call.fd < 0) return;
+  opened.fd = call.fd;
+  opened.inode = *model_.find(call.path);
+  opened.content = call.data;
+  writers_.push_back(opened);
+  if (is_exact() && !model_.inode(opened.inode).allows(call.data))
+    violation_ = fmt::format("node {} opens {} with outdated content", node, call.path);
+}
+
+// See docs/internals/testing.md. Returns true if a power failure may undo the call although it has succeeded.
+bool FileWorkload::excuse_known_faults(const FileCall& call, int err) {
+  if (call.kind != Kind::rename && call.kind != Kind::unlink) return false;
+  const std::size_t number = *model_.find(call.path);
+  const FileModel::Inode& inode = model_.inode(number);
+  const bool has_links =
+      std::ranges::count(model_.names(), number, &FileModel::Names::value_type::second) > 1;
+  if (call.kind == Kind::rename && err != 0 && (inode.type != FileType::file || has_links))
+    may_have_split_rename_ = true;
+  return call.kind == Kind::unlink && inode.may_be_absent;
+}
+
+void FileWorkload::call_with_writer(Writer& writer, FileCall call) {
+  if (nodes_[writer.node]->files() == nullptr) return;
+  call.fd = writer.fd;
+  call.path = fmt::format("#{}", writer.inode);
+  const int err = run(writer.node, call);
+  if (call.kind == Kind::write || call.kind == Kind::truncate) {
+    if (err != 0 && err != kNodeEnded) return;
+    if (call.kind == Kind::truncate || writer.content.size() < call.offset)
+      writer.content.resize(call.offset);
+    writer.content.replace(call.offset, call.data.size(), call.data);
+    writer.has_changed = true;
+    model_.inode(writer.inode).contents.insert(writer.content);
+  } else if (err == 0) {
+    confirm(writer);
+  }
+  if (call.kind == Kind::close) writer.fd = -1;
+}
+
+void FileWorkload::confirm(Writer& writer) {
+  // docs/limits.md: "If a failover interrupts a removal or a rename of that file, the written bytes can be
+  // lost."
+  if (model_.may_be_removed(writer.inode)) return;
+  FileModel::Inode& inode = model_.inode(writer.inode);
+  inode.may_be_absent = false;
+  if (!std::exchange(writer.has_changed, false)) return;
+  inode.contents = {writer.content};
+  inode.may_be_torn = false;
+}
+
+FileWorkload::Writer* FileWorkload::writer_of(const std::string& path) {
+  const auto found = std::ranges::find(writers_, model_.find(path),
+                                       [](const Writer& one) { return std::optional(one.inode); });
+  return found != writers_.end() ? &*found : nullptr;
+}
+
+// docs/limits.md: "A writer whose `close` has failed can still replace a newer version". It therefore keeps
+// its inode from other writers until its node ends.
+void FileWorkload::drop_dead_writers() {
+  std::erase_if(writers_, [this](const Writer& writer) {
+    if (writer.has_changed && nodes_[writer.node]->power_failures() != writer.power_failures)
+      model_.inode(writer.inode).may_be_torn = true;
+    return writer.machine->dead || (writer.fd < 0 && !writer.has_changed);
+  });
+}
+
+int FileWorkload::run(std::size_t node, FileCall& call) {
+  FileClient& client = *nodes_[node]->files();
+  say(fmt::format("node {}: {}", node, describe(call)));
+  int err = kNodeEnded;
+  nodes_[node]->run_application([&] { err = client.call(call); });
+  if (err == 0) {
+    ++calls_;
+    if (const auto inode = model_.find(call.path); call.kind == Kind::open && inode)
+      say(fmt::format("is #{}", *inode));
+    return 0;
+  }
+  const std::string failure = fmt::format("node {}: {} fails: {}", node, describe(call), std::strerror(err));
+  say(failure);
+  if (!has_faults_ && thread_.joinable()) violation_ = "without a fault, " + failure;
+  return err;
+}
+
+// ---- comparing ----
+
+// Several nodes can take themselves for the primary.
+std::optional<std::size_t> FileWorkload::random_primary() {
+  for (std::size_t i = 0, first = random(kNodes); i < kNodes; ++i) {
+    Computer& computer = *nodes_[(first + i) % kNodes];
+    if (computer.files() != nullptr && computer.node().summary().role == storage::Role::primary)
+      return (first + i) % kNodes;
+  }
+  return std::nullopt;
+}
+
+std::string FileWorkload::settle() {
+  Scheduler& scheduler = Scheduler::instance();
+  const Time limit = scheduler.now() + kLongestSettling;
+  // The calls with unknown outcomes are decided only once a later change has been confirmed.
+  std::string why;
+  while ((why = await_rest(limit)).empty() && !commit_barrier()) {
+    if (scheduler.now() >= limit) return "the primary takes no change";
+    scheduler.sleep(100ms);
+  }
+  if (why.empty()) why = await_rest(limit);
+  if (!why.empty()) return "the cluster does not come to rest: " + why;
+  const Tree tree = read_tree(nodes_[0]->tree());
+  say(fmt::format("at rest, {} calls, {} turns\n{}", calls_, scheduler.turns(), describe(tree)));
+  why = is_exact() ? model_.difference(tree) : "";
+  if (!why.empty()) return fmt::format("the tree differs from the model: {}\n{}", why, describe(tree));
+  model_.adopt(tree);
+  return {};
+}
+
+std::string FileWorkload::await_rest(Time limit) {
+  Scheduler& scheduler = Scheduler::instance();
+  std::string why;
+  for (Time pause = 10ms; !(why = unsettled()).empty() && scheduler.now() < limit; pause += pause / 4) {
+    if (pause > 1s) remove_reported_files();
+    scheduler.sleep(pause);
+  }
+  return why;
+}
+
+// docs/limits.md, "A power failure" and "A replica crashes while a file is changed, renamed or removed": the
+// primary can report a file that only the operator can repair.
+void FileWorkload::remove_reported_files() {
+  const std::optional<std::size_t> node = random_primary();
+  if (!node) return;
+  for (const std::string& path : nodes_[*node]->files()->reported_files()) {
+    if (is_exact() && !model_.give_up(path)) continue;
+    const auto succeeds = [&](FileCall& call) {
+      return nodes_[*node]->files() != nullptr && run(*node, call) == 0;
+    };
+    FileCall create{.kind = Kind::create, .path = path, .mode = 0700};
+    const bool was_missing = succeeds(create);
+    FileCall close{.kind = Kind::close, .fd = create.fd};
+    FileCall unlink{Kind::unlink, path};
+    if (was_missing) succeeds(close);
+    succeeds(unlink);
+  }
+}
+
+bool FileWorkload::commit_barrier() {
+  const std::optional<std::size_t> node = random_primary();
+  FileCall call{.kind = Kind::mkdir, .path = "barrier", .mode = 0700};
+  if (!node) return false;
+  (void)run(*node, call);
+  call = {Kind::rmdir, "barrier"};
+  return nodes_[*node]->files() != nullptr && run(*node, call) == 0;
+}
+
+std::string FileWorkload::unsettled() {
+  const std::optional<std::size_t> primary = random_primary();
+  if (!primary) return "there is no primary";
+  for (std::size_t i = 0; i < kNodes; ++i) {
+    if (nodes_[i]->files() == nullptr || nodes_[i]->busy()) return fmt::format("node {} does not serve", i);
+    const server::NodeStatus status = nodes_[i]->node().status();
+    if (i != *primary && (status.role != storage::Role::replica || !status.ready()))
+      return fmt::format("node {}: {}", i, status.not_ready_reason());
+    if (const std::string what = nodes_[i]->files()->unfinished(); !what.empty())
+      return fmt::format("node {}: {}", i, what);
+  }
+  const Tree tree = read_tree(nodes_[*primary]->tree());
+  for (std::size_t i = 0; i < kNodes; ++i)
+    if (const Tree other = read_tree(nodes_[i]->tree()); other != tree)
+      return fmt::format("node {} has\n{}and the primary has\n{}", i, describe(other), describe(tree));
+  return {};
+}
+
+}  // namespace sluice::sim

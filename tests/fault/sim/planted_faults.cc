@@ -1,0 +1,41 @@
+#include "tests/fault/sim/planted_faults.h"
+
+#include "storage/files/file_table.h"
+#include "storage/manifest/manifest_file.h"
+#include "storage/tree/ordinary_files.h"
+#include "tests/fault/sim/wrap.h"
+
+namespace sluice::sim {
+
+using storage::FileTable;
+
+WRAP(Result<void>, sync, (FileTable*), "_ZN6sluice7storage9FileTable4syncEv");
+Result<void> wrapped_sync(FileTable* table) {
+  return planted == Plant::unsynced_files ? Result<void>() : real_sync(table);
+}
+
+WRAP(Result<FileTable::View>, take_version, (FileTable*, const storage::FilePtr&, bool, int),
+     "_ZN6sluice7storage9FileTable12take_versionERKSt10shared_ptrINS0_11TrackedFileEEbi");
+Result<FileTable::View> wrapped_take_version(FileTable* table, const storage::FilePtr& file, bool is_open,
+                                             int fd) {
+  Result<FileTable::View> taken = real_take_version(table, file, is_open, fd);
+  if (planted == Plant::early_publication && taken.has_value() && !is_open) table->finish_publication(*taken);
+  return taken;
+}
+
+WRAP(void, write_ahead, (storage::ManifestFile*, storage::ManifestEntries),
+     "_ZN6sluice7storage12ManifestFile11write_aheadESt3mapINSt7__cxx1112basic_stringIcSt11char_"
+     "traitsIcESaIcEEENS0_13ManifestEntryESt4lessIS8_ESaISt4pairIKS8_S9_EEE");
+void wrapped_write_ahead(storage::ManifestFile* file, storage::ManifestEntries entries) {
+  if (planted != Plant::stray_directories) real_write_ahead(file, std::move(entries));
+}
+
+WRAP(void, add_unused, (storage::Store&, const storage::MountAccess&, const std::vector<std::string>&),
+     "_ZN6sluice7storage28add_unused_files_to_manifestERNS0_5StoreERKNS0_11MountAccessERKSt6vectorINSt7__"
+     "cxx1112basic_stringIcSt11char_traitsIcESaIcEEESaISC_EE");
+void wrapped_add_unused(storage::Store& store, const storage::MountAccess& access,
+                        const std::vector<std::string>& paths) {
+  if (planted != Plant::stray_files) real_add_unused(store, access, paths);
+}
+
+}  // namespace sluice::sim
