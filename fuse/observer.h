@@ -63,19 +63,16 @@ struct Op {
   std::string_view new_path;
   FileKind replaced_kind = FileKind::plain;
   bool replaces = false;         ///< rename: new_path existed
-  bool database_in_use = false;  ///< unlink of a -wal, truncate of a database: another client has it open
+  bool database_in_use = false;  ///< unlink of a -wal: another client has its database open
+  bool by_path = false;          ///< truncate: O_TRUNC or truncate(2), which SQLite never uses
   bool write_access = false;     ///< open, create: O_WRONLY or O_RDWR
   bool write_only = false;       ///< open, create: O_WRONLY (cp, dd: never SQLite)
   bool unlinked = false;         ///< the file has no name any more; path is its last one
   bool own = false;              ///< issued by this process through its own mount (MountAccess)
   bool parked = false;           ///< running on a pool thread, which may send requests to the mount
-  bool closes = false;           ///< fsync: stands for close(2) of a PendingFile's copier
   bool by_last_writer = true;    ///< fsync of a database: OpenFile::last_writer of `handle`, if it is known
-  /// Identifies the open file in write, fsync, opened() and released(). For a truncation of a database to
-  /// nothing, it is the caller's if that is known.
+  /// Identifies the open file in write, fsync, opened() and released().
   std::uint64_t handle = 0;
-  uid_t uid = 0;  ///< write, truncate: the user who opened `handle`
-  gid_t gid = 0;
   /// write, ftruncate: true once the mount has fenced the file (I11). The caller may hold a commit lock.
   std::function<bool()> is_fenced = [] { return false; };
 };
@@ -114,6 +111,9 @@ class Observer {
   /// -shm is no longer in use, and its -wal and -journal may have been removed.
   virtual void disconnected(std::string_view /*database*/) {}
 
+  /// Call after disconnected(). Copies the commits of the database's WAL into its file, so that the WAL can
+  /// be removed. Returns 0 or an errno. Blocks on the disk.
+  virtual int checkpoint(std::string_view /*database*/) { return 0; }
   /// Empties the WALs that the node added to databases whose deletion has expired. Blocks on the disk.
   virtual void discard_expired_wals() {}
 

@@ -94,6 +94,7 @@ class CaptureImpl final : public Capture {
     const DatabasePtr database = find(name);
     if (database != nullptr && database->pipeline().disconnected()) wake(database);
   }
+  int checkpoint(std::string_view name) override;
   void discard_expired_wals() override {
     for (const DatabasePtr& database : list()) database->leftover_wal().discard_if_expired();
   }
@@ -605,6 +606,17 @@ int CaptureImpl::run_on_database(const Op& op, FunctionRef<int()> perform) {
   if (may_be_unjournaled && database->needs_rescan(Rescan::unjournaled)) capture_later(database);
   if (op.kind == OpKind::unlink && database->needs_rescan(Rescan::replaced)) wake(database);
   return rc;
+}
+
+int CaptureImpl::checkpoint(std::string_view name) {
+  const DatabasePtr database = find(name);
+  if (database == nullptr) return 0;
+  LeftoverWal& wal = database->leftover_wal();
+  wal.set_origin(LeftoverWal::Origin::node);  // no connection is left that would checkpoint it
+  const Result<void> copied = wal.backfill();
+  if (copied.has_value()) return !wal.exists() || wal.is_backfilled() ? 0 : EBUSY;
+  LOG_WARN("{}: its WAL must stay, because its commits cannot be copied: {}", name, copied.error().message);
+  return copied.error().code == Errc::no_space ? ENOSPC : EIO;
 }
 
 int CaptureImpl::publish(const storage::FilePtr& file, int fd, Publication occasion) {

@@ -124,12 +124,6 @@ bool LockTable::may_hold_locks(const Owner& owner) {
   return it != entries_.end() && it->second.may_hold_locks;
 }
 
-bool LockTable::has_owner(InodeId node) {
-  MutexLock lock(mutex_);
-  const auto it = entries_.lower_bound({node, 0});
-  return it != entries_.end() && it->first.node == node;
-}
-
 int LockTable::test(const Owner& owner, int file, struct flock& lock) {
   MutexLock guard(mutex_);
   const auto it = entries_.find(owner);

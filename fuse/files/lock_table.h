@@ -46,8 +46,6 @@ class LockTable {
 
   /// True from the owner's first lock until it unlocks the whole file.
   bool may_hold_locks(const Owner& owner) EXCLUDES(mutex_);
-  /// True if an owner has locked the file at any time since it opened it.
-  bool has_owner(InodeId node) EXCLUDES(mutex_);
   /// False if the owner holds none of the five locks that SQLite's readers take in a wal-index.
   bool may_hold_read_mark(const Owner& owner) EXCLUDES(mutex_);
 

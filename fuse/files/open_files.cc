@@ -11,8 +11,8 @@ namespace {
 std::uint8_t flags_of(const OpenFile& file) {
   return static_cast<std::uint8_t>(
       (file.write_access ? restart::kWriteAccess : 0) | (file.write_only ? restart::kWriteOnly : 0) |
-      (file.own ? restart::kOwn : 0) | (file.copying ? restart::kCopying : 0) |
-      (file.incomplete ? restart::kIncomplete : 0) | (file.last_writer ? restart::kLastWriter : 0));
+      (file.own ? restart::kOwn : 0) | (file.incomplete ? restart::kIncomplete : 0) |
+      (file.last_writer ? restart::kLastWriter : 0));
 }
 
 HandleId id_of(std::uint32_t slot, std::uint32_t generation) {
@@ -39,7 +39,6 @@ OpenFiles::OpenFiles(restart::State* state) : state_(state) {
                  (record.flags & restart::kWriteOnly) != 0, (record.flags & restart::kOwn) != 0, nullptr};
     entry.file.uid = record.uid;
     entry.file.gid = record.gid;
-    entry.file.copying = (record.flags & restart::kCopying) != 0;
     entry.file.incomplete = (record.flags & restart::kIncomplete) != 0;
     entry.file.last_writer = (record.flags & restart::kLastWriter) != 0;
     by_node_.emplace(entry.file.node, slot);

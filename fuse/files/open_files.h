@@ -31,9 +31,6 @@ struct OpenFile {
   /// The opener, and the group through which it has access to the file.
   uid_t uid = static_cast<uid_t>(-1);
   gid_t gid = static_cast<gid_t>(-1);
-  /// It has written a copy that the primary does not have yet. If a hot restart or a role change loses the
-  /// PendingFile, this makes the further writes and close(2) fail.
-  bool copying = false;
   /// It was opened while the database's file lacked commits, and is not known to be SQLite's. Its reads fail.
   bool incomplete = false;
   /// The opener's thread. 0 if it is outside the node's PID namespace, or the handle predates a hot restart.

@@ -72,7 +72,7 @@ struct Handlers {
     call(req, [&](Operations& ops, Request r) {
       if (PendingOps::owns(InodeId(ino))) return ops.pending.await_node(std::move(r), InodeId(ino));
       if (HistoryOps::owns(InodeId(ino))) return r.error(EROFS);
-      const AttrChange change{to_set, *attr, info != nullptr, ops.locks.has_owner(InodeId(ino))};
+      const AttrChange change{to_set, *attr, info != nullptr};
       ops.forwarded.setattr(std::move(r), InodeId(ino), change);
     });
   }
@@ -216,9 +216,7 @@ struct Handlers {
                                   : unlock(std::move(r));
       }
       if (!ops.parts.serves_locks) return r.error(0);
-      if (!file || !file->copying) return ops.locks.flush(std::move(r), owner);
-      ops.locks.flush(std::nullopt, owner);  // the node needs the locks to put the copy in place
-      ops.files.finish_copy(std::move(r), InodeId(ino), HandleId(fi->fh));
+      ops.locks.flush(std::move(r), owner);
     });
   }
   static void opendir(fuse_req_t req, fuse_ino_t, fuse_file_info*) { fuse_reply_err(req, ENOSYS); }

@@ -442,9 +442,7 @@ bool MountImpl::finish_writes(MonotonicTime deadline) {
   };
   const bool have_transactions_ended =
       finish(WaitingWrites::transaction, [this] { return operations_.locks.has_write_transactions(); });
-  return finish(WaitingWrites::tree_change,
-                [this] { return std::ranges::any_of(handles_.list(), &OpenFile::copying); }) &&
-         have_transactions_ended;
+  return finish(WaitingWrites::tree_change, [] { return false; }) && have_transactions_ended;
 }
 
 void MountImpl::beat() {

@@ -6,12 +6,12 @@
 #include <algorithm>
 #include <thread>
 
+#include "base/check.h"
 #include "base/clock.h"
 #include "base/log.h"
 #include "base/os.h"
 #include "fuse/files/kind.h"
 #include "fuse/ops/name_resolver.h"
-#include "storage/sqlite/database_format.h"
 #include "storage/sqlite/wal_index.h"
 
 namespace sluice::fuse {
@@ -160,21 +160,10 @@ bool ConnectionFence::has_unfinished_commit(const std::string& database) const {
   return journal->file && has_journal_header(journal->file->fd.get());
 }
 
-std::set<std::string> ConnectionFence::connected_below(const std::string& directory) const {
-  std::set<std::string> found;
-  for (const OpenFile& file : p_.handles.list()) {
-    const auto node = p_.nodes.find(file.node);
-    if (node && node->linked && node->kind == FileKind::database &&
-        node->names->path.starts_with(directory + "/") && !found.contains(node->names->path) &&
-        has_connections(node))
-      found.insert(node->names->path);
-  }
-  return found;
-}
-
 // ---- operations that end connections ----
 
 int ConnectionFence::run(const ObserverSwitch::Use& observer, const Op& op, FunctionRef<int()> perform) {
+  CHECK(op.kind == OpKind::unlink || op.kind == OpKind::rename);
   if (op.own || op.unlinked) return observer->run(op, perform);
   // Wait only if the operation may touch the files of an interrupted fence. The wait can block a FUSE worker,
   // and resume() needs one to revoke a WAL.
@@ -184,13 +173,6 @@ int ConnectionFence::run(const ObserverSwitch::Use& observer, const Op& op, Func
            op.new_path.starts_with(database);
   };
   if (std::ranges::any_of(interrupted_, is_affected)) resume();
-  if (op.kind == OpKind::rename) {  // SQLite never renames or replaces these files
-    for (const auto& side : {side_file(op.path), side_file(op.new_path)}) {
-      if (side && (side->kind == FileKind::wal || side->kind == FileKind::shm) &&
-          has_open_index(std::string(side->base)))
-        disconnect_from_wal(observer, std::string(side->base));
-    }
-  }
   std::vector<Fenced> fenced;
   const auto change = [&] {
     for (const Fenced& one : fenced) store_complete(one);
@@ -198,9 +180,7 @@ int ConnectionFence::run(const ObserverSwitch::Use& observer, const Op& op, Func
   };
   const int rc = observer->run(op, [&] {
     if (op.kind == OpKind::unlink) return unlink(op, change, fenced);
-    if (op.kind == OpKind::truncate) return truncate(op, change, fenced);
-    return op.file == FileKind::directory ? rename_directory(op, change, fenced)
-                                          : rename(observer, op, change, fenced);
+    return op.file == FileKind::directory ? perform() : rename(observer, op, change, fenced);
   });
   for (const Fenced& one : fenced) {
     observer->disconnected(one.database);
@@ -210,19 +190,20 @@ int ConnectionFence::run(const ObserverSwitch::Use& observer, const Op& op, Func
 }
 
 int ConnectionFence::unlink(const Op& op, FunctionRef<int()> perform, std::vector<Fenced>& fenced) {
-  if (op.file == FileKind::database) {
-    fenced.push_back(begin(std::string(op.path)));
-    side_files_.note(fenced.back().database, fenced.back().nodes, 0);
-    return perform();
-  }
-  auto wal = op.file == FileKind::wal ? node_at(op.path) : std::nullopt;
-  if (!has_connections(wal, true)) return perform();
-  // Commits to an unlinked WAL would be lost. The database's node stays valid, because this may be SQLite's
-  // own unlink, which can overtake the RELEASE of the WAL.
-  fence_side_file(*wal);
-  const int rc = perform();
-  p_.nodes.lost_name(wal->id);
-  return rc;
+  if (op.file != FileKind::database) return perform();
+  fenced.push_back(begin(std::string(op.path)));
+  side_files_.note(fenced.back().database, fenced.back().nodes, 0);
+  return perform();
+}
+
+// The caller's UNLINK keeps the directory locked, so no client can connect before the checkpoint has ended.
+int ConnectionFence::disconnect_and_checkpoint(const std::string& database) {
+  const ObserverSwitch::Use observer(p_.observers);
+  if (observer->changes_side_files()) return EROFS;  // the node has become a replica
+  const Fenced fenced = begin(database);
+  observer->disconnected(database);
+  finish(fenced);
+  return observer->checkpoint(database);
 }
 
 int ConnectionFence::rename(const ObserverSwitch::Use& observer, const Op& op, FunctionRef<int()> perform,
@@ -261,47 +242,6 @@ int ConnectionFence::rename(const ObserverSwitch::Use& observer, const Op& op, F
   }
   fence_empty_predecessors(to);
   if (!replaces) fenced.push_back({to});  // the observer must not take a leftover -shm for one in use
-  return 0;
-}
-
-int ConnectionFence::rename_directory(const Op& op, FunctionRef<int()> perform, std::vector<Fenced>& fenced) {
-  std::vector<DirectoryEntry> target;
-  if (op.replaces && p_.tree.list(std::string(op.new_path), 0, target) == 0 && target.size() > 2)
-    return perform();  // fails with ENOTEMPTY
-  const std::set<std::string> databases = connected_below(std::string(op.path));
-  for (const std::string& database : databases) fenced.push_back(begin(database));
-  if (const int rc = perform(); rc != 0) return rc;
-  for (const std::string& database : databases)
-    fenced.push_back({std::string(op.new_path) + database.substr(op.path.size())});
-  return 0;
-}
-
-// `op` must truncate a file with content to size 0.
-bool ConnectionFence::truncation_needs_fence(const Op& op) const {
-  if (op.file == FileKind::shm || !has_connections(node_at(op.path))) return false;
-  const auto file = node_at(op.database);
-  if (!file || !has_connections(file)) return false;  // the side file is open only for a copy
-  // SQLite reads the header when it opens a database, so a single handle without reads belongs to the
-  // caller's O_RDWR | O_TRUNC. Do not fence it: the kernel retries an open only once after ESTALE, and may
-  // have used that retry.
-  return op.file != FileKind::database || file->opens != 1 || file->accessed;
-}
-
-// cp starts by emptying its target.
-int ConnectionFence::truncate(const Op& op, FunctionRef<int()> perform, std::vector<Fenced>& fenced) {
-  const std::string database(op.database);
-  struct stat st{};
-  if (op.size != 0 || database.empty() || p_.tree.stat(std::string(op.path), st) != 0) return perform();
-  if (st.st_size != 0 && truncation_needs_fence(op)) {
-    fenced.push_back(begin(database));
-    if (op.file == FileKind::database) side_files_.note(database, fenced.back().nodes, 0);
-  }
-  const int rc = perform();
-  if (rc != 0 || op.file != FileKind::database) return rc;
-  // After a hot restart, the request finds no connections, but their side files are marked. Passing the
-  // file's inode spares a WAL that was marked although its database stayed (disconnect_from_wal()).
-  if (remove_leftovers(database, fenced.empty() ? st.st_ino : 0) && fenced.empty())
-    fenced.push_back({database});
   return 0;
 }
 
@@ -418,67 +358,6 @@ bool ConnectionFence::has_fenced_file(pid_t thread_id, const std::string& path) 
 
 bool ConnectionFence::lacks_exclusive_lock(const std::string& database) {
   return revoker_.find_lock(database, F_RDLCK, sqlite::kSharedFirst, sqlite::kSharedSize) == F_UNLCK;
-}
-
-void ConnectionFence::note_overwrite(const NodeView& node) {
-  if (node.kind != FileKind::database || node.opens < 2) return;
-  MutexLock lock(mutex_);
-  if (!overwritten_.contains(node.id) && has_connections(node)) overwritten_.insert(node.id);
-}
-
-bool ConnectionFence::take_overwrite(InodeId id) {
-  MutexLock lock(mutex_);
-  return overwritten_.erase(id) != 0;
-}
-
-void ConnectionFence::disconnect(InodeId id) {
-  const ObserverSwitch::Use observer(p_.observers);
-  const auto node = p_.nodes.find(id);
-  // A replica has refused the writes.
-  if (observer->changes_side_files() || !has_connections(node) || !node->linked) return;
-  const Fenced fenced = begin(node->names->path);
-  // The program may have changed only a few bytes, so the WAL stays unless it cannot belong to the file.
-  if (has_foreign_wal(fenced.database)) {
-    side_files_.note(fenced.database, fenced.nodes, 0);
-    remove_leftovers(fenced.database, 0);
-  }
-  observer->disconnected(fenced.database);
-  finish(fenced);
-}
-
-// True if the WAL has another page size than the database file.
-bool ConnectionFence::has_foreign_wal(const std::string& database) const {
-  std::array<std::byte, sqlite::kHeadSize> head{};
-  const auto read_head = [&](const std::string& path, std::size_t size) {
-    UniqueFd fd;
-    return p_.tree.open_file(path, O_RDONLY, 0, fd) == 0 &&
-           read_full(fd.get(), 0, ByteSpan(head).first(size), path).has_value();
-  };
-  if (!read_head(database + "-wal", sqlite::kWalHeaderSize)) return false;
-  const auto wal = sqlite::parse_wal_header(head);
-  if (wal.has_error() || !read_head(database, head.size())) return false;
-  const auto file = sqlite::describe_database(head, head.size(), 0);
-  return file.has_value() && file->page_size != wal->page_size;
-}
-
-bool ConnectionFence::has_open_index(const std::string& database) const {
-  return has_connections(node_at(database + "-shm")) && has_connections(node_at(database));
-}
-
-// SQLite holds the EXCLUSIVE lock when it removes the file. After any other removal, the connections would
-// publish their commits in a wal-index that neither capture nor new connections can find.
-void ConnectionFence::before_index_unlink(const std::string& database) {
-  if (lacks_exclusive_lock(database)) disconnect_from_wal(ObserverSwitch::Use(p_.observers), database);
-}
-
-// The WAL keeps its commits for the next connection, unless another file takes the database's name first.
-void ConnectionFence::disconnect_from_wal(const ObserverSwitch::Use& observer, const std::string& database) {
-  const auto file = node_at(database);
-  if (observer->changes_side_files() || !file) return;  // a replica refuses the operation
-  const Fenced fenced = begin(database);
-  side_files_.note(database, fenced.nodes, file->backing_ino);
-  observer->disconnected(database);
-  finish(fenced);
 }
 
 // Every process that has mapped the wal-index holds a shared lock on the DMS byte. SQLite shrinks the file
@@ -621,17 +500,13 @@ void ConnectionFence::file_created(const std::string& path) {
   if (used_ || !side_file(path)) remove_leftovers(path, 0);  // every rollback commit creates a side file
 }
 
-// Returns true if it has found a marked WAL or journal to set aside.
-bool ConnectionFence::remove_leftovers(const std::string& database, ino_t arrived) {
-  bool has_removed = false;
-  side_files_.remove(database, arrived, [&](const std::string& path) {
-    has_removed = true;
-    if (auto node = node_at(path)) {  // the kernel must look the name up again
-      if (!node->stale) make_stale(*node);
-      p_.nodes.lost_name(node->id);
-    }
+void ConnectionFence::remove_leftovers(const std::string& database, ino_t arrived) {
+  side_files_.remove(database, arrived, [this](const std::string& path) {
+    auto node = node_at(path);
+    if (!node) return;
+    if (!node->stale) make_stale(*node);
+    p_.nodes.lost_name(node->id);  // the kernel must look the name up again
   });
-  return has_removed;
 }
 
 // ---- requests for stale nodes ----

@@ -33,7 +33,7 @@ class ConnectionFence {
   /// wal-indexes. Only the first call does that; concurrent calls wait for it.
   void resume();
 
-  /// Observer::run() for an unlink, a rename or a truncation by path. If the observer allows the operation,
+  /// Observer::run() for an unlink or a rename. If the observer allows the operation,
   /// the affected connections are fenced. EBUSY: a rename would leave a database half written.
   int run(const ObserverSwitch::Use& observer, const Op& op, FunctionRef<int()> perform);
   /// See MountAccess::clients_have_rights(). Each client counts as a member of one group (OpenFile::gid).
@@ -47,7 +47,7 @@ class ConnectionFence {
   /// handle, because a fence in between does not find the handle.
   bool is_late_index(const Op& op, pid_t thread_id) const;
   /// True if the unlink of `path` by `thread_id` is a fenced connection's attempt to remove a side file that
-  /// the new database uses. Waits like before_index_unlink().
+  /// the new database uses. Waits like lacks_exclusive_lock().
   bool is_late_unlink(FileKind kind, const std::string& path, pid_t thread_id);
   /// False if is_late_unlink() is certain to be false. Does not wait.
   bool may_be_late_unlink(FileKind kind, const std::string& path, pid_t thread_id) const;
@@ -57,19 +57,19 @@ class ConnectionFence {
   /// belongs to a connection, which would delete the database's WAL.
   void fence_empty_predecessors(std::string_view path);
 
-  /// A program that overwrites a database without O_TRUNC shares the connections' node, so the fence has to
-  /// wait until it closes the file. take_overwrite() then returns true if disconnect() is needed.
-  void note_overwrite(const NodeView& node) EXCLUDES(mutex_);
-  bool take_overwrite(InodeId id) EXCLUDES(mutex_);
-  void disconnect(InodeId id);
+  /// Call before a program other than SQLite unlinks the -wal or -shm of an open database. Fences the
+  /// connections, and then runs Observer::checkpoint(), whose result it returns. FUSE workers must not call
+  /// it.
+  int disconnect_and_checkpoint(const std::string& database);
 
-  /// True if clients have both the database and its -shm open. Tests no lock.
-  bool has_open_index(const std::string& database) const;
-  /// Call before an unlink of such an -shm. Fences the connections, unless SQLite is removing the file.
-  /// Waits for requests to the mount, so FUSE workers must not call it.
-  void before_index_unlink(const std::string& database);
+  /// True if a client that may be SQLite has the file open, or the node has it open for a replica's writer.
+  bool has_connections(const std::optional<NodeView>& node, bool writers_only = false) const;
+  bool has_connections_to(std::string_view path) const { return has_connections(node_at(path)); }
+  /// False if a client holds SQLite's EXCLUSIVE lock, or if the test fails. Waits for requests to the mount,
+  /// so FUSE workers must not call it.
+  bool lacks_exclusive_lock(const std::string& database);
   /// True if a process may have mapped the -shm at `path`; nullopt if the test fails. Waits like
-  /// before_index_unlink().
+  /// lacks_exclusive_lock().
   std::optional<bool> is_index_mapped(const std::string& path);
 
   /// False if no node can be stale or have an incarnation.
@@ -94,33 +94,25 @@ class ConnectionFence {
   };
 
   std::optional<NodeView> node_at(std::string_view path) const;
-  bool has_connections(const std::optional<NodeView>& node, bool writers_only = false) const;
   /// True if the process of `thread_id` has opened `node`, on a thread that still runs.
   bool is_open_in(pid_t thread_id, const NodeView& node) const;
   /// is_open_in() for any stale node that had the name `path`.
   bool has_fenced_file(pid_t thread_id, const std::string& path) const;
-  bool lacks_exclusive_lock(const std::string& database);
   bool writes_for_replicas(const std::string& database) const;
   bool has_unfinished_commit(const std::string& database) const;
-  std::set<std::string> connected_below(const std::string& directory) const;
   int unlink(const Op& op, FunctionRef<int()> perform, std::vector<Fenced>& fenced);
   int rename(const ObserverSwitch::Use& observer, const Op& op, FunctionRef<int()> perform,
              std::vector<Fenced>& fenced);
-  int rename_directory(const Op& op, FunctionRef<int()> perform, std::vector<Fenced>& fenced);
-  bool truncation_needs_fence(const Op& op) const;
-  int truncate(const Op& op, FunctionRef<int()> perform, std::vector<Fenced>& fenced);
   Fenced begin(const std::string& database, Handles handles = Handles::clients);
   void fence_side_files(Fenced& fenced, FunctionRef<bool(const NodeView&, FileKind)> is_in_use);
   void fence_side_file(NodeView& side);
   void store_complete(const Fenced& fenced);
   void complete_interrupted();
   void finish(const Fenced& fenced);
-  void disconnect_from_wal(const ObserverSwitch::Use& observer, const std::string& database);
   void make_stale(NodeView& node) EXCLUDES(mutex_);
   void reopen(NodeView& node) const;
-  bool has_foreign_wal(const std::string& database) const;
   void replace_index(const NodeView& index);
-  bool remove_leftovers(const std::string& database, ino_t arrived) EXCLUDES(mutex_);
+  void remove_leftovers(const std::string& database, ino_t arrived) EXCLUDES(mutex_);
 
   const OperationParts& p_;
   NodeRevoker revoker_{p_};
@@ -135,7 +127,6 @@ class ConnectionFence {
   std::once_flag resumed_;
   Mutex mutex_;
   std::map<InodeId, FileStamp> stamps_ GUARDED_BY(mutex_);  ///< of open stale nodes
-  std::set<InodeId> overwritten_ GUARDED_BY(mutex_);
 };
 
 }  // namespace sluice::fuse

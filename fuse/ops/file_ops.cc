@@ -107,6 +107,12 @@ void FileOps::create(Request request, InodeId parent, const char* name, mode_t m
   }
   op.path = path;
   op.database = database_of(op.file, path);
+  const auto obstacle = [this, path] { return in_use_.open_owner_of(path); };
+  if (op.write_only && guards(request) && !obstacle().empty())
+    return in_use_.await_close(std::move(request), "to create " + path, obstacle,
+                               [=, this, copy = std::string(name)](Request r) {
+                                 create(std::move(r), parent, copy.c_str(), mode, flags);
+                               });
   if (fence_.is_late_journal(op, request.thread_id()) || fence_.is_late_index(op, request.thread_id()))
     return request.error(ESTALE);
   dispatcher_.observe(
@@ -182,6 +188,12 @@ void FileOps::open(Request request, InodeId id, int flags, bool is_retry, const 
   op.path = node->names->path;
   op.database = node->names->database;
   op.unlinked = !node->linked;
+  if (op.write_only && node->linked && is_database_file(node->kind) && guards(request)) {
+    const auto obstacle = [this, names = node->names] { return in_use_.if_open(names->database); };
+    if (!obstacle().empty())
+      return in_use_.await_close(std::move(request), "to overwrite " + node->names->path, obstacle,
+                                 [=, this](Request r) { open(std::move(r), id, flags, is_retry, fetched); });
+  }
   if (fence_.is_late_journal(op, request.thread_id()) || fence_.is_late_index(op, request.thread_id()))
     return request.error(ESTALE);
   if (writers_wait_.load() && op.file == FileKind::database && op.write_access && !op.own) {
@@ -236,8 +248,12 @@ void FileOps::release(Request request, InodeId id, HandleId handle) {
   open_nodes_.close_node(id);
   observer->released(with_handle(op_of_open(*node, *file), handle));
   relist_side_files(observer, op_of_open(*node, *file));
-  if (file->write_only && fence_.take_overwrite(id)) dispatcher_.post([this, id] { fence_.disconnect(id); });
   request.error(0);
+}
+
+bool FileOps::guards(const Request& request) const {
+  return !p_.own_threads.contains(request.thread_id()) &&
+         !ObserverSwitch::Use(p_.observers)->changes_side_files();
 }
 
 bool FileOps::has_writer(InodeId id) const {
@@ -324,7 +340,6 @@ void FileOps::write(Request request, InodeId id, HandleId handle, ByteView data,
   if (!node || !node->file || !node->file->writable) return request.error(node ? EBADF : ESTALE);
   if (node->stale && node->kind != FileKind::shm) return request.error(ESTALE);  // I11
   const auto file = p_.handles.find(handle);
-  if (file && has_lost_copy(*node, handle, *file)) return request.error(EIO);
   if (!node->accessed) p_.nodes.set_accessed(id);
   // The kernel takes the end of the file from its cache, which may lack another node's append.
   if (appends && node->kind == FileKind::plain && node->file->tracked != nullptr) {
@@ -359,24 +374,19 @@ void FileOps::write(Request request, InodeId id, HandleId handle, ByteView data,
     return;
   }
   Op op = op_on(*node, OpKind::write);
-  op.uid = file ? file->uid : request.uid();
-  op.gid = file ? file->gid : request.gid();
   op.offset = offset;
   op.data = data;
   op.handle = handle.value();
   op.write_access = true;
   op.write_only = file && file->write_only;
   op.is_fenced = [this, id] { return fence_.is_stale(id); };
-  if (op.write_only) fence_.note_overwrite(*node);
   op.own = (file && file->own) || p_.own_threads.contains(request.thread_id());
   const bool ends_shown_counter =
       node->shown_counter != 0 && offset == 0 && !op.own &&
       (op.write_only || sqlite::continues_change_counter(data, node->shown_counter));
   dispatcher_.observe(std::move(request), op,
-                      [this, id, backing = node->file, is_copy = file && file->copying, ends_shown_counter](
+                      [this, id, backing = node->file, ends_shown_counter](
                           const ObserverSwitch::Use& observer, Request& r, const Op& o) {
-                        if (is_copy && observer->pending_file(o.path) == nullptr)
-                          return r.error(EIO);             // see sync_observed()
                         std::size_t done = o.data.size();  // if the observer stores the data itself
                         const int err = observer->run(o, [&] {
                           if (o.file != FileKind::shm && o.is_fenced())
@@ -388,7 +398,6 @@ void FileOps::write(Request request, InodeId id, HandleId handle, ByteView data,
                           // A rename may have copied the WAL since the check above, without this frame.
                           return o.file == FileKind::wal && o.is_fenced() ? ESTALE : rc;
                         });
-                        if (err == 0 && o.offset == 0) note_copier(observer, o);
                         if (err == 0) {
                           if (o.file == FileKind::database) p_.invalidator.after_write(id, o.offset, done);
                           r.written(done);
@@ -419,51 +428,14 @@ void FileOps::fsync(Request request, InodeId id, HandleId handle, bool data_only
                               [](Request r) { r.error(0); });
   }
   if (node->kind != FileKind::database && node->kind != FileKind::wal) return request.error(perform());
-  sync_observed(std::move(request), *node, with_handle(op_on(*node, OpKind::fsync), handle), perform);
-}
-
-void FileOps::sync_observed(Request request, const NodeView& node, Op op, std::function<int()> perform) {
-  const HandleId handle(op.handle);
+  Op op = with_handle(op_on(*node, OpKind::fsync), handle);
   const auto file = p_.handles.find(handle);
-  if (file && has_lost_copy(node, handle, *file)) return request.error(EIO);
   op.own = (file && file->own) || p_.own_threads.contains(request.thread_id());
   op.by_last_writer = !file || file->last_writer;
-  const bool is_copy = file && file->copying;
   dispatcher_.observe(std::move(request), op,
-                      [this, is_copy, sync = std::move(perform)](const ObserverSwitch::Use& observer,
-                                                                 Request& r, const Op& o) {
-                        // A promotion may have exchanged the observer since the check above.
-                        if (is_copy && observer->pending_file(o.path) == nullptr) return r.error(EIO);
-                        const int err = observer->run(o, sync);
-                        if (err == 0 && is_copy) note_copier(observer, o);
-                        r.error(err);
+                      [perform](const ObserverSwitch::Use& observer, Request& r, const Op& o) {
+                        r.error(observer->run(o, perform));
                       });
-}
-
-// ---- copies that a replica forwards (decision 0029) ----
-
-void FileOps::finish_copy(Request request, InodeId id, HandleId handle) {
-  const auto node = open_nodes_.find_node(id);
-  if (!node) return request.error(ESTALE);
-  Op op = with_handle(op_on(*node, OpKind::fsync), handle);
-  op.closes = true;
-  sync_observed(std::move(request), *node, op, [] { return 0; });
-}
-
-void FileOps::note_copier(const ObserverSwitch::Use& observer, const Op& op) {
-  if (!p_.serves_locks || op.file != FileKind::database || op.handle == 0) return;
-  const auto pending = observer->pending_file(op.path);
-  p_.handles.set_flag(HandleId(op.handle), &OpenFile::copying,
-                      pending != nullptr && pending->copier() == op.handle);
-}
-
-bool FileOps::has_lost_copy(const NodeView& node, HandleId handle, const OpenFile& file) const {
-  if (!file.copying) return false;
-  const auto pending = names_.pending_file(node.kind, node.names->path, node.backing_ino);
-  if (pending != nullptr && pending->copier() == handle.value() && node.linked) return false;
-  LOG_WARN("{}: a copy has failed, because this node or the file's name changed meanwhile; copy it again",
-           node.names->path);
-  return true;
 }
 
 // Capture must see every change of a database. On EOPNOTSUPP, glibc's posix_fallocate() writes instead.
@@ -551,6 +523,15 @@ void FileOps::setattr(Request request, InodeId id, const AttrChange& change) {
       finish_setattr(std::move(request), id, change);
     return;
   }
+  if (!change.by_handle && node->linked && is_database_file(node->kind) && guards(request)) {
+    const auto caller = node->kind == FileKind::database ? std::optional(request.thread_id()) : std::nullopt;
+    const auto obstacle = [this, caller, names = node->names] {
+      return in_use_.if_open(names->database, caller);
+    };
+    if (!obstacle().empty())
+      return in_use_.await_close(std::move(request), "to truncate " + node->names->path, obstacle,
+                                 [=, this](Request r) { setattr(std::move(r), id, change); });
+  }
   // The node's own access to a mapped wal-index that has shrunk would end the process with SIGBUS.
   struct stat st{};
   const bool shrinks_index = node->kind == FileKind::shm && node->linked &&
@@ -567,7 +548,7 @@ void FileOps::setattr(Request request, InodeId id, const AttrChange& change) {
           return parked->error(EBUSY);
         observe_truncate(std::move(*parked), index, change);
       },
-      &index_checks_);
+      &in_use_.pool());
 }
 
 // A new size or modification time is published with the content: when a writer closes the file, or now if
@@ -609,31 +590,17 @@ void FileOps::observe_truncate(Request request, const NodeView& node, const Attr
   Op op = op_on(node, OpKind::truncate);
   op.size = static_cast<std::uint64_t>(change.attr.st_size);
   op.own = p_.own_threads.contains(request.thread_id());
-  if (change.by_handle) op.is_fenced = [this, id] { return fence_.is_stale(id); };
-  if (p_.serves_locks && op.file == FileKind::database && op.size == 0 && !op.own) {
-    // The request for O_TRUNC names no handle, so only a lone client's is known. A client with locks is a
-    // connection, and another process has called truncate(2).
-    std::vector<OpenFile> clients = p_.handles.of_node(id);
-    std::erase_if(clients, [](const OpenFile& file) { return file.own; });
-    op.database_in_use = clients.size() > 1 && !change.by_handle;
-    if (clients.size() == 1 && clients.front().write_access && (change.by_handle || !change.has_lock_owner))
-      op.handle = clients.front().id.value();
-    op.uid = request.uid();
-    op.gid = op.handle != 0 ? clients.front().gid : request.gid();
-  }
-  dispatcher_.observe(
-      std::move(request), op,
-      [this, id, change](const ObserverSwitch::Use& observer, Request& r, const Op& o) {
-        const auto perform = [&] { return o.is_fenced() ? ESTALE : open_nodes_.truncate_node(id, o.size); };
-        // SQLite truncates only by handle.
-        const int err = change.by_handle ? observer->run(o, perform) : fence_.run(observer, o, perform);
-        // ESTALE makes the kernel repeat the call on the file's new node.
-        if (err == 0 && fence_.is_stale(id)) return r.error(ESTALE);
-        if (err != 0) return r.error(err);
-        note_copier(observer, o);
-        if (o.file == FileKind::shm && !o.own) drop_cached_wal(o.database);
-        finish_setattr(std::move(r), id, change);
-      });
+  op.by_path = !change.by_handle;
+  op.is_fenced = [this, id] { return fence_.is_stale(id); };
+  dispatcher_.observe(std::move(request), op,
+                      [this, id, change](const ObserverSwitch::Use& observer, Request& r, const Op& o) {
+                        const auto perform = [&] {
+                          return o.is_fenced() ? ESTALE : open_nodes_.truncate_node(id, o.size);
+                        };
+                        if (const int err = observer->run(o, perform)) return r.error(err);
+                        if (o.file == FileKind::shm && !o.own) drop_cached_wal(o.database);
+                        finish_setattr(std::move(r), id, change);
+                      });
 }
 
 void FileOps::announce_opens() {

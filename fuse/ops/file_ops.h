@@ -5,6 +5,7 @@
 #include "base/log_limiter.h"
 #include "fuse/ops/dispatcher.h"
 #include "fuse/ops/file_publisher.h"
+#include "fuse/ops/in_use_guard.h"
 #include "fuse/ops/request_replay.h"
 #include "fuse/ops/stale_retries.h"
 #include "fuse/ops/wal_open_fallback.h"
@@ -15,8 +16,7 @@ namespace sluice::fuse {
 struct AttrChange {
   int what = 0;
   struct stat attr{};
-  bool by_handle = false;       ///< ftruncate(2), as opposed to truncate(2) or O_TRUNC
-  bool has_lock_owner = false;  ///< a client that still has the file open has locked it, as SQLite does
+  bool by_handle = false;  ///< ftruncate(2), as opposed to truncate(2) or O_TRUNC
 };
 
 /// True for the flags with which SQLite opens a database that may not exist yet. A replica creates such a
@@ -27,13 +27,14 @@ bool may_be_sqlite_open(int flags);
 class FileOps {
  public:
   FileOps(const OperationParts& parts, Dispatcher& dispatcher, NameResolver& names, OpenNodes& open_nodes,
-          StaleRetries& retries, FilePublisher& publisher)
+          StaleRetries& retries, FilePublisher& publisher, InUseGuard& in_use)
       : p_(parts),
         dispatcher_(dispatcher),
         names_(names),
         open_nodes_(open_nodes),
         retries_(retries),
-        publisher_(publisher) {}
+        publisher_(publisher),
+        in_use_(in_use) {}
 
   void create(Request request, InodeId parent, const char* name, mode_t mode, int flags);
   /// Answers a CREATE with the ordinary file that the primary has created or found. Returns false, and leaves
@@ -47,8 +48,6 @@ class FileOps {
   void read(Request request, InodeId id, HandleId handle, std::size_t size, std::uint64_t offset);
   void write(Request request, InodeId id, HandleId handle, ByteView data, std::uint64_t offset, bool appends);
   void fsync(Request request, InodeId id, HandleId handle, bool data_only);
-  /// Answers the FLUSH of a handle that is writing a copy, once the primary has the file.
-  void finish_copy(Request request, InodeId id, HandleId handle);
   void fallocate(Request request, InodeId id, int mode, off_t offset, off_t length);
   /// Supports no command.
   void ioctl(Request request, InodeId id, HandleId handle, unsigned command);
@@ -75,14 +74,12 @@ class FileOps {
   void answer_creation(const ObserverSwitch::Use& observer, Request& request, const Op& op,
                        const EntryReply& entry, const OpenState& state);
   bool has_writer(InodeId id) const;
+  /// True on the primary, for a client's request. A replica refuses to change a database's files anyway.
+  bool guards(const Request& request) const;
   void set_plain_attributes(Request request, const NodeView& node, const AttrChange& change);
   /// Makes the last writer's file an ordinary one if it has stopped being a database.
   void detect_ordinary_file(const NodeView& node);
   bool needs_fallback(const Op& op) const;
-  /// Brings OpenFile::copying up to date after `op`.
-  void note_copier(const ObserverSwitch::Use& observer, const Op& op);
-  bool has_lost_copy(const NodeView& node, HandleId handle, const OpenFile& file) const;
-  void sync_observed(Request request, const NodeView& node, Op op, std::function<int()> perform);
   void relist_side_files(const ObserverSwitch::Use& observer, const Op& op);
   void open_virtual(Request& request, InodeId id, int flags);
   void read_virtual(Request request, const NodeView& node, HandleId handle, std::size_t size,
@@ -100,6 +97,7 @@ class FileOps {
   OpenNodes& open_nodes_;
   StaleRetries& retries_;
   FilePublisher& publisher_;
+  InUseGuard& in_use_;
   RequestReplay replay_{p_, names_, open_nodes_};
   WalOpenFallback fallback_;
   Mutex log_mutex_;  ///< leaf
@@ -107,8 +105,6 @@ class FileOps {
   /// Shared from adding or removing a handle until the observer has been told; exclusive in announce_opens().
   std::shared_mutex announce_mutex_;
   std::atomic<bool> writers_wait_{false};
-  /// Not the disk pool, whose threads can wait for the client that is truncating the wal-index.
-  ThreadPool index_checks_{"index-check", 1};
 };
 
 }  // namespace sluice::fuse

@@ -203,6 +203,17 @@ void ForwardedOps::rename(Request request, InodeId parent, const std::string& na
                           const std::string& new_name, unsigned flags) {
   const auto source = p_.nodes.child(parent, name);
   const InodeId source_id = source ? source->id : InodeId();
+  const auto obstacle = [this, from = path_of(parent, name), to = path_of(new_parent, new_name),
+                         is_directory = source && source->kind == FileKind::directory] {
+    if (is_directory && !from.empty()) return in_use_.open_below(from);
+    const std::string owner = in_use_.open_owner_of(from);
+    return owner.empty() ? in_use_.open_owner_of(to) : owner;
+  };
+  if (!p_.own_threads.contains(request.thread_id()) && !request.flight().may_have_happened() &&
+      !obstacle().empty())
+    return in_use_.await_close(
+        std::move(request), "to rename " + path_of(parent, name), obstacle,
+        [=, this](Request r) { rename(std::move(r), parent, name, new_parent, new_name, flags); });
   const Route route{{{ChangeKind::rename, path_of(parent, name), path_of(new_parent, new_name), flags}},
                     [=, this](Request r) {
                       names_.rename(std::move(r), parent, name.c_str(), new_parent, new_name.c_str(), flags);
@@ -230,6 +241,15 @@ bool ForwardedOps::is_replicated(const NameChange& change) const {
          storage::is_ordinary_name(*p_.store, change.path);
 }
 
+// True for a change that this replica could make in its own tree, although the other nodes should have it
+// too. The operations on files and databases have their own checks.
+bool ForwardedOps::would_stay_local(const NameChange& change) const {
+  if (!is_replicated(change)) return false;
+  if (change.kind == ChangeKind::mkdir || change.kind == ChangeKind::symlink) return true;
+  return (change.kind == ChangeKind::chmod || change.kind == ChangeKind::chown) &&
+         p_.store->manifest().find(change.path).type != storage::EntryType::absent;
+}
+
 void ForwardedOps::run(Request request, Route route) {
   // A repeated request could remove a database that another node has created since.
   if (request.flight().begun_before() && request.flight().before(0) == kForwarded) return request.error(EIO);
@@ -244,6 +264,8 @@ void ForwardedOps::run(Request request, Route route) {
   LockArbiter* const arbiter = p_.serves_locks ? observer->lock_arbiter() : nullptr;
   if (arbiter != nullptr && arbiter->forwards(route.changes.front()))
     return forward(std::move(request), std::move(observer), std::move(route));
+  if (observer->tree_access() == Observer::TreeAccess::read_only && would_stay_local(route.changes.front()))
+    return request.error(EROFS);
   if (observer->tree_access() != Observer::TreeAccess::ending || !is_replicated(route.changes.front()))
     return route.run_locally(std::move(request));
   // The node makes this change for a replica, which will ask the next primary.

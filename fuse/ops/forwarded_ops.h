@@ -16,7 +16,7 @@ class ForwardedOps {
 
   ForwardedOps(const OperationParts& parts, Dispatcher& dispatcher, NameResolver& resolver,
                NamespaceOps& names, FileOps& files, StaleRetries& retries, FilePublisher& publisher,
-               WaitingWrites& waiting)
+               WaitingWrites& waiting, InUseGuard& in_use)
       : p_(parts),
         dispatcher_(dispatcher),
         resolver_(resolver),
@@ -24,7 +24,8 @@ class ForwardedOps {
         files_(files),
         retries_(retries),
         publisher_(publisher),
-        waiting_(waiting) {}
+        waiting_(waiting),
+        in_use_(in_use) {}
 
   void mkdir(Request request, InodeId parent, const std::string& name, mode_t mode);
   void mknod(Request request, InodeId parent, const std::string& name, mode_t mode);
@@ -55,6 +56,7 @@ class ForwardedOps {
   void forward(Request request, ObserverSwitch::Use observer, Route route);
   void wait_for_primary(Request request, Route route);
   bool is_replicated(const NameChange& change) const;
+  bool would_stay_local(const NameChange& change) const;
   std::function<void(Request, int)> answer_with_entry(InodeId parent, const std::string& name);
 
   const OperationParts& p_;
@@ -65,6 +67,7 @@ class ForwardedOps {
   StaleRetries& retries_;
   FilePublisher& publisher_;
   WaitingWrites& waiting_;
+  InUseGuard& in_use_;
 };
 
 }  // namespace sluice::fuse

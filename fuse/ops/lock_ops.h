@@ -37,8 +37,6 @@ class LockOps {
   /// See Mount::ended_writes().
   std::uint64_t ended_writes() const { return table_.ended_writes(); }
   bool has_write_transactions() { return table_.has_writers(); }
-  /// See LockTable::has_owner().
-  bool has_owner(InodeId node) { return table_.has_owner(node); }
   /// Fails the requests that still wait in F_SETLKW.
   void stop() EXCLUDES(mutex_);
 

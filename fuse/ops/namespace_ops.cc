@@ -245,17 +245,21 @@ void NamespaceOps::unlink(Request request, InodeId parent, const char* name) {
     if (const int rc = perform(); rc != 0) return request.error(rc);
     return std::move(change).reply(std::move(request));
   }
-  const bool has_open_index =
-      kind == FileKind::shm && names_.fence().has_open_index(std::string(database_of(kind, path)));
-  if (!(has_open_index || names_.fence().may_be_late_unlink(kind, path, request.thread_id())) ||
-      removal.happened || p_.own_threads.contains(request.thread_id()))
+  const bool is_clients = !removal.happened && !p_.own_threads.contains(request.thread_id()) &&
+                          !ObserverSwitch::Use(p_.observers)->changes_side_files();
+  if (!is_clients || !(in_use_.may_be_in_use(kind, path) ||
+                       names_.fence().may_be_late_unlink(kind, path, request.thread_id())))
     return observe_unlink(std::move(request), parent, name, path, removal, perform);
   dispatcher_.post(
       [=, this, parked = std::make_shared<Request>(std::move(request)), copy = std::string(name)] {
         if (names_.fence().is_late_unlink(kind, path, parked->thread_id())) return parked->error(EBUSY);
-        if (has_open_index) names_.fence().before_index_unlink(std::string(database_of(kind, path)));
+        // This is not refused, because `rm -r` can reach the file before its database.
+        if (in_use_.is_in_use(kind, path))
+          if (const int rc = names_.fence().disconnect_and_checkpoint(std::string(database_of(kind, path))))
+            return parked->error(rc);
         observe_unlink(std::move(*parked), parent, copy, path, removal, perform);
-      });
+      },
+      &in_use_.pool());
 }
 
 // The observer can refuse a change that preceded a hot restart, for example during a demotion. After an

@@ -1,6 +1,6 @@
 #pragma once
 
-#include "fuse/ops/dispatcher.h"
+#include "fuse/ops/in_use_guard.h"
 #include "fuse/ops/request_replay.h"
 #include "fuse/ops/stale_retries.h"
 #include "fuse/ops/tree_change.h"
@@ -11,12 +11,13 @@ namespace sluice::fuse {
 class NamespaceOps {
  public:
   NamespaceOps(const OperationParts& parts, Dispatcher& dispatcher, NameResolver& names,
-               OpenNodes& open_nodes, StaleRetries& retries)
+               OpenNodes& open_nodes, StaleRetries& retries, InUseGuard& in_use)
       : p_(parts),
         dispatcher_(dispatcher),
         names_(names),
         open_nodes_(open_nodes),
         retries_(retries),
+        in_use_(in_use),
         replay_(parts, names, open_nodes) {}
 
   void lookup(Request request, InodeId parent, const char* name);
@@ -67,6 +68,7 @@ class NamespaceOps {
   NameResolver& names_;
   OpenNodes& open_nodes_;
   StaleRetries& retries_;
+  InUseGuard& in_use_;
   RequestReplay replay_;
   /// For lookups that wait for a replacement. They hold a directory lock, for which the disk pool may be
   /// waiting.

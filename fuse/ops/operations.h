@@ -21,15 +21,17 @@ struct Operations {
   const OperationParts parts;
   Dispatcher dispatcher{parts.observers, parts.pool};
   ConnectionFence fence{parts};
+  InUseGuard in_use{parts, dispatcher, fence};
   NameResolver resolver{parts, fence};
   OpenNodes open_nodes{parts, resolver};
   WaitingWrites waiting_writes{parts.write_wait};
   StaleRetries retries{open_nodes};
   FilePublisher publisher{parts, dispatcher, open_nodes, waiting_writes};
-  NamespaceOps names{parts, dispatcher, resolver, open_nodes, retries};
-  FileOps files{parts, dispatcher, resolver, open_nodes, retries, publisher};
+  NamespaceOps names{parts, dispatcher, resolver, open_nodes, retries, in_use};
+  FileOps files{parts, dispatcher, resolver, open_nodes, retries, publisher, in_use};
   LockOps locks{parts, dispatcher, fence, open_nodes, files, waiting_writes};
-  ForwardedOps forwarded{parts, dispatcher, resolver, names, files, retries, publisher, waiting_writes};
+  ForwardedOps forwarded{parts,   dispatcher, resolver,       names, files,
+                         retries, publisher,  waiting_writes, in_use};
   OwnDirectory own_directory{parts, resolver};
   HistoryOps history{parts.history, parts.tree, dispatcher};
   PendingOps pending{parts, dispatcher};

@@ -2,6 +2,7 @@
 
 #include <cerrno>
 
+#include "base/log.h"
 #include "fuse/files/kind.h"
 
 namespace sluice::fuse {
@@ -14,7 +15,13 @@ int WriteGuard::run(const Op& op, FunctionRef<int()> perform) {
   // fails, so the guard never writes a commit frame that it has not forwarded.
   const bool forwarded = op.file == FileKind::wal && is_forwarding(op);
   const bool ends_commit = op.file == FileKind::wal && ends_forwarded_commit(op);
-  if (const int err = refuse(op)) return err;
+  if (const int err = refuse(op)) {
+    if (op.file == FileKind::database && (op.write_only || op.by_path))
+      LOG_WARN(
+          "{}: a replica cannot take a copy of a database; use `sluice import`, or copy it on the primary",
+          op.path);
+    return err;
+  }
   if (op.kind == OpKind::write && op.file == FileKind::wal && !forwarded) return EROFS;
   if (op.kind == OpKind::fsync && forwarded) return 0;  // the primary makes the commit durable
   const int err = ends_commit ? options_.forwarding->before_commit(op) : 0;
@@ -53,7 +60,7 @@ int WriteGuard::refuse_open(const Op& op) const {
     case FileKind::database:
       // On EROFS SQLite reopens read-only and reports "attempt to write a readonly database" on a write.
       if (!op.write_access) return 0;
-      if (!options_.allow_write_opens) return EROFS;
+      if (!options_.allow_write_opens || op.write_only) return EROFS;
       return names_.is_replicated(op.path) && !names_.is_locked(op.path) ? EROFS : 0;
     case FileKind::wal:
       // Passthrough writes to a WAL cannot be observed, so deny write access. On EACCES (not EROFS) SQLite's

@@ -16,23 +16,22 @@ class WriteForwarding {
   virtual ~WriteForwarding() = default;
   /// True if clients may write the database's WAL. Does not block.
   virtual bool may_write(std::string_view database) const = 0;
-  /// True if `op` completes a transaction or a copy, or may block for another reason. Fast enough for a FUSE
+  /// True if `op` completes a transaction, or may block for another reason. Fast enough for a FUSE
   /// worker.
   virtual bool ends_commit(const Op& op) const = 0;
   /// Runs on pool() before such a write to a -wal, and waits for the primary. Returns 0, or an errno to fail
   /// the commit.
   virtual int before_commit(const Op& op) = 0;
-  /// Runs an operation of a transaction in rollback mode or of a copy (decision 0029), on pool() if it
-  /// ends_commit(). Returns 0 or an errno, or nullopt if `op` belongs to neither.
+  /// Runs an operation of a transaction in rollback mode (decision 0029), on pool() if it
+  /// ends_commit(). Returns 0 or an errno, or nullopt if `op` belongs to none.
   virtual std::optional<int> run_pending(const Op& /*op*/, FunctionRef<int()> /*perform*/) {
     return std::nullopt;
   }
-  /// See Observer for these three.
+  /// See Observer for these two.
   virtual bool file_lacks_commits(std::string_view /*database*/) const { return false; }
   virtual std::shared_ptr<const storage::PendingFile> pending_file(std::string_view /*database*/) const {
     return nullptr;
   }
-  virtual void released(const Op& /*op*/) {}
   /// See Observer::publish(). Without forwarding, it discards the changes and returns EROFS.
   virtual int publish(const std::shared_ptr<storage::TrackedFile>& /*file*/, int /*fd*/, Publication) {
     return EROFS;
@@ -77,9 +76,7 @@ class WriteGuard final : public Observer {
   bool can_run_inline(const Op& op) override { return !ends_forwarded_commit(op); }
   int run(const Op& op, FunctionRef<int()> perform) override;
   void opened(const Op&) override {}
-  void released(const Op& op) override {
-    if (options_.forwarding != nullptr) options_.forwarding->released(op);
-  }
+  void released(const Op&) override {}
   std::shared_ptr<const storage::PendingFile> pending_file(std::string_view database) override {
     return options_.forwarding != nullptr ? options_.forwarding->pending_file(database) : nullptr;
   }

@@ -77,7 +77,6 @@ enum OpenFlag : std::uint8_t {
   kWriteAccess = 1,
   kWriteOnly = 2,
   kOwn = 4,
-  kCopying = 8,
   kIncomplete = 16,
   kLastWriter = 32
 };

@@ -109,9 +109,6 @@ void put(const CommitFrame& m, stream::Frame& f) {
   out->mutable_creation()->set_uid(m.creation->uid);
   out->mutable_creation()->set_gid(m.creation->gid);
   out->mutable_creation()->set_mode(m.creation->mode);
-  if (!m.creation->copier) return;
-  out->mutable_creation()->mutable_copier()->set_uid(m.creation->copier->uid);
-  out->mutable_creation()->mutable_copier()->set_gid(m.creation->copier->gid);
 }
 void put(const NameRequest& m, stream::Frame& f) {
   auto* out = f.mutable_name_request();
@@ -388,7 +385,6 @@ Result<Message> decode_commit(const stream::Commit& m) {
   CommitFrame out{m.name(), m.serial(), m.last()};
   const auto& creation = m.creation();
   storage::NewDatabase file{creation.page_size(), creation.uid(), creation.gid(), creation.mode()};
-  if (creation.has_copier()) file.copier = {creation.copier().uid(), creation.copier().gid()};
   if (m.has_creation()) out.creation = file;
   return Message(std::move(out));
 }

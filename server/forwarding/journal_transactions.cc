@@ -35,7 +35,7 @@ Result<void> JournalTransactions::open(const std::string& name, std::uint64_t ow
   }
   if (!storage::Placement{store_}.has_client_journal(name))
     TRY(store_.markers().create(storage::Marker::client_journal, name));
-  TRY_ASSIGN(transaction.file, storage::PendingFile::open(store_, name, 0));
+  TRY_ASSIGN(transaction.file, storage::PendingFile::open(store_, name));
   MutexLock lock(mutex_);
   if (!transactions_.emplace(name, std::move(transaction)).second)
     return make_error(Errc::busy, name + ": another client is writing");
@@ -154,7 +154,7 @@ bool JournalTransactions::ends_commit(const fuse::Op& op) const {
 }
 
 std::optional<int> JournalTransactions::run(const fuse::Op& op, FunctionRef<int()> perform) {
-  if (op.write_only || op.kind == OpKind::rename) return std::nullopt;
+  if (op.write_only || op.by_path || op.kind == OpKind::rename) return std::nullopt;
   if (op.file == FileKind::super_journal) return run_on_super_journal(op, perform);
   if (op.file != FileKind::database && op.file != FileKind::journal) return std::nullopt;
   const std::string name(op.database);
@@ -188,7 +188,6 @@ std::optional<int> JournalTransactions::run_on_database(const fuse::Op& op, cons
     return transaction.super_journals.contains(super_journal_of(name)) ? 0 : commit(name);
   }
   if (op.kind != OpKind::write && op.kind != OpKind::truncate) return std::nullopt;
-  if (op.kind == OpKind::truncate && op.database_in_use) return EBUSY;
   // SQLite shrinks the file after the commit, when the backfill has done so already.
   if (op.kind == OpKind::truncate && value_or(transaction.file->size(), op.size + 1) == op.size) return 0;
   if (transaction.state == State::truncated) {

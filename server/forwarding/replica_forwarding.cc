@@ -27,14 +27,11 @@ void ReplicaForwarding::release_tokens() {
 void ReplicaForwarding::end_pending_writes() {
   constexpr auto kClientWait =
       std::chrono::seconds(1);  // short: the cluster accepts no writes during a promotion
-  copies_.cancel_all();
   transactions_.end_all(deadline_in(kClientWait));
 }
 
 void ReplicaForwarding::stop() {
-  copies_.cancel_all();
   release_tokens();
-  copies_.await_releases();
   halts_.stop();
   delegations_.stop();
   databases_.stop();
@@ -72,10 +69,6 @@ void ReplicaForwarding::disconnected(const replication::PeerPtr& peer) {
 
 // ---- locks ----
 
-bool ReplicaForwarding::has_pending_writes(const std::string& name) const {
-  return transactions_.has_written(name) || copies_.pending_file(name) != nullptr;
-}
-
 // True while a client would read an empty database, or a file that replication is still filling.
 bool ReplicaForwarding::needs_token_to_read(const std::string& name) const {
   if (position(name) != Pos{}) return false;
@@ -91,8 +84,7 @@ std::optional<fuse::LockArbiter::Verdict> ReplicaForwarding::try_admit(const fus
   const auto database = databases_.find_forwarding(name);
   switch (lock.kind) {
     case Kind::shared:
-      if (copies_.is_ending(name)) return std::nullopt;
-      if (has_pending_writes(name) || (database != nullptr && database->is_half_written()))
+      if (transactions_.has_written(name) || (database != nullptr && database->is_half_written()))
         return Verdict::refuse;
       if (needs_token_to_read(name) || (database == nullptr && databases_.is_logged(name)))
         return std::nullopt;
@@ -103,7 +95,7 @@ std::optional<fuse::LockArbiter::Verdict> ReplicaForwarding::try_admit(const fus
       if (!databases_.is_logged(name)) return databases_.is_empty(name) ? Verdict::refuse : Verdict::allow;
       if (database == nullptr) return databases_.is_serving() ? Verdict::refuse : Verdict::wait;
       // If the database has a WAL, the client will find it on its next attempt.
-      if (!database->uses_journal() || has_pending_writes(name)) return Verdict::refuse;
+      if (!database->uses_journal() || transactions_.has_written(name)) return Verdict::refuse;
       return std::nullopt;
     case Kind::exclusive:
       // The last client of a WAL is closing. If it has written, SQLite would now complete the file.
@@ -119,8 +111,6 @@ std::optional<fuse::LockArbiter::Verdict> ReplicaForwarding::try_admit(const fus
 fuse::LockArbiter::Verdict ReplicaForwarding::admit(const fuse::SqliteLock& lock) {
   using Kind = fuse::SqliteLock::Kind;
   if (lock.kind == Kind::shared) {
-    // After `: > db`, a client finds the empty file before the copy has given up the write token.
-    copies_.await_release(lock.database);
     if (const std::optional<Verdict> verdict = try_admit(lock)) return *verdict;
     const Result<Verdict> verdict = begin_reading(lock);
     return verdict.has_value() ? *verdict : refuse(lock.database, verdict.error());
@@ -150,7 +140,7 @@ Result<fuse::LockArbiter::Verdict> ReplicaForwarding::begin_reading(const fuse::
   const Result<Epoch> epoch = tokens_.begin_transaction(name);
   if (position(name) != Pos{}) {  // it has arrived meanwhile
     if (epoch.has_value()) tokens_.end_transaction(name);
-    return has_pending_writes(name) ? Verdict::refuse : Verdict::allow;
+    return transactions_.has_written(name) ? Verdict::refuse : Verdict::allow;
   }
   TRY(epoch);
   if (lock.read_only) {  // it cannot create the database, and must not keep other nodes from doing so
@@ -172,7 +162,7 @@ Result<void> ReplicaForwarding::begin_journal_transaction(const std::string& nam
 }
 
 bool ReplicaForwarding::locks_out_readers(const std::string& database) {
-  return position(database) != Pos{} && !has_pending_writes(database);
+  return position(database) != Pos{} && !transactions_.has_written(database);
 }
 
 void ReplicaForwarding::between_writes(const std::string& database, FunctionRef<void()> action) {
@@ -268,8 +258,7 @@ bool ReplicaForwarding::file_lacks_commits(std::string_view database) const {
 
 bool ReplicaForwarding::ends_commit(const fuse::Op& op) const {
   if (op.file != fuse::FileKind::wal)
-    return serves_locks_ &&
-           (transactions_.ends_commit(op) || copies_.may_block(op) || incomplete_source(op) != nullptr);
+    return serves_locks_ && (transactions_.ends_commit(op) || incomplete_source(op) != nullptr);
   return op.kind == fuse::OpKind::write && delegations_.ends_commit(op.database, op.offset, op.data);
 }
 
@@ -285,19 +274,11 @@ int ReplicaForwarding::before_commit(const fuse::Op& op) {
 std::optional<int> ReplicaForwarding::run_pending(const fuse::Op& op, FunctionRef<int()> perform) {
   if (!serves_locks_) return std::nullopt;
   if (const auto source = op.parked ? incomplete_source(op) : nullptr) source->backfill();
-  if (copies_.is_copier(op)) return copies_.run(op);
-  const std::optional<int> result = transactions_.run(op, perform);
-  if (result || transactions_.has_written(op.database)) return result;
-  return copies_.run(op);
+  return transactions_.run(op, perform);
 }
 
 std::shared_ptr<const storage::PendingFile> ReplicaForwarding::pending_file(std::string_view database) const {
-  if (auto file = transactions_.pending_file(database)) return file;
-  return copies_.pending_file(database);
-}
-
-void ReplicaForwarding::released(const fuse::Op& op) {
-  copies_.released(op.handle, [this]() -> ThreadPool& { return pool(); });
+  return transactions_.pending_file(database);
 }
 
 }  // namespace sluice::server

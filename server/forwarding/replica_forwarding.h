@@ -3,7 +3,6 @@
 
 #include "base/log_limiter.h"
 #include "fuse/ops/write_guard.h"
-#include "server/forwarding/copies.h"
 #include "server/forwarding/forwarding_parts.h"
 #include "server/forwarding/halts.h"
 #include "server/forwarding/journal_transactions.h"
@@ -26,11 +25,8 @@ class ReplicaForwarding final : public replication::ForwardingHandler,
   /// Gives up all tokens and halts before the primary changes. Commits in progress fail, and a client with an
   /// open transaction keeps SQLite's lock. Clients can request new tokens afterwards.
   void release_tokens();
-  /// Call before a promotion, after release_tokens(): ends the transactions and copies whose writes are
-  /// pending.
+  /// Call before a promotion, after release_tokens(): ends the transactions whose writes are pending.
   void end_pending_writes();
-  /// Lets the copies that wait for a primary fail, because the promotion waits for their requests.
-  void cancel_copies() { copies_.cancel_all(); }
   void stop();
   /// nullptr unless the mount serves locks.
   HaltApi* halts() { return serves_locks_ ? &halts_ : nullptr; }
@@ -66,7 +62,6 @@ class ReplicaForwarding final : public replication::ForwardingHandler,
   std::optional<int> run_pending(const fuse::Op& op, FunctionRef<int()> perform) override;
   std::shared_ptr<const storage::PendingFile> pending_file(std::string_view database) const override;
   bool file_lacks_commits(std::string_view database) const override;
-  void released(const fuse::Op& op) override;
   ThreadPool& pool() override { return pools().committing; }
 
  private:
@@ -82,7 +77,6 @@ class ReplicaForwarding final : public replication::ForwardingHandler,
   }
   Pos position(const std::string& name) const { return databases_.position(name); }
   std::shared_ptr<storage::ForwardingDatabase> incomplete_source(const fuse::Op& op) const;
-  bool has_pending_writes(const std::string& name) const;
   bool needs_token_to_read(const std::string& name) const;
   Result<void> begin_writing(const std::string& name, std::uint64_t owner);
   Result<Verdict> begin_reading(const fuse::SqliteLock& lock);
@@ -97,7 +91,6 @@ class ReplicaForwarding final : public replication::ForwardingHandler,
   replication::TokenHolder tokens_;
   LockDelegations delegations_{tokens_};
   JournalTransactions transactions_{databases_, tokens_};
-  Copies copies_{databases_, tokens_, std::chrono::milliseconds(parts_.config.write_wait_ms)};
   NameForwarder names_{parts_.store, [this](const std::string& name) { return position(name); },
                        parts_.on_forwarded_commit};
   Halts halts_;

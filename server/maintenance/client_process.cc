@@ -26,7 +26,7 @@ Result<std::string> run_sluice(std::vector<std::string> arguments, const std::st
   options.argv = std::move(arguments);
   options.subcommand = true;
   options.signals = ChildSignals::unblocked;
-  // SQLite rolls back the transaction of a killed child. A kill in overwrite_target() leaves a partial file.
+  // SQLite rolls back the transaction of a killed child. A kill in replace_target() leaves its copy.
   TRY_ASSIGN(const ProcessOutcome outcome, run_process(std::move(options), kHelperDeadline, cancelled));
   if (outcome.timed_out) return make_error(Errc::cancelled, what + " was cancelled or timed out");
   if (outcome.exit_code == 0) return outcome.message;

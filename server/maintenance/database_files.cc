@@ -248,17 +248,7 @@ Result<void> restore_database(const std::string& mountpoint, const std::string& 
   Result<void> restored = restore_in_transaction(destination);
   if (restored.has_value() || restored.error().code != Errc::corrupt) return restored;
   // The source has passed its integrity check, so SQLite cannot read the destination.
-  TRY(sandbox::overwrite_target());
-  // Only a transaction waits for a quorum. If a client connected during the copy, the mount fences all
-  // connections once more shortly afterwards, which can include this one.
-  restored = restore_in_transaction(destination);
-  if (restored.has_error() && restored.error().code != Errc::busy)
-    restored = restore_in_transaction(destination);
-  if (restored.has_value()) return {};
-  return make_error(restored.error().code,
-                    restored.error().message +
-                        "; the unreadable file is already overwritten with the imported content, so repeat "
-                        "the import");
+  return sandbox::replace_target();
 }
 
 }  // namespace sluice::server

@@ -134,6 +134,25 @@ Result<void> descend(UniqueFd& directory, std::string& rest, bool create) {
   return {};
 }
 
+/// Creates `path` with the content of standard input, and with the owner and mode in `attributes`.
+Result<void> write_source_to(const confined::Path& path, const struct stat& attributes) {
+  UniqueFd file;
+  if (const int err = confined::open(path, O_WRONLY | O_CREAT | O_EXCL, 0600, file))
+    return errno_error("create " + path.relative, err);
+  if (::fchown(file.get(), attributes.st_uid, attributes.st_gid) != 0 ||
+      ::fchmod(file.get(), attributes.st_mode & 0777) != 0)
+    return errno_error("set the owner and mode of " + path.relative, errno);
+  Bytes piece(std::size_t{1} << 20);
+  for (std::uint64_t offset = 0;;) {
+    std::size_t length = 0;
+    if (const int err = read_all(STDIN_FILENO, offset, piece, length))
+      return errno_error("read the imported file", err);
+    if (length == 0) return sync_data(file.get(), path.relative);
+    TRY(write_full(file.get(), offset, ByteView(piece).first(length), path.relative));
+    offset += length;
+  }
+}
+
 }  // namespace
 
 void enter_for_reading() {
@@ -169,23 +188,22 @@ Result<void> enter_for_writing(const std::string& mountpoint, const std::string&
   return {};
 }
 
-Result<void> overwrite_target() {
-  for (const char* suffix : {"-journal", "-wal", "-shm"}) {
-    const int err = confined::unlink({target.root, target.relative + suffix});
-    if (err != 0 && err != ENOENT) return errno_error("remove " + target.relative + suffix, err);
-  }
-  UniqueFd file;
-  if (const int err = confined::open_regular(target, O_WRONLY | O_TRUNC, 0, file))
-    return errno_error("open " + target.relative, err);
-  Bytes piece(std::size_t{1} << 20);
-  for (std::uint64_t offset = 0;;) {
-    std::size_t length = 0;
-    if (const int err = read_all(STDIN_FILENO, offset, piece, length))
-      return errno_error("read the imported file", err);
-    if (length == 0) return sync_data(file.get(), target.relative);
-    TRY(write_full(file.get(), offset, ByteView(piece).first(length), target.relative));
-    offset += length;
-  }
+Result<void> replace_target() {
+  struct stat st{};
+  if (const int err = confined::stat_regular(target, st)) return errno_error("stat " + target.relative, err);
+  const confined::Path copy{target.root, fmt::format("{}.sluice-import-{:x}", target.relative, random_u64())};
+  const auto write_and_rename = [&]() -> Result<void> {
+    TRY(write_source_to(copy, st));
+    for (const char* suffix : {"-journal", "-wal", "-shm"}) {
+      const int err = confined::unlink({target.root, target.relative + suffix});
+      if (err != 0 && err != ENOENT) return errno_error("remove " + target.relative + suffix, err);
+    }
+    const int err = confined::rename(copy, target);
+    return err != 0 ? errno_error("replace " + target.relative, err) : Result<void>();
+  };
+  Result<void> replaced = write_and_rename();
+  if (replaced.has_error()) (void)confined::unlink(copy);
+  return replaced;
 }
 
 }  // namespace sluice::server::sandbox

@@ -21,8 +21,8 @@ void enter_for_reading();
 /// symbolic link.
 Result<void> enter_for_writing(const std::string& mountpoint, const std::string& name);
 
-/// After enter_for_writing(): removes the target's side files and copies the source over it, as cp does. The
-/// target keeps its owner and mode, and its connections fail (I11). An error can leave it truncated.
-Result<void> overwrite_target();
+/// After enter_for_writing(): removes the target's side files, and renames a copy of the source over it. The
+/// target keeps its owner and mode, and its connections fail (I11).
+Result<void> replace_target();
 
 }  // namespace sluice::server::sandbox

@@ -338,7 +338,6 @@ Result<void> NodeRoles::step_up(Epoch epoch, storage::Incomplete incomplete, sto
   CHECK(before != nullptr && !leading_);
   const unsigned stops = stops_.load();
   before->end_forwarding();  // hold_back_writers() waits for requests that wait for the primary
-  before->cancel_copies();
   mount_->hold_back_writers(true);
   const Result<void> handed = before->hand_over(*held_, incomplete);
   if (handed.has_error()) {

@@ -42,8 +42,6 @@ class ReplicaRole final : public ServingRole,
   storage::Replica* databases() const { return live_; }
   /// Stops local clients from writing. Call before a new epoch begins.
   void end_forwarding() { forwarding_->release_tokens(); }
-  /// See ReplicaForwarding::cancel_copies().
-  void cancel_copies() { forwarding_->cancel_copies(); }
   /// Stops the publisher. Call after hand_over(), once the new role's publisher is running.
   void end() { publisher_->stop(); }
 

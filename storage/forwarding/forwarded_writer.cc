@@ -7,7 +7,6 @@
 #include "base/log.h"
 #include "base/os.h"
 #include "storage/forwarding/first_commit.h"
-#include "storage/forwarding/forwarded_copy.h"
 #include "storage/forwarding/journaled_commit.h"
 #include "storage/ltx/checksum.h"
 #include "storage/recovery/file_set.h"
@@ -73,7 +72,6 @@ class MountWriter final : public ForwardedWriter {
   void close();
   Result<Pos> create(const CommitImage& image, const NewDatabase& creation) EXCLUDES(publish_mutex_);
   Result<void> publish(const CommitImage& image, const ChangeSetHeader& head) EXCLUDES(publish_mutex_);
-  Result<Pos> copy(const CommitImage& image, const NewDatabase& file) EXCLUDES(publish_mutex_);
   Result<void> write_with_journal(const CommitImage& image, const ChangeSetHeader& head)
       EXCLUDES(publish_mutex_);
   Result<void> check_not_ended() EXCLUDES(publish_mutex_);
@@ -224,7 +222,6 @@ void MountWriter::refuse_commits() {
 }
 
 Result<Pos> MountWriter::commit(const CommitImage& image, const std::optional<NewDatabase>& creation) {
-  if (creation && creation->copier) return copy(image, *creation);
   // With a WAL, the locks are held already, unless a client has replaced the database.
   TRY_ASSIGN(const Pos pos, lock_for_commit(deadline_in(std::chrono::milliseconds(kLockWaitMs))));
   const bool exists = files_ != nullptr;
@@ -266,35 +263,6 @@ Result<void> MountWriter::write_with_journal(const CommitImage& image, const Cha
   TRY(check_not_ended());  // Capture::refuse_commits() can stop it later
   return parts_.access.advance_change_counter(
       name_, [&] { return write_journaled_commit(parts_.store, *files_, image, head, sums); });
-}
-
-Result<Pos> MountWriter::copy(const CommitImage& image, const NewDatabase& file) {
-  TRY(check_not_ended());
-  if (image.size() == 0) {
-    close();
-  } else {
-    // The rename removes the old WAL only if it is open, and a client may have replaced the database since
-    // the grant. In rollback mode, this rolls a hot journal back.
-    TRY(lock(deadline_in(std::chrono::milliseconds(kLockWaitMs))));
-  }
-  Result<Checksum> written = write_copy(parts_.store, parts_.access, name_, image, file);
-  close();
-  TRY_ASSIGN(const Checksum checksum, written);
-  // Capture reads a copy after its RELEASE, which the kernel sends some time after close(2).
-  for (const MonotonicTime deadline = deadline_in(std::chrono::milliseconds(kLockWaitMs));;) {
-    const bool is_late = monotonic_now() >= deadline;
-    TRY(parts_.capture(name_));
-    const auto database = parts_.store.find(name_);
-    const Pos pos = database != nullptr ? database->pos() : Pos{};
-    if (pos.checksum == checksum) {
-      if (parts_.quorum != nullptr && parts_.quorum->needs_quorum(name_))
-        TRY(parts_.quorum->wait_for_database(name_, pos.txid, parts_.quorum->needed(name_)));
-      return pos;
-    }
-    if (is_late)
-      return make_error(Errc::position, name_ + " has changed during the copy, or is not replicated");
-    std::this_thread::sleep_for(std::chrono::milliseconds(1));
-  }
 }
 
 Result<Pos> MountWriter::create(const CommitImage& image, const NewDatabase& creation) {

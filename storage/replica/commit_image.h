@@ -30,20 +30,12 @@ class CommitImage {
   std::unique_ptr<File> spool_;
 };
 
-/// Accompanies a commit whose image is a whole database file instead of a change set: the first commit of a
-/// database, or a copy.
+/// Accompanies the first commit of a database, whose image is the whole file instead of a change set.
 struct NewDatabase {
-  /// The user whose rights the primary checks for a copy.
-  struct Copier {
-    std::uint32_t uid = 0;
-    std::uint32_t gid = 0;
-  };
-  std::uint32_t page_size = 0;  ///< bytes; 0 for a copy
-  // The attributes of a new file. A copy keeps those of an existing file.
+  std::uint32_t page_size = 0;  ///< bytes
   std::uint32_t uid = 0;
   std::uint32_t gid = 0;
   std::uint32_t mode = 0;
-  std::optional<Copier> copier{};  ///< set for a copy, which may replace a database
 };
 
 }  // namespace sluice::storage

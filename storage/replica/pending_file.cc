@@ -4,20 +4,17 @@
 
 namespace sluice::storage {
 
-PendingFile::PendingFile(Store& store, const std::string& name, std::unique_ptr<File> base, ino_t inode,
-                         std::uint64_t copier)
+PendingFile::PendingFile(Store& store, const std::string& name, std::unique_ptr<File> base, ino_t inode)
     : fs_(store.fs()),
-      spool_path_(store.tmp_dir() + "/" + escape_name(name) + (copier != 0 ? ".copy" : ".dirty")),
+      spool_path_(store.tmp_dir() + "/" + escape_name(name) + ".dirty"),
       base_(std::move(base)),
-      inode_(inode),
-      copier_(copier) {}
+      inode_(inode) {}
 
-Result<std::shared_ptr<PendingFile>> PendingFile::open(Store& store, const std::string& name,
-                                                       std::uint64_t copier) {
+Result<std::shared_ptr<PendingFile>> PendingFile::open(Store& store, const std::string& name) {
   TRY_ASSIGN(auto base, store.fs().open(store.backing_path(name), {}));
   struct stat st{};
   if (::fstat(base->fd(), &st) != 0) return errno_error("stat " + name, errno);
-  return std::shared_ptr<PendingFile>(new PendingFile(store, name, std::move(base), st.st_ino, copier));
+  return std::shared_ptr<PendingFile>(new PendingFile(store, name, std::move(base), st.st_ino));
 }
 
 Result<NewDatabase> PendingFile::attributes() const {

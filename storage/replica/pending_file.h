@@ -16,13 +16,10 @@ namespace sluice::storage {
 /// the database file's bytes. The database file therefore never has content that the log lacks. Thread-safe.
 class PendingFile {
  public:
-  /// `copier` is the mount's handle through which a program copies a whole database, or 0 for a transaction.
   /// Errc::not_found if the database `name` has no file.
-  static Result<std::shared_ptr<PendingFile>> open(Store& store, const std::string& name,
-                                                   std::uint64_t copier);
+  static Result<std::shared_ptr<PendingFile>> open(Store& store, const std::string& name);
 
   ino_t inode() const { return inode_; }  ///< of the database file
-  std::uint64_t copier() const { return copier_; }
   /// The owner and mode of the database file.
   Result<NewDatabase> attributes() const;
 
@@ -45,15 +42,13 @@ class PendingFile {
   Result<void> copy_to(CommitImage& image) const EXCLUDES(mutex_);
 
  private:
-  PendingFile(Store& store, const std::string& name, std::unique_ptr<File> base, ino_t inode,
-              std::uint64_t copier);
+  PendingFile(Store& store, const std::string& name, std::unique_ptr<File> base, ino_t inode);
   Result<void> make_dirty() REQUIRES(mutex_);
 
   FileSystem& fs_;
   const std::string spool_path_;
   const std::unique_ptr<File> base_;
   const ino_t inode_;
-  const std::uint64_t copier_;
   mutable Mutex mutex_;
   /// Has the written bytes at their offsets. nullptr unless is_dirty(); the members below need it.
   std::unique_ptr<File> spool_ GUARDED_BY(mutex_);

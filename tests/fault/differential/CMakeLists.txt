@@ -2,9 +2,6 @@
 set(differential "${CMAKE_CURRENT_SOURCE_DIR}/run" --binary $<TARGET_FILE:sluice>)
 sluice_command_test(differential.short CPU_BOUND COMMAND ${differential} --seed 1 --examples 4)
 sluice_command_test(differential.short_forward CPU_BOUND COMMAND ${differential} --replica-writes forward --seed 1 --examples 3)
-# A replica copies over a database whose WAL reached the primary after the replica had got the write token.
-sluice_command_test(differential.copy_after_restore COMMAND ${differential} --replica-writes forward
-                    --replay "${CMAKE_CURRENT_SOURCE_DIR}/copy_after_restore.steps")
 foreach(io native plain)
   sluice_command_test(differential.fresh_seed_forward.${io} FULL CPU_BOUND
                       COMMAND ${SLUICE_WITH_FRESH_SEED} ${differential} --replica-writes forward --io ${io} --seconds 60)

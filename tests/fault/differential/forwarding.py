@@ -184,16 +184,9 @@ class ForwardingWorld(World):
         in_wal_mode = self.oracle.root.call(files.in_wal_mode, self.pair.primary.path(name))
         self.oracle.root.call(sql.session, self.oracle.path(name), f"PRAGMA journal_mode = {'wal' if in_wal_mode else 'delete'}")
 
-    def transfer(self, user, tool, source, target, order):
-        if os.path.isabs(source):
-            self._use_primary_unless(limits.can_copy(any(files.has_content(source + suffix) for suffix in ("-wal", "-journal"))))
-        elif tool != "mv":
-            self._use_primary_unless(limits.can_copy(self._needs_wal(source)))
-        super().transfer(user, tool, source, target, order)
-
-    def transfer_during_transaction(self, user, tool, *arguments):
-        self._use_primary_unless(limits.can_replace_during_transaction(tool))
-        self.transfer(user, tool, *arguments)
+    def transfer(self, user, tool, *arguments):
+        self._use_primary_unless(limits.can_transfer(tool))
+        super().transfer(user, tool, *arguments)
 
     def _transfer_files(self, user, *arguments):
         on_replica = self.oracle.node is self.pair.replica
@@ -230,6 +223,7 @@ class ForwardingMachine(Machine):
     @step(user=USERS, tool=one_of("mv -f", "tar", "install -m 664"), name=names, layout=LAYOUTS, weight=2)
     def put_in_place(self, user, tool, name, layout):
         """The source is on another file system, so mv copies it."""
+        self.world.use(self.pair.primary)  # see limits.can_transfer()
         backup = self.world.build_backup(self._schema(layout), "closed")
         self.world.prepare_page_size(backup, name)
         self.world.replacing(name)

@@ -30,14 +30,9 @@ def can_back_up(changes_page_size):
     return not changes_page_size
 
 
-def can_copy(needs_side_files):
-    """A client cannot copy a -wal, -shm or -journal file into the mount. It copies or moves only the main file."""
-    return not needs_side_files
-
-
-def can_replace_during_transaction(tool):
-    """Overwriting a database in place fails with EBUSY while a client of the same replica is writing it."""
-    return tool != "cp"
+def can_transfer(tool):
+    """A client cannot copy a database into the mount. It can rename one, without its side files."""
+    return tool == "mv"
 
 
 def can_remove_listed_files(wal_is_open):

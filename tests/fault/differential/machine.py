@@ -295,8 +295,7 @@ class Machine(RuleBasedStateMachine):
 
     @step(user=USERS, source=directories, name=free_directories)
     def mv_directory(self, user, source, name):
-        self.world.replacing(f"{source}/a.db", moved_to=f"{name}/a.db")
-        self.oracle.on_both(user, os.rename, source, name)
+        self.world.rename_directory(user, source, name)
 
     @step(user=USERS, name=directories)
     def rm_directory(self, user, name):

@@ -21,6 +21,7 @@ class World:
         self.pair = Pair(options.binary, root, etcd, hot_restart, flags)
         self.oracle = Oracle(root, self.pair, options.users, options.checks)
         self.connections = {}  # by the number of the step that opened them
+        self.in_transaction = None  # a database that a step itself has open
 
     def start(self):
         self.pair.start()
@@ -149,6 +150,9 @@ class World:
 
     def transfer(self, user, tool, source, target, order):
         """Copies or moves a database. `source` is a name, or an absolute path outside the mount."""
+        if self.is_open(target) or (tool == "mv" and self.is_open(source)):
+            # Sluice refuses to overwrite an open database, and to move its side files ahead of it.
+            tool, order = "rm+cp" if tool == "cp" else tool, ["", *filter(None, order)]
         user = self.writer(user, target) if os.path.isabs(source) else self.writer(user, source, target)
         if tool == "cp" and os.path.exists(self.oracle.path(target)):
             user = "root"  # the file keeps its owner, and only root can give that owner the side files
@@ -158,8 +162,19 @@ class World:
             self.replacing(source, moved_to=target)
         self._transfer_files(user, tool, source, target, order)
 
-    def transfer_during_transaction(self, user, tool, *arguments):
-        self.transfer(user, tool, *arguments)
+    def is_open(self, name):
+        return name == self.in_transaction or any(name in each.names for each in self.connections.values())
+
+    def transfer_during_transaction(self, user, tool, source, target, order):
+        self.in_transaction = target
+        self.transfer(user, tool, source, target, order)
+        self.in_transaction = None
+
+    def rename_directory(self, user, source, name):
+        """Sluice refuses that while a database below is open on the step's node or on the primary."""
+        self.disconnect(lambda each: f"{source}/a.db" in each.names and each.node in (self.oracle.node, self.pair.primary))
+        self.replacing(f"{source}/a.db", moved_to=f"{name}/a.db")
+        self.oracle.on_both(user, os.rename, source, name)
 
     def _transfer_files(self, user, *arguments):
         self.oracle.on_both(user, files.transfer, *arguments)

@@ -39,7 +39,7 @@ class Confinement(ClusterCase):
 
     def test_link_in_place_of_a_directory_on_a_replica(self):
         primary, replica = self.pair()
-        os.symlink(self.outside, replica.path("d"))
+        os.symlink(self.outside, os.path.join(replica.data, "fs/d"))  # as if it were left from a time as the primary
         os.mkdir(primary.path("d"))
         write(primary.path("d/app.db"))
         wait_same_position(primary, replica, "d/app.db", 10)
@@ -71,7 +71,7 @@ class Confinement(ClusterCase):
         for number, make in enumerate(self.makers):
             for suffix in ("", "-wal", "-shm", "-journal"):
                 name = f"{number}{suffix}.db"
-                make(replica.path(name + suffix))
+                make(os.path.join(replica.data, "fs", name + suffix))
                 write(primary.path(name))
                 wait_same_position(primary, replica, name, 10)
                 self.assertEqual(count(replica.path(name)), 3)

@@ -110,14 +110,8 @@ class Copies(ForeignCase):
             for page_size, n in ((4096, 700), (1024, 50)):
                 self.database("a.db", 300, mode)
                 source = self.database_file(f"{mode}{page_size}.db", n, page_size, mode)
-                reader = connect(self.primary.path("a.db")) if mode == "delete" else None
-                if reader:
-                    reader.execute("SELECT count(*) FROM t").fetchone()
                 run("cp", source, self.primary.path("a.db"))
                 self.equal("a.db", n)
-                if reader:
-                    self.assertRaisesRegex(sqlite3.OperationalError, "disk I/O", reader.execute, "SELECT count(*) FROM t")
-                    reader.close()
                 os.unlink(self.primary.path("a.db"))
                 wait_until(lambda: not os.path.exists(self.replica.path("a.db")), 30, "deleted")
 
@@ -137,24 +131,6 @@ class Copies(ForeignCase):
         run("dd", f"if={outside}", f"of={self.primary.path('a.db')}", "bs=4096", "conv=notrunc")
         self.equal("a.db", 3000)
         self.assertEqual(rows(self.replica.path("a.db")), rows(outside))
-
-    def test_cp_over_a_database_in_wal_mode_with_a_wal(self):
-        self.database("a.db", 100, "wal")
-        db = connect(self.primary.path("a.db"))
-        fill(db, 100, 100)
-        outside = self.database_file("source.db", 40, journal_mode="wal")
-        run("cp", outside, self.primary.path("a.db"))
-        wait_until(lambda: self.warning(), 30, "the warning")
-        try:
-            db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
-            db.close()
-        except sqlite3.Error:
-            pass  # the content is undefined with another database's WAL
-        run("cp", outside, self.primary.path("a.db"))
-        for suffix in ("-wal", "-shm"):
-            if os.path.exists(self.primary.path("a.db") + suffix):
-                os.unlink(self.primary.path("a.db") + suffix)
-        self.equal("a.db", 40)
 
     def test_restore(self):
         self.database("a.db", 10, "wal")

@@ -1,4 +1,4 @@
-"""Tests decision 0029: with write forwarding, rollback mode and whole files work on a replica as on the primary."""
+"""Tests decision 0029: with write forwarding, rollback mode works on a replica as on the primary."""
 
 import concurrent.futures
 import contextlib
@@ -374,7 +374,8 @@ class Completion(FilesCase):
 
     def test_file_has_the_database_that_was_renamed_over_it(self):
         nodes = self.duo("wal")
-        self.run_program("cp", self.database_file("source.db", 7, journal_mode="wal"), nodes[1].path("new"))
+        self.run_program("cp", self.database_file("source.db", 7, journal_mode="wal"), nodes[0].path("new"))
+        wait_same_position(*nodes, "new")
         os.rename(nodes[1].path("new"), nodes[1].path(DATABASE))
         self.assertEqual(self.rows_in_copy(nodes[1]), 7)
         self.expect_rows(nodes, 7)
@@ -468,79 +469,18 @@ class Completion(FilesCase):
 
 
 class Copies(FilesCase):
-    def test_programs_put_new_databases_in_place(self):
-        nodes = self.trio(None, ["--sync", "2"])
-        source = self.database_file("source.db", 300)
-        os.chmod(source, 0o640)
-        self.run_program("tar", "-cf", "source.tar", "source.db")
-        self.run_program("tar", "-xf", "source.tar", "-C", nodes[1].path(""))
-        self.run_program("cp", source, nodes[1].path("cp.db"))
-        self.run_program("sh", "-c", f"cat {source} > {nodes[1].path('new')} && mv {nodes[1].path('new')} {nodes[1].path('cat.db')}")
-        self.run_program("mv", source, nodes[1].path("mv.db"))
-        for name in ("source.db", "cp.db", "cat.db", "mv.db"):
-            self.assertEqual(self.rows_in_copy(nodes[1], name), 300)
-            self.expect_rows(nodes, 300, name)
-        self.assertEqual(stat.S_IMODE(os.stat(nodes[2].path("mv.db")).st_mode), 0o640)
-
-    def check_replacement(self, old_mode, new_mode, page_size):
-        nodes = self.trio(old_mode)
-        client = self.connection_process(nodes[1].path(DATABASE))
-        client.execute("INSERT INTO t(text) VALUES('old')")
-        self.run_program("cp", self.database_file("source.db", 7, page_size, new_mode), nodes[1].path(DATABASE))
-        self.assertEqual(self.rows_in_copy(nodes[1]), 7)
-        self.assertRaises(sqlite3.OperationalError, client.execute, "INSERT INTO t(text) VALUES('fenced')")
-        self.open(nodes[1]).execute("INSERT INTO t(text) VALUES('new')")
-        self.expect_rows(nodes, 8)
-
-    def test_cp_replaces_a_rollback_database(self):
-        self.check_replacement("delete", "wal", 4096)
-
-    def test_cp_replaces_a_wal_database(self):
-        self.check_replacement("wal", "delete", 1024)
-
-    def test_crash_of_the_primary_during_a_copy_keeps_the_old_database(self):
+    def test_replica_refuses_a_copy_and_keeps_the_database(self):
         primary, replica = self.duo()
-        source = self.database_file("source.db", 100_000)
-        copy = subprocess.Popen(["cp", source, replica.path(DATABASE)], stderr=subprocess.DEVNULL)
-        self.addCleanup(copy.wait, 60)
-        directory = os.path.join(primary.data, "fs")
-        size = os.path.getsize(primary.path(DATABASE))
-        with as_root():
-            deadline = time.monotonic() + 60
-            while [os.path.getsize(os.path.join(directory, name)) for name in os.listdir(directory)] == [size]:
-                self.assertLess(time.monotonic(), deadline, "the primary begins to write the copy")
-        primary.kill()
-        copy.wait(60)
-        primary.start()
-        wait_same_position(primary, replica, DATABASE)
-        for node in primary, replica:
-            self.assertEqual(integrity(node.path(DATABASE)), "ok")
-            self.assertIn(count(node.path(DATABASE)), (100, 100_000))
-
-    def test_emptied_database_can_be_filled_at_once(self):
-        nodes = self.duo()
-        source, target = self.database_file("source.db", 7, journal_mode="wal"), nodes[1].path(DATABASE)
-        for fill_it in (f"cat {source} >> {target}", f"sqlite3 {source} .dump | sqlite3 {target}", f"cp {source} {target}") * 2:
-            self.run_program("sh", "-ec", f": > {target}; {fill_it}")
-            self.expect_rows(nodes, 7)
-
-    def test_emptied_database_keeps_its_name(self):
-        primary, replica = self.duo()
-        source, target = self.database_file("source.db", 7), replica.path(DATABASE)
-        for _ in range(5):
-            os.close(os.open(target, os.O_WRONLY | os.O_TRUNC))
-            for _ in range(2000):
-                os.stat(target)
-            self.run_program("cp", source, target)
-        self.expect_rows([primary, replica], 7)
-
-    def test_cp_can_preserve_a_read_only_mode(self):
-        nodes = self.duo("wal")
         source = self.database_file("source.db", 7)
-        os.chmod(source, 0o444)
-        self.run_program("cp", "-p", source, nodes[1].path(DATABASE))
-        self.expect_rows(nodes, 7)
-        self.assertEqual(stat.S_IMODE(os.stat(nodes[0].path(DATABASE)).st_mode), 0o444)
+        before = count(primary.path(DATABASE))
+        for name in DATABASE, "new.db":
+            self.assertRaisesRegex(OSError, "Read-only", shutil.copyfile, source, replica.path(name))
+        self.assertRaisesRegex(OSError, "Read-only", os.truncate, replica.path(DATABASE), 0)
+        self.assertIn("sluice import", replica.log_tail())
+        self.expect_rows([primary, replica], before)
+        shutil.copyfile(source, primary.path("new.db"))
+        wait_same_position(primary, replica, "new.db")
+        self.assertEqual(count(replica.path("new.db")), 7)
 
     def test_replacement_fences_a_write_transaction_on_a_replica(self):
         primary, replica = self.duo("wal")
@@ -555,110 +495,10 @@ class Copies(FilesCase):
 
     def test_files_keep_a_supplementary_group(self):
         primary, replica = self.duo()
-        source = self.database_file("source.db", 7)
         member = ["setpriv", f"--reuid={USER}", f"--regid={USER}", f"--groups={OTHER_USER}"]
         with as_root():
-            os.chown(source, USER, OTHER_USER)
             self.run_program(*member, "chgrp", str(OTHER_USER), replica.path(DATABASE))
-            self.run_program(*member, "mv", source, replica.path("moved.db"))
-        for name in DATABASE, "moved.db":
-            self.assertEqual(os.stat(primary.path(name)).st_gid, OTHER_USER, name)
-
-    def test_unfinished_or_foreign_copy_changes_nothing(self):
-        nodes = self.duo()
-        whole = content(self.database_file("source.db", 300))
-        for data in (whole[:8192], b"not a database, but long enough to tell"):
-            with self.assertRaises(OSError), open(nodes[1].path(DATABASE), "wb") as file:
-                file.write(data)
-            self.expect_rows(nodes, 100)
-
-    def test_preallocated_copy_is_not_sent_before_it_is_whole(self):
-        nodes = self.duo()
-        whole = content(self.database_file("source.db", 300))
-        with open(nodes[1].path(DATABASE), "wb", buffering=0) as file:
-            file.truncate(len(whole))
-            file.write(whole[:8192])
-            self.assertRaises(OSError, os.close, os.dup(file.fileno()))
-            self.assertEqual(self.rows_in_copy(nodes[0]), 100)
-            file.write(whole[8192:])
-        self.expect_rows(nodes, 300)
-
-    def test_copy_may_have_holes_at_free_pages(self):
-        nodes = self.duo()
-        source = self.database_file("source.db", 300)
-        with contextlib.closing(sqlite3.connect(source)) as db:
-            db.executescript("PRAGMA secure_delete=ON; CREATE TABLE big AS SELECT randomblob(100000); DROP TABLE big")
-        whole = content(source)
-        pages = [(at, whole[at : at + 4096]) for at in range(0, len(whole), 4096)]
-        used = [(at, page) for at, page in pages if any(page)]
-        self.assertLess(len(used), len(pages))
-        with open(nodes[1].path(DATABASE), "wb", buffering=0) as file:
-            for at, page in used:
-                os.pwrite(file.fileno(), page, at)
-            file.truncate(len(whole))
-        self.expect_rows(nodes, 300)
-
-    def test_copy_is_refused_if_its_wal_came_first(self):
-        primary, replica = self.duo()
-        with open(replica.path("new.db-wal"), "wb") as file:
-            file.write(b"frames")
-        with self.assertRaisesRegex(OSError, "Read-only"), open(replica.path("new.db"), "wb") as file:
-            file.write(content(self.database_file("source.db", 7)))
-        self.assertEqual(content(replica.path("new.db-wal")), b"frames")
-        self.assertEqual(os.path.getsize(primary.path("new.db")), 0)
-
-    def test_new_copy_replaces_no_file_that_its_program_could_not_see(self):
-        primary, replica = self.duo(None)
-        whole = content(self.database_file("source.db", 7))
-        with self.assertRaises(OSError), open(replica.path(DATABASE), "xb", buffering=0) as file:
-            file.write(whole)
-            shutil.copyfile(self.database_file("first.db", 100), primary.path(DATABASE))
-            self.assertEqual(count(primary.path(DATABASE)), 100)
-        self.expect_rows([primary, replica], 100)
-        with open(primary.path("secret"), "wb") as file:
-            file.write(b"only on the primary")
-        with self.assertRaises(OSError), open(replica.path("secret"), "xb") as file:
-            file.write(whole)
-        self.assertEqual(content(primary.path("secret")), b"only on the primary")
-
-    def test_close_releases_the_locks_of_a_copy(self):
-        nodes = self.duo()
-        with open(nodes[1].path(DATABASE), "wb") as file:
-            fcntl.lockf(file, fcntl.LOCK_EX)
-            file.write(content(self.database_file("source.db", 7)))
-        self.expect_rows(nodes, 7)
-
-    def test_truncation_without_a_handle_is_refused(self):
-        nodes = self.duo()
-        db = self.open(nodes[1])
-        db.execute("SELECT count(*) FROM t").fetchall()
-        self.assertRaisesRegex(OSError, "Read-only", os.truncate, nodes[1].path(DATABASE), 0)
-        db.close()
-        self.expect_rows(nodes, 100)
-
-    def test_close_fails_after_a_hot_restart_has_lost_the_copy(self):
-        primary, replica = self.supervised_duo()
-        descriptor = os.open(replica.path(DATABASE), os.O_WRONLY | os.O_TRUNC)
-        os.write(descriptor, content(self.database_file("source.db", 7)))
-        self.restart_worker(replica)
-        with self.assertRaises(OSError) as raised:
-            os.close(descriptor)
-        self.assertEqual(raised.exception.errno, errno.EIO)
-        self.expect_rows([primary, replica], 100)
-
-    def test_upgrade_waits_for_a_copy(self):
-        primary, replica = self.supervised_duo()
-        whole = content(self.database_file("source.db", 300))
-        worker = replica.worker()
-        with concurrent.futures.ThreadPoolExecutor() as pool:
-            with open(replica.path(DATABASE), "wb", buffering=0) as file:
-                file.write(whole[:8192])
-                upgrade = pool.submit(self.sluice, "upgrade", "--url", replica.url)
-                wait_until(lambda: "preparing for the upgrade" in replica.log_tail(), 30, replica.log_tail)
-                file.write(whole[8192:])
-            upgrade.result()
-        self.assertNotEqual(replica.worker(), worker)
-        self.expect_rows([primary, replica], 300)
+        self.assertEqual(os.stat(primary.path(DATABASE)).st_gid, OTHER_USER)
 
     def test_modes_owners_and_links_are_forwarded(self):
         primary, replica = self.duo()

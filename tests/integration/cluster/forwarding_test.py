@@ -396,7 +396,7 @@ class Faults(ForwardingCase):
         def move(path):
             os.rename(shutil.copy(source, path + ".new"), path)
 
-        for replace in (remove_and_create, move, lambda path: shutil.copy(source, path)):
+        for replace in (remove_and_create, move):
             client = self.connection_process(nodes[1].path(DATABASE))
             client.execute("INSERT INTO t(text) VALUES('in the WAL')", "BEGIN IMMEDIATE", "INSERT INTO t(text) VALUES('open')")
             replace(nodes[0].path(DATABASE))

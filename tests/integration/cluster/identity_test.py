@@ -85,19 +85,20 @@ def remove_all_and_copy(source, path):
     copy_over(source, path)
 
 
+def remove_side_files_and_copy(source, path):
+    """The removal of a WAL ends the connections. In rollback mode, the database itself has to go."""
+    side_files = glob.glob(path + "-wal") + glob.glob(path + "-shm")
+    for file in side_files or [path]:
+        os.unlink(file)
+    copy_over(source, path)
+
+
 def move_away_and_copy(source, path):
     os.rename(path, path + ".old")
     copy_over(source, path)
 
 
-def move_directory_and_copy(source, path):
-    directory = os.path.dirname(path)
-    os.rename(directory, directory + ".old")
-    os.mkdir(directory)
-    copy_over(source, path)
-
-
-RESTORES = (rename_over, copy_over, remove_and_copy, remove_all_and_copy, move_away_and_copy, move_directory_and_copy)
+RESTORES = (rename_over, remove_and_copy, remove_all_and_copy, remove_side_files_and_copy, move_away_and_copy)
 
 
 class IdentityCase(ClusterCase):
@@ -212,28 +213,6 @@ class Restore(IdentityCase):
             self.assertRaises(OSError, open, path + "-journal", "w+b")
             self.open(path, WRITE)
 
-    def test_overwrite_without_truncation(self):
-        primary, replica = self.pair()
-        self.replicated(primary, replica)
-        old = [self.open(node.path("a.db"), READ) for node in (primary, replica)]
-        subprocess.run(["dd", f"if={self.backup()}", f"of={primary.path('a.db')}", "conv=notrunc", "status=none"], check=True)
-        self.wait_rows(replica, "a.db", ["a new"])
-        self.converged(primary, replica, "a.db", ["a new"])
-        self.assert_fenced(*old)
-
-    def test_overwrite_with_another_page_size_sets_the_wal_aside(self):
-        primary, replica = self.pair()
-        for page_size in (1024, 8192):
-            name = f"{page_size}.db"
-            self.replicated(primary, replica, name, mode="wal")
-            old = self.open(primary.path(name), WRITE)
-            backup = self.backup(mode="wal", page_size=page_size)
-            subprocess.run(["dd", f"if={backup}", f"of={primary.path(name)}", "conv=notrunc", "status=none"], check=True)
-            self.wait_rows(replica, name, ["a new"])
-            self.assert_fenced(old)
-            self.open(primary.path(name), WRITE)
-            self.converged(primary, replica, name, ["a new", "added"])
-
     def test_fence_survives_hot_restart(self):
         nodes = []
         for name in ("primary", "replica"):
@@ -250,7 +229,7 @@ class Restore(IdentityCase):
         self.replicated(primary, replica, mode="wal")
         old = [self.open(primary.path("a.db"), WRITE), self.open(replica.path("a.db"), READ), self.open(primary.path("a.db"))]
         restart()
-        copy_over(self.backup(mode="wal"), primary.path("a.db"))
+        remove_and_copy(self.backup(mode="wal"), primary.path("a.db"))
         self.converged(primary, replica, "a.db", ["a new"])
         writer, reader = (self.open(node.path("a.db"), READ) for node in nodes)
         restart()
@@ -261,9 +240,9 @@ class Restore(IdentityCase):
 
 
 class Move(IdentityCase):
-    def test_commits_move_with_the_wal_in_any_order(self):
+    def test_commits_move_with_the_wal(self):
         primary, replica = self.pair()
-        for n, order in enumerate((("", "-shm", "-wal"), ("-wal", "-shm", ""), ("-shm", "", "-wal"))):
+        for n, order in enumerate((("", "-shm", "-wal"), ("", "-wal", "-shm"))):
             with self.subTest(order):
                 old = self.open(build(primary.path(f"{n}.db"), "old", mode="wal"), WRITE)
                 for suffix in order:
@@ -317,30 +296,65 @@ class Move(IdentityCase):
                 self.assertEqual(len(file.read()), size)
 
 
-class WalIndex(IdentityCase):
-    def test_removal_fences_connections_and_keeps_their_commits(self):
-        for number, extra in enumerate(([], ["--sync", "2"])):
-            primary = self.node(f"primary{number}", extra=extra)
-            replica = self.node(f"replica{number}", primary)
-            replica.wait_ready()
-            self.replicated(primary, replica, mode="wal")
-            old = self.open(primary.path("a.db"), WRITE)
-            os.unlink(primary.path("a.db-shm"))
-            self.assert_fenced(old)
-            self.open(primary.path("a.db"), WRITE)
-            self.converged(primary, replica, "a.db", ["a old", "added", "added"])
+class InUse(IdentityCase):
+    """The operations that SQLite calls unsafe for an open database."""
 
-    def test_renaming_a_side_file_fences_connections(self):
+    def test_unsafe_operations_are_refused_and_change_nothing(self):
         primary, replica = self.pair()
-        for suffix in ("-wal", "-shm"):
-            name = f"a{suffix[1:]}.db"
-            self.replicated(primary, replica, name, mode="wal")
-            old = self.open(primary.path(name), WRITE)
-            os.rename(primary.path(name + suffix), primary.path("moved"))
-            self.assert_fenced(old)
-            os.rename(primary.path("moved"), primary.path(name + suffix))
-            self.open(primary.path(name), WRITE)
+        backup = self.backup()
+        scripts = ('cp "$1" a.db', 'dd if="$1" of=a.db conv=notrunc', "python3 -c \"open('a.db', 'w+b')\"",
+                   "python3 -c \"import os; os.truncate('a.db', 512)\"", ": >a.db-wal", 'cp "$1" a.db-journal',
+                   'cp "$1" new && mv new a.db-wal', 'cd .. && mv "$OLDPWD" elsewhere')
+        for mode in "wal", "delete":
+            os.mkdir(primary.path(mode))
+            name = mode + "/a.db"
+            self.replicated(primary, replica, name, mode=mode)
+            db = self.open(primary.path(name), WRITE)
+            for script in scripts + (("mv a.db-wal moved", "mv a.db-shm moved") if mode == "wal" else ()):
+                done = subprocess.run(["sh", "-c", script, "sh", backup], cwd=primary.path(mode), capture_output=True, text=True, check=False)
+                self.assertIn("busy", done.stderr, script)
+            db.execute(WRITE)
             self.converged(primary, replica, name, ["a old", "added", "added"])
+        self.assertIn("sluice import --replace", primary.log_tail())
+
+    def test_they_work_right_after_the_last_connection_has_closed(self):
+        primary, replica = self.pair()
+        backup = self.backup(mode="wal")
+        os.mkdir(primary.path("0"))
+        for number in range(20):
+            build(primary.path(f"{number}/{number}.db"), "old", mode="wal")
+            shutil.copyfile(backup, primary.path(f"{number}/{number}.db"))
+            self.assertEqual(read(primary.path(f"{number}/{number}.db")), ["a new"])
+            os.rename(primary.path(str(number)), primary.path(str(number + 1)))
+        self.converged(primary, replica, "20/19.db", ["a new"])
+
+    def test_recursive_removal_works(self):
+        primary, replica = self.pair()
+        os.mkdir(primary.path("d"))
+        for number in range(6):
+            self.replicated(primary, replica, f"d/{number}.db", mode="wal")
+            self.open(primary.path(f"d/{number}.db"), WRITE)
+        subprocess.run(["rm", "-r", primary.path("d")], check=True, timeout=60)
+        wait_until(lambda: not os.path.exists(replica.path("d")), 30, "the replica removes the directory")
+
+
+class WalIndex(IdentityCase):
+    def test_removal_of_side_files_fences_connections_and_keeps_their_commits(self):
+        for sync in "async", "2":
+            primary = self.node("primary-" + sync, extra=["--sync", sync])
+            replica = self.node("replica-" + sync, primary)
+            replica.wait_ready()
+            orders = ["-shm"], ["-wal"], ["-shm", "-wal"], ["-wal", "-shm"]
+            for number, (locking, suffixes) in enumerate([("NORMAL", order) for order in orders] + [("EXCLUSIVE", ["-wal"])]):
+                with self.subTest(sync=sync, locking=locking, suffixes=suffixes):
+                    name = f"{number}.db"
+                    self.replicated(primary, replica, name, mode="wal")
+                    old = self.open(primary.path(name), "PRAGMA locking_mode=" + locking, WRITE, "BEGIN", WRITE)
+                    for suffix in suffixes:
+                        os.unlink(primary.path(name + suffix))
+                    self.assertRaises(sqlite3.DatabaseError, old.execute, "COMMIT")
+                    self.open(primary.path(name), WRITE)
+                    self.converged(primary, replica, name, ["a old", "added", "added"])
 
     def test_replica_refuses_removal_and_keeps_its_readers(self):
         primary, replica = self.pair()
@@ -595,8 +609,10 @@ class EarlyConnection(IdentityCase):
         primary, replica = self.pair()
         os.chmod(primary.mount, 0o777)
         wait_until(lambda: os.stat(replica.mount).st_mode & 0o777 == 0o777, 20, "the mode arrives")
+        os.mkdir(primary.path("private"))
+        os.chmod(primary.path("private"), 0o777)
+        wait_until(lambda: os.path.exists(replica.path("private")) and os.stat(replica.path("private")).st_mode & 2, 20, "the directory arrives")
         with as_user(OTHER_USER):
-            os.mkdir(replica.path("private"))
             writer = os.open(replica.path("public.db"), os.O_RDWR | os.O_CREAT)
             for name in ("private/read.db", "private/path.db"):
                 os.close(os.open(replica.path(name), os.O_RDWR | os.O_CREAT))
@@ -604,7 +620,7 @@ class EarlyConnection(IdentityCase):
             path = os.open(replica.path("private/path.db"), os.O_PATH)
         for descriptor in (writer, reader, path):
             self.addCleanup(os.close, descriptor)
-        os.mkdir(primary.path("private"), 0o700)
+        os.chmod(primary.path("private"), 0o700)
         for name in ("public.db", "private/read.db", "private/path.db"):
             self.replicated(primary, replica, name)
         for descriptor in (writer, reader, path):
@@ -654,8 +670,8 @@ class EarlyConnection(IdentityCase):
             own = build(primary.path("d/own.db"), "own", mode="wal")
             for name in (primary.path("d/a.db"), primary.path("d/b.db")):
                 self.assertRaises(PermissionError, os.rename, own, name)
-            self.assertRaises(PermissionError, os.rename, primary.path("d/a.db-wal"), own + "-wal")
             os.rename(primary.path("d/a.db"), primary.path("d/moved.db"))
+            self.assertRaises(PermissionError, os.rename, primary.path("d/a.db-wal"), own + "-wal")
             self.assertRaises(PermissionError, shutil.copyfile, own, primary.path("d/a.db"))
             self.assertRaises(PermissionError, os.mknod, primary.path("d/a.db"))
             os.rename(primary.path("d/a.db-wal"), primary.path("d/moved.db-wal"))  # it may follow its own database

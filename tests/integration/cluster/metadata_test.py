@@ -144,42 +144,34 @@ class Tree(MetadataCase):
             self.assertEqual(count(replica.path("name/app.db")), 3)
             end()
 
-    def test_local_files_and_directories_stay(self):
+    def test_local_files_stay_with_their_directory(self):
         primary, replica = self.pair()
         create(primary, "tenant/app.db")
         self.wait_same_tree(primary, replica)
-        os.mkdir(replica.path("cache"))
         os.mkfifo(replica.path("tenant/notes"))
         shutil.rmtree(primary.path("tenant"))
         wait_until(lambda: os.listdir(replica.path("tenant")) == ["notes"], 20, "the database is removed")
         replica.stop()
         replica.start()
         replica.wait_ready()
-        self.assertEqual(set(tree(replica)), {".", "cache", "tenant", "tenant/notes"})
+        self.assertEqual(set(tree(replica)), {".", "tenant", "tenant/notes"})
 
-    def test_entry_point_works_on_a_replica_but_cannot_remove(self):
+    def test_replica_refuses_the_changes_that_it_cannot_replicate(self):
         primary, replica = self.pair()
         populate(primary)
         self.wait_same_tree(primary, replica)
+        changes = ((os.rmdir, "empty"), (os.unlink, "current.db"), (lambda path: os.rename(path, path + "2"), "empty"), (os.mkdir, "new"),
+                   (lambda path: os.symlink("target", path), "new"), (lambda path: os.chmod(path, 0o501), "empty"),
+                   (lambda path: os.chmod(path, 0o601), "current.db"), (lambda path: os.chown(path, 12345, -1), "empty"))
         with as_root():
-            subprocess.run(f"mkdir -p tenants/a empty && chown -R {USER} . && chmod -R go-rwx .", shell=True,
+            for change, name in changes:
+                with self.assertRaises(OSError) as raised:
+                    change(replica.path(name))
+                self.assertEqual(raised.exception.errno, errno.EROFS)
+            # An entry point that only repeats what the primary's has done still works.
+            subprocess.run("mkdir -p empty && chown --reference empty empty && chmod --reference empty empty", shell=True,
                            cwd=replica.mount, check=True, timeout=30)
-        for remove, name in ((os.rmdir, "empty"), (os.unlink, "current.db"), (lambda p: os.rename(p, p + "2"), "empty")):
-            with self.assertRaises(OSError) as raised:
-                remove(replica.path(name))
-            self.assertEqual(raised.exception.errno, errno.EROFS)
-        primary.stop()
-        primary.start()
         self.wait_same_tree(primary, replica)
-
-    def test_directory_that_both_nodes_created_stays_in_use(self):
-        primary, replica = self.pair()
-        os.mkdir(replica.path("data"))
-        directory = os.open(replica.path("data"), os.O_PATH)
-        self.addCleanup(os.close, directory)
-        create(primary, "data/app.db")
-        wait_same_position(primary, replica, "data/app.db")
-        self.assertEqual(os.readlink(f"/proc/self/fd/{directory}"), replica.path("data"))
 
     def test_own_owner_of_the_root_wins(self):
         primary, replica = self.pair(["--owner", f"{OTHER_USER}:{OTHER_USER}"])

@@ -73,15 +73,6 @@ class Truncation(ClusterCase):
             wait_same_position(primary, replica, name)
             self.assertEqual(count(replica.path(name)), 7)
 
-    def test_truncation_by_path_fences_the_only_connection(self):
-        node = self.node("primary")
-        self.connection_process(node.path("new.db")).execute("CREATE TABLE t(x)")
-        os.rename(node.path("new.db"), node.path("a.db"))
-        reader = self.connection_process(node.path("a.db"))
-        reader.execute("SELECT * FROM t")
-        os.truncate(node.path("a.db"), 0)
-        self.assertRaisesRegex(sqlite3.OperationalError, "disk I/O", reader.execute, "CREATE TABLE u(x)")
-
 
 if __name__ == "__main__":
     unittest.main()

@@ -453,20 +453,6 @@ class AfterRestart(RenameCase):
         self.rename(primary, "live.db", "old.db", "new.db", "live.db", "crashed.db", "moved.db")
         self.assert_replicated(primary, replica, {"old.db": 500, "live.db": 2, "moved.db": 2})
 
-    def test_touched_wal_moves_with_its_database(self):
-        primary, replica = self.pair()
-        self.create(primary, "a.db", 1)
-        client = self.connection_process(primary.path("a.db"))
-        client.execute("INSERT INTO t(text) VALUES('only in the WAL')")
-        os.close(os.open(primary.path("a.db-wal"), os.O_WRONLY))
-        client.execute("INSERT INTO t(text) VALUES('only in the WAL')")
-        wait_same_position(primary, replica, "a.db")
-        primary.kill()
-        client.kill()
-        primary.start()
-        self.rename(primary, "a.db", "b.db")
-        self.assert_replicated(primary, replica, {"b.db": 3})
-
     def test_wal_stays_with_its_database_when_the_index_is_replaced(self):
         primary, replica = self.pair()
         for name in ("a.db", "other.db"):
@@ -566,16 +552,6 @@ class DuringCommits(RenameCase):
                     rows += 1
                 renamed.result()
             self.assert_usable(new, (rows, 2))
-
-    def test_fenced_writer_cannot_remove_its_journal_from_the_renamed_directory(self):
-        self.create(self.primary, "live/a.db", 1, "delete")
-        client = ConnectionProcess(pausing_client(self.primary.path("live/a.db"), ["unlink"], 0))
-        self.addCleanup(client.kill)
-        self.assertEqual(client.execute("INSERT INTO t(text) VALUES('new')"), PAUSED)
-        self.rename(self.primary, "live", "old")
-        os.symlink("old", self.primary.path("live"))  # during the rename, the old name works without a link
-        self.assertRaisesRegex(sqlite3.OperationalError, "disk I/O error", client.execute, "continue")
-        self.assert_usable("old/a.db", (1,))
 
 
 class DuringCloses(RenameCase):

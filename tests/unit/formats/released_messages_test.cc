@@ -70,7 +70,6 @@ std::vector<Sample> frame_samples() {
   const NodePath path{NodeId(19), NodeId(20)};
   const std::string payload = "12345678";
   storage::NewDatabase creation{512, 2, 3, 0640};
-  creation.copier = {4, 5};
   std::vector<Sample> samples = {
       {Hello{1, 2, NodeId(3), "host", Epoch(4), Epoch(5), "url", true, HistoryCheck{lineage(), 6, NodeId(7)}},
        ".pull"},

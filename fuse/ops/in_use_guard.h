@@ -1,0 +1,56 @@
+// Refuses the operations that SQLite calls unsafe while a database is open (decision 0014, and
+// https://www.sqlite.org/howtocorrupt.html): overwriting or truncating its files, moving or replacing its
+// side files, and renaming a directory above it.
+#pragma once
+
+#include <functional>
+
+#include "base/log.h"
+#include "fuse/ops/connection_fence.h"
+#include "fuse/ops/dispatcher.h"
+
+namespace sluice::fuse {
+
+/// Thread-safe. Paths are relative to the mount.
+///
+/// The kernel reports a close only some time after close(2) has returned. A request for a database that seems
+/// to be open therefore waits briefly on a pool, before it is refused.
+class InUseGuard {
+ public:
+  /// Returns the name of an open database that the operation would endanger, or "". Must not block.
+  using Obstacle = std::function<std::string()>;
+
+  InUseGuard(const OperationParts& parts, Dispatcher& dispatcher, ConnectionFence& fence)
+      : p_(parts), dispatcher_(dispatcher), fence_(fence) {}
+
+  /// `database` if it is open, and otherwise "". `truncating` is a thread that may be in the middle of an
+  /// open(2) of the database with O_TRUNC, whose handle does not count.
+  std::string if_open(const std::string& database, std::optional<pid_t> truncating = std::nullopt) const;
+  /// The same for the database that `path` would be a side file of.
+  std::string open_owner_of(const std::string& path) const;
+  /// The same for any database below `directory`.
+  std::string open_below(const std::string& directory) const;
+
+  /// Calls `retry` on a pool once there is no obstacle. If the obstacle remains, answers EBUSY, and logs
+  /// that `action` was refused.
+  void await_close(Request request, std::string action, Obstacle obstacle,
+                   std::function<void(Request)> retry);
+
+  /// False if the -wal or -shm at `path` is certain to have no connection. Does not block.
+  bool may_be_in_use(FileKind kind, const std::string& path) const;
+  /// True if connections still need that file, so that its unlink cannot be SQLite's own. Waits for requests
+  /// to the mount, so only pool() may call it.
+  bool is_in_use(FileKind kind, const std::string& path);
+  ThreadPool& pool() { return pool_; }
+
+ private:
+  const OperationParts& p_;
+  Dispatcher& dispatcher_;
+  ConnectionFence& fence_;
+  Mutex mutex_;
+  LogLimiter refusals_ GUARDED_BY(mutex_);
+  /// Not the disk pool, whose threads can wait for the directory that such a request has locked.
+  ThreadPool pool_{"in-use", 64};
+};
+
+}  // namespace sluice::fuse
