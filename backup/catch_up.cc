@@ -6,9 +6,9 @@
 #include "backup/restore/replay.h"
 #include "backup/restore/tree_download.h"
 #include "base/parallel.h"
-#include "storage/files/file_table.h"
-#include "storage/manifest/manifest.h"
-#include "storage/manifest/manifest_file.h"
+#include "storage/tree/content/file_table.h"
+#include "storage/tree/manifest/manifest.h"
+#include "storage/tree/manifest/manifest_file.h"
 #include "storage/tree/ordinary_files.h"
 
 namespace sluice::backup {

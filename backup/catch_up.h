@@ -15,8 +15,8 @@
 #include "backup/archive/tree.h"
 #include "base/mutex.h"
 #include "base/temp_file.h"
-#include "storage/manifest/manifest_format.h"
 #include "storage/replica/replica.h"
+#include "storage/tree/manifest/manifest_format.h"
 
 namespace sluice::backup {
 

@@ -11,7 +11,7 @@
 #include "backup/upload/heartbeat_writer.h"
 #include "backup/upload/tree_uploader.h"
 #include "backup/upload_queue.h"
-#include "storage/manifest/manifest.h"
+#include "storage/tree/manifest/manifest.h"
 
 namespace sluice::backup {
 

@@ -8,7 +8,7 @@
 #include "backup/upload_queue.h"
 #include "base/log.h"
 #include "base/parallel.h"
-#include "storage/manifest/manifest_file.h"
+#include "storage/tree/manifest/manifest_file.h"
 
 namespace sluice::backup {
 namespace {

@@ -11,7 +11,7 @@
 #include "backup/restore/replay.h"
 #include "backup/store/object_store.h"
 #include "base/mutex.h"
-#include "storage/manifest/manifest_format.h"
+#include "storage/tree/manifest/manifest_format.h"
 #include "storage/tree/placement.h"
 
 namespace sluice::backup {

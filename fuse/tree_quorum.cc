@@ -9,8 +9,8 @@
 
 #include "base/check.h"
 #include "base/log.h"
-#include "storage/files/file_table.h"
-#include "storage/manifest/manifest_file.h"
+#include "storage/tree/content/file_table.h"
+#include "storage/tree/manifest/manifest_file.h"
 
 namespace sluice::fuse {
 namespace {

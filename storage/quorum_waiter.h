@@ -7,7 +7,7 @@
 
 #include "base/clock.h"
 #include "base/errors.h"
-#include "storage/manifest/manifest.h"
+#include "storage/tree/manifest/manifest.h"
 #include "storage/types/ids.h"
 #include "storage/types/sync_mode.h"
 

@@ -11,9 +11,9 @@
 #include "base/check.h"
 #include "base/log.h"
 #include "storage/boot.h"
-#include "storage/files/file_table.h"
 #include "storage/log/change_log_format.h"
-#include "storage/manifest/manifest_file.h"
+#include "storage/tree/content/file_table.h"
+#include "storage/tree/manifest/manifest_file.h"
 
 namespace sluice::storage {
 namespace {

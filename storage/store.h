@@ -12,8 +12,8 @@
 #include "base/name_locks.h"
 #include "storage/database.h"
 #include "storage/epoch_store.h"
-#include "storage/files/local_patterns.h"
 #include "storage/marker_store.h"
+#include "storage/tree/manifest/local_patterns.h"
 #include "storage/types/database_name.h"
 #include "storage/unreplicated.h"
 

@@ -4,7 +4,7 @@
 #include <array>
 #include <cstdint>
 
-#include "storage/files/local_patterns.h"
+#include "storage/tree/manifest/local_patterns.h"
 
 namespace sluice::backup {
 

@@ -7,8 +7,8 @@
 #include "base/check.h"
 #include "base/mutex.h"
 #include "base/parallel.h"
-#include "storage/files/hasher.h"
 #include "storage/ltx/checksum.h"
+#include "storage/tree/content/hasher.h"
 
 namespace sluice::backup {
 namespace {

@@ -11,7 +11,7 @@
 #include "backup/store/object_store.h"
 #include "base/function_ref.h"
 #include "storage/lineage.h"
-#include "storage/manifest/manifest_format.h"
+#include "storage/tree/manifest/manifest_format.h"
 
 namespace sluice::backup {
 

@@ -3,7 +3,7 @@
 #include <atomic>
 
 #include "base/parallel.h"
-#include "storage/files/staged_file.h"
+#include "storage/tree/content/staged_file.h"
 
 namespace sluice::backup {
 

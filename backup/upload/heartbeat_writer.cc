@@ -4,7 +4,7 @@
 
 #include "backup/archive/archive.h"
 #include "base/confined.h"
-#include "storage/manifest/manifest.h"
+#include "storage/tree/manifest/manifest.h"
 
 namespace sluice::backup {
 

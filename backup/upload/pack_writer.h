@@ -1,7 +1,7 @@
 #pragma once
 
 #include "backup/archive/tree.h"
-#include "storage/files/file_table.h"
+#include "storage/tree/content/file_table.h"
 
 namespace sluice::backup {
 

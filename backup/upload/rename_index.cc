@@ -2,7 +2,7 @@
 
 #include <algorithm>
 
-#include "storage/manifest/manifest.h"
+#include "storage/tree/manifest/manifest.h"
 
 namespace sluice::backup {
 

@@ -7,8 +7,8 @@
 #include <vector>
 
 #include "base/mutex.h"
-#include "storage/manifest/manifest_format.h"
 #include "storage/store.h"
+#include "storage/tree/manifest/manifest_format.h"
 
 namespace sluice::backup {
 

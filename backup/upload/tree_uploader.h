@@ -4,8 +4,8 @@
 
 #include "backup/upload/pack_writer.h"
 #include "backup/upload/uploader.h"
-#include "storage/manifest/manifest.h"
 #include "storage/store.h"
+#include "storage/tree/manifest/manifest.h"
 
 namespace sluice::backup {
 

@@ -2,7 +2,7 @@
 
 #include <string>
 
-#include "storage/manifest/manifest.h"
+#include "storage/tree/manifest/manifest.h"
 #include "storage/types/ids.h"
 
 namespace sluice::backup {

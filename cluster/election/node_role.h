@@ -11,7 +11,7 @@
 #include "cluster/election/quorum_rules.h"
 #include "cluster/lease/lease.h"
 #include "storage/lineage.h"
-#include "storage/manifest/manifest_version.h"
+#include "storage/tree/manifest/manifest_version.h"
 #include "storage/types/backlog.h"
 #include "storage/types/sync_mode.h"
 

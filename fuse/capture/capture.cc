@@ -16,7 +16,7 @@
 #include "fuse/capture/tailer.h"
 #include "fuse/files/kind.h"
 #include "storage/capture/commit.h"
-#include "storage/manifest/manifest_file.h"
+#include "storage/tree/manifest/manifest_file.h"
 #include "storage/tree/ordinary_files.h"
 #include "storage/tree/super_journal.h"
 

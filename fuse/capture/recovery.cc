@@ -10,10 +10,10 @@
 #include "base/log.h"
 #include "base/utf8.h"
 #include "fuse/files/kind.h"
-#include "storage/files/file_table.h"
-#include "storage/manifest/manifest.h"
 #include "storage/sqlite/database_format.h"
 #include "storage/sqlite/wal_reader.h"
+#include "storage/tree/content/file_table.h"
+#include "storage/tree/manifest/manifest.h"
 #include "storage/tree/ordinary_files.h"
 #include "storage/walk_tree.h"
 

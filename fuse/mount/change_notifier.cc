@@ -12,7 +12,7 @@
 #include "base/log.h"
 #include "fuse/files/shown_inode.h"
 #include "fuse/files/virtual_file.h"
-#include "storage/manifest/manifest_format.h"
+#include "storage/tree/manifest/manifest_format.h"
 
 namespace sluice::fuse {
 namespace {

@@ -10,10 +10,10 @@
 #include "fuse/files/kind.h"
 #include "fuse/files/shown_inode.h"
 #include "fuse/ops/own_directory.h"
-#include "storage/files/file_table.h"
-#include "storage/manifest/manifest_format.h"
 #include "storage/sqlite/change_counter.h"
 #include "storage/store.h"
+#include "storage/tree/content/file_table.h"
+#include "storage/tree/manifest/manifest_format.h"
 #include "storage/types/ids.h"
 
 namespace sluice::fuse {

@@ -7,9 +7,9 @@
 
 #include "base/os.h"
 #include "fuse/ops/hard_links.h"
-#include "storage/files/file_table.h"
 #include "storage/sqlite/database_format.h"
 #include "storage/sqlite/wal_format.h"
+#include "storage/tree/content/file_table.h"
 #include "storage/tree/ordinary_files.h"
 
 namespace sluice::fuse {

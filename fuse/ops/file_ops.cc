@@ -12,11 +12,11 @@
 #include "fuse/ops/tree_change.h"
 #include "fuse/protocol.h"
 #include "fuse/session/lowlevel.h"
-#include "storage/files/file_table.h"
-#include "storage/manifest/manifest.h"
 #include "storage/replica/pending_file.h"
 #include "storage/sqlite/change_counter.h"
 #include "storage/sqlite/database_header.h"
+#include "storage/tree/content/file_table.h"
+#include "storage/tree/manifest/manifest.h"
 #include "storage/tree/ordinary_files.h"
 #include "storage/tree/own_access.h"
 

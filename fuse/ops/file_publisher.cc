@@ -1,7 +1,7 @@
 #include "fuse/ops/file_publisher.h"
 
-#include "storage/files/file_table.h"
 #include "storage/store.h"
+#include "storage/tree/content/file_table.h"
 
 namespace sluice::fuse {
 namespace {

@@ -3,8 +3,8 @@
 #include <fcntl.h>
 
 #include "fuse/session/lowlevel.h"
-#include "storage/manifest/manifest.h"
 #include "storage/store.h"
+#include "storage/tree/manifest/manifest.h"
 #include "storage/tree/ordinary_files.h"
 
 namespace sluice::fuse {

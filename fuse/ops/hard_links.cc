@@ -5,9 +5,9 @@
 
 #include "base/os.h"
 #include "fuse/files/kind.h"
-#include "storage/files/file_table.h"
 #include "storage/sqlite/database_header.h"
 #include "storage/store.h"
+#include "storage/tree/content/file_table.h"
 
 namespace sluice::fuse::hard_links {
 namespace {

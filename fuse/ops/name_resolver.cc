@@ -10,9 +10,9 @@
 #include "fuse/files/kind.h"
 #include "fuse/files/shown_inode.h"
 #include "fuse/ops/hard_links.h"
-#include "storage/files/file_table.h"
 #include "storage/replica/pending_file.h"
 #include "storage/store.h"
+#include "storage/tree/content/file_table.h"
 #include "storage/tree/own_access.h"
 
 namespace sluice::fuse {

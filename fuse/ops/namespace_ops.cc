@@ -9,7 +9,7 @@
 #include "fuse/files/kind.h"
 #include "fuse/ops/hard_links.h"
 #include "fuse/ops/listing.h"
-#include "storage/files/file_table.h"
+#include "storage/tree/content/file_table.h"
 #include "storage/tree/ordinary_files.h"
 
 namespace sluice::fuse {

@@ -8,7 +8,7 @@
 #include "fuse/files/shown_inode.h"
 #include "fuse/protocol.h"
 #include "fuse/session/passthrough.h"
-#include "storage/files/file_table.h"
+#include "storage/tree/content/file_table.h"
 #include "storage/tree/ordinary_files.h"
 
 namespace sluice::fuse {

@@ -1,7 +1,7 @@
 #include "fuse/ops/pending_ops.h"
 
 #include "base/log.h"
-#include "storage/files/local_patterns.h"
+#include "storage/tree/manifest/local_patterns.h"
 
 namespace sluice::fuse {
 

@@ -4,7 +4,7 @@
 
 #include <algorithm>
 
-#include "storage/manifest/manifest_file.h"
+#include "storage/tree/manifest/manifest_file.h"
 
 namespace sluice::replication {
 namespace {

@@ -9,10 +9,10 @@
 #include <deque>
 #include <map>
 
-#include "replication/forwarding/forwarding_peer.h"
-#include "storage/files/staged_file.h"
+#include "replication/tokens/forwarding_peer.h"
 #include "storage/replica/replica.h"
 #include "storage/store.h"
+#include "storage/tree/content/staged_file.h"
 
 namespace sluice::replication {
 

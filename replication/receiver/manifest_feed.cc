@@ -1,6 +1,6 @@
 #include "replication/receiver/manifest_feed.h"
 
-#include "storage/manifest/manifest_file.h"
+#include "storage/tree/manifest/manifest_file.h"
 
 namespace sluice::replication {
 namespace {

@@ -8,8 +8,8 @@
 #include "base/log.h"
 #include "net/dialer.h"
 #include "replication/receiver/upstream_session.h"
-#include "storage/manifest/manifest.h"
 #include "storage/recovery/missing_databases.h"
+#include "storage/tree/manifest/manifest.h"
 #include "storage/tree/ordinary_files.h"
 
 namespace sluice::replication {

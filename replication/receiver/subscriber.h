@@ -14,9 +14,9 @@
 #include "net/credentials.h"
 #include "replication/chain.h"
 #include "replication/database_filter.h"
-#include "replication/forwarding/forwarding_peer.h"
 #include "replication/output_gate.h"
 #include "replication/resync_progress.h"
+#include "replication/tokens/forwarding_peer.h"
 #include "storage/replica/replica.h"
 #include "storage/store.h"
 

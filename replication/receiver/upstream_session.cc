@@ -8,7 +8,7 @@
 
 #include "base/check.h"
 #include "base/log.h"
-#include "storage/manifest/manifest_format.h"
+#include "storage/tree/manifest/manifest_format.h"
 
 namespace sluice::replication {
 namespace {

@@ -11,11 +11,11 @@
 
 #include "base/function_ref.h"
 #include "net/stream.h"
-#include "replication/forwarding/connection_peer.h"
 #include "replication/receiver/database_feed.h"
 #include "replication/receiver/manifest_feed.h"
 #include "replication/receiver/subscriber.h"
 #include "replication/receiver/watermark_tracker.h"
+#include "replication/tokens/connection_peer.h"
 #include "replication/wire/connection.h"
 
 namespace sluice::replication {

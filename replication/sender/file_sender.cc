@@ -3,7 +3,7 @@
 #include <fcntl.h>
 
 #include "base/confined.h"
-#include "storage/manifest/manifest.h"
+#include "storage/tree/manifest/manifest.h"
 
 namespace sluice::replication {
 namespace {

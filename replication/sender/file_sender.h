@@ -9,8 +9,8 @@
 #include "replication/database_filter.h"
 #include "replication/task_group.h"
 #include "replication/wire/connection.h"
-#include "storage/files/file_table.h"
 #include "storage/store.h"
+#include "storage/tree/content/file_table.h"
 
 namespace sluice::replication {
 

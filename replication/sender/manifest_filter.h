@@ -3,7 +3,7 @@
 #include <set>
 
 #include "replication/database_filter.h"
-#include "storage/manifest/manifest_format.h"
+#include "storage/tree/manifest/manifest_format.h"
 
 namespace sluice::replication {
 

@@ -15,10 +15,10 @@
 #include "net/stream.h"
 #include "replication/chain.h"
 #include "replication/database_filter.h"
-#include "replication/forwarding/forwarding_peer.h"
 #include "replication/output_gate.h"
 #include "replication/resync_progress.h"
 #include "replication/sender/quorum.h"
+#include "replication/tokens/forwarding_peer.h"
 #include "storage/store.h"
 #include "storage/types/backlog.h"
 

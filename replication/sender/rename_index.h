@@ -5,7 +5,7 @@
 #include <unordered_map>
 
 #include "replication/database_filter.h"
-#include "storage/manifest/manifest.h"
+#include "storage/tree/manifest/manifest.h"
 
 namespace sluice::replication {
 

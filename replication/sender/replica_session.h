@@ -10,9 +10,9 @@
 
 #include "base/mutex.h"
 #include "net/stream.h"
-#include "replication/forwarding/connection_peer.h"
 #include "replication/sender/member_counter.h"
 #include "replication/sender/stream_sender.h"
+#include "replication/tokens/connection_peer.h"
 
 namespace sluice::replication {
 

@@ -23,8 +23,8 @@
 #include "replication/sender/transfer_progress.h"
 #include "replication/task_group.h"
 #include "replication/wire/connection.h"
-#include "storage/manifest/manifest.h"
 #include "storage/store.h"
+#include "storage/tree/manifest/manifest.h"
 
 namespace sluice::replication {
 

@@ -16,8 +16,8 @@
 #include "replication/chain.h"
 #include "replication/database_filter.h"
 #include "storage/lineage.h"
-#include "storage/manifest/manifest_summary.h"
 #include "storage/replica/commit_image.h"
+#include "storage/tree/manifest/manifest_summary.h"
 #include "storage/types/database_state.h"
 #include "storage/types/partial_change_set.h"
 

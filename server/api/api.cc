@@ -19,8 +19,8 @@
 #include "server/overview/merge_views.h"
 #include "server/page/status_page.h"
 #include "storage/ltx/decoder.h"
-#include "storage/manifest/manifest_format.h"
 #include "storage/sqlite/database_format.h"
+#include "storage/tree/manifest/manifest_format.h"
 #include "storage/tree/ordinary_files.h"
 
 namespace sluice::server {

@@ -10,8 +10,8 @@
 #include "net/url/url.h"
 #include "replication/receiver/puller.h"
 #include "server/client/api_client.h"
-#include "storage/files/file_table.h"
-#include "storage/manifest/manifest_file.h"
+#include "storage/tree/content/file_table.h"
+#include "storage/tree/manifest/manifest_file.h"
 
 namespace sluice::server {
 namespace {

@@ -9,7 +9,7 @@
 #include "backup/store/location.h"
 #include "base/parallel.h"
 #include "net/url/url.h"
-#include "storage/manifest/manifest.h"
+#include "storage/tree/manifest/manifest.h"
 
 namespace sluice::server {
 namespace {

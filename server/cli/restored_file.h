@@ -5,7 +5,7 @@
 #include <string>
 
 #include "backup/restore/partial_file.h"
-#include "storage/manifest/manifest_format.h"
+#include "storage/tree/manifest/manifest_format.h"
 
 namespace sluice::server {
 

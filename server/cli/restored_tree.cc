@@ -7,7 +7,7 @@
 #include "backup/archive/archive.h"
 #include "base/parallel.h"
 #include "server/cli/client_support.h"
-#include "storage/files/file_table.h"
+#include "storage/tree/content/file_table.h"
 
 namespace sluice::server {
 namespace {

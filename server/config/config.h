@@ -15,7 +15,7 @@
 #include "server/config/lease_config.h"
 #include "server/config/proxy_config.h"
 #include "server/config/sync_policy.h"
-#include "storage/files/local_patterns.h"
+#include "storage/tree/manifest/local_patterns.h"
 
 namespace sluice::server {
 

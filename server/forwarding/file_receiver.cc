@@ -1,7 +1,7 @@
 #include "server/forwarding/file_receiver.h"
 
 #include "base/log.h"
-#include "storage/manifest/manifest_file.h"
+#include "storage/tree/manifest/manifest_file.h"
 
 namespace sluice::server {
 

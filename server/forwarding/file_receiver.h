@@ -3,9 +3,9 @@
 
 #include <map>
 
-#include "replication/forwarding/forwarding_peer.h"
-#include "storage/files/staged_file.h"
+#include "replication/tokens/forwarding_peer.h"
 #include "storage/quorum_waiter.h"
+#include "storage/tree/content/staged_file.h"
 #include "storage/tree/manifest_recorder.h"
 
 namespace sluice::server {

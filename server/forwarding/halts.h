@@ -2,7 +2,7 @@
 
 #include <map>
 
-#include "replication/forwarding/token_holder.h"
+#include "replication/tokens/token_holder.h"
 #include "server/forwarding/halt_api.h"
 
 namespace sluice::server {

@@ -14,7 +14,7 @@
 #include <set>
 
 #include "fuse/observer.h"
-#include "replication/forwarding/token_holder.h"
+#include "replication/tokens/token_holder.h"
 #include "server/forwarding/replica_databases.h"
 
 namespace sluice::server {

@@ -2,7 +2,7 @@
 
 #include <map>
 
-#include "replication/forwarding/token_holder.h"
+#include "replication/tokens/token_holder.h"
 #include "storage/replica/forwarding_database.h"
 #include "storage/replica/replica.h"
 

@@ -5,8 +5,8 @@
 #include <thread>
 
 #include "base/log.h"
-#include "storage/forwarding/acting_user.h"
-#include "storage/manifest/manifest.h"
+#include "storage/forwarded_commits/acting_user.h"
+#include "storage/tree/manifest/manifest.h"
 #include "storage/tree/ordinary_files.h"
 
 namespace sluice::server {

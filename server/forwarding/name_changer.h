@@ -1,7 +1,7 @@
 #pragma once
 
 #include "replication/wire/frames.h"
-#include "storage/forwarding/forwarded_writer.h"
+#include "storage/forwarded_commits/forwarded_writer.h"
 #include "storage/tree/manifest_recorder.h"
 
 namespace sluice::server {

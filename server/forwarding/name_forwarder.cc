@@ -6,7 +6,7 @@
 
 #include "base/log.h"
 #include "fuse/files/kind.h"
-#include "storage/manifest/manifest_file.h"
+#include "storage/tree/manifest/manifest_file.h"
 #include "storage/tree/ordinary_files.h"
 
 namespace sluice::server {

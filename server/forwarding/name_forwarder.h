@@ -7,9 +7,9 @@
 #include "base/mutex.h"
 #include "base/watermark.h"
 #include "fuse/observer.h"
-#include "replication/forwarding/forwarding_peer.h"
-#include "storage/files/file_table.h"
+#include "replication/tokens/forwarding_peer.h"
 #include "storage/store.h"
+#include "storage/tree/content/file_table.h"
 
 namespace sluice::server {
 

@@ -6,7 +6,7 @@
 #include <map>
 
 #include "fuse/lock_arbiter.h"
-#include "replication/forwarding/token_holder.h"
+#include "replication/tokens/token_holder.h"
 #include "server/forwarding/file_receiver.h"
 #include "server/forwarding/forwarding_parts.h"
 #include "server/forwarding/halts.h"

@@ -1,8 +1,8 @@
 #include "server/forwarding/replica_databases.h"
 
 #include "base/log.h"
-#include "storage/manifest/manifest.h"
 #include "storage/sqlite/journal.h"
+#include "storage/tree/manifest/manifest.h"
 
 namespace sluice::server {
 

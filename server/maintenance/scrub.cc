@@ -4,8 +4,8 @@
 #include <chrono>
 
 #include "base/log.h"
-#include "storage/files/file_table.h"
-#include "storage/manifest/manifest.h"
+#include "storage/tree/content/file_table.h"
+#include "storage/tree/manifest/manifest.h"
 
 namespace sluice::server {
 namespace {

@@ -11,8 +11,8 @@
 #include "fuse/files/virtual_file.h"
 #include "server/backup/node_backup.h"
 #include "server/roles/role_change.h"
-#include "storage/manifest/manifest_format.h"
 #include "storage/sqlite/wal_format.h"
+#include "storage/tree/manifest/manifest_format.h"
 #include "storage/tree/ordinary_files.h"
 #include "storage/wal/write_stop.h"
 

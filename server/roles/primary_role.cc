@@ -7,7 +7,7 @@
 #include "server/backup/node_backup.h"
 #include "server/maintenance/maintenance.h"
 #include "storage/capture/counters.h"
-#include "storage/manifest/manifest_file.h"
+#include "storage/tree/manifest/manifest_file.h"
 #include "storage/tree/ordinary_files.h"
 
 namespace sluice::server {

@@ -4,7 +4,6 @@
 
 #include "base/log.h"
 #include "server/roles/former_primary.h"
-#include "storage/manifest/manifest.h"
 #include "storage/recovery/containment.h"
 #include "storage/recovery/file_set.h"
 #include "storage/recovery/missing_databases.h"
@@ -13,6 +12,7 @@
 #include "storage/recovery/unlogged_commits.h"
 #include "storage/replica/replica.h"
 #include "storage/sqlite/journal.h"
+#include "storage/tree/manifest/manifest.h"
 #include "storage/tree/placement.h"
 
 namespace sluice::server {

@@ -3,7 +3,7 @@
 #include <vector>
 
 #include "base/latency_histogram.h"
-#include "replication/forwarding/token_queue.h"
+#include "replication/tokens/token_queue.h"
 
 namespace sluice::server {
 

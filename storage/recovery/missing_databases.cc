@@ -3,7 +3,7 @@
 #include <sstream>
 
 #include "base/log.h"
-#include "storage/manifest/manifest_format.h"
+#include "storage/tree/manifest/manifest_format.h"
 
 namespace sluice::storage {
 namespace {

@@ -5,10 +5,10 @@
 
 #include "base/check.h"
 #include "base/log.h"
-#include "storage/manifest/manifest_file.h"
 #include "storage/recovery/file_set.h"
 #include "storage/recovery/replica_recovery.h"
 #include "storage/sqlite/committed_view.h"
+#include "storage/tree/manifest/manifest_file.h"
 #include "storage/tree/manifest_applier.h"
 #include "storage/tree/manifest_recorder.h"
 #include "storage/wal/write_stop.h"

@@ -3,8 +3,8 @@
 
 #include <vector>
 
-#include "storage/manifest/manifest_format.h"
 #include "storage/store.h"
+#include "storage/tree/manifest/manifest_format.h"
 
 namespace sluice::storage {
 

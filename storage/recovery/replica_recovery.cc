@@ -6,13 +6,13 @@
 
 #include "base/log.h"
 #include "base/os.h"
-#include "storage/files/file_table.h"
 #include "storage/ltx/checksum.h"
 #include "storage/ltx/decoder.h"
-#include "storage/manifest/manifest.h"
 #include "storage/snapshot/snapshot_files.h"
 #include "storage/sqlite/database_format.h"
 #include "storage/sqlite/journal.h"
+#include "storage/tree/content/file_table.h"
+#include "storage/tree/manifest/manifest.h"
 
 namespace sluice::storage {
 namespace {

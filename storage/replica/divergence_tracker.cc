@@ -4,7 +4,7 @@
 #include <set>
 
 #include "base/log.h"
-#include "storage/manifest/manifest.h"
+#include "storage/tree/manifest/manifest.h"
 
 namespace sluice::storage {
 namespace {

@@ -6,11 +6,11 @@
 #include "base/check.h"
 #include "base/log.h"
 #include "storage/ltx/delta.h"
-#include "storage/manifest/manifest_file.h"
 #include "storage/recovery/replica_recovery.h"
 #include "storage/replica/journal_commit.h"
 #include "storage/replica/post_check.h"
 #include "storage/replica/replica_opener.h"
+#include "storage/tree/manifest/manifest_file.h"
 
 namespace sluice::storage {
 namespace {

@@ -4,12 +4,12 @@
 
 #include "base/check.h"
 #include "base/log.h"
-#include "storage/files/file_table.h"
 #include "storage/ltx/checksum.h"
 #include "storage/recovery/renames.h"
 #include "storage/recovery/replica_recovery.h"
 #include "storage/replica/replacement.h"
 #include "storage/sqlite/database_format.h"
+#include "storage/tree/content/file_table.h"
 #include "storage/tree/manifest_applier.h"
 
 namespace sluice::storage {

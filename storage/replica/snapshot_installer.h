@@ -1,10 +1,10 @@
 #pragma once
 
-#include "storage/manifest/manifest_format.h"
 #include "storage/replica/change_set_applier.h"
 #include "storage/replica/local_checksums.h"
 #include "storage/replica/wal_switch.h"
 #include "storage/sqlite/schema_version.h"
+#include "storage/tree/manifest/manifest_format.h"
 
 namespace sluice::storage {
 

@@ -1,7 +1,7 @@
 // Puts versions of ordinary files into the backing tree, and tells the mount of each change (decision 0030).
 #pragma once
 
-#include "storage/files/file_table.h"
+#include "storage/tree/content/file_table.h"
 #include "storage/tree/placement.h"
 
 namespace sluice::storage {

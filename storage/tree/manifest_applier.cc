@@ -11,9 +11,9 @@
 
 #include "base/fd.h"
 #include "base/log.h"
-#include "storage/manifest/manifest_file.h"
 #include "storage/sqlite/wal_format.h"
 #include "storage/tree/file_placement.h"
+#include "storage/tree/manifest/manifest_file.h"
 #include "storage/tree/ordinary_files.h"
 
 namespace sluice::storage {

@@ -4,8 +4,8 @@
 #include <functional>
 #include <set>
 
-#include "storage/files/file_table.h"
-#include "storage/manifest/manifest.h"
+#include "storage/tree/content/file_table.h"
+#include "storage/tree/manifest/manifest.h"
 #include "storage/tree/placement.h"
 
 namespace sluice::storage {

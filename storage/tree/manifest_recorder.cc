@@ -5,8 +5,8 @@
 #include <set>
 
 #include "base/log.h"
-#include "storage/manifest/manifest_file.h"
 #include "storage/tree/file_placement.h"
+#include "storage/tree/manifest/manifest_file.h"
 #include "storage/tree/ordinary_files.h"
 
 namespace sluice::storage {

@@ -1,8 +1,8 @@
 // Keeps the manifest in step with a primary's backing tree.
 #pragma once
 
-#include "storage/files/file_table.h"
-#include "storage/manifest/manifest.h"
+#include "storage/tree/content/file_table.h"
+#include "storage/tree/manifest/manifest.h"
 #include "storage/tree/placement.h"
 
 namespace sluice::storage {

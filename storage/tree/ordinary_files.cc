@@ -8,10 +8,10 @@
 
 #include "base/log.h"
 #include "base/parallel.h"
-#include "storage/files/file_table.h"
-#include "storage/manifest/manifest_file.h"
 #include "storage/sqlite/database_format.h"
+#include "storage/tree/content/file_table.h"
 #include "storage/tree/file_placement.h"
+#include "storage/tree/manifest/manifest_file.h"
 #include "storage/tree/manifest_applier.h"
 #include "storage/walk_tree.h"
 

@@ -8,8 +8,8 @@
 
 #include "base/log.h"
 #include "base/os.h"
-#include "storage/files/file_table.h"
 #include "storage/sqlite/database_format.h"
+#include "storage/tree/content/file_table.h"
 #include "storage/tree/file_placement.h"
 #include "storage/tree/manifest_applier.h"
 #include "storage/tree/super_journal.h"

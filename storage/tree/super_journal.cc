@@ -4,8 +4,8 @@
 #include <sstream>
 
 #include "base/log.h"
-#include "storage/files/local_patterns.h"
 #include "storage/sqlite/journal.h"
+#include "storage/tree/manifest/local_patterns.h"
 #include "storage/tree/ordinary_files.h"
 
 namespace sluice::storage {

@@ -1,6 +1,6 @@
 // Decodes arbitrary bytes as a sequence of manifest updates. An accepted update must stay inside the mount,
 // survive encoding, and give a manifest that a downstream replica can decode and reproduce.
-#include "storage/manifest/manifest.h"
+#include "storage/tree/manifest/manifest.h"
 
 #include <filesystem>
 

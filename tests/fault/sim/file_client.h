@@ -8,7 +8,7 @@
 
 #include "fuse/mount/mount.h"
 #include "fuse/observer_switch.h"
-#include "storage/files/file_table.h"
+#include "storage/tree/content/file_table.h"
 #include "tests/fault/sim/file_call.h"
 
 namespace sluice::sim {

@@ -1,7 +1,7 @@
 #include "tests/fault/sim/planted_faults.h"
 
-#include "storage/files/file_table.h"
-#include "storage/manifest/manifest_file.h"
+#include "storage/tree/content/file_table.h"
+#include "storage/tree/manifest/manifest_file.h"
 #include "storage/tree/ordinary_files.h"
 #include "tests/fault/sim/wrap.h"
 

@@ -4,9 +4,9 @@
 #include <filesystem>
 #include <fstream>
 
-#include "storage/manifest/manifest_file.h"
 #include "storage/recovery/renames.h"
 #include "storage/tree/file_placement.h"
+#include "storage/tree/manifest/manifest_file.h"
 #include "storage/tree/manifest_recorder.h"
 #include "storage/tree/ordinary_files.h"
 #include "storage/tree/placement.h"

@@ -1,6 +1,6 @@
 // Tests the primary's writer of forwarded commits in WAL mode. The test acts as both the replica and capture.
 // Rollback mode needs a mount; see forwarding_files_test.py.
-#include "storage/forwarding/forwarded_writer.h"
+#include "storage/forwarded_commits/forwarded_writer.h"
 
 #include <gtest/gtest.h>
 #include <sqlite3.h>

@@ -7,7 +7,7 @@
 #include "backup/upload_queue.h"
 #include "base/log.h"
 #include "storage/ltx/checksum.h"
-#include "storage/manifest/manifest.h"
+#include "storage/tree/manifest/manifest.h"
 #include "tests/unit/backup/fixtures.h"
 
 namespace sluice::backup::testing {

@@ -3,8 +3,8 @@
 
 #include <future>
 
-#include "replication/forwarding/token_holder.h"
-#include "replication/forwarding/token_queue.h"
+#include "replication/tokens/token_holder.h"
+#include "replication/tokens/token_queue.h"
 #include "tests/support/temp_dir.h"
 #include "tests/support/wait.h"
 

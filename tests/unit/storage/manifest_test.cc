@@ -2,7 +2,7 @@
 
 #include <filesystem>
 
-#include "storage/manifest/manifest_file.h"
+#include "storage/tree/manifest/manifest_file.h"
 #include "tests/support/temp_dir.h"
 
 namespace sluice::storage {

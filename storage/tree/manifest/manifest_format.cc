@@ -1,4 +1,4 @@
-#include "storage/manifest/manifest_format.h"
+#include "storage/tree/manifest/manifest_format.h"
 
 #include <algorithm>
 

@@ -1,4 +1,4 @@
-#include "storage/files/file_table.h"
+#include "storage/tree/content/file_table.h"
 
 #include <fcntl.h>
 #include <unistd.h>

@@ -27,7 +27,7 @@
 #include "base/mutex.h"
 #include "base/os.h"
 #include "base/thread_pool.h"
-#include "storage/files/hasher.h"
+#include "storage/tree/content/hasher.h"
 
 namespace sluice::storage {
 

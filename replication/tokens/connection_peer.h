@@ -1,7 +1,7 @@
 #pragma once
 
 #include "base/mutex.h"
-#include "replication/forwarding/forwarding_peer.h"
+#include "replication/tokens/forwarding_peer.h"
 #include "replication/wire/connection.h"
 
 namespace sluice::replication {

@@ -1,4 +1,4 @@
-#include "storage/manifest/manifest_file.h"
+#include "storage/tree/manifest/manifest_file.h"
 
 #include "base/check.h"
 #include "base/log.h"

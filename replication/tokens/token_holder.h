@@ -11,7 +11,7 @@
 #include "base/mutex.h"
 #include "base/scheduler.h"
 #include "base/watermark.h"
-#include "replication/forwarding/forwarding_peer.h"
+#include "replication/tokens/forwarding_peer.h"
 
 namespace sluice::replication {
 

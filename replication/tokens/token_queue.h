@@ -11,9 +11,9 @@
 #include "base/scheduler.h"
 #include "base/thread_pool.h"
 #include "base/watermark.h"
-#include "replication/forwarding/forwarding_peer.h"
 #include "replication/memory_budget.h"
-#include "storage/forwarding/forwarded_writer.h"
+#include "replication/tokens/forwarding_peer.h"
+#include "storage/forwarded_commits/forwarded_writer.h"
 
 namespace sluice::replication {
 

@@ -9,7 +9,7 @@
 
 #include "base/bytes.h"
 #include "base/errors.h"
-#include "storage/manifest/manifest_version.h"
+#include "storage/tree/manifest/manifest_version.h"
 #include "storage/types/database_state.h"
 
 namespace sluice::storage {
@@ -64,7 +64,7 @@ struct ManifestEntry {
   std::string target{};  ///< of a symbolic link
   FileVersion file{};    ///< of an ordinary file
   /// The bytes of `file` on this node, or nullptr. They stay readable for as long as a copy of the entry
-  /// exists (storage/files/file_table.h). Neither encoded nor compared.
+  /// exists (storage/tree/content/file_table.h). Neither encoded nor compared.
   std::shared_ptr<Content> content{};
 
   bool is_file() const { return type == EntryType::file; }

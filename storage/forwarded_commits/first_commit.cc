@@ -1,9 +1,9 @@
-#include "storage/forwarding/first_commit.h"
+#include "storage/forwarded_commits/first_commit.h"
 
 #include <fcntl.h>
 
 #include "base/log.h"
-#include "storage/forwarding/acting_user.h"
+#include "storage/forwarded_commits/acting_user.h"
 #include "storage/sqlite/journal.h"
 #include "storage/wal/live_files.h"
 

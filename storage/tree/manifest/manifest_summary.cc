@@ -1,4 +1,4 @@
-#include "storage/manifest/manifest_summary.h"
+#include "storage/tree/manifest/manifest_summary.h"
 
 #include <algorithm>
 #include <bit>

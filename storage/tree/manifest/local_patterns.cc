@@ -1,10 +1,10 @@
-#include "storage/files/local_patterns.h"
+#include "storage/tree/manifest/local_patterns.h"
 
 #include <fnmatch.h>
 
 #include <algorithm>
 
-#include "storage/manifest/manifest_format.h"
+#include "storage/tree/manifest/manifest_format.h"
 
 namespace sluice::storage {
 

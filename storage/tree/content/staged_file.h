@@ -1,6 +1,6 @@
 #pragma once
 
-#include "storage/files/file_table.h"
+#include "storage/tree/content/file_table.h"
 
 namespace sluice::storage {
 

@@ -7,7 +7,7 @@
 #include <set>
 
 #include "base/os.h"
-#include "storage/manifest/manifest.h"
+#include "storage/tree/manifest/manifest.h"
 
 namespace sluice::storage {
 

@@ -1,4 +1,4 @@
-#include "replication/forwarding/connection_peer.h"
+#include "replication/tokens/connection_peer.h"
 
 namespace sluice::replication {
 

@@ -1,4 +1,4 @@
-#include "storage/forwarding/journaled_commit.h"
+#include "storage/forwarded_commits/journaled_commit.h"
 
 #include <fcntl.h>
 

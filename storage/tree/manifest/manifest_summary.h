@@ -4,7 +4,7 @@
 
 #include <vector>
 
-#include "storage/manifest/manifest.h"
+#include "storage/tree/manifest/manifest.h"
 
 namespace sluice::storage {
 

@@ -1,4 +1,4 @@
-#include "replication/forwarding/token_queue.h"
+#include "replication/tokens/token_queue.h"
 
 #include <algorithm>
 #include <thread>

@@ -1,4 +1,4 @@
-#include "storage/forwarding/forwarded_writer.h"
+#include "storage/forwarded_commits/forwarded_writer.h"
 
 #include <array>
 #include <thread>
@@ -6,8 +6,8 @@
 #include "base/check.h"
 #include "base/log.h"
 #include "base/os.h"
-#include "storage/forwarding/first_commit.h"
-#include "storage/forwarding/journaled_commit.h"
+#include "storage/forwarded_commits/first_commit.h"
+#include "storage/forwarded_commits/journaled_commit.h"
 #include "storage/ltx/checksum.h"
 #include "storage/recovery/file_set.h"
 #include "storage/replica/post_check.h"

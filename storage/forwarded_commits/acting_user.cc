@@ -1,10 +1,10 @@
-#include "storage/forwarding/acting_user.h"
+#include "storage/forwarded_commits/acting_user.h"
 
 #include <sys/fsuid.h>
 #include <sys/syscall.h>
 #include <unistd.h>
 
-#include "storage/manifest/manifest_format.h"
+#include "storage/tree/manifest/manifest_format.h"
 
 namespace sluice::storage {
 namespace {

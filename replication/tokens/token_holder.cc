@@ -1,4 +1,4 @@
-#include "replication/forwarding/token_holder.h"
+#include "replication/tokens/token_holder.h"
 
 #include <algorithm>
 

@@ -1,4 +1,4 @@
-#include "storage/manifest/manifest.h"
+#include "storage/tree/manifest/manifest.h"
 
 #include <algorithm>
 #include <utility>

@@ -1,4 +1,4 @@
-#include "storage/files/staged_file.h"
+#include "storage/tree/content/staged_file.h"
 
 #include <fcntl.h>
 #include <unistd.h>

@@ -1,4 +1,4 @@
-#include "storage/files/hasher.h"
+#include "storage/tree/content/hasher.h"
 
 #include <openssl/evp.h>
 

@@ -2,7 +2,7 @@
 
 #include <memory>
 
-#include "storage/manifest/manifest_format.h"
+#include "storage/tree/manifest/manifest_format.h"
 
 struct evp_md_ctx_st;
 

@@ -11,7 +11,7 @@
 
 #include "base/function_ref.h"
 #include "base/mutex.h"
-#include "storage/manifest/manifest_format.h"
+#include "storage/tree/manifest/manifest_format.h"
 
 namespace sluice::storage {
 
