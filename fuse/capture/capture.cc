@@ -302,10 +302,10 @@ Result<void> CaptureImpl::start(storage::MountAccess& access) {
   TRY(tailer_.start());
   for (const DatabasePtr& database : list()) {
     context_.marked.mark(database->name());
-    if (options_.clients_connected || database->has_wal()) wake(database);
-    if (database->has_uncaptured_journal())
+    if (options_.clients_connected || database->state().has_wal) wake(database);
+    if (database->state().has_uncaptured_journal)
       tailer_.schedule(database, Timer::abandoned_journal, kAbandonedDelay);
-    if (database->needs_rescan(Rescan::unjournaled) || database->leftover_wal().exists())
+    if (database->state().has_unjournaled_writes || database->leftover_wal().exists())
       capture_later(database);
   }
   return {};
@@ -412,12 +412,7 @@ Result<void> CaptureImpl::capture_now(const std::string& name) {
 
 Result<void> CaptureImpl::check_logged(const std::string& name) {
   const DatabasePtr database = find(name);
-  if (database == nullptr) return check_leading();
-  MutexLock lock(database->pipeline().mutex());
-  if (context_.store.unreplicated().has(name, storage::Unreplicated::Cause::format))
-    TRY(database->pipeline().check_replicated());
-  if (!database->pipeline().has_uncaptured_writes()) return {};
-  return make_error(Errc::busy, "a program on the primary is still writing or replacing " + name);
+  return database != nullptr ? database->pipeline().check_logged() : check_leading();
 }
 
 Result<void> CaptureImpl::capture_all(FunctionRef<bool(const storage::Database&, const Error&)> matters) {
@@ -430,7 +425,7 @@ Result<void> CaptureImpl::capture_all(FunctionRef<bool(const storage::Database&,
   for (const std::string& name : names)
     if (DatabasePtr database = find(name)) databases.push_back(std::move(database));
   for (std::size_t i = 1; i < databases.size(); ++i)  // the pool syncs them in parallel
-    if (databases[i]->scheduler().poll()) databases[i]->scheduler().schedule();
+    if (databases[i]->pipeline().may_have_work()) databases[i]->scheduler().schedule();
   Result<void> first;
   for (const DatabasePtr& database : databases) {
     const Result<void> captured = database->capture_visible_commits();
@@ -603,8 +598,8 @@ int CaptureImpl::run_on_database(const Op& op, FunctionRef<int()> perform) {
   if (op.kind == OpKind::unlink && rc == 0) context_.writers.unlinked(op.path);
   const bool may_be_unjournaled =
       op.file == FileKind::database || (op.file != FileKind::shm && op.kind == OpKind::truncate);
-  if (may_be_unjournaled && database->needs_rescan(Rescan::unjournaled)) capture_later(database);
-  if (op.kind == OpKind::unlink && database->needs_rescan(Rescan::replaced)) wake(database);
+  if (may_be_unjournaled && database->state().has_unjournaled_writes) capture_later(database);
+  if (op.kind == OpKind::unlink && database->state().is_replaced) wake(database);
   return rc;
 }
 
@@ -725,8 +720,8 @@ int CaptureImpl::remove_super_journal(const Op& op, FunctionRef<int()> perform) 
     if (blocks_commit(name)) return EIO;
   for (const DatabasePtr& database : list()) {
     if (database->pipeline().failed() && blocks_commit(database->name())) return EIO;
-    if (!database->has_open_journal()) continue;
-    const bool abandoned = !database->has_uncaptured_journal();  // no client will end the journal
+    if (!database->state().has_open_journal) continue;
+    const bool abandoned = !database->state().has_uncaptured_journal;  // no client will end the journal
     const int rc = database->prepare_super_journal_commit(op.path);
     if (abandoned) tailer_.schedule(database, Timer::abandoned_journal, kAbandonedDelay);
     if (rc != 0) return rc;
@@ -857,7 +852,7 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
     unlogged.erase(move.source);
     disappeared(move.source);
     wake(move.target);
-    if (move.target->needs_rescan(Rescan::unjournaled)) capture_later(move.target);
+    if (move.target->state().has_unjournaled_writes) capture_later(move.target);
   }
   for (const DatabasePtr& database : unlogged) {
     database->file_removed();
@@ -866,7 +861,7 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
   }
   if (op.file != FileKind::database && source != nullptr) {
     source->file_replaced();  // it lost its -wal or -journal
-    if (source->needs_rescan(Rescan::replaced)) wake(source);
+    if (source->state().is_replaced) wake(source);
   }
   if (op.file == FileKind::plain && target != nullptr && storage::cannot_be_database(context_.store, to)) {
     target->file_removed();  // an ordinary file has replaced it
@@ -881,7 +876,7 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
 
 void CaptureImpl::disappeared(const DatabasePtr& database) {
   tailer_.forget(database->name());
-  if (database->needs_rescan(Rescan::replaced)) wake(database);
+  if (database->state().is_replaced) wake(database);
 }
 
 // A rename has moved the database `path`, or one of its side files, into place.
@@ -930,8 +925,8 @@ void CaptureImpl::released(const Op& op) {
   if (!op.write_access) return;
   const auto check = [this, database, side = op.file == FileKind::wal || op.file == FileKind::journal] {
     if (side) database->changed_externally();
-    if (database->needs_rescan(Rescan::unjournaled)) capture_later(database);
-    if (database->has_uncaptured_journal())
+    if (database->state().has_unjournaled_writes) capture_later(database);
+    if (database->state().has_uncaptured_journal)
       tailer_.schedule(database, Timer::abandoned_journal, kAbandonedDelay);
   };
   if (!database->reads_mount() || !context_.pool.post(check)) check();
@@ -944,7 +939,7 @@ void CaptureImpl::capture_deferred(const DatabasePtr& database, Timer timer, Dur
       database->scheduler().note_outcome(copied);
     if (!database->capture_deferred(CapturedDatabase::Caller::timer))
       tailer_.schedule(database, timer, retry);
-    else if (database->has_wal())
+    else if (database->state().has_wal)
       wake(database);
   });
 }
@@ -956,8 +951,8 @@ void CaptureImpl::timer_due(const DatabasePtr& database, Timer timer) {
     case Timer::abandoned_journal:
       return capture_deferred(database, timer, kAbandonedDelay);
     case Timer::unpublished:
-      if (database->scheduler().poll()) return wake(database);
-      if (database->scheduler().has_uncommitted_frames())
+      if (database->pipeline().may_have_work()) return wake(database);
+      if (database->pipeline().may_have_uncommitted_frames())
         tailer_.schedule(database, Timer::unpublished, kUnpublishedDelay);
       return;
   }

@@ -5,14 +5,12 @@
 #include <cerrno>
 
 #include "base/log.h"
-#include "storage/recovery/file_set.h"
 #include "storage/sqlite/database_format.h"
 #include "storage/tree/super_journal.h"
 
 namespace sluice::fuse {
 namespace {
 
-using storage::is_write_locked;
 using storage::ShmState;
 
 // On the plain path, WAL appends and wal-index write-backs say nothing about commits. They must not take the
@@ -29,37 +27,14 @@ bool replaces_database(const Op& op) {
          (op.kind == OpKind::write && op.write_only);
 }
 
-Error needs_journal() {
-  return make_error(Errc::io,
-                    "its commits have to be acknowledged by other nodes (sync), which needs a "
-                    "journal on disk: use journal_mode WAL, DELETE, TRUNCATE or PERSIST. To copy a "
-                    "database into the mount, use cp, mv or `sluice import`");
+storage::FileChange change_of(const Op& op) {
+  return {op.kind == OpKind::write ? op.offset : op.size, op.data, op.handle, op.write_only, op.own};
 }
 
 }  // namespace
 
 bool CapturedDatabase::reads_mount() const {
   return context_.plain.load(std::memory_order_relaxed) && files_.shm_state() == ShmState::present;
-}
-
-bool CapturedDatabase::has_wal() {
-  MutexLock lock(pipeline_->mutex());
-  return files_.wal() != nullptr;
-}
-
-bool CapturedDatabase::has_uncaptured_journal() {
-  MutexLock lock(pipeline_->mutex());
-  return pipeline_->has_uncaptured_journal();
-}
-
-bool CapturedDatabase::has_open_journal() {
-  MutexLock lock(pipeline_->mutex());
-  return pipeline_->has_journal() && pipeline_->has_dirty_pages();
-}
-
-bool CapturedDatabase::needs_rescan(Rescan reason) {
-  MutexLock lock(pipeline_->mutex());
-  return pipeline_->needs_rescan(reason) && !pipeline_->failed();
 }
 
 bool CapturedDatabase::waits_for_quorum(const Op& op) {
@@ -78,11 +53,8 @@ bool CapturedDatabase::can_run_inline(const Op& op) {
   if (op.kind == OpKind::open || op.kind == OpKind::create) return true;
   if (op.file == FileKind::database && op.kind == OpKind::unlink) return false;
   if (replaces_database(op) && files_.share_wal() != nullptr) return false;
-  if (!pipeline_->mutex().try_lock()) return false;
-  const bool blocks = files_.needs_index() || classifier_.needs_identification(*pipeline_, op) ||
-                      (pipeline_->uses_quorum() && classifier_.may_end_first_commit(*pipeline_, op));
-  pipeline_->mutex().unlock();
-  return !blocks;
+  const storage::FileChange change = change_of(op);
+  return !file_.may_block(op.file == FileKind::database && op.kind == OpKind::write ? &change : nullptr);
 }
 
 int CapturedDatabase::to_errno(const Error& error) const {
@@ -104,16 +76,12 @@ Result<UniqueFd> CapturedDatabase::open_during_unlink(const Op& op) {
     CondVar arrived;
     std::optional<UniqueFd> locked GUARDED_BY(mutex);
   };
-  {
-    MutexLock lock(pipeline_->mutex());
-    if (!files_.needs_index() && !op.database_in_use) return UniqueFd();
-  }
+  if (!state().needs_index && !op.database_in_use) return UniqueFd();
   const auto outcome = std::make_shared<Outcome>();
   open_pool_.post([outcome, &context = context_, pipeline = pipeline_, in_use = op.database_in_use] {
     pipeline->open_index();
     // A use count of 1 means that the caller has timed out. An open wal-index would then block the unmount.
-    if (MutexLock lock(pipeline->mutex()); context.stopping && outcome.use_count() == 1)
-      pipeline->files().set_index(nullptr);
+    if (context.stopping && outcome.use_count() == 1) pipeline->close_index();
     UniqueFd locked = in_use ? WalKeeper(context, pipeline->database()).open_if_exclusive() : UniqueFd();
     MutexLock lock(outcome->mutex);
     outcome->locked = std::move(locked);
@@ -163,7 +131,9 @@ Result<int> CapturedDatabase::replace_database(const Op& op, FunctionRef<int()> 
 Result<int> CapturedDatabase::dispatch(const Op& op, FunctionRef<int()> perform, UniqueFd locked) {
   switch (op.file) {
     case FileKind::database: {
-      if (op.kind == OpKind::write || op.kind == OpKind::truncate) return write_database(op, perform);
+      if (op.kind == OpKind::write && op.parked) file_.identify_writer(change_of(op));
+      if (op.kind == OpKind::write || op.kind == OpKind::truncate)
+        return file_.change(change_of(op), perform);
       if (op.kind == OpKind::fsync) return sync_database(op, perform);
       if (op.kind != OpKind::unlink) return perform();
       pipeline_->expect_replacement(true);
@@ -175,21 +145,19 @@ Result<int> CapturedDatabase::dispatch(const Op& op, FunctionRef<int()> perform,
       if (op.kind != OpKind::unlink &&
           (context_.writers.has_file(op.path) ||
            (op.kind == OpKind::truncate && context_.is_closed(std::string(op.path)))))
-        return change_side_file(perform);
+        return pipeline_->change_externally(perform);
       if (ends_journal(op)) return end_journal(op, perform);
       if (op.kind == OpKind::write) {
         if (pipeline_->uses_quorum() && storage::names_foreign_super_journal(context_.store, name(), op.data))
           return EIO;
-        MutexLock lock(pipeline_->mutex());
-        if (pipeline_->failed()) return EIO;
-        pipeline_->begin_journal();
+        if (!pipeline_->begin_journal()) return EIO;
       }
       return perform();
     case FileKind::wal:
       if (op.kind == OpKind::fsync) return sync_wal(perform);
       if (op.kind == OpKind::truncate &&
           (context_.writers.has_file(op.path) || context_.is_closed(std::string(op.path))))
-        return change_side_file(perform);
+        return pipeline_->change_externally(perform);
       if (op.kind == OpKind::truncate || op.kind == OpKind::unlink)
         return remove_wal(op, perform, std::move(locked));
       if (!op.own && context_.refuse_commits) return EIO;
@@ -204,149 +172,9 @@ Result<int> CapturedDatabase::dispatch(const Op& op, FunctionRef<int()> perform,
   }
 }
 
-// A write or truncation of the journal or WAL by a program other than SQLite.
-Result<int> CapturedDatabase::change_side_file(FunctionRef<int()> perform) {
-  MutexLock lock(pipeline_->mutex());
-  if (pipeline_->failed() || context_.refuse_commits) return EIO;
-  pipeline_->mark_external_change();
-  return perform();
-}
-
-// A client that uses POSIX locks holds the EXCLUSIVE lock now, because its write is waiting for this request.
-void CapturedDatabase::identify_writer(const Op& op) {
-  storage::MountAccess* access = context_.access.load();
-  {
-    MutexLock lock(pipeline_->mutex());
-    if (access == nullptr || !classifier_.needs_identification(*pipeline_, op)) return;
-  }
-  const auto probe = access->open_for_locks(name(), O_RDONLY);
-  const bool locks =
-      probe.has_value() && is_write_locked(probe->get(), sqlite::kSharedFirst, sqlite::kSharedSize);
-  MutexLock lock(pipeline_->mutex());
-  classifier_.identify(op, locks);
-}
-
-Result<void> CapturedDatabase::finish_first_commit(const Op& op) {
-  context_.writers.remove(op.handle);
-  Result<void> outcome = quorum_.commit_unjournaled();
-  MutexLock lock(pipeline_->mutex());
-  clear_report();
-  using FirstCommit = UnjournaledWriter::FirstCommit;
-  if (UnjournaledWriter* writer = classifier_.last_unjournaled())
-    writer->first_commit = outcome.has_value() ? FirstCommit::acknowledged : FirstCommit::refused;
-  return outcome;
-}
-
-Result<int> CapturedDatabase::write_database(const Op& op, FunctionRef<int()> perform) {
-  if (op.parked) identify_writer(op);
-  const bool is_write = op.kind == OpKind::write;
-  const std::uint64_t end = op.offset + op.data.size();
-  bool captured = false;
-  bool commits = false;
-  int rc = 0;
-  {
-    MutexLock lock(pipeline_->mutex());
-    if (pipeline_->failed()) return EIO;
-    TRY(pipeline_->refresh_database_file());
-    const Pos before = database_.pos();
-    if (pipeline_->uses_quorum() && classifier_.ignores_journal(*pipeline_, op)) return needs_journal();
-    const bool external = classifier_.is_external(*pipeline_, op);
-    if (!external) TRY(pipeline_->before_backfill());
-    TRY_ASSIGN(WriteFacts facts, classifier_.gather(*pipeline_, op, external));
-    if (!is_write && !external && classify(op, facts) != Change::backfill) {
-      TRY(pipeline_->capture_shrink(op.size));
-      TRY_ASSIGN(facts, classifier_.gather(*pipeline_, op, external));
-    }
-    captured = database_.pos() != before;
-    const Change change = classify(op, facts);
-    switch (change) {
-      case Change::backfill:
-      case Change::trim:
-        break;  // the log has this content already
-      case Change::unjournaled:
-      case Change::copy: {
-        if (context_.refuse_commits) return EIO;  // I6
-        TRY_ASSIGN(commits, before_unjournaled(op, facts));
-        [[fallthrough]];
-      }
-      case Change::journaled:
-        TRY(is_write ? pipeline_->before_write(op.offset, end)
-                     : pipeline_->before_write(op.size, std::nullopt));
-    }
-    TRY(pipeline_->before_change(op.offset, op.data, op.write_only));
-    rc = perform();
-    durability_.file_changed();
-    if (change == Change::backfill && is_write) {
-      classifier_.note_backfill(op);
-      start_writeback(op.data.size());
-      TRY_ASSIGN(const bool differs, pipeline_->after_backfill(op.offset, end));
-      captured |= differs;
-    }
-  }
-  if (captured) scheduler_->schedule();
-  if (commits && rc == 0) TRY(finish_first_commit(op));
-  return rc;
-}
-
-// Returns true if the write ends a first commit, which must wait for its quorum.
-Result<bool> CapturedDatabase::before_unjournaled(const Op& op, const WriteFacts& facts) {
-  using Verdict = FirstCommitWrite;
-  const bool needs_quorum = pipeline_->uses_quorum() && !facts.external;
-  TRY_ASSIGN(const Verdict verdict,
-             needs_quorum ? classifier_.judge_unjournaled(*pipeline_, op) : Verdict::proceed);
-  if (verdict == Verdict::refuse) return needs_journal();
-  TRY(pipeline_->mark_unjournaled());
-  const bool foreign = facts.external || !can_be_backfill(op) || op.data.size() > database_.page_size();
-  if (foreign) database_.renew_identity();
-  if (facts.external && (facts.has_journal || facts.wal_has_frames)) pipeline_->mark_external_change();
-  const UnjournaledWriter* writer = classifier_.unjournaled(op);
-  const bool lockless = writer != nullptr && !writer->uses_locks;
-  if (op.kind == OpKind::write && (facts.external || lockless)) context_.writers.add(op.handle, op.path);
-  return verdict == Verdict::commit;
-}
-
-// A checkpoint ends with a sync, which is shorter if the disk starts writing earlier.
-void CapturedDatabase::start_writeback(std::size_t bytes) {
-  constexpr std::uint64_t kStepBytes = 1u << 20;
-  bytes_since_writeback_ += bytes;
-  if (bytes_since_writeback_ < kStepBytes) return;
-  bytes_since_writeback_ = 0;
-  // The call can block on a slow disk. Allowing one at a time leaves pool threads for captures.
-  if (context_.writing_back->exchange(true)) return;
-  const bool posted = context_.pool.post([busy = context_.writing_back, file = files_.database()] {
-    file->start_writeback(0, 0);
-    busy->store(false);
-  });
-  if (!posted) context_.writing_back->store(false);
-}
-
 Result<int> CapturedDatabase::sync_database(const Op& op, FunctionRef<int()> perform) {
-  {
-    MutexLock syncing(database_sync_mutex_);
-    std::uint64_t covered = 0;
-    {
-      MutexLock lock(pipeline_->mutex());
-      if (pipeline_->failed()) return EIO;
-      covered = durability_.file_changes();
-    }
-    const int rc = perform();
-    MutexLock lock(pipeline_->mutex());
-    if (rc != 0) {
-      pipeline_->fail_sync(errno_error("fsync of its database file " + files_.path(), rc));
-      return rc;
-    }
-    durability_.file_synced(covered);
-    // Without a journal, SQLite syncs the file only at the end of a transaction.
-    // With `sync`, a write has ended the commit already, and a sync before that is in the middle of a copy.
-    const bool ends_commit = classifier_.unjournaled(op) != nullptr && !pipeline_->uses_quorum();
-    if (ends_commit && pipeline_->needs_rescan(Rescan::unjournaled) && !pipeline_->has_journal()) {
-      context_.writers.remove(op.handle);
-      const Result<void> captured =
-          pipeline_->capture_unjournaled();  // after an error, capture_deferred() tries again
-      if (captured.has_value()) clear_report();
-      scheduler_->schedule();
-    }
-  }
+  TRY_ASSIGN(const int rc, file_.sync(op.handle, perform));
+  if (rc != 0) return rc;
   // Another program can sync the file in the middle of a transaction. If that sync missed the quorum,
   // commit_journal() would expect a rollback, and would let the writer's COMMIT pass without a quorum.
   if (pipeline_->uses_quorum() && (op.own || op.by_last_writer)) TRY(quorum_.commit_journal());
@@ -366,16 +194,13 @@ Result<int> CapturedDatabase::end_journal(const Op& op, FunctionRef<int()> perfo
 
 // The change set stays held back until the database's own journal ends.
 int CapturedDatabase::prepare_super_journal_commit(std::string_view super_journal) {
-  if (!has_open_journal() || !storage::takes_part(context_.store, name(), super_journal)) return 0;
-  Result<void> prepared;
+  if (!state().has_open_journal || !storage::takes_part(context_.store, name(), super_journal)) return 0;
   if (pipeline_->uses_quorum()) {
-    prepared = quorum_.commit_journal();
-  } else {
-    MutexLock lock(pipeline_->mutex());
-    if (pipeline_->failed() || context_.refuse_commits) return EIO;
-    prepared = pipeline_->prepare_journal_commit();
+    const Result<void> committed = quorum_.commit_journal();
+    return committed.has_error() ? to_errno(committed.error()) : 0;
   }
-  return prepared.has_error() ? to_errno(prepared.error()) : 0;
+  const Result<int> prepared = pipeline_->prepare_journal_commit();
+  return prepared.has_error() ? to_errno(prepared.error()) : *prepared;
 }
 
 // SQLite syncs the WAL before a checkpoint and, with synchronous=FULL, before publishing a commit. That
@@ -386,10 +211,7 @@ Result<int> CapturedDatabase::sync_wal(FunctionRef<int()> perform) {
   if (pipeline_->failed()) return EIO;
   const int rc = perform();
   if (rc == 0 && end) durability_.set_client_synced(*end);
-  if (rc != 0) {
-    MutexLock lock(pipeline_->mutex());
-    pipeline_->fail_sync(errno_error("fsync of its WAL " + files_.path("-wal"), rc));
-  }
+  if (rc != 0) pipeline_->stop(errno_error("fsync of its WAL " + files_.path("-wal"), rc), true);
   return rc;
 }
 
@@ -418,19 +240,13 @@ void CapturedDatabase::opened(const Op& op) {
     leftover_wal_.set_origin(LeftoverWal::Origin::node);  // the connection is older than this role
   if (op.file == FileKind::wal && op.write_access) leftover_wal_.opened_by_sqlite();
   // open(2) should not wait for the capture of a large transaction.
-  if (op.file == FileKind::database && files_.tracks_database()) return;
-  if ((op.file == FileKind::wal && files_.tracks_wal()) || (op.file == FileKind::shm && files_.tracks_shm()))
-    return;
-  MutexLock lock(pipeline_->mutex());
-  if (op.file == FileKind::database && files_.database() == nullptr) (void)pipeline_->refresh_database_file();
-  // The client may roll back a journal that was copied in before the file. A journal that is still active
-  // when the WAL is opened has ended unobserved.
-  const bool may_roll_back = op.file == FileKind::journal && op.kind == OpKind::open && op.write_access;
-  if (pipeline_->has_journal() ? op.file == FileKind::wal && op.write_access
-                               : may_roll_back && pipeline_->has_dirty_pages())
-    pipeline_->distrust_journal();
-  const bool connects = op.file == FileKind::shm && !op.own;
-  if (op.file == FileKind::wal || connects) pipeline_->wal_opened(connects);
+  using WalOpen = CapturePipeline::WalOpen;
+  if (op.file == FileKind::database && !files_.tracks_database()) pipeline_->file_opened();
+  if (op.file == FileKind::journal && op.kind == OpKind::open && op.write_access)
+    pipeline_->journal_reopened();
+  if (op.file == FileKind::wal && !files_.tracks_wal())
+    pipeline_->wal_opened(op.write_access ? WalOpen::write_wal : WalOpen::read_wal);
+  if (op.file == FileKind::shm && !op.own && !files_.tracks_shm()) pipeline_->wal_opened(WalOpen::index);
 }
 
 void CapturedDatabase::released(const Op& op) {
@@ -451,67 +267,36 @@ void CapturedDatabase::file_removed() {
 }
 
 void CapturedDatabase::changed_externally() {
-  // Overwriting a WAL fences its connections. If writers remain, as after touch(1), it was not overwritten.
+  // The WAL of an open database cannot be overwritten, so a program such as touch(1) has opened it.
   const storage::MountAccess* access = context_.access.load();
   if (access == nullptr || !access->has_writers(name()) || !access->has_writers(name() + "-wal"))
     leftover_wal_.set_origin(LeftoverWal::Origin::copied_in);
-  MutexLock lock(pipeline_->mutex());
-  pipeline_->mark_external_change();
+  pipeline_->changed_externally();
 }
 
-// A client that connects meanwhile restores the same pages, and its writes wait for the commit lock.
 Result<void> CapturedDatabase::roll_back_hot_journal() {
-  {
-    MutexLock lock(pipeline_->mutex());
-    // A journal that was copied in, or found at the start, may belong to a file that is yet to arrive.
-    if (!pipeline_->has_observed_journal() || leftover_wal_.origin() == LeftoverWal::Origin::copied_in)
-      return {};
-    if (pipeline_->failed() || !context_.is_closed(name())) return {};
-    TRY(pipeline_->capture_if_unlocked(-1));  // the writer may have died just now
-    if (!files_.has_rolled_back_view()) return {};
-    TRY_ASSIGN(const auto journal, files_.open("-journal"));
-    TRY_ASSIGN(const auto view,
-               storage::rolled_back_view(context_.store, files_.path(), &pipeline_->database()));
-    if (journal == nullptr || view == nullptr) return {};
-    TRY(journal->sync_data());
-    TRY_ASSIGN(const auto file, context_.store.fs().open(files_.path(), {.write = true}));
-    TRY(view->write_to(*file));
-  }
-  if (storage::MountAccess* access = context_.access.load()) access->invalidate(name(), 0, 0);
+  // A journal that was copied in may belong to a file that is yet to arrive.
+  if (leftover_wal_.origin() == LeftoverWal::Origin::copied_in) return {};
+  TRY_ASSIGN(const bool has_written, file_.roll_back_hot_journal());
+  storage::MountAccess* const access = context_.access.load();
+  if (has_written && access != nullptr) access->invalidate(name(), 0, 0);
   return {};
 }
 
 bool CapturedDatabase::capture_deferred(Caller caller) {
-  {
-    MutexLock lock(pipeline_->mutex());
-    if (pipeline_->failed()) return true;
-    if (!pipeline_->needs_rescan(Rescan::unjournaled)) {
-      clear_report();
-      if (!pipeline_->has_uncaptured_journal()) return true;
-      if (!context_.is_closed(name() + "-journal")) return false;
-    }
-  }
+  using Deferred = storage::FileCapture::Deferred;
+  if (const Deferred found = file_.find_deferred(); found != Deferred::changes)
+    return found == Deferred::nothing;
   storage::MountAccess* access = context_.access.load();
   if (access == nullptr) return false;
   const auto probe = access->open_for_locks(name(), O_RDONLY);
   if (probe.has_error()) return probe.error().code == Errc::not_found;
   pipeline_->open_index();
-  {
-    MutexLock lock(pipeline_->mutex());
-    if (pipeline_->failed()) return true;
-    const Result<bool> captured =
-        pipeline_->capture_if_unlocked(caller == Caller::hand_over ? -1 : probe->get());
-    if (context_.stopping.load(std::memory_order_relaxed)) files_.set_index(nullptr);
-    if (captured.has_error()) {
-      scheduler_->note_outcome(captured.error());
-      return false;
-    }
-    if (!*captured) {
-      report_deferred(caller);
-      return false;
-    }
-    clear_report();
-  }
+  const Result<bool> captured =
+      file_.capture_deferred(caller == Caller::hand_over ? -1 : probe->get(), caller == Caller::position);
+  if (captured.has_error()) scheduler_->note_outcome(captured.error());
+  if (captured.has_error() || !*captured) return false;
+  if (pipeline_->failed()) return true;
   pipeline_->request_sync();
   return scheduler_->capture_and_sync().has_value();
 }
@@ -531,56 +316,33 @@ Result<void> CapturedDatabase::capture_visible_commits() {
   if (const std::string fault = database_.fault(); !fault.empty())
     return make_error(Errc::io, "it has stopped: " + fault);
   // An open journal also defers the capture, but its transaction has not committed.
-  if (!capture_deferred(Caller::timer) && needs_rescan(Rescan::unjournaled) && !is_incomplete_new_file())
+  if (!capture_deferred(Caller::timer) && state().has_unjournaled_writes && !is_incomplete_new_file())
     return make_error(Errc::unavailable, "it has writes that cannot be captured yet");
   if (pipeline_->health() == CapturePipeline::Health::renaming)
     return make_error(Errc::busy, "it is being renamed");
-  if (scheduler_->poll()) TRY(scheduler_->capture_and_sync());
+  if (pipeline_->may_have_work()) TRY(scheduler_->capture_and_sync());
   // I14. An uploaded file that merely looks like a database has no commits, and must not fail any response.
   const storage::Unreplicated& reports = context_.store.unreplicated();
-  if (!reports.differs_from_log(name()) || !(has_ended_journal_ || has_wal())) return {};
+  if (!reports.differs_from_log(name()) || !(has_ended_journal_ || state().has_wal)) return {};
   return make_error(Errc::unsupported, "it is not replicated: " + reports.reason(name()));
 }
 
 // The timer of capture_deferred() captures a finished copy. After a rename it cannot open the file until the
 // reply, but then the rescan of the replaced file covers the copy.
 Result<void> CapturedDatabase::capture_for_quorum(TreeQuorum::Moment moment) {
-  const bool has_copy = moment == TreeQuorum::Moment::before_change && needs_rescan(Rescan::unjournaled);
+  const bool has_copy = moment == TreeQuorum::Moment::before_change && state().has_unjournaled_writes;
   TRY(scheduler_->capture_and_sync(false));
-  if (!has_copy && !needs_rescan(Rescan::replaced)) return {};
+  if (!has_copy && !state().is_replaced) return {};
   return make_error(Errc::busy, "a program is still writing " + name() + "; close the file first");
-}
-
-void CapturedDatabase::report_deferred(Caller caller) {
-  constexpr auto kReportAfter = std::chrono::seconds(2);
-  if (!pipeline_->needs_rescan(Rescan::unjournaled)) return;  // an open journal holds no commit
-  if (!deferred_since_) deferred_since_ = monotonic_now();
-  // The release of a finished copy can arrive after the request for the position.
-  const bool at_once = caller == Caller::position && classifier_.last_unjournaled() != nullptr;
-  if (!at_once && monotonic_now() - *deferred_since_ < kReportAfter) return;
-  context_.store.unreplicated().report(name(), storage::Unreplicated::Cause::no_commit_point,
-                                       "a process has written it without a journal and has not synced, "
-                                       "unlocked or closed it since; let a copy "
-                                       "finish, or use a journal on disk or synchronous=NORMAL");
-}
-
-void CapturedDatabase::clear_report() {
-  if (!deferred_since_) return;
-  deferred_since_.reset();
-  context_.store.unreplicated().clear(name(), storage::Unreplicated::Cause::no_commit_point);
 }
 
 void CapturedDatabase::release_mount_files() {
   wal_keeper_.reveal();
-  MutexLock lock(pipeline_->mutex());
-  files_.set_index(nullptr);
+  pipeline_->close_index();
 }
 
 Result<void> CapturedDatabase::close() {
-  {
-    MutexLock lock(pipeline_->mutex());
-    TRY(pipeline_->check_health());
-  }
+  TRY(pipeline_->check_health());
   TRY(database_.sync());
   return database_.maintain(context_.store.options().retention, storage::Database::Checkpoint::now);
 }

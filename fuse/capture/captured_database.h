@@ -1,10 +1,8 @@
 #pragma once
 
-#include "fuse/capture/writer_classifier.h"
 #include "fuse/tree_quorum.h"
-#include "storage/capture/capture_scheduler.h"
+#include "storage/capture/file_capture.h"
 #include "storage/capture/leftover_wal.h"
-#include "storage/capture/quorum_commit.h"
 #include "storage/capture/wal_keeper.h"
 
 namespace sluice::fuse {
@@ -13,11 +11,10 @@ using storage::CaptureContext;
 using storage::CapturePipeline;
 using storage::CaptureScheduler;
 using storage::LeftoverWal;
-using storage::Rescan;
 using storage::WalKeeper;
 
 /// One database on a primary. Maps each file operation to the capture steps that must precede and follow it.
-/// Thread-safe: the public methods take the commit lock when they need it.
+/// Thread-safe.
 class CapturedDatabase {
  public:
   /// The caller of capture_deferred().
@@ -42,10 +39,7 @@ class CapturedDatabase {
   /// True if the holder of the commit lock may send requests to this mount (plain path). A FUSE worker must
   /// not wait for the lock then. Takes no lock.
   bool reads_mount() const;
-  bool has_wal();
-  bool has_open_journal();
-  bool has_uncaptured_journal();
-  bool needs_rescan(Rescan reason);
+  CapturePipeline::State state() { return pipeline_->state(); }
 
   // See Observer.
   bool can_run_inline(const Op& op);
@@ -83,26 +77,17 @@ class CapturedDatabase {
  private:
   bool is_incomplete_new_file();
   Result<UniqueFd> open_during_unlink(const Op& op);
-  Result<void> finish_first_commit(const Op& op);
-  void identify_writer(const Op& op);
-  void report_deferred(Caller caller) REQUIRES(pipeline_->mutex());
-  void clear_report() REQUIRES(pipeline_->mutex());
   bool waits_for_quorum(const Op& op);
   int to_errno(const Error& error) const;
   // These return the errno of the operation or 0, or an error if capture refuses it. `locked` is the result
   // of open_during_unlink().
   Result<int> dispatch(const Op& op, FunctionRef<int()> perform, UniqueFd locked = {});
   Result<int> replace_database(const Op& op, FunctionRef<int()> perform);
-  Result<int> write_database(const Op& op, FunctionRef<int()> perform);
   Result<int> sync_database(const Op& op, FunctionRef<int()> perform);
-  Result<int> change_side_file(FunctionRef<int()> perform);
   Result<int> end_journal(const Op& op, FunctionRef<int()> perform);
   Result<int> sync_wal(FunctionRef<int()> perform);
   Result<int> remove_wal(const Op& op, FunctionRef<int()> perform, UniqueFd locked);
   Result<int> then_sync(Result<int> outcome);
-  Result<bool> before_unjournaled(const Op& op, const WriteFacts& facts) REQUIRES(pipeline_->mutex());
-
-  void start_writeback(std::size_t bytes) REQUIRES(pipeline_->mutex());
 
   CaptureContext& context_;
   ThreadPool& open_pool_;
@@ -114,15 +99,12 @@ class CapturedDatabase {
       std::make_shared<CaptureScheduler>(context_, pipeline_);
   LeftoverWal leftover_wal_{context_, *pipeline_};
   storage::QuorumCommit quorum_{context_, *pipeline_};
-  WriterClassifier classifier_ GUARDED_BY(pipeline_->mutex()){context_, *pipeline_};
+  storage::FileCapture file_{context_, *pipeline_, *scheduler_, quorum_};
   WalKeeper wal_keeper_{context_, database_};
-  // I2: all clients sync a file through one backing descriptor, which reports an error only once. A sync
-  // therefore records its outcome before the next one starts. Taken before the commit lock.
-  Mutex database_sync_mutex_;
+  /// I2: all clients sync the WAL through one backing descriptor, which reports an error only once. A sync
+  /// therefore records its outcome before the next one starts. Taken before the commit lock.
   Mutex wal_sync_mutex_;
   std::atomic<bool> has_ended_journal_{false};  ///< SQLite has run a write transaction with a journal
-  std::optional<MonotonicTime> deferred_since_ GUARDED_BY(pipeline_->mutex());
-  std::uint64_t bytes_since_writeback_ GUARDED_BY(pipeline_->mutex()) = 0;
 };
 
 }  // namespace sluice::fuse

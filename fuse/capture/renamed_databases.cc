@@ -25,10 +25,7 @@ Result<void> RenamedDatabases::begin(const std::shared_ptr<CapturedDatabase>& ta
     if (has_begun) replaced_without_move_ = target;
     return {};
   }
-  for (const Move& move : moves_) {
-    MutexLock lock(move.target->pipeline().mutex());
-    TRY(move.target->pipeline().check_health());
-  }
+  for (const Move& move : moves_) TRY(move.target->pipeline().check_health());
   TRY(storage::begin_rename(context_.store, from_, to_, has_stale_side_files));
   for (const Move& move : moves_)
     if (move.target->name() != to_) move.target->pipeline().freeze();
@@ -127,10 +124,8 @@ void RenamedDatabases::log(const storage::ManifestRecorder* recorder, bool has_m
     }
     is_complete = false;
     // I17: the source's log must not end while the target's lacks the content.
-    for (CapturePipeline* const pipeline : {&move.source->pipeline(), &move.target->pipeline()}) {
-      MutexLock lock(pipeline->mutex());
-      pipeline->fail(with_context("cannot log the rename of " + from_ + " to " + to_, logged.error()));
-    }
+    for (CapturePipeline* const pipeline : {&move.source->pipeline(), &move.target->pipeline()})
+      pipeline->stop(with_context("cannot log the rename of " + from_ + " to " + to_, logged.error()));
     return {};
   });
   if (is_complete) storage::end_rename(context_.store);

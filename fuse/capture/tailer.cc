@@ -204,7 +204,7 @@ void Tailer::poll_busy(MonotonicTime now) {
   found_ = false;
   std::erase_if(busy_, [&](Entry* const busy) {
     Entry& entry = *busy;
-    if (entry.database->scheduler().poll()) {
+    if (entry.database->pipeline().may_have_work()) {
       entry.last_change = now;
       found_ = true;
       capture_(entry.database);
@@ -234,14 +234,14 @@ bool Tailer::go_idle(Entry& entry) {
   }
   entry.watch = watch;
   by_watch_[watch] = entry.database->name();
-  if (entry.database->scheduler().poll()) {
+  if (entry.database->pipeline().may_have_work()) {
     capture_(entry.database);
     entry.last_change = monotonic_now();
     return true;
   }
   entry.busy = false;
   // The writer may be waiting for its sync. It will publish through a mapping, which inotify does not report.
-  if (entry.database->scheduler().has_uncommitted_frames())
+  if (entry.database->pipeline().may_have_uncommitted_frames())
     schedule(entry.database, Timer::unpublished, idle_after());
   return true;
 }

@@ -31,9 +31,41 @@ CapturePipeline::~CapturePipeline() {
   if (database_->page_source() == this) database_->set_page_source(nullptr);
 }
 
-Result<void> CapturePipeline::check_health() const {
+Result<void> CapturePipeline::check_health_locked() const {
   if (health_ == Health::renaming) return make_error(Errc::busy, name() + ": it is being renamed");
   return failed() ? make_error(Errc::io, failure_) : Result<void>();
+}
+
+Result<void> CapturePipeline::check_health() const {
+  MutexLock lock(mutex_);
+  return check_health_locked();
+}
+
+void CapturePipeline::stop(Error error, bool after_sync) {
+  MutexLock lock(mutex_);
+  after_sync ? fail_sync(std::move(error)) : fail(std::move(error));
+}
+
+CapturePipeline::State CapturePipeline::state() {
+  MutexLock lock(mutex_);
+  return {files_.wal() != nullptr,
+          files_.needs_index(),
+          has_journal() && has_dirty_pages(),
+          has_uncaptured_journal(),
+          !failed() && rescans_.has(Rescan::unjournaled),
+          !failed() && rescans_.has(Rescan::replaced)};
+}
+
+Result<void> CapturePipeline::check_logged() {
+  MutexLock lock(mutex_);
+  if (context_.store.unreplicated().has(name(), Unreplicated::Cause::format)) TRY(format_.check_replicated());
+  if (!rescans_.has_uncaptured_writes()) return {};
+  return make_error(Errc::busy, "a program on the primary is still writing or replacing " + name());
+}
+
+void CapturePipeline::close_index() {
+  MutexLock lock(mutex_);
+  files_.set_index(nullptr);
 }
 
 Error CapturePipeline::fail(Error error, Health next) {
@@ -197,6 +229,18 @@ void CapturePipeline::mark_external_change() {
   persist_rescan();
 }
 
+int CapturePipeline::change_externally(FunctionRef<int()> perform) {
+  MutexLock lock(mutex_);
+  if (failed() || context_.refuse_commits) return EIO;
+  mark_external_change();
+  return perform();
+}
+
+void CapturePipeline::changed_externally() {
+  MutexLock lock(mutex_);
+  mark_external_change();
+}
+
 bool CapturePipeline::waits_for_writers() {
   if (!rescans_.has(Rescan::unjournaled) || !context_.writers.has_database(name())) return false;
   if (files_.liveness() == Liveness::dead) return true;
@@ -212,14 +256,28 @@ Result<void> CapturePipeline::gate(Trigger trigger) {
   return flush_log();
 }
 
-bool CapturePipeline::has_work() {
-  if (database_->log().released() < database_->pos().txid) return true;
-  const auto work = wal_.has_work();
-  return (rescans_.has(Rescan::replaced) || work.has_error() || *work) && !waits_for_writers();
+bool CapturePipeline::may_have_work() {
+  if (!mutex_.try_lock()) return true;
+  bool found = database_->log().released() < database_->pos().txid;
+  if (!found) {
+    const auto work = wal_.has_work();
+    found = (rescans_.has(Rescan::replaced) || work.has_error() || *work) && !waits_for_writers();
+  }
+  found = found && !failed();
+  mutex_.unlock();
+  return found;
+}
+
+bool CapturePipeline::may_have_uncommitted_frames() {
+  if (!mutex_.try_lock()) return true;
+  const bool found = !failed() && wal_.has_uncommitted_frames();
+  mutex_.unlock();
+  return found;
 }
 
 Result<bool> CapturePipeline::capture_committed() {
-  TRY(check_health());
+  MutexLock lock(mutex_);
+  TRY(check_health_locked());
   const Pos before = database_->pos();
   if (!waits_for_writers())
     TRY(capture([](WalCapture& wal, JournalCapture&) { return wal.capture(Trigger::tail); }));
@@ -257,7 +315,7 @@ Result<bool> CapturePipeline::capture_if_unlocked(int probe) {
 Result<void> CapturePipeline::capture_at_stop() {
   TRY(open_files());
   MutexLock lock(mutex_);
-  TRY(check_health());
+  TRY(check_health_locked());
   files_.set_shm_state(ShmState::absent);  // the next start fences any orphan that still holds the -shm
   TRY(capture([](WalCapture& wal, JournalCapture& journal) {
     // Unlike a gate, Trigger::tail leaves unsalted frames for the next start to repair.
@@ -287,7 +345,7 @@ Result<void> CapturePipeline::end_hand_over() {
     return make_error(Errc::busy, "a commit may still be published");
   files_.set_index(nullptr);
   (void)database_->log().release_hold();
-  if (has_uncaptured_writes()) return make_error(Errc::busy, "it is still being written");
+  if (rescans_.has_uncaptured_writes()) return make_error(Errc::busy, "it is still being written");
   if (rescans_.has(Rescan::unreadable) && !database_->deleted())
     return make_error(Errc::unsupported, "its file is not replicated");
   return {};
@@ -453,7 +511,7 @@ Result<int> CapturePipeline::end_journal(bool removes, FunctionRef<int()> perfor
       const auto changes = journal_.has_changes();
       if (changes.has_error() || *changes) return EIO;  // SQLite rolls back and ends the journal again
     }
-    TRY(prepare_journal_commit());
+    TRY(capture_journal());
   }
   // I2: SQLite may not sync the end of its journal, and a journal that returns after a power failure can undo
   // the commit. The reply therefore waits for that sync if other nodes or other databases have committed
@@ -486,7 +544,26 @@ void CapturePipeline::finish_transaction() {
   if (database_->log().release_hold() || marker_is_obsolete()) request_sync();
 }
 
-void CapturePipeline::wal_opened(bool connects) {
+void CapturePipeline::file_opened() {
+  MutexLock lock(mutex_);
+  if (files_.database() == nullptr) (void)refresh_database_file();
+}
+
+bool CapturePipeline::begin_journal() {
+  MutexLock lock(mutex_);
+  if (!failed()) journal_.begin();
+  return !failed();
+}
+
+// The client may roll back a journal that was copied in before the file.
+void CapturePipeline::journal_reopened() {
+  MutexLock lock(mutex_);
+  if (!has_journal() && has_dirty_pages()) rescans_.set(Rescan::replaced);
+}
+
+void CapturePipeline::wal_opened(WalOpen kind) {
+  MutexLock lock(mutex_);
+  if (kind == WalOpen::write_wal && has_journal()) rescans_.set(Rescan::replaced);  // it has ended unobserved
   if (files_.database() == nullptr) {  // I3: a WAL without its database file has no content
     if (const auto file = files_.open(""); file.has_value() && *file == nullptr) return;
   }
@@ -495,7 +572,8 @@ void CapturePipeline::wal_opened(bool connects) {
     if (const auto wal = files_.open("-wal"); wal.has_value()) wal_.set_wal(*wal);
     durability_.names_changed();
   }
-  if (connects && files_.shm_state() != ShmState::present) files_.set_shm_state(ShmState::present);
+  if (kind == WalOpen::index && files_.shm_state() != ShmState::present)
+    files_.set_shm_state(ShmState::present);
 }
 
 Result<int> CapturePipeline::remove_wal(std::optional<std::uint64_t> size,
@@ -536,7 +614,14 @@ Result<int> CapturePipeline::remove_shm(FunctionRef<int()> perform) {
   return rc;
 }
 
-Result<void> CapturePipeline::prepare_journal_commit() {
+Result<int> CapturePipeline::prepare_journal_commit() {
+  MutexLock lock(mutex_);
+  if (failed() || context_.refuse_commits) return EIO;
+  TRY(capture_journal());
+  return 0;
+}
+
+Result<void> CapturePipeline::capture_journal() {
   database_->log().hold(database_->pos().txid.next());
   files_.set_rolled_back_view(nullptr);
   TRY(wal_.has_logged_frames() ? rescan("it has both a journal and a WAL") : journal_.capture());
@@ -652,7 +737,7 @@ Result<void> CapturePipeline::make_durable() {
   bool remove_marker = false;
   {
     MutexLock lock(mutex_);
-    TRY(check_health());
+    TRY(check_health_locked());
     captured = database_->pos().txid;
     plan = durability_.plan(logged_frames());
     if (plan.wal) wal = files_.wal();
@@ -670,7 +755,7 @@ Result<void> CapturePipeline::make_durable() {
   const Result<void> log = files.has_error() || failed() ? files : database_->sync(captured);
   MutexLock lock(mutex_);
   if (files.has_error()) return fail_sync(files.error());
-  TRY(check_health());
+  TRY(check_health_locked());
   if (log.has_error()) return fail(log.error());
   const bool captured_more = database_->pos().txid != captured;
   durability_.complete(plan, captured_more);
@@ -681,7 +766,7 @@ Result<void> CapturePipeline::make_durable() {
 
 Result<void> CapturePipeline::mark_durable() {
   MutexLock lock(mutex_);
-  TRY(check_health());
+  TRY(check_health_locked());
   durability_.complete_all(wal_.logged_position());
   database_->log().note_durable(database_->pos().txid);
   return marker_is_obsolete() ? rescans_.remove_marker() : Result<void>();

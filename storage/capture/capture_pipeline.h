@@ -7,7 +7,8 @@
 namespace sluice::storage {
 
 /// Turns the files of one database into durable change sets. It owns the components that the commit lock
-/// protects and offers one operation for each event in the life of those files.
+/// protects and offers one operation for each event in the life of those files. Thread-safe: each public
+/// method takes the commit lock itself.
 class CapturePipeline final : public PageSource {
  public:
   /// The last two states last until the node restarts.
@@ -21,8 +22,6 @@ class CapturePipeline final : public PageSource {
   CapturePipeline(CaptureContext& context, std::shared_ptr<Database> database);
   ~CapturePipeline() override;
 
-  /// The database's commit lock.
-  Mutex& mutex() const LOCK_RETURNED(mutex_) { return mutex_; }
   const std::string& name() const { return database_->name(); }
   bool uses_quorum() const { return uses_quorum_; }
   Database& database() { return *database_; }
@@ -31,11 +30,9 @@ class CapturePipeline final : public PageSource {
 
   Health health() const { return health_; }
   bool failed() const { return health_ != Health::ok; }
-  Result<void> check_health() const REQUIRES(mutex_);
-  /// Stops the database after a permanent error, and returns the error.
-  Error fail(Error error, Health next = Health::failed) REQUIRES(mutex_);
-  /// Like fail(), and makes the next start rewrite the files.
-  Error fail_sync(Error error) REQUIRES(mutex_);
+  Result<void> check_health() const EXCLUDES(mutex_);
+  /// Stops the database after a permanent error. With `after_sync`, the next start rewrites the files.
+  void stop(Error error, bool after_sync = false) EXCLUDES(mutex_);
 
   /// At start-up, captures the commits that the previous process missed. A non-empty `rescan_reason` says why
   /// the recorded position cannot be trusted, and forces a rescan. The caller makes the result durable.
@@ -47,42 +44,35 @@ class CapturePipeline final : public PageSource {
   /// Opens the present -shm for the caller alone, under the same rules. Returns nullptr if that fails.
   std::shared_ptr<const ShmView> make_index_view(MountAccess& access) EXCLUDES(mutex_);
 
+  /// Closes the wal-index, which would block an unmount.
+  void close_index() EXCLUDES(mutex_);
+
   // ---- the state of the files ----
 
-  bool has_journal() const REQUIRES(mutex_) { return journal_.is_active(); }
-  /// True if capture has seen a client begin the active journal, which therefore belongs to this database.
-  bool has_observed_journal() const REQUIRES(mutex_) { return has_journal() && !journal_.is_hot(); }
-  /// True if the database file has been written since its last capture.
-  bool has_dirty_pages() const REQUIRES(mutex_) { return journal_.dirty().any(); }
-  /// True if a journal is active and the content that its rollback would leave has not been captured.
-  bool has_uncaptured_journal() const REQUIRES(mutex_) {
-    return has_journal() && !files_.has_rolled_back_view();
-  }
-  bool needs_rescan(Rescan reason) const REQUIRES(mutex_) { return rescans_.has(reason); }
-  bool has_uncaptured_writes() const REQUIRES(mutex_) { return rescans_.has_uncaptured_writes(); }
-  /// The end of the captured and published frames.
-  const sqlite::WalPosition& wal_position() const REQUIRES(mutex_) { return wal_.cursor().position(); }
-  bool has_logged_frames() const REQUIRES(mutex_) { return wal_.has_logged_frames(); }
-  bool has_uncommitted_frames() const REQUIRES(mutex_) { return wal_.has_uncommitted_frames(); }
-  Result<FormatTracker::Traits> traits() REQUIRES(mutex_) { return format_.traits(); }
-  Result<void> check_replicated() const REQUIRES(mutex_) { return format_.check_replicated(); }
+  struct State {
+    bool has_wal = false;
+    bool needs_index = false;       ///< see DatabaseFiles::needs_index()
+    bool has_open_journal = false;  ///< a transaction with a journal has written the file
+    bool has_uncaptured_journal =
+        false;  ///< the content that a journal's rollback would leave is not captured
+    bool has_unjournaled_writes = false;  ///< Rescan::unjournaled, unless the database has stopped
+    bool is_replaced = false;             ///< Rescan::replaced, likewise
+  };
+  State state() EXCLUDES(mutex_);
+  /// Fails if the log lacks some of the file's content, which capture cannot get at present.
+  Result<void> check_logged() EXCLUDES(mutex_);
 
   // ---- captures ----
 
-  /// A cheap test of whether capture_committed() has work to do.
-  bool has_work() REQUIRES(mutex_);
+  /// A cheap test of whether capture_committed() has work to do. Also true if the commit lock is taken.
+  bool may_have_work() EXCLUDES(mutex_);
+  /// True if the WAL has frames that no commit covers yet, or if the commit lock is taken.
+  bool may_have_uncommitted_frames() EXCLUDES(mutex_);
   /// Captures what readers can see. Returns true if make_durable() must follow.
-  Result<bool> capture_committed() REQUIRES(mutex_);
-  /// Makes the next capture_committed() return true, so that the sender is notified. Thread-safe.
+  Result<bool> capture_committed() EXCLUDES(mutex_);
+  /// Makes the next capture_committed() return true, so that the sender is notified.
   void request_sync() { sync_requested_.store(true, std::memory_order_relaxed); }
   bool is_sync_requested() const { return sync_requested_.load(std::memory_order_relaxed); }
-  /// I1: puts every committed WAL frame in the durable log.
-  Result<void> gate(Trigger trigger) REQUIRES(mutex_);
-  /// Captures the writes that followed mark_unjournaled(). Their writer must be between transactions.
-  Result<void> capture_unjournaled() REQUIRES(mutex_);
-  /// Captures writes without a journal, and the content under an abandoned journal. Returns false if a writer
-  /// may be in the middle of a change. `probe`: see is_write_locked().
-  Result<bool> capture_if_unlocked(int probe) REQUIRES(mutex_);
   /// Captures the remaining commits after the unmount. The caller makes them durable.
   Result<void> capture_at_stop() EXCLUDES(mutex_);
   /// These two enclose the last capture of a demotion. `in_use`: the caller could not take SQLite's write
@@ -90,29 +80,10 @@ class CapturePipeline final : public PageSource {
   Result<void> begin_hand_over(bool in_use) EXCLUDES(mutex_);
   Result<void> end_hand_over() EXCLUDES(mutex_);
 
-  // ---- changes of the database file ----
+  // ---- changes of the database file; FileCapture has the writes ----
 
-  /// Opens the file, unless the open one is known to be current.
-  Result<void> refresh_database_file() REQUIRES(mutex_);
-  /// I1. Call before SQLite writes or resizes the file.
-  Result<void> before_backfill() REQUIRES(mutex_);
-  /// See WalCapture::check_backfill().
-  Result<bool> after_backfill(std::uint64_t begin, std::uint64_t end) REQUIRES(mutex_) {
-    return wal_.check_backfill(begin, end);
-  }
-  // See JournalCapture and FormatTracker for these three.
-  Result<void> capture_shrink(std::uint64_t size) REQUIRES(mutex_) { return journal_.capture_shrink(size); }
-  Result<void> before_write(std::uint64_t begin, std::optional<std::uint64_t> end) REQUIRES(mutex_) {
-    return journal_.before_write(begin, end);
-  }
-  Result<void> before_change(std::uint64_t offset, ByteView data, bool write_only) REQUIRES(mutex_) {
-    return format_.before_change(offset, data, write_only);
-  }
-  /// Call before a write that no journal records. Creates the rescan marker.
-  Result<void> mark_unjournaled() REQUIRES(mutex_);
-  /// Call before a program other than SQLite changes the journal or the WAL, or the file beside one of them.
-  /// The next capture compares the whole file set. Creates the rescan marker.
-  void mark_external_change() REQUIRES(mutex_);
+  /// Call when a client opens the file.
+  void file_opened() EXCLUDES(mutex_);
   /// Call with true before the file is replaced or loses its name, so that the next start expects that change
   /// after a crash. Follow with file_replaced() or file_removed(), or with false if the operation fails.
   void expect_replacement(bool expected) EXCLUDES(mutex_);
@@ -136,22 +107,26 @@ class CapturePipeline final : public PageSource {
 
   // ---- changes of the side files; `perform` and the results are 0 or an errno ----
 
-  void begin_journal() REQUIRES(mutex_) { journal_.begin(); }
+  /// Call before SQLite writes to the journal. False if the database has stopped.
+  bool begin_journal() EXCLUDES(mutex_);
   /// Puts the open journal transaction in the durable log, but holds it back from replicas.
-  Result<void> prepare_journal_commit() REQUIRES(mutex_);
+  Result<int> prepare_journal_commit() EXCLUDES(mutex_);
   /// Runs the operation that ends the journal, which `removes` or overwrites it. With a quorum or a
   /// super-journal, that end is durable on return.
   Result<int> end_journal(bool removes, FunctionRef<int()> perform) EXCLUDES(mutex_);
-  /// Makes the next capture compare the whole file set, because a journal may end unobserved.
-  void distrust_journal() REQUIRES(mutex_) { rescans_.set(Rescan::replaced); }
-  /// Call when a client opens the WAL or, with `connects`, the -shm.
-  void wal_opened(bool connects) REQUIRES(mutex_);
+  /// Call when a client opens an existing journal for writing, as it does for a rollback.
+  void journal_reopened() EXCLUDES(mutex_);
+  /// Call when a client opens the WAL or the -shm.
+  enum class WalOpen { read_wal, write_wal, index };
+  void wal_opened(WalOpen kind) EXCLUDES(mutex_);
+  /// Runs a write or a truncation of the journal or the WAL by a program other than SQLite.
+  int change_externally(FunctionRef<int()> perform) EXCLUDES(mutex_);
+  /// Call if such a program may have changed the files unobserved.
+  void changed_externally() EXCLUDES(mutex_);
   /// Runs a removal or a truncation of the WAL; `size` is nullopt for a removal. `perform` runs under the
   /// commit lock, and is told whether the database may be in a rollback mode.
   Result<int> remove_wal(std::optional<std::uint64_t> size, FunctionRef<Result<int>(bool)> perform)
       EXCLUDES(mutex_);
-  /// Call after the node itself has emptied the WAL.
-  void wal_emptied() REQUIRES(mutex_) { wal_.forget(); }
   Result<int> remove_shm(FunctionRef<int()> perform) EXCLUDES(mutex_);
   /// Call after the mount has fenced all connections (I11). Returns true if a capture must follow.
   bool disconnected() EXCLUDES(mutex_);
@@ -170,7 +145,10 @@ class CapturePipeline final : public PageSource {
   Result<void> read_page(Pgno pgno, ByteSpan out) REQUIRES(mutex_) override;
 
  private:
-  friend class QuorumCommit;  // it runs one capture in several steps, and waits between them
+  // The pipeline's longer operations, each with state of its own.
+  friend class FileCapture;
+  friend class LeftoverWal;
+  friend class QuorumCommit;
 
   /// The progress of quorum commits.
   struct Acknowledged {
@@ -183,6 +161,38 @@ class CapturePipeline final : public PageSource {
   // See Database. The analysis does not know that mutex_ is the database's commit lock.
   void mark_tentative() REQUIRES(mutex_) NO_THREAD_SAFETY_ANALYSIS { database_->mark_tentative(); }
   void confirm(Txid txid) REQUIRES(mutex_) NO_THREAD_SAFETY_ANALYSIS { database_->confirm(txid); }
+
+  Result<void> check_health_locked() const REQUIRES(mutex_);
+  /// Stops the database after a permanent error, and returns the error.
+  Error fail(Error error, Health next = Health::failed) REQUIRES(mutex_);
+  /// Like fail(), and makes the next start rewrite the files.
+  Error fail_sync(Error error) REQUIRES(mutex_);
+
+  bool has_journal() const REQUIRES(mutex_) { return journal_.is_active(); }
+  /// True if the database file has been written since its last capture.
+  bool has_dirty_pages() const REQUIRES(mutex_) { return journal_.dirty().any(); }
+  bool has_uncaptured_journal() const REQUIRES(mutex_) {
+    return has_journal() && !files_.has_rolled_back_view();
+  }
+  /// The end of the captured and published frames.
+  const sqlite::WalPosition& wal_position() const REQUIRES(mutex_) { return wal_.cursor().position(); }
+
+  /// I1: puts every committed WAL frame in the durable log.
+  Result<void> gate(Trigger trigger) REQUIRES(mutex_);
+  /// Opens the file, unless the open one is known to be current.
+  Result<void> refresh_database_file() REQUIRES(mutex_);
+  /// I1. Call before SQLite writes or resizes the file.
+  Result<void> before_backfill() REQUIRES(mutex_);
+  /// Call before a write that no journal records. Creates the rescan marker.
+  Result<void> mark_unjournaled() REQUIRES(mutex_);
+  /// Makes the next capture compare the whole file set. Creates the rescan marker.
+  void mark_external_change() REQUIRES(mutex_);
+  /// Captures the writes that followed mark_unjournaled(). Their writer must be between transactions.
+  Result<void> capture_unjournaled() REQUIRES(mutex_);
+  /// Captures writes without a journal, and the content under an abandoned journal. Returns false if a writer
+  /// may be in the middle of a change. `probe`: see is_write_locked().
+  Result<bool> capture_if_unlocked(int probe) REQUIRES(mutex_);
+  Result<void> capture_journal() REQUIRES(mutex_);
 
   Result<void> rewrite_files();
   Result<void> recover_hot_journal(bool rescan, bool connected) REQUIRES(mutex_);

@@ -4,20 +4,6 @@
 
 namespace sluice::storage {
 
-bool CaptureScheduler::poll() {
-  if (!pipeline_->mutex().try_lock()) return true;
-  const bool found = pipeline_->has_work() && !pipeline_->failed();
-  pipeline_->mutex().unlock();
-  return found;
-}
-
-bool CaptureScheduler::has_uncommitted_frames() {
-  if (!pipeline_->mutex().try_lock()) return true;
-  const bool found = !pipeline_->failed() && pipeline_->has_uncommitted_frames();
-  pipeline_->mutex().unlock();
-  return found;
-}
-
 Result<void> CaptureScheduler::capture_and_sync(bool may_open) {
   const Result<bool> unsynced = capture(may_open);
   Result<void> outcome = unsynced.has_error() ? unsynced.error() : *unsynced ? sync() : Result<void>();
@@ -57,7 +43,6 @@ void CaptureScheduler::sync_round() {
 
 Result<bool> CaptureScheduler::capture(bool may_open) {
   if (may_open) pipeline_->open_index();
-  MutexLock lock(pipeline_->mutex());
   return pipeline_->capture_committed();
 }
 
@@ -66,8 +51,8 @@ Result<void> CaptureScheduler::sync() {
   const StoreOptions& options = context_.store.options();
   TRY(pipeline_->make_durable());
   {
-    MutexLock lock(pipeline_->mutex());
     const std::uint64_t bytes = pipeline_->database().log().size_bytes();
+    MutexLock lock(mutex_);
     const bool grown = bytes - maintained_log_bytes_ >= options.database.checkpoint_bytes;
     if (++syncs_ % kMaintainEvery != 0 && !grown) return {};
     maintained_log_bytes_ = bytes;

@@ -11,10 +11,6 @@ class CaptureScheduler : public std::enable_shared_from_this<CaptureScheduler> {
   CaptureScheduler(CaptureContext& context, std::shared_ptr<CapturePipeline> pipeline)
       : context_(context), pipeline_(std::move(pipeline)) {}
 
-  /// True if schedule() would find work, or if the commit lock is taken.
-  bool poll();
-  /// True if the WAL has frames that no commit covers yet, or if the commit lock is taken.
-  bool has_uncommitted_frames();
   /// Captures the committed transactions and makes them durable. Pool threads only. `may_open` must be false
   /// inside a request that holds a directory lock in the kernel, which an open through the mount may need.
   Result<void> capture_and_sync(bool may_open = true);
@@ -36,9 +32,9 @@ class CaptureScheduler : public std::enable_shared_from_this<CaptureScheduler> {
   Coalescer capture_requests_;
   Coalescer sync_requests_;
   std::atomic<MonotonicTime> retry_at_{};
-  std::uint64_t syncs_ GUARDED_BY(pipeline_->mutex()) = 0;
-  std::uint64_t maintained_log_bytes_ GUARDED_BY(pipeline_->mutex()) = 0;
   Mutex mutex_;  ///< taken after the commit lock
+  std::uint64_t syncs_ GUARDED_BY(mutex_) = 0;
+  std::uint64_t maintained_log_bytes_ GUARDED_BY(mutex_) = 0;
   std::string last_error_ GUARDED_BY(mutex_);
 };
 

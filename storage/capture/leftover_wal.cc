@@ -53,7 +53,7 @@ void LeftoverWal::opened_by_sqlite() {
 }
 
 bool LeftoverWal::is_left_by_client() {
-  MutexLock lock(pipeline_.mutex());
+  MutexLock lock(pipeline_.mutex_);
   const DatabaseFiles& files = pipeline_.files();
   // Origin::unknown counts, because a restart forgets that clients wrote the WAL.
   const bool is_clients =
@@ -72,18 +72,19 @@ bool LeftoverWal::has_own_frames() const {
 }
 
 bool LeftoverWal::exists() {
-  MutexLock lock(pipeline_.mutex());
+  MutexLock lock(pipeline_.mutex_);
   return exists_locked();
 }
 
 bool LeftoverWal::exists_locked() {
   const DatabaseFiles& files = pipeline_.files();
   if (files.wal() == nullptr || origin_ == Origin::copied_in || pipeline_.database().deleted()) return false;
-  if (pipeline_.failed() || pipeline_.has_journal() || pipeline_.has_uncaptured_writes()) return false;
+  if (pipeline_.failed() || pipeline_.has_journal() || pipeline_.rescans_.has_uncaptured_writes())
+    return false;
   const auto size = files.wal()->size();
   if (size.has_error() || *size <= sqlite::kWalHeaderSize) return false;
   if (origin_ == Origin::node) return true;
-  const auto file = pipeline_.traits();
+  const auto file = pipeline_.format_.traits();
   return file.has_value() && file->may_use_journal();
 }
 
@@ -109,7 +110,7 @@ void LeftoverWal::prepare_copy() {
     std::this_thread::sleep_for(kPollInterval);
     copied = backfill_for_copy();
   }
-  MutexLock lock(pipeline_.mutex());
+  MutexLock lock(pipeline_.mutex_);
   const bool was_skipped =
       pipeline_.failed() || ((context_.refuse_commits || context_.stopping) && exists_locked());
   has_failed_copy_ = (copied.has_error() || was_skipped) && is_only_used_by_node();
@@ -124,9 +125,9 @@ Result<void> LeftoverWal::backfill_for_copy() {
   if (access == nullptr || context_.stopping) return {};
   bool rollback = false;
   {
-    MutexLock lock(pipeline_.mutex());
-    if (pipeline_.has_journal() || pipeline_.has_uncaptured_writes()) return {};
-    const auto file = pipeline_.traits();
+    MutexLock lock(pipeline_.mutex_);
+    if (pipeline_.has_journal() || pipeline_.rescans_.has_uncaptured_writes()) return {};
+    const auto file = pipeline_.format_.traits();
     if (file.has_error()) return {};
     rollback = file->journaling == sqlite::Journaling::rollback ||
                (file->may_use_journal() && origin_ == Origin::node);
@@ -139,7 +140,7 @@ Result<void> LeftoverWal::backfill_for_copy() {
                                                       : Result<UniqueFd>(UniqueFd());
   const Result<void> copied =
       probe.has_error() ? Result<void>(probe.error()) : run_backfill(probe->get(), own_index.get());
-  MutexLock lock(pipeline_.mutex());
+  MutexLock lock(pipeline_.mutex_);
   if (context_.stopping) pipeline_.files().set_index(nullptr);
   return copied;
 }
@@ -181,11 +182,11 @@ Result<bool> LeftoverWal::should_backfill_open_wal(const sqlite::WalPosition& en
 // lock. `probe` is the database file in the mount, or -1 to leave an open WAL alone.
 Result<void> LeftoverWal::run_backfill(int probe, const ShmView* own_index) {
   {
-    MutexLock lock(pipeline_.mutex());
+    MutexLock lock(pipeline_.mutex_);
     // The wait is limited, because the invalidation may wait for a request that needs this pool thread.
     const auto deadline = std::chrono::steady_clock::now() + std::chrono::seconds(1);
     while (cache_is_stale_ && std::chrono::steady_clock::now() < deadline)
-      cache_dropped_.wait_until(pipeline_.mutex(), deadline);
+      cache_dropped_.wait_until(pipeline_.mutex_, deadline);
     if (cache_is_stale_) return make_error(Errc::busy, "an earlier backfill has not finished");
     const bool closed = context_.is_closed(pipeline_.name() + "-wal");
     if (!exists_locked() || (!closed && probe < 0) || context_.refuse_commits) return {};
@@ -209,7 +210,7 @@ Result<void> LeftoverWal::run_backfill(int probe, const ShmView* own_index) {
   }
   invalidate(pipeline_.name());
   {
-    MutexLock lock(pipeline_.mutex());
+    MutexLock lock(pipeline_.mutex_);
     cache_is_stale_ = false;
     cache_dropped_.notify_all();
   }
@@ -218,7 +219,7 @@ Result<void> LeftoverWal::run_backfill(int probe, const ShmView* own_index) {
 }
 
 bool LeftoverWal::is_backfilled() {
-  MutexLock lock(pipeline_.mutex());
+  MutexLock lock(pipeline_.mutex_);
   return context_.is_closed(pipeline_.name() + "-wal") && pipeline_.gate(Trigger::gate).has_value() &&
          pipeline_.wal_position() == backfilled_;
 }
@@ -247,14 +248,14 @@ Result<void> LeftoverWal::empty_file() {
   if (wal.has_error()) return wal.error().code == Errc::not_found ? Result<void>() : wal.error();
   TRY(pipeline_.sync_directories(false));  // a power loss must not bring the old file back without its WAL
   TRY((*wal)->truncate(0));
-  pipeline_.wal_emptied();
+  pipeline_.wal_.forget();
   set_origin(Origin::unknown);
   return (*wal)->sync_data();
 }
 
 Result<void> LeftoverWal::discard() {
   {
-    MutexLock lock(pipeline_.mutex());
+    MutexLock lock(pipeline_.mutex_);
     TRY(empty_file());
   }
   invalidate(pipeline_.name() + "-wal");
@@ -264,7 +265,7 @@ Result<void> LeftoverWal::discard() {
 void LeftoverWal::discard_if_expired() {
   if (origin_ != Origin::node || context_.refuse_commits) return;
   {
-    MutexLock lock(pipeline_.mutex());
+    MutexLock lock(pipeline_.mutex_);
     const auto has_successor = context_.store.fs().exists(pipeline_.files().path(""));
     if (!pipeline_.database().expired() || origin_ != Origin::node || has_successor.has_error() ||
         *has_successor)

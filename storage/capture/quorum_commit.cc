@@ -42,8 +42,8 @@ Result<void> QuorumCommit::replicate(CapturePipeline::Step capture, MonotonicTim
     std::uint64_t changes = 0;
     Result<void> captured;
     {
-      MutexLock lock(pipeline_.mutex());
-      TRY(pipeline_.check_health());
+      MutexLock lock(pipeline_.mutex_);
+      TRY(pipeline_.check_health_locked());
       before = pipeline_.database().pos();
       captured = pipeline_.capture(capture);
       if (pipeline_.database().pos() != before) pipeline_.mark_tentative();
@@ -66,7 +66,7 @@ Result<void> QuorumCommit::replicate(CapturePipeline::Step capture, MonotonicTim
     if (pos != before)
       deadline += monotonic_now() - began;  // no member could receive the change set until now
     TRY(await_quorum(pos.txid, deadline, slice));
-    MutexLock lock(pipeline_.mutex());
+    MutexLock lock(pipeline_.mutex_);
     if (pipeline_.database().pos() != pos) continue;  // another change set has altered the transaction's base
     // SQLite can roll back until the journal ends, for example if an attached database misses its quorum.
     if (!pipeline_.has_uncaptured_journal()) pipeline_.confirm(pos.txid);
@@ -89,13 +89,13 @@ Result<int> QuorumCommit::write_wal(std::uint64_t offset, ByteView data, Functio
   pipeline_.open_index();
   bool may_repeat = false;
   {
-    MutexLock lock(pipeline_.mutex());
+    MutexLock lock(pipeline_.mutex_);
     pipeline_.wal_.pending().block_writer();
     // With a private wal-index there is no other client, and a released frame would count as committed.
     may_repeat = pipeline_.files().liveness() == Liveness::live;
   }
   if (const int rc = perform(); rc != 0) {
-    MutexLock lock(pipeline_.mutex());
+    MutexLock lock(pipeline_.mutex_);
     pipeline_.wal_.pending().release_writer();
     return rc;
   }
@@ -116,7 +116,7 @@ Result<int> QuorumCommit::write_wal(std::uint64_t offset, ByteView data, Functio
   const bool timed_out = outcome.has_error() && outcome.error().code == Errc::deadline;
   const bool repeat = may_repeat && timed_out && monotonic_now() < deadline;
   // After a fence, the mount takes this lock before it admits new connections, which would read the frame.
-  MutexLock lock(pipeline_.mutex());
+  MutexLock lock(pipeline_.mutex_);
   const Result<void> invalidated =
       outcome.has_error() && !repeat && !is_fenced() ? invalidate_frame(offset, data) : Result<void>();
   pipeline_.wal_.pending().release_writer();
@@ -142,8 +142,8 @@ Result<void> QuorumCommit::invalidate_frame(std::uint64_t offset, ByteView data)
 
 Result<void> QuorumCommit::commit_unjournaled() {
   {
-    MutexLock lock(pipeline_.mutex());
-    TRY(pipeline_.check_health());
+    MutexLock lock(pipeline_.mutex_);
+    TRY(pipeline_.check_health_locked());
     const Pos before = pipeline_.database().pos();
     TRY(pipeline_.capture_unjournaled());
     if (pipeline_.database().pos() != before) pipeline_.mark_tentative();
@@ -158,8 +158,8 @@ Result<void> QuorumCommit::commit_unjournaled() {
 
 Result<void> QuorumCommit::commit_journal() {
   {
-    MutexLock lock(pipeline_.mutex());
-    TRY(pipeline_.check_health());
+    MutexLock lock(pipeline_.mutex_);
+    TRY(pipeline_.check_health_locked());
     // A rollback needs no quorum, because it restores acknowledged content.
     const bool rolls_back = pipeline_.journal_.must_roll_back() || pipeline_.acknowledged_.rolling_back;
     if (rolls_back || !pipeline_.journal_.has_uncommitted_pages()) return {};
@@ -172,7 +172,7 @@ Result<void> QuorumCommit::commit_journal() {
   Result<void> outcome = replicate(capture, deadline);
   if (!outcome.has_error()) return outcome;
   context_.counters.refused_commits.fetch_add(1, std::memory_order_relaxed);
-  MutexLock lock(pipeline_.mutex());
+  MutexLock lock(pipeline_.mutex_);
   pipeline_.acknowledged_.rolling_back = true;
   pipeline_.database().renew_identity();  // replicas may have seen a schema change that is now reverted
   return outcome;

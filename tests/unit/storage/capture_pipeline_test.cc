@@ -1,9 +1,8 @@
 // The components of capture that read files. SQLite writes the backing files directly, without a mount.
-#include "storage/capture/capture_pipeline.h"
-
 #include <gtest/gtest.h>
 #include <sqlite3.h>
 
+#include "storage/capture/file_capture.h"
 #include "tests/support/temp_dir.h"
 
 namespace sluice::storage {
@@ -15,7 +14,20 @@ struct CapturePipelineTest : testing::Test {
     sql("PRAGMA page_size=512; PRAGMA synchronous=OFF; CREATE TABLE t(x)");
     ASSERT_TRUE(pipeline.recover("").has_value());
   }
-  void TearDown() override { sqlite3_close(db); }
+  void TearDown() override {
+    pool.stop();
+    sqlite3_close(db);
+  }
+  /// Reads the captured page into `page`.
+  Result<void> read_page(std::uint32_t pgno) {
+    MutexLock lock(pipeline.database().commit_mutex());
+    return pipeline.database().page_source()->read_page(Pgno(pgno), page);
+  }
+  /// The database file's present page at `offset`.
+  ByteView own_page(std::uint64_t offset) {
+    EXPECT_TRUE((*files.open(""))->read_at(offset, page).has_value());
+    return page;
+  }
   void sql(const char* text) { ASSERT_EQ(sqlite3_exec(db, text, nullptr, nullptr, nullptr), SQLITE_OK); }
   /// Switches to WAL mode and commits one uncaptured transaction. Returns its end.
   sqlite::WalPosition commit_to_wal() {
@@ -42,7 +54,13 @@ struct CapturePipelineTest : testing::Test {
   PipelineOptions options;
   CaptureCounters counters;
   CaptureContext context{*store, pool, options, counters};
-  CapturePipeline pipeline{context, *store->open_database("a.db")};
+  std::shared_ptr<CapturePipeline> shared =
+      std::make_shared<CapturePipeline>(context, *store->open_database("a.db"));
+  CapturePipeline& pipeline = *shared;
+  std::shared_ptr<CaptureScheduler> scheduler = std::make_shared<CaptureScheduler>(context, shared);
+  QuorumCommit quorum{context, pipeline};
+  FileCapture file{context, pipeline, *scheduler, quorum};
+  Bytes page = Bytes(512);
   DatabaseFiles& files = pipeline.files();
   sqlite3* db = nullptr;
 };
@@ -58,8 +76,8 @@ TEST_F(CapturePipelineTest, BufferedAndStreamedBatchesHaveTheSamePages) {
     for (std::size_t i = 0; i < reader.batch().entries.size(); ++i) {
       Bytes expected(512);
       ASSERT_TRUE(reader.read_page(reader.batch().entries[i].frame, expected).has_value());
-      const ByteView page = *reader.batch_page(i);
-      ASSERT_EQ(Bytes(page.begin(), page.end()), expected);
+      const ByteView batched = *reader.batch_page(i);
+      ASSERT_EQ(Bytes(batched.begin(), batched.end()), expected);
     }
   }
 }
@@ -76,49 +94,39 @@ TEST_F(CapturePipelineTest, FrameReaderRejectsIncompleteAndDamagedBatches) {
   EXPECT_TRUE(reader.read_batch(end.frame, end.checksum).has_error());
   EXPECT_EQ(counters.anomalies, 4u);
   damage_frame(1, 8);  // the salts
-  Bytes page(512);
   EXPECT_FALSE(*reader.try_read_page(1, page));
 }
 
 TEST_F(CapturePipelineTest, PagesAreReadAsOfTheCapturedPosition) {
   commit_to_wal();
-  MutexLock lock(pipeline.mutex());
-  ASSERT_TRUE(pipeline.gate(Trigger::gate).has_value());
+  ASSERT_TRUE(pipeline.capture_committed().has_value());
   sql("INSERT INTO t VALUES(randomblob(5000))");
-  Bytes page(512);
-  ASSERT_TRUE(pipeline.read_page(Pgno(1), page).has_value());
+  ASSERT_TRUE(read_page(1).has_value());
   EXPECT_EQ(load_be<std::uint32_t>(page.data() + 28), pipeline.database().page_count());
 }
 
-TEST_F(CapturePipelineTest, GateFailsWhileLivenessIsUnknown) {
+TEST_F(CapturePipelineTest, BackfillIsRefusedWhileLivenessIsUnknown) {
   commit_to_wal();
-  MutexLock lock(pipeline.mutex());
   files.set_shm_state(ShmState::present);
-  EXPECT_TRUE(pipeline.gate(Trigger::backfill).has_error());
+  EXPECT_TRUE(file.change({512, page}, [] { return 0; }).has_error());
 }
 
 TEST_F(CapturePipelineTest, JournalPagesStayUnreadableUntilTheTransactionEnds) {
-  Bytes page(512);
-  {
-    MutexLock lock(pipeline.mutex());
-    pipeline.begin_journal();
-    ASSERT_TRUE(pipeline.before_write(0, 1024).has_value());
-    sql("INSERT INTO t VALUES(1)");
-    ASSERT_TRUE(pipeline.prepare_journal_commit().has_value());
-    EXPECT_TRUE(pipeline.read_page(Pgno(2), page).has_error());
-  }
+  ASSERT_TRUE(pipeline.begin_journal());
+  for (const std::uint64_t offset : {0u, 512u})
+    ASSERT_EQ(*file.change({offset, own_page(offset)}, [] { return 0; }), 0);
+  sql("INSERT INTO t VALUES(1)");
+  ASSERT_EQ(*pipeline.prepare_journal_commit(), 0);
+  EXPECT_TRUE(read_page(2).has_error());
   EXPECT_EQ(*pipeline.end_journal(true, [] { return 0; }), 0);
-  MutexLock lock(pipeline.mutex());
-  EXPECT_TRUE(pipeline.read_page(Pgno(2), page).has_value());
+  EXPECT_TRUE(read_page(2).has_value());
 }
 
 TEST_F(CapturePipelineTest, RescanMarkerStaysUntilEveryReasonIsCleared) {
   pipeline.expect_replacement(true);
-  {
-    MutexLock lock(pipeline.mutex());
-    ASSERT_TRUE(pipeline.mark_unjournaled().has_value());
-    ASSERT_TRUE(*pipeline.capture_if_unlocked(-1));
-  }
+  ASSERT_EQ(*file.change({512, own_page(512), 1}, [] { return 0; }), 0);
+  ASSERT_TRUE(pipeline.state().has_unjournaled_writes);
+  ASSERT_TRUE(*file.capture_deferred(-1, false));
   ASSERT_TRUE(pipeline.make_durable().has_value());
   EXPECT_TRUE(marked(Marker::rescan));
   pipeline.expect_replacement(false);
@@ -127,10 +135,7 @@ TEST_F(CapturePipelineTest, RescanMarkerStaysUntilEveryReasonIsCleared) {
 }
 
 TEST_F(CapturePipelineTest, FailedSyncIsPermanentAndRecorded) {
-  {
-    MutexLock lock(pipeline.mutex());
-    pipeline.fail_sync(make_error(Errc::io, "injected"));
-  }
+  pipeline.stop(make_error(Errc::io, "injected"), true);
   EXPECT_TRUE(pipeline.make_durable().has_error());
   EXPECT_TRUE(marked(Marker::sync_failed));
 }

@@ -1,8 +1,8 @@
-#include "fuse/capture/first_commit_write.h"
+#include "storage/capture/first_commit_write.h"
 
 #include "storage/sqlite/database_format.h"
 
-namespace sluice::fuse {
+namespace sluice::storage {
 namespace {
 
 /// True if page 1 is a leaf without cells. The database then has no tables, so no other page has data.
@@ -38,4 +38,4 @@ FirstCommitWrite judge_first_commit_write(std::uint64_t offset, ByteView data, B
   return file_bytes < claimed_bytes ? FirstCommitWrite::proceed : FirstCommitWrite::refuse;
 }
 
-}  // namespace sluice::fuse
+}  // namespace sluice::storage

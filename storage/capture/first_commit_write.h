@@ -6,7 +6,7 @@
 
 #include "base/bytes.h"
 
-namespace sluice::fuse {
+namespace sluice::storage {
 
 enum class FirstCommitWrite {
   proceed,
@@ -20,4 +20,4 @@ enum class FirstCommitWrite {
 FirstCommitWrite judge_first_commit_write(std::uint64_t offset, ByteView data, ByteView head,
                                           std::uint64_t file_bytes);
 
-}  // namespace sluice::fuse
+}  // namespace sluice::storage
