@@ -745,8 +745,10 @@ auto NodeImpl::run_with_heartbeats(Work work) {
 
 bool NodeImpl::prepare_for_application() {
   if (!summary().ready()) return false;
-  const bool wants_promotion = config_.promote && elector_ && config_.is_candidate() && !is_hot_restart_ &&
-                               elector_->status().state != cluster::ElectionState::leading;
+  const bool may_promote = config_.promote && elector_ && config_.is_candidate();
+  // A hot restart is no new start of the node, and must not move the primary.
+  const bool wants_promotion =
+      may_promote && !is_hot_restart_ && elector_->status().state != cluster::ElectionState::leading;
   if (wants_promotion && !run_with_heartbeats([this] { return promotion_.attempt(*elector_); })) return false;
   application_->allow_start();
   return true;

@@ -71,8 +71,9 @@ void ConnectionFence::resume() {
   });
 }
 
-// A connection whose database file is stale can still commit to its WAL. The resent request cannot stop that:
-// has_connections() ignores stale nodes, and a primary that is stepping down does not run the request.
+// The previous process has died after it had made a database's node stale, but before it had fenced the WAL,
+// so a connection can still commit. The kernel resends the rename or removal, but that does not complete the
+// fence: has_connections() ignores stale nodes, and a primary that is stepping down does not run the request.
 void ConnectionFence::complete_interrupted() {
   const ObserverSwitch::Use observer(p_.observers);
   const auto is_side = [](const NodeView& node) {
@@ -208,6 +209,7 @@ int ConnectionFence::disconnect_and_checkpoint(const std::string& database) {
 
 int ConnectionFence::rename(const ObserverSwitch::Use& observer, const Op& op, FunctionRef<int()> perform,
                             std::vector<Fenced>& fenced) {
+  CHECK(op.kind == OpKind::rename && op.file != FileKind::directory);
   const std::string from(op.path);
   const std::string to(op.new_path);
   struct stat source{};
@@ -277,9 +279,12 @@ void ConnectionFence::fence_empty_predecessors(std::string_view path) {
 //   waits to create the journal         fences the connection and replaces the file
 //   fills the journal with old pages, which the new database's clients would roll back
 //
-// A writer of the new database holds its RESERVED lock. That test costs requests and refuses clients that do
-// not use POSIX locks. After a while, it therefore applies only to a process that has not connected again.
+// A legitimate creator of the journal holds the new database's RESERVED lock, so the function tests that
+// lock. The test is slow, and refuses clients that use no POSIX locks. It therefore applies to all processes
+// only for five seconds after a fence, and later only to one that has the old database open, but not the new
+// one.
 bool ConnectionFence::is_late_journal(const Op& op, pid_t thread_id) {
+  CHECK(op.kind == OpKind::open || op.kind == OpKind::create);
   constexpr std::string_view kSuffix = "-journal";
   if (!used_ || !op.write_access || op.write_only || op.own || !op.path.ends_with(kSuffix)) return false;
   const std::string database(op.path.substr(0, op.path.size() - kSuffix.size()));
@@ -305,6 +310,7 @@ bool ConnectionFence::is_late_journal(const Op& op, pid_t thread_id) {
 // does first. The late connection's process cannot have connected again, because SQLite holds its global
 // mutex from the fstat to the open (unixOpenSharedMemory() in os_unix.c).
 bool ConnectionFence::is_late_index(const Op& op, pid_t thread_id) const {
+  CHECK(op.kind == OpKind::open || op.kind == OpKind::create);
   constexpr std::string_view kSuffix = "-shm";
   if (!used_ || op.write_only || !op.path.ends_with(kSuffix) || OwnThreads::is_in_this_process(thread_id))
     return false;
@@ -315,8 +321,13 @@ bool ConnectionFence::is_late_index(const Op& op, pid_t thread_id) const {
   return has_fenced_file(thread_id, wal);
 }
 
-// A connection that is fenced just before it unlinks its side file would unlink the new database's instead.
-// That loses the commits in a WAL, and ends the transaction of a journal.
+// Prevents this race, which loses the commits in a WAL, or ends the transaction of a journal:
+//
+//   an old connection                   mv, and a new connection
+//   decides to remove its side file
+//                                       fences the old connection, and replaces the database
+//                                       creates a side file with the same name
+//   unlinks that name
 bool ConnectionFence::may_be_late_unlink(FileKind kind, const std::string& path, pid_t thread_id) const {
   if (!used_ || !(is_side_file(kind) || kind == FileKind::journal) ||
       OwnThreads::is_in_this_process(thread_id) || ObserverSwitch::Use(p_.observers)->changes_side_files())
@@ -325,12 +336,7 @@ bool ConnectionFence::may_be_late_unlink(FileKind kind, const std::string& path,
   const auto current = node_at(database);
   const bool is_being_fenced = current && current->stale && is_open_in(thread_id, *current);
   if (!is_being_fenced && !has_fenced_file(thread_id, database)) return false;
-  if (has_connections(current)) return has_connections(node_at(path), true);
-  // The journal has moved with its directory. Its removal would commit, but without a quorum.
-  UniqueFd journal;
-  struct stat st{};
-  return kind == FileKind::journal && p_.tree.stat(database, st) == 0 &&
-         p_.tree.open_file(path, O_RDONLY, 0, journal) == 0 && has_journal_header(journal.get());
+  return has_connections(current) && has_connections(node_at(path), true);
 }
 
 // SQLite holds the EXCLUSIVE lock when it unlinks a -wal or an -shm. Only its writer unlinks a journal.
@@ -421,6 +427,7 @@ void ConnectionFence::fence_side_files(Fenced& fenced,
 
 // The next process can repeat this after a crash at any step.
 void ConnectionFence::fence_side_file(NodeView& side) {
+  CHECK(is_side_file(side.kind) || side.kind == FileKind::journal);
   make_stale(side);
   if (side.kind == FileKind::shm && side.linked) replace_index(side);
   // SQLite reports a read from a revoked WAL as corruption, so new transactions have to fail earlier.
@@ -470,6 +477,7 @@ void ConnectionFence::reopen(NodeView& node) const {
 // New connections must not share the poisoned file. An empty one takes its place, because `rm` or `mv` may
 // already have listed the name.
 void ConnectionFence::replace_index(const NodeView& index) {
+  CHECK(index.kind == FileKind::shm && index.linked);
   const std::string& path = index.names->path;
   struct stat st{};
   // The previous process may have died before it had created the new file, or set its permissions.
@@ -517,6 +525,7 @@ bool ConnectionFence::is_stale(InodeId id) const {
 }
 
 bool ConnectionFence::is_intact(const NodeView& node) {
+  CHECK(node.file != nullptr);
   if (node.kind == FileKind::shm || node.hidden) return true;
   struct stat st{};
   if (::fstat(node.file->fd.get(), &st) != 0) return false;

@@ -2,6 +2,7 @@
 
 #include <exception>
 
+#include "base/check.h"
 #include "base/log.h"
 
 namespace sluice::fuse {
@@ -13,6 +14,7 @@ void Dispatcher::post(std::function<void()> task, ThreadPool* pool) {
   }
   auto done = [this] {
     MutexLock lock(parked_mutex_);
+    CHECK(parked_ > 0);
     if (--parked_ == 0) unparked_.notify_all();
   };
   const bool posted = (pool != nullptr ? *pool : pool_).post([done, run = std::move(task)] {

@@ -6,6 +6,7 @@
 #include <algorithm>
 #include <array>
 
+#include "base/check.h"
 #include "base/clock.h"
 #include "base/log.h"
 #include "storage/store.h"
@@ -28,6 +29,7 @@ std::string FencedSideFiles::identify(const std::string& path, const struct stat
 }
 
 void FencedSideFiles::mark(const std::string& path, ino_t renamed) {
+  CHECK(path.ends_with("-wal") || path.ends_with("-journal"));
   struct stat st{};
   if (p_.tree.stat(path, st) != 0) return;
   UniqueFd file;
@@ -92,6 +94,7 @@ void FencedSideFiles::remove(const std::string& database, ino_t arrived,
 }
 
 void FencedSideFiles::set_aside(const std::string& path, bool empty) {
+  CHECK(path.ends_with("-wal") || path.ends_with("-journal"));
   const std::string name =
       fmt::format("{}-replaced-{}", storage::escape_name(path), system_clock().wall_ms());
   std::string kept = lost_found_ + "/" + name;

@@ -5,6 +5,7 @@
 #include <algorithm>
 #include <thread>
 
+#include "base/check.h"
 #include "base/log.h"
 #include "base/os.h"
 #include "fuse/files/kind.h"
@@ -51,6 +52,7 @@ Op with_handle(Op op, HandleId handle) {
 /// Updates OpenFile::last_writer. In each transaction, SQLite writes the journal's header before any page.
 /// That clears the flag, so that a sync by the previous writer cannot commit the new transaction.
 void track_writer(OpenFiles& handles, const InodeTable& nodes, const Op& write) {
+  CHECK(write.kind == OpKind::write);
   if (write.file == FileKind::database) return handles.set_last_writer(HandleId(write.handle));
   if (write.file != FileKind::journal || write.offset != 0 || write.unlinked) return;
   if (const auto database = nodes.find_path(write.database)) handles.clear_last_writer(*database);
@@ -130,6 +132,7 @@ void FileOps::create(Request request, InodeId parent, const char* name, mode_t m
 
 void FileOps::answer_creation(const ObserverSwitch::Use& observer, Request& request, const Op& op,
                               const EntryReply& entry, const OpenState& state) {
+  CHECK(op.kind == OpKind::create && state.file != nullptr);
   const HandleId handle = add_handle(observer, request, entry.node, op);
   if (fence_.is_late_index(op, request.thread_id()))
     request.error(ESTALE);
@@ -162,6 +165,24 @@ bool FileOps::open_created(Request& request, InodeId parent, const std::string& 
   return true;
 }
 
+OpenFacts FileOps::describe_open(const NodeView& node, int flags, bool is_retry) const {
+  using Name = OpenFacts::Name;
+  const std::string& path = node.names->path;
+  struct stat st{};
+  OpenFacts facts;
+  facts.name = p_.tree.stat(path, st) != 0     ? Name::missing
+               : st.st_ino == node.backing_ino ? Name::this_file
+                                               : Name::other_file;
+  facts.is_retry = is_retry;
+  facts.is_replica = ObserverSwitch::Use(p_.observers)->tree_access() == Observer::TreeAccess::read_only;
+  facts.writes = (flags & O_ACCMODE) != O_RDONLY;
+  facts.may_become_database = st.st_size == 0 && may_be_sqlite_open(flags);
+  if (facts.writes && facts.is_replica && !facts.may_become_database)
+    facts.can_forward =
+        p_.serves_locks && publisher_.may_write(p_.store->files().track(path, node.backing_ino));
+  return facts;
+}
+
 void FileOps::open(Request request, InodeId id, int flags, bool is_retry, const std::string& fetched) {
   if (replay_.answer_open_again(request, (flags & O_ACCMODE) != O_RDONLY)) return;
   const auto node = names_.find_reclassified(id);
@@ -172,17 +193,9 @@ void FileOps::open(Request request, InodeId id, int flags, bool is_retry, const 
   }
   Op op = open_op(OpKind::open, request, flags);
   if (open_nodes_.is_ordinary(node->kind, node->names->path) && (op.write_access || node->opens != 0)) {
-    const bool is_replica =
-        ObserverSwitch::Use(p_.observers)->tree_access() == Observer::TreeAccess::read_only;
-    struct stat st{};
-    // The kernel can still have the name of a file that replication has just replaced or removed.
-    const bool has_name = p_.tree.stat(node->names->path, st) == 0;
-    if (!is_retry && (has_name ? st.st_ino != node->backing_ino : is_replica))
-      return retries_.refuse(request, fetched);
-    if (op.write_access && is_replica && !(st.st_size == 0 && may_be_sqlite_open(flags)) &&
-        !(p_.serves_locks &&
-          publisher_.may_write(p_.store->files().track(node->names->path, node->backing_ino))))
-      return request.error(EROFS);
+    const OpenStep step = decide_open(describe_open(*node, flags, is_retry));
+    if (step == OpenStep::look_up_again) return retries_.refuse(request, fetched);
+    if (step == OpenStep::refuse_read_only) return request.error(EROFS);
   }
   op.file = node->kind;
   op.path = node->names->path;
@@ -215,6 +228,7 @@ void FileOps::open(Request request, InodeId id, int flags, bool is_retry, const 
         if (err == ESTALE) return retries_.refuse(r, fetched);
         if (err != 0) return r.error(err);
         const HandleId handle = add_handle(observer, r, id, o);
+        CHECK(state.file != nullptr && (state.file->writable || !o.write_access));
         OpenReply reply = open_nodes_.make_open_reply(state, handle, o.file, o.write_access, r.thread_id());
         if (falls_back) reply.flags |= protocol::kOpenDirectIo;  // overrides passthrough for writes
         if (const auto file = p_.handles.find(handle); file && file->incomplete) reply.bypass_cache();
@@ -261,6 +275,7 @@ bool FileOps::has_writer(InodeId id) const {
 }
 
 void FileOps::detect_ordinary_file(const NodeView& node) {
+  CHECK(node.kind == FileKind::database);
   const std::string& path = node.names->path;
   struct stat st{};
   if (p_.store == nullptr || !node.linked || p_.tree.stat(path, st) != 0 || st.st_size == 0 ||
@@ -279,6 +294,7 @@ void FileOps::flush(Request request, InodeId id, const FilePublisher::Then& then
 }
 
 int FileOps::change_plain(const NodeView& node, std::uint64_t offset, FunctionRef<int()> perform) {
+  CHECK(node.file != nullptr);
   const storage::FilePtr& tracked = node.file->tracked;
   if (tracked == nullptr) return perform();
   return publisher_.may_write(tracked) ? open_nodes_.change_file(node.id, tracked, offset, perform) : EROFS;
@@ -287,6 +303,7 @@ int FileOps::change_plain(const NodeView& node, std::uint64_t offset, FunctionRe
 // A copy of a file that lacks commits can be damaged (decision 0029). The mount cannot refuse the open,
 // because a read-only SQLite connection begins in the same way. But SQLite first reads exactly the header.
 bool FileOps::allows_read(const NodeView& node, HandleId handle, std::size_t size, std::uint64_t offset) {
+  CHECK(node.file != nullptr);
   const auto file = node.kind == FileKind::database ? p_.handles.find(handle) : std::nullopt;
   if (!file || !file->incomplete) return true;
   if (offset == 0 && size == sqlite::kDatabaseHeaderSize) {
@@ -474,8 +491,9 @@ void FileOps::getattr(Request request, InodeId node, bool by_handle) {
     request.attr(st, names_.attr_timeout_s(kind, st));
 }
 
-// This GETATTR may be the permission check of a writer's open(2). The kernel repeats that call only once, and
-// OPEN needs the repetition if it fetches a newer version.
+// Answers GETATTR for a file that replication has replaced. The request may be the permission check of an
+// open(2). After ESTALE the kernel repeats that call, but only once, and the OPEN may need that repetition to
+// fetch a newer version. On a forwarding replica, the reply therefore avoids ESTALE where it can.
 void FileOps::getattr_replaced(Request request, InodeId id) {
   const auto node = p_.nodes.find(id);
   if (!node || !p_.serves_locks || p_.store == nullptr ||
@@ -506,7 +524,8 @@ void FileOps::setattr(Request request, InodeId id, const AttrChange& change) {
   if (!node || node->stale) return retries_.refuse(request);
   // A virtual file accepts, and ignores, only the new modification time that ChangeNotifier sets.
   if (node->kind == FileKind::virtual_file && change.what != kTouch) return request.error(EACCES);
-  // A library that shifts the clock, such as libfaketime, replaces "now" with a time.
+  // ChangeNotifier's own request only raises an event. Under a library that shifts the clock, such as
+  // libfaketime, it has a time in place of "now".
   if ((change.what | FUSE_SET_ATTR_MTIME_NOW) == kTouch && p_.own_threads.contains(request.thread_id()))
     return getattr(std::move(request), id, false);
   if (open_nodes_.is_ordinary(node->kind, node->names->path))
@@ -555,6 +574,7 @@ void FileOps::setattr(Request request, InodeId id, const AttrChange& change) {
 // there is none. If only the time changes, it is published at once, because a later close could overwrite
 // another node's newer version.
 void FileOps::set_plain_attributes(Request request, const NodeView& node, const AttrChange& change) {
+  CHECK(node.kind == FileKind::plain && p_.store != nullptr);
   const InodeId id = node.id;
   const bool resizes = (change.what & FUSE_SET_ATTR_SIZE) != 0;
   const bool changes_version = resizes || (change.what & FUSE_SET_ATTR_MTIME) != 0;
@@ -586,6 +606,7 @@ void FileOps::set_plain_attributes(Request request, const NodeView& node, const 
 }
 
 void FileOps::observe_truncate(Request request, const NodeView& node, const AttrChange& change) {
+  CHECK(is_observed(node.kind) && (change.what & FUSE_SET_ATTR_SIZE) != 0);
   const InodeId id = node.id;
   Op op = op_on(node, OpKind::truncate);
   op.size = static_cast<std::uint64_t>(change.attr.st_size);
@@ -636,6 +657,8 @@ Op FileOps::open_op(OpKind kind, const Request& request, int flags) const {
 
 HandleId FileOps::add_handle(const ObserverSwitch::Use& observer, const Request& request, InodeId node,
                              const Op& op) {
+  CHECK(op.kind == OpKind::open || op.kind == OpKind::create);
+  CHECK(op.write_access || !op.write_only);
   // ConnectionFence::clients_have_rights() needs the supplementary group that gave access, if there is one.
   gid_t gid = request.gid();
   struct stat st{};
@@ -686,6 +709,7 @@ void FileOps::open_virtual(Request& request, InodeId id, int flags) {
 
 void FileOps::read_virtual(Request request, const NodeView& node, HandleId handle, std::size_t size,
                            std::uint64_t offset) {
+  CHECK(virtual_kind(node.names->path).has_value());
   const VirtualKind kind = *virtual_kind(node.names->path);
   auto answer = [](Request& r, const std::string& content, std::uint64_t from, std::size_t most) {
     const std::size_t begin = std::min<std::uint64_t>(from, content.size());

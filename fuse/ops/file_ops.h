@@ -3,6 +3,7 @@
 #include <set>
 
 #include "base/log_limiter.h"
+#include "fuse/ops/decisions.h"
 #include "fuse/ops/dispatcher.h"
 #include "fuse/ops/file_publisher.h"
 #include "fuse/ops/in_use_guard.h"
@@ -73,6 +74,7 @@ class FileOps {
   int change_plain(const NodeView& node, std::uint64_t offset, FunctionRef<int()> perform);
   void answer_creation(const ObserverSwitch::Use& observer, Request& request, const Op& op,
                        const EntryReply& entry, const OpenState& state);
+  OpenFacts describe_open(const NodeView& node, int flags, bool is_retry) const;
   bool has_writer(InodeId id) const;
   /// True on the primary, for a client's request. A replica refuses to change a database's files anyway.
   bool guards(const Request& request) const;

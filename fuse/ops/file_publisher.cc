@@ -1,5 +1,6 @@
 #include "fuse/ops/file_publisher.h"
 
+#include "base/check.h"
 #include "storage/store.h"
 #include "storage/tree/content/file_table.h"
 
@@ -60,6 +61,7 @@ bool FilePublisher::is_published(const storage::FilePtr& file) const {
 // replaced the file, and then only that descriptor reaches the writer's bytes. Without it they would be
 // dropped, and the writer's close would still succeed (I18).
 int FilePublisher::publish_now(const storage::FilePtr& file, int fd, Publication occasion) {
+  CHECK(file != nullptr);
   const auto writers = fd < 0 ? files_with_writers() : std::map<storage::FilePtr, NodeView>();
   if (const auto writer = writers.find(file); writer != writers.end()) fd = writer->second.file->fd.get();
   const int err = ObserverSwitch::Use(p_.observers)->publish(file, fd, occasion);
@@ -103,6 +105,7 @@ void FilePublisher::publish(Request request, InodeId id, const std::shared_ptr<c
 // of its own, from its first wait on.
 void FilePublisher::attempt(Request request, const std::shared_ptr<const BackingFile>& file,
                             Publication occasion, const Then& then, MonotonicTime deadline) {
+  CHECK(file->tracked != nullptr && occasion != Publication::periodic);
   if (occasion != Publication::synced && is_published(file->tracked)) return then(std::move(request));
   const auto wait = [this, file, occasion, then, deadline](Request waiting) {
     if (monotonic_now() >= deadline) return waiting.error(EIO);

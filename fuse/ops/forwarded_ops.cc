@@ -2,6 +2,8 @@
 
 #include <fcntl.h>
 
+#include "base/check.h"
+#include "fuse/ops/decisions.h"
 #include "fuse/session/lowlevel.h"
 #include "storage/store.h"
 #include "storage/tree/manifest/manifest.h"
@@ -14,10 +16,6 @@ using Attempt = StaleRetries::Attempt;
 
 /// For restart::Flight::begin(). A local change stores a flag or an inode number there.
 constexpr std::uint64_t kForwarded = ~std::uint64_t{0};
-
-/// The number of EEXIST replies for a file that has not reached this replica, after which an open that may be
-/// SQLite's creates the file locally.
-constexpr unsigned kSqliteAttempts = 10;
 
 static bool may_read_and_write(const Request& client, const struct stat& st) {
   const unsigned shift = client.uid() == st.st_uid                                    ? 6
@@ -60,29 +58,26 @@ void ForwardedOps::link(Request request, InodeId id, InodeId parent, const std::
 
 // The primary creates the file exclusively, and other nodes can create or remove it at any moment.
 void ForwardedOps::create(Request request, InodeId parent, const std::string& name, mode_t mode, int flags,
-                          unsigned attempts_left) {
+                          unsigned attempts) {
   const std::string path = path_of(parent, name);
   const auto create_here = [=, this](Request r) {
     files_.create(std::move(r), parent, name.c_str(), mode, flags);
   };
   const auto answer = [=, this](Request r, int err) {
-    const bool opens_existing = err == EEXIST && (flags & O_EXCL) == 0;
-    if (err != 0 && !opens_existing)
-      return err == EROFS && may_be_sqlite_open(flags) ? create_here(std::move(r)) : r.error(err);
     struct stat st{};
-    const bool exists = p_.tree.stat(path, st) == 0;
-    // The kernel checks no rights after a creation. ESTALE makes it open the file as an existing one.
-    if (exists && opens_existing && !may_read_and_write(r, st)) return retries_.refuse(r);
-    if (exists && files_.open_created(r, parent, name, flags)) return;
-    // It is a database, which may not have arrived yet, or it is gone again.
-    if (exists && p_.store->manifest().find(path).type == storage::EntryType::database)
-      return retries_.refuse(r);
-    const bool is_unlisted = opens_existing && attempts_left + kSqliteAttempts <= kCreateAttempts;
-    const bool is_database = p_.store->manifest().find(path).type == storage::EntryType::database;
-    if ((may_be_sqlite_open(flags) && (is_database || is_unlisted)) || attempts_left == 0)
-      return create_here(std::move(r));
+    CreateFacts facts{err, (flags & O_EXCL) != 0, may_be_sqlite_open(flags), p_.tree.stat(path, st) == 0};
+    facts.has_rights = may_read_and_write(r, st);
+    facts.attempts = attempts;
+    if (decide_creation(facts) == CreateStep::open && files_.open_created(r, parent, name, flags)) return;
+    facts.has_failed_open = true;
+    facts.is_database = p_.store->manifest().find(path).type == storage::EntryType::database;
+    const CreateStep step = decide_creation(facts);
+    CHECK(step != CreateStep::open);
+    if (step == CreateStep::fail) return r.error(err);
+    if (step == CreateStep::look_up_again) return retries_.refuse(r);
+    if (step == CreateStep::create_here) return create_here(std::move(r));
     r.flight().cancel();
-    create(std::move(r), parent, name, mode, flags, attempts_left - 1);
+    create(std::move(r), parent, name, mode, flags, attempts + 1);
   };
   run(std::move(request),
       {{{.kind = ChangeKind::create, .path = path, .mode = mode & 07777}}, create_here, answer});
@@ -120,6 +115,7 @@ void ForwardedOps::open(Request request, InodeId id, int flags) {
 // primary therefore sets a time itself, and truncate(2) first fetches the last version, as an open for
 // writing does.
 void ForwardedOps::set_size_or_time(Request request, const NodeView& node, const AttrChange& change) {
+  CHECK(node.kind == FileKind::plain && p_.store != nullptr);
   const InodeId id = node.id;
   const std::string path = node.names->path;
   const bool resizes = (change.what & FUSE_SET_ATTR_SIZE) != 0;
@@ -244,14 +240,15 @@ bool ForwardedOps::is_replicated(const NameChange& change) const {
 // True for a change that this replica could make in its own tree, although the other nodes should have it
 // too. The operations on files and databases have their own checks.
 bool ForwardedOps::would_stay_local(const NameChange& change) const {
-  if (!is_replicated(change)) return false;
   if (change.kind == ChangeKind::mkdir || change.kind == ChangeKind::symlink) return true;
   return (change.kind == ChangeKind::chmod || change.kind == ChangeKind::chown) &&
          p_.store->manifest().find(change.path).type != storage::EntryType::absent;
 }
 
 void ForwardedOps::run(Request request, Route route) {
-  // A repeated request could remove a database that another node has created since.
+  CHECK(!route.changes.empty() && route.run_locally);
+  // After a hot restart, the outcome of a forwarded change is unknown. Sending it again could remove a
+  // database that another node has created since.
   if (request.flight().begun_before() && request.flight().before(0) == kForwarded) return request.error(EIO);
   for (NameChange& change : route.changes) {
     change.uid = request.uid();
@@ -259,18 +256,31 @@ void ForwardedOps::run(Request request, Route route) {
     change.gid = change.group != static_cast<gid_t>(-1) ? change.group : request.gid();
   }
   ObserverSwitch::Use observer(p_.observers);  // a demotion waits for the local changes that have begun
-  // Whatever its role is now, only this node can find out what its previous process has done.
+  // The previous process may have made the change here. Only this node's tree shows that, whatever its role.
   if (request.flight().may_have_happened()) return route.run_locally(std::move(request));
   LockArbiter* const arbiter = p_.serves_locks ? observer->lock_arbiter() : nullptr;
-  if (arbiter != nullptr && arbiter->forwards(route.changes.front()))
-    return forward(std::move(request), std::move(observer), std::move(route));
-  if (observer->tree_access() == Observer::TreeAccess::read_only && would_stay_local(route.changes.front()))
-    return request.error(EROFS);
-  if (observer->tree_access() != Observer::TreeAccess::ending || !is_replicated(route.changes.front()))
-    return route.run_locally(std::move(request));
-  // The node makes this change for a replica, which will ask the next primary.
-  if (OwnThreads::is_in_this_process(request.thread_id())) return request.error(ENOTCONN);
-  p_.serves_locks ? wait_for_primary(std::move(request), std::move(route)) : request.error(EROFS);
+  const NameChange& change = route.changes.front();
+  const Observer::TreeAccess access = observer->tree_access();
+  // A primary needs no further facts, some of which cost system calls.
+  const bool replicates = access != Observer::TreeAccess::writable && is_replicated(change);
+  switch (decide_destination(
+      {.access = access,
+       .can_forward = p_.serves_locks,
+       .is_forwarded = arbiter != nullptr && arbiter->forwards(change),
+       .is_replicated = replicates,
+       .would_stay_local = replicates && would_stay_local(change),
+       .is_for_replica = replicates && OwnThreads::is_in_this_process(request.thread_id())})) {
+    case Destination::this_node:
+      return route.run_locally(std::move(request));
+    case Destination::primary:
+      return forward(std::move(request), std::move(observer), std::move(route));
+    case Destination::next_primary:
+      return wait_for_primary(std::move(request), std::move(route));
+    case Destination::refuse_read_only:
+      return request.error(EROFS);
+    case Destination::refuse_to_replica:
+      return request.error(ENOTCONN);
+  }
 }
 
 void ForwardedOps::forward(Request request, ObserverSwitch::Use observer, Route route) {
@@ -279,6 +289,7 @@ void ForwardedOps::forward(Request request, ObserverSwitch::Use observer, Route 
     return wait_for_primary(std::move(request), std::move(route));
   if (route.changes.front().kind != ChangeKind::refresh) request.flight().begin(kForwarded);
   LockArbiter* const arbiter = observer->lock_arbiter();
+  CHECK(arbiter != nullptr);
   const auto parked =
       std::make_shared<std::pair<ObserverSwitch::Use, Request>>(std::move(observer), std::move(request));
   dispatcher_.post(
@@ -295,6 +306,7 @@ void ForwardedOps::forward(Request request, ObserverSwitch::Use observer, Route 
 }
 
 void ForwardedOps::wait_for_primary(Request request, Route route) {
+  CHECK(p_.serves_locks);
   request.flight().cancel();
   // The request keeps its directory locked, and the replica may have to open files there before it connects.
   const auto deferral = std::make_shared<EntryInvalidator::Deferral>(p_.entries);

@@ -12,8 +12,6 @@ namespace sluice::fuse {
 /// make the change, the request waits. Any other request goes to NamespaceOps or FileOps.
 class ForwardedOps {
  public:
-  static constexpr unsigned kCreateAttempts = 100;
-
   ForwardedOps(const OperationParts& parts, Dispatcher& dispatcher, NameResolver& resolver,
                NamespaceOps& names, FileOps& files, StaleRetries& retries, FilePublisher& publisher,
                WaitingWrites& waiting, InUseGuard& in_use)
@@ -32,7 +30,7 @@ class ForwardedOps {
   void symlink(Request request, const std::string& target, InodeId parent, const std::string& name);
   void link(Request request, InodeId id, InodeId parent, const std::string& name);
   void create(Request request, InodeId parent, const std::string& name, mode_t mode, int flags,
-              unsigned attempts_left = kCreateAttempts);
+              unsigned attempts = 0);
   void open(Request request, InodeId id, int flags);
   void setattr(Request request, InodeId id, const AttrChange& change);
   void unlink(Request request, InodeId parent, const std::string& name);

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <array>
 
+#include "base/check.h"
 #include "base/os.h"
 #include "fuse/files/kind.h"
 #include "storage/sqlite/database_header.h"
@@ -40,6 +41,7 @@ bool is_beside_linked_file(const BackingTree& tree, const InodeTable& nodes, con
 }
 
 bool allows_write(const NodeView& node, std::uint64_t offset, ByteView data) {
+  CHECK(node.file != nullptr);
   if (!node.shared || (node.kind == FileKind::plain && offset >= sqlite::kMagic.size())) return true;
   const int fd = node.file->fd.get();
   if (!has_other_name(node, fd)) return true;

@@ -2,6 +2,7 @@
 
 #include <fcntl.h>
 
+#include "base/check.h"
 #include "base/log.h"
 #include "base/timestamp.h"
 #include "fuse/files/kind.h"
@@ -108,6 +109,7 @@ void HistoryOps::answer_entry(Request& request, const Place& place, const Histor
       nodes_.emplace(id, Node{place, entry});
     }
     Node& node = nodes_.at(id);
+    CHECK(node.place.parent == place.parent && node.place.name == place.name);
     ++node.lookups;
     node.entry.uid = entry.uid;
     node.entry.gid = entry.gid;

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <cerrno>
 
+#include "base/check.h"
 #include "fuse/files/sqlite_lock.h"
 #include "storage/mount_access.h"
 #include "storage/sqlite/wal_index.h"
@@ -65,8 +66,8 @@ void LockOps::set(Request request, const LockRequest& wanted) {
   set_through_arbiter(ObserverSwitch::Use(p_.observers), std::move(request), wanted, std::move(*lock));
 }
 
-// A fenced or virtual file has no locks. Its readers go on, and fail where they would with the kernel's
-// locks.
+// A fenced or virtual file has no locks. A read lock on it succeeds, so that its reader fails at the same
+// later step as with the kernel's locks.
 int LockOps::try_set(const LockRequest& wanted) {
   const InodeId id = wanted.owner.node;
   const auto node = open_nodes_.find_node(id);
@@ -91,6 +92,7 @@ void LockOps::answer_or_block(Request& request, const LockRequest& wanted, int e
 
 void LockOps::set_through_arbiter(ObserverSwitch::Use observer, Request request, const LockRequest& wanted,
                                   SqliteLock lock) {
+  CHECK(wanted.lock.l_type != F_UNLCK && !lock.database.empty());  // an unlock never waits
   WaitingWrites::Ticket ticket;
   if (lock.begins_write_transaction()) {
     ticket = waiting_.enter(WaitingWrites::transaction);
@@ -124,6 +126,7 @@ void LockOps::set_through_arbiter(ObserverSwitch::Use observer, Request request,
 
 void LockOps::carry_out(Request& request, const LockRequest& wanted, const SqliteLock& lock,
                         LockArbiter::Verdict verdict) {
+  CHECK(wanted.lock.l_type != F_UNLCK);
   if (verdict == LockArbiter::Verdict::refuse) return request.error(EAGAIN);
   if (verdict == LockArbiter::Verdict::wait) return wait_for_primary(request, wanted, lock);
   request.flight().begin();
@@ -141,6 +144,7 @@ void LockOps::carry_out(Request& request, const LockRequest& wanted, const Sqlit
     return answer_or_block(request, wanted, err);
   }
   const LockTable::Transaction transaction = transaction_of(lock, wanted.lock, verdict);
+  CHECK(transaction.database == lock.database && transaction.owner == lock.owner);
   if (err == 0 && table_.attach_transaction(wanted.owner, transaction)) return request.error(0);
   end_transactions({transaction}, std::move(request), err != 0 ? err : EAGAIN);
 }

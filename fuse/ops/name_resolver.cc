@@ -6,6 +6,7 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
+#include "base/check.h"
 #include "base/log.h"
 #include "fuse/files/kind.h"
 #include "fuse/files/shown_inode.h"
@@ -99,11 +100,13 @@ int NameResolver::make_node(const Creation& creation, EntryReply& entry, UniqueF
 
 // The lookup has been counted, and must not be counted again after a hot restart.
 void NameResolver::answer_entry(Request& request, const EntryReply& reply) {
+  CHECK(reply.node != InodeId());
   request.flight().done(0, reply.node.value());
   if (!request.entry(reply)) p_.nodes.forget(reply.node, 1);
 }
 
 void NameResolver::become_database(const NodeView& node) {
+  CHECK(node.kind != FileKind::directory && node.kind != FileKind::virtual_file);
   p_.nodes.set_kind(node.id, FileKind::database);
   if (!node.linked) return;
   const std::string& path = node.names->path;
@@ -226,6 +229,7 @@ bool NameResolver::is_virtual(InodeId parent, std::string_view name, const std::
 
 int NameResolver::enter(InodeId parent, std::string_view name, const std::string& path, const struct stat& st,
                         bool fresh, EntryReply& reply) {
+  CHECK(!name.empty() && path.ends_with(name));
   const FileKind kind = fresh ? classify(path, st) : kind_of_child(parent, name, path, st);
   const bool shared = kind == FileKind::plain && st.st_nlink > 1;
   const auto node = p_.nodes.enter(parent, name, st.st_ino, kind, fresh, shared);
@@ -265,6 +269,7 @@ void NameResolver::promote_base(InodeId parent, std::string_view name, const std
 }
 
 int NameResolver::take_ownership(const Creation& creation, const std::string& path, struct stat& st) const {
+  CHECK(path.ends_with(creation.name));
   const std::size_t slash = path.rfind('/');
   struct stat parent{};
   if (const int err = p_.tree.stat(slash == std::string::npos ? "" : path.substr(0, slash), parent); err != 0)

@@ -6,6 +6,7 @@
 
 #include <algorithm>
 
+#include "base/check.h"
 #include "fuse/files/kind.h"
 #include "fuse/ops/hard_links.h"
 #include "fuse/ops/listing.h"
@@ -273,6 +274,7 @@ int NamespaceOps::run_or_replay(const ObserverSwitch::Use& observer, const Op& o
 void NamespaceOps::observe_unlink(Request request, InodeId parent, std::string_view name,
                                   const std::string& path, const Removal& removal,
                                   const std::function<int()>& perform) {
+  CHECK(is_observed(removal.kind));
   const FileKind kind = removal.kind;
   Op op;
   op.kind = OpKind::unlink;
@@ -491,6 +493,7 @@ void NamespaceOps::reply_with_entry(TreeChange change, Request request, const En
 // The caller holds the tree lock.
 int NamespaceOps::make_entry_now(const Creation& creation, const std::string& path,
                                  FunctionRef<int(const std::string&)> make, EntryReply& reply) {
+  CHECK(!creation.flight.done_before());
   const restart::Flight& flight = creation.flight;
   struct stat st{};
   const bool existed = names_.existed_before(flight, path);
@@ -512,9 +515,10 @@ int NamespaceOps::make_entry_now(const Creation& creation, const std::string& pa
   return names_.enter(creation.parent, creation.name, path, st, !made_before, reply);
 }
 
-// The observer takes the manifest's lock, under which replication takes a node's open_mutex(), under which an
-// open takes the tree lock. The caller must therefore hold neither of the last two. A directory above can
-// then be renamed meanwhile, so the function repeats the report until the path stops changing.
+// Tells the observer that a name has changed. The lock order is: the manifest's tree mutex, which the
+// observer takes, then a node's open_mutex(), then the mount's tree lock. The caller must therefore hold
+// neither of the last two. Without the tree lock, a client can rename a directory above the name during the
+// report, so the report is repeated until the path stays the same.
 void NamespaceOps::report_entry(InodeId parent, const std::string& name) {
   for (std::optional<std::string> reported, path; (path = settled_path(parent, name)) && path != reported;
        reported = path)
@@ -552,8 +556,8 @@ int NamespaceOps::unlink_now(InodeId parent, const std::string& name, const Remo
     removal.flight.done(0);
     return 0;
   }
-  // See rename_now(). The kernel repeats a request after ESTALE, but not after EBUSY. It must not repeat the
-  // removal of a side file, because the path may lead to another database's by then.
+  // A directory above was renamed after the observer had got the path. ESTALE makes the kernel repeat the
+  // request. A side file gets EBUSY instead, because its old path may lead to another database's by then.
   if (!removal.observed_path.empty() && *path != removal.observed_path)
     return removal.kind == FileKind::database ? ESTALE : EBUSY;
   removal.flight.begin(removal.ino, static_cast<std::uint64_t>(removal.kind));
@@ -615,6 +619,7 @@ int NamespaceOps::describe_rename(const Request& caller, Renaming& r, Op& op, st
 }
 
 int NamespaceOps::rename_now(const Renaming& r) {
+  CHECK(!r.directory || r.observed_paths);  // capture must see the databases that move with it
   std::unique_lock<std::shared_mutex> exclusive(names_.tree_mutex(), std::defer_lock);
   std::shared_lock shared(names_.tree_mutex(), std::defer_lock);
   if (r.directory || may_have_links(p_.nodes.child(r.parent, r.name)) ||
@@ -660,6 +665,7 @@ int NamespaceOps::rename_now(const Renaming& r) {
 
 // A side file is classified by its name, but a database remains a database.
 void NamespaceOps::reclassify(const Renaming& r, const std::string& to) {
+  CHECK(!r.directory);
   const auto node = p_.nodes.child(r.new_parent, r.new_name);
   struct stat st{};
   if (!node || node->kind == FileKind::directory || p_.tree.stat(to, st) != 0) return;

@@ -5,6 +5,7 @@
 
 #include <future>
 
+#include "base/check.h"
 #include "base/clock.h"
 #include "base/log.h"
 #include "storage/wal/write_stop.h"
@@ -75,6 +76,7 @@ bool NodeRevoker::answer_getattr(Request& request, InodeId node) {
 }
 
 void NodeRevoker::poison(const NodeView& index) {
+  CHECK(index.kind == FileKind::shm);
   run_and_wait(index.names->path, [this, index] { write_poison(index); });
   MutexLock lock(mutex_);
   if (sweep_ != Sweep::idle) return;

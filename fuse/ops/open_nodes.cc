@@ -3,6 +3,7 @@
 #include <fcntl.h>
 #include <unistd.h>
 
+#include "base/check.h"
 #include "base/log.h"
 #include "fuse/files/kind.h"
 #include "fuse/files/shown_inode.h"
@@ -70,6 +71,7 @@ int OpenNodes::truncate_node(InodeId id, std::uint64_t size) {
 
 int OpenNodes::change_file(InodeId id, const storage::FilePtr& file, std::uint64_t offset,
                            FunctionRef<int()> perform) {
+  CHECK(file != nullptr && p_.store != nullptr);
   return p_.store->files().write(file, offset, [&] {
     p_.nodes.store_file_id(id, p_.store->files().view(file).version.id);  // a failover can have changed it
     {
@@ -157,6 +159,7 @@ bool OpenNodes::is_ordinary(FileKind kind, const std::string& path) const {
 
 std::shared_ptr<const BackingFile> OpenNodes::make_backing(UniqueFd fd, bool writable, const NodeView& node,
                                                            FileKind kind, bool is_new) const {
+  CHECK(fd && (writable || !is_new));
   storage::FilePtr tracked;
   if (node.linked && is_ordinary(kind, node.names->path)) {
     tracked = p_.store->files().track(node.names->path, node.backing_ino, is_new);
@@ -179,6 +182,7 @@ OpenReply OpenNodes::make_open_reply(const OpenState& state, HandleId handle, Fi
     reply.flags = protocol::kOpenNoFlush;
   if (state.backing_id != 0) {
     reply.flags |= protocol::kOpenPassthrough;
+    CHECK(io_path_.load() == IoPath::native);
     reply.backing_id = state.backing_id;
   } else if (kind == FileKind::journal ||
              (kind == FileKind::wal && io_path_.load() == IoPath::native && wal_changes_externally())) {
@@ -193,6 +197,7 @@ OpenReply OpenNodes::make_open_reply(const OpenState& state, HandleId handle, Fi
 // Opens the file read-write, falling back to read-only unless `write` is set. The caller holds the tree lock.
 int OpenNodes::open_backing(const NodeView& node, bool write, std::shared_ptr<const BackingFile>& file,
                             FileKind& kind) {
+  CHECK(node.linked);
   const std::string& path = node.names->path;
   UniqueFd fd;
   bool writable = true;
@@ -220,6 +225,7 @@ int OpenNodes::open_backing(const NodeView& node, bool write, std::shared_ptr<co
 // Makes `file` the node's shared descriptor. The caller holds the node's open_mutex and found it not open.
 int OpenNodes::register_open(InodeId id, FileKind kind, std::shared_ptr<const BackingFile> file,
                              OpenState& state) {
+  CHECK(file != nullptr && kind != FileKind::virtual_file);
   state = OpenState{std::move(file), 0};
   if (is_side_file(kind)) io_path_.wait(IoPath::automatic);
   const auto enter = [&](bool passthrough) {

@@ -1,5 +1,7 @@
 #include "fuse/ops/stale_retries.h"
 
+#include "base/check.h"
+
 namespace sluice::fuse {
 namespace {
 
@@ -42,6 +44,7 @@ bool StaleRetries::hold(pid_t thread, InodeId node) {
       oldest = held_.front().node;
       held_.erase(held_.begin());
     }
+    CHECK(held_.size() <= kMaxHeldFiles);
   }
   timer_.schedule("", deadline_in(kRetryTime));
   if (oldest != InodeId()) open_nodes_.close_node(oldest);

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 
+#include "base/check.h"
 #include "base/log.h"
 #include "base/os.h"
 #include "fuse/restart/state.h"
@@ -52,17 +53,20 @@ std::function<void()> unfinished_invalidations(const OperationParts& parts) {
 }
 
 void TreeChange::require_quorum() {
+  CHECK(quorum_ != nullptr);
   waits_ = true;
   flight_.require_quorum();
 }
 
 void TreeChange::will_create(ChangedName name, Entry kind) {
+  CHECK(paths_.empty() && names_.empty());
   if (quorum_ != nullptr && kind == Entry::replicated && quorum_->needs_quorum(name.path)) require_quorum();
   paths_ = {name.path};
   names_ = {std::move(name)};
 }
 
 void TreeChange::will_move(std::vector<ChangedName> names) {
+  CHECK(names_.empty() && (names.size() == 1 || names.size() == 2));
   names_ = std::move(names);
   if (quorum_ == nullptr) return;
   for (const ChangedName& one : names_) paths_.push_back(one.path);
@@ -104,6 +108,7 @@ void TreeChange::reply(Request request, std::function<void(Request&, int)> answe
 void run_and_reply(const OperationParts& parts, Dispatcher& dispatcher, Observer& observer, Request& request,
                    const Op& op, bool happened, const std::vector<ChangedName>& names,
                    FunctionRef<int()> perform) {
+  CHECK(TreeQuorum::runs(op));
   TreeQuorum* const quorum = observer.tree_quorum();
   if (quorum != nullptr) {
     request.flight().require_quorum();

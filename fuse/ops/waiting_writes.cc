@@ -2,10 +2,13 @@
 
 #include <thread>
 
+#include "base/check.h"
+
 namespace sluice::fuse {
 
 void WaitingWrites::wait(const std::string& name, Request request, int err,
                          std::function<void(Request)> retry) {
+  CHECK(err != 0);
   if (!request.is_being_killed()) {
     MutexLock lock(mutex_);
     if (may_wait(name)) {
@@ -58,7 +61,10 @@ void WaitingWrites::stop() {
 
 WaitingWrites::Ticket WaitingWrites::enter(Kind kind) {
   ++tickets_[kind];
-  return Ticket(this, [kind](WaitingWrites* writes) { --writes->tickets_[kind]; });
+  return Ticket(this, [kind](WaitingWrites* writes) {
+    const auto held = writes->tickets_[kind]--;
+    CHECK(held > 0);
+  });
 }
 
 }  // namespace sluice::fuse

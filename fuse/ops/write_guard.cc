@@ -2,6 +2,7 @@
 
 #include <cerrno>
 
+#include "base/check.h"
 #include "base/log.h"
 #include "fuse/files/kind.h"
 
@@ -55,6 +56,7 @@ int WriteGuard::refuse(const Op& op) const {
 }
 
 int WriteGuard::refuse_open(const Op& op) const {
+  CHECK(op.kind == OpKind::open || op.kind == OpKind::create);
   if (is_database_file(op.file) && !serving_) return EAGAIN;
   switch (op.file) {
     case FileKind::database:
@@ -81,6 +83,7 @@ int WriteGuard::refuse_open(const Op& op) const {
 }
 
 int WriteGuard::refuse_rename(const Op& op) const {
+  CHECK(op.kind == OpKind::rename && !op.new_path.empty());
   if (op.file == FileKind::directory) return names_.has_replicated_below(op.path) ? EROFS : 0;
   if (is_database_file(op.file) && names_.is_replicated(op.database)) return EROFS;
   if (op.replaces && is_database_file(op.replaced_kind) && names_.is_replicated(op.new_path)) return EROFS;

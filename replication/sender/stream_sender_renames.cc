@@ -191,9 +191,12 @@ void StreamSender::break_cycle(Stream& stream) {
     if (path.size() == busy_.size() || awaits_acknowledgement(*at)) return;
     path.push_back(at);
   }
-  // Prefers a snapshot for a target that waits for its source. Otherwise releases the source of the oldest
-  // rename. Its target is the source of a later one, which has waited for a quorum to have that target.
-  // An implied rename comes last, because its source is certainly the replica's only copy of the database.
+  // The streams in `path` wait for each other, as after an exchange of two names, so one must go ahead. In
+  // order of preference:
+  // 1. A target that waits for its source. It gets a snapshot in place of the rename, which loses nothing.
+  // 2. A source that waits for its target, from the oldest rename. That target was renamed again later, and
+  //    the later rename has waited until a quorum had it, so the source is not the last copy.
+  // 3. The source of an implied rename, which is certainly the replica's only copy of the database.
   const Stream* const first = std::ranges::min(path, {}, [](const Stream* one) {
     const Rename& awaited = *one->wait.rename;
     return std::tuple(one->wait.action == Step::Action::await_target, RenameIndex::is_implied(awaited),

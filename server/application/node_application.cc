@@ -57,8 +57,9 @@ void NodeApplication::sync_with_runner() {
   const RunnerRequest request = make_request(period);
   send_message(socket_.get(), request);
   update_status(period.has_value());
-  const bool awaits_start = has_runner_ && period && config_.run_on == RunOn::primary && pauses_ == 0 &&
-                            report_.state == RunnerReport::State::idle && !has_lost_runner();
+  const bool may_run = period && config_.run_on == RunOn::primary && pauses_ == 0;
+  const bool is_runner_idle = has_runner_ && !has_lost_runner() && report_.state == RunnerReport::State::idle;
+  const bool awaits_start = may_run && is_runner_idle;
   scheduler_.schedule("", deadline_in(awaits_start ? kShortInterval : kRequestInterval));
 }
 

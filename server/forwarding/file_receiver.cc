@@ -1,5 +1,6 @@
 #include "server/forwarding/file_receiver.h"
 
+#include "base/check.h"
 #include "base/log.h"
 #include "storage/tree/manifest/manifest_file.h"
 
@@ -7,6 +8,8 @@ namespace sluice::server {
 
 int FileReceiver::run(const replication::ForwardingPeer* peer, const replication::NameRequest& request,
                       ByteView payload, storage::MountAccess& access) {
+  CHECK(request.operation == replication::NameRequest::Operation::write ||
+        request.operation == replication::NameRequest::Operation::refresh);
   if (request.operation == replication::NameRequest::Operation::write) {
     if (const Result<void> written = write({peer, request.version.digest}, request, payload, access);
         written.has_error()) {
@@ -32,6 +35,7 @@ int FileReceiver::run(const replication::ForwardingPeer* peer, const replication
 
 Result<void> FileReceiver::write(const Key& key, const replication::NameRequest& request, ByteView payload,
                                  storage::MountAccess& access) {
+  CHECK(request.base_size <= request.offset && request.offset <= request.version.size);  // the decoder checks
   storage::FileTable& table = store_.files();
   const storage::FileVersion& version = request.version;
   std::optional<storage::StagedFile> staged;

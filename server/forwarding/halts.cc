@@ -1,5 +1,6 @@
 #include "server/forwarding/halts.h"
 
+#include "base/check.h"
 #include "base/log.h"
 
 namespace sluice::server {
@@ -35,6 +36,7 @@ Result<Halt> Halts::halt(const std::string& database, const std::string& id) {
   const Result<Epoch> epoch = tokens_.pin(database, deadline_in(kHaltTokenWait));
   const Pos pos = position_(database);
   MutexLock lock(mutex_);
+  CHECK(halts_.at(database).id.empty());  // this call has reserved the entry, and end() skips it
   if (epoch.has_error()) {
     halts_.erase(database);
     return epoch.error();
@@ -60,6 +62,7 @@ bool Halts::end(const std::string& database, const std::string& id) {
   tokens_.unpin(database);
   LOG_INFO("{}: the halt has ended", database);
   MutexLock lock(mutex_);
+  CHECK(halts_.at(database).id.empty());
   halts_.erase(database);
   return true;
 }

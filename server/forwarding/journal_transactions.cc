@@ -1,5 +1,6 @@
 #include "server/forwarding/journal_transactions.h"
 
+#include "base/check.h"
 #include "base/log.h"
 #include "storage/sqlite/journal.h"
 #include "storage/tree/placement.h"
@@ -59,6 +60,7 @@ bool JournalTransactions::end(const std::string& name, std::uint64_t owner) {
   if (has_uncommitted_writes || databases_.has_journal_content(name)) discard_writes(name);
   // The next writer needs both the token and the name.
   MutexLock lock(mutex_);
+  CHECK(transactions_.at(name).owner == owner && transactions_.at(name).state == State::ending);
   tokens_.end_transaction(name);
   transactions_.erase(name);
   ended_.notify_all();
@@ -115,6 +117,7 @@ bool JournalTransactions::update(const std::string& name, FunctionRef<void(Trans
   const auto it = transactions_.find(name);
   if (it == transactions_.end() || it->second.state >= State::failed) return false;
   change(it->second);
+  CHECK(it->second.state != State::ending);  // only end() begins that state
   return true;
 }
 
@@ -180,6 +183,7 @@ std::optional<int> JournalTransactions::run(const fuse::Op& op, FunctionRef<int(
 }
 
 std::optional<int> JournalTransactions::run_on_database(const fuse::Op& op, const Transaction& transaction) {
+  CHECK(op.file == FileKind::database && transaction.file != nullptr);
   const std::string name(op.database);
   if (op.kind == OpKind::fsync) {
     if (op.handle != transaction.writer) return 0;  // another program can sync the file at any time
@@ -214,6 +218,7 @@ std::optional<int> JournalTransactions::run_on_database(const fuse::Op& op, cons
 // The databases commit one after the other (decision 0025). After an error, SQLite rolls all of them back,
 // which is a further commit for those that have succeeded. That fails for one that was created or has shrunk.
 std::optional<int> JournalTransactions::run_on_super_journal(const fuse::Op& op, FunctionRef<int()> perform) {
+  CHECK(op.file == FileKind::super_journal);
   const std::string base = storage::super_journal_id(op.path);
   std::vector<std::string> names;
   {
@@ -260,6 +265,7 @@ int JournalTransactions::commit(const std::string& name) {
 }
 
 Result<Pos> JournalTransactions::send(const std::string& name, const Transaction& transaction) {
+  CHECK(transaction.state < State::failed);
   TRY_ASSIGN(const std::uint64_t size, transaction.file->size());
   const bool creates = transaction.base == Pos{};
   if (creates && size == 0) return Pos{};  // it has been rolled back

@@ -74,6 +74,7 @@ void LockDelegations::retry_reclaim(const std::string& name) {
   }
   const bool reclaimed = database->reclaim_write_lock(0).has_value();
   MutexLock lock(mutex_);
+  CHECK(is_retrying(name));  // delegate() waits for the end of that state
   if (reclaimed) {
     delegations_.erase(name);
   } else {

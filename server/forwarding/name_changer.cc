@@ -4,6 +4,7 @@
 
 #include <thread>
 
+#include "base/check.h"
 #include "base/log.h"
 #include "storage/forwarded_commits/acting_user.h"
 #include "storage/tree/manifest/manifest.h"
@@ -29,6 +30,7 @@ class NameChanger {
       : parts_(parts), recorder_(recorder), root_(root) {}
 
   int run(const NameRequest& request) {
+    CHECK(storage::is_path_in_mount(request.path));  // I12
     switch (request.operation) {
       case NameRequest::Operation::mkdir:
         return make_directory(request);
@@ -109,6 +111,7 @@ class NameChanger {
   }
 
   int link(const NameRequest& request) const {
+    CHECK(storage::is_path_in_mount(request.new_path));
     if (type_of(request.path) != EntryType::file) return ENOENT;
     return publish(request.new_path, as_client(request, [&] {
                      return confined::link(at(request.path), at(request.new_path));
@@ -169,6 +172,7 @@ class NameChanger {
   }
 
   int rename(const NameRequest& request) const {
+    CHECK(storage::is_path_in_mount(request.new_path));
     const EntryType type = type_of(request.path);
     if (type == EntryType::absent) return ENOENT;
     if (publish(request.new_path, 0) != 0) return EIO;

@@ -4,6 +4,7 @@
 
 #include <algorithm>
 
+#include "base/check.h"
 #include "base/log.h"
 #include "fuse/files/kind.h"
 #include "storage/tree/manifest/manifest_file.h"
@@ -78,30 +79,29 @@ bool NameForwarder::is_listed(const std::string& path) const {
   return store_.manifest().find(path).type != storage::EntryType::absent;
 }
 
+PathUse NameForwarder::use_of(const std::string& path) const {
+  using Entry = storage::FileTable::Entry;
+  if (storage::is_local(store_, path)) return PathUse::local;
+  // The manifest lists a file only after its arrival, so the file table is asked first.
+  const Entry entry = store_.files().classify(path);
+  const bool may_be_file = entry == Entry::absent || entry == Entry::confirmed_file;
+  if ((may_be_file && storage::is_ordinary_name(store_, path)) || store_.manifest().find(path).is_file())
+    return PathUse::file;
+  if (is_database(path)) return PathUse::database;
+  if (is_side_file(path)) return path.ends_with("-journal") ? PathUse::journal : PathUse::wal_or_index;
+  if (may_be_arriving(store_, path)) return PathUse::directory_or_link;
+  const storage::EntryType type = store_.manifest().find(path).type;
+  const bool is_listed = type == storage::EntryType::directory || type == storage::EntryType::symlink;
+  return is_listed ? PathUse::directory_or_link : PathUse::unlisted;
+}
+
 bool NameForwarder::forwards(const fuse::NameChange& change) const {
   if (change.path.empty()) return false;  // each node has its own `--owner`
-  const bool has_two_names = change.kind == ChangeKind::rename || change.kind == ChangeKind::link;
-  if (storage::is_local(store_, change.path) || (has_two_names && storage::is_local(store_, change.new_path)))
-    return false;
+  // The primary creates a file exclusively, so whatever has the name here does not matter.
   if (change.kind == ChangeKind::create) return storage::is_ordinary_name(store_, change.path);
-  // The manifest lists a file only after its arrival, and a missing file can arrive at any moment.
-  using Entry = storage::FileTable::Entry;
-  const Entry entry = store_.files().classify(change.path);
-  const bool may_be_file = (entry == Entry::absent || entry == Entry::confirmed_file) &&
-                           storage::is_ordinary_name(store_, change.path);
-  if (may_be_file || store_.manifest().find(change.path).is_file())
-    return !has_two_names || !is_side_file(change.new_path);
-  if (change.kind == ChangeKind::link || change.kind == ChangeKind::refresh ||
-      change.kind == ChangeKind::touch)
-    return false;
-  if (change.kind == ChangeKind::mkdir || change.kind == ChangeKind::symlink || is_database(change.path))
-    return true;
-  // The removal of a journal is a commit.
-  if (change.kind == ChangeKind::unlink && is_side_file(change.path))
-    return !change.path.ends_with("-journal");
-  if (may_be_arriving(store_, change.path)) return true;
-  const storage::EntryType type = store_.manifest().find(change.path).type;
-  return type == storage::EntryType::directory || type == storage::EntryType::symlink;
+  const bool has_target = change.kind == ChangeKind::rename || change.kind == ChangeKind::link;
+  return is_forwarded(change.kind, use_of(change.path),
+                      has_target ? use_of(change.new_path) : PathUse::unlisted);
 }
 
 // Replication would leave such files behind under the directory's old name.
@@ -120,6 +120,7 @@ bool NameForwarder::has_local_files(const std::string& directory) const {
 }
 
 int NameForwarder::forward(const fuse::NameChange& change) {
+  CHECK(!change.path.empty());
   // The node needs these files and removes them with their database. `rm -r` may reach them first.
   if (change.kind == ChangeKind::unlink && is_side_file(change.path)) return 0;
   if (change.kind == ChangeKind::symlink && is_side_file(change.path)) return EROFS;
@@ -158,8 +159,9 @@ int NameForwarder::forward(const fuse::NameChange& change) {
   }
   // After a hot restart, an open file whose id was not saved would count as removed, and lose its content.
   store_.manifest_file().save();
-  // The old name is free once replication has also logged the deletion. That waits for a running checkpoint,
-  // which may need the inode lock that this request holds, so this wait must not fail the change.
+  // A new database can take a removed one's name only once replication has logged the deletion. Replication
+  // may be waiting for a checkpoint, and the checkpoint for the inode lock that this request holds. The wait
+  // is therefore short, and the change succeeds even if it expires.
   const MonotonicTime logged_by = deadline_in(kDeletionWait);
   while (frees_name(change) && !is_listed(change.path) && position_(change.path) != Pos{} &&
          monotonic_now() < logged_by)
@@ -168,6 +170,7 @@ int NameForwarder::forward(const fuse::NameChange& change) {
 }
 
 int NameForwarder::send_file(const storage::FilePtr& file, int fd, fuse::Publication occasion) {
+  CHECK(file != nullptr);
   using Operation = replication::NameRequest::Operation;
   storage::FileTable& table = store_.files();
   const storage::FileTable::View before = table.view(file);
@@ -184,6 +187,7 @@ int NameForwarder::send_file(const storage::FilePtr& file, int fd, fuse::Publica
     table.set_state(file, storage::TrackedFile::State::unchanged);
     return table.view(file).state == storage::TrackedFile::State::discarded ? EIO : 0;
   }
+  CHECK(!listed.names.empty());
   replication::NameRequest request{
       .operation = Operation::refresh, .path = listed.names.front(), .is_synced = !is_open};
   // After a power failure, the primary's version counts. So fsync must reach its disk, and not only this one.
@@ -195,7 +199,7 @@ int NameForwarder::send_file(const storage::FilePtr& file, int fd, fuse::Publica
   if (!storage::is_ordinary_file(store_, request.path)) {
     // Replication has just removed or renamed the file. The next attempt finds its present name, if any.
     if (table.find(before.version.id).names != listed.names) return ENOTCONN;
-    // The first commit or the copy of a database takes its own way.
+    // The file is becoming a database, whose first commit JournalTransactions sends.
     table.set_state(file, storage::TrackedFile::State::unchanged);
     return is_open || is_database(request.path) ? 0 : EROFS;
   }
@@ -253,6 +257,7 @@ bool NameForwarder::primary_lacks_file(std::uint64_t id) {
 
 replication::NameReply NameForwarder::send_pieces(replication::NameRequest request,
                                                   const storage::ContentPtr& content) {
+  CHECK(request.base_size <= request.version.size && content != nullptr);
   Bytes piece;
   for (request.offset = request.base_size;; request.offset += piece.size()) {
     piece.resize(std::min<std::uint64_t>(replication::kMaxPayload, request.version.size - request.offset));
@@ -268,6 +273,7 @@ replication::NameReply NameForwarder::ask(replication::NameRequest request, Byte
   const replication::PeerPtr primary = primary_;
   if (primary == nullptr || is_primary_leaving_) return {0, ENOTCONN};
   request.serial = ++last_serial_;
+  CHECK(request.serial != replication::NameReply::kAllUnanswered && !replies_.contains(request.serial));
   const std::optional<replication::NameReply>& answer = replies_[request.serial];
   primary->send(request, payload);
   // With `sync`, the primary may wait for this node's transfer of a large file.

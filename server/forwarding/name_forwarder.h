@@ -8,6 +8,7 @@
 #include "base/watermark.h"
 #include "fuse/observer.h"
 #include "replication/tokens/forwarding_peer.h"
+#include "server/forwarding/decisions.h"
 #include "storage/store.h"
 #include "storage/tree/content/file_table.h"
 
@@ -40,6 +41,7 @@ class NameForwarder final : public replication::ForwardingHandler {
   void disconnected(const replication::PeerPtr& peer) override EXCLUDES(mutex_);
 
  private:
+  PathUse use_of(const std::string& path) const;
   bool is_database(const std::string& path) const;
   bool is_side_file(const std::string& path) const;
   bool exists(const std::string& path) const;

@@ -2,6 +2,7 @@
 
 #include <thread>
 
+#include "base/check.h"
 #include "server/forwarding/name_changer.h"
 #include "server/process/index_process.h"
 
@@ -74,6 +75,7 @@ replication::TokenQueueOptions PrimaryForwarding::queue_options(Epoch epoch) {
 }
 
 storage::ForwardedWriterParts PrimaryForwarding::writer_parts() const {
+  CHECK(access_ != nullptr);  // start() has run
   return {parts_.store, *access_, wal_index_process_.get(), capture_, check_logged_, quorum_};
 }
 
@@ -167,24 +169,25 @@ void PrimaryForwarding::change_name_later(const replication::PeerPtr& peer,
   ++queued_name_changes_;
   const replication::NameReply not_primary{request.serial, ENOTCONN};
   const bool is_content = request.operation == Operation::write || request.operation == Operation::refresh;
-  const bool posted = (is_content ? file_writes_ : name_changes_)
-                          .post([=, this, piece = Bytes(payload.begin(), payload.end())] {
-                            // Replicas can connect before start(). A demotion ends this wait too.
-                            while (state_ == State::paused)
-                              std::this_thread::sleep_for(std::chrono::milliseconds(1));
-                            replication::NameReply reply = not_primary;
-                            if (state_ == State::serving && is_content) {
-                              reply.error = files_.run(peer.get(), request, piece, *access_);
-                              reply.manifest = parts_.store.manifest().version().sequence;
-                            } else if (state_ == State::serving) {
-                              reply = change_name(writer_parts(), recorder_, request);
-                            }
-                            if (reply.error == 0 && request.operation != Operation::refresh &&
-                                !request.version.is_open && parts_.issue_watermark)
-                              reply.watermark_us = parts_.issue_watermark().time_us;
-                            peer->send(reply);
-                            --queued_name_changes_;
-                          });
+  const auto answer = [=, this, piece = Bytes(payload.begin(), payload.end())] {
+    // Replicas can connect before start(). A demotion ends this wait too.
+    while (state_ == State::paused) std::this_thread::sleep_for(std::chrono::milliseconds(1));
+    replication::NameReply reply = not_primary;
+    if (state_ == State::serving && is_content) {
+      reply.error = files_.run(peer.get(), request, piece, *access_);
+      reply.manifest = parts_.store.manifest().version().sequence;
+    } else if (state_ == State::serving) {
+      reply = change_name(writer_parts(), recorder_, request);
+    }
+    CHECK(reply.serial == request.serial);
+    const bool is_visible = request.operation != Operation::refresh && !request.version.is_open;
+    if (reply.error == 0 && is_visible && parts_.issue_watermark)
+      reply.watermark_us = parts_.issue_watermark().time_us;
+    peer->send(reply);
+    CHECK(queued_name_changes_ > 0);
+    --queued_name_changes_;
+  };
+  const bool posted = (is_content ? file_writes_ : name_changes_).post(answer);
   if (posted) return;
   --queued_name_changes_;
   peer->send(not_primary);
@@ -216,6 +219,7 @@ bool PrimaryForwarding::is_on_quorum(const fuse::SqliteLock& lock, MonotonicTime
 // SQLite repeats a refused request until its busy timeout, which counts only its own pauses. All requests for
 // one position therefore share one deadline.
 bool PrimaryForwarding::reaches_quorum(const fuse::SqliteLock& lock) {
+  CHECK(lock.kind != fuse::SqliteLock::Kind::shared);            // reads need no quorum
   constexpr auto kLongestWait = std::chrono::milliseconds(500);  // it stalls the readers of the same process
   if (is_on_quorum(lock, kLongAgo)) return true;
   (void)capture_(lock.database);  // logs the reversal of a refused commit
@@ -237,16 +241,17 @@ bool PrimaryForwarding::reaches_quorum(const fuse::SqliteLock& lock) {
   return true;
 }
 
-// Outside a read transaction, SQLite takes WRITE to rebuild the wal-index or to checkpoint, and commits
-// nothing. A forwarded commit waits for that wal-index, so the client must not wait for the write token. If
-// WRITE is held, however, the node may be keeping it for a replica, and only a request for the token ends
-// that.
+// Outside a read transaction, SQLite takes WRITE only to rebuild the wal-index or to checkpoint. A replica's
+// commit may be waiting for that rebuild, so the client would deadlock if it waited for the write token. The
+// exception is a WRITE lock that is held already: the node may be holding it for a replica, which returns it
+// only when another client asks for the token.
 bool PrimaryForwarding::needs_no_token(const fuse::SqliteLock& lock) const {
   return lock.kind == fuse::SqliteLock::Kind::write && !lock.in_read_transaction &&
          !storage::has_wal_write_lock(parts_.store.backing_path(lock.database));
 }
 
 std::optional<fuse::LockArbiter::Verdict> PrimaryForwarding::try_admit(const fuse::SqliteLock& lock) {
+  CHECK(local_ != nullptr);  // the mount serves locks only with forwarding
   using Kind = fuse::SqliteLock::Kind;
   if (lock.kind == Kind::checkpoint || lock.kind == Kind::exclusive) return Verdict::allow;
   if (state_ == State::ended)
@@ -264,6 +269,7 @@ std::optional<fuse::LockArbiter::Verdict> PrimaryForwarding::try_admit(const fus
 }
 
 fuse::LockArbiter::Verdict PrimaryForwarding::admit(const fuse::SqliteLock& lock) {
+  CHECK(lock.kind != fuse::SqliteLock::Kind::checkpoint && lock.kind != fuse::SqliteLock::Kind::exclusive);
   using Kind = fuse::SqliteLock::Kind;
   const std::string& name = lock.database;
   // A client that asks for RESERVED holds SHARED, which blocks a replica's grant and its commit. After a

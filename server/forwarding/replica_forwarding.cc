@@ -1,5 +1,6 @@
 #include "server/forwarding/replica_forwarding.h"
 
+#include "base/check.h"
 #include "base/log.h"
 #include "storage/sqlite/wal_format.h"
 #include "storage/tree/manifest_applier.h"
@@ -129,6 +130,7 @@ fuse::LockArbiter::Verdict ReplicaForwarding::admit(const fuse::SqliteLock& lock
 }
 
 Result<fuse::LockArbiter::Verdict> ReplicaForwarding::begin_reading(const fuse::SqliteLock& lock) {
+  CHECK(lock.kind == fuse::SqliteLock::Kind::shared);
   const std::string& name = lock.database;
   if (find(name) == nullptr && databases_.is_logged(name)) {
     // After a hot restart, the kernel may cache the writes of a transaction that can no longer commit.
@@ -204,6 +206,21 @@ int ReplicaForwarding::forward(const fuse::NameChange& change) {
   return err;
 }
 
+// This node has published all of the file as the primary, but the close has not succeeded yet. Only the next
+// primary's manifest shows whether that version has survived (I18), so the close waits for it.
+int ReplicaForwarding::finish_former_publication(const storage::FilePtr& file) {
+  storage::Store& store = parts_.store;
+  const auto lineage = store.epochs().lineage();
+  const bool has_successor = lineage->current() != nullptr && lineage->current()->primary != store.node_id();
+  if (!has_successor || store.manifest().version().epoch != lineage->number()) return ENOTCONN;
+  for (const std::string& path : store.files().view(file).names)
+    if (const auto listed = store.manifest().find(path); listed.is_file() && listed.file.is_unconfirmed())
+      return ENOTCONN;
+  if (store.files().view(file).state == storage::TrackedFile::State::discarded) return EIO;
+  store.files().set_state(file, storage::TrackedFile::State::unchanged);
+  return 0;
+}
+
 int ReplicaForwarding::publish(const storage::FilePtr& file, int fd, fuse::Publication occasion) {
   if (!databases_.is_serving()) return ENOTCONN;
   storage::FileTable& table = parts_.store.files();
@@ -212,20 +229,7 @@ int ReplicaForwarding::publish(const storage::FilePtr& file, int fd, fuse::Publi
   if (before.state == storage::TrackedFile::State::discarded) return EIO;
   const bool is_new = before.needs_publication(occasion == fuse::Publication::periodic);
   if (!is_new && (!serves_locks_ || !before.has_version())) return 0;
-  if (!serves_locks_ && !before.has_changed()) {  // this node has published all of it as the primary
-    // I18: only the next primary's manifest shows whether that version has survived.
-    const auto lineage = parts_.store.epochs().lineage();
-    if (lineage->current() == nullptr || lineage->current()->primary == parts_.store.node_id() ||
-        parts_.store.manifest().version().epoch != lineage->number())
-      return ENOTCONN;
-    for (const std::string& path : before.names)
-      if (const auto listed = parts_.store.manifest().find(path);
-          listed.is_file() && listed.file.is_unconfirmed())
-        return ENOTCONN;
-    if (table.view(file).state == storage::TrackedFile::State::discarded) return EIO;
-    table.set_state(file, storage::TrackedFile::State::unchanged);
-    return 0;
-  }
+  if (!serves_locks_ && !before.has_changed()) return finish_former_publication(file);
   const int err = serves_locks_ ? names_.send_file(file, fd, occasion) : EROFS;
   // After ETIMEDOUT, the primary has the content, but the quorum may lack it.
   if (err == 0 || err == ENOTCONN || err == ETIMEDOUT || !is_new) return err == ETIMEDOUT ? EIO : err;
@@ -263,6 +267,7 @@ bool ReplicaForwarding::ends_commit(const fuse::Op& op) const {
 }
 
 int ReplicaForwarding::before_commit(const fuse::Op& op) {
+  CHECK(op.file == fuse::FileKind::wal && op.kind == fuse::OpKind::write);
   const std::string name(op.database);
   const Result<void> committed = delegations_.commit(name, op.offset, op.data);
   if (committed.has_value()) return 0;

@@ -5,6 +5,7 @@
 #include <algorithm>
 #include <cstdio>
 
+#include "base/check.h"
 #include "base/clock.h"
 #include "base/log.h"
 #include "storage/tree/own_access.h"
@@ -12,6 +13,7 @@
 namespace sluice::storage {
 
 Result<void> set_owner_and_mode(const confined::Path& file, const ManifestEntry& entry) {
+  CHECK(entry.type != EntryType::absent);
   struct stat st{};
   if (confined::stat(file, st) != 0) return {};
   mode_t current = st.st_mode & 07777;
@@ -51,6 +53,7 @@ Result<void> FilePlacement::displace(const std::string& path, FunctionRef<int()>
 
 Result<void> FilePlacement::put(const std::string& path, ManifestEntry& entry,
                                 FunctionRef<bool(const std::string&)> is_leaving) const {
+  CHECK(entry.is_file());
   FileTable& table = placement.store.files();
   const auto set_attributes = [&entry](const confined::Path& file, bool keeps_time) -> Result<void> {
     const int err = keeps_time ? 0 : set_modified_ns(file, entry.file.modified_ns);
@@ -71,6 +74,7 @@ Result<void> FilePlacement::put(const std::string& path, ManifestEntry& entry,
       return displace(path, rename);
     };
     TRY_ASSIGN(own, table.install(path, entry.content, entry.file, replaced, prepare));
+    CHECK(own.version.id == entry.file.id && own.content != nullptr);
     entry.content = own.content;
     return {};
   }
@@ -86,6 +90,7 @@ Result<void> FilePlacement::put(const std::string& path, ManifestEntry& entry,
 
 Result<void> FilePlacement::give_name(const FileTable::View& file, const std::string& path,
                                       FunctionRef<bool(const std::string&)> is_leaving) const {
+  CHECK(!file.names.empty() && std::ranges::count(file.names, path) == 0);
   FileTable& table = placement.store.files();
   const auto leaving =
       std::ranges::find_if(file.names, [&](const std::string& name) { return is_leaving(name); });

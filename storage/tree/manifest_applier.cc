@@ -9,6 +9,7 @@
 #include <utility>
 #include <vector>
 
+#include "base/check.h"
 #include "base/fd.h"
 #include "base/log.h"
 #include "storage/sqlite/wal_format.h"
@@ -61,18 +62,6 @@ std::vector<std::string> list_if_only_side_files(const confined::Path& directory
   return names;
 }
 
-/// True if `arriving` is an earlier version of `own`, whose entry has the version `listed`. Either only the
-/// attributes are new, or this node has sent the beginning of `own` and missed the answer.
-bool is_earlier_version(FileTable& table, const FileVersion& arriving, const FileVersion& listed,
-                        const FileTable::View& own) {
-  if (own.content == nullptr || arriving.id != own.version.id) return false;
-  if (arriving.generation == listed.generation && arriving.has_same_content(listed)) return true;
-  // Every file begins with an empty version, which may be another node's truncation.
-  if (!arriving.is_open || arriving.size == 0 || arriving.size >= own.version.size) return false;
-  const Result<Hasher> beginning = table.hash(own.content, arriving.size);
-  return beginning.has_value() && beginning->digest() == arriving.digest;
-}
-
 /// True while this node catches up after failovers that have kept every write that succeeded.
 bool follows_lossless_failover(const Store& store) {
   return store.epochs().lineage()->is_lossless_after(store.epochs().adopted());
@@ -81,6 +70,7 @@ bool follows_lossless_failover(const Store& store) {
 }  // namespace
 
 ManifestApplier::Failures ManifestApplier::apply(ManifestUpdate update) {
+  CHECK(changes_.empty() && ahead_ids_.empty());
   Manifest& manifest = store_.manifest();
   if (update.complete || !update.renames.empty()) {
     auto renames = std::make_shared<Renames>(update.complete ? Renames() : *renames_);
@@ -166,6 +156,7 @@ void ManifestApplier::restore_former_attributes() {
 
 Result<void> ManifestApplier::restore_attributes(const std::string& name, const ManifestEntry& entry,
                                                  const ManifestEntries& former) {
+  CHECK(entry.type == EntryType::database);
   for (std::string path = manifest_parent(name); !path.empty(); path = manifest_parent(path)) {
     const auto directory = former.find(former_key(entry.uid, path));
     if (store_.manifest().find(path).type != EntryType::directory && directory != former.end() &&
@@ -176,6 +167,7 @@ Result<void> ManifestApplier::restore_attributes(const std::string& name, const 
 }
 
 void ManifestApplier::discard_changes(const FilePtr& file, const std::string& reason) {
+  CHECK(file != nullptr && changes_.empty());
   const FileTable::View changed = store_.files().view(file);
   ManifestEntries listed;
   for (const std::string& path : changed.names) {
@@ -243,23 +235,27 @@ void ManifestApplier::remove_changed(FunctionRef<bool(const std::string&)> is_du
 
 Result<void> ManifestApplier::remove_file(const std::string& path, const ManifestEntry& before,
                                           EntryType next) {
+  CHECK(before.is_file() && next != EntryType::file);
   FileTable& table = store_.files();
   table.clear_problem(path);
   const FileTable::View file = table.find(path);
   struct stat st{};
   if (file.file == nullptr || confined::stat_regular(locate(path), st) != 0) return {};  // it has moved
-  // An arriving database fills an empty file, so that its connections keep working.
-  const bool stays = next == EntryType::database
-                         ? st.st_size == 0
-                         : next == EntryType::absent && store_.options().local.matches(path);
-  if (stays || st.st_ino != file.file->inode() || holds_database(path)) {
+  const Removal removal = decide_removal({
+      .becomes_database = next == EntryType::database,
+      .becomes_local = next == EntryType::absent && store_.options().local.matches(path),
+      .is_elsewhere = st.st_ino != file.file->inode() || holds_database(path),
+      .is_empty = st.st_size == 0,
+      .is_confirmed = !before.file.is_unconfirmed(),
+      .has_other_names = file.names.size() > 1,
+  });
+  if (removal == Removal::forget) {
     table.forget(path);
     return {};
   }
   unsynced_.insert(parent_directory(store_.backing_path(path)));
   const FilePlacement files{placement_};
-  // Another name keeps the content. A hard link in lost+found would go on changing with that name.
-  if (before.file.is_unconfirmed() && st.st_size != 0 && file.names.size() == 1)
+  if (removal == Removal::save)
     return files.quarantine(path, "the primary does not have it", follows_lossless_failover(store_));
   fail_writers_if_lost(path);
   return files.remove(path);
@@ -309,7 +305,27 @@ void ManifestApplier::place_listed_files(ManifestEntries entries) {
   sync_directories();
 }
 
+OccupyingFile ManifestApplier::describe_occupant(const std::string& path, const FileTable::View& own,
+                                                 bool has_no_bytes, const ManifestEntry& arriving) const {
+  FileTable& table = store_.files();
+  const ManifestEntry listed = store_.manifest().find(path);
+  OccupyingFile facts;
+  facts.has_same_id = own.version.id == arriving.file.id;
+  facts.has_unpublished_writes = own.has_changed();
+  facts.is_empty = has_no_bytes && !own.has_changed();
+  facts.has_same_content = own.content != nullptr ? own.version.has_same_content(arriving.file)
+                                                  : facts.is_empty && arriving.file.size == 0;
+  facts.is_ahead = has_written_after(own, listed.file, arriving.file);
+  facts.moves_on = !facts.has_same_id && arriving_ids_.contains(own.version.id);
+  facts.is_confirmed = listed.is_file() && !listed.file.is_unconfirmed() && !arriving.file.is_found;
+  facts.is_continued = table.continues(arriving.content, own.content);
+  facts.may_change_id = own.names.size() == 1 && own.state != TrackedFile::State::discarded &&
+                        table.find(arriving.file.id).file == nullptr;
+  return facts;
+}
+
 Result<void> ManifestApplier::place_file(const std::string& path, ManifestEntry& entry) {
+  CHECK(entry.is_file());
   FileTable& table = store_.files();
   const FilePlacement files{placement_};
   if (is_side_file(path)) return make_error(Errc::exists, "a database needs this name");
@@ -322,30 +338,19 @@ Result<void> ManifestApplier::place_file(const std::string& path, ManifestEntry&
   if (const FilePtr present = err == 0 && S_ISREG(st.st_mode) ? table.track(path, st.st_ino) : nullptr) {
     const FileTable::View own = table.view(present);
     const ManifestEntry before = store_.manifest().find(path);
-    const bool is_empty = st.st_size == 0 && !own.has_changed();
-    const bool is_equal =
-        own.content != nullptr ? own.version.has_same_content(entry.file) : is_empty && entry.file.size == 0;
-    const bool moves_on = own.version.id != entry.file.id && arriving_ids_.contains(own.version.id);
-    const bool is_confirmed = before.is_file() && !before.file.is_unconfirmed() && !entry.file.is_found;
-    // A writer keeps its name, so that programs on this node can read what it has written.
-    const bool is_being_sent = before.is_file() && !before.file.has_same_content(own.version) &&
-                               placement_.access != nullptr && placement_.access->is_being_written(path);
-    if (!is_equal && (own.has_changed() || is_being_sent) &&
-        is_earlier_version(table, entry.file, before.file, own)) {
-      if (entry.content == nullptr) entry.content = before.content;
-      return set_attributes(path, entry);
-    }
-    if (is_equal && own.version.id != entry.file.id) {
-      // After a failover or a recovery, the same file can have another id.
-      if (!moves_on && !own.has_changed() && own.names.size() == 1 &&
-          own.state != TrackedFile::State::discarded && table.find(entry.file.id).file == nullptr)
+    switch (decide_arrival(describe_occupant(path, own, st.st_size == 0, entry))) {
+      case Arrival::keep:
+        if (entry.content == nullptr) entry.content = before.content;
+        return set_attributes(path, entry);
+      case Arrival::adopt_id:
         table.set_version_if_same_content(own.file, entry.file);
-    } else if (!is_equal && !is_confirmed && !is_empty && !own.has_changed() && !moves_on &&
-               !table.continues(entry.content, own.content)) {
-      // This node's content may be the only good copy, or an unfinished write.
-      TRY(entry.file.is_found ? files.quarantine(path, "it has changed on another node's disk")
-                              : files.quarantine(path, "the primary has other content",
-                                                 before.is_file() && follows_lossless_failover(store_)));
+        break;
+      case Arrival::replace:
+        break;
+      case Arrival::save_and_replace:
+        TRY(entry.file.is_found ? files.quarantine(path, "it has changed on another node's disk")
+                                : files.quarantine(path, "the primary has other content",
+                                                   before.is_file() && follows_lossless_failover(store_)));
     }
     if (before.is_file()) fail_writers_if_lost(path);
   }
@@ -364,19 +369,37 @@ Result<void> ManifestApplier::place_file(const std::string& path, ManifestEntry&
   return set_attributes(path, entry);
 }
 
-// True if a client of this node has written `own` after the version `arriving`.
+// True if a client of this node has written `own` after the version `arriving`. `listed` is the version of
+// one of its names. The writer's inode must then keep that name, so that programs here read what it has
+// written.
+bool ManifestApplier::has_written_after(const FileTable::View& own, const FileVersion& listed,
+                                        const FileVersion& arriving) const {
+  if (own.content == nullptr || own.version.id != arriving.id || own.version.has_same_content(arriving))
+    return false;
+  const auto is_being_written = [this](const std::string& name) {
+    return placement_.access != nullptr && placement_.access->is_being_written(name);
+  };
+  const bool is_listed = listed.generation != 0;
+  const bool is_being_sent =
+      is_listed && !listed.has_same_content(own.version) && std::ranges::any_of(own.names, is_being_written);
+  if (!own.has_changed() && !is_being_sent) return false;
+  // Only the attributes are new.
+  if (arriving.generation == listed.generation && arriving.has_same_content(listed)) return true;
+  // This node may have sent the beginning of `own`, and missed the answer. An empty version does not count,
+  // because it may be another node's truncation.
+  if (!arriving.is_open || arriving.size == 0 || arriving.size >= own.version.size) return false;
+  const Result<Hasher> beginning = store_.files().hash(own.content, arriving.size);
+  return beginning.has_value() && beginning->digest() == arriving.digest;
+}
+
+// The same for a file that lacks the arriving version's name.
 bool ManifestApplier::is_ahead(const FileTable::View& own, const FileVersion& arriving) const {
   if (own.content == nullptr || own.version.has_same_content(arriving)) return false;
   if (ahead_ids_.contains(arriving.id)) return true;  // its listed name may have moved
-  const bool has_writer = std::ranges::any_of(own.names, [this](const std::string& name) {
-    return placement_.access != nullptr && placement_.access->is_being_written(name);
+  return std::ranges::any_of(own.names, [&](const std::string& name) {
+    const ManifestEntry listed = store_.manifest().find(name);
+    return listed.is_file() && listed.file.id == arriving.id && has_written_after(own, listed.file, arriving);
   });
-  return (has_writer || own.has_changed()) && std::ranges::any_of(own.names, [&](const std::string& name) {
-           const ManifestEntry listed = store_.manifest().find(name);
-           return listed.is_file() && listed.file.id == arriving.id &&
-                  (own.has_changed() || !listed.file.has_same_content(own.version)) &&
-                  is_earlier_version(store_.files(), arriving, listed.file, own);
-         });
 }
 
 // ---- Databases, directories and links ----
@@ -478,8 +501,10 @@ Result<void> ManifestApplier::prepare_overwrite(const std::string& name, Txid tx
   });
 }
 
-// A user who may rename a private directory can make another one in its place. Until this replica has moved
-// the databases out, that user must not reach them.
+// Prevents this leak: on the primary, a user renames another user's private directory, and creates a
+// directory of their own under the old name. Here the databases are still in the old directory, which is
+// about to get the new one's owner and mode. They therefore become readable only by their owner until their
+// renames arrive.
 Result<void> ManifestApplier::protect_renamed_databases(const std::string& directory) {
   for (const Rename& rename : *renames_) {
     const auto database = rename.from.starts_with(directory + "/") ? store_.find(rename.from) : nullptr;
@@ -546,6 +571,7 @@ Result<void> ManifestApplier::place(const std::string& path, const ManifestEntry
 }
 
 Result<void> ManifestApplier::place_database(const std::string& name, const ManifestEntry& entry) {
+  CHECK(entry.type == EntryType::database);
   const auto database = store_.find(name);
   if (database == nullptr || database->deleted()) return {};  // a file of this name is a local file
   if (present_name(name, database->pos().txid) != name) return {};
@@ -568,6 +594,7 @@ void ManifestApplier::place_renamed(const std::string& name) {
 // The rename makes the entry appear with its owner and mode, so that no client is refused in between. It also
 // changes an existing link's target without a moment in which the link is missing.
 Result<void> ManifestApplier::create(const std::string& path, const ManifestEntry& entry) {
+  CHECK(entry.type == EntryType::directory || entry.type == EntryType::symlink);
   const bool is_directory = entry.type == EntryType::directory;
   const confined::Path staged = store_.fs().locate(store_.tmp_dir() + "/new-entry");
   if (confined::unlink(staged) != 0) (void)confined::remove_directory(staged);
@@ -586,6 +613,7 @@ Result<void> ManifestApplier::create(const std::string& path, const ManifestEntr
 // A client created the directory, or a process that died before it could sync it and tell the kernel. It can
 // also have stayed for a database whose rename has not arrived.
 void ManifestApplier::adopt_directory(const std::string& path) {
+  CHECK(!path.empty());
   if (placement_.access != nullptr) placement_.access->directory_found(path);
   unsynced_.insert(parent_directory(store_.backing_path(path)));
 }
@@ -672,6 +700,7 @@ bool ManifestApplier::holds_database(const std::string& path) const {
 
 // Invalidates even if nothing changes: before a hot restart, the process may have died between the two steps.
 Result<void> ManifestApplier::set_attributes(const std::string& path, const ManifestEntry& entry) {
+  CHECK(entry.type != EntryType::absent);
   struct stat st{};
   if (entry.type == EntryType::directory && !renames_->empty() && confined::stat(locate(path), st) == 0 &&
       (st.st_uid != entry.uid || st.st_gid != entry.gid || (entry.mode & ~st.st_mode) != 0))

@@ -5,6 +5,7 @@
 #include <set>
 
 #include "storage/tree/content/file_table.h"
+#include "storage/tree/decisions.h"
 #include "storage/tree/manifest/manifest.h"
 #include "storage/tree/placement.h"
 
@@ -73,6 +74,10 @@ class ManifestApplier {
   /// Removes what changes_ removes or gives another type, at the paths that `is_due` accepts.
   void remove_changed(FunctionRef<bool(const std::string&)> is_due);
   Result<void> remove_file(const std::string& path, const ManifestEntry& before, EntryType next);
+  OccupyingFile describe_occupant(const std::string& path, const FileTable::View& own, bool has_no_bytes,
+                                  const ManifestEntry& arriving) const;
+  bool has_written_after(const FileTable::View& own, const FileVersion& listed,
+                         const FileVersion& arriving) const;
   bool is_ahead(const FileTable::View& own, const FileVersion& arriving) const;
   void fail_writers_if_lost(const std::string& path);
   Failures place_files(ManifestEntries& entries);

@@ -4,6 +4,7 @@
 #include <cerrno>
 #include <set>
 
+#include "base/check.h"
 #include "base/log.h"
 #include "storage/tree/file_placement.h"
 #include "storage/tree/manifest/manifest_file.h"
@@ -138,6 +139,7 @@ void ManifestRecorder::record_renames(Renames renames) const {
       std::erase_if(update.entries, [](const auto& entry) { return entry.second.type == EntryType::absent; });
     }
     for (Rename& rename : renames) {
+      CHECK(rename.from != rename.to);
       keep_former_entries(manifest, rename.from, update);
       keep_former_entries(manifest, rename.to, update);
       rename.sequence = update.version.sequence;
@@ -160,6 +162,7 @@ void ManifestRecorder::sync() const {
 
 Result<FileTable::View> ManifestRecorder::publish(const FilePtr& file, bool is_open,
                                                   const Placement& placement, int fd) const {
+  CHECK(file != nullptr);
   FileTable& table = store_.files();
   MutexLock publishing(file->publication_mutex());
   const FileTable::View before = table.view(file);
@@ -192,6 +195,7 @@ Result<FileTable::View> ManifestRecorder::publish(const FilePtr& file, bool is_o
 // A client can rename, replace or remove the file at any moment, and the function then begins again.
 Result<void> ManifestRecorder::replace(FileVersion version, ContentPtr content,
                                        const Placement& placement) const {
+  CHECK(content != nullptr);
   constexpr int kMaxAttempts = 100;
   FileTable& table = store_.files();
   for (int attempt = 1;; ++attempt) {
@@ -264,21 +268,24 @@ void ManifestRecorder::record_locked(const std::vector<std::string>& paths, Dept
   if (update.entries.empty() && !outranks_others) return;
   // A new epoch alone is no change that another node could lack.
   update.version = {std::max(before.epoch, epoch_), before.sequence + (update.entries.empty() ? 0u : 1u)};
+  CHECK(update.version != before);
   manifest.apply(update);
 }
 
 // A file keeps its FileVersion::sequence until a version appears on which a commit can depend.
 void ManifestRecorder::number_files(ManifestEntries& entries, std::uint64_t sequence) const {
+  CHECK(sequence != 0);  // which means unconfirmed
   for (auto& [path, entry] : entries) {
     if (!entry.is_file() || entry.content == nullptr) continue;
     const FileVersion listed = store_.manifest().find(path).file;
     FileVersion& version = entry.file;
-    const bool is_listed = listed.id == version.id && listed.has_same_content(version) && !listed.is_open &&
-                           listed.sequence != 0;
+    const bool is_same = listed.id == version.id && listed.has_same_content(version);
+    const bool is_listed = is_same && !listed.is_open && listed.sequence != 0;
     const bool keeps_number = version.is_open ? listed.id == version.id || listed.id == 0 : is_listed;
     version.sequence = keeps_number ? listed.sequence : sequence;
     version.published_ms = keeps_number ? listed.published_ms : store_.clock().wall_ms();
-    // The entry would keep the bytes of another inode.
+    CHECK(version.is_open || version.sequence != 0);  // I18: a primary confirms each closed version
+    // An equal entry is no change, so it would go on referring to the bytes of a replaced inode.
     if (is_listed) store_.manifest().set_content(path, entry.content);
   }
 }
@@ -326,6 +333,7 @@ Result<ManifestEntry> ManifestRecorder::describe(const std::string& path) const 
 
 // `entry` has the owner and the mode of the regular file at `path`.
 ManifestEntry ManifestRecorder::describe_ordinary_file(const std::string& path, ManifestEntry entry) const {
+  CHECK(entry.target.empty() && entry.content == nullptr);
   FileTable& table = store_.files();
   FileTable::View file = table.find(path);
   struct stat st{};

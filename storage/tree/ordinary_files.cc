@@ -6,19 +6,27 @@
 #include <unordered_map>
 #include <unordered_set>
 
+#include "base/check.h"
 #include "base/log.h"
 #include "base/parallel.h"
 #include "storage/sqlite/database_format.h"
 #include "storage/tree/content/file_table.h"
+#include "storage/tree/decisions.h"
 #include "storage/tree/file_placement.h"
 #include "storage/tree/manifest/manifest_file.h"
 #include "storage/tree/manifest_applier.h"
+#include "storage/tree/own_access.h"
 #include "storage/walk_tree.h"
 
 namespace sluice::storage {
 namespace {
 
 constexpr const char* kFilesStoppedFile = "/files-stopped";
+constexpr const char* kDamaged =
+    "a power failure has damaged it; copy it from another node or from .history into the mount, or keep its "
+    "present content with `touch`";
+constexpr const char* kLost =
+    "it is missing from this node's data directory; write it again, or create and remove it";
 
 struct Head {
   Bytes bytes;
@@ -54,9 +62,21 @@ bool may_have_side_files(const Store& store, const std::string& path) {
 
 /// Unconfirms the entry of a file that this node has lost, so that it differs from the other nodes' entries.
 void mark_as_lacking(ManifestEntry& entry) {
+  CHECK(entry.is_file());
   entry.file.sequence = 0;
   entry.file.is_open = false;
   entry.file.is_found = true;
+}
+
+/// Returns `entry` with the version that a node has found. An unlisted file is private until an update
+/// follows.
+ManifestEntry with_version(ManifestEntry entry, const FileTable::View& found, std::uint64_t sequence) {
+  CHECK(found.content != nullptr);
+  if (!entry.is_file()) entry = {EntryType::file, ::geteuid(), ::getegid(), 0600};
+  entry.file = found.version;
+  entry.file.sequence = sequence;
+  entry.content = found.content;
+  return entry;
 }
 
 bool is_marked_as_lacking(const ManifestEntry& entry) {
@@ -107,6 +127,11 @@ Result<std::vector<FoundFile>> track_files(Store& store, bool has_lost_power,
                               listed.file.modified_ns == modified_ns_of(st) &&
                               listed.file.size == static_cast<std::uint64_t>(st.st_size);
     if (!is_unchanged && !is_ordinary_file(store, path)) return {};
+    // A replica can have crashed between a chmod and the saving of its entry, which a failover may undo.
+    const bool has_other_rights = (st.st_mode & 0777) != with_own_access(listed.mode, st) ||
+                                  (::geteuid() == 0 && (st.st_uid != listed.uid || st.st_gid != listed.gid));
+    if (listed.is_file() && store.last_role() == Role::replica && has_other_rights)
+      (void)set_owner_and_mode(store.fs().locate(backing), listed);
     if (st.st_nlink > 1 && !linked.try_emplace(st.st_ino, path).second) {
       (void)table.link(linked[st.st_ino], path, [] { return 0; });
       links.push_back(path);
@@ -131,6 +156,7 @@ void hash_found_file(Store& store, const FoundFile& found, bool is_hot_restart) 
   auto taken = table.take_version(file, false);
   if (taken.has_error()) return table.report(path, {"it cannot be read: " + taken.error().message});
   table.finish_publication(*taken);
+  CHECK(taken->has_version() && taken->content != nullptr);
   ManifestEntry listed = store.manifest().find(path);
   listed.file.id = found.id;
   if (listed.is_file() && listed.file.has_same_content(taken->version)) {
@@ -157,6 +183,7 @@ void hash_found_file(Store& store, const FoundFile& found, bool is_hot_restart) 
 /// the replicas' writers will publish. A replica gets the ids from the primary.
 std::set<std::string> match_renamed_files(Store& store, const std::vector<std::string>& listed,
                                           const std::vector<FoundFile>& unknown) {
+  CHECK(std::ranges::is_sorted(listed));
   FileTable& table = store.files();
   struct Names {
     std::vector<std::string> former;
@@ -210,6 +237,7 @@ std::set<std::string> find_damaged_files(const Store& store, const std::vector<s
 
 /// True if the listed file `path` is missing, and this node has not removed it.
 bool is_lost(const Store& store, const std::string& path, const ManifestEntry& listed, bool is_hot_restart) {
+  CHECK(listed.is_file());
   if (read_head(store, path)) return false;       // it has become a database or a local file
   if (listed.file.is_unconfirmed()) return true;  // as an earlier start has found
   if (is_hot_restart) return false;
@@ -249,6 +277,7 @@ bool is_local(const Store& store, const std::string& path) {
 }
 
 bool changes_locality_below(const Store& store, const std::string& from, const std::string& to) {
+  CHECK(!from.empty() && !to.empty());
   const LocalPatterns& local = store.options().local;
   const bool is_matched = local.matches(from);
   if (is_matched && local.matches(to)) return false;
@@ -343,42 +372,53 @@ Result<std::vector<std::string>> adopt_files(Store& store, bool is_hot_restart) 
   bool has_lost_files = false;
   const bool resumes_replica = is_hot_restart && store.last_role() == Role::replica;
   std::vector<std::string> undecided;
+  using OnDisk = FileAtStart::OnDisk;
+  const auto find_on_disk = [&](const std::string& path, const FileTable::View& found,
+                                const ManifestEntry& entry) {
+    if (found.file == nullptr)
+      return !renamed.contains(path) && is_lost(store, path, entry, is_hot_restart) ? OnDisk::lost
+                                                                                    : OnDisk::removed;
+    if (found.content == nullptr) return OnDisk::unreadable;
+    if (entry.is_file() && entry.file == found.version) return OnDisk::listed_version;
+    if (damaged.contains(path)) return OnDisk::damaged;
+    return found.state == TrackedFile::State::found ? OnDisk::other_content : OnDisk::other_version;
+  };
   for (const std::string& path : paths) {
     const FileTable::View found = table.find(path);
     ManifestEntry entry = manifest.find(path);
-    if (found.content != nullptr && entry.is_file() && entry.file == found.version) {
-      manifest.set_content(path, found.content);
-    } else if (damaged.contains(path)) {
-      table.report(path,
-                   {"a power failure has damaged it; copy it from another node or from .history into the "
-                    "mount, or keep its present content with `touch`"});
-      mark_as_lacking(entry);
-      update.entries[path] = entry;
-    } else if (found.state == TrackedFile::State::found && entry.is_file() && resumes_replica) {
-      // The listed bytes are lost unless the file still begins with them.
-      const bool has_grown = entry.file.generation == found.version.generation;
-      manifest.set_content(path, has_grown ? found.content : table.lost_content());
-      undecided.push_back(path);
-    } else if (found.content != nullptr) {
-      const bool was_arriving = resumes_replica && !entry.is_file();
-      if (!entry.is_file()) entry = {EntryType::file, ::geteuid(), ::getegid(), 0600};
-      entry.file = found.version;
-      entry.file.sequence = was_arriving ? update.version.sequence : 0;
-      entry.content = found.content;
-      update.entries[path] = entry;
-    } else if (found.file != nullptr ||  // it is unreadable
-               (!renamed.contains(path) && is_lost(store, path, entry, is_hot_restart))) {
-      if (found.file == nullptr)
-        table.report(
-            path, {"it is missing from this node's data directory; write it again, or create and remove it"});
-      has_lost_files = true;
-      mark_as_lacking(entry);
-      update.entries[path] = entry;
-    } else if (store.last_role() != Role::primary) {  // a primary records the removal as a change
-      update.entries[path] = {};
+    const OnDisk on_disk = find_on_disk(path, found, entry);
+    switch (
+        decide_adoption({on_disk, entry.is_file(), store.last_role() == Role::primary, resumes_replica})) {
+      case Adoption::keep_entry:
+        manifest.set_content(path, found.content);
+        break;
+      case Adoption::ask_clients: {
+        const bool has_grown = entry.file.generation == found.version.generation;
+        manifest.set_content(path, has_grown ? found.content : table.lost_content());
+        undecided.push_back(path);
+        break;
+      }
+      case Adoption::list_as_received:
+        update.entries[path] = with_version(entry, found, update.version.sequence);
+        break;
+      case Adoption::list_unconfirmed:
+        update.entries[path] = with_version(entry, found, 0);
+        break;
+      case Adoption::list_as_lacking:
+        if (on_disk != OnDisk::unreadable) table.report(path, {on_disk == OnDisk::lost ? kLost : kDamaged});
+        has_lost_files |= on_disk != OnDisk::damaged;
+        mark_as_lacking(entry);
+        update.entries[path] = entry;
+        break;
+      case Adoption::unlist:
+        update.entries[path] = {};
+        break;
+      case Adoption::record_later:
+        break;
     }
   }
   if (MutexLock lock(manifest.tree_mutex()); !update.entries.empty()) manifest.apply(update);
+  CHECK(manifest.version() == update.version);  // a start is no change that other nodes could lack
   if (!damaged.empty()) TRY(store.manifest_file().sync());   // the next start cannot detect the power failure
   if (has_lost_files) ManifestApplier(placement).restore();  // their directories
   for (const std::string& path : unlisted)
@@ -400,11 +440,7 @@ void add_unused_files_to_manifest(Store& store, const MountAccess& access,
   for (const std::string& path : paths) {
     const FileTable::View found = store.files().find(path);
     if (ManifestEntry listed = manifest.find(path); listed.is_file()) {
-      if (found.state != TrackedFile::State::found) continue;
-      listed.file = found.version;
-      listed.file.sequence = 0;
-      listed.content = found.content;
-      update.entries[path] = listed;
+      if (found.state == TrackedFile::State::found) update.entries[path] = with_version(listed, found, 0);
       continue;
     }
     struct stat st{};

@@ -6,6 +6,7 @@
 #include <cstdio>
 #include <vector>
 
+#include "base/check.h"
 #include "base/log.h"
 #include "base/os.h"
 #include "storage/sqlite/database_format.h"
@@ -311,6 +312,7 @@ Result<void> Placement::clear_side_names(const std::string& name) const {
 // left, and they hold a lock that an invalidation needs.
 Result<void> Placement::replace_by_listed_file(const std::string& name) const {
   ManifestEntry listed = store.manifest().find(name);
+  CHECK(listed.is_file());
   Result<void> replaced = supersede(name, [&]() -> Result<void> {
     if (has_client_journal(name)) TRY(move_in("", name + "-journal"));
     TRY(move_in("", name + "-shm"));

@@ -5,6 +5,7 @@
 
 #include <algorithm>
 
+#include "base/check.h"
 #include "base/log.h"
 #include "base/parallel.h"
 #include "storage/types/ids.h"
@@ -103,6 +104,7 @@ FileTable::View FileTable::find(const std::string& path) const {
 FileTable::View FileTable::find(std::uint64_t id) const {
   MutexLock lock(mutex_);
   const auto it = by_id_.find(id);
+  CHECK(it == by_id_.end() || (it->second->version_.id == id && !it->second->names_.empty()));
   return it != by_id_.end() ? view_of(it->second) : View();
 }
 
@@ -163,6 +165,7 @@ void FileTable::forget(const std::string& path) {
 }
 
 void FileTable::add_name(const FilePtr& file, const std::string& path) {
+  CHECK(file != nullptr && !path.empty());
   drop_name(path);
   by_name_[path] = file;
   by_id_.try_emplace(file->version_.id, file);
@@ -173,7 +176,8 @@ void FileTable::drop_name(const std::string& path) {
   const auto node = by_name_.extract(path);
   if (node.empty()) return;
   TrackedFile& file = *node.mapped();
-  std::erase(file.names_, path);
+  const auto erased = std::erase(file.names_, path);
+  CHECK(erased == 1);  // by_name_ and names_ agree
   if (!file.names_.empty()) return;
   file.content_.reset();
   if (last_append_.inode == file.inode_) last_append_ = {};  // another file may get the inode number
@@ -254,8 +258,10 @@ std::vector<FilePtr> FileTable::changed_files(Duration age) const {
   MutexLock lock(mutex_);
   const MonotonicTime now = monotonic_now();
   std::vector<FilePtr> files;
-  for (const auto& [file, since] : changed_)
+  for (const auto& [file, since] : changed_) {
+    CHECK(file->state_ == FileState::changed);
     if (now - since >= age) files.push_back(file);
+  }
   return files;
 }
 
@@ -266,6 +272,7 @@ void FileTable::set_listener(std::function<void()> listener) {
 }
 
 int FileTable::write(const FilePtr& file, std::uint64_t offset, FunctionRef<int()> perform) {
+  CHECK(file != nullptr);
   for (;; thaw(file)) {
     const std::shared_lock writing(file->writes_);
     {
@@ -354,6 +361,7 @@ Result<FileTable::View> FileTable::take_version(const FilePtr& file, bool is_ope
     return hasher.error();
   }
   version.digest = hasher->digest();
+  CHECK(hasher->size() == version.size && version.generation != 0);
   version.id = file->version_.id;
   set_version_locked(file, version, content);
   if (!is_open)
@@ -465,6 +473,7 @@ Result<void> FileTable::read_pieces(const ContentPtr& content, std::uint64_t off
 }
 
 Result<Hasher> FileTable::hash(const ContentPtr& content, std::uint64_t size) {
+  CHECK(content != nullptr);
   std::shared_ptr<Hasher> known;
   {
     MutexLock lock(mutex_);
@@ -518,6 +527,7 @@ bool FileTable::continues(const ContentPtr& content, const ContentPtr& base) con
 }
 
 Result<bool> FileTable::append(const FilePtr& file, const ContentPtr& content, const FileVersion& version) {
+  CHECK(file != nullptr && content != nullptr);
   const std::unique_lock no_writes(file->writes_);
   UniqueFd fd;
   ContentPtr base;
@@ -560,6 +570,7 @@ Result<FileTable::View> FileTable::install(
     staged = stage(copied, Hasher());
   }
   const confined::Path source = staged->kept_;  // only this thread installs it
+  CHECK(!source.relative.empty());
   struct stat st{};
   if (const int err = confined::stat(source, st)) return errno_error("stat", err);
   View installed;
@@ -581,6 +592,7 @@ Result<FileTable::View> FileTable::install(
     installed = view_of(file);
     return 0;
   }));
+  CHECK(installed.file != nullptr);  // `prepare` has renamed it
   return installed;
 }
 

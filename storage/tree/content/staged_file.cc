@@ -5,6 +5,8 @@
 
 #include <algorithm>
 
+#include "base/check.h"
+
 namespace sluice::storage {
 
 Result<void> StagedFile::open(std::uint64_t limit) {
@@ -24,6 +26,7 @@ Result<void> StagedFile::open(std::uint64_t limit) {
 }
 
 Result<void> StagedFile::append(ByteView bytes) {
+  CHECK(file_ && hasher_);  // after open()
   TRY(write_full(file_.get(), size(), bytes, "the file"));
   // Starting the writeback now shortens the final sync, during which commits wait.
   if (bytes.size() >= kContentPieceBytes / 4)
@@ -34,6 +37,7 @@ Result<void> StagedFile::append(ByteView bytes) {
 }
 
 ContentPtr StagedFile::finish() const {
+  CHECK(!file_ && hasher_);  // after check()
   const std::string moved = table_.temporary_path();
   return table_.stage(fs_.rename(path_, moved).has_value() ? moved : path_, *hasher_, base_, base_size_);
 }

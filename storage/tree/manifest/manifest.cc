@@ -99,6 +99,7 @@ void Manifest::end_batch() {
 }
 
 ManifestUpdate Manifest::read_locked(Cursor& cursor) const {
+  CHECK(cursor <= end_.load());
   const std::uint64_t behind = end_.load() - cursor;
   ManifestUpdate update{version_, cursor < complete_below_ || behind > recent_.size(), {}};
   if (update.complete) {
@@ -159,6 +160,7 @@ void Manifest::apply(const ManifestUpdate& update) {
     }
     while (recent_.size() > entries_.size() + kMinRecentChanges) recent_.pop_front();
     end_ += changes.size();
+    CHECK(file_count_ <= entries_.size() && files_end_ <= end_ && renamed_at_.size() == renames_->size());
   }
   if (listener_) listener_();
 }

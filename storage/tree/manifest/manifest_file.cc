@@ -75,6 +75,7 @@ Result<void> ManifestFile::write_changes() {
 }
 
 Result<void> ManifestFile::append(const ManifestUpdate& update) {
+  CHECK(file_ != nullptr && !update.complete);
   const Bytes encoded = encode_manifest_update(update);
   TRY(file_->write_at(size_bytes_, encoded));
   size_bytes_ += encoded.size();

@@ -9,7 +9,7 @@ import time
 from figures import Figures, cpu_seconds, descriptors, memory_mb, threads
 from nodes import Node, TestFailure, wait_until
 
-SOON = ("--retention-interval", "5s")  # maintenance releases memory, so run it often
+SOON = ("--set", "data.retention-monitor-interval=5s")  # maintenance releases memory, so run it often
 REST_S = 15
 START_S, MEMORY_MB, IDLE_PERCENT, DESCRIPTORS = 5, 100, 1, 4096
 

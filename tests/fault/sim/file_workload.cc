@@ -159,7 +159,11 @@ void FileWorkload::call_with_paths(std::size_t node, FileCall call) {
   Writer* const moved = call.has_two_names() ? writer_of(call.path) : nullptr;
   const int err = run(node, call);
   if (err != 0 && !is_unknown(err)) return;
-  const bool may_be_undone = options_.avoids_known && has_faults_ && excuse_known_faults(call, err);
+  if (options_.avoids_known && has_faults_) excuse_split_rename(call, err);
+  // As in any directory, a power failure can bring back a file that was removed before its first close or
+  // sync.
+  const bool may_be_undone =
+      has_faults_ && call.kind == Kind::unlink && model_.inode(*model_.find(call.path)).may_be_absent;
   model_.apply(call, (err == 0 && !may_be_undone) || !is_exact());
   if (err != 0) return;
   // A rename or link publishes the writes, unless a failover has given the name to another version.
@@ -175,16 +179,14 @@ void FileWorkload::call_with_paths(std::size_t node, FileCall call) {
     violation_ = fmt::format("node {} opens {} with outdated content", node, call.path);
 }
 
-// See docs/internals/testing.md. Returns true if a power failure may undo the call although it has succeeded.
-bool FileWorkload::excuse_known_faults(const FileCall& call, int err) {
-  if (call.kind != Kind::rename && call.kind != Kind::unlink) return false;
+// See docs/internals/testing.md.
+void FileWorkload::excuse_split_rename(const FileCall& call, int err) {
+  if (call.kind != Kind::rename || err == 0) return;
   const std::size_t number = *model_.find(call.path);
   const FileModel::Inode& inode = model_.inode(number);
   const bool has_links =
       std::ranges::count(model_.names(), number, &FileModel::Names::value_type::second) > 1;
-  if (call.kind == Kind::rename && err != 0 && (inode.type != FileType::file || has_links))
-    may_have_split_rename_ = true;
-  return call.kind == Kind::unlink && inode.may_be_absent;
+  if (inode.type != FileType::file || has_links) may_have_split_rename_ = true;
 }
 
 void FileWorkload::call_with_writer(Writer& writer, FileCall call) {

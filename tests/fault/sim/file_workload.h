@@ -41,7 +41,7 @@ class FileWorkload {
   FileCall random_call(const Writer& writer);
   bool may_call(std::size_t node, const FileCall& call);
   void call_with_paths(std::size_t node, FileCall call);
-  bool excuse_known_faults(const FileCall& call, int err);
+  void excuse_split_rename(const FileCall& call, int err);
   void call_with_writer(Writer& writer, FileCall call);
   void confirm(Writer& writer);
   Writer* writer_of(const std::string& path);

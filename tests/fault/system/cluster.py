@@ -198,7 +198,7 @@ class Cluster:
         has = self.features.__contains__
         first = self.members[0]
         # Short logs make the nodes expire segments and resynchronise within a run.
-        flags = ["--hostname", machine.name, "--retention", "20s", "--retention-interval", "2s", "--log-segment", "1MiB"]
+        flags = ["--hostname", machine.name, "--retention", "20s", "--set", "data.retention-monitor-interval=2s", "--set", "data.log-segment=1MiB"]
         flags += [] if has("tls") else ["--insecure"]
         flags += ["--io", "plain"] if has("plain_io") else []
         if has("proxy"):
@@ -215,7 +215,7 @@ class Cluster:
         flags += ["--sync", majority if has("quorum") else "async"]
         flags += ["--sync-wait", "response"] if has("response") else []
         flags += ["--replica-writes", "forward"] if has("forward") else []
-        flags += ["--backup", self.backup_url, "--backup-compaction-intervals", "10s,30s,90s"] if has("backup") else []
+        flags += ["--backup", self.backup_url, "--set", "backup.compaction-intervals=10s,30s,90s"] if has("backup") else []
         flags += ["--backup-key-file", self.key_file] if self.key_file else []
         return flags
 

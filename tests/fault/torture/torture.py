@@ -75,7 +75,7 @@ class Torture:
             return
         binary = self.options.binary
         # Every other run uses a log so short that any replica downtime requires a resync.
-        short = ["--log-segment", "256KiB", "--retention-bytes", "256KiB", "--retention-interval", "500ms"]
+        short = ["--set", "data.log-segment=256KiB", "--retention-bytes", "256KiB", "--set", "data.retention-monitor-interval=500ms"]
         extra = short if self.options.seed % 2 == 0 else []
         extra = extra + ["--scrub-interval", "5s", "--set", "data.scrub-rate=0"]
         if not self.options.hot_restart:

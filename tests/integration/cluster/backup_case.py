@@ -11,9 +11,9 @@ from cases import ClusterCase, as_root, connect, fill, wait_until
 
 FAST = ["--backup-interval", "50ms"]
 # Compacts within a second, and deletes level 0 soon afterwards.
-COMPACTING = [*FAST, "--backup-compaction-intervals", "300ms,600ms,900ms", "--backup-l0-retention", "1s"]
+COMPACTING = [*FAST, "--set", "backup.compaction-intervals=300ms,600ms,900ms", "--set", "backup.l0-retention=1s"]
 # For tests that change or count the objects. By default, a node compacts whenever its clock passes a multiple of 30 seconds.
-NO_COMPACTION = ["--backup-compaction-intervals", "1000h,1000h,1000h"]
+NO_COMPACTION = ["--set", "backup.compaction-intervals=1000h,1000h,1000h"]
 
 
 def now():

@@ -39,7 +39,7 @@ class Moment(TrustCase, FilesBackupCase):
         return min(numbers)
 
     def test_rows_have_their_files_before_and_after_compaction(self):
-        node = self.backed_up(extra=[*FAST, "--backup-compaction-intervals", "1000h,1000h,1000h"])
+        node = self.backed_up(extra=[*FAST, "--set", "backup.compaction-intervals=1000h,1000h,1000h"])
         interval = 2
         moments = {}
         self.replace_picture(node, 0)
@@ -51,7 +51,7 @@ class Moment(TrustCase, FilesBackupCase):
         for number, moment in moments.items():
             self.assertEqual(self.picture_in(self.restored_tree("--timestamp", moment)), number)
         node.stop()
-        node.extra[-1:] = [f"{interval}s,1000h,1000h", "--backup-l0-retention", "1ms"]
+        node.extra[-1:] = [f"backup.compaction-intervals={interval}s,1000h,1000h", "--set", "backup.l0-retention=1ms"]
         node.start()
         with as_root():
             wait_until(lambda: len(glob.glob(self.directory + "/*.db/ltx/0/*")) < len(moments), 60, "the uploads are compacted")

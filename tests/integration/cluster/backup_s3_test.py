@@ -64,7 +64,7 @@ class LitestreamCase(S3Case):
     def test_litestream_restores_our_backup(self):
         urls = [self.url("app.db"), f"file://{self.directory}/app.db"]
         # Compaction intervals start at multiples of their length, so one of 30 s can end at any moment and merge the history.
-        no_compaction = ["--backup-compaction-intervals", "36500d,36500d,36500d"]
+        no_compaction = ["--set", "backup.compaction-intervals=36500d,36500d,36500d"]
         node = self.backed_up(extra=[*FAST, "--backup", f"file://{self.directory}", *no_compaction])
         execute(node.path("app.db"), LARGE.format(9))  # more than one part
         history = self.write_history(node, pause=0.35)
@@ -165,7 +165,7 @@ class Store(S3Case):
 
     def test_outage_blocks_no_commit_and_outlasts_the_change_log(self):
         proxy = self.proxy()
-        node = self.backed_up(extra=[*FAST, "--log-segment", "64KiB", "--retention-bytes", "64KiB", "--retention-interval", "100ms"])
+        node = self.backed_up(extra=[*FAST, "--set", "data.log-segment=64KiB", "--retention-bytes", "64KiB", "--set", "data.retention-monitor-interval=100ms"])
         os.mkdir(node.path("a b"))
         name = "a b/ü+&=%?.db"
         self.write_history(node, 1, name)

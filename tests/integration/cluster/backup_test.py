@@ -287,7 +287,7 @@ class Uploads(BackupCase):
         self.assertEqual(self.restored(), dump(node.path("app.db")))
 
     def test_damage_is_named_and_followed_by_a_snapshot(self):
-        node = self.backed_up(extra=[*FAST, "--backup-verify-interval", "300ms", *NO_COMPACTION])
+        node = self.backed_up(extra=[*FAST, "--set", "backup.verify-interval=300ms", *NO_COMPACTION])
         content = self.write_history(node)[-1][1]
         wait_until(lambda: self.backup_status(node)["verified"], 30, "the node verifies its backup")
         self.sluice("backup", "verify", "--url", node.url)  # the first verification can precede the first commit

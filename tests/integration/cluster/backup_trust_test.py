@@ -161,7 +161,7 @@ class Containment(TrustCase):
     def test_full_store_frees_itself(self):
         small_disk(self.directory, 4)
         self.addCleanup(detach, self.directory)
-        flags = [*FAST, "--backup-snapshot-interval", "200ms", "--backup-compaction-intervals", "200ms,1h,1h"]
+        flags = [*FAST, "--backup-snapshot-interval", "200ms", "--set", "backup.compaction-intervals=200ms,1h,1h"]
         node = self.backed_up(extra=flags)
         execute(node.path("app.db"), "CREATE TABLE t(b); INSERT INTO t VALUES(1)")
         for _ in range(2):

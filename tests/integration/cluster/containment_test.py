@@ -164,7 +164,7 @@ class RoleChanges(ClusterCase):
 
     def demote_under_lock(self, lock):
         """Moves the primary while `lock(path)` keeps a.db locked on it. The old primary must catch up from its own copy."""
-        old, new = self.elected_pair(extra=["--retention", "1ms", "--retention-interval", "20ms", "--log-segment", "64KiB"])
+        old, new = self.elected_pair(extra=["--retention", "1ms", "--set", "data.retention-monitor-interval=20ms", "--set", "data.log-segment=64KiB"])
         writer = self.connection_process(old.path("a.db"))
         writer.execute("PRAGMA journal_mode=PERSIST", "CREATE TABLE t(x)", *["INSERT INTO t VALUES(randomblob(70000))"] * 6)
         writer.close()
@@ -190,7 +190,7 @@ class RoleChanges(ClusterCase):
         self.demote_under_lock(lock)
 
     def test_fenced_files_are_swept_without_retention(self):
-        node = self.node("primary", extra=["--retention-interval", "0", "--io", "native"])
+        node = self.node("primary", extra=["--set", "data.retention-monitor-interval=0", "--io", "native"])
         orphan = self.connection_process(node.path("a.db"))
         orphan.execute("PRAGMA journal_mode=WAL", "CREATE TABLE t(x)")
         node.kill()

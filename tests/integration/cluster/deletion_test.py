@@ -7,7 +7,7 @@ import pathlib
 
 from cases import ClusterCase, as_root, connect, wait_same_position, wait_until
 
-RETENTION = ["--retention", "500ms", "--retention-interval", "100ms"]
+RETENTION = ["--retention", "500ms", "--set", "data.retention-monitor-interval=100ms"]
 NAME = "tenant.db"
 OLD_ROW = "Xq3Vz8Kw5Jr1Tb7N"  # does not compress
 

@@ -418,7 +418,7 @@ class ShortLives(BackupCase):
         sizes = []
         for _ in range(2):
             for _ in range(20):
-                self.live("--backup-retention", "1s", "--backup-l0-retention", "1s", work=work)
+                self.live("--backup-retention", "1s", "--set", "backup.l0-retention=1s", work=work)
             sizes.append(len(self.objects()))
         self.assertLessEqual(len([name for name in self.objects() if "/recovered/" in name]), 16)
         self.assertLess(sizes[1], sizes[0] + 15, sorted(self.objects()))

@@ -9,7 +9,7 @@ import unittest
 
 from cases import ClusterCase, as_root, connect, count, fill, integrity, wait_same_position, wait_until
 
-SHORT_LOG = ("--log-segment", "64KiB", "--retention-bytes", "64KiB", "--retention-interval", "100ms")
+SHORT_LOG = ("--set", "data.log-segment=64KiB", "--retention-bytes", "64KiB", "--set", "data.retention-monitor-interval=100ms")
 PAGE = 4096
 
 

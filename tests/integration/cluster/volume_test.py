@@ -14,7 +14,7 @@ import unittest
 from cases import BINARY, ROOT, ClusterCase, as_root, connect, count, fill, wait_same_position, wait_until
 from cluster_nodes import ClusterNode, Loopback
 
-SHORT_LOG = ["--retention", "1ms", "--retention-interval", "20ms", "--log-segment", "64KiB"]
+SHORT_LOG = ["--retention", "1ms", "--set", "data.retention-monitor-interval=20ms", "--set", "data.log-segment=64KiB"]
 
 
 def write(node, start, transactions=1, rows=10):
