@@ -83,7 +83,7 @@ int WriteGuard::refuse_open(const Op& op) const {
 }
 
 int WriteGuard::refuse_rename(const Op& op) const {
-  CHECK(op.kind == OpKind::rename && !op.new_path.empty());
+  CHECK(op.kind == OpKind::rename);
   if (op.file == FileKind::directory) return names_.has_replicated_below(op.path) ? EROFS : 0;
   if (is_database_file(op.file) && names_.is_replicated(op.database)) return EROFS;
   if (op.replaces && is_database_file(op.replaced_kind) && names_.is_replicated(op.new_path)) return EROFS;

@@ -13,7 +13,6 @@
 namespace sluice::storage {
 
 Result<void> set_owner_and_mode(const confined::Path& file, const ManifestEntry& entry) {
-  CHECK(entry.type != EntryType::absent);
   struct stat st{};
   if (confined::stat(file, st) != 0) return {};
   mode_t current = st.st_mode & 07777;

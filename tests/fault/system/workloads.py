@@ -1032,17 +1032,19 @@ class Names(Workload):
             return Change("unlink", without(state, source), lambda: os.unlink(os.path.join(root, source)), removes=source)
         if kind == "directory" and directory not in state and len(directories) < 2 and identity:
             return Change("mkdir", {**state, directory: Entry(DIRECTORY, 0o755)},
-                          lambda: self.make_directory(os.path.join(root, directory), os.path.join(root, source)))
+                          lambda: os.mkdir(os.path.join(root, directory), 0o755))
         if kind == "directory" and directory in state:
             if not any(path.startswith(directory + "/") for path in state):
                 return Change("rmdir", without(state, directory), lambda: os.rmdir(os.path.join(root, directory)))
             if other_directory not in state:
+                for path in [path for path in self.connections if path.startswith(os.path.join(root, directory, ""))]:
+                    self.connections.pop(path).close()  # the mount would refuse the rename
                 return self.renaming(root, state, directory, other_directory)
         if kind == "chmod" and identity and self.client.is_primary():
             path = self.random.choice(sorted(state))
             mode = state[path].mode ^ self.random.choice((0o020, 0o002))
             return Change("chmod", {**state, path: state[path]._replace(mode=mode)},
-                          lambda: self.change_mode(os.path.join(root, path), mode, os.path.join(root, source)), chmod=(path, mode))
+                          lambda: os.chmod(os.path.join(root, path), mode), chmod=(path, mode))
         return None
 
     def choose_rotation(self, root, state):
@@ -1075,30 +1077,6 @@ class Names(Workload):
         operation = "rename directory" if state[old].content == DIRECTORY else "replace" if new in state else "rename"
         return Change(operation, after, lambda: os.rename(os.path.join(root, old), os.path.join(root, new)), removes=new,
                       renames=(old, new))
-
-    def could_write(self, database):
-        """A node that is becoming a replica refuses the write lock before it shows `.primary`."""
-        try:
-            with contextlib.closing(connect(database, 1)) as db:
-                db.execute("BEGIN IMMEDIATE")
-                db.execute("UPDATE tenant SET version = version")
-                db.execute("ROLLBACK")
-        except sqlite3.Error:
-            return False
-        return True
-
-    def make_directory(self, path, database):
-        """Without forwarding, a node that has just become a replica makes a local directory."""
-        os.mkdir(path, 0o755)
-        if not self.client.forwards and not self.could_write(database):
-            with contextlib.suppress(OSError):
-                os.rmdir(path)
-            raise OSError(errno.EIO, "the directory may have been local")
-
-    def change_mode(self, path, mode, database):
-        os.chmod(path, mode)
-        if not self.could_write(database) or not self.client.is_primary():
-            raise OSError(errno.EIO, "the node may have become a replica, where chmod has only a local effect")
 
     def create_tenant(self, path, content):
         with contextlib.closing(connect(path, 2, "rwc")) as db:

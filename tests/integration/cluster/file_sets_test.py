@@ -483,8 +483,9 @@ class Handoff(FileSetCase):
                        "the file has every commit")
             subprocess.run(["dd", f"if={backup}", f"of={path}", "bs=64k", "conv=notrunc", "status=none"], check=True)
 
-        ways = (move, remove, lambda path: shutil.copyfile(backup, path), lambda path: copy_by_rename(backup, path))
-        cases = [*itertools.product((*ways, copy_out_and_overwrite), ("delete", "wal"), [True]),
+        ways = (move, remove, lambda path: copy_by_rename(backup, path))
+        overwrites = (lambda path: shutil.copyfile(backup, path), copy_out_and_overwrite)  # only of a closed database
+        cases = [*itertools.product((*ways, *overwrites), ("delete", "wal"), [True]),
                  *itertools.product(ways, ["delete"], [False])]
         readers = []
         for number, (_, mode, _) in enumerate(cases):

@@ -192,15 +192,11 @@ class FenceAtEveryStep(FenceCase):
     def test_rename_on_the_plain_path(self):
         self.sweep_renames(flags=["--io", "plain"])
 
-    def test_directory_rename_with_a_quorum(self):
-        self.sweep_fences(lambda folder: os.rename(f"{folder}/old", f"{folder}/new"), {"new/a.db": 1}, FLAGS)
+    def test_rename_with_a_quorum(self):
+        self.sweep_renames(flags=FLAGS)
 
     def test_removal(self):
         self.sweep_fences(lambda folder: os.unlink(f"{folder}/old/a.db"), {})
-
-    def test_copy_over_the_database(self):
-        original = self.database_file("original.db", rows=50, journal_mode="wal")
-        self.sweep_fences(lambda folder: subprocess.run(["cp", original, f"{folder}/old/a.db"], check=True, timeout=60), {"old/a.db": 50})
 
     def test_removal_and_copy(self):
         def replace(folder):

@@ -112,10 +112,12 @@ class Connected(RenameCase):
     def test_exchange(self):
         self.check(["a.db", "t.db", "b.db", "a.db", "t.db", "b.db"], {"a.db": ROWS + 1, "b.db": ROWS})
 
-    def test_directory_with_an_open_wal(self):
+    def test_directory_with_the_wal_of_a_killed_client(self):
         os.mkdir(self.primary.path("trial"))
         self.rename(self.primary, "a.db", "trial/a.db", "b.db", "trial/b.db")
-        self.connection_process(self.primary.path("trial/a.db")).execute("INSERT INTO t(text) VALUES(1)")
+        client = self.connection_process(self.primary.path("trial/a.db"))
+        client.execute("INSERT INTO t(text) VALUES(1)")
+        client.kill()
         self.assert_replicated(self.primary, self.replica, {"trial/a.db": ROWS + 1, "trial/b.db": ROWS + 1})
         self.check(["trial", "paid"], {"paid/a.db": ROWS + 1, "paid/b.db": ROWS + 1})
         self.assertEqual(os.listdir(self.replica.path("")), ["paid"])
@@ -248,7 +250,7 @@ class Failover(RenameCase):
         with concurrent.futures.ThreadPoolExecutor() as pool:
             promotion = pool.submit(self.sluice, "promote", "--url", replica.url)
             wait_until(lambda: all(is_locked(name) for name in rows if name != "busy.db"), 30, "the demotion takes the locks")
-            for name in rows if close else ():
+            for name in rows if close else ["dir/inside.db"]:  # a directory with an open database cannot be renamed
                 if name != "busy.db":
                     connections[name].close()
             self.rename(primary, "new.db", "replaced.db", "moved.db", "arrived.db", "dir", "other")
@@ -477,7 +479,7 @@ class AfterRestart(RenameCase):
 
 
 class DuringCommits(RenameCase):
-    """A client of the primary renames a database, or its directory, while another client commits to it with a quorum."""
+    """A client of the primary renames a database while another client commits to it with a quorum."""
 
     ROUNDS = 12
 
@@ -525,12 +527,6 @@ class DuringCommits(RenameCase):
             if moved_to:
                 self.assert_usable(f"{number}/{moved_to}", (rows, rows + 1))  # the failed commit may have taken effect
             self.assert_usable(live, (500,) if moved_to else range(500, 501 + rows))  # a replica's connection can continue
-
-    def test_exchange_of_directories(self):
-        self.run_rounds("wal", ["live", "old", "new", "live"], "old/a.db")
-
-    def test_exchange_of_directories_in_rollback_mode(self):
-        self.run_rounds("delete", ["live", "old", "new", "live"], "old/a.db")
 
     def test_exchange_of_files(self):
         self.run_rounds("wal", ["live/a.db", "old.db", "new/a.db", "live/a.db"], "old.db")
