@@ -142,8 +142,6 @@ class Observer {
     entry_changed(from);
   }
 
-  /// True if clients may write databases. Determines the mode bits that getattr reports.
-  virtual bool writable() const = 0;
   /// True if this node resizes -wal or -shm files directly in the backing tree, as a replica does. Otherwise
   /// the kernel may cache their attributes, because it sees every write, with or without passthrough.
   virtual bool changes_side_files() const { return true; }

@@ -110,7 +110,6 @@ class CaptureImpl final : public Capture {
   void attributes_changed(const std::string& path) override {
     if (options_.recorder != nullptr) options_.recorder->record_attributes(path);
   }
-  bool writable() const override { return true; }
   bool changes_side_files() const override { return false; }
   bool needs_wal_writes(std::string_view name) override {
     return options_.quorum != nullptr && options_.quorum->needs_quorum(name);

@@ -47,10 +47,9 @@ bool CapturedDatabase::waits_for_quorum(const Op& op) {
 }
 
 bool CapturedDatabase::can_run_inline(const Op& op) {
-  if (op.kind == OpKind::rename || op.database_in_use || waits_for_quorum(op)) return false;
+  if (op.database_in_use || waits_for_quorum(op)) return false;
   if (bypasses_commit_lock(op)) return true;
   if (reads_mount()) return false;
-  if (op.kind == OpKind::open || op.kind == OpKind::create) return true;
   if (op.file == FileKind::database && op.kind == OpKind::unlink) return false;
   if (replaces_database(op) && files_.share_wal() != nullptr) return false;
   const storage::FileChange change = change_of(op);
@@ -97,7 +96,6 @@ Result<UniqueFd> CapturedDatabase::open_during_unlink(const Op& op) {
 }
 
 int CapturedDatabase::run(const Op& op, FunctionRef<int()> perform) {
-  if (op.kind == OpKind::open || op.kind == OpKind::create) return 0;
   // `mv X*` goes on to the WAL after the mount has failed its copy of X.
   if (op.kind == OpKind::unlink && op.file == FileKind::wal && leftover_wal_.has_failed_copy() &&
       files_.tracks_database())

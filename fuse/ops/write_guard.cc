@@ -43,14 +43,12 @@ int WriteGuard::refuse(const Op& op) const {
       if (op.file == FileKind::database && !names_.is_replicated(op.path)) return 0;
       return is_database_file(op.file) && names_.is_replicated(op.database) ? EROFS : 0;
     case OpKind::write:
-      // Journals and WALs could only have been opened before this node became a replica.
-      if (op.file == FileKind::shm) return 0;
-      if (op.file == FileKind::wal && !op.unlinked && is_forwarding(op)) return 0;
-      return is_database_file(op.file) || op.file == FileKind::super_journal ? EROFS : 0;
     case OpKind::truncate:
-      // SQLite sizes the wal-index with ftruncate, and readers need to do so too.
+      // Readers also write the wal-index, and size it with ftruncate.
       if (op.file == FileKind::shm) return 0;
-      return is_database_file(op.file) || op.file == FileKind::super_journal ? EROFS : 0;
+      if (op.kind == OpKind::write && op.file == FileKind::wal && !op.unlinked && is_forwarding(op)) return 0;
+      // Journals and WALs could only have been opened before this node became a replica.
+      return is_observed(op.file) ? EROFS : 0;
   }
   return EROFS;
 }

@@ -89,7 +89,6 @@ class WriteGuard final : public Observer {
   }
   bool may_remove(const std::string& path) const override { return !names_.is_replicated_entry(path); }
   bool hides_unused_side_files(std::string_view database) override { return names_.is_replicated(database); }
-  bool writable() const override { return options_.allow_write_opens; }
   bool needs_wal_writes(std::string_view database) override { return names_.uses_quorum(database); }
   History history(const std::string& name) override {
     return names_.is_replicated(name) ? History::replicated : History::none;

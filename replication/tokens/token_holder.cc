@@ -147,7 +147,7 @@ Result<void> TokenHolder::send_pieces(Token& token, const storage::CommitImage& 
   constexpr std::uint64_t kPieceBytes = 256 << 10;
   const ltx::Source source = image.source();
   Bytes piece;
-  for (std::uint64_t offset = 0;; offset += piece.size()) {  // an empty copy has one empty piece
+  for (std::uint64_t offset = 0;; offset += piece.size()) {
     piece.resize(std::min(kPieceBytes, image.size() - offset));
     if (!piece.empty()) TRY(source(offset, piece));
     const bool is_last = offset + piece.size() == image.size();

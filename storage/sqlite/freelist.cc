@@ -47,25 +47,21 @@ class PagesBefore {
 
 Result<void> visit_free_leaves_before(const File& database, const File& journal,
                                       FunctionRef<void(Pgno)> visit) {
-  PagesBefore pages(database, journal);
-  TRY_ASSIGN(const JournalHeader header, pages.load());
-  const auto read = [&pages](Pgno pgno) { return pages.read(pgno.value()); };
-  return visit_free_leaves(database.path(), header.original_pages, read, visit);
-}
-
-Result<void> visit_free_leaves(const std::string& name, std::uint32_t pages, PageReader read,
-                               FunctionRef<void(Pgno)> visit) {
+  PagesBefore before(database, journal);
+  TRY_ASSIGN(const JournalHeader header, before.load());
+  const std::string& name = database.path();
+  const std::uint32_t pages = header.original_pages;
   if (pages == 0) return {};
   const auto bad = [&](std::uint32_t trunk) {
     return make_error(Errc::corrupt, fmt::format("{}: freelist page {} is invalid", name, trunk));
   };
-  TRY_ASSIGN(const ByteView first, read(Pgno(1)));
+  TRY_ASSIGN(const ByteView first, before.read(1));
   if (looks_encrypted(first)) return make_error(Errc::corrupt, name + ": the freelist is encrypted");
   auto trunk = load_be<std::uint32_t>(&first[kFirstTrunkAt]);
   std::unordered_set<std::uint32_t> seen;
   while (trunk != 0) {
     if (trunk > pages || !seen.insert(trunk).second) return bad(trunk);
-    TRY_ASSIGN(const ByteView page, read(Pgno(trunk)));
+    TRY_ASSIGN(const ByteView page, before.read(trunk));
     const auto leaves = load_be<std::uint32_t>(&page[4]);
     if (leaves > (page.size() - kTrunkHeader) / 4) return bad(trunk);
     for (std::uint32_t i = 0; i < leaves; ++i) {

@@ -9,17 +9,9 @@
 
 namespace sluice::sqlite {
 
-/// Returns a whole page, which stays valid until the next call.
-using PageReader = FunctionRef<Result<ByteView>(Pgno)>;
-
-/// Calls `visit` for each freelist leaf of a database with `pages` pages. `name` is for the errors.
-/// Errc::corrupt if the freelist is encrypted or invalid (some leaves may have been visited).
-Result<void> visit_free_leaves(const std::string& name, std::uint32_t pages, PageReader read,
-                               FunctionRef<void(Pgno)> visit);
-
 /// Calls `visit` for each freelist leaf as of the start of `journal`'s transaction. `database` may be partly
 /// written, so journaled pages are read from the journal. Errc::not_found as for scan_journal();
-/// otherwise like visit_free_leaves().
+/// Errc::corrupt if the freelist is encrypted or invalid (some leaves may have been visited).
 Result<void> visit_free_leaves_before(const File& database, const File& journal,
                                       FunctionRef<void(Pgno)> visit);
 

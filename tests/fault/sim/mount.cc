@@ -174,7 +174,6 @@ class SimMount final : public Mount, private Observer {
   std::shared_ptr<const storage::PendingFile> pending_file(std::string_view database) override {
     return ObserverSwitch::Use(observers_)->pending_file(database);
   }
-  bool writable() const override { return true; }
   bool needs_wal_writes(std::string_view database) override {
     return access_.serves_locks() || ObserverSwitch::Use(observers_)->needs_wal_writes(database);
   }

@@ -40,7 +40,6 @@ class Between final : public Observer {
   void opened(const Op& op) override { capture_.opened(op); }
   void released(const Op& op) override { capture_.released(op); }
   void disconnected(std::string_view database) override { capture_.disconnected(database); }
-  bool writable() const override { return true; }
   bool needs_wal_writes(std::string_view database) override { return capture_.needs_wal_writes(database); }
   ThreadPool* pool_for(const Op& op) override { return capture_.pool_for(op); }
 

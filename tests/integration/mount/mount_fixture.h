@@ -43,7 +43,6 @@ class RecordingObserver : public Observer {
   int run(const Op& op, FunctionRef<int()> perform) override;
   void opened(const Op& op) override;
   void released(const Op& op) override;
-  bool writable() const override { return true; }
   bool changes_side_files() const override { return changes_side_files_; }
 
   /// As on a primary: the kernel may keep the attributes of -wal and -shm.

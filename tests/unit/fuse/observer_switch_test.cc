@@ -15,7 +15,6 @@ struct Named final : Observer {
   int run(const Op&, FunctionRef<int()> perform) override { return perform(); }
   void opened(const Op&) override {}
   void released(const Op&) override {}
-  bool writable() const override { return true; }
 };
 
 TEST(ObserverSwitch, ExchangeWaitsForRequestsUsingOldObserver) {
@@ -63,7 +62,7 @@ TEST(ObserverSwitch, ConcurrentRequestsNeverUseDestroyedObserver) {
   std::vector<std::thread> threads;
   for (int i = 0; i < 4; ++i)
     threads.emplace_back([&] {
-      while (!stop) EXPECT_TRUE(ObserverSwitch::Use(observers)->writable());
+      while (!stop) EXPECT_TRUE(ObserverSwitch::Use(observers)->can_run_inline({}));
     });
   for (int i = 0; i < 200; ++i) {
     auto next = std::make_unique<Named>();

@@ -57,7 +57,6 @@ TEST(WriteGuard, RejectOpensDatabasesReadOnly) {
   EXPECT_EQ(run(guard, open(FileKind::wal, "a.db-wal", true)).result, EACCES);
   EXPECT_EQ(run(guard, open(FileKind::wal, "a.db-wal", false)).result, 0);
   EXPECT_EQ(run(guard, open(FileKind::shm, "a.db-shm", true)).result, 0);
-  EXPECT_FALSE(guard.writable());
 }
 
 TEST(WriteGuard, WaitOpensDatabasesReadWriteButWritesStayRefused) {
@@ -71,7 +70,6 @@ TEST(WriteGuard, WaitOpensDatabasesReadWriteButWritesStayRefused) {
   EXPECT_EQ(run(guard, open(FileKind::database, "local.db", true)).result, 0);
   EXPECT_EQ(run(guard, make(OpKind::write, FileKind::database, "a.db", "a.db")).result, EROFS);
   EXPECT_EQ(run(guard, make(OpKind::create, FileKind::journal, "a.db-journal", "a.db")).result, EACCES);
-  EXPECT_TRUE(guard.writable());
 }
 
 TEST(WriteGuard, JournalsAndWalsAreNotCreated) {
