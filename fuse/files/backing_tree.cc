@@ -39,6 +39,26 @@ int BackingTree::stat(const std::string& path, struct stat& st) const {
   return confined::stat(locate(path), st);
 }
 
+bool BackingTree::exists(const std::string& path) const {
+  struct stat st{};
+  return stat(path, st) == 0;
+}
+
+bool BackingTree::is_regular(const std::string& path) const {
+  struct stat st{};
+  return stat(path, st) == 0 && S_ISREG(st.st_mode);
+}
+
+bool BackingTree::has_bytes(const std::string& path) const {
+  struct stat st{};
+  return stat(path, st) == 0 && st.st_size != 0;
+}
+
+bool BackingTree::has_inode(const std::string& path, ino_t inode) const {
+  struct stat st{};
+  return stat(path, st) == 0 && st.st_ino == inode;
+}
+
 int BackingTree::open_file(const std::string& path, int flags, mode_t mode, UniqueFd& out) const {
   return confined::open(locate(path), flags, mode, out);
 }

@@ -34,6 +34,11 @@ class BackingTree {
   const std::string& directory() const { return directory_; }
 
   int stat(const std::string& path, struct stat& st) const;
+  // These four are false if stat() fails.
+  bool exists(const std::string& path) const;
+  bool is_regular(const std::string& path) const;
+  bool has_bytes(const std::string& path) const;
+  bool has_inode(const std::string& path, ino_t inode) const;
   /// See confined::open().
   int open_file(const std::string& path, int flags, mode_t mode, UniqueFd& out) const;
   int make_directory(const std::string& path, mode_t mode) const;

@@ -81,6 +81,16 @@ class InodeTable {
   std::optional<NodeView> child(InodeId parent, std::string_view name) const EXCLUDES(mutex_);
   /// The linked node at `path` ("" is the root), if the kernel has looked it up.
   std::optional<InodeId> find_path(std::string_view path) const EXCLUDES(mutex_);
+  /// Like find_path(), but returns the node's snapshot.
+  std::optional<NodeView> node_at(std::string_view path) const EXCLUDES(mutex_) {
+    const auto id = find_path(path);
+    return id ? find(*id) : std::nullopt;
+  }
+  /// Like find_path(), for the directory that contains `path`.
+  std::optional<InodeId> find_parent(std::string_view path) const EXCLUDES(mutex_) {
+    const std::size_t slash = path.rfind('/');
+    return find_path(path.substr(0, slash == std::string_view::npos ? 0 : slash));
+  }
   /// The databases whose -wal is open with passthrough.
   std::set<std::string> passthrough_wals() const EXCLUDES(mutex_);
   /// Path of `name` in `parent`; nullopt if `parent` is unknown or was removed.

@@ -100,9 +100,7 @@ Result<void> ClientLocks::displace(const std::string& path, FunctionRef<Result<v
   if (!id) return change();
   MutexLock lock(p_.nodes.open_mutex(*id));  // blocks opens between the check and the change
   const auto node = p_.nodes.find(*id);
-  struct stat st{};
-  const bool keep = node && node->opens > 0 && p_.tree.stat(path, st) == 0 && st.st_ino == node->backing_ino;
-  if (!keep) return change();
+  if (!node || node->opens == 0 || !p_.tree.has_inode(path, node->backing_ino)) return change();
   if (const int err = p_.hidden->link_hidden(p_.tree, path, *id); err != 0)
     return errno_error("preserve " + path + " for its open handles", err);
   const storage::FilePtr file = node->file ? node->file->tracked : nullptr;
@@ -124,19 +122,18 @@ Result<void> ClientLocks::displace(const std::string& path, FunctionRef<Result<v
 // The counter is set first, so that it also covers a change that a hot restart interrupts.
 Result<void> ClientLocks::advance_change_counter(const std::string& name,
                                                  FunctionRef<Result<void>()> change) {
-  const auto id = p_.nodes.find_path(name);
-  const auto node = id ? p_.nodes.find(*id) : std::nullopt;
+  const auto node = p_.nodes.node_at(name);
   const bool has_caches = has_clients(name);
   if (!node || (!has_caches && node->shown_counter == 0)) return change();
   const auto file = open_backing(name, O_RDONLY, 0);
   if (file.has_error() && file.error().code == Errc::not_found) return change();
   TRY(file);
   std::uint32_t shown = has_caches ? sqlite::next_change_counter(file->get(), node->shown_counter) : 0;
-  p_.nodes.show_counter(*id, shown);
+  p_.nodes.show_counter(node->id, shown);
   Result<void> changed = change();
   if (changed.has_value() && sqlite::has_reached_change_counter(file->get(), shown)) shown = 0;
-  p_.nodes.show_counter(*id, shown);
-  if (shown != 0 || node->shown_counter != 0) p_.invalidator.inode(*id, 0, sqlite::kMaxPageSize);
+  p_.nodes.show_counter(node->id, shown);
+  if (shown != 0 || node->shown_counter != 0) p_.invalidator.inode(node->id, 0, sqlite::kMaxPageSize);
   return changed;
 }
 
@@ -146,8 +143,8 @@ bool ClientLocks::is_being_written(const std::string& path) const {
 }
 
 void ClientLocks::moved(const std::string& from, const std::string& to) {
-  const auto parent = p_.nodes.find_path(storage::manifest_parent(from));
-  const auto new_parent = p_.nodes.find_path(storage::manifest_parent(to));
+  const auto parent = p_.nodes.find_parent(from);
+  const auto new_parent = p_.nodes.find_parent(to);
   const std::string name = from.substr(from.rfind('/') + 1);
   if (parent && new_parent) return p_.nodes.moved(*parent, name, *new_parent, to.substr(to.rfind('/') + 1));
   if (parent) p_.nodes.removed(*parent, name);
@@ -159,7 +156,7 @@ void ClientLocks::share(const std::string& path) {
 
 // A watcher keeps its directory in the kernel's cache, so an unknown directory has none.
 void ClientLocks::file_changed(const std::string& path) {
-  const auto parent = p_.nodes.find_path(storage::manifest_parent(path));
+  const auto parent = p_.nodes.find_parent(path);
   if (!parent) return;
   if (p_.serves_locks) p_.invalidator.inode(*parent, 0, 0);  // invalidate_entry() may have deferred this
   if (on_file_changed_) on_file_changed_(path);
@@ -175,23 +172,19 @@ Result<void> ClientLocks::touch(const std::string& path) {
 
 void ClientLocks::directory_created(const std::string& path) {
   if (side_file(path)) return invalidate_entry(path);  // the kernel caches only the absence of such a name
-  if (const auto parent = p_.nodes.find_path(storage::manifest_parent(path)))
-    p_.invalidator.inode(*parent, 0, 0);
+  if (const auto parent = p_.nodes.find_parent(path)) p_.invalidator.inode(*parent, 0, 0);
 }
 
 void ClientLocks::directory_found(const std::string& path) {
-  const auto id = p_.nodes.find_path(path);
-  const auto node = id ? p_.nodes.find(*id) : std::nullopt;
+  const auto node = p_.nodes.node_at(path);
   if (!node) return directory_created(path);
-  struct stat st{};
-  if (node->kind != FileKind::directory || p_.tree.stat(path, st) != 0 || st.st_ino != node->backing_ino)
+  if (node->kind != FileKind::directory || !p_.tree.has_inode(path, node->backing_ino))
     invalidate_entry(path);
 }
 
 void ClientLocks::invalidate_entry(const std::string& path) {
-  const std::size_t slash = path.rfind('/');
-  const std::string name = slash == std::string::npos ? path : path.substr(slash + 1);
-  const auto parent = p_.nodes.find_path(slash == std::string::npos ? "" : path.substr(0, slash));
+  const std::string name = path.substr(path.rfind('/') + 1);
+  const auto parent = p_.nodes.find_parent(path);
   if (!parent) return;
   if (const auto node = p_.nodes.find(*parent); !node || node->kind != FileKind::directory) return;
   // Until a deferred invalidation has run, a client finds the old node. Its GETATTR must then fail.
@@ -202,8 +195,7 @@ void ClientLocks::invalidate_entry(const std::string& path) {
 }
 
 storage::FileUse ClientLocks::file_use(const std::string& path) const {
-  const auto id = p_.nodes.find_path(path);
-  const auto node = id ? p_.nodes.find(*id) : std::nullopt;
+  const auto node = p_.nodes.node_at(path);
   return node && node->opens > 0 ? storage::FileUse::open : storage::FileUse::closed;
 }
 

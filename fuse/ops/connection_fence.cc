@@ -55,7 +55,7 @@ void ConnectionFence::find_interrupted() {
   std::ranges::copy_if(open_at_restart_, std::back_inserter(interrupted_), &NodeView::linked);
   for (const NodeView& file : interrupted_) {
     for (const char* suffix : {"-wal", "-journal"})
-      if (const auto side = node_at(file.names->path + suffix); has_connections(side))
+      if (const auto side = p_.nodes.node_at(file.names->path + suffix); has_connections(side))
         open_at_restart_.push_back(*side);
   }
 }
@@ -105,11 +105,6 @@ void ConnectionFence::complete_interrupted() {
 
 // ---- finding connections ----
 
-std::optional<NodeView> ConnectionFence::node_at(std::string_view path) const {
-  const auto id = p_.nodes.find_path(path);
-  return id ? p_.nodes.find(*id) : std::nullopt;
-}
-
 // Any client handle that can read may be SQLite's.
 bool ConnectionFence::has_connections(const std::optional<NodeView>& node, bool writers_only) const {
   if (!node || node->opens == 0 || node->stale) return false;
@@ -124,7 +119,7 @@ bool ConnectionFence::has_connections(const std::optional<NodeView>& node, bool 
 bool ConnectionFence::writes_for_replicas(const std::string& database) const {
   if (database.empty() || ObserverSwitch::Use(p_.observers)->changes_side_files()) return false;
   return std::ranges::any_of(std::array{"-wal", "-journal"}, [&](const char* suffix) {
-    const auto side = node_at(database + suffix);
+    const auto side = p_.nodes.node_at(database + suffix);
     return side && std::ranges::any_of(p_.handles.of_node(side->id),
                                        [](const OpenFile& file) { return file.own && file.write_access; });
   });
@@ -155,7 +150,7 @@ bool ConnectionFence::clients_have_rights(const std::string& name, const struct 
 
 // SQLite completes the journal's header before it writes to the database file.
 bool ConnectionFence::has_unfinished_commit(const std::string& database) const {
-  auto journal = node_at(database + "-journal");
+  auto journal = p_.nodes.node_at(database + "-journal");
   if (!has_connections(journal, true)) return false;
   reopen(*journal);
   return journal->file && has_journal_header(journal->file->fd.get());
@@ -218,7 +213,7 @@ int ConnectionFence::rename(const ObserverSwitch::Use& observer, const Op& op, F
     if (rc == 0 && p_.tree.stat(to, source) == 0) remove_leftovers(to, source.st_ino);
     return rc;
   }
-  const bool leaves = op.file == FileKind::database && has_connections(node_at(from));
+  const bool leaves = op.file == FileKind::database && has_connections(p_.nodes.node_at(from));
   const bool replaces =
       op.replaces && (op.replaced_kind == FileKind::database || op.file == FileKind::database);
   if (leaves && has_unfinished_commit(from)) return EBUSY;
@@ -255,7 +250,7 @@ Result<void> ConnectionFence::supersede(const std::string& database, FunctionRef
   finish(fenced);
   // A client may have created the file just before `change` replaced it.
   struct stat st{};
-  const auto late = node_at(database);
+  const auto late = p_.nodes.node_at(database);
   if (late && p_.tree.stat(database, st) == 0 && st.st_ino != late->backing_ino) p_.nodes.lost_name(late->id);
   fence_empty_predecessors(database);
   return changed;
@@ -288,7 +283,7 @@ bool ConnectionFence::is_late_journal(const Op& op, pid_t thread_id) {
   constexpr std::string_view kSuffix = "-journal";
   if (!used_ || !op.write_access || op.write_only || op.own || !op.path.ends_with(kSuffix)) return false;
   const std::string database(op.path.substr(0, op.path.size() - kSuffix.size()));
-  const auto current = node_at(database);
+  const auto current = p_.nodes.node_at(database);
   if (monotonic_now() > check_journals_until_.load() &&
       (!has_fenced_file(thread_id, database) || (current && is_open_in(thread_id, *current))))
     return false;
@@ -315,9 +310,11 @@ bool ConnectionFence::is_late_index(const Op& op, pid_t thread_id) const {
   if (!used_ || op.write_only || !op.path.ends_with(kSuffix) || OwnThreads::is_in_this_process(thread_id))
     return false;
   const std::string database(op.path.substr(0, op.path.size() - kSuffix.size()));
-  if (const auto file = node_at(database); file && file->stale) return true;  // the fence is in progress
+  if (const auto file = p_.nodes.node_at(database); file && file->stale)
+    return true;  // the fence is in progress
   const std::string wal = database + "-wal";
-  if (const auto current = node_at(wal); current && is_open_in(thread_id, *current)) return current->stale;
+  if (const auto current = p_.nodes.node_at(wal); current && is_open_in(thread_id, *current))
+    return current->stale;
   return has_fenced_file(thread_id, wal);
 }
 
@@ -333,18 +330,18 @@ bool ConnectionFence::may_be_late_unlink(FileKind kind, const std::string& path,
       OwnThreads::is_in_this_process(thread_id) || ObserverSwitch::Use(p_.observers)->changes_side_files())
     return false;
   const std::string database(database_of(kind, path));
-  const auto current = node_at(database);
+  const auto current = p_.nodes.node_at(database);
   const bool is_being_fenced = current && current->stale && is_open_in(thread_id, *current);
   if (!is_being_fenced && !has_fenced_file(thread_id, database)) return false;
-  return has_connections(current) && has_connections(node_at(path), true);
+  return has_connections(current) && has_connections(p_.nodes.node_at(path), true);
 }
 
 // SQLite holds the EXCLUSIVE lock when it unlinks a -wal or an -shm. Only its writer unlinks a journal.
 bool ConnectionFence::is_late_unlink(FileKind kind, const std::string& path, pid_t thread_id) {
   if (!may_be_late_unlink(kind, path, thread_id)) return false;
   if (kind != FileKind::journal) return lacks_exclusive_lock(std::string(database_of(kind, path)));
-  const auto journal = node_at(path);
-  const auto database = node_at(database_of(kind, path));
+  const auto journal = p_.nodes.node_at(path);
+  const auto database = p_.nodes.node_at(database_of(kind, path));
   if (!has_connections(database)) return true;
   // The order matters: the RELEASE of the caller's own journal can arrive between the checks.
   return journal && !is_open_in(thread_id, *database) && !is_open_in(thread_id, *journal) &&
@@ -378,10 +375,9 @@ std::optional<bool> ConnectionFence::is_index_mapped(const std::string& path) {
 // Stops all writes. The database's node keeps its name until finish(), which holds back new connections.
 ConnectionFence::Fenced ConnectionFence::begin(const std::string& database, Handles handles) {
   Fenced fenced{database};
-  auto file = node_at(database);
+  auto file = p_.nodes.node_at(database);
   if (file && (file->stale || file->shared || file->kind == FileKind::directory)) return fenced;
-  struct stat st{};
-  if (file && file->kind == FileKind::plain && p_.tree.stat(database, st) == 0 && st.st_size != 0)
+  if (file && file->kind == FileKind::plain && p_.tree.has_bytes(database))
     return fenced;  // an ordinary file
   const bool connected = has_connections(file);
   if (connected)
@@ -389,7 +385,8 @@ ConnectionFence::Fenced ConnectionFence::begin(const std::string& database, Hand
         "{}: its files are being deleted, renamed or replaced; open connections fail until they are reopened",
         database);
   // A writer closes its journal just before it unlinks it.
-  const bool committing = connected && node_at(database + "-journal") && revoker_.has_writer(database);
+  const bool committing =
+      connected && p_.nodes.node_at(database + "-journal") && revoker_.has_writer(database);
   if (connected) check_journals_until_ = monotonic_now() + kLateJournalWindow;
   if (file) make_stale(*file);
   fence_side_files(fenced, [&](const NodeView& side, FileKind kind) {
@@ -412,7 +409,7 @@ void ConnectionFence::fence_side_files(Fenced& fenced,
   for (const auto& [suffix, kind] : {std::pair("-shm", FileKind::shm), std::pair("-wal", FileKind::wal),
                                      std::pair("-journal", FileKind::journal)}) {
     std::vector<NodeView> sides = p_.nodes.formerly_at(fenced.database + suffix);
-    const auto named = node_at(fenced.database + suffix);
+    const auto named = p_.nodes.node_at(fenced.database + suffix);
     if (named) sides.push_back(*named);
     for (const NodeView& found : sides) {
       auto side = p_.nodes.find(found.id);
@@ -510,7 +507,7 @@ void ConnectionFence::file_created(const std::string& path) {
 
 void ConnectionFence::remove_leftovers(const std::string& database, ino_t arrived) {
   side_files_.remove(database, arrived, [this](const std::string& path) {
-    auto node = node_at(path);
+    auto node = p_.nodes.node_at(path);
     if (!node) return;
     if (!node->stale) make_stale(*node);
     p_.nodes.lost_name(node->id);  // the kernel must look the name up again
@@ -544,9 +541,8 @@ void ConnectionFence::answer_getattr(Request& request, InodeId id, const struct 
 
 bool ConnectionFence::is_being_replaced(InodeId parent, std::string_view name) const {
   const auto node = used_ ? p_.nodes.child(parent, name) : std::nullopt;
-  struct stat st{};
   return node && node->stale && node->kind == FileKind::database &&
-         p_.tree.stat(node->names->path, st) == 0 && st.st_ino == node->backing_ino;
+         p_.tree.has_inode(node->names->path, node->backing_ino);
 }
 
 // Polls, because a replica changes the backing tree without telling the mount first.

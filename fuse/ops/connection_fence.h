@@ -64,7 +64,7 @@ class ConnectionFence {
 
   /// True if a client that may be SQLite has the file open, or the node has it open for a replica's writer.
   bool has_connections(const std::optional<NodeView>& node, bool writers_only = false) const;
-  bool has_connections_to(std::string_view path) const { return has_connections(node_at(path)); }
+  bool has_connections_to(std::string_view path) const { return has_connections(p_.nodes.node_at(path)); }
   /// False if a client holds SQLite's EXCLUSIVE lock, or if the test fails. Waits for requests to the mount,
   /// so FUSE workers must not call it.
   bool lacks_exclusive_lock(const std::string& database);
@@ -93,7 +93,6 @@ class ConnectionFence {
     std::vector<NodeView> nodes{};
   };
 
-  std::optional<NodeView> node_at(std::string_view path) const;
   /// True if the process of `thread_id` has opened `node`, on a thread that still runs.
   bool is_open_in(pid_t thread_id, const NodeView& node) const;
   /// is_open_in() for any stale node that had the name `path`.

@@ -90,8 +90,7 @@ bool DatabaseDetector::is_named_like_database(const std::string& path) const {
 }
 
 bool DatabaseDetector::can_have_side_files(const std::string& path) const {
-  const auto id = p_.nodes.find_path(path);
-  const auto node = id ? p_.nodes.find(*id) : std::nullopt;
+  const auto node = p_.nodes.node_at(path);
   if (node && node->kind == FileKind::database) return true;
   const UniqueFd file = open_if_regular(p_.tree, path);
   return file && (all_zero(head_of_file(file.get())) || is_database(path, file.get()));

@@ -44,7 +44,7 @@ void FencedSideFiles::mark(const std::string& path, ino_t renamed) {
   LOG_WARN("{}; remove that file before a new database takes the name after a restart",
            errno_error("mark " + path + " as left by its database", err).to_string());
   MutexLock lock(mutex_);
-  std::erase_if(unsaved_, [&](const auto& entry) { return p_.tree.stat(entry.first, st) != 0; });
+  std::erase_if(unsaved_, [&](const auto& entry) { return !p_.tree.exists(entry.first); });
   unsaved_[path] = value;
 }
 
@@ -111,9 +111,7 @@ void FencedSideFiles::set_aside(const std::string& path, bool empty) {
   } else if (!empty) {
     LOG_WARN("{} belongs to a database that was replaced: moved to {}", path, kept);
   }
-  const std::size_t slash = path.rfind('/');
-  if (const auto parent = p_.nodes.find_path(slash == std::string::npos ? "" : path.substr(0, slash)))
-    p_.invalidator.post(*parent);
+  if (const auto parent = p_.nodes.find_parent(path)) p_.invalidator.post(*parent);
 }
 
 }  // namespace sluice::fuse

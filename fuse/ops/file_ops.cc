@@ -174,7 +174,7 @@ OpenFacts FileOps::describe_open(const NodeView& node, int flags, bool is_retry)
                : st.st_ino == node.backing_ino ? Name::this_file
                                                : Name::other_file;
   facts.is_retry = is_retry;
-  facts.is_replica = ObserverSwitch::Use(p_.observers)->tree_access() == Observer::TreeAccess::read_only;
+  facts.is_replica = p_.is_replica();
   facts.writes = (flags & O_ACCMODE) != O_RDONLY;
   facts.may_become_database = st.st_size == 0 && may_be_sqlite_open(flags);
   if (facts.writes && facts.is_replica && !facts.may_become_database)
@@ -279,8 +279,7 @@ void FileOps::detect_ordinary_file(const NodeView& node) {
   const std::string& path = node.names->path;
   struct stat st{};
   if (p_.store == nullptr || !node.linked || p_.tree.stat(path, st) != 0 || st.st_size == 0 ||
-      ObserverSwitch::Use(p_.observers)->tree_access() == Observer::TreeAccess::read_only ||
-      !storage::is_ordinary_file(*p_.store, path))
+      p_.is_replica() || !storage::is_ordinary_file(*p_.store, path))
     return;
   p_.nodes.set_kind(node.id, FileKind::plain);
   const storage::FilePtr tracked = p_.store->files().track(path, st.st_ino, true);
@@ -497,8 +496,7 @@ void FileOps::getattr(Request request, InodeId node, bool by_handle) {
 void FileOps::getattr_replaced(Request request, InodeId id) {
   const auto node = p_.nodes.find(id);
   if (!node || !p_.serves_locks || p_.store == nullptr ||
-      OwnThreads::is_in_this_process(request.thread_id()) ||
-      ObserverSwitch::Use(p_.observers)->tree_access() != Observer::TreeAccess::read_only)
+      OwnThreads::is_in_this_process(request.thread_id()) || !p_.is_replica())
     return retries_.refuse(request);
   if (!node->shared) {
     // The kernel accepts the attributes of the file that has the name now, unless its type differs.
@@ -692,9 +690,7 @@ void FileOps::relist_side_files(const ObserverSwitch::Use& observer, const Op& o
   if (!p_.serves_locks || op.file != FileKind::wal || op.own ||
       !observer->hides_unused_side_files(op.database))
     return;
-  const std::size_t slash = op.path.rfind('/');
-  if (const auto parent = p_.nodes.find_path(slash == std::string_view::npos ? "" : op.path.substr(0, slash)))
-    p_.invalidator.post(*parent);
+  if (const auto parent = p_.nodes.find_parent(op.path)) p_.invalidator.post(*parent);
 }
 
 void FileOps::open_virtual(Request& request, InodeId id, int flags) {
@@ -835,12 +831,11 @@ void FileOps::finish_setattr(Request request, InodeId id, const AttrChange& chan
 // The first client to connect truncates the -shm and reads the whole -wal. It must not see data that a
 // refused WRITE has left in the kernel's cache (see Invalidator::drop).
 void FileOps::drop_cached_wal(std::string_view database) {
-  const auto id = p_.nodes.find_path(std::string(database) + "-wal");
-  const auto wal = id ? p_.nodes.find(*id) : std::nullopt;
+  const auto wal = p_.nodes.node_at(std::string(database) + "-wal");
   if (!wal || wal->backing_id != 0) return;
   struct stat st{};
   const bool empty = wal->file && ::fstat(wal->file->fd.get(), &st) == 0 && st.st_size == 0;
-  if (!empty) p_.invalidator.drop(*id, 0, 0);
+  if (!empty) p_.invalidator.drop(wal->id, 0, 0);
 }
 
 }  // namespace sluice::fuse

@@ -131,9 +131,7 @@ void ForwardedOps::set_size_or_time(Request request, const NodeView& node, const
     const auto truncate = [=, this, inode = node.backing_ino, names = names_of_file(p_, id)](Request r,
                                                                                              int err) {
       if (err != 0) return r.error(err);
-      struct stat st{};
-      const bool is_current =
-          p_.tree.stat(path, st) == 0 && st.st_ino == inode && names_of_file(p_, id) == names;
+      const bool is_current = p_.tree.has_inode(path, inode) && names_of_file(p_, id) == names;
       is_current ? set_here(std::move(r)) : retries_.refuse(r, path);
     };
     return run(std::move(request), {{{ChangeKind::refresh, path}}, set_here, truncate});
@@ -180,8 +178,7 @@ void ForwardedOps::unlink(Request request, InodeId parent, const std::string& na
   };
   NameChange change{ChangeKind::unlink, path};
   if (p_.serves_locks) change.checksum = logged_checksum();
-  const bool is_replica =
-      p_.serves_locks && ObserverSwitch::Use(p_.observers)->tree_access() == Observer::TreeAccess::read_only;
+  const bool is_replica = p_.serves_locks && p_.is_replica();
   const auto unlink_here = [=, this](Request r) {
     // While the request waited for a primary, this node may have fetched commits and won the election.
     if (is_replica && logged_checksum() != change.checksum) return r.error(EBUSY);

@@ -25,15 +25,13 @@ bool has_other_name(const NodeView& node, int fd) {
 }
 
 bool allows_name(const BackingTree& tree, const std::string& path) {
-  struct stat st{};
-  return !side_file(path) && tree.stat(path + "-journal", st) != 0 && tree.stat(path + "-wal", st) != 0;
+  return !side_file(path) && !tree.exists(path + "-journal") && !tree.exists(path + "-wal");
 }
 
 bool is_beside_linked_file(const BackingTree& tree, const InodeTable& nodes, const std::string& path) {
   const auto side = side_file(path);
   if (!side) return false;
-  const auto id = nodes.find_path(side->base);
-  const auto base = id ? nodes.find(*id) : std::nullopt;
+  const auto base = nodes.node_at(side->base);
   if (base && !base->shared) return false;
   struct stat st{};
   if (confined::stat_regular(tree.locate(std::string(side->base)), st) != 0) return false;

@@ -24,11 +24,10 @@ bool becomes_false(FunctionRef<bool()> condition) {
 }  // namespace
 
 std::string InUseGuard::if_open(const std::string& database, std::optional<pid_t> truncating) const {
-  const auto id = p_.nodes.find_path(database);
-  const auto node = id ? p_.nodes.find(*id) : std::nullopt;
+  const auto node = p_.nodes.node_at(database);
   if (!node || node->kind != FileKind::database || !fence_.has_connections(node)) return "";
   if (!truncating || fence_.has_connections_to(database + "-wal")) return database;
-  std::vector<OpenFile> readers = p_.handles.of_node(*id);
+  std::vector<OpenFile> readers = p_.handles.of_node(node->id);
   std::erase_if(readers, [](const OpenFile& file) { return file.own || file.write_only; });
   const bool is_only_the_caller = readers.size() == 1 && readers.front().thread_id == *truncating;
   return is_only_the_caller ? "" : database;

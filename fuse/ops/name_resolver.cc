@@ -14,6 +14,7 @@
 #include "storage/replica/pending_file.h"
 #include "storage/store.h"
 #include "storage/tree/content/file_table.h"
+#include "storage/tree/manifest/manifest_format.h"
 #include "storage/tree/own_access.h"
 
 namespace sluice::fuse {
@@ -111,10 +112,8 @@ void NameResolver::become_database(const NodeView& node) {
   if (!node.linked) return;
   const std::string& path = node.names->path;
   fence_.fence_empty_predecessors(path);
-  const std::size_t slash = path.rfind('/');
   // X-pos appears beside it.
-  if (const auto parent = p_.nodes.find_path(slash == std::string::npos ? "" : path.substr(0, slash)))
-    p_.invalidator.post(*parent);
+  if (const auto parent = p_.nodes.find_parent(path)) p_.invalidator.post(*parent);
 }
 
 void NameResolver::adopt(const NodeView& node) {
@@ -128,9 +127,7 @@ bool NameResolver::before_lookup(InodeId parent, std::string_view name) {
   if (detector_.note_lookup(*base, side->kind)) {
     adopt(*base);
     // A replica adopts nothing, but it must refuse SQLite's commits to an encrypted file too.
-    struct stat st{};
-    if (p_.tree.stat(base->names->path, st) == 0 && st.st_size != 0)
-      p_.nodes.set_kind(base->id, FileKind::database);
+    if (p_.tree.has_bytes(base->names->path)) p_.nodes.set_kind(base->id, FileKind::database);
   }
   return side->kind != FileKind::wal || !ObserverSwitch::Use(p_.observers)->hides_wal(base->names->path);
 }
@@ -187,7 +184,8 @@ FileKind NameResolver::classify(const std::string& path, const struct stat& st) 
   if (!S_ISREG(st.st_mode) || detector_.is_local(path)) return FileKind::plain;
   if (const FileKind kind = kind_by_name(path); kind != FileKind::plain) return kind;
   if (st.st_size == 0)
-    return is_regular(path + "-journal") || is_regular(path + "-wal") ? FileKind::database : FileKind::plain;
+    return p_.tree.is_regular(path + "-journal") || p_.tree.is_regular(path + "-wal") ? FileKind::database
+                                                                                      : FileKind::plain;
   UniqueFd fd;
   if (p_.tree.open_file(path, O_RDONLY, 0, fd) != 0) return FileKind::plain;
   return detector_.is_database(path, fd.get()) ? FileKind::database : FileKind::plain;
@@ -199,7 +197,7 @@ FileKind NameResolver::kind_by_name(const std::string& path) const {
   const auto side = side_file(std::string_view(path).substr(name_at));
   if (!side || detector_.is_local(path)) return FileKind::plain;
   const std::string base = path.substr(0, name_at) + std::string(side->base);
-  return is_regular(base) && detector_.can_have_side_files(base) ? side->kind : FileKind::plain;
+  return p_.tree.is_regular(base) && detector_.can_have_side_files(base) ? side->kind : FileKind::plain;
 }
 
 FileKind NameResolver::kind_of_child(InodeId parent, std::string_view name, const std::string& path,
@@ -215,7 +213,7 @@ std::optional<NodeView> NameResolver::find_reclassified(InodeId id) {
   if (!node || node->kind != FileKind::plain || !node->linked || !side_file(node->names->path)) return node;
   const std::shared_lock tree(tree_mutex_);
   const FileKind kind = kind_by_name(node->names->path);
-  if (kind != FileKind::plain && is_regular(node->names->path)) p_.nodes.set_kind(id, kind);
+  if (kind != FileKind::plain && p_.tree.is_regular(node->names->path)) p_.nodes.set_kind(id, kind);
   return p_.nodes.find(id);
 }
 
@@ -270,10 +268,8 @@ void NameResolver::promote_base(InodeId parent, std::string_view name, const std
 
 int NameResolver::take_ownership(const Creation& creation, const std::string& path, struct stat& st) const {
   CHECK(path.ends_with(creation.name));
-  const std::size_t slash = path.rfind('/');
   struct stat parent{};
-  if (const int err = p_.tree.stat(slash == std::string::npos ? "" : path.substr(0, slash), parent); err != 0)
-    return err;
+  if (const int err = p_.tree.stat(storage::manifest_parent(path), parent); err != 0) return err;
   // In a set-group-id directory the file system has chosen the group.
   const gid_t gid = (parent.st_mode & S_ISGID) != 0 ? st.st_gid : creation.gid;
   if (st.st_uid != creation.uid || st.st_gid != gid) {
@@ -313,8 +309,7 @@ bool NameResolver::may_pair(const Request& caller, const std::string& path, cons
 
 bool NameResolver::existed_before(const restart::Flight& flight, const std::string& path) const {
   if (flight.begun_before()) return flight.before(0) != 0;
-  struct stat st{};
-  return flight.unique() == 0 || p_.tree.stat(path, st) == 0;
+  return flight.unique() == 0 || p_.tree.exists(path);
 }
 
 bool NameResolver::removed_before(const restart::Flight& flight, const std::string& path) const {
@@ -323,11 +318,6 @@ bool NameResolver::removed_before(const restart::Flight& flight, const std::stri
   struct stat st{};
   const int err = p_.tree.stat(path, st);
   return err == ENOENT || (err == 0 && st.st_ino != flight.before(0));
-}
-
-bool NameResolver::is_regular(const std::string& path) const {
-  struct stat st{};
-  return p_.tree.stat(path, st) == 0 && S_ISREG(st.st_mode);
 }
 
 bool NameResolver::is_database(InodeId parent, std::string_view name, const std::string& path) const {

@@ -100,7 +100,6 @@ class NameResolver {
  private:
   void adopt(const NodeView& node);
   bool must_see_lookups(InodeId parent, std::string_view name) const;
-  bool is_regular(const std::string& path) const;
   bool is_database(InodeId parent, std::string_view name, const std::string& path) const;
 
   const OperationParts& p_;

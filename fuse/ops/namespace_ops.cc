@@ -122,8 +122,7 @@ void NamespaceOps::mknod(Request request, InodeId parent, const char* name, mode
   op.path = path;
   op.database = database_of(op.file, path);
   const bool is_ordinary = open_nodes_.is_ordinary(op.file, path);
-  if (is_ordinary && ObserverSwitch::Use(p_.observers)->tree_access() == Observer::TreeAccess::read_only)
-    return request.error(EROFS);
+  if (is_ordinary && p_.is_replica()) return request.error(EROFS);
   dispatcher_.observe(std::move(request), op,
                       [this, is_ordinary, creation = std::move(creation)](const ObserverSwitch::Use& observer,
                                                                           Request& r, const Op& o) {
@@ -187,8 +186,7 @@ int NamespaceOps::link_now(const restart::Flight& flight, InodeId id, InodeId pa
   if (S_ISREG(st.st_mode)) {
     const bool is_ordinary = open_nodes_.is_ordinary(FileKind::plain, *path);
     if (is_ordinary != open_nodes_.is_ordinary(FileKind::plain, from)) return EXDEV;
-    if (is_ordinary && ObserverSwitch::Use(p_.observers)->tree_access() == Observer::TreeAccess::read_only)
-      return EROFS;
+    if (is_ordinary && p_.is_replica()) return EROFS;
   }
   const bool existed = names_.existed_before(flight, *path);
   flight.begin(existed ? 1 : 0);

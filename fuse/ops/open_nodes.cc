@@ -164,7 +164,7 @@ std::shared_ptr<const BackingFile> OpenNodes::make_backing(UniqueFd fd, bool wri
   if (node.linked && is_ordinary(kind, node.names->path)) {
     tracked = p_.store->files().track(node.names->path, node.backing_ino, is_new);
     if (tracked == nullptr) return nullptr;
-    if (is_new && ObserverSwitch::Use(p_.observers)->tree_access() != Observer::TreeAccess::read_only)
+    if (is_new && !p_.is_replica())
       p_.store->files().set_state(tracked, storage::TrackedFile::State::changed);
   }
   p_.nodes.store_file_id(node.id, tracked != nullptr ? p_.store->files().view(tracked).version.id : 0);

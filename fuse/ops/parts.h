@@ -41,6 +41,10 @@ struct OperationParts {
   Duration write_wait{};             ///< see MountOptions
   storage::Store* store = nullptr;   ///< see MountOptions
   PendingSource* pending = nullptr;  ///< see MountOptions
+
+  bool is_replica() const {
+    return ObserverSwitch::Use(observers)->tree_access() == Observer::TreeAccess::read_only;
+  }
 };
 
 }  // namespace sluice::fuse
