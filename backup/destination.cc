@@ -619,9 +619,8 @@ bool Destination::is_absent(const std::string& name) const {
 /// True for the placeholder of a recovery, and for a file whose first capture has not finished. Ask
 /// is_absent() afterwards, because that capture can finish at any time.
 bool Destination::is_being_restored(const std::string& name) const {
-  struct stat st{};
-  return confined::stat(local_.fs().locate(local_.backing_path(name)), st) == 0 &&
-         (local_.find(name) == nullptr || st.st_size != 0 || S_ISSOCK(st.st_mode));
+  const auto st = local_.stat(name);
+  return st && (local_.find(name) == nullptr || st->st_size != 0 || S_ISSOCK(st->st_mode));
 }
 
 bool Destination::has_uploaded_initial_databases() const {

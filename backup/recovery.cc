@@ -508,7 +508,7 @@ Result<Replayed> Recovery::download_database(const std::string& name, const Sour
 
 bool Recovery::is_present(const std::string& name) const {
   struct stat st{};
-  return confined::stat_regular(local_.fs().locate(local_.backing_path(name)), st) == 0 && st.st_size != 0;
+  return confined::stat_regular(local_.locate(name), st) == 0 && st.st_size != 0;
 }
 
 /// The saved tree, the databases, and any directories that the tree lacks.
@@ -550,8 +550,7 @@ Result<void> Recovery::install(const storage::Placement& placement) {
   storage::ManifestUpdate update{local_.manifest().version(), false, all};
   for (const auto& [name, entry] : all) {
     if (entry.type != storage::EntryType::database || is_present(name)) continue;
-    if (struct stat st{};
-        confined::stat(local_.fs().locate(local_.backing_path(name)), st) == 0 && S_ISSOCK(st.st_mode))
+    if (const auto st = local_.stat(name); st && S_ISSOCK(st->st_mode))
       TRY(local_.fs().unlink(local_.backing_path(name)));  // of an interrupted call
     TRY(placement.quarantine(name, "local"));              // an empty file, or leftover side files
     if (deferred_.contains(name)) update.entries.erase(name);

@@ -60,9 +60,8 @@ bool TreeQuorum::needs_quorum(const std::string& path) const {
   constexpr std::string_view kLockSuffix = ".lock";
   if (!quorum_.needs_quorum(path)) return false;
   if (!path.ends_with(kLockSuffix)) return true;
-  const std::string locked = store_.backing_path(path.substr(0, path.size() - kLockSuffix.size()));
-  struct stat st{};
-  return confined::stat_regular(store_.fs().locate(locked), st) != 0;
+  const auto locked = store_.stat(path.substr(0, path.size() - kLockSuffix.size()));
+  return !locked || !S_ISREG(locked->st_mode);
 }
 
 bool TreeQuorum::is_replicated(const std::string& path) const {

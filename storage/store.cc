@@ -483,6 +483,16 @@ Result<std::string> Store::quarantine_log(const std::string& name) {
   return directory;
 }
 
+std::optional<struct stat> Store::stat(const std::string& path) const {
+  struct stat st{};
+  return confined::stat(locate(path), st) == 0 ? std::optional(st) : std::nullopt;
+}
+
+bool Store::is_logged(const std::string& name) const {
+  const auto database = find(name);
+  return database != nullptr && !database->deleted();
+}
+
 std::shared_ptr<Database> Store::find(const std::string& name) const {
   MutexLock lock(mutex_);
   const auto it = databases_.find(name);

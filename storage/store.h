@@ -75,6 +75,8 @@ class Store {
   void mark_files_untrusted();
 
   std::shared_ptr<Database> find(const std::string& name) const EXCLUDES(mutex_);
+  /// True if the database exists, and its log has content.
+  bool is_logged(const std::string& name) const EXCLUDES(mutex_);
   /// Opens or creates a database. Errc::invalid_argument if check_database_name() fails; Errc::too_large if
   /// check_name_length() does.
   Result<std::shared_ptr<Database>> open_database(const std::string& name) EXCLUDES(mutex_);
@@ -111,6 +113,12 @@ class Store {
   std::string incoming_dir() const { return options_.data_dir + "/incoming"; }
   std::string lost_found_dir() const { return options_.data_dir + "/lost+found"; }
   std::string backing_path(const std::string& name) const { return fs_dir() + "/" + name; }
+  /// `path` in the backing tree, for the functions of base/confined.h. "" is the tree's root.
+  confined::Path locate(const std::string& path) const {
+    return fs_.locate(path.empty() ? fs_dir() : backing_path(path));
+  }
+  /// lstat(2) of that path, or nullopt after any error.
+  std::optional<struct stat> stat(const std::string& path) const;
   const StoreOptions& options() const { return options_; }
   FileSystem& fs() const { return fs_; }
   Clock& clock() const { return clock_; }

@@ -34,9 +34,8 @@ bool HeartbeatWriter::is_still_held(const std::string& name) const {
   if (name.empty()) return local_.manifest().file_count() != 0;
   if (policy_.excluded.matches(name) || local_.manifest().find(name).is_file()) return false;
   if (local_.is_damaged(name)) return true;
-  struct stat st{};
-  if (confined::stat(local_.fs().locate(local_.backing_path(name)), st) != 0) return false;
-  return S_ISSOCK(st.st_mode) || (S_ISREG(st.st_mode) && st.st_size != 0);
+  const auto st = local_.stat(name);
+  return st && (S_ISSOCK(st->st_mode) || (S_ISREG(st->st_mode) && st->st_size != 0));
 }
 
 bool HeartbeatWriter::needs_update(const std::string& name, std::optional<std::uint64_t> end) const {

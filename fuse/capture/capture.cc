@@ -653,7 +653,7 @@ Observer::History CaptureImpl::history(const std::string& name) {
 // If the change log cannot be opened, the file still becomes a database, whose writes then fail.
 bool CaptureImpl::adopt(const std::string& name) {
   struct stat st{};
-  const int err = confined::stat_regular(context_.store.fs().locate(context_.store.backing_path(name)), st);
+  const int err = confined::stat_regular(context_.store.locate(name), st);
   if (err != 0 || st.st_size == 0) return err == 0;
   const auto database = open_database(name);
   if (database.has_error() || (*database)->reads_mount()) return true;
@@ -774,7 +774,7 @@ Result<void> CaptureImpl::check_replacement(const std::string& from, CapturedDat
     return {};
   UniqueFd file;
   std::array<std::byte, sqlite::kHeadSize> head{};
-  if (confined::open_regular(store.fs().locate(store.backing_path(from)), O_RDONLY, 0, file) != 0 ||
+  if (confined::open_regular(store.locate(from), O_RDONLY, 0, file) != 0 ||
       read_full(file.get(), 0, head, from).has_error())
     return {};  // it is a symbolic link, too short for a database, or was renamed before a hot restart
   if (sqlite::describe_database(head, head.size(), context_.cipher_page_sizes.find(head)).has_value())

@@ -55,8 +55,7 @@ void RenamedDatabases::freeze() {
 bool RenamedDatabases::has_side_content(const std::string& name) const {
   const auto exceeds = [&](const char* suffix, std::size_t size) {
     struct stat st{};
-    const int err =
-        confined::stat(context_.store.fs().locate(context_.store.backing_path(name) + suffix), st);
+    const int err = confined::stat(context_.store.locate(name + suffix), st);
     return err == 0 ? st.st_size > static_cast<off_t>(size) : err != ENOENT && err != ENAMETOOLONG;
   };
   return exceeds("-wal", sqlite::kWalHeaderSize) || exceeds("-journal", 0);

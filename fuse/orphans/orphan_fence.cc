@@ -175,7 +175,7 @@ class Run {
     const std::string base = name.substr(name.rfind('/') + 1);
     for (const char* suffix : {"", "-wal", "-shm"}) {
       struct stat st{};
-      if (confined::stat_regular(store_.fs().locate(store_.backing_path(name) + suffix), st) == 0)
+      if (confined::stat_regular(store_.locate(name + suffix), st) == 0)
         files.push_back({base + suffix, st.st_ino});
     }
     return find_users(files);

@@ -99,8 +99,7 @@ CopyProgress show_copying(const ProgressBoard::Entry& progress) {
 std::vector<std::string> missing_paths(const storage::Store& store, const std::string& name) {
   std::vector<std::string> missing;
   struct stat st{};
-  for (std::string path = name;
-       !path.empty() && confined::stat(store.fs().locate(store.backing_path(path)), st) == ENOENT;
+  for (std::string path = name; !path.empty() && confined::stat(store.locate(path), st) == ENOENT;
        path = storage::manifest_parent(path))
     missing.push_back(path);
   return missing;
@@ -602,7 +601,7 @@ Api::Response Api::import_upload(const Call& call) {
   const bool has_content = existing != nullptr && !existing->deleted();
   TRY_ASSIGN(const bool has_file, store.fs().exists(store.backing_path(name)));
   struct stat st{};
-  const bool is_regular = confined::stat_regular(store.fs().locate(store.backing_path(name)), st) == 0;
+  const bool is_regular = confined::stat_regular(store.locate(name), st) == 0;
   // An application that opened the missing database has left an empty file.
   const bool occupied = has_file && !(is_regular && st.st_size == 0);
   // A file with hard links cannot become a database, and its other names must keep their content.

@@ -15,7 +15,7 @@ constexpr std::size_t kRequestsPerPendingDatabase = 8;
 
 bool has_placeholder(const storage::Store& local, const std::string& name) {
   struct stat st{};
-  return confined::stat(local.fs().locate(local.backing_path(name)), st) == 0 && S_ISSOCK(st.st_mode);
+  return confined::stat(local.locate(name), st) == 0 && S_ISSOCK(st.st_mode);
 }
 
 }  // namespace

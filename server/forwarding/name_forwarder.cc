@@ -32,9 +32,8 @@ bool may_be_arriving(storage::Store& store, const std::string& path) {
     store.manifest().tree_mutex().unlock();
     return false;
   }
-  struct stat st{};
-  const int err = confined::stat(store.fs().locate(store.backing_path(path)), st);
-  return err == 0 && (S_ISDIR(st.st_mode) || S_ISLNK(st.st_mode));
+  const auto st = store.stat(path);
+  return st && (S_ISDIR(st->st_mode) || S_ISLNK(st->st_mode));
 }
 
 replication::NameRequest request_for(const fuse::NameChange& change) {
@@ -60,14 +59,9 @@ replication::NameRequest request_for(const fuse::NameChange& change) {
 
 }  // namespace
 
-bool NameForwarder::is_database(const std::string& path) const {
-  const auto database = store_.find(path);
-  return database != nullptr && !database->deleted();
-}
-
 bool NameForwarder::is_side_file(const std::string& path) const {
   const auto side = fuse::side_file(path);
-  return side && side->kind != fuse::FileKind::super_journal && is_database(std::string(side->base));
+  return side && side->kind != fuse::FileKind::super_journal && store_.is_logged(std::string(side->base));
 }
 
 bool NameForwarder::exists(const std::string& path) const {
@@ -87,7 +81,7 @@ PathUse NameForwarder::use_of(const std::string& path) const {
   const bool may_be_file = entry == Entry::absent || entry == Entry::confirmed_file;
   if ((may_be_file && storage::is_ordinary_name(store_, path)) || store_.manifest().find(path).is_file())
     return PathUse::file;
-  if (is_database(path)) return PathUse::database;
+  if (store_.is_logged(path)) return PathUse::database;
   if (is_side_file(path)) return path.ends_with("-journal") ? PathUse::journal : PathUse::wal_or_index;
   if (may_be_arriving(store_, path)) return PathUse::directory_or_link;
   const storage::EntryType type = store_.manifest().find(path).type;
@@ -136,7 +130,7 @@ int NameForwarder::forward(const fuse::NameChange& change) {
   const bool has_two_names = change.kind == ChangeKind::rename || change.kind == ChangeKind::link;
   const std::string directory = storage::manifest_parent(has_two_names ? change.new_path : change.path);
   if (struct stat st{}; !is_listed(directory) && !directory.empty() && has_local_files(directory) &&
-                        confined::stat(store_.fs().locate(store_.backing_path(directory)), st) == 0) {
+                        confined::stat(store_.locate(directory), st) == 0) {
     const int err = forward({.kind = ChangeKind::mkdir,
                              .path = directory,
                              .uid = change.uid,
@@ -201,7 +195,7 @@ int NameForwarder::send_file(const storage::FilePtr& file, int fd, fuse::Publica
     if (table.find(before.version.id).names != listed.names) return ENOTCONN;
     // The file is becoming a database, whose first commit JournalTransactions sends.
     table.set_state(file, storage::TrackedFile::State::unchanged);
-    return is_open || is_database(request.path) ? 0 : EROFS;
+    return is_open || store_.is_logged(request.path) ? 0 : EROFS;
   }
   const storage::FileVersion base = store_.manifest().find(request.path).file;
   const std::uint64_t generation = this->generation();
@@ -317,9 +311,8 @@ bool NameForwarder::has_arrived(const fuse::NameChange& change, const replicatio
   if (!is_listed(change.path) && exists(change.path)) return false;
   if (!is_listed(change.new_path)) return true;
   if (store_.manifest().find(change.new_path).type == storage::EntryType::symlink) {
-    struct stat st{};  // a database of that name has to go first
-    return confined::stat(store_.fs().locate(store_.backing_path(change.new_path)), st) == 0 &&
-           S_ISLNK(st.st_mode);
+    const auto st = store_.stat(change.new_path);  // a database of that name has to go first
+    return st && S_ISLNK(st->st_mode);
   }
   if (reply.txid == Txid(0)) return true;
   // Not position_(): replication opens the new file through the mount, which has to wait for this request.

@@ -42,7 +42,6 @@ class NameForwarder final : public replication::ForwardingHandler {
 
  private:
   PathUse use_of(const std::string& path) const;
-  bool is_database(const std::string& path) const;
   bool is_side_file(const std::string& path) const;
   bool exists(const std::string& path) const;
   bool is_listed(const std::string& path) const;

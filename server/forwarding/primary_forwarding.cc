@@ -196,9 +196,8 @@ void PrimaryForwarding::change_name_later(const replication::PeerPtr& peer,
 // ---- local clients ----
 
 bool PrimaryForwarding::is_empty_file(const std::string& name) const {
-  struct stat st{};
-  return confined::stat(parts_.store.fs().locate(parts_.store.backing_path(name)), st) == 0 &&
-         st.st_size == 0;
+  const auto st = parts_.store.stat(name);
+  return st && st->st_size == 0;
 }
 
 // After a failed commit, an application reads inside a write transaction whether it took effect. The primary

@@ -44,15 +44,11 @@ class ReplicaDatabases {
     const Pos applied = database != nullptr ? database->applied() : Pos{};
     return applied.checksum == kEmptyChecksum ? Pos{} : applied;
   }
-  /// True if the log has content for the database.
-  bool is_logged(const std::string& name) const {
-    const auto database = store_.find(name);
-    return database != nullptr && !database->deleted();
-  }
+  bool is_logged(const std::string& name) const { return store_.is_logged(name); }
   /// True if the file `name` is missing or has no bytes.
   bool is_empty(const std::string& name) const {
     struct stat st{};
-    return confined::stat_regular(store_.fs().locate(store_.backing_path(name)), st) != 0 || st.st_size == 0;
+    return confined::stat_regular(store_.locate(name), st) != 0 || st.st_size == 0;
   }
   /// True if the manifest lists the directory of `name`. Otherwise the primary cannot create the file.
   bool has_replicated_directory(const std::string& name) const;

@@ -252,10 +252,8 @@ bool ReplicaForwarding::file_lacks_commits(std::string_view database) const {
   if (!serves_locks_) return false;  // the mount then lists the WAL, as any directory would
   const std::string name(database);
   if (const auto open = databases_.find_forwarding(name)) return open->has_failed_backfill();
-  const confined::Path wal = parts_.store.fs().locate(parts_.store.backing_path(name) + "-wal");
-  struct stat st{};
-  return databases_.is_logged(name) && confined::stat_regular(wal, st) == 0 &&
-         st.st_size > off_t{sqlite::kWalHeaderSize};
+  const auto wal = databases_.is_logged(name) ? parts_.store.stat(name + "-wal") : std::nullopt;
+  return wal && S_ISREG(wal->st_mode) && wal->st_size > off_t{sqlite::kWalHeaderSize};
 }
 
 // ---- commits ----

@@ -26,8 +26,7 @@ ReplicaRole::ReplicaRole(const NodeParts& parts) : parts_(parts) {
 }
 
 bool ReplicaRole::is_replicated(std::string_view name) const {
-  const auto database = parts_.store.find(std::string(name));
-  return database != nullptr && !database->deleted();
+  return parts_.store.is_logged(std::string(name));
 }
 
 bool ReplicaRole::has_replicated_below(std::string_view directory) const {

@@ -17,7 +17,7 @@ constexpr const char* kCopiedInAttribute = "user.sluice.copied-in";
 
 UniqueFd open_wal_of(const Store& store, const std::string& name) {
   UniqueFd wal;
-  (void)confined::open_regular(store.fs().locate(store.backing_path(name) + "-wal"), O_RDONLY, 0, wal);
+  (void)confined::open_regular(store.locate(name + "-wal"), O_RDONLY, 0, wal);
   return wal;
 }
 

@@ -23,9 +23,8 @@ bool has_arrived(const Store& store, const std::string& name) {
   if (const auto database = store.find(name); database != nullptr && database->pos().txid != Txid(0))
     return true;
   // A recovery has put the database or its placeholder there. A client can only have left an empty file.
-  struct stat st{};
-  return confined::stat(store.fs().locate(store.backing_path(name)), st) == 0 &&
-         (!S_ISREG(st.st_mode) || st.st_size != 0);
+  const auto st = store.stat(name);
+  return st && (!S_ISREG(st->st_mode) || st->st_size != 0);
 }
 
 }  // namespace

@@ -106,7 +106,7 @@ Result<void> set_side_files_aside(Store& store, const std::string& name) {
 // Returns the number as text, or an empty string if the file is missing.
 Result<std::string> inode_of(const Store& store, const std::string& name) {
   struct stat st{};
-  const int err = confined::stat(store.fs().locate(store.backing_path(name)), st);
+  const int err = confined::stat(store.locate(name), st);
   if (err != 0 && err != ENOENT && err != ENOTDIR) return errno_error("stat " + name, err);
   return err == 0 ? std::to_string(st.st_ino) : std::string();
 }

@@ -84,7 +84,7 @@ void RoleChangeLocks::release_renamed_or_removed() {
     const LiveFiles& files = *one.second.files;
     struct stat locked{};
     struct stat named{};
-    const int err = confined::stat_regular(store_.fs().locate(store_.backing_path(one.first)), named);
+    const int err = confined::stat_regular(store_.locate(one.first), named);
     // is_fenced() misses a database without clients, so compare the inodes too.
     return files.is_fenced() || err == ENOENT ||
            (err == 0 && ::fstat(files.database(), &locked) == 0 && locked.st_ino != named.st_ino);

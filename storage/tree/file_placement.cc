@@ -32,7 +32,7 @@ Result<void> set_owner_and_mode(const confined::Path& file, const ManifestEntry&
 }
 
 confined::Path FilePlacement::locate(const std::string& path) const {
-  return placement.store.fs().locate(placement.store.backing_path(path));
+  return placement.store.locate(path);
 }
 
 Result<void> FilePlacement::displace(const std::string& path, FunctionRef<int()> change) const {

@@ -138,9 +138,8 @@ void ManifestApplier::restore_former_attributes() {
   for (const auto& [key, entry] : former)
     if (entry.type == EntryType::database) by_name[key.substr(key.find('/') + 1)].push_back(entry);
   for (auto& [name, entries] : by_name) {
-    const auto database = store_.find(name);
     struct stat st{};
-    if (database == nullptr || database->deleted() || confined::stat_regular(locate(name), st) != 0) continue;
+    if (!store_.is_logged(name) || confined::stat_regular(store_.locate(name), st) != 0) continue;
     if (manifest.find(name).type == EntryType::database && present_name(name, txid_of(name)) == name)
       continue;
     // A file with private_entry() does not show which of several users it belongs to.
@@ -208,7 +207,7 @@ bool ManifestApplier::is_in_the_way(const std::string& path) const {
 bool ManifestApplier::is_unfilled_database(const std::string& name) const {
   struct stat st{};
   return store_.manifest().find(name).type == EntryType::database &&
-         confined::stat_regular(locate(name), st) == 0 && st.st_size == 0 && !holds_database(name);
+         confined::stat_regular(store_.locate(name), st) == 0 && st.st_size == 0 && !holds_database(name);
 }
 
 void ManifestApplier::remove_changed(FunctionRef<bool(const std::string&)> is_due) {
@@ -240,7 +239,8 @@ Result<void> ManifestApplier::remove_file(const std::string& path, const Manifes
   table.clear_problem(path);
   const FileTable::View file = table.find(path);
   struct stat st{};
-  if (file.file == nullptr || confined::stat_regular(locate(path), st) != 0) return {};  // it has moved
+  if (file.file == nullptr || confined::stat_regular(store_.locate(path), st) != 0)
+    return {};  // it has moved
   const Removal removal = decide_removal({
       .becomes_database = next == EntryType::database,
       .becomes_local = next == EntryType::absent && store_.options().local.matches(path),
@@ -330,7 +330,7 @@ Result<void> ManifestApplier::place_file(const std::string& path, ManifestEntry&
   const FilePlacement files{placement_};
   if (is_side_file(path)) return make_error(Errc::exists, "a database needs this name");
   struct stat st{};
-  const int err = confined::stat(locate(path), st);
+  const int err = confined::stat(store_.locate(path), st);
   if (err == ENOTDIR || (err == 0 && holds_database(path))) return {};  // database_removed() continues
   if (err != 0 && err != ENOENT) return errno_error("stat", err);
   if (err == 0 && !S_ISREG(st.st_mode) && !remove(path))
@@ -460,7 +460,7 @@ Result<void> ManifestApplier::change_files(const std::string& name,
                                            FunctionRef<ManifestEntry(const struct stat&)> wanted) {
   for (const std::string suffix : {"", "-wal", "-shm"}) {
     struct stat st{};
-    if (confined::stat_regular(locate(name + suffix), st) != 0) continue;
+    if (confined::stat_regular(store_.locate(name + suffix), st) != 0) continue;
     ManifestEntry entry = wanted(st);
     if (!suffix.empty()) entry.mode &= 0666;
     TRY(set_attributes(name + suffix, entry));
@@ -545,7 +545,7 @@ Result<void> ManifestApplier::place(const std::string& path, const ManifestEntry
   if (entry.type == EntryType::database) return place_database(path, entry);
   if (is_side_file(path)) return make_error(Errc::exists, "a database needs this name on a replica");
   struct stat st{};
-  const int err = confined::stat(locate(path), st);
+  const int err = confined::stat(store_.locate(path), st);
   if (err == ENOENT) return create(path, entry);
   if (err == ENOTDIR) return {};  // a database is still in the way of a directory above
   if (err != 0) return errno_error("stat", err);
@@ -557,7 +557,7 @@ Result<void> ManifestApplier::place(const std::string& path, const ManifestEntry
   }
   if (entry.type == EntryType::symlink && S_ISLNK(st.st_mode)) {
     std::string target;
-    if (confined::read_symlink(locate(path), target) != 0 || target != entry.target ||
+    if (confined::read_symlink(store_.locate(path), target) != 0 || target != entry.target ||
         store_.manifest().find(path).target != target)
       return create(path, entry);
     return set_attributes(path, entry);
@@ -602,7 +602,7 @@ Result<void> ManifestApplier::create(const std::string& path, const ManifestEntr
       is_directory ? confined::make_directory(staged, 0700) : confined::make_symlink(entry.target, staged);
   if (err != 0) return errno_error("create", err);
   const Result<void> set = set_owner_and_mode(staged, entry);
-  err = confined::rename(staged, locate(path), is_directory ? RENAME_NOREPLACE : 0);
+  err = confined::rename(staged, store_.locate(path), is_directory ? RENAME_NOREPLACE : 0);
   if (err != 0) return errno_error("create", err);
   if (placement_.access != nullptr)
     is_directory ? placement_.access->directory_created(path) : placement_.access->invalidate_entry(path);
@@ -619,7 +619,7 @@ void ManifestApplier::adopt_directory(const std::string& path) {
 }
 
 bool ManifestApplier::remove(const std::string& path) {
-  const confined::Path file = locate(path);
+  const confined::Path file = store_.locate(path);
   struct stat st{};
   if (confined::stat(file, st) != 0) return false;
   int err = S_ISLNK(st.st_mode) ? confined::unlink(file) : confined::remove_directory(file);
@@ -638,7 +638,7 @@ bool ManifestApplier::remove(const std::string& path) {
 // a replica, no stream removes them. They would keep the directory, and a promotion would publish it again.
 // Does nothing if the directory has other content.
 Result<void> ManifestApplier::remove_leftovers(const std::string& directory) {
-  std::vector<std::string> paths = list_if_only_side_files(locate(directory));
+  std::vector<std::string> paths = list_if_only_side_files(store_.locate(directory));
   for (std::string& path : paths) path.insert(0, directory + "/");
   if (!std::ranges::all_of(paths, [this](const std::string& path) { return is_leftover(path); })) return {};
   for (const std::string& path : paths) {
@@ -646,7 +646,7 @@ Result<void> ManifestApplier::remove_leftovers(const std::string& directory) {
     // database, only the name says that this is a side file.
     struct stat st{};
     const bool has_no_data = path.ends_with("-shm") ||
-                             (confined::stat(locate(path), st) == 0 &&
+                             (confined::stat(store_.locate(path), st) == 0 &&
                               st.st_size <= (path.ends_with("-wal") ? off_t{sqlite::kWalHeaderSize} : 0));
     if (!has_no_data || store_.find(database_of_side_file(path)) == nullptr) {
       TRY_ASSIGN(const std::string moved, placement_.quarantine(path, "local"));
@@ -664,7 +664,7 @@ Result<void> ManifestApplier::remove_leftovers(const std::string& directory) {
 bool ManifestApplier::is_leftover(const std::string& path) const {
   const std::string name = database_of_side_file(path);
   struct stat st{};
-  if (confined::stat_regular(locate(path), st) != 0 || store_.is_damaged(name) || holds_database(path))
+  if (confined::stat_regular(store_.locate(path), st) != 0 || store_.is_damaged(name) || holds_database(path))
     return false;
   // Placement::prepare_move() creates the side files before the database arrives.
   const auto is_arriving = [&](const Rename& rename) {
@@ -677,19 +677,19 @@ bool ManifestApplier::is_leftover(const std::string& path) const {
 
 bool ManifestApplier::is_side_file(const std::string& path) const {
   const std::string name = database_of_side_file(path);
-  const auto database = name.empty() ? nullptr : store_.find(name);
-  return database != nullptr && !database->deleted();
+  return !name.empty() && store_.is_logged(name);
 }
 
 // True if `path` is a replicated database, or a directory with one below it.
 bool ManifestApplier::holds_database(const std::string& path) const {
   struct stat st{};
-  if (confined::stat(locate(path), st) != 0) return false;
+  if (confined::stat(store_.locate(path), st) != 0) return false;
   if (S_ISREG(st.st_mode)) {
     // A deletion is logged before the files are removed. Another file has no WAL and no database header.
     const auto database = store_.find(path);
-    return database != nullptr && (!database->deleted() || confined::stat(locate(path + "-wal"), st) == 0 ||
-                                   placement_.needs_no_wal(store_.backing_path(path)));
+    return database != nullptr &&
+           (!database->deleted() || confined::stat(store_.locate(path + "-wal"), st) == 0 ||
+            placement_.needs_no_wal(store_.backing_path(path)));
   }
   if (!S_ISDIR(st.st_mode)) return false;
   const auto children = store_.fs().list(store_.backing_path(path));
@@ -702,10 +702,11 @@ bool ManifestApplier::holds_database(const std::string& path) const {
 Result<void> ManifestApplier::set_attributes(const std::string& path, const ManifestEntry& entry) {
   CHECK(entry.type != EntryType::absent);
   struct stat st{};
-  if (entry.type == EntryType::directory && !renames_->empty() && confined::stat(locate(path), st) == 0 &&
+  if (entry.type == EntryType::directory && !renames_->empty() &&
+      confined::stat(store_.locate(path), st) == 0 &&
       (st.st_uid != entry.uid || st.st_gid != entry.gid || (entry.mode & ~st.st_mode) != 0))
     TRY(protect_renamed_databases(path));
-  const Result<void> set = set_owner_and_mode(locate(path), entry);
+  const Result<void> set = set_owner_and_mode(store_.locate(path), entry);
   if (placement_.access != nullptr) placement_.access->invalidate(path, kBeyondAnyFile, 1);
   return set;
 }
@@ -713,10 +714,6 @@ Result<void> ManifestApplier::set_attributes(const std::string& path, const Mani
 void ManifestApplier::entry_changed(const std::string& path) {
   if (placement_.access != nullptr) placement_.access->invalidate_entry(path);
   unsynced_.insert(parent_directory(store_.backing_path(path)));
-}
-
-confined::Path ManifestApplier::locate(const std::string& path) const {
-  return store_.fs().locate(path.empty() ? store_.fs_dir() : store_.backing_path(path));
 }
 
 }  // namespace sluice::storage

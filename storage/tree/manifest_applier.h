@@ -101,7 +101,6 @@ class ManifestApplier {
   bool holds_database(const std::string& path) const;
   Result<void> set_attributes(const std::string& path, const ManifestEntry& entry);
   void entry_changed(const std::string& path);
-  confined::Path locate(const std::string& path) const;
 
   const Placement placement_;
   const std::function<void()> on_step_;

@@ -62,15 +62,15 @@ void keep_former_entries(const Manifest& manifest, const std::string& name, Mani
     update.former.emplace(former_key(entry.uid, path), manifest.find(path));
 }
 
-/// Describes the absolute path `backing`. Any regular file counts as a database.
-Result<ManifestEntry> describe_file(FileSystem& fs, const std::string& backing) {
-  const confined::Path file = fs.locate(backing);
+/// Any regular file counts as a database.
+Result<ManifestEntry> describe_file(const Store& store, const std::string& path) {
+  const confined::Path file = store.locate(path);
   ManifestEntry entry;
   struct stat st{};
   int err = confined::stat(file, st);
   if (err == 0 && S_ISLNK(st.st_mode)) err = confined::read_symlink(file, entry.target);
   if (err == ENOENT || err == ENOTDIR) return ManifestEntry{};
-  if (err != 0) return errno_error("stat " + backing, err);
+  if (err != 0) return errno_error("stat " + store.backing_path(path), err);
   if (S_ISDIR(st.st_mode)) {
     entry.type = EntryType::directory;
   } else if (S_ISLNK(st.st_mode)) {
@@ -119,7 +119,7 @@ void ManifestRecorder::record_renames(Renames renames) const {
       for (const auto& [listed, old] : manifest.subtree(directory)) update.entries.try_emplace(listed);
     }
     for (const Rename& rename : renames) {
-      const auto entry = describe_file(store_.fs(), backing(rename.to));
+      const auto entry = describe_file(store_, rename.to);
       const auto parent = update.entries.find(manifest_parent(rename.to));
       if (entry.has_error()) {
         LOG_WARN("cannot replicate the metadata of '{}': {}", rename.to, entry.error().message);
@@ -204,7 +204,7 @@ Result<void> ManifestRecorder::replace(FileVersion version, ContentPtr content,
     if (version.generation == former.version.generation && !table.continues(content, former.content))
       version.generation = random_u64();
     const auto put = [&]() -> Result<void> {
-      TRY_ASSIGN(const ManifestEntry present, describe_file(store_.fs(), backing(former.names.front())));
+      TRY_ASSIGN(const ManifestEntry present, describe_file(store_, former.names.front()));
       if (!is_ordinary_file(store_, former.names.front()))
         return make_error(Errc::exists, "the file has become a database");
       ManifestEntry entry{EntryType::file, present.uid, present.gid, present.mode, {}, version, content};
@@ -304,10 +304,11 @@ void ManifestRecorder::scan(const std::string& path, Depth depth, ManifestEntrie
   for (const auto& [lost, problem] : store_.files().problems()) {
     const ManifestEntry listed =
         manifest_parent(lost) == path ? store_.manifest().find(lost) : ManifestEntry();
-    if (listed.is_file() && listed.content == nullptr && !value_or(store_.fs().exists(backing(lost)), true))
+    if (listed.is_file() && listed.content == nullptr &&
+        !value_or(store_.fs().exists(store_.backing_path(lost)), true))
       found.emplace(lost, listed);
   }
-  const auto children = store_.fs().list(backing(path));
+  const auto children = store_.fs().list(path.empty() ? store_.fs_dir() : store_.backing_path(path));
   if (children.has_error()) return keep_listed(children.error());
   for (const DirEntry& child : *children)
     scan(path.empty() ? child.name : path + "/" + child.name, depth, found);
@@ -315,7 +316,7 @@ void ManifestRecorder::scan(const std::string& path, Depth depth, ManifestEntrie
 
 Result<ManifestEntry> ManifestRecorder::describe(const std::string& path) const {
   if (path.size() > kMaxManifestPath) return make_error(Errc::too_large, "the path is too long");
-  TRY_ASSIGN(ManifestEntry entry, describe_file(store_.fs(), backing(path)));
+  TRY_ASSIGN(ManifestEntry entry, describe_file(store_, path));
   if (entry.type == EntryType::database && is_replicated(store_, path)) {
     store_.files().forget(path);
     return entry;
@@ -338,8 +339,7 @@ ManifestEntry ManifestRecorder::describe_ordinary_file(const std::string& path, 
   FileTable::View file = table.find(path);
   struct stat st{};
   if (file.file == nullptr) {  // a rename has brought it, or a database has ended
-    if (!is_ordinary_file(store_, path) || confined::stat(store_.fs().locate(backing(path)), st) != 0)
-      return {};
+    if (!is_ordinary_file(store_, path) || confined::stat(store_.locate(path), st) != 0) return {};
     const FilePtr found = table.track(path, st.st_ino);
     if (found == nullptr) return {};
     if (st.st_size != 0) {
@@ -370,10 +370,6 @@ ManifestEntry ManifestRecorder::describe_ordinary_file(const std::string& path, 
   entry.file = file.version;
   entry.content = file.content;
   return entry;
-}
-
-std::string ManifestRecorder::backing(const std::string& path) const {
-  return path.empty() ? store_.fs_dir() : store_.backing_path(path);
 }
 
 }  // namespace sluice::storage

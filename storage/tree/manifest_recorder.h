@@ -48,7 +48,6 @@ class ManifestRecorder {
   ManifestEntry describe_ordinary_file(const std::string& path, ManifestEntry entry) const;
   void scan(const std::string& path, Depth depth, ManifestEntries& found) const;
   Result<ManifestEntry> describe(const std::string& path) const;
-  std::string backing(const std::string& path) const;
 
   Store& store_;
   const Epoch epoch_;

@@ -35,7 +35,7 @@ struct Head {
 
 /// nullopt unless `path` is a regular file. The bytes are missing if it cannot be read.
 std::optional<Head> read_head(const Store& store, const std::string& path) {
-  const confined::Path file = store.fs().locate(store.backing_path(path));
+  const confined::Path file = store.locate(path);
   struct stat st{};
   if (confined::stat_regular(file, st) != 0) return std::nullopt;
   Head head{Bytes(sqlite::kHeadSize), static_cast<std::uint64_t>(st.st_size)};
@@ -161,7 +161,7 @@ void hash_found_file(Store& store, const FoundFile& found, bool is_hot_restart) 
   listed.file.id = found.id;
   if (listed.is_file() && listed.file.has_same_content(taken->version)) {
     table.set_version(file, listed.file);
-    (void)set_modified_ns(store.fs().locate(store.backing_path(path)), listed.file.modified_ns);
+    (void)set_modified_ns(store.locate(path), listed.file.modified_ns);
     return;
   }
   FileVersion& version = taken->version;
@@ -244,9 +244,7 @@ bool is_lost(const Store& store, const std::string& path, const ManifestEntry& l
   if (store.last_role() != Role::primary) return true;
   struct stat directory{};
   std::string above = manifest_parent(path);
-  while (confined::stat(store.fs().locate(above.empty() ? store.fs_dir() : store.backing_path(above)),
-                        directory) != 0 &&
-         !above.empty())
+  while (confined::stat(store.locate(above), directory) != 0 && !above.empty())
     above = manifest_parent(above);
   // Without the time of the node's end, as after a power failure, only an empty tree shows a loss.
   const std::string life = store.data_dir() + std::string(kLifeFile);
@@ -318,7 +316,7 @@ Result<void> check_name_is_free(const Store& store, const std::string& name) {
     return make_error(Errc::not_found,
                       "there is no directory '" + directory + "' in the mount; create it first");
   for (const std::string& path : {name, name + "-wal", name + "-shm", name + "-journal"})
-    if (confined::stat(store.fs().locate(store.backing_path(path)), st) != ENOENT)
+    if (confined::stat(store.locate(path), st) != ENOENT)
       return make_error(Errc::exists, "'" + path + "' exists; remove it, or choose another name");
   return {};
 }
@@ -445,8 +443,7 @@ void add_unused_files_to_manifest(Store& store, const MountAccess& access,
     }
     struct stat st{};
     if (found.content == nullptr || !is_unlisted(manifest, path) || has_database(store, path) ||
-        confined::stat_regular(store.fs().locate(store.backing_path(path)), st) != 0 ||
-        (st.st_nlink == 1 && access.has_clients(path)))
+        confined::stat_regular(store.locate(path), st) != 0 || (st.st_nlink == 1 && access.has_clients(path)))
       continue;
     ManifestEntry& entry = update.entries[path];
     entry = {EntryType::file, st.st_uid, st.st_gid, st.st_mode & replicated_mode_bits(EntryType::file)};

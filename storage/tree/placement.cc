@@ -95,10 +95,7 @@ Result<void> Placement::displace(const std::string& name, FunctionRef<Result<voi
 }
 
 Result<void> Placement::unlink_if_there(const std::string& name) const {
-  return displace(name, [&]() -> Result<void> {
-    TRY(unlink_if_exists(store.fs(), store.backing_path(name)));
-    return {};
-  });
+  return displace(name, [&] { return unlink_if_exists(store.fs(), store.backing_path(name)); });
 }
 
 Result<void> Placement::rename_to(const std::string& name, const std::string& from) const {
@@ -299,9 +296,7 @@ Result<void> Placement::clear_way(const std::string& name) const {
 
 Result<void> Placement::clear_side_names(const std::string& name) const {
   for (const char* suffix : kBeside) {
-    struct stat st{};
-    if (confined::stat(store.fs().locate(store.backing_path(name + suffix)), st) != 0 || S_ISREG(st.st_mode))
-      continue;
+    if (const auto st = store.stat(name + suffix); !st || S_ISREG(st->st_mode)) continue;
     TRY_ASSIGN(const std::string moved, quarantine(name + suffix, "local"));
     LOG_WARN("{}{} was not a regular file, and SQLite needs its name: moved to {}", name, suffix, moved);
   }
