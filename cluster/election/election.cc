@@ -19,16 +19,19 @@ std::string_view to_string(ElectionState state) {
   return kNames.at(static_cast<std::size_t>(state));
 }
 
+namespace {
+
 /// Owns the threads and the current state. A handoff job destroys the Leader, so Follower and Leader never
 /// run jobs themselves: they return the time of their next step. No job replaces a Candidate.
-class Election::Machine {
+class ElectionImpl final : public Election {
  public:
-  Machine(Tasks& tasks, Leaser& leaser, NodeRole& role, ElectionOptions options)
+  ElectionImpl(Tasks& tasks, Leaser& leaser, NodeRole& role, ElectionOptions options)
       : ctx_(tasks, leaser, role, std::move(options)),
         state_(std::in_place_type<Follower>, ctx_),
         store_wakeup_(tasks.make_wakeup()) {}
+  ~ElectionImpl() override { (void)stop(); }
 
-  void resume(std::shared_ptr<Lease> lease, bool leads) {
+  void resume(std::shared_ptr<Lease> lease, bool leads) override {
     if (lease == nullptr && !leads) return;
     const Epoch epoch = lease != nullptr ? lease->epoch() : Epoch(0);
     transition<Candidate>(epoch, std::set<std::string>());
@@ -38,12 +41,12 @@ class Election::Machine {
     ctx_.publish(ElectionState::leading, epoch);
   }
 
-  void start() {
+  void start() override {
     store_thread_ = ctx_.tasks.start("lease-store", [this] { watch_store(); });
     thread_ = ctx_.tasks.start("election", [this] { run(); });
   }
 
-  Result<void> stop() {
+  Result<void> stop() override {
     ctx_.jobs.stop();
     store_wakeup_->notify();
     thread_.reset();
@@ -52,14 +55,14 @@ class Election::Machine {
     return last_handoff_;
   }
 
-  ElectionStatus status() const {
+  ElectionStatus status() const override {
     ElectionStatus snapshot = ctx_.status.snapshot(ctx_.keeper, ctx_.tasks.clock());
     snapshot.cluster_id = cluster_id_of(*ctx_.role.lineage());
     snapshot.disk = ctx_.role.disk_health();
     return snapshot;
   }
 
-  PeerState peer_state() const {
+  PeerState peer_state() const override {
     const ElectionStatus status = ctx_.status.snapshot(ctx_.keeper, ctx_.tasks.clock());
     PeerState state{ctx_.node_id(),    Eligibility::none,     std::nullopt,
                     ctx_.watch.lost(), ctx_.now() - started_, ctx_.membership.started_removed()};
@@ -75,26 +78,26 @@ class Election::Machine {
     return state;
   }
 
-  Result<Duration> vouch(const PrimaryInfo& primary, Duration term) {
+  Result<Duration> vouch(const PrimaryInfo& primary, Duration term) override {
     const bool had_vouch = ctx_.vouch.current().has_value();
     Result<Duration> granted = ctx_.vouch.grant(primary, term, ctx_.role.newest_epoch());
     if (!had_vouch && ctx_.vouch.current()) ctx_.jobs.notify();
     return granted;
   }
 
-  void expect_restart(Epoch epoch) { ctx_.watch.expect_restart(epoch); }
-  void rewrite_record() { ctx_.must_rewrite_record = true; }
+  void expect_restart(Epoch epoch) override { ctx_.watch.expect_restart(epoch); }
+  void rewrite_record() override { ctx_.must_rewrite_record = true; }
 
-  void observe(const PrimaryInfo& holder) {
+  void observe(const PrimaryInfo& holder) override {
     if (ctx_.status.observe_later(holder)) ctx_.jobs.notify();
   }
 
   // Without a takeover, no other node leads before this node's lease has ended (I6).
-  bool is_confirmed_at(MonotonicTime time) {
+  bool is_confirmed_at(MonotonicTime time) override {
     return !ctx_.role.rules().is_synchronous() || ctx_.failsafe.is_confirmed_at(time);
   }
 
-  Result<void> forget(const std::string& node, MonotonicTime deadline) {
+  Result<void> forget(const std::string& node, MonotonicTime deadline) override {
     std::optional<NodeId> removing;
     const auto advance = [&]() -> Result<bool> {
       TRY(check_primary());
@@ -106,7 +109,7 @@ class Election::Machine {
     return call_until_done(advance, deadline);
   }
 
-  Result<void> set_sync_mode(storage::SyncMode mode, MonotonicTime deadline) {
+  Result<void> set_sync_mode(storage::SyncMode mode, MonotonicTime deadline) override {
     bool is_recorded = false;
     const auto advance = [&]() -> Result<bool> {
       if (!is_recorded) {
@@ -121,6 +124,28 @@ class Election::Machine {
     return call_until_done(advance, deadline);
   }
 
+  Result<void> check_reachable() const override {
+    constexpr int kRounds = 3;  // a member can use several DNS servers, each with its own cache
+    const Member self{ctx_.node_id(), ctx_.options.self.hostname, ctx_.options.self.url};
+    const std::vector<Member> members = ctx_.status.snapshot(ctx_.keeper, ctx_.tasks.clock()).members;
+    for (int round = 0; round < kRounds; ++round) TRY(ctx_.check_reachable(self, members));
+    return {};
+  }
+
+  Result<Promise> promise(Epoch epoch, MonotonicTime deadline) override {
+    return call<Promise>([&] { return promise(epoch); }, deadline);
+  }
+  Result<void> hand_over(const std::string& node, MonotonicTime deadline) override {
+    return call<void>([&] { return hand_over(node); }, deadline);
+  }
+  Result<void> resign(MonotonicTime deadline) override {
+    return call<void>([&] { return resign_at_once(); }, deadline);
+  }
+  Result<void> force(MonotonicTime deadline) override {
+    return call<void>([&] { return force(); }, deadline);
+  }
+
+ private:
   /// Repeats `job` on the election thread until it returns true, or an error other than Errc::deadline. Waits
   /// on the caller's thread, so that the election thread can complete the change.
   Result<void> call_until_done(FunctionRef<Result<bool>()> job, MonotonicTime deadline) {
@@ -135,7 +160,7 @@ class Election::Machine {
     return make_error(Errc::deadline, "the change has not completed yet: " + delay);
   }
 
-  /// Runs `job` on the election thread, as the methods below require, except for check_reachable().
+  /// Runs `job` on the election thread, as the methods below require.
   template <class T>
   Result<T> call(FunctionRef<Result<T>()> job, MonotonicTime deadline) {
     Result<T> result = make_error(Errc::internal, "the job did not run");
@@ -171,14 +196,6 @@ class Election::Machine {
     return {};
   }
 
-  Result<void> check_reachable() const {
-    constexpr int kRounds = 3;  // a member can use several DNS servers, each with its own cache
-    const Member self{ctx_.node_id(), ctx_.options.self.hostname, ctx_.options.self.url};
-    const std::vector<Member> members = ctx_.status.snapshot(ctx_.keeper, ctx_.tasks.clock()).members;
-    for (int round = 0; round < kRounds; ++round) TRY(ctx_.check_reachable(self, members));
-    return {};
-  }
-
   Result<void> force() {
     if (is<Leader>() && std::get<Leader>(state_).reaches_quorum()) return {};
     if (is<Leader>()) step_down(ElectionState::waiting);  // only an election removes the missing members
@@ -195,7 +212,6 @@ class Election::Machine {
     return {};
   }
 
- private:
   template <class State>
   bool is() const {
     return std::holds_alternative<State>(state_);
@@ -381,61 +397,11 @@ class Election::Machine {
   std::unique_ptr<Tasks::Task> store_thread_;
 };
 
-Election::Election(Tasks& tasks, Leaser& leaser, NodeRole& role, ElectionOptions options)
-    : machine_(std::make_unique<Machine>(tasks, leaser, role, std::move(options))) {}
-Election::~Election() {
-  (void)stop();
-}
-void Election::resume(std::shared_ptr<Lease> lease, bool leads) {
-  machine_->resume(std::move(lease), leads);
-}
-void Election::start() {
-  machine_->start();
-}
-Result<void> Election::stop() {
-  return machine_->stop();
-}
-ElectionStatus Election::status() const {
-  return machine_->status();
-}
-Result<Promise> Election::promise(Epoch epoch, MonotonicTime deadline) {
-  return machine_->call<Promise>([&] { return machine_->promise(epoch); }, deadline);
-}
-Result<void> Election::hand_over(const std::string& node, MonotonicTime deadline) {
-  return machine_->call<void>([&] { return machine_->hand_over(node); }, deadline);
-}
-Result<void> Election::resign(MonotonicTime deadline) {
-  return machine_->call<void>([&] { return machine_->resign_at_once(); }, deadline);
-}
-Result<void> Election::check_reachable() const {
-  return machine_->check_reachable();
-}
-Result<void> Election::forget(const std::string& node, MonotonicTime deadline) {
-  return machine_->forget(node, deadline);
-}
-Result<void> Election::set_sync_mode(storage::SyncMode mode, MonotonicTime deadline) {
-  return machine_->set_sync_mode(mode, deadline);
-}
-PeerState Election::peer_state() const {
-  return machine_->peer_state();
-}
-Result<Duration> Election::vouch(const PrimaryInfo& primary, Duration term) {
-  return machine_->vouch(primary, term);
-}
-void Election::expect_restart(Epoch epoch) {
-  machine_->expect_restart(epoch);
-}
-void Election::rewrite_record() {
-  machine_->rewrite_record();
-}
-void Election::observe(const PrimaryInfo& holder) {
-  machine_->observe(holder);
-}
-bool Election::is_confirmed_at(MonotonicTime time) {
-  return machine_->is_confirmed_at(time);
-}
-Result<void> Election::force(MonotonicTime deadline) {
-  return machine_->call<void>([&] { return machine_->force(); }, deadline);
+}  // namespace
+
+std::unique_ptr<Election> Election::create(Tasks& tasks, Leaser& leaser, NodeRole& role,
+                                           ElectionOptions options) {
+  return std::make_unique<ElectionImpl>(tasks, leaser, role, std::move(options));
 }
 
 }  // namespace sluice::cluster

@@ -87,66 +87,63 @@ struct ElectionStatus {
 /// Thread-safe. `leaser` and `role` must outlive the election, which is the only caller of `role`.
 class Election {
  public:
-  Election(Tasks& tasks, Leaser& leaser, NodeRole& role, ElectionOptions options);
-  /// Calls stop().
-  ~Election();
+  static std::unique_ptr<Election> create(Tasks& tasks, Leaser& leaser, NodeRole& role,
+                                          ElectionOptions options);
+  /// Stops the election, like stop().
+  virtual ~Election() = default;
 
   /// Continues after a hot restart, with the node already serving. Call it at most once, before start().
   /// `lease` is the previous process's lease, or nullptr; `leads` is true if that process was the primary.
   /// Without a valid lease, the primary stops writes at once and steps down.
-  void resume(std::shared_ptr<Lease> lease, bool leads);
-  void start();
+  virtual void resume(std::shared_ptr<Lease> lease, bool leads) = 0;
+  virtual void start() = 0;
   /// A primary first hands over, like hand_over(""). Cancels `leaser`; no role change follows. Returns the
   /// error of the last handoff, unless an epoch has begun since.
-  Result<void> stop();
+  virtual Result<void> stop() = 0;
 
-  ElectionStatus status() const;
+  virtual ElectionStatus status() const = 0;
   /// Handles a candidate's request for a promise. A primary or candidate of an older epoch steps down. Fails
   /// like NodeRole::promise(), or with Errc::deadline.
-  Result<Promise> promise(Epoch epoch, MonotonicTime deadline);
+  virtual Result<Promise> promise(Epoch epoch, MonotonicTime deadline) = 0;
   /// Does not block.
-  PeerState peer_state() const;
+  virtual PeerState peer_state() const = 0;
   /// Handles the request of a primary that cannot renew its lease (decision 0026), and returns the granted
   /// part of `term`. A term of zero only confirms the epoch. Errc::stale_epoch: this node has promised a
   /// later one. Does not wait for the election thread.
-  Result<Duration> vouch(const PrimaryInfo& primary, Duration term);
+  virtual Result<Duration> vouch(const PrimaryInfo& primary, Duration term) = 0;
   /// Handles the announcement of the primary of `epoch` that it makes a hot restart (decision 0026).
-  void expect_restart(Epoch epoch);
+  virtual void expect_restart(Epoch epoch) = 0;
   /// Makes a primary write the cluster record again soon, so that the store signs it with the current keys.
-  void rewrite_record();
+  virtual void rewrite_record() = 0;
   /// Reports a holder of the lease that the caller has read from the store, so that this node follows it
   /// before its next poll.
-  void observe(const PrimaryInfo& holder);
+  virtual void observe(const PrimaryInfo& holder) = 0;
   /// On a primary, true if no other node can have become the primary before `time`. Otherwise it asks the
   /// members in the background, and the caller tries again.
-  bool is_confirmed_at(MonotonicTime time);
+  virtual bool is_confirmed_at(MonotonicTime time) = 0;
   /// Hands the lease to `node` (16 hex digit id, hostname or URL; empty for any in-sync member) and returns
   /// when it has every commit and may acquire the lease. `deadline` limits only the wait for the start.
   /// Errc::read_only: this node is not the primary. Errc::not_found: no member is in sync. Errc::busy: the
   /// successor is disconnected or behind, or a member cannot connect to it. After any other error of the
   /// transfer, the node has stepped down.
-  Result<void> hand_over(const std::string& node, MonotonicTime deadline);
+  virtual Result<void> hand_over(const std::string& node, MonotonicTime deadline) = 0;
   /// Makes a primary step down at once, without a successor.
-  Result<void> resign(MonotonicTime deadline);
+  virtual Result<void> resign(MonotonicTime deadline) = 0;
   /// Asks the running members to connect to this node, as they must if it is to vote or lead. Errc::busy
   /// names one that cannot.
-  Result<void> check_reachable() const;
+  virtual Result<void> check_reachable() const = 0;
   /// On the primary, removes `node` from the members, whether or not it runs (decision 0027). Errc::busy: too
   /// few other members are up to date. After Errc::deadline the removal may still complete. Also
   /// Errc::read_only and Errc::not_found.
-  Result<void> forget(const std::string& node, MonotonicTime deadline);
+  virtual Result<void> forget(const std::string& node, MonotonicTime deadline) = 0;
   /// On the primary, records `mode` for all nodes, and begins a new epoch with it (decision 0027). Returns
   /// once it holds for the earlier commits too. Errc::busy: too few members are up to date for it. After
   /// Errc::deadline the change may still complete. Also Errc::read_only.
-  Result<void> set_sync_mode(storage::SyncMode mode, MonotonicTime deadline);
+  virtual Result<void> set_sync_mode(storage::SyncMode mode, MonotonicTime deadline) = 0;
   /// Implements `sluice promote --force`: the node acquires the free lease even if too few members respond,
   /// which can lose commits. Returns before the promotion; see status(). A primary without a quorum
   /// steps down first. Errc::busy: another node holds the lease.
-  Result<void> force(MonotonicTime deadline);
-
- private:
-  class Machine;
-  std::unique_ptr<Machine> machine_;
+  virtual Result<void> force(MonotonicTime deadline) = 0;
 };
 
 }  // namespace sluice::cluster

@@ -82,8 +82,8 @@ Result<std::unique_ptr<Elector>> Elector::create(const NodeParts& parts, NodeRol
     if (lease_state != nullptr) lease_state->note(held);
   };
   elector->election_ =
-      std::make_unique<cluster::Election>(cluster::real_tasks(), *elector->leaser_,
-                                          static_cast<cluster::NodeRole&>(*elector), std::move(options));
+      cluster::Election::create(cluster::real_tasks(), *elector->leaser_,
+                                static_cast<cluster::NodeRole&>(*elector), std::move(options));
   return elector;
 }
 

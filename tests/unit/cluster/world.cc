@@ -61,7 +61,7 @@ void World::start(std::size_t index, const Left* left) {
   };
   for (std::size_t i = 0; i < options_.nodes; ++i)
     if (!options_.not_started.contains(i)) options.members.push_back(url(i));
-  node.election = std::make_unique<Election>(machine, *node.leaser, *node.role, options);
+  node.election = Election::create(machine, *node.leaser, *node.role, options);
   if (left != nullptr) {
     const bool good = left->lease != Epoch(0) && left->lease >= node.disk.promised;
     node.role->resume(*left, good && machine.clock().now() + options.stop_time < left->expires);
