@@ -427,11 +427,8 @@ void SubscriberImpl::refresh(const std::string& name) {
 }
 
 std::optional<std::string> SubscriberImpl::wanted_resync(const std::string& name) {
-  const auto it = wanted_.find(name);
-  if (it == wanted_.end()) return std::nullopt;
-  std::string reason = std::move(it->second);
-  wanted_.erase(it);
-  return reason;
+  const auto wanted = wanted_.extract(name);
+  return wanted ? std::optional(wanted.mapped()) : std::nullopt;
 }
 
 // The session is the caller, so its destruction is deferred.

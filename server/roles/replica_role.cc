@@ -69,9 +69,7 @@ Result<void> ReplicaRole::serve(storage::MountAccess& access, bool resume, stora
   options.start_idle = true;
   options.listener = this;
   options.apply_latency = parts_.apply_latency;
-  TRY_ASSIGN(replica_, held != nullptr
-                           ? storage::open_replica(parts_.store, access, parts_.pool, options, *held)
-                           : storage::Replica::open(parts_.store, access, parts_.pool, options));
+  TRY_ASSIGN(replica_, storage::Replica::open(parts_.store, access, parts_.pool, options, held));
   access_ = &access;
   live_ = replica_.get();
   forwarding_->serve(*replica_, access);
@@ -188,7 +186,7 @@ std::optional<std::uint64_t> ReplicaRole::reads_from_primary() const {
 Result<void> ReplicaRole::hand_over(storage::RoleChangeLocks& held, storage::Incomplete incomplete) {
   follow(std::nullopt);
   forwarding_->end_pending_writes();
-  return storage::hand_over(*replica_, held, incomplete);
+  return replica_->hand_over(held, incomplete);
 }
 
 std::shared_ptr<replication::Subscriber> ReplicaRole::subscriber() const {

@@ -29,7 +29,8 @@ class ReplicaRole final : public ServingRole,
   void follow(const std::optional<cluster::PrimaryInfo>& primary) EXCLUDES(mutex_);
   /// Replaces follow() on a node with --follow. Call it once, after serve().
   Result<void> follow_backup() EXCLUDES(mutex_);
-  /// Disconnects from the primary and releases the databases for a promotion; see storage::hand_over().
+  /// Disconnects from the primary and releases the databases for a promotion; see
+  /// storage::Replica::hand_over().
   Result<void> hand_over(storage::RoleChangeLocks& held, storage::Incomplete incomplete);
   /// The argument of the last follow().
   std::optional<cluster::PrimaryInfo> followed() const EXCLUDES(mutex_);

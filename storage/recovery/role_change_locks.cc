@@ -326,11 +326,8 @@ void RoleChangeLocks::put(const std::string& name, LockedFiles files) {
 
 std::unique_ptr<LockedFiles> RoleChangeLocks::remove(const std::string& name) {
   MutexLock lock(mutex_);
-  const auto it = held_.find(name);
-  if (it == held_.end()) return nullptr;
-  auto files = std::make_unique<LockedFiles>(std::move(it->second));
-  held_.erase(it);
-  return files;
+  auto entry = held_.extract(name);
+  return entry ? std::make_unique<LockedFiles>(std::move(entry.mapped())) : nullptr;
 }
 
 Result<std::unique_ptr<LockedFiles>> RoleChangeLocks::take(const std::string& name) {

@@ -130,10 +130,8 @@ class StoreReplica final : public Replica, private RenameCompleter {
   }
 
   std::vector<std::shared_ptr<ReplicaDatabase>> list() const override {
-    MutexLock lock(mutex_);
-    std::vector<std::shared_ptr<ReplicaDatabase>> all;
-    for (const auto& [name, database] : databases_) all.push_back(database);
-    return all;
+    const auto all = all_open();
+    return {all.begin(), all.end()};
   }
 
   std::shared_ptr<ReplicaDatabase> find_open(const std::string& name) const override {
@@ -197,12 +195,8 @@ class StoreReplica final : public Replica, private RenameCompleter {
   }
 
   Result<void> withhold_failed() {
-    std::vector<std::shared_ptr<LiveReplicaDatabase>> failed;
-    {
-      MutexLock lock(mutex_);
-      for (const auto& entry : databases_)
-        if (entry.second->failed()) failed.push_back(entry.second);
-    }
+    auto failed = all_open();
+    std::erase_if(failed, [](const auto& one) { return !one->failed(); });
     for (const auto& one : failed) {
       MutexLock opening(opening_.of(one->name()));
       one->stop();
@@ -235,7 +229,7 @@ class StoreReplica final : public Replica, private RenameCompleter {
     return reopened->take_write_locks();
   }
 
-  Result<void> hand_over(RoleChangeLocks& held, Incomplete incomplete) {
+  Result<void> hand_over(RoleChangeLocks& held, Incomplete incomplete) override {
     const Result<void> renamed = complete_renames(store_, *this);
     if (renamed.has_error() && incomplete == Incomplete::refuse)
       return make_error(Errc::unavailable, "this node cannot complete a rename: " + renamed.error().message);
@@ -254,11 +248,7 @@ class StoreReplica final : public Replica, private RenameCompleter {
           Errc::unavailable,
           stored[i]->name() + " is not ready, so this node cannot lead yet: " + locked.error().message);
     }));
-    std::vector<std::shared_ptr<LiveReplicaDatabase>> all;
-    {
-      MutexLock lock(mutex_);
-      for (const auto& [name, database] : databases_) all.push_back(database);
-    }
+    const auto all = all_open();
     for (const auto& database : all)
       if (database->failed() && incomplete == Incomplete::refuse) return unusable(database->name());
     TRY(for_each_in_parallel(all.size(), [&](std::size_t i) { return all[i]->prepare_hand_over(); }));
@@ -273,10 +263,8 @@ class StoreReplica final : public Replica, private RenameCompleter {
   }
 
   void record_positions() override {
-    for (const auto& listed : list()) {
-      auto& database = static_cast<LiveReplicaDatabase&>(*listed);
-      if (database.uses_journal()) (void)database.idle_checkpoint();
-    }
+    for (const auto& database : all_open())
+      if (database->uses_journal()) (void)database->idle_checkpoint();
   }
 
   void stop() override {
@@ -292,6 +280,13 @@ class StoreReplica final : public Replica, private RenameCompleter {
   }
 
  private:
+  std::vector<std::shared_ptr<LiveReplicaDatabase>> all_open() const {
+    MutexLock lock(mutex_);
+    std::vector<std::shared_ptr<LiveReplicaDatabase>> all;
+    for (const auto& [name, database] : databases_) all.push_back(database);
+    return all;
+  }
+
   Result<void> rename(const Rename& listed) override {
     TRY(follow_self(listed.from));
     TRY(follow_self(listed.to));
@@ -405,10 +400,8 @@ void Replica::find_inherited_locks(const Store& store, MountAccess& access, Lock
     if (LiveFiles::has_inherited_write_locks(access, database->name())) locked.add(database->name());
 }
 
-namespace {
-
-Result<std::unique_ptr<Replica>> open_with(Store& store, MountAccess& access, ThreadPool& pool,
-                                           const ReplicaOptions& options, RoleChangeLocks* held) {
+Result<std::unique_ptr<Replica>> Replica::open(Store& store, MountAccess& access, ThreadPool& pool,
+                                               const ReplicaOptions& options, RoleChangeLocks* held) {
   if (store.last_role() == Role::primary) {
     TRY(quarantine_primary_files({store, &access}));
     TRY(store.set_last_role(Role::replica));
@@ -420,24 +413,6 @@ Result<std::unique_ptr<Replica>> open_with(Store& store, MountAccess& access, Th
   auto replica = std::make_unique<StoreReplica>(store, access, pool, options, held);
   TRY(replica->open_all());
   return std::unique_ptr<Replica>(std::move(replica));
-}
-
-}  // namespace
-
-Result<std::unique_ptr<Replica>> Replica::open(Store& store, MountAccess& access, ThreadPool& pool,
-                                               const ReplicaOptions& options) {
-  return open_with(store, access, pool, options, nullptr);
-}
-
-Result<std::unique_ptr<Replica>> open_replica(Store& store, MountAccess& access, ThreadPool& pool,
-                                              const ReplicaOptions& options, RoleChangeLocks& held) {
-  return open_with(store, access, pool, options, &held);
-}
-
-Result<void> hand_over(Replica& replica, RoleChangeLocks& held, Incomplete incomplete) {
-  auto* const store_replica = dynamic_cast<StoreReplica*>(&replica);
-  CHECK(store_replica != nullptr);
-  return store_replica->hand_over(held, incomplete);
 }
 
 }  // namespace sluice::storage

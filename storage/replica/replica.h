@@ -136,6 +136,9 @@ class ReplicaDatabase {
   virtual Result<Txid> sync() = 0;
 };
 
+/// What a promotion does about a database that needs a snapshot; see Store::withhold().
+enum class Incomplete { refuse, withhold };
+
 /// All databases of a replica. Thread-safe.
 class Replica {
  public:
@@ -144,9 +147,10 @@ class Replica {
   /// Errc::no_space on a full disk, unless `may_lack_space` leaves that case to open().
   static Result<void> recover(Store& store, bool may_lack_space = false);
   /// Opens every database, recovering it if necessary. Quarantines those with a damaged log. `pool` runs
-  /// checkpoints.
+  /// checkpoints. After a demotion, it adopts the files in `held`, which must outlive the replica.
   static Result<std::unique_ptr<Replica>> open(Store& store, MountAccess& access, ThreadPool& pool,
-                                               const ReplicaOptions& options);
+                                               const ReplicaOptions& options,
+                                               RoleChangeLocks* held = nullptr);
   /// Finds the databases whose write locks survived a hot restart. Call it before the mount serves.
   static void find_inherited_locks(const Store& store, MountAccess& access, LockedDatabases& locked);
   virtual ~Replica() = default;
@@ -179,19 +183,13 @@ class Replica {
   /// Runs a last checkpoint, releases the locks and stops the timers. With hold_write_locks, connected
   /// clients can no longer begin transactions; the caller must keep new clients out.
   virtual void stop() = 0;
+  /// Stops for a promotion, with all received changes and renames durable in SQLite's files.
+  /// Databases that clients are using go to `held`. Fences the connections of a database whose write locks a
+  /// client keeps. Errc::unavailable if a database is not usable; the replica then keeps running.
+  virtual Result<void> hand_over(RoleChangeLocks& held, Incomplete incomplete) = 0;
   /// Records the positions of the rollback-mode databases, as far as their readers allow. After a hot
   /// restart, the next process then needs no EXCLUSIVE lock to recover them.
   virtual void record_positions() {}
 };
-
-/// Replica::open() after a demotion: adopts the files in `held`, which must outlive the replica.
-Result<std::unique_ptr<Replica>> open_replica(Store& store, MountAccess& access, ThreadPool& pool,
-                                              const ReplicaOptions& options, RoleChangeLocks& held);
-/// What a promotion does about a database that needs a snapshot; see Store::withhold().
-enum class Incomplete { refuse, withhold };
-/// Stops `replica` for a promotion, with all received changes and renames durable in SQLite's files.
-/// Databases that clients are using go to `held`. Fences the connections of a database whose write locks a
-/// client keeps. Errc::unavailable if a database is not usable; the replica then keeps running.
-Result<void> hand_over(Replica& replica, RoleChangeLocks& held, Incomplete incomplete = Incomplete::refuse);
 
 }  // namespace sluice::storage

@@ -101,7 +101,7 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
   Result<void> fence_and_recover() EXCLUDES(apply_mutex_);
   /// Precedes hand_over(), while the promotion can still be cancelled. Errc::unavailable on a full disk.
   Result<void> prepare_hand_over() EXCLUDES(apply_mutex_);
-  /// See storage::hand_over().
+  /// See Replica::hand_over().
   Result<void> hand_over(RoleChangeLocks& held) EXCLUDES(apply_mutex_);
   /// Runs a last checkpoint and closes the files.
   void stop() EXCLUDES(apply_mutex_);

@@ -24,7 +24,7 @@ struct ReplicaContext {
   ThreadPool& pool;
   ReplicaOptions options;
   WalIndexProcess* wal_index_process;  ///< nullptr with passthrough
-  RoleChangeLocks* held;               ///< see open_replica(); nullptr unless the node was just demoted
+  RoleChangeLocks* held;               ///< see Replica::open(); nullptr unless the node was just demoted
   std::shared_ptr<OpenDatabases> open_databases;
   std::function<void(const std::string& name)> changed;  ///< schedules the idle checkpoint
   /// Schedules it soon, because readers have kept a private WAL from being backfilled.

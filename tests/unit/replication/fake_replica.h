@@ -111,6 +111,7 @@ class FakeReplica final : public storage::Replica {
   /// Enables epochs. Call before creating a subscriber.
   void take_part(storage::EpochStore& epochs) { epochs_ = &epochs; }
   void stop() override {}
+  Result<void> hand_over(storage::RoleChangeLocks&, storage::Incomplete) override { return {}; }
 
   /// Created if missing, so that a test can prepare it.
   std::shared_ptr<FakeDatabase> fake(const std::string& name) EXCLUDES(mutex_);
