@@ -14,10 +14,6 @@ ReplicaForwarding::ReplicaForwarding(const ForwardingParts& parts)
                .on_committed = parts.on_forwarded_commit}),
       halts_(tokens_, [this](const std::string& name) { return position(name); }) {}
 
-void ReplicaForwarding::serve(storage::Replica& replica, storage::MountAccess& access) {
-  databases_.serve(replica, access);
-}
-
 void ReplicaForwarding::release_tokens() {
   delegations_.refuse_all();
   halts_.end_all();
@@ -42,12 +38,6 @@ ForwardingStatus ReplicaForwarding::status() const {
   ForwardingStatus status{{}, tokens_.wait_latency(), tokens_.commit_latency()};
   for (const std::string& name : tokens_.held()) status.tokens.push_back({name, parts_.hostname, {}});
   return status;
-}
-
-ReplicaForwarding::Pools& ReplicaForwarding::pools() {
-  MutexLock lock(pools_mutex_);
-  if (pools_ == nullptr) pools_ = std::make_unique<Pools>();
-  return *pools_;
 }
 
 // ---- the connection ----

@@ -21,7 +21,7 @@ class ReplicaForwarding final : public replication::ForwardingHandler,
   ~ReplicaForwarding() override { stop(); }
 
   /// Both must stay valid until stop() returns. Call it before the first connection.
-  void serve(storage::Replica& replica, storage::MountAccess& access);
+  void serve(storage::Replica& replica, storage::MountAccess& access) { databases_.serve(replica, access); }
   /// Gives up all tokens and halts before the primary changes. Commits in progress fail, and a client with an
   /// open transaction keeps SQLite's lock. Clients can request new tokens afterwards.
   void release_tokens();
@@ -51,8 +51,8 @@ class ReplicaForwarding final : public replication::ForwardingHandler,
   int forward(const fuse::NameChange& change) override;
   bool locks_out_readers(const std::string& database) override;
   void between_writes(const std::string& database, FunctionRef<void()> action) override;
-  ThreadPool& waiting_pool() override { return pools().waiting; }
-  ThreadPool* finishing_pool() override { return &pools().finishing; }
+  ThreadPool& waiting_pool() override { return waiting_; }
+  ThreadPool* finishing_pool() override { return &finishing_; }
 
   // fuse::WriteForwarding
   bool may_write(std::string_view database) const override { return delegations_.may_write(database); }
@@ -62,16 +62,9 @@ class ReplicaForwarding final : public replication::ForwardingHandler,
   std::optional<int> run_pending(const fuse::Op& op, FunctionRef<int()> perform) override;
   std::shared_ptr<const storage::PendingFile> pending_file(std::string_view database) const override;
   bool file_lacks_commits(std::string_view database) const override;
-  ThreadPool& pool() override { return pools().committing; }
+  ThreadPool& pool() override { return committing_; }
 
  private:
-  /// One for each step of a transaction, because each step can wait for another client's later step.
-  struct Pools {
-    ThreadPool waiting{"token-wait", 32};
-    ThreadPool committing{"token-commit", 32};
-    ThreadPool finishing{"token-finish", 8};
-  };
-  Pools& pools();
   std::shared_ptr<storage::ReplicaDatabase> find(const std::string& name) const {
     return databases_.find(name);
   }
@@ -95,8 +88,10 @@ class ReplicaForwarding final : public replication::ForwardingHandler,
   NameForwarder names_{parts_.store, [this](const std::string& name) { return position(name); },
                        parts_.on_forwarded_commit};
   Halts halts_;
-  Mutex pools_mutex_;
-  std::unique_ptr<Pools> pools_ GUARDED_BY(pools_mutex_);  ///< created on demand; most replicas never write
+  // One pool for each step of a transaction, because each step can wait for another client's later step.
+  ThreadPool waiting_{"token-wait", 32};
+  ThreadPool committing_{"token-commit", 32};
+  ThreadPool finishing_{"token-finish", 8};
 };
 
 }  // namespace sluice::server

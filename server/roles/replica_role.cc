@@ -16,15 +16,6 @@ constexpr auto kRepairPoll = std::chrono::milliseconds(20);
 
 }  // namespace
 
-ReplicaRole::ReplicaRole(const NodeParts& parts) : parts_(parts) {
-  fuse::WriteGuardOptions options;
-  options.allow_write_opens = parts_.config.write_modes().holds_write_locks;
-  forwarding_ = std::make_unique<ReplicaForwarding>(parts_.for_forwarding());
-  options.forwarding = forwarding_.get();
-  options.lock_arbiter = forwarding_.get();
-  guard_ = std::make_unique<fuse::WriteGuard>(*this, options);
-}
-
 bool ReplicaRole::is_replicated(std::string_view name) const {
   return parts_.store.is_logged(std::string(name));
 }
@@ -54,7 +45,7 @@ bool ReplicaRole::uses_quorum(std::string_view name) const {
 void ReplicaRole::serve_connected(storage::MountAccess* inherited_locks) {
   if (inherited_locks != nullptr)
     storage::Replica::find_inherited_locks(parts_.store, *inherited_locks, locked_);
-  guard_->start_serving();
+  guard_.start_serving();
 }
 
 Result<void> ReplicaRole::serve(storage::MountAccess& access, bool resume, storage::RoleChangeLocks* held) {
@@ -72,8 +63,8 @@ Result<void> ReplicaRole::serve(storage::MountAccess& access, bool resume, stora
   TRY_ASSIGN(replica_, storage::Replica::open(parts_.store, access, parts_.pool, options, held));
   access_ = &access;
   live_ = replica_.get();
-  forwarding_->serve(*replica_, access);
-  guard_->start_serving();
+  forwarding_.serve(*replica_, access);
+  guard_.start_serving();
   // Cascading replicas are served from this node's change log.
   replication::PublisherOptions publisher_options;
   publisher_options.hostname = parts_.hostname;
@@ -91,15 +82,15 @@ replication::Upstream ReplicaRole::upstream() const {
 
 void ReplicaRole::on_applied(const std::string& name) {
   parts_.on_applied(name);
-  forwarding_->position_changed(name);
+  forwarding_.position_changed(name);
 }
 
 bool ReplicaRole::awaits_commit(const std::string& name, const Pos& pos) {
-  return forwarding_->awaits_commit(name, pos);
+  return forwarding_.awaits_commit(name, pos);
 }
 
 void ReplicaRole::on_progress(const std::string& name) {
-  forwarding_->position_changed(name);
+  forwarding_.position_changed(name);
   if (const auto known = subscriber()) known->refresh(name);
 }
 
@@ -112,7 +103,7 @@ void ReplicaRole::follow(const std::optional<cluster::PrimaryInfo>& primary) {
     if (same_url && subscriber_ != nullptr) return;
     before.swap(subscriber_);
   }
-  if (before != nullptr) forwarding_->release_tokens();  // the previous primary granted these tokens
+  if (before != nullptr) forwarding_.release_tokens();  // the previous primary granted these tokens
   if (before != nullptr) before->stop();
   if (!primary) return;
   replication::SubscriberOptions options;
@@ -131,7 +122,7 @@ void ReplicaRole::follow(const std::optional<cluster::PrimaryInfo>& primary) {
   };
   // A node streams only when it lacks no database. One that merely holds the lease may have none of them.
   options.on_accepted = [this] { parts_.backup->pending().abandon(); };
-  options.forwarding = forwarding_.get();
+  options.forwarding = &forwarding_;
   options.gate = &parts_.gate;
   options.store = &parts_.store;
   options.check_history = !parts_.config.lease.elects();  // an election compares the members itself
@@ -185,7 +176,7 @@ std::optional<std::uint64_t> ReplicaRole::reads_from_primary() const {
 
 Result<void> ReplicaRole::hand_over(storage::RoleChangeLocks& held, storage::Incomplete incomplete) {
   follow(std::nullopt);
-  forwarding_->end_pending_writes();
+  forwarding_.end_pending_writes();
   return replica_->hand_over(held, incomplete);
 }
 
@@ -229,7 +220,7 @@ void ReplicaRole::add_databases(NodeStatus& status) const {
     for (const auto& [name, progress] : status.subscriber->resyncing)
       if (DatabaseStatus* one = status.find(name)) one->resync = progress;
   status.replicas = replicas();
-  status.forwarding = forwarding_->status();
+  status.forwarding = forwarding_.status();
 }
 
 std::vector<replication::ReplicaStatus> ReplicaRole::replicas() const {
@@ -306,7 +297,7 @@ void ReplicaRole::fetch_again(const std::string& path) {
 }
 
 void ReplicaRole::release_mount() {
-  forwarding_->stop();
+  forwarding_.stop();
   if (const auto known = subscriber()) known->stop();
   if (const auto following = follower()) following->stop();
   if (replica_) replica_->stop();

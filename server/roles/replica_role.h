@@ -16,8 +16,8 @@ class ReplicaRole final : public ServingRole,
                           public storage::ReplicaListener,
                           private replication::UpstreamSource {
  public:
-  explicit ReplicaRole(const NodeParts& parts);
-  ~ReplicaRole() override { forwarding_->stop(); }
+  explicit ReplicaRole(const NodeParts& parts) : parts_(parts) {}
+  ~ReplicaRole() override { forwarding_.stop(); }
 
   /// Allows opens immediately, because clients that are already connected must not get EAGAIN. If
   /// `inherited_locks` is not nullptr, it is used to find the locks that the previous process held.
@@ -42,12 +42,12 @@ class ReplicaRole final : public ServingRole,
   /// Returns nullptr before serve().
   storage::Replica* databases() const { return live_; }
   /// Stops local clients from writing. Call before a new epoch begins.
-  void end_forwarding() { forwarding_->release_tokens(); }
+  void end_forwarding() { forwarding_.release_tokens(); }
   /// Stops the publisher. Call after hand_over(), once the new role's publisher is running.
   void end() { publisher_->stop(); }
 
   storage::Role role() const override { return storage::Role::replica; }
-  fuse::Observer& observer() override { return *guard_; }
+  fuse::Observer& observer() override { return guard_; }
   Result<void> capture_now(const std::string&) override { return {}; }
   Result<void> repair(const std::string& name, const std::vector<Pgno>& pages,
                       const std::function<bool()>& cancelled) override;
@@ -58,7 +58,7 @@ class ReplicaRole final : public ServingRole,
   std::shared_ptr<replication::Publisher> stream_source() override {
     return parts_.config.databases.is_partial() || parts_.config.backup.follow ? nullptr : publisher_;
   }
-  HaltApi* halts() override { return forwarding_->halts(); }
+  HaltApi* halts() override { return forwarding_.halts(); }
   void add_summary(NodeStatus& status) const override;
   void add_databases(NodeStatus& status) const override;
   std::vector<replication::ReplicaStatus> replicas() const override;
@@ -91,8 +91,11 @@ class ReplicaRole final : public ServingRole,
 
   const NodeParts parts_;
   storage::LockedDatabases locked_;
-  std::unique_ptr<ReplicaForwarding> forwarding_;
-  std::unique_ptr<fuse::WriteGuard> guard_;
+  ReplicaForwarding forwarding_{parts_.for_forwarding()};
+  fuse::WriteGuard guard_{*this,
+                          {.allow_write_opens = parts_.config.write_modes().holds_write_locks,
+                           .forwarding = &forwarding_,
+                           .lock_arbiter = &forwarding_}};
   storage::MountAccess* access_ = nullptr;
   std::unique_ptr<storage::Replica> replica_;
   std::atomic<storage::Replica*> live_{nullptr};  ///< replica_, for virtual file reads that race serve()
