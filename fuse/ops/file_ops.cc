@@ -73,7 +73,7 @@ bool may_be_sqlite_open(int flags) {
   return (flags & (O_ACCMODE | O_EXCL | O_TRUNC | O_APPEND)) == O_RDWR;
 }
 
-void FileOps::create(Request request, InodeId parent, const char* name, mode_t mode, int flags) {
+void FileOps::create(Request request, InodeId parent, const std::string& name, mode_t mode, int flags) {
   Creation creation{parent,
                     name,
                     mode,
@@ -112,9 +112,7 @@ void FileOps::create(Request request, InodeId parent, const char* name, mode_t m
   const auto obstacle = [this, path] { return in_use_.open_owner_of(path); };
   if (op.write_only && guards(request) && !obstacle().empty())
     return in_use_.await_close(std::move(request), "to create " + path, obstacle,
-                               [=, this, copy = std::string(name)](Request r) {
-                                 create(std::move(r), parent, copy.c_str(), mode, flags);
-                               });
+                               [=, this](Request r) { create(std::move(r), parent, name, mode, flags); });
   if (fence_.is_late_journal(op, request.thread_id()) || fence_.is_late_index(op, request.thread_id()))
     return request.error(ESTALE);
   dispatcher_.observe(

@@ -37,7 +37,7 @@ class FileOps {
         publisher_(publisher),
         in_use_(in_use) {}
 
-  void create(Request request, InodeId parent, const char* name, mode_t mode, int flags);
+  void create(Request request, InodeId parent, const std::string& name, mode_t mode, int flags);
   /// Answers a CREATE with the ordinary file that the primary has created or found. Returns false, and leaves
   /// `request` unanswered, if the name has no such file.
   bool open_created(Request& request, InodeId parent, const std::string& name, int flags);

@@ -26,31 +26,30 @@ static bool may_read_and_write(const Request& client, const struct stat& st) {
 
 void ForwardedOps::mkdir(Request request, InodeId parent, const std::string& name, mode_t mode) {
   run(std::move(request), {{{.kind = ChangeKind::mkdir, .path = path_of(parent, name), .mode = mode & 07777}},
-                           [=, this](Request r) { names_.mkdir(std::move(r), parent, name.c_str(), mode); },
+                           [=, this](Request r) { names_.mkdir(std::move(r), parent, name, mode); },
                            answer_with_entry(parent, name)});
 }
 
 void ForwardedOps::mknod(Request request, InodeId parent, const std::string& name, mode_t mode) {
-  if (!S_ISREG(mode)) return names_.mknod(std::move(request), parent, name.c_str(), mode);
+  if (!S_ISREG(mode)) return names_.mknod(std::move(request), parent, name, mode);
   run(std::move(request),
       {{{.kind = ChangeKind::create, .path = path_of(parent, name), .mode = mode & 07777}},
-       [=, this](Request r) { names_.mknod(std::move(r), parent, name.c_str(), mode); },
+       [=, this](Request r) { names_.mknod(std::move(r), parent, name, mode); },
        answer_with_entry(parent, name)});
 }
 
 void ForwardedOps::symlink(Request request, const std::string& target, InodeId parent,
                            const std::string& name) {
-  run(std::move(request),
-      {{{ChangeKind::symlink, path_of(parent, name), target}},
-       [=, this](Request r) { names_.symlink(std::move(r), target.c_str(), parent, name.c_str()); },
-       answer_with_entry(parent, name)});
+  run(std::move(request), {{{ChangeKind::symlink, path_of(parent, name), target}},
+                           [=, this](Request r) { names_.symlink(std::move(r), target, parent, name); },
+                           answer_with_entry(parent, name)});
 }
 
 void ForwardedOps::link(Request request, InodeId id, InodeId parent, const std::string& name) {
   const auto node = p_.nodes.find(id);
-  if (!node || !node->linked) return names_.link(std::move(request), id, parent, name.c_str());
+  if (!node || !node->linked) return names_.link(std::move(request), id, parent, name);
   const Route route{{{ChangeKind::link, node->names->path, path_of(parent, name)}},
-                    [=, this](Request r) { names_.link(std::move(r), id, parent, name.c_str()); },
+                    [=, this](Request r) { names_.link(std::move(r), id, parent, name); },
                     answer_with_entry(parent, name)};
   publisher_.publish(std::move(request), node->names->path,
                      [this, route](Request r) { run(std::move(r), route); });
@@ -60,9 +59,7 @@ void ForwardedOps::link(Request request, InodeId id, InodeId parent, const std::
 void ForwardedOps::create(Request request, InodeId parent, const std::string& name, mode_t mode, int flags,
                           unsigned attempts) {
   const std::string path = path_of(parent, name);
-  const auto create_here = [=, this](Request r) {
-    files_.create(std::move(r), parent, name.c_str(), mode, flags);
-  };
+  const auto create_here = [=, this](Request r) { files_.create(std::move(r), parent, name, mode, flags); };
   const auto answer = [=, this](Request r, int err) {
     struct stat st{};
     CreateFacts facts{err, (flags & O_EXCL) != 0, may_be_sqlite_open(flags), p_.tree.stat(path, st) == 0};
@@ -182,14 +179,14 @@ void ForwardedOps::unlink(Request request, InodeId parent, const std::string& na
   const auto unlink_here = [=, this](Request r) {
     // While the request waited for a primary, this node may have fetched commits and won the election.
     if (is_replica && logged_checksum() != change.checksum) return r.error(EBUSY);
-    names_.unlink(std::move(r), parent, name.c_str());
+    names_.unlink(std::move(r), parent, name);
   };
   run(std::move(request), {{change}, unlink_here});
 }
 
 void ForwardedOps::rmdir(Request request, InodeId parent, const std::string& name) {
   run(std::move(request), {{{ChangeKind::rmdir, path_of(parent, name)}},
-                           [=, this](Request r) { names_.rmdir(std::move(r), parent, name.c_str()); }});
+                           [=, this](Request r) { names_.rmdir(std::move(r), parent, name); }});
 }
 
 void ForwardedOps::rename(Request request, InodeId parent, const std::string& name, InodeId new_parent,
@@ -207,19 +204,18 @@ void ForwardedOps::rename(Request request, InodeId parent, const std::string& na
     return in_use_.await_close(
         std::move(request), "to rename " + path_of(parent, name), obstacle,
         [=, this](Request r) { rename(std::move(r), parent, name, new_parent, new_name, flags); });
-  const Route route{{{ChangeKind::rename, path_of(parent, name), path_of(new_parent, new_name), flags}},
-                    [=, this](Request r) {
-                      names_.rename(std::move(r), parent, name.c_str(), new_parent, new_name.c_str(), flags);
-                    },
-                    [=, this](Request r, int err) {
-                      // The kernel moves the file's node even if replication has replaced it already.
-                      if (err == 0) p_.nodes.set_former_path(source_id, path_of(new_parent, new_name));
-                      // The kernel moves the entry of a directory, but replication has made a new one.
-                      const auto moved = err == 0 ? p_.nodes.child(new_parent, new_name) : std::nullopt;
-                      if (err == 0 && (!moved || moved->kind == FileKind::directory))
-                        p_.entries.invalidate(new_parent, new_name);
-                      r.error(err);
-                    }};
+  const Route route{
+      {{ChangeKind::rename, path_of(parent, name), path_of(new_parent, new_name), flags}},
+      [=, this](Request r) { names_.rename(std::move(r), parent, name, new_parent, new_name, flags); },
+      [=, this](Request r, int err) {
+        // The kernel moves the file's node even if replication has replaced it already.
+        if (err == 0) p_.nodes.set_former_path(source_id, path_of(new_parent, new_name));
+        // The kernel moves the entry of a directory, but replication has made a new one.
+        const auto moved = err == 0 ? p_.nodes.child(new_parent, new_name) : std::nullopt;
+        if (err == 0 && (!moved || moved->kind == FileKind::directory))
+          p_.entries.invalidate(new_parent, new_name);
+        r.error(err);
+      }};
   publisher_.publish(std::move(request), route.changes.front().path,
                      [this, route](Request r) { run(std::move(r), route); });
 }

@@ -100,7 +100,7 @@ void NamespaceOps::readlink(Request request, InodeId id) {
     request.link(target);
 }
 
-void NamespaceOps::mknod(Request request, InodeId parent, const char* name, mode_t mode) {
+void NamespaceOps::mknod(Request request, InodeId parent, const std::string& name, mode_t mode) {
   if (!S_ISREG(mode)) {
     const Creation special{parent, name, mode, request.uid(), request.gid(), true, false, request.flight()};
     make_entry(std::move(request), special, TreeChange::Entry::local,
@@ -138,7 +138,7 @@ void NamespaceOps::mknod(Request request, InodeId parent, const char* name, mode
                       });
 }
 
-void NamespaceOps::mkdir(Request request, InodeId parent, const char* name, mode_t mode) {
+void NamespaceOps::mkdir(Request request, InodeId parent, const std::string& name, mode_t mode) {
   const Creation creation{parent, name, mode, request.uid(), request.gid(), true, false, request.flight()};
   make_entry(std::move(request), creation, TreeChange::Entry::replicated, [&](const std::string& path) {
     if (!ObserverSwitch::Use(p_.observers)->has_space_for_entry()) return ENOSPC;
@@ -146,7 +146,8 @@ void NamespaceOps::mkdir(Request request, InodeId parent, const char* name, mode
   });
 }
 
-void NamespaceOps::symlink(Request request, const char* target, InodeId parent, const char* name) {
+void NamespaceOps::symlink(Request request, const std::string& target, InodeId parent,
+                           const std::string& name) {
   const Creation creation{parent, name, 0777, request.uid(), request.gid(), true, false, request.flight()};
   make_entry(std::move(request), creation, TreeChange::Entry::replicated, [&](const std::string& path) {
     if (!ObserverSwitch::Use(p_.observers)->has_space_for_entry()) return ENOSPC;
@@ -154,7 +155,7 @@ void NamespaceOps::symlink(Request request, const char* target, InodeId parent, 
   });
 }
 
-void NamespaceOps::link(Request request, InodeId id, InodeId parent, const char* name) {
+void NamespaceOps::link(Request request, InodeId id, InodeId parent, const std::string& name) {
   if (replay_.answer_entry_again(request)) return;
   const std::string path = p_.nodes.child_path(parent, name).value_or("");
   TreeChange change(p_, dispatcher_, request);
@@ -168,7 +169,7 @@ void NamespaceOps::link(Request request, InodeId id, InodeId parent, const char*
   reply_with_entry(std::move(change), std::move(request), reply);
 }
 
-int NamespaceOps::link_now(const restart::Flight& flight, InodeId id, InodeId parent, const char* name,
+int NamespaceOps::link_now(const restart::Flight& flight, InodeId id, InodeId parent, const std::string& name,
                            EntryReply& reply) {
   const std::shared_lock tree(names_.tree_mutex());
   const auto node = p_.nodes.find(id);
@@ -198,7 +199,7 @@ int NamespaceOps::link_now(const restart::Flight& flight, InodeId id, InodeId pa
   return err != 0 ? err : names_.enter(parent, name, *path, st, false, reply);
 }
 
-void NamespaceOps::unlink(Request request, InodeId parent, const char* name) {
+void NamespaceOps::unlink(Request request, InodeId parent, const std::string& name) {
   Removal removal;
   removal.flight = request.flight();
   std::string path;
@@ -228,14 +229,14 @@ void NamespaceOps::unlink(Request request, InodeId parent, const char* name) {
   if (err != 0) return request.error(err);
   const FileKind kind = removal.kind;
   if (is_database_file(kind)) removal.observed_path = path;
-  auto perform = [this, parent, copy = std::string(name), removal] {
-    const auto node = p_.hidden != nullptr ? p_.nodes.child(parent, copy) : std::nullopt;
+  auto perform = [this, parent, name, removal] {
+    const auto node = p_.hidden != nullptr ? p_.nodes.child(parent, name) : std::nullopt;
     std::unique_lock<Mutex> no_opens;  // between the check and the removal
     if (node) no_opens = std::unique_lock(p_.nodes.open_mutex(node->id));
-    const int rc = unlink_now(parent, copy, removal);
+    const int rc = unlink_now(parent, name, removal);
     no_opens = {};
     if (rc == 0 && (removal.kind == FileKind::plain || removal.kind == FileKind::database))
-      report_entry(parent, copy);
+      report_entry(parent, name);
     return rc;
   };
   if (!is_observed(kind)) {
@@ -250,13 +251,13 @@ void NamespaceOps::unlink(Request request, InodeId parent, const char* name) {
                        names_.fence().may_be_late_unlink(kind, path, request.thread_id())))
     return observe_unlink(std::move(request), parent, name, path, removal, perform);
   dispatcher_.post(
-      [=, this, parked = std::make_shared<Request>(std::move(request)), copy = std::string(name)] {
+      [=, this, parked = std::make_shared<Request>(std::move(request))] {
         if (names_.fence().is_late_unlink(kind, path, parked->thread_id())) return parked->error(EBUSY);
         // This is not refused, because `rm -r` can reach the file before its database.
         if (in_use_.is_in_use(kind, path))
           if (const int rc = names_.fence().disconnect_and_checkpoint(std::string(database_of(kind, path))))
             return parked->error(rc);
-        observe_unlink(std::move(*parked), parent, copy, path, removal, perform);
+        observe_unlink(std::move(*parked), parent, name, path, removal, perform);
       },
       &in_use_.pool());
 }
@@ -269,7 +270,7 @@ int NamespaceOps::run_or_replay(const ObserverSwitch::Use& observer, const Op& o
   return rc != 0 && happened ? perform() : rc;
 }
 
-void NamespaceOps::observe_unlink(Request request, InodeId parent, std::string_view name,
+void NamespaceOps::observe_unlink(Request request, InodeId parent, const std::string& name,
                                   const std::string& path, const Removal& removal,
                                   const std::function<int()>& perform) {
   CHECK(is_observed(removal.kind));
@@ -287,7 +288,7 @@ void NamespaceOps::observe_unlink(Request request, InodeId parent, std::string_v
     op.database_in_use = std::ranges::count_if(p_.handles.of_node(database->id), is_client) > 1;
   }
   dispatcher_.observe(std::move(request), op,
-                      [this, parent, kind, perform, happened = removal.happened, copy = std::string(name)](
+                      [this, parent, kind, perform, happened = removal.happened, name](
                           const ObserverSwitch::Use& observer, Request& r, const Op& o) {
                         // On a replica, a parked UNLINK of a journal commits, and waits for the primary.
                         std::optional<EntryInvalidator::Deferral> deferral;
@@ -297,15 +298,15 @@ void NamespaceOps::observe_unlink(Request request, InodeId parent, std::string_v
                           if (rc == 0 && kind == FileKind::database)
                             p_.invalidator.post(parent);  // X-pos goes with it
                           if (rc == 0 && o.database_in_use)
-                            p_.nodes.removed(parent, copy);  // the observer may have replaced the file
+                            p_.nodes.removed(parent, name);  // the observer may have replaced the file
                           return rc;
                         };
                         if (!TreeQuorum::runs(o)) return r.error(remove());
-                        run_and_reply(p_, dispatcher_, *observer, r, o, happened, {{parent, copy}}, remove);
+                        run_and_reply(p_, dispatcher_, *observer, r, o, happened, {{parent, name}}, remove);
                       });
 }
 
-void NamespaceOps::rmdir(Request request, InodeId parent, const char* name) {
+void NamespaceOps::rmdir(Request request, InodeId parent, const std::string& name) {
   TreeChange change(p_, dispatcher_, request);
   int err = ESTALE;
   {
@@ -331,8 +332,8 @@ void NamespaceOps::rmdir(Request request, InodeId parent, const char* name) {
   std::move(change).reply(std::move(request));
 }
 
-void NamespaceOps::rename(Request request, InodeId parent, const char* name, InodeId new_parent,
-                          const char* new_name, unsigned flags) {
+void NamespaceOps::rename(Request request, InodeId parent, const std::string& name, InodeId new_parent,
+                          const std::string& new_name, unsigned flags) {
   if ((flags & ~static_cast<unsigned>(RENAME_NOREPLACE)) != 0) return request.error(EINVAL);
   Renaming renaming{parent, name, new_parent, new_name, flags};
   renaming.flight = request.flight();

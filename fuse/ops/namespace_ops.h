@@ -23,14 +23,14 @@ class NamespaceOps {
   void lookup(Request request, InodeId parent, const char* name);
   void forget(InodeId node, std::uint64_t lookups);
   void readlink(Request request, InodeId id);
-  void mknod(Request request, InodeId parent, const char* name, mode_t mode);
-  void mkdir(Request request, InodeId parent, const char* name, mode_t mode);
-  void symlink(Request request, const char* target, InodeId parent, const char* name);
-  void link(Request request, InodeId id, InodeId parent, const char* name);
-  void unlink(Request request, InodeId parent, const char* name);
-  void rmdir(Request request, InodeId parent, const char* name);
-  void rename(Request request, InodeId parent, const char* name, InodeId new_parent, const char* new_name,
-              unsigned flags);
+  void mknod(Request request, InodeId parent, const std::string& name, mode_t mode);
+  void mkdir(Request request, InodeId parent, const std::string& name, mode_t mode);
+  void symlink(Request request, const std::string& target, InodeId parent, const std::string& name);
+  void link(Request request, InodeId id, InodeId parent, const std::string& name);
+  void unlink(Request request, InodeId parent, const std::string& name);
+  void rmdir(Request request, InodeId parent, const std::string& name);
+  void rename(Request request, InodeId parent, const std::string& name, InodeId new_parent,
+              const std::string& new_name, unsigned flags);
   void readdir(Request request, InodeId id, std::size_t size, std::int64_t offset);
   void fsyncdir(Request request, InodeId id);
   void statfs(Request request);
@@ -47,7 +47,7 @@ class NamespaceOps {
                      FunctionRef<int(const std::string&)> make, EntryReply& reply);
   int run_or_replay(const ObserverSwitch::Use& observer, const Op& op, bool happened,
                     FunctionRef<int()> perform);
-  void observe_unlink(Request request, InodeId parent, std::string_view name, const std::string& path,
+  void observe_unlink(Request request, InodeId parent, const std::string& name, const std::string& path,
                       const Removal& removal, const std::function<int()>& perform);
   int unlink_now(InodeId parent, const std::string& name, const Removal& removal);
   void report_entry(InodeId parent, const std::string& name);
@@ -59,7 +59,7 @@ class NamespaceOps {
   void reclassify(const Renaming& r, const std::string& to);
   void note_rename(const Renaming& renaming);
   void forget_rename(const std::optional<NodeView>& source);
-  int link_now(const restart::Flight& flight, InodeId id, InodeId parent, const char* name,
+  int link_now(const restart::Flight& flight, InodeId id, InodeId parent, const std::string& name,
                EntryReply& reply);
   bool needs_hidden_name(const std::optional<NodeView>& node) const;
 
