@@ -27,8 +27,6 @@ class ConsulStore final : public DocumentStore {
   ConsulStore(ConsulAddress address, std::unique_ptr<net::HttpClient> http)
       : address_(std::move(address)), http_(std::move(http)) {}
 
-  std::string type() const override { return "consul"; }
-
   Result<Document> read(DocumentName name, MonotonicTime deadline) override {
     TRY_ASSIGN(const net::HttpResponse response, send("GET", read_path(name), "", deadline));
     return parse_key(response);

@@ -251,8 +251,6 @@ class DocumentLeaser final : public Leaser {
       : access_(std::make_shared<Access>(std::move(store), options)),
         parting_(std::make_shared<Access>(std::move(parting), options)) {}
 
-  std::string type() const override { return access_->store().type(); }
-
   Result<void> check(MonotonicTime deadline) override EXCLUDES(mutex_) {
     TRY(access_->check_cancelled());
     {

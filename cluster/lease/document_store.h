@@ -32,7 +32,6 @@ struct LeaseView {
 class DocumentStore {
  public:
   virtual ~DocumentStore() = default;
-  virtual std::string type() const = 0;
   /// Called before writes until it succeeds once. Errc::unsupported: the store lacks compare-and-swap.
   virtual Result<void> check(MonotonicTime) { return {}; }
   virtual Result<Document> read(DocumentName name, MonotonicTime deadline) = 0;
@@ -43,7 +42,9 @@ class DocumentStore {
                                     MonotonicTime deadline) = 0;
   /// Passes the lease document to `seen`, at once and on each change, until `seen` returns false or the
   /// deadline passes. May end early or miss changes. Errc::unsupported: the caller must poll.
-  virtual Result<void> watch(const std::function<bool(const Document&)>& seen, MonotonicTime deadline) = 0;
+  virtual Result<void> watch(const std::function<bool(const Document&)>& /*seen*/, MonotonicTime) {
+    return make_error(Errc::unsupported, "the store has no watches");
+  }
   /// Fails all current and future calls with Errc::cancelled.
   virtual void cancel() = 0;
 };

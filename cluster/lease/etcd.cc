@@ -222,21 +222,20 @@ class EtcdLeaser final : public Leaser {
         record_key_(options_.key + "/record"),
         clients_(std::move(clients)) {}
 
-  std::string type() const override { return "etcd"; }
-
   Result<std::unique_ptr<Lease>> take_over(const PrimaryInfo& self, Epoch above, Epoch replaced,
                                            MonotonicTime deadline) override {
     for (int attempt = 0; attempt < kEtcdAttempts; ++attempt) {
       TRY_ASSIGN(const Outcome present, read(client(), {options_.key, epoch_key_}, deadline));
       TRY_ASSIGN(const std::optional<PrimaryInfo> held, holder(present.keys[0]));
-      if (held && (replaced == Epoch(0) || held->epoch != replaced)) return held_by(present.keys[0]);
+      if (held && (replaced == Epoch(0) || held->epoch != replaced))
+        return make_error(Errc::busy, held->hostname + " (" + held->url + ") holds the lease");
       const KeyValue& highest = present.keys[1];
       Epoch epoch{0};
       if (highest.revision != 0) {
         TRY_ASSIGN(epoch, parse_epoch(epoch_key_, highest.value));
       }
       PrimaryInfo info = self;
-      info.epoch = next_epoch(epoch, above);
+      info.epoch = std::max(epoch, above).next();
       TRY_ASSIGN(auto lease, take(info, present.keys[0].revision, highest.revision, deadline));
       if (lease != nullptr) return lease;
     }
@@ -305,12 +304,6 @@ class EtcdLeaser final : public Leaser {
     if (key.revision == 0) return std::optional<PrimaryInfo>();
     TRY_ASSIGN(PrimaryInfo info, parse_primary(options_.key, key.value));
     return std::optional<PrimaryInfo>(std::move(info));
-  }
-
-  Error held_by(const KeyValue& key) const {
-    const Result<PrimaryInfo> info = parse_primary(options_.key, key.value);
-    if (info.has_error()) return info.error();
-    return make_error(Errc::busy, info->hostname + " (" + info->url + ") holds the lease");
   }
 
   /// Writes the lease and its epoch. Returns nullptr if one of the two keys has changed since its revision.

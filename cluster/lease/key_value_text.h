@@ -31,9 +31,4 @@ Result<Epoch> parse_epoch(const std::string& key, const std::string& text);
 /// Errc::too_large: `text` exceeds kMaxRecordBytes.
 Result<void> check_record(const std::string& text);
 
-/// The epoch after `highest` and `above`.
-inline Epoch next_epoch(Epoch highest, Epoch above) {
-  return Epoch(std::max(highest, above).value() + 1);
-}
-
 }  // namespace sluice::cluster

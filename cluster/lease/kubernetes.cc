@@ -80,8 +80,6 @@ class KubernetesStore final : public DocumentStore {
     leases_ = options_.url + "/apis/coordination.k8s.io/v1/namespaces/" + options_.kube_namespace + "/leases";
   }
 
-  std::string type() const override { return "kubernetes"; }
-
   Result<Document> read(DocumentName name, MonotonicTime deadline) override {
     TRY_ASSIGN(net::HttpRequest request, make_request("GET", leases_ + "/" + object_name(name)));
     TRY_ASSIGN(const net::HttpResponse response, http_->send(request, deadline));

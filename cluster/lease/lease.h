@@ -58,7 +58,6 @@ struct ClusterRecord {
 class Leaser {
  public:
   virtual ~Leaser() = default;
-  virtual std::string type() const = 0;  ///< "etcd", "s3", …
   /// Tests whether the store can keep a lease, without changing the lease. Errc::unsupported: it cannot.
   virtual Result<void> check(MonotonicTime /*deadline*/) { return {}; }
   /// Acquires the lease with an epoch greater than `above`, even if the store has lost its data. The lease
@@ -74,7 +73,7 @@ class Leaser {
   /// the same boot. Does not contact the store: the next renewal detects a lost lease.
   virtual Result<std::unique_ptr<Lease>> resume(const std::string& /*identity*/, Epoch /*epoch*/,
                                                 MonotonicTime /*expires*/) {
-    return make_error(Errc::unsupported, "a " + type() + " lease cannot be resumed after a restart");
+    return make_error(Errc::unsupported, "this lease cannot be resumed after a restart");
   }
   /// The current primary, if any.
   virtual Result<std::optional<PrimaryInfo>> primary(MonotonicTime deadline) = 0;

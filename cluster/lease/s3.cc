@@ -25,10 +25,8 @@ std::string etag_of(const net::HttpResponse& response) {
 
 class S3Store final : public DocumentStore {
  public:
-  S3Store(std::string service, std::string prefix, std::unique_ptr<net::BucketClient> client)
-      : service_(std::move(service)), prefix_(std::move(prefix)), client_(std::move(client)) {}
-
-  std::string type() const override { return service_; }
+  S3Store(std::string prefix, std::unique_ptr<net::BucketClient> client)
+      : prefix_(std::move(prefix)), client_(std::move(client)) {}
 
   // All nodes probe the same object, so another node may write between two steps.
   Result<void> check(MonotonicTime deadline) override {
@@ -52,10 +50,6 @@ class S3Store final : public DocumentStore {
     std::string etag = etag_of(response);
     if (etag.empty()) return make_error(Errc::unavailable, "the store did not return the new ETag");
     return etag;
-  }
-
-  Result<void> watch(const std::function<bool(const Document&)>&, MonotonicTime) override {
-    return make_error(Errc::unsupported, "a bucket has no watches");
   }
 
   void cancel() override { client_->cancel(); }
@@ -153,7 +147,6 @@ class S3Store final : public DocumentStore {
     return document;
   }
 
-  const std::string service_;
   const std::string prefix_;  ///< of the objects' keys
   const std::unique_ptr<net::BucketClient> client_;
 };
@@ -190,7 +183,7 @@ Result<std::unique_ptr<Leaser>> make_s3_leaser(S3LeaseOptions options) {
   const auto connect = [&]() -> Result<std::unique_ptr<DocumentStore>> {
     TRY_ASSIGN(auto client, net::BucketClient::create(bucket));
     const std::string prefix = object_prefix(options.path);
-    return with_signatures(std::make_unique<S3Store>(options.service, prefix, std::move(client)),
+    return with_signatures(std::make_unique<S3Store>(prefix, std::move(client)),
                            options.bucket + "/" + prefix, options.keys);
   };
   TRY_ASSIGN(auto store, connect());

@@ -14,7 +14,6 @@ class SignedStore final : public DocumentStore {
   SignedStore(std::unique_ptr<DocumentStore> store, std::string place, DocumentKeySource keys)
       : store_(std::move(store)), place_(std::move(place)), keys_(std::move(keys)) {}
 
-  std::string type() const override { return store_->type(); }
   Result<void> check(MonotonicTime deadline) override { return store_->check(deadline); }
   void cancel() override { store_->cancel(); }
 
@@ -44,10 +43,6 @@ class SignedStore final : public DocumentStore {
     if (!keys.signing.empty()) stored.text += kSignatureMark;
     for (const std::string& key : keys.signing) stored.text += " " + signature(key, name, document.text);
     return store_->write(name, stored, view, deadline);
-  }
-
-  Result<void> watch(const std::function<bool(const Document&)>&, MonotonicTime) override {
-    return make_error(Errc::unsupported, "signed documents have no watch");
   }
 
  private:

@@ -55,7 +55,6 @@ class MemoryStore final : public cluster::DocumentStore {
   MemoryStore(MemoryDocuments& documents, std::function<WriteFault()> fault, std::function<void()> answering)
       : documents_(documents), fault_(std::move(fault)), answering_(std::move(answering)) {}
 
-  std::string type() const override { return "memory"; }
   Result<cluster::Document> read(cluster::DocumentName name, MonotonicTime deadline) override;
   Result<std::string> write(cluster::DocumentName name, const cluster::Document& document,
                             const cluster::LeaseView* view, MonotonicTime deadline) override;

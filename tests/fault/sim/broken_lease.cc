@@ -27,7 +27,6 @@ class EndlessLease final : public cluster::Lease {
 class BrokenLeaser final : public cluster::Leaser {
  public:
   explicit BrokenLeaser(std::unique_ptr<cluster::Leaser> real) : real_(std::move(real)) {}
-  std::string type() const override { return real_->type(); }
   Result<std::unique_ptr<cluster::Lease>> take_over(const PrimaryInfo& self, Epoch above, Epoch replaced,
                                                     MonotonicTime deadline) override {
     TRY_ASSIGN(auto lease, real_->take_over(self, above, replaced, deadline));

@@ -18,7 +18,6 @@ using namespace std::chrono_literals;
 /// One machine's client for the lease store.
 class Client final : public cluster::DocumentStore {
  public:
-  std::string type() const override { return "simulated"; }
   Result<Document> read(DocumentName name, MonotonicTime deadline) override {
     TRY(travel(deadline));
     Document document = store_.documents.read(name);

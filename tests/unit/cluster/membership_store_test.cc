@@ -7,7 +7,6 @@ namespace {
 
 class RecordOnlyLeaser final : public Leaser {
  public:
-  std::string type() const override { return "record-only"; }
   Result<std::unique_ptr<Lease>> take_over(const PrimaryInfo&, Epoch, Epoch, MonotonicTime) override {
     return make_error(Errc::unsupported, "no lease");
   }

@@ -12,7 +12,6 @@ using Objects = std::map<DocumentName, std::string>;
 class OpenStore final : public DocumentStore {
  public:
   explicit OpenStore(Objects& objects) : objects_(objects) {}
-  std::string type() const override { return "open"; }
   Result<Document> read(DocumentName name, MonotonicTime) override { return Document{objects_[name], "1"}; }
   Result<std::string> write(DocumentName name, const Document& document, const LeaseView*,
                             MonotonicTime) override {

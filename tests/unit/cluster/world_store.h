@@ -9,7 +9,6 @@ class World::Store final : public Leaser {
  public:
   Store(World& world, std::size_t node) : world_(world), node_(node), changed_(machine().make_wakeup()) {}
 
-  std::string type() const override { return "simulated"; }
   Result<std::unique_ptr<cluster::Lease>> take_over(const PrimaryInfo& self, Epoch above, Epoch replaced,
                                                     MonotonicTime deadline) override;
   Result<std::unique_ptr<cluster::Lease>> resume(const std::string& identity, Epoch epoch,
