@@ -7,7 +7,7 @@
 
 #include "base/bytes.h"
 #include "cluster/lease/document_leaser.h"
-#include "cluster/lease/key_value_text.h"
+#include "net/bucket/signature.h"
 #include "net/http_client.h"
 #include "net/url/url.h"
 
@@ -37,7 +37,7 @@ class ConsulStore final : public DocumentStore {
                             MonotonicTime deadline) override {
     const json::object operation{{"Verb", "cas"},
                                  {"Key", key_of(name)},
-                                 {"Value", to_base64(document.text)},
+                                 {"Value", net::base64(document.text)},
                                  {"Index", parse_integer<std::uint64_t>(document.version).value_or(0)}};
     const std::string body = json::serialize(json::array{json::object{{"KV", operation}}});
     TRY_ASSIGN(const net::HttpResponse response, send("PUT", "txn", body, deadline));
@@ -89,7 +89,7 @@ class ConsulStore final : public DocumentStore {
     if (response.status == 404) return Document{};
     TRY_ASSIGN(std::string version, field(response, "/0/ModifyIndex"));
     TRY_ASSIGN(const std::string value, field(response, "/0/Value"));
-    std::optional<std::string> text = from_base64(value);
+    std::optional<std::string> text = net::from_base64(value);
     if (!text) return not_consul();
     return Document{std::move(*text), std::move(version)};
   }

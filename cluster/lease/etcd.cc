@@ -6,6 +6,7 @@
 #include "base/bytes.h"
 #include "cluster/lease/etcd_client.h"
 #include "cluster/lease/key_value_text.h"
+#include "net/bucket/signature.h"
 #include "net/url/url.h"
 
 namespace sluice::cluster {
@@ -52,23 +53,23 @@ KeyValue parse_key(const json::object& range) {
   const json::object& key = keys[0].as_object();
   KeyValue result{"", number(key, "mod_revision"), number(key, "lease")};
   if (const json::value* value = key.if_contains("value"); value != nullptr && value->is_string())
-    result.value = from_base64(value->as_string()).value_or("");
+    result.value = net::from_base64(value->as_string()).value_or("");
   return result;
 }
 
 json::object get(const std::string& key) {
-  return {{"request_range", json::object{{"key", to_base64(key)}}}};
+  return {{"request_range", json::object{{"key", net::base64(key)}}}};
 }
 
 json::object put(const std::string& key, const std::string& value, std::int64_t lease = 0) {
-  json::object request = {{"key", to_base64(key)}, {"value", to_base64(value)}};
+  json::object request = {{"key", net::base64(key)}, {"value", net::base64(value)}};
   if (lease != 0) request["lease"] = std::to_string(lease);
   return {{"request_put", std::move(request)}};
 }
 
 /// A condition: the key was last changed in `revision`, or does not exist if that is 0.
 json::object unchanged(const std::string& key, std::int64_t revision) {
-  return {{"key", to_base64(key)},
+  return {{"key", net::base64(key)},
           {"target", "MOD"},
           {"result", "EQUAL"},
           {"mod_revision", std::to_string(revision)}};

@@ -3,7 +3,7 @@
 #include <algorithm>
 #include <utility>
 
-#include "cluster/lease/key_value_text.h"
+#include "net/bucket/signature.h"
 #include "net/url/url.h"
 
 namespace sluice::cluster {
@@ -177,7 +177,7 @@ Result<void> EtcdClient::watch(const std::string& key, std::int64_t revision, Mo
   }
   net::HttpRequest request = this->request(endpoints_[member], "watch", token);
   request.headers.push_back("Grpc-Metadata-hasleader: true");  // a partition then ends the watch
-  const json::object create = {{"key", to_base64(key)}, {"start_revision", std::to_string(revision + 1)}};
+  const json::object create = {{"key", net::base64(key)}, {"start_revision", std::to_string(revision + 1)}};
   request.body = json::serialize(json::object{{"create_request", create}});
   bool changed = false;
   const Result<void> ended = http_->stream(request, until, [&changed](std::string_view line) {

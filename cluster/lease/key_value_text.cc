@@ -1,20 +1,14 @@
 #include "cluster/lease/key_value_text.h"
 
-#include <openssl/evp.h>
-
 #include <boost/json.hpp>
-#include <climits>
 #include <cstdint>
 
 #include "base/bytes.h"
-#include "base/check.h"
 
 namespace sluice::cluster {
 namespace {
 
 namespace json = boost::json;
-
-constexpr std::string_view kDigits = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 
 Error unrecognized_value(const std::string& key, const std::string& what) {
   return make_error(Errc::corrupt, "the key " + key + " in the lease store was not written by Sluice (" +
@@ -22,31 +16,6 @@ Error unrecognized_value(const std::string& key, const std::string& what) {
 }
 
 }  // namespace
-
-std::string to_base64(std::string_view bytes) {
-  CHECK(bytes.size() <= INT_MAX / 2);
-  std::string text((bytes.size() + 2) / 3 * 4 + 1, '\0');
-  EVP_EncodeBlock(reinterpret_cast<unsigned char*>(text.data()),
-                  reinterpret_cast<const unsigned char*>(bytes.data()), static_cast<int>(bytes.size()));
-  text.pop_back();  // the terminator that OpenSSL writes
-  return text;
-}
-
-std::optional<std::string> from_base64(std::string_view text) {
-  if (text.empty()) return std::string();
-  // OpenSSL accepts surrounding white space and misplaced padding, and decodes padding as zero bytes.
-  const std::size_t padding = text.ends_with("==") ? 2U : text.ends_with('=') ? 1U : 0U;
-  if (text.size() % 4 != 0 || text.size() > INT_MAX ||
-      text.find_first_not_of(kDigits) < text.size() - padding)
-    return std::nullopt;
-  std::string bytes(text.size() / 4 * 3, '\0');
-  const int decoded =
-      EVP_DecodeBlock(reinterpret_cast<unsigned char*>(bytes.data()),
-                      reinterpret_cast<const unsigned char*>(text.data()), static_cast<int>(text.size()));
-  if (decoded < 0) return std::nullopt;
-  bytes.resize(bytes.size() - padding);
-  return bytes;
-}
 
 std::string encode_primary(const PrimaryInfo& info) {
   return json::serialize(

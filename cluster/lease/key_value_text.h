@@ -15,10 +15,6 @@ inline constexpr std::size_t kMaxRecordBytes = std::size_t{64} << 10;
 /// Bounded so that the next epoch cannot overflow.
 inline constexpr Epoch kHighestEpoch{std::uint64_t{1} << 62};
 
-std::string to_base64(std::string_view bytes);
-/// Returns nullopt unless `text` is padded base64 (RFC 4648) without white space.
-std::optional<std::string> from_base64(std::string_view text);
-
 /// {"hostname":"a","advertise-url":"http://a:20202","epoch":7}: LiteFS's fields plus the epoch.
 std::string encode_primary(const PrimaryInfo& info);
 /// Errc::corrupt: Sluice did not write the value.

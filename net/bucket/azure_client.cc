@@ -4,6 +4,7 @@
 #include <fmt/format.h>
 
 #include <boost/algorithm/string/replace.hpp>
+#include <boost/algorithm/string/trim.hpp>
 #include <random>
 
 #include "base/bytes.h"
@@ -58,7 +59,7 @@ TokenSource::Options entra_credentials() {
 Result<AzureCredentials> find_azure_credentials() {
   AzureCredentials found;
   if (const std::string key = environment("AZURE_STORAGE_KEY"); !key.empty()) {
-    found.account_key = from_base64(key);
+    found.account_key = from_base64(boost::algorithm::trim_copy(key)).value_or("");
     if (found.account_key.empty())
       return make_error(Errc::invalid_argument, "AZURE_STORAGE_KEY is not an account key in base64");
   } else if (const std::string sas = environment("AZURE_STORAGE_SAS_TOKEN"); !sas.empty()) {

@@ -7,6 +7,7 @@
 
 #include <algorithm>
 #include <array>
+#include <climits>
 
 #include "base/check.h"
 
@@ -53,20 +54,28 @@ std::string sha256_hex(std::string_view data) {
 }
 
 std::string base64(std::string_view data) {
-  std::string out((data.size() + 2) / 3 * 4 + 1, '\0');
-  const int size = EVP_EncodeBlock(reinterpret_cast<unsigned char*>(out.data()), unsigned_chars(data),
-                                   static_cast<int>(data.size()));
-  out.resize(static_cast<std::size_t>(size));
-  return out;
+  CHECK(data.size() <= INT_MAX / 2);
+  std::string text((data.size() + 2) / 3 * 4 + 1, '\0');
+  EVP_EncodeBlock(reinterpret_cast<unsigned char*>(text.data()), unsigned_chars(data),
+                  static_cast<int>(data.size()));
+  text.pop_back();  // the terminator that OpenSSL writes
+  return text;
 }
 
-std::string from_base64(std::string_view text) {
-  std::string out(text.size(), '\0');
-  const int size = EVP_DecodeBlock(reinterpret_cast<unsigned char*>(out.data()), unsigned_chars(text),
-                                   static_cast<int>(text.size()));
-  const auto padding = std::ranges::count(text, '=');
-  out.resize(static_cast<std::size_t>(std::max<std::ptrdiff_t>(size - padding, 0)));
-  return out;
+std::optional<std::string> from_base64(std::string_view text) {
+  constexpr std::string_view kDigits = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+  if (text.empty()) return std::string();
+  // OpenSSL accepts surrounding white space and misplaced padding, and decodes padding as zero bytes.
+  const std::size_t padding = text.ends_with("==") ? 2U : text.ends_with('=') ? 1U : 0U;
+  if (text.size() % 4 != 0 || text.size() > INT_MAX ||
+      text.find_first_not_of(kDigits) < text.size() - padding)
+    return std::nullopt;
+  std::string bytes(text.size() / 4 * 3, '\0');
+  const int decoded = EVP_DecodeBlock(reinterpret_cast<unsigned char*>(bytes.data()), unsigned_chars(text),
+                                      static_cast<int>(text.size()));
+  if (decoded < 0) return std::nullopt;
+  bytes.resize(bytes.size() - padding);
+  return bytes;
 }
 
 Result<std::string> sign_jwt(std::string_view claims, const std::string& private_key) {

@@ -5,6 +5,7 @@
 
 #include <cstdint>
 #include <map>
+#include <optional>
 #include <string>
 #include <string_view>
 
@@ -31,8 +32,8 @@ Result<std::string> sign_jwt(std::string_view claims, const std::string& private
 std::string hmac_sha256(std::string_view key, std::string_view data);
 std::string sha256_hex(std::string_view data);
 std::string base64(std::string_view data);
-/// Empty if `text` is malformed.
-std::string from_base64(std::string_view text);
+/// Returns nullopt unless `text` is padded base64 (RFC 4648) without white space.
+std::optional<std::string> from_base64(std::string_view text);
 /// The form of Content-MD5.
 std::string md5_base64(std::string_view data);
 

@@ -6,7 +6,7 @@
 #include <set>
 
 #include "base/parallel.h"
-#include "cluster/lease/key_value_text.h"
+#include "net/bucket/signature.h"
 #include "net/url/url.h"
 #include "replication/receiver/puller.h"
 #include "server/client/api_client.h"
@@ -121,7 +121,7 @@ std::string promise_json(const cluster::Promise& promise) {
                       {"counter", promise.counter},
                       {"url", promise.url},
                       {"lease", std::string(kLeaseKinds.at(static_cast<std::size_t>(promise.lease)))},
-                      {"lineage", cluster::to_base64(as_text(storage::encode_lineage(promise.lineage)))},
+                      {"lineage", net::base64(as_text(storage::encode_lineage(promise.lineage)))},
                       {"manifest", json::array{promise.manifest.epoch.value(), promise.manifest.sequence}},
                       {"databases", std::move(databases)}};
   if (promise.has_file_problems) object["file_problems"] = true;
@@ -142,7 +142,7 @@ Result<cluster::Promise> parse_promise(std::string_view text) {
     if (lease == kLeaseKinds.end())
       return make_error(Errc::protocol, "invalid promise response: unknown lease");
     promise.lease = static_cast<cluster::LeaseKind>(lease - kLeaseKinds.begin());
-    const std::string encoded = cluster::from_base64(std::string_view(o.at("lineage").as_string())).value();
+    const std::string encoded = net::from_base64(std::string_view(o.at("lineage").as_string())).value();
     auto lineage = storage::decode_lineage(as_bytes(encoded));
     if (!lineage) return make_error(Errc::protocol, "invalid promise response: " + lineage.error().message);
     promise.lineage = std::move(*lineage);

@@ -8,6 +8,7 @@
 #include "cluster/election/cluster_record.h"
 #include "cluster/lease/key_value_text.h"
 #include "cluster/lease/lease_document.h"
+#include "net/bucket/signature.h"
 #include "server/api/election_rpc.h"
 #include "storage/ltx/delta.h"
 #include "storage/snapshot/resync.h"
@@ -33,7 +34,7 @@ void expect_released(const std::string& name, std::string text) {
 }
 
 void expect_released(const std::string& name, const Bytes& bytes) {
-  expect_released(name, cluster::to_base64(as_text(bytes)));
+  expect_released(name, net::base64(as_text(bytes)));
 }
 
 /// Checks that `sample` encodes to the released bytes, and that decoding them loses nothing.
@@ -197,11 +198,11 @@ TEST(ReleasedMessages, Delta) {
   // Pages 4 to 6 take their content from the far end of the dictionary.
   for (std::uint32_t n = 1; n <= 6; ++n) encoder.add_page(Pgno(n), page(n > 3 ? n - 3 : n), page(n));
   encoder.add_page(Pgno(200), Bytes(4096, std::byte{9}), {});
-  const std::string present = cluster::to_base64(as_text(encoder.take()));
+  const std::string present = net::base64(as_text(encoder.take()));
 
   const ltx::Header header{0, 4096, 200, Txid(2), Txid(2), 3, pos(1).checksum.value()};
   const auto expand = [&](const std::string& delta) {
-    return ltx::expand_delta(as_bytes(cluster::from_base64(delta).value()), header, pos(2).checksum,
+    return ltx::expand_delta(as_bytes(net::from_base64(delta).value()), header, pos(2).checksum,
                              [&](Pgno pgno, ByteSpan out) -> Result<void> {
                                std::ranges::copy(page(pgno.value()), out.begin());
                                return {};
