@@ -20,12 +20,8 @@ constexpr int kEtcdAttempts = 5;
 /// etcd writes 64-bit numbers as text and leaves out zeros.
 std::int64_t number(const json::object& object, std::string_view name) {
   const json::value* value = object.if_contains(name);
-  std::int64_t result = 0;
-  if (value != nullptr && value->is_string()) {
-    const json::string& text = value->as_string();
-    std::from_chars(text.data(), text.data() + text.size(), result);
-  }
-  return result;
+  return value != nullptr && value->is_string() ? parse_integer<std::int64_t>(value->get_string()).value_or(0)
+                                                : 0;
 }
 
 const json::object& member(const json::object& object, std::string_view name) {

@@ -3,7 +3,9 @@
 #include <algorithm>
 #include <utility>
 
+#include "base/bytes.h"
 #include "net/bucket/signature.h"
+#include "net/json_text.h"
 #include "net/url/url.h"
 
 namespace sluice::cluster {
@@ -35,13 +37,9 @@ struct Refusal {
 };
 
 Refusal parse_refusal(const std::string& body) {
-  boost::system::error_code ec;
-  const json::value root = json::parse(body, ec);
-  if (ec || !root.is_object()) return {};
-  const json::value* code = root.as_object().if_contains("code");
-  const json::value* message = root.as_object().if_contains("message");
-  if (code == nullptr || message == nullptr || !code->is_int64() || !message->is_string()) return {};
-  return {code->as_int64(), std::string(message->as_string())};
+  const json::value root = net::parse_json(body);
+  return {parse_integer<std::int64_t>(net::json_text(root, "/code")).value_or(0),
+          net::json_text(root, "/message")};
 }
 
 /// The token is missing, too old, or from before the users were changed.
@@ -129,9 +127,8 @@ Result<json::object> EtcdClient::ask(const std::string& endpoint, std::string_vi
     request.body = body;
     TRY_ASSIGN(const net::HttpResponse response, http_->send(request, deadline));
     if (response.status == 200) {
-      boost::system::error_code ec;
-      json::value answer = json::parse(response.body, ec);
-      if (!ec && answer.is_object()) return std::move(answer.as_object());
+      json::value answer = net::parse_json(response.body);
+      if (answer.is_object()) return std::move(answer.as_object());
       return make_error(Errc::protocol,
                         net::redact_url(endpoint) + " sent an invalid etcd response; check the URL");
     }
@@ -153,12 +150,9 @@ Result<std::string> EtcdClient::token(const std::string& endpoint, const std::op
   TRY_ASSIGN(const net::HttpResponse response, http_->send(request, deadline));
   std::string token;
   if (response.status == 200) {
-    boost::system::error_code ec;
-    const json::value answer = json::parse(response.body, ec);
-    const json::value* text = !ec && answer.is_object() ? answer.as_object().if_contains("token") : nullptr;
-    if (text == nullptr || !text->is_string())
+    token = net::json_text(net::parse_json(response.body), "/token");
+    if (token.empty())
       return make_error(Errc::protocol, net::redact_url(endpoint) + " returned no etcd authentication token");
-    token = text->as_string();
   } else if (parse_refusal(response.body).code != kFailedPrecondition) {  // authentication is enabled
     return with_context("user " + user_, to_error(endpoint, response));
   }
@@ -181,10 +175,8 @@ Result<void> EtcdClient::watch(const std::string& key, std::int64_t revision, Mo
   request.body = json::serialize(json::object{{"create_request", create}});
   bool changed = false;
   const Result<void> ended = http_->stream(request, until, [&changed](std::string_view line) {
-    boost::system::error_code ec;
-    const json::value answer = json::parse(line, ec);
-    const json::value* result =
-        !ec && answer.is_object() ? answer.as_object().if_contains("result") : nullptr;
+    const json::value answer = net::parse_json(line);
+    const json::value* result = answer.is_object() ? answer.as_object().if_contains("result") : nullptr;
     if (result == nullptr || !result->is_object()) return false;
     changed = result->as_object().contains("events");
     return !changed && !result->as_object().contains("canceled");

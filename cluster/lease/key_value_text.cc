@@ -1,9 +1,9 @@
 #include "cluster/lease/key_value_text.h"
 
-#include <boost/json.hpp>
 #include <cstdint>
 
 #include "base/bytes.h"
+#include "net/json_text.h"
 
 namespace sluice::cluster {
 namespace {
@@ -23,9 +23,8 @@ std::string encode_primary(const PrimaryInfo& info) {
 }
 
 Result<PrimaryInfo> parse_primary(const std::string& key, const std::string& text) {
-  boost::system::error_code ec;
-  const json::value root = json::parse(text, ec);
-  if (ec || !root.is_object()) return unrecognized_value(key, "not a JSON object");
+  const json::value root = net::parse_json(text);
+  if (!root.is_object()) return unrecognized_value(key, "not a JSON object");
   const json::object& object = root.as_object();
   const json::value* hostname = object.if_contains("hostname");
   const json::value* url = object.if_contains("advertise-url");

@@ -2,15 +2,14 @@
 
 #include <algorithm>
 #include <atomic>
-#include <boost/json.hpp>
-#include <cstdlib>
 #include <limits>
 #include <utility>
 
 #include "base/log.h"
-#include "base/os.h"
 #include "cluster/lease/document_leaser.h"
+#include "net/bucket/credentials.h"
 #include "net/http_client.h"
+#include "net/json_text.h"
 
 namespace sluice::cluster {
 namespace {
@@ -19,7 +18,7 @@ namespace json = boost::json;
 using std::chrono::seconds;
 
 constexpr std::string_view kAnnotation = "sluice/document";
-constexpr std::size_t kLongestCredential = std::size_t{64} << 10;
+constexpr std::string_view kAnnotationPointer = "/metadata/annotations/sluice~1document";
 constexpr std::size_t kLongestReason = 300;
 
 /// 2026-01-31T12:34:56.000000Z, which Kubernetes calls MicroTime.
@@ -28,49 +27,26 @@ std::string micro_time(std::int64_t wall_ms) {
   return time.insert(time.size() - 1, "000");
 }
 
-const json::value* find(const json::value& object, std::string_view name) {
-  return object.is_object() ? object.as_object().if_contains(name) : nullptr;
-}
-
-std::string text_at(const json::value& object, std::string_view name) {
-  const json::value* value = find(object, name);
-  return value != nullptr && value->is_string() ? std::string(value->as_string()) : "";
-}
-
 /// The API server's failure message, the only part of a response that errors quote.
 std::string reason_of(const std::string& body) {
-  boost::system::error_code ec;
-  const json::value status = json::parse(body, ec);
-  return ec ? "" : text_at(status, "message").substr(0, kLongestReason);
+  return net::json_text(net::parse_json(body), "/message").substr(0, kLongestReason);
 }
 
 /// Extracts the text and version from a Lease object.
 Result<Document> document_of(const json::value& object) {
-  Document document;
-  if (const json::value* metadata = find(object, "metadata")) {
-    document.version = text_at(*metadata, "resourceVersion");
-    if (const json::value* annotations = find(*metadata, "annotations"))
-      document.text = text_at(*annotations, kAnnotation);
-  }
+  Document document{net::json_text(object, kAnnotationPointer),
+                    net::json_text(object, "/metadata/resourceVersion")};
   // The outcome of a write is then unknown until the next read.
   if (document.version.empty())
     return make_error(Errc::unavailable, "the Kubernetes API server returned an object that is not a Lease");
   return document;
 }
 
-Result<Document> document_of(const std::string& body) {
-  boost::system::error_code ec;
-  const json::value object = json::parse(body, ec);
-  return document_of(ec ? json::value() : object);
-}
-
 /// A file's content without white space around it.
 Result<std::string> read_credential(const std::string& path) {
-  TRY_ASSIGN(const Bytes content, read_file(real_file_system(), path, kLongestCredential));
-  const std::string text(reinterpret_cast<const char*>(content.data()), content.size());
-  const std::size_t first = text.find_first_not_of(" \t\r\n");
-  if (first == std::string::npos) return make_error(Errc::invalid_argument, path + " is empty");
-  return text.substr(first, text.find_last_not_of(" \t\r\n") - first + 1);
+  TRY_ASSIGN(std::string text, net::read_trimmed(path));
+  if (text.empty()) return make_error(Errc::invalid_argument, path + " is empty");
+  return text;
 }
 
 class KubernetesStore final : public DocumentStore {
@@ -85,7 +61,7 @@ class KubernetesStore final : public DocumentStore {
     TRY_ASSIGN(const net::HttpResponse response, http_->send(request, deadline));
     if (response.status == 404) return Document{};
     if (response.status != 200) return refusal(response, "read");
-    return document_of(response.body);
+    return document_of(net::parse_json(response.body));
   }
 
   Result<std::string> write(DocumentName name, const Document& document, const LeaseView* view,
@@ -111,7 +87,7 @@ class KubernetesStore final : public DocumentStore {
       return make_error(Errc::busy, "the Lease " + object_name(name) + " was changed by another node");
     if (response.status != 200 && response.status != 201)
       return refusal(response, creates ? "create" : "patch");
-    TRY_ASSIGN(Document written, document_of(response.body));
+    TRY_ASSIGN(Document written, document_of(net::parse_json(response.body)));
     if (view != nullptr && !view->holder.empty() && !options_.primary_service.empty()) {
       const Result<void> pointed = point_service(std::min(deadline, deadline_in(seconds(1))));
       if (pointed.has_value()) service_failed_ = false;
@@ -130,14 +106,13 @@ class KubernetesStore final : public DocumentStore {
                make_request("GET", leases_ + "?watch=true&fieldSelector=metadata.name%3D" + options_.name +
                                        "&timeoutSeconds=" + std::to_string(std::max<std::int64_t>(left, 1))));
     return http_->stream(request, deadline, [&seen](std::string_view line) {
-      boost::system::error_code ec;
-      const json::value event = json::parse(line, ec);
-      const std::string type = ec ? "" : text_at(event, "type");
+      const json::value event = net::parse_json(line);
+      const std::string type = net::json_text(event, "/type");
       if (type == "BOOKMARK") return true;
       if (type == "DELETED") return seen(Document{});
-      const json::value* object = find(event, "object");
-      if ((type != "ADDED" && type != "MODIFIED") || object == nullptr) return false;  // ERROR: 410 Gone, …
-      const auto document = document_of(*object);
+      if (type != "ADDED" && type != "MODIFIED") return false;  // ERROR: 410 Gone, …
+      const json::value* const object = event.as_object().if_contains("object");
+      const auto document = document_of(object != nullptr ? *object : json::value());
       return document.has_value() && seen(*document);
     });
   }
@@ -221,27 +196,22 @@ bool is_object_name(const std::string& name, std::size_t longest) {
          std::all_of(name.begin(), name.end(), inner);
 }
 
-std::string environment(const char* name) {
-  const char* value = std::getenv(name);
-  return value == nullptr ? "" : value;
-}
-
 /// Fills in defaults from the pod's environment and service account.
 Result<void> complete(KubernetesLeaseOptions& options) {
   if (options.url.empty()) {
-    std::string host = environment("KUBERNETES_SERVICE_HOST");
+    std::string host = net::environment("KUBERNETES_SERVICE_HOST");
     if (host.empty())
       return make_error(Errc::invalid_argument,
                         "not running in a Kubernetes pod (KUBERNETES_SERVICE_HOST is not set); configure the "
                         "URL of the API server");
     if (host.find(':') != std::string::npos) host = "[" + host + "]";
-    const std::string port = environment("KUBERNETES_SERVICE_PORT");
+    const std::string port = net::environment("KUBERNETES_SERVICE_PORT");
     options.url = "https://" + host + ":" + (port.empty() ? "443" : port);
     if (options.token_file.empty()) options.token_file = options.service_account_dir + "/token";
     if (options.ca_file.empty()) options.ca_file = options.service_account_dir + "/ca.crt";
   }
   while (options.url.ends_with('/')) options.url.pop_back();
-  if (options.address.empty()) options.address = environment("POD_IP");
+  if (options.address.empty()) options.address = net::environment("POD_IP");
   if (options.address.empty() && !options.primary_service.empty())
     return make_error(Errc::invalid_argument,
                       "--kubernetes-primary-service needs the environment variable POD_IP (status.podIP)");

@@ -1,8 +1,7 @@
 #include "cluster/lease/lease_document.h"
 
-#include <boost/json.hpp>
-
 #include "base/utf8.h"
+#include "net/json_text.h"
 
 namespace sluice::cluster {
 namespace {
@@ -17,29 +16,6 @@ constexpr std::uint64_t kHighestDocumentEpoch = std::uint64_t{1} << 62;  // the 
 Error unrecognized_value(const std::string& what) {
   return make_error(Errc::corrupt, "the lease document in the store was not written by Sluice (" + what +
                                        "); configure another name, or remove the document if it is unused");
-}
-
-const json::value* member(const json::object& object, std::string_view name, json::kind kind) {
-  const json::value* value = object.if_contains(name);
-  return value != nullptr && value->kind() == kind ? value : nullptr;
-}
-
-bool read_number(const json::object& object, std::string_view name, std::uint64_t& number) {
-  const json::value* value = object.if_contains(name);
-  if (value == nullptr) return false;
-  if (value->is_int64() && value->as_int64() >= 0)
-    number = static_cast<std::uint64_t>(value->as_int64());
-  else if (value->is_uint64())
-    number = value->as_uint64();
-  else
-    return false;
-  return true;
-}
-
-bool read_text(const json::object& object, std::string_view name, std::string& text) {
-  const json::value* value = member(object, name, json::kind::string);
-  if (value != nullptr) text = std::string(value->as_string());
-  return value != nullptr;
 }
 
 }  // namespace
@@ -58,33 +34,33 @@ std::string encode_lease_document(const LeaseDocument& document) {
 }
 
 Result<LeaseDocument> parse_lease_document(const std::string& text) {
-  LeaseDocument document;
-  if (text.empty()) return document;
-  boost::system::error_code ec;
-  const json::value root = json::parse(text, ec);
-  if (ec || !root.is_object()) return unrecognized_value("not a JSON object");
-  const json::object& object = root.as_object();
-  std::uint64_t version = 0;
-  if (!read_number(object, "version", version) || version == 0) return unrecognized_value("no version");
-  if (version > kVersion)
-    return make_error(Errc::protocol,
-                      "the lease document in the store was written by a newer Sluice; update this node");
-
-  std::uint64_t epoch = 0;
-  std::uint64_t ttl_ms = 0;
-  const json::value* held = member(object, "held", json::kind::bool_);
-  if (held == nullptr || !read_number(object, "epoch", epoch) || !read_number(object, "ttl_ms", ttl_ms) ||
-      !read_number(object, "change", document.change) || !read_text(object, "hostname", document.hostname) ||
-      !read_text(object, "url", document.url) || !read_text(object, "nonce", document.nonce)) {
+  if (text.empty()) return LeaseDocument();
+  const json::value root = net::parse_json(text);
+  if (!root.is_object()) return unrecognized_value("not a JSON object");
+  const auto number = [&root](std::string_view name) { return root.at(name).to_number<std::uint64_t>(); };
+  try {
+    if (!root.as_object().contains("version") || number("version") == 0)
+      return unrecognized_value("no version");
+    if (number("version") > kVersion)
+      return make_error(Errc::protocol,
+                        "the lease document in the store was written by a newer Sluice; update this node");
+    const std::uint64_t epoch = number("epoch");
+    const std::uint64_t ttl_ms = number("ttl_ms");
+    if (ttl_ms == 0 || ttl_ms > kLongestTtlMs)
+      return unrecognized_value("a TTL of " + std::to_string(ttl_ms) + " ms");
+    if (epoch > kHighestDocumentEpoch) return unrecognized_value("epoch " + std::to_string(epoch));
+    LeaseDocument document;
+    document.epoch = Epoch(epoch);
+    document.held = root.at("held").as_bool();
+    document.hostname = root.at("hostname").as_string();
+    document.url = root.at("url").as_string();
+    document.ttl = milliseconds(ttl_ms);
+    document.nonce = root.at("nonce").as_string();
+    document.change = number("change");
+    return document;
+  } catch (const std::exception&) {
     return unrecognized_value("a field is missing");
   }
-  if (ttl_ms == 0 || ttl_ms > kLongestTtlMs)
-    return unrecognized_value("a TTL of " + std::to_string(ttl_ms) + " ms");
-  if (epoch > kHighestDocumentEpoch) return unrecognized_value("epoch " + std::to_string(epoch));
-  document.held = held->as_bool();
-  document.epoch = Epoch(epoch);
-  document.ttl = milliseconds(ttl_ms);
-  return document;
 }
 
 }  // namespace sluice::cluster

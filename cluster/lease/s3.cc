@@ -5,6 +5,7 @@
 
 #include "cluster/lease/document_leaser.h"
 #include "net/bucket/bucket_client.h"
+#include "net/bucket/services.h"
 
 namespace sluice::cluster {
 namespace {
@@ -16,11 +17,6 @@ using Condition = std::pair<const std::string, std::string>;
 /// The header that makes a PUT replace only the object with `etag`, or no object if it is empty.
 Condition if_version(const std::string& etag) {
   return etag.empty() ? Condition("if-none-match", "*") : Condition("if-match", etag);
-}
-
-std::string etag_of(const net::HttpResponse& response) {
-  const auto found = response.headers.find("etag");
-  return found == response.headers.end() ? "" : found->second;
 }
 
 class S3Store final : public DocumentStore {
@@ -47,7 +43,7 @@ class S3Store final : public DocumentStore {
     if (response.status == 412 || response.status == 409 || is_missing(response))
       return make_error(Errc::busy, "the object was changed by another node");
     if (response.status != 200) return refusal(response);
-    std::string etag = etag_of(response);
+    std::string etag = net::field_of(response.headers, "etag");
     if (etag.empty()) return make_error(Errc::unavailable, "the store did not return the new ETag");
     return etag;
   }
@@ -141,7 +137,7 @@ class S3Store final : public DocumentStore {
     TRY_ASSIGN(net::HttpResponse response, client_->send(request, deadline));
     if (is_missing(response)) return Document{};
     if (response.status != 200) return refusal(response);
-    Document document{std::move(response.body), etag_of(response)};
+    Document document{std::move(response.body), net::field_of(response.headers, "etag")};
     if (document.version.empty())
       return make_error(Errc::unsupported, "this store returns no ETag with an object");
     return document;

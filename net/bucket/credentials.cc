@@ -15,6 +15,7 @@
 #include "base/timestamp.h"
 #include "net/bucket/token_source.h"
 #include "net/bucket/xml.h"
+#include "net/json_text.h"
 #include "net/url/url.h"
 
 namespace sluice::net {

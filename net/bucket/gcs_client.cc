@@ -2,13 +2,12 @@
 // in parts.
 #include <fmt/format.h>
 
-#include <boost/json.hpp>
-
 #include "base/bytes.h"
 #include "base/timestamp.h"
 #include "net/bucket/services.h"
 #include "net/bucket/signature.h"
 #include "net/bucket/token_source.h"
+#include "net/json_text.h"
 
 namespace sluice::net {
 namespace {

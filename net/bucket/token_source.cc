@@ -2,28 +2,15 @@
 
 #include <fmt/format.h>
 
-#include <boost/json.hpp>
-
 #include "base/bytes.h"
 #include "base/utf8.h"
 #include "net/bucket/services.h"
+#include "net/json_text.h"
 
 namespace sluice::net {
 
 HttpRequest form_request(std::string url, const HttpFields& fields) {
   return {"POST", std::move(url), {"Content-Type: application/x-www-form-urlencoded"}, query_text(fields)};
-}
-
-boost::json::value parse_json(const std::string& text) {
-  boost::system::error_code ignored;
-  return boost::json::parse(text, ignored);
-}
-
-std::string json_text(const boost::json::value& value, std::string_view path) {
-  boost::system::error_code ignored;
-  const boost::json::value* const found = value.find_pointer(path, ignored);
-  if (found != nullptr && found->is_int64()) return std::to_string(found->get_int64());
-  return found != nullptr && found->is_string() ? std::string(found->get_string()) : std::string();
 }
 
 Result<std::unique_ptr<TokenSource>> TokenSource::create(Options options) {

@@ -1,6 +1,5 @@
 #pragma once
 
-#include <boost/json/value.hpp>
 #include <functional>
 #include <memory>
 #include <string>
@@ -44,9 +43,5 @@ class TokenSource {
 
 /// A POST of `fields` as a form.
 HttpRequest form_request(std::string url, const HttpFields& fields);
-/// Null if `text` is malformed.
-boost::json::value parse_json(const std::string& text);
-/// The string or integer at the JSON pointer `path`, as text; empty if there is none.
-std::string json_text(const boost::json::value& value, std::string_view path);
 
 }  // namespace sluice::net

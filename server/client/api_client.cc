@@ -3,9 +3,8 @@
 #include <fcntl.h>
 #include <sys/stat.h>
 
-#include <boost/json.hpp>
-
 #include "base/fd.h"
+#include "net/json_text.h"
 #include "net/url/url.h"
 
 namespace sluice::server {
@@ -70,17 +69,10 @@ Result<net::HttpResponse> ApiClient::download(const std::string& target, int fd,
 
 Result<net::HttpResponse> expect_ok(Result<net::HttpResponse> reply) {
   if (reply.has_error() || reply->status == 200) return reply;
-  std::string message = "the node answered with status " + std::to_string(reply->status);
-  bool is_in_use = false;
-  boost::system::error_code ec;
-  const auto value = boost::json::parse(reply->body, ec);
-  if (!ec && value.is_object()) {
-    if (const auto* text = value.as_object().if_contains("message"); text != nullptr && text->is_string()) {
-      message = text->as_string();
-    }
-    if (const auto* name = value.as_object().if_contains("code"); name != nullptr && name->is_string())
-      is_in_use = std::string_view(name->get_string()) == errc_name(Errc::in_use);
-  }
+  const boost::json::value body = net::parse_json(reply->body);
+  std::string message = net::json_text(body, "/message");
+  if (message.empty()) message = "the node answered with status " + std::to_string(reply->status);
+  const bool is_in_use = net::json_text(body, "/code") == errc_name(Errc::in_use);
   Errc code = Errc::internal;
   if (reply->status == 400) code = Errc::invalid_argument;
   if (reply->status == 404) code = Errc::not_found;
