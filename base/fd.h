@@ -6,8 +6,9 @@
 #include <unistd.h>
 
 #include <cstddef>
-#include <memory>
 #include <utility>
+
+#include "base/owned.h"
 
 namespace sluice {
 
@@ -65,9 +66,6 @@ class Mapping {
   std::size_t length_ = 0;
 };
 
-struct CloseDir {
-  void operator()(DIR* d) const { ::closedir(d); }
-};
-using DirPtr = std::unique_ptr<DIR, CloseDir>;
+using DirPtr = Owned<DIR, ::closedir>;
 
 }  // namespace sluice

@@ -13,6 +13,7 @@
 #include "base/check.h"
 #include "base/mutex.h"
 #include "base/os.h"
+#include "base/owned.h"
 #include "net/url/url.h"
 
 namespace sluice::net {
@@ -25,18 +26,9 @@ constexpr std::size_t kLargeBody = 4u << 20;
 constexpr long kLargeBuffer = 256 * 1024;  ///< bytes per read; the default is 16 KiB
 constexpr std::size_t kShownBody = 300;    ///< bytes of a response in an error message
 
-struct FreeEasy {
-  void operator()(CURL* easy) const { curl_easy_cleanup(easy); }
-};
-struct FreeMulti {
-  void operator()(CURLM* multi) const { curl_multi_cleanup(multi); }
-};
-struct FreeList {
-  void operator()(curl_slist* list) const { curl_slist_free_all(list); }
-};
-using Easy = std::unique_ptr<CURL, FreeEasy>;
-using Multi = std::unique_ptr<CURLM, FreeMulti>;  ///< one call at a time; keeps its connections for the next
-using Headers = std::unique_ptr<curl_slist, FreeList>;
+using Easy = Owned<CURL, curl_easy_cleanup>;
+using Multi = Owned<CURLM, curl_multi_cleanup>;  ///< one call at a time; keeps its connections for the next
+using Headers = Owned<curl_slist, curl_slist_free_all>;
 
 /// One request in progress and the response so far.
 struct Transfer {

@@ -10,6 +10,7 @@
 #include <climits>
 
 #include "base/check.h"
+#include "base/owned.h"
 
 namespace sluice::net {
 namespace {
@@ -80,13 +81,12 @@ std::optional<std::string> from_base64(std::string_view text) {
 
 Result<std::string> sign_jwt(std::string_view claims, const std::string& private_key) {
   const std::string text = base64_url(R"({"alg":"RS256","typ":"JWT"})") + "." + base64_url(claims);
-  const std::unique_ptr<BIO, decltype(&BIO_free)> pem(BIO_new_mem_buf(private_key.c_str(), -1), BIO_free);
+  const Owned<BIO, BIO_free> pem(BIO_new_mem_buf(private_key.c_str(), -1));
   char no_password[] = "";
-  const std::unique_ptr<EVP_PKEY, decltype(&EVP_PKEY_free)> key(
-      PEM_read_bio_PrivateKey(pem.get(), nullptr, nullptr, no_password), EVP_PKEY_free);
+  const Owned<EVP_PKEY, EVP_PKEY_free> key(PEM_read_bio_PrivateKey(pem.get(), nullptr, nullptr, no_password));
   if (key == nullptr || EVP_PKEY_is_a(key.get(), "RSA") != 1)
     return make_error(Errc::invalid_argument, "the private key is not an RSA key in PEM form");
-  const std::unique_ptr<EVP_MD_CTX, decltype(&EVP_MD_CTX_free)> context(EVP_MD_CTX_new(), EVP_MD_CTX_free);
+  const Owned<EVP_MD_CTX, EVP_MD_CTX_free> context(EVP_MD_CTX_new());
   std::string signature(static_cast<std::size_t>(EVP_PKEY_get_size(key.get())), '\0');
   std::size_t size = signature.size();
   if (EVP_DigestSignInit(context.get(), nullptr, EVP_sha256(), nullptr, key.get()) != 1 ||

@@ -43,7 +43,7 @@ class CertificateBuilder {
   void add(int nid, const std::string& value) {
     X509V3_CTX context;
     X509V3_set_ctx(&context, issuer_, certificate_.get(), nullptr, nullptr, 0);
-    const openssl::Handle<X509_EXTENSION, X509_EXTENSION_free> extension(
+    const Owned<X509_EXTENSION, X509_EXTENSION_free> extension(
         X509V3_EXT_nconf_nid(nullptr, &context, nid, value.c_str()));
     CHECK(extension != nullptr && X509_add_ext(certificate_.get(), extension.get(), -1) == 1);
   }
@@ -73,8 +73,7 @@ class CertificateBuilder {
 };
 
 Result<std::string> alternative_name(const std::string& host) {
-  if (openssl::Handle<ASN1_OCTET_STRING, ASN1_OCTET_STRING_free>(a2i_IPADDRESS(host.c_str())))
-    return "IP:" + host;
+  if (Owned<ASN1_OCTET_STRING, ASN1_OCTET_STRING_free>(a2i_IPADDRESS(host.c_str()))) return "IP:" + host;
   const std::string_view name = std::string_view(host).substr(host.starts_with("*.") ? 2 : 0);
   const auto is_allowed = [](unsigned char c) {
     return std::isalnum(c) != 0 || c == '-' || c == '.' || c == '_';

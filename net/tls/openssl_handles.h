@@ -5,24 +5,16 @@
 #include <openssl/pem.h>
 #include <openssl/x509v3.h>
 
-#include <memory>
 #include <string>
 #include <vector>
 
+#include "base/owned.h"
+
 namespace sluice::net::openssl {
 
-template <auto free>
-struct Free {
-  template <class T>
-  void operator()(T* object) const {
-    free(object);
-  }
-};
-template <class T, auto free>
-using Handle = std::unique_ptr<T, Free<free>>;
-using Bio = Handle<BIO, BIO_free>;
-using Cert = Handle<X509, X509_free>;
-using Key = Handle<EVP_PKEY, EVP_PKEY_free>;
+using Bio = Owned<BIO, BIO_free>;
+using Cert = Owned<X509, X509_free>;
+using Key = Owned<EVP_PKEY, EVP_PKEY_free>;
 
 /// Keeps OpenSSL from asking for a passphrase on the terminal.
 inline int no_passphrase(char*, int, int, void*) {

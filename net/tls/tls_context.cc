@@ -24,7 +24,7 @@ std::string to_der(int (*encode)(const T*, unsigned char**), const T* object) {
 Certificate describe(const X509& x509) {
   Certificate certificate;
   certificate.der = to_der(i2d_X509, &x509);
-  const openssl::Handle<GENERAL_NAMES, GENERAL_NAMES_free> names(
+  const Owned<GENERAL_NAMES, GENERAL_NAMES_free> names(
       static_cast<GENERAL_NAMES*>(X509_get_ext_d2i(&x509, NID_subject_alt_name, nullptr, nullptr)));
   certificate.names =
       to_der(i2d_X509_NAME, X509_get_subject_name(&x509)) + to_der(i2d_GENERAL_NAMES, names.get());
@@ -130,7 +130,7 @@ Result<void> TlsContext::check_certificate() const {
   STACK_OF(X509)* intermediates = nullptr;
   SSL_CTX_get0_chain_certs(context_.get(), &intermediates);
   for (const int purpose : {X509_PURPOSE_SSL_SERVER, X509_PURPOSE_SSL_CLIENT}) {
-    const openssl::Handle<X509_STORE_CTX, X509_STORE_CTX_free> check(X509_STORE_CTX_new());
+    const Owned<X509_STORE_CTX, X509_STORE_CTX_free> check(X509_STORE_CTX_new());
     CHECK(X509_STORE_CTX_init(check.get(), SSL_CTX_get_cert_store(context_.get()),
                               SSL_CTX_get0_certificate(context_.get()), intermediates) == 1);
     X509_STORE_CTX_set_purpose(check.get(), purpose);

@@ -5,10 +5,10 @@
 #include <fmt/core.h>
 
 #include <boost/url.hpp>
-#include <memory>
 #include <optional>
 
 #include "base/bytes.h"
+#include "base/owned.h"
 
 namespace sluice::net {
 namespace {
@@ -36,11 +36,11 @@ std::string HostPort::to_string() const {
 
 // Boost.URL 1.81 cannot do this: it silently cuts a host name such as 10.0.0.1.example.com after the numbers.
 Result<Url> parse_url(std::string_view text) {
-  const std::unique_ptr<CURLU, void (*)(CURLU*)> parsed(curl_url(), curl_url_cleanup);
+  const Owned<CURLU, curl_url_cleanup> parsed(curl_url());
   const auto part = [&](CURLUPart which, const char* prefix = "") {
     char* value = nullptr;
     if (curl_url_get(parsed.get(), which, &value, 0) != CURLUE_OK) return std::string();
-    const std::unique_ptr<char, void (*)(void*)> owner(value, curl_free);
+    const Owned<char, curl_free> owner(value);
     return std::string(prefix) + value;
   };
   if (!text.starts_with("http://") && !text.starts_with("https://"))

@@ -9,6 +9,7 @@
 
 #include "base/check.h"
 #include "base/os.h"
+#include "base/owned.h"
 #include "server/cli/import_source.h"
 #include "storage/ltx/checksum.h"
 #include "storage/ltx/format.h"
@@ -72,8 +73,7 @@ class LitefsPages {
   }
 
   const File& file_;
-  std::unique_ptr<LZ4F_dctx, decltype(&LZ4F_freeDecompressionContext)> lz4_{nullptr,
-                                                                            LZ4F_freeDecompressionContext};
+  Owned<LZ4F_dctx, LZ4F_freeDecompressionContext> lz4_;
   std::uint64_t offset_ = ltx::kHeaderSize;
 };
 

@@ -8,6 +8,7 @@
 #include <cstdlib>
 
 #include "backup/store/object_store.h"
+#include "base/owned.h"
 #include "net/url/url.h"
 #include "server/config/config.h"
 
@@ -80,7 +81,7 @@ std::string own_address() {
   if (const char* const given = std::getenv("FLY_PRIVATE_IP")) return given;
   ifaddrs* first = nullptr;
   if (::getifaddrs(&first) != 0) return machine_hostname();
-  const std::unique_ptr<ifaddrs, decltype(&::freeifaddrs)> owner(first, &::freeifaddrs);
+  const Owned<ifaddrs, ::freeifaddrs> owner(first);
   for (const int family : {AF_INET, AF_INET6}) {
     for (const ifaddrs* one = first; one != nullptr; one = one->ifa_next) {
       const bool is_usable = (one->ifa_flags & (IFF_RUNNING | IFF_LOOPBACK)) == IFF_RUNNING;

@@ -8,6 +8,7 @@
 #include <array>
 #include <memory>
 
+#include "base/owned.h"
 #include "server/process/sqlite_sandbox.h"
 #include "storage/snapshot/image_file.h"
 #include "storage/sqlite/database_format.h"
@@ -53,10 +54,7 @@ class CopySink final : public storage::SnapshotSink {
   std::uint64_t total_ = 0;
 };
 
-struct CloseDb {
-  void operator()(sqlite3* db) const { sqlite3_close(db); }
-};
-using Db = std::unique_ptr<sqlite3, CloseDb>;
+using Db = Owned<sqlite3, sqlite3_close>;
 
 Error sqlite_error(sqlite3* db, int rc, const std::string& what) {
   const std::string message = what + ": " + (db != nullptr ? sqlite3_errmsg(db) : sqlite3_errstr(rc));
@@ -88,7 +86,7 @@ Result<Db> open_db(const std::string& name, int flags, const std::string& what) 
 Result<std::string> query(sqlite3* db, const char* sql, const std::string& what) {
   sqlite3_stmt* raw = nullptr;
   int rc = sqlite3_prepare_v2(db, sql, -1, &raw, nullptr);
-  const std::unique_ptr<sqlite3_stmt, int (*)(sqlite3_stmt*)> statement(raw, sqlite3_finalize);
+  const Owned<sqlite3_stmt, sqlite3_finalize> statement(raw);
   std::string out;
   while (rc == SQLITE_OK || rc == SQLITE_ROW) {
     rc = sqlite3_step(raw);
