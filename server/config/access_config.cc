@@ -1,17 +1,9 @@
 #include "server/config/access_config.h"
 
-#include "server/config/config.h"
+#include "server/config/setters.h"
 
 namespace sluice::server {
 namespace {
-
-using Message = std::optional<std::string>;
-
-template <std::string SecretFiles::* field>
-Message set_secret_file(Config& c, const std::string& v) {
-  c.secrets.*field = v;
-  return std::nullopt;
-}
 
 Message set_databases(Config& c, const std::string& v) {
   c.databases.patterns = split_list(v, ",\n");
@@ -29,24 +21,21 @@ const std::vector<ConfigKey>& access_keys() {
   static const std::vector<ConfigKey> keys = {
       {"http.token-file", "--token-file", "FILE",
        "file with the token that this node sends to others, and accepts as an administrator's",
-       set_secret_file<&SecretFiles::token>},
+       set_text<&Config::secrets, &SecretFiles::token>},
       {"http.access-file", "--access-file", "FILE",
        "file with further tokens to accept, one per line: monitor|replica|member|admin TOKEN [PATTERN...]",
-       set_secret_file<&SecretFiles::access>},
+       set_text<&Config::secrets, &SecretFiles::access>},
       {"http.tls-cert", "--tls-cert", "FILE",
        "this node's certificate, PEM; turns on mutual TLS (see `sluice cert`)",
-       set_secret_file<&SecretFiles::tls_certificate>},
+       set_text<&Config::secrets, &SecretFiles::tls_certificate>},
       {"http.tls-key", "--tls-key", "FILE", "the certificate's private key, PEM",
-       set_secret_file<&SecretFiles::tls_key>},
+       set_text<&Config::secrets, &SecretFiles::tls_key>},
       {"http.tls-ca", "--tls-ca", "FILE",
        "the authorities that sign the certificates of nodes and clients, PEM",
-       set_secret_file<&SecretFiles::tls_authority>},
+       set_text<&Config::secrets, &SecretFiles::tls_authority>},
       {"http.tls-optional", "--tls-optional", "",
        "also talk to nodes without TLS, while a cluster changes to TLS one node at a time",
-       [](Config& c, const std::string& v) -> Message {
-         c.secrets.is_tls_optional = parse_bool(v).value_or(false);
-         return parse_bool(v) ? Message() : "'" + v + "' is neither true nor false";
-       }},
+       set_bool<&Config::secrets, &SecretFiles::is_tls_optional>},
       {"lease.databases", "--databases", "PATTERN,…",
        "replicate only these databases; such a replica never becomes the primary; repeatable", set_databases,
        true},

@@ -6,12 +6,10 @@
 
 #include "base/clock.h"
 #include "base/timestamp.h"
-#include "server/config/config.h"
+#include "server/config/setters.h"
 
 namespace sluice::server {
 namespace {
-
-using Message = std::optional<std::string>;
 
 Message set_backup_urls(Config& c, const std::string& v) {
   c.backup.locations.clear();
@@ -109,10 +107,7 @@ const std::vector<ConfigKey>& backup_keys() {
        }},
       {"backup.restore-unencrypted", "--restore-unencrypted", "",
        "read --restore-from without --backup-key-file, to move a plain backup to an encrypted one",
-       [](Config& c, const std::string& v) -> Message {
-         c.backup.restores_unencrypted = parse_bool(v).value_or(false);
-         return parse_bool(v) ? Message() : "'" + v + "' is neither true nor false";
-       }},
+       set_bool<&Config::backup, &BackupConfig::restores_unencrypted>},
       {"backup.follow", "--follow", "URL",
        "be a read-only replica of this backup, without a connection to any node",
        set_source_url<&BackupConfig::follow>},

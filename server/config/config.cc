@@ -10,49 +10,38 @@
 #include "base/check.h"
 #include "base/kernel.h"
 #include "net/url/url.h"
+#include "server/config/setters.h"
 
 namespace sluice::server {
 namespace {
 
-using Message = std::optional<std::string>;
-
-Message set_bool(bool& target, const std::string& value) {
-  const auto parsed = parse_bool(value);
-  if (!parsed) return "'" + value + "' is neither true nor false";
-  target = *parsed;
+template <auto... path>
+Message set_duration(Config& c, const std::string& v) {
+  const auto parsed = parse_duration_ms(v);
+  if (!parsed) return "'" + v + "' is not a duration such as 500ms, 30s, 10m or 1h30m";
+  setting<path...>(c) = *parsed;
   return std::nullopt;
 }
 
-Message set_duration(std::int64_t& target, const std::string& value) {
-  const auto parsed = parse_duration_ms(value);
-  if (!parsed) return "'" + value + "' is not a duration such as 500ms, 30s, 10m or 1h30m";
-  target = *parsed;
-  return std::nullopt;
-}
-
-Message set_address(std::string& target, const std::string& value) {
-  const auto parsed = net::parse_host_port(value);
+Message set_listen(Config& c, const std::string& v) {
+  c.is_listen_given = true;
+  const auto parsed = net::parse_host_port(v);
   if (parsed.has_error()) return parsed.error().message;
-  target = value;
+  c.listen = v;
   return std::nullopt;
 }
 
-Message set_url(std::string& target, const std::string& value) {
-  const auto parsed = net::parse_node_url(value);
+template <std::string Config::* field>
+Message set_url(Config& c, const std::string& v) {
+  const auto parsed = net::parse_node_url(v);
   if (parsed.has_error()) return parsed.error().message;
-  target = value.ends_with("/") ? value.substr(0, value.size() - 1) : value;
+  c.*field = v.ends_with("/") ? v.substr(0, v.size() - 1) : v;
   return std::nullopt;
 }
 
 Message set_io(Config& c, const std::string& v) {
-  if (v == "native")
-    c.io = IoChoice::native;
-  else if (v == "auto")
-    c.io = IoChoice::automatic;
-  else if (v == "plain")
-    c.io = IoChoice::plain;
-  else
-    return "'" + v + "' is not native, plain or auto";
+  if (v != "native" && v != "plain" && v != "auto") return "'" + v + "' is not native, plain or auto";
+  c.io = v == "native" ? IoChoice::native : v == "plain" ? IoChoice::plain : IoChoice::automatic;
   return std::nullopt;
 }
 
@@ -63,14 +52,9 @@ Message set_hot_restart(Config& c, const std::string& v) {
 }
 
 Message set_replica_writes(Config& c, const std::string& v) {
-  if (v == "reject")
-    c.replica_writes = ReplicaWrites::reject;
-  else if (v == "wait")
-    c.replica_writes = ReplicaWrites::wait;
-  else if (v == "forward")
-    c.replica_writes = ReplicaWrites::forward;
-  else
-    return "'" + v + "' is not reject, wait or forward";
+  using enum ReplicaWrites;
+  if (v != "reject" && v != "wait" && v != "forward") return "'" + v + "' is not reject, wait or forward";
+  c.replica_writes = v == "reject" ? reject : v == "wait" ? wait : forward;
   return std::nullopt;
 }
 
@@ -100,10 +84,11 @@ Message set_sync_databases(Config& c, const std::string& v) {
   return std::nullopt;
 }
 
-Message set_size(std::uint64_t& target, const std::string& v) {
+template <std::uint64_t Config::* field>
+Message set_size(Config& c, const std::string& v) {
   const auto parsed = parse_size(v);
   if (!parsed) return "'" + v + "' is not a size such as 1073741824, 512MiB or 1GB";
-  target = *parsed;
+  c.*field = *parsed;
   return std::nullopt;
 }
 
@@ -224,11 +209,14 @@ class Loader {
       for (const auto& field : item) {
         const std::string name = field.first.Scalar();
         if (name == "cmd") continue;
+        const std::string text = field.second.IsScalar() ? field.second.Scalar() : "";
+        const int field_line = field.first.Mark().line + 1;
         if (name != "if-candidate") {
-          errors_.push_back({field.first.Mark().line + 1, "exec." + name, "is not a setting of Sluice"});
-        } else if (const Message message =
-                       set_bool(if_candidate, field.second.IsScalar() ? field.second.Scalar() : "")) {
-          errors_.push_back({field.first.Mark().line + 1, "exec.if-candidate", *message});
+          errors_.push_back({field_line, "exec." + name, "is not a setting of Sluice"});
+        } else if (const auto parsed = parse_bool(text)) {
+          if_candidate = *parsed;
+        } else {
+          errors_.push_back({field_line, "exec.if-candidate", "'" + text + "' is neither true nor false"});
         }
       }
       command(item["cmd"], item_line, if_candidate);
@@ -262,13 +250,9 @@ class Loader {
 
 const std::vector<ConfigKey>& node_keys() {
   static const std::vector<ConfigKey> keys = {
-      {"fuse.dir", "", "MOUNTPOINT", "directory to mount on; must be empty",
-       [](Config& c, const std::string& v) -> Message {
-         c.mountpoint = v;
-         return std::nullopt;
-       }},
+      {"fuse.dir", "", "MOUNTPOINT", "directory to mount on; must be empty", set_text<&Config::mountpoint>},
       {"fuse.allow-other", "--allow-other", "", "let other users use the mount",
-       [](Config& c, const std::string& v) { return set_bool(c.allow_other, v); }},
+       set_bool<&Config::allow_other>},
       {"fuse.owner", "--owner", "UID:GID",
        "give the mount's root to this user and group; implies --allow-other for another user",
        [](Config& c, const std::string& v) -> Message {
@@ -278,83 +262,63 @@ const std::vector<ConfigKey>& node_keys() {
        }},
       {"fuse.immutable-mount-point", "--immutable-mount-point", "",
        "keep even root from writing to the mount point while nothing is mounted; chattr -i undoes it",
-       [](Config& c, const std::string& v) { return set_bool(c.immutable_mount_point, v); }},
+       set_bool<&Config::immutable_mount_point>},
       {"fuse.io", "--io", "native|plain|auto",
        "I/O path: native uses FUSE passthrough (Linux 6.9, CAP_SYS_ADMIN); plain works everywhere; auto "
        "(default) prefers native, which with elections also needs immutable files (CAP_LINUX_IMMUTABLE)",
        set_io},
-      {"data.dir", "--data", "DIR", "data directory (required)",
-       [](Config& c, const std::string& v) -> Message {
-         c.data_dir = v;
-         return std::nullopt;
-       }},
+      {"data.dir", "--data", "DIR", "data directory (required)", set_text<&Config::data_dir>},
       {"data.retention", "--retention", "DURATION",
-       "keep change sets this long (default 10m; 0: no limit by age)",
-       [](Config& c, const std::string& v) { return set_duration(c.retention_ms, v); }},
+       "keep change sets this long (default 10m; 0: no limit by age)", set_duration<&Config::retention_ms>},
       {"data.retention-bytes", "--retention-bytes", "SIZE",
        "maximum change log size per database (default 1GiB; 0: no limit by size)",
-       [](Config& c, const std::string& v) { return set_size(c.retention_bytes, v); }},
+       set_size<&Config::retention_bytes>},
       {"data.retention-monitor-interval", "", "DURATION",
-       "how often to enforce retention (default 1m; 0: never)",
-       [](Config& c, const std::string& v) { return set_duration(c.retention_interval_ms, v); }},
+       "how often to enforce retention (default 1m; 0: never)", set_duration<&Config::retention_interval_ms>},
       {"data.log-segment", "", "SIZE",
        "size of a change log file, the unit of retention (default 64MiB; at least 64KiB)",
-       [](Config& c, const std::string& v) { return set_size(c.log_segment_bytes, v); }},
+       set_size<&Config::log_segment_bytes>},
       {"data.scrub-interval", "--scrub-interval", "DURATION",
        "how often every page is compared with its checksum (default 24h; 0: never)",
-       [](Config& c, const std::string& v) { return set_duration(c.scrub_interval_ms, v); }},
+       set_duration<&Config::scrub_interval_ms>},
       {"data.scrub-rate", "", "SIZE", "bytes that the scrub reads per second (default 16MiB; 0: no limit)",
-       [](Config& c, const std::string& v) { return set_size(c.scrub_rate, v); }},
+       set_size<&Config::scrub_rate>},
       {"http.addr", "--listen", "HOST:PORT", "API and replication address (default 127.0.0.1:20202)",
-       [](Config& c, const std::string& v) {
-         c.is_listen_given = true;
-         return set_address(c.listen, v);
-       }},
+       set_listen},
       {"http.insecure", "--insecure", "",
        "without TLS or a token, give every client full access, also beyond loopback",
-       [](Config& c, const std::string& v) { return set_bool(c.insecure, v); }},
+       set_bool<&Config::insecure>},
       {"lease.hostname", "--hostname", "NAME", "this node's name (default: the host name)",
-       [](Config& c, const std::string& v) -> Message {
-         c.hostname = v;
-         return std::nullopt;
-       }},
+       set_text<&Config::hostname>},
       {"lease.advertise-url", "--advertise-url", "URL", "where other nodes reach this one",
-       [](Config& c, const std::string& v) { return set_url(c.advertise_url, v); }},
+       set_url<&Config::advertise_url>},
       {"lease.primary-url", "--primary-url", "URL", "the primary's URL; makes this node a replica",
-       [](Config& c, const std::string& v) { return set_url(c.primary_url, v); }},
+       set_url<&Config::primary_url>},
       {"lease.candidate", "--candidate", "true|false",
        "whether this node may become the primary (default true); with a static lease, false makes it a "
        "replica of lease.primary-url (or, as in LiteFS, of advertise-url)",
-       [](Config& c, const std::string& v) {
-         bool value = false;
-         const Message message = set_bool(value, v);
-         if (!message) c.candidate = value;
-         return message;
-       }},
+       set_bool<&Config::candidate>},
       {"lease.promote", "--promote", "",
        "at its start, a candidate takes the primary role over before it runs APP; it waits until the primary "
        "has begun its own last exec command",
-       [](Config& c, const std::string& v) { return set_bool(c.promote, v); }},
+       set_bool<&Config::promote>},
       {"ephemeral", "--ephemeral", "",
        "for a server whose disk and address do not last: it starts from the bucket of --backup, and takes "
        "over from the server that it replaces",
-       [](Config& c, const std::string& v) { return set_bool(c.ephemeral, v); }},
+       set_bool<&Config::ephemeral>},
       {"run-on", "--run-on", "primary|all",
        "the nodes that run APP: only the primary, for an application that expects to be alone, or all "
        "(default, except with --ephemeral)",
        set_run_on},
       {"stop-timeout", "", "DURATION",
        "with run-on primary, how long APP may take to stop before it is killed (default 20s)",
-       [](Config& c, const std::string& v) { return set_duration(c.stop_timeout_ms, v); }},
+       set_duration<&Config::stop_timeout_ms>},
       {"runner-socket", "", "PATH",
        "with run-on primary, the socket of the `sluice run --socket` that runs APP in another container",
-       [](Config& c, const std::string& v) -> Message {
-         c.runner_socket = v;
-         return std::nullopt;
-       }},
+       set_text<&Config::runner_socket>},
       {"exit-on-error", "", "true|false",
        "false: after a failed start, wait for a stop signal, so that the machine can be inspected",
-       [](Config& c, const std::string& v) { return set_bool(c.exit_on_error, v); }},
+       set_bool<&Config::exit_on_error>},
       {"replica.writes", "--replica-writes", "reject|wait|forward",
        "writes on a replica fail immediately (reject), get SQLITE_BUSY (wait) or commit through the primary "
        "(forward; set it on the primary too); a node that can be elected has forward by default, or wait "
@@ -366,7 +330,7 @@ const std::vector<ConfigKey>& node_keys() {
        "SQLITE_BUSY (default 15s)",
        [](Config& c, const std::string& v) {
          constexpr std::int64_t kDay_ms = 24 * 3'600'000;
-         const Message message = set_duration(c.write_wait_ms, v);
+         const Message message = set_duration<&Config::write_wait_ms>(c, v);
          c.write_wait_ms = std::clamp<std::int64_t>(c.write_wait_ms, 0, kDay_ms);
          return message;
        }},
@@ -382,7 +346,7 @@ const std::vector<ConfigKey>& node_keys() {
        set_sync_wait},
       {"sync-timeout", "--sync-timeout", "DURATION",
        "fail a commit, change or response whose wait has made no progress for this time (default 5s)",
-       [](Config& c, const std::string& v) { return set_duration(c.sync.timeout_ms, v); }},
+       set_duration<&Config::sync, &SyncPolicy::timeout_ms>},
       {"local", "--local", "PATTERN,…",
        "keep matching files, directories and databases on this node, without replication or backup; "
        "repeatable",
@@ -394,12 +358,11 @@ const std::vector<ConfigKey>& node_keys() {
        "later); --hot-restart=false turns it off",
        set_hot_restart},
       {"skip-sync", "--no-wait-sync", "", "start APP before the replica has caught up",
-       [](Config& c, const std::string& v) { return set_bool(c.skip_sync, v); }},
+       set_bool<&Config::skip_sync>},
       {"unmount-wait", "", "DURATION", "wait for open files at shutdown (default 5s)",
-       [](Config& c, const std::string& v) { return set_duration(c.unmount_wait_ms, v); }},
+       set_duration<&Config::unmount_wait_ms>},
       {"log.format", "--log-format", "text|json", "format of log lines (default text)", set_log_format},
-      {"log.debug", "--debug", "", "enable debug logging",
-       [](Config& c, const std::string& v) { return set_bool(c.debug, v); }},
+      {"log.debug", "--debug", "", "enable debug logging", set_bool<&Config::debug>},
   };
   return keys;
 }

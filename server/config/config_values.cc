@@ -5,7 +5,9 @@
 #include <charconv>
 #include <cmath>
 #include <limits>
+#include <map>
 
+#include "base/bytes.h"
 #include "server/config/config.h"
 
 namespace sluice::server {
@@ -86,6 +88,8 @@ std::string expand_environment(std::string_view text, const Lookup& lookup) {
 }
 
 std::optional<std::int64_t> parse_duration_ms(std::string_view text) {
+  static const std::map<std::string_view, double> kUnits_ms = {
+      {"ms", 1}, {"s", 1000}, {"m", 60'000}, {"h", 3'600'000}, {"d", 86'400'000}};
   text = trim(text);
   const bool negative = text.starts_with("-");
   if (negative || text.starts_with("+")) text.remove_prefix(1);
@@ -102,20 +106,8 @@ std::optional<std::int64_t> parse_duration_ms(std::string_view text) {
     while (n < text.size() && std::isalpha(static_cast<unsigned char>(text[n])) != 0) ++n;
     const std::string_view unit = text.substr(0, n);
     text.remove_prefix(n);
-    double scale = 0;
-    if (unit == "ms")
-      scale = 1;
-    else if (unit == "s")
-      scale = 1000;
-    else if (unit == "m")
-      scale = 60'000;
-    else if (unit == "h")
-      scale = 3'600'000;
-    else if (unit == "d")
-      scale = 86'400'000;
-    else
-      return std::nullopt;
-    total_ms += value * scale;
+    if (!kUnits_ms.contains(unit)) return std::nullopt;
+    total_ms += value * kUnits_ms.at(unit);
   }
   if (!(total_ms < 1e15)) return std::nullopt;
   const auto ms = static_cast<std::int64_t>(std::llround(total_ms));
@@ -153,18 +145,12 @@ std::vector<std::string> split_list(std::string_view text, std::string_view sepa
 }
 
 std::optional<Owner> parse_owner(std::string_view text) {
-  const auto parse_id = [](std::string_view digits, std::uint32_t& id) {
-    const char* const end = digits.data() + digits.size();
-    const auto parsed = std::from_chars(digits.data(), end, id);
-    // chown(2) takes the highest value to mean "unchanged".
-    return parsed.ec == std::errc() && parsed.ptr == end && id != std::numeric_limits<std::uint32_t>::max();
-  };
+  constexpr std::uint32_t kUnchanged = std::numeric_limits<std::uint32_t>::max();  // to chown(2)
   const std::size_t colon = text.find(':');
-  Owner owner;
-  if (colon == std::string_view::npos || !parse_id(text.substr(0, colon), owner.uid) ||
-      !parse_id(text.substr(colon + 1), owner.gid))
-    return std::nullopt;
-  return owner;
+  if (colon == std::string_view::npos) return std::nullopt;
+  const Owner owner{parse_integer<std::uint32_t>(text.substr(0, colon)).value_or(kUnchanged),
+                    parse_integer<std::uint32_t>(text.substr(colon + 1)).value_or(kUnchanged)};
+  return owner.uid != kUnchanged && owner.gid != kUnchanged ? std::optional(owner) : std::nullopt;
 }
 
 std::optional<bool> parse_bool(std::string_view text) {

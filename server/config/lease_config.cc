@@ -10,24 +10,16 @@
 #include "backup/store/object_store.h"
 #include "base/owned.h"
 #include "net/url/url.h"
-#include "server/config/config.h"
+#include "server/config/setters.h"
 
 namespace sluice::server {
 namespace {
-
-using Message = std::optional<std::string>;
 
 Message set_type(Config& c, const std::string& v) {
   constexpr std::string_view kTypes[] = {"static", "etcd", "consul", "kubernetes", "s3", "gs", "abs"};
   if (std::find(std::begin(kTypes), std::end(kTypes), v) == std::end(kTypes))
     return "'" + v + "' is not static, etcd, consul, kubernetes, s3, gs or abs";
   c.lease.type = v;
-  return std::nullopt;
-}
-
-template <std::string LeaseConfig::* field>
-Message set_text(Config& c, const std::string& v) {
-  c.lease.*field = v;
   return std::nullopt;
 }
 
@@ -106,7 +98,7 @@ const std::vector<ConfigKey>& lease_keys() {
        "bucket of --backup",
        set_type},
       {"lease.key", "--lease-key", "NAME", "name of the lease; unique per cluster",
-       set_text<&LeaseConfig::key>},
+       set_text<&Config::lease, &LeaseConfig::key>},
       {"lease.ttl", "--lease-ttl", "DURATION",
        "time after its last lease renewal at which a primary is replaced; with quorum commits, the members "
        "replace it sooner (default 10s; in a bucket: 30s)",
@@ -115,30 +107,32 @@ const std::vector<ConfigKey>& lease_keys() {
        "nodes that the first election waits for; later nodes join without it",
        set_list<&LeaseConfig::members>},
       {"lease.ca-file", "--lease-ca-file", "FILE", "certificate authority of the store, PEM",
-       set_text<&LeaseConfig::ca_file>},
+       set_text<&Config::lease, &LeaseConfig::ca_file>},
       {"lease.cert-file", "--lease-cert-file", "FILE", "client certificate for the store, PEM",
-       set_text<&LeaseConfig::cert_file>},
+       set_text<&Config::lease, &LeaseConfig::cert_file>},
       {"lease.key-file", "--lease-key-file", "FILE", "client private key, PEM",
-       set_text<&LeaseConfig::key_file>},
+       set_text<&Config::lease, &LeaseConfig::key_file>},
       {"lease.etcd.endpoints", "--etcd", "URL,…",
        "members of the etcd cluster (default http://127.0.0.1:2379)", set_list<&LeaseConfig::etcd_endpoints>},
-      {"lease.etcd.user", "--etcd-user", "NAME", "etcd user name", set_text<&LeaseConfig::etcd_user>},
+      {"lease.etcd.user", "--etcd-user", "NAME", "etcd user name",
+       set_text<&Config::lease, &LeaseConfig::etcd_user>},
       {"lease.etcd.password-file", "--etcd-password-file", "FILE", "file with the etcd password",
-       set_text<&LeaseConfig::etcd_password_file>},
+       set_text<&Config::lease, &LeaseConfig::etcd_password_file>},
       {"lease.consul.url", "--consul", "URL", "Consul agent; pass a token in CONSUL_HTTP_TOKEN",
-       set_text<&LeaseConfig::consul_url>},
+       set_text<&Config::lease, &LeaseConfig::consul_url>},
       {"lease.kubernetes.primary-service", "--kubernetes-primary-service", "NAME",
        "EndpointSlice that the primary points at its own address, POD_IP",
-       set_text<&LeaseConfig::kubernetes_primary_service>},
+       set_text<&Config::lease, &LeaseConfig::kubernetes_primary_service>},
       {"lease.kubernetes.namespace", "--kubernetes-namespace", "NAME", "Lease namespace (default: the pod's)",
-       set_text<&LeaseConfig::kubernetes_namespace>},
+       set_text<&Config::lease, &LeaseConfig::kubernetes_namespace>},
       {"lease.s3.bucket", "--s3-bucket", "NAME",
        "S3 bucket of the lease (default: the bucket, region and endpoint of --backup)",
-       set_text<&LeaseConfig::s3_bucket>},
+       set_text<&Config::lease, &LeaseConfig::s3_bucket>},
       {"lease.s3.region", "--s3-region", "NAME", "S3 region (default as for --backup: AWS_REGION)",
-       set_text<&LeaseConfig::s3_region>},
+       set_text<&Config::lease, &LeaseConfig::s3_region>},
       {"lease.s3.endpoint", "--s3-endpoint", "URL",
-       "endpoint of an S3-compatible store (default as for --backup)", set_text<&LeaseConfig::s3_endpoint>},
+       "endpoint of an S3-compatible store (default as for --backup)",
+       set_text<&Config::lease, &LeaseConfig::s3_endpoint>},
   };
   return keys;
 }

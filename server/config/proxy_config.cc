@@ -3,12 +3,11 @@
 #include <cstdlib>
 
 #include "base/bytes.h"
-#include "server/config/config.h"
+#include "server/config/setters.h"
 
 namespace sluice::server {
 namespace {
 
-using Message = std::optional<std::string>;
 using net::ProxyOptions;
 
 template <net::HostPort ProxyOptions::* field>
