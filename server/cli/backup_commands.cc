@@ -205,8 +205,7 @@ Result<bool> run_on_primary(const BackupArguments& a, const std::string& action,
 }
 
 std::shared_ptr<BackupArguments> add_node_command(CLI::App* command, const char* name, const char* help) {
-  auto arguments = std::make_shared<BackupArguments>();
-  add_node_options(command, *arguments);
+  auto arguments = with_node_options<BackupArguments>(command);
   command->add_option(name, arguments->source, help);
   return arguments;
 }

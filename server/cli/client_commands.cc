@@ -36,7 +36,6 @@ struct ClientArguments : NodeArguments {
   bool repair = false;
   std::uint64_t limit = 1000;
 };
-using Arguments = std::shared_ptr<ClientArguments>;
 
 std::string database_target(const ClientArguments& a, const std::string& rest) {
   return "/v1/databases/" + net::percent_encode(a.name) + "/" + rest;
@@ -67,8 +66,7 @@ Result<void> import_file(const ApiClient& client, const ClientArguments& a, Copy
 }
 
 Result<std::set<std::string>> existing_databases(const ApiClient& client) {
-  TRY_ASSIGN(const net::HttpResponse reply, expect_ok(client.get("/v1/status")));
-  const json::value status = json::parse(reply.body);
+  TRY_ASSIGN(const json::object status, get_status(client));
   std::set<std::string> names;
   for (const json::value& database : status.at("databases").as_array())
     if (database.at("pages").to_number<std::int64_t>() != 0) names.emplace(database.at("name").as_string());
@@ -139,9 +137,8 @@ Result<void> export_file(const ClientArguments& a) {
 // Returns percent-encoded names.
 Result<std::vector<std::string>> names_to_verify(ApiClient& client, const ClientArguments& a) {
   if (!a.name.empty()) return std::vector<std::string>{net::percent_encode(a.name)};
-  TRY_ASSIGN(const net::HttpResponse reply, expect_ok(client.get("/v1/status")));
+  TRY_ASSIGN(const json::object status, get_status(client));
   std::vector<std::string> names;
-  const json::value status = json::parse(reply.body);
   for (const json::value& d : status.at("databases").as_array()) {
     if (d.at("pages").to_number<std::int64_t>() == 0) continue;
     const json::value* encoded = d.as_object().if_contains("name_encoded");
@@ -220,17 +217,11 @@ Result<void> log_extract(const ClientArguments& a) {
   return {};
 }
 
-Arguments add_common(CLI::App* command) {
-  auto arguments = std::make_shared<ClientArguments>();
-  add_node_options(command, *arguments);
-  return arguments;
-}
-
 void add_log_commands(CLI::App& app, Command& selected) {
   auto* log = app.add_subcommand("log", "Inspect a database's change log");
   log->require_subcommand(1);
   auto* list = log->add_subcommand("list", "List the change sets in the log");
-  auto arguments = add_common(list);
+  auto arguments = with_node_options<ClientArguments>(list);
   list->add_option("NAME", arguments->name, "database")->required();
   list->add_option("--from", arguments->txid, "first TXID")->type_name("TXID");
   list->add_option("--limit", arguments->limit, "records to list (default 1000, at most 10000)")
@@ -238,12 +229,12 @@ void add_log_commands(CLI::App& app, Command& selected) {
   list->add_flag("--json", arguments->as_json, "print the API's JSON");
   on_selected(list, arguments, selected, log_list);
   auto* dump = log->add_subcommand("dump", "Verify one change set and print its header and pages");
-  arguments = add_common(dump);
+  arguments = with_node_options<ClientArguments>(dump);
   dump->add_option("NAME", arguments->name, "database")->required();
   dump->add_option("TXID", arguments->txid, "TXID, decimal or 16 hex digits")->required();
   on_selected(dump, arguments, selected, log_dump);
   auto* extract = log->add_subcommand("extract", "Write one change set to an .ltx file");
-  arguments = add_common(extract);
+  arguments = with_node_options<ClientArguments>(extract);
   extract->add_option("NAME", arguments->name, "database")->required();
   extract->add_option("TXID", arguments->txid, "TXID, decimal or 16 hex digits")->required();
   extract->add_option("OUT", arguments->path, "file to write")->required();
@@ -260,18 +251,9 @@ struct RunningProgram {
 };
 
 Result<RunningProgram> running_program(ApiClient& client) {
-  TRY_ASSIGN(const net::HttpResponse reply, expect_ok(client.get("/v1/status")));
-  boost::system::error_code ec;
-  const json::value status = json::parse(reply.body, ec);
-  const json::object* const fields = ec ? nullptr : status.if_object();
-  const json::value* const process = fields != nullptr ? fields->if_contains("process") : nullptr;
-  const json::value* const version = fields != nullptr ? fields->if_contains("version") : nullptr;
-  if (process == nullptr || !process->is_int64() || version == nullptr || !version->is_string())
-    return make_error(
-        Errc::protocol,
-        "the node's status lacks its process or version; the node may be older than this program");
-  const json::value* const refused = fields->if_contains("refused_upgrades");
-  return RunningProgram{process->get_int64(), std::string(version->get_string()),
+  TRY_ASSIGN(const json::object status, get_status(client));
+  const json::value* const refused = status.if_contains("refused_upgrades");
+  return RunningProgram{status.at("process").as_int64(), std::string(status.at("version").as_string()),
                         refused != nullptr ? refused->to_number<std::int64_t>() : 0};
 }
 
@@ -300,7 +282,7 @@ Result<void> upgrade(const ClientArguments& a) {
 
 void add_client_commands(CLI::App& app, Command& selected) {
   auto* import = app.add_subcommand("import", "Import a SQLite file into the primary");
-  auto arguments = add_common(import);
+  auto arguments = with_node_options<ClientArguments>(import);
   import
       ->add_option("PATH", arguments->path,
                    "SQLite database, with its WAL or hot journal; or the data directory of a stopped LiteFS")
@@ -311,14 +293,14 @@ void add_client_commands(CLI::App& app, Command& selected) {
   on_selected(import, arguments, selected, import_path);
 
   auto* out = app.add_subcommand("export", "Write a consistent copy of a database to a file");
-  arguments = add_common(out);
+  arguments = with_node_options<ClientArguments>(out);
   out->add_option("--name", arguments->name, "database")->type_name("NAME")->required();
   out->add_option("OUT", arguments->path, "file to write")->required();
   out->add_flag("--force", arguments->force, "overwrite OUT");
   on_selected(out, arguments, selected, export_file);
 
   auto* check = app.add_subcommand("verify", "Compare every page with its recorded checksum");
-  arguments = add_common(check);
+  arguments = with_node_options<ClientArguments>(check);
   check->add_option("NAME", arguments->name, "database (default: all)");
   check->add_flag("--integrity", arguments->integrity, "also run PRAGMA integrity_check on a copy");
   check->add_flag("--repair", arguments->repair, "on a replica, fetch damaged pages from the primary");
@@ -327,7 +309,7 @@ void add_client_commands(CLI::App& app, Command& selected) {
 
   auto* renew = app.add_subcommand(
       "upgrade", "Hot-restart the node into the installed executable; applications stay connected");
-  on_selected(renew, add_common(renew), selected, upgrade);
+  on_selected(renew, with_node_options<ClientArguments>(renew), selected, upgrade);
 
   add_log_commands(app, selected);
   add_diverged_commands(app, selected);

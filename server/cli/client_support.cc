@@ -10,6 +10,7 @@
 
 #include "base/fd.h"
 #include "base/os.h"
+#include "net/json_text.h"
 #include "server/cli/local_node.h"
 
 namespace sluice::server {
@@ -75,6 +76,13 @@ Result<ApiClient> make_client(NodeArguments arguments) {
   return ApiClient(std::move(options));
 }
 
+Result<boost::json::object> get_status(const ApiClient& client) {
+  TRY_ASSIGN(const net::HttpResponse reply, expect_ok(client.get("/v1/status")));
+  const boost::json::value status = net::parse_json(reply.body);
+  if (!status.is_object()) return make_error(Errc::protocol, "cannot parse the node's status");
+  return status.get_object();
+}
+
 Result<void> write_new_file(const std::string& path, bool force,
                             const std::function<Result<void>(int fd)>& write) {
   struct stat old{};
@@ -96,8 +104,8 @@ Result<void> write_new_file(const std::string& path, bool force,
   return result;
 }
 
-void when_selected(CLI::App* command, std::function<void()> then) {
-  command->callback(std::move(then));
+void when_selected(CLI::App* command, Command& selected, Command run) {
+  command->callback([&selected, run = std::move(run)] { selected = run; });
 }
 
 int report_failure(const Error& error) {

@@ -1,6 +1,7 @@
 // Shared code of the subcommands that talk to a running node.
 #pragma once
 
+#include <boost/json/object.hpp>
 #include <exception>
 #include <functional>
 #include <memory>
@@ -20,8 +21,19 @@ struct NodeArguments {
 
 /// Adds --url, --token-file and the TLS options.
 void add_node_options(CLI::App* command, NodeArguments& arguments);
+
+/// Returns new arguments for `command`, with those options.
+template <class Arguments>
+std::shared_ptr<Arguments> with_node_options(CLI::App* command) {
+  auto arguments = std::make_shared<Arguments>();
+  add_node_options(command, *arguments);
+  return arguments;
+}
 /// Takes a missing URL and missing credentials from the node on this machine (server/cli/local_node.h).
 Result<ApiClient> make_client(NodeArguments arguments);
+
+/// Requests /v1/status.
+Result<boost::json::object> get_status(const ApiClient& client);
 
 /// Creates `path` atomically: `write` fills a temporary file, which is then synced and renamed. Returns
 /// Errc::exists if `path` exists and `force` is false.
@@ -30,27 +42,22 @@ Result<void> write_new_file(const std::string& path, bool force,
 
 int report_failure(const Error& error);
 
-/// Calls `then` if the command line selects `command`.
-void when_selected(CLI::App* command, std::function<void()> then);
-
 /// Sets `selected` to call `run(*arguments)` if the command line selects `command`. `run` returns
 /// Result<void>, Result<bool> (success) or Result<int> (an exit code).
 template <class Arguments, class F>
 void on_selected(CLI::App* command, std::shared_ptr<Arguments> arguments, Command& selected, F run) {
-  when_selected(command, [arguments, &selected, run] {
-    selected = [arguments, run]() -> int {
-      try {
-        const auto result = run(*arguments);
-        if (result.has_error()) return report_failure(result.error());
-        if constexpr (std::is_same_v<decltype(result), const Result<bool>>)
-          return *result ? kExitOk : kExitFailure;
-        if constexpr (std::is_same_v<decltype(result), const Result<int>>) return *result;
-        return kExitOk;
-      } catch (const std::exception& e) {  // unexpected JSON
-        return report_failure(
-            make_error(Errc::protocol, std::string("cannot parse the node's response: ") + e.what()));
-      }
-    };
+  when_selected(command, selected, [arguments, run]() -> int {
+    try {
+      const auto result = run(*arguments);
+      if (result.has_error()) return report_failure(result.error());
+      if constexpr (std::is_same_v<decltype(result), const Result<bool>>)
+        return *result ? kExitOk : kExitFailure;
+      if constexpr (std::is_same_v<decltype(result), const Result<int>>) return *result;
+      return kExitOk;
+    } catch (const std::exception& e) {  // unexpected JSON
+      return report_failure(
+          make_error(Errc::protocol, std::string("cannot parse the node's response: ") + e.what()));
+    }
   });
 }
 

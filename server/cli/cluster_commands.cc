@@ -47,14 +47,6 @@ struct RunArguments : NodeArguments {
   bool promote = false;
 };
 
-Result<json::object> get_status(ApiClient& client) {
-  TRY_ASSIGN(const net::HttpResponse reply, expect_ok(client.get("/v1/status")));
-  boost::system::error_code ec;
-  const json::value status = json::parse(reply.body, ec);
-  if (ec || !status.is_object()) return make_error(Errc::protocol, "cannot parse the node's status");
-  return status.get_object();
-}
-
 std::string election_field(const json::object& status, std::string_view key) {
   const json::value* const election = status.if_contains("election");
   return election != nullptr ? std::string(election->as_object().at(key).as_string()) : std::string();
@@ -287,8 +279,7 @@ Result<int> run(RunArguments a, const std::vector<std::string>& application) {
 
 void add_cluster_commands(CLI::App& app, const std::vector<std::string>& application, Command& selected) {
   auto* command = app.add_subcommand("promote", "Hand the primary role over to this node or to NODE");
-  auto promotion = std::make_shared<PromoteArguments>();
-  add_node_options(command, *promotion);
+  auto promotion = with_node_options<PromoteArguments>(command);
   command->add_option("NODE", promotion->node, "host name, URL or id of another node");
   command->add_flag(
       "--force", promotion->force,
@@ -301,8 +292,7 @@ void add_cluster_commands(CLI::App& app, const std::vector<std::string>& applica
   on_selected(command, promotion, selected, promote);
 
   command = app.add_subcommand("follow", "Make this replica follow a primary that lacks its transactions");
-  auto follower = std::make_shared<NodeArguments>();
-  add_node_options(command, *follower);
+  auto follower = with_node_options<NodeArguments>(command);
   command->add_flag("--force")
       ->description(
           "confirm that this replica and its connected replicas move those transactions to lost+found")
@@ -311,22 +301,19 @@ void add_cluster_commands(CLI::App& app, const std::vector<std::string>& applica
 
   command =
       app.add_subcommand("adopt", "Replicate a database that was changed while the primary was stopped");
-  auto adoption = std::make_shared<AdoptArguments>();
-  add_node_options(command, *adoption);
+  auto adoption = with_node_options<AdoptArguments>(command);
   command->add_option("NAME", adoption->name, "the database; its files replace the copies on all replicas")
       ->required();
   command->add_flag("--force", adoption->force, "if the file is missing, delete the database on all nodes");
   on_selected(command, adoption, selected, adopt);
 
   command = app.add_subcommand("forget", "Remove a node from the members of the cluster");
-  auto forgotten = std::make_shared<ForgetArguments>();
-  add_node_options(command, *forgotten);
+  auto forgotten = with_node_options<ForgetArguments>(command);
   command->add_option("NODE", forgotten->node, "host name, URL or id of the node")->required();
   on_selected(command, forgotten, selected, forget);
 
   command = app.add_subcommand("sync-mode", "Set how many nodes must store a commit before it succeeds");
-  auto sync = std::make_shared<SyncModeArguments>();
-  add_node_options(command, *sync);
+  auto sync = with_node_options<SyncModeArguments>(command);
   command
       ->add_option("MODE", sync->mode,
                    "async, quorum, backup or a number of nodes; it replaces every node's --sync")
@@ -334,8 +321,7 @@ void add_cluster_commands(CLI::App& app, const std::vector<std::string>& applica
   on_selected(command, sync, selected, set_sync_mode);
 
   command = app.add_subcommand("run", "Run PROGRAM (after --) once this node is in the right role");
-  auto arguments = std::make_shared<RunArguments>();
-  add_node_options(command, *arguments);
+  auto arguments = with_node_options<RunArguments>(command);
   command->add_flag("--if-candidate", arguments->if_candidate,
                     "run only if this node can become the primary; otherwise exit with status 0");
   auto* const promote_first =

@@ -18,6 +18,9 @@ namespace sluice::server {
 
 using Command = std::function<int()>;
 
+/// Sets `selected` to `run` if the command line selects `command`.
+void when_selected(CLI::App* command, Command& selected, Command run);
+
 /// `application` holds the arguments after "--".
 void add_mount_command(CLI::App& app, std::vector<std::string> application, Command& selected);
 void add_doctor_command(CLI::App& app, std::vector<std::string> application, Command& selected);

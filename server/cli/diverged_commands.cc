@@ -152,10 +152,8 @@ Result<void> export_database(const DivergedArguments& a) {
   return {};
 }
 
-std::shared_ptr<DivergedArguments> add_common(CLI::App* command, bool one) {
-  auto arguments = std::make_shared<DivergedArguments>();
-  add_node_options(command, *arguments);
-  if (!one) return arguments;
+std::shared_ptr<DivergedArguments> with_report_options(CLI::App* command) {
+  auto arguments = with_node_options<DivergedArguments>(command);
   command->add_option("NAME", arguments->name, "database")->required();
   command->add_option("ID", arguments->id, "report id, as shown by `list`")->required();
   return arguments;
@@ -167,16 +165,16 @@ void add_diverged_commands(CLI::App& app, Command& selected) {
   auto* diverged = app.add_subcommand("diverged", "Inspect this node's transactions that the cluster lacks");
   diverged->require_subcommand(1);
   auto* all = diverged->add_subcommand("list", "List the reports in lost+found");
-  auto arguments = add_common(all, false);
+  auto arguments = with_node_options<DivergedArguments>(all);
   all->add_flag("--json", arguments->as_json, "print the API's JSON");
   on_selected(all, arguments, selected, list);
   auto* one = diverged->add_subcommand("show", "Show one report");
-  arguments = add_common(one, true);
+  arguments = with_report_options(one);
   one->add_flag("--json", arguments->as_json, "print the API's JSON");
   on_selected(one, arguments, selected, show);
   auto* out =
       diverged->add_subcommand("export", "Write the database with the transactions that the cluster lacks");
-  arguments = add_common(out, true);
+  arguments = with_report_options(out);
   out->add_option("OUT", arguments->out, "file to write")->required();
   out->add_option("--base", arguments->base,
                   "the database at the ancestor position; required if no full copy was saved")

@@ -74,9 +74,7 @@ void add_doctor_command(CLI::App& app, std::vector<std::string> application, Com
       std::string("Takes the arguments of `sluice mount`. Without any, it reads litefs.yml or ") +
       kPackagedConfig +
       ".\nRun it as the node's user, with the node's environment. It is safe while the node runs.");
-  doctor->callback([arguments, &selected] {
-    selected = [arguments] { return static_cast<int>(run_doctor(*arguments) ? kExitOk : kExitFailure); };
-  });
+  when_selected(doctor, selected, [arguments] { return run_doctor(*arguments) ? kExitOk : kExitFailure; });
 }
 
 }  // namespace sluice::server

@@ -59,11 +59,9 @@ int run(int argc, char** argv) {
   add_backup_commands(app, selected);
   add_cert_command(app, selected);
   add_internal_commands(app, selected);
-  app.add_subcommand("version", "Print the version")->callback([&selected] {
-    selected = [] {
-      std::puts("sluice " SLUICE_VERSION);
-      return static_cast<int>(kExitOk);
-    };
+  when_selected(app.add_subcommand("version", "Print the version"), selected, [] {
+    std::puts("sluice " SLUICE_VERSION);
+    return kExitOk;
   });
   app.footer("`sluice COMMAND --help` describes a command.");  // last, or the commands would inherit it
   if (!arguments.empty() && arguments.front() == "help") {

@@ -223,7 +223,7 @@ void add_mount_command(CLI::App& app, std::vector<std::string> application, Comm
       "status.\n"
       "It forwards SIGTERM and other common signals to the application.\n"
       "SIGHUP reloads the certificates and tokens.");
-  mount->callback([arguments, &selected] { selected = [arguments] { return run_mount(*arguments); }; });
+  when_selected(mount, selected, [arguments] { return run_mount(*arguments); });
 }
 
 }  // namespace sluice::server

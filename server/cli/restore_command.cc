@@ -354,8 +354,7 @@ class RestoreRun {
   /// The API imports only databases, so the other files are written through the mount. Another cluster's
   /// mount could have the same path on this machine, which the ID in the data directory rules out.
   Result<std::string> primary_mount() const {
-    TRY_ASSIGN(const net::HttpResponse reply, expect_ok(primary_->get("/v1/status")));
-    const boost::json::value status = boost::json::parse(reply.body);
+    TRY_ASSIGN(const boost::json::object status, get_status(*primary_));
     const auto field = [&status](std::string_view key) { return std::string(status.at(key).as_string()); };
     constexpr std::size_t kMaxNodeFileBytes = 4096;
     const auto node = read_file(real_file_system(), field("data_dir") + "/node.json", kMaxNodeFileBytes);
@@ -420,9 +419,8 @@ class RestoreRun {
   /// The part of the URL after the primary's own backup URL, or else `fallback`.
   Result<std::string> live_name_of(const std::string& fallback) const {
     if (!a_.name.empty()) return a_.name;
-    TRY_ASSIGN(const net::HttpResponse reply, expect_ok(primary_->get("/v1/status")));
-    const boost::json::value status = boost::json::parse(reply.body);
-    const boost::json::value* const backups = status.as_object().if_contains("backups");
+    TRY_ASSIGN(const boost::json::object status, get_status(*primary_));
+    const boost::json::value* const backups = status.if_contains("backups");
     for (const boost::json::value& backup : backups != nullptr ? backups->as_array() : boost::json::array()) {
       const std::string root = std::string(backup.at("url").as_string()) + "/";
       if (store_.url().starts_with(root)) return store_.url().substr(root.size());

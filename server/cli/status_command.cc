@@ -63,8 +63,7 @@ Result<void> print_status(const StatusArguments& a) {
 void add_status_command(CLI::App& app, Command& selected) {
   auto* status = app.add_subcommand(
       "status", "Show the cluster's problems, nodes and backups, and this node's databases");
-  auto arguments = std::make_shared<StatusArguments>();
-  add_node_options(status, *arguments);
+  auto arguments = with_node_options<StatusArguments>(status);
   status->add_flag("--watch", arguments->watch, "repeat every two seconds");
   status->add_flag("--all", arguments->all, "list every database instead of the ten that changed last");
   status->add_flag("--json", arguments->as_json, "print this node's full status as JSON");
