@@ -17,8 +17,9 @@
 #include "server/cli/client_support.h"
 #include "server/cli/import_source.h"
 #include "server/cli/litefs_directory.h"
-#include "server/cli/log_dump.h"
 #include "server/cli/request_progress.h"
+#include "storage/ltx/checksum.h"
+#include "storage/ltx/decoder.h"
 
 namespace sluice::server {
 namespace {
@@ -201,14 +202,44 @@ Result<void> log_list(const ClientArguments& a) {
     std::fputs(reply.body.c_str(), stdout);
     return {};
   }
-  return print_log_list(reply.body);
+  const json::value list = json::parse(reply.body);
+  print_line(fmt::format("{:<16}  {:<16}  {:<24}  {:>9}  {:>10}  {}", "FIRST TXID", "LAST TXID", "TIME",
+                         "PAGES", "BYTES", "CHECKSUM"));
+  for (const auto& r : list.at("records").as_array()) {
+    const std::string kind = r.at("base").as_bool() ? " (base)" : "";
+    print_line(fmt::format("{:<16}  {:<16}  {:<24}  {:>9}  {:>10}  {}{}",
+                           r.at("min_txid").as_string().c_str(), r.at("max_txid").as_string().c_str(),
+                           format_utc(r.at("timestamp_ms").to_number<std::int64_t>()),
+                           r.at("commit").to_number<std::int64_t>(), r.at("bytes").to_number<std::int64_t>(),
+                           r.at("post_checksum").as_string().c_str(), kind));
+  }
+  if (list.at("more").as_bool()) print_line("… more: use --from and --limit");
+  return {};
 }
 
 Result<void> log_dump(const ClientArguments& a) {
   TRY_ASSIGN(ApiClient client, make_client(a));
   TRY_ASSIGN(const net::HttpResponse reply,
              expect_ok(client.get(database_target(a, "log/" + a.txid + ".ltx"))));
-  return print_change_set(as_bytes(reply.body));
+  const ByteView image = as_bytes(reply.body);
+  std::vector<std::string> pages;
+  const auto visit = [&pages](Pgno pgno, ByteView page) -> Result<void> {
+    pages.push_back(
+        fmt::format("page {:>10}  {}", pgno.value(), to_hex(ltx::page_checksum(pgno, page).value())));
+    return {};
+  };
+  TRY_ASSIGN(const ltx::Decoded decoded, ltx::decode(ltx::memory_source(image), image.size(), visit));
+  const ltx::Header& h = decoded.header;
+  print_line(fmt::format("TXID           {} - {}", h.min_txid, h.max_txid));
+  print_line(fmt::format("time           {}", format_utc(h.timestamp_ms)));
+  print_line(fmt::format("node           {}", to_hex(h.node_id)));
+  print_line(fmt::format("page size      {}", h.page_size));
+  print_line(fmt::format("pages after    {}", h.commit));
+  print_line(fmt::format("pre checksum   {}", to_hex(h.pre_apply_checksum)));
+  print_line(fmt::format("post checksum  {}", to_hex(decoded.trailer.post_apply_checksum)));
+  print_line(fmt::format("file checksum  {} (verified)", to_hex(decoded.trailer.file_checksum)));
+  for (const std::string& line : pages) print_line(line);
+  return {};
 }
 
 Result<void> log_extract(const ClientArguments& a) {
