@@ -8,6 +8,8 @@
 namespace sluice::server {
 namespace {
 
+constexpr auto kProgressInterval = std::chrono::milliseconds(100);
+
 /// Returns nullopt between the node's steps, and after any error, which the request itself reports.
 std::optional<Progress> ask_for_progress(const ApiClient& client, const std::string& id) {
   const auto reply = expect_ok(client.get("/v1/progress/" + id));
@@ -28,16 +30,7 @@ RequestProgress::RequestProgress(const ApiClient& client, std::string label)
     : client_(client),
       id_(fmt::format("{}-{}", ::getpid(), monotonic_now().time_since_epoch().count())),
       bar_(std::move(label)) {
-  if (bar_.is_visible()) poller_ = std::thread([this] { poll_until_stopped(); });
-}
-
-RequestProgress::~RequestProgress() {
-  {
-    MutexLock lock(mutex_);
-    stopping_ = true;
-  }
-  stopped_.notify_all();
-  if (poller_.joinable()) poller_.join();
+  if (bar_.is_visible()) poller_.schedule("", deadline_in(kProgressInterval));
 }
 
 ApiClient::TransferProgress RequestProgress::transfer(std::string step) {
@@ -46,16 +39,9 @@ ApiClient::TransferProgress RequestProgress::transfer(std::string step) {
   };
 }
 
-void RequestProgress::poll_until_stopped() {
-  constexpr auto kInterval = std::chrono::milliseconds(100);
-  for (;;) {
-    {
-      MutexLock lock(mutex_);
-      if (!stopping_) stopped_.wait_until(mutex_, deadline_in(kInterval));
-      if (stopping_) return;
-    }
-    if (const auto progress = ask_for_progress(client_, id_)) bar_.show(*progress);
-  }
+void RequestProgress::poll() {
+  if (const auto progress = ask_for_progress(client_, id_)) bar_.show(*progress);
+  poller_.schedule("", deadline_in(kProgressInterval));
 }
 
 }  // namespace sluice::server

@@ -1,7 +1,6 @@
 #pragma once
 
-#include <thread>
-
+#include "base/scheduler.h"
 #include "server/cli/progress_bar.h"
 #include "server/client/api_client.h"
 
@@ -13,7 +12,6 @@ class RequestProgress {
  public:
   /// `client` must outlive this object.
   RequestProgress(const ApiClient& client, std::string label);
-  ~RequestProgress();
 
   /// The query parameter that makes the node publish the request's progress.
   std::string parameter() const { return "progress=" + id_; }
@@ -22,15 +20,12 @@ class RequestProgress {
   void show(const Progress& progress) { bar_.show(progress); }
 
  private:
-  void poll_until_stopped() EXCLUDES(mutex_);
+  void poll();
 
   const ApiClient& client_;
   const std::string id_;
   ProgressBar bar_;
-  Mutex mutex_;
-  CondVar stopped_;
-  bool stopping_ GUARDED_BY(mutex_) = false;
-  std::thread poller_;
+  Scheduler poller_{"progress", 1, [this](const std::string&) { poll(); }};
 };
 
 }  // namespace sluice::server
