@@ -4,16 +4,15 @@
 #include <poll.h>
 #include <sys/prctl.h>
 #include <sys/socket.h>
-#include <sys/sysmacros.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
 #include <array>
-#include <fstream>
 #include <sstream>
 
 #include "base/check.h"
 #include "base/log.h"
+#include "base/mounts.h"
 #include "base/subprocess.h"
 #include "server/application/output_relay.h"
 #include "server/application/runner_protocol.h"
@@ -37,11 +36,7 @@ struct RunnerOptions {
 
 /// True if the file system `device` is mounted in this process's mount namespace.
 bool sees_mount(std::uint64_t device) {
-  const std::string wanted = fmt::format("{}:{}", major(device), minor(device));
-  std::ifstream mounts("/proc/self/mountinfo");
-  for (std::string id, parent, found, rest; mounts >> id >> parent >> found && std::getline(mounts, rest);)
-    if (found == wanted) return true;
-  return device == 0;
+  return device == 0 || std::ranges::count(list_mounts(), device, &MountEntry::device) != 0;
 }
 
 class Runner {
@@ -212,10 +207,7 @@ void Runner::start_command(std::size_t index) {
   phase_ = Phase::running;
   started_at_ = monotonic_now();
   ++report_.starts;
-  SpawnOptions options;
-  options.argv = options_.commands[index];
-  options.environment = environment_without({"SLUICE_TOKEN="});
-  options.signals = ChildSignals::reset;
+  SpawnOptions options = application_options(options_.commands[index]);
   if (output_) {
     output_->clear();
     options.descriptors = output_->descriptors();

@@ -214,7 +214,7 @@ Result<int> run_halted(ApiClient& client, const RunArguments& a, std::string_vie
   TRY_ASSIGN(Signals signals, Signals::create());
   TRY_ASSIGN(const Halt halt, parse_halt(halt_json));
   const auto give_back = [&] { return expect_ok(client.remove(halt_address(a, halt.id))); };
-  auto child = Child::start(application);
+  auto child = Child::spawn(application_options(application));
   if (child.has_error()) {
     (void)give_back();
     print_error(child.error().message);

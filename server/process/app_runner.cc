@@ -81,24 +81,17 @@ void signal_descendants(int number, pid_t spared) {
   }
 }
 
-Result<Child> Child::start(const std::vector<std::string>& argv) {
+SpawnOptions application_options(std::vector<std::string> argv) {
   SpawnOptions options;
-  options.argv = argv;
+  options.argv = std::move(argv);
   options.environment = environment_without({"SLUICE_TOKEN="});
   options.signals = ChildSignals::reset;
-  return spawn(std::move(options));
+  return options;
 }
 
 Result<Child> Child::spawn(SpawnOptions options) {
   TRY_ASSIGN(const pid_t started, spawn_process(std::move(options)));
   return Child(started);
-}
-
-Child::Child(Child&& other) noexcept : pid_(std::exchange(other.pid_, -1)), code_(other.code_) {}
-Child& Child::operator=(Child&& other) noexcept {
-  pid_ = std::exchange(other.pid_, -1);
-  code_ = other.code_;
-  return *this;
 }
 
 ServiceManager::ServiceManager() {
@@ -123,11 +116,11 @@ void ServiceManager::notify(const std::string& state) const {
 }
 
 bool Child::signal(int number) const {
-  return !code_ && pid_ > 0 && ::kill(pid_, number) == 0;
+  return !code_ && ::kill(pid_, number) == 0;
 }
 
 std::optional<int> Child::try_wait() {
-  if (code_ || pid_ <= 0) return code_;
+  if (code_) return code_;
   int status = 0;
   // Reap only this child. Other children, such as internal-restore, have their own waiters.
   const pid_t got = ::waitpid(pid_, &status, WNOHANG);

@@ -57,16 +57,14 @@ class Signals {
 /// those whose parent has exited, this process must be a subreaper (PR_SET_CHILD_SUBREAPER).
 void signal_descendants(int number, pid_t spared = 0);
 
+/// Runs argv[0] (looked up in PATH) with ChildSignals::reset, and without SLUICE_TOKEN.
+SpawnOptions application_options(std::vector<std::string> argv);
+
+/// Its destructor does not kill or reap the child.
 class Child {
  public:
-  /// Runs argv[0] (looked up in PATH) with ChildSignals::reset, and without SLUICE_TOKEN. Errc::not_found: no
-  /// such program; Errc::io: the program cannot be executed.
-  static Result<Child> start(const std::vector<std::string>& argv);
+  /// Errc::not_found: no such program; Errc::io: the program cannot be executed.
   static Result<Child> spawn(SpawnOptions options);
-  Child(Child&& other) noexcept;
-  Child& operator=(Child&& other) noexcept;
-  /// Does not kill or reap the child.
-  ~Child() = default;
 
   pid_t pid() const { return pid_; }
   /// Returns false if the child has already been reaped.
@@ -76,7 +74,7 @@ class Child {
 
  private:
   explicit Child(pid_t pid) : pid_(pid) {}
-  pid_t pid_ = -1;
+  pid_t pid_;
   std::optional<int> code_;
 };
 

@@ -12,7 +12,7 @@ namespace sluice::server {
 namespace {
 
 Child start_shell(const std::string& script) {
-  auto child = Child::start({"sh", "-c", script});
+  auto child = Child::spawn(application_options({"sh", "-c", script}));
   EXPECT_TRUE(child);
   return std::move(*child);
 }
@@ -57,13 +57,13 @@ TEST_F(AppRunnerTest, ChildHasSignalsUnblockedAndSigpipeDefault) {
 }
 
 TEST_F(AppRunnerTest, MissingProgram) {
-  const auto child = Child::start({"/no/such/program"});
+  const auto child = Child::spawn(application_options({"/no/such/program"}));
   ASSERT_TRUE(child.has_error());
   EXPECT_EQ(child.error().code, Errc::not_found);
 }
 
 TEST_F(AppRunnerTest, NotExecutable) {
-  const auto child = Child::start({"/etc/passwd"});
+  const auto child = Child::spawn(application_options({"/etc/passwd"}));
   ASSERT_TRUE(child.has_error());
   EXPECT_NE(child.error().code, Errc::not_found);
 }
