@@ -1,5 +1,6 @@
 #include "server/node.h"
 
+#include <malloc.h>
 #include <signal.h>
 #include <sys/eventfd.h>
 #include <unistd.h>
@@ -167,6 +168,8 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   NodeFiles::Sources file_sources();
   NodeStatus basic_status() const;
   bool is_primary() const;
+  void schedule_maintenance();
+  void maintain();
   void hand_over();
   void stop_application();
 
@@ -212,7 +215,7 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   std::unique_ptr<fuse::Mount> mount_;
   std::unique_ptr<OverlapGuard> overlap_;
   Api api_{*this, access_};
-  Maintenance maintenance_;
+  Scheduler maintenance_{"maintenance", 1, [this](const std::string&) { maintain(); }};
   Scrubber scrubber_;
   StatusSampler sampler_;
   ConnectionWatch watch_;
@@ -316,12 +319,7 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   const std::vector<std::string> held = primary != nullptr && plan.clients_connected
                                             ? storage::find_held(*store_, mount_->access())
                                             : std::vector<std::string>();
-  maintenance_.start(*fence_, config_.retention_interval_ms, [this] {
-    using Checkpoint = storage::Database::Checkpoint;
-    Maintenance::run(*store_, store_->options().retention,
-                     is_primary() ? Checkpoint::if_due : Checkpoint::none);
-    roles_->now()->observer().discard_expired_wals();
-  });
+  schedule_maintenance();
   stamper_.start(*store_,
                  !is_hot_restart_);  // only now, so that a copy is still detected after a failed start
   sampler_.start(
@@ -491,6 +489,24 @@ void NodeImpl::recover_manifest(std::optional<Role> static_role, bool lost_files
     storage::ManifestRecorder(*store_, store_->epochs().adopted()).record_subtree("");
     (void)store_->manifest_file().sync();
   }
+}
+
+void NodeImpl::schedule_maintenance() {
+  constexpr std::int64_t kSweepOnly_ms = 5'000;
+  const std::int64_t pause_ms =
+      config_.retention_interval_ms > 0 ? config_.retention_interval_ms : kSweepOnly_ms;
+  maintenance_.schedule("", deadline_in(std::chrono::milliseconds(pause_ms)));
+}
+
+void NodeImpl::maintain() {
+  if (config_.retention_interval_ms > 0) {
+    using Checkpoint = storage::Database::Checkpoint;
+    maintain_databases(*store_, is_primary() ? Checkpoint::if_due : Checkpoint::none);
+    roles_->now()->observer().discard_expired_wals();
+  }
+  fence_->sweep();   // clean up after orphans that have exited
+  ::malloc_trim(0);  // return memory freed by idle databases to the system
+  schedule_maintenance();
 }
 
 bool NodeImpl::is_primary() const {
@@ -830,7 +846,7 @@ Result<void> NodeImpl::stop() {
   if (proxy_) proxy_->stop();
   sampler_.stop();
   scrubber_.stop();
-  maintenance_.stop();
+  maintenance_.join();
   notifier_.stop();
   if (roles_) roles_->end();
   const auto role = roles_ ? roles_->now() : nullptr;

@@ -253,7 +253,7 @@ Result<void> PrimaryRole::stop() {
   end_confirmations(true);
   capture_->stop();
   // Checkpoint the page checksums so that the next start need not replay the log.
-  Maintenance::run(parts_.store, parts_.store.options().retention, storage::Database::Checkpoint::now);
+  maintain_databases(parts_.store, storage::Database::Checkpoint::now);
   publisher_->stop();
   if (sent.has_value()) return uploaded;
   if (uploaded.has_error()) LOG_ERROR("{}", uploaded.error().message);
