@@ -9,7 +9,6 @@ namespace sluice {
 template <class Tag, class Rep>
 class StrongInt {
  public:
-  using rep = Rep;
   constexpr StrongInt() = default;
   constexpr explicit StrongInt(Rep value) : value_(value) {}
   constexpr Rep value() const { return value_; }

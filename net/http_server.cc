@@ -30,6 +30,8 @@ namespace http = beast::http;
 constexpr char kTlsHandshake = 0x16;  // the first byte that a TLS client sends
 constexpr std::size_t kPieceBytes = 256 * 1024;
 constexpr int kLingerMs = 2'000;
+constexpr int kIdleTimeoutMs = 60'000;
+constexpr std::uint32_t kMaxHeaderBytes = 16 * 1024;
 /// The limit of a connection's input buffer. Beast's parser has none for a chunk header or a trailer.
 constexpr std::size_t kMaxInputBytes = 64 * 1024;
 
@@ -121,9 +123,9 @@ ServerResponse internal_error(const std::exception& failure) {
   return error_response(make_error(Errc::internal, "the request failed unexpectedly; see the node's log"));
 }
 
-bool wants_upgrade(const http::fields& header, std::string_view protocol) {
+bool wants_upgrade(const http::fields& header) {
   http::token_list connection{header[http::field::connection]};
-  return connection.exists("upgrade") && beast::iequals(header[http::field::upgrade], protocol);
+  return connection.exists("upgrade") && beast::iequals(header[http::field::upgrade], "sluice");
 }
 
 Result<ServerRequest> parse_target(std::string_view method, std::string_view target) {
@@ -273,10 +275,9 @@ asio::awaitable<bool> HttpServer::Impl::accept_tls(Client& client) {
 
 asio::awaitable<bool> HttpServer::Impl::one_request(Client& client, bool first) {
   HeaderParser parser;
-  parser.header_limit(static_cast<std::uint32_t>(options.header_limit));
+  parser.header_limit(kMaxHeaderBytes);
   parser.body_limit(boost::none);  // depends on the route
-  client.expire_after(first || client.buffer.size() > 0 ? options.header_timeout_ms
-                                                        : options.idle_timeout_ms);
+  client.expire_after(first || client.buffer.size() > 0 ? options.header_timeout_ms : kIdleTimeoutMs);
   const auto [ec, n] = co_await http::async_read_header(client.socket, client.buffer, parser, kUseTuple);
   if (ec == http::error::end_of_stream || ec == asio::error::connection_reset || !client.socket.is_open())
     co_return false;
@@ -316,13 +317,12 @@ asio::awaitable<bool> HttpServer::Impl::one_request(Client& client, bool first) 
     admissions.push_back(admission);
   }
   if (route.response.upgrade) {
-    if (wants_upgrade(header, options.upgrade_protocol)) {
+    if (wants_upgrade(header)) {
       co_await upgrade(client, route.response, std::move(admission));
       co_return false;
     }
-    route.response = error_response(426, "upgrade required",
-                                    "this address needs 'Upgrade: " + options.upgrade_protocol + "'");
-    route.response.headers["Upgrade"] = options.upgrade_protocol;
+    route.response = error_response(426, "upgrade required", "this address needs 'Upgrade: sluice'");
+    route.response.headers["Upgrade"] = "sluice";
   }
   const bool uploads = route.kind == RouteKind::upload;
   bool is_body_read = parser.is_done();
@@ -541,7 +541,7 @@ asio::awaitable<void> HttpServer::Impl::upgrade(Client& client, const ServerResp
                                                 std::shared_ptr<Admission> admission) {
   http::response<http::empty_body> out(http::status::switching_protocols, 11);
   out.set(http::field::connection, "Upgrade");
-  out.set(http::field::upgrade, options.upgrade_protocol);
+  out.set(http::field::upgrade, "sluice");
   client.expire_after(options.io_timeout_ms);
   const auto [ec, n] = co_await http::async_write(client.socket, out, kUseTuple);
   if (ec) co_return;

@@ -117,12 +117,9 @@ struct HttpServerOptions {
   std::function<std::shared_ptr<const TlsContext>()> tls;
   bool identifies_local_users = false;
   std::string upload_dir;
-  std::string upgrade_protocol = "sluice";
   int header_timeout_ms = 10'000;
   int io_timeout_ms = 30'000;
-  int idle_timeout_ms = 60'000;
   int feed_beat_ms = 15'000;  ///< an idle feed sends an empty line to detect a closed connection
-  std::size_t header_limit = 16 * 1024;
   std::size_t body_limit = 64 * 1024;
   std::uint64_t upload_limit = std::uint64_t{1} << 40;
   std::size_t max_connections = 256;  ///< further ones replace idle and untrusted connections

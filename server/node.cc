@@ -516,7 +516,6 @@ bool NodeImpl::is_primary() const {
 NodeFiles::Sources NodeImpl::file_sources() {
   const auto role = [this] { return roles_->now(); };
   NodeFiles::Sources sources;
-  sources.store = store_.get();
   sources.primary_host = [role] {
     const auto now = role();
     return now->role() == Role::primary ? std::nullopt : std::optional(now->primary_host());

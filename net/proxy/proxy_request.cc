@@ -5,7 +5,8 @@
 
 #include <algorithm>
 #include <boost/beast/http/status.hpp>
-#include <charconv>
+
+#include "base/bytes.h"
 
 namespace sluice::net {
 namespace {
@@ -23,13 +24,11 @@ std::string format_pair(std::uint64_t first, std::uint64_t second) {
 }
 
 std::optional<std::pair<std::uint64_t, std::uint64_t>> parse_pair(std::string_view text) {
-  std::pair<std::uint64_t, std::uint64_t> pair;
-  const char* const end = text.data() + text.size();
-  const auto first = std::from_chars(text.data(), end, pair.first, 16);
-  if (first.ec != std::errc() || first.ptr == end || *first.ptr != '-') return std::nullopt;
-  const auto second = std::from_chars(first.ptr + 1, end, pair.second, 16);
-  if (second.ec != std::errc() || second.ptr != end) return std::nullopt;
-  return pair;
+  const std::size_t dash = text.find('-');
+  if (dash == std::string_view::npos) return std::nullopt;
+  const auto first = parse_integer<std::uint64_t>(text.substr(0, dash), 16);
+  const auto second = parse_integer<std::uint64_t>(text.substr(dash + 1), 16);
+  return first && second ? std::optional(std::pair(*first, *second)) : std::nullopt;
 }
 
 /// The latest valid position that the request carries.

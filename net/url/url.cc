@@ -15,10 +15,6 @@ namespace {
 
 namespace urls = boost::urls;
 
-std::optional<std::uint16_t> parse_port(std::string_view text) {
-  return parse_integer<std::uint16_t>(text);
-}
-
 std::string_view without_brackets(std::string_view host) {
   return host.starts_with('[') && host.ends_with(']') ? host.substr(1, host.size() - 2) : host;
 }
@@ -52,7 +48,7 @@ Result<Url> parse_url(std::string_view text) {
   Url url;
   url.scheme = part(CURLUPART_SCHEME);
   url.address.host = std::string(without_brackets(part(CURLUPART_HOST))) + part(CURLUPART_ZONEID, "%");
-  url.address.port = parse_port(part(CURLUPART_PORT)).value_or(0);
+  url.address.port = parse_integer<std::uint16_t>(part(CURLUPART_PORT)).value_or(0);
   url.authority = url.address.port != 0 ? url.address.to_string() : part(CURLUPART_HOST);
   url.password = part(CURLUPART_PASSWORD);
   url.path = part(CURLUPART_PATH);
@@ -63,7 +59,8 @@ Result<Url> parse_url(std::string_view text) {
 Result<HostPort> parse_host_port(std::string_view text) {
   const std::size_t colon = text.rfind(':');
   const std::string_view host = without_brackets(text.substr(0, colon));
-  const auto port = colon == std::string_view::npos ? std::nullopt : parse_port(text.substr(colon + 1));
+  const auto port =
+      colon == std::string_view::npos ? std::nullopt : parse_integer<std::uint16_t>(text.substr(colon + 1));
   if (!port || (host.size() == colon && host.find_first_of(":[") != std::string_view::npos))
     return make_error(
         Errc::invalid_argument,

@@ -19,7 +19,6 @@ namespace sluice::server {
 struct PrimaryEvent {
   bool is_primary = false;  ///< this node is the primary
   std::string hostname;     ///< the primary's host name; empty if unknown
-  bool operator==(const PrimaryEvent&) const = default;
 };
 
 /// Thread-safe. Does no work while there are no subscribers.

@@ -12,7 +12,6 @@ namespace sluice::server {
 class NodeFiles final : public fuse::VirtualFiles {
  public:
   struct Sources {
-    storage::Store* store = nullptr;
     /// Host name of the primary; empty if unknown, and nullopt on the primary.
     std::function<std::optional<std::string>()> primary_host;
     /// Milliseconds; nullopt: never synchronised. 0 on the primary.
