@@ -6,7 +6,6 @@
 #include <boost/json.hpp>
 
 #include "base/bytes.h"
-#include "cluster/lease/document_leaser.h"
 #include "net/bucket/signature.h"
 #include "net/http_client.h"
 #include "net/url/url.h"
@@ -147,8 +146,7 @@ Result<std::unique_ptr<Leaser>> make_consul_leaser(ConsulLeaseOptions options) {
   };
   TRY_ASSIGN(auto store, connect());
   TRY_ASSIGN(auto parting, connect());
-  return make_document_leaser(std::move(store), std::move(parting),
-                              {options.ttl, options.margin, options.poll_interval});
+  return make_document_leaser(std::move(store), std::move(parting), options);
 }
 
 }  // namespace sluice::cluster

@@ -11,11 +11,11 @@
 #include <string>
 
 #include "base/clock.h"
-#include "cluster/lease/lease.h"
+#include "cluster/lease/document_leaser.h"
 
 namespace sluice::cluster {
 
-struct ConsulLeaseOptions {
+struct ConsulLeaseOptions : DocumentLeaserOptions {
   /// http[s]://[:TOKEN@]HOST:PORT[/PREFIX] of an agent. PREFIX is prepended to the key.
   std::string url = "http://127.0.0.1:8500";
   /// Unique per Sluice cluster.
@@ -24,12 +24,6 @@ struct ConsulLeaseOptions {
   std::string ca_file;    ///< PEM; empty: the machine's certificate authorities
   std::string cert_file;  ///< client certificate, PEM; empty: none
   std::string key_file;
-  /// Time from the last renewal until a failed primary is replaced. The primary renews every TTL / 3.
-  Duration ttl = std::chrono::seconds(10);
-  /// A primary that cannot renew stops this long before the TTL.
-  Duration margin = std::chrono::seconds(1);
-  /// Delay before the next read after a blocking query fails.
-  Duration poll_interval = std::chrono::seconds(1);
 };
 
 /// Does not contact Consul. Errc::invalid_argument: an option is invalid.

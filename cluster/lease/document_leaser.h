@@ -18,6 +18,7 @@
 namespace sluice::cluster {
 
 struct DocumentLeaserOptions {
+  /// Time from the last renewal until a failed primary is replaced. The primary renews every TTL / 3.
   Duration ttl = std::chrono::seconds(10);
   /// The holder stops this long before the TTL, to allow for clock drift and stopping writes.
   Duration margin = std::chrono::seconds(1);

@@ -6,7 +6,6 @@
 #include <utility>
 
 #include "base/log.h"
-#include "cluster/lease/document_leaser.h"
 #include "net/bucket/credentials.h"
 #include "net/http_client.h"
 #include "net/json_text.h"
@@ -234,7 +233,6 @@ Result<std::unique_ptr<Leaser>> make_kubernetes_leaser(KubernetesLeaseOptions op
     return make_error(Errc::invalid_argument,
                       "the names of a Kubernetes Lease and its namespace may contain only lower-case "
                       "letters, digits, '-' and '.'");
-  const DocumentLeaserOptions timing{options.ttl, options.margin, options.poll_interval};
   const auto connect = [&]() -> Result<std::unique_ptr<DocumentStore>> {
     net::HttpClientOptions connection;
     connection.ca_file = options.ca_file;
@@ -245,7 +243,7 @@ Result<std::unique_ptr<Leaser>> make_kubernetes_leaser(KubernetesLeaseOptions op
   };
   TRY_ASSIGN(auto store, connect());
   TRY_ASSIGN(auto parting, connect());
-  return make_document_leaser(std::move(store), std::move(parting), timing);
+  return make_document_leaser(std::move(store), std::move(parting), options);
 }
 
 }  // namespace sluice::cluster

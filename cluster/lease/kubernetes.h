@@ -12,11 +12,11 @@
 #include <string>
 
 #include "base/clock.h"
-#include "cluster/lease/lease.h"
+#include "cluster/lease/document_leaser.h"
 
 namespace sluice::cluster {
 
-struct KubernetesLeaseOptions {
+struct KubernetesLeaseOptions : DocumentLeaserOptions {
   /// Name of the Lease (lower-case letters, digits, '-' and '.'); unique per cluster within the namespace.
   std::string name = "sluice";
   /// Defaults to the namespace of the pod's service account.
@@ -33,12 +33,6 @@ struct KubernetesLeaseOptions {
   std::string ca_file;
   std::string cert_file;  ///< client certificate, PEM; empty: none
   std::string key_file;
-  /// Time from the last renewal until a failed primary is replaced. The primary renews every TTL / 3.
-  Duration ttl = std::chrono::seconds(10);
-  /// A primary that cannot renew stops this long before the TTL.
-  Duration margin = std::chrono::seconds(1);
-  /// Delay before the next read after a watch ends early.
-  Duration poll_interval = std::chrono::seconds(1);
   /// Where Kubernetes puts a pod's credentials: token, ca.crt, namespace.
   std::string service_account_dir = "/var/run/secrets/kubernetes.io/serviceaccount";
 };
