@@ -1,7 +1,6 @@
 // sluice-csi: the CSI node plugin that mounts FUSE for unprivileged pods (decision 0038).
 #include <sys/file.h>
 #include <sys/prctl.h>
-#include <sys/signalfd.h>
 
 #include <CLI/CLI.hpp>
 #include <csignal>
@@ -14,22 +13,14 @@
 namespace sluice::csi {
 namespace {
 
-/// Call it before any thread starts.
-Result<UniqueFd> catch_stop_signals() {
-  sigset_t signals;
-  sigemptyset(&signals);
-  sigaddset(&signals, SIGTERM);
-  sigaddset(&signals, SIGINT);
-  ::pthread_sigmask(SIG_BLOCK, &signals, nullptr);
-  UniqueFd fd(::signalfd(-1, &signals, SFD_CLOEXEC));
-  if (!fd) return errno_error("signalfd", errno);
-  return fd;
-}
-
 Result<void> run(const std::string& kubelet_dir, const std::string& node_name) {
   ::umask(077);                 // only root may use the kubelet's socket
   ::prctl(PR_SET_DUMPABLE, 0);  // a child of this process appears in each pod for a moment
-  TRY_ASSIGN(const UniqueFd stop, catch_stop_signals());
+  sigset_t stop;
+  sigemptyset(&stop);
+  sigaddset(&stop, SIGTERM);
+  sigaddset(&stop, SIGINT);
+  ::pthread_sigmask(SIG_BLOCK, &stop, nullptr);  // before any thread starts
   TRY_ASSIGN(const std::string pods, canonical_path(kubelet_dir + "/pods"));
   const std::string registry_path = kubelet_dir + "/plugins_registry";
   UniqueFd registry;
@@ -42,7 +33,7 @@ Result<void> run(const std::string& kubelet_dir, const std::string& node_name) {
   lock.release();  // the volumes' threads run until the process exits
   Volumes volumes(pods, registry.get());
   volumes.resume();
-  return serve_kubelet(registry_path + "/sluice-csi.sock", node_name, volumes, stop.get());
+  return serve_kubelet(registry_path + "/sluice-csi.sock", node_name, volumes, stop);
 }
 
 }  // namespace

@@ -12,7 +12,6 @@
 
 #include "base/csi_volume.h"
 #include "base/log.h"
-#include "base/subprocess.h"
 #include "csi/proto/csi.grpc.pb.h"
 #include "csi/proto/registration.grpc.pb.h"
 
@@ -98,7 +97,7 @@ class NodeService final : public v1::Node::Service {
 }  // namespace
 
 Result<void> serve_kubelet(const std::string& path, const std::string& node_name, Volumes& volumes,
-                           int stop) {
+                           const sigset_t& stop) {
   RegistrationService registration;
   IdentityService identity;
   NodeService node(node_name, volumes);
@@ -108,8 +107,8 @@ Result<void> serve_kubelet(const std::string& path, const std::string& node_name
   const std::unique_ptr<grpc::Server> server = builder.BuildAndStart();
   if (!server) return make_error(Errc::io, "cannot listen on " + path + "; gRPC has logged the cause");
   LOG_INFO("sluice-csi {} listens on {}", SLUICE_VERSION, path);
-  while (!wait_readable(stop, 60'000)) {
-  }
+  int received = 0;
+  ::sigwait(&stop, &received);
   server->Shutdown(std::chrono::system_clock::now() + std::chrono::seconds(1));
   return {};
 }

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <csignal>
 #include <string>
 
 #include "base/errors.h"
@@ -7,8 +8,10 @@
 
 namespace sluice::csi {
 
-/// Serves the kubelet's registration and CSI calls on the Unix socket `path`. Blocks until the descriptor
-/// `stop` is readable, and then removes the socket. Errc::io: it cannot listen.
-Result<void> serve_kubelet(const std::string& path, const std::string& node_name, Volumes& volumes, int stop);
+/// Serves the kubelet's registration and CSI calls on the Unix socket `path`. Blocks until a signal of
+/// `stop` arrives, and then removes the socket. All threads must block those signals. Errc::io: it cannot
+/// listen.
+Result<void> serve_kubelet(const std::string& path, const std::string& node_name, Volumes& volumes,
+                           const sigset_t& stop);
 
 }  // namespace sluice::csi
