@@ -34,12 +34,7 @@ bool is_control(std::string_view character) {
 }  // namespace
 
 bool is_utf8(std::string_view text) {
-  while (!text.empty()) {
-    const std::size_t length = sequence_length(text);
-    if (length == 0) return false;
-    text.remove_prefix(length);
-  }
-  return true;
+  return clean_utf8(text) == text;
 }
 
 std::string clean_utf8(std::string_view text) {
