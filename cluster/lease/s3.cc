@@ -164,11 +164,9 @@ std::string object_prefix(std::string path) {
 }  // namespace
 
 Result<std::unique_ptr<Leaser>> make_s3_leaser(S3LeaseOptions options) {
-  net::BucketOptions bucket{options.service, options.bucket,     options.account, options.endpoint, {},
-                            options.region,  options.path_style, std::nullopt};
+  net::BucketOptions bucket{options.service, options.bucket,    options.account, options.endpoint, {},
+                            options.region,  options.path_style};
   bucket.http.ca_file = options.ca_file;
-  if (!options.access_key_id.empty())
-    bucket.credentials = {options.access_key_id, options.secret_access_key, options.session_token};
   const std::string framed = "/" + options.path + "/";
   if (!is_plain(framed, "-_./") || framed.find("/./") != std::string::npos ||
       framed.find("/../") != std::string::npos)

@@ -33,10 +33,6 @@ struct S3LeaseOptions {
   /// True selects ENDPOINT/BUCKET/PATH, the default if `endpoint` is set. False selects BUCKET.ENDPOINT/PATH,
   /// which AWS requires for new buckets; with TLS the bucket name must then have no dots.
   std::optional<bool> path_style;
-  /// If `access_key_id` is empty, net::CredentialProvider finds and renews the credentials.
-  std::string access_key_id;
-  std::string secret_access_key;
-  std::string session_token;
   std::string ca_file;  ///< PEM; empty: AWS_CA_BUNDLE, or the machine's certificate authorities
   DocumentKeySource keys = [] { return DocumentKeys(); };
   /// Time from the last renewal until a failed primary is replaced. The primary renews every TTL / 3.
@@ -47,6 +43,7 @@ struct S3LeaseOptions {
   Duration poll_interval = std::chrono::seconds(1);
 };
 
+/// net::CredentialProvider finds and renews the credentials.
 /// Errc::invalid_argument: an option is invalid or missing. Does not contact the store: the first acquire()
 /// or write_record() tests conditional writes and returns Errc::unsupported if they do not work.
 Result<std::unique_ptr<Leaser>> make_s3_leaser(S3LeaseOptions options);

@@ -29,7 +29,6 @@ struct BucketOptions {
   /// True selects ENDPOINT/BUCKET/KEY, and false BUCKET.ENDPOINT/KEY. The default is true if `endpoint` is
   /// set or the bucket's name has a dot.
   std::optional<bool> path_style;
-  std::optional<AwsCredentials> credentials;  ///< the default is CredentialProvider's search
 };
 
 struct BucketRequest {

@@ -165,19 +165,16 @@ Result<std::string> read_trimmed(const std::string& path) {
   return boost::algorithm::trim_copy(std::string(as_text(content)));
 }
 
-Result<std::unique_ptr<CredentialProvider>> CredentialProvider::create(std::string region,
-                                                                       std::optional<AwsCredentials> fixed) {
+Result<std::unique_ptr<CredentialProvider>> CredentialProvider::create(std::string region) {
   HttpClientOptions options;
   options.use_proxy =
       !environment("AWS_WEB_IDENTITY_TOKEN_FILE").empty();  // the other services are link-local
   options.connect_timeout = options.response_timeout = options.stall_timeout = std::chrono::seconds(10);
   TRY_ASSIGN(auto http, HttpClient::create(std::move(options)));
-  return std::unique_ptr<CredentialProvider>(
-      new CredentialProvider(std::move(region), std::move(fixed), std::move(http)));
+  return std::unique_ptr<CredentialProvider>(new CredentialProvider(std::move(region), std::move(http)));
 }
 
 Result<AwsCredentials> CredentialProvider::search(MonotonicTime deadline) const {
-  if (fixed_) return *fixed_;
   if (auto found = from_environment()) return std::move(*found);
   if (!environment("AWS_WEB_IDENTITY_TOKEN_FILE").empty())
     return from_web_identity(*http_, region_, deadline);

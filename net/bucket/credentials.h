@@ -23,9 +23,8 @@ struct AwsCredentials {
 /// container endpoint, instance role (IMDSv2). Thread-safe.
 class CredentialProvider {
  public:
-  /// `region` selects the STS endpoint. `fixed` replaces the search.
-  static Result<std::unique_ptr<CredentialProvider>> create(
-      std::string region, std::optional<AwsCredentials> fixed = std::nullopt);
+  /// `region` selects the STS endpoint.
+  static Result<std::unique_ptr<CredentialProvider>> create(std::string region);
 
   /// Renews the credentials five minutes before they expire, and reads the shared file again every minute.
   /// Keeps unexpired credentials if the renewal fails. Errc::invalid_argument if no source has any.
@@ -36,13 +35,11 @@ class CredentialProvider {
   void cancel() { http_->cancel(); }
 
  private:
-  CredentialProvider(std::string region, std::optional<AwsCredentials> fixed,
-                     std::unique_ptr<HttpClient> http)
-      : region_(std::move(region)), fixed_(std::move(fixed)), http_(std::move(http)) {}
+  CredentialProvider(std::string region, std::unique_ptr<HttpClient> http)
+      : region_(std::move(region)), http_(std::move(http)) {}
   Result<AwsCredentials> search(MonotonicTime deadline) const;
 
   const std::string region_;
-  const std::optional<AwsCredentials> fixed_;
   const std::unique_ptr<HttpClient> http_;
   Mutex mutex_;  ///< held during a search
   std::optional<AwsCredentials> cached_ GUARDED_BY(mutex_);

@@ -209,7 +209,7 @@ Result<std::unique_ptr<BucketClient>> create_s3_client(BucketOptions options) {
   const bool path_style =
       options.path_style.value_or(!options.endpoint.empty() || options.bucket.find('.') != std::string::npos);
   TRY_ASSIGN(auto http, HttpClient::create(options.http));
-  TRY_ASSIGN(auto credentials, CredentialProvider::create(options.region, options.credentials));
+  TRY_ASSIGN(auto credentials, CredentialProvider::create(options.region));
   return std::unique_ptr<BucketClient>(
       std::make_unique<S3Client>(options, endpoint, path_style, std::move(http), std::move(credentials)));
 }

@@ -5,6 +5,7 @@
 #include <cstdlib>
 #include <string>
 
+#include "net/bucket/credentials.h"
 #include "tests/support/fake_s3.h"
 #include "tests/unit/cluster/lease_conformance.h"
 
@@ -18,13 +19,32 @@ using testing::FakeS3;
 
 constexpr Duration kS3Patience = seconds(40);
 
+/// Puts the keys of FakeS3 into the environment for its lifetime.
+class FakeKeys {
+ public:
+  FakeKeys() {
+    for (const char* name : {"AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"})
+      before_[name] = net::environment(name);
+    ::setenv("AWS_ACCESS_KEY_ID", FakeS3::kKeyId, 1);
+    ::setenv("AWS_SECRET_ACCESS_KEY", FakeS3::kSecret, 1);
+    ::unsetenv("AWS_SESSION_TOKEN");
+  }
+  ~FakeKeys() {
+    for (const auto& [name, value] : before_) {
+      ::unsetenv(name.c_str());
+      if (!value.empty()) ::setenv(name.c_str(), value.c_str(), 1);
+    }
+  }
+
+ private:
+  std::map<std::string, std::string> before_;
+};
+
 S3LeaseOptions options_for(FakeS3& s3, Duration ttl) {
   S3LeaseOptions options;
   options.bucket = "bucket";
   options.region = "eu-test-1";
   options.endpoint = s3.server().url();
-  options.access_key_id = FakeS3::kKeyId;
-  options.secret_access_key = FakeS3::kSecret;
   options.ttl = ttl;
   options.margin = LeaseStore::kMargin;
   options.poll_interval = milliseconds(20);
@@ -42,6 +62,7 @@ class S3TestStore final : public LeaseStore {
   void forget() override { s3_.remove_all(); }
 
  private:
+  FakeKeys keys_;
   FakeS3 s3_;
 };
 
@@ -57,6 +78,7 @@ class S3Test : public ::testing::Test {
     return (*leaser)->acquire({"node-1", "http://node-1", Epoch(0)}, Epoch(0), deadline_in(kS3Patience));
   }
 
+  FakeKeys keys_;
   FakeS3 s3_;
   S3LeaseOptions options_ = options_for(s3_, seconds(60));
 };
@@ -117,7 +139,6 @@ TEST_F(S3Test, BucketInTheHostName) {
 }
 
 TEST_F(S3Test, KeysFromTheEnvironment) {
-  options_.access_key_id = options_.secret_access_key = "";
   for (const char* name : {"AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"})
     ::unsetenv(name);
   ::setenv("AWS_SHARED_CREDENTIALS_FILE", "/nonexistent", 1);
@@ -132,7 +153,7 @@ TEST_F(S3Test, KeysFromTheEnvironment) {
 }
 
 TEST_F(S3Test, ErrorsOmitSecrets) {
-  options_.session_token = "token-of-a-session";
+  ::setenv("AWS_SESSION_TOKEN", "token-of-a-session", 1);
   s3_.set_session_token("another");
   const auto lease = acquire();
   ASSERT_TRUE(lease.has_error());
@@ -142,8 +163,8 @@ TEST_F(S3Test, ErrorsOmitSecrets) {
   EXPECT_EQ(message.find(FakeS3::kSecret), std::string::npos) << message;
 
   s3_.set_session_token("");
-  options_.session_token = "";
-  options_.secret_access_key = "wrong";
+  ::unsetenv("AWS_SESSION_TOKEN");
+  ::setenv("AWS_SECRET_ACCESS_KEY", "wrong", 1);
   EXPECT_NE(acquire().error().message.find("the signature does not match"), std::string::npos);
 }
 
