@@ -111,8 +111,13 @@ class Observer {
   /// -shm is no longer in use, and its -wal and -journal may have been removed.
   virtual void disconnected(std::string_view /*database*/) {}
 
-  /// Call after disconnected(). Copies the commits of the database's WAL into its file, so that the WAL can
-  /// be removed. Returns 0 or an errno. Blocks on the disk.
+  /// Makes the node responsible for the checkpoint of the database's WAL, also after a restart. Call it
+  /// before the connections that would checkpoint it are fenced.
+  virtual void take_over_wal(std::string_view /*database*/) {}
+  /// True if the node is responsible for a WAL that has frames. Does not block.
+  virtual bool owes_checkpoint(std::string_view /*database*/) { return false; }
+  /// Copies the commits of such a WAL into the database's file, so that the WAL can be removed. Returns 0 or
+  /// an errno; EBUSY while the WAL is open. Blocks on the disk.
   virtual int checkpoint(std::string_view /*database*/) { return 0; }
   /// Empties the WALs that the node added to databases whose deletion has expired. Blocks on the disk.
   virtual void discard_expired_wals() {}

@@ -94,6 +94,15 @@ class CaptureImpl final : public Capture {
     const DatabasePtr database = find(name);
     if (database != nullptr && database->pipeline().disconnected()) wake(database);
   }
+  void take_over_wal(std::string_view name) override {
+    if (const DatabasePtr database = find(name))
+      database->leftover_wal().set_origin(LeftoverWal::Origin::node);
+  }
+  bool owes_checkpoint(std::string_view name) override {
+    const DatabasePtr database = find(name);
+    return database != nullptr && database->leftover_wal().origin() == LeftoverWal::Origin::node &&
+           !database->pipeline().database().deleted() && database->leftover_wal().has_own_frames();
+  }
   int checkpoint(std::string_view name) override;
   void discard_expired_wals() override {
     for (const DatabasePtr& database : list()) database->leftover_wal().discard_if_expired();
@@ -604,11 +613,10 @@ int CaptureImpl::run_on_database(const Op& op, FunctionRef<int()> perform) {
 
 int CaptureImpl::checkpoint(std::string_view name) {
   const DatabasePtr database = find(name);
-  if (database == nullptr) return 0;
+  if (database == nullptr || !owes_checkpoint(name)) return 0;
   LeftoverWal& wal = database->leftover_wal();
-  wal.set_origin(LeftoverWal::Origin::node);  // no connection is left that would checkpoint it
   const Result<void> copied = wal.backfill();
-  if (copied.has_value()) return !wal.exists() || wal.is_backfilled() ? 0 : EBUSY;
+  if (copied.has_value()) return wal.is_backfilled() ? 0 : EBUSY;
   LOG_WARN("{}: its WAL must stay, because its commits cannot be copied: {}", name, copied.error().message);
   return copied.error().code == Errc::no_space ? ENOSPC : EIO;
 }

@@ -143,7 +143,7 @@ Result<int> CapturedDatabase::dispatch(const Op& op, FunctionRef<int()> perform,
       if (op.kind != OpKind::unlink &&
           (context_.writers.has_file(op.path) ||
            (op.kind == OpKind::truncate && context_.is_closed(std::string(op.path)))))
-        return pipeline_->change_externally(perform);
+        return pipeline_->run_external_change(perform);
       if (ends_journal(op)) return end_journal(op, perform);
       if (op.kind == OpKind::write) {
         if (pipeline_->uses_quorum() && storage::names_foreign_super_journal(context_.store, name(), op.data))
@@ -155,7 +155,7 @@ Result<int> CapturedDatabase::dispatch(const Op& op, FunctionRef<int()> perform,
       if (op.kind == OpKind::fsync) return sync_wal(perform);
       if (op.kind == OpKind::truncate &&
           (context_.writers.has_file(op.path) || context_.is_closed(std::string(op.path))))
-        return pipeline_->change_externally(perform);
+        return pipeline_->run_external_change(perform);
       if (op.kind == OpKind::truncate || op.kind == OpKind::unlink)
         return remove_wal(op, perform, std::move(locked));
       if (!op.own && context_.refuse_commits) return EIO;
@@ -209,7 +209,7 @@ Result<int> CapturedDatabase::sync_wal(FunctionRef<int()> perform) {
   if (pipeline_->failed()) return EIO;
   const int rc = perform();
   if (rc == 0 && end) durability_.set_client_synced(*end);
-  if (rc != 0) pipeline_->stop(errno_error("fsync of its WAL " + files_.path("-wal"), rc), true);
+  if (rc != 0) pipeline_->stop_after_failed_sync(errno_error("fsync of its WAL " + files_.path("-wal"), rc));
   return rc;
 }
 
@@ -265,11 +265,11 @@ void CapturedDatabase::file_removed() {
 }
 
 void CapturedDatabase::changed_externally() {
-  // The WAL of an open database cannot be overwritten, so a program such as touch(1) has opened it.
+  // If clients still write the database and its WAL, the program has only opened the WAL, not overwritten it.
   const storage::MountAccess* access = context_.access.load();
   if (access == nullptr || !access->has_writers(name()) || !access->has_writers(name() + "-wal"))
     leftover_wal_.set_origin(LeftoverWal::Origin::copied_in);
-  pipeline_->changed_externally();
+  pipeline_->note_external_change();
 }
 
 Result<void> CapturedDatabase::roll_back_hot_journal() {

@@ -41,7 +41,7 @@ class CapturedDatabase {
   bool reads_mount() const;
   CapturePipeline::State state() { return pipeline_->state(); }
 
-  // See Observer. Capture itself handles opens, creations and renames, so the first two never get them.
+  // See Observer. can_run_inline() and run() never get an open, a creation or a rename.
   bool can_run_inline(const Op& op);
   int run(const Op& op, FunctionRef<int()> perform);
   void opened(const Op& op);

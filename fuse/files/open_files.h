@@ -37,6 +37,8 @@ struct OpenFile {
   pid_t thread_id = 0;
   /// It made the latest write to its database, and no client has written the journal's header since then.
   bool last_writer = false;
+  /// It was opened write-only while its database was in use, so InUseGuard has to allow its first change.
+  bool is_guarded = false;
 };
 
 /// Thread-safe; every call is short.

@@ -72,7 +72,8 @@ struct Handlers {
     call(req, [&](Operations& ops, Request r) {
       if (PendingOps::owns(InodeId(ino))) return ops.pending.await_node(std::move(r), InodeId(ino));
       if (HistoryOps::owns(InodeId(ino))) return r.error(EROFS);
-      const AttrChange change{to_set, *attr, info != nullptr};
+      const AttrChange change{to_set, *attr,
+                              info != nullptr ? std::optional(HandleId(info->fh)) : std::nullopt};
       ops.forwarded.setattr(std::move(r), InodeId(ino), change);
     });
   }

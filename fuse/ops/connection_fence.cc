@@ -192,14 +192,14 @@ int ConnectionFence::unlink(const Op& op, FunctionRef<int()> perform, std::vecto
   return perform();
 }
 
-// The caller's UNLINK keeps the directory locked, so no client can connect before the checkpoint has ended.
-int ConnectionFence::disconnect_and_checkpoint(const std::string& database) {
+int ConnectionFence::disconnect(const std::string& database) {
   const ObserverSwitch::Use observer(p_.observers);
   if (observer->changes_side_files()) return EROFS;  // the node has become a replica
+  observer->take_over_wal(database);
   const Fenced fenced = begin(database);
   observer->disconnected(database);
   finish(fenced);
-  return observer->checkpoint(database);
+  return 0;
 }
 
 int ConnectionFence::rename(const ObserverSwitch::Use& observer, const Op& op, FunctionRef<int()> perform,
@@ -243,7 +243,7 @@ int ConnectionFence::rename(const ObserverSwitch::Use& observer, const Op& op, F
 }
 
 Result<void> ConnectionFence::supersede(const std::string& database, FunctionRef<Result<void>()> change) {
-  if (!interrupted_.empty()) resume();
+  await_resumption();
   const Fenced fenced = begin(database, Handles::all);
   store_complete(fenced);
   Result<void> changed = change();

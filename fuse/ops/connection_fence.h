@@ -32,6 +32,10 @@ class ConnectionFence {
   /// After a hot restart, once requests are served: completes those fences and poisons the stale
   /// wal-indexes. Only the first call does that; concurrent calls wait for it.
   void resume();
+  /// Returns once no fence is left incomplete by the previous process. FUSE workers must not call it.
+  void await_resumption() {
+    if (!interrupted_.empty()) resume();
+  }
 
   /// Observer::run() for an unlink or a rename. If the observer allows the operation,
   /// the affected connections are fenced. EBUSY: a rename would leave a database half written.
@@ -57,10 +61,9 @@ class ConnectionFence {
   /// belongs to a connection, which would delete the database's WAL.
   void fence_empty_predecessors(std::string_view path);
 
-  /// Call before a program other than SQLite unlinks the -wal or -shm of an open database. Fences the
-  /// connections, and then runs Observer::checkpoint(), whose result it returns. FUSE workers must not call
-  /// it.
-  int disconnect_and_checkpoint(const std::string& database);
+  /// Fences the connections, and leaves the checkpoint of their WAL to the observer. EROFS on a replica. FUSE
+  /// workers must not call it.
+  int disconnect(const std::string& database);
 
   /// True if a client that may be SQLite has the file open, or the node has it open for a replica's writer.
   bool has_connections(const std::optional<NodeView>& node, bool writers_only = false) const;

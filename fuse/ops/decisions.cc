@@ -26,7 +26,7 @@ CreateStep decide_creation(const CreateFacts& create) {
   if (create.primary_error != 0 && !has_existed) return CreateStep::fail;
   if (create.exists_here) {
     if (has_existed && !create.has_rights) return CreateStep::look_up_again;
-    if (!create.has_failed_open) return CreateStep::open;
+    if (!create.cannot_open) return CreateStep::open;
     if (create.is_database) return CreateStep::look_up_again;
   }
   const bool awaits_database = create.is_database || (has_existed && create.attempts >= kSqliteAttempts);
@@ -40,7 +40,7 @@ OpenStep decide_open(const OpenFacts& open) {
       open.name == OpenFacts::Name::other_file || (open.name == OpenFacts::Name::missing && open.is_replica);
   if (is_outdated && !open.is_retry) return OpenStep::look_up_again;
   if (!open.writes || !open.is_replica) return OpenStep::open;
-  return open.may_become_database || open.can_forward ? OpenStep::open : OpenStep::refuse_read_only;
+  return open.may_become_database || open.primary_takes_writes ? OpenStep::open : OpenStep::refuse_read_only;
 }
 
 }  // namespace sluice::fuse

@@ -31,10 +31,10 @@ struct CreateFacts {
   bool is_exclusive = false;   ///< O_EXCL
   bool may_be_sqlite = false;  ///< see may_be_sqlite_open()
   bool exists_here = false;
-  bool has_rights = false;       ///< the client may read and write the existing file
-  bool has_failed_open = false;  ///< CreateStep::open has been tried
-  bool is_database = false;      ///< according to the manifest
-  unsigned attempts = 0;         ///< earlier ones, in which the file has not reached this node
+  bool has_rights = false;   ///< the client may read and write the existing file
+  bool cannot_open = false;  ///< CreateStep::open is no option, or has failed
+  bool is_database = false;  ///< according to the manifest
+  unsigned attempts = 0;     ///< earlier ones, in which the file has not reached this node
 };
 enum class CreateStep {
   fail,  ///< with the primary's error
@@ -52,8 +52,8 @@ struct OpenFacts {
   bool is_retry = false;  ///< the kernel repeats a request only once
   bool is_replica = false;
   bool writes = false;
-  bool may_become_database = false;  ///< the file is empty, and the opener may be SQLite
-  bool can_forward = false;          ///< the primary would take this file's writes
+  bool may_become_database = false;   ///< the file is empty, and the opener may be SQLite
+  bool primary_takes_writes = false;  ///< of this file, through forwarding
 };
 enum class OpenStep { open, look_up_again, refuse_read_only };
 OpenStep decide_open(const OpenFacts& open);

@@ -109,8 +109,8 @@ void FileOps::create(Request request, InodeId parent, const std::string& name, m
   }
   op.path = path;
   op.database = database_of(op.file, path);
-  const auto obstacle = [this, path] { return in_use_.open_owner_of(path); };
-  if (op.write_only && guards(request) && !obstacle().empty())
+  const auto obstacle = [this, path] { return in_use_.owner_if_in_use(path); };
+  if (op.write_only && is_client_on_primary(request) && !obstacle().empty())
     return in_use_.await_close(std::move(request), "to create " + path, obstacle,
                                [=, this](Request r) { create(std::move(r), parent, name, mode, flags); });
   if (fence_.is_late_journal(op, request.thread_id()) || fence_.is_late_index(op, request.thread_id()))
@@ -176,7 +176,7 @@ OpenFacts FileOps::describe_open(const NodeView& node, int flags, bool is_retry)
   facts.writes = (flags & O_ACCMODE) != O_RDONLY;
   facts.may_become_database = st.st_size == 0 && may_be_sqlite_open(flags);
   if (facts.writes && facts.is_replica && !facts.may_become_database)
-    facts.can_forward =
+    facts.primary_takes_writes =
         p_.serves_locks && publisher_.may_write(p_.store->files().track(path, node.backing_ino));
   return facts;
 }
@@ -199,8 +199,11 @@ void FileOps::open(Request request, InodeId id, int flags, bool is_retry, const 
   op.path = node->names->path;
   op.database = node->names->database;
   op.unlinked = !node->linked;
-  if (op.write_only && node->linked && is_database_file(node->kind) && guards(request)) {
-    const auto obstacle = [this, names = node->names] { return in_use_.if_open(names->database); };
+  // Writes to a WAL can bypass the node, so a side file is refused here. A database is refused only at its
+  // first change, because programs also open it in this way to create it if it is missing.
+  const bool is_side = is_database_file(node->kind) && node->kind != FileKind::database;
+  if (op.write_only && node->linked && is_side && is_client_on_primary(request)) {
+    const auto obstacle = [this, names = node->names] { return in_use_.database_if_in_use(names->database); };
     if (!obstacle().empty())
       return in_use_.await_close(std::move(request), "to overwrite " + node->names->path, obstacle,
                                  [=, this](Request r) { open(std::move(r), id, flags, is_retry, fetched); });
@@ -263,7 +266,7 @@ void FileOps::release(Request request, InodeId id, HandleId handle) {
   request.error(0);
 }
 
-bool FileOps::guards(const Request& request) const {
+bool FileOps::is_client_on_primary(const Request& request) const {
   return !p_.own_threads.contains(request.thread_id()) &&
          !ObserverSwitch::Use(p_.observers)->changes_side_files();
 }
@@ -354,6 +357,16 @@ void FileOps::write(Request request, InodeId id, HandleId handle, ByteView data,
   if (!node || !node->file || !node->file->writable) return request.error(node ? EBADF : ESTALE);
   if (node->stale && node->kind != FileKind::shm) return request.error(ESTALE);  // I11
   const auto file = p_.handles.find(handle);
+  if (file && file->is_guarded && node->linked) {
+    const auto again = [=, this, copy = Bytes(data.begin(), data.end())](Request r) {
+      p_.handles.set_flag(handle, &OpenFile::is_guarded, false);
+      write(std::move(r), id, handle, copy, offset, appends);
+    };
+    return in_use_.await_close(
+        std::move(request), "to overwrite " + node->names->path,
+        [this, names = node->names] { return in_use_.database_if_in_use(names->database); }, again,
+        [this, id, offset, size = data.size()] { p_.invalidator.drop(id, offset, size); });
+  }
   if (!node->accessed) p_.nodes.set_accessed(id);
   // The kernel takes the end of the file from its cache, which may lack another node's append.
   if (appends && node->kind == FileKind::plain && node->file->tracked != nullptr) {
@@ -538,10 +551,15 @@ void FileOps::setattr(Request request, InodeId id, const AttrChange& change) {
       finish_setattr(std::move(request), id, change);
     return;
   }
-  if (!change.by_handle && node->linked && is_database_file(node->kind) && guards(request)) {
-    const auto caller = node->kind == FileKind::database ? std::optional(request.thread_id()) : std::nullopt;
+  const auto file = change.handle ? p_.handles.find(*change.handle) : std::nullopt;
+  const bool is_foreign =
+      !change.handle || (file && file->is_guarded);  // SQLite truncates only by its handles
+  if (is_foreign && node->linked && is_database_file(node->kind) && is_client_on_primary(request)) {
+    const auto caller = node->kind == FileKind::database && !change.handle
+                            ? std::optional(request.thread_id())
+                            : std::nullopt;
     const auto obstacle = [this, caller, names = node->names] {
-      return in_use_.if_open(names->database, caller);
+      return in_use_.database_if_in_use(names->database, caller);
     };
     if (!obstacle().empty())
       return in_use_.await_close(std::move(request), "to truncate " + node->names->path, obstacle,
@@ -554,13 +572,12 @@ void FileOps::setattr(Request request, InodeId id, const AttrChange& change) {
   const bool is_own = shrinks_index && p_.own_threads.contains(request.thread_id());
   // LiveIndex::grow() holds no lock, so a client may have grown the file further since it read the size.
   if (is_own && size != 0) return finish_setattr(std::move(request), id, change);
-  if (!shrinks_index || is_own || node->opens <= (change.by_handle ? 1 : 0))
+  if (!shrinks_index || is_own || node->opens <= (change.handle ? 1 : 0))
     return observe_truncate(std::move(request), *node, change);
   dispatcher_.post(
       [this, parked = std::make_shared<Request>(std::move(request)), index = *node, change] {
         // SQLite truncates only by handle.
-        if (fence_.is_index_mapped(index.names->path).value_or(!change.by_handle))
-          return parked->error(EBUSY);
+        if (fence_.is_index_mapped(index.names->path).value_or(!change.handle)) return parked->error(EBUSY);
         observe_truncate(std::move(*parked), index, change);
       },
       &in_use_.pool());
@@ -607,7 +624,7 @@ void FileOps::observe_truncate(Request request, const NodeView& node, const Attr
   Op op = op_on(node, OpKind::truncate);
   op.size = static_cast<std::uint64_t>(change.attr.st_size);
   op.own = p_.own_threads.contains(request.thread_id());
-  op.by_path = !change.by_handle;
+  op.by_path = !change.handle;
   op.is_fenced = [this, id] { return fence_.is_stale(id); };
   dispatcher_.observe(std::move(request), op,
                       [this, id, change](const ObserverSwitch::Use& observer, Request& r, const Op& o) {
@@ -666,6 +683,8 @@ HandleId FileOps::add_handle(const ObserverSwitch::Use& observer, const Request&
   const bool incomplete = op.kind == OpKind::open && op.file == FileKind::database && !op.write_access &&
                           !op.own && !op.unlinked && observer->file_lacks_commits(op.database) &&
                           !OwnThreads::is_in_this_process(request.thread_id());
+  const bool is_guarded = op.write_only && op.file == FileKind::database && !op.unlinked &&
+                          !in_use_.database_if_in_use(std::string(op.path)).empty();
   const std::shared_lock announcing(announce_mutex_);
   const OpenFile file{.node = node,
                       .write_access = op.write_access,
@@ -676,7 +695,8 @@ HandleId FileOps::add_handle(const ObserverSwitch::Use& observer, const Request&
                       .uid = request.uid(),
                       .gid = gid,
                       .incomplete = incomplete,
-                      .thread_id = request.thread_id()};
+                      .thread_id = request.thread_id(),
+                      .is_guarded = is_guarded};
   const HandleId handle = p_.handles.add(file, request.flight().unique());
   observer->opened(with_handle(op, handle));
   relist_side_files(observer, op);

@@ -17,7 +17,7 @@ namespace sluice::fuse {
 struct AttrChange {
   int what = 0;
   struct stat attr{};
-  bool by_handle = false;  ///< ftruncate(2), as opposed to truncate(2) or O_TRUNC
+  std::optional<HandleId> handle{};  ///< of ftruncate(2), as opposed to truncate(2) or O_TRUNC
 };
 
 /// True for the flags with which SQLite opens a database that may not exist yet. A replica creates such a
@@ -77,7 +77,7 @@ class FileOps {
   OpenFacts describe_open(const NodeView& node, int flags, bool is_retry) const;
   bool has_writer(InodeId id) const;
   /// True on the primary, for a client's request. A replica refuses to change a database's files anyway.
-  bool guards(const Request& request) const;
+  bool is_client_on_primary(const Request& request) const;
   void set_plain_attributes(Request request, const NodeView& node, const AttrChange& change);
   /// Makes the last writer's file an ordinary one if it has stopped being a database.
   void detect_ordinary_file(const NodeView& node);

@@ -63,10 +63,10 @@ void ForwardedOps::create(Request request, InodeId parent, const std::string& na
   const auto answer = [=, this](Request r, int err) {
     struct stat st{};
     CreateFacts facts{err, (flags & O_EXCL) != 0, may_be_sqlite_open(flags), p_.tree.stat(path, st) == 0};
-    facts.has_rights = may_read_and_write(r, st);
+    facts.has_rights = err == EEXIST && may_read_and_write(r, st);
     facts.attempts = attempts;
     if (decide_creation(facts) == CreateStep::open && files_.open_created(r, parent, name, flags)) return;
-    facts.has_failed_open = true;
+    facts.cannot_open = true;
     facts.is_database = p_.store->manifest().find(path).type == storage::EntryType::database;
     const CreateStep step = decide_creation(facts);
     CHECK(step != CreateStep::open);
@@ -122,7 +122,7 @@ void ForwardedOps::set_size_or_time(Request request, const NodeView& node, const
   if (has_own_content) return set_here(std::move(request));
   if (resizes) {
     // The open of the handle or the first attempt has fetched the file, and size 0 needs no content.
-    if (change.by_handle || change.attr.st_size == 0 ||
+    if (change.handle || change.attr.st_size == 0 ||
         retries_.take(request.thread_id(), node) == Attempt::retry_after_fetch)
       return set_here(std::move(request));
     const auto truncate = [=, this, inode = node.backing_ino, names = names_of_file(p_, id)](Request r,
@@ -195,12 +195,14 @@ void ForwardedOps::rename(Request request, InodeId parent, const std::string& na
   const InodeId source_id = source ? source->id : InodeId();
   const auto obstacle = [this, from = path_of(parent, name), to = path_of(new_parent, new_name),
                          is_directory = source && source->kind == FileKind::directory] {
-    if (is_directory && !from.empty()) return in_use_.open_below(from);
-    const std::string owner = in_use_.open_owner_of(from);
-    return owner.empty() ? in_use_.open_owner_of(to) : owner;
+    if (is_directory && !from.empty()) return in_use_.in_use_below(from);
+    const std::string owner = in_use_.owner_if_in_use(from);
+    return owner.empty() ? in_use_.owner_if_in_use(to) : owner;
   };
-  if (!p_.own_threads.contains(request.thread_id()) && !request.flight().may_have_happened() &&
-      !obstacle().empty())
+  // A replica without forwarding refuses the rename anyway.
+  const bool may_rename = p_.serves_locks || !ObserverSwitch::Use(p_.observers)->changes_side_files();
+  const bool is_new = !p_.own_threads.contains(request.thread_id()) && !request.flight().may_have_happened();
+  if (may_rename && is_new && !obstacle().empty())
     return in_use_.await_close(
         std::move(request), "to rename " + path_of(parent, name), obstacle,
         [=, this](Request r) { rename(std::move(r), parent, name, new_parent, new_name, flags); });

@@ -9,7 +9,8 @@
 namespace sluice::fuse {
 namespace {
 
-/// Also longer than the second for which the primary keeps a database open after a replica's commit.
+/// Long enough for a late RELEASE, and for the primary to close a database one second after a replica's
+/// commit.
 constexpr auto kCloseWait = std::chrono::milliseconds(1500);
 
 bool becomes_false(FunctionRef<bool()> condition) {
@@ -23,50 +24,56 @@ bool becomes_false(FunctionRef<bool()> condition) {
 
 }  // namespace
 
-std::string InUseGuard::if_open(const std::string& database, std::optional<pid_t> truncating) const {
+std::string InUseGuard::database_if_in_use(const std::string& database,
+                                           std::optional<pid_t> truncating) const {
   const auto node = p_.nodes.node_at(database);
   if (!node || node->kind != FileKind::database || !fence_.has_connections(node)) return "";
   if (!truncating || fence_.has_connections_to(database + "-wal")) return database;
   std::vector<OpenFile> readers = p_.handles.of_node(node->id);
   std::erase_if(readers, [](const OpenFile& file) { return file.own || file.write_only; });
-  const bool is_only_the_caller = readers.size() == 1 && readers.front().thread_id == *truncating;
+  const bool is_only_the_caller =
+      readers.size() == 1 && readers.front().thread_id == *truncating && !node->accessed;
   return is_only_the_caller ? "" : database;
 }
 
-std::string InUseGuard::open_owner_of(const std::string& path) const {
+std::string InUseGuard::owner_if_in_use(const std::string& path) const {
   const auto side = side_file(path);
-  return side && is_database_file(side->kind) ? if_open(std::string(side->base)) : "";
+  return side && is_database_file(side->kind) ? database_if_in_use(std::string(side->base)) : "";
 }
 
-std::string InUseGuard::open_below(const std::string& directory) const {
+std::string InUseGuard::in_use_below(const std::string& directory) const {
   CHECK(!directory.empty());  // the root cannot be renamed
   for (const OpenFile& file : p_.handles.list()) {
     const auto node = p_.nodes.find(file.node);
     if (!node || !node->linked || !node->names->path.starts_with(directory + "/")) continue;
-    if (std::string database = if_open(node->names->path); !database.empty()) return database;
+    if (std::string database = database_if_in_use(node->names->path); !database.empty()) return database;
   }
   return "";
 }
 
 void InUseGuard::await_close(Request request, std::string action, Obstacle obstacle,
-                             std::function<void(Request)> retry) {
+                             std::function<void(Request)> retry, std::function<void()> on_refusal) {
   const auto parked = std::make_shared<Request>(std::move(request));
   dispatcher_.post(
-      [this, parked, what = std::move(action), find = std::move(obstacle), again = std::move(retry)] {
+      [this, parked, what = std::move(action), find = std::move(obstacle), again = std::move(retry),
+       refused = std::move(on_refusal)] {
         std::string database;
         if (becomes_false([&] { return !(database = find()).empty(); })) return again(std::move(*parked));
         if (MutexLock lock(mutex_); refusals_.admits(what))
           LOG_WARN(
-              "refused {0}, because a program has {1} open and could corrupt it. Stop that program first. To "
-              "replace an open database, use `sluice import --replace`",
+              "refused {}, because a program has {} open. To replace a database, use `sluice import "
+              "--replace`. "
+              "To shrink its WAL, use `PRAGMA wal_checkpoint(TRUNCATE)`. To move its directory, stop the "
+              "program",
               what, database);
+        if (refused) refused();
         parked->error(EBUSY);
       },
       &pool_);
 }
 
 bool InUseGuard::may_be_in_use(FileKind kind, const std::string& path) const {
-  return is_side_file(kind) && fence_.has_connections_to(path) && !open_owner_of(path).empty();
+  return is_side_file(kind) && fence_.has_connections_to(path) && !owner_if_in_use(path).empty();
 }
 
 // SQLite removes both files under the EXCLUSIVE lock. A connection with locking_mode=EXCLUSIVE holds that
@@ -75,6 +82,30 @@ bool InUseGuard::is_in_use(FileKind kind, const std::string& path) {
   if (!may_be_in_use(kind, path)) return false;
   if (fence_.lacks_exclusive_lock(std::string(database_of(kind, path)))) return true;
   return kind == FileKind::wal && !becomes_false([&] { return may_be_in_use(kind, path); });
+}
+
+// This depends only on the WAL, so it also holds when an unlink is repeated after an error or a crash. The
+// node itself removes a WAL only after its own checkpoint.
+bool InUseGuard::lacks_checkpoint(FileKind kind, const std::string& path, pid_t thread) const {
+  if (kind != FileKind::wal) return false;
+  const std::string_view database = database_of(kind, path);
+  return !fence_.has_connections_to(database) &&
+         ObserverSwitch::Use(p_.observers)->owes_checkpoint(database) &&
+         !OwnThreads::is_in_this_process(thread);
+}
+
+bool InUseGuard::concerns_unlink(FileKind kind, const std::string& path, pid_t thread) const {
+  return may_be_in_use(kind, path) || lacks_checkpoint(kind, path, thread);
+}
+
+// The UNLINK keeps the directory locked, so no client can connect before the checkpoint has ended.
+int InUseGuard::before_unlink(FileKind kind, const std::string& path, pid_t thread) {
+  const std::string database(database_of(kind, path));
+  fence_.await_resumption();  // the previous process may have died in the fence below
+  if (const int err = is_in_use(kind, path) ? fence_.disconnect(database) : 0) return err;
+  if (!lacks_checkpoint(kind, path, thread)) return 0;
+  (void)becomes_false([&] { return fence_.has_connections_to(path); });
+  return ObserverSwitch::Use(p_.observers)->checkpoint(database);
 }
 
 }  // namespace sluice::fuse

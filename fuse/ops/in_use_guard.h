@@ -25,25 +25,32 @@ class InUseGuard {
 
   /// `database` if it is open, and otherwise "". `truncating` is a thread that may be in the middle of an
   /// open(2) of the database with O_TRUNC, whose handle does not count.
-  std::string if_open(const std::string& database, std::optional<pid_t> truncating = std::nullopt) const;
+  std::string database_if_in_use(const std::string& database,
+                                 std::optional<pid_t> truncating = std::nullopt) const;
   /// The same for the database that `path` would be a side file of.
-  std::string open_owner_of(const std::string& path) const;
+  std::string owner_if_in_use(const std::string& path) const;
   /// The same for any database below `directory`.
-  std::string open_below(const std::string& directory) const;
+  std::string in_use_below(const std::string& directory) const;
 
   /// Calls `retry` on a pool once there is no obstacle. If the obstacle remains, answers EBUSY, and logs
-  /// that `action` was refused.
-  void await_close(Request request, std::string action, Obstacle obstacle,
-                   std::function<void(Request)> retry);
+  /// that `action` was refused. `on_refusal` runs before that answer.
+  void await_close(Request request, std::string action, Obstacle obstacle, std::function<void(Request)> retry,
+                   std::function<void()> on_refusal = {});
 
-  /// False if the -wal or -shm at `path` is certain to have no connection. Does not block.
-  bool may_be_in_use(FileKind kind, const std::string& path) const;
-  /// True if connections still need that file, so that its unlink cannot be SQLite's own. Waits for requests
-  /// to the mount, so only pool() may call it.
-  bool is_in_use(FileKind kind, const std::string& path);
+  /// False if before_unlink() is certain to have nothing to do. Does not block.
+  bool concerns_unlink(FileKind kind, const std::string& path, pid_t thread) const;
+  /// Call before a client unlinks a -wal or -shm. That cannot be refused, because `rm -r` may reach the file
+  /// before its database. Unless the client is SQLite itself, this fences the connections, and copies the
+  /// commits of the WAL into the database. Returns 0 or an errno. Waits for requests to the mount, so only
+  /// pool() may call it.
+  int before_unlink(FileKind kind, const std::string& path, pid_t thread);
   ThreadPool& pool() { return pool_; }
 
  private:
+  bool may_be_in_use(FileKind kind, const std::string& path) const;
+  bool is_in_use(FileKind kind, const std::string& path);
+  bool lacks_checkpoint(FileKind kind, const std::string& path, pid_t thread) const;
+
   const OperationParts& p_;
   Dispatcher& dispatcher_;
   ConnectionFence& fence_;

@@ -245,18 +245,15 @@ void NamespaceOps::unlink(Request request, InodeId parent, const std::string& na
     if (const int rc = perform(); rc != 0) return request.error(rc);
     return std::move(change).reply(std::move(request));
   }
-  const bool is_clients = !removal.happened && !p_.own_threads.contains(request.thread_id()) &&
-                          !ObserverSwitch::Use(p_.observers)->changes_side_files();
-  if (!is_clients || !(in_use_.may_be_in_use(kind, path) ||
-                       names_.fence().may_be_late_unlink(kind, path, request.thread_id())))
+  const bool is_client_on_primary = !removal.happened && !p_.own_threads.contains(request.thread_id()) &&
+                                    !ObserverSwitch::Use(p_.observers)->changes_side_files();
+  if (!is_client_on_primary || !(in_use_.concerns_unlink(kind, path, request.thread_id()) ||
+                                 names_.fence().may_be_late_unlink(kind, path, request.thread_id())))
     return observe_unlink(std::move(request), parent, name, path, removal, perform);
   dispatcher_.post(
       [=, this, parked = std::make_shared<Request>(std::move(request))] {
         if (names_.fence().is_late_unlink(kind, path, parked->thread_id())) return parked->error(EBUSY);
-        // This is not refused, because `rm -r` can reach the file before its database.
-        if (in_use_.is_in_use(kind, path))
-          if (const int rc = names_.fence().disconnect_and_checkpoint(std::string(database_of(kind, path))))
-            return parked->error(rc);
+        if (const int rc = in_use_.before_unlink(kind, path, parked->thread_id())) return parked->error(rc);
         observe_unlink(std::move(*parked), parent, name, path, removal, perform);
       },
       &in_use_.pool());

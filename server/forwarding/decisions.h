@@ -8,7 +8,7 @@ namespace sluice::server {
 /// What a path of a change is on this replica.
 enum class PathUse {
   local,  ///< it matches `--local`
-  /// An ordinary file, or a free name that could have one. A missing file can arrive at any moment.
+  /// An ordinary file, or an unused name at which one may arrive at any moment.
   file,
   database,
   directory_or_link,  ///< of the primary

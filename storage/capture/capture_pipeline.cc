@@ -41,9 +41,14 @@ Result<void> CapturePipeline::check_health() const {
   return check_health_locked();
 }
 
-void CapturePipeline::stop(Error error, bool after_sync) {
+void CapturePipeline::stop(Error error) {
   MutexLock lock(mutex_);
-  after_sync ? fail_sync(std::move(error)) : fail(std::move(error));
+  fail(std::move(error));
+}
+
+void CapturePipeline::stop_after_failed_sync(Error error) {
+  MutexLock lock(mutex_);
+  fail_sync(std::move(error));
 }
 
 CapturePipeline::State CapturePipeline::state() {
@@ -229,14 +234,14 @@ void CapturePipeline::mark_external_change() {
   persist_rescan();
 }
 
-int CapturePipeline::change_externally(FunctionRef<int()> perform) {
+int CapturePipeline::run_external_change(FunctionRef<int()> perform) {
   MutexLock lock(mutex_);
   if (failed() || context_.refuse_commits) return EIO;
   mark_external_change();
   return perform();
 }
 
-void CapturePipeline::changed_externally() {
+void CapturePipeline::note_external_change() {
   MutexLock lock(mutex_);
   mark_external_change();
 }
@@ -478,15 +483,6 @@ bool CapturePipeline::disconnected() {
   MutexLock lock(mutex_);
   files_.set_shm_state(ShmState::absent);
   if (files_.database() == nullptr) return false;
-  const auto size = files_.database()->size();
-  if (size.has_value() && *size == 0 && rescans_.has(Rescan::unjournaled)) {
-    // cp has emptied the file and is about to open it again. A rescan in between would log a deletion.
-    drop_wal();
-    journal_.finish();
-    journal_.mark_all_dirty();
-    rescans_.clear(Rescan::replaced);
-    return false;
-  }
   if (files_.wal() == nullptr) return false;
   if (const auto wal = files_.open("-wal"); wal.has_value() && *wal == nullptr) {
     drop_wal();  // the mount has set it aside

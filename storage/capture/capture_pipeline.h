@@ -31,8 +31,10 @@ class CapturePipeline final : public PageSource {
   Health health() const { return health_; }
   bool failed() const { return health_ != Health::ok; }
   Result<void> check_health() const EXCLUDES(mutex_);
-  /// Stops the database after a permanent error. With `after_sync`, the next start rewrites the files.
-  void stop(Error error, bool after_sync = false) EXCLUDES(mutex_);
+  /// Stops the database after a permanent error.
+  void stop(Error error) EXCLUDES(mutex_);
+  /// The same, and makes the next start rewrite the files.
+  void stop_after_failed_sync(Error error) EXCLUDES(mutex_);
 
   /// At start-up, captures the commits that the previous process missed. A non-empty `rescan_reason` says why
   /// the recorded position cannot be trusted, and forces a rescan. The caller makes the result durable.
@@ -120,9 +122,9 @@ class CapturePipeline final : public PageSource {
   enum class WalOpen { read_wal, write_wal, index };
   void wal_opened(WalOpen kind) EXCLUDES(mutex_);
   /// Runs a write or a truncation of the journal or the WAL by a program other than SQLite.
-  int change_externally(FunctionRef<int()> perform) EXCLUDES(mutex_);
+  int run_external_change(FunctionRef<int()> perform) EXCLUDES(mutex_);
   /// Call if such a program may have changed the files unobserved.
-  void changed_externally() EXCLUDES(mutex_);
+  void note_external_change() EXCLUDES(mutex_);
   /// Runs a removal or a truncation of the WAL; `size` is nullopt for a removal. `perform` runs under the
   /// commit lock, and is told whether the database may be in a rollback mode.
   Result<int> remove_wal(std::optional<std::uint64_t> size, FunctionRef<Result<int>(bool)> perform)

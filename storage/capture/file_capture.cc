@@ -253,7 +253,7 @@ Result<int> FileCapture::sync(std::uint64_t handle, FunctionRef<int()> perform) 
   return 0;
 }
 
-// ---- changes that no file operation commits ----
+// ---- writes without a journal, and abandoned journals ----
 
 FileCapture::Deferred FileCapture::find_deferred() {
   MutexLock lock(pipeline_.mutex_);
@@ -269,7 +269,8 @@ Result<bool> FileCapture::capture_deferred(int probe, bool reports_at_once) {
   if (pipeline_.failed()) return true;
   Result<bool> captured = pipeline_.capture_if_unlocked(probe);
   if (context_.stopping.load(std::memory_order_relaxed)) files_.set_index(nullptr);
-  // The release of a finished copy can arrive late, so only a known writer is reported at once.
+  // A finished cp can still look open, because its RELEASE arrives late. So only a writer that
+  // identify_writer() has seen is reported at once.
   if (captured.has_value()) *captured ? clear_report() : report_deferred(reports_at_once && writer_);
   return captured;
 }

@@ -56,7 +56,7 @@ class FileCapture {
   /// An fsync of the file through `handle`.
   Result<int> sync(std::uint64_t handle, FunctionRef<int()> perform);
 
-  /// What a capture of the changes that no file operation commits would find.
+  /// Whether writes without a journal, or an abandoned journal, await their capture.
   enum class Deferred { nothing, open_journal, changes };
   Deferred find_deferred();
   /// Captures them; see CapturePipeline::capture_if_unlocked(). While that returns false, the database is

@@ -11,7 +11,7 @@ Arrival decide_arrival(const OccupyingFile& own) {
   if (own.moves_on || own.has_unpublished_writes) return Arrival::replace;  // the inode lives on
   if (own.has_same_content)
     return !own.has_same_id && own.may_change_id ? Arrival::adopt_id : Arrival::replace;
-  if (own.is_confirmed || own.is_empty || own.is_continued) return Arrival::replace;
+  if (own.is_superseded || own.is_empty || own.is_continued) return Arrival::replace;
   return Arrival::save_and_replace;
 }
 

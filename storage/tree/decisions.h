@@ -11,8 +11,9 @@ struct OccupyingFile {
   bool is_ahead = false;          ///< a client here has written it after the arriving version
   bool has_unpublished_writes = false;
   bool is_empty = false;
-  bool moves_on = false;       ///< the same update gives it another name
-  bool is_confirmed = false;   ///< a primary has had it, and the arriving version has come through a mount
+  bool moves_on = false;  ///< the same update gives it another name
+  /// A primary has had it, and a client has written the arriving version, which is therefore no damage.
+  bool is_superseded = false;
   bool is_continued = false;   ///< the arriving version begins with its bytes
   bool may_change_id = false;  ///< it has one name and is not discarded, and no file has the arriving id
 };

@@ -317,7 +317,7 @@ OccupyingFile ManifestApplier::describe_occupant(const std::string& path, const 
                                                   : facts.is_empty && arriving.file.size == 0;
   facts.is_ahead = has_written_after(own, listed.file, arriving.file);
   facts.moves_on = !facts.has_same_id && arriving_ids_.contains(own.version.id);
-  facts.is_confirmed = listed.is_file() && !listed.file.is_unconfirmed() && !arriving.file.is_found;
+  facts.is_superseded = listed.is_file() && !listed.file.is_unconfirmed() && !arriving.file.is_found;
   facts.is_continued = table.continues(arriving.content, own.content);
   facts.may_change_id = own.names.size() == 1 && own.state != TrackedFile::State::discarded &&
                         table.find(arriving.file.id).file == nullptr;

@@ -274,7 +274,6 @@ void ManifestRecorder::record_locked(const std::vector<std::string>& paths, Dept
 
 // A file keeps its FileVersion::sequence until a version appears on which a commit can depend.
 void ManifestRecorder::number_files(ManifestEntries& entries, std::uint64_t sequence) const {
-  CHECK(sequence != 0);  // which means unconfirmed
   for (auto& [path, entry] : entries) {
     if (!entry.is_file() || entry.content == nullptr) continue;
     const FileVersion listed = store_.manifest().find(path).file;
@@ -284,7 +283,6 @@ void ManifestRecorder::number_files(ManifestEntries& entries, std::uint64_t sequ
     const bool keeps_number = version.is_open ? listed.id == version.id || listed.id == 0 : is_listed;
     version.sequence = keeps_number ? listed.sequence : sequence;
     version.published_ms = keeps_number ? listed.published_ms : store_.clock().wall_ms();
-    CHECK(version.is_open || version.sequence != 0);  // I18: a primary confirms each closed version
     // An equal entry is no change, so it would go on referring to the bytes of a replaced inode.
     if (is_listed) store_.manifest().set_content(path, entry.content);
   }

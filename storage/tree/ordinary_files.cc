@@ -68,11 +68,13 @@ void mark_as_lacking(ManifestEntry& entry) {
   entry.file.is_found = true;
 }
 
-/// Returns `entry` with the version that a node has found. An unlisted file is private until an update
-/// follows.
-ManifestEntry with_version(ManifestEntry entry, const FileTable::View& found, std::uint64_t sequence) {
-  CHECK(found.content != nullptr);
-  if (!entry.is_file()) entry = {EntryType::file, ::geteuid(), ::getegid(), 0600};
+/// Returns `entry` with the version that a node has found. A file without an entry keeps its owner and mode.
+ManifestEntry with_version(const Store& store, ManifestEntry entry, const FileTable::View& found,
+                           std::uint64_t sequence) {
+  CHECK(found.content != nullptr && !found.names.empty());
+  if (const auto st = entry.is_file() ? std::nullopt : store.stat(found.names.front()))
+    entry = {EntryType::file, st->st_uid, st->st_gid, st->st_mode & replicated_mode_bits(EntryType::file)};
+  entry.type = EntryType::file;
   entry.file = found.version;
   entry.file.sequence = sequence;
   entry.content = found.content;
@@ -397,10 +399,10 @@ Result<std::vector<std::string>> adopt_files(Store& store, bool is_hot_restart) 
         break;
       }
       case Adoption::list_as_received:
-        update.entries[path] = with_version(entry, found, update.version.sequence);
+        update.entries[path] = with_version(store, entry, found, update.version.sequence);
         break;
       case Adoption::list_unconfirmed:
-        update.entries[path] = with_version(entry, found, 0);
+        update.entries[path] = with_version(store, entry, found, 0);
         break;
       case Adoption::list_as_lacking:
         if (on_disk != OnDisk::unreadable) table.report(path, {on_disk == OnDisk::lost ? kLost : kDamaged});
@@ -438,17 +440,15 @@ void add_unused_files_to_manifest(Store& store, const MountAccess& access,
   for (const std::string& path : paths) {
     const FileTable::View found = store.files().find(path);
     if (ManifestEntry listed = manifest.find(path); listed.is_file()) {
-      if (found.state == TrackedFile::State::found) update.entries[path] = with_version(listed, found, 0);
+      if (found.state == TrackedFile::State::found)
+        update.entries[path] = with_version(store, listed, found, 0);
       continue;
     }
     struct stat st{};
     if (found.content == nullptr || !is_unlisted(manifest, path) || has_database(store, path) ||
         confined::stat_regular(store.locate(path), st) != 0 || (st.st_nlink == 1 && access.has_clients(path)))
       continue;
-    ManifestEntry& entry = update.entries[path];
-    entry = {EntryType::file, st.st_uid, st.st_gid, st.st_mode & replicated_mode_bits(EntryType::file)};
-    entry.file = found.version;
-    entry.content = found.content;
+    update.entries[path] = with_version(store, {}, found, found.version.sequence);
   }
   if (!update.entries.empty()) manifest.apply(update);
 }

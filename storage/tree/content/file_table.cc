@@ -361,7 +361,7 @@ Result<FileTable::View> FileTable::take_version(const FilePtr& file, bool is_ope
     return hasher.error();
   }
   version.digest = hasher->digest();
-  CHECK(hasher->size() == version.size && version.generation != 0);
+  CHECK(hasher->size() == version.size);
   version.id = file->version_.id;
   set_version_locked(file, version, content);
   if (!is_open)

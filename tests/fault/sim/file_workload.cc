@@ -186,7 +186,9 @@ void FileWorkload::excuse_split_rename(const FileCall& call, int err) {
   const FileModel::Inode& inode = model_.inode(number);
   const bool has_links =
       std::ranges::count(model_.names(), number, &FileModel::Names::value_type::second) > 1;
-  if (inode.type != FileType::file || has_links) may_have_split_rename_ = true;
+  const auto replaced = model_.find(call.other);
+  const bool replaces_link = replaced && model_.inode(*replaced).type == FileType::symlink;
+  if (inode.type != FileType::file || has_links || replaces_link) may_have_split_rename_ = true;
 }
 
 void FileWorkload::call_with_writer(Writer& writer, FileCall call) {

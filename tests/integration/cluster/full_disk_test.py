@@ -219,6 +219,20 @@ class FullDisk(ClusterCase):
             while rest.write(b"x" * 4096):
                 pass
 
+    def test_wal_stays_until_its_commits_fit_into_the_database(self):
+        node = self.small_node("primary")
+        client = self.connection_process(node.path("a.db"))
+        client.execute("PRAGMA journal_mode=wal", "CREATE TABLE t(x)", "INSERT INTO t VALUES(randomblob(100000))")
+        node.position("a.db")
+        with as_root():
+            self.fill_rest(node)
+        for _ in range(2):  # the second attempt finds no connection
+            self.assertRaisesRegex(OSError, "No space", os.unlink, node.path("a.db-wal"))
+        with as_root():
+            os.unlink(os.path.join(node.data, "rest"))
+        os.unlink(node.path("a.db-wal"))
+        self.assertEqual((count(node.path("a.db")), integrity(node.path("a.db"))), (1, "ok"))
+
     def test_stopped_replica_starts_while_the_disk_is_full(self):
         self.restart_full_replica(lambda replica: replica.stop())
 

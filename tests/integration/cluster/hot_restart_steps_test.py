@@ -5,6 +5,7 @@ Each operation must take effect whole or not at all, on both nodes, and connecti
 
 import contextlib
 import ctypes
+import errno
 import itertools
 import mmap
 import os
@@ -197,6 +198,16 @@ class FenceAtEveryStep(FenceCase):
 
     def test_removal(self):
         self.sweep_fences(lambda folder: os.unlink(f"{folder}/old/a.db"), {})
+
+    def test_removal_of_the_wal(self):
+        def is_removed(path):
+            try:
+                os.unlink(path)
+            except OSError as error:  # the next worker may have to compare the files before it can checkpoint
+                self.assertEqual(error.errno, errno.EBUSY)
+            return not os.path.exists(path)
+
+        self.sweep_fences(lambda folder: wait_until(lambda: is_removed(f"{folder}/old/a.db-wal"), 30, "the removal"), {"old/a.db": 1})
 
     def test_removal_and_copy(self):
         def replace(folder):

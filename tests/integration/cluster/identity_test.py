@@ -303,7 +303,8 @@ class InUse(IdentityCase):
         primary, replica = self.pair()
         backup = self.backup()
         scripts = ('cp "$1" a.db', 'dd if="$1" of=a.db conv=notrunc', "python3 -c \"open('a.db', 'w+b')\"",
-                   "python3 -c \"import os; os.truncate('a.db', 512)\"", ": >a.db-wal", 'cp "$1" a.db-journal',
+                   "python3 -c \"import os; os.truncate('a.db', 512)\"", ": >a.db-wal", "truncate -s 0 a.db",
+                   'cp "$1" a.db-journal',
                    'cp "$1" new && mv new a.db-wal', 'cd .. && mv "$OLDPWD" elsewhere')
         for mode in "wal", "delete":
             os.mkdir(primary.path(mode))
@@ -313,6 +314,7 @@ class InUse(IdentityCase):
             for script in scripts + (("mv a.db-wal moved", "mv a.db-shm moved") if mode == "wal" else ()):
                 done = subprocess.run(["sh", "-c", script, "sh", backup], cwd=primary.path(mode), capture_output=True, text=True, check=False)
                 self.assertIn("busy", done.stderr, script)
+            open(primary.path(name), "ab").close()  # as programs do to create a missing file
             db.execute(WRITE)
             self.converged(primary, replica, name, ["a old", "added", "added"])
         self.assertIn("sluice import --replace", primary.log_tail())

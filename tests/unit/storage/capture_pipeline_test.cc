@@ -135,7 +135,7 @@ TEST_F(CapturePipelineTest, RescanMarkerStaysUntilEveryReasonIsCleared) {
 }
 
 TEST_F(CapturePipelineTest, FailedSyncIsPermanentAndRecorded) {
-  pipeline.stop(make_error(Errc::io, "injected"), true);
+  pipeline.stop_after_failed_sync(make_error(Errc::io, "injected"));
   EXPECT_TRUE(pipeline.make_durable().has_error());
   EXPECT_TRUE(marked(Marker::sync_failed));
 }

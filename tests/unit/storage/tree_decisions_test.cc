@@ -11,8 +11,8 @@ TEST(TreeDecisions, Arrival) {
     OccupyingFile own;
     Arrival expected;
   } table[] = {
-      {"the usual update", {.has_same_id = true, .is_confirmed = true}, Arrival::replace},
-      {"a rename over a confirmed file", {.is_confirmed = true}, Arrival::replace},
+      {"the usual update", {.has_same_id = true, .is_superseded = true}, Arrival::replace},
+      {"a rename over a confirmed file", {.is_superseded = true}, Arrival::replace},
       {"only a former primary had it", {.has_same_id = true}, Arrival::save_and_replace},
       {"a file that no primary has listed", {}, Arrival::save_and_replace},
       {"the new version has all of its bytes", {.has_same_id = true, .is_continued = true}, Arrival::replace},
@@ -20,7 +20,7 @@ TEST(TreeDecisions, Arrival) {
       {"it gets another name", {.moves_on = true}, Arrival::replace},
       {"its writer will publish it", {.has_same_id = true, .has_unpublished_writes = true}, Arrival::replace},
       {"its own earlier version returns",
-       {.has_same_id = true, .is_ahead = true, .has_unpublished_writes = true, .is_confirmed = true},
+       {.has_same_id = true, .is_ahead = true, .has_unpublished_writes = true, .is_superseded = true},
        Arrival::keep},
       {"a recovery has changed its id", {.has_same_content = true, .may_change_id = true}, Arrival::adopt_id},
       {"an equal file with hard links", {.has_same_content = true}, Arrival::replace},
