@@ -205,7 +205,7 @@ class Elected(EarlyRecoveryCase):
     def test_replicas_join_once_everything_is_restored(self):
         primary, replica = self.elected_pair(["--backup", self.url(), *FAST, "--sync", "quorum"])
         self.assertIn("every database has been restored", primary.log_tail(1000))
-        shell(replica, "cp tenants/0.db copy.db")
+        shell(replica, "sqlite3 tenants/0.db 'VACUUM INTO \"copy.db\"'")
         wait_until(lambda: len(primary.status()["election"]["members"]) == 2, 20, "both nodes are members")
         replica.promote()
         self.assertEqual(dump(replica.path("held.db")), self.content)

@@ -239,6 +239,7 @@ class Failover(RenameCase):
             self.addCleanup(db.close)
             # The WAL of a database that is replaced under its client would go to lost+found.
             db.execute("SELECT * FROM t" if name == "replaced.db" else "INSERT INTO t(text) VALUES('in the WAL')").fetchall()
+        connections.pop("dir/inside.db").close()  # a directory with an open database cannot be renamed
         connections["busy.db"].execute("BEGIN IMMEDIATE")
 
         def is_locked(name):
@@ -249,8 +250,8 @@ class Failover(RenameCase):
 
         with concurrent.futures.ThreadPoolExecutor() as pool:
             promotion = pool.submit(self.sluice, "promote", "--url", replica.url)
-            wait_until(lambda: all(is_locked(name) for name in rows if name != "busy.db"), 30, "the demotion takes the locks")
-            for name in rows if close else ["dir/inside.db"]:  # a directory with an open database cannot be renamed
+            wait_until(lambda: all(is_locked(name) for name in connections if name != "busy.db"), 30, "the demotion takes the locks")
+            for name in connections if close else []:
                 if name != "busy.db":
                     connections[name].close()
             self.rename(primary, "new.db", "replaced.db", "moved.db", "arrived.db", "dir", "other")

@@ -271,10 +271,12 @@ class Health(SingleAppCase):
     def test_failing_application_is_restarted_and_keeps_its_node_running(self):
         self.start_cluster(size=2)
         first, second = self.nodes
+        wait_until(lambda: send(second, "GET", "/")["node"] == second.name, 30, "its own application answers")
         before = send(second, "GET", "/")["instance"]
         os.kill(before, signal.SIGKILL)
         self.wait_for_problem(second, "it has ended with status 137")
         wait_until(lambda: second.status()["application"]["state"] == "running", 30, second.log_tail)
+        wait_until(lambda: send(second, "GET", "/")["node"] == second.name, 30, "its own application answers")
         self.assertNotEqual(send(second, "GET", "/")["instance"], before)
 
         self.file("broken-node0")
