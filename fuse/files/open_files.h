@@ -39,6 +39,7 @@ struct OpenFile {
   bool last_writer = false;
   /// It was opened write-only while its database was in use, so InUseGuard has to allow its first change.
   bool is_guarded = false;
+  bool has_read = false;  ///< of a database: a READ has used this handle
 };
 
 /// Thread-safe; every call is short.

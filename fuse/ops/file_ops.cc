@@ -305,6 +305,7 @@ int FileOps::change_plain(const NodeView& node, std::uint64_t offset, FunctionRe
 bool FileOps::allows_read(const NodeView& node, HandleId handle, std::size_t size, std::uint64_t offset) {
   CHECK(node.file != nullptr);
   const auto file = node.kind == FileKind::database ? p_.handles.find(handle) : std::nullopt;
+  if (file && !file->has_read) p_.handles.set_flag(handle, &OpenFile::has_read, true);
   if (!file || !file->incomplete) return true;
   if (offset == 0 && size == sqlite::kDatabaseHeaderSize) {
     p_.handles.set_flag(handle, &OpenFile::incomplete, false);

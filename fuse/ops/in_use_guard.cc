@@ -32,7 +32,7 @@ std::string InUseGuard::database_if_in_use(const std::string& database,
   std::vector<OpenFile> readers = p_.handles.of_node(node->id);
   std::erase_if(readers, [](const OpenFile& file) { return file.own || file.write_only; });
   const bool is_only_the_caller =
-      readers.size() == 1 && readers.front().thread_id == *truncating && !node->accessed;
+      readers.size() == 1 && readers.front().thread_id == *truncating && !readers.front().has_read;
   return is_only_the_caller ? "" : database;
 }
 
