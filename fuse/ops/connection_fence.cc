@@ -531,14 +531,6 @@ bool ConnectionFence::is_intact(const NodeView& node) {
   return st.st_nlink == 0 || (stamp != stamps_.end() && stamp->second == FileStamp::of(st));
 }
 
-void ConnectionFence::answer_getattr(Request& request, InodeId id, const struct stat* st) {
-  if (revoker_.answer_getattr(request, id)) return;
-  if (st != nullptr)
-    request.attr(*st, 0);
-  else
-    request.error(ESTALE);
-}
-
 bool ConnectionFence::is_being_replaced(InodeId parent, std::string_view name) const {
   const auto node = used_ ? p_.nodes.child(parent, name) : std::nullopt;
   return node && node->stale && node->kind == FileKind::database &&

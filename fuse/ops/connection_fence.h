@@ -80,8 +80,8 @@ class ConnectionFence {
   bool is_stale(InodeId id) const;
   /// True if a stale node's file has not changed since the fence, so that reads such as cp's may continue.
   bool is_intact(const NodeView& node) EXCLUDES(mutex_);
-  /// Answers GETATTR for a stale node: with `st`, or with ESTALE if that is nullptr.
-  void answer_getattr(Request& request, InodeId id, const struct stat* st);
+  /// Answers a GETATTR for a stale node if the fence itself has caused it. Returns false otherwise.
+  bool answer_revoker(Request& request, InodeId id) { return revoker_.answer_getattr(request, id); }
   /// True if the name leads to a database that is fenced but not replaced yet.
   bool is_being_replaced(InodeId parent, std::string_view name) const;
   /// Waits briefly while is_being_replaced().

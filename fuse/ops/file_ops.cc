@@ -492,14 +492,14 @@ void FileOps::getattr(Request request, InodeId node, bool by_handle) {
   struct stat st{};
   FileKind kind{};
   const int err = open_nodes_.stat_node(node, st, kind);
-  if (fence_.is_stale(node))
-    return fence_.answer_getattr(request, node, by_handle && err == 0 ? &st : nullptr);
+  if (fence_.is_stale(node)) {
+    if (fence_.answer_revoker(request, node)) return;
+    return by_handle && err == 0 ? (void)request.attr(st, 0) : retries_.refuse_getattr(request, node);
+  }
   if (kind == FileKind::plain) hard_links::keep_kernel_link_count(p_, node);
   if (err == ESTALE && kind == FileKind::plain) return getattr_replaced(std::move(request), node);
-  if (err != 0)
-    request.error(err);
-  else
-    request.attr(st, names_.attr_timeout_s(kind, st));
+  if (err != 0) return err == ESTALE ? retries_.refuse_getattr(request, node) : request.error(err);
+  request.attr(st, names_.attr_timeout_s(kind, st));
 }
 
 // Answers GETATTR for a file that replication has replaced. The request may be the permission check of an

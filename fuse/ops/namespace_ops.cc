@@ -72,7 +72,7 @@ void NamespaceOps::answer_lookup(Request& request, InodeId parent, std::string_v
     p_.nodes.forget(reply.node, 1);
     err = names_.find_entry(parent, name, reply);
   }
-  if (err != 0) retries_.forget(request.thread_id());
+  err == 0 ? retries_.remember(request.thread_id(), reply) : retries_.forget(request.thread_id());
   if (err == ENOENT)
     request.no_entry(reply.entry_timeout_s);
   else if (err != 0)

@@ -1,5 +1,8 @@
 #include "fuse/ops/stale_retries.h"
 
+#include <algorithm>
+#include <utility>
+
 #include "base/check.h"
 
 namespace sluice::fuse {
@@ -17,6 +20,25 @@ void StaleRetries::refuse(Request& request, std::string fetched) {
   }
   timer_.schedule("", deadline_in(kRetryTime));
   request.error(ESTALE);
+}
+
+// If a client has the node open, the request may be SQLite's fstat(2), which has to fail (I11).
+void StaleRetries::refuse_getattr(Request& request, InodeId node) {
+  const auto view = open_nodes_.find_node(node);
+  std::optional<EntryReply> found;
+  {
+    MutexLock lock(mutex_);
+    const auto retry = retries_.find(request.thread_id());
+    if (retry != retries_.end() && view &&
+        std::cmp_less_equal(view->opens, std::ranges::count(held_, node, &Retry::node)))
+      found = std::exchange(retry->second.found, std::nullopt);
+  }
+  found && found->node == node ? (void)request.attr(found->attr, 0) : refuse(request);
+}
+
+void StaleRetries::remember(pid_t thread, const EntryReply& reply) {
+  MutexLock lock(mutex_);
+  if (const auto it = retries_.find(thread); it != retries_.end()) it->second.found = reply;
 }
 
 void StaleRetries::forget(pid_t thread) {

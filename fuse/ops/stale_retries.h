@@ -27,12 +27,16 @@ class StaleRetries {
 
   /// Answers `request` with ESTALE. `fetched` is the path that it has fetched from the primary, if any.
   void refuse(Request& request, std::string fetched = {}) EXCLUDES(mutex_);
+  /// Like refuse(), for a GETATTR. If it repeats a stat(2), it gets the attributes from remember() instead.
+  void refuse_getattr(Request& request, InodeId node) EXCLUDES(mutex_);
   /// Call if a lookup fails, after which the thread's call ends or creates the file.
   void forget(pid_t thread) EXCLUDES(mutex_);
   /// True if the thread's lookup follows refuse().
   bool is_retrying(pid_t thread) const EXCLUDES(mutex_);
   /// Holds the regular file `node` for the thread. Returns false if it has been replaced already.
   bool hold(pid_t thread, InodeId node) EXCLUDES(mutex_);
+  /// Keeps the reply to a lookup that follows refuse(). A hold does not keep a database from going stale.
+  void remember(pid_t thread, const EntryReply& reply) EXCLUDES(mutex_);
   /// Attempt::first unless `node` is held for the thread. Reports each retry once.
   Attempt take(pid_t thread, const NodeView& node) EXCLUDES(mutex_);
 
@@ -41,6 +45,7 @@ class StaleRetries {
     InodeId node{};  ///< 0 before the lookup
     MonotonicTime expires{};
     std::string fetched{};
+    std::optional<EntryReply> found{};  ///< see remember()
   };
   void release_expired() EXCLUDES(mutex_);
 
