@@ -17,7 +17,7 @@ data:
   scrub-interval: 24h        # how often every page and file is verified against its checksum
   scrub-rate: 16MiB          # per second
 
-local: []                    # not replicated or backed up, such as ["*.log", cache]; the same on all nodes
+local: []                    # not replicated or backed up, such as [/log, cache]; the same on all nodes
 
 http:
   addr: 127.0.0.1:20202      # API and replication; beyond loopback, TLS, a token or insecure is required

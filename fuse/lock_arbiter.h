@@ -45,16 +45,17 @@ struct NameChange {
     symlink,
     chmod,
     chown,
-    create,   ///< an empty regular file, exclusively
-    link,     ///< gives `path` the further name `new_path`
-    refresh,  ///< changes nothing, but waits for what the primary has of the ordinary file `path`
-    touch,    ///< sets the modification time of an ordinary file
+    create,         ///< an empty regular file, exclusively
+    link,           ///< gives `path` the further name `new_path`
+    refresh,        ///< changes nothing, but waits for what the primary has of the ordinary file `path`
+    touch,          ///< sets the modification time of an ordinary file
+    set_attribute,  ///< sets or removes the extended attribute with the name `new_path`
   };
   Kind kind{};
   std::string path;
   std::string new_path{};  ///< or the target of a symbolic link
-  unsigned rename_flags = 0;
-  uid_t uid = 0;  ///< of the client
+  unsigned flags = 0;      ///< of renameat2(2) or setxattr(2)
+  uid_t uid = 0;           ///< of the client
   gid_t gid = 0;
   mode_t mode = 0;                       ///< for mkdir, create and chmod
   uid_t owner = static_cast<uid_t>(-1);  ///< for chown
@@ -63,6 +64,7 @@ struct NameChange {
   /// with other content, because the client may rely on a copy of it, as `mv` does (decision 0029).
   Checksum checksum{};
   std::optional<std::int64_t> modified_ns{};  ///< for touch, since 1970; nullopt means now
+  std::optional<std::string> value{};         ///< for set_attribute; nullopt removes it
 };
 
 /// Decides when a client may take one of SQLite's locks. A *transaction* here is the period in which one

@@ -79,10 +79,14 @@ struct Op {
 
 /// The occasion on which an ordinary file's content is published (decision 0030).
 enum class Publication {
-  periodic,  ///< a program still has it open, and no commit waits for this version
-  closed,    ///< also for a rename. With `sync`, the caller waits for the quorum
-  synced,    ///< like `closed`, but the caller also waits if nothing has changed
+  periodic,  ///< a program still has it open, and nothing waits for the quorum
+  paced,     ///< a program has written much, and waits until the quorum has all files
+  closed,    ///< also for a rename. The caller waits for the quorum if each call does (TreeQuorum::Waits)
+  synced,  ///< the caller waits until this disk and the quorum have all files, even if this one is unchanged
 };
+inline bool is_open(Publication occasion) {
+  return occasion == Publication::periodic || occasion == Publication::paced;
+}
 
 /// True if this operation on a journal is the commit point of journal_mode DELETE, TRUNCATE or PERSIST.
 bool ends_journal(const Op& op);
@@ -133,12 +137,21 @@ class Observer {
   virtual int publish(const std::shared_ptr<storage::TrackedFile>& /*file*/, int /*fd*/, Publication) {
     return 0;
   }
+  /// False if a close need not wait for the publication, because no application runs on another node.
+  virtual bool publishes_at_close() const { return true; }
+  /// Counts the commits that have published all files, and that wait for them as far as anything does.
+  virtual std::uint64_t file_commits() const { return 0; }
+  /// True if the fsync of a directory must call sync_tree(). Does not block.
+  virtual bool has_unsynced_tree() const { return false; }
+  /// Publishes all files, and waits until this disk and the quorum of `path` have the whole tree. Like
+  /// publish().
+  virtual int sync_tree(const std::string& /*path*/) { return 0; }
   /// False if no further file, directory or symbolic link can be replicated.
   virtual bool has_space_for_entry() const { return true; }
   /// False if clients may not remove, rename or replace the ordinary file, directory or symbolic link `path`.
   virtual bool may_remove(const std::string& /*path*/) const { return true; }
   /// Called after anything at `path` may have appeared or disappeared, and
-  /// after its owner or mode has changed. Neither may send a request to the mount.
+  /// after its owner, mode or extended attributes have changed. Neither may send a request to the mount.
   virtual void entry_changed(const std::string& /*path*/) {}
   virtual void attributes_changed(const std::string& /*path*/) {}
   /// Like entry_changed() for both names of a rename, which other nodes must learn together.

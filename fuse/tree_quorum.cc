@@ -56,9 +56,10 @@ Result<void> sync_tree_changes(storage::Store& store, const std::vector<std::str
 
 // SQLite's unix-dotfile VFS locks a database with a directory. A read must not need the quorum, and a failed
 // wait would leave the lock in place for ever.
-bool TreeQuorum::needs_quorum(const std::string& path) const {
+bool TreeQuorum::needs_quorum(const std::string& path, bool replaces) const {
   constexpr std::string_view kLockSuffix = ".lock";
   if (!quorum_.needs_quorum(path)) return false;
+  if (waits_ == Waits::at_sync && !replaces) return store_.manifest().find(path).type == EntryType::database;
   if (!path.ends_with(kLockSuffix)) return true;
   const auto locked = store_.stat(path.substr(0, path.size() - kLockSuffix.size()));
   return !locked || !S_ISREG(locked->st_mode);
@@ -90,7 +91,7 @@ int TreeQuorum::run(const Op& op, bool happened, FunctionRef<int()> perform) {
   std::vector<Affected> affected = affected_by(op, happened);
   storage::SyncMode mode = mode_of(paths);
   for (const Affected& database : affected) mode = mode | database.mode;
-  if (!mode.waits()) return perform();
+  if (!mode.waits() || (waits_ == Waits::at_sync && affected.empty())) return perform();
 
   std::uint64_t old_sequence = 0;
   bool changes_manifest = true;

@@ -29,11 +29,20 @@ class TreeQuorum {
   /// Captures a database's changes and makes them durable. Errc::busy while some cannot be captured yet.
   using CaptureFunction = std::function<Result<void>(const std::string& database, Moment)>;
 
-  TreeQuorum(storage::Store& store, storage::QuorumWaiter& quorum, ThreadPool& pool, CaptureFunction capture)
-      : store_(store), quorum_(quorum), pool_(pool), capture_(std::move(capture)) {}
+  /// Which changes of ordinary files, directories and links wait. Those of databases always do.
+  enum class Waits {
+    each_call,
+    at_sync,  ///< as POSIX allows: the next fsync or commit waits for them
+  };
+
+  TreeQuorum(storage::Store& store, storage::QuorumWaiter& quorum, ThreadPool& pool, Waits waits,
+             CaptureFunction capture)
+      : store_(store), quorum_(quorum), pool_(pool), waits_(waits), capture_(std::move(capture)) {}
 
   ThreadPool& pool() const { return pool_; }
-  bool needs_quorum(const std::string& path) const;
+  /// True if a change of `path` waits at once. A rename that `replaces` a file always does: programs save in
+  /// that way, and rarely sync the directory.
+  bool needs_quorum(const std::string& path, bool replaces = false) const;
   /// True if the manifest lists `path`.
   bool is_replicated(const std::string& path) const;
   /// True if a request that gives `path` these permissions must call await_manifest(). That includes one that
@@ -72,6 +81,7 @@ class TreeQuorum {
   storage::Store& store_;
   storage::QuorumWaiter& quorum_;
   ThreadPool& pool_;
+  const Waits waits_;
   const CaptureFunction capture_;
   mutable Mutex mutex_;
   std::set<std::string> unconfirmed_ GUARDED_BY(mutex_);  ///< listed paths whose last wait has failed

@@ -730,6 +730,7 @@ NodeStatus NodeImpl::status() const {
   s.files = store_->manifest().file_count();
   for (const auto& [path, problem] : store_->files().problems())
     s.file_problems.emplace(path, problem.message);
+  s.local_patterns = store_->options().local.patterns;
   s.has_discarded_files = value_or(store_->fs().exists(store_->lost_found_dir() + "/files"), false);
   role->add_databases(s);
   for (replication::ReplicaStatus& replica : s.replicas) {

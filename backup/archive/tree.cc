@@ -5,19 +5,16 @@
 
 #include "backup/archive/archive.h"
 #include "base/check.h"
-#include "base/mutex.h"
 #include "base/parallel.h"
 #include "storage/ltx/checksum.h"
-#include "storage/tree/content/hasher.h"
 
 namespace sluice::backup {
 namespace {
 
 constexpr std::uint32_t kPointMagic = 0x534c5431;  // "SLT1"
 constexpr std::size_t kPointHeaderBytes = 48;
-constexpr std::size_t kExtentBytes = 32;
+constexpr std::size_t kExtentBytes = 40;
 constexpr std::size_t kPointsPerRound = 64;
-constexpr std::size_t kContentReadBytes = 4u << 20;
 
 const std::string kPointDirectory = kTreeDirectory + "points/";
 const std::string kPackDirectory = kTreeDirectory + "packs/";
@@ -25,9 +22,52 @@ const std::string kPackDirectory = kTreeDirectory + "packs/";
 struct Point {
   TreeOrigin origin;
   storage::ManifestUpdate update;
-  Contents contents;
+  std::map<std::string, Extents> extents;  ///< by path; see is_unchanged()
   ChangeTimes times{};
 };
+
+/// In a point, such an extent stands for the same range of the file that had the path before.
+bool is_unchanged(const Extent& extent) {
+  return extent.pack == PackId();
+}
+
+const Extents* extents_at(const Tree& tree, const std::string& path) {
+  const auto entry = tree.entries.find(path);
+  const auto content =
+      entry != tree.entries.end() ? tree.contents.find(entry->second.file.digest) : tree.contents.end();
+  return content != tree.contents.end() ? &content->second : nullptr;
+}
+
+/// Replaces each run of `extents` that `former` has too by one that is_unchanged().
+Extents without_unchanged(const Extents& extents, const Extents& former) {
+  Extents listed;
+  for (const Extent& extent : extents) {
+    if (slice(former, extent.range()) != Extents{extent}) {
+      listed.push_back(extent);
+    } else if (!listed.empty() && is_unchanged(listed.back()) &&
+               slice(former, {listed.back().range().end, extent.position}).empty()) {
+      listed.back().length = extent.range().end - listed.back().position;
+    } else {
+      listed.push_back({extent.position, extent.length});
+    }
+  }
+  return listed;
+}
+
+/// Call before `tree` gets the entries of `point`.
+void add_contents(const Point& point, Tree& tree) {
+  Contents added;
+  for (const auto& [path, listed] : point.extents) {
+    const Extents* const former = extents_at(tree, path);
+    Extents extents;
+    for (const Extent& extent : listed)
+      for (const Extent& part :
+           is_unchanged(extent) && former != nullptr ? slice(*former, extent.range()) : Extents{extent})
+        extents.push_back(part);
+    added[point.update.entries.at(path).file.digest] = std::move(extents);
+  }
+  for (auto& [digest, extents] : added) tree.contents[digest] = std::move(extents);
+}
 
 std::string point_key(std::uint64_t generation, std::uint64_t index) {
   return generation_directory(generation) + to_hex(index);
@@ -56,24 +96,30 @@ std::optional<TreeOrigin> decode_origin(ByteView bytes) {
                     load_be<std::uint32_t>(bytes.data() + 4), u64(32)};
 }
 
-// The update is followed by the extents of each file, and then by any times, in the order of its entries.
+// The update is followed by the count and the extents of each file that is not empty, and then by any times,
+// in the order of its entries.
 std::optional<Point> decode_point(ByteView bytes) {
   const auto origin = decode_origin(bytes);
   if (!origin || bytes.size() < kPointHeaderBytes + 8 || !has_valid_crc(bytes)) return std::nullopt;
   ByteView rest = bytes.subspan(kPointHeaderBytes, bytes.size() - kPointHeaderBytes - 8);
   auto update = storage::decode_manifest_update(rest);
-  if (update.has_error()) return std::nullopt;
+  if (update.has_error() || !update->moves.empty()) return std::nullopt;
   Point point{*origin, std::move(*update), {}};
   for (const auto& [path, entry] : point.update.entries) {
-    std::vector<Extent> extents;
-    for (std::uint64_t left = entry.file.size; left != 0; rest = rest.subspan(kExtentBytes)) {
+    if (entry.file.size == 0) continue;
+    if (rest.size() < 8) return std::nullopt;
+    std::uint64_t left = load_be<std::uint64_t>(rest.data());
+    Extents& extents = point.extents[path];
+    for (rest = rest.subspan(8); left != 0; --left, rest = rest.subspan(kExtentBytes)) {
       if (rest.size() < kExtentBytes) return std::nullopt;
       const auto u64 = [rest](std::size_t offset) { return load_be<std::uint64_t>(rest.data() + offset); };
-      const Extent& extent = extents.emplace_back(Extent{{u64(0), u64(8)}, u64(16), u64(24)});
-      if (extent.length == 0 || extent.length > left) return std::nullopt;
-      left -= extent.length;
+      const Extent extent{u64(0), u64(8), {u64(16), u64(24)}, u64(32)};
+      const std::uint64_t free_from = extents.empty() ? 0 : extents.back().range().end;
+      if (extent.position < free_from || extent.position >= entry.file.size || extent.length == 0 ||
+          extent.length > entry.file.size - extent.position || extent.offset > INT64_MAX)
+        return std::nullopt;
+      extents.push_back(extent);
     }
-    if (!extents.empty()) point.contents[entry.file.digest] = std::move(extents);
   }
   if (rest.empty()) return point;
   if (rest.size() != 8 * point.update.entries.size()) return std::nullopt;
@@ -143,8 +189,8 @@ Result<bool> read_generation(ObjectStore& store, std::uint64_t generation, std::
       if (point.has_error()) tree.damage = point.error();
       if (point.has_error() || point->origin.time_ms > time_ms) return false;
       tree.last_read = points[tree.points];
+      add_contents(*point, tree);
       tree.apply(point->origin, point->update, point->times, time_ms);
-      for (auto& [digest, extents] : point->contents) tree.contents[digest] = std::move(extents);
       if (tree.lacks_later_changes) return false;
     }
   }
@@ -173,6 +219,17 @@ std::string PackId::key() const {
   return kPackDirectory + to_hex(generation) + "-" + to_hex(random);
 }
 
+Extents slice(const Extents& extents, storage::ByteRange range) {
+  Extents parts;
+  auto it = std::ranges::upper_bound(extents, range.begin, {},
+                                     [](const Extent& extent) { return extent.range().end; });
+  for (; !range.empty() && it != extents.end() && it->position < range.end; ++it) {
+    const storage::ByteRange part = it->range().within(range);
+    parts.push_back({part.begin, part.size(), it->pack, it->offset + (part.begin - it->position)});
+  }
+  return parts;
+}
+
 void Tree::apply(const TreeOrigin& writer, const storage::ManifestUpdate& update, const ChangeTimes& times,
                  std::int64_t time_ms) {
   if (points++ == 0) began_ms = writer.time_ms;
@@ -192,6 +249,16 @@ void Tree::apply(const TreeOrigin& writer, const storage::ManifestUpdate& update
       entries.insert_or_assign(path, entry).first->second.content.reset();
     }
   }
+  // Each version of a file that is overwritten in many places has a long list.
+  constexpr std::size_t kPointsPerCollection = 16;
+  constexpr std::size_t kManyExtents = 16;
+  if (points % kPointsPerCollection != 0) return;
+  std::set<storage::Digest> unused;
+  for (const auto& [digest, extents] : contents)
+    if (extents.size() >= kManyExtents) unused.insert(digest);
+  for (auto it = entries.begin(); it != entries.end() && !unused.empty(); ++it)
+    unused.erase(it->second.file.digest);
+  for (const storage::Digest& digest : unused) contents.erase(digest);
 }
 
 std::string generation_directory(std::uint64_t generation) {
@@ -271,8 +338,8 @@ Result<Tree> read_first_point(ObjectStore& store, std::uint64_t generation) {
 }
 
 Result<void> write_point(ObjectStore& store, std::uint64_t generation, std::uint64_t index,
-                         const TreeOrigin& origin, const storage::ManifestUpdate& update,
-                         const Contents& contents, const ChangeTimes& times) {
+                         const TreeOrigin& origin, const storage::ManifestUpdate& update, const Tree& before,
+                         const ChangeTimes& times) {
   Bytes out;
   for (const std::uint64_t number :
        {std::uint64_t{kPointMagic} << 32 | origin.epoch_id, static_cast<std::uint64_t>(origin.time_ms),
@@ -283,70 +350,20 @@ Result<void> write_point(ObjectStore& store, std::uint64_t generation, std::uint
   out.insert(out.end(), encoded.begin(), encoded.end());
   for (const auto& [path, entry] : update.entries) {
     if (entry.file.size == 0) continue;
-    for (const Extent& extent : contents.at(entry.file.digest))
+    // Content that was uploaded again lists all its extents, because readers know only the old ones.
+    const Extents* const former = update.complete ? nullptr : extents_at(before, path);
+    const Extents& all = before.contents.at(entry.file.digest);
+    const Extents listed = former != nullptr && former != &all ? without_unchanged(all, *former) : all;
+    append_u64(out, listed.size());
+    for (const Extent& extent : listed)
       for (const std::uint64_t number :
-           {extent.pack.generation, extent.pack.random, extent.offset, extent.length})
+           {extent.position, extent.length, extent.pack.generation, extent.pack.random, extent.offset})
         append_u64(out, number);
   }
   CHECK(times.empty() || times.size() == update.entries.size());
   for (const auto& [path, time_ms] : times) append_u64(out, static_cast<std::uint64_t>(time_ms));
   append_u64(out, ltx::crc64(out));
   return store.put(point_key(generation, index), out, origin.time_ms, IfExists::fail);
-}
-
-Result<void> read_content(ObjectStore& store, const Tree& tree, const storage::FileVersion& file,
-                          std::uint64_t offset, std::uint64_t end,
-                          FunctionRef<Result<void>(ByteView)> visit) {
-  if (offset >= end) return {};
-  const auto extents = tree.contents.find(file.digest);
-  if (extents == tree.contents.end())
-    return make_error(Errc::corrupt, "the backup does not list its content");
-  Bytes piece;
-  std::uint64_t start = 0;  // of the extent, in the file
-  for (const Extent& extent : extents->second) {
-    for (const std::uint64_t stop = std::min(end, start + extent.length); offset < stop;
-         offset += piece.size()) {
-      piece.resize(std::min<std::uint64_t>(kContentReadBytes, stop - offset));
-      const Result<void> read = store.read(extent.pack.key(), extent.offset + offset - start, piece);
-      if (read.has_error())
-        return is_object_damage(read.error()) ? bad_point(store, extent.pack.key()) : read.error();
-      TRY(visit(piece));
-    }
-    start += extent.length;
-  }
-  return {};
-}
-
-Result<void> read_verified(ObjectStore& store, const Tree& tree, const storage::FileVersion& file,
-                           FunctionRef<Result<void>(ByteView)> visit) {
-  storage::Hasher hasher;
-  TRY(read_content(store, tree, file, 0, file.size, [&](ByteView piece) {
-    hasher.update(piece);
-    return visit(piece);
-  }));
-  if (hasher.digest() == file.digest) return {};
-  return make_error(Errc::corrupt, "its content in the backup does not match its digest");
-}
-
-Result<std::map<storage::Digest, Error>> find_damaged_files(ObjectStore& store, const Tree& tree,
-                                                            FunctionRef<bool()> cancelled) {
-  std::set<storage::Digest> seen;
-  std::vector<const storage::ManifestEntries::value_type*> files;
-  for (const auto& entry : tree.entries)
-    if (entry.second.file.size != 0 && seen.insert(entry.second.file.digest).second) files.push_back(&entry);
-  Mutex mutex;
-  std::map<storage::Digest, Error> damaged;
-  TRY(for_each_in_parallel(files.size(), [&](std::size_t i) -> Result<void> {
-    const storage::FileVersion& file = files[i]->second.file;
-    Result<void> read = read_verified(store, tree, file, [&](ByteView) {
-      return cancelled() ? make_error(Errc::cancelled, "the verification was cancelled") : Result<void>();
-    });
-    if (read.has_value() || read.error().code != Errc::corrupt) return read;
-    MutexLock lock(mutex);
-    damaged.emplace(file.digest, with_context(files[i]->first, read.error()));
-    return {};
-  }));
-  return damaged;
 }
 
 }  // namespace sluice::backup

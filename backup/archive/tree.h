@@ -9,8 +9,8 @@
 
 #include "backup/archive/inventory.h"
 #include "backup/store/object_store.h"
-#include "base/function_ref.h"
 #include "storage/lineage.h"
+#include "storage/tree/content/byte_ranges.h"
 #include "storage/tree/manifest/manifest_format.h"
 
 namespace sluice::backup {
@@ -21,13 +21,22 @@ struct PackId {
   auto operator<=>(const PackId&) const = default;
   std::string key() const;
 };
-/// A range of a pack. The extents of a file, in order, make up its content.
+/// A range of a file that a pack has.
 struct Extent {
-  PackId pack;
-  std::uint64_t offset = 0;
+  std::uint64_t position = 0;  ///< in the file
   std::uint64_t length = 0;
+  PackId pack{};
+  std::uint64_t offset = 0;  ///< in the pack
+
+  storage::ByteRange range() const { return {position, position + length}; }
+  bool operator==(const Extent&) const = default;
 };
-using Contents = std::map<storage::Digest, std::vector<Extent>>;
+/// In the order of their positions. The other bytes of the file are zeros.
+using Extents = std::vector<Extent>;
+using Contents = std::map<storage::Digest, Extents>;
+
+/// The parts of `extents` that lie within `range`.
+Extents slice(const Extents& extents, storage::ByteRange range);
 
 /// The writer of a point.
 struct TreeOrigin {
@@ -82,20 +91,10 @@ Result<std::map<PackId, std::uint64_t>> list_packs(ObjectStore& store);
 Result<void> read_tree(ObjectStore& store, std::int64_t time_ms, Tree& tree, const Inventory& inventory = {});
 /// Reads only the first point of `generation`.
 Result<Tree> read_first_point(ObjectStore& store, std::uint64_t generation);
-/// Creates the point `index` of `generation`, with the extents of its files from `contents`. Errc::exists if
-/// another writer has.
+/// Creates the point `index` of `generation`, with the extents of its files from `before`, which has the
+/// entries of the previous point. Errc::exists if another writer has.
 Result<void> write_point(ObjectStore& store, std::uint64_t generation, std::uint64_t index,
-                         const TreeOrigin& origin, const storage::ManifestUpdate& update,
-                         const Contents& contents, const ChangeTimes& times = {});
-
-/// Calls `visit` with the bytes [offset, end) of `file`, in order, without checking its digest.
-Result<void> read_content(ObjectStore& store, const Tree& tree, const storage::FileVersion& file,
-                          std::uint64_t offset, std::uint64_t end, FunctionRef<Result<void>(ByteView)> visit);
-/// The same for the whole file. Errc::corrupt, after the last call, if it does not match its digest.
-Result<void> read_verified(ObjectStore& store, const Tree& tree, const storage::FileVersion& file,
-                           FunctionRef<Result<void>(ByteView)> visit);
-/// Reads every content of `tree` once. Returns the damaged ones, each with an error that names a file.
-Result<std::map<storage::Digest, Error>> find_damaged_files(ObjectStore& store, const Tree& tree,
-                                                            FunctionRef<bool()> cancelled);
+                         const TreeOrigin& origin, const storage::ManifestUpdate& update, const Tree& before,
+                         const ChangeTimes& times = {});
 
 }  // namespace sluice::backup

@@ -2,21 +2,37 @@
 
 #include <atomic>
 
-#include "base/parallel.h"
+#include "backup/archive/pack_reader.h"
 #include "storage/tree/content/staged_file.h"
 
 namespace sluice::backup {
+namespace {
+
+Result<void> download_groups(PackReader& packs, storage::StagedFile& staged) {
+  TRY(staged.open());
+  for (const std::uint64_t index : storage::differing_groups(staged.version(), staged.base())) {
+    if (staged.reuse_group(index)) continue;
+    const storage::ByteRange group = storage::group_range(index, staged.version().size);
+    TRY(staged.clear(group));
+    TRY(packs.read(staged.version(), group,
+                   [&](std::uint64_t offset, ByteView piece) { return staged.write(offset, piece); }));
+    TRY(staged.check_group(index));
+  }
+  return staged.check();
+}
+
+}  // namespace
 
 Result<std::vector<Error>> download_files(ObjectStore& remote, const Tree& tree, storage::Store& local,
                                           storage::ManifestEntries& entries,
                                           FunctionRef<void(std::size_t)> progress) {
   struct FileDownload {
-    storage::FileVersion version;
     storage::StagedFile staged;
     std::vector<std::string> paths{};
     std::optional<Error> damage{};
   };
   std::vector<FileDownload> downloads;
+  std::vector<storage::FileVersion> versions;
   std::map<std::uint64_t, std::size_t> by_id;
   const std::string prefix =
       fmt::format("{}/backup-{}-", local.incoming_dir(), to_hex(std::hash<std::string>()(remote.url())));
@@ -26,19 +42,19 @@ Result<std::vector<Error>> download_files(ObjectStore& remote, const Tree& tree,
     for (const auto& own : {local.files().find(entry.file.id), local.files().find(path)})
       if (own.content != nullptr && own.version.has_same_content(entry.file)) entry.content = own.content;
     if (entry.file.size == 0 || entry.content != nullptr) continue;
-    const auto [it, is_new] =
-        by_id.try_emplace(entry.file.id ^ load_be<std::uint64_t>(entry.file.digest.data()), downloads.size());
-    if (is_new) downloads.push_back({entry.file, {local.files(), local.fs(), prefix + to_hex(it->first)}});
+    const auto [it, is_new] = by_id.try_emplace(entry.file.id ^ entry.file.tag(), downloads.size());
+    if (is_new) {
+      downloads.push_back({{local.files(), local.fs(), prefix + to_hex(it->first), entry.file,
+                            local.files().find(entry.file.id).revision()}});
+      versions.push_back(entry.file);
+    }
     downloads[it->second].paths.push_back(path);
   }
   std::atomic<std::size_t> finished{0};
-  TRY(for_each_in_parallel(downloads.size(), [&](std::size_t i) -> Result<void> {
+  PackReader packs(remote, tree);
+  TRY(packs.for_each(versions, [&](std::size_t i) -> Result<void> {
     FileDownload& download = downloads[i];
-    TRY(download.staged.open(download.version.size));
-    Result<void> read =
-        read_content(remote, tree, download.version, download.staged.size(), download.version.size,
-                     [&](ByteView piece) { return download.staged.append(piece); });
-    if (read.has_value()) read = download.staged.check(download.version);
+    const Result<void> read = download_groups(packs, download.staged);
     progress(++finished);
     if (read.has_value() || read.error().code != Errc::corrupt) return read;
     download.damage = with_context(download.paths.front(), read.error());
@@ -49,7 +65,7 @@ Result<std::vector<Error>> download_files(ObjectStore& remote, const Tree& tree,
   for (const FileDownload& download : downloads) staged.push_back(download.staged.path());
   TRY(storage::sync_paths(local.fs(), staged, local.data_dir()));
   std::vector<Error> damage;
-  for (const FileDownload& download : downloads) {
+  for (FileDownload& download : downloads) {
     const storage::ContentPtr content = download.damage ? nullptr : download.staged.finish();
     for (const std::string& path : download.paths)
       content != nullptr ? void(entries[path].content = content) : void(entries.erase(path));

@@ -7,40 +7,39 @@ constexpr std::uint64_t kPackBytes = 64u << 20;
 
 }  // namespace
 
-Result<void> PackWriter::add(const storage::ManifestEntry& entry, const std::vector<Extent>& known) {
-  std::vector<Extent> extents;
-  std::uint64_t offset = 0;
-  for (const Extent& extent : known) {
-    if (extent.pack == PackId()) {
-      TRY(upload(entry.content, offset, offset + extent.length, extents));
-    } else {
-      extents.push_back(extent);
+Result<void> PackWriter::add(const storage::Revision& file, const storage::ByteRanges& ranges,
+                             const Extents& known) {
+  Extents extents;
+  for (storage::ByteRange rest{0, file.version.size}; !rest.empty();) {
+    const auto [part, is_new] = ranges.first_part(rest);
+    rest.begin = part.end;
+    if (!is_new) {
+      for (const Extent& extent : slice(known, part)) extents.push_back(extent);
+      continue;
     }
-    offset += extent.length;
+    Result<void> written;
+    const Result<void> read = blocks_.read_verified(file, part, [&](std::uint64_t position, ByteView bytes) {
+      return written = write(position, bytes, extents);
+    });
+    TRY(written);
+    if (read.has_error()) return make_error(Errc::not_found, read.error().message);
   }
-  TRY(upload(entry.content, offset, entry.file.size, extents));
-  pending_[entry.file.digest] = std::move(extents);
+  pending_[file.version.digest] = std::move(extents);
   return {};
 }
 
-Result<void> PackWriter::upload(const storage::ContentPtr& content, std::uint64_t offset, std::uint64_t end,
-                                std::vector<Extent>& extents) {
-  for (Bytes piece; offset < end; offset += piece.size()) {
-    piece.resize(std::min<std::uint64_t>(storage::kContentPieceBytes, end - offset));
-    if (const Result<void> read = files_.read(content, offset, piece); read.has_error())
-      return make_error(Errc::not_found, read.error().message);
-    if (pack_bytes_ >= kPackBytes) TRY(finish());
-    if (writer_ == nullptr) {
-      pack_ = {generation_, random_u64()};
-      TRY_ASSIGN(writer_, remote_.create(pack_.key(), now_ms_, IfExists::replace));
-    }
-    TRY(writer_->write(piece));
-    if (extents.empty() || extents.back().pack != pack_ ||
-        extents.back().offset + extents.back().length != pack_bytes_)
-      extents.push_back({pack_, pack_bytes_, 0});
-    extents.back().length += piece.size();
-    pack_bytes_ += piece.size();
+Result<void> PackWriter::write(std::uint64_t position, ByteView bytes, Extents& extents) {
+  if (cancelled_()) return make_error(Errc::cancelled, "the backup has stopped");
+  if (pack_bytes_ >= kPackBytes) TRY(finish());
+  if (writer_ == nullptr) {
+    pack_ = {generation_, random_u64()};
+    TRY_ASSIGN(writer_, remote_.create(pack_.key(), now_ms_, IfExists::replace));
   }
+  TRY(writer_->write(bytes));
+  if (extents.empty() || extents.back().pack != pack_ || extents.back().range().end != position)
+    extents.push_back({position, 0, pack_, pack_bytes_});
+  extents.back().length += bytes.size();
+  pack_bytes_ += bytes.size();
   return {};
 }
 

@@ -2,7 +2,10 @@
 
 #include <algorithm>
 
+#include "backup/archive/pack_reader.h"
 #include "base/log.h"
+#include "storage/tree/content/file_table.h"
+#include "storage/tree/manifest/manifest_file.h"
 
 namespace sluice::backup {
 namespace {
@@ -12,27 +15,17 @@ using storage::ManifestEntry;
 
 constexpr std::uint64_t kPointsPerGeneration = 1000;
 constexpr int kMaxPointConflicts = 3;
-constexpr std::size_t kMaxHashers = 256;
 
 /// Ignores the fields that a failover or a recovery changes.
 bool restores_alike(const ManifestEntry& a, const ManifestEntry& b) {
   return a.type == b.type && a.uid == b.uid && a.gid == b.gid && a.mode == b.mode && a.target == b.target &&
-         a.file.id == b.file.id && a.file.has_same_content(b.file) &&
+         a.attributes == b.attributes && a.file.id == b.file.id && a.file.has_same_content(b.file) &&
          a.file.modified_ns == b.file.modified_ns;
 }
 
 ManifestEntry entry_of(const Tree& tree, const std::string& path) {
   const auto it = tree.entries.find(path);
   return it != tree.entries.end() ? it->second : ManifestEntry();
-}
-
-/// Drops the last extents while they are not longer than what follows them. A file that grows by many small
-/// appends then has a logarithmic number of extents, and each byte is uploaded that many times.
-void merge_tail(std::vector<Extent>& extents, std::uint64_t appended) {
-  constexpr std::uint64_t kLongExtentBytes = 16u << 20;
-  for (; !extents.empty() && extents.back().length <= appended && extents.back().length < kLongExtentBytes;
-       extents.pop_back())
-    appended += extents.back().length;
 }
 
 }  // namespace
@@ -46,6 +39,12 @@ void TreeUploader::changed() {
   if (!update || update->complete) return;
   for (const auto& [path, entry] : update->entries)
     times_.try_emplace(path, FirstAndLast{now_ms}).first->second.last_ms = now_ms;
+  for (const storage::DirectoryMove& move : update->moves) {
+    for (const std::string& path : {move.from, move.to}) {
+      FirstAndLast& times = times_.try_emplace(path, FirstAndLast{now_ms}).first->second;
+      times = {times.first_ms, now_ms, true};
+    }
+  }
 }
 
 Result<TreeOrigin> TreeUploader::upload(const UploadRequest& request, Adoption adoption) {
@@ -167,7 +166,11 @@ Result<void> TreeUploader::upload_changes() {
   if (!skipped_.empty()) cursor_ = 0;
   skipped_.clear();
   const std::int64_t read_ms = context_.clock.wall_ms();
-  storage::ManifestUpdate update = local_.manifest().read(cursor_).value_or(storage::ManifestUpdate());
+  storage::ManifestUpdate update = local_.manifest()
+                                       .read(cursor_, storage::Manifest::Moves::as_complete_update)
+                                       .value_or(storage::ManifestUpdate());
+  // After a power failure, the node would take files that only the backup has for another server's.
+  (void)local_.manifest_file().sync();
   update.renames.clear();
   update.former.clear();
   for (auto& [path, entry] : update.entries)
@@ -246,16 +249,44 @@ std::int64_t TreeUploader::end_of_unseen_files(const storage::ManifestUpdate& up
   return last_ms;
 }
 
-// I18: a file must be there from its first change on, and must not vanish before its removal. `read_ms` is
-// when the changes were read from the manifest.
+std::optional<TreeUploader::FirstAndLast> TreeUploader::times_of(const std::string& path,
+                                                                 const Times& times) {
+  std::optional<FirstAndLast> all;
+  for (std::string above = path;; above = storage::manifest_parent(above)) {
+    const auto one = times.find(above);
+    if (one != times.end() && (above == path || one->second.has_moved))
+      all = !all ? one->second
+                 : FirstAndLast{std::min(all->first_ms, one->second.first_ms),
+                                std::max(all->last_ms, one->second.last_ms)};
+    if (above.empty()) return all;
+  }
+}
+
+// The upload has only the last version of each file, which may refer to any file that has changed before it.
+// Files whose changes overlap in time therefore form one period. Returns the beginnings of the periods.
+std::set<std::int64_t> TreeUploader::beginnings_of_periods(const Times& times) {
+  std::multimap<std::int64_t, std::int64_t> last_by_first;
+  for (const auto& [path, changed] : times) last_by_first.emplace(changed.first_ms, changed.last_ms);
+  std::set<std::int64_t> beginnings;
+  std::int64_t end_ms = -1;
+  for (const auto& [first_ms, last_ms] : last_by_first) {
+    if (first_ms > end_ms) beginnings.insert(first_ms);
+    end_ms = std::max(end_ms, last_ms);
+  }
+  return beginnings;
+}
+
+// I18: a file must be there from the beginning of its period on, and must not vanish before its removal.
+// `read_ms` is when the changes were read from the manifest.
 Result<void> TreeUploader::write_changes(const storage::ManifestUpdate& update, const Times& times,
                                          std::int64_t read_ms) {
   if (update.entries.empty()) return {};
   const std::int64_t unseen_until_ms = end_of_unseen_files(update, times);
+  const std::set<std::int64_t> beginnings = beginnings_of_periods(times);
   const auto time_of = [&](const std::string& path, const ManifestEntry& entry) -> std::int64_t {
-    if (const auto known = times.find(path); known != times.end())
-      return entry.type == EntryType::absent ? std::max(known->second.last_ms, unseen_until_ms)
-                                             : known->second.first_ms;
+    if (const auto known = times_of(path, times))
+      return entry.type == EntryType::absent ? std::max(known->last_ms, unseen_until_ms)
+                                             : *std::prev(beginnings.upper_bound(known->first_ms));
     // The change is from before this term. A directory must precede its files.
     if (entry.type == EntryType::directory) return 0;
     return entry.file.published_ms != 0 ? entry.file.published_ms : read_ms;
@@ -267,63 +298,63 @@ Result<void> TreeUploader::write_changes(const storage::ManifestUpdate& update, 
     first_ms = std::min(first_ms, changed[path]);
   }
   const TreeOrigin origin = origin_at(first_ms, update.version.sequence);
-  TRY(write_point(remote_, head_.generation, head_.points, origin, update, head_.contents, changed));
+  TRY(write_point(remote_, head_.generation, head_.points, origin, update, head_, changed));
   head_.apply(origin, update, changed);
-  return head_.points >= kPointsPerGeneration ? begin_generation(head_.origin) : Result<void>();
+  return head_.points >= kPointsPerGeneration ? begin_generation(head_.origin, update.entries)
+                                              : Result<void>();
+}
+
+PackWriter TreeUploader::make_writer(std::uint64_t generation) {
+  return {remote_,        local_.files().blocks(),     generation, context_.clock.wall_ms(),
+          head_.contents, context_.collector.cancelled};
 }
 
 // Removes the files that it cannot read from `entries`.
 Result<void> TreeUploader::upload_contents(storage::ManifestEntries& entries, std::uint64_t generation) {
-  std::uint64_t bytes = 0;
+  // Each file builds on the last version with its id. After a rename, the old path is in `entries` too.
+  std::map<std::uint64_t, storage::FileVersion> bases;
   for (const auto& [path, entry] : entries)
-    bytes += head_.contents.contains(entry.file.digest) ? 0 : entry.file.size;
+    if (const storage::FileVersion former = entry_of(head_, path).file;
+        head_.contents.contains(former.digest))
+      bases[former.id] = former;
+  struct Upload {
+    const std::string& path;
+    storage::Revision file;
+    storage::Digest base;
+    storage::ByteRanges ranges;
+  };
+  std::vector<Upload> uploads;
+  std::uint64_t bytes = 0;
+  for (const auto& [path, entry] : entries) {
+    if (entry.file.size == 0 || head_.contents.contains(entry.file.digest)) continue;
+    Upload upload{path, {entry.file, entry.content}, {}, {}};
+    const auto base = bases.find(entry.file.id);
+    const auto difference = base != bases.end()
+                                ? local_.files().blocks().difference(upload.file, {base->second})
+                                : make_error(Errc::not_found, "");
+    if (difference.has_value())
+      std::tie(upload.base, upload.ranges) = std::pair(base->second.digest, *difference);
+    if (difference.has_error()) upload.ranges.add({0, entry.file.size});
+    for (const storage::ByteRange& range : upload.ranges.all()) bytes += range.size();
+    uploads.push_back(std::move(upload));
+  }
   if (context_.waiters != nullptr && bytes != 0 &&
       std::exchange(announced_, head_.identity()) != head_.identity())
     context_.waiters->uploading("", bytes);
-  PackWriter packs(remote_, local_.files(), generation, context_.clock.wall_ms(), head_.contents);
-  for (const auto& [path, entry] : entries) {
-    if (entry.file.size == 0 || head_.contents.contains(entry.file.digest) ||
-        packs.is_pending(entry.file.digest))
-      continue;
-    const auto known = check_content(path, entry);
-    const Result<void> added = known.has_value() ? packs.add(entry, *known) : known.error();
-    if (added.has_error() &&
-        (known.has_value() ? added.error().code != Errc::not_found : is_outage(added.error())))
-      return added;
+  PackWriter packs = make_writer(generation);
+  for (const auto& [path, file, base, ranges] : uploads) {
+    if (packs.is_pending(file.version.digest) || head_.contents.contains(file.version.digest)) continue;
+    const Result<void> added =
+        packs.add(file, ranges, base != storage::Digest{} ? head_.contents.at(base) : Extents());
+    if (added.has_error() && added.error().code != Errc::not_found) return added;
     if (added.has_error()) skipped_[path] = added.error().message;
   }
   for (const auto& [path, reason] : skipped_) entries.erase(path);
   return packs.finish();
 }
 
-// Compares the bytes that the backup lacks with the digest. Returns the extents that have the others.
-Result<std::vector<Extent>> TreeUploader::check_content(const std::string& path, const ManifestEntry& entry) {
-  storage::Hasher hasher;
-  const auto hash_up_to = [&](std::uint64_t end) {
-    return local_.files().read_pieces(entry.content, hasher.size(), end, [&](ByteView piece) -> Result<void> {
-      hasher.update(piece);
-      return context_.collector.cancelled() ? make_error(Errc::cancelled, "the backup has stopped")
-                                            : Result<void>();
-    });
-  };
-  std::vector<Extent> known;
-  const storage::FileVersion former = entry_of(head_, path).file;
-  if (former.generation == entry.file.generation && former.size < entry.file.size &&
-      head_.contents.contains(former.digest)) {
-    if (const auto kept = hashers_.extract(former.digest)) hasher = kept.mapped();
-    TRY(hash_up_to(former.size));
-    if (hasher.digest() == former.digest) known = head_.contents.at(former.digest);
-    merge_tail(known, entry.file.size - former.size);
-  }
-  TRY(hash_up_to(entry.file.size));
-  if (hasher.digest() != entry.file.digest)
-    return make_error(Errc::corrupt, "its content does not match its digest");
-  if (hashers_.size() == kMaxHashers) hashers_.erase(hashers_.begin());
-  if (entry.file.size >= storage::kContentPieceBytes) hashers_[entry.file.digest] = hasher;
-  return known;
-}
-
-Result<void> TreeUploader::begin_generation(TreeOrigin origin) {
+Result<void> TreeUploader::begin_generation(TreeOrigin origin,
+                                            const storage::ManifestEntries& just_uploaded) {
   const std::uint64_t generation = head_.generation + 1;
   Contents used;
   std::erase_if(head_.entries, [&](const auto& entry) NO_THREAD_SAFETY_ANALYSIS {
@@ -335,37 +366,48 @@ Result<void> TreeUploader::begin_generation(TreeOrigin origin) {
   head_.contents = std::move(used);
   // Until the point is written, head_ is no state of the store.
   head_.generation = head_.points = 0;
-  if (generation != 1) TRY(repack(generation));
+  if (generation != 1) TRY(repack(generation, just_uploaded));
   storage::ManifestUpdate all{{}, true, std::move(head_.entries)};
-  TRY(write_point(remote_, generation, 0, origin, all, head_.contents));
+  TRY(write_point(remote_, generation, 0, origin, all, head_));
   head_.generation = generation;
   head_.damage.reset();
   head_.apply(origin, all);
   return {};
 }
 
-// Uploads the bytes again that keep a mostly unused pack alive, or whose pack is missing.
-Result<void> TreeUploader::repack(std::uint64_t generation) {
+// Uploads the bytes again that keep a mostly unused pack alive, or whose pack is missing. It also joins small
+// packs, each of which would cost a restore a request.
+Result<void> TreeUploader::repack(std::uint64_t generation, const storage::ManifestEntries& just_uploaded) {
+  constexpr std::uint64_t kSmallPackBytes = 1u << 20;
+  constexpr std::ptrdiff_t kManySmallPacks = 32;
   TRY_ASSIGN(const auto sizes, list_packs(remote_));
   std::map<PackId, std::uint64_t> used;
   for (const auto& [digest, extents] : head_.contents)
     for (const Extent& extent : extents) used[extent.pack] += extent.length;
-  PackWriter packs(remote_, local_.files(), generation, context_.clock.wall_ms(), head_.contents);
+  const bool joins_small_packs = std::ranges::count_if(used, [](const auto& pack) {
+                                   return pack.second < kSmallPackBytes;
+                                 }) >= kManySmallPacks;
+  const auto stays = [&](const PackId& pack) {
+    const auto size = sizes.find(pack);
+    return pack.generation == generation || (size != sizes.end() && 2 * used[pack] >= size->second &&
+                                             !(joins_small_packs && used[pack] < kSmallPackBytes));
+  };
+  PackWriter packs = make_writer(generation);
   for (const auto& [path, entry] : head_.entries) {
     if (entry.file.size == 0 || packs.is_pending(entry.file.digest)) continue;
-    std::vector<Extent> extents = head_.contents.at(entry.file.digest);
-    bool is_moving = false;
-    for (Extent& extent : extents) {
-      const auto size = sizes.find(extent.pack);
-      if (extent.pack.generation == generation ||
-          (size != sizes.end() && 2 * used[extent.pack] >= size->second))
-        continue;
-      extent.pack = {};
-      is_moving = true;
-    }
-    const ManifestEntry own = is_moving ? local_.manifest().find(path) : ManifestEntry();
-    if (!own.file.has_same_content(entry.file) || check_content(path, own).has_error()) continue;
-    const Result<void> added = packs.add(own, extents);
+    const Extents extents = head_.contents.at(entry.file.digest);
+    storage::ByteRanges moving;
+    for (const Extent& extent : extents)
+      if (!stays(extent.pack)) moving.add(extent.range());
+    if (moving.all().empty()) continue;
+    // A file that is always being written has a later version by now.
+    const ManifestEntry own = local_.manifest().find(path);
+    const auto kept = just_uploaded.find(path);
+    const storage::ContentPtr content = kept != just_uploaded.end()             ? kept->second.content
+                                        : own.file.has_same_content(entry.file) ? own.content
+                                                                                : nullptr;
+    if (content == nullptr) continue;
+    const Result<void> added = packs.add({entry.file, content}, moving, extents);
     if (added.has_error() && added.error().code != Errc::not_found) return added;
   }
   return packs.finish();

@@ -65,6 +65,7 @@ class TreeUploader {
   struct FirstAndLast {
     std::int64_t first_ms = 0;
     std::int64_t last_ms = 0;
+    bool has_moved = false;  ///< a directory has left or taken the path, which has changed all paths below it
   };
   using Times = std::map<std::string, FirstAndLast>;  ///< by path
 
@@ -73,13 +74,17 @@ class TreeUploader {
       REQUIRES(mutex_);
   std::int64_t end_of_unseen_files(const storage::ManifestUpdate& update, const Times& times) const
       REQUIRES(mutex_);
+  static std::set<std::int64_t> beginnings_of_periods(const Times& times);
+  static std::optional<FirstAndLast> times_of(const std::string& path, const Times& times);
   Result<void> leave_first_point_behind() REQUIRES(mutex_);
   Result<void> write_all(const storage::ManifestUpdate& update, std::int64_t time_ms) REQUIRES(mutex_);
   Result<void> upload_contents(storage::ManifestEntries& entries, std::uint64_t generation) REQUIRES(mutex_);
-  Result<std::vector<Extent>> check_content(const std::string& path, const storage::ManifestEntry& entry)
+  PackWriter make_writer(std::uint64_t generation) REQUIRES(mutex_);
+  /// `just_uploaded` are entries of the last point that still have their content.
+  Result<void> begin_generation(TreeOrigin origin, const storage::ManifestEntries& just_uploaded = {})
       REQUIRES(mutex_);
-  Result<void> begin_generation(TreeOrigin origin) REQUIRES(mutex_);
-  Result<void> repack(std::uint64_t generation) REQUIRES(mutex_);
+  Result<void> repack(std::uint64_t generation, const storage::ManifestEntries& just_uploaded)
+      REQUIRES(mutex_);
   TreeOrigin origin_at(std::int64_t time_ms, std::uint64_t sequence) const REQUIRES(mutex_);
 
   const UploadContext& context_;
@@ -100,8 +105,7 @@ class TreeUploader {
   std::optional<Checksum> announced_ GUARDED_BY(mutex_);  ///< the head at the last UploadWaiters::uploading()
   bool has_left_first_point_ GUARDED_BY(mutex_) = false;
   storage::Manifest::Cursor cursor_ GUARDED_BY(mutex_) = 0;
-  std::map<std::string, std::string> skipped_ GUARDED_BY(mutex_);          ///< the reason, by path
-  std::map<storage::Digest, storage::Hasher> hashers_ GUARDED_BY(mutex_);  ///< of large files that may grow
+  std::map<std::string, std::string> skipped_ GUARDED_BY(mutex_);  ///< the reason, by path
 };
 
 }  // namespace sluice::backup

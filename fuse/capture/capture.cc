@@ -53,9 +53,15 @@ class CaptureImpl final : public Capture {
             options_, [](const auto& database) { database->scheduler().schedule(); },
             [this](const auto& database, Timer timer) { timer_due(database, timer); }) {
     (void)confined::open(store.fs().locate(store.data_dir()), O_RDONLY | O_DIRECTORY, 0, file_system_);
+    context_.publish_files = [this] {
+      if (!context_.store.files().has_unpublished_files()) return;
+      publish_all();
+      if (options_.quorum == options_.pacing_quorum) ++file_commits_;  // otherwise only responses wait
+    };
     if (options_.quorum == nullptr) return;
     quorum_pool_ = std::make_unique<ThreadPool>("commit", kQuorumThreads);
     tree_quorum_.emplace(store, *options_.quorum, *quorum_pool_,
+                         options_.is_only_writer ? TreeQuorum::Waits::at_sync : TreeQuorum::Waits::each_call,
                          [this](const std::string& name, TreeQuorum::Moment moment) {
                            const DatabasePtr database = find(name);
                            return database != nullptr ? database->capture_for_quorum(moment) : Result<void>();
@@ -114,7 +120,7 @@ class CaptureImpl final : public Capture {
     if (options_.recorder != nullptr) options_.recorder->record_subtree(path);
   }
   void entry_moved(const std::string& from, const std::string& to) override {
-    if (options_.recorder != nullptr && !records_move_later) options_.recorder->record_subtrees({to, from});
+    if (options_.recorder != nullptr && !records_move_later) options_.recorder->record_move(from, to);
   }
   void attributes_changed(const std::string& path) override {
     if (options_.recorder != nullptr) options_.recorder->record_attributes(path);
@@ -132,6 +138,13 @@ class CaptureImpl final : public Capture {
     return context_.refuse_commits || refuses_tree_changes_ ? TreeAccess::ending : TreeAccess::writable;
   }
   int publish(const storage::FilePtr& file, int fd, Publication occasion) override;
+  bool publishes_at_close() const override { return !options_.is_only_writer; }
+  std::uint64_t file_commits() const override { return file_commits_; }
+  bool has_unsynced_tree() const override {
+    return options_.recorder != nullptr &&
+           (context_.store.files().has_unpublished_files() || context_.store.manifest().end() > synced_end_);
+  }
+  int sync_tree(const std::string& path) override { return replicate_tree({path}, options_.quorum); }
   bool file_lacks_commits(std::string_view name) override {
     const DatabasePtr database = find(name);
     return database != nullptr && database->leftover_wal().has_failed_copy() &&
@@ -173,6 +186,9 @@ class CaptureImpl final : public Capture {
   void disappeared(const DatabasePtr& database);
   void appeared(const std::string& path);
   int remove_super_journal(const Op& op, FunctionRef<int()> perform);
+  void publish_all() const;
+  /// Publishes all files and syncs them. Then waits for the members of `quorum`, if set, that `paths` need.
+  int replicate_tree(const std::vector<std::string>& paths, storage::QuorumWaiter* quorum);
   void capture_later(const DatabasePtr& database) {
     tailer_.schedule(database, Timer::unjournaled, kUnjournaledDelay);
   }
@@ -191,6 +207,8 @@ class CaptureImpl final : public Capture {
   std::unique_ptr<ThreadPool> quorum_pool_;
   std::optional<TreeQuorum> tree_quorum_;
   std::atomic<bool> refuses_tree_changes_{false};
+  std::atomic<std::uint64_t> file_commits_{0};
+  std::atomic<storage::Manifest::Cursor> synced_end_{0};  ///< of the last sync_tree() that has succeeded
   Mutex adoption_mutex_;     ///< taken before all others; hand_over() and finish() wait for it
   Mutex capture_all_mutex_;  ///< a second caller would miss the marks that the first has taken
   Mutex rename_mutex_;       ///< taken before the commit locks, for a whole rename or removal
@@ -424,6 +442,7 @@ Result<void> CaptureImpl::check_logged(const std::string& name) {
 }
 
 Result<void> CaptureImpl::capture_all(FunctionRef<bool(const storage::Database&, const Error&)> matters) {
+  publish_all();
   MutexLock one_at_a_time(capture_all_mutex_);
   // In this order, because the tailer marks a database before it lets go of it.
   const std::vector<std::string> active = tailer_.active();
@@ -626,25 +645,48 @@ int CaptureImpl::publish(const storage::FilePtr& file, int fd, Publication occas
   storage::MountAccess* const access = context_.access.load();
   if (tree_access() == TreeAccess::ending || access == nullptr) return ENOTCONN;
   storage::FileTable& table = context_.store.files();
-  // I18: later change sets wait until a replica has the file, so the earlier commits must get ahead of it.
-  struct stat st{};
-  if (occasion != Publication::periodic && ::fstat(fd, &st) == 0 &&
-      static_cast<std::uint64_t>(st.st_size) >= table.view(file).closed_size + storage::kContentPieceBytes) {
-    (void)capture_all();
-    for (const DatabasePtr& database : list())
-      if (!database->pipeline().is_durable()) (void)database->scheduler().capture_and_sync();
-  }
-  const auto published =
-      options_.recorder->publish(file, occasion == Publication::periodic, {context_.store, access}, fd);
+  const auto published = options_.recorder->publish(file, is_open(occasion), {context_.store, access}, fd);
   if (published.has_error()) return published.error().code == Errc::no_space ? ENOSPC : EIO;
-  if (occasion == Publication::periodic) return 0;
-  // After a power failure, content that the manifest does not list counts as damage.
-  if (occasion == Publication::synced && context_.store.manifest_file().sync().has_error()) return EIO;
   // If another node's version had replaced `file`, the publication has given its names to a new inode.
   const std::vector<std::string> names = table.find(table.view(file).version.id).names;
-  if (tree_quorum_ && !names.empty() && tree_quorum_->needs_quorum(names.front()))
-    if (const int err = tree_quorum_->await_manifest(names)) return err;
-  table.finish_publication(*published);
+  int err = 0;
+  switch (occasion) {
+    case Publication::periodic:
+      return 0;
+    case Publication::paced:
+      return options_.pacing_quorum != nullptr ? replicate_tree(names, options_.pacing_quorum) : 0;
+    case Publication::closed:
+      if (tree_quorum_ && !names.empty() && tree_quorum_->needs_quorum(names.front()))
+        err = tree_quorum_->await_manifest(names);
+      break;
+    case Publication::synced:
+      err = replicate_tree(names, options_.quorum);
+  }
+  if (err == 0) table.finish_publication(*published);
+  return err;
+}
+
+void CaptureImpl::publish_all() const {
+  const storage::MountAccess* const access = context_.access.load();
+  if (context_.store.files().has_unpublished_files() && options_.recorder != nullptr && access != nullptr)
+    options_.recorder->publish_all(*access);
+}
+
+int CaptureImpl::replicate_tree(const std::vector<std::string>& paths, storage::QuorumWaiter* quorum) {
+  publish_all();
+  const storage::Manifest::Cursor end = context_.store.manifest().end();
+  // After a power failure, content that the manifest does not list counts as damage.
+  if (context_.store.manifest_file().sync().has_error()) return EIO;
+  storage::SyncMode mode;
+  for (const std::string& path : paths)
+    mode = mode | (quorum != nullptr ? quorum->needed(path) : storage::SyncMode());
+  if (const Result<void> confirmed = mode.waits() ? quorum->wait_for_manifest(end, mode) : Result<void>();
+      confirmed.has_error()) {
+    LOG_WARN("'{}': the change is made on this node, but a failover can undo it: {}", paths.front(),
+             confirmed.error().message);
+    return EIO;
+  }
+  if (options_.quorum == nullptr || mode.waits()) synced_end_ = end;
   return 0;
 }
 

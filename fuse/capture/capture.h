@@ -24,6 +24,11 @@ struct CaptureOptions : storage::PipelineOptions {
   LockArbiter* lock_arbiter = nullptr;
   /// Receives changes of metadata, and outlives capture. May be nullptr.
   const storage::ManifestRecorder* recorder = nullptr;
+  /// No application runs on another node, so only an fsync and a commit wait for changes of the tree.
+  bool is_only_writer = false;
+  /// With `sync`, also if only responses wait: bounds what the quorum lacks of ordinary files. Outlives
+  /// capture.
+  storage::QuorumWaiter* pacing_quorum = nullptr;
 };
 
 using storage::CaptureCounters;

@@ -234,6 +234,24 @@ struct Handlers {
       ops.names.fsyncdir(std::move(r), InodeId(ino));
     });
   }
+  static void getxattr(fuse_req_t req, fuse_ino_t ino, const char* name, std::size_t size) {
+    call(req,
+         [&](Operations& ops, Request r) { ops.attributes.get(std::move(r), InodeId(ino), name, size); });
+  }
+  static void listxattr(fuse_req_t req, fuse_ino_t ino, std::size_t size) {
+    call(req, [&](Operations& ops, Request r) { ops.attributes.list(std::move(r), InodeId(ino), size); });
+  }
+  static void setxattr(fuse_req_t req, fuse_ino_t ino, const char* name, const char* value, std::size_t size,
+                       int flags) {
+    call(req, [&](Operations& ops, Request r) {
+      ops.forwarded.set_attribute(std::move(r), InodeId(ino), name, std::string(value, size), flags);
+    });
+  }
+  static void removexattr(fuse_req_t req, fuse_ino_t ino, const char* name) {
+    call(req, [&](Operations& ops, Request r) {
+      ops.forwarded.set_attribute(std::move(r), InodeId(ino), name, std::nullopt, 0);
+    });
+  }
   static void statfs(fuse_req_t req, fuse_ino_t) {
     call(req, [&](Operations& ops, Request r) { ops.names.statfs(std::move(r)); });
   }
@@ -269,6 +287,10 @@ struct Handlers {
     t.readdir = readdir;
     t.fsyncdir = fsyncdir;
     t.statfs = statfs;
+    t.getxattr = getxattr;
+    t.listxattr = listxattr;
+    t.setxattr = setxattr;
+    t.removexattr = removexattr;
     return t;
   }
 };

@@ -290,14 +290,16 @@ void FileOps::detect_ordinary_file(const NodeView& node) {
 
 void FileOps::flush(Request request, InodeId id, const FilePublisher::Then& then) {
   const auto node = open_nodes_.find_node(id);
+  if (node && node->file && !ObserverSwitch::Use(p_.observers)->publishes_at_close())
+    return then(std::move(request));  // release() does
   publisher_.publish(std::move(request), id, node ? node->file : nullptr, Publication::closed, then);
 }
 
-int FileOps::change_plain(const NodeView& node, std::uint64_t offset, FunctionRef<int()> perform) {
+int FileOps::change_plain(const NodeView& node, storage::ByteRange range, FunctionRef<int()> perform) {
   CHECK(node.file != nullptr);
   const storage::FilePtr& tracked = node.file->tracked;
   if (tracked == nullptr) return perform();
-  return publisher_.may_write(tracked) ? open_nodes_.change_file(node.id, tracked, offset, perform) : EROFS;
+  return publisher_.may_write(tracked) ? open_nodes_.change_file(node.id, tracked, range, perform) : EROFS;
 }
 
 // A copy of a file that lacks commits can be damaged (decision 0029). The mount cannot refuse the open,
@@ -353,7 +355,7 @@ void FileOps::read(Request request, InodeId id, HandleId handle, std::size_t siz
 }
 
 void FileOps::write(Request request, InodeId id, HandleId handle, ByteView data, std::uint64_t offset,
-                    bool appends) {
+                    bool appends, bool is_paced) {
   auto node = open_nodes_.find_node(id);
   if (!node || !node->file || !node->file->writable) return request.error(node ? EBADF : ESTALE);
   if (node->stale && node->kind != FileKind::shm) return request.error(ESTALE);  // I11
@@ -368,6 +370,14 @@ void FileOps::write(Request request, InodeId id, HandleId handle, ByteView data,
         [this, names = node->names] { return in_use_.database_if_in_use(names->database); }, again,
         [this, id, offset, size = data.size()] { p_.invalidator.drop(id, offset, size); });
   }
+  const auto write_later = [&]() -> FilePublisher::Then {
+    return [=, this, copy = Bytes(data.begin(), data.end())](Request r) {
+      write(std::move(r), id, handle, copy, offset, appends, true);
+    };
+  };
+  if (node->kind == FileKind::plain && !is_paced &&
+      publisher_.pace(request, node->file, data.size(), write_later))
+    return;
   if (!node->accessed) p_.nodes.set_accessed(id);
   // The kernel takes the end of the file from its cache, which may lack another node's append.
   if (appends && node->kind == FileKind::plain && node->file->tracked != nullptr) {
@@ -385,7 +395,8 @@ void FileOps::write(Request request, InodeId id, HandleId handle, ByteView data,
     // The database's writes will not pass through the table, which must keep an earlier version readable.
     const storage::FilePtr& tracked = node->file->tracked;
     if (tracked != nullptr && p_.store->files().view(tracked).version.size != 0) {
-      if (const int err = change_plain(*node, 0, [] { return 0; })) return request.error(err);
+      if (const int err = change_plain(*node, {0, storage::kEndOfFile}, [] { return 0; }))
+        return request.error(err);
       p_.store->files().set_state(tracked, storage::TrackedFile::State::unchanged);
     }
     names_.become_database(*node);
@@ -393,8 +404,8 @@ void FileOps::write(Request request, InodeId id, HandleId handle, ByteView data,
   }
   if (!is_observed(node->kind)) {
     std::size_t done = 0;
-    const int err =
-        change_plain(*node, offset, [&] { return write_all(node->file->fd.get(), offset, data, done); });
+    const int err = change_plain(*node, {offset, offset + data.size()},
+                                 [&] { return write_all(node->file->fd.get(), offset, data, done); });
     if (err != 0 && done == 0)
       request.error(err);
     else
@@ -471,10 +482,11 @@ void FileOps::fallocate(Request request, InodeId id, int mode, off_t offset, off
   const auto node = open_nodes_.find_node(id);
   if (!node || !node->file) return request.error(node ? EBADF : ESTALE);
   if (node->kind != FileKind::plain) return request.error(EOPNOTSUPP);
-  const bool keeps_bytes = (mode & ~FALLOC_FL_KEEP_SIZE) == 0;
-  request.error(change_plain(*node, keeps_bytes ? UINT64_MAX : static_cast<std::uint64_t>(offset), [&] {
-    return ::fallocate(node->file->fd.get(), mode, offset, length) == 0 ? 0 : errno;
-  }));
+  const auto begin = static_cast<std::uint64_t>(offset);
+  const bool keeps_bytes = (mode & ~FALLOC_FL_KEEP_SIZE) == 0;  // FUSE has no mode that shifts bytes
+  request.error(
+      change_plain(*node, {begin, keeps_bytes ? begin : begin + static_cast<std::uint64_t>(length)},
+                   [&] { return ::fallocate(node->file->fd.get(), mode, offset, length) == 0 ? 0 : errno; }));
 }
 
 void FileOps::ioctl(Request request, InodeId id, HandleId handle, unsigned command) {
@@ -607,7 +619,7 @@ void FileOps::set_plain_attributes(Request request, const NodeView& node, const 
   if (changes_only_time && before.names.empty()) return finish_setattr(std::move(request), id, change);
   AttrChange times = change;
   times.what &= FUSE_SET_ATTR_ATIME | FUSE_SET_ATTR_ATIME_NOW | kTouch;
-  err = open_nodes_.change_file(id, file, UINT64_MAX, [&] { return apply_attr(id, times); });
+  err = open_nodes_.change_file(id, file, {}, [&] { return apply_attr(id, times); });
   if (err != 0) return err == ESTALE ? retries_.refuse(request) : request.error(err);
   AttrChange rest = change;
   rest.what &= ~times.what;

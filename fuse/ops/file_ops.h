@@ -47,7 +47,8 @@ class FileOps {
   void flush(Request request, InodeId id, const FilePublisher::Then& then);
   void release(Request request, InodeId id, HandleId handle);
   void read(Request request, InodeId id, HandleId handle, std::size_t size, std::uint64_t offset);
-  void write(Request request, InodeId id, HandleId handle, ByteView data, std::uint64_t offset, bool appends);
+  void write(Request request, InodeId id, HandleId handle, ByteView data, std::uint64_t offset, bool appends,
+             bool is_paced = false);
   void fsync(Request request, InodeId id, HandleId handle, bool data_only);
   void fallocate(Request request, InodeId id, int mode, off_t offset, off_t length);
   /// Supports no command.
@@ -70,8 +71,8 @@ class FileOps {
   Op open_op(OpKind kind, const Request& request, int flags) const;
   HandleId add_handle(const ObserverSwitch::Use& observer, const Request& request, InodeId node,
                       const Op& op);
-  /// Runs `perform`, which changes the content of a plain file from `offset` on. Returns 0 or an errno.
-  int change_plain(const NodeView& node, std::uint64_t offset, FunctionRef<int()> perform);
+  /// Runs `perform`, which changes the content of a plain file within `range`. Returns 0 or an errno.
+  int change_plain(const NodeView& node, storage::ByteRange range, FunctionRef<int()> perform);
   void answer_creation(const ObserverSwitch::Use& observer, Request& request, const Op& op,
                        const EntryReply& entry, const OpenState& state);
   OpenFacts describe_open(const NodeView& node, int flags, bool is_retry) const;

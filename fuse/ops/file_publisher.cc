@@ -7,9 +7,12 @@
 namespace sluice::fuse {
 namespace {
 
-/// A program that rewrites a file faster than this never has an unfinished state published.
+/// Without a commit or an fsync, a program that rewrites a small file faster than this has no unfinished
+/// state published.
 constexpr auto kPublicationAge = std::chrono::seconds(2);
 constexpr auto kPublicationInterval = std::chrono::milliseconds(500);
+constexpr auto kWritePause = std::chrono::milliseconds(20);
+constexpr const char* kReleased = "released";  ///< a key of the timer
 
 }  // namespace
 
@@ -22,7 +25,6 @@ void FilePublisher::resume() {
     const storage::FilePtr file = node && node->file ? node->file->tracked : nullptr;
     if (file == nullptr) continue;
     storage::FileTable& table = p_.store->files();
-    table.restore_id(file, stored.file_id);
     if (stored.write_state == restart::WriteState::discarded) table.set_state(file, FileState::discarded);
     if (stored.write_state != restart::WriteState::unpublished) continue;
     const FileState state = table.view(file).state;
@@ -106,7 +108,7 @@ void FilePublisher::publish(Request request, InodeId id, const std::shared_ptr<c
 void FilePublisher::attempt(Request request, const std::shared_ptr<const BackingFile>& file,
                             Publication occasion, const Then& then, MonotonicTime deadline) {
   CHECK(file->tracked != nullptr && occasion != Publication::periodic);
-  if (occasion != Publication::synced && is_published(file->tracked)) return then(std::move(request));
+  if (occasion == Publication::closed && is_published(file->tracked)) return then(std::move(request));
   const auto wait = [this, file, occasion, then, deadline](Request waiting) {
     if (monotonic_now() >= deadline) return waiting.error(EIO);
     const MonotonicTime until = std::min(deadline, deadline_in(waiting_.limit()));
@@ -124,6 +126,7 @@ void FilePublisher::attempt(Request request, const std::shared_ptr<const Backing
           err = publish_now(file->tracked, file->fd.get(), occasion);
         }
         if (err == ENOTCONN) return wait(std::move(*parked));
+        if (err != 0 && occasion == Publication::paced) window_.failed();
         if (ticket != nullptr) waiting_.end_outage(WaitingWrites::kTree);
         err != 0 ? parked->error(err) : then(std::move(*parked));
       },
@@ -139,12 +142,58 @@ void FilePublisher::publish(Request request, const std::string& path, const Then
           Publication::closed, then);
 }
 
+bool FilePublisher::pace(Request& request, const std::shared_ptr<const BackingFile>& file, std::size_t bytes,
+                         FunctionRef<Then()> make_then) {
+  // A write that the kernel resends after a hot restart may have been made already.
+  if (file->tracked == nullptr || request.flight().begun_before()) return false;
+  const std::uint64_t due = window_.add(bytes, ObserverSwitch::Use(p_.observers)->file_commits());
+  last_write_ = monotonic_now();
+  if (due == 0) return false;
+  const auto go_on = [this, due, began = monotonic_now(), then = make_then()](Request confirmed) {
+    window_.confirmed(due, monotonic_now() - began);
+    then(std::move(confirmed));
+  };
+  attempt(std::move(request), file, Publication::paced, go_on, MonotonicTime::max());
+  return true;
+}
+
+void FilePublisher::sync_tree(Request request, const std::string& path) {
+  ObserverSwitch::Use observer(p_.observers);
+  if (!observer->has_unsynced_tree()) return request.error(0);
+  const auto parked =
+      std::make_shared<std::pair<ObserverSwitch::Use, Request>>(std::move(observer), std::move(request));
+  dispatcher_.post([parked, path] { parked->second.error(parked->first->sync_tree(path)); }, &pool_);
+}
+
 void FilePublisher::publish_later(const std::shared_ptr<const BackingFile>& file) {
   if (file == nullptr || file->tracked == nullptr) return;
   finish_if_no_writer(file->tracked);
   if (is_published(file->tracked)) return;
+  if (!ObserverSwitch::Use(p_.observers)->publishes_at_close() &&
+      !p_.store->files().view(file->tracked).names.empty()) {
+    MutexLock lock(mutex_);
+    if (released_.empty()) first_release_ = monotonic_now();
+    released_.push_back(file->tracked);
+    timer_.schedule(kReleased, deadline_in(kWritePause));
+    return;
+  }
   dispatcher_.post([this, file] { (void)publish_now(file->tracked, file->fd.get(), Publication::closed); },
                    &pool_);
+}
+
+// Many files then share one update, and the files of an index are not caught in the middle of their changes.
+void FilePublisher::publish_released_files() {
+  std::vector<storage::FilePtr> files;
+  {
+    MutexLock lock(mutex_);
+    const MonotonicTime due = std::min(last_write_.load() + kWritePause, first_release_ + kPublicationAge);
+    if (due > monotonic_now()) return timer_.schedule(kReleased, due);
+    files.swap(released_);
+  }
+  const auto writers = files_with_writers();
+  for (const storage::FilePtr& file : files)
+    if (!writers.contains(file) && !is_published(file) && !waiting_.is_paused(WaitingWrites::tree_change))
+      (void)ObserverSwitch::Use(p_.observers)->publish(file, -1, Publication::closed);
 }
 
 // A file whose publication fails stays changed, so the next round tries again.

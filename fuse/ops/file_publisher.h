@@ -5,6 +5,7 @@
 #include "fuse/ops/dispatcher.h"
 #include "fuse/ops/open_nodes.h"
 #include "fuse/ops/waiting_writes.h"
+#include "fuse/ops/write_window.h"
 
 namespace sluice::fuse {
 
@@ -35,6 +36,12 @@ class FilePublisher {
                Publication occasion, const Then& then);
   /// The same for the file at `path`, before a rename or a link makes its content visible under a new name.
   void publish(Request request, const std::string& path, const Then& then);
+  /// Call before a write of `bytes`. Returns false if it may go on. Otherwise it has taken `request`, and
+  /// continues with the result of `make_then` once the earlier writes are confirmed (WriteWindow).
+  bool pace(Request& request, const std::shared_ptr<const BackingFile>& file, std::size_t bytes,
+            FunctionRef<Then()> make_then);
+  /// Answers the fsync of the directory `path`, once all earlier changes of the tree are durable.
+  void sync_tree(Request request, const std::string& path);
   /// For changes that no request waits for, such as those through a mapping after close(2).
   void publish_later(const std::shared_ptr<const BackingFile>& file);
 
@@ -46,13 +53,22 @@ class FilePublisher {
   void attempt(Request request, const std::shared_ptr<const BackingFile>& file, Publication occasion,
                const Then& then, MonotonicTime deadline);
   void publish_changed_files();
+  void publish_released_files() EXCLUDES(mutex_);
 
   const OperationParts& p_;
   Dispatcher& dispatcher_;
   OpenNodes& open_nodes_;
   WaitingWrites& waiting_;
+  WriteWindow window_;
+  std::atomic<MonotonicTime> last_write_{};
+  Mutex mutex_;  ///< a leaf
+  /// Closed files that wait for a pause of all writers, and since when (Observer::publishes_at_close()).
+  std::vector<std::shared_ptr<storage::TrackedFile>> released_ GUARDED_BY(mutex_);
+  MonotonicTime first_release_ GUARDED_BY(mutex_){};
   ThreadPool pool_{"publish", 64};
-  Scheduler timer_{"publish-open", 1, [this](const std::string&) { publish_changed_files(); }};
+  Scheduler timer_{"publish-open", 1, [this](const std::string& key) {
+                     key.empty() ? publish_changed_files() : publish_released_files();
+                   }};
 };
 
 }  // namespace sluice::fuse

@@ -1,11 +1,13 @@
 #include "fuse/ops/forwarded_ops.h"
 
 #include <fcntl.h>
+#include <linux/fs.h>
 
 #include "base/check.h"
 #include "fuse/ops/decisions.h"
 #include "fuse/session/lowlevel.h"
 #include "storage/store.h"
+#include "storage/tree/manifest/extended_attributes.h"
 #include "storage/tree/manifest/manifest.h"
 #include "storage/tree/ordinary_files.h"
 
@@ -218,8 +220,28 @@ void ForwardedOps::rename(Request request, InodeId parent, const std::string& na
           p_.entries.invalidate(new_parent, new_name);
         r.error(err);
       }};
+  const FilePublisher::Then go_on = [this, route](Request r) { run(std::move(r), route); };
+  const FilePublisher::Then publish_target = [this, go_on,
+                                              target = route.changes.front().new_path](Request r) {
+    publisher_.publish(std::move(r), target, go_on);
+  };
   publisher_.publish(std::move(request), route.changes.front().path,
-                     [this, route](Request r) { run(std::move(r), route); });
+                     flags == RENAME_EXCHANGE ? publish_target : go_on);
+}
+
+void ForwardedOps::set_attribute(Request request, InodeId id, const std::string& name,
+                                 const std::optional<std::string>& value, int flags) {
+  if (!storage::is_client_attribute(name)) return request.error(EOPNOTSUPP);
+  if (value && value->size() > storage::kMaxAttributeBytes) return request.error(ENOSPC);
+  const auto set_here = [=, this](Request r) { attributes_.set(std::move(r), id, name, value, flags); };
+  const auto node = p_.nodes.find(id);
+  if (!node || !node->linked) return set_here(std::move(request));
+  run(std::move(request), {{{.kind = ChangeKind::set_attribute,
+                             .path = node->names->path,
+                             .new_path = name,
+                             .flags = static_cast<unsigned>(flags),
+                             .value = value}},
+                           set_here});
 }
 
 std::string ForwardedOps::path_of(InodeId parent, const std::string& name) const {
@@ -236,7 +258,8 @@ bool ForwardedOps::is_replicated(const NameChange& change) const {
 // too. The operations on files and databases have their own checks.
 bool ForwardedOps::would_stay_local(const NameChange& change) const {
   if (change.kind == ChangeKind::mkdir || change.kind == ChangeKind::symlink) return true;
-  return (change.kind == ChangeKind::chmod || change.kind == ChangeKind::chown) &&
+  return (change.kind == ChangeKind::chmod || change.kind == ChangeKind::chown ||
+          change.kind == ChangeKind::set_attribute) &&
          p_.store->manifest().find(change.path).type != storage::EntryType::absent;
 }
 

@@ -1,5 +1,6 @@
 #pragma once
 
+#include "fuse/ops/attribute_ops.h"
 #include "fuse/ops/file_ops.h"
 #include "fuse/ops/name_resolver.h"
 #include "fuse/ops/namespace_ops.h"
@@ -14,7 +15,7 @@ class ForwardedOps {
  public:
   ForwardedOps(const OperationParts& parts, Dispatcher& dispatcher, NameResolver& resolver,
                NamespaceOps& names, FileOps& files, StaleRetries& retries, FilePublisher& publisher,
-               WaitingWrites& waiting, InUseGuard& in_use)
+               WaitingWrites& waiting, InUseGuard& in_use, AttributeOps& attributes)
       : p_(parts),
         dispatcher_(dispatcher),
         resolver_(resolver),
@@ -23,7 +24,8 @@ class ForwardedOps {
         retries_(retries),
         publisher_(publisher),
         waiting_(waiting),
-        in_use_(in_use) {}
+        in_use_(in_use),
+        attributes_(attributes) {}
 
   void mkdir(Request request, InodeId parent, const std::string& name, mode_t mode);
   void mknod(Request request, InodeId parent, const std::string& name, mode_t mode);
@@ -37,6 +39,9 @@ class ForwardedOps {
   void rmdir(Request request, InodeId parent, const std::string& name);
   void rename(Request request, InodeId parent, const std::string& name, InodeId new_parent,
               const std::string& new_name, unsigned flags);
+  /// Without a value, it removes the extended attribute.
+  void set_attribute(Request request, InodeId id, const std::string& name,
+                     const std::optional<std::string>& value, int flags);
 
  private:
   struct Route {
@@ -66,6 +71,7 @@ class ForwardedOps {
   FilePublisher& publisher_;
   WaitingWrites& waiting_;
   InUseGuard& in_use_;
+  AttributeOps& attributes_;
 };
 
 }  // namespace sluice::fuse

@@ -38,6 +38,8 @@ struct NamespaceOps::Renaming {
   std::string new_name;
   unsigned flags = 0;
   bool directory = false;
+  bool leaves_local = false;  ///< a local file becomes a replicated one
+  bool enters_local = false;
   ino_t ino = 0;
   std::uint64_t kinds = 0;  ///< for restart::Flight::before(1)
   bool happened = false;    ///< see Removal
@@ -331,6 +333,7 @@ void NamespaceOps::rmdir(Request request, InodeId parent, const std::string& nam
 
 void NamespaceOps::rename(Request request, InodeId parent, const std::string& name, InodeId new_parent,
                           const std::string& new_name, unsigned flags) {
+  if (flags == RENAME_EXCHANGE) return exchange(std::move(request), parent, name, new_parent, new_name);
   if ((flags & ~static_cast<unsigned>(RENAME_NOREPLACE)) != 0) return request.error(EINVAL);
   Renaming renaming{parent, name, new_parent, new_name, flags};
   renaming.flight = request.flight();
@@ -345,6 +348,7 @@ void NamespaceOps::rename(Request request, InodeId parent, const std::string& na
       renaming.directory || is_observed(op.file) || side_file(new_name).has_value() ||
       (op.replaces && (is_observed(op.replaced_kind) || op.replaced_kind == FileKind::directory));
   const bool happened = renaming.happened;
+  const bool leaves_local = renaming.leaves_local;
   if (observed) renaming.observed_paths.emplace(path, new_path);
   std::vector<ChangedName> changed{{parent, name, path}, {new_parent, new_name, new_path}};
   auto perform = [this, renaming = std::move(renaming)] {
@@ -361,7 +365,10 @@ void NamespaceOps::rename(Request request, InodeId parent, const std::string& na
     TreeChange change(p_, dispatcher_, request);
     change.will_move(std::move(changed));
     if (const int rc = perform(); rc != 0) return request.error(rc);
-    if (const auto moved = p_.nodes.child(new_parent, new_name)) names_.detect_database(moved->id);
+    if (const auto moved = p_.nodes.child(new_parent, new_name)) {
+      if (leaves_local) change.publish_too(open_nodes_.track_renamed(moved->id));
+      names_.detect_database(moved->id);
+    }
     return std::move(change).reply(std::move(request));
   }
   op.path = path;
@@ -382,6 +389,61 @@ void NamespaceOps::rename(Request request, InodeId parent, const std::string& na
           return rc;
         });
       });
+}
+
+bool NamespaceOps::is_surely_plain(const std::string& path, const struct stat& st) const {
+  return S_ISREG(st.st_mode) && p_.store != nullptr && !side_file(path) &&
+         names_.classify(path, st) == FileKind::plain && !names_.detector().is_named_like_database(path) &&
+         (st.st_size == 0 || storage::cannot_be_database(*p_.store, path));
+}
+
+void NamespaceOps::exchange(Request request, InodeId parent, const std::string& name, InodeId other_parent,
+                            const std::string& other_name) {
+  TreeChange change(p_, dispatcher_, request);
+  int err = ESTALE;
+  {
+    const std::unique_lock tree(names_.tree_mutex());
+    const auto path = p_.nodes.child_path(parent, name);
+    const auto other_path = p_.nodes.child_path(other_parent, other_name);
+    if (path && other_path) {
+      const std::vector<ChangedName> names{{parent, name, *path}, {other_parent, other_name, *other_path}};
+      change.will_move(names);
+      err = exchange_now(request.flight(), names[0], names[1]);
+    }
+  }
+  if (err != 0) return request.error(err);
+  report_rename({parent, name, other_parent, other_name});
+  std::move(change).reply(std::move(request));
+}
+
+// The caller holds the tree lock exclusively.
+int NamespaceOps::exchange_now(const restart::Flight& flight, const ChangedName& one,
+                               const ChangedName& other) {
+  if (flight.done_before()) return flight.result();
+  struct stat st{};
+  struct stat other_st{};
+  if (const int err = p_.tree.stat(one.path, st)) return err;
+  if (const int err = p_.tree.stat(other.path, other_st)) return err;
+  if (!names_.removed_before(flight, one.path)) {
+    if (!is_surely_plain(one.path, st) || !is_surely_plain(other.path, other_st) ||
+        names_.detector().is_local(one.path) != names_.detector().is_local(other.path))
+      return EINVAL;
+    if (const ObserverSwitch::Use observer(p_.observers);
+        !observer->may_remove(one.path) || !observer->may_remove(other.path))
+      return EROFS;
+    flight.begin(st.st_ino);
+    const auto swap = [&] { return p_.tree.rename(one.path, other.path, RENAME_EXCHANGE); };
+    if (const int err = p_.store->files().exchange(one.path, other.path, swap)) return err;
+    std::swap(st, other_st);
+  }
+  // The previous process may have exchanged the nodes too. No entry can have the name "/".
+  if (const auto node = p_.nodes.child(one.parent, one.name); node && node->backing_ino != st.st_ino) {
+    p_.nodes.moved(one.parent, one.name, one.parent, "/");
+    p_.nodes.moved(other.parent, other.name, one.parent, one.name);
+  }
+  if (p_.nodes.child(one.parent, "/")) p_.nodes.moved(one.parent, "/", other.parent, other.name);
+  flight.done(0);
+  return 0;
 }
 
 // `mv X*` and a recursive removal would list these files, and then miss them: they go with their database.
@@ -436,15 +498,17 @@ void NamespaceOps::readdir(Request request, InodeId id, std::size_t size, std::i
 
 void NamespaceOps::fsyncdir(Request request, InodeId id) {
   UniqueFd directory;
+  std::string path;
   int err = ESTALE;
   {
     const std::shared_lock tree(names_.tree_mutex());
     const auto node = p_.nodes.find(id);
     if (node && node->linked)
-      err = p_.tree.open_file(node->names->path, O_RDONLY | O_DIRECTORY, 0, directory);
+      err = p_.tree.open_file(path = node->names->path, O_RDONLY | O_DIRECTORY, 0, directory);
   }
   if (err == 0 && ::fsync(directory.get()) != 0) err = errno;
-  request.error(err);
+  if (err != 0 || p_.own_threads.contains(request.thread_id())) return request.error(err);
+  publisher_.sync_tree(std::move(request), path);
 }
 
 void NamespaceOps::statfs(Request request) {
@@ -593,10 +657,18 @@ int NamespaceOps::describe_rename(const Request& caller, Renaming& r, Op& op, st
   if (const ObserverSwitch::Use observer(p_.observers);
       !observer->may_remove(path) || !observer->may_remove(new_path))
     return EROFS;
-  // As between two file systems: mv copies the file instead.
-  if (names_.detector().is_local(path) != names_.detector().is_local(new_path) && !S_ISFIFO(st.st_mode) &&
-      !S_ISSOCK(st.st_mode))
-    return EXDEV;
+  const bool is_local = names_.detector().is_local(path);
+  if (is_local != names_.detector().is_local(new_path) && !S_ISFIFO(st.st_mode) && !S_ISSOCK(st.st_mode)) {
+    struct stat target{};
+    const bool replaces_database =
+        p_.tree.stat(new_path, target) == 0 && names_.classify(new_path, target) != FileKind::plain;
+    // As between two file systems: mv copies the file instead.
+    if (p_.is_replica() || st.st_nlink > 1 || !is_surely_plain(path, st) || side_file(new_path) ||
+        names_.detector().is_named_like_database(new_path) || replaces_database)
+      return EXDEV;
+    r.leaves_local = is_local;
+    r.enters_local = !is_local;
+  }
   r.ino = st.st_ino;
   op.file = names_.kind_of_child(r.parent, r.name, path, st);
   const bool has_links = op.file == FileKind::plain && st.st_nlink > 1;
@@ -649,6 +721,8 @@ int NamespaceOps::rename_now(const Renaming& r) {
   if (err == 0) {
     const auto rename = [&] { return p_.tree.rename(*from, *to, r.flags); };
     err = p_.store != nullptr ? p_.store->files().rename(*from, *to, rename) : rename();
+    if (err == 0 && (r.enters_local || r.leaves_local))
+      p_.store->files().forget(*to);  // it sees no local writes
     if (hide && err == 0) p_.nodes.set_hidden(target->id);
     if (hide && err != 0) p_.hidden->remove(target->id);
   }

@@ -1,5 +1,6 @@
 #pragma once
 
+#include "fuse/ops/file_publisher.h"
 #include "fuse/ops/in_use_guard.h"
 #include "fuse/ops/request_replay.h"
 #include "fuse/ops/stale_retries.h"
@@ -11,12 +12,13 @@ namespace sluice::fuse {
 class NamespaceOps {
  public:
   NamespaceOps(const OperationParts& parts, Dispatcher& dispatcher, NameResolver& names,
-               OpenNodes& open_nodes, StaleRetries& retries, InUseGuard& in_use)
+               OpenNodes& open_nodes, StaleRetries& retries, FilePublisher& publisher, InUseGuard& in_use)
       : p_(parts),
         dispatcher_(dispatcher),
         names_(names),
         open_nodes_(open_nodes),
         retries_(retries),
+        publisher_(publisher),
         in_use_(in_use),
         replay_(parts, names, open_nodes) {}
 
@@ -31,6 +33,9 @@ class NamespaceOps {
   void rmdir(Request request, InodeId parent, const std::string& name);
   void rename(Request request, InodeId parent, const std::string& name, InodeId new_parent,
               const std::string& new_name, unsigned flags);
+  /// RENAME_EXCHANGE. EINVAL unless both are regular files that cannot be databases, and equally local.
+  void exchange(Request request, InodeId parent, const std::string& name, InodeId other_parent,
+                const std::string& other_name);
   void readdir(Request request, InodeId id, std::size_t size, std::int64_t offset);
   void fsyncdir(Request request, InodeId id);
   void statfs(Request request);
@@ -55,6 +60,8 @@ class NamespaceOps {
   std::optional<std::string> settled_path(InodeId parent, const std::string& name);
   int describe_rename(const Request& caller, Renaming& r, Op& op, std::string& path, std::string& new_path);
   void reply_with_entry(TreeChange change, Request request, const EntryReply& reply);
+  bool is_surely_plain(const std::string& path, const struct stat& st) const;
+  int exchange_now(const restart::Flight& flight, const ChangedName& one, const ChangedName& other);
   int rename_now(const Renaming& r);
   void reclassify(const Renaming& r, const std::string& to);
   void note_rename(const Renaming& renaming);
@@ -68,6 +75,7 @@ class NamespaceOps {
   NameResolver& names_;
   OpenNodes& open_nodes_;
   StaleRetries& retries_;
+  FilePublisher& publisher_;
   InUseGuard& in_use_;
   RequestReplay replay_;
   /// For lookups that wait for a replacement. They hold a directory lock, for which the disk pool may be

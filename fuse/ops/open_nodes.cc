@@ -64,15 +64,17 @@ int OpenNodes::truncate_node(InodeId id, std::uint64_t size) {
     return ::ftruncate(file->fd.get(), static_cast<off_t>(size)) == 0 ? 0 : errno;
   };
   const bool is_tracked = file->tracked != nullptr && node->kind == FileKind::plain;
-  if (const int err = is_tracked ? change_file(id, file->tracked, size, truncate) : truncate()) return err;
+  if (const int err =
+          is_tracked ? change_file(id, file->tracked, {size, storage::kEndOfFile}, truncate) : truncate())
+    return err;
   if (size == 0 && node->shown_counter != 0) p_.nodes.show_counter(id, 0);
   return 0;
 }
 
-int OpenNodes::change_file(InodeId id, const storage::FilePtr& file, std::uint64_t offset,
+int OpenNodes::change_file(InodeId id, const storage::FilePtr& file, storage::ByteRange range,
                            FunctionRef<int()> perform) {
   CHECK(file != nullptr && p_.store != nullptr);
-  return p_.store->files().write(file, offset, [&] {
+  return p_.store->files().write(file, range, [&] {
     p_.nodes.store_file_id(id, p_.store->files().view(file).version.id);  // a failover can have changed it
     {
       MutexLock lock(write_state_mutex_);
@@ -151,6 +153,18 @@ void OpenNodes::close_node(InodeId id) {
   }
   if (last.hidden && p_.hidden != nullptr) p_.hidden->remove(id);
   // The descriptor closes here, without the mutex: dropping a removed file's last reference can take long.
+}
+
+storage::FilePtr OpenNodes::track_renamed(InodeId id) {
+  MutexLock lock(p_.nodes.open_mutex(id));
+  const std::shared_lock tree(names_.tree_mutex());
+  const auto node = p_.nodes.find(id);
+  if (!node || !node->linked || !is_ordinary(node->kind, node->names->path)) return nullptr;
+  UniqueFd fd(node->file ? ::fcntl(node->file->fd.get(), F_DUPFD_CLOEXEC, 0) : -1);
+  if (const auto tracked =
+          fd ? make_backing(std::move(fd), node->file->writable, *node, node->kind) : nullptr)
+    p_.nodes.replace_file(id, tracked);
+  return p_.store->files().track(node->names->path, node->backing_ino);
 }
 
 bool OpenNodes::is_ordinary(FileKind kind, const std::string& path) const {

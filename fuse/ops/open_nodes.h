@@ -4,6 +4,7 @@
 
 #include "base/function_ref.h"
 #include "fuse/ops/name_resolver.h"
+#include "storage/tree/content/byte_ranges.h"
 
 namespace sluice::fuse {
 
@@ -32,7 +33,7 @@ class OpenNodes {
   int truncate_node(InodeId id, std::uint64_t size);
   /// FileTable::write() for the ordinary file of node `id`. Every change by a client must use this function,
   /// which tells the next worker that the file needs a publication (I18).
-  int change_file(InodeId id, const std::shared_ptr<storage::TrackedFile>& file, std::uint64_t offset,
+  int change_file(InodeId id, const std::shared_ptr<storage::TrackedFile>& file, storage::ByteRange range,
                   FunctionRef<int()> perform) EXCLUDES(write_state_mutex_);
   /// Tells the next worker that the file needs no publication, if `is_published` returns true. No
   /// change_file() can come between the two steps.
@@ -41,6 +42,8 @@ class OpenNodes {
   /// Creates and opens a file.
   int create_node(const Creation& creation, EntryReply& entry, OpenState& state);
   void close_node(InodeId id);
+  /// Call after a rename has taken a file out of `--local`. Returns it, once its handles' writes are tracked.
+  std::shared_ptr<storage::TrackedFile> track_renamed(InodeId id);
   OpenReply make_open_reply(const OpenState& state, HandleId handle, FileKind kind, bool writes,
                             pid_t opener) const;
   /// True if a regular file of this kind at `path` is replicated as an ordinary file.

@@ -6,6 +6,7 @@
 #include "base/log.h"
 #include "base/os.h"
 #include "fuse/restart/state.h"
+#include "storage/tree/content/file_table.h"
 
 namespace sluice::fuse {
 namespace {
@@ -70,8 +71,9 @@ void TreeChange::will_move(std::vector<ChangedName> names) {
   names_ = std::move(names);
   if (quorum_ == nullptr) return;
   for (const ChangedName& one : names_) paths_.push_back(one.path);
+  const bool replaces = paths_.size() == 2 && quorum_->is_replicated(paths_.back());
   if (std::ranges::any_of(paths_, [this](const auto& path) { return quorum_->is_replicated(path); }) &&
-      std::ranges::any_of(paths_, [this](const auto& path) { return quorum_->needs_quorum(path); }))
+      std::ranges::any_of(paths_, [&](const auto& path) { return quorum_->needs_quorum(path, replaces); }))
     require_quorum();
 }
 
@@ -83,20 +85,34 @@ void TreeChange::will_set(InodeId node, const Permissions& permissions) {
   if (quorum_->waits_for(paths_.front(), permissions)) require_quorum();
 }
 
+void TreeChange::will_change(const std::string& path) {
+  paths_ = {path};
+  if (quorum_ != nullptr && quorum_->is_replicated(path) && quorum_->needs_quorum(path)) require_quorum();
+}
+
+void TreeChange::publish_too(storage::FilePtr file) {
+  unpublished_ = std::move(file);
+}
+
 void TreeChange::reply(Request request) && {
   std::move(*this).reply(std::move(request), [](Request& r, int outcome) { r.error(outcome); });
 }
 
 void TreeChange::reply(Request request, std::function<void(Request&, int)> answer) && {
-  if (!waits_) return answer(request, 0);
+  if (!waits_ && unpublished_ == nullptr) return answer(request, 0);
   Dispatcher& dispatcher = dispatcher_;
   ThreadPool* const pool = quorum_ != nullptr ? &quorum_->pool() : nullptr;
   const auto parked = std::make_shared<std::pair<TreeChange, Request>>(std::move(*this), std::move(request));
   dispatcher.post(
       [parked, send = std::move(answer)] {
         const TreeChange& change = parked->first;
-        const int outcome =
-            change.quorum_ != nullptr ? change.quorum_->await_manifest(change.paths_) : fail_without_quorum();
+        int outcome = change.unpublished_ != nullptr &&
+                              change.observer_->publish(change.unpublished_, -1, Publication::closed) != 0
+                          ? EIO
+                          : 0;
+        if (outcome == 0 && change.waits_)
+          outcome = change.quorum_ != nullptr ? change.quorum_->await_manifest(change.paths_)
+                                              : fail_without_quorum();
         if (outcome == 0) return send(parked->second, 0);
         const auto stale = note_stale(change.p_, change.names_);
         send(parked->second, outcome);

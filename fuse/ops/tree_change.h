@@ -37,6 +37,10 @@ class TreeChange {
   /// For a removal, or for the two names of a rename.
   void will_move(std::vector<ChangedName> names);
   void will_set(InodeId node, const Permissions& permissions);
+  /// For an extended attribute.
+  void will_change(const std::string& path);
+  /// Call after a rename has made `file` a replicated one. The reply then waits for its publication.
+  void publish_too(std::shared_ptr<storage::TrackedFile> file);
 
   /// Calls `answer` with 0 or EIO, at once or on another thread. The caller must hold no lock.
   void reply(Request request, std::function<void(Request&, int)> answer) &&;
@@ -54,6 +58,7 @@ class TreeChange {
   bool waits_ = flight_.needs_quorum();  ///< a hot restart must not end the wait
   std::vector<ChangedName> names_;
   std::vector<std::string> paths_;
+  std::shared_ptr<storage::TrackedFile> unpublished_;
 };
 
 /// The same for a request that Dispatcher::observe() runs, and for which TreeQuorum::runs() holds. `perform`

@@ -34,9 +34,11 @@ bool InitPatch::on_reply(const iovec* parts, int count) {
   const auto* header = static_cast<const protocol::OutHeader*>(parts[0].iov_base);
   if (header->unique != unique) return false;
   init_unique_.store(0, std::memory_order_release);
-  if (header->error == 0 && count >= 2 && parts[1].iov_len >= sizeof(protocol::InitOut) && offered() &&
-      stack_depth_ != 0) {
-    auto* init = static_cast<protocol::InitOut*>(parts[1].iov_base);
+  if (header->error != 0 || count < 2 || parts[1].iov_len < sizeof(protocol::InitOut)) return true;
+  auto* init = static_cast<protocol::InitOut*>(parts[1].iov_base);
+  // Without it, each write would ask for the file's capabilities. An older kernel ignores it.
+  init->flags |= protocol::kInitKillPrivV2;
+  if (offered() && stack_depth_ != 0) {
     init->flags |= protocol::kInitExt;
     init->flags2 |= protocol::kInitPassthrough2;
     init->max_stack_depth = stack_depth_;

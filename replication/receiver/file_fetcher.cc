@@ -1,7 +1,5 @@
 #include "replication/receiver/file_fetcher.h"
 
-#include <fmt/format.h>
-
 #include <algorithm>
 
 #include "storage/tree/manifest/manifest_file.h"
@@ -12,9 +10,7 @@ namespace {
 using storage::FileVersion;
 using storage::ManifestEntry;
 
-constexpr std::uint64_t kRequiredWindowBytes = kMaxRequestedBytes / 2;
-/// Also the window of a background transfer. A piece must cross a slow link within the quorum's timeout.
-constexpr std::uint64_t kFilePieceBytes = 256u << 10;
+constexpr std::uint64_t kWindowBytes = kMaxRequestedBytes / 2;
 constexpr std::size_t kMaxRunningRequests = 256;  ///< each may have a file open
 constexpr Duration kFirstFileRetry = std::chrono::seconds(1);
 constexpr Duration kLastFileRetry = std::chrono::seconds(30);
@@ -26,6 +22,7 @@ constexpr Duration kLastFileRetry = std::chrono::seconds(30);
 Result<void> FileFetcher::apply(storage::ManifestUpdate update, Epoch epoch, bool may_wait, Done done) {
   if (waiting_) return make_error(Errc::protocol, "the primary sent a manifest update out of turn");
   epoch_ = epoch;
+  for (const storage::DirectoryMove& move : update.moves) move_wanted(move);
   const auto is_superseded = [&update](const auto& one) {
     return update.complete || update.entries.contains(one.first);
   };
@@ -37,7 +34,14 @@ Result<void> FileFetcher::apply(storage::ManifestUpdate update, Epoch epoch, boo
     if (is_superseded(problem) && !is_lost) store_.files().clear_problem(problem.first);
   }
 
+  if (background_ != nullptr && !wanted_.contains(background_->file.path())) {
+    background_->state = Transfer::State::failed;
+    std::exchange(background_, nullptr)->file.discard();
+  }
+
   Waiting waiting{std::move(update), std::move(done)};
+  std::set<std::string> staged_paths;
+  if (background_ != nullptr) staged_paths.insert(background_->file.staged_path());
   std::map<std::pair<std::uint64_t, storage::Digest>, TransferPtr> by_version;
   for (auto& [path, entry] : store_.manifest().difference(waiting.update)) {
     if (!entry.is_file()) continue;
@@ -46,25 +50,21 @@ Result<void> FileFetcher::apply(storage::ManifestUpdate update, Epoch epoch, boo
       waiting.update.entries[path].content = local;
       continue;
     }
-    const FileVersion own = store_.manifest().find(path).file;
-    const bool is_optional = entry.file.is_open && own.sequence == entry.file.sequence &&
-                             (own.id == entry.file.id || own.sequence == 0);
-    if (is_optional || !may_wait) {
+    if (!may_wait) {
       wanted_[path] = {entry};
       keep_own_entry(waiting.update, path);
       continue;
     }
     TransferPtr& transfer = by_version[{entry.file.id, entry.file.digest}];
     if (transfer == nullptr) {
-      transfer = make_transfer(path, entry.file);
+      const std::string resumable = staged_path_of(entry.file);
+      transfer =
+          make_transfer(path, entry.file,
+                        staged_paths.insert(resumable).second ? resumable : store_.files().temporary_path());
       unrequested_.push_back(transfer);
       ++waiting.unfinished;
     }
     waiting.transfers[path] = transfer;
-  }
-  if (background_ != nullptr && !wanted_.contains(background_->path)) {
-    end(background_, Transfer::State::failed);
-    std::exchange(background_, nullptr)->staged->discard();
   }
   waiting_ = std::move(waiting);
   pump();
@@ -78,27 +78,35 @@ storage::ContentPtr FileFetcher::find_locally(const std::string& path, const Fil
   return nullptr;
 }
 
-FileFetcher::TransferPtr FileFetcher::make_transfer(const std::string& path, const FileVersion& version) {
-  storage::FileTable::View base = store_.files().find(version.id);
-  if (base.version.generation != version.generation || base.version.size >= version.size ||
-      base.version.size == 0)
-    base = {};
-  // The name lets the transfer of a later version, or that of the next connection, resume this one.
-  const std::string staged_path = fmt::format("{}/{}-{}-{}", store_.incoming_dir(), to_hex(version.id),
-                                              to_hex(version.generation), base.version.size);
-  auto transfer = std::make_shared<Transfer>(Transfer{path, version, nullptr});
-  if (background_ != nullptr && background_->staged->path() == staged_path) {
-    end(background_, Transfer::State::failed);
-    transfer->staged = std::exchange(background_, nullptr)->staged;  // it has hashed its bytes already
-  } else {
-    transfer->staged = std::make_shared<storage::StagedFile>(store_.files(), store_.fs(), staged_path, base);
+// The name lets the transfer of a later version, or that of the next connection, resume this one.
+std::string FileFetcher::staged_path_of(const FileVersion& version) const {
+  return store_.incoming_dir() + "/" + to_hex(version.id);
+}
+
+FileFetcher::TransferPtr FileFetcher::make_transfer(const std::string& path, const FileVersion& version,
+                                                    std::string staged_path) {
+  return std::make_shared<Transfer>(
+      Transfer{{store_.files(), store_.fs(), path, version, store_.files().find(version.id).revision(),
+                std::move(staged_path)}});
+}
+
+void FileFetcher::move_wanted(const storage::DirectoryMove& move) {
+  std::erase_if(wanted_, [&move](const auto& one) { return storage::is_at_or_below(one.first, move.to); });
+  while (!storage::range_below(wanted_, move.from).empty()) {
+    auto wanted = wanted_.extract(storage::range_below(wanted_, move.from).begin());
+    wanted.key().replace(0, move.from.size(), move.to);
+    wanted_.insert(std::move(wanted));
   }
-  return transfer;
+  for (const auto& [path, problem] : store_.files().problems()) {
+    if (!storage::is_at_or_below(path, move.from)) continue;
+    store_.files().report(move.to + path.substr(move.from.size()), problem);
+    store_.files().clear_problem(path);
+  }
 }
 
 void FileFetcher::keep_own_entry(storage::ManifestUpdate& update, const std::string& path) const {
   ManifestEntry& entry = update.entries.at(path);
-  const ManifestEntry own = store_.manifest().find(path);
+  const ManifestEntry own = store_.manifest().find_after(update.moves, path);
   if (!own.is_file()) {
     entry = {};
   } else if (own.file.id == entry.file.id && own.content != nullptr) {  // with the new owner and mode
@@ -112,84 +120,62 @@ void FileFetcher::keep_own_entry(storage::ManifestUpdate& update, const std::str
 // ---- Transfers ----
 
 void FileFetcher::pump() {
-  for (; !unrequested_.empty(); unrequested_.pop_front()) {
-    const TransferPtr transfer = unrequested_.front();
-    if (requests_.size() >= kMaxRunningRequests) return;
-    request_pieces(transfer, kRequiredWindowBytes);
-    if (transfer->state == Transfer::State::running && transfer->requested < transfer->version.size) return;
-  }
+  for (; !unrequested_.empty(); unrequested_.pop_front())
+    if (!request_pieces(unrequested_.front(), kWindowBytes)) return;
   if (waiting_ && waiting_->unfinished != 0) return;
   if (waiting_) apply_waiting();
   while (requests_.empty()) {
     if (background_ == nullptr) begin_background();
     if (background_ == nullptr) return;
-    request_pieces(background_, kFilePieceBytes);
+    request_pieces(background_, FileTransfer::kPieceBytes);
     if (background_->state != Transfer::State::running) apply_background();
   }
 }
 
-void FileFetcher::request_pieces(const TransferPtr& transfer, std::uint64_t window_bytes) {
-  while (transfer->state == Transfer::State::waiting) {
-    transfer->state = Transfer::State::running;
-    const Result<void> opened = transfer->staged->open(transfer->version.size);
-    if (opened.has_error()) return fail(transfer, opened.error(), true);
-    transfer->requested = transfer->staged->size();
-    if (transfer->requested == transfer->version.size) check(transfer);
+bool FileFetcher::request_pieces(const TransferPtr& transfer, std::uint64_t window_bytes) {
+  while (transfer->state == Transfer::State::running) {
+    if (requested_bytes_ >= window_bytes || requests_.size() >= kMaxRunningRequests) return false;
+    const Result<std::optional<FileRequest>> next = transfer->file.next_request();
+    if (next.has_error()) fail(transfer, next.error());
+    if (next.has_value() && transfer->file.is_complete()) end(transfer, Transfer::State::complete);
+    if (next.has_error() || !*next) break;
+    upstream_->send(**next);
+    requests_.push_back({transfer, **next});
+    requested_bytes_ += (*next)->length;
   }
-  while (transfer->state == Transfer::State::running && transfer->requested < transfer->version.size &&
-         requested_bytes_ < window_bytes) {
-    const auto length =
-        static_cast<std::uint32_t>(std::min(transfer->version.size - transfer->requested, kFilePieceBytes));
-    upstream_->send(FileRequest{transfer->path, transfer->version.generation, transfer->requested, length});
-    requests_.push_back({transfer, transfer->staged, length});
-    transfer->requested += length;
-    requested_bytes_ += length;
-  }
+  return true;
 }
 
 Result<void> FileFetcher::received(const FileData& data, ByteView payload) {
-  if (requests_.empty() || (data.error.empty() && payload.size() != requests_.front().length))
+  const auto fits = [&](const FileRequest& sent) {
+    return !data.error.empty() ||
+           (sent.wants_digests ? payload.size() <= sent.length : payload.size() == sent.length);
+  };
+  if (requests_.empty() || !fits(requests_.front().sent))
     return make_error(Errc::protocol, "the primary sent bytes of a file that were not requested");
-  const Request request = std::move(requests_.front());
+  const auto [transfer, sent] = std::move(requests_.front());
   requests_.pop_front();
-  requested_bytes_ -= request.length;
-  const TransferPtr& transfer = request.transfer;
-  if (transfer->state == Transfer::State::running && transfer->staged == request.staged) {
-    if (!data.error.empty()) {
-      fail(transfer, make_error(Errc::unavailable, data.error), false);
-    } else if (const Result<void> stored = transfer->staged->append(payload); stored.has_error()) {
-      fail(transfer, stored.error(), true);
-    } else if (transfer->staged->size() == transfer->version.size) {
-      check(transfer);
-      if (transfer->state == Transfer::State::waiting && transfer != background_)
-        unrequested_.push_back(transfer);
-    }
+  requested_bytes_ -= sent.length;
+  if (transfer->state == Transfer::State::running) {
+    const Result<void> stored =
+        data.error.empty() ? transfer->file.received(sent, payload) : make_error(Errc::corrupt, data.error);
+    if (stored.has_error()) fail(transfer, stored.error());
+    if (stored.has_value() && transfer != background_) unrequested_.push_front(transfer);
   }
-  // The upstream node treats requests as progress. Once all pieces are requested, send empty requests.
-  if (waiting_ && unrequested_.empty() && !requests_.empty()) upstream_->send(FileRequest{});
+  const std::size_t running = requests_.size();
   pump();
+  // The upstream node treats requests as progress. Once all pieces are requested, send empty requests.
+  if (waiting_ && running != 0 && requests_.size() == running) upstream_->send(FileRequest{});
   return {};
 }
 
-// After a wrong digest, the transfer begins again without the bytes that this node had before.
-void FileFetcher::check(const TransferPtr& transfer) {
-  const Result<void> checked = transfer->staged->check(transfer->version);
-  if (checked.has_value()) return end(transfer, Transfer::State::complete);
-  if (!std::exchange(transfer->may_restart, false)) return fail(transfer, checked.error(), false);
-  transfer->staged->discard();
-  transfer->staged =
-      std::make_shared<storage::StagedFile>(store_.files(), store_.fs(), transfer->staged->path());
-  transfer->state = Transfer::State::waiting;
-}
-
-void FileFetcher::fail(const TransferPtr& transfer, const Error& error, bool is_this_disk) {
-  transfer->staged->discard();  // a full disk needs the space for the databases
+// Errc::corrupt blames the upstream node.
+void FileFetcher::fail(const TransferPtr& transfer, const Error& error) {
+  transfer->file.discard();  // a full disk needs the space for the databases
+  const bool is_this_disk = error.code != Errc::corrupt;
   const std::string cause =
       is_this_disk ? "this node cannot store it: " : upstream_->name() + " cannot send it: ";
-  const bool is_required = transfer->version.sequence != store_.manifest().find(transfer->path).file.sequence;
-  // An open file can be overwritten during its transfer, and its next version follows soon.
-  if (is_required || is_this_disk || transfer->version.is_found)
-    store_.files().report(transfer->path, {cause + error.message, is_this_disk && is_required});
+  store_.files().report(transfer->file.path(), {cause + error.message, is_this_disk});
   end(transfer, Transfer::State::failed);
 }
 
@@ -213,12 +199,12 @@ void FileFetcher::apply_waiting() {
   waiting_.reset();
   std::vector<std::string> staged;
   for (const auto& [path, transfer] : waiting.transfers)
-    if (transfer->state == Transfer::State::complete && transfer->staged->base_size() == 0)
-      staged.push_back(transfer->staged->path());
+    if (transfer->state == Transfer::State::complete && transfer->file.needs_sync())
+      staged.push_back(transfer->file.staged_path());
   const Result<void> synced = storage::sync_paths(store_.fs(), staged, store_.data_dir());
   for (const auto& [path, transfer] : waiting.transfers) {
     if (transfer->state == Transfer::State::complete && transfer->content == nullptr)
-      transfer->content = transfer->staged->finish();
+      transfer->content = transfer->file.finish();
     if (synced.has_error())
       store_.files().report(path, {"this node cannot store it: " + synced.error().message, true});
     if (transfer->content != nullptr && synced.has_value()) {
@@ -250,39 +236,31 @@ void FileFetcher::begin_background() {
   const auto next =
       std::ranges::min_element(wanted_, {}, [](const auto& wanted) { return wanted.second.due; });
   if (next == wanted_.end() || next->second.due > monotonic_now()) return;
-  background_ = make_transfer(next->first, next->second.entry.file);
+  background_ = make_transfer(next->first, next->second.entry.file, staged_path_of(next->second.entry.file));
 }
 
-// A later version may be wanted by now. This one still brings the file forward.
 void FileFetcher::apply_background() {
   const TransferPtr transfer = std::exchange(background_, nullptr);
-  const std::string& path = transfer->path;
-  const Wanted wanted = wanted_.extract(path).mapped();
-  const bool is_latest = wanted.entry.file == transfer->version;
-  if (!is_latest) wanted_[path] = {wanted.entry, monotonic_now()};
-  if (!is_latest && wanted.entry.file.id != transfer->version.id) return transfer->staged->discard();
+  FileTransfer& file = transfer->file;
+  ManifestEntry entry = wanted_.at(file.path()).entry;
+  if (entry.file != file.version()) return file.discard();  // a move has given the name to another file
   if (transfer->state != Transfer::State::complete ||
-      storage::sync_paths(store_.fs(), {transfer->staged->path()}, store_.data_dir()).has_error()) {
-    transfer->staged->discard();  // a second fsync would succeed without writing the data
-    if (!is_latest) return;
-    wanted_[path] = wanted;
-    return postpone(path, wanted.entry);
+      storage::sync_paths(store_.fs(), {file.staged_path()}, store_.data_dir()).has_error()) {
+    file.discard();  // a second fsync would succeed without writing the data
+    return postpone(file.path(), entry);
   }
-  ManifestEntry entry = wanted.entry;
-  entry.file = transfer->version;
-  entry.content = transfer->staged->finish();
-  store_.files().clear_problem(path);
-  (void)apply_now({version_, false, {{path, std::move(entry)}}});
+  wanted_.erase(file.path());
+  entry.content = file.finish();
+  store_.files().clear_problem(file.path());
+  (void)apply_now({version_, false, {{file.path(), std::move(entry)}}});
 }
 
 // The first update of a connection shows which of the earlier transfers will never resume.
 void FileFetcher::remove_unused_staged_files() const {
-  std::set<std::string> generations;
-  for (const auto& [path, wanted] : wanted_)
-    generations.insert(to_hex(wanted.entry.file.id) + "-" + to_hex(wanted.entry.file.generation));
+  std::set<std::string> resumable;
+  for (const auto& [path, wanted] : wanted_) resumable.insert(to_hex(wanted.entry.file.id));
   for (const DirEntry& file : value_or(store_.fs().list(store_.incoming_dir()), {}))
-    if (!generations.contains(file.name.substr(0, file.name.rfind('-'))))
-      (void)store_.fs().unlink(store_.incoming_dir() + "/" + file.name);
+    if (!resumable.contains(file.name)) (void)store_.fs().unlink(store_.incoming_dir() + "/" + file.name);
 }
 
 }  // namespace sluice::replication

@@ -1,18 +1,17 @@
 // Fetches the versions of ordinary files that a replica lacks, and applies each manifest update once it has
 // them (I18, decision 0030).
 //
-// An update waits for the *required* versions, on which commits can depend. It does not wait for a version
-// that a program is still writing, or for one whose transfer has failed. The replica keeps its former entry
-// for those, and fetches them in the *background*: one small piece at a time, so that commits get past.
+// An update does not wait for a version whose transfer has failed. The replica keeps its former entry for
+// that, and fetches it in the *background*: one small piece at a time, so that commits get past.
 #pragma once
 
 #include <deque>
 #include <map>
 
+#include "replication/receiver/file_transfer.h"
 #include "replication/tokens/forwarding_peer.h"
 #include "storage/replica/replica.h"
 #include "storage/store.h"
-#include "storage/tree/content/staged_file.h"
 
 namespace sluice::replication {
 
@@ -34,20 +33,15 @@ class FileFetcher {
 
  private:
   struct Transfer {
-    enum class State { waiting, running, complete, failed };
-    std::string path;
-    storage::FileVersion version;
-    std::shared_ptr<storage::StagedFile> staged;
-    State state = State::waiting;
-    std::uint64_t requested = 0;  ///< the end of the last request
-    bool may_restart = true;      ///< a wrong digest may come from bytes that this node had before
+    enum class State { running, complete, failed };
+    FileTransfer file;
+    State state = State::running;
     storage::ContentPtr content{};
   };
   using TransferPtr = std::shared_ptr<Transfer>;
   struct Request {
     TransferPtr transfer;
-    std::shared_ptr<storage::StagedFile> staged;  ///< the transfer has another one after a restart
-    std::uint32_t length = 0;
+    FileRequest sent;
   };
   struct Waiting {
     storage::ManifestUpdate update;
@@ -62,13 +56,16 @@ class FileFetcher {
   };
 
   storage::ContentPtr find_locally(const std::string& path, const storage::FileVersion& version) const;
-  TransferPtr make_transfer(const std::string& path, const storage::FileVersion& version);
+  TransferPtr make_transfer(const std::string& path, const storage::FileVersion& version,
+                            std::string staged_path);
+  std::string staged_path_of(const storage::FileVersion& version) const;
+  void move_wanted(const storage::DirectoryMove& move);
   /// Replaces the entry of `path` in `update` by the one that this node has.
   void keep_own_entry(storage::ManifestUpdate& update, const std::string& path) const;
   void pump();
-  void request_pieces(const TransferPtr& transfer, std::uint64_t window_bytes);
-  void check(const TransferPtr& transfer);
-  void fail(const TransferPtr& transfer, const Error& error, bool is_this_disk);
+  /// Returns false if the window is full.
+  bool request_pieces(const TransferPtr& transfer, std::uint64_t window_bytes);
+  void fail(const TransferPtr& transfer, const Error& error);
   void end(const TransferPtr& transfer, Transfer::State state);
   void postpone(const std::string& path, const storage::ManifestEntry& entry);
   void apply_waiting();
@@ -83,7 +80,7 @@ class FileFetcher {
   Epoch epoch_;
   storage::ManifestVersion version_;  ///< of the last applied update
   std::optional<Waiting> waiting_;
-  std::deque<TransferPtr> unrequested_;  ///< of waiting_
+  std::deque<TransferPtr> unrequested_;  ///< those of waiting_ that may have more to request
   std::deque<Request> requests_;
   std::uint64_t requested_bytes_ = 0;
   std::map<std::string, Wanted> wanted_;  ///< the latest entries that this node lacks

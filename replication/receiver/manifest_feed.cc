@@ -38,7 +38,6 @@ storage::ManifestEntries lost_files_in(const storage::ManifestUpdate& other, con
     const auto theirs = other.entries.find(path);
     if (!own.is_file() || own.content != nullptr || theirs == other.entries.end()) continue;
     if (!theirs->second.file.has_same_content(own.file)) continue;
-    own.file.generation = theirs->second.file.generation;  // a request names it
     own.file.is_found = false;
     wanted.emplace(path, own);
   }

@@ -15,6 +15,19 @@ bool has_disk_failed(const storage::Store& store) {
   return confined::open(confined::absolute(store.tmp_dir()), O_TMPFILE | O_RDWR, 0600, probe) == EIO;
 }
 
+Result<void> read_answer(storage::BlockIndex& index, const FileRequest& request,
+                         const storage::Revision& file, Bytes& answer) {
+  if (file.content == nullptr ||
+      (!request.wants_digests && request.offset + request.length > file.version.size))
+    return make_error(Errc::not_found, "this node lacks the content");
+  answer.resize(request.length);
+  if (!request.wants_digests) return file.content->read(request.offset, answer);
+  TRY_ASSIGN(const storage::BlockDigests blocks,
+             index.blocks_of(file, request.offset / storage::kGroupBytes));
+  answer.assign(blocks.bytes().begin(), blocks.bytes().end());
+  return {};
+}
+
 }  // namespace
 
 bool FileSender::keep(const storage::ManifestEntries& entries) {
@@ -23,20 +36,15 @@ bool FileSender::keep(const storage::ManifestEntries& entries) {
   return !kept_.empty();
 }
 
-storage::ContentPtr FileSender::find(const FileRequest& request, const DatabaseFilter& scope) {
-  const auto has_range = [&request](const storage::ManifestEntry& entry) {
-    return entry.is_file() && entry.file.generation == request.generation &&
-           request.offset + request.length <= entry.file.size;
+storage::Revision FileSender::find(const FileRequest& request, const DatabaseFilter& scope) const {
+  const auto is_wanted = [&request](const storage::ManifestEntry& entry) {
+    return entry.is_file() && entry.file.tag() == request.tag;
   };
-  if (const auto it = kept_.find(request.path); it != kept_.end() && has_range(it->second))
-    return it->second.content;
-  if (last_open_.first != request.path || !has_range(last_open_.second)) {
-    if (!scope.matches(request.path)) return nullptr;
-    last_open_ = {request.path, store_.manifest().find(request.path)};
-  }
-  const storage::ContentPtr content = has_range(last_open_.second) ? last_open_.second.content : nullptr;
-  if (content == nullptr || request.offset + request.length == last_open_.second.file.size) last_open_ = {};
-  return content;
+  if (const auto it = kept_.find(request.path); it != kept_.end() && is_wanted(it->second))
+    return {it->second.file, it->second.content};
+  const storage::ManifestEntry listed = store_.manifest().find(request.path);
+  return scope.matches(request.path) && is_wanted(listed) ? storage::Revision{listed.file, listed.content}
+                                                          : storage::Revision();
 }
 
 Result<void> FileSender::request(const FileRequest& request, const DatabaseFilter& scope) {
@@ -55,9 +63,8 @@ std::optional<Bytes> FileSender::read_all(storage::Store& store, const std::vect
   storage::FileTable& table = store.files();
   Bytes frames;
   Bytes piece;
-  for (const auto& [request, content] : reads) {
-    piece.resize(request.length);
-    const Result<void> read = table.read(content, request.offset, piece);
+  for (const auto& [request, file] : reads) {
+    const Result<void> read = read_answer(table.blocks(), request, file, piece);
     if (read.has_value()) {
       append_frame(frames, FileData{}, piece);
       continue;

@@ -30,10 +30,10 @@ class FileSender : public std::enable_shared_from_this<FileSender> {
  private:
   struct Read {
     FileRequest request;
-    storage::ContentPtr content;  ///< nullptr if this node no longer has that version
+    storage::Revision file;  ///< without content if this node no longer has that version
   };
   static std::optional<Bytes> read_all(storage::Store& store, const std::vector<Read>& reads);
-  storage::ContentPtr find(const FileRequest& request, const DatabaseFilter& scope);
+  storage::Revision find(const FileRequest& request, const DatabaseFilter& scope) const;
   void begin_reads();
   void post_reads(std::vector<Read> reads, std::uint64_t bytes);
 
@@ -43,8 +43,6 @@ class FileSender : public std::enable_shared_from_this<FileSender> {
   TaskGroup& tasks_;
   Connection& connection_;
   storage::ManifestEntries kept_;
-  /// The replica fetches an open file after the update. The next version must not end that transfer.
-  std::pair<std::string, storage::ManifestEntry> last_open_;
   std::deque<Read> waiting_;
   std::size_t unanswered_ = 0;
   std::uint64_t unanswered_bytes_ = 0;

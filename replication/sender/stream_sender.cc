@@ -82,7 +82,9 @@ void StreamSender::manifest_changed() {
 void StreamSender::send_manifest() {
   if (awaits_files_since_) return;
   const storage::Manifest::Cursor end = context_.store.manifest().end();
-  if (auto update = context_.store.manifest().read_outside_batch(manifest_sent_)) send_update(*update);
+  using Moves = storage::Manifest::Moves;
+  const Moves moves = filter_.is_partial() ? Moves::as_complete_update : Moves::listed;
+  if (auto update = context_.store.manifest().read_outside_batch(manifest_sent_, moves)) send_update(*update);
   awaits_batch_ = manifest_sent_ < end;
   if (awaits_batch_) return;
   CHECK(behind_sent_update_.empty());
@@ -107,7 +109,7 @@ void StreamSender::send_update(storage::ManifestUpdate& update) {
   connection_.send(std::move(frames));
 }
 
-// I13, I18: content never overtakes a change of its permissions, or a file that was closed before it.
+// I13, I18: content never overtakes a change of its permissions, or a write to a file that came before it.
 void StreamSender::send_content(Buffer frames) {
   send_manifest();
   send_in_order(std::move(frames));

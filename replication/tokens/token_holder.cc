@@ -132,7 +132,8 @@ Result<Pos> TokenHolder::commit(const std::string& name, const storage::CommitIm
     TRY_ASSIGN(token, token_of_transaction(name));
     token->committed.reset();
   }
-  const Result<void> sent = send_pieces(*token, image, creation);
+  Result<void> sent = options_.before_commit ? options_.before_commit() : Result<void>();
+  if (sent.has_value()) sent = send_pieces(*token, image, creation);
   MutexLock lock(mutex_);
   if (sent.has_error()) {
     release(*token, sent.error());

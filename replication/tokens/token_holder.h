@@ -35,6 +35,8 @@ struct TokenHolderOptions {
   Duration commit_timeout = std::chrono::seconds(30);  ///< without progress; extended for large commits
   /// Receives a watermark that covers a commit, before commit() returns. Optional; same rules as `position`.
   std::function<void(Watermark)> on_committed{};
+  /// Runs before a commit is sent, which its error prevents. Optional; it may block.
+  std::function<Result<void>()> before_commit{};
 };
 
 /// Lets one client at a time use a database's token, from begin_transaction() to end_transaction(). A recall

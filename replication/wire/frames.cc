@@ -116,7 +116,7 @@ void put(const NameRequest& m, stream::Frame& f) {
   out->set_operation(static_cast<stream::NameRequest::Operation>(m.operation));
   out->set_path(m.path);
   out->set_new_path(m.new_path);
-  out->set_no_replace(m.no_replace);
+  out->set_flags(m.flags);
   out->set_uid(m.uid);
   out->set_gid(m.gid);
   out->set_mode(m.mode);
@@ -125,12 +125,17 @@ void put(const NameRequest& m, stream::Frame& f) {
   out->set_is_synced(m.is_synced);
   out->set_checksum(m.checksum.value());
   if (m.modified_ns) out->set_modified_ns(*m.modified_ns);
-  if (m.operation != NameRequest::Operation::write) return;
+  if (m.value) out->set_value(*m.value);
+  if (m.operation != NameRequest::Operation::write && m.operation != NameRequest::Operation::find) return;
   Bytes version;
   storage::encode_file_version(m.version, version);
   out->set_version(std::string(as_text(version)));
-  out->set_base_size(m.base_size);
-  out->set_offset(m.offset);
+  auto* piece = out->mutable_piece();
+  piece->set_transfer(m.piece.transfer);
+  piece->set_base_tag(m.piece.base_tag);
+  piece->set_offset(m.piece.offset);
+  piece->set_zeros(m.piece.zeros);
+  piece->set_is_last(m.piece.is_last);
 }
 void put(const ManifestAck&, stream::Frame& f) {
   f.mutable_manifest_ack();
@@ -238,7 +243,8 @@ void put(const ManifestPart& m, stream::Frame& f) {
 void put(const FileRequest& m, stream::Frame& f) {
   auto* out = f.mutable_file_request();
   out->set_path(m.path);
-  out->set_generation(m.generation);
+  out->set_tag(m.tag);
+  out->set_wants_digests(m.wants_digests);
   out->set_offset(m.offset);
   out->set_length(m.length);
 }
@@ -397,21 +403,26 @@ Result<Message> decode_name_request(const stream::NameRequest& m) {
                   static_cast<NameRequest::Operation>(m.operation()),
                   m.path(),
                   m.new_path(),
-                  m.no_replace(),
+                  m.flags(),
                   m.uid(),
                   m.gid(),
                   m.mode(),
                   m.owner(),
                   m.group(),
                   {},
-                  m.base_size(),
-                  m.offset(),
+                  {m.piece().transfer(), m.piece().base_tag(), m.piece().offset(), m.piece().zeros(),
+                   m.piece().is_last()},
                   m.is_synced(),
                   Checksum(m.checksum())};
   if (m.has_modified_ns()) out.modified_ns = m.modified_ns();
-  if (out.operation != NameRequest::Operation::write) return Message(out);
-  const auto version = storage::decode_file_version(as_bytes(m.version()));
-  if (version.has_error() || out.base_size > out.offset || out.offset > version->size)
+  TRY(check_text(m.value(), "an attribute"));
+  if (m.has_value()) out.value = m.value();
+  if (out.operation != NameRequest::Operation::write && out.operation != NameRequest::Operation::find)
+    return Message(out);
+  ByteView encoded = as_bytes(m.version());
+  const auto version = storage::decode_file_version(encoded);
+  if (version.has_error() || !encoded.empty() || out.piece.zeros > out.piece.offset ||
+      out.piece.offset > version->size)
     return bad("an invalid piece of a file");
   out.version = *version;
   return Message(out);
@@ -420,7 +431,7 @@ Result<Message> decode_name_request(const stream::NameRequest& m) {
 Result<Message> decode_file_request(const stream::FileRequest& m) {
   TRY(check_text(m.path(), "a path"));
   if (m.length() > kMaxPayload || m.offset() > INT64_MAX) return bad("an invalid range of a file");
-  return Message(FileRequest{m.path(), m.generation(), m.offset(), m.length()});
+  return Message(FileRequest{m.path(), m.tag(), m.offset(), m.length(), m.wants_digests()});
 }
 
 Result<Message> decode_manifest_part(const stream::ManifestPart& m) {

@@ -148,9 +148,10 @@ struct ManifestPart {
 };
 struct FileRequest {
   std::string path;
-  std::uint64_t generation = 0;
+  std::uint64_t tag = 0;
   std::uint64_t offset = 0;
   std::uint32_t length = 0;
+  bool wants_digests = false;
 };
 /// Payload: the bytes of the oldest unanswered FileRequest.
 struct FileData {
@@ -236,6 +237,13 @@ struct CommitFrame {
   bool last = false;
   std::optional<storage::NewDatabase> creation{};
 };
+struct FilePiece {
+  std::uint64_t transfer = 0;
+  std::uint64_t base_tag = 0;
+  std::uint64_t offset = 0;
+  std::uint64_t zeros = 0;
+  bool is_last = false;
+};
 struct NameRequest {
   enum class Operation {
     mkdir,
@@ -249,24 +257,26 @@ struct NameRequest {
     link,
     refresh,
     write,
-    touch
+    touch,
+    set_attribute,
+    find
   };
   std::uint64_t serial = 0;
   Operation operation{};
   std::string path;
   std::string new_path{};
-  bool no_replace = false;
+  std::uint32_t flags = 0;
   std::uint32_t uid = 0;
   std::uint32_t gid = 0;
   std::uint32_t mode = 0;
   std::uint32_t owner = 0;
   std::uint32_t group = 0;
   storage::FileVersion version{};
-  std::uint64_t base_size = 0;
-  std::uint64_t offset = 0;
+  FilePiece piece{};
   bool is_synced = false;
   Checksum checksum{};
   std::optional<std::int64_t> modified_ns{};
+  std::optional<std::string> value{};
 };
 struct ManifestAck {};
 struct NameReply {

@@ -5,6 +5,7 @@
 #include <set>
 
 #include "backup/archive/heartbeat.h"
+#include "backup/archive/pack_reader.h"
 #include "backup/restore/page_reader.h"
 #include "backup/store/location.h"
 #include "base/parallel.h"
@@ -164,15 +165,15 @@ Result<fuse::HistoryEntry> HistoryView::find_in_tree(backup::ObjectStore& store,
     own->contents.insert(*extents);
   entry.read = [this, &store, own, file = listed.file](std::uint64_t offset,
                                                        std::size_t size) -> Result<Bytes> {
-    Bytes bytes;
-    const auto add = [&bytes](ByteView piece) -> Result<void> {
-      bytes.insert(bytes.end(), piece.begin(), piece.end());
+    const storage::ByteRange range = storage::ByteRange{offset, offset + size}.within({0, file.size});
+    Bytes bytes(range.size());
+    const auto add = [&](std::uint64_t at, ByteView piece) -> Result<void> {
+      std::ranges::copy(piece, ByteSpan(bytes).subspan(at - offset).begin());
       return {};
     };
     TRY(unless_down(store, [&] {
-      return offset == 0 && size >= file.size
-                 ? backup::read_verified(store, *own, file, add)
-                 : backup::read_content(store, *own, file, offset, std::min(offset + size, file.size), add);
+      backup::PackReader packs(store, *own);
+      return range.size() == file.size ? packs.read_verified(file, add) : packs.read(file, range, add);
     }));
     return bytes;
   };

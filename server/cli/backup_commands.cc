@@ -4,6 +4,7 @@
 #include <boost/json.hpp>
 #include <filesystem>
 
+#include "backup/archive/pack_reader.h"
 #include "backup/archive/tree.h"
 #include "backup/restore/checked_copy.h"
 #include "backup/store/keys.h"

@@ -17,6 +17,7 @@
 #include "server/cli/backup_support.h"
 #include "server/cli/restored_file.h"
 #include "server/cli/restored_tree.h"
+#include "storage/tree/manifest/local_patterns.h"
 
 namespace sluice::server {
 namespace {
@@ -306,6 +307,7 @@ class RestoreRun {
     if (read.has_error() || (tree_.damage && !a_.force)) return false;
 
     backup::Tree wanted{.entries = wanted_entries(databases), .contents = tree_.contents};
+    if (a_.in_place) TRY(drop_local_files(wanted.entries));
     const auto files =
         std::ranges::count_if(wanted.entries, [](const auto& entry) { return entry.second.is_file(); });
     has_found_data_ = has_found_data_ || !wanted.entries.empty();
@@ -339,6 +341,20 @@ class RestoreRun {
                              source_is_directory ? directory_ + "/" + name_ : directory_,
                              format_utc(is_past ? time_ms : tree_.origin.time_ms)));
     return restored && !tree_.damage;
+  }
+
+  /// The backup lacks the present content of a file that has become local, so nothing could undo its restore.
+  Result<void> drop_local_files(storage::ManifestEntries& entries) const {
+    TRY_ASSIGN(const boost::json::object status, get_status(*primary_));
+    storage::LocalPatterns local;
+    for (const boost::json::value& pattern : status.at("files").at("local").as_array())
+      local.patterns.emplace_back(pattern.as_string());
+    const std::size_t dropped = std::erase_if(entries, [&local](const auto& entry) {
+      return entry.second.type != storage::EntryType::directory && local.matches(entry.first);
+    });
+    if (dropped != 0)
+      print_line(fmt::format("skipped {} file(s) that match --local; restore them with -o", dropped));
+    return {};
   }
 
   /// Adds the directories above the scope that the mount no longer has.

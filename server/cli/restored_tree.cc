@@ -5,9 +5,10 @@
 #include <atomic>
 
 #include "backup/archive/archive.h"
-#include "base/parallel.h"
+#include "backup/archive/pack_reader.h"
 #include "server/cli/client_support.h"
 #include "storage/tree/content/file_table.h"
+#include "storage/tree/manifest/extended_attributes.h"
 
 namespace sluice::server {
 namespace {
@@ -19,7 +20,7 @@ class TreeRestore {
  public:
   TreeRestore(backup::ObjectStore& store, const backup::Tree& tree, FileSystem& fs, std::string root,
               IfPresent if_present)
-      : store_(store), tree_(tree), fs_(fs), root_(std::move(root)), if_present_(if_present) {}
+      : packs_(store, tree), tree_(tree), fs_(fs), root_(std::move(root)), if_present_(if_present) {}
 
   Result<bool> run() {
     std::vector<const storage::ManifestEntries::value_type*> files;
@@ -35,7 +36,9 @@ class TreeRestore {
       if (is_link) hard_links.emplace_back(path, first->second);
       if (!is_link) files.push_back(&listed);
     }
-    TRY(for_each_in_parallel(files.size(), [&](std::size_t i) {
+    std::vector<storage::FileVersion> versions;
+    for (const auto* file : files) versions.push_back(file->second.file);
+    TRY(packs_.for_each(versions, [&](std::size_t i) {
       return note(files[i]->first, put(files[i]->first, files[i]->second, ""));
     }));
     for (const auto& [path, first] : hard_links) TRY(note(path, put(path, tree_.entries.at(path), first)));
@@ -72,20 +75,22 @@ class TreeRestore {
         value_or(file_size(file.get(), path), 0) != entry.file.size)
       return false;
     storage::Hasher hasher;
-    for (Bytes piece; hasher.size() < entry.file.size; hasher.update(piece)) {
-      piece.resize(std::min<std::uint64_t>(storage::kContentPieceBytes, entry.file.size - hasher.size()));
-      if (read_full(file.get(), hasher.size(), piece, path).has_error()) return false;
-    }
-    return hasher.digest() == entry.file.digest;
+    const Result<void> read =
+        storage::read_file_data(file.get(), {0, entry.file.size}, [&](std::uint64_t offset, ByteView piece) {
+          hasher.update(offset, piece);
+          return Result<void>();
+        });
+    return read.has_value() && hasher.finish(entry.file.size) == entry.file.digest;
   }
 
   Result<void> download(const confined::Path& hidden, const ManifestEntry& entry) const {
     UniqueFd file;
     if (const int err = confined::open_regular(hidden, O_WRONLY | O_CREAT | O_EXCL, 0600, file))
       return errno_error("create it", err);
-    std::uint64_t offset = 0;
-    return backup::read_verified(store_, tree_, entry.file, [&](ByteView piece) {
-      return write_full(file.get(), std::exchange(offset, offset + piece.size()), piece, "it");
+    if (::ftruncate(file.get(), static_cast<off_t>(entry.file.size)) != 0)
+      return errno_error("extend it", errno);
+    return packs_.read_verified(entry.file, [&](std::uint64_t offset, ByteView piece) {
+      return write_full(file.get(), offset, piece, "it");
     });
   }
 
@@ -116,7 +121,7 @@ class TreeRestore {
     return made;
   }
 
-  backup::ObjectStore& store_;
+  mutable backup::PackReader packs_;
   const backup::Tree& tree_;
   FileSystem& fs_;
   const std::string root_;
@@ -127,6 +132,7 @@ class TreeRestore {
 }  // namespace
 
 void restore_attributes(const confined::Path& file, const ManifestEntry& entry) {
+  if (!entry.attributes.empty()) (void)storage::write_attributes(file, entry.attributes);
   if (::geteuid() == 0) (void)confined::chown(file, entry.uid, entry.gid);
   if (entry.type != EntryType::symlink) (void)confined::chmod(file, entry.mode);
   if (entry.is_file()) (void)storage::set_modified_ns(file, entry.file.modified_ns);

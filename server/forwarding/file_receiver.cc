@@ -8,10 +8,12 @@ namespace sluice::server {
 
 int FileReceiver::run(const replication::ForwardingPeer* peer, const replication::NameRequest& request,
                       ByteView payload, storage::MountAccess& access) {
+  if (request.operation == replication::NameRequest::Operation::find)
+    return store_.files().find(request.version.id).file != nullptr ? 0 : ENOENT;
   CHECK(request.operation == replication::NameRequest::Operation::write ||
         request.operation == replication::NameRequest::Operation::refresh);
   if (request.operation == replication::NameRequest::Operation::write) {
-    if (const Result<void> written = write({peer, request.version.digest}, request, payload, access);
+    if (const Result<void> written = write({peer, request.piece.transfer}, request, payload, access);
         written.has_error()) {
       const Errc why = written.error().code;
       if (why == Errc::not_found || why == Errc::position) return why == Errc::position ? ESTALE : ENOENT;
@@ -19,7 +21,7 @@ int FileReceiver::run(const replication::ForwardingPeer* peer, const replication
                written.error().message);
       return why == Errc::no_space ? ENOSPC : EIO;
     }
-    if (request.offset + payload.size() < request.version.size) return 0;
+    if (!request.piece.is_last) return 0;
   }
   // A client's fsync needs this node's disk in every mode, and its close only as a part of the quorum.
   const bool is_fsync =
@@ -35,39 +37,37 @@ int FileReceiver::run(const replication::ForwardingPeer* peer, const replication
 
 Result<void> FileReceiver::write(const Key& key, const replication::NameRequest& request, ByteView payload,
                                  storage::MountAccess& access) {
-  CHECK(request.base_size <= request.offset && request.offset <= request.version.size);  // the decoder checks
+  const replication::FilePiece& piece = request.piece;
+  CHECK(piece.zeros <= piece.offset && piece.offset <= request.version.size);  // the decoder checks
   storage::FileTable& table = store_.files();
-  const storage::FileVersion& version = request.version;
   std::optional<storage::StagedFile> staged;
-  if (request.offset == request.base_size) {
-    const storage::FileTable::View present = table.find(version.id);
+  if (MutexLock lock(mutex_); auto begun = unfinished_.extract(key))
+    staged.emplace(std::move(begun.mapped()));
+  Result<void> stored;
+  if (!staged) {
+    const storage::FileTable::View present = table.find(request.version.id);
     if (present.file == nullptr) return make_error(Errc::not_found, "the file has been removed");
-    if (request.base_size != 0 &&
-        (present.version.generation != version.generation || present.version.size != request.base_size))
+    if (piece.base_tag != 0 && (present.version.tag() != piece.base_tag || present.content == nullptr))
       return make_error(Errc::position, "the file has changed");
-    staged.emplace(table, store_.fs(), table.temporary_path(),
-                   request.base_size != 0 ? present : storage::FileTable::View());
-  } else {
-    MutexLock lock(mutex_);
-    auto [it, end] = unfinished_.equal_range(key);
-    while (it != end && (it->second.size() != request.offset || it->second.base_size() != request.base_size))
-      ++it;
-    if (it == end) return make_error(Errc::protocol, "a piece has arrived out of order");
-    staged.emplace(std::move(unfinished_.extract(it).mapped()));
+    staged.emplace(table, store_.fs(), table.temporary_path(), request.version,
+                   piece.base_tag != 0 ? present.revision() : storage::Revision());
+    stored = staged->open();
   }
-  Result<void> stored = request.offset == request.base_size ? staged->open(version.size) : Result<void>();
-  if (stored.has_value()) stored = staged->append(payload);
-  if (stored.has_value() && staged->size() < version.size) {
+  if (staged->version() != request.version || payload.size() > request.version.size - piece.offset)
+    stored = make_error(Errc::protocol, "a piece does not fit its file");
+  if (stored.has_value()) stored = staged->clear({piece.offset - piece.zeros, piece.offset});
+  if (stored.has_value() && !payload.empty()) stored = staged->write(piece.offset, payload);
+  if (stored.has_value() && !piece.is_last) {
     MutexLock lock(mutex_);
     unfinished_.emplace(key, std::move(*staged));
     return {};
   }
-  if (stored.has_value()) stored = staged->check(version);
-  if (stored.has_value() && request.base_size == 0)
+  if (stored.has_value()) stored = staged->check();
+  if (stored.has_value() && staged->is_whole())
     stored = storage::sync_paths(store_.fs(), {staged->path()}, store_.data_dir());
-  if (stored.has_value()) return recorder_.replace(version, staged->finish(), {store_, &access});
+  if (stored.has_value()) return recorder_.replace(request.version, staged->finish(), {store_, &access});
   staged->discard();
-  if (stored.error().code == Errc::corrupt && request.base_size != 0)
+  if (stored.error().code == Errc::corrupt && piece.base_tag != 0)
     return make_error(Errc::position, "the file has changed");
   return stored;
 }

@@ -19,10 +19,10 @@ class FileReceiver {
       : store_(store), recorder_(recorder), quorum_(quorum) {}
   ~FileReceiver() { disconnected(nullptr); }
 
-  /// Carries out a NameRequest that writes or refreshes a file. The replica's kernel has checked the client's
-  /// rights when it opened the file. Blocks, and returns 0 or an errno:
-  ///   ENOENT     the file has been removed
-  ///   ESTALE     the file does not begin with the bytes that the replica has left out
+  /// Carries out a NameRequest that writes, refreshes or finds a file. The replica's kernel has checked the
+  /// client's rights when it opened the file. Blocks, and returns 0 or an errno:
+  ///   ENOENT     no file has the id
+  ///   ESTALE     this node lacks the base to which the pieces refer
   ///   ETIMEDOUT  this node has the version, but the quorum may lack it
   int run(const replication::ForwardingPeer* peer, const replication::NameRequest& request, ByteView payload,
           storage::MountAccess& access) EXCLUDES(mutex_);
@@ -30,7 +30,7 @@ class FileReceiver {
   void disconnected(const replication::ForwardingPeer* peer) EXCLUDES(mutex_);
 
  private:
-  using Key = std::pair<const replication::ForwardingPeer*, storage::Digest>;
+  using Key = std::pair<const replication::ForwardingPeer*, std::uint64_t>;  ///< with FilePiece::transfer
 
   Result<void> write(const Key& key, const replication::NameRequest& request, ByteView payload,
                      storage::MountAccess& access) EXCLUDES(mutex_);
@@ -39,7 +39,7 @@ class FileReceiver {
   const storage::ManifestRecorder& recorder_;
   storage::QuorumWaiter* const quorum_;
   Mutex mutex_;
-  std::multimap<Key, storage::StagedFile> unfinished_ GUARDED_BY(mutex_);  ///< between two pieces
+  std::map<Key, storage::StagedFile> unfinished_ GUARDED_BY(mutex_);  ///< between two pieces
 };
 
 }  // namespace sluice::server

@@ -1,6 +1,7 @@
 #include "server/forwarding/name_changer.h"
 
 #include <linux/fs.h>
+#include <sys/xattr.h>
 
 #include <thread>
 
@@ -51,6 +52,9 @@ class NameChanger {
         return link(request);
       case NameRequest::Operation::touch:
         return touch(request);
+      case NameRequest::Operation::set_attribute:
+        return set_extended_attribute(request);
+      case NameRequest::Operation::find:
       case NameRequest::Operation::refresh:
       case NameRequest::Operation::write:
         break;
@@ -127,6 +131,22 @@ class NameChanger {
     });
   }
 
+  int set_extended_attribute(const NameRequest& request) const {
+    const EntryType type = type_of(request.path);
+    if (type != EntryType::file && type != EntryType::directory)
+      return type == EntryType::absent ? ENOENT : EOPNOTSUPP;
+    return as_client(request, [&] {
+      UniqueFd file;  // a client may have the right to write, but not to read
+      if (const int err = confined::open(at(request.path), O_PATH, 0, file)) return err;
+      const std::string path = confined::descriptor_path(file.get());
+      const char* const name = request.new_path.c_str();
+      const int rc = request.value ? ::setxattr(path.c_str(), name, request.value->data(),
+                                                request.value->size(), static_cast<int>(request.flags))
+                                   : ::removexattr(path.c_str(), name);
+      return rc == 0 ? 0 : errno;
+    });
+  }
+
   int touch(const NameRequest& request) const {
     if (type_of(request.path) == EntryType::absent) return ENOENT;
     struct stat st{};
@@ -176,6 +196,7 @@ class NameChanger {
     const EntryType type = type_of(request.path);
     if (type == EntryType::absent) return ENOENT;
     if (publish(request.new_path, 0) != 0) return EIO;
+    if (request.flags == RENAME_EXCHANGE && type != EntryType::file) return EINVAL;
     if (type_of(request.new_path) == EntryType::absent && is_local_content(request.new_path)) return EEXIST;
     // The replica's client cannot see these side files, so it cannot move or remove them.
     std::unique_ptr<storage::ForwardedWriter> writer;
@@ -187,9 +208,8 @@ class NameChanger {
     if (const int err = type == EntryType::database ? clear_target(request, target_writer) : 0) return err;
     const bool removes_target =
         type != EntryType::database && type_of(request.new_path) == EntryType::database;
-    const unsigned flags = request.no_replace ? RENAME_NOREPLACE : 0;
-    const int err =
-        as_client(request, [&] { return confined::rename(at(request.path), at(request.new_path), flags); });
+    const int err = as_client(
+        request, [&] { return confined::rename(at(request.path), at(request.new_path), request.flags); });
     writer.reset();
     target_writer.reset();
     if (err == 0 && type == EntryType::database) remove_side_files(request, request.path);
@@ -213,7 +233,7 @@ class NameChanger {
       const auto is_open = [&](const char* suffix) {
         return parts_.access.file_use(target + suffix) == storage::FileUse::open;
       };
-      if (request.no_replace || target == request.path || !has_side_files(target) || is_open("-wal") ||
+      if (request.flags != 0 || target == request.path || !has_side_files(target) || is_open("-wal") ||
           is_open("-journal"))
         return 0;
       // The rename can still fail, so the target has to stay whole.

@@ -22,7 +22,7 @@ constexpr auto kDeletionWait = std::chrono::seconds(1);
 
 bool frees_name(const fuse::NameChange& change) {
   return change.kind == ChangeKind::rmdir || change.kind == ChangeKind::unlink ||
-         change.kind == ChangeKind::rename;
+         (change.kind == ChangeKind::rename && change.flags != RENAME_EXCHANGE);
 }
 
 /// True if replication may have just made a directory or symbolic link at `path`. The manifest lists it only
@@ -40,18 +40,13 @@ replication::NameRequest request_for(const fuse::NameChange& change) {
   using Operation = replication::NameRequest::Operation;
   static_assert(static_cast<int>(ChangeKind::refresh) ==
                 static_cast<int>(Operation::refresh));  // the same list up to there
-  const bool no_replace = (change.rename_flags & RENAME_NOREPLACE) != 0;
-  replication::NameRequest request{
-      0,
-      change.kind == ChangeKind::touch ? Operation::touch : static_cast<Operation>(change.kind),
-      change.path,
-      change.new_path,
-      no_replace,
-      change.uid,
-      change.gid,
-      change.mode,
-      change.owner,
-      change.group};
+  const Operation operation = change.kind == ChangeKind::touch ? Operation::touch
+                              : change.kind == ChangeKind::set_attribute
+                                  ? Operation::set_attribute
+                                  : static_cast<Operation>(change.kind);
+  replication::NameRequest request{0,          operation,  change.path, change.new_path, change.flags,
+                                   change.uid, change.gid, change.mode, change.owner,    change.group};
+  request.value = change.value;
   request.checksum = change.checksum;
   request.modified_ns = change.modified_ns;
   return request;
@@ -108,7 +103,8 @@ bool NameForwarder::has_local_files(const std::string& directory) const {
            using Entry = storage::FileTable::Entry;
            const Entry found = store_.files().classify(path);
            const auto side = fuse::side_file(path);
-           return found != Entry::absent && found != Entry::confirmed_file && !is_listed(path) &&
+           return found != Entry::absent && found != Entry::confirmed_file &&
+                  !may_be_arriving(store_, path) && !is_listed(path) &&
                   store_.find(side ? std::string(side->base) : path) == nullptr;
          });
 }
@@ -119,7 +115,9 @@ int NameForwarder::forward(const fuse::NameChange& change) {
   if (change.kind == ChangeKind::unlink && is_side_file(change.path)) return 0;
   if (change.kind == ChangeKind::symlink && is_side_file(change.path)) return EROFS;
   if (std::max(change.path.size(), change.new_path.size()) > storage::kMaxManifestPath) return ENAMETOOLONG;
-  if ((change.rename_flags & ~static_cast<unsigned>(RENAME_NOREPLACE)) != 0) return EINVAL;
+  const bool renames = change.kind == ChangeKind::rename;
+  if (renames && change.flags != 0 && change.flags != RENAME_NOREPLACE && change.flags != RENAME_EXCHANGE)
+    return EINVAL;
   if (change.kind == ChangeKind::rmdir && has_local_files(change.path)) return ENOTEMPTY;
   if (change.kind == ChangeKind::rename && has_local_files(change.path)) {
     if (storage::changes_locality_below(store_, change.path, change.new_path)) return EXDEV;
@@ -170,11 +168,13 @@ int NameForwarder::send_file(const storage::FilePtr& file, int fd, fuse::Publica
   const storage::FileTable::View before = table.view(file);
   const storage::FileTable::View listed =
       table.find(before.version.id);  // another version may have its names
-  const bool is_open = occasion == fuse::Publication::periodic;
+  const bool is_open = fuse::is_open(occasion);
+  if (is_open && fd < 0 && listed.file != file) return 0;  // only its writer's descriptor reaches its bytes
   // Only the primary knows whether the file has been removed. This node also lacks the id in the middle of a
-  // rename, and until it has caught up after a hot restart.
+  // rename, and until it has caught up after a hot restart. Each request needs a valid path.
   if (listed.file == nullptr && fd >= 0 && before.needs_publication(is_open) &&
-      !primary_lacks_file(before.version.id))
+      ask({.operation = Operation::find, .path = "any", .version = {.id = before.version.id}}).error !=
+          ENOENT)
     return ENOTCONN;
   // Nothing can be sent if the file is removed, discarded, or replaced and closed.
   if (listed.file == nullptr || (listed.file != file && fd < 0)) {
@@ -182,8 +182,9 @@ int NameForwarder::send_file(const storage::FilePtr& file, int fd, fuse::Publica
     return table.view(file).state == storage::TrackedFile::State::discarded ? EIO : 0;
   }
   CHECK(!listed.names.empty());
-  replication::NameRequest request{
-      .operation = Operation::refresh, .path = listed.names.front(), .is_synced = !is_open};
+  replication::NameRequest request{.operation = Operation::refresh,
+                                   .path = listed.names.front(),
+                                   .is_synced = occasion != fuse::Publication::periodic};
   // After a power failure, the primary's version counts. So fsync must reach its disk, and not only this one.
   const auto finish = [this, occasion, refresh = request] {
     const int err = occasion == fuse::Publication::synced ? ask(refresh).error : 0;
@@ -197,19 +198,15 @@ int NameForwarder::send_file(const storage::FilePtr& file, int fd, fuse::Publica
     table.set_state(file, storage::TrackedFile::State::unchanged);
     return is_open || store_.is_logged(request.path) ? 0 : EROFS;
   }
-  const storage::FileVersion base = store_.manifest().find(request.path).file;
+  const storage::ManifestEntry base = store_.manifest().find(request.path);
   const std::uint64_t generation = this->generation();
   const auto taken = table.take_version(file, is_open, fd);
   if (taken.has_error()) return EIO;
   request.operation = Operation::write;
   request.version = taken->version;
-  if (base.generation == request.version.generation && base.size <= request.version.size)
-    request.base_size = base.size;
-  replication::NameReply reply = send_pieces(request, taken->content);
-  if (reply.error == ESTALE) {  // the primary has other bytes at the beginning
-    request.base_size = 0;
-    reply = send_pieces(request, taken->content);
-  }
+  replication::NameReply reply = send_pieces(request, taken->revision(), {base.file, base.content});
+  if (reply.error == ESTALE)
+    reply = send_pieces(request, taken->revision(), {});  // the primary has another base
   const auto keep_for_retry = [&] {
     table.set_state(file, storage::TrackedFile::State::changed);
     return ENOTCONN;
@@ -240,25 +237,42 @@ int NameForwarder::send_file(const storage::FilePtr& file, int fd, fuse::Publica
   return finish();
 }
 
-// Sends an empty append to a generation that does not exist. A primary that has the file answers ESTALE.
-// The primary finds the file by its id, but rejects a request without a valid path.
-bool NameForwarder::primary_lacks_file(std::uint64_t id) {
-  replication::NameRequest append{.operation = replication::NameRequest::Operation::write, .path = "unnamed"};
-  append.version = {.id = id, .generation = random_u64()};
-  append.version.size = append.base_size = append.offset = 1;
-  return ask(append).error == ENOENT;
-}
-
 replication::NameReply NameForwarder::send_pieces(replication::NameRequest request,
-                                                  const storage::ContentPtr& content) {
-  CHECK(request.base_size <= request.version.size && content != nullptr);
-  Bytes piece;
-  for (request.offset = request.base_size;; request.offset += piece.size()) {
-    piece.resize(std::min<std::uint64_t>(replication::kMaxPayload, request.version.size - request.offset));
-    if (store_.files().read(content, request.offset, piece).has_error()) return {0, EIO};
-    const replication::NameReply reply = ask(request, piece);
-    if (reply.error != 0 || request.offset + piece.size() == request.version.size) return reply;
+                                                  const storage::Revision& file,
+                                                  const storage::Revision& base) {
+  CHECK(file.content != nullptr);
+  // Each piece repeats the version, whose size grows with the file's.
+  if (storage::encoded_entry_bytes("", {.type = storage::EntryType::file, .file = file.version}) >
+      replication::kMaxMessage / 2)
+    return {0, EFBIG};
+  storage::BlockIndex& blocks = store_.files().blocks();
+  const bool has_base = base.content != nullptr && base.version.size != 0;
+  const Result<storage::ByteRanges> difference =
+      blocks.difference(file, has_base ? base : storage::Revision());
+  if (difference.has_error()) return {0, EIO};
+  request.piece = {.transfer = random_u64(), .base_tag = has_base ? base.version.tag() : 0};
+  replication::NameReply reply;
+  Bytes payload;
+  // Sends the piece so far unless the next bytes can join it. Before them, the bytes from `zeros_from` are
+  // zeros.
+  const auto add = [&](std::uint64_t zeros_from, std::uint64_t offset, ByteView bytes) -> Result<void> {
+    const bool joins = zeros_from == offset && offset == request.piece.offset + payload.size() &&
+                       payload.size() + bytes.size() <= replication::kMaxPayload;
+    if (!joins && (!payload.empty() || request.piece.zeros != 0))
+      reply = ask(request, std::exchange(payload, {}));
+    if (!joins) std::tie(request.piece.offset, request.piece.zeros) = std::pair(offset, offset - zeros_from);
+    payload.insert(payload.end(), bytes.begin(), bytes.end());
+    return reply.error == 0 ? Result<void>() : make_error(Errc::cancelled, "");
+  };
+  for (storage::ByteRange rest : difference->all()) {
+    Result<void> sent = blocks.read_verified(file, rest, [&](std::uint64_t offset, ByteView bytes) {
+      return add(std::exchange(rest.begin, offset + bytes.size()), offset, bytes);
+    });
+    if (sent.has_value() && !rest.empty()) sent = add(rest.begin, rest.end, {});
+    if (sent.has_error()) return reply.error != 0 ? reply : replication::NameReply{0, EIO};
   }
+  request.piece.is_last = true;
+  return ask(request, payload);
 }
 
 replication::NameReply NameForwarder::ask(replication::NameRequest request, ByteView payload) {

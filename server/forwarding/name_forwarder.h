@@ -47,9 +47,9 @@ class NameForwarder final : public replication::ForwardingHandler {
   bool is_listed(const std::string& path) const;
   bool has_local_files(const std::string& directory) const;
   replication::NameReply ask(replication::NameRequest request, ByteView payload = {}) EXCLUDES(mutex_);
-  /// False also if the primary does not answer.
-  bool primary_lacks_file(std::uint64_t id) EXCLUDES(mutex_);
-  replication::NameReply send_pieces(replication::NameRequest request, const storage::ContentPtr& content);
+  /// Sends the ranges in which `file` differs from `base`.
+  replication::NameReply send_pieces(replication::NameRequest request, const storage::Revision& file,
+                                     const storage::Revision& base);
   /// Waits for `has_arrived` for as long as files keep arriving.
   bool await(std::uint64_t generation, FunctionRef<bool()> has_arrived) EXCLUDES(mutex_);
   std::uint64_t generation() EXCLUDES(mutex_);

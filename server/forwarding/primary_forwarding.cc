@@ -168,7 +168,8 @@ void PrimaryForwarding::change_name_later(const replication::PeerPtr& peer,
   if (queued_name_changes_ >= kMaxQueued) return peer->send(replication::NameReply{request.serial, EBUSY});
   ++queued_name_changes_;
   const replication::NameReply not_primary{request.serial, ENOTCONN};
-  const bool is_content = request.operation == Operation::write || request.operation == Operation::refresh;
+  const bool is_content = request.operation == Operation::write || request.operation == Operation::refresh ||
+                          request.operation == Operation::find;
   const auto answer = [=, this, piece = Bytes(payload.begin(), payload.end())] {
     // Replicas can connect before start(). A demotion ends this wait too.
     while (state_ == State::paused) std::this_thread::sleep_for(std::chrono::milliseconds(1));
@@ -180,7 +181,7 @@ void PrimaryForwarding::change_name_later(const replication::PeerPtr& peer,
       reply = change_name(writer_parts(), recorder_, request);
     }
     CHECK(reply.serial == request.serial);
-    const bool is_visible = request.operation != Operation::refresh && !request.version.is_open;
+    const bool is_visible = !is_content || request.piece.is_last;
     if (reply.error == 0 && is_visible && parts_.issue_watermark)
       reply.watermark_us = parts_.issue_watermark().time_us;
     peer->send(reply);

@@ -70,6 +70,7 @@ class ReplicaForwarding final : public replication::ForwardingHandler,
   }
   Pos position(const std::string& name) const { return databases_.position(name); }
   std::shared_ptr<storage::ForwardingDatabase> incomplete_source(const fuse::Op& op) const;
+  Result<void> publish_all();
   int finish_former_publication(const storage::FilePtr& file);
   bool needs_token_to_read(const std::string& name) const;
   Result<void> begin_writing(const std::string& name, std::uint64_t owner);

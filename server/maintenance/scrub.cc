@@ -56,13 +56,10 @@ bool Scrubber::pace(std::uint64_t bytes) {
 void Scrubber::scrub_file(const std::string& path) {
   const storage::ManifestEntry entry = store_->manifest().find(path);
   if (entry.content == nullptr) return;
-  storage::Hasher hasher;
-  const Result<void> read =
-      store_->files().read_pieces(entry.content, 0, entry.file.size, [&](ByteView piece) -> Result<void> {
-        hasher.update(piece);
-        return pace(piece.size()) ? Result<void>() : make_error(Errc::cancelled, "");
-      });
-  if (read.has_value() ? hasher.digest() == entry.file.digest : read.error().code == Errc::cancelled) return;
+  const Result<storage::Digest> read = storage::hash_content(
+      *entry.content, entry.file.size,
+      [this](std::size_t bytes) { return pace(bytes) ? Result<void>() : make_error(Errc::cancelled, ""); });
+  if (read.has_value() ? *read == entry.file.digest : read.error().code == Errc::cancelled) return;
   if (store_->manifest().find(path) != entry) return;  // it has a new version
   store_->files().report(
       path, {"the scrub found it damaged: " +

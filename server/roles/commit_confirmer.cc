@@ -81,6 +81,7 @@ Result<CommitConfirmer::Round> CommitConfirmer::take_changes(replication::Output
       // A directory can hold names of any mode.
       if (entry.type == storage::EntryType::directory || quorum_.needs_quorum(path)) paths.push_back(path);
     }
+    for (const storage::DirectoryMove& move : update->moves) paths.push_back(move.from);
     if (!paths.empty()) {
       TRY(fuse::sync_tree_changes(store_, paths));
       round.manifest = cursor;

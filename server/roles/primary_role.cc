@@ -58,6 +58,8 @@ PrimaryRole::PrimaryRole(const NodeParts& parts, Epoch epoch, bool connected) : 
   capture_options.epoch = epoch_;
   capture_options.recorder = recorder_.get();
   capture_options.quorum = commit_quorum_;
+  capture_options.pacing_quorum = quorum_.get();
+  capture_options.is_only_writer = parts_.config.run_on == RunOn::primary;
   capture_options.lock_arbiter = forwarding_.get();
   capture_options.refused = parts_.fence.refused();
   capture_options.clients_connected = connected;

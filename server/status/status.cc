@@ -311,8 +311,10 @@ std::string status_json(const NodeStatus& s) {
   json::array file_problems;
   for (const auto& [path, reason] : s.file_problems)
     file_problems.push_back(json::object{{"path", clean_utf8(path)}, {"reason", clean_utf8(reason)}});
-  out["files"] = json::object{
-      {"count", s.files}, {"problems", std::move(file_problems)}, {"has_discarded", s.has_discarded_files}};
+  out["files"] = json::object{{"count", s.files},
+                              {"problems", std::move(file_problems)},
+                              {"has_discarded", s.has_discarded_files},
+                              {"local", json::array(s.local_patterns.begin(), s.local_patterns.end())}};
   json::array diverged;
   for (const auto& d : s.diverged) diverged.push_back(json::parse(storage::diverged_json(d)));
   if (!diverged.empty()) out["diverged"] = std::move(diverged);

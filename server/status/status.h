@@ -81,9 +81,10 @@ struct NodeStatus {
   std::map<std::string, std::uint64_t> capture;        ///< primary: storage/capture/counters.h, by name
   std::size_t files = 0;                               ///< the replicated ordinary files
   std::map<std::string, std::string> file_problems{};  ///< by path: why this node cannot store or read it
-  bool has_discarded_files = false;                    ///< DATA/lost+found/files exists
-  std::vector<backup::BackupStatus> backups{};         ///< primary
-  std::vector<std::string> subscription{};             ///< a partial replica's patterns
+  std::vector<std::string> local_patterns;
+  bool has_discarded_files = false;                      ///< DATA/lost+found/files exists
+  std::vector<backup::BackupStatus> backups{};           ///< primary
+  std::vector<std::string> subscription{};               ///< a partial replica's patterns
   std::optional<std::int64_t> certificate_expires_ms{};  ///< with TLS; since 1970
   std::optional<std::string> host_missing_from_certificate{};
   std::optional<net::ProxyStatus> proxy{};

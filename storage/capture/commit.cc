@@ -102,6 +102,7 @@ Result<void> begin_log_at(CaptureContext& context, Database& database, const Has
 
 Result<std::optional<Pos>> commit_or_rebase(CaptureContext& context, Database& database,
                                             const CommitInput& input) NO_THREAD_SAFETY_ANALYSIS {
+  if (context.publish_files) context.publish_files();  // I18: no file is behind a commit
   // A copy in the log must not fill the disk on which a recovery has just placed the database.
   const bool is_new = database.pos().txid == Txid(0);
   const std::uint64_t base_bytes =

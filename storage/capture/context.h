@@ -54,6 +54,8 @@ struct CaptureContext {
   ExternalWriters writers{};
   CipherPageSizes cipher_page_sizes{};
   MarkedDatabases marked{};
+  /// Runs before each change set is logged, under its commit lock. May be empty.
+  std::function<void()> publish_files{};
 
   /// True if it is known that no process has `path` open through the mount.
   bool is_closed(const std::string& path) const {

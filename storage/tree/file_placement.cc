@@ -8,6 +8,7 @@
 #include "base/check.h"
 #include "base/clock.h"
 #include "base/log.h"
+#include "storage/tree/manifest/extended_attributes.h"
 #include "storage/tree/own_access.h"
 
 namespace sluice::storage {
@@ -15,6 +16,11 @@ namespace sluice::storage {
 Result<void> set_owner_and_mode(const confined::Path& file, const ManifestEntry& entry) {
   struct stat st{};
   if (confined::stat(file, st) != 0) return {};
+  const bool has_attributes =
+      entry.is_file() ? S_ISREG(st.st_mode) : entry.type == EntryType::directory && S_ISDIR(st.st_mode);
+  if (const int err =
+          has_attributes ? write_attributes(file, entry.attributes) : 0)  // not worth refusing the file
+    LOG_WARN("{}", errno_error("set the extended attributes of " + file.relative, err).message);
   mode_t current = st.st_mode & 07777;
   const auto set_mode = [&](mode_t mode) -> Result<void> {
     mode = with_own_access(mode, st);
@@ -61,11 +67,14 @@ Result<void> FilePlacement::put(const std::string& path, ManifestEntry& entry,
   FileTable::View own = table.find(entry.file.id);
   bool is_there = own.content != nullptr && own.version.has_same_content(entry.file);
   bool is_modified = is_there && !own.has_changed() && own.version.modified_ns != entry.file.modified_ns;
-  // A client that is writing the file would mix its bytes with the appended ones.
-  if (!is_there && own.file != nullptr && entry.content != nullptr &&
-      (placement.access == nullptr || !placement.access->is_being_written(own.names.front()))) {
-    TRY_ASSIGN(is_there, table.append(own.file, entry.content, entry.file));
-    is_modified = is_there;
+  // A client that is writing the file would mix its bytes with the arriving ones.
+  const bool has_writer = own.file != nullptr && placement.access != nullptr &&
+                          placement.access->is_being_written(own.names.front());
+  // The previous process may have died between a patch and its invalidation. A writer can keep a page locked.
+  std::optional<std::uint64_t> stale_from = has_writer ? kBeyondAnyFile : 0;
+  if (!is_there && own.file != nullptr && entry.content != nullptr && !has_writer) {
+    TRY_ASSIGN(stale_from, table.patch(own.file, entry.content, entry.file));
+    is_modified = is_there = stale_from.has_value();
   }
   if (!is_there) {
     const auto prepare = [&](const confined::Path& staged, FunctionRef<int()> rename) -> Result<void> {
@@ -82,7 +91,7 @@ Result<void> FilePlacement::put(const std::string& path, ManifestEntry& entry,
   entry.content = table.set_version_if_same_content(own.file, entry.file).content;
   if (placement.access == nullptr) return {};
   constexpr std::uint64_t kPageMask = 65535;  // of the largest page size
-  placement.access->invalidate(path, own.version.size & ~kPageMask, 0);
+  placement.access->invalidate(path, stale_from.value_or(0) & ~kPageMask, 0);
   if (is_modified) placement.access->file_changed(path);
   return {};
 }
@@ -114,6 +123,20 @@ Result<void> FilePlacement::give_name(const FileTable::View& file, const std::st
   if (placement.access == nullptr) return {};
   placement.access->invalidate_entry(*leaving);
   placement.access->file_changed(*leaving);
+  return {};
+}
+
+Result<void> FilePlacement::move_directory(const DirectoryMove& move) const {
+  const bool replaces = placement.store.stat(move.to).has_value();
+  const int err = placement.store.files().rename(
+      move.from, move.to, [&] { return confined::rename(locate(move.from), locate(move.to)); });
+  if (err != 0) return errno_error("rename", err);
+  if (placement.access == nullptr) return {};
+  if (replaces) placement.access->invalidate_entry(move.to);
+  placement.access->moved(move.from, move.to);
+  placement.access->invalidate_entry(move.from);
+  placement.access->directory_created(move.to);
+  for (const std::string& path : {move.from, move.to}) placement.access->file_changed(path);
   return {};
 }
 

@@ -77,11 +77,15 @@ ManifestApplier::Failures ManifestApplier::apply(ManifestUpdate update) {
     renames->insert(renames->end(), update.renames.begin(), update.renames.end());
     renames_ = std::move(renames);
   }
+  DirectoryMoves moves = std::exchange(update.moves, {});
+  while (!moves.empty() &&
+         move_directory(moves.front(), moves.size() == 1 ? update.entries : ManifestEntries()))
+    moves.erase(moves.begin());
+  update.entries.merge(manifest.expand(moves));  // the update's own entries take precedence
   changes_ = manifest.difference(update);
-  is_complete_ = update.complete;
   for (const auto& [path, entry] : changes_)
     if (entry.is_file()) arriving_ids_.insert(entry.file.id);
-  write_new_paths_ahead();
+  write_new_paths_ahead(changes_);
   // Other removals come last, because a file may move out first, and may be a lock that guards a change.
   remove_changed([this](const std::string& path) { return is_in_the_way(path); });
   place_all(update.entries);
@@ -102,10 +106,47 @@ ManifestApplier::Failures ManifestApplier::apply(ManifestUpdate update) {
   manifest.apply(update);
   changes_.clear();
   ahead_ids_.clear();
-  is_complete_ = false;
   for (const Rename& rename : update.renames)
     if (txid_of(rename.from) <= rename.last) place_renamed(rename.from);
   return failures;
+}
+
+// Returns false if one rename cannot make the move, because something that a later entry changes is in the
+// way. `entries` are those that follow the move, if they are known.
+bool ManifestApplier::move_directory(const DirectoryMove& move, const ManifestEntries& entries) {
+  Manifest& manifest = store_.manifest();
+  const ManifestEntry source = manifest.find(move.from);
+  const EntryType target = manifest.find(move.to).type;
+  if (manifest.any_below(move.to, [](const auto&, const auto&) { return true; })) return false;
+  if (source.type == EntryType::absent && target == EntryType::absent) return true;
+  if (source.type != EntryType::directory ||
+      (target != EntryType::absent && target != EntryType::directory) || !can_move_whole(store_, move))
+    return false;
+  ManifestEntries parents;
+  for (std::string path = manifest_parent(move.to); manifest.find(path).type != EntryType::directory;
+       path = manifest_parent(path)) {
+    const auto added = entries.find(path);
+    if (added == entries.end() || added->second.type != EntryType::directory ||
+        manifest.find(path).type != EntryType::absent)
+      return false;
+    parents.insert(*added);
+  }
+  ManifestEntries new_paths = parents;
+  new_paths[move.to] = source;
+  (void)manifest.any_below(move.from, [&](const std::string& path, const ManifestEntry& entry) {
+    if (!entry.is_file()) new_paths[move.to + path.substr(move.from.size())] = entry;
+    return false;
+  });
+  on_step_();
+  write_new_paths_ahead(new_paths);
+  place_all(parents);
+  if (FilePlacement{placement_}.move_directory(move).has_error()) return false;
+  for (const std::string& path : {move.from, move.to})
+    unsynced_.insert(parent_directory(store_.backing_path(path)));
+  sync_directories();
+  manifest.apply({.version = manifest.version(), .entries = parents, .moves = {move}});
+  store_.manifest_file().save();
+  return true;
 }
 
 void ManifestApplier::restore() {
@@ -118,10 +159,10 @@ void ManifestApplier::restore() {
 
 // I13: after a crash, an unlisted directory or link would count as a local one, and no update would remove
 // it. Ordinary files need no such record, because adopt_files() examines them.
-void ManifestApplier::write_new_paths_ahead() {
+void ManifestApplier::write_new_paths_ahead(const ManifestEntries& changes) {
   const Manifest& manifest = store_.manifest();
   ManifestEntries added;
-  for (const auto& [path, entry] : changes_) {
+  for (const auto& [path, entry] : changes) {
     if (entry.type != EntryType::directory && entry.type != EntryType::symlink) continue;
     const std::string parent = manifest_parent(path);
     if (manifest.find(path).type == EntryType::absent &&
@@ -181,7 +222,7 @@ void ManifestApplier::discard_changes(const FilePtr& file, const std::string& re
 void ManifestApplier::discard_damaged(const std::string& path) {
   const FileTable::View file = store_.files().find(path);
   if (file.content == nullptr || file.has_changed()) return;
-  const FileVersion unknown{.id = file.version.id, .generation = random_u64(), .size = file.version.size};
+  const FileVersion unknown = with_unknown_content({.id = file.version.id, .size = file.version.size});
   store_.files().set_version(file.file, unknown);
   ManifestUpdate update{store_.manifest().version()};
   for (const std::string& name : file.names) {
@@ -239,8 +280,11 @@ Result<void> ManifestApplier::remove_file(const std::string& path, const Manifes
   table.clear_problem(path);
   const FileTable::View file = table.find(path);
   struct stat st{};
-  if (file.file == nullptr || confined::stat_regular(store_.locate(path), st) != 0)
-    return {};  // it has moved
+  if (file.file == nullptr || confined::stat_regular(store_.locate(path), st) != 0) {
+    // It has moved. Or a crash has come after a link or directory had replaced it, which no entry lists.
+    if (next == EntryType::absent && !store_.options().local.matches(path)) remove(path);
+    return {};
+  }
   const Removal removal = decide_removal({
       .becomes_database = next == EntryType::database,
       .becomes_local = next == EntryType::absent && store_.options().local.matches(path),
@@ -257,20 +301,10 @@ Result<void> ManifestApplier::remove_file(const std::string& path, const Manifes
   const FilePlacement files{placement_};
   if (removal == Removal::save)
     return files.quarantine(path, "the primary does not have it", follows_lossless_failover(store_));
-  fail_writers_if_lost(path);
+  // The close of a new, empty file must not succeed if a failover has lost it.
+  if (before.file.is_unconfirmed() && file.names.size() == 1)
+    table.set_state(file.file, TrackedFile::State::discarded);
   return files.remove(path);
-}
-
-// Call before the listed file `path` can lose that name. A complete update does not show why an id has gone:
-// a client may have removed the file, or a primary that crashed during a rename may have given it a new id.
-// In the second case no node would get a writer's bytes, so its writes and its close must fail.
-void ManifestApplier::fail_writers_if_lost(const std::string& path) {
-  const FileTable::View file = store_.files().find(path);
-  if (!is_complete_ || file.names.size() != 1 || arriving_ids_.contains(file.version.id)) return;
-  if (placement_.access != nullptr && placement_.access->is_being_written(path))
-    LOG_WARN("{}: the primary no longer has this file, so the program that is writing it gets an error",
-             path);
-  store_.files().set_state(file.file, TrackedFile::State::discarded);
 }
 
 // In the order of their publication, so that a reader finds what a file refers to.
@@ -299,7 +333,6 @@ void ManifestApplier::place_listed_files(ManifestEntries entries) {
     store_.files().report(path, {"this node cannot store it: " + error.message + "; restart the node", true});
     ManifestEntry& entry = lacking.entries[path] = entries.at(path);
     entry.file.sequence = 0;
-    entry.file.is_open = false;
   }
   if (!failures.empty()) store_.manifest().apply(lacking);
   sync_directories();
@@ -318,7 +351,7 @@ OccupyingFile ManifestApplier::describe_occupant(const std::string& path, const 
   facts.is_ahead = has_written_after(own, listed.file, arriving.file);
   facts.moves_on = !facts.has_same_id && arriving_ids_.contains(own.version.id);
   facts.is_superseded = listed.is_file() && !listed.file.is_unconfirmed() && !arriving.file.is_found;
-  facts.is_continued = table.continues(arriving.content, own.content);
+  facts.is_continued = arriving.content != nullptr && arriving.content->continues(own.content);
   facts.may_change_id = own.names.size() == 1 && own.state != TrackedFile::State::discarded &&
                         table.find(arriving.file.id).file == nullptr;
   return facts;
@@ -352,9 +385,7 @@ Result<void> ManifestApplier::place_file(const std::string& path, ManifestEntry&
                                 : files.quarantine(path, "the primary has other content",
                                                    before.is_file() && follows_lossless_failover(store_)));
     }
-    if (before.is_file()) fail_writers_if_lost(path);
   }
-  unsynced_.insert(parent_directory(store_.backing_path(path)));
   const auto is_leaving = [this, &entry](const std::string& name) {
     const auto change = changes_.find(name);
     const bool leaves = change != changes_.end() && change->second.file.id != entry.file.id;
@@ -362,7 +393,16 @@ Result<void> ManifestApplier::place_file(const std::string& path, ManifestEntry&
     return leaves;
   };
   const FileTable::View same = table.find(entry.file.id);
-  if (!is_ahead(same, entry.file)) return files.put(path, entry, is_leaving);
+  const bool keeps_name =
+      store_.manifest().find(path).file.id == entry.file.id && std::ranges::count(same.names, path) != 0;
+  if (!is_ahead(same, entry.file)) {
+    const Result<void> put = files.put(path, entry, is_leaving);
+    // A change in place leaves the directory as it was.
+    if (!keeps_name || table.find(path).file != same.file)
+      unsynced_.insert(parent_directory(store_.backing_path(path)));
+    return put;
+  }
+  unsynced_.insert(parent_directory(store_.backing_path(path)));
   // A copy of the listed version under the new name would split a hard link from the writer's inode.
   ahead_ids_.insert(entry.file.id);
   if (std::ranges::count(same.names, path) == 0) TRY(files.give_name(same, path, is_leaving));
@@ -379,17 +419,16 @@ bool ManifestApplier::has_written_after(const FileTable::View& own, const FileVe
   const auto is_being_written = [this](const std::string& name) {
     return placement_.access != nullptr && placement_.access->is_being_written(name);
   };
-  const bool is_listed = listed.generation != 0;
+  const bool is_listed = listed.digest != Digest{};
   const bool is_being_sent =
       is_listed && !listed.has_same_content(own.version) && std::ranges::any_of(own.names, is_being_written);
   if (!own.has_changed() && !is_being_sent) return false;
   // Only the attributes are new.
-  if (arriving.generation == listed.generation && arriving.has_same_content(listed)) return true;
+  if (arriving.has_same_content(listed)) return true;
   // This node may have sent the beginning of `own`, and missed the answer. An empty version does not count,
   // because it may be another node's truncation.
   if (!arriving.is_open || arriving.size == 0 || arriving.size >= own.version.size) return false;
-  const Result<Hasher> beginning = store_.files().hash(own.content, arriving.size);
-  return beginning.has_value() && beginning->digest() == arriving.digest;
+  return begins_with(own.content, arriving);
 }
 
 // The same for a file that lacks the arriving version's name.
@@ -549,8 +588,11 @@ Result<void> ManifestApplier::place(const std::string& path, const ManifestEntry
   if (err == ENOENT) return create(path, entry);
   if (err == ENOTDIR) return {};  // a database is still in the way of a directory above
   if (err != 0) return errno_error("stat", err);
-  if (path.empty() && store_.options().keep_root_owner)
-    return set_attributes(path, {entry.type, st.st_uid, st.st_gid, entry.mode, {}});
+  if (path.empty() && store_.options().keep_root_owner) {
+    ManifestEntry root = entry;
+    std::tie(root.uid, root.gid) = std::pair(st.st_uid, st.st_gid);
+    return set_attributes(path, root);
+  }
   if (entry.type == EntryType::directory && S_ISDIR(st.st_mode)) {
     if (!path.empty() && store_.manifest().find(path).type != entry.type) adopt_directory(path);
     return set_attributes(path, entry);

@@ -68,7 +68,8 @@ class ManifestApplier {
   Result<void> protect_renamed_databases(const std::string& directory);
   Result<void> restore_attributes(const std::string& name, const ManifestEntry& entry,
                                   const ManifestEntries& former);
-  void write_new_paths_ahead();
+  bool move_directory(const DirectoryMove& move, const ManifestEntries& entries);
+  void write_new_paths_ahead(const ManifestEntries& changes);
   bool is_unfilled_database(const std::string& name) const;
   bool is_in_the_way(const std::string& path) const;
   /// Removes what changes_ removes or gives another type, at the paths that `is_due` accepts.
@@ -79,7 +80,6 @@ class ManifestApplier {
   bool has_written_after(const FileTable::View& own, const FileVersion& listed,
                          const FileVersion& arriving) const;
   bool is_ahead(const FileTable::View& own, const FileVersion& arriving) const;
-  void fail_writers_if_lost(const std::string& path);
   Failures place_files(ManifestEntries& entries);
   /// For entries that the manifest has already.
   void place_listed_files(ManifestEntries entries);
@@ -110,7 +110,6 @@ class ManifestApplier {
   ManifestEntries changes_;               ///< during apply()
   std::set<std::uint64_t> arriving_ids_;  ///< of the files in changes_
   std::set<std::uint64_t> ahead_ids_;     ///< those of them for which is_ahead() has been true
-  bool is_complete_ = false;              ///< ManifestUpdate::complete, during apply()
   bool lacks_space_ = false;
   std::set<std::string> unsynced_;  ///< directories, as absolute paths
 };

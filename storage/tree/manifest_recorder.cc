@@ -2,11 +2,13 @@
 
 #include <algorithm>
 #include <cerrno>
+#include <deque>
 #include <set>
 
 #include "base/check.h"
 #include "base/log.h"
 #include "storage/tree/file_placement.h"
+#include "storage/tree/manifest/extended_attributes.h"
 #include "storage/tree/manifest/manifest_file.h"
 #include "storage/tree/ordinary_files.h"
 
@@ -19,7 +21,9 @@ void drop_excess_entries(const Manifest& manifest, ManifestEntries& changes) {
   std::size_t bytes = manifest.size_bytes();
   const std::size_t dropped = std::erase_if(changes, [&](const auto& change) {
     const ManifestEntry old = manifest.find(change.first);
-    if (old.type != EntryType::absent && change.second.target.size() <= old.target.size()) return false;
+    if (old.type != EntryType::absent && change.second.target.size() <= old.target.size() &&
+        change.second.attributes.size() <= old.attributes.size())
+      return false;
     bytes += encoded_entry_bytes(change.first, change.second);
     return bytes > kMaxManifestBytes / 4 * 3;
   });
@@ -155,7 +159,7 @@ void ManifestRecorder::record_database(const Database& database) const {
   if (listed == database.deleted()) record_subtree(database.name());
 }
 
-// I2, I18: a commit may depend on the files that were closed before it.
+// I2, I18: a commit may depend on every change of the tree before it.
 void ManifestRecorder::sync() const {
   (void)store_.manifest_file().sync();
 }
@@ -164,36 +168,99 @@ Result<FileTable::View> ManifestRecorder::publish(const FilePtr& file, bool is_o
                                                   const Placement& placement, int fd) const {
   CHECK(file != nullptr);
   FileTable& table = store_.files();
-  MutexLock publishing(file->publication_mutex());
+  if (!table.view(file).names.empty()) {
+    TRY_ASSIGN(FileTable::View published, publish_with_others(file, is_open, fd, placement.access));
+    if (!table.view(file).names.empty() || published.file != nullptr) return published;
+  }
+  const FileTable::PublicationLock publishing(table, file);
   const FileTable::View before = table.view(file);
   if (before.state == TrackedFile::State::discarded) return errno_error("publish a discarded file", EIO);
   if (!before.needs_publication(is_open)) return FileTable::View();
-  const bool is_replaced = before.names.empty() && table.find(before.version.id).file != nullptr;
-  if ((!is_replaced || fd < 0) && (before.names.empty() || !is_ordinary_file(store_, before.names.front()))) {
+  if (table.find(before.version.id).file == nullptr || fd < 0) {  // it has been removed, and not replaced
+    table.set_state(file, TrackedFile::State::unchanged);
+    return FileTable::View();
+  }
+  TRY_ASSIGN(const FileTable::View taken, table.take_version(file, is_open, fd));
+  const Result<void> replaced = replace(taken.version, taken.content, placement);
+  if (replaced.has_error() && replaced.error().code != Errc::not_found) return replaced.error();
+  return taken;
+}
+
+void ManifestRecorder::publish_all(const MountAccess& access) const {
+  (void)publish_with_others(nullptr, false, -1, &access);
+}
+
+// A program's files may only make sense together, as those of an index do. They therefore share one update,
+// so that a failover keeps the changes of all or of none. Files without a name are left out: their
+// publication needs the writer's descriptor, and can block on the mount.
+Result<FileTable::View> ManifestRecorder::publish_with_others(const FilePtr& own, bool is_open, int fd,
+                                                              const MountAccess* access) const {
+  FileTable& table = store_.files();
+  std::set<FilePtr> files;  // all threads lock them in this order
+  if (own != nullptr) files.insert(own);
+  if (own == nullptr || table.view(own).needs_publication(is_open))
+    for (const FilePtr& file : table.unpublished_files())
+      if (!table.view(file).names.empty()) files.insert(file);
+  std::deque<FileTable::PublicationLock> locks;
+  for (const FilePtr& file : files) locks.emplace_back(table, file);
+  const auto is_being_written = [access](const std::string& name) {
+    return access == nullptr || access->is_being_written(name);
+  };
+  Result<FileTable::View> published = FileTable::View();
+  std::vector<FilePtr> taken;
+  std::vector<FileTable::View> closed;
+  for (const FilePtr& file : files) {
+    const FileTable::View before = table.view(file);
+    if (file == own && before.state == TrackedFile::State::discarded)
+      published = errno_error("publish a discarded file", EIO);
+    if (before.names.empty() || !before.needs_publication(file != own || is_open)) continue;
+    const bool has_writer = file == own ? is_open : std::ranges::any_of(before.names, is_being_written);
+    const Result<FileTable::View> version = take_version(file, has_writer, file == own ? fd : -1);
+    if (file == own) published = version;
+    if (version.has_error() || version->file == nullptr) continue;
+    taken.push_back(file);
+    if (file != own && !has_writer) closed.push_back(*version);
+  }
+  record_names(taken);
+  for (const FileTable::View& version : closed) table.finish_publication(version);
+  return published;
+}
+
+Result<FileTable::View> ManifestRecorder::take_version(const FilePtr& file, bool is_open, int fd) const {
+  FileTable& table = store_.files();
+  const FileTable::View before = table.view(file);
+  if (before.names.empty() || !is_ordinary_file(store_, before.names.front())) {
+    // A client may have renamed the file just now, or another node's version may have replaced it.
+    if (const FileTable::View now = table.view(file); now.names != before.names)
+      return now.names.empty() ? FileTable::View() : take_version(file, is_open, fd);
     table.set_state(file, TrackedFile::State::unchanged);
     return FileTable::View();
   }
   auto taken = table.take_version(file, is_open, fd);
-  if (taken.has_error()) {
-    const std::vector<std::string> names = table.view(file).names;
-    if (names.empty()) return FileTable::View();  // it was removed meanwhile
+  const std::vector<std::string> names = table.view(file).names;
+  if (taken.has_error() && names.empty()) return FileTable::View();  // it was removed meanwhile
+  if (taken.has_error())
     table.report(names.front(),
                  {"it is not replicated, because it cannot be read: " + taken.error().message});
-    return taken.error();
-  }
-  if (is_replaced) {
-    const Result<void> replaced = replace(taken->version, taken->content, placement);
-    if (replaced.has_error() && replaced.error().code != Errc::not_found) return replaced.error();
-    return taken;
-  }
-  const std::vector<std::string> names = table.view(file).names;
-  for (const std::string& path : names) table.clear_problem(path);
-  record(names, Depth::entry);
+
   return taken;
 }
 
+// The move of a directory above carries the listed entries along, and does not look at the files again.
+void ManifestRecorder::record_names(const std::vector<FilePtr>& files) const {
+  FileTable& table = store_.files();
+  for (std::vector<std::string> recorded;;) {
+    std::vector<std::string> names;
+    for (const FilePtr& file : files) std::ranges::copy(table.view(file).names, std::back_inserter(names));
+    if (names == recorded) return;
+    for (const std::string& path : names) table.clear_problem(path);
+    record(names, Depth::entry);
+    recorded = std::move(names);
+  }
+}
+
 // A client can rename, replace or remove the file at any moment, and the function then begins again.
-Result<void> ManifestRecorder::replace(FileVersion version, ContentPtr content,
+Result<void> ManifestRecorder::replace(const FileVersion& version, const ContentPtr& content,
                                        const Placement& placement) const {
   CHECK(content != nullptr);
   constexpr int kMaxAttempts = 100;
@@ -201,13 +268,18 @@ Result<void> ManifestRecorder::replace(FileVersion version, ContentPtr content,
   for (int attempt = 1;; ++attempt) {
     const FileTable::View former = table.find(version.id);
     if (former.file == nullptr) return make_error(Errc::not_found, "the file has been removed");
-    if (version.generation == former.version.generation && !table.continues(content, former.content))
-      version.generation = random_u64();
     const auto put = [&]() -> Result<void> {
       TRY_ASSIGN(const ManifestEntry present, describe_file(store_, former.names.front()));
       if (!is_ordinary_file(store_, former.names.front()))
         return make_error(Errc::exists, "the file has become a database");
-      ManifestEntry entry{EntryType::file, present.uid, present.gid, present.mode, {}, version, content};
+      ManifestEntry entry{EntryType::file,
+                          present.uid,
+                          present.gid,
+                          present.mode,
+                          {},
+                          version,
+                          content,
+                          read_attributes(store_.locate(former.names.front()))};
       for (const std::string& path : former.names)
         TRY((FilePlacement{placement, former.file}.put(path, entry,
                                                        [](const std::string&) { return false; })));
@@ -218,11 +290,8 @@ Result<void> ManifestRecorder::replace(FileVersion version, ContentPtr content,
     if (placed.has_error() && attempt < kMaxAttempts &&
         (now.file != former.file || now.names != former.names))
       continue;
-    for (const std::string& path : now.names) {
-      table.note_unsynced(path);
-      if (placed.has_value()) table.clear_problem(path);
-    }
-    record(now.names, Depth::entry);
+    if (placed.has_value() && now.file != nullptr) record_names({now.file});
+    if (placed.has_error()) record(now.names, Depth::entry);
     return placed;
   }
 }
@@ -233,6 +302,33 @@ void ManifestRecorder::record(const std::vector<std::string>& paths, Depth depth
     record_locked(paths, depth);
   }
   store_.manifest_file().save();
+}
+
+void ManifestRecorder::record_move(const std::string& from, const std::string& to) const {
+  if (MutexLock lock(store_.manifest().tree_mutex()); !record_directory_move({from, to}))
+    record_locked({to, from}, Depth::subtree);
+  store_.manifest_file().save();
+}
+
+// A change below the directory that has come between the rename and this call is reported again under its new
+// path.
+bool ManifestRecorder::record_directory_move(const DirectoryMove& move) const {
+  Manifest& manifest = store_.manifest();
+  const auto is_listed_directory = [&](const std::string& path) {
+    return manifest.find(path).type == EntryType::directory;
+  };
+  if (!is_listed_directory(move.from) || !is_listed_directory(manifest_parent(move.to)) ||
+      is_at_or_below(move.from, move.to) || is_at_or_below(move.to, move.from) || store_.stat(move.from) ||
+      manifest.any_below(move.to, [](const auto&, const auto&) { return true; }))
+    return false;
+  const auto entry = describe(move.to);
+  if (entry.has_error() || entry->type != EntryType::directory || !can_move_whole(store_, move)) return false;
+  const ManifestVersion before = manifest.version();
+  for (const std::string& path : {move.from, move.to}) store_.files().note_unsynced(path);
+  manifest.apply({.version = {std::max(before.epoch, epoch_), before.sequence + 1},
+                  .entries = {{move.to, *entry}},
+                  .moves = {move}});
+  return true;
 }
 
 // Adds the present state of `path`, with absent entries for what has gone.
@@ -261,8 +357,11 @@ void ManifestRecorder::record_locked(const std::vector<std::string>& paths, Dept
   number_files(update.entries, before.sequence + 1);
   update.entries = manifest.difference(update);
   drop_excess_entries(manifest, update.entries);
-  for (const auto& [path, entry] : update.entries)
-    if (entry.type != EntryType::database) keep_former_entries(manifest, path, update);
+  for (const auto& [path, entry] : update.entries) {
+    if (entry.type == EntryType::database) continue;
+    keep_former_entries(manifest, path, update);
+    if (manifest.find(path).type != EntryType::database) store_.files().note_unsynced(path);  // see sync()
+  }
   // An election has chosen this manifest over all earlier ones. A static primary's restart decides nothing.
   const bool outranks_others = before.epoch < epoch_ && !store_.epochs().lineage()->is_static();
   if (update.entries.empty() && !outranks_others) return;
@@ -272,17 +371,16 @@ void ManifestRecorder::record_locked(const std::vector<std::string>& paths, Dept
   manifest.apply(update);
 }
 
-// A file keeps its FileVersion::sequence until a version appears on which a commit can depend.
+// A name keeps its FileVersion::sequence until it gets another file or other content.
 void ManifestRecorder::number_files(ManifestEntries& entries, std::uint64_t sequence) const {
   for (auto& [path, entry] : entries) {
     if (!entry.is_file() || entry.content == nullptr) continue;
     const FileVersion listed = store_.manifest().find(path).file;
     FileVersion& version = entry.file;
-    const bool is_same = listed.id == version.id && listed.has_same_content(version);
-    const bool is_listed = is_same && !listed.is_open && listed.sequence != 0;
-    const bool keeps_number = version.is_open ? listed.id == version.id || listed.id == 0 : is_listed;
-    version.sequence = keeps_number ? listed.sequence : sequence;
-    version.published_ms = keeps_number ? listed.published_ms : store_.clock().wall_ms();
+    const bool is_listed =
+        listed.id == version.id && listed.has_same_content(version) && listed.sequence != 0;
+    version.sequence = is_listed ? listed.sequence : sequence;
+    version.published_ms = is_listed ? listed.published_ms : store_.clock().wall_ms();
     // An equal entry is no change, so it would go on referring to the bytes of a replaced inode.
     if (is_listed) store_.manifest().set_content(path, entry.content);
   }
@@ -326,7 +424,8 @@ Result<ManifestEntry> ManifestRecorder::describe(const std::string& path) const 
     store_.files().forget(path);
     return ManifestEntry{};
   }
-  if (entry.type == EntryType::absent) store_.files().clear_problem(path);
+  if (entry.type != EntryType::database) store_.files().clear_problem(path);  // it is no regular file
+  if (entry.type == EntryType::directory) entry.attributes = read_attributes(store_.locate(path));
   return entry.type == EntryType::database ? describe_ordinary_file(path, std::move(entry)) : entry;
 }
 
@@ -345,7 +444,7 @@ ManifestEntry ManifestRecorder::describe_ordinary_file(const std::string& path, 
       return {};
     }
     // An emptied database keeps its name on every node.
-    file = table.set_version(found, {random_u64(), random_u64(), 0, Hasher().digest(), modified_ns_of(st)});
+    file = table.set_version(found, {random_u64(), 0, Hasher().finish(0), modified_ns_of(st)});
   }
   if (!is_ordinary_name(store_, path)) return {};
   if (file.content == nullptr) {  // other nodes keep the former file until this one is published
@@ -355,6 +454,7 @@ ManifestEntry ManifestRecorder::describe_ordinary_file(const std::string& path, 
     return listed.is_file() ? listed : ManifestEntry();
   }
   entry.type = EntryType::file;
+  entry.attributes = read_attributes(store_.locate(path));
   const bool is_found = file.state == TrackedFile::State::found;
   if (const ManifestEntry listed = store_.manifest().find(path); listed.is_file() && !listed.content) {
     // A damaged file keeps its listed version, without content, until a client changes it (adopt_files()).

@@ -19,21 +19,27 @@ class ManifestRecorder {
   void record_subtree(const std::string& path) const { record({path}, Depth::subtree); }
   /// The same for several paths, in one update.
   void record_subtrees(const std::vector<std::string>& paths) const { record(paths, Depth::subtree); }
-  /// Call after the owner or mode of `path` changed.
+  /// The same after a rename. It records that of a directory as one DirectoryMove, if it can.
+  void record_move(const std::string& from, const std::string& to) const;
+  /// Call after the owner, the mode or an extended attribute of `path` changed.
   void record_attributes(const std::string& path) const { record({path}, Depth::entry); }
   /// Call before a change set can be sent. Does no I/O unless it created or deleted the database.
   void record_database(const Database& database) const;
   /// Lists the renames in one update, and sets their sequence number. Call before their logs change (I17).
   void record_renames(Renames renames) const;
-  /// Publishes the present content of `file` (I18), and blocks while it is hashed. If another node's version
-  /// has replaced the file, this content replaces that version, which needs `placement` and `fd`, a
-  /// descriptor of `file`. Returns the published version for FileTable::finish_publication(), or an empty
-  /// View if there was nothing to publish.
+  /// Publishes the present content of `file` and of all other changed files (I18), and blocks while they are
+  /// hashed. If another node's version has replaced the file, this content replaces that version, which needs
+  /// `placement` and `fd`, a descriptor of `file`. Returns the published version for
+  /// FileTable::finish_publication(), or an empty View if there was nothing to publish.
   Result<FileTable::View> publish(const FilePtr& file, bool is_open, const Placement& placement,
                                   int fd) const;
+  /// Publishes every write that has ended before the call (I18). It leaves out a file that cannot be read, or
+  /// that has no name. The caller may hold a commit lock.
+  void publish_all(const MountAccess& access) const;
   /// Makes `content` the next version of the file with the id of `version`, under all of its names.
   /// Errc::not_found if that file has been removed. Must not run on a FUSE worker.
-  Result<void> replace(FileVersion version, ContentPtr content, const Placement& placement) const;
+  Result<void> replace(const FileVersion& version, const ContentPtr& content,
+                       const Placement& placement) const;
   /// Call before change sets are sent. After a power failure, only the manifest shows that a missing file had
   /// existed, and must not be replicated as a deletion. Does no I/O unless the manifest has changed.
   void sync() const;
@@ -42,6 +48,11 @@ class ManifestRecorder {
   enum class Depth { entry, subtree };
 
   void record(const std::vector<std::string>& paths, Depth depth) const;
+  Result<FileTable::View> publish_with_others(const FilePtr& own, bool is_open, int fd,
+                                              const MountAccess* access) const;
+  Result<FileTable::View> take_version(const FilePtr& file, bool is_open, int fd) const;
+  void record_names(const std::vector<FilePtr>& files) const;
+  bool record_directory_move(const DirectoryMove& move) const;
   void record_locked(const std::vector<std::string>& paths, Depth depth) const;
   void add_entries(std::string path, Depth depth, ManifestEntries& entries) const;
   void number_files(ManifestEntries& entries, std::uint64_t sequence) const;

@@ -13,6 +13,7 @@
 #include "storage/tree/content/file_table.h"
 #include "storage/tree/decisions.h"
 #include "storage/tree/file_placement.h"
+#include "storage/tree/manifest/extended_attributes.h"
 #include "storage/tree/manifest/manifest_file.h"
 #include "storage/tree/manifest_applier.h"
 #include "storage/tree/own_access.h"
@@ -64,7 +65,6 @@ bool may_have_side_files(const Store& store, const std::string& path) {
 void mark_as_lacking(ManifestEntry& entry) {
   CHECK(entry.is_file());
   entry.file.sequence = 0;
-  entry.file.is_open = false;
   entry.file.is_found = true;
 }
 
@@ -78,6 +78,7 @@ ManifestEntry with_version(const Store& store, ManifestEntry entry, const FileTa
   entry.file = found.version;
   entry.file.sequence = sequence;
   entry.content = found.content;
+  entry.attributes = read_attributes(store.locate(found.names.front()));
   return entry;
 }
 
@@ -97,7 +98,8 @@ Result<bool> detect_power_failure(Store& store, bool is_hot_restart) {
 
 struct FoundFile {
   FilePtr file;
-  std::uint64_t id;  ///< the listed one, unless another inode has taken it
+  std::uint64_t id = 0;
+  bool has_listed_bytes = false;  ///< it begins with the content that the manifest lists for its first name
 };
 
 /// Returns the files that the manifest does not list with their size and modification time. `links` receives
@@ -132,7 +134,8 @@ Result<std::vector<FoundFile>> track_files(Store& store, bool has_lost_power,
     // A replica can have crashed between a chmod and the saving of its entry, which a failover may undo.
     const bool has_other_rights = (st.st_mode & 0777) != with_own_access(listed.mode, st) ||
                                   (::geteuid() == 0 && (st.st_uid != listed.uid || st.st_gid != listed.gid));
-    if (listed.is_file() && store.last_role() == Role::replica && has_other_rights)
+    if (listed.is_file() && store.last_role() == Role::replica && has_other_rights &&
+        read_file_id(store.fs().locate(backing)) == listed.file.id)
       (void)set_owner_and_mode(store.fs().locate(backing), listed);
     if (st.st_nlink > 1 && !linked.try_emplace(st.st_ino, path).second) {
       (void)table.link(linked[st.st_ino], path, [] { return 0; });
@@ -140,20 +143,33 @@ Result<std::vector<FoundFile>> track_files(Store& store, bool has_lost_power,
       return {};
     }
     FileVersion version = listed.file;
-    if (!ids.insert(version.id).second) version.id = random_u64();  // a copy has split a hard link
+    if (is_unchanged && !ids.insert(version.id).second)
+      version.id = random_u64();  // a copy has split a hard link
     if (is_unchanged)
       table.adopt(path, st.st_ino, version);
     else if (const FilePtr file = table.track(path, st.st_ino))
-      unknown.push_back({file, version.id});
+      unknown.push_back({file});
     return {};
   }));
+  // The manifest may lack a rename, so the inode's own id counts first. A copy of a file can have the same
+  // one.
+  const auto claim = [&ids](FoundFile& found, std::uint64_t id) {
+    if (found.id == 0 && id != 0 && ids.insert(id).second) found.id = id;
+  };
+  for (FoundFile& found : unknown)
+    claim(found, read_file_id(store.locate(table.view(found.file).names.front())));
+  for (FoundFile& found : unknown) {
+    claim(found, store.manifest().find(table.view(found.file).names.front()).file.id);
+    claim(found, random_u64());
+  }
   return unknown;
 }
 
-void hash_found_file(Store& store, const FoundFile& found, bool is_hot_restart) {
+void hash_found_file(Store& store, FoundFile& found, bool is_hot_restart) {
   const FilePtr& file = found.file;
   FileTable& table = store.files();
   MutexLock lock(file->publication_mutex());
+  table.set_id(file, found.id);
   const std::string path = table.view(file).names.front();
   auto taken = table.take_version(file, false);
   if (taken.has_error()) return table.report(path, {"it cannot be read: " + taken.error().message});
@@ -161,6 +177,8 @@ void hash_found_file(Store& store, const FoundFile& found, bool is_hot_restart) 
   CHECK(taken->has_version() && taken->content != nullptr);
   ManifestEntry listed = store.manifest().find(path);
   listed.file.id = found.id;
+  found.has_listed_bytes = listed.is_file() && (listed.file.has_same_content(taken->version) ||
+                                                begins_with(taken->content, listed.file));
   if (listed.is_file() && listed.file.has_same_content(taken->version)) {
     table.set_version(file, listed.file);
     (void)set_modified_ns(store.locate(path), listed.file.modified_ns);
@@ -168,82 +186,47 @@ void hash_found_file(Store& store, const FoundFile& found, bool is_hot_restart) 
   }
   FileVersion& version = taken->version;
   if (listed.is_file()) {
-    const auto beginning = listed.file.size < version.size ? table.hash(taken->content, listed.file.size)
-                                                           : Result<Hasher>(Hasher());
-    const bool has_grown = beginning.has_value() && beginning->digest() == listed.file.digest;
-    version.id = listed.file.id;
-    if (has_grown) version.generation = listed.file.generation;
-    version.is_found = !has_grown && !is_hot_restart;
+    version.is_found = !found.has_listed_bytes && !is_hot_restart;
     if (version.is_found) LOG_WARN("{} differs from its last published version", path);
   }
   table.set_version(file, version);
   table.set_state(file, TrackedFile::State::found);
 }
 
-/// A node that crashes can have renamed a file without having saved its manifest. Returns those of the sorted
-/// `listed` paths whose file is among `unknown`. A primary gives these files their former ids, under which
-/// the replicas' writers will publish. A replica gets the ids from the primary.
-std::set<std::string> match_renamed_files(Store& store, const std::vector<std::string>& listed,
-                                          const std::vector<FoundFile>& unknown) {
-  CHECK(std::ranges::is_sorted(listed));
-  FileTable& table = store.files();
-  struct Names {
-    std::vector<std::string> former;
-    std::vector<std::string> present;
-  };
-  std::map<std::pair<std::int64_t, Digest>, Names> equal_files;
-  for (const FoundFile& one : unknown)
-    if (const FileTable::View found = table.view(one.file); found.state == TrackedFile::State::found)
-      equal_files[{found.version.modified_ns, found.version.digest}].present.push_back(found.names.front());
-  if (equal_files.empty()) return {};
-  for (const std::string& path : listed) {
-    if (table.find(path).file != nullptr) continue;
-    const FileVersion missing = store.manifest().find(path).file;
-    equal_files[{missing.modified_ns, missing.digest}].former.push_back(path);
-  }
-  const auto base_name = [](const std::string& path) { return path.substr(path.rfind('/') + 1); };
-  std::set<std::string> renamed;
-  for (auto& [key, names] : equal_files) {
-    // The rename of a directory keeps the order and the base names of its files.
-    std::ranges::sort(names.present);
-    const bool is_unambiguous = (names.former.size() == 1 && names.present.size() == 1) ||
-                                std::ranges::equal(names.former, names.present, {}, base_name, base_name);
-    for (std::size_t i = 0; i < std::min(names.former.size(), names.present.size()); ++i) {
-      renamed.insert(names.former[i]);
-      if (is_unambiguous && store.last_role() == Role::primary)
-        table.restore_id(table.find(names.present[i]).file, store.manifest().find(names.former[i]).file.id);
-    }
-  }
-  return renamed;
-}
-
 /// Returns those of the `listed` paths whose file is damaged. A file that begins with its listed bytes has
 /// lost nothing. Neither has one with the listed version of another name: the manifest lacks its rename.
 std::set<std::string> find_damaged_files(const Store& store, const std::vector<std::string>& listed,
-                                         bool has_lost_power) {
-  std::set<std::pair<std::int64_t, Digest>> moved;
+                                         const std::set<FilePtr>& short_of_bytes, bool has_lost_power) {
+  std::set<std::pair<std::uint64_t, Digest>> listed_versions;
   std::map<std::string, FileVersion> suspects;
   for (const std::string& path : listed) {
     const ManifestEntry entry = store.manifest().find(path);
     const FileTable::View found = store.files().find(path);
-    if (found.content != nullptr && found.version.generation == entry.file.generation) continue;
-    if (entry.file.size != 0) moved.emplace(entry.file.modified_ns, entry.file.digest);
+    listed_versions.emplace(entry.file.id, entry.file.digest);
+    if (found.content != nullptr && !short_of_bytes.contains(found.file)) continue;
+    // A program expects a crash in a file that it has open. Only an election could find a better version.
+    if (entry.file.is_open && store.epochs().lineage()->is_static() && !is_marked_as_lacking(entry)) continue;
     if (found.content != nullptr && (has_lost_power || is_marked_as_lacking(entry)))
       suspects.emplace(path, found.version);
   }
   std::set<std::string> damaged;
   for (const auto& [path, version] : suspects)
-    if (!moved.contains({version.modified_ns, version.digest})) damaged.insert(path);
+    if (!listed_versions.contains({version.id, version.digest})) damaged.insert(path);
   return damaged;
 }
 
 /// True if the listed file `path` is missing, and this node has not removed it.
-bool is_lost(const Store& store, const std::string& path, const ManifestEntry& listed, bool is_hot_restart) {
+bool is_lost(const Store& store, const std::string& path, const ManifestEntry& listed, bool is_hot_restart,
+             bool has_lost_power) {
   CHECK(listed.is_file());
   if (read_head(store, path)) return false;       // it has become a database or a local file
   if (listed.file.is_unconfirmed()) return true;  // as an earlier start has found
   if (is_hot_restart) return false;
   if (store.last_role() != Role::primary) return true;
+  // The entry of a new file can survive without the file. Replicas may have confirmed it, and an election
+  // that chose this manifest would remove it from them.
+  if (has_lost_power && store.manifest_file().unsynced_at_load().contains(path))
+    return !store.epochs().lineage()->is_static();
   struct stat directory{};
   std::string above = manifest_parent(path);
   while (confined::stat(store.locate(above), directory) != 0 && !above.empty())
@@ -294,6 +277,27 @@ bool changes_locality_below(const Store& store, const std::string& from, const s
          });
 }
 
+bool can_move_whole(const Store& store, const DirectoryMove& move) {
+  const auto is_affected = [&move](const std::string& path) {
+    return is_at_or_below(path, move.from) || is_at_or_below(path, move.to);
+  };
+  for (const auto& database : store.list())
+    if (is_affected(database->name()) && !database->deleted()) return false;
+  for (const auto& [name, error] : store.damaged())
+    if (is_affected(name)) return false;
+  for (const auto& [path, problem] : store.files().problems())
+    if (is_affected(path)) return false;
+  const std::size_t growth = move.to.size() - std::min(move.to.size(), move.from.size());
+  std::size_t bytes = store.manifest().size_bytes();
+  const bool is_refused =
+      store.manifest().any_below(move.from, [&](const std::string& path, const ManifestEntry& entry) {
+        bytes += growth;
+        return entry.type == EntryType::database || path.size() + growth > kMaxManifestPath ||
+               bytes > kMaxManifestBytes / 2;
+      });
+  return !is_refused && !changes_locality_below(store, move.from, move.to);
+}
+
 bool is_ordinary_name(const Store& store, const std::string& path) {
   if (is_local(store, path)) return false;
   const std::string base = side_file_base(path);
@@ -333,8 +337,9 @@ bool cannot_be_database(const Store& store, const std::string& path) {
 
 Result<std::vector<std::string>> adopt_files(Store& store, bool is_hot_restart) {
   std::vector<std::string> unlisted;
+  TRY(store.files().recover());
   TRY_ASSIGN(const bool has_lost_power, detect_power_failure(store, is_hot_restart));
-  TRY_ASSIGN(const std::vector<FoundFile> unknown, track_files(store, has_lost_power, unlisted));
+  TRY_ASSIGN(std::vector<FoundFile> unknown, track_files(store, has_lost_power, unlisted));
   if (unknown.size() > 1000) LOG_INFO("reading {} new or changed files", unknown.size());
   TRY(for_each_in_parallel(unknown.size(), [&](std::size_t i) -> Result<void> {
     hash_found_file(store, unknown[i], is_hot_restart);
@@ -343,20 +348,25 @@ Result<std::vector<std::string>> adopt_files(Store& store, bool is_hot_restart) 
   Manifest& manifest = store.manifest();
   FileTable& table = store.files();
   std::vector<std::string> paths;
-  manifest.for_each([&paths](const std::string& path, const ManifestEntry& entry) {
+  manifest.for_each([&](const std::string& path, const ManifestEntry& entry) {
     if (entry.is_file()) paths.push_back(path);
+    // Many tools omit extended attributes when they copy a data directory. That loss must not replicate.
+    if (!entry.attributes.empty() && !is_hot_restart && read_attributes(store.locate(path)).empty())
+      (void)write_attributes(store.locate(path), entry.attributes);
   });
   const Placement placement{store, nullptr};
-  const std::set<std::string> renamed = match_renamed_files(store, paths, unknown);
-  const std::set<std::string> damaged = find_damaged_files(store, paths, has_lost_power);
+  std::set<FilePtr> short_of_bytes;
+  for (const FoundFile& found : unknown)
+    if (!found.has_listed_bytes) short_of_bytes.insert(found.file);
+  const std::set<std::string> damaged = find_damaged_files(store, paths, short_of_bytes, has_lost_power);
   const bool has_missing_files =
       std::ranges::any_of(paths, [&](const std::string& path) { return table.find(path).file == nullptr; });
   // A cold start has no connections, and the primary sends an empty file again if it has one. But an empty
   // file may be the new name of a missing file, and this node may become the primary.
   const bool removes_empty_files =
       !is_hot_restart && store.last_role() == Role::replica && !has_missing_files;
-  for (const auto& [file, id] : unknown) {
-    const FileTable::View found = table.view(file);
+  for (const FoundFile& one : unknown) {
+    const FileTable::View found = table.view(one.file);
     for (const std::string& path : found.names) {
       if (!is_unlisted(manifest, path)) continue;
       // An empty file stays unlisted, because a connection may be waiting in it for a database.
@@ -375,9 +385,14 @@ Result<std::vector<std::string>> adopt_files(Store& store, bool is_hot_restart) 
   using OnDisk = FileAtStart::OnDisk;
   const auto find_on_disk = [&](const std::string& path, const FileTable::View& found,
                                 const ManifestEntry& entry) {
+    const auto is_new_name = [&](const std::string& name) {
+      return manifest.find(name).file.id != entry.file.id;
+    };
     if (found.file == nullptr)
-      return !renamed.contains(path) && is_lost(store, path, entry, is_hot_restart) ? OnDisk::lost
-                                                                                    : OnDisk::removed;
+      return std::ranges::none_of(table.find(entry.file.id).names, is_new_name) &&
+                     is_lost(store, path, entry, is_hot_restart, has_lost_power)
+                 ? OnDisk::lost
+                 : OnDisk::removed;
     if (found.content == nullptr) return OnDisk::unreadable;
     if (entry.is_file() && entry.file == found.version) return OnDisk::listed_version;
     if (damaged.contains(path)) return OnDisk::damaged;
@@ -393,8 +408,8 @@ Result<std::vector<std::string>> adopt_files(Store& store, bool is_hot_restart) 
         manifest.set_content(path, found.content);
         break;
       case Adoption::ask_clients: {
-        const bool has_grown = entry.file.generation == found.version.generation;
-        manifest.set_content(path, has_grown ? found.content : table.lost_content());
+        manifest.set_content(path, table.prefix(short_of_bytes.contains(found.file) ? nullptr : found.content,
+                                                entry.file.size));
         undecided.push_back(path);
         break;
       }
@@ -475,10 +490,8 @@ Result<void> follow_lineage(Store& store, Lineage next, EpochStore::Follower fol
         last_shared_txid(kManifestKey, {*own, update.version.epoch, Txid(update.version.sequence)},
                          {next, next.number(), Txid(UINT64_MAX)});
     manifest.for_each([&](const std::string& path, const ManifestEntry& entry) {
-      if (!entry.is_file() || (entry.file.sequence <= shared.value() && !entry.file.is_open)) return;
-      FileVersion& version = update.entries.emplace(path, entry).first->second.file;
-      version.sequence = 0;
-      version.is_open = false;
+      if (!entry.is_file() || entry.file.sequence <= shared.value()) return;
+      update.entries.emplace(path, entry).first->second.file.sequence = 0;
     });
     manifest.apply(update);
   }

@@ -16,6 +16,9 @@ bool is_local(const Store& store, const std::string& path);
 /// True if renaming the directory `from` to `to` would make a path below it begin or cease to match
 /// `--local`. Lists only as deep as the patterns reach. The caller keeps the directory from changing.
 bool changes_locality_below(const Store& store, const std::string& from, const std::string& to);
+/// True if `move`, before or after its rename, concerns only listed files, directories and links, and leaves
+/// them within the manifest's limits.
+bool can_move_whole(const Store& store, const DirectoryMove& move);
 /// False if a regular file at `path` stays on this node whatever it contains: it is local, or it has the name
 /// of a database's side file.
 bool is_ordinary_name(const Store& store, const std::string& path);

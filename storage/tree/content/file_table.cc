@@ -8,6 +8,7 @@
 #include "base/check.h"
 #include "base/log.h"
 #include "base/parallel.h"
+#include "storage/tree/manifest/extended_attributes.h"
 #include "storage/types/ids.h"
 
 namespace sluice::storage {
@@ -18,11 +19,22 @@ using FileState = TrackedFile::State;
 constexpr std::int64_t kNanosecondsPerSecond = 1'000'000'000;
 /// Above this many paths, one sync of the file system is cheaper, although it waits for unrelated writes.
 constexpr std::size_t kMaxSeparateSyncs = 128;
-/// Below this size, hashing a file again costs less than keeping the state.
-constexpr std::uint64_t kMinKeptHashBytes = 64u << 10;
+/// A smaller file costs less to copy than to overwrite through the redo log.
+constexpr std::uint64_t kMinOverwrittenFileBytes = 256u << 10;
 
-std::shared_ptr<Hasher> worth_keeping(const Hasher& hasher) {
-  return hasher.size() >= kMinKeptHashBytes ? std::make_shared<Hasher>(hasher) : nullptr;
+std::uint64_t total_size(const std::vector<ByteRange>& ranges) {
+  std::uint64_t total = 0;
+  for (const ByteRange& range : ranges) total += range.size();
+  return total;
+}
+
+/// Extends the file `fd`, which has `size` bytes, with the rest of `content`, durably. Holes stay holes.
+Result<void> extend(int fd, std::uint64_t size, const Content& content) {
+  TRY(content.read_data({size, content.size()}, [fd](std::uint64_t offset, ByteView piece) {
+    return write_full(fd, offset, piece, "the file");
+  }));
+  if (::ftruncate(fd, static_cast<off_t>(content.size())) != 0) return errno_error("extend the file", errno);
+  return sync_data(fd, "the file");
 }
 
 }  // namespace
@@ -60,8 +72,26 @@ Result<void> sync_paths(FileSystem& fs, const std::vector<std::string>& paths, c
 }
 
 // Removing a large file takes long, and the last reference can end on any thread.
-Content::~Content() {
+TrackedFile::~TrackedFile() {
   if (!kept_.relative.empty()) trash_->post([path = kept_] { (void)confined::unlink(path); });
+}
+
+FileTable::PublicationLock::PublicationLock(FileTable& table, FilePtr file) NO_THREAD_SAFETY_ANALYSIS
+    : table_(table),
+      file_(std::move(file)) {
+  file_->publication_mutex().lock();
+  MutexLock lock(table_.mutex_);
+  table_.publishing_.insert(file_);
+  table_.has_unpublished_files_ = true;
+}
+
+FileTable::PublicationLock::~PublicationLock() NO_THREAD_SAFETY_ANALYSIS {
+  {
+    MutexLock lock(table_.mutex_);
+    table_.publishing_.erase(file_);
+    table_.has_unpublished_files_ = !table_.changed_.empty() || !table_.publishing_.empty();
+  }
+  file_->publication_mutex().unlock();
 }
 
 FileTable::FileTable(FileSystem& fs, std::string data_dir) : fs_(fs), data_dir_(std::move(data_dir)) {}
@@ -86,8 +116,7 @@ std::string FileTable::temporary_path() const {
 // ---- Names ----
 
 FileTable::View FileTable::view_of(const FilePtr& file) {
-  return {file,           file->state_,       file->names_,         file->version_,
-          file->content_, file->closed_size_, file->versions_taken_};
+  return {file, file->state_, file->names_, file->version_, file->content_, file->versions_taken_};
 }
 
 FileTable::View FileTable::view(const FilePtr& file) const {
@@ -121,17 +150,17 @@ FilePtr FileTable::track(const std::string& path, ino_t inode, bool is_new) {
   if (const auto it = by_name_.find(path); it != by_name_.end() && it->second->inode_ == inode && !is_new)
     return it->second;
   if (struct stat st{}; confined::stat_regular(locate(path), st) != 0 || st.st_ino != inode) return nullptr;
-  auto file = std::make_shared<TrackedFile>(inode);
+  auto file = std::make_shared<TrackedFile>(inode, trash_);
   file->version_.id = random_u64();
   add_name(file, path);
   return file;
 }
 
 void FileTable::adopt(const std::string& path, ino_t inode, const FileVersion& version) {
-  const auto file = std::make_shared<TrackedFile>(inode);
+  const auto file = std::make_shared<TrackedFile>(inode, trash_);
   {
     MutexLock lock(mutex_);
-    file->version_.id = version.id;
+    file->stored_id_ = file->version_.id = version.id;
     file->may_have_grown_ = true;
     add_name(file, path);
   }
@@ -143,17 +172,16 @@ FilePtr FileTable::track_inherited(ino_t inode, std::uint64_t id, bool may_have_
   if (may_have_name)
     for (const auto& [name, file] : by_name_)
       if (file->inode_ == inode) return file;
-  auto file = std::make_shared<TrackedFile>(inode);
-  file->version_ = {.id = id, .generation = random_u64()};
+  auto file = std::make_shared<TrackedFile>(inode, trash_);
+  file->version_ = with_unknown_content({.id = id});
   return file;
 }
 
-void FileTable::restore_id(const FilePtr& file, std::uint64_t id) {
+void FileTable::set_id(const FilePtr& file, std::uint64_t id) {
   MutexLock lock(mutex_);
-  if (file->state_ != FileState::found || by_id_.contains(id)) return;
-  FileVersion version = file->version_;
-  version.id = id;
-  set_version_locked(file, version, file->content_);
+  CHECK(file->content_ == nullptr && !file->names_.empty());
+  by_id_.erase(std::exchange(file->version_.id, id));
+  by_id_[id] = file;
 }
 
 void FileTable::forget(const std::string& path) {
@@ -189,14 +217,18 @@ void FileTable::drop_name(const std::string& path) {
 int FileTable::take_name(const std::string& path, FunctionRef<int()> perform) {
   const auto it = by_name_.find(path);
   const bool is_last = it != by_name_.end() && it->second->names_.size() == 1;
-  const ContentPtr content = is_last && it->second->frozen_size_ != 0 ? it->second->frozen_.lock() : nullptr;
-  const confined::Path kept = content != nullptr ? fs_.locate(temporary_path()) : confined::Path();
-  const bool is_kept = content != nullptr && confined::link(locate(path), kept) == 0;
+  const auto has_bytes = [](const std::weak_ptr<Content>& reader) {
+    const ContentPtr content = reader.lock();
+    return content != nullptr && content->size() != 0;
+  };
+  const bool is_needed = is_last && std::ranges::any_of(it->second->readers_, has_bytes);
+  const confined::Path kept = is_needed ? fs_.locate(temporary_path()) : confined::Path();
+  const bool is_kept = is_needed && confined::link(locate(path), kept) == 0;
   if (const int err = perform(); err != 0) {
     if (is_kept) (void)confined::unlink(kept);
     return err;
   }
-  if (is_kept) content->kept_ = kept;
+  if (is_kept) it->second->kept_ = kept;
   drop_name(path);
   return 0;
 }
@@ -208,20 +240,40 @@ int FileTable::remove(const std::string& path, FunctionRef<int()> perform) {
 
 int FileTable::rename(const std::string& from, const std::string& to, FunctionRef<int()> perform) {
   MutexLock lock(mutex_);
-  std::vector<std::pair<std::string, FilePtr>> moved(by_name_.lower_bound(from + '/'),
-                                                     by_name_.lower_bound(from + '0'));  // '/' + 1
-  if (const auto source = by_name_.find(from); source != by_name_.end()) {
-    const auto target = by_name_.find(to);
-    if (target != by_name_.end() && target->second == source->second) return perform();  // changes nothing
-    moved.emplace_back(*source);
-  }
+  const auto source = by_name_.find(from);
+  const auto target = by_name_.find(to);
+  if (from == to ||
+      (source != by_name_.end() && target != by_name_.end() && target->second == source->second))
+    return perform();  // changes nothing
   if (const int err = take_name(to, perform); err != 0) return err;
-  for (const auto& [name, file] : moved) {
-    const std::string new_name = to + name.substr(from.size());
-    add_name(file, new_name);
-    drop_name(name);
-    if (std::exchange(file->version_.is_open, false) || unsynced_.erase(name) != 0)
-      note_unsynced_locked(new_name);
+  // Files that were removed outside the mount may be left.
+  while (!range_below(by_name_, to).empty()) drop_name(std::string(range_below(by_name_, to).begin()->first));
+  std::vector<decltype(by_name_)::node_type> moved;
+  const auto below = range_below(by_name_, from);
+  for (auto it = below.begin(); it != below.end();) moved.push_back(by_name_.extract(it++));
+  if (auto file = by_name_.extract(from)) moved.push_back(std::move(file));
+  const auto next = range_below(by_name_, to).end();
+  for (auto& node : moved) {
+    const bool is_unsynced = unsynced_.erase(node.key()) != 0;
+    std::string& name = *std::ranges::find(node.mapped()->names_, node.key());
+    node.key() = name.replace(0, from.size(), to);
+    if (is_unsynced) note_unsynced_locked(name);
+    by_name_.insert(next, std::move(node));
+  }
+  return 0;
+}
+
+int FileTable::exchange(const std::string& one, const std::string& other, FunctionRef<int()> perform) {
+  MutexLock lock(mutex_);
+  if (const int err = perform(); err != 0) return err;
+  auto first = by_name_.extract(one);
+  auto second = by_name_.extract(other);
+  for (const auto& [node, name] : {std::pair(&first, other), std::pair(&second, one)}) {
+    if (node->empty()) continue;
+    *std::ranges::find(node->mapped()->names_, node->key()) = name;
+    node->key() = name;
+    by_name_.insert(std::move(*node));
+    note_unsynced_locked(name);
   }
   return 0;
 }
@@ -232,7 +284,6 @@ int FileTable::link(const std::string& from, const std::string& to, FunctionRef<
   const FilePtr file = source != by_name_.end() ? source->second : nullptr;
   if (const int err = take_name(to, perform); err != 0 || file == nullptr) return err;
   add_name(file, to);
-  file->version_.is_open = false;
   if (unsynced_.contains(from)) note_unsynced_locked(to);
   return 0;
 }
@@ -252,6 +303,15 @@ void FileTable::set_state_locked(const FilePtr& file, FileState state) {
   } else if (changed_.emplace(file, monotonic_now()).second && changed_.size() == 1 && listener_) {
     listener_();
   }
+  has_unpublished_files_ = !changed_.empty() || !publishing_.empty();
+}
+
+std::vector<FilePtr> FileTable::unpublished_files() const {
+  MutexLock lock(mutex_);
+  std::vector<FilePtr> files(publishing_.begin(), publishing_.end());
+  for (const auto& [file, since] : changed_)
+    if (!publishing_.contains(file)) files.push_back(file);
+  return files;
 }
 
 std::vector<FilePtr> FileTable::changed_files(Duration age) const {
@@ -271,101 +331,111 @@ void FileTable::set_listener(std::function<void()> listener) {
   if (listener_ && !changed_.empty()) listener_();
 }
 
-int FileTable::write(const FilePtr& file, std::uint64_t offset, FunctionRef<int()> perform) {
+int FileTable::write(const FilePtr& file, ByteRange range, FunctionRef<int()> perform) {
   CHECK(file != nullptr);
-  for (;; thaw(file)) {
-    const std::shared_lock writing(file->writes_);
-    {
-      MutexLock lock(mutex_);
-      if (file->state_ == FileState::discarded) return EIO;
-      if (offset < file->frozen_size_) continue;
-      if (last_append_.inode == file->inode_) last_append_ = {};
-      set_state_locked(file, FileState::changed);
+  MutexLock writing(file->writes_);
+  {
+    MutexLock lock(mutex_);
+    if (file->state_ == FileState::discarded) return EIO;
+    if (last_append_.inode == file->inode_) last_append_ = {};
+    file->written_.add(range);
+    set_state_locked(file, FileState::changed);
+  }
+  preserve(file, {range});
+  return perform();
+}
+
+// The caller holds file->writes_. If a copy fails, that version is lost: truncating a file must work on a
+// full disk.
+void FileTable::preserve(const FilePtr& file, const std::vector<ByteRange>& ranges) {
+  std::vector<ContentPtr> readers;
+  {
+    MutexLock lock(mutex_);
+    for (const std::weak_ptr<Content>& reader : file->readers_)
+      if (ContentPtr content = reader.lock()) readers.push_back(std::move(content));
+  }
+  for (const ContentPtr& content : readers) {
+    for (const ByteRange& range : ranges) {
+      const Result<void> preserved =
+          content->preserve(range, [this] { return fs_.locate(temporary_path()); });
+      if (preserved.has_error() && preserved.error().code != Errc::not_found)
+        LOG_WARN("a file is being overwritten, and other nodes have to wait for its next version: {}",
+                 preserved.error().message);
     }
-    return perform();
   }
 }
 
-// Gives the file's versions a copy of their own. If the copy fails, they are lost until the file is published
-// again: truncating a file must work on a full disk.
-void FileTable::thaw(const FilePtr& file) {
-  const std::unique_lock no_writes(file->writes_);
-  ContentPtr content;
-  std::uint64_t size = 0;
-  {
+Content::Opener FileTable::opener_of(const FilePtr& file) const {
+  return [this, file]() -> Result<UniqueFd> {
     MutexLock lock(mutex_);
-    content = file->frozen_.lock();
-    size = file->frozen_size_;
-  }
-  const Result<std::string> copied =
-      content != nullptr && size != 0 ? copy_to_temporary(content, size, false) : std::string();
-  if (copied.has_error())
-    LOG_WARN("a file is being overwritten, and other nodes have to wait for its next version: {}",
-             copied.error().message);
-  MutexLock lock(mutex_);
-  file->frozen_.reset();
-  file->frozen_size_ = file->closed_size_ = 0;
-  if (content == nullptr) return;
-  if (!content->kept_.relative.empty()) (void)confined::unlink(content->kept_);
-  content->kept_ = copied.has_value() && !copied->empty() ? fs_.locate(*copied) : confined::Path();
-  content->file_.reset();
+    const bool has_path = !file->names_.empty() || !file->kept_.relative.empty();
+    if (!has_path && !file->nameless_) return make_error(Errc::not_found, "this version has been removed");
+    UniqueFd fd(has_path ? -1 : ::fcntl(file->nameless_.get(), F_DUPFD_CLOEXEC, 0));
+    if (!has_path) return fd ? Result<UniqueFd>(std::move(fd)) : errno_error("dup", errno);
+    const int err = confined::open_regular(file->names_.empty() ? file->kept_ : locate(file->names_.front()),
+                                           O_RDONLY, 0, fd);
+    if (err != 0) return errno_error("open", err);
+    return fd;
+  };
+}
+
+ContentPtr FileTable::add_reader(const FilePtr& file, std::uint64_t size) {
+  const auto content = std::make_shared<Content>(size, opener_of(file), trash_);
+  std::erase_if(file->readers_, [](const std::weak_ptr<Content>& reader) { return reader.expired(); });
+  file->readers_.push_back(content);
+  return content;
 }
 
 Result<FileTable::View> FileTable::take_version(const FilePtr& file, bool is_open, int fd) {
-  FileVersion former;
-  FileVersion version;
+  Revision former;
+  FileVersion version{.is_open = is_open};
   ContentPtr content;
-  bool syncs_now = false;
+  ByteRanges written;
+  bool has_name = false;
   {
-    const std::unique_lock no_writes(file->writes_);
+    MutexLock no_writes(file->writes_);
     MutexLock lock(mutex_);
+    has_name = !file->names_.empty();
     struct stat st{};
-    const int err = !file->names_.empty()   ? confined::stat(locate(file->names_.front()), st)
+    const int err = has_name                ? confined::stat(locate(file->names_.front()), st)
                     : ::fstat(fd, &st) == 0 ? 0
                                             : ENOENT;
     if (err != 0 || st.st_ino != file->inode_) return errno_error("stat", err != 0 ? err : ENOENT);
-    content = file->frozen_.lock();
-    version = former = file->version_;
-    if (content == nullptr || (content != file->content_ && !file->names_.empty()) || file->frozen_size_ == 0)
-      version.generation = random_u64();
-    if (content == nullptr) content = std::make_shared<Content>(trash_);
-    content->file_ = file;
-    if (file->names_.empty() && content->kept_.relative.empty())
-      content->nameless_ = UniqueFd(::fcntl(fd, F_DUPFD_CLOEXEC, 0));
-    file->frozen_ = content;
-    file->frozen_size_ = version.size = static_cast<std::uint64_t>(st.st_size);
+    if (!has_name && !file->nameless_) file->nameless_ = UniqueFd(::fcntl(fd, F_DUPFD_CLOEXEC, 0));
+    if (file->content_ != nullptr) former = {file->version_, file->content_};
+    version.size = static_cast<std::uint64_t>(st.st_size);
     version.modified_ns = modified_ns_of(st);
-    version.is_open = is_open;
-    version.is_found = false;
-    // The next commit waits for sync(), which must not have much to write for a file that it does not need.
-    syncs_now = !file->names_.empty() && version.size != 0 &&
-                (is_open || version.size - file->closed_size_ >= kContentPieceBytes);
+    content = add_reader(file, version.size);
+    written = std::exchange(file->written_, {});
     ++file->versions_taken_;
     set_state_locked(file, FileState::publishing);
   }
-  // No client has overwritten the former bytes, so a difference is damage. It must not replace good copies.
-  if (version.generation == former.generation && former.size <= version.size) {
-    const Result<Hasher> beginning = hash(content, former.size);
-    version.is_found = beginning.has_value() && beginning->digest() != former.digest;
-    if (version.is_found) version.generation = random_u64();
-  }
-  const Result<void> synced = syncs_now ? sync_content(*content) : Result<void>();
-  const Result<Hasher> hasher = synced.has_value() ? hash(content, version.size) : synced.error();
+  // The next commit waits for sync(), which must not have much left to write.
+  const auto sync_now = [&]() -> Result<void> {
+    const std::uint64_t grown = version.size - std::min(version.size, former.version.size);
+    if (!has_name || std::max(grown, total_size(written.within({0, version.size}))) < kContentPieceBytes)
+      return {};
+    TRY_ASSIGN(const UniqueFd inode, opener_of(file)());
+    return sync_data(inode.get(), "the file");
+  };
+  // No client has written the former bytes, so a difference is damage. It must not replace good copies.
+  version.is_found = !has_valid_groups(former.version);
+  if (version.is_found) former = {};
+  Result<void> hashed = blocks_.hash(version, *content, former, written, version.is_found);
+  if (hashed.has_value()) hashed = sync_now();
   MutexLock lock(mutex_);
+  if (hashed.has_error()) {
+    for (const ByteRange& range : written.all()) file->written_.add(range);
+    set_state_locked(file, FileState::changed);
+    return hashed.error();
+  }
   if (version.is_found && !file->names_.empty())
     LOG_ERROR(
         "{}: its earlier bytes have changed on this node's disk; the replicas save their copy in lost+found",
         file->names_.front());
-  if (hasher.has_error()) {
-    set_state_locked(file, FileState::changed);
-    return hasher.error();
-  }
-  version.digest = hasher->digest();
-  CHECK(hasher->size() == version.size);
   version.id = file->version_.id;
   set_version_locked(file, version, content);
-  if (!is_open)
-    for (const std::string& name : file->names_) note_unsynced_locked(name);
+  for (const std::string& name : file->names_) note_unsynced_locked(name);
   View taken = view_of(file);
   taken.content = std::move(content);
   return taken;
@@ -382,8 +452,10 @@ void FileTable::finish_publication(const View& taken) {
 void FileTable::set_version_locked(const FilePtr& file, const FileVersion& version, ContentPtr content) {
   const std::uint64_t former_id = std::exchange(file->version_, version).id;
   if (const auto it = by_id_.find(former_id); it != by_id_.end() && it->second == file) by_id_.erase(it);
-  if (!version.is_open && file->frozen_.lock() == content) file->closed_size_ = version.size;
   if (file->names_.empty()) return;
+  CHECK(content != nullptr);
+  if (std::exchange(file->stored_id_, version.id) != version.id)
+    write_file_id(locate(file->names_.front()), version.id);
   // A replaced inode that still has a name must not take the id back from its successor.
   if (version.id != former_id || !by_id_.contains(version.id)) by_id_[version.id] = file;
   file->content_ = std::move(content);
@@ -401,191 +473,106 @@ FileTable::View FileTable::set_version_if_same_content(const FilePtr& file, cons
 }
 
 FileTable::View FileTable::set_known_version_locked(const FilePtr& file, const FileVersion& version) {
-  ContentPtr content = file->content_;
-  if (content == nullptr) {
-    content = std::make_shared<Content>(trash_);
-    content->file_ = file;
-    file->frozen_ = content;
-    file->frozen_size_ = version.size;
-  }
-  set_version_locked(file, version, std::move(content));
+  set_version_locked(file, version,
+                     file->content_ != nullptr ? file->content_ : add_reader(file, version.size));
   if (file->state_ == FileState::found) set_state_locked(file, FileState::unchanged);
   return view_of(file);
 }
 
 // ---- Content ----
 
-Result<UniqueFd> FileTable::open(const Content& content) const {
-  const bool is_kept = !content.kept_.relative.empty();
-  const bool has_name = content.file_ != nullptr && !content.file_->names_.empty();
-  if (!is_kept && !has_name && content.nameless_ && content.file_ != nullptr)
-    return UniqueFd(::fcntl(content.nameless_.get(), F_DUPFD_CLOEXEC, 0));
-  if (!is_kept && !has_name)
-    return make_error(Errc::not_found, "this version has been overwritten or removed");
-  UniqueFd fd;
-  const int err = confined::open_regular(is_kept ? content.kept_ : locate(content.file_->names_.front()),
-                                         O_RDONLY, 0, fd);
-  if (err != 0) return errno_error("open", err);
-  return fd;
+ContentPtr FileTable::stage(const std::string& path, std::uint64_t size, ByteRanges ranges,
+                            ContentPtr base) const {
+  return std::make_shared<Content>(size, fs_.locate(path), std::move(ranges), std::move(base), trash_);
 }
 
-// thaw() moves the content before the file is overwritten. A read is therefore valid if the content has not
-// moved by its end.
-Result<void> FileTable::read(const ContentPtr& content, std::uint64_t offset, ByteSpan out) const {
-  if (content == nullptr) return make_error(Errc::not_found, "this node lacks the content");
-  while (!out.empty()) {
-    UniqueFd fd;
-    FilePtr file;
-    ContentPtr base;
-    std::uint64_t base_size = 0;
-    {
-      MutexLock lock(mutex_);
-      file = content->file_;
-      base_size = content->base_size_;
-      if (offset < base_size) {
-        base = content->base_;
-      } else {
-        TRY_ASSIGN(fd, open(*content));
-      }
-    }
-    if (base != nullptr) {
-      const std::size_t length = std::min<std::uint64_t>(out.size(), base_size - offset);
-      TRY(read(base, offset, out.first(length)));
-      out = out.subspan(length);
-      offset += length;
-      continue;
-    }
-    const Result<void> filled = read_full(fd.get(), offset, out, "the file");
-    MutexLock lock(mutex_);
-    if (content->file_ == file) return filled;
-  }
-  return {};
+ContentPtr FileTable::prefix(const ContentPtr& content, std::uint64_t size) const {
+  if (content == nullptr) return std::make_shared<Content>(size, nullptr, trash_);
+  CHECK(size <= content->size());
+  return std::make_shared<Content>(size, confined::Path(), ByteRanges(), content, trash_);
 }
 
-Result<void> FileTable::read_pieces(const ContentPtr& content, std::uint64_t offset, std::uint64_t end,
-                                    FunctionRef<Result<void>(ByteView)> visit) const {
-  for (Bytes piece; offset < end; offset += piece.size()) {
-    piece.resize(std::min<std::uint64_t>(kContentPieceBytes, end - offset));
-    TRY(read(content, offset, piece));
-    TRY(visit(piece));
-  }
-  return {};
-}
-
-Result<Hasher> FileTable::hash(const ContentPtr& content, std::uint64_t size) {
-  CHECK(content != nullptr);
-  std::shared_ptr<Hasher> known;
-  {
-    MutexLock lock(mutex_);
-    known = content->hasher_;
-  }
-  Hasher hasher = known != nullptr && known->size() <= size ? *known : Hasher();
-  TRY(read_pieces(content, hasher.size(), size, [&hasher](ByteView piece) -> Result<void> {
-    hasher.update(piece);
-    return {};
-  }));
-  MutexLock lock(mutex_);
-  if (content->hasher_ == nullptr || content->hasher_->size() < size)
-    content->hasher_ = worth_keeping(hasher);
-  return hasher;
-}
-
-Result<void> FileTable::copy(const ContentPtr& content, std::uint64_t offset, std::uint64_t end,
-                             int fd) const {
-  return read_pieces(content, offset, end, [&](ByteView piece) {
-    return write_full(fd, std::exchange(offset, offset + piece.size()), piece, "the copy");
-  });
-}
-
-Result<std::string> FileTable::copy_to_temporary(const ContentPtr& content, std::uint64_t size,
-                                                 bool is_durable) const {
+Result<ContentPtr> FileTable::copy_to_temporary(const ContentPtr& content, std::uint64_t size) const {
+  if (content == nullptr && size != 0) return make_error(Errc::not_found, "this node lacks the content");
   const std::string path = temporary_path();
   UniqueFd fd;
   if (const int err = confined::open_regular(fs_.locate(path), O_WRONLY | O_CREAT | O_EXCL, 0600, fd))
     return errno_error("create " + path, err);
-  Result<void> copied = copy(content, 0, size, fd.get());
-  if (copied.has_value() && is_durable && size != 0) copied = sync_data(fd.get(), path);
-  if (copied.has_value()) return path;
+  const Result<void> copied = size != 0 ? extend(fd.get(), 0, *content) : Result<void>();
+  if (copied.has_value()) return stage(path, size, {}, nullptr);
   (void)fs_.unlink(path);
   return copied.error();
 }
 
-ContentPtr FileTable::stage(const std::string& path, const Hasher& hasher, ContentPtr base,
-                            std::uint64_t base_size) const {
-  auto content = std::make_shared<Content>(trash_);
-  content->kept_ = fs_.locate(path);
-  content->is_staged_ = true;
-  content->base_size_ = base != nullptr ? base_size : 0;
-  content->base_ = std::move(base);
-  content->hasher_ = worth_keeping(hasher);
-  return content;
-}
-
-bool FileTable::continues(const ContentPtr& content, const ContentPtr& base) const {
-  MutexLock lock(mutex_);
-  return content != nullptr && base != nullptr && content->base_ == base;
-}
-
-Result<bool> FileTable::append(const FilePtr& file, const ContentPtr& content, const FileVersion& version) {
-  CHECK(file != nullptr && content != nullptr);
-  const std::unique_lock no_writes(file->writes_);
+Result<std::optional<std::uint64_t>> FileTable::patch(const FilePtr& file, const ContentPtr& content,
+                                                      const FileVersion& version) {
+  CHECK(file != nullptr && content != nullptr && content->size() == version.size);
+  constexpr std::optional<std::uint64_t> kNeedsInode;
+  const ContentPtr base = content->base();
+  const std::vector<ByteRange> ranges = content->own_ranges();
+  const bool appends = content->continues(base);
+  const bool differs_little = version.size >= kMinOverwrittenFileBytes &&
+                              total_size(ranges) <= std::min(version.size / 2, RedoLog::kMaxBytes);
+  if (base == nullptr || !(appends || differs_little)) return kNeedsInode;
+  MutexLock no_writes(file->writes_);
   UniqueFd fd;
-  ContentPtr base;
-  std::uint64_t from = 0;
+  std::string name;
   {
     MutexLock lock(mutex_);
-    base = content->base_;
-    from = content->base_size_;
-    if (base == nullptr || base != file->content_ || base->file_ != file || from != file->version_.size ||
-        from != file->frozen_size_ || file->state_ == FileState::changed ||
-        confined::open_regular(locate(file->names_.front()), O_WRONLY, 0, fd) != 0)
-      return false;
+    if (base != file->content_ || base != file->readers_.back().lock() || file->state_ == FileState::changed)
+      return kNeedsInode;
+    name = file->names_.front();
+    if (confined::open_regular(locate(name), O_WRONLY, 0, fd) != 0) return kNeedsInode;
     file->may_have_grown_ = true;
-    last_append_ = {file->inode_, static_cast<off_t>(from), static_cast<off_t>(version.size)};
+    const Append append{file->inode_, static_cast<off_t>(base->size()), static_cast<off_t>(version.size)};
+    last_append_ = appends ? append : Append();
   }
-  Result<void> appended = copy(content, from, version.size, fd.get());
-  if (appended.has_value()) appended = sync_data(fd.get(), "the file");
-  if (appended.has_error()) {
-    if (::ftruncate(fd.get(), static_cast<off_t>(from)) != 0)
+  if (appends) {
+    const Result<void> appended = extend(fd.get(), base->size(), *content);
+    if (appended.has_error() && ::ftruncate(fd.get(), static_cast<off_t>(base->size())) != 0)
       LOG_ERROR("cannot undo an append (errno {})", errno);
-    return appended.error();
+    TRY(appended);
+  } else {
+    std::vector<ByteRange> lost = ranges;
+    lost.push_back({version.size, kEndOfFile});
+    preserve(file, lost);
+    if (const Result<void> written = redo_log_.overwrite(fd.get(), name, *content, ranges);
+        written.has_error()) {
+      // The inode may have bytes of both versions, so the next attempt must not build on it.
+      MutexLock lock(mutex_);
+      for (const ByteRange& range : lost) file->written_.add(range);
+      (void)add_reader(file, 0);  // the newest reader is no longer the version's
+      return written.error();
+    }
   }
   MutexLock lock(mutex_);
-  base->hasher_ = content->hasher_;
-  file->frozen_size_ = version.size;
-  set_version_locked(file, version, base);
-  return true;
+  set_version_locked(file, version, add_reader(file, version.size));
+  return std::optional(appends ? base->size() : ranges.empty() ? version.size : ranges.front().begin);
 }
 
 Result<FileTable::View> FileTable::install(
     const std::string& path, const ContentPtr& content, const FileVersion& version, const FilePtr& replaced,
     FunctionRef<Result<void>(const confined::Path&, FunctionRef<int()>)> prepare) {
-  ContentPtr staged;
-  {
-    MutexLock lock(mutex_);
-    if (content != nullptr && content->base_ == nullptr && content->is_staged_) staged = content;
+  ContentPtr staged = content;
+  if (content == nullptr || !content->whole_file()) {
+    TRY_ASSIGN(staged, copy_to_temporary(content, version.size));
   }
-  if (staged == nullptr) {
-    TRY_ASSIGN(const std::string copied, copy_to_temporary(content, version.size, true));
-    staged = stage(copied, Hasher());
-  }
-  const confined::Path source = staged->kept_;  // only this thread installs it
-  CHECK(!source.relative.empty());
+  const std::optional<confined::Path> source = staged->whole_file();  // only this thread installs it
+  CHECK(source.has_value() && staged->size() == version.size);
   struct stat st{};
-  if (const int err = confined::stat(source, st)) return errno_error("stat", err);
+  if (const int err = confined::stat(*source, st)) return errno_error("stat", err);
+  write_file_id(*source, version.id);
   View installed;
-  TRY(prepare(source, [&] {
+  TRY(prepare(*source, [&] {
     MutexLock lock(mutex_);
     const auto present = by_name_.find(path);
     if (replaced != nullptr && (present == by_name_.end() || present->second != replaced)) return ESTALE;
-    if (const int err = take_name(path, [&] { return confined::rename(source, locate(path)); })) return err;
-    const auto file = std::make_shared<TrackedFile>(st.st_ino);
-    staged->kept_ = {};
-    staged->is_staged_ = false;
-    staged->file_ = file;
-    file->frozen_ = staged;
-    file->frozen_size_ = version.size;
-    file->version_.id = version.id;
+    const auto file = std::make_shared<TrackedFile>(st.st_ino, trash_);
+    const auto rename = [&] { return confined::rename(*source, locate(path)); };
+    if (const int err = take_name(path, [&] { return staged->move_into_tree(rename, opener_of(file)); }))
+      return err;
+    file->readers_.push_back(staged);
+    file->stored_id_ = file->version_.id = version.id;
     add_name(file, path);
     by_id_[version.id] = file;
     set_version_locked(file, version, staged);
@@ -617,15 +604,6 @@ void FileTable::note_unsynced(const std::string& path) {
 
 void FileTable::note_unsynced_locked(const std::string& path) {
   unsynced_[unsynced_.size() < kMaxSeparateSyncs ? path : ""] = ++unsynced_serial_;
-}
-
-Result<void> FileTable::sync_content(const Content& content) const {
-  UniqueFd fd;
-  {
-    MutexLock lock(mutex_);
-    TRY_ASSIGN(fd, open(content));
-  }
-  return sync_data(fd.get(), "the file");
 }
 
 // A path stays in unsynced_ until its sync has succeeded, so a rename or a failure cannot drop it.

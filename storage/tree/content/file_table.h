@@ -1,23 +1,23 @@
 // Knows a node's ordinary files, and keeps each published version readable while a replica or a backup needs
 // it (I18, decision 0030).
 //
-// A version normally takes no space, because it is the beginning of the file in the backing tree. Every
-// operation that would destroy those bytes goes through the table, which first moves them to DATA/tmp:
+// A version normally takes no space, because its bytes are those of the file in the backing tree. Every
+// operation that would destroy them goes through the table, which first saves them in DATA/tmp:
 //
 //   operation                         the version's bytes afterwards
 //   append, rename, link              stay in the file
 //   removal of the file's last name   a hard link in DATA/tmp
-//   overwrite, truncation             a copy in DATA/tmp
+//   overwrite, truncation             a copy of the affected ranges in DATA/tmp
 #pragma once
 
 #include <sys/stat.h>
 
+#include <atomic>
 #include <functional>
 #include <map>
 #include <memory>
 #include <optional>
 #include <set>
-#include <shared_mutex>
 #include <string>
 #include <unordered_map>
 #include <vector>
@@ -27,12 +27,10 @@
 #include "base/mutex.h"
 #include "base/os.h"
 #include "base/thread_pool.h"
-#include "storage/tree/content/hasher.h"
+#include "storage/tree/content/block_index.h"
+#include "storage/tree/content/redo_log.h"
 
 namespace sluice::storage {
-
-/// The size of the pieces in which content is read, hashed and sent.
-inline constexpr std::size_t kContentPieceBytes = 1u << 20;
 
 /// One inode of the backing tree. It lives while it has a name, a handle or a Content.
 class TrackedFile {
@@ -44,52 +42,37 @@ class TrackedFile {
     found,       ///< it had changed when the node started
     discarded,   ///< the cluster will not get its content, so its writes and closes must fail
   };
-  explicit TrackedFile(ino_t inode) : inode_(inode) {}
+  TrackedFile(ino_t inode, std::shared_ptr<ThreadPool> trash) : inode_(inode), trash_(std::move(trash)) {}
+  ~TrackedFile();
+  TrackedFile(const TrackedFile&) = delete;
+  TrackedFile& operator=(const TrackedFile&) = delete;
+
   ino_t inode() const { return inode_; }
-  /// Held from FileTable::take_version() until the version is published. Taken before all other mutexes.
+  /// Held from FileTable::take_version() until the version is published. Only a commit lock is taken before
+  /// it.
   Mutex& publication_mutex() LOCK_RETURNED(publication_mutex_) { return publication_mutex_; }
 
  private:
   friend class FileTable;
 
   const ino_t inode_;
+  const std::shared_ptr<ThreadPool> trash_;
   Mutex publication_mutex_;
-  std::shared_mutex writes_;  ///< shared during a write; exclusive while a version is taken or copied
+  Mutex writes_;  ///< held during a write, and while a version is cut off from later writes
   // FileTable::mutex_ guards the rest.
   State state_ = State::unchanged;
   std::vector<std::string> names_;
-  FileVersion version_;               ///< the last one taken or installed
-  std::shared_ptr<Content> content_;  ///< of version_; nullptr without a version or without a name
-  std::weak_ptr<Content> frozen_;     ///< the Content that reads from this inode
-  std::uint64_t frozen_size_ = 0;     ///< bytes that it relies on
-  std::uint64_t closed_size_ = 0;     ///< those of them that a closed version has
-  std::uint64_t versions_taken_ = 0;  ///< lets finish_publication() ignore an outdated View
-  bool may_have_grown_ = false;       ///< see FileTable::may_have_grown()
+  confined::Path kept_;  ///< a hard link in DATA/tmp, if the file has lost its last name
+  UniqueFd nameless_;    ///< a descriptor, if it had neither when a version was taken
+  FileVersion version_;  ///< the last one taken or installed
+  ContentPtr content_;   ///< of version_; nullptr without a version or without a name
+  ByteRanges written_;   ///< since the last of readers_ was made
+  std::vector<std::weak_ptr<Content>> readers_;  ///< the contents that read from this inode, oldest first
+  std::uint64_t stored_id_ = 0;                  ///< see write_file_id()
+  std::uint64_t versions_taken_ = 0;             ///< lets finish_publication() ignore an outdated View
+  bool may_have_grown_ = false;                  ///< see FileTable::may_have_grown()
 };
 using FilePtr = std::shared_ptr<TrackedFile>;
-
-/// The bytes of the versions of one generation. The destructor frees their space.
-class Content {
- public:
-  explicit Content(std::shared_ptr<ThreadPool> trash) : trash_(std::move(trash)) {}
-  ~Content();
-  Content(const Content&) = delete;
-  Content& operator=(const Content&) = delete;
-
- private:
-  friend class FileTable;
-
-  const std::shared_ptr<ThreadPool> trash_;
-  // FileTable::mutex_ guards the rest. Without a file and without a kept path, the bytes are lost.
-  FilePtr file_;                   ///< the inode that has the bytes
-  confined::Path kept_;            ///< their path outside the backing tree, if any
-  UniqueFd nameless_;              ///< a descriptor of file_, if that had no path when the version was taken
-  std::shared_ptr<Content> base_;  ///< has the first base_size_ bytes, where kept_ has a hole
-  std::uint64_t base_size_ = 0;
-  bool is_staged_ = false;          ///< kept_ is a received file that nothing else uses
-  std::shared_ptr<Hasher> hasher_;  ///< spares an append the rehashing of the earlier bytes
-};
-using ContentPtr = std::shared_ptr<Content>;
 
 /// Paths are relative to the mount. An int result is 0 or an errno. Thread-safe. Sends no request to the
 /// mount, and takes no lock of the manifest.
@@ -102,11 +85,11 @@ class FileTable {
     std::vector<std::string> names{};
     FileVersion version{};  ///< only `id` is set while the file has never had a version
     ContentPtr content{};
-    std::uint64_t closed_size = 0;  ///< the bytes at its beginning that a closed version has
     std::uint64_t versions_taken = 0;
 
     bool has_changed() const { return state == TrackedFile::State::changed; }
-    bool has_version() const { return version.generation != 0; }
+    bool has_version() const { return version.digest != Digest{}; }
+    Revision revision() const { return {version, content}; }
     /// False if a publication, of an open or of a closed version, would repeat the last one.
     bool needs_publication(bool is_open) const {
       return has_changed() || (!is_open && state == TrackedFile::State::publishing);
@@ -116,6 +99,19 @@ class FileTable {
   struct Problem {
     std::string message;
     bool is_lacking = false;  ///< a commit may depend on the file, and this node's disk is the cause
+  };
+
+  /// Holds a file's publication_mutex(), and keeps the file among unpublished_files() meanwhile.
+  class PublicationLock {
+   public:
+    PublicationLock(FileTable& table, FilePtr file);
+    ~PublicationLock();
+    PublicationLock(const PublicationLock&) = delete;
+    PublicationLock& operator=(const PublicationLock&) = delete;
+
+   private:
+    FileTable& table_;
+    const FilePtr file_;
   };
 
   FileTable(FileSystem& fs, std::string data_dir);
@@ -142,21 +138,21 @@ class FileTable {
   /// searches all files for that inode. Otherwise, or without a match, it returns a new file without a name,
   /// whose publication replaces the file with this FileVersion::id.
   FilePtr track_inherited(ino_t inode, std::uint64_t id, bool may_have_name) EXCLUDES(mutex_);
-  /// Gives a file in State::found its former FileVersion::id, unless another file has it. A node loses the id
-  /// if it dies between a rename and the saving of its manifest, but the file's writers still publish under
-  /// it.
-  void restore_id(const FilePtr& file, std::uint64_t id) EXCLUDES(mutex_);
+  /// For a node's start: gives a file that track() has just added the id that it had before.
+  void set_id(const FilePtr& file, std::uint64_t id) EXCLUDES(mutex_);
   /// Call when `path` stops being an ordinary file. Its version may become unreadable.
   void forget(const std::string& path) EXCLUDES(mutex_);
 
   // ---- Changes of the backing tree. Each function calls `perform` at most once. ----
 
-  /// `perform` writes or truncates the file at or after `offset`. Blocks for a copy if a version has those
-  /// bytes. EIO for a discarded file.
-  int write(const FilePtr& file, std::uint64_t offset, FunctionRef<int()> perform) EXCLUDES(mutex_);
+  /// `perform` changes no bytes outside `range`, except that it may extend the file with zeros. Blocks for a
+  /// copy if a version has those bytes. EIO for a discarded file.
+  int write(const FilePtr& file, ByteRange range, FunctionRef<int()> perform) EXCLUDES(mutex_);
   int remove(const std::string& path, FunctionRef<int()> perform) EXCLUDES(mutex_);
-  /// For a file or a directory. An open version that moves counts as closed afterwards.
+  /// For a file or a directory.
   int rename(const std::string& from, const std::string& to, FunctionRef<int()> perform) EXCLUDES(mutex_);
+  /// RENAME_EXCHANGE of two files.
+  int exchange(const std::string& one, const std::string& other, FunctionRef<int()> perform) EXCLUDES(mutex_);
   int link(const std::string& from, const std::string& to, FunctionRef<int()> perform) EXCLUDES(mutex_);
 
   // ---- Versions ----
@@ -164,11 +160,16 @@ class FileTable {
   void set_state(const FilePtr& file, TrackedFile::State state) EXCLUDES(mutex_);
   /// The files that have been in State::changed for at least `age`.
   std::vector<FilePtr> changed_files(Duration age = {}) const EXCLUDES(mutex_);
+  /// The files with writes that the manifest may lack: the changed ones, and those with a PublicationLock.
+  std::vector<FilePtr> unpublished_files() const EXCLUDES(mutex_);
+  /// False if there are none. Takes no lock, because each commit asks.
+  bool has_unpublished_files() const { return has_unpublished_files_; }
   /// `listener` runs when changed_files() stops being empty. It must not block or use the table.
   void set_listener(std::function<void()> listener) EXCLUDES(mutex_);
-  /// Makes the file's present content its version, and hashes what is new. `fd` is a descriptor of a file
-  /// that may have lost its name, or -1. The caller holds its publication_mutex(). The file is then in
-  /// State::publishing until finish_publication(). The version is on disk, or the next sync() includes it.
+  /// Makes the file's present content its version, and hashes the blocks that were written. `fd` is a
+  /// descriptor of a file that may have lost its name, or -1. The caller holds its publication_mutex(). The
+  /// file is then in State::publishing until finish_publication(). The version is on disk, or the next sync()
+  /// includes it.
   Result<View> take_version(const FilePtr& file, bool is_open, int fd = -1) EXCLUDES(mutex_);
   /// Lets later closes of the file succeed at once. Call it when the closed version in `taken` is as durable
   /// as `sync` requires, or when the file has no writer (I18). Does nothing if `taken` has no file, or if a
@@ -182,25 +183,20 @@ class FileTable {
 
   // ---- Content ----
 
-  /// Fills `out`. Errc::not_found if the bytes are lost; Errc::corrupt if they end too early.
-  Result<void> read(const ContentPtr& content, std::uint64_t offset, ByteSpan out) const EXCLUDES(mutex_);
-  /// Calls `visit` with the pieces of [offset, end), in order.
-  Result<void> read_pieces(const ContentPtr& content, std::uint64_t offset, std::uint64_t end,
-                           FunctionRef<Result<void>(ByteView)> visit) const;
-  /// The state after the first `size` bytes. Reads only those that no earlier call has hashed.
-  Result<Hasher> hash(const ContentPtr& content, std::uint64_t size) EXCLUDES(mutex_);
-  /// Takes over the file at the absolute `path`, which `hasher` has hashed. Without a `base`, the file must
-  /// be synced. With one, it has a hole in place of the first `base_size` bytes.
-  ContentPtr stage(const std::string& path, const Hasher& hasher, ContentPtr base = nullptr,
-                   std::uint64_t base_size = 0) const;
-  /// A Content whose bytes are lost.
-  ContentPtr lost_content() const { return std::make_shared<Content>(trash_); }
-  /// True if `content` is staged, and begins with the bytes of `base`.
-  bool continues(const ContentPtr& content, const ContentPtr& base) const EXCLUDES(mutex_);
-  /// If `content` is the unchanged `file` with a staged end, appends that end, and makes `version` the
-  /// file's. Returns false if it is not.
-  Result<bool> append(const FilePtr& file, const ContentPtr& content, const FileVersion& version)
-      EXCLUDES(mutex_);
+  BlockIndex& blocks() { return blocks_; }
+  /// Takes over the file at the absolute `path`, which has `ranges` of a version of `size` bytes. `base` has
+  /// the others. Without a `base`, the file must be synced.
+  ContentPtr stage(const std::string& path, std::uint64_t size, ByteRanges ranges, ContentPtr base) const;
+  /// The first `size` bytes of `content`. With nullptr, they are lost.
+  ContentPtr prefix(const ContentPtr& content, std::uint64_t size) const;
+  /// If `content` is staged over the unchanged `file`, and differs little from it, writes the difference into
+  /// the file, durably, and makes `version` the file's. Returns the offset of the first byte that may have
+  /// changed, or nullopt if the file needs a new inode. A crash leaves the old version, the new one or, after
+  /// an append, a state between them.
+  Result<std::optional<std::uint64_t>> patch(const FilePtr& file, const ContentPtr& content,
+                                             const FileVersion& version) EXCLUDES(mutex_);
+  /// Completes a patch() that a crash has interrupted. Call it first when a node starts.
+  Result<void> recover() { return redo_log_.replay(); }
   /// Gives `path` a new inode with `version`, copying `content` unless it is staged. `prepare` receives the
   /// inode's temporary path, and a function that renames it to `path`, which it must call. That function
   /// fails with ESTALE if `replaced` is set and no longer has the name.
@@ -208,10 +204,10 @@ class FileTable {
                        const FilePtr& replaced,
                        FunctionRef<Result<void>(const confined::Path&, FunctionRef<int()>)> prepare)
       EXCLUDES(mutex_);
-  /// True if append() has changed the inode at `path`, or an earlier process may have. The mount's clients
+  /// True if patch() has changed the inode at `path`, or an earlier process may have. The mount's clients
   /// change all other sizes themselves.
   bool may_have_grown(const std::string& path) const EXCLUDES(mutex_);
-  /// Corrects a size that the caller has read in the middle of append().
+  /// Corrects a size that the caller has read in the middle of an appending patch().
   void hide_append(struct stat& st) const EXCLUDES(mutex_);
   /// An unused absolute path in DATA/tmp.
   std::string temporary_path() const;
@@ -245,25 +241,29 @@ class FileTable {
   void set_version_locked(const FilePtr& file, const FileVersion& version, ContentPtr content)
       REQUIRES(mutex_);
   View set_known_version_locked(const FilePtr& file, const FileVersion& version) REQUIRES(mutex_);
+  /// Makes a Content of the present bytes, which later writes preserve.
+  ContentPtr add_reader(const FilePtr& file, std::uint64_t size) REQUIRES(mutex_);
+  Content::Opener opener_of(const FilePtr& file) const;
+  void preserve(const FilePtr& file, const std::vector<ByteRange>& ranges) EXCLUDES(mutex_);
   void add_name(const FilePtr& file, const std::string& path) REQUIRES(mutex_);
   void note_unsynced_locked(const std::string& path) REQUIRES(mutex_);
   void drop_name(const std::string& path) REQUIRES(mutex_);
   /// Runs `perform`, which takes the name `path` from its file.
   int take_name(const std::string& path, FunctionRef<int()> perform) REQUIRES(mutex_);
-  Result<UniqueFd> open(const Content& content) const REQUIRES(mutex_);
-  Result<void> sync_content(const Content& content) const EXCLUDES(mutex_);
-  void thaw(const FilePtr& file) EXCLUDES(mutex_);
-  Result<void> copy(const ContentPtr& content, std::uint64_t offset, std::uint64_t end, int fd) const;
-  Result<std::string> copy_to_temporary(const ContentPtr& content, std::uint64_t size, bool is_durable) const;
+  Result<ContentPtr> copy_to_temporary(const ContentPtr& content, std::uint64_t size) const;
 
   FileSystem& fs_;
   const std::string data_dir_;
   const std::shared_ptr<ThreadPool> trash_ = std::make_shared<ThreadPool>("file-trash", 1);
+  BlockIndex blocks_;
+  RedoLog redo_log_{fs_, data_dir_};
   Mutex sync_mutex_ ACQUIRED_BEFORE(mutex_);
   mutable Mutex mutex_;  ///< held during renames and removals, but not during reads and writes
   std::map<std::string, FilePtr> by_name_ GUARDED_BY(mutex_);
   std::unordered_map<std::uint64_t, FilePtr> by_id_ GUARDED_BY(mutex_);  ///< the files with a name
   std::map<FilePtr, MonotonicTime> changed_ GUARDED_BY(mutex_);          ///< since when
+  std::set<FilePtr> publishing_ GUARDED_BY(mutex_);                      ///< those with a PublicationLock
+  std::atomic<bool> has_unpublished_files_{false};                       ///< changes under mutex_
   /// Each path with the serial of its last change. The empty path stands for the whole file system.
   std::map<std::string, std::uint64_t> unsynced_ GUARDED_BY(mutex_);
   std::uint64_t unsynced_serial_ GUARDED_BY(mutex_) = 0;

@@ -16,6 +16,14 @@ ManifestEntry entry_or_absent(const ManifestEntries& entries, const std::string&
   return it == entries.end() ? ManifestEntry{} : it->second;
 }
 
+ManifestEntry entry_after(const ManifestEntries& entries, const DirectoryMoves& moves, std::string path) {
+  for (auto move = moves.rbegin(); move != moves.rend(); ++move) {
+    if (is_at_or_below(path, move->from)) return {};
+    if (is_at_or_below(path, move->to)) path.replace(0, move->to.size(), move->from);
+  }
+  return entry_or_absent(entries, path);
+}
+
 }  // namespace
 
 ManifestVersion Manifest::version() const {
@@ -28,10 +36,39 @@ ManifestEntry Manifest::find(const std::string& path) const {
   return entry_or_absent(entries_, path);
 }
 
+ManifestEntry Manifest::find_after(const DirectoryMoves& moves, const std::string& path) const {
+  MutexLock lock(mutex_);
+  return entry_after(entries_, moves, path);
+}
+
+bool Manifest::any_below(const std::string& directory,
+                         FunctionRef<bool(const std::string&, const ManifestEntry&)> test) const {
+  MutexLock lock(mutex_);
+  return std::ranges::any_of(range_below(entries_, directory),
+                             [&](const auto& one) { return test(one.first, one.second); });
+}
+
+ManifestEntries Manifest::expand(const DirectoryMoves& moves) const {
+  ManifestEntries changes;
+  for (const DirectoryMove& move : moves) {
+    changes.merge(subtree(move.from));  // the earlier changes take precedence
+    changes.merge(subtree(move.to));
+    for (auto& [path, entry] : range_below(changes, move.to)) entry = {};
+    changes[move.to] = std::exchange(changes[move.from], {});
+    std::vector<std::pair<std::string, ManifestEntry>> moved;
+    for (auto& [path, entry] : range_below(changes, move.from))
+      moved.emplace_back(move.to + path.substr(move.from.size()), std::exchange(entry, {}));
+    for (auto& [path, entry] : moved)
+      if (path.size() <= kMaxManifestPath) changes[path] = std::move(entry);
+  }
+  return changes;
+}
+
 ManifestEntries Manifest::subtree(const std::string& path) const {
   MutexLock lock(mutex_);
   if (path.empty()) return entries_;
-  ManifestEntries found(entries_.lower_bound(path + '/'), entries_.lower_bound(path + '0'));  // '/' + 1
+  const auto below = range_below(entries_, path);
+  ManifestEntries found(below.begin(), below.end());
   if (const auto it = entries_.find(path); it != entries_.end()) found.insert(*it);
   return found;
 }
@@ -68,23 +105,23 @@ ManifestEntries Manifest::difference(const ManifestUpdate& update) const {
   MutexLock lock(mutex_);
   ManifestEntries changes;
   for (const auto& [path, entry] : update.entries)
-    if (entry_or_absent(entries_, path) != entry) changes.emplace(path, entry);
+    if (entry_after(entries_, update.moves, path) != entry) changes.emplace(path, entry);
   if (!update.complete) return changes;
   for (const auto& [path, entry] : entries_)
     if (!update.entries.contains(path)) changes.emplace(path, ManifestEntry{});
   return changes;
 }
 
-std::optional<ManifestUpdate> Manifest::read(Cursor& cursor) const {
+std::optional<ManifestUpdate> Manifest::read(Cursor& cursor, Moves moves) const {
   if (cursor == end_.load()) return std::nullopt;
   MutexLock lock(mutex_);
-  return read_locked(cursor);
+  return read_locked(cursor, moves);
 }
 
-std::optional<ManifestUpdate> Manifest::read_outside_batch(Cursor& cursor) const {
+std::optional<ManifestUpdate> Manifest::read_outside_batch(Cursor& cursor, Moves moves) const {
   if (cursor == end_.load()) return std::nullopt;
   MutexLock lock(mutex_);
-  return in_batch_ ? std::nullopt : std::optional(read_locked(cursor));
+  return in_batch_ ? std::nullopt : std::optional(read_locked(cursor, moves));
 }
 
 void Manifest::begin_batch() {
@@ -98,15 +135,23 @@ void Manifest::end_batch() {
   if (listener_) listener_();
 }
 
-ManifestUpdate Manifest::read_locked(Cursor& cursor) const {
+// A change before a move has the same effect as one after it, at the path to which the move leads.
+ManifestUpdate Manifest::read_locked(Cursor& cursor, Moves moves) const {
   CHECK(cursor <= end_.load());
   const std::uint64_t behind = end_.load() - cursor;
   ManifestUpdate update{version_, cursor < complete_below_ || behind > recent_.size(), {}};
+  if (moves == Moves::as_complete_update && moves_.lower_bound(cursor) != moves_.end())
+    update.complete = true;
   if (update.complete) {
     update.entries = entries_;
   } else {
-    for (std::size_t i = recent_.size() - behind; i < recent_.size(); ++i)
-      update.entries.emplace(recent_[i], entry_or_absent(entries_, recent_[i]));
+    for (auto it = moves_.lower_bound(cursor); it != moves_.end(); ++it) update.moves.push_back(it->second);
+    for (Cursor at = cursor; at < end_.load(); ++at) {
+      std::string path = recent_[recent_.size() - (end_.load() - at)];
+      for (auto it = moves_.upper_bound(at); it != moves_.end(); ++it)
+        if (is_at_or_below(path, it->second.from)) path.replace(0, it->second.from.size(), it->second.to);
+      if (path.size() <= kMaxManifestPath) update.entries.emplace(path, entry_or_absent(entries_, path));
+    }
   }
   const auto known =
       update.complete ? 0 : std::ranges::lower_bound(renamed_at_, cursor) - renamed_at_.begin();
@@ -114,6 +159,40 @@ ManifestUpdate Manifest::read_locked(Cursor& cursor) const {
   update.former = former_since(update.complete ? 0 : cursor);
   cursor = end_.load();
   return update;
+}
+
+void Manifest::set_entry(const std::string& path, ManifestEntry entry) {
+  if (const auto old = entries_.extract(path)) {
+    size_bytes_ -= encoded_entry_bytes(path, old.mapped());
+    file_count_ -= old.mapped().is_file() ? 1 : 0;
+  }
+  if (entry.type == EntryType::absent) return;
+  size_bytes_ += encoded_entry_bytes(path, entry);
+  file_count_ += entry.is_file() ? 1 : 0;
+  entries_.emplace(path, std::move(entry));
+}
+
+void Manifest::move_entries(const DirectoryMove& move) {
+  CHECK(!is_at_or_below(move.from, move.to) && !is_at_or_below(move.to, move.from));
+  while (!range_below(entries_, move.to).empty())
+    set_entry(std::string(range_below(entries_, move.to).begin()->first), {});
+  set_entry(move.to, entry_or_absent(entries_, move.from));
+  set_entry(move.from, {});
+  std::vector<ManifestEntries::node_type> moved;
+  const auto below = range_below(entries_, move.from);
+  for (auto it = below.begin(); it != below.end();) {
+    const auto one = it++;
+    if (one->first.size() - move.from.size() + move.to.size() > kMaxManifestPath)
+      set_entry(std::string(one->first), {});
+    else
+      moved.push_back(entries_.extract(one));
+  }
+  const auto next = range_below(entries_, move.to).end();
+  for (ManifestEntries::node_type& node : moved) {
+    node.key().replace(0, move.from.size(), move.to);
+    entries_.insert(next, std::move(node));
+  }
+  size_bytes_ = size_bytes_ + moved.size() * move.to.size() - moved.size() * move.from.size();
 }
 
 void Manifest::apply(const ManifestUpdate& update) {
@@ -124,7 +203,7 @@ void Manifest::apply(const ManifestUpdate& update) {
     std::erase_if(new_former, [known = former()](const auto& one) {
       return entry_or_absent(known, one.first) == one.second;
     });
-  if (changes.empty()) {
+  if (changes.empty() && update.moves.empty()) {
     if (update.version == version() && !has_other_renames && new_former.empty()) return;
     changes.emplace("", find(""));  // readers need a change to learn the new version
   }
@@ -141,25 +220,22 @@ void Manifest::apply(const ManifestUpdate& update) {
     }
     for (const auto& [path, entry] : new_former) former_.push_back({end_.load(), path, entry});
     while (former_.size() > kMaxFormerEntries) former_.pop_front();
+    const Cursor end = end_.load() + update.moves.size() + changes.size();
+    for (Cursor at = end_.load(); const DirectoryMove& move : update.moves) {
+      move_entries(move);
+      moves_[at++] = move;
+      recent_.push_back(move.to);
+      if (file_count_ != 0) files_end_ = end;
+    }
     for (auto& [path, entry] : changes) {
-      std::uint64_t old_sequence = 0;
-      if (const auto old = entries_.find(path); old != entries_.end()) {
-        size_bytes_ -= encoded_entry_bytes(path, old->second);
-        file_count_ -= old->second.is_file() ? 1 : 0;
-        old_sequence = old->second.file.sequence;
-      }
-      file_count_ += entry.is_file() ? 1 : 0;
-      if (entry.is_file() && entry.file.sequence != old_sequence) files_end_ = end_.load() + changes.size();
-      if (entry.type == EntryType::absent) {
-        entries_.erase(path);
-      } else {
-        size_bytes_ += encoded_entry_bytes(path, entry);
-        entries_.insert_or_assign(path, std::move(entry));
-      }
+      const ManifestEntry old = entry_or_absent(entries_, path);
+      if (entry.is_file() != old.is_file() || entry.file.sequence != old.file.sequence) files_end_ = end;
+      set_entry(path, std::move(entry));
       recent_.push_back(path);
     }
     while (recent_.size() > entries_.size() + kMinRecentChanges) recent_.pop_front();
-    end_ += changes.size();
+    moves_.erase(moves_.begin(), moves_.lower_bound(end - recent_.size()));
+    end_ = end;
     CHECK(file_count_ <= entries_.size() && files_end_ <= end_ && renamed_at_.size() == renames_->size());
   }
   if (listener_) listener_();

@@ -30,6 +30,11 @@ class Manifest {
   std::size_t file_count() const { return file_count_.load(); }
   /// EntryType::absent for an unlisted path.
   ManifestEntry find(const std::string& path) const EXCLUDES(mutex_);
+  /// The entry that `path` will have after `moves`.
+  ManifestEntry find_after(const DirectoryMoves& moves, const std::string& path) const EXCLUDES(mutex_);
+  /// True if `test` holds for an entry below `directory`. `test` must not use the manifest.
+  bool any_below(const std::string& directory,
+                 FunctionRef<bool(const std::string&, const ManifestEntry&)> test) const EXCLUDES(mutex_);
   /// The entries of `path` and of everything below it.
   ManifestEntries subtree(const std::string& path) const EXCLUDES(mutex_);
   /// Calls `visit` for every entry, in order, without copying it. `visit` must not use the manifest.
@@ -38,13 +43,18 @@ class Manifest {
   std::shared_ptr<const Renames> renames() const EXCLUDES(mutex_);
   /// The newest of the last few thousand ManifestUpdate::former entries, for each path.
   ManifestEntries former() const EXCLUDES(mutex_);
-  /// The entries that `update` would change, including its implied removals.
+  /// The changes of single entries that have the same effect as `moves`.
+  ManifestEntries expand(const DirectoryMoves& moves) const EXCLUDES(mutex_);
+  /// The entries that `update` would change after its moves, including its implied removals.
   ManifestEntries difference(const ManifestUpdate& update) const EXCLUDES(mutex_);
+  /// What a reader gets if a directory has moved.
+  enum class Moves { listed, as_complete_update };
   /// Returns the changes after `cursor`, if any, and advances it. A new reader, or one that is far behind,
   /// gets a complete update.
-  std::optional<ManifestUpdate> read(Cursor& cursor) const EXCLUDES(mutex_);
+  std::optional<ManifestUpdate> read(Cursor& cursor, Moves moves = Moves::listed) const EXCLUDES(mutex_);
   /// Like read(), but returns nothing during a batch.
-  std::optional<ManifestUpdate> read_outside_batch(Cursor& cursor) const EXCLUDES(mutex_);
+  std::optional<ManifestUpdate> read_outside_batch(Cursor& cursor, Moves moves = Moves::listed) const
+      EXCLUDES(mutex_);
   /// Replicas get the changes between these calls in one update, and nothing before end_batch(). Batches do
   /// not nest.
   void begin_batch() EXCLUDES(mutex_);
@@ -52,7 +62,7 @@ class Manifest {
   void end_batch() EXCLUDES(mutex_);
   /// The cursor of a reader that has all changes.
   Cursor end() const { return end_.load(); }
-  /// The cursor of a reader that has every version of a file on which a commit can depend (I18).
+  /// The cursor of a reader that has every change of an ordinary file's content or name (I18).
   Cursor files_end() const { return files_end_.load(); }
 
   /// Held by the one thread that is bringing the backing tree and the manifest into agreement.
@@ -71,7 +81,9 @@ class Manifest {
     ManifestEntry entry;
   };
 
-  ManifestUpdate read_locked(Cursor& cursor) const REQUIRES(mutex_);
+  ManifestUpdate read_locked(Cursor& cursor, Moves moves) const REQUIRES(mutex_);
+  void set_entry(const std::string& path, ManifestEntry entry) REQUIRES(mutex_);
+  void move_entries(const DirectoryMove& move) REQUIRES(mutex_);
   ManifestEntries former_since(Cursor cursor) const REQUIRES(mutex_);
 
   std::function<void()> listener_;
@@ -80,8 +92,9 @@ class Manifest {
   bool in_batch_ GUARDED_BY(mutex_) = false;
   ManifestVersion version_ GUARDED_BY(mutex_);
   ManifestEntries entries_ GUARDED_BY(mutex_);
-  std::deque<std::string> recent_ GUARDED_BY(mutex_);  ///< the paths of the last changes before end_
-  std::deque<FormerEntry> former_ GUARDED_BY(mutex_);  ///< oldest first
+  std::deque<std::string> recent_ GUARDED_BY(mutex_);         ///< the paths of the last changes before end_
+  std::map<Cursor, DirectoryMove> moves_ GUARDED_BY(mutex_);  ///< those among recent_, by end_ before them
+  std::deque<FormerEntry> former_ GUARDED_BY(mutex_);         ///< oldest first
   std::shared_ptr<const Renames> renames_ GUARDED_BY(mutex_) = std::make_shared<Renames>();
   std::vector<Cursor> renamed_at_ GUARDED_BY(mutex_);  ///< end_ before each of renames_ was added
   Cursor complete_below_ GUARDED_BY(mutex_) = 1;       ///< readers below it get a complete update

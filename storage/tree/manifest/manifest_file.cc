@@ -24,6 +24,11 @@ Result<void> ManifestFile::load() {
     manifest_.apply(*update);
     saved_version_ = update->version;
     if (update->complete || *update == ManifestUpdate{saved_version_}) unsynced_at_load_.clear();
+    for (const DirectoryMove& move : update->moves) {
+      const auto below = range_below(unsynced_at_load_, move.from);
+      for (const std::string& path : std::vector(below.begin(), below.end()))
+        unsynced_at_load_.insert(move.to + path.substr(move.from.size()));
+    }
     for (const auto& [path, entry] : update->entries)
       if (entry.is_file() && !update->complete) unsynced_at_load_.insert(path);
     if (first_update_bytes_ == 0) first_update_bytes_ = content->size() - rest.size();

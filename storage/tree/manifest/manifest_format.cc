@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "storage/ltx/checksum.h"
+#include "storage/tree/manifest/extended_attributes.h"
 #include "storage/types/database_name.h"
 
 namespace sluice::storage {
@@ -13,7 +14,11 @@ constexpr std::size_t kUpdateHeader = 32;
 constexpr std::size_t kEntryHeader = 16;
 constexpr std::size_t kRenameHeader = 64;
 constexpr std::size_t kUpdateTrailer = 8;
-constexpr std::uint16_t kFormerEntry = 0x8000;  // a flag in the type field
+constexpr std::size_t kFileVersionHeader = 77;
+constexpr std::size_t kGroupRecord = 40;
+// Flags in the type field of an entry.
+constexpr std::uint16_t kFormerEntry = 0x8000;
+constexpr std::uint16_t kMoveEntry = 0x4000;
 
 template <class T>
 void append_number(Bytes& out, std::uint64_t value) {
@@ -30,7 +35,7 @@ bool is_path_text(const std::string& text) {
 }
 
 bool is_valid_entry(const std::string& path, const ManifestEntry& entry) {
-  if (!is_path_text(entry.target)) return false;
+  if (!is_path_text(entry.target) || !are_valid_attributes(entry.attributes)) return false;
   if ((entry.mode & ~replicated_mode_bits(entry.type)) != 0) return false;
   if (entry.target.empty() == (entry.type == EntryType::symlink)) return false;
   return path.empty() ? entry.type == EntryType::directory : is_path_in_mount(path);
@@ -40,21 +45,28 @@ Result<void> decode_entry(ByteView& input, ManifestUpdate& update) {
   if (input.size() < kEntryHeader) return bad_update("is truncated");
   const std::byte* const head = input.data();
   const auto type_field = load_be<std::uint16_t>(head);
-  const int type = type_field & ~kFormerEntry;
+  const int type = type_field & ~(kFormerEntry | kMoveEntry);
   ManifestEntries& entries = (type_field & kFormerEntry) != 0 ? update.former : update.entries;
   const std::size_t path_size = load_be<std::uint16_t>(head + 12);
   const std::size_t target_size = load_be<std::uint16_t>(head + 14);
   if (input.size() < kEntryHeader + path_size + target_size) return bad_update("is truncated");
   if (type > static_cast<std::uint16_t>(EntryType::file)) return bad_update("has an unknown entry type");
   std::string path(as_text(input.subspan(kEntryHeader, path_size)));
-  ManifestEntry entry{static_cast<EntryType>(type), load_be<std::uint32_t>(head + 4),
-                      load_be<std::uint32_t>(head + 8), load_be<std::uint16_t>(head + 2),
-                      std::string(as_text(input.subspan(kEntryHeader + path_size, target_size)))};
-  if (!is_valid_entry(path, entry)) return bad_update("has an invalid path, mode or link target");
+  std::string text(as_text(input.subspan(kEntryHeader + path_size, target_size)));
   input = input.subspan(kEntryHeader + path_size + target_size);
+  if ((type_field & kMoveEntry) != 0) {
+    if (update.complete || !is_path_in_mount(path) || !is_path_in_mount(text) || is_at_or_below(path, text) ||
+        is_at_or_below(text, path))
+      return bad_update("has an invalid move");
+    update.moves.push_back({std::move(path), std::move(text)});
+    return {};
+  }
+  ManifestEntry entry{static_cast<EntryType>(type), load_be<std::uint32_t>(head + 4),
+                      load_be<std::uint32_t>(head + 8), load_be<std::uint16_t>(head + 2)};
+  (entry.is_file() || entry.type == EntryType::directory ? entry.attributes : entry.target) = std::move(text);
+  if (!is_valid_entry(path, entry)) return bad_update("has an invalid path, mode, attribute or link target");
   if (entry.is_file()) {
-    TRY_ASSIGN(entry.file, decode_file_version(input.first(std::min(input.size(), kFileVersionBytes))));
-    input = input.subspan(kFileVersionBytes);
+    TRY_ASSIGN(entry.file, decode_file_version(input));
   }
   entries.insert_or_assign(entries.end(), std::move(path), std::move(entry));
   return {};
@@ -102,28 +114,53 @@ Result<Rename> decode_rename(ByteView& input) {
 
 }  // namespace
 
+Digest FileVersion::group_key(std::uint64_t index) const {
+  if (index >= group_count()) return {};
+  if (groups == nullptr) return digest;
+  const auto group = groups->find(index);
+  return group != groups->end() ? group->second : Digest{};
+}
+
+void encode_group_digests(const GroupDigests& groups, Bytes& out) {
+  for (const auto& [index, digest] : groups) {
+    append_number<std::uint64_t>(out, index);
+    out.insert(out.end(), digest.begin(), digest.end());
+  }
+}
+
 void encode_file_version(const FileVersion& version, Bytes& out) {
   for (const std::uint64_t number :
-       {version.id, version.generation, version.size, static_cast<std::uint64_t>(version.modified_ns),
-        version.sequence, static_cast<std::uint64_t>(version.published_ms)})
+       {version.id, version.size, static_cast<std::uint64_t>(version.modified_ns), version.sequence,
+        static_cast<std::uint64_t>(version.published_ms)})
     append_number<std::uint64_t>(out, number);
   out.insert(out.end(), version.digest.begin(), version.digest.end());
   out.push_back(static_cast<std::byte>((version.is_open ? 1 : 0) | (version.is_found ? 2 : 0)));
+  append_number<std::uint32_t>(out, version.groups != nullptr ? version.groups->size() : 0);
+  if (version.groups != nullptr) encode_group_digests(*version.groups, out);
 }
 
-Result<FileVersion> decode_file_version(ByteView input) {
-  if (input.size() != kFileVersionBytes) return bad_update("is truncated");
-  const auto u64 = [input](std::size_t offset) { return load_be<std::uint64_t>(input.data() + offset); };
+Result<FileVersion> decode_file_version(ByteView& input) {
+  if (input.size() < kFileVersionHeader) return bad_update("is truncated");
+  const auto u64 = [&input](std::size_t offset) { return load_be<std::uint64_t>(input.data() + offset); };
   FileVersion version{.id = u64(0),
-                      .generation = u64(8),
-                      .size = u64(16),
-                      .modified_ns = static_cast<std::int64_t>(u64(24)),
-                      .sequence = u64(32),
-                      .published_ms = static_cast<std::int64_t>(u64(40)),
-                      .is_open = (input.back() & std::byte{1}) != std::byte{0},
-                      .is_found = (input.back() & std::byte{2}) != std::byte{0}};
-  std::ranges::copy(input.subspan(48, version.digest.size()), version.digest.begin());
+                      .size = u64(8),
+                      .modified_ns = static_cast<std::int64_t>(u64(16)),
+                      .sequence = u64(24),
+                      .published_ms = static_cast<std::int64_t>(u64(32)),
+                      .is_open = (input[72] & std::byte{1}) != std::byte{0},
+                      .is_found = (input[72] & std::byte{2}) != std::byte{0}};
+  std::ranges::copy(input.subspan(40, version.digest.size()), version.digest.begin());
   if (version.size > INT64_MAX) return bad_update("has an impossible file size");
+  const std::size_t count = load_be<std::uint32_t>(input.data() + 73);
+  input = input.subspan(kFileVersionHeader);
+  if (input.size() / kGroupRecord < count) return bad_update("is truncated");
+  GroupDigests groups;
+  for (; groups.size() < count; input = input.subspan(kGroupRecord)) {
+    if (version.group_count() == 1 || u64(0) >= version.group_count() || groups.contains(u64(0)))
+      return bad_update("has an impossible part of a file");
+    std::ranges::copy(input.subspan(8, version.digest.size()), groups[u64(0)].begin());
+  }
+  if (version.group_count() > 1) version.groups = std::make_shared<GroupDigests>(std::move(groups));
   return version;
 }
 
@@ -133,14 +170,16 @@ void encode_manifest_entry(const std::string& path, const ManifestEntry& entry, 
   append_number<std::uint32_t>(out, entry.uid);
   append_number<std::uint32_t>(out, entry.gid);
   append_number<std::uint16_t>(out, path.size());
-  append_number<std::uint16_t>(out, entry.target.size());
-  for (const ByteView text : {as_bytes(path), as_bytes(entry.target)})
+  append_number<std::uint16_t>(out, entry.target.size() + entry.attributes.size());  // one of them is empty
+  for (const ByteView text : {as_bytes(path), as_bytes(entry.target), as_bytes(entry.attributes)})
     out.insert(out.end(), text.begin(), text.end());
   if (entry.is_file()) encode_file_version(entry.file, out);
 }
 
 std::size_t encoded_entry_bytes(const std::string& path, const ManifestEntry& entry) {
-  return kEntryHeader + path.size() + entry.target.size() + (entry.is_file() ? kFileVersionBytes : 0);
+  const std::size_t groups = entry.file.groups != nullptr ? entry.file.groups->size() : 0;
+  return kEntryHeader + path.size() + entry.target.size() + entry.attributes.size() +
+         (entry.is_file() ? kFileVersionHeader + groups * kGroupRecord : 0);
 }
 
 Bytes encode_manifest_update(const ManifestUpdate& update) {
@@ -149,8 +188,13 @@ Bytes encode_manifest_update(const ManifestUpdate& update) {
   append_number<std::uint32_t>(out, update.complete ? 1u : 0u);
   append_number<std::uint64_t>(out, update.version.epoch.value());
   append_number<std::uint64_t>(out, update.version.sequence);
-  append_number<std::uint32_t>(out, update.entries.size() + update.former.size());
+  append_number<std::uint32_t>(out, update.moves.size() + update.entries.size() + update.former.size());
   append_number<std::uint32_t>(out, update.renames.size());
+  for (const DirectoryMove& move : update.moves) {
+    const std::size_t start = out.size();
+    encode_manifest_entry(move.from, {.target = move.to}, out);
+    store_be<std::uint16_t>(out.data() + start, kMoveEntry);
+  }
   for (const auto& [path, entry] : update.entries) encode_manifest_entry(path, entry, out);
   for (const auto& [path, entry] : update.former) {
     const std::size_t start = out.size();

@@ -4,6 +4,7 @@
 #include <array>
 #include <map>
 #include <memory>
+#include <ranges>
 #include <string>
 #include <vector>
 
@@ -24,35 +25,45 @@ constexpr std::uint32_t replicated_mode_bits(EntryType type) {
   return type == EntryType::directory ? 03777u : 0777u;
 }
 
-/// SHA-512/256 (FIPS 180-4) of a file's content.
+/// SHA-256 (FIPS 180-4). See storage/tree/content/hasher.h.
 using Digest = std::array<std::byte, 32>;
+/// A file is hashed in *groups* of this size.
+inline constexpr std::uint64_t kGroupBytes = 8u << 20;
+/// By the index of the group. Groups of nothing but zeros are left out.
+using GroupDigests = std::map<std::uint64_t, Digest>;
 
-/// One published state of an ordinary file (decision 0030).
+/// One published state of an ordinary file (decisions 0030 and 0045).
 struct FileVersion {
   std::uint64_t id = 0;  ///< random; a file keeps it through writes and renames, and its hard links share it
-  /// Random; changes when published bytes are overwritten. The shorter of two versions with the same
-  /// generation is normally a prefix of the longer one. Only the digest proves that.
-  std::uint64_t generation = 0;
   std::uint64_t size = 0;
   Digest digest{};
   std::int64_t modified_ns = 0;  ///< since 1970
-  /// The manifest's sequence number when the file was last closed, synced or renamed. 0 if that has not
-  /// happened yet, or if the primary may never have had this version.
+  /// The manifest's sequence number when it first listed this content under this id. 0 if the primary may
+  /// never have had this version.
   std::uint64_t sequence = 0;
   std::int64_t published_ms = 0;  ///< the primary's time at `sequence`
-  /// A program is still writing the file. No commit depends on what it has written since `sequence`.
-  bool is_open = false;
+  bool is_open = false;           ///< a program was still writing the file
   /// This content did not come through a mount. It may be damage, so other nodes save the version before it.
   bool is_found = false;
+  /// Set if the file has several groups. `digest` covers them, so they are not compared.
+  std::shared_ptr<const GroupDigests> groups{};
 
   bool has_same_content(const FileVersion& other) const {
     return size == other.size && digest == other.digest;
   }
   /// True if no primary is known to have had this version.
-  bool is_unconfirmed() const { return sequence == 0 && !is_open; }
-  bool operator==(const FileVersion&) const = default;
+  bool is_unconfirmed() const { return sequence == 0; }
+  /// Names the content in a request. Only the whole digest proves it.
+  std::uint64_t tag() const { return load_be<std::uint64_t>(digest.data()); }
+  std::uint64_t group_count() const { return (size + kGroupBytes - 1) / kGroupBytes; }
+  /// Groups with equal keys have equal content. The key of a group beyond the end is zero.
+  Digest group_key(std::uint64_t index) const;
+  bool operator==(const FileVersion& other) const {
+    return id == other.id && has_same_content(other) && modified_ns == other.modified_ns &&
+           sequence == other.sequence && published_ms == other.published_ms && is_open == other.is_open &&
+           is_found == other.is_found;
+  }
 };
-inline constexpr std::size_t kFileVersionBytes = 81;
 
 class Content;
 
@@ -64,13 +75,15 @@ struct ManifestEntry {
   std::string target{};  ///< of a symbolic link
   FileVersion file{};    ///< of an ordinary file
   /// The bytes of `file` on this node, or nullptr. They stay readable for as long as a copy of the entry
-  /// exists (storage/tree/content/file_table.h). Neither encoded nor compared.
+  /// exists (storage/tree/content/content.h). Neither encoded nor compared.
   std::shared_ptr<Content> content{};
+  /// The extended attributes of an ordinary file or a directory (extended_attributes.h).
+  std::string attributes{};
 
   bool is_file() const { return type == EntryType::file; }
   bool operator==(const ManifestEntry& other) const {
     return type == other.type && uid == other.uid && gid == other.gid && mode == other.mode &&
-           target == other.target && file == other.file;
+           target == other.target && file == other.file && attributes == other.attributes;
   }
 };
 
@@ -103,6 +116,15 @@ struct Rename {
 };
 using Renames = std::vector<Rename>;  ///< oldest first
 
+/// The rename of a directory without databases. Everything at or below `from` replaces what was at or below
+/// `to`. Neither path is below the other.
+struct DirectoryMove {
+  std::string from;
+  std::string to;
+  bool operator==(const DirectoryMove&) const = default;
+};
+using DirectoryMoves = std::vector<DirectoryMove>;  ///< oldest first
+
 struct ManifestUpdate {
   ManifestVersion version{};
   bool complete = false;  ///< unlisted paths are absent; otherwise they are unchanged
@@ -112,6 +134,7 @@ struct ManifestUpdate {
   /// Each key is "UID/PATH", with the database's owner, so that another user's reuse of a name replaces no
   /// entry. A failover can undo such a change (I13). All recent ones if `complete`; otherwise the new ones.
   ManifestEntries former{};
+  DirectoryMoves moves{};  ///< they take effect before `entries`; none if `complete`
   bool operator==(const ManifestUpdate&) const = default;
 };
 
@@ -120,10 +143,11 @@ inline std::string former_key(std::uint32_t uid, const std::string& path) {
   return std::to_string(uid) + "/" + path;
 }
 
-/// Appends kFileVersionBytes.
+/// Appends the index and the digest of each group.
+void encode_group_digests(const GroupDigests& groups, Bytes& out);
 void encode_file_version(const FileVersion& version, Bytes& out);
-/// Errc::corrupt unless the untrusted `input` has kFileVersionBytes and a possible size.
-Result<FileVersion> decode_file_version(ByteView input);
+/// Decodes the first version of the untrusted `input`, and advances `input` past it. Errc::corrupt.
+Result<FileVersion> decode_file_version(ByteView& input);
 void encode_manifest_entry(const std::string& path, const ManifestEntry& entry, Bytes& out);
 std::size_t encoded_entry_bytes(const std::string& path, const ManifestEntry& entry);
 Bytes encode_manifest_update(const ManifestUpdate& update);
@@ -133,6 +157,16 @@ Result<ManifestUpdate> decode_manifest_update(ByteView& input);
 
 /// True for a relative path of 1 to kMaxManifestPath bytes without empty, "." or ".." components.
 bool is_path_in_mount(const std::string& path);
+/// True if `path` is `directory` or lies below it. `directory` is not the root.
+inline bool is_at_or_below(const std::string& path, const std::string& directory) {
+  return path.starts_with(directory) && (path.size() == directory.size() || path[directory.size()] == '/');
+}
+/// The elements of a map by path that lie below `directory`, which is not the root.
+template <class Map>
+auto range_below(Map& paths, const std::string& directory) {
+  return std::ranges::subrange(paths.lower_bound(directory + '/'),
+                               paths.lower_bound(directory + '0'));  // '/' + 1
+}
 /// The directory that contains `path`. The root is its own parent.
 std::string manifest_parent(const std::string& path);
 

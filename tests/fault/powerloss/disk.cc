@@ -2,6 +2,7 @@
 
 #include <fcntl.h>
 #include <sys/stat.h>
+#include <sys/xattr.h>
 #include <unistd.h>
 
 #include <algorithm>
@@ -252,13 +253,13 @@ Image read_image(const std::string& directory) {
       image.links[path] = first_names[st.st_ino];
     } else if (S_ISDIR(st.st_mode)) {
       image.directories.insert(path);
-      image.attributes[path] = {st.st_mode & 07777, st.st_mtim};
+      image.attributes[path] = attributes_of(full, st);
     } else {
       Bytes& content = image.files[path] = Bytes(static_cast<std::size_t>(st.st_size));
       const int fd = real_open(full.c_str(), O_RDONLY | O_CLOEXEC, 0);
       if (::pread(fd, content.data(), content.size(), 0) != st.st_size) std::abort();
       ::close(fd);
-      image.attributes[path] = {st.st_mode & 07777, st.st_mtim};
+      image.attributes[path] = attributes_of(full, st);
     }
   }
   return image;
@@ -285,6 +286,9 @@ void write_image(const Image& image, const std::string& directory) {
   for (const auto& [path, target] : image.symlinks) std::filesystem::create_symlink(target, root / path);
   for (const auto& [path, attributes] : image.attributes) {
     const timespec times[2] = {{0, UTIME_OMIT}, attributes.modified};
+    const std::string& id = attributes.file_id;
+    if (!id.empty() && ::setxattr((root / path).c_str(), kFileIdAttribute, id.data(), id.size(), 0) != 0)
+      std::abort();
     if (::chmod((root / path).c_str(), attributes.mode) != 0 ||
         ::utimensat(AT_FDCWD, (root / path).c_str(), times, 0) != 0)
       std::abort();

@@ -255,6 +255,13 @@ int utimensat(int directory, const char* name, const timespec times[2], int flag
                       [&] { return ::syscall(SYS_utimensat, directory, name, times, flags); });
 }
 
+int fsetxattr(int fd, const char* name, const void* value, size_t size, int flags) noexcept {
+  std::string path = pl::full_path(fd, "");
+  path.pop_back();
+  return pl::recorded(path, &pl::Recorder::changed_attributes,
+                      [&] { return ::syscall(SYS_fsetxattr, fd, name, value, size, flags); });
+}
+
 int syncfs(int) noexcept {
   if (pl::sync_hook) pl::sync_hook();
   const std::lock_guard lock(pl::recorder().lock());

@@ -3,6 +3,7 @@
 #include <fcntl.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
+#include <sys/xattr.h>
 #include <unistd.h>
 
 #include <algorithm>
@@ -48,12 +49,19 @@ void Recorder::add(Op op) {
   if (done_) done_();
 }
 
+Attributes attributes_of(const std::string& path, const struct stat& st) {
+  char id[8];
+  const ssize_t size = S_ISREG(st.st_mode) ? ::getxattr(path.c_str(), kFileIdAttribute, id, sizeof id) : 0;
+  return {st.st_mode & 07777, st.st_mtim,
+          std::string(id, static_cast<std::size_t>(std::max<ssize_t>(size, 0)))};
+}
+
 // Does not count as an operation, because it is a part of the next one.
-void Recorder::add_attributes(const struct stat& st) {
+void Recorder::add_attributes(const std::string& path, const struct stat& st) {
   Op op;
   op.kind = OpKind::attributes;
   op.file = number_of(st.st_dev, st.st_ino, false);
-  op.attributes = {st.st_mode & 07777, st.st_mtim};
+  op.attributes = attributes_of(path, st);
   if (records_attributes_ && op.file >= 0) ops_.push_back(std::move(op));
 }
 
@@ -63,7 +71,7 @@ void Recorder::touch(int fd) {
   ::clock_gettime(CLOCK_REALTIME, &times[1]);
   struct stat st{};
   if ((!is_starting_ && ::futimens(fd, times) != 0) || ::fstat(fd, &st) != 0) std::abort();
-  add_attributes(st);
+  add_attributes("/proc/self/fd/" + std::to_string(fd), st);
 }
 
 void Recorder::start(const std::string& root) {
@@ -249,7 +257,7 @@ void Recorder::made_directory(const char* path) {
   op.kind = OpKind::make_directory;
   op.directory = parent_of(path, op.name);
   op.file = file_at(path);
-  if (struct stat st{}; ::lstat(path, &st) == 0) add_attributes(st);
+  if (struct stat st{}; ::lstat(path, &st) == 0) add_attributes(path, st);
   add(std::move(op));
 }
 
@@ -275,7 +283,7 @@ void Recorder::made_symlink(const char* path) {
 void Recorder::changed_attributes(const char* path) {
   struct stat st{};
   if (!records_attributes_ || ::lstat(path, &st) != 0) return;
-  add_attributes(st);
+  add_attributes(path, st);
   if (done_) done_();
 }
 

@@ -40,7 +40,11 @@ enum class OpKind {
 struct Attributes {
   mode_t mode = 0;
   timespec modified{};
+  std::string file_id{};  ///< the value of kFileIdAttribute, the only extended attribute in the model
 };
+inline constexpr const char* kFileIdAttribute = "user.sluice.id";
+/// `st` belongs to `path`. The last component of `path` may be a descriptor's link in /proc.
+Attributes attributes_of(const std::string& path, const struct stat& st);
 
 /// One recorded operation. Inodes are numbered in order of appearance, and the root is 0.
 struct Op {
@@ -113,7 +117,7 @@ class Recorder {
   void compare_mapped(int file, MappedFile& mapping, std::size_t offset, ByteView now);
   void add_existing(const std::string& directory);
   void add(Op op);
-  void add_attributes(const struct stat& st);
+  void add_attributes(const std::string& path, const struct stat& st);
   void touch(int fd);
 
   std::recursive_mutex mutex_;

@@ -190,10 +190,12 @@ int FileClient::change_content(const FileCall& call) {
   const storage::FilePtr file = handles_.at(call.fd).file;
   if (!may_write(file)) return EROFS;
   const auto offset = static_cast<off_t>(call.offset);
-  return table_.write(file, call.offset, [&] {
-    if (call.kind == Kind::truncate) return ::ftruncate(call.fd, offset) == 0 ? 0 : errno;
-    return ::pwrite(call.fd, call.data.data(), call.data.size(), offset) >= 0 ? 0 : errno;
-  });
+  return table_.write(
+      file, {call.offset, call.kind == Kind::truncate ? storage::kEndOfFile : call.offset + call.data.size()},
+      [&] {
+        if (call.kind == Kind::truncate) return ::ftruncate(call.fd, offset) == 0 ? 0 : errno;
+        return ::pwrite(call.fd, call.data.data(), call.data.size(), offset) >= 0 ? 0 : errno;
+      });
 }
 
 // FLUSH, and then RELEASE, which tries once more.

@@ -1,6 +1,7 @@
 #include "tests/fault/sim/file_workload.h"
 
 #include <fmt/format.h>
+#include <sys/stat.h>
 
 #include <cstring>
 
@@ -205,6 +206,10 @@ void FileWorkload::call_with_writer(Writer& writer, FileCall call) {
     model_.inode(writer.inode).contents.insert(writer.content);
   } else if (err == 0) {
     confirm(writer);
+    // I18: an fsync includes the earlier writes to all files that are open on its node.
+    for (Writer& other : writers_)
+      if (call.kind == Kind::fsync && other.machine == writer.machine && other.fd >= 0 && is_named(other))
+        confirm(other);
   }
   if (call.kind == Kind::close) writer.fd = -1;
 }
@@ -224,6 +229,16 @@ FileWorkload::Writer* FileWorkload::writer_of(const std::string& path) {
   const auto found = std::ranges::find(writers_, model_.find(path),
                                        [](const Writer& one) { return std::optional(one.inode); });
   return found != writers_.end() ? &*found : nullptr;
+}
+
+// False if a failover has given the writer's names to another version.
+bool FileWorkload::is_named(const Writer& writer) {
+  struct stat st{};
+  return ::fstat(writer.fd, &st) == 0 && std::ranges::any_of(model_.names(), [&](const auto& name) {
+           struct stat named{};
+           return ::lstat((nodes_[writer.node]->tree() + "/" + name.first).c_str(), &named) == 0 &&
+                  named.st_ino == st.st_ino;
+         });
 }
 
 // docs/limits.md: "A writer whose `close` has failed can still replace a newer version". It therefore keeps

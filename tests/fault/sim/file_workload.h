@@ -45,6 +45,7 @@ class FileWorkload {
   void call_with_writer(Writer& writer, FileCall call);
   void confirm(Writer& writer);
   Writer* writer_of(const std::string& path);
+  bool is_named(const Writer& writer);
   void drop_dead_writers();
   int run(std::size_t node, FileCall& call);
 

@@ -4,6 +4,7 @@ import collections
 import contextlib
 import dataclasses
 import errno
+import functools
 import hashlib
 import http.client
 import http.server
@@ -569,6 +570,65 @@ class Uploads(Bank):
                 continue
             if not any(round_.has_lacked_space(node, f"{cls.name}/{record['key']}") for node in (record["node"], *record["via"])):
                 yield record["how"]
+
+
+class Indexes(Bank):
+    """Overwrites a number in a large file that stays open, and then commits a row that names the file and the number (I18).
+
+    Each client has its own files. It leaves a file after an error.
+    """
+
+    name = "indexes"
+    databases = {"rows.db": ("wal", "normal")}
+    PADDING = b"x" * 300_000  # a replica overwrites so large a file in place
+    MOST_NUMBERS = 100
+
+    def __init__(self, client, rng):
+        super().__init__(client, rng)
+        self.index, self.index_name, self.number = None, None, 0
+
+    def run(self):
+        super().run()
+        self.close_index()
+
+    def close_index(self):
+        index, self.index = self.index, None
+        with contextlib.suppress(OSError):
+            if index is not None:
+                index.close()
+
+    def write(self, database, db, key=None, size=None):
+        began = time.monotonic()
+        try:
+            if self.index is None or self.number == self.MOST_NUMBERS:
+                self.close_index()
+                self.index_name, self.number = next(self.keys), 0
+                self.index = open(os.path.join(self.folder, self.index_name), "xb", buffering=0)  # pylint: disable=consider-using-with
+                self.index.write(self.PADDING + b"000")
+            self.number += 1
+            db.execute("BEGIN IMMEDIATE")  # first, so that a failover that discards the write also ends the transaction
+            os.pwrite(self.index.fileno(), b"%03d" % self.number, len(self.PADDING))
+        except OSError:
+            self.close_index()
+            db.rollback()
+            return
+        key = f"{self.index_name}.{self.number}"
+        number = transfer(db, self.random, key)
+        self.commit(db, key, began, {database: number})
+        self.seen[database] = number, key
+
+    @classmethod
+    @functools.cache
+    def numbers_by_digest(cls):
+        return {digest_of(cls.PADDING + b"%03d" % number): number for number in range(cls.MOST_NUMBERS + 1)}
+
+    @classmethod
+    def check_tree(cls, tree):
+        for key in tree.databases.get(f"{cls.name}/rows.db", []):
+            name, _, number = key.rpartition(".")
+            found = cls.numbers_by_digest().get(tree.files.get(f"{cls.name}/{name}"))
+            if found is None or found < int(number):
+                yield f"{cls.name}/{name} has the number {found}, but a row has {number}"
 
 
 class Appends(Workload):
@@ -1158,7 +1218,7 @@ class Names(Workload):
                         for path, content in restored.databases.items() if content and path not in history.names[content[0]])
 
 
-WORKLOADS = {workload.name: workload for workload in (Bank, Rollback, Large, Outcomes, Attached, Web, Uploads, Appends, Imports, Names)}
+WORKLOADS = {workload.name: workload for workload in (Bank, Rollback, Large, Outcomes, Attached, Web, Uploads, Indexes, Appends, Imports, Names)}
 EDGE_FOLDERS = (Bank.name, Rollback.name, Uploads.name, Names.name)
 
 

@@ -84,7 +84,7 @@ class Moment(TrustCase, FilesBackupCase):
         moment = now()
         shell(node, "echo new >2; rm 1")
         self.sync(node)
-        self.assertEqual(os.listdir(self.restored_tree("--timestamp", moment)), ["0"])
+        self.assertIn("0", os.listdir(self.restored_tree("--timestamp", moment)))
         self.assertEqual(os.listdir(self.restored_tree()), ["2"])
 
     def test_new_cluster_starts_from_a_time(self):

@@ -161,6 +161,7 @@ class Replacement(BucketCase):
             write(old.path(name), "old")
         for name in ("directory", "becomes-file"):
             os.mkdir(old.path(name))
+        subprocess.run(["sync", old.mount], check=True, timeout=60)
         self.freeze(old)
         new = self.await_lead(self.server(*SYNC_BACKUP))
         execute(new.path("app.db"), "DELETE FROM t WHERE id > 5")
@@ -173,6 +174,7 @@ class Replacement(BucketCase):
         for name in ("removed.db", "becomes-file"):
             write(new.path(name), "new")
         expected = {name: dump(new.path(name)) for name in ("app.db", "idle.db", "added.db")}
+        subprocess.run(["sync", new.mount], check=True, timeout=60)
         new.kill()
         self.thaw(old)
         self.await_lead(old, epoch=3)

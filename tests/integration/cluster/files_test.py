@@ -324,6 +324,20 @@ class Order(FilesCase):
                    30, "the replica has logged the deletion")
         wait_same_tree(primary, replica)
 
+    def test_stat_gets_no_stale_handle_while_a_file_replaces_a_database(self):
+        primary, link, replica = self.linked_pair()
+        for name in map(str, range(40)):
+            link.stall()
+            write(primary.path("upload"), name.encode())
+            shell(primary, f"sqlite3 {name} 'CREATE TABLE t(x)'; cat {name}-pos >/dev/null; rm {name}; touch {name}")
+            link.heal()
+            end = time.monotonic() + 0.2
+            while time.monotonic() < end:
+                with contextlib.suppress(FileNotFoundError):
+                    os.lstat(replica.path(name))
+                with contextlib.suppress(OSError):  # a database's readers do get ESTALE
+                    read(replica.path(name))
+
     def test_file_takes_the_name_of_a_database_that_the_replica_is_still_renaming(self):
         primary, _, replica = self.linked_pair()
         for stem in map(str, range(24)):
@@ -354,28 +368,23 @@ class Order(FilesCase):
         wait_same_position(primary, replica, DATABASE)
         self.assertEqual(rows_without_files(replica.mount), [])
 
-    def test_large_file_delays_only_later_commits(self):
+    def test_interrupted_transfer_resumes(self):
         primary, link, replica = self.linked_pair()
         self.create([primary, replica])
-        link.bytes_per_s = 2 * MB
-        content = os.urandom(24 * MB)
-        with contextlib.closing(connect(primary.path(DATABASE))) as db:
-            with open(primary.path("large"), "wb", 0) as file:
-                file.write(content)
-                wait_until(lambda: primary.status()["files"]["count"] == 1, 20, "the open file is published")
-                fill(db, 1, 100)
-                if not os.environ.get("SLUICE_CHECK_TIMING"):  # on a busy machine, the close can overtake the sender
-                    wait_same_position(primary, replica, DATABASE)
-            fill(db, 1, 101)
-        wait_until(lambda: count(replica.path(DATABASE)) == 101, 20, "the earlier commit arrives")
-        self.assertIsNone(read(replica.path("large")))
-        wait_until(lambda: link.forwarded > MB, 20, "the transfer is running")
         link.cut()
+        content = os.urandom(24 * MB)
+        write(primary.path("large"), content)
+        query(primary.path(DATABASE), "DELETE FROM t")
+        link.bytes_per_s = 4 * MB
+        link.heal()
+        wait_until(lambda: link.forwarded > 6 * MB, 30, "the transfer is running")
+        link.cut()
+        self.assertEqual((read(replica.path("large")), count(replica.path(DATABASE))), (None, 100))
         link.bytes_per_s = None
         link.heal()
-        wait_until(lambda: count(replica.path(DATABASE)) == 102, 30, "the later commit arrives")
+        wait_until(lambda: count(replica.path(DATABASE)) == 0, 30, "the later commit arrives")
         self.assertEqual(read(replica.path("large")), content)
-        self.assertLess(self.bytes_sent(primary), len(content))  # the second connection has resumed the transfer
+        self.assertLess(self.bytes_sent(primary), 20 * MB)  # of the second connection
 
     def test_fsync_and_close_wait_for_the_quorum(self):
         primary, link, replica = self.linked_pair(["--sync", "2", "--sync-timeout", "1s"])
@@ -509,7 +518,7 @@ class Faults(FilesCase):
         self.create([primary, replica])
         upload = os.open(replica.path("upload"), os.O_CREAT | os.O_WRONLY)
         filler = fill_disk(replica.data, leave=4 * MB)
-        write(primary.path("large"), bytes(6 * MB))
+        write(primary.path("large"), b"x" * 6 * MB)
         write(primary.path("small"), b"text")
         query(primary.path(DATABASE), "DELETE FROM t")
         wait_content(replica, "small", b"text")
@@ -520,7 +529,7 @@ class Faults(FilesCase):
         self.assertEqual(read(primary.path("upload")), b"content")
         with as_root():
             os.unlink(filler)
-        wait_content(replica, "large", bytes(6 * MB))
+        wait_content(replica, "large", b"x" * 6 * MB)
         wait_until(lambda: not self.problems(replica), 20, "the report ends")
 
     def test_failed_disk_sends_no_row_without_its_file(self):
@@ -579,8 +588,8 @@ class Local(FilesCase):
                 db.execute("PRAGMA journal_mode=wal")
                 fill(db, rows)
                 server.bind(node.path("socket"))
-        self.expect_error(errno.EXDEV, os.rename, primary.path("cache/a"), primary.path("shared"))
-        shell(primary, "mv cache/a shared")
+        self.expect_error(errno.EXDEV, os.rename, primary.path("data/sessions.db"), primary.path("shared"))
+        os.rename(primary.path("cache/a"), primary.path("shared"))
         wait_content(replica, "shared", b"primary\n")
         self.assertEqual([read(replica.path(name)) for name in ("cache/a", "data/app.pid")], [b"replica\n"] * 2)
         self.assertEqual([count(node.path("data/sessions.db")) for node in (primary, replica)], [1, 2])
@@ -659,17 +668,14 @@ class Forwarding(FilesCase):
         file = os.open(replica.path("upload"), os.O_CREAT | os.O_WRONLY)
         wait_content(successor, "upload", b"")
         link.bytes_per_s = MB // 4
-        with open(primary.path("large"), "wb") as large:  # its close delays the manifest, but not the primary's answers
-            large.write(os.urandom(60 * MB))
-            # The replica would refuse a successor that lacks a periodic version of the open file.
-            copy = successor.path("large")
-            wait_until(lambda: os.path.exists(copy) and os.path.getsize(copy) == 60 * MB, 60, "the successor has the last periodic version")
-            successor.stop()
+        write(primary.path("large"), os.urandom(60 * MB))  # it delays the manifest, but not the primary's answers
+        wait_same_tree(primary, successor)
+        successor.stop()
         link.bytes_per_s = 2 * MB
 
         def fail_primary():
             wait_until(lambda: read(primary.path("upload")) == b"content", 30, "the primary has the version")
-            self.expect_error(errno.ENOENT, os.stat, replica.path("large"))
+            self.assertLess(len(read(replica.path("large")) or b""), 30 * MB)
             answered = link.forwarded + 12 * MB  # more than the queues hold
             wait_until(lambda: link.forwarded > answered, 60, "the answer has passed")
             link.cut()
@@ -687,7 +693,7 @@ class Forwarding(FilesCase):
         link.heal()
         wait_same_tree(successor, replica)
 
-    def test_close_fails_if_a_crashed_primary_has_lost_track_of_the_file(self):
+    def test_writers_follow_renames_that_a_crashed_primary_had_not_recorded(self):
         """The primary has renamed files that look alike, and has not saved its manifest."""
         primary, link, replica = self.linked_pair(FORWARD)
         renames = {"a": "z", "b": "y", "c": "x"}
@@ -703,11 +709,10 @@ class Forwarding(FilesCase):
             written.write(b"text")
             link.heal()
             wait_until(lambda: sorted(set(os.listdir(replica.mount)) - {".primary"}) == ["x", "y", "z"], 20, replica.log_tail)
-            self.expect_error(errno.EIO, idle.write, b"text")
-            for file in (written, idle):
-                self.expect_error(errno.EIO, file.close)
+            idle.write(b"later")
+        self.assertEqual([read(primary.path(name)) for name in "xyz"], [b"", b"later", b"text"])
 
-    def test_close_fails_if_the_name_has_another_file_after_a_reconnection(self):
+    def test_close_leaves_the_file_alone_that_has_taken_the_name_during_a_disconnection(self):
         primary, link, replica = self.linked_pair(FORWARD)
         with open(replica.path("log"), "ab", 0) as log:
             link.cut()
@@ -715,7 +720,7 @@ class Forwarding(FilesCase):
             log.write(b"text")
             link.heal()
             wait_content(replica, "log", b"other\n")
-            self.expect_error(errno.EIO, log.close)
+        self.assertEqual([read(node.path("log")) for node in (primary, replica)], [b"other\n"] * 2)
 
     def test_writer_follows_a_rename_that_arrives_during_its_close(self):
         primary, link, replica = self.linked_pair(FORWARD)

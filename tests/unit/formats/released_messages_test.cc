@@ -55,7 +55,15 @@ storage::Lineage lineage() {
 }
 
 storage::FileVersion file_version() {
-  return {31, 32, 33, {std::byte{34}, std::byte{35}}, 36, 37, 38, true, false};
+  return {31,
+          3 * storage::kGroupBytes,
+          {std::byte{34}, std::byte{35}},
+          36,
+          37,
+          38,
+          true,
+          false,
+          std::make_shared<storage::GroupDigests>(storage::GroupDigests{{2, {std::byte{39}}}})};
 }
 
 struct Sample {
@@ -106,7 +114,7 @@ std::vector<Sample> frame_samples() {
       {ManifestAck{}},
       {LineagePart{true}, "", payload},
       {RenameFrame{1, pos(2)}},
-      {FileRequest{"path", 1, 2, 3}},
+      {FileRequest{"path", 1, 2, 3, true}},
       {FileData{"error"}},
       {FilesPlaced{}},
       {Confirmation{1, "error"}},
@@ -127,8 +135,17 @@ std::vector<Sample> frame_samples() {
   index = 0;
   using enum NameRequest::Operation;
   for (const auto operation : {mkdir, rmdir, unlink, rename, symlink, chmod, chown, create, link, refresh})
-    add(NameRequest{2, operation, "path", "new", operation == rename, 3, 4, 5, 6, 7});
-  add(NameRequest{2, write, "path", "", false, 3, 4, 5, 6, 7, file_version(), 8, 9, true});
+    add(NameRequest{2, operation, "path", "new", operation == rename ? 1u : 0u, 3, 4, 5, 6, 7});
+  add(NameRequest{2, write, "path", "", 0, 3, 4, 5, 6, 7, file_version(), {8, 9, 11, 10, true}, true});
+  samples.push_back(
+      {NameRequest{.serial = 2, .operation = find, .path = "", .version = file_version()}, ".find"});
+  samples.push_back({NameRequest{.serial = 2,
+                                 .operation = set_attribute,
+                                 .path = "path",
+                                 .new_path = "user.a",
+                                 .flags = 1,
+                                 .value = "b"},
+                     ".set_attribute"});
   samples.push_back(
       {NameRequest{.serial = 2, .operation = unlink, .path = "path", .checksum = pos(3).checksum},
        ".checksum"});
@@ -171,6 +188,10 @@ TEST(ReleasedMessages, ManifestAndItsSummary) {
                     {"link", {symlink, 8, 9, 0777, "file"}}};
   update.renames = {{10, "old.db", Txid(11), "a.db", {pos(12), Epoch(1), 512, 13, 14, DatabaseId(15)}}};
   update.former = {{"old.db", {database, 16, 17, 0600}}};
+  update.entries["file"].attributes = std::string("\6\0\1user.ab", 10);
+  expect_frozen(
+      "payload.manifest.move", storage::ManifestUpdate{.version = update.version, .moves = {{"from", "to"}}},
+      storage::encode_manifest_update, [](ByteView bytes) { return storage::decode_manifest_update(bytes); });
   expect_frozen("payload.manifest", update, storage::encode_manifest_update,
                 [](ByteView bytes) { return storage::decode_manifest_update(bytes); });
 

@@ -38,12 +38,12 @@ TEST(InitPatch, RequestsPassthroughWhenKernelSupportsIt) {
   patch.on_request(&e.in, sizeof e.in);
   EXPECT_TRUE(patch.offered());
   EXPECT_TRUE(patch.on_reply(e.parts, 2));
-  EXPECT_EQ(e.out.flags, 1u << 30);
+  EXPECT_EQ(e.out.flags, 1u << 30 | 1u << 28);
   EXPECT_EQ(e.out.flags2, 1u << 5);
   EXPECT_EQ(e.out.max_stack_depth, 2u);
   // The kernel's offsets (facts of the protocol, not of this struct).
   const auto* bytes = reinterpret_cast<const unsigned char*>(&e.out);
-  EXPECT_EQ(bytes[15], 0x40);
+  EXPECT_EQ(bytes[15], 0x50);
   EXPECT_EQ(bytes[32], 0x20);
   EXPECT_EQ(bytes[36], 2);
   EXPECT_FALSE(patch.on_reply(e.parts, 2));  // once
@@ -58,13 +58,13 @@ TEST(InitPatch, DoesNotRequestPassthroughOnPlainPath) {
   EXPECT_EQ(e.out.max_stack_depth, 0u);
 }
 
-TEST(InitPatch, LeavesReplyUnchangedWithoutKernelSupport) {
+TEST(InitPatch, DoesNotRequestPassthroughWithoutKernelSupport) {
   Exchange e(0, protocol::kInitPassthrough2);  // flags2 is not valid without INIT_EXT
   InitPatch patch(1);
   patch.on_request(&e.in, sizeof e.in);
   EXPECT_FALSE(patch.offered());
   EXPECT_TRUE(patch.on_reply(e.parts, 2));
-  EXPECT_EQ(e.out.flags, 0u);
+  EXPECT_EQ(e.out.flags, protocol::kInitKillPrivV2);
   EXPECT_EQ(e.out.max_stack_depth, 0u);
 }
 

@@ -1,0 +1,113 @@
+#include "storage/tree/manifest/extended_attributes.h"
+
+#include <linux/limits.h>
+#include <sys/xattr.h>
+
+#include <cerrno>
+
+#include "base/bytes.h"
+
+namespace sluice::storage {
+namespace {
+
+constexpr const char* kIdAttribute = "user.sluice.id";
+
+// For each attribute: the length of the name in one byte, that of the value in two, the name, and the value.
+std::string encode(const Attributes& attributes) {
+  std::string out;
+  for (const auto& [name, value] : attributes) {
+    for (const std::size_t byte : {name.size(), value.size() >> 8, value.size()})
+      out.push_back(static_cast<char>(byte));
+    out += name + value;
+  }
+  return out;
+}
+
+std::optional<Attributes> decode(std::string_view text) {
+  Attributes attributes;
+  while (text.size() >= 3) {
+    const std::size_t name_size = static_cast<unsigned char>(text[0]);
+    const std::size_t value_size = load_be<std::uint16_t>(as_bytes(text).data() + 1);
+    const std::string name(text.substr(3, name_size));
+    if (text.size() < 3 + name_size + value_size || !is_client_attribute(name)) return std::nullopt;
+    attributes[name] = text.substr(3 + name_size, value_size);
+    text.remove_prefix(3 + name_size + value_size);
+  }
+  return text.empty() ? std::optional(attributes) : std::nullopt;
+}
+
+}  // namespace
+
+bool is_client_attribute(std::string_view name) {
+  return name.starts_with("user.") && !name.starts_with("user.sluice.") && name.size() <= XATTR_NAME_MAX &&
+         name.find('\0') == std::string_view::npos;
+}
+
+Attributes list_attributes(int fd) {
+  std::string names(static_cast<std::size_t>(std::max<ssize_t>(::flistxattr(fd, nullptr, 0), 0)), '\0');
+  if (names.empty()) return {};
+  names.resize(names.size() + kMaxAttributeBytes);  // a client may be adding some
+  names.resize(static_cast<std::size_t>(std::max<ssize_t>(::flistxattr(fd, names.data(), names.size()), 0)));
+  Attributes found;
+  for (std::size_t at = 0; at < names.size(); at = names.find('\0', at) + 1) {
+    const char* const name = names.c_str() + at;
+    char value[kMaxAttributeBytes];
+    const ssize_t size = is_client_attribute(name) ? ::fgetxattr(fd, name, value, sizeof value) : -1;
+    if (size >= 0) found[name].assign(value, static_cast<std::size_t>(size));
+  }
+  return found;
+}
+
+std::string read_attributes(const confined::Path& file) {
+  UniqueFd fd;
+  if (confined::open(file, O_RDONLY, 0, fd) != 0) return {};
+  Attributes attributes = list_attributes(fd.get());
+  while (encode(attributes).size() > kMaxAttributeBytes)
+    attributes.erase(attributes.begin());  // set outside the mount
+  return encode(attributes);
+}
+
+int write_attributes(const confined::Path& file, std::string_view attributes) {
+  UniqueFd fd;
+  if (const int err = confined::open(file, O_RDONLY, 0, fd)) return attributes.empty() ? 0 : err;
+  Attributes wanted = decode(attributes).value_or(Attributes());
+  for (const auto& [name, value] : list_attributes(fd.get())) {
+    const auto same = wanted.find(name);
+    if (same == wanted.end() && ::fremovexattr(fd.get(), name.c_str()) != 0) return errno;
+    if (same != wanted.end() && same->second == value) wanted.erase(same);
+  }
+  for (const auto& [name, value] : wanted)
+    if (::fsetxattr(fd.get(), name.c_str(), value.data(), value.size(), 0) != 0) return errno;
+  return 0;
+}
+
+bool are_valid_attributes(std::string_view attributes) {
+  return attributes.empty() || (attributes.size() <= kMaxAttributeBytes && decode(attributes).has_value());
+}
+
+int change_attribute(int fd, const std::string& name, const std::optional<std::string>& value, int flags) {
+  if (!is_client_attribute(name)) return EOPNOTSUPP;
+  if (!value) return ::fremovexattr(fd, name.c_str()) == 0 ? 0 : errno;
+  Attributes all = list_attributes(fd);
+  all[name] = *value;
+  if (encode(all).size() > kMaxAttributeBytes) return ENOSPC;
+  return ::fsetxattr(fd, name.c_str(), value->data(), value->size(), flags) == 0 ? 0 : errno;
+}
+
+void write_file_id(const confined::Path& file, std::uint64_t id) {
+  std::byte value[sizeof id];
+  store_be<std::uint64_t>(value, id);
+  if (UniqueFd fd; confined::open(file, O_RDONLY, 0, fd) == 0)
+    (void)::fsetxattr(fd.get(), kIdAttribute, value, sizeof value, 0);
+}
+
+std::uint64_t read_file_id(const confined::Path& file) {
+  std::byte value[sizeof(std::uint64_t)];
+  UniqueFd fd;
+  if (confined::open(file, O_RDONLY, 0, fd) != 0 ||
+      ::fgetxattr(fd.get(), kIdAttribute, value, sizeof value) != sizeof value)
+    return 0;
+  return load_be<std::uint64_t>(value);
+}
+
+}  // namespace sluice::storage

@@ -1,0 +1,41 @@
+// The extended attributes (xattr(7)) of ordinary files and directories in the backing tree.
+//
+// Clients get the namespace "user.", except for "user.sluice.", in which the node keeps its own attributes.
+// All functions are thread-safe. An int result is 0 or an errno.
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <optional>
+#include <string>
+#include <string_view>
+
+#include "base/confined.h"
+
+namespace sluice::storage {
+
+/// Of all names and values of one file, with three more bytes for each attribute. ext4 has room for little
+/// more.
+inline constexpr std::size_t kMaxAttributeBytes = 3584;
+
+using Attributes = std::map<std::string, std::string>;  ///< the value by the name
+
+bool is_client_attribute(std::string_view name);
+/// The clients' attributes of an open file.
+Attributes list_attributes(int fd);
+/// The value for ManifestEntry::attributes. It is empty if the file system has no extended attributes.
+std::string read_attributes(const confined::Path& file);
+/// Replaces the clients' attributes by a result of read_attributes().
+int write_attributes(const confined::Path& file, std::string_view attributes);
+/// True if the untrusted `attributes` can be a result of read_attributes().
+bool are_valid_attributes(std::string_view attributes);
+/// fsetxattr(2) or, without a value, fremovexattr(2). ENOSPC beyond kMaxAttributeBytes.
+int change_attribute(int fd, const std::string& name, const std::optional<std::string>& value, int flags);
+
+/// Stores FileVersion::id with the inode, so that the next start knows the file under any name. On a file
+/// system without extended attributes, a file that was renamed just before a crash gets a new id.
+void write_file_id(const confined::Path& file, std::uint64_t id);
+/// 0 if the inode has none.
+std::uint64_t read_file_id(const confined::Path& file);
+
+}  // namespace sluice::storage
