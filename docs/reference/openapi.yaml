@@ -411,6 +411,7 @@ components:
             count: *integer
             problems: {type: array, items: {type: object, properties: {path: *string, reason: *string}}}
             has_discarded: *boolean
+            local: {type: array, items: {type: string}, description: The patterns of `--local`}
         diverged: *reports
         sync_mode: *string
         sync: {type: object, properties: {mode: *string, wait: {type: string, enum: [commit, response]}, waiting: *integer, refused: *integer}}
