@@ -12,6 +12,8 @@
 namespace sluice::ltx {
 namespace {
 
+/// Below the size from which malloc() maps memory, because a replica makes an encoder for each delta.
+constexpr std::size_t kBufferSize = kPieceSize / 2;
 /// Larger buffers are freed after each image, so that an idle database uses little memory.
 constexpr std::size_t kKeepIndexBytes = 64 * 1024;
 constexpr std::uint64_t kKeepBufferBytes = 256 * 1024;
@@ -25,7 +27,7 @@ Error refused(const std::string& rule) {
 struct Encoder::State {
   Bytes packed;  ///< of the page that is being added
   std::unique_ptr<std::byte[]>
-      buffer;  ///< kPieceSize bytes, left uninitialised so that small images touch little of it
+      buffer;  ///< kBufferSize bytes, left uninitialised so that small images touch little of it
   std::size_t used = 0;
   std::vector<std::byte> index;
 
@@ -49,7 +51,7 @@ struct Encoder::State {
   }
 
   Result<void> reserve_space(std::size_t n) {
-    if (used + n > kPieceSize) return flush();
+    if (used + n > kBufferSize) return flush();
     return {};
   }
 
@@ -57,8 +59,8 @@ struct Encoder::State {
   Result<void> put(ByteView data) {
     crc.update(data);
     while (!data.empty()) {
-      if (used == kPieceSize) TRY(flush());
-      const std::size_t n = std::min(data.size(), kPieceSize - used);
+      if (used == kBufferSize) TRY(flush());
+      const std::size_t n = std::min(data.size(), kBufferSize - used);
       std::memcpy(buffer.get() + used, data.data(), n);
       used += n;
       data = data.subspan(n);
@@ -107,7 +109,7 @@ Result<void> Encoder::begin(const Header& header, Sink sink, Dialect dialect) {
   State& s = *state_;
   s.open = false;
   if (auto valid = validate(header); valid.has_error()) return refused(valid.error().message);
-  if (!s.buffer) s.buffer = std::make_unique_for_overwrite<std::byte[]>(kPieceSize);
+  if (!s.buffer) s.buffer = std::make_unique_for_overwrite<std::byte[]>(kBufferSize);
   s.used = 0;
   s.index.clear();
   s.header = header;
