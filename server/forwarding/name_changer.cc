@@ -99,9 +99,9 @@ class NameChanger {
 
   int create(const NameRequest& request) const {
     // The replica's client cannot see a former database's side files, which would make the new file a
-    // database.
+    // database. So would a lookup of them through the mount, if a client here has just created the file.
     const auto is_leftover = [&](const char* suffix) {
-      return exists(request.path + suffix) && type_of(request.path + suffix) == EntryType::absent;
+      return parts_.store.stat(request.path + suffix) && type_of(request.path + suffix) == EntryType::absent;
     };
     if (is_leftover("-wal") || is_leftover("-journal")) remove_side_files(request, request.path);
     UniqueFd file;
