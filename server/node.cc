@@ -36,6 +36,7 @@
 #include "storage/copy_detection.h"
 #include "storage/data_directory_check.h"
 #include "storage/recovery/renames.h"
+#include "storage/tree/file_placement.h"
 #include "storage/tree/manifest/manifest_file.h"
 #include "storage/tree/manifest_applier.h"
 #include "storage/tree/ordinary_files.h"
@@ -206,6 +207,7 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   StoreObserver observer_;
   fuse::ChangeNotifier notifier_;
   std::unique_ptr<NodeFiles> files_;
+  std::optional<DiskMonitor> disk_;  // only with elections or write forwarding
   std::unique_ptr<NodeParts> parts_;
   std::unique_ptr<NodeRoles> roles_;
   std::unique_ptr<EventHub> events_;
@@ -220,9 +222,11 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   StatusSampler sampler_;
   ConnectionWatch watch_;
   StartupPromotion promotion_;
-  bool is_copy_ = false;  // the data directory was copied or restored before this start
+  bool follows_first_start_ = false;  // the application starts after that of the primary
+  bool is_copy_ = false;              // the data directory was copied or restored before this start
   bool serves_http_ = false;
   bool has_started_ = false;
+  bool has_logged_first_start_ = false;
   std::shared_ptr<void> final_pause_;  // see NodeApplication::pause()
   bool stopped_ = false;
 };
@@ -294,6 +298,10 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   parts_->on_applied = [this](const std::string& database) { notifier_.changed(database); };
   application_ = std::make_unique<NodeApplication>(config_, std::move(runner_socket_), proxy());
   parts_->application = application_.get();
+  follows_first_start_ =
+      store_->manifest().empty() || is_hot_restart_;  // its application may still be waiting
+  if (config_.lease.elects() || config_.write_modes().serves_locks)
+    parts_->disk = &disk_.emplace(cluster::real_tasks(), *store_);
   if (proxy_) {
     parts_->on_watermark = [this](Watermark watermark) { proxy_->reached(watermark); };
     parts_->issue_watermark = [this] { return proxy_->issue_watermark(); };
@@ -731,6 +739,7 @@ NodeStatus NodeImpl::status() const {
   for (const auto& [path, problem] : store_->files().problems())
     s.file_problems.emplace(path, problem.message);
   s.local_patterns = store_->options().local.patterns;
+  s.conflicts = storage::list_conflicts(*store_);
   s.has_discarded_files = value_or(store_->fs().exists(store_->lost_found_dir() + "/files"), false);
   role->add_databases(s);
   for (replication::ReplicaStatus& replica : s.replicas) {
@@ -760,12 +769,21 @@ auto NodeImpl::run_with_heartbeats(Work work) {
 }
 
 bool NodeImpl::prepare_for_application() {
-  if (!summary().ready()) return false;
+  const NodeStatus now = summary();
+  if (!now.ready()) return false;
   const bool may_promote = config_.promote && elector_ && config_.is_candidate();
   // A hot restart is no new start of the node, and must not move the primary.
   const bool wants_promotion =
       may_promote && !is_hot_restart_ && elector_->status().state != cluster::ElectionState::leading;
   if (wants_promotion && !run_with_heartbeats([this] { return promotion_.attempt(*elector_); })) return false;
+  // Applications that begin together on an empty mount collide while they create their files.
+  // `lease.promote` has its own order.
+  const bool follows = follows_first_start_ && config_.has_runner() && !config_.promote;
+  if (follows && now.subscriber && now.subscriber->primary_is_starting_application) {
+    if (!std::exchange(has_logged_first_start_, true))
+      LOG_INFO("the application waits until that of the primary has started");
+    return false;
+  }
   application_->allow_start();
   return true;
 }

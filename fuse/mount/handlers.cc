@@ -34,7 +34,8 @@ struct Handlers {
     const unsigned on = FUSE_CAP_EXPLICIT_INVAL_DATA | FUSE_CAP_PARALLEL_DIROPS | FUSE_CAP_ASYNC_READ |
                         FUSE_CAP_ASYNC_DIO | FUSE_CAP_CACHE_SYMLINKS;
     conn->want = (conn->want & ~off) | (conn->capable & on);
-    if (static_cast<Session*>(session)->operations_.parts.serves_locks) conn->want |= FUSE_CAP_POSIX_LOCKS;
+    if (static_cast<Session*>(session)->operations_.parts.serves_locks)
+      conn->want |= FUSE_CAP_POSIX_LOCKS | FUSE_CAP_FLOCK_LOCKS;
     conn->max_write = 1u << 20;
     conn->time_gran = 1;
   }
@@ -158,6 +159,7 @@ struct Handlers {
   }
   static void release(fuse_req_t req, fuse_ino_t ino, fuse_file_info* fi) {
     call(req, [&](Operations& ops, Request r) {
+      if (ops.parts.serves_locks) ops.file_locks.handle_released(InodeId(ino), HandleId(fi->fh));
       if (HistoryOps::owns(InodeId(ino))) return r.error(0);
       if (ops.parts.serves_locks) ops.locks.handle_released(InodeId(ino), HandleId(fi->fh));
       ops.files.release(std::move(r), InodeId(ino), HandleId(fi->fh));
@@ -195,12 +197,25 @@ struct Handlers {
   }
   static void getlk(fuse_req_t req, fuse_ino_t ino, fuse_file_info* fi, struct flock* lock) {
     call(req, [&](Operations& ops, Request r) {
-      ops.locks.test(std::move(r), {InodeId(ino), fi->lock_owner}, *lock);
+      const LockRequest wanted{{InodeId(ino), fi->lock_owner}, HandleId(fi->fh), *lock};
+      if (!ops.file_locks.try_handle(r, wanted, FileLockOps::Call::fcntl_test))
+        ops.locks.test(std::move(r), wanted.owner, *lock);
     });
   }
   static void setlk(fuse_req_t req, fuse_ino_t ino, fuse_file_info* fi, struct flock* lock, int blocks) {
     call(req, [&](Operations& ops, Request r) {
-      ops.locks.set(std::move(r), {{InodeId(ino), fi->lock_owner}, HandleId(fi->fh), *lock, blocks != 0});
+      const LockRequest wanted{{InodeId(ino), fi->lock_owner}, HandleId(fi->fh), *lock, blocks != 0};
+      if (!ops.file_locks.try_handle(r, wanted, FileLockOps::Call::fcntl))
+        ops.locks.set(std::move(r), wanted);
+    });
+  }
+  static void set_flock(fuse_req_t req, fuse_ino_t ino, fuse_file_info* fi, int operation) {
+    call(req, [&](Operations& ops, Request r) {
+      LockRequest wanted{{InodeId(ino), fi->lock_owner}, HandleId(fi->fh), {}, (operation & LOCK_NB) == 0};
+      wanted.lock.l_type = (operation & LOCK_UN) != 0   ? F_UNLCK
+                           : (operation & LOCK_EX) != 0 ? F_WRLCK
+                                                        : F_RDLCK;
+      (void)ops.file_locks.try_handle(r, wanted, FileLockOps::Call::flock);
     });
   }
   static void flush(fuse_req_t req, fuse_ino_t ino, fuse_file_info* fi) {
@@ -211,7 +226,11 @@ struct Handlers {
       const auto node = ops.parts.nodes.find(InodeId(ino));
       if (file && node && node->kind == FileKind::plain) {
         const auto unlock = [&ops, owner](Request answer) {
-          ops.parts.serves_locks ? ops.locks.flush(std::move(answer), owner) : answer.error(0);
+          if (!ops.parts.serves_locks) return answer.error(0);
+          LockRequest all{owner, HandleId()};
+          all.lock.l_type = F_UNLCK;
+          const bool is_taken = ops.file_locks.try_handle(answer, all, FileLockOps::Call::fcntl);
+          ops.locks.flush(is_taken ? std::nullopt : std::optional(std::move(answer)), owner);
         };
         return file->write_access ? ops.files.flush(std::move(r), InodeId(ino), unlock)
                                   : unlock(std::move(r));
@@ -282,6 +301,7 @@ struct Handlers {
     t.ioctl = ioctl;
     t.getlk = getlk;
     t.setlk = setlk;
+    t.flock = set_flock;
     t.flush = flush;
     t.opendir = opendir;
     t.readdir = readdir;

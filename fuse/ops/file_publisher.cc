@@ -196,6 +196,30 @@ void FilePublisher::publish_released_files() {
       (void)ObserverSwitch::Use(p_.observers)->publish(file, -1, Publication::closed);
 }
 
+bool FilePublisher::is_conflict(const storage::FilePtr& file) const {
+  storage::FileTable& table = p_.store->files();
+  const storage::FileTable::View own = table.view(file);
+  return own.names.empty() && table.find(own.version.id).version.tag() != table.parent_tag(file);
+}
+
+void FilePublisher::publish_replaced_files() {
+  for (const auto& [file, node] : files_with_writers()) {
+    const storage::FileTable::View own = p_.store->files().view(file);
+    if (own.names.empty() && own.has_changed() && !is_conflict(file))
+      (void)publish_now(file, node.file->fd.get(), Publication::periodic);
+  }
+}
+
+// Nodes that keep one log open replace each other's versions. Each such conflict sends the whole file and
+// saves a copy, so this function lets one through each minute.
+bool FilePublisher::must_postpone_conflict(const storage::FilePtr& file) {
+  constexpr auto kConflictInterval = std::chrono::minutes(1);
+  std::erase_if(next_conflicts_, [](const auto& next) { return next.second <= monotonic_now(); });
+  return is_conflict(file) &&
+         !next_conflicts_.try_emplace(p_.store->files().view(file).version.id, deadline_in(kConflictInterval))
+              .second;
+}
+
 // A file whose publication fails stays changed, so the next round tries again.
 void FilePublisher::publish_changed_files() {
   storage::FileTable& table = p_.store->files();
@@ -205,6 +229,7 @@ void FilePublisher::publish_changed_files() {
     if (!timer_.sleep_until(kLongAgo) || waiting_.is_paused(WaitingWrites::tree_change)) return;
     const auto writer = writers.find(file);
     const bool is_open = writer != writers.end();
+    if (is_open && must_postpone_conflict(file)) continue;
     (void)publish_now(file, is_open ? writer->second.file->fd.get() : -1,
                       is_open ? Publication::periodic : Publication::closed);
     if (is_open && table.view(file).state == storage::TrackedFile::State::discarded)

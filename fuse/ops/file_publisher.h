@@ -42,6 +42,9 @@ class FilePublisher {
             FunctionRef<Then()> make_then);
   /// Answers the fsync of the directory `path`, once all earlier changes of the tree are durable.
   void sync_tree(Request request, const std::string& path);
+  /// Publishes the open files that another node's version had replaced before their changes, unless that is a
+  /// conflict. Only this class has their descriptors. Blocks.
+  void publish_replaced_files();
   /// For changes that no request waits for, such as those through a mapping after close(2).
   void publish_later(const std::shared_ptr<const BackingFile>& file);
 
@@ -52,6 +55,8 @@ class FilePublisher {
   std::map<std::shared_ptr<storage::TrackedFile>, NodeView> files_with_writers() const;
   void attempt(Request request, const std::shared_ptr<const BackingFile>& file, Publication occasion,
                const Then& then, MonotonicTime deadline);
+  bool is_conflict(const std::shared_ptr<storage::TrackedFile>& file) const;
+  bool must_postpone_conflict(const std::shared_ptr<storage::TrackedFile>& file);
   void publish_changed_files();
   void publish_released_files() EXCLUDES(mutex_);
 
@@ -60,6 +65,7 @@ class FilePublisher {
   OpenNodes& open_nodes_;
   WaitingWrites& waiting_;
   WriteWindow window_;
+  std::map<std::uint64_t, MonotonicTime> next_conflicts_;  ///< by file id; only for the timer's thread
   std::atomic<MonotonicTime> last_write_{};
   Mutex mutex_;  ///< a leaf
   /// Closed files that wait for a pause of all writers, and since when (Observer::publishes_at_close()).

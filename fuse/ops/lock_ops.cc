@@ -12,6 +12,11 @@ namespace sluice::fuse {
 namespace {
 
 constexpr auto kBlockedRetryPause = std::chrono::milliseconds(5);
+constexpr off_t kReadMarks = 5;
+
+bool takes_turn(const SqliteLock& lock) {
+  return lock.kind == SqliteLock::Kind::write && lock.in_read_transaction;
+}
 
 }  // namespace
 
@@ -57,6 +62,7 @@ void LockOps::set(Request request, const LockRequest& wanted) {
   if (!node || !node->linked || node->stale) return set_directly(request, wanted);
   auto lock = sqlite_lock_of(node->kind, node->names->path, wanted.owner.id, wanted.lock,
                              !table_.may_hold_locks(wanted.owner));
+  if (!lock && hold_until_turn(request, wanted, *node)) return;
   if (!lock) return set_directly(request, wanted);
   const auto handle = p_.handles.find(wanted.handle);
   lock->read_only = handle && !handle->write_access;
@@ -64,6 +70,33 @@ void LockOps::set(Request request, const LockRequest& wanted) {
     lock->is_only_client = std::ranges::count(p_.handles.of_node(node->id), false, &OpenFile::own) == 1;
   lock->in_read_transaction = table_.may_hold_read_mark(wanted.owner);
   set_through_arbiter(ObserverSwitch::Use(p_.observers), std::move(request), wanted, std::move(*lock));
+}
+
+// Holds the request if it begins the next attempt of a writer that was refused; see WriterQueue.
+bool LockOps::hold_until_turn(Request& request, const LockRequest& wanted, const NodeView& node) {
+  const auto first_mark = static_cast<off_t>(sqlite::ShmLock::read0);
+  if (node.kind != FileKind::shm || wanted.lock.l_type != F_RDLCK || wanted.lock.l_start < first_mark ||
+      wanted.lock.l_start >= first_mark + kReadMarks)
+    return false;
+  const std::string& database = node.names->database;
+  return writers_.try_hold(database, wanted.owner.id, request.thread_id(), [&]() -> WriterQueue::Resume {
+    return [=, this, held = std::make_shared<Request>(std::move(request))](bool has_turn) {
+      const auto go_on = [=, this] {
+        if (has_turn) writers_.reserve(database, wanted.owner.id);
+        set_directly(*held, wanted);
+      };
+      const auto observer = std::make_shared<ObserverSwitch::Use>(p_.observers);
+      LockArbiter* const arbiter = has_turn ? (*observer)->lock_arbiter() : nullptr;
+      if (arbiter == nullptr || arbiter->expect_writer(database, false)) return go_on();
+      // The snapshot has to follow the other nodes' commits.
+      dispatcher_.post(
+          [observer, arbiter, database, go_on] {
+            (void)arbiter->expect_writer(database, true);
+            go_on();
+          },
+          &arbiter->waiting_pool());
+    };
+  });
 }
 
 // A fenced or virtual file has no locks. A read lock on it succeeds, so that its reader fails at the same
@@ -101,6 +134,8 @@ void LockOps::set_through_arbiter(ObserverSwitch::Use observer, Request request,
         !table_.is_writer(lock.owner))
       return wait_for_primary(request, wanted, lock);
   }
+  if (takes_turn(lock) && !writers_.begin_turn(lock.database, lock.owner, request.thread_id()))
+    return request.error(EAGAIN);
   LockArbiter* const arbiter = observer->lock_arbiter();
   const auto verdict = arbiter != nullptr ? arbiter->try_admit(lock) : LockArbiter::Verdict::allow;
   const bool may_wait_for_node = arbiter != nullptr && lock.kind == SqliteLock::Kind::shared;
@@ -127,6 +162,11 @@ void LockOps::set_through_arbiter(ObserverSwitch::Use observer, Request request,
 void LockOps::carry_out(Request& request, const LockRequest& wanted, const SqliteLock& lock,
                         LockArbiter::Verdict verdict) {
   CHECK(wanted.lock.l_type != F_UNLCK);
+  // Only a transaction has an end that the queue learns of.
+  if (takes_turn(lock) && verdict != LockArbiter::Verdict::begin_transaction)
+    writers_.end_turn(
+        lock.database, lock.owner,
+        verdict == LockArbiter::Verdict::refuse ? std::optional(request.thread_id()) : std::nullopt);
   if (verdict == LockArbiter::Verdict::refuse) return request.error(EAGAIN);
   if (verdict == LockArbiter::Verdict::wait) return wait_for_primary(request, wanted, lock);
   request.flight().begin();
@@ -200,9 +240,11 @@ void LockOps::end_transactions(std::vector<LockTable::Transaction> transactions,
   const auto ending = std::make_shared<Ending>(
       Ending{ObserverSwitch::Use(p_.observers), std::move(transactions), std::move(request)});
   LockArbiter* const arbiter = ending->observer->lock_arbiter();
-  const auto end = [ending, arbiter, result] {
-    for (const LockTable::Transaction& transaction : ending->transactions)
+  const auto end = [this, ending, arbiter, result] {
+    for (const LockTable::Transaction& transaction : ending->transactions) {
       if (arbiter != nullptr) arbiter->end_transaction(transaction.database, transaction.owner);
+      writers_.end_turn(transaction.database, transaction.owner);
+    }
     if (ending->request) ending->request->error(result);
   };
   ThreadPool* const pool = arbiter != nullptr ? arbiter->finishing_pool() : nullptr;
@@ -230,6 +272,7 @@ void LockOps::stop() {
   }
   stopping_.notify_all();
   retries_.stop();
+  writers_.stop();
 }
 
 }  // namespace sluice::fuse

@@ -7,6 +7,7 @@
 #include "fuse/ops/file_ops.h"
 #include "fuse/ops/open_nodes.h"
 #include "fuse/ops/waiting_writes.h"
+#include "fuse/ops/writer_queue.h"
 
 namespace sluice::fuse {
 
@@ -47,6 +48,7 @@ class LockOps {
   };
 
   int try_set(const LockRequest& wanted);
+  bool hold_until_turn(Request& request, const LockRequest& wanted, const NodeView& node);
   void set_directly(Request& request, const LockRequest& wanted) EXCLUDES(mutex_);
   void answer_or_block(Request& request, const LockRequest& wanted, int err) EXCLUDES(mutex_);
   void set_through_arbiter(ObserverSwitch::Use observer, Request request, const LockRequest& wanted,
@@ -67,6 +69,7 @@ class LockOps {
   const FileOps& files_;
   WaitingWrites& waiting_;
   LockTable table_;
+  WriterQueue writers_;
 
   Mutex mutex_;
   CondVar stopping_;

@@ -396,6 +396,7 @@ void SubscriberImpl::session_heartbeat(const Heartbeat& heartbeat) {
   primary_behind_ =
       std::chrono::milliseconds(std::min<std::uint64_t>(heartbeat.behind_ms, std::uint64_t{1} << 40));
   status_.epoch = std::max(status_.epoch, heartbeat.adopted);
+  status_.primary_is_starting_application = heartbeat.is_starting_application;
   note_chain(heartbeat.primary_hostname, heartbeat.path, heartbeat.unserved);
   store_missing_databases();
   count_traffic();

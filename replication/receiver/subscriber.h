@@ -68,7 +68,8 @@ struct SubscriberStatus {
   std::uint64_t bytes_sent = 0;     ///< mostly page checksums for resynchronisation
   std::uint64_t partial_bytes = 0;  ///< received of unfinished change sets and snapshots
   bool adopted = false;             ///< connected, and durably caught up to the start of the primary's epoch
-  std::uint64_t resyncs = 0;        ///< resynchronisations requested after a failure
+  bool primary_is_starting_application = false;     ///< see Heartbeat
+  std::uint64_t resyncs = 0;                        ///< resynchronisations requested after a failure
   std::map<std::string, ResyncProgress> resyncing;  ///< by database
 };
 

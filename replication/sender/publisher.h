@@ -52,7 +52,8 @@ struct PublisherOptions {
   Quorum* quorum = nullptr;        ///< primary only: receives acknowledgements; must outlive the publisher
   ForwardingHandler* forwarding = nullptr;  ///< primary only; must outlive the publisher
   OutputGate* gate = nullptr;  ///< if set, it decides when the replicas get confirmations; likewise
-  int stop_wait_ms = 3000;     ///< how long stop() waits for final acknowledgements
+  std::function<bool()> is_starting_application{};  ///< see Heartbeat; optional, and must not block
+  int stop_wait_ms = 3000;                          ///< how long stop() waits for final acknowledgements
 };
 
 struct ReplicaDatabaseStatus {

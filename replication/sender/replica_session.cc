@@ -667,6 +667,8 @@ bool ReplicaSession::send_heartbeat() {
   heartbeat.adopted = adopted_here();
   heartbeat.counter = counter_.value();
   heartbeat.confirms = context_.options.gate != nullptr && context_.options.gate->is_enabled();
+  heartbeat.is_starting_application =
+      context_.options.is_starting_application && context_.options.is_starting_application();
   if (phase_ == Phase::streaming && !pull_) send_lineage();
   heartbeat.path.push_back(context_.store.node_id());
   connection_->send(heartbeat);

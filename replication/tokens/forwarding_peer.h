@@ -4,6 +4,7 @@
 #include <memory>
 #include <string>
 
+#include "base/clock.h"
 #include "replication/wire/frames.h"
 
 namespace sluice::replication {
@@ -44,6 +45,8 @@ inline bool is_forwarding_frame(const Message& message) {
          std::holds_alternative<NameRequest>(message) || std::holds_alternative<NameReply>(message);
 }
 
+/// A node that has or awaits a token shows this often that it still works.
+inline constexpr Duration kKeepaliveInterval = std::chrono::milliseconds(250);
 /// The number of CommitFrames that may be unanswered.
 inline constexpr std::size_t kCommitWindow = 8;
 

@@ -13,6 +13,10 @@ Error other_client_writes(const std::string& name) {
   return make_error(Errc::busy, name + ": another client of this node is writing");
 }
 
+Error broken_disk() {
+  return make_error(Errc::unavailable, "this node's disk has failed or hangs");
+}
+
 }  // namespace
 
 TokenHolder::TokenHolder(TokenHolderOptions options)
@@ -42,6 +46,15 @@ bool TokenHolder::try_begin_transaction(const std::string& name) {
   return true;
 }
 
+bool TokenHolder::expect_transaction(const std::string& name, bool may_block) {
+  MutexLock lock(mutex_);
+  if (may_block) (void)fetch(name, std::nullopt);
+  const auto it = tokens_.find(name);
+  if (it == tokens_.end() || !try_mark_held(*it->second)) return false;
+  it->second->keep_until = std::max(it->second->keep_until, deadline_in(options_.expected_wait));
+  return true;
+}
+
 // Only pin() passes a deadline. The default counts from the token's request: SQLite's busy timeout counts
 // only its own sleeps, so a wait in every retry would multiply that timeout.
 Result<TokenHolder::TokenPtr> TokenHolder::fetch(const std::string& name,
@@ -49,6 +62,7 @@ Result<TokenHolder::TokenPtr> TokenHolder::fetch(const std::string& name,
                                                  const std::function<bool()>& is_in_the_way) {
   constexpr auto kPollInterval = std::chrono::milliseconds(1);
   if (primary_ == nullptr) return make_error(Errc::unavailable, "this node is not connected to a primary");
+  if (options_.has_broken_disk && options_.has_broken_disk()) return broken_disk();
   TokenPtr& entry = tokens_[name];
   if (entry == nullptr) {
     entry = std::make_shared<Token>();
@@ -56,6 +70,7 @@ Result<TokenHolder::TokenPtr> TokenHolder::fetch(const std::string& name,
     entry->serial = ++last_serial_;
     entry->requested_at = monotonic_now();
     primary_->send(TokenFrame{Step::request, name, entry->serial});
+    keepalive_timer_.schedule(name, deadline_in(kKeepaliveInterval));
   }
   TokenPtr token = entry;
   if (deadline) token->pin_waits_until = *deadline;
@@ -213,6 +228,16 @@ void TokenHolder::remove_pin(Token& token) {
 }
 
 // ---- returning tokens ----
+
+void TokenHolder::send_keepalive(const std::string& name) {
+  MutexLock lock(mutex_);
+  const auto it = tokens_.find(name);
+  if (it == tokens_.end()) return;
+  const TokenPtr token = it->second;
+  if (options_.has_broken_disk && options_.has_broken_disk()) return release(*token, broken_disk());
+  primary_->send(TokenFrame{Step::received, name, token->serial});
+  keepalive_timer_.schedule(name, deadline_in(kKeepaliveInterval));
+}
 
 void TokenHolder::release_when_due(const std::string& name) {
   const auto it = tokens_.find(name);

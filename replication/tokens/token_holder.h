@@ -28,15 +28,19 @@ struct TokenHolderOptions {
   /// Passing the token on costs more than a commit. A recalled token therefore waits `next_transaction_wait`
   /// for another transaction, until `slice` has passed since the first or `slice_transactions` have run. The
   /// count keeps the primary, whose commits are faster, from making most of the commits.
-  Duration slice = std::chrono::milliseconds(10);
-  unsigned slice_transactions = 4;
+  Duration slice = std::chrono::milliseconds(20);
+  unsigned slice_transactions = 6;
   Duration next_transaction_wait = std::chrono::milliseconds(1);
-  Duration idle = std::chrono::seconds(1);             ///< an unused token is returned after this time
-  Duration commit_timeout = std::chrono::seconds(30);  ///< without progress; extended for large commits
+  Duration expected_wait = std::chrono::milliseconds(20);  ///< see expect_transaction()
+  Duration idle = std::chrono::seconds(1);                 ///< an unused token is returned after this time
+  Duration commit_timeout = std::chrono::seconds(30);      ///< without progress; extended for large commits
   /// Receives a watermark that covers a commit, before commit() returns. Optional; same rules as `position`.
   std::function<void(Watermark)> on_committed{};
   /// Runs before a commit is sent, which its error prevents. Optional; it may block.
   std::function<Result<void>()> before_commit{};
+  /// While this is true, the node has no tokens, because it could not finish a transaction. Optional; same
+  /// rules as `position`.
+  std::function<bool()> has_broken_disk{};
 };
 
 /// Lets one client at a time use a database's token, from begin_transaction() to end_transaction(). A recall
@@ -55,6 +59,9 @@ class TokenHolder final : public ForwardingHandler {
       EXCLUDES(mutex_);
   /// Like begin_transaction(), but returns false instead of waiting.
   bool try_begin_transaction(const std::string& name) EXCLUDES(mutex_);
+  /// Keeps the token for a client that is about to begin. Returns false if it is not here. With `may_block`,
+  /// it is fetched first, as for begin_transaction().
+  bool expect_transaction(const std::string& name, bool may_block) EXCLUDES(mutex_);
   void end_transaction(const std::string& name) EXCLUDES(mutex_);
   /// During a transaction: returns the primary's position once it has committed `image`. Any error ends the
   /// token, and leaves the outcome unknown.
@@ -133,6 +140,7 @@ class TokenHolder final : public ForwardingHandler {
   Result<void> send_pieces(Token& token, const storage::CommitImage& image,
                            const std::optional<storage::NewDatabase>& creation) EXCLUDES(mutex_);
   void handle(Token& token, const TokenFrame& frame) REQUIRES(mutex_);
+  void send_keepalive(const std::string& name) EXCLUDES(mutex_);
   void release_when_due(const std::string& name) REQUIRES(mutex_);
   void release(Token& token, Error why) REQUIRES(mutex_);
   void end(Token& token, Error why) REQUIRES(mutex_);
@@ -147,7 +155,9 @@ class TokenHolder final : public ForwardingHandler {
   std::map<std::string, TokenPtr> tokens_ GUARDED_BY(mutex_);  ///< none has ended
   /// A transaction can outlast its token.
   std::map<std::string, Transaction> transactions_ GUARDED_BY(mutex_);
-  Scheduler timer_;  ///< last, because its thread uses the others
+  // Last, because their threads use the others.
+  Scheduler timer_;
+  Scheduler keepalive_timer_{"token-alive", 1, [this](const std::string& name) { send_keepalive(name); }};
 };
 
 }  // namespace sluice::replication

@@ -12,11 +12,12 @@ namespace {
 /// One attempt to take SQLite's locks. In rollback mode, it blocks new readers.
 constexpr auto kLockAttempt = std::chrono::milliseconds(100);
 constexpr const char* kSteppingDown = "it is stepping down or restarting";
+constexpr const char* kSilent = "this node was silent for too long";
 constexpr const char* kOverloaded = "too many databases are being written; try again";
 
 TokenFrame refusal(const std::string& name, std::uint64_t serial, const std::string& reason) {
   TokenFrame frame{TokenFrame::Step::refused, name, serial, {}, reason};
-  frame.temporary = reason == kSteppingDown;
+  frame.temporary = reason == kSteppingDown || reason == kSilent;
   return frame;
 }
 
@@ -33,13 +34,18 @@ TokenQueue::~TokenQueue() {
 
 void TokenQueue::received(const PeerPtr& peer, const Message& message, ByteView payload) {
   MutexLock lock(mutex_);
+  const auto* frame = std::get_if<TokenFrame>(&message);
+  if (frame == nullptr)  // a large commit, or a file before it, can delay the keepalives
+    for (auto& [name, token] : tokens_)
+      if (token.holder && token.holder->peer == peer) token.silence = {};
   if (const auto* piece = std::get_if<CommitFrame>(&message))
     return receive_piece({peer, piece->serial}, *piece, payload);
-  const auto* frame = std::get_if<TokenFrame>(&message);
   if (frame == nullptr) return;
   if (frame->step == TokenFrame::Step::request) return request({peer, frame->serial}, frame->name);
   const auto it = tokens_.find(frame->name);
-  if (frame->step != TokenFrame::Step::release || it == tokens_.end()) return;
+  if (it == tokens_.end()) return;
+  if (it->second.holder == Claim{peer, frame->serial}) it->second.silence = {};
+  if (frame->step != TokenFrame::Step::release) return;
   withdraw(it->second, peer);
   if (frame->closes) it->second.close_at = monotonic_now();
   advance(it->second);
@@ -63,6 +69,22 @@ void TokenQueue::timer_due(const std::string& name) {
     if (options_.is_replicating(name))
       token.holder->peer->send(TokenFrame{TokenFrame::Step::received, name, token.holder->serial});
     timer_.reschedule(name, deadline_in(options_.report_interval));
+  }
+  advance(token);
+}
+
+// Counts the checks instead of reading the clock, so that a pause of this node is not the holder's silence.
+// Taking the token is safe at any time, because its later commits are ignored.
+void TokenQueue::check_holder(const std::string& name) {
+  MutexLock lock(mutex_);
+  const auto it = tokens_.find(name);
+  if (it == tokens_.end() || !is_replica(it->second.holder) || it->second.waiting.empty()) return;
+  Token& token = it->second;
+  token.silence = token.committing ? Duration() : token.silence + kKeepaliveInterval;
+  if (token.silence >= options_.loss_timeout) {
+    const Claim silent = token.holder.value_or(Claim{});
+    LOG_WARN("{}: taking the write token from {}, which does not answer", name, silent.peer->name());
+    refuse(token, silent, kSilent);
   }
   advance(token);
 }
@@ -125,6 +147,8 @@ void TokenQueue::advance(Token& token) {
     token.recalled = true;
     token.holder->peer->send(TokenFrame{TokenFrame::Step::recall, token.name, token.holder->serial});
   }
+  if (is_replica(token.holder) && !token.waiting.empty())
+    silence_timer_.schedule(token.name, deadline_in(kKeepaliveInterval));
   for (Waiter& waiter : token.waiting) {
     if ((token.holder || waiter.is_locked_out) && !std::exchange(waiter.knows_of_writer, true))
       waiter.claim.peer->send(TokenFrame{.step = TokenFrame::Step::received,
@@ -207,6 +231,7 @@ void TokenQueue::grant(Token& token, std::optional<Pos> pos) {
   token.waiting.pop_front();
   token.holder = claim;
   token.recalled = false;
+  token.silence = {};
   token.commit.reset();
   claim.peer->send(TokenFrame{TokenFrame::Step::grant, token.name, claim.serial, pos});
 }
@@ -313,6 +338,7 @@ void TokenQueue::refuse_all() {
 void TokenQueue::stop() {
   refuse_all();
   timer_.join();
+  silence_timer_.join();
   MutexLock lock(mutex_);
   while (!tokens_.empty()) changed_.wait(mutex_);  // every task has a deadline, or waits only for the disk
 }

@@ -24,6 +24,8 @@ struct TokenQueueOptions {
   PeerPtr local{};
   int keep_open_ms = 1000;  ///< a writer stays open this long after a replica's token, if there is a `local`
   Duration lock_timeout = std::chrono::seconds(10);  ///< a request is refused if SQLite's locks stay busy
+  /// A replica that is silent for this long loses a token for which another node waits.
+  Duration loss_timeout = std::chrono::milliseconds(1250);
   /// True while members receive the database's last commit at a pace that extends the wait for its quorum.
   /// Called with a lock held, so it must not block.
   std::function<bool(const std::string& name)> is_replicating = [](const std::string&) { return false; };
@@ -88,6 +90,7 @@ class TokenQueue final : public ForwardingHandler {
     MemoryBudget::Charge memory{};
     std::optional<Claim> holder{};
     bool recalled = false;
+    Duration silence{};  ///< of the recalled holder, counted by check_holder()
     std::deque<Waiter> waiting{};
     std::deque<Piece> pieces{};  ///< from the holder
     bool working = false;
@@ -101,6 +104,7 @@ class TokenQueue final : public ForwardingHandler {
   };
 
   void timer_due(const std::string& name) EXCLUDES(mutex_);
+  void check_holder(const std::string& name) EXCLUDES(mutex_);
   void request(const Claim& claim, const std::string& name) REQUIRES(mutex_);
   void receive_piece(const Claim& claim, const CommitFrame& frame, ByteView payload) REQUIRES(mutex_);
   void withdraw(Token& token, const PeerPtr& peer) REQUIRES(mutex_);
@@ -129,6 +133,7 @@ class TokenQueue final : public ForwardingHandler {
   std::map<std::string, Token> tokens_ GUARDED_BY(mutex_);
   ThreadPool pool_{"token", 32};  ///< one thread for each database that is committing
   Scheduler timer_{"token-close", 1, [this](const std::string& name) { timer_due(name); }};
+  Scheduler silence_timer_{"token-check", 1, [this](const std::string& name) { check_holder(name); }};
 };
 
 }  // namespace sluice::replication

@@ -110,6 +110,19 @@ void put(const CommitFrame& m, stream::Frame& f) {
   out->mutable_creation()->set_gid(m.creation->gid);
   out->mutable_creation()->set_mode(m.creation->mode);
 }
+void to_wire(const storage::FileLock& lock, storage::LockPurpose purpose, stream::FileLock* out) {
+  out->set_purpose(static_cast<stream::FileLock::Purpose>(purpose));
+  out->set_file(lock.file);
+  out->set_owner(lock.owner);
+  out->set_node(lock.node.value());
+  out->set_is_flock(lock.is_flock);
+  for (const auto& [bytes, is_exclusive] : lock.ranges) {
+    auto* range = out->add_ranges();
+    range->set_begin(bytes.begin);
+    range->set_end(bytes.end);
+    range->set_is_exclusive(is_exclusive);
+  }
+}
 void put(const NameRequest& m, stream::Frame& f) {
   auto* out = f.mutable_name_request();
   out->set_serial(m.serial);
@@ -126,6 +139,7 @@ void put(const NameRequest& m, stream::Frame& f) {
   out->set_checksum(m.checksum.value());
   if (m.modified_ns) out->set_modified_ns(*m.modified_ns);
   if (m.value) out->set_value(*m.value);
+  if (m.operation == NameRequest::Operation::lock) to_wire(m.lock, m.purpose, out->mutable_lock());
   if (m.operation != NameRequest::Operation::write && m.operation != NameRequest::Operation::find) return;
   Bytes version;
   storage::encode_file_version(m.version, version);
@@ -136,6 +150,7 @@ void put(const NameRequest& m, stream::Frame& f) {
   piece->set_offset(m.piece.offset);
   piece->set_zeros(m.piece.zeros);
   piece->set_is_last(m.piece.is_last);
+  piece->set_parent_tag(m.piece.parent_tag);
 }
 void put(const ManifestAck&, stream::Frame& f) {
   f.mutable_manifest_ack();
@@ -309,6 +324,7 @@ void put(const Heartbeat& m, stream::Frame& f) {
   f.mutable_heartbeat()->set_promised(m.promised.value());
   f.mutable_heartbeat()->set_counter(m.counter);
   f.mutable_heartbeat()->set_confirms(m.confirms);
+  f.mutable_heartbeat()->set_is_starting_application(m.is_starting_application);
 }
 void put(const Confirmation& m, stream::Frame& f) {
   f.mutable_confirmation()->set_offset(m.offset);
@@ -411,12 +427,19 @@ Result<Message> decode_name_request(const stream::NameRequest& m) {
                   m.group(),
                   {},
                   {m.piece().transfer(), m.piece().base_tag(), m.piece().offset(), m.piece().zeros(),
-                   m.piece().is_last()},
+                   m.piece().is_last(), m.piece().parent_tag()},
                   m.is_synced(),
                   Checksum(m.checksum())};
   if (m.has_modified_ns()) out.modified_ns = m.modified_ns();
   TRY(check_text(m.value(), "an attribute"));
   if (m.has_value()) out.value = m.value();
+  if (!stream::FileLock::Purpose_IsValid(m.lock().purpose()) ||
+      std::cmp_greater(m.lock().ranges_size(), storage::FileLock::kMaxRanges))
+    return bad("an invalid lock");
+  out.purpose = static_cast<storage::LockPurpose>(m.lock().purpose());
+  out.lock = {m.lock().file(), m.lock().owner(), m.lock().is_flock(), {}, NodeId(m.lock().node())};
+  for (const auto& range : m.lock().ranges())
+    out.lock.ranges.push_back({{range.begin(), range.end()}, range.is_exclusive()});
   if (out.operation != NameRequest::Operation::write && out.operation != NameRequest::Operation::find)
     return Message(out);
   ByteView encoded = as_bytes(m.version());
@@ -652,7 +675,7 @@ Result<Message> decode_general(const stream::Frame& f) {
       TRY_ASSIGN(Unserved unserved, unserved_from_wire(m.unserved()));
       return Message(Heartbeat{m.wall_ms(), m.behind_ms(), m.primary_hostname(), std::move(path),
                                std::move(unserved), Epoch(m.adopted()), Epoch(m.promised()), m.counter(),
-                               m.confirms()});
+                               m.confirms(), m.is_starting_application()});
     }
     case stream::Frame::kConfirmation:
       TRY(check_text(f.confirmation().error(), "a reason"));

@@ -17,6 +17,7 @@
 #include "replication/database_filter.h"
 #include "storage/lineage.h"
 #include "storage/replica/commit_image.h"
+#include "storage/tree/file_lock.h"
 #include "storage/tree/manifest/manifest_summary.h"
 #include "storage/types/database_state.h"
 #include "storage/types/partial_change_set.h"
@@ -205,9 +206,10 @@ struct Heartbeat {
   NodePath path{};
   Unserved unserved{};
   Epoch adopted{};
-  Epoch promised{};           ///< from downstream only
-  std::uint64_t counter = 0;  ///< see storage::EpochNumbers
-  bool confirms = false;      ///< from upstream only
+  Epoch promised{};                      ///< from downstream only
+  std::uint64_t counter = 0;             ///< see storage::EpochNumbers
+  bool confirms = false;                 ///< from upstream only
+  bool is_starting_application = false;  ///< from a primary only
 };
 struct Confirmation {
   std::uint64_t offset = 0;
@@ -243,6 +245,7 @@ struct FilePiece {
   std::uint64_t offset = 0;
   std::uint64_t zeros = 0;
   bool is_last = false;
+  std::uint64_t parent_tag = 0;
 };
 struct NameRequest {
   enum class Operation {
@@ -259,7 +262,8 @@ struct NameRequest {
     write,
     touch,
     set_attribute,
-    find
+    find,
+    lock
   };
   std::uint64_t serial = 0;
   Operation operation{};
@@ -277,6 +281,8 @@ struct NameRequest {
   Checksum checksum{};
   std::optional<std::int64_t> modified_ns{};
   std::optional<std::string> value{};
+  storage::FileLock lock{};
+  storage::LockPurpose purpose{};
 };
 struct ManifestAck {};
 struct NameReply {

@@ -22,6 +22,8 @@ constexpr auto kRunnerTimeout = std::chrono::seconds(5);
 constexpr std::uint64_t kFailureLimit = 3;
 constexpr auto kDownLimit = std::chrono::seconds(10);
 constexpr auto kStartLimit = std::chrono::minutes(5);
+/// Without the proxy, nothing shows when the application has created its files.
+constexpr auto kHeadStart = std::chrono::seconds(5);
 
 }  // namespace
 
@@ -146,6 +148,9 @@ void NodeApplication::update_status(bool is_primary) {
   const ApplicationStatus::State state = next_state(is_primary, cause.empty());
   if (state == standby || state == running) down_since_ = monotonic_now();
   if (state == running) has_been_up_ = true;
+  if (state == running && !first_up_) first_up_ = monotonic_now();
+  if (state == failing || (first_up_ && (proxy_ != nullptr || monotonic_now() - *first_up_ >= kHeadStart)))
+    is_in_first_start_ = false;
   if (state == running && report_.failures < kFailureLimit) last_failure_.clear();
   if (state == failing && status_.state != failing) LOG_ERROR("the application is failing: {}", cause);
   // A runner that was idle says nothing about the application. Any other may have been killed together with

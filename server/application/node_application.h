@@ -2,6 +2,7 @@
 // for the election and the status (decision 0042).
 #pragma once
 
+#include <atomic>
 #include <functional>
 #include <memory>
 
@@ -54,6 +55,9 @@ class NodeApplication {
   cluster::ApplicationHealth health() const EXCLUDES(mutex_);
   /// True until the runner begins the last of several commands, unless they keep failing.
   bool is_preparing() const EXCLUDES(mutex_);
+  /// With `run-on: all`, true until the application first listens or is failing. Without the proxy, it gets
+  /// five seconds instead. Takes no lock.
+  bool is_in_first_start() const { return is_in_first_start_; }
 
  private:
   RunnerRequest make_request(const std::optional<RunPeriod>& period) const REQUIRES(mutex_);
@@ -69,6 +73,7 @@ class NodeApplication {
   const Config& config_;
   net::Proxy* const proxy_;
   const bool has_runner_ = config_.has_runner();
+  std::atomic<bool> is_in_first_start_{has_runner_ && config_.run_on == RunOn::all};
   mutable Mutex mutex_;
   Period period_ GUARDED_BY(mutex_);  ///< empty until start()
   UniqueFd socket_ GUARDED_BY(mutex_);
@@ -78,6 +83,7 @@ class NodeApplication {
   RunnerReport report_ GUARDED_BY(mutex_);
   MonotonicTime reported_at_ GUARDED_BY(mutex_) = monotonic_now();
   MonotonicTime down_since_ GUARDED_BY(mutex_) = monotonic_now();
+  std::optional<MonotonicTime> first_up_ GUARDED_BY(mutex_);
   bool has_been_up_ GUARDED_BY(mutex_) = false;  ///< since the runner last started a command
   std::string last_failure_ GUARDED_BY(mutex_);  ///< why it was failing, until it runs here again
   ApplicationStatus status_ GUARDED_BY(mutex_);

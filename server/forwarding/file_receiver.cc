@@ -65,7 +65,8 @@ Result<void> FileReceiver::write(const Key& key, const replication::NameRequest&
   if (stored.has_value()) stored = staged->check();
   if (stored.has_value() && staged->is_whole())
     stored = storage::sync_paths(store_.fs(), {staged->path()}, store_.data_dir());
-  if (stored.has_value()) return recorder_.replace(request.version, staged->finish(), {store_, &access});
+  if (stored.has_value())
+    return recorder_.replace(request.version, staged->finish(), {store_, &access}, piece.parent_tag);
   staged->discard();
   if (stored.error().code == Errc::corrupt && piece.base_tag != 0)
     return make_error(Errc::position, "the file has changed");

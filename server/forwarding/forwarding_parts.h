@@ -20,6 +20,7 @@ struct ForwardingParts {
   /// without a proxy.
   std::function<Watermark()> issue_watermark;
   std::function<void(Watermark)> on_forwarded_commit;
+  std::function<bool()> has_broken_disk;  ///< see replication::TokenHolderOptions
 };
 
 }  // namespace sluice::server

@@ -7,6 +7,7 @@
 #include "base/check.h"
 #include "base/log.h"
 #include "fuse/files/kind.h"
+#include "server/forwarding/file_locks.h"
 #include "storage/tree/manifest/manifest_file.h"
 #include "storage/tree/ordinary_files.h"
 
@@ -169,6 +170,7 @@ int NameForwarder::send_file(const storage::FilePtr& file, int fd, fuse::Publica
   const storage::FileTable::View listed =
       table.find(before.version.id);  // another version may have its names
   const bool is_open = fuse::is_open(occasion);
+  if (table.has_unconfirmed_lock(before.version.id, lock_session())) return ENOTCONN;
   if (is_open && fd < 0 && listed.file != file) return 0;  // only its writer's descriptor reaches its bytes
   // Only the primary knows whether the file has been removed. This node also lacks the id in the middle of a
   // rename, and until it has caught up after a hot restart. Each request needs a valid path.
@@ -200,13 +202,16 @@ int NameForwarder::send_file(const storage::FilePtr& file, int fd, fuse::Publica
   }
   const storage::ManifestEntry base = store_.manifest().find(request.path);
   const std::uint64_t generation = this->generation();
+  const std::uint64_t parent_tag = listed.file == file ? base.file.tag() : table.parent_tag(file);
   const auto taken = table.take_version(file, is_open, fd);
   if (taken.has_error()) return EIO;
   request.operation = Operation::write;
   request.version = taken->version;
-  replication::NameReply reply = send_pieces(request, taken->revision(), {base.file, base.content});
-  if (reply.error == ESTALE)
-    reply = send_pieces(request, taken->revision(), {});  // the primary has another base
+  replication::NameReply reply =
+      send_pieces(request, taken->revision(), {base.file, base.content}, parent_tag);
+  // The primary has another base. That is no conflict if it is this file's last version, whose answer was
+  // lost.
+  if (reply.error == ESTALE) reply = send_pieces(request, taken->revision(), {}, before.version.tag());
   const auto keep_for_retry = [&] {
     table.set_state(file, storage::TrackedFile::State::changed);
     return ENOTCONN;
@@ -239,7 +244,7 @@ int NameForwarder::send_file(const storage::FilePtr& file, int fd, fuse::Publica
 
 replication::NameReply NameForwarder::send_pieces(replication::NameRequest request,
                                                   const storage::Revision& file,
-                                                  const storage::Revision& base) {
+                                                  const storage::Revision& base, std::uint64_t parent_tag) {
   CHECK(file.content != nullptr);
   // Each piece repeats the version, whose size grows with the file's.
   if (storage::encoded_entry_bytes("", {.type = storage::EntryType::file, .file = file.version}) >
@@ -250,7 +255,8 @@ replication::NameReply NameForwarder::send_pieces(replication::NameRequest reque
   const Result<storage::ByteRanges> difference =
       blocks.difference(file, has_base ? base : storage::Revision());
   if (difference.has_error()) return {0, EIO};
-  request.piece = {.transfer = random_u64(), .base_tag = has_base ? base.version.tag() : 0};
+  request.piece = {
+      .transfer = random_u64(), .base_tag = has_base ? base.version.tag() : 0, .parent_tag = parent_tag};
   replication::NameReply reply;
   Bytes payload;
   // Sends the piece so far unless the next bytes can join it. Before them, the bytes from `zeros_from` are
@@ -273,6 +279,20 @@ replication::NameReply NameForwarder::send_pieces(replication::NameRequest reque
   }
   request.piece.is_last = true;
   return ask(request, payload);
+}
+
+std::uint64_t NameForwarder::lock_session() {
+  MutexLock lock(mutex_);
+  return is_primary_leaving_ ? 0 : lock_session_;
+}
+
+int NameForwarder::lock_file(const storage::FileLock& lock, storage::LockPurpose purpose) {
+  const std::uint64_t generation = this->generation();
+  const replication::NameReply reply = ask(lock_request(lock, purpose, store_.node_id()));
+  if (reply.error != 0) return reply.error == kLostReply ? ENOTCONN : reply.error;
+  if (purpose == storage::LockPurpose::test || purpose == storage::LockPurpose::confirm) return 0;
+  return await(generation, [&] { return store_.manifest().version().sequence >= reply.manifest; }) ? 0
+                                                                                                   : ENOTCONN;
 }
 
 replication::NameReply NameForwarder::ask(replication::NameRequest request, ByteView payload) {
@@ -349,6 +369,7 @@ void NameForwarder::cancel_all() {
 void NameForwarder::connected(const replication::PeerPtr& peer) {
   MutexLock lock(mutex_);
   primary_ = peer;
+  lock_session_ = peer != nullptr ? random_u64() | 1 : 0;
   is_primary_leaving_ = false;
   changed_.notify_all();
 }

@@ -32,6 +32,9 @@ class NameForwarder final : public replication::ForwardingHandler {
   /// its publication_mutex(). ENOTCONN if it has to be sent again; after any other error it must be
   /// discarded.
   int send_file(const storage::FilePtr& file, int fd, fuse::Publication occasion) EXCLUDES(mutex_);
+  /// See fuse::LockArbiter.
+  std::uint64_t lock_session() EXCLUDES(mutex_);
+  int lock_file(const storage::FileLock& lock, storage::LockPurpose purpose) EXCLUDES(mutex_);
   /// Ends the calls that are waiting, so that the role can change.
   void cancel_all() EXCLUDES(mutex_);
 
@@ -49,7 +52,7 @@ class NameForwarder final : public replication::ForwardingHandler {
   replication::NameReply ask(replication::NameRequest request, ByteView payload = {}) EXCLUDES(mutex_);
   /// Sends the ranges in which `file` differs from `base`.
   replication::NameReply send_pieces(replication::NameRequest request, const storage::Revision& file,
-                                     const storage::Revision& base);
+                                     const storage::Revision& base, std::uint64_t parent_tag);
   /// Waits for `has_arrived` for as long as files keep arriving.
   bool await(std::uint64_t generation, FunctionRef<bool()> has_arrived) EXCLUDES(mutex_);
   std::uint64_t generation() EXCLUDES(mutex_);
@@ -66,6 +69,7 @@ class NameForwarder final : public replication::ForwardingHandler {
   /// The connection is about to end, which would leave the outcome of a further request unknown.
   bool is_primary_leaving_ GUARDED_BY(mutex_) = false;
   std::uint64_t generation_ GUARDED_BY(mutex_) = 0;  ///< counts cancel_all()
+  std::uint64_t lock_session_ GUARDED_BY(mutex_) = 0;
   std::uint64_t last_serial_ GUARDED_BY(mutex_) = 0;
   std::map<std::uint64_t, std::optional<replication::NameReply>> replies_ GUARDED_BY(mutex_);
 };

@@ -70,6 +70,7 @@ replication::TokenQueueOptions PrimaryForwarding::queue_options(Epoch epoch) {
     return database != nullptr &&
            monotonic_now() < quorum_->progress_deadline(name, database->log().sendable());
   };
+  options.loss_timeout = parts_.config.lease.loss_timeout();
   options.issue_watermark = parts_.issue_watermark;
   return options;
 }
@@ -88,12 +89,17 @@ void PrimaryForwarding::start(storage::MountAccess& access) {
     wal_index_process_ = std::make_unique<storage::WalIndexProcess>(
         [descriptors = parts_.descriptors] { return start_index_process(descriptors); });
   }
+  locks_.begin_grace_period([this, began = monotonic_now()](std::uint64_t file) {
+    return parts_.store.files().was_created_after(file, began);
+  });
+  has_started_ = true;
   State expected = State::paused;
   if (state_.compare_exchange_strong(expected, State::serving)) queue_.start();
 }
 
 bool PrimaryForwarding::drain(FunctionRef<MonotonicTime()> deadline) {
-  if (state_ != State::ended) state_ = State::draining;
+  if (state_ == State::paused) state_ = State::leaving;  // without start(), it cannot take changes
+  if (state_ == State::serving) state_ = State::draining;
   return queue_.drain(deadline);
 }
 
@@ -104,6 +110,7 @@ bool PrimaryForwarding::finish_writes(MonotonicTime deadline) {
 }
 
 void PrimaryForwarding::end_name_changes(FunctionRef<MonotonicTime()> deadline) {
+  if (state_ != State::ended) state_ = State::leaving;
   for (; queued_name_changes_ != 0; std::this_thread::sleep_for(std::chrono::milliseconds(1)))
     if (monotonic_now() >= deadline()) return;
   MutexLock lock(peers_mutex_);
@@ -144,20 +151,33 @@ void PrimaryForwarding::received(const replication::PeerPtr& peer, const replica
   const auto* const request = std::get_if<replication::NameRequest>(&message);
   if (request != nullptr && request->serial == replication::NameReply::kAllUnanswered)
     return forget_peer(peer);
-  if (request != nullptr) return change_name_later(peer, *request, payload);
   queue_.received(peer, message, payload);
+  if (request == nullptr) return;
+  if (request->operation != replication::NameRequest::Operation::lock)
+    return change_name_later(peer, *request, payload);
+  peer->send(set_lock(peer.get(), *request));
+}
+
+replication::NameReply PrimaryForwarding::set_lock(FileLocks::Peer peer,
+                                                   const replication::NameRequest& request) {
+  // A handoff waits for the local transactions after those of the replicas, and they may still lock a file.
+  if (peer != nullptr && !takes_changes())
+    return {request.serial, state_ == State::paused ? EBUSY : ENOTCONN};
+  const int err = locks_.set(peer, request.lock, request.purpose);
+  return {.serial = request.serial, .error = err, .manifest = parts_.store.manifest().version().sequence};
 }
 
 void PrimaryForwarding::connected(const replication::PeerPtr& peer) {
   MutexLock lock(peers_mutex_);
   peers_.insert(peer);
-  if (state_ >= State::draining)
+  if (state_ >= State::leaving)
     peer->send(replication::NameReply{replication::NameReply::kAllUnanswered, ENOTCONN});
 }
 
 void PrimaryForwarding::disconnected(const replication::PeerPtr& peer) {
   forget_peer(peer);
   queue_.disconnected(peer);
+  locks_.disconnected(peer.get());
   file_writes_.post([this, peer] { files_.disconnected(peer.get()); });
 }
 
@@ -174,10 +194,10 @@ void PrimaryForwarding::change_name_later(const replication::PeerPtr& peer,
     // Replicas can connect before start(). A demotion ends this wait too.
     while (state_ == State::paused) std::this_thread::sleep_for(std::chrono::milliseconds(1));
     replication::NameReply reply = not_primary;
-    if (state_ == State::serving && is_content) {
+    if (takes_changes() && is_content) {
       reply.error = files_.run(peer.get(), request, piece, *access_);
       reply.manifest = parts_.store.manifest().version().sequence;
-    } else if (state_ == State::serving) {
+    } else if (takes_changes()) {
       reply = change_name(writer_parts(), recorder_, request);
     }
     CHECK(reply.serial == request.serial);
@@ -260,7 +280,7 @@ std::optional<fuse::LockArbiter::Verdict> PrimaryForwarding::try_admit(const fus
   if (lock.kind == Kind::reserved && is_empty_file(lock.database)) return Verdict::allow;
   if (lock.kind == Kind::shared)
     return is_empty_file(lock.database) ? std::nullopt : std::optional(Verdict::allow);
-  if (state_ == State::draining) return Verdict::wait;
+  if (state_ >= State::draining) return Verdict::wait;
   if (needs_no_token(lock)) return Verdict::allow;
   if (!local_->holder.try_begin_transaction(lock.database)) return std::nullopt;
   if (is_on_quorum(lock, kLongAgo)) return Verdict::begin_transaction;
@@ -294,5 +314,24 @@ fuse::LockArbiter::Verdict PrimaryForwarding::admit(const fuse::SqliteLock& lock
 void PrimaryForwarding::end_transaction(const std::string& database, std::uint64_t /*owner*/) {
   local_->holder.end_transaction(database);
 }
+
+bool PrimaryForwarding::expect_writer(const std::string& database, bool may_block) {
+  return state_ != State::serving || local_->holder.expect_transaction(database, may_block);
+}
+
+std::uint64_t PrimaryForwarding::lock_session() {
+  return has_started_ ? lock_session_ : 0;
+}
+
+int PrimaryForwarding::lock_file(const storage::FileLock& lock, storage::LockPurpose purpose) {
+  return set_lock(nullptr, lock_request(lock, purpose, parts_.store.node_id())).error;
+}
+
+void PrimaryForwarding::publish_files() {
+  if (has_started_) recorder_.publish_all(*access_);
+}
+
+// The primary's copy is the cluster's, and has to stay. A write that another holder has missed is a conflict.
+void PrimaryForwarding::discard_file(const storage::FilePtr& /*file*/) {}
 
 }  // namespace sluice::server

@@ -12,7 +12,8 @@ ReplicaForwarding::ReplicaForwarding(const ForwardingParts& parts)
       tokens_({.position = [this](const std::string& name) { return position(name); },
                .on_unpinned = [this](const std::string& name) { halts_.end_soon(name); },
                .on_committed = parts.on_forwarded_commit,
-               .before_commit = [this] { return publish_all(); }}),
+               .before_commit = [this] { return publish_all(); },
+               .has_broken_disk = parts.has_broken_disk}),
       halts_(tokens_, [this](const std::string& name) { return position(name); }) {}
 
 void ReplicaForwarding::release_tokens() {
@@ -236,6 +237,14 @@ int ReplicaForwarding::publish(const storage::FilePtr& file, int fd, fuse::Publi
                                  : "it was written while this node stopped being the primary";
   storage::ManifestApplier({parts_.store, databases_.access()}).discard_changes(file, reason);
   return err == ENOENT || err == ESTALE ? EIO : err;
+}
+
+void ReplicaForwarding::discard_file(const storage::FilePtr& file) {
+  if (!databases_.is_serving()) return;
+  const storage::FileTable::PublicationLock publishing(parts_.store.files(), file);
+  storage::ManifestApplier({parts_.store, databases_.access()})
+      .discard_changes(file,
+                       "its lock was lost while this node had no primary; restart the program that held it");
 }
 
 // I18. The primary sends the files before the commit that follows them. A file without a name needs its

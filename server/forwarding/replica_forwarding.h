@@ -51,6 +51,15 @@ class ReplicaForwarding final : public replication::ForwardingHandler,
   int forward(const fuse::NameChange& change) override;
   bool locks_out_readers(const std::string& database) override;
   void between_writes(const std::string& database, FunctionRef<void()> action) override;
+  bool expect_writer(const std::string& database, bool may_block) override {
+    return tokens_.expect_transaction(database, may_block);
+  }
+  std::uint64_t lock_session() override { return names_.lock_session(); }
+  int lock_file(const storage::FileLock& lock, storage::LockPurpose purpose) override {
+    return names_.lock_file(lock, purpose);
+  }
+  void publish_files() override { (void)publish_all(); }
+  void discard_file(const storage::FilePtr& file) override;
   ThreadPool& waiting_pool() override { return waiting_; }
   ThreadPool* finishing_pool() override { return &finishing_; }
 

@@ -78,6 +78,13 @@ void add_database_problems(ProblemList& list, const NodeStatus& status) {
                 "fix the cause; a replica then fetches the file again", [](const auto& problem) {
                   return fmt::format("the file {} is not in sync: {}", problem.first, problem.second);
                 });
+  list.add_each(status.conflicts, warning, "files were changed on two nodes at once",
+                "lock such a file, or keep it on each node with --local; the replaced versions are in "
+                "lost+found/conflicts "
+                "in that node's data directory, which you can then remove",
+                [](const std::string& path) {
+                  return fmt::format("the file {} was changed on two nodes at once", path);
+                });
   if (status.has_discarded_files)
     list.add(warning, "lost+found has files that the cluster lacks",
              "inspect lost+found/files in that node's data directory, and then remove it");

@@ -135,7 +135,7 @@ class Elector final : public ApiElection, private cluster::NodeRole {
 
   const NodeParts& parts_;
   NodeRoles& roles_;
-  DiskMonitor disk_{cluster::real_tasks(), parts_.store};
+  DiskMonitor& disk_ = *parts_.disk;
   // Election thread: the sum of all TXIDs when the counter was last raised, and the time.
   std::optional<std::uint64_t> counted_changes_;
   MonotonicTime counted_at_{};

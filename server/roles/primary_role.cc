@@ -4,6 +4,7 @@
 #include "base/parallel.h"
 #include "cluster/election/final_transfer.h"
 #include "server/api/election_rpc.h"
+#include "server/application/node_application.h"
 #include "server/backup/node_backup.h"
 #include "server/maintenance/maintenance.h"
 #include "storage/capture/counters.h"
@@ -48,6 +49,9 @@ PrimaryRole::PrimaryRole(const NodeParts& parts, Epoch epoch, bool connected) : 
   if (sync_.holds_commits()) commit_quorum_ = quorum_.get();
   if (backup_quorum() == nullptr) publisher_options.quorum = quorum_.get();
   publisher_options.gate = &parts_.gate;
+  publisher_options.is_starting_application = [application = parts_.application] {
+    return application->is_in_first_start();
+  };
   forwarding_ = std::make_unique<PrimaryForwarding>(
       parts_.for_forwarding(), epoch_, commit_quorum_,
       [this](const std::string& name) { return capture_->capture_now(name); },

@@ -297,6 +297,7 @@ void ReplicaRole::fetch_again(const std::string& path) {
 }
 
 void ReplicaRole::release_mount() {
+  forwarding_.publish_files();  // a program that outlives the node cannot send them later
   forwarding_.stop();
   if (const auto known = subscriber()) known->stop();
   if (const auto following = follower()) following->stop();

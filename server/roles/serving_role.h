@@ -15,6 +15,7 @@
 #include "server/application/node_application.h"
 #include "server/config/config.h"
 #include "server/forwarding/forwarding_parts.h"
+#include "server/roles/disk_monitor.h"
 #include "server/roles/store_observer.h"
 #include "server/status/status.h"
 #include "server/supervisor/shared_lease_state.h"
@@ -49,9 +50,12 @@ struct NodeParts {
   /// See ForwardingParts. Optional; set before creating a role.
   std::function<Watermark()> issue_watermark{};
   std::function<void(Watermark)> on_forwarded_commit{};
+  DiskMonitor* disk = nullptr;  ///< set with elections, and if the mount serves locks
 
   ForwardingParts for_forwarding() const {
-    return {config, hostname, descriptors, store, issue_watermark, on_forwarded_commit};
+    return {config, hostname, descriptors, store, issue_watermark, on_forwarded_commit, [this] {
+              return disk != nullptr && disk->health().state == cluster::DiskHealth::State::broken;
+            }};
   }
 };
 

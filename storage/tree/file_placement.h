@@ -44,4 +44,10 @@ struct FilePlacement {
   confined::Path locate(const std::string& path) const;
 };
 
+/// Copies the version of `file` to lost+found/conflicts/PATH/TIME, because another node's version is about to
+/// replace it. Only the last ten of each path stay.
+Result<void> save_conflict(Store& store, const FileTable::View& file);
+/// The paths that have such copies.
+std::set<std::string> list_conflicts(const Store& store);
+
 }  // namespace sluice::storage

@@ -180,8 +180,9 @@ Result<FileTable::View> ManifestRecorder::publish(const FilePtr& file, bool is_o
     table.set_state(file, TrackedFile::State::unchanged);
     return FileTable::View();
   }
+  const std::uint64_t parent_tag = table.parent_tag(file);
   TRY_ASSIGN(const FileTable::View taken, table.take_version(file, is_open, fd));
-  const Result<void> replaced = replace(taken.version, taken.content, placement);
+  const Result<void> replaced = replace(taken.version, taken.content, placement, parent_tag);
   if (replaced.has_error() && replaced.error().code != Errc::not_found) return replaced.error();
   return taken;
 }
@@ -261,10 +262,16 @@ void ManifestRecorder::record_names(const std::vector<FilePtr>& files) const {
 
 // A client can rename, replace or remove the file at any moment, and the function then begins again.
 Result<void> ManifestRecorder::replace(const FileVersion& version, const ContentPtr& content,
-                                       const Placement& placement) const {
+                                       const Placement& placement, std::uint64_t parent_tag) const {
   CHECK(content != nullptr);
   constexpr int kMaxAttempts = 100;
   FileTable& table = store_.files();
+  MutexLock replacing(table.replacement_mutex(version.id));
+  const FileTable::View loser = table.find(version.id);
+  const bool is_unseen = loser.content != nullptr && loser.version.tag() != parent_tag;
+  // A version loses nothing if the new one contains it, as after an append whose answer was lost.
+  if (is_unseen && loser.version.size != 0 && !begins_with(content, loser.version))
+    TRY(save_conflict(store_, loser));
   for (int attempt = 1;; ++attempt) {
     const FileTable::View former = table.find(version.id);
     if (former.file == nullptr) return make_error(Errc::not_found, "the file has been removed");

@@ -37,9 +37,11 @@ class ManifestRecorder {
   /// that has no name. The caller may hold a commit lock.
   void publish_all(const MountAccess& access) const;
   /// Makes `content` the next version of the file with the id of `version`, under all of its names.
-  /// Errc::not_found if that file has been removed. Must not run on a FUSE worker.
-  Result<void> replace(const FileVersion& version, const ContentPtr& content,
-                       const Placement& placement) const;
+  /// `parent_tag` is that of the version which the writer has changed. If the file has another one by now,
+  /// that one is saved as a conflict. Errc::not_found if the file has been removed. Must not run on a FUSE
+  /// worker.
+  Result<void> replace(const FileVersion& version, const ContentPtr& content, const Placement& placement,
+                       std::uint64_t parent_tag) const;
   /// Call before change sets are sent. After a power failure, only the manifest shows that a missing file had
   /// existed, and must not be replicated as a deletion. Does no I/O unless the manifest has changed.
   void sync() const;

@@ -28,12 +28,18 @@ std::uint64_t total_size(const std::vector<ByteRange>& ranges) {
   return total;
 }
 
-/// Extends the file `fd`, which has `size` bytes, with the rest of `content`, durably. Holes stay holes.
-Result<void> extend(int fd, std::uint64_t size, const Content& content) {
-  TRY(content.read_data({size, content.size()}, [fd](std::uint64_t offset, ByteView piece) {
-    return write_full(fd, offset, piece, "the file");
+/// Copies `content` into the file `fd`, from `offset` to the end. Holes stay holes.
+Result<void> copy_from(std::uint64_t offset, const Content& content, int fd) {
+  TRY(content.read_data({offset, content.size()}, [fd](std::uint64_t at, ByteView piece) {
+    return write_full(fd, at, piece, "the file");
   }));
   if (::ftruncate(fd, static_cast<off_t>(content.size())) != 0) return errno_error("extend the file", errno);
+  return {};
+}
+
+/// Extends the file `fd`, which has `size` bytes, with the rest of `content`, durably.
+Result<void> extend(int fd, std::uint64_t size, const Content& content) {
+  TRY(copy_from(size, content, fd));
   return sync_data(fd, "the file");
 }
 
@@ -152,6 +158,7 @@ FilePtr FileTable::track(const std::string& path, ino_t inode, bool is_new) {
   if (struct stat st{}; confined::stat_regular(locate(path), st) != 0 || st.st_ino != inode) return nullptr;
   auto file = std::make_shared<TrackedFile>(inode, trash_);
   file->version_.id = random_u64();
+  if (is_new) file->created_at_ = monotonic_now();
   add_name(file, path);
   return file;
 }
@@ -492,16 +499,54 @@ ContentPtr FileTable::prefix(const ContentPtr& content, std::uint64_t size) cons
   return std::make_shared<Content>(size, confined::Path(), ByteRanges(), content, trash_);
 }
 
-Result<ContentPtr> FileTable::copy_to_temporary(const ContentPtr& content, std::uint64_t size) const {
-  if (content == nullptr && size != 0) return make_error(Errc::not_found, "this node lacks the content");
-  const std::string path = temporary_path();
+Result<bool> FileTable::catch_up(const FilePtr& file, int fd) {
+  MutexLock no_writes(file->writes_);
+  const View own = view(file);
+  const View present = find(own.version.id);
+  if (!own.names.empty() || own.has_changed() || own.state == FileState::discarded ||
+      present.content == nullptr || present.version.has_same_content(own.version))
+    return false;
+  preserve(file, {{0, kEndOfFile}});
+  const UniqueFd writable(::open(confined::descriptor_path(fd).c_str(), O_WRONLY | O_TRUNC | O_CLOEXEC));
+  if (!writable) return errno_error("open the replaced file", errno);
+  const Result<void> copied = copy_from(0, *present.content, writable.get());
+  MutexLock lock(mutex_);
+  file->version_ = present.version;
+  set_state_locked(file, copied.has_value() ? FileState::unchanged : FileState::discarded);
+  TRY(copied);
+  return true;
+}
+
+std::uint64_t FileTable::parent_tag(const FilePtr& file) {
+  const std::uint64_t present = find(view(file).version.id).version.tag();
+  MutexLock lock(mutex_);
+  const std::uint64_t own = file->version_.tag();
+  // A hot restart forgets the file's version, and a failed publication leaves one that no other node has.
+  const bool is_forgotten = own == with_unknown_content({}).tag();
+  file->parent_tag_ = is_forgotten || present == file->parent_tag_ ? present : own;
+  return file->parent_tag_;
+}
+
+Result<void> FileTable::save_copy(const Content& content, const std::string& path) const {
   UniqueFd fd;
   if (const int err = confined::open_regular(fs_.locate(path), O_WRONLY | O_CREAT | O_EXCL, 0600, fd))
     return errno_error("create " + path, err);
-  const Result<void> copied = size != 0 ? extend(fd.get(), 0, *content) : Result<void>();
-  if (copied.has_value()) return stage(path, size, {}, nullptr);
-  (void)fs_.unlink(path);
-  return copied.error();
+  const Result<void> copied = extend(fd.get(), 0, content);
+  if (copied.has_error()) (void)fs_.unlink(path);
+  return copied;
+}
+
+Result<ContentPtr> FileTable::copy_to_temporary(const ContentPtr& content, std::uint64_t size) const {
+  if (content == nullptr && size != 0) return make_error(Errc::not_found, "this node lacks the content");
+  const std::string path = temporary_path();
+  if (size != 0) {
+    TRY(save_copy(*content, path));
+  } else {
+    UniqueFd empty;
+    if (const int err = confined::open_regular(fs_.locate(path), O_WRONLY | O_CREAT | O_EXCL, 0600, empty))
+      return errno_error("create " + path, err);
+  }
+  return stage(path, size, {}, nullptr);
 }
 
 Result<std::optional<std::uint64_t>> FileTable::patch(const FilePtr& file, const ContentPtr& content,
@@ -632,6 +677,24 @@ Result<void> FileTable::sync() {
 }
 
 // ---- Problems ----
+
+void FileTable::note_lock(std::uint64_t id, std::optional<std::uint64_t> session) {
+  MutexLock lock(mutex_);
+  lock_sessions_.erase(id);
+  if (session) lock_sessions_.emplace(id, *session);
+}
+
+bool FileTable::was_created_after(std::uint64_t id, MonotonicTime time) const {
+  MutexLock lock(mutex_);
+  const auto file = by_id_.find(id);
+  return file != by_id_.end() && file->second->created_at_ > time;
+}
+
+bool FileTable::has_unconfirmed_lock(std::uint64_t id, std::uint64_t session) const {
+  MutexLock lock(mutex_);
+  const auto noted = lock_sessions_.find(id);
+  return noted != lock_sessions_.end() && (noted->second == 0 || noted->second != session);
+}
 
 void FileTable::report(const std::string& path, Problem problem) {
   MutexLock lock(mutex_);

@@ -12,6 +12,7 @@
 
 #include <sys/stat.h>
 
+#include <array>
 #include <atomic>
 #include <functional>
 #include <map>
@@ -68,8 +69,10 @@ class TrackedFile {
   ContentPtr content_;   ///< of version_; nullptr without a version or without a name
   ByteRanges written_;   ///< since the last of readers_ was made
   std::vector<std::weak_ptr<Content>> readers_;  ///< the contents that read from this inode, oldest first
+  std::uint64_t parent_tag_ = 0;                 ///< the last result of FileTable::parent_tag()
   std::uint64_t stored_id_ = 0;                  ///< see write_file_id()
   std::uint64_t versions_taken_ = 0;             ///< lets finish_publication() ignore an outdated View
+  MonotonicTime created_at_ = kLongAgo;          ///< see FileTable::was_created_after()
   bool may_have_grown_ = false;                  ///< see FileTable::may_have_grown()
 };
 using FilePtr = std::shared_ptr<TrackedFile>;
@@ -195,6 +198,18 @@ class FileTable {
   /// an append, a state between them.
   Result<std::optional<std::uint64_t>> patch(const FilePtr& file, const ContentPtr& content,
                                              const FileVersion& version) EXCLUDES(mutex_);
+  /// If another version has replaced the unchanged `file`, copies the present version into it, and returns
+  /// true. `fd` is a descriptor of `file`. The file stays without a name.
+  Result<bool> catch_up(const FilePtr& file, int fd) EXCLUDES(mutex_);
+  /// The tag of the version on which the next publication of the replaced `file` builds. Call it before
+  /// take_version(). That is the present version, unless another writer's has come between.
+  std::uint64_t parent_tag(const FilePtr& file) EXCLUDES(mutex_);
+  /// Copies `content` to the new absolute `path`, durably.
+  Result<void> save_copy(const Content& content, const std::string& path) const;
+  /// Held while another writer's version replaces the file with this id. Taken after a publication_mutex().
+  Mutex& replacement_mutex(std::uint64_t id) {
+    return replacement_mutexes_[id % replacement_mutexes_.size()];
+  }
   /// Completes a patch() that a crash has interrupted. Call it first when a node starts.
   Result<void> recover() { return redo_log_.replay(); }
   /// Gives `path` a new inode with `version`, copying `content` unless it is staged. `prepare` receives the
@@ -218,6 +233,17 @@ class FileTable {
   void note_unsynced(const std::string& path) EXCLUDES(mutex_);
   /// Does no I/O if nothing is unsynced. ManifestFile calls it before each of its own syncs.
   Result<void> sync() EXCLUDES(mutex_, sync_mutex_);
+
+  // ---- Locks (decision 0046) ----
+
+  /// Notes that a client of this node has an exclusive lock on the file `id`, which the primary has confirmed
+  /// in `session` (fuse::LockArbiter::lock_session()). nullopt: no client has one.
+  void note_lock(std::uint64_t id, std::optional<std::uint64_t> session) EXCLUDES(mutex_);
+  /// True if a client of this node has created the file `id` after `time`, so that it can have no earlier
+  /// lock.
+  bool was_created_after(std::uint64_t id, MonotonicTime time) const EXCLUDES(mutex_);
+  /// True if a noted lock is from another session. It may be lost, so the file must not be sent yet.
+  bool has_unconfirmed_lock(std::uint64_t id, std::uint64_t session) const EXCLUDES(mutex_);
 
   // ---- Problems ----
 
@@ -257,6 +283,7 @@ class FileTable {
   const std::shared_ptr<ThreadPool> trash_ = std::make_shared<ThreadPool>("file-trash", 1);
   BlockIndex blocks_;
   RedoLog redo_log_{fs_, data_dir_};
+  std::array<Mutex, 64> replacement_mutexes_;
   Mutex sync_mutex_ ACQUIRED_BEFORE(mutex_);
   mutable Mutex mutex_;  ///< held during renames and removals, but not during reads and writes
   std::map<std::string, FilePtr> by_name_ GUARDED_BY(mutex_);
@@ -267,6 +294,7 @@ class FileTable {
   /// Each path with the serial of its last change. The empty path stands for the whole file system.
   std::map<std::string, std::uint64_t> unsynced_ GUARDED_BY(mutex_);
   std::uint64_t unsynced_serial_ GUARDED_BY(mutex_) = 0;
+  std::map<std::uint64_t, std::uint64_t> lock_sessions_ GUARDED_BY(mutex_);  ///< by file id
   Append last_append_ GUARDED_BY(mutex_);
   std::map<std::string, Problem> problems_ GUARDED_BY(mutex_);
   std::function<void()> listener_ GUARDED_BY(mutex_);

@@ -4,6 +4,7 @@ import collections
 import contextlib
 import dataclasses
 import errno
+import fcntl
 import functools
 import hashlib
 import http.client
@@ -739,6 +740,39 @@ class Appends(Workload):
                 yield f"{cls.name}/{record['log']}: {record['how']}"
 
 
+class Counter(Workload):
+    """Increments a number in an ordinary file under flock. The record "ack" has the `number` that an fsync has confirmed."""
+
+    name = "counter"
+    needs = frozenset({"forward"})
+
+    def create(self):
+        super().create()
+        with open(os.path.join(self.folder, "number"), "wb", buffering=0) as file:
+            file.write(b"%08d" % 0)
+            os.fsync(file.fileno())
+
+    def step(self):
+        with contextlib.suppress(OSError, ValueError), open(os.path.join(self.folder, "number"), "r+b", buffering=0) as file:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)  # a blocked client could not end during a partition
+            number = int(file.read()) + 1
+            time.sleep(self.random.choice((0, 0, 0.05)))
+            os.pwrite(file.fileno(), b"%08d" % number, 0)
+            os.fsync(file.fileno())
+            self.note("ack", number=number)
+
+    @classmethod
+    def judge(cls, round_, _before, after):
+        highest = 0
+        for record in round_.records(cls):
+            if record["number"] <= highest:
+                yield f"{record['node']} has counted to {record['number']} after another client had reached {highest}"
+            if round_.must_survive(record):
+                highest = max(highest, record["number"])
+        if highest and not any(after.files.get("counter/number") == digest_of(b"%08d" % number) for number in range(highest, highest + 10_000)):
+            yield f"counter/number is below {highest}"
+
+
 class Imports(Workload):
     """An administrator who slowly uploads a database through the API, so that requests last across role changes."""
 
@@ -1218,7 +1252,7 @@ class Names(Workload):
                         for path, content in restored.databases.items() if content and path not in history.names[content[0]])
 
 
-WORKLOADS = {workload.name: workload for workload in (Bank, Rollback, Large, Outcomes, Attached, Web, Uploads, Indexes, Appends, Imports, Names)}
+WORKLOADS = {workload.name: workload for workload in (Bank, Rollback, Large, Outcomes, Attached, Web, Uploads, Indexes, Appends, Counter, Imports, Names)}
 EDGE_FOLDERS = (Bank.name, Rollback.name, Uploads.name, Names.name)
 
 

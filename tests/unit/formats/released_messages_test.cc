@@ -104,7 +104,7 @@ std::vector<Sample> frame_samples() {
       {PageSumsRequest{1, Pgno(2), 3}},
       {Summary{1, 2, 512, 3, 256}, "", payload},
       {PageSums{1, 2, Pgno(3)}, "", payload},
-      {Heartbeat{2, 3, "primary", path, {"a.db"}, Epoch(4), Epoch(5), 6, true}},
+      {Heartbeat{2, 3, "primary", path, {"a.db"}, Epoch(4), Epoch(5), 6, true, true}},
       {Goodbye{"reason"}},
       {ManifestPart{true, false, {"bits", 2}}, "", payload},
       {ManifestPart{false, true}, ".files", payload},
@@ -136,7 +136,13 @@ std::vector<Sample> frame_samples() {
   using enum NameRequest::Operation;
   for (const auto operation : {mkdir, rmdir, unlink, rename, symlink, chmod, chown, create, link, refresh})
     add(NameRequest{2, operation, "path", "new", operation == rename ? 1u : 0u, 3, 4, 5, 6, 7});
-  add(NameRequest{2, write, "path", "", 0, 3, 4, 5, 6, 7, file_version(), {8, 9, 11, 10, true}, true});
+  add(NameRequest{2, write, "path", "", 0, 3, 4, 5, 6, 7, file_version(), {8, 9, 11, 10, true, 12}, true});
+  samples.push_back({NameRequest{.serial = 2,
+                                 .operation = lock,
+                                 .path = "any",
+                                 .lock = {3, 4, true, {{{5, 6}, true}}, NodeId(7)},
+                                 .purpose = storage::LockPurpose::confirm},
+                     ".lock"});
   samples.push_back(
       {NameRequest{.serial = 2, .operation = find, .path = "", .version = file_version()}, ".find"});
   samples.push_back({NameRequest{.serial = 2,

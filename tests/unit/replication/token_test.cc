@@ -24,6 +24,7 @@ class Mailbox final : public ForwardingPeer {
   void send(const Message& message, ByteView /*payload*/) override {
     MutexLock lock(mutex_);
     const auto* token = std::get_if<TokenFrame>(&message);
+    if (token != nullptr && token->step == TokenStep::received && drops_keepalives) return;
     if (token != nullptr && token->queued)
       ++queued_notices;
     else
@@ -46,6 +47,7 @@ class Mailbox final : public ForwardingPeer {
 
   /// Counts the frames with TokenFrame::queued, which take() does not return.
   std::atomic<int> queued_notices{0};
+  std::atomic<bool> drops_keepalives{false};
 
  private:
   Mutex mutex_;
@@ -116,8 +118,11 @@ class TokenQueueTest : public TokenTest {
   const MailboxPtr local_ = std::make_shared<Mailbox>("primary");
   const MailboxPtr one_ = std::make_shared<Mailbox>("one");
   const MailboxPtr two_ = std::make_shared<Mailbox>("two");
-  TokenQueue queue_{*store_,
-                    {[this](const std::string&) { return std::make_unique<FakeWriter>(writer_); }, local_}};
+  TokenQueue queue_{
+      *store_,
+      {.make_writer = [this](const std::string&) { return std::make_unique<FakeWriter>(writer_); },
+       .local = local_,
+       .loss_timeout = 1h}};
 };
 
 TEST_F(TokenQueueTest, GrantsInTheOrderOfTheRequests) {
@@ -231,6 +236,7 @@ class TokenHolderTest : public TokenTest {
  protected:
   /// No timer expires unless a test shortens it.
   void start(const std::function<void(TokenHolderOptions&)>& adjust = [](TokenHolderOptions&) {}) {
+    primary_->drops_keepalives = true;
     TokenHolderOptions options{[this](const std::string&) { return caught_up_ ? kGrantedPos : Pos{}; },
                                [this](const std::string&) { ++unpinned_; }};
     options.max_wait = options.retry_wait = options.idle = 1h;
@@ -335,6 +341,18 @@ TEST_F(TokenHolderTest, RequestKeepsItsPlaceAfterATimeout) {
   reply(TokenStep::grant);
   EXPECT_TRUE(holder_->begin_transaction(kTokenDatabase).has_value());
   EXPECT_TRUE(primary_->empty());
+}
+
+TEST_F(TokenHolderTest, NodeWithABrokenDiskReturnsItsTokenDuringATransaction) {
+  const auto is_broken = std::make_shared<std::atomic<bool>>(false);
+  start([&](TokenHolderOptions& options) {
+    options.has_broken_disk = [is_broken] { return is_broken->load(); };
+  });
+  begin();
+  *is_broken = true;
+  EXPECT_EQ(primary_->next_step(), TokenStep::release);
+  holder_->end_transaction(kTokenDatabase);
+  EXPECT_EQ(holder_->begin_transaction(kTokenDatabase).error().code, Errc::unavailable);
 }
 
 TEST_F(TokenHolderTest, IdleTokenIsReturned) {
