@@ -411,6 +411,7 @@ components:
             count: *integer
             problems: {type: array, items: {type: object, properties: {path: *string, reason: *string}}}
             has_discarded: *boolean
+            conflicts: {type: array, items: {type: string}, description: The files that two nodes have changed at once}
             local: {type: array, items: {type: string}, description: The patterns of `--local`}
         diverged: *reports
         sync_mode: *string
