@@ -25,8 +25,8 @@ bool has_peer_exited(int connection) {
 
 std::shared_ptr<Volume> Volume::start(std::string path, UniqueFd listener) noexcept {
   (void)::signal(SIGURG, [](int) {});  // only a signal with a handler ends a lingering close
-  // NOLINTNEXTLINE(bugprone-unhandled-exception-at-new): a failure ends the plugin, like that of a thread
-  // below
+  // A failed allocation ends the plugin, and so does a thread that cannot start.
+  // NOLINTNEXTLINE(bugprone-unhandled-exception-at-new)
   std::shared_ptr<Volume> volume(new Volume(std::move(path), listener.get()));
   std::thread server([volume, owned = std::move(listener)]() mutable {
     ::pthread_setname_np(::pthread_self(), "csi-volume");

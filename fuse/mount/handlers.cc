@@ -212,9 +212,9 @@ struct Handlers {
   static void set_flock(fuse_req_t req, fuse_ino_t ino, fuse_file_info* fi, int operation) {
     call(req, [&](Operations& ops, Request r) {
       LockRequest wanted{{InodeId(ino), fi->lock_owner}, HandleId(fi->fh), {}, (operation & LOCK_NB) == 0};
-      wanted.lock.l_type = (operation & LOCK_UN) != 0   ? F_UNLCK
-                           : (operation & LOCK_EX) != 0 ? F_WRLCK
-                                                        : F_RDLCK;
+      wanted.lock.l_type = F_RDLCK;
+      if ((operation & LOCK_EX) != 0) wanted.lock.l_type = F_WRLCK;
+      if ((operation & LOCK_UN) != 0) wanted.lock.l_type = F_UNLCK;
       (void)ops.file_locks.try_handle(r, wanted, FileLockOps::Call::flock);
     });
   }

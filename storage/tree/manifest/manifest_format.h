@@ -4,7 +4,6 @@
 #include <array>
 #include <map>
 #include <memory>
-#include <ranges>
 #include <string>
 #include <vector>
 
@@ -161,11 +160,18 @@ bool is_path_in_mount(const std::string& path);
 inline bool is_at_or_below(const std::string& path, const std::string& directory) {
   return path.starts_with(directory) && (path.size() == directory.size() || path[directory.size()] == '/');
 }
+/// Stands in for std::ranges::subrange, which clang-tidy 14 cannot compile.
+template <class Iterator>
+struct IteratorRange {
+  Iterator first, last;
+  Iterator begin() const { return first; }
+  Iterator end() const { return last; }
+  bool empty() const { return first == last; }
+};
 /// The elements of a map by path that lie below `directory`, which is not the root.
 template <class Map>
-auto range_below(Map& paths, const std::string& directory) {
-  return std::ranges::subrange(paths.lower_bound(directory + '/'),
-                               paths.lower_bound(directory + '0'));  // '/' + 1
+auto range_below(Map& paths, const std::string& directory) -> IteratorRange<decltype(paths.begin())> {
+  return {paths.lower_bound(directory + '/'), paths.lower_bound(directory + '0')};  // '/' + 1
 }
 /// The directory that contains `path`. The root is its own parent.
 std::string manifest_parent(const std::string& path);
