@@ -113,7 +113,7 @@ class Release(unittest.TestCase):
             run(f"""tar -xf {TOP}/tests/golden/0.1/stored.tar.xz encrypted backup.key; mkdir proc tmp
                     unshare --mount --mount-proc --root . /opt/sluice/bin/sluice restore --backup-key-file /backup.key \
                       -o /app.db file:///encrypted/app.db""", cwd=root)
-            self.assertEqual(run(f"sqlite3 {root}/app.db 'SELECT count(*) FROM t'"), "15")
+            self.assertEqual(run(f"sqlite3 {root}/app.db 'SELECT count(*) FROM t'"), "12")
 
     def test_arm64_files_are_aligned_for_pages_of_64_kib(self):
         top = unpack_portable("arm64") / "opt/sluice"

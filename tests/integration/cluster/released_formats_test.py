@@ -1,5 +1,6 @@
 """Runs this build on the data directories, backups and lease store that each released version wrote (tests/golden/README.md)."""
 
+import hashlib
 import json
 import os
 import re
@@ -19,7 +20,7 @@ EXPECTED_WARNINGS = "the machine was restarted|^stream from .* trying again|open
 
 
 def describe(top):
-    """Maps each path below `top` to its owner, mode and content."""
+    """Maps each path below `top` to its owner, mode, content and extended attributes."""
     found = {}
     for path in sorted(Path(top).rglob("*")):
         name = str(path.relative_to(top))
@@ -27,8 +28,9 @@ def describe(top):
             continue
         status = path.lstat()
         content = (os.readlink(path) if path.is_symlink() else None if path.is_dir() else
-                   dump(path) if path.suffix == ".db" else path.read_text())
-        found[name] = [status.st_uid, status.st_gid, oct(status.st_mode), content]
+                   dump(path) if path.suffix == ".db" else [status.st_nlink, hashlib.sha256(path.read_bytes()).hexdigest()])
+        attributes = {key: os.getxattr(path, key).decode() for key in os.listxattr(path, follow_symlinks=False) if key.startswith("user.")}
+        found[name] = [status.st_uid, status.st_gid, oct(status.st_mode), content, attributes]
     return found
 
 
@@ -66,7 +68,7 @@ class Version01(GoldenCase):
 
     def setUp(self):
         super().setUp()
-        subprocess.run(["tar", "-xf", GOLDEN / self.version / "stored.tar.xz", "--warning=no-timestamp", "-C", self.root], check=True)
+        subprocess.run(["tar", "-xf", GOLDEN / self.version / "stored.tar.xz", "--xattrs", "--warning=no-timestamp", "-C", self.root], check=True)
         self.expected = json.loads(Path(self.root, "expected.json").read_text())
 
     def test_cluster_continues_on_its_data_directories(self):
