@@ -39,7 +39,7 @@ jobs:
           echo "$TOKEN" | podman login --username "$GITHUB_ACTOR" --password-stdin "${RELEASE_REGISTRY%%/*}"
           deploy/release push
 
-  draft:
+  publish:
     needs: build
     runs-on: ubuntu-24.04
     timeout-minutes: 15
@@ -52,4 +52,12 @@ jobs:
       - env:
           GH_TOKEN: ${{ github.token }}
           GH_REPO: ${{ github.repository }}
-        run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes "See CHANGELOG.md." ./*
+        run: gh release create "$GITHUB_REF_NAME" --verify-tag --notes "See CHANGELOG.md." ./*
+
+  site:
+    needs: publish
+    permissions:
+      contents: read
+      pages: write
+      id-token: write
+    uses: ./.github/workflows/site.yml

@@ -1,9 +1,8 @@
-# Publishes the documentation on GitHub Pages. In the repository's settings, set the source of Pages to GitHub Actions.
+# Publishes the documentation on GitHub Pages. A release calls this; see docs/internals/releasing.md.
 name: Site
 
 on:
-  push:
-    branches: [main]
+  workflow_call:
   workflow_dispatch:
 
 permissions:
