@@ -2,6 +2,7 @@
 
 #include <atomic>
 #include <bit>
+#include <optional>
 #include <string>
 
 #include "base/check.h"
@@ -130,20 +131,23 @@ std::uint16_t encode_page_size(std::uint32_t page_size) {
 }
 
 HeaderState read_header(const std::byte* index, WalIndexHeader& out) {
-  WalIndexHeader first;
-  WalIndexHeader second;
+  // A running writer can tear both copies during any one try, so the result must not rest on the last try.
+  std::optional<WalIndexHeader> intact;
   for (int i = 0; i < kHeaderTries; ++i) {
-    first = load_header(index);
+    const WalIndexHeader first = load_header(index);
     full_barrier();
-    second = load_header(index + kHeaderCopySize);
+    const WalIndexHeader second = load_header(index + kHeaderCopySize);
     out = first;
     if (first == second && header_intact(first)) return HeaderState::valid;
     if (first == second && first.is_init == 0) return HeaderState::invalid;
+    if (header_intact(first))
+      intact = first;
+    else if (!intact && header_intact(second))
+      intact = second;
     pause_cpu();
   }
-  if (header_intact(first)) return HeaderState::torn;
-  if (!header_intact(second)) return HeaderState::invalid;
-  out = second;
+  if (!intact) return HeaderState::invalid;
+  out = *intact;
   return HeaderState::torn;
 }
 
