@@ -24,16 +24,24 @@ class Threads(ClusterCase):
                                               "--backup", f"file://{self.root}/backup"], "60s")
         names = [f"{number}.db" for number in range(200)]
 
-        def commit(name):
-            with contextlib.closing(connect(primary.path(name), timeout=120)) as db:
-                db.execute("CREATE TABLE t(x)")
+        def begin(name):
+            db = connect(primary.path(name), timeout=120, check_same_thread=False)
+            db.execute("BEGIN IMMEDIATE")
+            db.execute("CREATE TABLE t(x)")
+            return db
+
+        def commit(db):
+            with contextlib.closing(db):
+                db.execute("COMMIT")
 
         with contextlib.closing(connect(replica.path("forwarded.db"), timeout=120)) as db:
             fill(db, 1)
+        # The primary steps down if its replica stays silent, so everything but the commits is done before.
+        transactions = [begin(name) for name in names]
         with concurrent.futures.ThreadPoolExecutor(len(names)) as pool:
             replica.suspend()
             try:
-                commits = [pool.submit(commit, name) for name in names]
+                commits = [pool.submit(commit, db) for db in transactions]
                 wait_until(lambda: primary.status()["sync"]["waiting"] == len(names), 100, "all commits wait", interval=0.2)
             finally:
                 replica.resume()
