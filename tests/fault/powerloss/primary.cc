@@ -415,14 +415,16 @@ std::string PrimaryWorld::check_database(PrimaryNode& node, const Use& use, cons
   }
   if (!reference.trouble.empty()) return describe(use.name, "SQLITE: " + reference.trouble);
   if (!found.trouble.empty()) return describe(use.name, "SQLite says: " + found.trouble);
+  // A deletion ends the promise, until a transaction of the database's successor has been shipped.
+  const bool is_deleted = (!found.exists || found.count == 0) && promise.deleted_at >= promise.count;
+  const std::int64_t promised = is_deleted ? 0 : promise.count;
   // The log can have commits that the files have lost. Without syncs, the files can show parts of later ones.
-  const std::int64_t expected = use.safe ? reference.count : std::min(reference.count, promise.count);
+  const std::int64_t expected = use.safe ? reference.count : std::min(reference.count, promised);
   if (found.exists != reference.exists || found.count < expected) {
     return describe(use.name, fmt::format("transaction {} is there, SQLite alone finds {}", found.count,
                                           reference.count));
   }
-  const bool gone = !found.exists || found.count == 0;
-  if (use.safe && found.count < promise.count && !(gone && promise.deleted_at >= promise.count)) {
+  if (use.safe && found.count < promised) {
     return describe(use.name,
                     fmt::format("transaction {} was shipped, {} is there", promise.count, found.count));
   }
