@@ -635,7 +635,11 @@ int CaptureImpl::checkpoint(std::string_view name) {
   if (database == nullptr || !owes_checkpoint(name)) return 0;
   LeftoverWal& wal = database->leftover_wal();
   const Result<void> copied = wal.backfill();
-  if (copied.has_value()) return wal.is_backfilled() ? 0 : EBUSY;
+  if (copied.has_value() && wal.is_backfilled()) return 0;
+  if (copied.has_value()) {
+    LOG_WARN("{}: its WAL must stay, because it is in use; stop the programs that have it open", name);
+    return EBUSY;
+  }
   LOG_WARN("{}: its WAL must stay, because its commits cannot be copied: {}", name, copied.error().message);
   return copied.error().code == Errc::no_space ? ENOSPC : EIO;
 }

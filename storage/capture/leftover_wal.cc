@@ -220,8 +220,10 @@ Result<void> LeftoverWal::run_backfill(int probe, const ShmView* own_index) {
 
 bool LeftoverWal::is_backfilled() {
   MutexLock lock(pipeline_.mutex_);
-  return context_.is_closed(pipeline_.name() + "-wal") && pipeline_.gate(Trigger::gate).has_value() &&
-         pipeline_.wal_position() == backfilled_;
+  if (!context_.is_closed(pipeline_.name() + "-wal") || pipeline_.gate(Trigger::gate).has_error())
+    return false;
+  // The frames of a writer that was killed before the WAL's first commit leave nothing to copy.
+  return pipeline_.wal_position().frame == 0 || pipeline_.wal_position() == backfilled_;
 }
 
 Result<void> LeftoverWal::follow_rename(const std::string& new_name) {

@@ -145,6 +145,12 @@ class LeftoverWal(FileSetCase):
             os.rename(source + suffix, path + suffix)
         self.expect("a.db", 20)
 
+    def test_wal_without_a_commit_can_be_removed_while_the_database_is_open(self):
+        path = self.die_after(self.create(self.primary.path("a.db"), "wal"), *SPILL)
+        self.connection_process(path).execute("SELECT count(*) FROM t")
+        os.unlink(path + "-wal")
+        self.expect_writable("a.db")
+
 
 class Journals(FileSetCase):
     def test_hot_journal_is_read_and_left_alone(self):
