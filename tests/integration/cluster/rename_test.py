@@ -2,6 +2,8 @@
 
 import concurrent.futures
 import contextlib
+import errno
+import functools
 import os
 import re
 import shutil
@@ -560,6 +562,16 @@ class DuringCloses(RenameCase):
                 db.execute("INSERT INTO t(text) VALUES('new')")
         """
 
+    def is_rename_accepted(self, node, old, new):
+        """The node refuses to rename a directory if it finds no moment without a connection."""
+        try:
+            self.rename(node, old, new)
+        except OSError as error:
+            if error.errno != errno.EBUSY:
+                raise
+            return False
+        return True
+
     def test_removal_of_a_wal_does_not_deadlock_with_the_rename_of_its_directory(self):
         primary = self.node("primary")
         for number in range(100):
@@ -570,7 +582,7 @@ class DuringCloses(RenameCase):
             for writer in writers:
                 writer.stdout.readline()
             time.sleep(number % 10 * 0.001)
-            self.rename(primary, old, new)
+            wait_until(functools.partial(self.is_rename_accepted, primary, old, new), 60, "the writers close the database")
             try:
                 for writer in writers:
                     writer.communicate(timeout=60)
