@@ -281,8 +281,9 @@ bool can_move_whole(const Store& store, const DirectoryMove& move) {
   const auto is_affected = [&move](const std::string& path) {
     return is_at_or_below(path, move.from) || is_at_or_below(path, move.to);
   };
+  // A deleted database counts too, because a replica logs the deletion before it removes the files.
   for (const auto& database : store.list())
-    if (is_affected(database->name()) && !database->deleted()) return false;
+    if (is_affected(database->name())) return false;
   for (const auto& [name, error] : store.damaged())
     if (is_affected(name)) return false;
   for (const auto& [path, problem] : store.files().problems())

@@ -186,6 +186,35 @@ TEST_F(ApplyTree, LeftoverSideFilesDoNotKeepARemovedDirectory) {
   EXPECT_EQ(published("d").type, EntryType::absent);
 }
 
+TEST_F(ApplyTree, DeletedDatabaseDoesNotMoveWithItsDirectory) {
+  struct Listener : ReplicaListener {
+    void on_progress(const std::string& /*name*/) override {
+      if (before_removal) std::exchange(before_removal, nullptr)();
+    }
+    std::function<void()> before_removal;
+  } listener;
+  ReplicaOptions options;
+  options.listener = &listener;
+  ReplicaNode node(dir.path() + "/node", options);
+  const auto send_manifest_to_node = [&] {
+    const ManifestUpdate update = primary.store().manifest().read(cursor).value();
+    ASSERT_TRUE(node.replica().apply_manifest(update, node.store().epochs().promised()).has_value());
+  };
+  fs::create_directory(primary.path("old"));
+  recorder.record_subtree("");
+  send_manifest_to_node();
+  Source source(dir.path() + "/deleted.db", 4096, "WAL");
+  create_accounts(source.sql(), 10);
+  ASSERT_TRUE(node.apply("old/a.db", source.next()).has_value());
+
+  fs::rename(primary.path("old"), primary.path("new"));
+  recorder.record_move("old", "new");
+  listener.before_removal = send_manifest_to_node;
+  ASSERT_TRUE(node.apply("old/a.db", source.remove()).has_value());
+  EXPECT_TRUE(fs::is_empty(node.path("new")));
+  EXPECT_FALSE(exists(node.path("old")));
+}
+
 TEST_F(ApplyTree, LeftoverSideFilesDoNotKeepADirectoryThatItsLastDatabaseLeaves) {
   create("old/a.db", 0644);
   write_on_replica("old/unknown.db-shm");
