@@ -53,7 +53,8 @@ thread_local const void* resident_buffer = nullptr;
 /// request being delivered with EIO.
 void keep_resident(void* buffer, std::size_t size) {
   if (std::exchange(resident_buffer, buffer) == buffer) return;
-  if (::mlock(buffer, size) != 0) std::memset(buffer, 0, size);
+  (void)::mlock(buffer, size);  // the limit on locked memory can refuse it, and the sanitizers ignore it
+  std::memset(buffer, 0, size);
 }
 
 void answer_error(int fd, std::uint64_t unique, int err) {
