@@ -151,8 +151,10 @@ TEST(Stream, WritersContinueDuringSnapshot) {
   TestReplica replica(primary.url());
   replica.start();
   for (int i = 0; i < 300; ++i) db.commit(5000, 20);
-  // The fake replica hashes all its pages for each change set, which is slow under a sanitizer.
-  ASSERT_TRUE(replica.reaches("a.db", db.database().pos(), std::chrono::seconds(100)));
+  // The fake replica hashes all its pages for each change set, which takes minutes under a sanitizer. So the
+  // time limit applies to each step.
+  for (Pos reached; reached != db.database().pos(); reached = replica.pos("a.db"))
+    ASSERT_TRUE(eventually([&] { return replica.pos("a.db") != reached; }, std::chrono::seconds(100)));
   expect_same(db, replica);
 }
 
