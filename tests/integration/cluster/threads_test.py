@@ -19,15 +19,32 @@ def thread_names(node):
 
 
 class Threads(ClusterCase):
+    def options(self):
+        return ["--sync", "2", "--sync-timeout", "120s", "--replica-writes", "forward", "--backup", f"file://{self.root}/backup"]
+
+    def expect_few_threads(self, *nodes):
+        for node in nodes:
+            wait_until(lambda: len(thread_names(node)) <= MAX_IDLE_THREADS, 60, lambda: thread_names(node), interval=0.2)
+
+    def test_idle_elected_node_has_few_threads(self):
+        primary, replica = self.elected_pair(self.options())
+        with contextlib.closing(connect(replica.path("forwarded.db"), timeout=120)) as db:
+            fill(db, 1)
+        self.expect_few_threads(primary, replica)
+
     def test_idle_node_has_few_threads_after_200_concurrent_quorum_commits(self):
-        primary, replica = self.elected_pair(["--sync", "2", "--sync-timeout", "120s", "--replica-writes", "forward",
-                                              "--backup", f"file://{self.root}/backup"], "60s")
+        # An elected primary would step down while its replica is suspended.
+        primary = self.node("primary", extra=self.options())
+        replica = self.node("replica", primary, self.options())
+        replica.wait_ready()
         names = [f"{number}.db" for number in range(200)]
 
         def begin(name):
             db = connect(primary.path(name), timeout=120, check_same_thread=False)
-            db.execute("BEGIN IMMEDIATE")
+            # An empty file would count as an ordinary file, and the other commits would first wait for its replication.
             db.execute("CREATE TABLE t(x)")
+            db.execute("BEGIN IMMEDIATE")
+            db.execute("INSERT INTO t VALUES(1)")
             return db
 
         def commit(db):
@@ -36,7 +53,6 @@ class Threads(ClusterCase):
 
         with contextlib.closing(connect(replica.path("forwarded.db"), timeout=120)) as db:
             fill(db, 1)
-        # The primary steps down if its replica stays silent, so everything but the commits is done before.
         transactions = [begin(name) for name in names]
         with concurrent.futures.ThreadPoolExecutor(len(names)) as pool:
             replica.suspend()
@@ -50,5 +66,4 @@ class Threads(ClusterCase):
         for name in names:
             wait_same_position(primary, replica, name)
         self.assertEqual(count(primary.path("forwarded.db")), 1)
-        for node in (primary, replica):
-            wait_until(lambda: len(thread_names(node)) <= MAX_IDLE_THREADS, 60, lambda: thread_names(node), interval=0.2)
+        self.expect_few_threads(primary, replica)
