@@ -5,8 +5,9 @@ sluice_command_test(system.name_watcher ENV "PYTHONPATH=${CMAKE_CURRENT_SOURCE_D
   COMMAND ${SLUICE_PYTHON} -m unittest name_watcher_test)
 
 set(fresh FULL CPU_BOUND TIMEOUT 900 COMMAND ${SLUICE_WITH_FRESH_SEED} ${system} --seconds 120)
+# These run alone, because the other runs give their store a high priority, which would starve these nodes beyond their short leases.
 foreach(name single_instance replacements)
-  sluice_command_test(system.${name} FULL CPU_BOUND TIMEOUT 1200
+  sluice_command_test(system.${name} FULL SERIAL TIMEOUT 1200
     ENV SLUICE_BINARY=$<TARGET_FILE:sluice>
         "PYTHONPATH=${CMAKE_CURRENT_SOURCE_DIR}:${CMAKE_SOURCE_DIR}/tests/compat:${CMAKE_SOURCE_DIR}/tests/integration/cluster"
     COMMAND ${SLUICE_PYTHON} -m unittest ${name}_test)
