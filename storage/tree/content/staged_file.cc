@@ -6,15 +6,23 @@
 #include "base/check.h"
 
 namespace sluice::storage {
+namespace {
+
+/// A version loses all its bytes if the disk is too full to preserve those that are to be overwritten.
+bool can_build_on(const Revision& base) {
+  std::byte first{};
+  return base.content != nullptr && base.version.size != 0 && has_valid_groups(base.version) &&
+         base.content->read(0, {&first, 1}).has_value();
+}
+
+}  // namespace
 
 StagedFile::StagedFile(FileTable& table, FileSystem& fs, std::string path, FileVersion version, Revision base)
     : table_(table),
       fs_(fs),
       path_(std::move(path)),
       version_(std::move(version)),
-      base_(base.content != nullptr && base.version.size != 0 && has_valid_groups(base.version)
-                ? std::move(base)
-                : Revision()) {}
+      base_(can_build_on(base) ? std::move(base) : Revision()) {}
 
 // What an earlier transfer has left counts only where plan_group() or reuse_group() has compared it.
 Result<void> StagedFile::open() {

@@ -126,6 +126,22 @@ TEST(FileContent, HolesAndUnchangedBlocksCostNothing) {
   }
 }
 
+TEST(FileContent, ReplicaThatHasLostItsVersionReceivesTheNextOneWhole) {
+  Copy primary;
+  Copy replica;
+  const auto write_and_replicate = [&](const Bytes& data) {
+    const auto write = [&] { return write_full(primary.fd.get(), 0, data, "").has_value() ? 0 : EIO; };
+    EXPECT_EQ(primary.table.write(primary.file, {0, data.size()}, write), 0);
+    return replicate(primary, primary.publish(), replica);
+  };
+  write_and_replicate(Bytes(3 * kBlockBytes, std::byte{1}));
+  // This is how an overwrite fails on a full disk.
+  const auto unusable = [&] { return confined::absolute(replica.directory.path() + "/missing/copy"); };
+  ASSERT_TRUE(replica.table.find("f").content->preserve({0, 1}, unusable).has_error());
+  EXPECT_EQ(write_and_replicate(Bytes(1, std::byte{2})), 3 * kBlockBytes);
+  EXPECT_TRUE(bytes_of(replica.table.find("f").revision()) == bytes_of(primary.publish()));
+}
+
 /// Starts to overwrite both ends of `replica`'s file with those of `file`, and is killed after the first.
 void crash_in_overwrite(Copy& replica, const Revision& file) {
   const rlimit limit{file.version.size / 2, file.version.size / 2};
