@@ -87,9 +87,13 @@ class NameChanger {
   }
 
   // After EEXIST, the replica's client expects to find the file, which a client here may still be writing.
+  int publish_if_unlisted(const std::string& path, int err) const {
+    return (err == 0 || err == EEXIST) && type_of(path) == EntryType::absent ? publish(path, err) : err;
+  }
+
   int publish(const std::string& path, int err) const {
     const storage::FilePtr file = parts_.store.files().find(path).file;
-    if ((err != 0 && err != EEXIST) || file == nullptr || type_of(path) != EntryType::absent) return err;
+    if (file == nullptr) return err;
     const auto published = recorder_.publish(file, false, {parts_.store, &parts_.access}, -1);
     if (published.has_error()) return EIO;
     const bool is_created = err == 0 && published->version.size == 0;  // create() is then the writer
@@ -112,15 +116,17 @@ class NameChanger {
     if (struct stat st{};
         err == 0 && ::fstat(file.get(), &st) == 0 && (st.st_mode & 0777) != (request.mode & 0777))
       err = ::fchmod(file.get(), request.mode & 0777) == 0 ? 0 : errno;  // overrides the umask
-    return publish(request.path, err);
+    // A commit may have listed the new file already, as an open one. Its publication must still end here:
+    // this node's own close publishes in the background, and could then replace what the replica has written.
+    return err == 0 ? publish(request.path, err) : publish_if_unlisted(request.path, err);
   }
 
   int link(const NameRequest& request) const {
     CHECK(storage::is_path_in_mount(request.new_path));
     if (type_of(request.path) != EntryType::file) return ENOENT;
-    return publish(request.new_path, as_client(request, [&] {
-                     return confined::link(at(request.path), at(request.new_path));
-                   }));
+    return publish_if_unlisted(request.new_path, as_client(request, [&] {
+                                 return confined::link(at(request.path), at(request.new_path));
+                               }));
   }
 
   int set_attributes(const NameRequest& request) const {

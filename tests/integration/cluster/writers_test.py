@@ -11,6 +11,7 @@ import sqlite3
 import struct
 import subprocess
 import sys
+import threading
 import time
 
 from cases import FORWARD, as_root, connect, wait_until
@@ -231,6 +232,33 @@ class Conflicts(FilesCase):
             report = subprocess.run([primary.binary, "status", "--url", primary.url], capture_output=True, text=True, timeout=60, check=False).stdout
         self.assertIn("the file a was changed on two nodes", report)
         self.assertIn("--local", report)
+
+    def test_new_files_of_a_replica_keep_their_content_while_the_primary_commits(self):
+        """A commit publishes the empty file that the primary has just created for the replica. That version must not come back."""
+        primary = self.node("primary", extra=FORWARD)
+        replica = self.node("replica", primary, FORWARD)
+        replica.wait_ready()
+        names, ended = [f"upload{number}" for number in range(1200)], threading.Event()
+
+        def commit(number):
+            with contextlib.closing(connect(primary.path(f"{number}.db"))) as db:
+                db.executescript("PRAGMA journal_mode=WAL; PRAGMA synchronous=OFF; CREATE TABLE t(x)")
+                while not ended.wait(0.0005):
+                    db.execute("INSERT INTO t VALUES(1)")
+
+        for _ in os.sched_getaffinity(0):  # busy processors delay the primary's background work
+            spinner = subprocess.Popen([sys.executable, "-I", "-S", "-c", "while True: pass"])
+            self.addCleanup(spinner.wait)
+            self.addCleanup(spinner.kill)
+        with concurrent.futures.ThreadPoolExecutor(11) as pool:
+            commits = [pool.submit(commit, number) for number in range(3)]
+            try:
+                list(pool.map(lambda name: write(replica.path(name), b"content"), names))
+            finally:
+                ended.set()
+            for one in commits:
+                one.result()
+        self.assertEqual([name for name in names if read(primary.path(name)) != b"content"], [])
 
     def test_log_that_all_nodes_hold_open_is_not_sent_again_and_again(self):
         nodes = self.trio(None)
