@@ -4,8 +4,8 @@ sluice_command_test(system.short CPU_BOUND TIMEOUT 600 COMMAND ${system} --seed 
 sluice_command_test(system.name_watcher ENV "PYTHONPATH=${CMAKE_CURRENT_SOURCE_DIR}:${CMAKE_SOURCE_DIR}/tests/support"
   COMMAND ${SLUICE_PYTHON} -m unittest name_watcher_test)
 
-set(fresh FULL CPU_BOUND TIMEOUT 900 COMMAND ${SLUICE_WITH_FRESH_SEED} ${system} --seconds 120)
-# These run alone, because the other runs give their store a high priority, which would starve these nodes beyond their short leases.
+# These run alone. With two of them on two cores, a node can wait for a processor until its short lease has ended.
+set(fresh FULL SERIAL TIMEOUT 900 COMMAND ${SLUICE_WITH_FRESH_SEED} ${system} --seconds 120)
 foreach(name single_instance replacements)
   sluice_command_test(system.${name} FULL SERIAL TIMEOUT 1200
     ENV SLUICE_BINARY=$<TARGET_FILE:sluice>
