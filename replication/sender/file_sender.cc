@@ -58,7 +58,8 @@ Result<void> FileSender::request(const FileRequest& request, const DatabaseFilte
 }
 
 // A replica goes on without a file that this node cannot read. If the whole disk has failed, that would be
-// every file, and the commits in memory would still arrive (I18). The requests then stay unanswered.
+// every file, and the commits in memory would still arrive (I18). The requests then stay unanswered. That
+// includes those for a version that has been overwritten, because its successor cannot be published.
 std::optional<Bytes> FileSender::read_all(storage::Store& store, const std::vector<Read>& reads) {
   storage::FileTable& table = store.files();
   Bytes frames;
@@ -73,8 +74,8 @@ std::optional<Bytes> FileSender::read_all(storage::Store& store, const std::vect
       // The removal of a path clears its report, so a report after the removal would stay.
       if (MutexLock lock(store.manifest().tree_mutex()); store.manifest().find(request.path).is_file())
         table.report(request.path, {"it cannot be read: " + read.error().message});
-      if (has_disk_failed(store)) return std::nullopt;
     }
+    if (has_disk_failed(store)) return std::nullopt;
     append_frame(frames, FileData{read.error().message.substr(0, kMaxText)});
   }
   return frames;

@@ -533,6 +533,12 @@ class Faults(FilesCase):
         wait_until(lambda: not self.problems(replica), 20, "the report ends")
 
     def test_failed_disk_sends_no_row_without_its_file(self):
+        self.fail_disk_after_commit(overwrite=False)
+
+    def test_failed_disk_sends_no_row_without_its_overwritten_file(self):
+        self.fail_disk_after_commit(overwrite=True)
+
+    def fail_disk_after_commit(self, overwrite):
         data = os.path.join(self.root, "primary-data")
         with as_root():
             os.mkdir(data)
@@ -551,11 +557,15 @@ class Faults(FilesCase):
             write(primary.path("upload"), os.urandom(MB))
             db.execute("INSERT INTO t DEFAULT VALUES")
             primary.position(DATABASE)
-            with as_root():
-                disk.fail()
+            with contextlib.suppress(OSError), open(primary.path("upload"), "r+b", buffering=0) as upload:
+                with as_root():
+                    disk.fail()
+                if overwrite:
+                    upload.write(b"too late")
             link.heal()
-            wait_until(lambda: "upload: it cannot be read" in primary.log_tail(), 20, primary.log_tail)
-            time.sleep(1)
+            cause = "a file is being overwritten" if overwrite else "upload: it cannot be read"
+            wait_until(lambda: cause in primary.log_tail(), 20, primary.log_tail)
+            time.sleep(2)
         self.assertEqual(count(replica.path(DATABASE)), rows)
 
     def test_scrub_repairs_a_replica_and_reports_on_the_primary(self):
