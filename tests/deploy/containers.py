@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import tempfile
 from pathlib import Path
 
 from shell import BUILD, PROGRAMS, SCRATCH, TOP
@@ -50,8 +51,8 @@ def use_podman(build_images=False, shared_images=True):
 
 
 def copy_repository():
-    """Returns a directory with the parts of the repository that the guides use, including the built package."""
-    top = SCRATCH / "repository"
+    """Returns a new directory with the parts of the repository that the guides use, including the built package."""
+    top = Path(tempfile.mkdtemp(dir=SCRATCH)) / "repository"
     shutil.copytree(TOP / "deploy", top / "deploy")
     (top / "build/release/package").mkdir(parents=True)
     for name in "sluice", "sluice-csi":

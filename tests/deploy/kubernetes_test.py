@@ -37,6 +37,12 @@ def setUpModule():
     run(code_blocks("kubernetes.md", "Install the plugin")[1], cwd=TOP)
 
 
+def enter_new_namespace(test, name):
+    """Makes `name` the default namespace until `test` ends. All cases share one node, so each needs a name of its own."""
+    run(f"kubectl create namespace {name}; kubectl label namespace {name} {RESTRICTED}; kubectl config set-context --current --namespace {name}")
+    test.addCleanup(run, "kubectl config set-context --current --namespace default")
+
+
 def get(name):
     return json.loads(run(f"kubectl get --output json {name}"))
 
@@ -248,8 +254,7 @@ class SingleInstance(unittest.TestCase):
     """PocketBase with the chart's defaults, from an image that has nothing but its program."""
 
     def test_handoff_upgrade_kill_and_mistyped_image(self):
-        run(f"kubectl create namespace one; kubectl label namespace one {RESTRICTED}; kubectl config set-context --current --namespace one")
-        self.addCleanup(run, "kubectl config set-context --current --namespace default")
+        enter_new_namespace(self, "one")
         self.top = copy_repository()
         try:
             run(code_blocks("kubernetes.md", "Install an application that expects to be alone")[0].replace("/pocketbase,", "/pocketbase, --migrationsDir=/migrations,"),
@@ -317,8 +322,7 @@ class OtherChart(unittest.TestCase):
     """The values of docs/guides/ephemeral.md, in a chart that knows nothing of Sluice."""
 
     def test_rollouts_deletion_and_kill(self):
-        run(f"kubectl create namespace other; kubectl label namespace other {RESTRICTED}; kubectl config set-context --current --namespace other")
-        self.addCleanup(run, "kubectl config set-context --current --namespace default")
+        enter_new_namespace(self, "ephemeral")
         self.top = copy_repository()
         try:
             for block in code_blocks("ephemeral.md", "Add Sluice to someone else's Helm chart"):
@@ -370,8 +374,7 @@ class Upgrades(unittest.TestCase):
         kubernetes_node.start_dns(cache_seconds=30)
         self.addCleanup(kubernetes_node.start_dns)
         values = {"runOn": "all", "extraVolumes": ChartWithoutOptions.VALUES["extraVolumes"], "app": ChartWithoutOptions.VALUES["app"]}
-        run(f"kubectl create namespace up; kubectl label namespace up {RESTRICTED}; kubectl config set-context --current --namespace up")
-        self.addCleanup(run, "kubectl config set-context --current --namespace default")
+        enter_new_namespace(self, "up")
         upgrade = f"helm upgrade --install notes {TOP}/deploy/helm/sluice --values - <<<'{json.dumps(values)}'"
         run(f"{upgrade}; kubectl rollout status statefulset/notes; kubectl exec notes-0 -- python3 -m django migrate", seconds=300)
         address = get("service/notes")["spec"]["clusterIP"]
@@ -450,8 +453,7 @@ class ChartWithoutOptions(unittest.TestCase):
 
     def test_tls_is_turned_on_and_off_while_clients_write(self):
         values = {**self.VALUES, "proxy": {"enabled": True}, "replicas": 3, "sync": "quorum"}
-        run(f"kubectl create namespace tls; kubectl label namespace tls {RESTRICTED}; kubectl config set-context --current --namespace tls")
-        self.addCleanup(run, "kubectl config set-context --current --namespace default")
+        enter_new_namespace(self, "tls")
         upgrade = f"helm upgrade --install notes {TOP}/deploy/helm/sluice --values - <<<'{json.dumps(values)}'"
         run(f"{upgrade}; kubectl rollout status statefulset/notes; kubectl exec notes-0 -- python3 -m django migrate", seconds=300)
         writer = NoteWriter(get("service/notes")["spec"]["clusterIP"])
