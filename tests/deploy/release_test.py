@@ -127,7 +127,7 @@ class Release(unittest.TestCase):
                 last_page = (address + size - 1) // 65536
 
     def test_pushed_charts_use_the_pushed_images(self):
-        for name, values in ("sluice", "--set app.image=app"), ("sluice-csi", ""):
+        for name, values in ("sluice", "--set app.image=app,app.command={serve}"), ("sluice-csi", ""):
             text = run(f"{HELM} template test oci://{REGISTRY}/owner/charts/{name} --version {VERSION} --kube-version 1.33.0 {values}")
             self.assertEqual(set(re.findall(r'\bimage: "?([^"\s]+)', text)) - {"app"}, {f"{REGISTRY}/owner/{name}:{VERSION}"})
 
