@@ -200,7 +200,8 @@ TEST_F(StoreTest, RemovingADatabaseLeavesItsFileAlone) {
   const auto store = open();
   fill(**store->open_database("dir/app.db"));
   std::filesystem::create_directory(store->fs_dir() + "/dir");
-  std::filesystem::copy_file("/proc/self/exe", store->backing_path("dir/app.db"));
+  ASSERT_OK(
+      write_file_atomically(real_file_system(), store->backing_path("dir/app.db"), as_bytes("content")));
   ASSERT_OK(store->remove_database("dir/app.db"));
   EXPECT_EQ(store->find("dir/app.db"), nullptr);
   EXPECT_FALSE(std::filesystem::exists(data() + "/log/dir%2Fapp.db"));
@@ -213,9 +214,9 @@ TEST_F(StoreTest, RemovingADatabaseLeavesItsFileAlone) {
 
 TEST_F(StoreTest, TemporaryFilesOfADeadDaemonAreRemoved) {
   open();
-  std::filesystem::copy_file("/proc/self/exe", data() + "/tmp/left");
+  ASSERT_OK(write_file_atomically(real_file_system(), data() + "/tmp/left", as_bytes("content")));
   const std::string note = data() + "/state/rescan-app.db";
-  std::filesystem::copy_file("/proc/self/exe", note);
+  ASSERT_OK(write_file_atomically(real_file_system(), note, as_bytes("content")));
   open();
   EXPECT_FALSE(std::filesystem::exists(data() + "/tmp/left"));
   EXPECT_TRUE(std::filesystem::exists(note)) << "capture has to learn that it did not see everything";
