@@ -380,11 +380,14 @@ void FileOps::write(Request request, InodeId id, HandleId handle, ByteView data,
     return;
   if (!node->accessed) p_.nodes.set_accessed(id);
   // The kernel takes the end of the file from its cache, which may lack another node's append.
-  if (appends && node->kind == FileKind::plain && node->file->tracked != nullptr) {
+  const bool finds_end = appends && node->kind == FileKind::plain && node->file->tracked != nullptr;
+  const auto find_end = [&] {
     // A WRITE that the kernel resends after a hot restart must not append its bytes a second time.
-    const std::uint64_t end = request.flight().begun_before()
-                                  ? request.flight().before(0)
-                                  : value_or(file_size(node->file->fd.get(), ""), offset);
+    return request.flight().begun_before() ? request.flight().before(0)
+                                           : value_or(file_size(node->file->fd.get(), ""), offset);
+  };
+  if (finds_end) {
+    const std::uint64_t end = find_end();
     request.flight().begin(end);
     if (std::exchange(offset, end) != end) p_.invalidator.post(id);
   }
@@ -404,9 +407,15 @@ void FileOps::write(Request request, InodeId id, HandleId handle, ByteView data,
   }
   if (!is_observed(node->kind)) {
     std::size_t done = 0;
-    const int err = change_plain(*node, {offset, offset + data.size()},
-                                 [&] { return write_all(node->file->fd.get(), offset, data, done); });
-    if (err != 0 && done == 0)
+    // Until change_plain() excludes it, another node's version can be copied into the file and move its end.
+    bool has_end_moved = false;
+    const int err = change_plain(*node, {offset, offset + data.size()}, [&] {
+      has_end_moved = finds_end && find_end() != offset;
+      return has_end_moved ? 0 : write_all(node->file->fd.get(), offset, data, done);
+    });
+    if (has_end_moved)
+      write(std::move(request), id, handle, data, offset, appends, true);
+    else if (err != 0 && done == 0)
       request.error(err);
     else
       request.written(done);

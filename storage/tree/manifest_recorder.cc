@@ -183,8 +183,9 @@ Result<FileTable::View> ManifestRecorder::publish(const FilePtr& file, bool is_o
   const std::uint64_t parent_tag = table.parent_tag(file);
   TRY_ASSIGN(const FileTable::View taken, table.take_version(file, is_open, fd));
   const Result<void> replaced = replace(taken.version, taken.content, placement, parent_tag);
-  if (replaced.has_error() && replaced.error().code != Errc::not_found) return replaced.error();
-  return taken;
+  if (replaced.has_value() || replaced.error().code == Errc::not_found) return taken;
+  table.set_state(file, TrackedFile::State::changed);  // no other inode has these writes
+  return replaced.error();
 }
 
 void ManifestRecorder::publish_all(const MountAccess& access) const {

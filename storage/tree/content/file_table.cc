@@ -499,11 +499,15 @@ ContentPtr FileTable::prefix(const ContentPtr& content, std::uint64_t size) cons
   return std::make_shared<Content>(size, confined::Path(), ByteRanges(), content, trash_);
 }
 
+// I18: the present version must not be older than the file's own, or the copy would undo a client's writes.
+// It is older while the file's version is being published, and while this node cannot store what arrives.
 Result<bool> FileTable::catch_up(const FilePtr& file, int fd) {
+  if (!view(file).names.empty()) return false;  // a lock need not wait for the publication of such a file
+  MutexLock no_publication(file->publication_mutex());
   MutexLock no_writes(file->writes_);
   const View own = view(file);
   const View present = find(own.version.id);
-  if (!own.names.empty() || own.has_changed() || own.state == FileState::discarded ||
+  if (!own.names.empty() || own.has_changed() || own.state == FileState::discarded || lacks_files() ||
       present.content == nullptr || present.version.has_same_content(own.version))
     return false;
   preserve(file, {{0, kEndOfFile}});

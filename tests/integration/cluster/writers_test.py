@@ -131,6 +131,47 @@ class Locks(FilesCase):
                 wait_content(node, name, b"x" * 120)
         self.assertEqual(nodes[0].status()["files"]["conflicts"], [])
 
+    def test_lock_of_another_file_undoes_no_append_to_a_replaced_log(self):
+        """Each lock brings the replaced log up to date, also while the log's own version is being published."""
+        nodes = self.with_file(self.trio(None))
+        for writer, other in ((nodes[1], nodes[0]), (nodes[0], nodes[1])):
+            name, ended = f"{writer.name}.log", threading.Event()
+
+            def keep_locking(writer=writer, ended=ended):
+                while not ended.is_set():
+                    is_locked(writer.path("file"))
+
+            with open(writer.path(name), "ab", buffering=0) as log, concurrent.futures.ThreadPoolExecutor(1) as pool:
+                os.fsync(log.fileno())
+                write(other.path(name), b"first\n")
+                wait_content(writer, name, b"first\n")
+                is_locked(writer.path("file"))
+                locking = pool.submit(keep_locking)
+                try:
+                    for number in range(200):
+                        log.write(b"%d\n" % number)
+                        os.fsync(log.fileno())
+                finally:
+                    ended.set()
+                locking.result()
+            self.assertEqual(read(nodes[0].path(name)).decode().split(), ["first", *map(str, range(200))])
+        self.assertEqual(nodes[0].status()["files"]["conflicts"], [])
+
+    def test_append_overwrites_nothing_while_a_lock_brings_its_file_up_to_date(self):
+        primary, replica, _ = self.with_file(self.trio(None))
+        write(primary.path("log"), b"")
+        with open(replica.path("log"), "a+b", buffering=0) as log, concurrent.futures.ThreadPoolExecutor(1) as pool:
+            for number in range(20):
+                content = b"%d" % (number % 10) * 4_000_000
+                write(primary.path("log"), content)
+                wait_content(replica, "log", content)
+                locking = pool.submit(is_locked, replica.path("file"))
+                time.sleep(number / 4000)
+                log.write(b"x")
+                locking.result()
+                os.fsync(log.fileno())
+                self.assertNotIn(b"x"[0], set(read(primary.path("log")).rstrip(b"x")))
+
     def test_shared_locks_and_ranges_exclude_as_in_one_directory(self):
         primary, one, two = self.with_file(self.trio(None))
         with open(one.path("file"), "r+b") as first, open(two.path("file"), "r+b") as second:
