@@ -24,7 +24,7 @@ from faults import FAULTS, Impact, Injector  # noqa: E402
 from nodes import IO_PATH, TestFailure, end_on_signals  # noqa: E402
 from oracle import Oracle, Round, WrongData, fail_if_any  # noqa: E402
 from users import USER  # noqa: E402
-from workloads import WORKLOADS, Bank, Names, Tree  # noqa: E402
+from workloads import WORKLOADS, Bank, Names, Tree, Web  # noqa: E402
 
 FAILURES = (TestFailure, OSError, subprocess.SubprocessError, KeyboardInterrupt)
 
@@ -144,18 +144,26 @@ class System:
         self.injector.finish()
         self.end_clients()
 
+    def check_round(self):
+        """Returns the content of the cluster. The check expects the primary to stay, so the proxies keep an application meanwhile."""
+        for machine in self.cluster.members if Web.needs <= self.cluster.features else ():
+            machine.clients[USER] = self.start_client(machine, USER, [Web], call=["stand_by"])
+        tree = self.oracle.check(self.round)
+        self.end_clients()
+        return tree
+
     def run(self):
         self.say(f"seed {self.options.seed}, in {self.directory}, with {', '.join(sorted(self.cluster.features)) or 'no features'}")
         self.cluster.start()
         self.create_databases()
-        tree = self.oracle.check(self.round)
+        tree = self.check_round()
         end = time.monotonic() + self.options.seconds
         for number, (faults, workloads) in enumerate(plan_rounds(self.options), 1):
             self.say(f"round {number}, with {', '.join(workload.name for workload in workloads if workload.users)}")
             self.round = Round(self.directory, number, workloads, tree)
             self.play_round(faults)
             self.say("checking")
-            tree = self.oracle.check(self.round)
+            tree = self.check_round()
             acks = collections.Counter(record.get("operation", record["workload"]) for record in self.round.records()
                                        if record["kind"] == "ack")
             self.operations += acks

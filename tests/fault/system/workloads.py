@@ -15,6 +15,7 @@ import os
 import shutil
 import sqlite3
 import stat
+import sys
 import tempfile
 import threading
 import time
@@ -435,6 +436,12 @@ class Web(Bank):
             server = http.server.ThreadingHTTPServer(("127.0.0.1", APPLICATION_PORT), Handler)
             threading.Thread(target=server.serve_forever, daemon=True).start()
         threading.Thread(target=super().run, daemon=True).start()
+
+    def stand_by(self):
+        """Accepts connections until stdin is closed. A primary whose application stays down would hand over its role."""
+        server = http.server.ThreadingHTTPServer(("127.0.0.1", APPLICATION_PORT), http.server.BaseHTTPRequestHandler)
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        sys.stdin.read()
 
     def serve(self, request):
         _, nonce, key = request.path.split("/")
