@@ -28,6 +28,11 @@ std::uint64_t total_size(const std::vector<ByteRange>& ranges) {
   return total;
 }
 
+Result<UniqueFd> duplicate(int fd) {
+  UniqueFd copy(::fcntl(fd, F_DUPFD_CLOEXEC, 0));
+  return copy ? Result<UniqueFd>(std::move(copy)) : errno_error("dup", errno);
+}
+
 /// Copies `content` into the file `fd`, from `offset` to the end. Holes stay holes.
 Result<void> copy_from(std::uint64_t offset, const Content& content, int fd) {
   TRY(content.read_data({offset, content.size()}, [fd](std::uint64_t at, ByteView piece) {
@@ -377,8 +382,8 @@ Content::Opener FileTable::opener_of(const FilePtr& file) const {
     MutexLock lock(mutex_);
     const bool has_path = !file->names_.empty() || !file->kept_.relative.empty();
     if (!has_path && !file->nameless_) return make_error(Errc::not_found, "this version has been removed");
-    UniqueFd fd(has_path ? -1 : ::fcntl(file->nameless_.get(), F_DUPFD_CLOEXEC, 0));
-    if (!has_path) return fd ? Result<UniqueFd>(std::move(fd)) : errno_error("dup", errno);
+    if (!has_path) return duplicate(file->nameless_.get());
+    UniqueFd fd;
     const int err = confined::open_regular(file->names_.empty() ? file->kept_ : locate(file->names_.front()),
                                            O_RDONLY, 0, fd);
     if (err != 0) return errno_error("open", err);
@@ -510,6 +515,14 @@ Result<bool> FileTable::catch_up(const FilePtr& file, int fd) {
   if (!own.names.empty() || own.has_changed() || own.state == FileState::discarded || lacks_files() ||
       present.content == nullptr || present.version.has_same_content(own.version))
     return false;
+  // A hot restart forgets the file's version, so only its bytes show that it has unpublished appends. An
+  // empty present version does not count, because it may be another node's truncation.
+  TRY_ASSIGN(const std::uint64_t size, file_size(fd, "the replaced file"));
+  const bool is_forgotten = size != own.version.size;
+  if (is_forgotten && own.state == FileState::publishing && present.version.size != 0) {
+    const auto own_bytes = std::make_shared<Content>(size, [fd] { return duplicate(fd); }, trash_);
+    if (begins_with(own_bytes, present.version)) return false;
+  }
   preserve(file, {{0, kEndOfFile}});
   const UniqueFd writable(::open(confined::descriptor_path(fd).c_str(), O_WRONLY | O_TRUNC | O_CLOEXEC));
   if (!writable) return errno_error("open the replaced file", errno);
@@ -524,10 +537,8 @@ Result<bool> FileTable::catch_up(const FilePtr& file, int fd) {
 std::uint64_t FileTable::parent_tag(const FilePtr& file) {
   const std::uint64_t present = find(view(file).version.id).version.tag();
   MutexLock lock(mutex_);
-  const std::uint64_t own = file->version_.tag();
-  // A hot restart forgets the file's version, and a failed publication leaves one that no other node has.
-  const bool is_forgotten = own == with_unknown_content({}).tag();
-  file->parent_tag_ = is_forgotten || present == file->parent_tag_ ? present : own;
+  // A failed publication leaves a version that no other node has.
+  if (present != file->parent_tag_) file->parent_tag_ = file->version_.tag();
   return file->parent_tag_;
 }
 

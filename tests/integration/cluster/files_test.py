@@ -4,6 +4,7 @@ import concurrent.futures
 import contextlib
 import ctypes
 import errno
+import fcntl
 import glob
 import hashlib
 import itertools
@@ -1023,6 +1024,26 @@ class HotRestart(FilesCase):
                 files["late"].write(b"!")
             self.assertEqual([read(node.path(name)) for name in files], [b"own!", b"own!", b"other"])
             wait_same_tree(*nodes)
+
+    def test_lock_after_the_restart_updates_replaced_files_and_undoes_no_append(self):
+        nodes = self.supervised_pair()
+        for node, other in itertools.permutations(nodes):
+            with contextlib.ExitStack() as stack:
+                ahead, behind, lock = (stack.enter_context(open(node.path(node.name + name), "a+b", 0)) for name in "abc")
+                for file in (ahead, behind):
+                    os.fsync(file.fileno())
+                    write(other.path(os.path.basename(file.name)), b"one")
+                    wait_content(node, os.path.basename(file.name), b"one")
+                fcntl.flock(lock, fcntl.LOCK_EX)
+                behind.write(b"two")
+                fcntl.flock(lock, fcntl.LOCK_UN)
+                write(other.path(node.name + "b"), b"three", "ab")
+                wait_content(node, node.name + "b", b"onetwothree")
+                ahead.write(b"two")
+                self.restart(node, nodes)
+                fcntl.flock(lock, fcntl.LOCK_EX)
+                self.assertEqual([os.pread(file.fileno(), 99, 0) for file in (ahead, behind)], [b"onetwo", b"onetwothree"])
+            wait_content(other, node.name + "a", b"onetwo")
 
     def test_close_on_the_primary_waits_for_the_quorum(self):
         primary, replica = self.supervised_pair("--sync", "2", "--sync-timeout", "2s")
