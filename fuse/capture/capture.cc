@@ -874,7 +874,11 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
   // old name until then, or no other node would have the file.
   const bool ends_database =
       op.file == FileKind::plain && target != nullptr && storage::cannot_be_database(context_.store, from);
-  records_move_later = ends_database;
+  // I13: until the manifest lists the rename, replicas would give the replaced database the new one's owner
+  // and mode, and a failover would keep them.
+  const bool replaces_database = op.file == FileKind::database && !renamed.moves().empty() &&
+                                 !renamed.moves().front().target->pipeline().database().deleted();
+  records_move_later = ends_database || replaces_database;
   const int rc = perform();
   records_move_later = false;
   if (rc != 0) {
@@ -922,7 +926,7 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
   } else if (op.file != FileKind::database && op.replaces && op.replaced_kind == FileKind::database) {
     appeared(to);
   }
-  if (ends_database) entry_moved(from, to);
+  if (ends_database || replaces_database) entry_moved(from, to);
   if (receiver != nullptr) appeared(receiver->name());
   return 0;
 }

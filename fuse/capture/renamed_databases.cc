@@ -109,7 +109,12 @@ void RenamedDatabases::log(const storage::ManifestRecorder* recorder, bool has_m
   }
   if (moves_.empty()) return context_.store.manifest().end_batch();
   storage::Renames renames;
-  for (const Move& move : moves_) renames.push_back(describe(move));
+  for (const Move& move : moves_) {
+    // I13: describe() captures such a target, and its owner and mode must reach the replicas first.
+    if (move.coverage == Coverage::incomplete && recorder != nullptr)
+      recorder->record_attributes(move.target->name());
+    renames.push_back(describe(move));
+  }
   const Result<void> synced = sync_directories();
   if (synced.has_value() && recorder != nullptr) recorder->record_renames(renames);
   context_.store.manifest().end_batch();

@@ -207,6 +207,20 @@ class Permissions(MetadataCase):
         wait_same_position(primary, replica, "app.db")
         self.assert_files(replica, "app.db", (USER, USER, "-rw-------"))
 
+    def test_replaced_database_never_gets_the_mode_of_its_successor(self):
+        """A failover in the middle of the rename would leave the private database with that mode."""
+        primary, replica = self.pair()
+        for number in range(20):
+            private, public = f"private{number}.db", f"public{number}.db"
+            for name, mode, rows in ((private, 0o600, 1), (public, 0o644, 2)):
+                create(primary, name, mode, rows=rows)
+                wait_same_position(primary, replica, name)
+            renaming = threading.Thread(target=os.rename, args=(primary.path(public), primary.path(private)))
+            renaming.start()
+            wait_until(lambda name=private: os.stat(replica.path(name)).st_mode & 0o044, 20, "the new mode arrives", interval=0)
+            self.assertEqual(count(replica.path(private)), 2)
+            renaming.join()
+
     def test_import_keeps_or_inherits_the_owner(self):
         primary, replica = self.pair()
         create(primary, "old.db", 0o640)
