@@ -120,8 +120,12 @@ Catalog Archive::to_catalog(const std::vector<ObjectInfo>& listed) const {
   for (const bool uses_other_layout : {false, true})
     for (int level = 0; level <= kSnapshotLevel; ++level)
       levels.push_back(directory_ + level_directory(*store_, level, uses_other_layout));
+  const std::string mark_prefix = thinning_mark_prefix();
   Catalog catalog;
   for (const ObjectInfo& info : listed) {
+    if (info.key.starts_with(mark_prefix))
+      if (const auto txid = parse_hex(info.key.substr(mark_prefix.size())))
+        catalog.add_thinning_mark(Txid(*txid));
     const std::size_t name_at = info.key.rfind('/') + 1;
     const auto level = std::ranges::find(levels, std::string_view(info.key).substr(0, name_at));
     auto object = parse_object_name(std::string_view(info.key).substr(name_at));
@@ -196,6 +200,17 @@ Result<void> Archive::remove(const std::vector<Object>& objects) const {
   std::vector<std::string> keys;
   keys.reserve(objects.size());
   for (const Object& object : objects) keys.push_back(key(object));
+  return store_->remove(keys);
+}
+
+Result<void> Archive::write_thinning_mark(Txid txid, std::int64_t now_ms) const {
+  return store_->put(thinning_mark_prefix() + to_hex(txid.value()), as_bytes("thinned"), now_ms,
+                     IfExists::replace);
+}
+
+Result<void> Archive::remove_thinning_marks(const std::set<Txid>& marks) const {
+  std::vector<std::string> keys;
+  for (const Txid txid : marks) keys.push_back(thinning_mark_prefix() + to_hex(txid.value()));
   return store_->remove(keys);
 }
 

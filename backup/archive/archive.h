@@ -58,11 +58,15 @@ class Archive {
   Result<Object> write(int level, Txid min, const RestorePoint& point,
                        FunctionRef<Result<void>(ltx::Encoder&)> add_pages) const;
   Result<void> remove(const std::vector<Object>& objects) const;
+  /// See Catalog::add_thinning_mark().
+  Result<void> write_thinning_mark(Txid txid, std::int64_t now_ms) const;
+  Result<void> remove_thinning_marks(const std::set<Txid>& marks) const;
   /// The objects of this database among `listed`.
   Catalog to_catalog(const std::vector<ObjectInfo>& listed) const;
 
  private:
   std::string key(const Object& object) const;
+  std::string thinning_mark_prefix() const { return directory_ + "thinned-"; }
 
   ObjectStore* store_;
   std::string directory_;

@@ -11,6 +11,9 @@ namespace sluice::backup {
 /// Level 0 has one object for each upload. Each of the levels 1 to 3 merges objects of the level below.
 inline constexpr int kSnapshotLevel = 9;
 
+/// Thinning keeps a database's state at each multiple of this time.
+inline constexpr std::int64_t kThinnedIntervalMs = 5 * 60'000;
+
 /// An LTX file with the pages that changed in the TXIDs `min` to `max`. If `min` is 1, it has every page.
 struct Object {
   int level = 0;
@@ -35,6 +38,11 @@ class Catalog {
   bool empty() const { return objects_.empty(); }
   const std::set<Object>& objects() const { return objects_; }
 
+  /// Records that levels 0 and 1 have been thinned out up to `txid`, so that their gaps are no damage.
+  void add_thinning_mark(Txid txid) { thinning_marks_.insert(txid); }
+  const std::set<Txid>& thinning_marks() const { return thinning_marks_; }
+  Txid thinned() const { return thinning_marks_.empty() ? Txid(0) : *thinning_marks_.rbegin(); }
+
   /// The highest TXID; 0 if there are no objects.
   Txid head() const { return empty() ? Txid(0) : objects_.rbegin()->max; }
   /// The objects of one level, oldest first.
@@ -48,6 +56,7 @@ class Catalog {
 
  private:
   std::set<Object> objects_;
+  std::set<Txid> thinning_marks_;
 };
 
 }  // namespace sluice::backup

@@ -19,9 +19,20 @@ struct Policy {
   std::int64_t snapshot_interval_ms = kDay;
   std::int64_t retention_ms = 7 * kDay;            ///< 0: no object is ever deleted
   std::int64_t level0_retention_ms = 5 * kMinute;  ///< from an object's compaction to its deletion
+  std::int64_t level1_retention_ms = kDay;         ///< from its compaction until it is thinned out
   std::int64_t verify_interval_ms = kDay;          ///< 0: never
   storage::LocalPatterns excluded{};               ///< the databases that are not backed up
 
+  /// The interval after an upload that had to send files first. It makes up for the second request.
+  std::int64_t interval_with_files_ms() const {
+    return upload_interval_ms + std::min(upload_interval_ms, Policy().upload_interval_ms);
+  }
+  /// When `level` merges an input that was stored at `stored_ms`. That is a little after the end of the
+  /// level's interval, so that the interval's last upload has arrived.
+  std::int64_t compaction_due_ms(int level, std::int64_t stored_ms) const {
+    const std::int64_t interval_ms = compaction_intervals_ms.at(static_cast<std::size_t>(level - 1));
+    return (stored_ms / interval_ms + 1) * interval_ms + compaction_intervals_ms[0] / 10;
+  }
   /// See backup/archive/heartbeat.h.
   std::int64_t heartbeat_interval_ms() const { return 60 * upload_interval_ms; }
   /// The longest time for which maintenance, which lists the backup, is put off while no level-1 interval has

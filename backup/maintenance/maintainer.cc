@@ -5,6 +5,7 @@
 
 #include "backup/maintenance/merge.h"
 #include "base/log.h"
+#include "base/parallel.h"
 
 namespace sluice::backup {
 namespace {
@@ -33,14 +34,15 @@ std::vector<std::string> Maintainer::find_missing(const Catalog& listed) const {
   Catalog all = listed;
   for (const Object& known : catalog_.objects()) all.add(known);
   std::vector<std::string> missing;
-  for (const Expiry& expiry : expiries(all, false, policy_))
-    if (!listed.contains(expiry.object) && expiry.at_ms > now_ms)
-      missing.push_back(archive_.url(expiry.object));
+  for (const auto& [object, expires_ms] : expiries(all, false, policy_)) {
+    const bool may_be_gone = expires_ms <= now_ms || (object.level <= 1 && object.max <= listed.thinned());
+    if (!listed.contains(object) && !may_be_gone) missing.push_back(archive_.url(object));
+  }
   const auto is_forgotten = [this](const Object& object) {
     return object.max < horizon_ && !catalog_.contains(object);
   };
-  if (!may_have_expired(now_ms) &&
-      std::cmp_less(std::ranges::count_if(listed.objects(), is_forgotten), forgotten_))
+  const bool may_have_shrunk = may_have_expired(now_ms) || listed.thinned() != catalog_.thinned();
+  if (!may_have_shrunk && std::cmp_less(std::ranges::count_if(listed.objects(), is_forgotten), forgotten_))
     missing.push_back(fmt::format("an object of {} before TXID {}", archive_.url(), horizon_));
   return missing;
 }
@@ -54,6 +56,7 @@ Result<void> Maintainer::load_all() {
   forgotten_ = 0;
   listed_ms_ = began_ms;
   head_.reset();
+  plan_thinning();
   if (missing.empty()) return load_head();
   const std::size_t count = missing.size();
   missing.resize(std::min(count, kNamedObjects));
@@ -78,7 +81,11 @@ Result<void> Maintainer::load_head() {
 }
 
 Result<std::int64_t> Maintainer::run() {
-  Result<void> done = may_have_expired(clock_.wall_ms()) ? load_all() : load_uploads();
+  // After another node has removed a deleted database, a new one uses the same TXIDs again.
+  const std::int64_t now_ms = clock_.wall_ms();
+  const bool may_be_replaced = (head_ && head_->is_deletion()) ||
+                               (policy_.retention_ms != 0 && now_ms - listed_ms_ >= policy_.retention_ms);
+  Result<void> done = may_be_replaced || may_have_expired(now_ms) ? load_all() : load_uploads();
   if (done.has_value()) done = do_due_work();
   // The catalog is outdated if another node has compacted or expired objects.
   if (done.has_error() && (done.error().code == Errc::not_found || done.error().code == Errc::exists)) {
@@ -89,7 +96,7 @@ Result<std::int64_t> Maintainer::run() {
     head_.reset();  // a write may have succeeded without a response, and a repair adds a snapshot
     return done.error();
   }
-  std::int64_t due_ms = snapshot_due_ms();
+  std::int64_t due_ms = std::min(snapshot_due_ms(), thinning_due_ms_);
   for (int level = 1; level <= kLastLevel; ++level) due_ms = std::min(due_ms, compaction_due_ms(level));
   for (const Expiry& expiry : current_expiries()) due_ms = std::min(due_ms, expiry.at_ms);
   forget_old_objects();
@@ -105,7 +112,8 @@ Result<void> Maintainer::do_due_work() {
   const Result<void> merged = merge_due_objects();
   if (merged.has_error() && merged.error().code != Errc::no_space) return merged;
   TRY(expire());
-  return merged;
+  TRY(merged);
+  return thinning_due_ms_ <= clock_.wall_ms() ? thin_out() : Result<void>();
 }
 
 Result<void> Maintainer::merge_due_objects() {
@@ -147,8 +155,7 @@ std::int64_t Maintainer::compaction_due_ms(int level) const {
   const std::vector<Object> inputs = pending(level);
   if (std::ranges::count(inputs, level - 1, &Object::level) < 2 && inputs.size() < kLoneUploadsPerMerge)
     return kNever;
-  const std::int64_t interval_ms = policy_.compaction_intervals_ms.at(static_cast<std::size_t>(level - 1));
-  return (inputs.front().stored_ms / interval_ms + 1) * interval_ms;
+  return policy_.compaction_due_ms(level, inputs.front().stored_ms);
 }
 
 Result<void> Maintainer::compact(int level) {
@@ -174,7 +181,7 @@ Result<void> Maintainer::compact(int level) {
 /// Merges the first objects of `run` into one. Level 1 leaves an upload alone if it cannot be merged with the
 /// next.
 Result<void> Maintainer::merge_run(int level, const std::vector<Object>& run) {
-  // Level 1 keeps the restore points for the whole retention period, so it never merges across its interval.
+  // Level 1 keeps the restore points until it is thinned out, so it never merges across its interval.
   const auto may_merge = [&](const RestorePoint& earlier, const RestorePoint& later) {
     const std::int64_t interval_ms = policy_.compaction_intervals_ms[0];
     return earlier.page_size == later.page_size &&
@@ -200,6 +207,7 @@ Result<void> Maintainer::add(Result<Object> written) {
   TRY(written);
   written->stored_ms = clock_.wall_ms();
   catalog_.add(*written);
+  if (thinning_due_ms_ == kNever) plan_thinning();
   return {};
 }
 
@@ -274,8 +282,84 @@ Result<void> Maintainer::expire() {
     for (const Object& object : batch) catalog_.remove(object);
     if (!batch.empty()) TRY(archive_.remove(batch));
   }
-  if (catalog_.empty()) head_.reset();
-  return {};
+  if (!catalog_.empty()) return {};
+  head_.reset();
+  thinning_due_ms_ = kNever;
+  return archive_.remove_thinning_marks(std::exchange(catalog_, {}).thinning_marks());
+}
+
+// ---- Thinning ----
+
+/// The objects of levels 0 and 1 whose pages `merged` has.
+std::vector<Object> Maintainer::replaced_by(const Object& merged) const {
+  std::vector<Object> replaced;
+  for (auto it = catalog_.objects().lower_bound({0, Txid(0), merged.min}); *it < merged; ++it)
+    if (it->level <= 1 && it->min >= merged.min) replaced.push_back(*it);
+  return replaced;
+}
+
+/// The objects of level 2 that replace some of level 1, and have not been thinned out.
+std::vector<Object> Maintainer::awaiting_thinning() const {
+  std::vector<Object> awaiting = catalog_.level(2);
+  std::erase_if(awaiting, [this](const Object& merged) {
+    return merged.max <= catalog_.thinned() ||
+           std::ranges::count(replaced_by(merged), 1, &Object::level) == 0;
+  });
+  return awaiting;
+}
+
+// Thinning lists the whole backup, so it lets the objects of one interval of the last level accumulate.
+void Maintainer::plan_thinning() {
+  const std::vector<Object> awaiting = awaiting_thinning();
+  thinning_due_ms_ =
+      awaiting.empty() || policy_.retention_ms == 0
+          ? kNever
+          : awaiting.front().stored_ms + policy_.level1_retention_ms + policy_.compaction_intervals_ms.back();
+}
+
+/// The number of first objects among `replaced` that must stay, because they lead to a pinned point, to a
+/// deletion, or to the state at a multiple of kThinnedIntervalMs.
+Result<std::size_t> Maintainer::count_needed(const std::vector<Object>& replaced) const {
+  std::vector<RestorePoint> points(replaced.size());
+  const Result<void> read = for_each_in_parallel(replaced.size(), [&](std::size_t i) -> Result<void> {
+    TRY_ASSIGN(points[i], archive_.read_point(replaced[i]));
+    return {};
+  });
+  if (read.has_error())
+    return is_object_damage(read.error()) ? Result<std::size_t>(replaced.size()) : read.error();
+  const auto interval_of = [](std::int64_t time_ms) { return time_ms / kThinnedIntervalMs; };
+  std::size_t needed = 0;
+  for (std::size_t i = 0; i < points.size(); ++i) {
+    const std::int64_t interval = interval_of(points[i].timestamp_ms);
+    if (i != 0 && interval_of(points[i - 1].timestamp_ms) != interval) needed = i;
+    // If an object spans a multiple, only its header tells that the state at that time is unknown.
+    if (points[i].kind() != PointKind::change || interval_of(points[i].first_change_ms()) != interval)
+      needed = i + 1;
+  }
+  return needed;
+}
+
+Result<void> Maintainer::thin_out() {
+  TRY(load_all());
+  const std::int64_t now_ms = clock_.wall_ms();
+  Txid thinned;
+  std::vector<Object> unneeded;
+  for (const Object& merged : awaiting_thinning()) {
+    if (merged.stored_ms + policy_.level1_retention_ms > now_ms) break;
+    thinned = merged.max;
+    const std::vector<Object> replaced = replaced_by(merged);
+    TRY_ASSIGN(const std::size_t needed, count_needed(replaced));
+    unneeded.insert(unneeded.end(), replaced.begin() + static_cast<std::ptrdiff_t>(needed), replaced.end());
+  }
+  if (thinned == Txid(0)) return {};
+  const std::vector<Object> uploads = catalog_.level(0);
+  std::erase_if(unneeded, [&uploads](const Object& object) {
+    return object.level == 0 && object.max == uploads.back().max;
+  });  // I15
+  TRY(archive_.write_thinning_mark(thinned, now_ms));
+  TRY(archive_.remove(unneeded));
+  TRY(archive_.remove_thinning_marks(catalog_.thinning_marks()));
+  return load_all();
 }
 
 Result<RestorePoint> Maintainer::verify(const std::function<bool()>& cancelled, const FileCheck& check) {

@@ -11,8 +11,9 @@
 
 namespace sluice::backup {
 
-/// Compacts, snapshots, expires and verifies the backup of one database. Every object that it writes follows
-/// from the uploads alone, so a former primary that still runs it does no harm (I15). Not thread-safe.
+/// Compacts, snapshots, thins out, expires and verifies the backup of one database. Every object that it
+/// writes follows from the uploads alone, so a former primary that still runs it does no harm (I15). Not
+/// thread-safe.
 class Maintainer {
  public:
   /// `clock` outlives it.
@@ -46,6 +47,11 @@ class Maintainer {
   Result<void> add(Result<Object> written);
   std::vector<Expiry> current_expiries() const;
   Result<void> expire();
+  std::vector<Object> replaced_by(const Object& merged) const;
+  std::vector<Object> awaiting_thinning() const;
+  void plan_thinning();
+  Result<void> thin_out();
+  Result<std::size_t> count_needed(const std::vector<Object>& replaced) const;
   void forget_old_objects();
   bool may_have_expired(std::int64_t now_ms) const;
 
@@ -53,9 +59,10 @@ class Maintainer {
   const Policy policy_;
   Clock& clock_;
   Catalog catalog_;
-  Txid horizon_;                      ///< below it, catalog_ omits the objects that no merge needs
-  std::size_t forgotten_ = 0;         ///< the number of those objects
-  std::int64_t listed_ms_ = 0;        ///< when the whole catalog was last listed
+  Txid horizon_;                ///< below it, catalog_ omits the objects that no merge needs
+  std::size_t forgotten_ = 0;   ///< the number of those objects
+  std::int64_t listed_ms_ = 0;  ///< when the whole catalog was last listed
+  std::int64_t thinning_due_ms_ = kNever;
   std::optional<RestorePoint> head_;  ///< nullopt if the catalog is empty or must be listed again
   std::array<Txid, 4> skipped_{};     ///< by level: the inputs up to here stay as they are
 };

@@ -82,17 +82,22 @@ Result<RestorePlan> RestorePlanner::plan_once() {
 }
 
 // `point` is the last one up to `wanted_ms` among those that are left. It is the right one only if nothing is
-// missing after it. Every upload is in level 0 or 1 until it expires; the higher levels have fewer points.
+// missing after it. Every upload is in level 0 or 1 until it is thinned out; the higher levels have fewer
+// points.
 Result<std::int64_t> RestorePlanner::current_until(const Catalog& catalog, const RestorePoint& point,
                                                    std::int64_t wanted_ms) {
-  const auto continues = [next = point.txid.next()](const Object& object) {
-    return object.level <= 1 && object.min <= next && next <= object.max;
+  const int highest_level = point.txid < catalog.thinned() ? 2 : 1;
+  const auto continues = [highest_level, next = point.txid.next()](const Object& object) {
+    return object.level <= highest_level && object.min <= next && next <= object.max;
   };
   const auto next = std::ranges::find_if(catalog.objects(), continues);
   if (next == catalog.objects().end() || std::ranges::any_of(corrupt_, continues)) {
     if (wanted_ms == point.timestamp_ms) return wanted_ms;
     return damage_after(point.txid);
   }
+  // Thinning has removed the next point, so that point was not needed for the last multiple of its interval.
+  if (next->level == 2 && next->min <= point.txid)
+    return std::max(point.timestamp_ms, wanted_ms / kThinnedIntervalMs * kThinnedIntervalMs - 1);
   TRY_ASSIGN(const RestorePoint later, read_point(*next));
   return std::max(point.timestamp_ms, later.first_change_ms() - 1);
 }
@@ -104,6 +109,10 @@ Result<Txid> RestorePlanner::find_time(const Catalog& catalog, std::int64_t time
   const std::vector<Object> restorable = catalog.restorable_points();
   if (restorable.empty()) return unreachable(catalog, catalog.head());
   std::erase_if(points, [first = restorable.front().max](const Object& point) { return point.max < first; });
+  std::erase_if(points, [&](const Object& point) {  // an interrupted thinning leaves them
+    return point.level <= 1 && point.max < catalog.thinned() &&
+           !std::ranges::binary_search(restorable, point.max, {}, &Object::max);
+  });
   std::size_t low = 0;
   std::int64_t next_ms = 0;
   std::size_t high = points.size();

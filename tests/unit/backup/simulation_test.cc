@@ -17,6 +17,7 @@ Policy simulated_policy() {
   Policy policy;
   policy.compaction_intervals_ms = {30'000, 2 * Policy::kMinute, 10 * Policy::kMinute};
   policy.snapshot_interval_ms = 20 * Policy::kMinute;
+  policy.level1_retention_ms = 10 * Policy::kMinute;
   policy.retention_ms = 45 * Policy::kMinute;
   return policy;
 }
@@ -223,6 +224,10 @@ TEST(BackupSimulation, EveryRestorePointIsACommittedState) {
 
 TEST(BackupSimulation, UploaderReloadsAHeadThatAnotherNodeHasCompacted) {
   simulate(195291086, 1);
+}
+
+TEST(BackupSimulation, FormerPrimaryLeavesTheSuccessorOfADeletedDatabaseAlone) {
+  simulate(160, 1);
 }
 
 TEST(BackupSimulation, RequestOfAnEndedProcessCannotDamageAStoreWithoutConditionalWrites) {
