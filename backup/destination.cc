@@ -6,6 +6,7 @@
 #include "backup/recovery.h"
 #include "base/check.h"
 #include "base/log.h"
+#include "base/parallel.h"
 #include "base/timestamp.h"
 
 namespace sluice::backup {
@@ -14,7 +15,7 @@ namespace {
 using std::chrono::milliseconds;
 
 constexpr std::size_t kMaintenanceThreads = 2;
-constexpr std::size_t kChoreThreads = 8;  ///< one for each chore, so that none delays another
+constexpr std::size_t kChoreThreads = 9;  ///< one for each chore, so that none delays another
 constexpr auto kPrepareRetry = milliseconds(500);
 constexpr auto kChoreRetry = std::chrono::seconds(5);
 /// Leaves time for the new snapshot before maintenance meets the same damage again.
@@ -67,11 +68,7 @@ Destination::Destination(storage::Store& local, std::unique_ptr<ObjectStore> rem
            options.has_quorum_commits},
           [this](const std::string& name, const RestorePoint& point) { return report_kept(name, point); },
           [this](const std::string& name, Checksum checksum) { return was_recovered(name, checksum); },
-          [this]() -> Result<void> {
-            if (!tree_.has_required_files() || tree_.is_ahead_of_clock())
-              TRY(tree_.upload({}, TreeUploader::Adoption::allowed));
-            return {};
-          },
+          [this] { return upload_required_files(); },
           waiters_.get(),
           [this](const std::string& name) { return heartbeats_.stored_end(name); },
           options.is_fenced_by_lease,
@@ -283,6 +280,37 @@ std::map<std::string, std::string> Destination::find_unreplicated() const {
   return reasons;
 }
 
+/// True if `point` is the one that this primary has `uploaded`, or a later one of its own.
+bool Destination::is_or_continues(const RestorePoint& point, const RestorePoint& uploaded) const {
+  const auto& origin = point.origin;
+  if (point.txid == uploaded.txid)
+    return !origin || !uploaded.origin || origin->checksum == uploaded.origin->checksum;
+  const bool is_own = origin && origin->cluster == lineage_->cluster &&
+                      origin->lineage().current()->is_same(*lineage_->current());
+  return is_own && point.txid > uploaded.txid;
+}
+
+/// The databases among `names` whose backup is restorable and ends where their uploader expects. Those
+/// uploaders need not list it themselves, which would delay their uploads.
+std::set<std::string> Destination::find_intact(const std::vector<std::string>& names,
+                                               const Cancelled& cancelled) {
+  Mutex mutex;
+  std::set<std::string> intact;
+  // After an error, the uploaders check the remaining names, and report the cause.
+  (void)for_each_in_parallel(names.size(), [&](std::size_t i) -> Result<void> {
+    const auto uploaded = uploads_.head(names[i]);
+    if (!uploaded || !uploads_.has_succeeded(names[i]) || cancelled()) return {};
+    const Archive archive(*remote_, names[i]);
+    TRY_ASSIGN(const Catalog catalog, archive.list());
+    if (catalog.plan(catalog.head()).empty()) return {};
+    TRY_ASSIGN(const RestorePoint last, archive.read_point(*catalog.objects().rbegin()));
+    MutexLock lock(mutex);
+    if (is_or_continues(last, *uploaded)) intact.insert(names[i]);
+    return {};
+  });
+  return intact;
+}
+
 Destination::Outcomes Destination::upload_now(const std::string& name, const UploadRequest& request,
                                               const Cancelled& cancelled) {
   if (request.take_over) {  // it can remove the cause of a failed verification
@@ -294,10 +322,14 @@ Destination::Outcomes Destination::upload_now(const std::string& name, const Upl
   Outcomes outcomes;
   std::optional<Error> outage;
   std::set<std::string> requested;
+  const std::set<std::string> intact =
+      request.check && !request.take_over ? find_intact(names_of(name), cancelled) : std::set<std::string>();
   const auto upload_new_databases = [&] {
     std::map<std::string, std::uint64_t> tickets;
     for (const std::string& one : names_of(name))
-      if (requested.insert(one).second) tickets[one] = uploads_.request(one, request);
+      if (requested.insert(one).second)
+        tickets[one] =
+            uploads_.request(one, intact.contains(one) ? UploadRequest{.pin = request.pin} : request);
     for (const auto& [one, ticket] : tickets) {
       const auto head = uploads_.await(one, ticket, [&] { return outage || cancelled_ || cancelled(); });
       if (head.has_value() && *head) outcomes.emplace(one, **head);
@@ -354,7 +386,7 @@ void Destination::uploaded(const std::string& name) {
   const bool is_lone =
       previous_ms != 0 && now_ms - previous_ms >= interval_ms && uploads_.has_succeeded(name);
   schedule_maintenance(
-      name, is_lone ? now_ms + policy_.maintenance_delay_ms() : (now_ms / interval_ms + 1) * interval_ms);
+      name, is_lone ? now_ms + policy_.maintenance_delay_ms() : policy_.compaction_due_ms(1, now_ms));
 }
 
 void Destination::maintain(const std::string& name) {
@@ -402,13 +434,7 @@ Result<RestorePoint> Destination::verify_one(const std::string& name, const Rest
   const auto restored = entry.maintainer.verify(cancelled, file_check_);
   if (restored.has_error() && is_object_damage(restored.error())) repair(name, restored.error());
   TRY(restored);
-  const auto& origin = restored->origin;
-  const bool is_own = restored->txid == uploaded.txid
-                          ? !origin || !uploaded.origin || origin->checksum == uploaded.origin->checksum
-                          : restored->txid > uploaded.txid && origin &&
-                                origin->cluster == lineage_->cluster &&
-                                origin->lineage().current()->is_same(*lineage_->current());
-  if (is_own) return restored;
+  if (is_or_continues(*restored, uploaded)) return restored;
   return make_error(Errc::position, "another node has changed the backup during the verification");
 }
 
@@ -501,13 +527,14 @@ void Destination::run_chore(Chore chore) {
   Result<void> done = chore == Chore::expire_tree ? Result<void>() : prepare();
   if (done.has_value())
     done = chore == Chore::save_tree       ? save_tree({}, nullptr)
+           : chore == Chore::compact_tree  ? compact_tree()
            : chore == Chore::expire_tree   ? expire_tree()
            : chore == Chore::find_absent   ? find_absent()
            : chore == Chore::verify_again  ? verify_again()
            : chore == Chore::watch_writers ? watch_writers()
                                            : verify_if_due();
-  board_.report(chore == Chore::save_tree ? StatusBoard::Work::upload : StatusBoard::Work::maintenance, "",
-                done);
+  board_.report(chore == Chore::save_tree ? StatusBoard::Work::upload : StatusBoard::Work::maintenance,
+                chore == Chore::compact_tree ? kTreeDirectory : "", done);
   if (done.has_error() && chore == Chore::save_tree && waiters_ != nullptr && is_outage(done.error()))
     return schedule(chore, retry_delay(done.error(), 0));
   if (done.has_error())
@@ -552,6 +579,11 @@ Result<void> Destination::save_tree(const UploadRequest& request, Outcomes* outc
     }
     end = manifest_cursor_;
   }
+  const bool is_routine = outcomes == nullptr && !request.check && !request.take_over;
+  if (const MonotonicTime due = files_due_; is_routine && monotonic_now() < due) {
+    schedule(Chore::save_tree, due - monotonic_now());
+    return tree_.skipped();
+  }
   // A node whose databases are refused must not replace the tree of the node that owns them.
   const auto head = tree_.upload(
       request, uploads_.owns_backup() ? TreeUploader::Adoption::allowed : TreeUploader::Adoption::deferred);
@@ -560,9 +592,9 @@ Result<void> Destination::save_tree(const UploadRequest& request, Outcomes* outc
     schedule(Chore::save_tree, tree_delay());
     return outcomes != nullptr && has_files ? head.error() : Result<void>();
   }
-  if (head.has_value() || head.error().code == Errc::no_space) schedule_tree_expiry();
+  if (head.has_error() && head.error().code == Errc::no_space) schedule_tree_expiry();
   TRY(head);
-  note_end("", end_of_files());
+  files_uploaded();
   if (on_overlap_ && tree_.has_foreign_head()) schedule(Chore::watch_writers, watch_interval());
   if (waiters_ != nullptr) {
     TRY(await_attributes());
@@ -572,6 +604,31 @@ Result<void> Destination::save_tree(const UploadRequest& request, Outcomes* outc
     outcomes->emplace("", RestorePoint{Txid(head->sequence), head->time_ms, 0, 0, std::nullopt});
   if (has_files) board_.set_uploaded();
   return tree_.skipped();
+}
+
+/// See UploadContext::upload_files.
+Result<bool> Destination::upload_required_files() {
+  if (tree_.has_required_files() && !tree_.is_ahead_of_clock()) return false;
+  TRY(tree_.upload({}, TreeUploader::Adoption::allowed));
+  if (waiters_ == nullptr)
+    files_due_ = deadline_in(milliseconds(policy_.interval_with_files_ms()) + short_delay());
+  files_uploaded();
+  return true;
+}
+
+void Destination::files_uploaded() {
+  note_end("", end_of_files());
+  schedule_tree_expiry();
+  if (tree_.uploaded_identity() >= compacted_identity_ + TreeMaintainer::kPointsPerMerge)
+    schedule(Chore::compact_tree, Duration::zero());
+}
+
+Result<void> Destination::compact_tree() {
+  const std::uint64_t identity = compacted_identity_ = tree_.uploaded_identity();
+  const Result<void> compacted = identity != 0 ? tree_maintainer_.compact(identity >> 32) : Result<void>();
+  if (compacted.has_value() || compacted.error().code != Errc::corrupt) return compacted;
+  board_.report_damage("", compacted.error());
+  return save_tree({.check = true}, nullptr);
 }
 
 void Destination::schedule_tree_expiry() {
@@ -584,7 +641,8 @@ void Destination::schedule_tree_expiry() {
 }
 
 Result<void> Destination::expire_tree() {
-  TRY_ASSIGN(const bool has_more, tree_.expire());
+  TRY_ASSIGN(const bool has_more, tree_maintainer_.expire());
+  if (has_more) schedule(Chore::compact_tree, Duration::zero());  // a snapshot can be due because of its age
   if (!tree_.has_foreign_head()) has_expired_tree_ = true;
   if (has_more) schedule_tree_expiry();
   return {};

@@ -8,6 +8,7 @@
 
 #include "backup/archive/recovered_states.h"
 #include "backup/maintenance/maintainer.h"
+#include "backup/maintenance/tree_maintainer.h"
 #include "backup/upload/heartbeat_writer.h"
 #include "backup/upload/tree_uploader.h"
 #include "backup/upload_queue.h"
@@ -80,6 +81,7 @@ class Destination {
   /// The work on the store as a whole.
   enum class Chore {
     save_tree,
+    compact_tree,
     expire_tree,
     find_absent,
     verify,
@@ -90,6 +92,8 @@ class Destination {
   };
 
   Outcomes upload_now(const std::string& name, const UploadRequest& request, const Cancelled& cancelled);
+  std::set<std::string> find_intact(const std::vector<std::string>& names, const Cancelled& cancelled);
+  bool is_or_continues(const RestorePoint& point, const RestorePoint& uploaded) const;
   std::map<std::string, std::string> find_unreplicated() const;
   std::vector<std::string> names_of(const std::string& name) const;
   std::int64_t oldest_report_ms() const;
@@ -121,6 +125,9 @@ class Destination {
   Duration tree_delay() const;
   Duration short_delay() const;
   void schedule_upload(const std::string& name, Duration first_delay);
+  Result<bool> upload_required_files();
+  void files_uploaded();
+  Result<void> compact_tree();
   Result<void> expire_tree();
   void schedule_tree_expiry();
   Result<void> find_absent();
@@ -169,6 +176,10 @@ class Destination {
   /// With waiters: the uploads that bring the databases' entries up to `manifest_cursor_`.
   std::map<std::string, std::uint64_t> attribute_tickets_ GUARDED_BY(tree_mutex_);
   TreeUploader tree_{context_, local_, *remote_};
+  TreeMaintainer tree_maintainer_{*remote_, policy_, local_.clock(), lineage_->cluster};
+  std::atomic<std::uint64_t> compacted_identity_{0};  ///< Tree::identity() when compact_tree() last began
+  /// Until then, the next upload of a database is expected to take the changes of files along.
+  std::atomic<MonotonicTime> files_due_{};
 
   Mutex maintained_mutex_;
   std::map<std::string, Maintained> maintained_ GUARDED_BY(maintained_mutex_);  ///< never erased

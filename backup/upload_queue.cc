@@ -99,10 +99,12 @@ void UploadQueue::run(const std::string& name) {
   std::optional<RestorePoint> head;
   bool was_active = false;
   bool is_behind = false;
+  std::int64_t interval_ms = 0;
   if (const auto database = local_.find(name); done.has_value() && database != nullptr) {
     MutexLock lock(entry->upload_mutex);
     was_active = std::exchange(entry->was_active, false);
     if (entry->uploader) head = entry->uploader->head();
+    if (entry->uploader) interval_ms = entry->uploader->interval_ms();
     // A commit that waits for its quorum is confirmed without a notification.
     is_behind = entry->uploader && entry->uploader->uploaded() < database->log().sendable();
   }
@@ -116,8 +118,7 @@ void UploadQueue::run(const std::string& name) {
       entry->failures = 0;
       entry->uploading_since.reset();
       if (was_active || is_behind)
-        entry->not_before =
-            began + std::chrono::milliseconds(is_awaited ? 1 : context_.policy.upload_interval_ms);
+        entry->not_before = began + std::chrono::milliseconds(is_awaited ? 1 : interval_ms);
       if (is_behind && !entry->waiting_since) entry->waiting_since = began;
     } else {
       entry->outcome = done.error();

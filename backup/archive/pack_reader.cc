@@ -29,7 +29,7 @@ Result<void> PackReader::for_each(const std::vector<storage::FileVersion>& files
     if (content == tree_.contents.end() || content->second.empty()) continue;
     first_places[i] = {content->second.front().pack, content->second.front().offset};
     for (const Extent& extent : content->second)
-      if (extent.length <= kRequestCostBytes)
+      if (extent.length <= kRequestCostBytes && !tree_.embedded.contains(extent.pack))
         short_extents.emplace(Place(extent.pack, extent.offset), extent.length);
   }
   auto last = spans_.end();
@@ -79,20 +79,32 @@ Result<void> PackReader::read(const storage::FileVersion& file, storage::ByteRan
   const auto content = tree_.contents.find(file.digest);
   if (content == tree_.contents.end())
     return make_error(Errc::corrupt, "the backup does not list its content");
-  Bytes piece;
-  for (const Extent& extent : slice(content->second, range)) {
-    for (std::uint64_t done = 0; done < extent.length; done += piece.size()) {
-      piece.resize(std::min(kMaxReadBytes, extent.length - done));
-      TRY_ASSIGN(const bool is_shared, read_shared(extent.pack, extent.offset + done, piece));
-      const Result<void> read =
-          is_shared ? Result<void>() : store_.read(extent.pack.key(), extent.offset + done, piece);
-      if (read.has_error() && is_object_damage(read.error()))
-        return make_error(Errc::corrupt, store_.url() + "/" + extent.pack.key() + " is missing or corrupt");
-      TRY(read);
-      TRY(visit(extent.position + done, piece));
-    }
+  // The extents of one round are read in parallel, because a file that has grown slowly is in many packs.
+  const auto end_of = [](const Extent& extent) { return extent.range().end; };
+  while (!range.empty()) {
+    const auto next = std::ranges::upper_bound(content->second, range.begin, {}, end_of);
+    if (next == content->second.end()) break;
+    const std::uint64_t begin = std::max(range.begin, next->position);
+    const Extents round = slice(content->second, range.within({begin, begin + kMaxReadBytes}));
+    range.begin = begin + kMaxReadBytes;
+    std::vector<Bytes> pieces(round.size());
+    TRY(for_each_in_parallel(round.size(), [&](std::size_t i) { return read_extent(round[i], pieces[i]); }));
+    for (std::size_t i = 0; i < round.size(); ++i) TRY(visit(round[i].position, pieces[i]));
   }
   return {};
+}
+
+Result<void> PackReader::read_extent(const Extent& extent, Bytes& out) {
+  out.resize(extent.length);
+  const auto embedded = tree_.embedded.find(extent.pack);
+  if (embedded != tree_.embedded.end() && extent.offset + extent.length <= embedded->second->size()) {
+    std::ranges::copy(ByteView(*embedded->second).subspan(extent.offset, extent.length), out.begin());
+    return {};
+  }
+  TRY_ASSIGN(const bool is_shared, read_shared(extent.pack, extent.offset, out));
+  const Result<void> read = is_shared ? Result<void>() : store_.read(extent.pack.key(), extent.offset, out);
+  if (read.has_value() || !is_object_damage(read.error())) return read;
+  return make_error(Errc::corrupt, store_.url() + "/" + extent.pack.key() + " is missing or corrupt");
 }
 
 Result<void> PackReader::read_verified(const storage::FileVersion& file, storage::DataVisitor visit) {

@@ -33,6 +33,7 @@ class PackReader {
     std::optional<Bytes> bytes GUARDED_BY(mutex);  ///< empty if they cannot be had
   };
 
+  Result<void> read_extent(const Extent& extent, Bytes& out);
   /// Returns false if no span has the piece.
   Result<bool> read_shared(const PackId& pack, std::uint64_t offset, ByteSpan out);
 

@@ -13,7 +13,7 @@ namespace {
 using storage::EntryType;
 using storage::ManifestEntry;
 
-constexpr std::uint64_t kPointsPerGeneration = 1000;
+constexpr std::uint64_t kMaxPointsPerGeneration = INT32_MAX;  ///< see point_number()
 constexpr int kMaxPointConflicts = 3;
 
 /// Ignores the fields that a failover or a recovery changes.
@@ -48,12 +48,12 @@ void TreeUploader::changed() {
 }
 
 Result<TreeOrigin> TreeUploader::upload(const UploadRequest& request, Adoption adoption) {
+  if (request.check) TRY(check_store());
   MutexLock lock(mutex_);
-  if (request.check || request.take_over) is_head_loaded_ = false;
+  if (request.take_over) is_head_loaded_ = false;
   for (int conflicts = 0;;) {
     Result<void> done = is_head_loaded_ ? Result<void>() : load_head(request.take_over, adoption);
     if (done.has_value() && !first_head_) first_head_ = head_.identity();
-    if (done.has_value() && request.check) done = forget_lost_contents();
     if (done.has_value()) done = upload_changes();
     if (done.has_value()) done = leave_first_point_behind();
     if (done.has_value()) {
@@ -77,8 +77,8 @@ Result<void> TreeUploader::skipped() const {
 // ---- Finding the end of the backup ----
 
 Result<bool> TreeUploader::has_been_continued() {
-  MutexLock lock(mutex_);
   TRY_ASSIGN(const auto latest, read_latest_origin(remote_));
+  MutexLock lock(mutex_);
   return latest && (latest->cluster != head_.origin.cluster || latest->sequence != head_.origin.sequence);
 }
 
@@ -89,27 +89,18 @@ std::uint64_t TreeUploader::known_end() const {
 
 Result<void> TreeUploader::load_head(bool take_over, Adoption adoption) {
   const std::uint64_t known = known_end();
-  TRY(read_tree(remote_, kLatestTree, head_, known != 0 ? Inventory{{"", known}} : Inventory()));
+  const Inventory inventory = known != 0 ? Inventory{{"", known}} : Inventory();
+  const bool is_continued = head_.points != 0;
+  TRY(read_tree(remote_, kLatestTree, head_, inventory));
+  if (head_.damage && is_continued) {  // write_all() needs the places of the contents
+    head_ = {};
+    TRY(read_tree(remote_, kLatestTree, head_, inventory));
+  }
+  if (!head_.damage) head_.embedded.clear();
   if (!take_over) TRY(check_may_continue(adoption));
   if (head_.damage) LOG_ERROR("{}; writing all files again", head_.damage->message);
   is_head_loaded_ = true;
   cursor_ = 0;
-  return {};
-}
-
-/// Makes the next upload repeat the files whose pack is missing or too short.
-Result<void> TreeUploader::forget_lost_contents() {
-  if (head_.contents.empty()) return {};
-  TRY_ASSIGN(const auto sizes, list_packs(remote_));
-  const auto is_lost = [&sizes](const Extent& extent) {
-    const auto size = sizes.find(extent.pack);
-    return size == sizes.end() || size->second < extent.offset + extent.length;
-  };
-  const std::size_t lost = std::erase_if(head_.contents, [&is_lost](const auto& content) {
-    return std::ranges::any_of(content.second, is_lost);
-  });
-  if (lost != 0)
-    LOG_ERROR("{} has lost {} version(s) of files; uploading the current ones again", remote_.url(), lost);
   return {};
 }
 
@@ -163,12 +154,34 @@ TreeOrigin TreeUploader::origin_at(std::int64_t time_ms, std::uint64_t sequence)
 
 Result<void> TreeUploader::upload_changes() {
   const std::int64_t since_ms = waiting_since_ms_;
-  if (!skipped_.empty()) cursor_ = 0;
+  const bool starts_over = head_.points == 0 || head_.damage.has_value();
+  std::uint64_t new_generation = 0;
+  if (starts_over) {
+    TRY_ASSIGN(const auto generations, list_generations(remote_));
+    const std::uint64_t last = std::max(generations.empty() ? 0 : generations.back(), known_end() >> 32);
+    // After damage, one number stays unused. The gap tells a restore that the states of that time are
+    // unknown.
+    new_generation = last == 0 ? 1 : last + 2;
+  }
+  const std::int64_t now_ms = context_.clock.wall_ms();
+  // Times fall only at the first point of a generation (read_tree()).
+  if (is_in_future(head_.origin.time_ms, now_ms)) {
+    head_.origin.time_ms = since_ms != 0 ? std::min(since_ms, now_ms) : now_ms;
+    if (!starts_over) TRY(repeat_in_next_generation(origin_at(0, head_.origin.sequence)));
+  }
+  if (head_.points >= kMaxPointsPerGeneration && !starts_over) TRY(repeat_in_next_generation(head_.origin));
+
+  if (!skipped_.empty() || !damaged_ids_.empty()) cursor_ = 0;
+  if (!damaged_ids_.empty())
+    for (const auto& [path, entry] : head_.entries)
+      if (damaged_ids_.contains(entry.file.id)) head_.contents.erase(entry.file.digest);
   skipped_.clear();
   const std::int64_t read_ms = context_.clock.wall_ms();
-  storage::ManifestUpdate update = local_.manifest()
-                                       .read(cursor_, storage::Manifest::Moves::as_complete_update)
-                                       .value_or(storage::ManifestUpdate());
+  Points changes{{Point()}};
+  storage::ManifestUpdate& update = changes.points.front().update;
+  update = local_.manifest()
+               .read(cursor_, storage::Manifest::Moves::as_complete_update)
+               .value_or(storage::ManifestUpdate());
   // After a power failure, the node would take files that only the backup has for another server's.
   (void)local_.manifest_file().sync();
   update.renames.clear();
@@ -183,27 +196,16 @@ Result<void> TreeUploader::upload_changes() {
            (entry.file.size == 0 || head_.contents.contains(entry.file.digest));
   });
 
-  const bool starts_over = head_.points == 0 || head_.damage.has_value();
-  if (starts_over) {
-    TRY_ASSIGN(const auto generations, list_generations(remote_));
-    const std::uint64_t last = std::max(generations.empty() ? 0 : generations.back(), known_end() >> 32);
-    // After damage, one number stays unused. The gap tells a restore that the states of that time are
-    // unknown.
-    head_.generation = last == 0 ? 0 : last + 1;
-  }
-  // Times fall only at the first point of a generation (read_tree()).
-  if (is_in_future(head_.origin.time_ms, read_ms)) {
-    head_.origin.time_ms = since_ms != 0 ? std::min(since_ms, read_ms) : read_ms;
-    if (!starts_over) TRY(begin_generation(origin_at(0, head_.origin.sequence)));
-  }
-  TRY(upload_contents(update.entries, head_.generation + (starts_over ? 1 : 0)));
+  TRY(upload_contents(changes, starts_over ? point_number(new_generation, 0) : head_.identity().value()));
   Times times;
   {
     MutexLock lock(times_mutex_);
     times = times_;
   }
-  TRY(starts_over ? write_all(update, since_ms != 0 ? since_ms : read_ms)
-                  : write_changes(update, times, read_ms));
+  TRY(starts_over ? write_all(changes, new_generation, since_ms != 0 ? since_ms : read_ms)
+                  : write_changes(changes, times, read_ms));
+  damaged_ids_.clear();
+  unlisted_.clear();
   {
     MutexLock lock(times_mutex_);
     std::erase_if(times_, [read_ms](const auto& change) { return change.second.last_ms < read_ms; });
@@ -221,20 +223,45 @@ Result<void> TreeUploader::leave_first_point_behind() {
   if (remote_.has_conditional_writes() || has_left_first_point_ || head_.points == 0 ||
       head_.identity() == first_head_)
     return {};
-  TRY(begin_generation(head_.origin));
+  TRY(repeat_in_next_generation(head_.origin));
   has_left_first_point_ = true;
   return {};
 }
 
 // Begins a generation in an empty or damaged backup.
-Result<void> TreeUploader::write_all(const storage::ManifestUpdate& update, std::int64_t time_ms) {
-  if (head_.generation == 0 &&
-      uploaded_end_ == 0)  // the first restore points of the databases need files too
+Result<void> TreeUploader::write_all(Points& changes, std::uint64_t generation, std::int64_t time_ms) {
+  if (generation == 1 && uploaded_end_ == 0)  // the first restore points of the databases need files too
     for (const auto& database : local_.list())
       if (!database->deleted()) time_ms = std::min(time_ms, database->timestamp_ms());
-  const TreeOrigin origin = origin_at(time_ms, update.version.sequence);
-  if (!update.entries.empty()) head_.apply(origin, update);
-  return head_.entries.empty() ? Result<void>() : begin_generation(origin);
+  const Point& point = changes.points.front();
+  const TreeOrigin origin = origin_at(time_ms, point.update.version.sequence);
+  if (head_.entries.empty() && point.update.entries.empty()) return {};
+  Tree state = std::exchange(head_, {});
+  state.embedded.merge(changes.packs);
+  state.apply(point);
+  return begin_generation(generation, origin, state);
+}
+
+// It reads the state again, because head_ does not know where the contents are.
+Result<void> TreeUploader::repeat_in_next_generation(const TreeOrigin& origin) {
+  Tree state;
+  TRY(read_tree(remote_, kLatestTree, state));
+  if (state.damage || state.identity() != head_.identity()) {
+    head_ = {};
+    return make_error(Errc::exists, "the list of files in " + remote_.url() + " has changed meanwhile");
+  }
+  return begin_generation(head_.generation + 1, origin, state);
+}
+
+Result<void> TreeUploader::begin_generation(std::uint64_t generation, const TreeOrigin& origin,
+                                            const Tree& state) {
+  Points complete = state.to_complete_point();
+  complete.points.front().origin = origin;
+  TRY(write_points(remote_, {generation}, complete));
+  head_ = {generation};
+  head_.apply(complete.points.front());
+  written_ = head_.identity();
+  return {};
 }
 
 /// The last removal of a file that came and went between two uploads, or 0. Such a file may have replaced one
@@ -278,8 +305,9 @@ std::set<std::int64_t> TreeUploader::beginnings_of_periods(const Times& times) {
 
 // I18: a file must be there from the beginning of its period on, and must not vanish before its removal.
 // `read_ms` is when the changes were read from the manifest.
-Result<void> TreeUploader::write_changes(const storage::ManifestUpdate& update, const Times& times,
-                                         std::int64_t read_ms) {
+Result<void> TreeUploader::write_changes(Points& changes, const Times& times, std::int64_t read_ms) {
+  Point& point = changes.points.front();
+  const storage::ManifestUpdate& update = point.update;
   if (update.entries.empty()) return {};
   const std::int64_t unseen_until_ms = end_of_unseen_files(update, times);
   const std::set<std::int64_t> beginnings = beginnings_of_periods(times);
@@ -291,193 +319,177 @@ Result<void> TreeUploader::write_changes(const storage::ManifestUpdate& update, 
     if (entry.type == EntryType::directory) return 0;
     return entry.file.published_ms != 0 ? entry.file.published_ms : read_ms;
   };
-  ChangeTimes changed;
   std::int64_t first_ms = read_ms;
   for (const auto& [path, entry] : update.entries) {
-    changed[path] = std::max(std::min(time_of(path, entry), read_ms), head_.origin.time_ms);
-    first_ms = std::min(first_ms, changed[path]);
+    point.times[path] = std::max(std::min(time_of(path, entry), read_ms), head_.origin.time_ms);
+    first_ms = std::min(first_ms, point.times[path]);
   }
-  const TreeOrigin origin = origin_at(first_ms, update.version.sequence);
-  TRY(write_point(remote_, head_.generation, head_.points, origin, update, head_, changed));
-  head_.apply(origin, update, changed);
-  return head_.points >= kPointsPerGeneration ? begin_generation(head_.origin, update.entries)
-                                              : Result<void>();
+  point.origin = origin_at(first_ms, update.version.sequence);
+  return append(changes);
 }
 
-PackWriter TreeUploader::make_writer(std::uint64_t generation) {
-  return {remote_,        local_.files().blocks(),     generation, context_.clock.wall_ms(),
-          head_.contents, context_.collector.cancelled};
+// I15. The next index may be free because another writer's point has been merged or has expired. If this
+// uploader wrote the previous point, that point would be pinned, and only retention could have removed it. In
+// all other cases, a listing shows whether the new point is really the last one.
+Result<void> TreeUploader::append(Points& changes) {
+  Point& point = changes.points.front();
+  point.is_pinned = written_ != head_.identity();
+  const std::uint64_t index = head_.points;
+  TRY(write_points(remote_, {head_.generation, index, index}, changes));
+  const std::int64_t retention_ms = context_.policy.retention_ms;
+  const bool is_old = retention_ms != 0 && context_.clock.wall_ms() - head_.origin.time_ms > retention_ms / 2;
+  if (point.is_pinned || is_old) {
+    TRY_ASSIGN(const PointObjects later, list_points(remote_, head_.generation, index + 1));
+    if (!later.empty()) return make_error(Errc::exists, "another node has continued " + remote_.url());
+  }
+  for (auto& [path, content] : point.contents) content = {};
+  head_.apply(point);
+  written_ = head_.identity();
+  return {};
 }
 
-// Removes the files that it cannot read from `entries`.
-Result<void> TreeUploader::upload_contents(storage::ManifestEntries& entries, std::uint64_t generation) {
-  // Each file builds on the last version with its id. After a rename, the old path is in `entries` too.
+// Stores the bytes that the backup lacks, and lists the content of each file in the point. Removes the files
+// that it cannot read from the point.
+Result<void> TreeUploader::upload_contents(Points& changes, std::uint64_t first_use) {
+  Point& point = changes.points.front();
+  if (std::exchange(unlisted_for_, first_use) != first_use) unlisted_.clear();
+  // Each file builds on the last version with its id. After a rename, the old path is in the point too.
   std::map<std::uint64_t, storage::FileVersion> bases;
-  for (const auto& [path, entry] : entries)
+  for (const auto& [path, entry] : point.update.entries)
     if (const storage::FileVersion former = entry_of(head_, path).file;
         head_.contents.contains(former.digest))
       bases[former.id] = former;
   struct Upload {
-    const std::string& path;
     storage::Revision file;
-    storage::Digest base;
-    storage::ByteRanges ranges;
+    storage::ByteRanges ranges{};
+    ListedContent content{};
+    Result<void> outcome = make_error(Errc::cancelled, "");
   };
-  std::vector<Upload> uploads;
+  std::map<storage::Digest, Upload> uploads;
+  std::vector<Upload*> in_order;  // of their paths, in which a restore asks for them
   std::uint64_t bytes = 0;
-  for (const auto& [path, entry] : entries) {
-    if (entry.file.size == 0 || head_.contents.contains(entry.file.digest)) continue;
-    Upload upload{path, {entry.file, entry.content}, {}, {}};
+  for (const auto& [path, entry] : point.update.entries) {
+    const storage::Digest& digest = entry.file.digest;
+    const bool is_stored = head_.contents.contains(digest) || unlisted_.contains(digest);
+    if (entry.file.size == 0 || is_stored || uploads.contains(digest)) continue;
+    Upload& upload = uploads.emplace(digest, Upload{{entry.file, entry.content}}).first->second;
     const auto base = bases.find(entry.file.id);
     const auto difference = base != bases.end()
                                 ? local_.files().blocks().difference(upload.file, {base->second})
                                 : make_error(Errc::not_found, "");
     if (difference.has_value())
-      std::tie(upload.base, upload.ranges) = std::pair(base->second.digest, *difference);
+      std::tie(upload.content.base, upload.ranges) = std::pair(base->second.digest, *difference);
     if (difference.has_error()) upload.ranges.add({0, entry.file.size});
     for (const storage::ByteRange& range : upload.ranges.all()) bytes += range.size();
-    uploads.push_back(std::move(upload));
+    in_order.push_back(&upload);
   }
   if (context_.waiters != nullptr && bytes != 0 &&
       std::exchange(announced_, head_.identity()) != head_.identity())
     context_.waiters->uploading("", bytes);
-  PackWriter packs = make_writer(generation);
-  for (const auto& [path, file, base, ranges] : uploads) {
-    if (packs.is_pending(file.version.digest) || head_.contents.contains(file.version.digest)) continue;
-    const Result<void> added =
-        packs.add(file, ranges, base != storage::Digest{} ? head_.contents.at(base) : Extents());
-    if (added.has_error() && added.error().code != Errc::not_found) return added;
-    if (added.has_error()) skipped_[path] = added.error().message;
-  }
-  for (const auto& [path, reason] : skipped_) entries.erase(path);
-  return packs.finish();
-}
 
-Result<void> TreeUploader::begin_generation(TreeOrigin origin,
-                                            const storage::ManifestEntries& just_uploaded) {
-  const std::uint64_t generation = head_.generation + 1;
-  Contents used;
-  std::erase_if(head_.entries, [&](const auto& entry) NO_THREAD_SAFETY_ANALYSIS {
-    if (entry.second.file.size == 0) return false;
-    const auto content = head_.contents.find(entry.second.file.digest);
-    if (content != head_.contents.end()) used.insert(*content);
-    return content == head_.contents.end();  // it is damaged in the store, and this node cannot read it
-  });
-  head_.contents = std::move(used);
-  // Until the point is written, head_ is no state of the store.
-  head_.generation = head_.points = 0;
-  if (generation != 1) TRY(repack(generation, just_uploaded));
-  storage::ManifestUpdate all{{}, true, std::move(head_.entries)};
-  TRY(write_point(remote_, generation, 0, origin, all, head_));
-  head_.generation = generation;
-  head_.damage.reset();
-  head_.apply(origin, all);
+  const bool is_embedded = bytes <= kMaxEmbeddedPackBytes;
+  PackWriter packs(remote_, first_use, context_.clock.wall_ms(), is_embedded ? &changes.packs : nullptr);
+  Result<void> written;
+  for (auto next = in_order.begin(); next != in_order.end() && written.has_value(); ++next) {
+    Upload& upload = **next;
+    upload.outcome = write_file(upload.file, upload.ranges, packs, upload.content.extents);
+    if (upload.outcome.has_error() && upload.outcome.error().code != Errc::not_found)
+      written = upload.outcome;
+  }
+  if (written.has_value()) written = packs.finish();
+  for (const auto& [digest, upload] : uploads)
+    if (!is_embedded && upload.outcome.has_value() && packs.has_stored(upload.content.extents))
+      unlisted_[digest] = upload.content;
+  TRY(written);
+
+  for (const auto& [path, entry] : point.update.entries) {
+    const storage::Digest& digest = entry.file.digest;
+    if (const auto upload = uploads.find(digest); upload != uploads.end()) {
+      if (upload->second.outcome.has_error()) skipped_[path] = upload->second.outcome.error().message;
+      if (upload->second.outcome.has_value()) point.contents[path] = upload->second.content;
+    } else if (const auto unlisted = unlisted_.find(digest); unlisted != unlisted_.end()) {
+      point.contents[path] = unlisted->second;
+    } else if (entry.file.size != 0) {
+      point.contents[path] = {digest, {{0, entry.file.size}}};
+    }
+  }
+  for (const auto& [path, reason] : skipped_) point.update.entries.erase(path);
   return {};
 }
 
-// Uploads the bytes again that keep a mostly unused pack alive, or whose pack is missing. It also joins small
-// packs, each of which would cost a restore a request.
-Result<void> TreeUploader::repack(std::uint64_t generation, const storage::ManifestEntries& just_uploaded) {
-  constexpr std::uint64_t kSmallPackBytes = 1u << 20;
-  constexpr std::ptrdiff_t kManySmallPacks = 32;
-  TRY_ASSIGN(const auto sizes, list_packs(remote_));
-  std::map<PackId, std::uint64_t> used;
-  for (const auto& [digest, extents] : head_.contents)
-    for (const Extent& extent : extents) used[extent.pack] += extent.length;
-  const bool joins_small_packs = std::ranges::count_if(used, [](const auto& pack) {
-                                   return pack.second < kSmallPackBytes;
-                                 }) >= kManySmallPacks;
-  const auto stays = [&](const PackId& pack) {
-    const auto size = sizes.find(pack);
-    return pack.generation == generation || (size != sizes.end() && 2 * used[pack] >= size->second &&
-                                             !(joins_small_packs && used[pack] < kSmallPackBytes));
-  };
-  PackWriter packs = make_writer(generation);
-  for (const auto& [path, entry] : head_.entries) {
-    if (entry.file.size == 0 || packs.is_pending(entry.file.digest)) continue;
-    const Extents extents = head_.contents.at(entry.file.digest);
-    storage::ByteRanges moving;
-    for (const Extent& extent : extents)
-      if (!stays(extent.pack)) moving.add(extent.range());
-    if (moving.all().empty()) continue;
-    // A file that is always being written has a later version by now.
-    const ManifestEntry own = local_.manifest().find(path);
-    const auto kept = just_uploaded.find(path);
-    const storage::ContentPtr content = kept != just_uploaded.end()             ? kept->second.content
-                                        : own.file.has_same_content(entry.file) ? own.content
-                                                                                : nullptr;
-    if (content == nullptr) continue;
-    const Result<void> added = packs.add({entry.file, content}, moving, extents);
-    if (added.has_error() && added.error().code != Errc::not_found) return added;
+/// Writes the `ranges` of `file`, after comparing them with its digests. Its other bytes get extents without
+/// a pack. Errc::not_found if this node cannot read the file; `packs` is then still usable.
+Result<void> TreeUploader::write_file(const storage::Revision& file, const storage::ByteRanges& ranges,
+                                      PackWriter& packs, Extents& extents) const {
+  for (storage::ByteRange rest{0, file.version.size}; !rest.empty();) {
+    const auto [part, is_new] = ranges.first_part(rest);
+    rest.begin = part.end;
+    if (!is_new) {
+      extents.push_back({part.begin, part.size()});
+      continue;
+    }
+    Result<void> written;
+    const Result<void> read =
+        local_.files().blocks().read_verified(file, part, [&](std::uint64_t position, ByteView bytes) {
+          return written = context_.collector.cancelled()
+                               ? make_error(Errc::cancelled, "the backup has stopped")
+                               : packs.write(position, bytes, extents);
+        });
+    TRY(written);
+    if (read.has_error()) return make_error(Errc::not_found, read.error().message);
   }
-  return packs.finish();
+  return {};
 }
 
-// ---- Verification and retention ----
+// ---- Checking the store, while uploads go on ----
+
+/// Makes the next upload repeat the points that are lost, and the files whose pack is missing or too short.
+Result<void> TreeUploader::check_store() {
+  const std::uint64_t uploaded_before = uploaded_identity_;
+  Tree stored;
+  TRY(read_tree(remote_, kLatestTree, stored));
+  std::map<PackId, std::uint64_t> sizes;
+  if (!stored.contents.empty()) {
+    TRY_ASSIGN(sizes, list_packs(remote_));
+  }
+  for (const auto& [pack, bytes] : stored.embedded) sizes[pack] = bytes->size();
+  const auto is_lost = [&sizes](const Extent& extent) {
+    return sizes[extent.pack] < extent.offset + extent.length;
+  };
+  std::set<storage::Digest> lost;
+  for (const auto& [digest, extents] : stored.contents)
+    if (std::ranges::any_of(extents, is_lost)) lost.insert(digest);
+  if (!lost.empty()) LOG_ERROR("{} has lost {} file(s); uploading them again", remote_.url(), lost.size());
+  note_findings(stored, uploaded_before, lost);
+  return {};
+}
 
 Result<void> TreeUploader::verify(FunctionRef<bool()> cancelled) {
-  Tree tree;
-  TRY(read_tree(remote_, kLatestTree, tree));
-  TRY_ASSIGN(const auto damaged, find_damaged_files(remote_, tree, cancelled));
-  MutexLock lock(mutex_);
-  std::optional<Error> first = tree.damage;
-  if (tree.damage) head_ = {};
-  for (const auto& [digest, error] : damaged) {
-    head_.contents.erase(digest);
-    if (!first) first = error;
-  }
-  if (first) is_head_loaded_ = false;
-  return first ? Result<void>(*first) : Result<void>();
+  const std::uint64_t uploaded_before = uploaded_identity_;
+  Tree stored;
+  TRY(read_tree(remote_, kLatestTree, stored));
+  TRY_ASSIGN(const auto errors, find_damaged_files(remote_, stored, cancelled));
+  std::set<storage::Digest> damaged;
+  for (const auto& [digest, error] : errors) damaged.insert(digest);
+  note_findings(stored, uploaded_before, damaged);
+  if (stored.damage) return *stored.damage;
+  return errors.empty() ? Result<void>() : errors.begin()->second;
 }
 
-// A point can refer only to the packs of its generation's first point, and to those of its own generation.
-Result<bool> TreeUploader::expire() {
-  const Policy& policy = context_.policy;
+// The files are noted by their ids, because later versions may have built on the damaged ones meanwhile.
+void TreeUploader::note_findings(const Tree& stored, std::uint64_t uploaded_before,
+                                 const std::set<storage::Digest>& damaged) {
   MutexLock lock(mutex_);
-  if (policy.retention_ms == 0) return false;
-  if (!is_head_loaded_) {  // an upload has failed, perhaps for lack of space
-    const Result<void> loaded = load_head(false, Adoption::deferred);
-    if (loaded.has_error()) return is_outage(loaded.error()) ? Result<bool>(loaded.error()) : false;
-  }
-  if (head_.origin.cluster != context_.lineage.cluster) return false;
-  const std::int64_t now_ms = context_.clock.wall_ms();
-  if (head_.points > 1 &&
-      now_ms - head_.began_ms >= std::min(policy.retention_ms, policy.snapshot_interval_ms)) {
-    // A change that waits for its upload must be able to keep its time.
-    const std::int64_t since_ms = waiting_since_ms_;
-    is_head_loaded_ = false;
-    TRY(load_head(false, Adoption::deferred));
-    is_head_loaded_ = false;
-    const Result<void> begun =
-        begin_generation(origin_at(since_ms != 0 ? since_ms : now_ms, head_.origin.sequence));
-    if (begun.has_error() && begun.error().code != Errc::no_space) return begun.error();
-    is_head_loaded_ = begun.has_value();
-  }
-  TRY_ASSIGN(std::vector<std::uint64_t> generations, list_generations(remote_));
-  std::size_t expired = 0;
-  for (std::size_t next = 1; next < generations.size(); ++next) {
-    const auto origin = read_first_origin(remote_, generations[next]);
-    if (origin.has_error() && origin.error().code == Errc::corrupt) continue;
-    TRY(origin);
-    if (origin->time_ms > now_ms - policy.retention_ms) break;
-    expired = next;
-  }
-  if (expired == 0) return head_.points > 1 || generations.size() > 1;
-  TRY_ASSIGN(const Tree oldest, read_first_point(remote_, generations[expired]));
-  TRY_ASSIGN(auto packs, list_packs(remote_));
-  for (const auto& [digest, extents] : oldest.contents)
-    for (const Extent& extent : extents) packs.erase(extent.pack);
-  // The packs go first, because only an expired generation makes this function look for them again.
-  std::vector<std::string> keys;
-  for (const auto& [pack, size] : packs)
-    if (pack.generation < oldest.generation) keys.push_back(pack.key());
-  TRY(remote_.remove(std::exchange(keys, {})));
-  for (std::size_t i = 0; i < expired; ++i) {
-    TRY_ASSIGN(const auto points, remote_.list(generation_directory(generations[i]), ""));
-    for (const ObjectInfo& point : points) keys.push_back(point.key);
-  }
-  TRY(remote_.remove(keys));
-  return head_.points > 1 || generations.size() > expired + 1;
+  for (const auto& [path, entry] : stored.entries)
+    if (damaged.contains(entry.file.digest)) damaged_ids_.insert(entry.file.id);
+  if (stored.damage || !damaged.empty()) unlisted_.clear();
+  const bool is_recent =
+      uploaded_before <= stored.identity().value() && stored.identity() <= head_.identity();
+  const bool has_same_writer =
+      stored.origin.cluster == head_.origin.cluster && stored.origin.epoch_id == head_.origin.epoch_id;
+  if (is_recent && has_same_writer && !stored.damage) return;
+  head_ = {};
+  is_head_loaded_ = false;
 }
 
 }  // namespace sluice::backup

@@ -2,15 +2,18 @@
 
 #include <atomic>
 
+#include "backup/archive/tree.h"
 #include "backup/upload/pack_writer.h"
 #include "backup/upload/uploader.h"
 #include "storage/store.h"
+#include "storage/tree/content/block_index.h"
 #include "storage/tree/manifest/manifest.h"
 
 namespace sluice::backup {
 
-/// Appends a primary's ordinary files, directories and links to its backup, and expires their old points.
-/// Each point is an object that must not exist, so two writers cannot both continue the same one (I15).
+/// Appends a primary's ordinary files, directories and links to its backup. Each point is an object that
+/// must not exist, so two writers cannot both continue the same one (I15). An upload waits for no request but
+/// those of another upload.
 /// Thread-safe; the functions from upload() on block on the store.
 class TreeUploader {
  public:
@@ -53,14 +56,13 @@ class TreeUploader {
   /// Downloads every file, and compares it with its digest. After Errc::corrupt, upload() replaces the
   /// damage.
   Result<void> verify(FunctionRef<bool()> cancelled) EXCLUDES(mutex_);
-  /// Removes what no time within the retention needs. Returns false if nothing can expire before the next
-  /// point.
-  Result<bool> expire() EXCLUDES(mutex_);
 
  private:
   Result<void> load_head(bool take_over, Adoption adoption) REQUIRES(mutex_);
   std::uint64_t known_end() const;
-  Result<void> forget_lost_contents() REQUIRES(mutex_);
+  Result<void> check_store() EXCLUDES(mutex_);
+  void note_findings(const Tree& stored, std::uint64_t uploaded_before,
+                     const std::set<storage::Digest>& damaged) EXCLUDES(mutex_);
   Result<void> check_may_continue(Adoption adoption) const REQUIRES(mutex_);
   struct FirstAndLast {
     std::int64_t first_ms = 0;
@@ -70,20 +72,19 @@ class TreeUploader {
   using Times = std::map<std::string, FirstAndLast>;  ///< by path
 
   Result<void> upload_changes() REQUIRES(mutex_);
-  Result<void> write_changes(const storage::ManifestUpdate& update, const Times& times, std::int64_t read_ms)
-      REQUIRES(mutex_);
+  Result<void> write_changes(Points& changes, const Times& times, std::int64_t read_ms) REQUIRES(mutex_);
+  Result<void> append(Points& changes) REQUIRES(mutex_);
   std::int64_t end_of_unseen_files(const storage::ManifestUpdate& update, const Times& times) const
       REQUIRES(mutex_);
   static std::set<std::int64_t> beginnings_of_periods(const Times& times);
   static std::optional<FirstAndLast> times_of(const std::string& path, const Times& times);
   Result<void> leave_first_point_behind() REQUIRES(mutex_);
-  Result<void> write_all(const storage::ManifestUpdate& update, std::int64_t time_ms) REQUIRES(mutex_);
-  Result<void> upload_contents(storage::ManifestEntries& entries, std::uint64_t generation) REQUIRES(mutex_);
-  PackWriter make_writer(std::uint64_t generation) REQUIRES(mutex_);
-  /// `just_uploaded` are entries of the last point that still have their content.
-  Result<void> begin_generation(TreeOrigin origin, const storage::ManifestEntries& just_uploaded = {})
-      REQUIRES(mutex_);
-  Result<void> repack(std::uint64_t generation, const storage::ManifestEntries& just_uploaded)
+  Result<void> write_all(Points& changes, std::uint64_t generation, std::int64_t time_ms) REQUIRES(mutex_);
+  Result<void> upload_contents(Points& changes, std::uint64_t first_use) REQUIRES(mutex_);
+  Result<void> write_file(const storage::Revision& file, const storage::ByteRanges& ranges, PackWriter& packs,
+                          Extents& extents) const;
+  Result<void> repeat_in_next_generation(const TreeOrigin& origin) REQUIRES(mutex_);
+  Result<void> begin_generation(std::uint64_t generation, const TreeOrigin& origin, const Tree& state)
       REQUIRES(mutex_);
   TreeOrigin origin_at(std::int64_t time_ms, std::uint64_t sequence) const REQUIRES(mutex_);
 
@@ -98,8 +99,16 @@ class TreeUploader {
   Mutex times_mutex_;                         ///< taken after mutex_, and not held during requests
   storage::Manifest::Cursor times_cursor_ GUARDED_BY(times_mutex_) = local_.manifest().end();
   Times times_ GUARDED_BY(times_mutex_);  ///< of the changes that are not uploaded
-  mutable Mutex mutex_;                   ///< held during requests
+  mutable Mutex mutex_;                   ///< held during the requests of an upload
+  /// Its `contents` only tell which digests are stored, because a snapshot can move the bytes at any time.
   Tree head_ GUARDED_BY(mutex_);
+  Checksum written_ GUARDED_BY(mutex_);  ///< Tree::identity() after the last point of this uploader
+  /// The contents whose packs are stored for the point `unlisted_for_`, which a failure has kept from being
+  /// written.
+  std::map<storage::Digest, ListedContent> unlisted_ GUARDED_BY(mutex_);
+  std::uint64_t unlisted_for_ GUARDED_BY(mutex_) = 0;
+  std::set<std::uint64_t> damaged_ids_
+      GUARDED_BY(mutex_);  ///< of the files that must be uploaded again as a whole
   bool is_head_loaded_ GUARDED_BY(mutex_) = false;
   std::optional<Checksum> first_head_ GUARDED_BY(mutex_);  ///< Tree::identity() before the first upload
   std::optional<Checksum> announced_ GUARDED_BY(mutex_);  ///< the head at the last UploadWaiters::uploading()

@@ -34,6 +34,7 @@ Result<Replayed> replay_head(const Archive& archive, Txid head, ChecksumTable& t
 
 Result<bool> Uploader::upload(const Attributes& attributes, UploadRequest request) {
   held_by_.reset();
+  has_sent_files_ = false;
   if (request.snapshot) owes_snapshot_ = true;
   if (head_ && head_->uploaded) last_shared_ = head_;
   if (request.snapshot || request.check) head_.reset();
@@ -499,7 +500,8 @@ Result<void> Uploader::write(int level, Txid min, const RestorePoint& point, con
 Result<void> Uploader::append_state(const RestorePoint& point, const PageSpool& spool) {
   held_by_ = first_unreleased(point.origin->log_txid);
   if (held_by_) return make_error(Errc::busy, "it was renamed during the upload");
-  TRY(context_.upload_files());
+  TRY_ASSIGN(const bool has_sent_files, context_.upload_files());
+  has_sent_files_ = has_sent_files_ || has_sent_files;
   if (context_.waiters != nullptr && std::exchange(announced_, point.txid) != point.txid)
     context_.waiters->uploading(database_->name(), spool.size_bytes());
   return append(point, spool);

@@ -27,8 +27,8 @@ struct UploadContext {
     return false;
   };
   /// Runs before a restore point with new content is written, and uploads the files that it may depend on
-  /// (I18).
-  std::function<Result<void>()> upload_files = [] { return Result<void>(); };
+  /// (I18). Returns false if the backup had them.
+  std::function<Result<bool>()> upload_files = [] { return false; };
   UploadWaiters* waiters = nullptr;  ///< only with `sync: backup`
 
   /// The entry of a name in the store's Inventory, or 0.
@@ -85,6 +85,10 @@ class Uploader {
   /// True if head() includes `rename`, whose target is this database.
   bool has_reached(const storage::Rename& rename) const;
 
+  /// From the beginning of the last upload() to that of the next one, unless a commit waits for it.
+  std::int64_t interval_ms() const {
+    return has_sent_files_ ? context_.policy.interval_with_files_ms() : context_.policy.upload_interval_ms;
+  }
   /// The latest restore point, as of the last upload().
   std::optional<RestorePoint> head() const { return head_ ? head_->point : std::nullopt; }
   /// The last TXID of the change log that is known to be in the backup.
@@ -163,6 +167,7 @@ class Uploader {
   Txid first_claimed_;
   Txid announced_;  ///< the last restore point for which UploadWaiters::uploading() was called
   std::optional<std::int64_t> behind_since_ms_;  ///< when upload() first found work that is still undone
+  bool has_sent_files_ = false;                  ///< in the last upload()
   std::optional<storage::Rename> held_by_;
   Txid released_;                   ///< the renames with a `last` up to this one hold nothing back
   std::int64_t not_before_ms_ = 0;  ///< the earliest time of the next restore point

@@ -163,6 +163,9 @@ Result<fuse::HistoryEntry> HistoryView::find_in_tree(backup::ObjectStore& store,
   auto own = std::make_shared<backup::Tree>();  // the entry must not keep the whole tree in memory
   if (const auto extents = tree->contents.find(listed.file.digest); extents != tree->contents.end())
     own->contents.insert(*extents);
+  for (const auto& [pack, bytes] : own->used_packs())
+    if (const auto embedded = tree->embedded.find(pack); embedded != tree->embedded.end())
+      own->embedded.insert(*embedded);
   entry.read = [this, &store, own, file = listed.file](std::uint64_t offset,
                                                        std::size_t size) -> Result<Bytes> {
     const storage::ByteRange range = storage::ByteRange{offset, offset + size}.within({0, file.size});

@@ -306,7 +306,8 @@ class RestoreRun {
                               format_utc(tree_.origin.time_ms)));
     if (read.has_error() || (tree_.damage && !a_.force)) return false;
 
-    backup::Tree wanted{.entries = wanted_entries(databases), .contents = tree_.contents};
+    backup::Tree wanted{
+        .entries = wanted_entries(databases), .contents = tree_.contents, .embedded = tree_.embedded};
     if (a_.in_place) TRY(drop_local_files(wanted.entries));
     const auto files =
         std::ranges::count_if(wanted.entries, [](const auto& entry) { return entry.second.is_file(); });

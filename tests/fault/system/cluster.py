@@ -215,7 +215,7 @@ class Cluster:
         flags += ["--sync", majority if has("quorum") else "async"]
         flags += ["--sync-wait", "response"] if has("response") else []
         flags += ["--replica-writes", "forward"] if has("forward") else ["--replica-writes", "wait"] if has("elections") else []
-        flags += ["--backup", self.backup_url, "--set", "backup.compaction-intervals=10s,30s,90s"] if has("backup") else []
+        flags += ["--backup", self.backup_url, "--set", "backup.compaction-intervals=10s,30s,90s", "--backup-snapshot-interval", "20s"] if has("backup") else []
         flags += ["--backup-key-file", self.key_file] if self.key_file else []
         return flags
 

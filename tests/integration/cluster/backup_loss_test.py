@@ -233,7 +233,7 @@ class Success(LossCase):
 
     def test_sync_uploads_a_lost_pack_again(self):
         node = self.backed_up()
-        write(node.path("f"), b"content")
+        write(node.path("f"), b"content" * 50_000)
         self.sync(node)
         with as_root():
             shutil.rmtree(self.directory + "/.sluice-files/packs")

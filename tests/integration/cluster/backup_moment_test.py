@@ -157,7 +157,7 @@ class FilesBack(FilesBackupCase):
         self.wipe(self.primary)
         os.rename(packs, self.root + "/packs")
         self.primary.start()
-        self.assertIn("other", self.problems(self.primary))
+        self.assertIn("app/data/moved/large", self.problems(self.primary))
         shutil.copytree(self.root + "/packs", packs, dirs_exist_ok=True)
         self.in_place("", "--all", "--force")
         self.assertEqual((tree(self.primary.mount), self.problems(self.primary)), (self.expected, {}))

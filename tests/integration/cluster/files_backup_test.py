@@ -11,6 +11,8 @@ from files_test import MB, SCRIPT, FilesCase, read, rows_without_files, shell, t
 from forwarding_test import DATABASE, query
 from volume_test import members
 
+PACKED = b"content" * 50_000  # too large to be embedded in a point
+
 
 class FilesBackupCase(BackupCase, FilesCase):
     def restored_tree(self, *options, **expectation):
@@ -86,9 +88,9 @@ class Restore(FilesBackupCase):
 
     def test_recovery_takes_a_damaged_file_from_another_store_or_reports_it(self):
         node = self.backed_up(extra=[*FAST, "--backup", f"file://{self.root}/second"])
-        write(node.path("a"), b"content")
+        write(node.path("a"), PACKED)
         self.sync(node)
-        for store, expected in ((self.directory, b"content"), (self.root + "/second", None)):
+        for store, expected in ((self.directory, PACKED), (self.root + "/second", None)):
             self.wipe(node)
             with as_root():
                 shutil.rmtree(store + "/.sluice-files/packs")
@@ -158,7 +160,7 @@ class Storage(FilesBackupCase):
 
     def test_verify_finds_and_repairs_damage(self):
         node = self.backed_up()
-        write(node.path("a"), b"content")
+        write(node.path("a"), PACKED)
         self.assertIn("(files): restores to", self.sluice("backup", "verify", "--url", node.url)[0])
         with as_root():
             write(self.packs()[0], b"X", "r+b")
@@ -166,7 +168,7 @@ class Storage(FilesBackupCase):
         self.assertIn("FAILED: a:", self.sluice("backup", "verify", self.url(), code=1)[0])
         self.assertIn("FAILED: a:", self.sluice("backup", "verify", "--url", node.url, code=1)[0])
         self.sluice("backup", "verify", "--url", node.url)
-        self.assertEqual(read(self.restored_tree() + "/a"), b"content")
+        self.assertEqual(read(self.restored_tree() + "/a"), PACKED)
 
     def test_other_cluster_does_not_replace_the_files(self):
         first = self.backed_up()

@@ -8,13 +8,14 @@ import subprocess
 import urllib.request
 from pathlib import Path
 
-from backup_case import FAST, BackupCase, add_rows, dump
-from cases import BINARY, ROOT, wait_same_position
+from backup_case import FAST, BackupCase, add_rows, dump, now
+from cases import BINARY, ROOT, wait_same_position, wait_until
 from cluster_nodes import ClusterNode, Etcd, Loopback
 
 GOLDEN = Path(__file__).resolve().parents[2] / "golden"
 # The result must not depend on the age of the files.
 KEEP = ["--retention", "0", "--backup-retention", "0"]
+CENTURY = ["--backup-retention", "36500d"]
 # The last one appears under qemu-user, which lacks fsopen(2).
 EXPECTED_WARNINGS = "the machine was restarted|^stream from .* trying again|open fusectl: Function not implemented"
 
@@ -116,3 +117,29 @@ class Version01(GoldenCase):
 
     def test_encrypted_backup_is_restored_and_continued(self):
         self.check_backup(self.expected["encrypted"], *self.use_encrypted_backup())
+
+
+class History01(GoldenCase):
+    def check_states(self, states):
+        for moment, expected in states.items():
+            self.sluice("restore", "--all", "--timestamp", moment, "-o", restored := self.output(), self.url())
+            self.assertEqual(describe(restored), expected, moment)
+
+    def test_old_points_of_files_are_merged_and_stay_restorable(self):
+        subprocess.run(["tar", "-xf", GOLDEN / "0.1/history.tar.xz", "--warning=no-timestamp", "-C", self.root], check=True)
+        states = json.loads(Path(self.root, "history.json").read_text())
+        self.check_states(states)
+
+        def objects():
+            return sum(len(names) for _, _, names in os.walk(self.directory + "/.sluice-files"))
+
+        before = objects()
+        node = self.backed_up(extra=[*FAST, *CENTURY])
+        node.wait_ready()
+        with open(node.path("app.log"), "a", encoding="ascii") as log:
+            log.write("after the upgrade\n")
+        self.sync(node)
+        states[now()] = describe(node.mount)
+        wait_until(lambda: objects() < before / 3, 30, lambda: f"{objects()} of {before} objects are left\n{node.log_tail()}")
+        self.check_states(states)
+        self.sluice("backup", "verify", "--url", node.url)

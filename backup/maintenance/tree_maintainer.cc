@@ -1,0 +1,276 @@
+#include "backup/maintenance/tree_maintainer.h"
+
+#include <algorithm>
+#include <numeric>
+
+#include "backup/archive/archive.h"
+#include "backup/archive/pack_reader.h"
+#include "backup/upload/pack_writer.h"
+#include "base/parallel.h"
+
+namespace sluice::backup {
+namespace {
+
+using Kind = PointObject::Kind;
+
+/// The latest objects with fewer points than one of these numbers are merged once they have that many
+/// together. With a snapshot every 4,096 points, a reader thus needs fewer than 40 objects.
+constexpr std::array<std::uint64_t, 3> kMergedPoints{1024, 128, TreeMaintainer::kPointsPerMerge};
+constexpr std::uint64_t kPointsPerSnapshot = 4096;
+constexpr std::uint64_t kMinBytesPerSnapshot = 4u << 20;
+constexpr std::uint64_t kMaxMergedBytes = 64u << 20;
+/// A snapshot joins the packs of which it uses less than this, once there are many.
+constexpr std::uint64_t kSmallPackBytes = 4u << 20;
+constexpr std::ptrdiff_t kManySmallPacks = 16;
+
+std::uint64_t total_bytes(std::span<const PointObject> objects) {
+  std::uint64_t bytes = 0;
+  for (const PointObject& object : objects) bytes += object.info.size;
+  return bytes;
+}
+
+/// The last of `objects` if they are due for a merge.
+std::span<const PointObject> due_for_merge(std::span<const PointObject> objects) {
+  for (const std::uint64_t wanted : kMergedPoints) {
+    std::size_t first = objects.size();
+    while (first != 0 && objects[first - 1].last - objects[first - 1].first + 1 < wanted) --first;
+    if (first != objects.size() && objects.back().last - objects[first].first + 1 >= wanted)
+      return objects.subspan(first);
+  }
+  return {};
+}
+
+}  // namespace
+
+Result<bool> TreeMaintainer::is_own(const PointObjects& listed) {
+  if (listed.empty()) return false;
+  TRY_ASSIGN(const TreeOrigin origin, read_origin(remote_, listed.back()));
+  return origin.cluster == cluster_;
+}
+
+// ---- Compaction ----
+
+Result<void> TreeMaintainer::compact(std::uint64_t generation) {
+  const Result<void> done = do_due_work(generation);
+  if (done.has_value() || done.error().code != Errc::corrupt) return done;
+  Tree tree;  // an object may be missing only because another node has merged it
+  TRY(read_tree(remote_, kLatestTree, tree));
+  return tree.damage ? Result<void>(*tree.damage) : Result<void>();
+}
+
+Result<void> TreeMaintainer::do_due_work(std::uint64_t generation) {
+  const std::uint64_t from = beginning_.generation == generation ? beginning_.last : 0;
+  TRY_ASSIGN(const PointObjects listed, list_points(remote_, generation, from));
+  const auto beginning = std::find_if(listed.rbegin(), listed.rend(), std::mem_fn(&PointObject::is_complete));
+  beginning_ = beginning != listed.rend() ? *beginning : PointObject();
+  const PointObjects changes = plan_points(listed, beginning_.last + 1);
+  if (beginning == listed.rend() || changes.empty()) return {};
+  // The last upload stays, so that version 0.1 sees that it cannot read all points.
+  std::span<const PointObject> run = std::span(changes).first(changes.size() - 1);
+  const bool needs_snapshot = is_snapshot_due(beginning_, changes);
+  if (!needs_snapshot) run = due_for_merge(run);
+  if (!needs_snapshot && run.empty()) return {};
+  TRY_ASSIGN(const bool is_own_backup, is_own(listed));
+  if (!is_own_backup) return {};
+  while (total_bytes(run) > kMaxMergedBytes) run = run.first(run.size() / 2);
+  if (run.size() > 1) {
+    TRY_ASSIGN(const Points merged, read_all(run));
+    TRY(replace(run, merged));
+  }
+  return needs_snapshot ? write_snapshot() : Result<void>();
+}
+
+// A snapshot waits until the changes are as large as its predecessor, so that a large tree is not written
+// again and again. Point 0 counts as a change, because it can have embedded packs.
+bool TreeMaintainer::is_snapshot_due(const PointObject& beginning, const PointObjects& changes) const {
+  const std::uint64_t snapshot_bytes = beginning.kind == Kind::snapshot ? beginning.info.size : 0;
+  const std::uint64_t changed_bytes = total_bytes(changes) + beginning.info.size - snapshot_bytes;
+  if (changed_bytes >= std::max(snapshot_bytes, kMinBytesPerSnapshot)) return true;
+  if (changes.back().last - beginning.last >= kPointsPerSnapshot) return true;
+  // Only a later snapshot lets objects expire.
+  const std::int64_t retention_ms = policy_.retention_ms == 0 ? INT64_MAX : policy_.retention_ms;
+  return clock_.wall_ms() - beginning.info.stored_ms >= std::min(policy_.snapshot_interval_ms, retention_ms);
+}
+
+Result<Points> TreeMaintainer::read_all(std::span<const PointObject> run) {
+  std::vector<Points> parts(run.size());
+  TRY(for_each_in_parallel(run.size(), [&](std::size_t i) -> Result<void> {
+    TRY_ASSIGN(parts[i], read_points(remote_, run[i]));
+    return {};
+  }));
+  Points all;
+  for (std::size_t i = 0; i < run.size(); ++i) {
+    // Two nodes that have merged at the same time can leave objects that overlap.
+    for (std::uint64_t index = run.front().first + all.points.size(); index <= run[i].last; ++index)
+      all.points.push_back(std::move(parts[i].points[index - run[i].first]));
+    all.packs.merge(parts[i].packs);
+  }
+  return all;
+}
+
+Result<void> TreeMaintainer::replace(std::span<const PointObject> run, const Points& merged) {
+  const PointObject object{run.front().generation, run.front().first, run.back().last, Kind::merged};
+  const Result<void> written = write_points(remote_, object, merged);
+  if (written.has_error() && written.error().code != Errc::exists) return written;
+  std::vector<std::string> keys;
+  for (const PointObject& input : run)
+    if (input.kind == Kind::merged || !merged.points[input.first - object.first].is_pinned)
+      keys.push_back(input.key());
+  return policy_.retention_ms == 0 ? Result<void>() : remote_.remove(keys);
+}
+
+Result<void> TreeMaintainer::write_snapshot() {
+  Tree tree;
+  TRY(read_tree(remote_, kLatestTree, tree));
+  if (tree.damage) return *tree.damage;
+  if (tree.points <= tree.first_read.last + 1) return {};  // another node has written it
+  TRY(repack(tree));
+  const PointObject snapshot{tree.generation, tree.first_read.last + 1, tree.points - 1, Kind::snapshot};
+  const Result<void> written = write_points(remote_, snapshot, tree.to_complete_point());
+  return written.has_error() && written.error().code == Errc::exists ? Result<void>() : written;
+}
+
+// Copies the bytes into new packs that are embedded, that keep a mostly unused pack alive, or whose small
+// packs would each cost a restore a request. A file with a damaged pack stays as it is, for the verification
+// to find.
+Result<void> TreeMaintainer::repack(Tree& tree) {
+  TRY_ASSIGN(const auto sizes, list_packs(remote_));
+  const std::map<PackId, std::uint64_t> used = tree.used_packs();
+  const auto is_small = [&sizes](const auto& pack) {
+    return pack.second < kSmallPackBytes && sizes.contains(pack.first);
+  };
+  const bool joins_small_packs = std::ranges::count_if(used, is_small) >= kManySmallPacks;
+  const auto moves = [&](const Extent& extent) {
+    const auto size = sizes.find(extent.pack);
+    if (size == sizes.end()) return tree.embedded.contains(extent.pack);
+    const auto& pack = *used.find(extent.pack);
+    return 2 * pack.second < size->second || (joins_small_packs && is_small(pack));
+  };
+  Tree moving{.embedded = tree.embedded};
+  std::vector<storage::FileVersion> files;
+  for (const auto& [digest, extents] : tree.contents) {
+    if (std::ranges::none_of(extents, moves)) continue;
+    std::ranges::copy_if(extents, std::back_inserter(moving.contents[digest]), moves);
+    files.push_back({.size = storage::kEndOfFile, .digest = digest});
+  }
+  PackReader reader(remote_, moving);
+  PackWriter writer(remote_, tree.identity().value(), clock_.wall_ms());
+  Mutex one_file_at_a_time;
+  TRY(reader.for_each(files, [&](std::size_t i) -> Result<void> {
+    MutexLock lock(one_file_at_a_time);
+    Extents moved;
+    Result<void> written;
+    const Result<void> read = reader.read(
+        files[i], {0, storage::kEndOfFile},
+        [&](std::uint64_t at, ByteView bytes) { return written = writer.write(at, bytes, moved); });
+    TRY(written);
+    if (read.has_error()) return read.error().code == Errc::corrupt ? Result<void>() : read;
+    Extents& extents = tree.contents.at(files[i].digest);
+    std::erase_if(extents, moves);
+    extents.insert(extents.end(), moved.begin(), moved.end());
+    std::ranges::sort(extents, {}, &Extent::position);
+    return {};
+  }));
+  return writer.finish();
+}
+
+// ---- Retention ----
+
+Result<bool> TreeMaintainer::expire() {
+  TRY_ASSIGN(PointObjects listed, list_all_points(remote_));
+  TRY_ASSIGN(const bool is_own_backup, is_own(listed));
+  if (!is_own_backup) return false;
+  TRY_ASSIGN(const auto oldest, find_oldest_needed(listed));
+  if (oldest) TRY(remove_before(*oldest, listed));
+  for (auto first = listed.begin(); first->generation != listed.back().generation;) {
+    const auto next = std::ranges::upper_bound(listed, first->generation, {}, &PointObject::generation);
+    const Result<void> merged = merge_old_generation({std::exchange(first, next), next}, *next);
+    if (merged.has_error() && merged.error().code != Errc::corrupt) return merged.error();
+  }
+  return listed.front().generation != listed.back().generation || listed.front().last != listed.back().last;
+}
+
+/// The last complete object from before the retention period on which all later objects build. They then use
+/// only its packs and newer ones.
+Result<std::optional<PointObject>> TreeMaintainer::find_oldest_needed(const PointObjects& listed) {
+  std::optional<PointObject> oldest;
+  for (const PointObject& object : listed) {
+    // A new generation, or the snapshot of another node, may have been made without a snapshot.
+    const auto bypasses = [&object](const PointObject& other) {
+      const bool covers =
+          other.kind == Kind::snapshot && other.first <= object.last && other.last >= object.last;
+      return other.generation > object.generation ||
+             (other.generation == object.generation && covers && other != object);
+    };
+    if (!object.is_complete() || (object.kind == Kind::snapshot && std::ranges::any_of(listed, bypasses)))
+      continue;
+    const auto origin = read_origin(remote_, object);
+    if (origin.has_error() && origin.error().code == Errc::corrupt) continue;
+    TRY(origin);
+    if (origin->time_ms > clock_.wall_ms() - policy_.retention_ms) break;
+    oldest = object;
+  }
+  return oldest;
+}
+
+/// Also removes the expired objects from `listed`.
+Result<void> TreeMaintainer::remove_before(const PointObject& oldest, PointObjects& listed) {
+  const auto number_of = [](const PointObject& object) {
+    return point_number(object.generation, object.last);
+  };
+  const auto first_kept = std::ranges::lower_bound(listed, number_of(oldest), {}, number_of);
+  if (first_kept == listed.begin()) return {};
+  TRY_ASSIGN(const Tree then, read_complete_point(remote_, oldest));
+  // The latest state needs no further pack, unless version 0.1 has continued the generation after a snapshot.
+  Tree latest;
+  TRY(read_tree(remote_, kLatestTree, latest));
+  TRY_ASSIGN(auto packs, list_packs(remote_));
+  for (const auto& used : {then.used_packs(), latest.used_packs()})
+    for (const auto& [pack, bytes] : used) packs.erase(pack);
+  // The packs go first, because only an expired point makes this function look for them again.
+  std::vector<std::string> keys;
+  for (const auto& [pack, size] : packs)
+    if (pack.first_use() < number_of(oldest)) keys.push_back(pack.key());
+  TRY(remote_.remove(std::exchange(keys, {})));
+  for (auto object = listed.begin(); object != first_kept; ++object) keys.push_back(object->key());
+  listed.erase(listed.begin(), first_kept);
+  return remote_.remove(keys);
+}
+
+// Version 0.1 wrote a point and a pack for each upload. The points of a generation become one object, which
+// embeds the small packs that no other point uses. `next` is the first object of the next generation.
+Result<void> TreeMaintainer::merge_old_generation(std::span<const PointObject> uploads,
+                                                  const PointObject& next) {
+  const bool has_every_upload =
+      std::cmp_equal(std::ranges::count(uploads, Kind::upload, &PointObject::kind), uploads.back().last + 1);
+  if (!has_every_upload || uploads.size() != uploads.back().last + 1) return {};
+  if (uploads.size() <= kPointsPerMerge || next.last != 0) return {};
+  TRY_ASSIGN(Points merged, read_all(uploads.subspan(1)));
+  std::map<PackId, std::uint64_t> ends;
+  for (const Point& point : merged.points)
+    for (const auto& [path, content] : point.contents)
+      for (const Extent& extent : content.extents)
+        if (extent.pack.number == uploads.front().generation)
+          ends[extent.pack] = std::max(ends[extent.pack], extent.offset + extent.length);
+  for (const PointObject& complete : {uploads.front(), next}) {
+    TRY_ASSIGN(const Tree tree, read_complete_point(remote_, complete));
+    for (const auto& [pack, bytes] : tree.used_packs()) ends.erase(pack);
+  }
+  std::vector<std::string> keys;
+  std::vector<Bytes*> packs;
+  for (std::uint64_t bytes = 0; const auto& [pack, end] : ends) {
+    if (end > kMaxEmbeddedPackBytes || (bytes += end) > kMaxMergedBytes) continue;
+    keys.push_back(pack.key());
+    packs.push_back((merged.packs[pack] = std::make_shared<Bytes>(end)).get());
+  }
+  TRY(for_each_in_parallel(keys.size(), [&](std::size_t i) -> Result<void> {
+    const Result<void> read = remote_.read(keys[i], 0, *packs[i]);
+    return read.has_error() && is_object_damage(read.error())
+               ? make_error(Errc::corrupt, read.error().message)
+               : read;
+  }));
+  TRY(replace(uploads.subspan(1), merged));
+  return remote_.remove(keys);
+}
+
+}  // namespace sluice::backup

@@ -1,0 +1,51 @@
+#pragma once
+
+#include <span>
+
+#include "backup/archive/policy.h"
+#include "backup/archive/tree.h"
+#include "base/clock.h"
+
+namespace sluice::backup {
+
+/// Compacts and expires the ordinary files in a backup (decision 0047). It shares no state with the uploader,
+/// and what it writes follows from the uploads alone, so a former primary that still runs it does no harm
+/// (I15). It leaves a backup alone whose latest point is from another cluster.
+///
+/// The functions block on the store. compact() and expire() may run at the same time, each on one thread.
+class TreeMaintainer {
+ public:
+  /// compact() has work after this many new points.
+  static constexpr std::uint64_t kPointsPerMerge = 16;
+
+  /// The references outlive it.
+  TreeMaintainer(ObjectStore& remote, const Policy& policy, Clock& clock, std::uint64_t cluster)
+      : remote_(remote), policy_(policy), clock_(clock), cluster_(cluster) {}
+
+  /// Merges the latest points of `generation`, and writes a snapshot if one is due. Errc::corrupt names
+  /// damage that only a new generation can bypass.
+  Result<void> compact(std::uint64_t generation);
+  /// Removes what no time within the retention needs, and merges the generations that version 0.1 has left.
+  /// Returns false if nothing can expire before the next point.
+  Result<bool> expire();
+
+ private:
+  Result<bool> is_own(const PointObjects& listed);
+  Result<void> do_due_work(std::uint64_t generation);
+  bool is_snapshot_due(const PointObject& beginning, const PointObjects& changes) const;
+  Result<void> write_snapshot();
+  Result<void> repack(Tree& tree);
+  Result<Points> read_all(std::span<const PointObject> run);
+  Result<void> replace(std::span<const PointObject> run, const Points& merged);
+  Result<std::optional<PointObject>> find_oldest_needed(const PointObjects& listed);
+  Result<void> remove_before(const PointObject& oldest, PointObjects& listed);
+  Result<void> merge_old_generation(std::span<const PointObject> uploads, const PointObject& next);
+
+  ObjectStore& remote_;
+  const Policy& policy_;
+  Clock& clock_;
+  const std::uint64_t cluster_;
+  PointObject beginning_;  ///< the latest complete object that compact() has seen
+};
+
+}  // namespace sluice::backup
