@@ -19,3 +19,6 @@ sluice_command_test(bench.writers FULL CPU_BOUND
   COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/writers" --seconds 1 --rounds 1 --binary $<TARGET_FILE:sluice>)
 sluice_command_test(bench.files FULL CPU_BOUND
   COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/files" --size 16 --tree 200 --many 500 --rounds 1 --binary $<TARGET_FILE:sluice>)
+add_subdirectory(ageing)
+sluice_command_test(bench.ageing FULL CPU_BOUND
+  COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/ageing/run" --hours 2 --seconds 5 --binary $<TARGET_FILE:sluice> --life $<TARGET_FILE:bench_life>)

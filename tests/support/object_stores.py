@@ -170,13 +170,17 @@ class Azurite(S3Server):
 
 
 class DistantStore:
-    """A proxy that delays each request by 25 ms, and counts them by their price class in `counts`. `received` counts the
-    bytes from the store."""
+    """A proxy that delays each request by `delay` seconds, and counts them by their price class in `counts`. Of those,
+    `lease_requests` concern the lease, and `large_reads` ask for at least 1 MiB of a pack. `received` counts the bytes from the store."""
 
-    def __init__(self, target_port):
-        self.target_port, self.port, self.counts = target_port, free_port(), collections.Counter()
-        self.received = 0
+    def __init__(self, target_port, delay=0.025):
+        self.target_port, self.port, self.delay = target_port, free_port(), delay
+        self.reset()
         threading.Thread(target=asyncio.run, args=[self.serve()], daemon=True).start()
+
+    def reset(self):
+        self.counts = collections.Counter()
+        self.received = self.lease_requests = self.large_reads = 0
 
     async def serve(self):
         await (await asyncio.start_server(self.relay, "127.0.0.1", self.port, backlog=512)).serve_forever()
@@ -198,6 +202,9 @@ class DistantStore:
                 if request := re.match(rb"(GET|PUT|POST|DELETE) (/\S*) HTTP/1.1\r\n", data):
                     method, target = request[1].decode(), request[2]
                     self.counts["LIST" if b"list-type" in target else "DELETE" if b"?delete" in target else method.replace("POST", "PUT")] += 1
-                    await asyncio.sleep(0.025)
+                    self.lease_requests += b"election" in target
+                    if b"/packs/" in target and (wanted := re.search(rb"(?i)range: bytes=(\d+)-(\d+)", data)):
+                        self.large_reads += int(wanted[2]) - int(wanted[1]) >= 1 << 20
+                    await asyncio.sleep(self.delay)
                 writer.write(data)
                 await writer.drain()
