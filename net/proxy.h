@@ -65,6 +65,8 @@ class ProxyNode {
   virtual Upstream upstream() const = 0;
   /// True if the node is healthy without a primary that it can reach, because it waits to replace that one.
   virtual bool is_standing_by() const { return false; }
+  /// True if the node is not healthy, because it could not continue the backup as the primary.
+  virtual bool is_unfit_for_backup() const { return false; }
   /// The latest watermark that this node has reached.
   virtual Watermark watermark() const = 0;
   /// Returns a watermark that covers every commit of this node's clients so far. A primary has it sent to the

@@ -308,6 +308,8 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
     parts_->on_forwarded_commit = [this](Watermark watermark) { proxy_->note_forwarded_commit(watermark); };
   }
   roles_ = std::make_unique<NodeRoles>(*parts_);
+  if (config_.lease.elects() || role != Role::primary)
+    backup_->watch_access(config_.lease.elects() && config_.is_candidate());
   if (config_.lease.elects()) {
     TRY_ASSIGN(elector_, Elector::create(*parts_, *roles_));
     secrets_->on_reload([this] {
@@ -334,7 +336,6 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
       {[this] { return summary(); },
        [this] { return measure_lag(roles_->now()->replicas(), *store_, system_clock().wall_ms()); }});
   roles_->on_change([this](const std::shared_ptr<ServingRole>& next) { role_changed(next); });
-  backup_->watch_access();
   roles_->serve(*mount_);
   notifier_.start(mount_->access());
   if (proxy_) proxy_->serve(*roles_, elector_.get(), gate_);
@@ -714,6 +715,7 @@ NodeStatus NodeImpl::summary() const {
   if (elector_) s.election = elector_->status();
   s.is_ephemeral = config_.ephemeral;
   s.is_standing_by = elector_ && elector_->is_standing_by();
+  if (elector_) s.backup_unfitness = elector_->backup_unfitness();
   s.overlap = overlap_->reason();
   s.application = application_->status();
   s.runs_on_primary = config_.run_on == RunOn::primary;

@@ -70,7 +70,10 @@ class ElectionImpl final : public Election {
       // The holder's answer shows that it is alive, so it must not wait for the list of databases.
       const bool has_obstacle = held_.load() == Epoch(0) &&
                                 (ctx_.role.waits_for_space() || !ctx_.role.obstacle_to_leading().empty());
-      const bool can_lead = status.candidate && status.store_error.empty() && !has_obstacle;
+      const BackupAccess backup = held_.load() == Epoch(0) ? ctx_.role.backup_access() : BackupAccess{};
+      state.can_back_up = backup.problem.empty();
+      const bool can_lead =
+          status.candidate && status.store_error.empty() && !has_obstacle && !backup.forbids_leading;
       state.eligibility = can_lead ? Eligibility::candidate : Eligibility::replica;
     }
     state.can_run_application = ctx_.role.application_health() == ApplicationHealth::good;

@@ -137,9 +137,10 @@ std::optional<MonotonicTime> Follower::schedule_candidacy() {
     return blocked(ElectionState::waiting, "the cluster has no primary, and this node is not a candidate");
   const DiskHealth disk = ctx_.role.disk_health();
   const bool is_healthy = disk.state == DiskHealth::State::healthy;
-  if (const std::string reason =
-          is_healthy ? obstacle_to_leading() : disk.problem + ": this node cannot lead";
-      !reason.empty()) {
+  std::string reason = is_healthy ? obstacle_to_leading() : disk.problem + ": this node cannot lead";
+  if (const BackupAccess backup = ctx_.role.backup_access(); backup.forbids_leading && !ctx_.forced())
+    reason = backup.problem;
+  if (!reason.empty()) {
     ctx_.publish(ElectionState::waiting, epoch(), reason);
     reset_timer();
     return ctx_.after(ctx_.options.retry);
@@ -188,8 +189,17 @@ Duration Follower::candidacy_delay(const Record& record) {
   const ApplicationHealth health = ctx_.role.application_health();
   if (health == ApplicationHealth::unproven) delay += 2 * ctx_.options.jitter;
   if (health == ApplicationHealth::failed) delay += ctx_.options.handoff_timeout;
-  if (ctx_.may_be_unreachable) delay += ctx_.options.cut_off_timeout;
+  if (ctx_.may_be_unreachable || is_other_fitter_for_backup(record)) delay += ctx_.options.cut_off_timeout;
   return delay;
+}
+
+// A failure of the backup that hits all members alike must not delay a failover.
+bool Follower::is_other_fitter_for_backup(const Record& record) const {
+  if (ctx_.role.backup_access().problem.empty()) return false;
+  std::vector<Member> others = record.members;
+  std::erase_if(others, [&](const auto& m) { return m.id == ctx_.node_id() || silent_urls().count(m.url); });
+  const auto is_fit = [](const auto& s) { return s.eligibility == Eligibility::candidate && s.can_back_up; };
+  return std::ranges::any_of(ctx_.ask_states(others, ctx_.after(ctx_.options.ask_timeout)), is_fit);
 }
 
 MonotonicTime Follower::blocked(ElectionState state, const std::string& reason) {

@@ -29,6 +29,7 @@ class Follower {
   bool have_members_lost_primary();
   std::optional<MonotonicTime> schedule_candidacy();
   Duration candidacy_delay(const Record& record);
+  bool is_other_fitter_for_backup(const Record& record) const;
   /// Publishes why the node cannot proceed and returns the time of the next step.
   MonotonicTime blocked(ElectionState state, const std::string& reason);
 

@@ -359,6 +359,9 @@ Result<std::vector<Member>> Leader::find_successors(const std::string& node,
     if (state->eligibility != Eligibility::candidate)
       return make_error(Errc::invalid_argument,
                         member.hostname + " cannot lead now; see `sluice status` there");
+    if (!state->can_back_up && ctx_.role.backup_access().problem.empty())
+      return make_error(Errc::busy,
+                        member.hostname + " could not continue the backup; see `sluice status` there");
     return ctx_.check_reachable(member, connected);
   };
   std::vector<Member> successors;

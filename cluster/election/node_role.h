@@ -87,6 +87,14 @@ struct PeerState {
   Duration uptime{};                ///< of its process
   bool started_removed = false;     ///< its process began after `sluice forget` had removed it
   bool can_run_application = true;  ///< ApplicationHealth::good
+  bool can_back_up = true;          ///< it has no BackupAccess::problem
+};
+
+/// Whether a node could continue the backup as the primary.
+struct BackupAccess {
+  std::string problem{};  ///< for messages; empty if it could
+  /// The node must not lead unless it is forced. With any other problem, it only lets able members go first.
+  bool forbids_leading = false;
 };
 
 /// What a candidate takes from the backup, after it has fetched from the members.
@@ -99,7 +107,7 @@ enum class BackupCatchUp {
 
 /// Only the election thread calls these methods, with exceptions that may come from any thread at any time:
 /// stop_writes(), newest_epoch(), lineage(), rules(), obstacle_to_leading(), disk_health(),
-/// application_health(), reads_from_primary() and the ask_ methods.
+/// application_health(), backup_access(), reads_from_primary() and the ask_ methods.
 class NodeRole {
  public:
   virtual ~NodeRole() = default;
@@ -125,6 +133,8 @@ class NodeRole {
   virtual void set_sync_mode(storage::SyncMode mode) = 0;
   /// Why this node must not lead, such as a wrong certificate, with the remedy. Empty if it may.
   virtual std::string obstacle_to_leading() const { return {}; }
+  /// Does not block.
+  virtual BackupAccess backup_access() const { return {}; }
   /// Does no I/O.
   virtual DiskHealth disk_health() const { return {}; }
   /// Does no I/O.

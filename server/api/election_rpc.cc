@@ -184,6 +184,7 @@ std::string peer_state_json(const cluster::PeerState& state) {
                       {"uptime_ms", state.uptime / std::chrono::milliseconds(1)}};
   if (state.started_removed) object["started_removed"] = true;
   if (!state.can_run_application) object["can_run_application"] = false;
+  if (!state.can_back_up) object["can_back_up"] = false;
   return json::serialize(object) + "\n";
 }
 
@@ -206,6 +207,8 @@ Result<cluster::PeerState> ask_state(const cluster::Member& member, const net::C
       state.started_removed = removed->as_bool();
     if (const json::value* can_run = value.as_object().if_contains("can_run_application"))
       state.can_run_application = can_run->as_bool();
+    if (const json::value* can_back_up = value.as_object().if_contains("can_back_up"))
+      state.can_back_up = can_back_up->as_bool();
     return state;
   } catch (const std::exception& e) {
     return make_error(Errc::protocol, member.url + " reports an invalid state: " + e.what());

@@ -48,16 +48,6 @@ auto HistoryView::unless_down(const backup::ObjectStore& store, Request request)
   return result;
 }
 
-Result<void> HistoryView::check_keys() const {
-  for (const auto& store : stores_) {
-    const Result<void> checked = store->check_keys();
-    // The primary creates a missing directory.
-    if (checked.has_error() && checked.error().code != Errc::not_found)
-      return with_context(store->url(), checked.error());
-  }
-  return {};
-}
-
 void HistoryView::cancel() {
   for (const auto& store : stores_) store->cancel();
 }

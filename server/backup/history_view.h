@@ -23,8 +23,7 @@ class HistoryView final : public fuse::HistorySource {
 
   Result<fuse::HistoryEntry> find(std::int64_t time_ms, const std::string& path) override;
   Result<std::vector<std::string>> list(std::int64_t time_ms, const std::string& path) override;
-  /// The first error of ObjectStore::check_keys(), after the URL of its store.
-  Result<void> check_keys() const;
+  const std::vector<std::unique_ptr<backup::ObjectStore>>& stores() const { return stores_; }
   /// Fails pending and future reads, so that the mount can stop.
   void cancel();
 

@@ -19,6 +19,26 @@ constexpr auto kCatchUpComparisons = std::chrono::seconds(2);
 constexpr auto kCatchUpStall = std::chrono::seconds(5);  // replaces kCatchUpSilence during a download
 constexpr auto kCatchUpSlice = std::chrono::milliseconds(50);
 
+constexpr Duration kFirstAccessPause = std::chrono::seconds(1);
+
+/// With `needs_writes`, it makes the requests with which a primary begins its term.
+Result<void> check_store(backup::ObjectStore& store, bool needs_writes) {
+  const auto check_writable = [&store]() -> Result<void> {
+    TRY(store.prepare_for_writing());
+    // A directory has had no probe yet. The abandoned writer creates no object, and sends no request.
+    TRY(store.create(backup::kInternalDirectory + "probe", 0, backup::IfExists::replace));
+    TRY(backup::read_inventory(store));
+    return {};
+  };
+  Result<void> checked = needs_writes ? check_writable() : Result<void>();
+  // A full store needs a primary that expires its objects.
+  if (!needs_writes || (checked.has_error() && checked.error().code == Errc::no_space))
+    checked = store.check_keys();
+  // The primary creates a missing directory.
+  if (checked.has_value() || (!needs_writes && checked.error().code == Errc::not_found)) return {};
+  return with_context(store.url(), checked.error());
+}
+
 }  // namespace
 
 Result<std::unique_ptr<NodeBackup>> NodeBackup::create(const BackupConfig& config, Result<backup::Keys> keys,
@@ -257,23 +277,41 @@ void NodeBackup::end_term() {
     ended.swap(destinations_);
   }
   if (ended.empty()) return;
+  access_checks_.schedule("", deadline_in(kFirstAccessPause));
   for (const auto& destination : ended) destination->cancel();
   // A destructor waits for its threads, which a hung network file system can block.
   pool_->post([ended = std::move(ended)]() mutable { ended.clear(); });
 }
 
-void NodeBackup::watch_access() {
-  if (is_configured()) access_checks_.schedule("", monotonic_now());
+void NodeBackup::watch_access(bool is_candidate) {
+  if (!is_configured()) return;
+  if (MutexLock lock(mutex_); is_candidate && !is_candidate_.exchange(true))
+    access_ = make_error(Errc::busy, config_.locations.front().url() + ": the first check has not ended yet");
+  access_checks_.schedule("requested", monotonic_now());
 }
 
-// It repeats, because the primary records a key only at its first upload with that key.
-void NodeBackup::check_access() {
-  const Result<void> checked = destinations().empty() ? history_->check_keys() : Result<void>();
+// It repeats, soon at first, because the primary records a key only at its first upload with that key.
+void NodeBackup::check_access(bool is_requested) {
+  if (!is_requested && !destinations().empty() && access().has_value()) return;  // until end_term()
+  Result<void> checked = check_store(*history_->stores().front(), is_candidate_);
+  if (MutexLock lock(mutex_); is_candidate_) access_ = checked;
+  // An election may be waiting for the end of an outage.
+  const bool is_urgent = is_candidate_ && checked.has_error() && backup::is_outage(checked.error());
+  for (std::size_t i = 1; i < config_.locations.size() && checked.has_value(); ++i)
+    checked = check_store(*history_->stores()[i], is_candidate_);
   if (checked.has_error() && checked.error().code == Errc::cancelled) return;
-  access_checks_.schedule("", deadline_in(std::chrono::milliseconds(config_.policy.heartbeat_interval_ms())));
+  access_pause_ =
+      std::min<Duration>(is_urgent ? kFirstAccessPause : std::max(2 * access_pause_, kFirstAccessPause),
+                         std::chrono::milliseconds(config_.policy.heartbeat_interval_ms()));
+  access_checks_.schedule("", deadline_in(access_pause_));
   MutexLock lock(mutex_);
   if (checked.has_error() && access_error_.empty()) LOG_ERROR("backup to {}", checked.error().message);
   access_error_ = checked.has_error() ? checked.error().message : "";
+}
+
+Result<void> NodeBackup::access() const {
+  MutexLock lock(mutex_);
+  return access_;
 }
 
 std::string NodeBackup::access_error() const {

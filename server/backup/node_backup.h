@@ -82,9 +82,12 @@ class NodeBackup {
   void begin_term(const Term& term) EXCLUDES(mutex_);
   /// Stops the uploads without waiting. The next primary continues the backup.
   void end_term() EXCLUDES(mutex_);
-  /// From now on, checks regularly that this node could continue the backup if it became the primary.
-  void watch_access();
-  /// Why it could not, or an empty string. A primary has the errors of its destinations() instead.
+  /// Checks in the background that this node could continue the backup, and repeats that regularly while it
+  /// is not the primary. A node that is no candidate of elections needs no right to write.
+  void watch_access(bool is_candidate) EXCLUDES(mutex_);
+  /// The outcome of a candidate's last check of the first store. Errc::busy until one has ended.
+  Result<void> access() const EXCLUDES(mutex_);
+  /// The first error of any store, or an empty string. A primary has those of its destinations() instead.
   std::string access_error() const EXCLUDES(mutex_);
   /// Uploads the remaining commits, within the configured time, and ends the term. Errc::unavailable if a
   /// store may lack some.
@@ -110,7 +113,7 @@ class NodeBackup {
   NodeBackup(const BackupConfig& config, storage::Store& store) : config_(config), store_(store) {}
   Result<std::unique_ptr<backup::ObjectStore>> open_store(const backup::Location& location) const;
   Result<std::vector<std::unique_ptr<backup::ObjectStore>>> open_stores() const;
-  void check_access() EXCLUDES(mutex_);
+  void check_access(bool is_requested) EXCLUDES(mutex_);
   Result<bool> catch_up_from(backup::CatchUp& source, storage::Replica& replica, MonotonicTime began,
                              bool may_give_up, FunctionRef<Result<void>()> may_continue);
   MonotonicTime stop_deadline() const;
@@ -130,8 +133,11 @@ class NodeBackup {
   Epoch recovery_epoch_ GUARDED_BY(recovery_mutex_);  ///< of the campaign that has begun recovery_
   mutable Mutex mutex_;
   Destinations destinations_ GUARDED_BY(mutex_);
+  Result<void> access_ GUARDED_BY(mutex_);
   std::string access_error_ GUARDED_BY(mutex_);
-  Scheduler access_checks_{"backup-access", 1, [this](const std::string&) { check_access(); }};
+  std::atomic<bool> is_candidate_{false};
+  Duration access_pause_{};  ///< used only by check_access()
+  Scheduler access_checks_{"backup-access", 1, [this](const auto& key) { check_access(!key.empty()); }};
 };
 
 }  // namespace sluice::server

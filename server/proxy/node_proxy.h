@@ -41,6 +41,7 @@ class NodeProxy final : private net::ProxyNode {
     return elector_ == nullptr || elector_->is_confirmed_at(time);
   }
   bool is_standing_by() const override { return elector_ != nullptr && elector_->is_standing_by(); }
+  bool is_unfit_for_backup() const override { return elector_ && !elector_->backup_unfitness().empty(); }
   Upstream upstream() const override EXCLUDES(mutex_);
   Watermark watermark() const override EXCLUDES(mutex_);
   std::uint64_t ended_writes() const override { return roles_->mount().ended_writes(); }

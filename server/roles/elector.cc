@@ -222,6 +222,18 @@ bool Elector::is_standing_by() const {
              : replica->has_failed_to_connect();
 }
 
+// A store that does not answer usually fails all nodes alike, so it counts only on a node that could not lead
+// without it, and only while the lease store works. Nor may a store that hangs delay a start for long.
+std::string Elector::backup_unfitness() const {
+  constexpr auto kFirstCheckLimit = seconds(3);
+  const Result<void> access = parts_.backup->access();
+  if (access.has_value() || roles_.primary() != nullptr) return {};
+  const bool is_silent = access.error().code == Errc::busy ? monotonic_now() > created_at_ + kFirstCheckLimit
+                                                           : backup::is_outage(access.error());
+  if (is_silent && !(rules().needs_whole_backup() && status().store_error.empty())) return {};
+  return "this node could not continue the backup to " + access.error().message;
+}
+
 void Elector::announce_stop() {
   const std::shared_ptr<ReplicaRole> replica = roles_.replica();
   if (replica == nullptr || !replica->connected() || !rules().is_synchronous()) return;
@@ -361,6 +373,18 @@ std::string Elector::obstacle_to_leading() const {
     return fmt::format("{} cannot lead, because its certificate lacks the advertised host {}; {}",
                        parts_.hostname, *host, kWrongCertificateRemedy);
   return find_passthrough_conflict(parts_.sync.policy());
+}
+
+cluster::BackupAccess Elector::backup_access() const {
+  // A primary does not check regularly. It is asked only after a member's check has failed.
+  if (roles_.primary() != nullptr) parts_.backup->watch_access(true);
+  const Result<void> access = parts_.backup->access();
+  if (access.has_value()) return {};
+  // A node that lacks the key would write a lease that the members with the key refuse (I16).
+  const bool may_lack_lease_key = parts_.config.lease.uses_bucket() &&
+                                  parts_.config.backup.key_file.empty() && !backup::is_outage(access.error());
+  return {"this node could not continue the backup to " + access.error().message,
+          rules().needs_whole_backup() || may_lack_lease_key};
 }
 
 // I7: the node does not see a commit that reaches its WAL through passthrough, so it cannot delay it.

@@ -38,6 +38,8 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   /// True for an ephemeral node that waits for the lease of a primary that it cannot reach. It has no data,
   /// and runs no application meanwhile. Does not block.
   bool is_standing_by() const;
+  /// Why this replica's access to the backup keeps it from being ready, or an empty string. Does not block.
+  std::string backup_unfitness() const;
   /// On a replica, calls release_member() on the primary.
   void announce_stop();
   /// Handles POST /v1/leave. If commits will have no quorum without `member`, it first stops an application
@@ -101,6 +103,7 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   std::optional<SyncMode> sync_mode() const override { return parts_.sync.cluster_mode(); }
   void set_sync_mode(SyncMode mode) override;
   std::string obstacle_to_leading() const override;
+  cluster::BackupAccess backup_access() const override;
   cluster::DiskHealth disk_health() const override { return disk_.health(); }
   cluster::ApplicationHealth application_health() const override { return parts_.application->health(); }
   bool waits_for_space() const override;
@@ -136,6 +139,7 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   const NodeParts& parts_;
   NodeRoles& roles_;
   DiskMonitor& disk_ = *parts_.disk;
+  const MonotonicTime created_at_ = monotonic_now();
   // Election thread: the sum of all TXIDs when the counter was last raised, and the time.
   std::optional<std::uint64_t> counted_changes_;
   MonotonicTime counted_at_{};

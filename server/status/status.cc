@@ -136,6 +136,7 @@ std::string NodeStatus::not_ready_reason() const {
   if (!overlap.empty()) return overlap;
   if (is_ephemeral && !election->store_error.empty())
     return "cannot use the bucket: " + election->store_error;
+  if (!backup_unfitness.empty()) return backup_unfitness;
   if (is_ephemeral && primary_url.empty() && !election->waits_for.empty()) return election->waits_for;
   if (follower) return "not up to date with " + follower->url + ": " + follower->stale;
   if (primary_url.empty()) return "no primary is known";

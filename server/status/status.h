@@ -67,6 +67,7 @@ struct NodeStatus {
   std::optional<backup::FollowerStatus> follower{};         ///< replica with --follow
   bool is_ephemeral = false;
   bool is_standing_by = false;       ///< see Elector::is_standing_by()
+  std::string backup_unfitness{};    ///< see Elector::backup_unfitness()
   std::string overlap;               ///< see OverlapGuard::reason()
   bool backup_fails_writes = false;  ///< primary with `sync: backup`
   std::string response_error;        ///< primary: see CommitConfirmer::error()
@@ -112,6 +113,7 @@ struct NodeStatus {
   /// A replica that refuses its primary is ready: it has the best copy that it knows of.
   bool ready() const {
     if (!recovery.empty() || !overlap.empty() || has_broken_disk() || has_lost_lease()) return false;
+    if (!backup_unfitness.empty()) return false;
     if (is_standing_by) return true;
     if (subscriber && !subscriber->refusal.empty()) return true;
     // Without the lease store, no node has a primary. Reads still work on a node that has the cluster's data.
