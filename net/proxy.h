@@ -52,6 +52,7 @@ class ProxyNode {
     std::string url;          ///< of the primary, or of the next replica in a chain; empty if unknown
     std::string hostname;     ///< of the primary
     std::uint64_t epoch = 0;  ///< of the lease that names `url`; 0 if the URL is configured
+    std::string cluster{};    ///< the id that the node at `url` must have; empty if any will do
     bool is_connected = false;
     std::optional<Duration> lag;  ///< nullopt until the replica first catches up
   };

@@ -117,6 +117,11 @@ void Follower::follow(const PrimaryInfo& primary, bool is_vouched_for) {
     const bool foreign = joined.error().code == Errc::invalid_argument;
     return ctx_.back_off(joined.error(), foreign ? ElectionState::foreign : ElectionState::waiting, epoch());
   }
+  // Without the cluster's id, an empty node would copy the data of whichever node answers at that address.
+  if (ctx_.role.lineage()->cluster == 0) {
+    ctx_.retry_at = ctx_.after(ctx_.options.retry / 2);
+    return ctx_.publish(ElectionState::waiting, epoch(), "the first primary has not begun its epoch yet");
+  }
   if (!is_vouched_for) ctx_.adopt_sync_mode();
   ctx_.watch.watch(std::nullopt);
   const Result<void> followed = ctx_.role.follow(primary);

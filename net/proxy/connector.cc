@@ -71,7 +71,8 @@ std::string Connector::application_failure() const {
   return application_failure_;
 }
 
-asio::awaitable<Result<BackendConnection>> Connector::to_node(std::string url, Credentials credentials) {
+asio::awaitable<Result<BackendConnection>> Connector::to_node(std::string url, std::string cluster,
+                                                              Credentials credentials) {
   if (std::exchange(tunnel_url_, url) != url) idle_.clear();
   BackendConnection backend;
   backend.tunnel_url = url;
@@ -82,17 +83,18 @@ asio::awaitable<Result<BackendConnection>> Connector::to_node(std::string url, C
     const bool is_trusted = !credentials.tls_for(url) || credentials.tls->trusts(trust_anchor(*socket.tls()));
     if (is_trusted && socket.is_quiet()) co_return backend;
   }
-  Result<Transport> dialed = co_await dial(url, credentials);
+  Result<Transport> dialed = co_await dial(url, cluster, credentials);
   if (dialed.has_error()) co_return dialed.error();
   backend.connection = std::make_unique<HttpConnection>(Socket(loop_.context(), *dialed), dialed->unread);
   backend.connection->detect_lost_peer();
   co_return backend;
 }
 
-asio::awaitable<Result<Transport>> Connector::dial(const std::string& url, const Credentials& credentials) {
+asio::awaitable<Result<Transport>> Connector::dial(const std::string& url, const std::string& cluster,
+                                                   const Credentials& credentials) {
   asio::steady_timer finished(loop_.context(), MonotonicTime::max());
   std::optional<Result<Transport>> outcome;
-  Dialer dialer(loop_, url, "/v1/proxy", credentials);
+  Dialer dialer(loop_, url, cluster.empty() ? "/v1/proxy" : "/v1/proxy?in-cluster=" + cluster, credentials);
   dialer.start(kConnectTimeout, [&](Result<Transport> result) {
     outcome = std::move(result);
     finished.cancel();

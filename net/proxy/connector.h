@@ -31,7 +31,8 @@ class Connector {
   Connector(EventLoop& loop, HostPort target) : loop_(loop), target_(std::move(target)) {}
 
   asio::awaitable<Result<BackendConnection>> to_application();
-  asio::awaitable<Result<BackendConnection>> to_node(std::string url, Credentials credentials);
+  asio::awaitable<Result<BackendConnection>> to_node(std::string url, std::string cluster,
+                                                     Credentials credentials);
   /// Takes back a tunnel that can carry another request.
   void give_back(BackendConnection tunnel);
   void close_idle_tunnels() { idle_.clear(); }
@@ -54,7 +55,8 @@ class Connector {
   };
 
   asio::awaitable<void> probe_application();
-  asio::awaitable<Result<Transport>> dial(const std::string& url, const Credentials& credentials);
+  asio::awaitable<Result<Transport>> dial(const std::string& url, const std::string& cluster,
+                                          const Credentials& credentials);
   void close_expired_tunnels();
 
   EventLoop& loop_;

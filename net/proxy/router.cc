@@ -81,8 +81,9 @@ asio::awaitable<Router::Route> Router::route(const ProxyRequest& request, Socket
     } else if (choice == Choice::forward) {
       destination.tunnel_epoch = upstream().epoch;
       const std::string url = upstream_.url;
+      const std::string cluster = upstream_.cluster;
       const Credentials credentials = node_.credentials();
-      auto connected = co_await connector_.to_node(url, credentials);
+      auto connected = co_await connector_.to_node(url, cluster, credentials);
       if (connected.has_value()) {
         destination.backend = std::move(*connected);
         co_return destination;

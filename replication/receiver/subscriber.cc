@@ -144,7 +144,10 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
 };
 
 void SubscriberImpl::connect() {
-  dialer_ = std::make_unique<net::Dialer>(loop_, options_.primary_url, "/v1/stream", options_.credentials());
+  const std::uint64_t cluster =
+      options_.check_history || epochs() == nullptr ? 0 : epochs()->lineage()->cluster;
+  const std::string path = cluster != 0 ? "/v1/stream?in-cluster=" + to_hex(cluster) : "/v1/stream";
+  dialer_ = std::make_unique<net::Dialer>(loop_, options_.primary_url, path, options_.credentials());
   dialer_->start(std::chrono::milliseconds(options_.connect_timeout_ms),
                  [this](Result<net::Transport> result) {
                    dialer_ = nullptr;
@@ -254,11 +257,9 @@ Result<void> SubscriberImpl::store_lineage(const storage::Lineage& lineage) {
                             : epochs()->follow(lineage, follower);
   };
   if (options_.check_history) return follow(Follower::static_replica);
+  // An empty member has taken the id from the cluster record. A node of version 0.1.0 ignores `in-cluster`.
   const std::uint64_t cluster = epochs()->lineage()->cluster;
-  const auto has_data = [](const auto& database) { return database->logged().txid != Txid(0); };
-  if (cluster != 0 && cluster != lineage.cluster &&
-      (std::ranges::any_of(context_.replica.list(), has_data) ||
-       (store != nullptr && store->manifest().file_count() != 0)))
+  if (cluster != 0 && cluster != lineage.cluster)
     return make_error(Errc::invalid_argument,
                       fmt::format("the primary belongs to cluster {}, but this node to cluster {}",
                                   to_hex(lineage.cluster), to_hex(cluster)));

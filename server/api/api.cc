@@ -241,6 +241,10 @@ net::Route Api::route_admitted(const Endpoint& endpoint, const net::ServerReques
   const std::shared_ptr<ApiRole> role = current_role();
   if (role == nullptr && endpoint.served != Served::always)
     return reply(503, "unavailable", "the node is restoring its backup; see `sluice status`");
+  // The address of the sender's primary may have passed to another cluster with the same secrets.
+  if (const std::string wanted = request.parameter("in-cluster");
+      !wanted.empty() && (role == nullptr || parse_hex(wanted) != node_.store().epochs().lineage()->cluster))
+    return reply(503, "unavailable", "the node at this address does not belong to the sender's cluster");
   if (endpoint.served == Served::by_primary && role->role() != storage::Role::primary)
     return {RouteKind::reply, not_primary(role->primary_url())};
   if (request.method != endpoint.method) {

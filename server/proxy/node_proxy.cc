@@ -73,6 +73,7 @@ net::ProxyNode::Upstream NodeProxy::upstream() const {
   if (const auto primary = replica->followed()) {
     upstream.url = primary->url;
     upstream.epoch = primary->epoch.value();
+    if (elector_ != nullptr) upstream.cluster = elector_->cluster_id();
   }
   upstream.hostname = printable(replica->primary_host());
   upstream.is_connected = replica->connected();

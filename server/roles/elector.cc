@@ -417,7 +417,7 @@ Result<void> Elector::pass_on(const std::string& url, const std::string& target)
   options.credentials = parts_.secrets.credentials();
   options.probe_timeout_ms = 10'000;  // a handoff lasts as long as its transfer
   ApiClient client(std::move(options));
-  TRY(expect_ok(client.post(target + "&passed-on=1")));
+  TRY(expect_ok(client.post(target + "&passed-on=1&in-cluster=" + cluster_id())));
   return {};
 }
 

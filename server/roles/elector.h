@@ -50,6 +50,8 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   /// Call after a reload of the secrets, with which a lease in a bucket is signed. Does not block.
   void secrets_changed() { election_->rewrite_record(); }
 
+  /// Empty until the node has joined a cluster.
+  std::string cluster_id() const { return cluster::cluster_id_of(*lineage()); }
   cluster::ElectionStatus status() const { return election_->status(); }
   /// Removes `node` from the cluster (cluster::Election::forget). A replica forwards this to the primary.
   Result<void> forget(const std::string& node, bool passed_on) override;
