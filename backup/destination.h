@@ -65,6 +65,8 @@ class Destination {
     return has_uploaded_initial_databases() && tree_.uploaded_end() != 0;
   }
 
+  bool has_failing_upload() const { return !board_.failing(StatusBoard::Work::upload).empty(); }
+
   /// Ends all work without waiting for it.
   void cancel();
   BackupStatus status() const;

@@ -22,6 +22,7 @@ Result<net::HttpResponse> BucketConnection::attempt(net::BucketRequest& request)
   TRY_ASSIGN(net::HttpResponse response, client_->send(request, deadline_in(kLongestRequest)));
   // CompleteMultipartUpload can report an error after it has sent status 200.
   const bool success = response.status / 100 == 2;
+  if (success || response.status == 404 || response.status == 412) on_answer_();
   const std::string code = success && request.method != "POST" ? "" : client_->error_code(response);
   if (success && code.empty()) return response;
   if (code == "NoSuchUpload" && request.method == "POST" && !request.headers.contains("if-none-match"))

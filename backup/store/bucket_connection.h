@@ -35,6 +35,8 @@ class BucketConnection {
   std::uint64_t requests() const { return requests_; }
   /// See ObjectStore::activity().
   std::uint64_t activity() const { return requests_ + received_; }
+  /// See ObjectStore::on_answer().
+  void on_answer(std::function<void()> listener) { on_answer_ = std::move(listener); }
 
  private:
   static constexpr std::size_t kConcurrentParts = 4;
@@ -42,6 +44,7 @@ class BucketConnection {
 
   const std::unique_ptr<net::BucketClient> client_;
   const int attempts_;
+  std::function<void()> on_answer_ = [] {};
   std::atomic<std::uint64_t> requests_{0};
   std::atomic<std::uint64_t> received_{0};  ///< pieces of responses
   Mutex mutex_;

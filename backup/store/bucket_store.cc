@@ -113,6 +113,7 @@ class BucketStore final : public ObjectStore {
   void cancel() override { connection_.cancel(); }
   std::uint64_t requests() const override { return connection_.requests(); }
   std::uint64_t activity() const override { return connection_.activity(); }
+  void on_answer(const std::function<void()>& listener) override { connection_.on_answer(listener); }
 
  private:
   Result<void> list_pages(net::ListQuery query, FunctionRef<void(const net::Listing&)> visit) {

@@ -141,6 +141,7 @@ class EncryptingStore final : public ObjectStore {
   void cancel() override { store_->cancel(); }
   std::uint64_t requests() const override { return store_->requests(); }
   std::uint64_t activity() const override { return store_->activity(); }
+  void on_answer(const std::function<void()>& listener) override { store_->on_answer(listener); }
 
  private:
   /// Looks at one object below each of the first few directories, because the list of keys may have been

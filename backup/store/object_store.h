@@ -2,6 +2,7 @@
 #pragma once
 
 #include <cstdint>
+#include <functional>
 #include <memory>
 #include <string>
 #include <vector>
@@ -72,6 +73,8 @@ class ObjectStore {
   virtual std::uint64_t requests() const = 0;
   /// Grows with each request, and while a long response arrives. The unit is arbitrary.
   virtual std::uint64_t activity() const { return requests(); }
+  /// A bucket calls `listener` after each request that it has executed. Call this before the first request.
+  virtual void on_answer(const std::function<void()>& /*listener*/) {}
 
   /// Like read_some(), but Errc::corrupt if the object is too short.
   Result<void> read(const std::string& key, std::uint64_t offset, ByteSpan out);

@@ -72,7 +72,8 @@ void Quorum::note_progress(NodeId member, const std::string& database, std::uint
 
 void Quorum::note_file_progress(NodeId member, std::uint64_t partial_bytes) {
   MutexLock lock(mutex_);
-  manifest_.busy_until[member] = deadline_in(time_to_apply(partial_bytes));
+  MonotonicTime& busy_until = manifest_.busy_until[member];
+  busy_until = std::max(busy_until, deadline_in(time_to_apply(partial_bytes)));
 }
 
 void Quorum::end_apply_time(Holdings& holdings, NodeId member) {

@@ -35,9 +35,9 @@ void BackupMember::confirm() {
     MutexLock lock(mutex_);
     uploads = std::exchange(unconfirmed_, {});
   }
-  const bool has_lease = confirm_lease_();
+  has_lease_ = confirm_lease_();
   MutexLock lock(mutex_);
-  if (has_lease) return acknowledge(uploads);
+  if (has_lease_) return acknowledge(uploads);
   unconfirmed_.databases.merge(uploads.databases);  // keeps the later TXIDs
   unconfirmed_.manifest_end = std::max(unconfirmed_.manifest_end, uploads.manifest_end);
   confirmer_.schedule("", deadline_in(kRetry));

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <atomic>
 #include <map>
 #include <memory>
 
@@ -31,6 +32,10 @@ class BackupMember final : public backup::UploadWaiters {
   void uploaded(const std::string& database, Txid txid) override EXCLUDES(mutex_);
   void uploaded_manifest(storage::Manifest::Cursor end) override EXCLUDES(mutex_);
   void uploading(const std::string& database, std::uint64_t bytes) override;
+  /// The store has answered a request, so every wait gets another timeout, unless the lease is in doubt.
+  void note_progress() {
+    if (has_lease_) quorum_->note_file_progress(id_);
+  }
 
  private:
   struct Uploads {
@@ -49,6 +54,7 @@ class BackupMember final : public backup::UploadWaiters {
   const NodeId id_;
   const bool holds_commits_;
   const ConfirmLease confirm_lease_;
+  std::atomic<bool> has_lease_{true};  ///< the last result of confirm_lease_
   Mutex mutex_;
   Uploads unconfirmed_ GUARDED_BY(mutex_);
   std::map<std::string, Txid> uploaded_ GUARDED_BY(mutex_);

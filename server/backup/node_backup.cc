@@ -258,10 +258,18 @@ void NodeBackup::begin_term(const Term& term) {
         nullptr,        term.is_fenced_by_lease, term.holds_lease,
         term.on_overlap};
     if (!begun.empty()) options.on_overlap = nullptr;  // the first store still takes the commits
+    std::shared_ptr<BackupMember> member;
     if (term.quorum != nullptr && (begun.empty() || !term.confirm_lease))
-      options.waiters = std::make_shared<BackupMember>(store_, term.quorum, NodeId(begun.size() + 1),
-                                                       holds_commits, term.confirm_lease);
+      options.waiters = member = std::make_shared<BackupMember>(store_, term.quorum, NodeId(begun.size() + 1),
+                                                                holds_commits, term.confirm_lease);
+    backup::ObjectStore& remote = *store;
     begun.push_back(std::make_shared<backup::Destination>(store_, std::move(store), options));
+    // The first commit of a term waits for a dozen requests in a row. The retries of an upload that fails get
+    // answers too, but are no progress.
+    if (member != nullptr)
+      remote.on_answer([member, &destination = *begun.back()] {
+        if (!destination.has_failing_upload()) member->note_progress();
+      });
   }
   {
     MutexLock lock(mutex_);
