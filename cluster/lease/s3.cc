@@ -1,6 +1,7 @@
 #include "cluster/lease/s3.h"
 
 #include <algorithm>
+#include <atomic>
 #include <utility>
 
 #include "cluster/lease/document_leaser.h"
@@ -24,10 +25,13 @@ class S3Store final : public DocumentStore {
   S3Store(std::string prefix, std::unique_ptr<net::BucketClient> client)
       : prefix_(std::move(prefix)), client_(std::move(client)) {}
 
-  // All nodes probe the same object, so another node may write between two steps.
+  // All nodes probe the same object, so another node may write between two steps. A distant store may
+  // not answer all steps within one deadline, so the next call continues after those that have passed.
   Result<void> check(MonotonicTime deadline) override {
-    TRY(check_new(deadline));
-    TRY(check_other(deadline));
+    if (!has_passed_new_) TRY(check_new(deadline));
+    has_passed_new_ = true;
+    if (!has_passed_other_) TRY(check_other(deadline));
+    has_passed_other_ = true;
     return check_match(deadline);
   }
 
@@ -145,6 +149,8 @@ class S3Store final : public DocumentStore {
 
   const std::string prefix_;  ///< of the objects' keys
   const std::unique_ptr<net::BucketClient> client_;
+  std::atomic<bool> has_passed_new_{false};
+  std::atomic<bool> has_passed_other_{false};
 };
 
 /// True if `text` needs no escaping in a URL or a signature.
