@@ -1,11 +1,14 @@
 """A loopback TCP proxy that can drop connections, stall them and corrupt bytes."""
 
 import random
+import re
 import socket
 import threading
 import time
 
 from users import as_root
+
+FORBIDDEN = b"HTTP/1.1 403 Forbidden\r\nConnection: close\r\nContent-Length: 40\r\n\r\n<Error><Code>AccessDenied</Code></Error>"
 
 
 class Proxy:
@@ -15,6 +18,8 @@ class Proxy:
         self.stream_delay_s = 0  # applies to the primary's data on replication connections, not to API responses
         self.bytes_per_s = None  # limits the target's data on each connection
         self.drop_after = None  # drops each connection after this many bytes from the target
+        self.request_delay_s = 0  # applies to each HTTP request
+        self.refused_methods = ()  # HTTP requests with these get 403
         self.target_port = target_port
         self.random = random.Random(seed)
         self.lock = threading.Lock()
@@ -108,6 +113,13 @@ class Proxy:
                     self.open_gate.wait()
                 if not from_primary and data.startswith(b"GET /v1/stream"):
                     self.streams.add(source)
+                if request := None if from_primary else re.match(rb"([A-Z]+) /\S* HTTP/1.1\r\n", data):
+                    time.sleep(self.request_delay_s)
+                    if request[1].decode() in self.refused_methods:
+                        source.sendall(FORBIDDEN)
+                        while source.recv(1 << 18):  # the body, until the client closes
+                            pass
+                        break
                 if sink in self.streams and self.stream_delay_s:
                     time.sleep(self.stream_delay_s)
                 if from_primary:

@@ -36,8 +36,9 @@ class Replacements(BucketCase):
         self.replace([self.overlap, self.overlap_unreachable, self.stop, self.kill, self.kill_beside_standby, self.freeze_and_wake, self.stall], EVENTS)
 
     def test_planned_deploys_lose_nothing_without_it(self):
-        self.flags = []
-        self.replace([self.overlap, self.overlap_unreachable, self.stop], EVENTS // 3)
+        self.sluice("backup", "keygen", self.root + "/key")
+        self.flags = ["--backup-key-file", self.root + "/key"]
+        self.replace([self.overlap, self.overlap_unreachable, self.stop, self.release_without_key], EVENTS // 3)
 
     def replace(self, kinds, number_of_events):
         print(f"SLUICE_FRESH_SEED={SEED}")
@@ -101,6 +102,14 @@ class Replacements(BucketCase):
         old.stop()
         Balancer.target = self.await_lead(hidden)
         self.overlap(hidden)
+
+    def release_without_key(self, old):
+        """The platform stops the old server although the new one is not healthy. The next release has the key again."""
+        self.sluice("backup", "sync", "--url", old.url)  # the backup records its key with its first data
+        keyless = self.server(with_app=True)
+        self.servers.append(keyless)
+        wait_until(lambda: b"encrypted with the key" in keyless.get("/v1/ready")[1], 30, keyless.log_tail)
+        self.stop(old)
 
     def stop(self, old):
         old.stop()
