@@ -1,6 +1,8 @@
 #include "net/http_client.h"
 
 #include <curl/curl.h>
+#include <netinet/in.h>
+#include <netinet/tcp.h>
 #include <sys/socket.h>
 
 #include <algorithm>
@@ -45,17 +47,25 @@ struct Transfer {
   std::uint64_t upload_size = 0;
   std::uint64_t uploaded = 0;
   std::uint64_t downloaded = 0;
+  curl_off_t sent_bytes = 0;
   MonotonicTime last_progress = monotonic_now();
   Result<void> file_io;  ///< of upload_fd and download_fd
   bool too_large = false;
   bool line_ended_it = false;
   std::array<char, CURL_ERROR_SIZE> detail{};
+  Headers headers;
   const Easy easy{curl_easy_init()};  ///< destroyed first, because libcurl points to the other members
 
   long status() const {
     long status = 0;
     curl_easy_getinfo(easy.get(), CURLINFO_RESPONSE_CODE, &status);
     return status;
+  }
+  /// libcurl sends a body in memory without a callback.
+  void note_sent_bytes() {
+    const curl_off_t before = sent_bytes;
+    curl_easy_getinfo(easy.get(), CURLINFO_SIZE_UPLOAD_T, &sent_bytes);
+    if (sent_bytes != before) last_progress = monotonic_now();
   }
 };
 
@@ -70,9 +80,13 @@ int before_sending(void* user, char*, char*, int, int) {
   return CURL_PREREQFUNC_OK;
 }
 
-/// Without SOCK_CLOEXEC, child processes would inherit libcurl's sockets.
+/// Without SOCK_CLOEXEC, child processes would inherit libcurl's sockets. Without a limit on unsent bytes,
+/// the kernel takes megabytes at once, and an upload on a slow link seems to make no progress.
 curl_socket_t open_socket(void*, curlsocktype, curl_sockaddr* address) {
-  return ::socket(address->family, address->socktype | SOCK_CLOEXEC, address->protocol);
+  constexpr int kMaxUnsentBytes = 128 * 1024;
+  const int fd = ::socket(address->family, address->socktype | SOCK_CLOEXEC, address->protocol);
+  (void)::setsockopt(fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, &kMaxUnsentBytes, sizeof kMaxUnsentBytes);
+  return fd;
 }
 
 std::size_t on_header(char* data, std::size_t, std::size_t size, void* user) {
@@ -154,6 +168,17 @@ long curl_wait_ms(MonotonicTime deadline) {
   return static_cast<long>(std::clamp<std::int64_t>(left, 0, 3'600'000));
 }
 
+/// A second transfer of a request whose first transfer makes no progress. The first one goes on, so a server
+/// that is only slow answers as early as it would have otherwise.
+struct Repetition : Transfer {
+  Repetition(const HttpRequest& to_send, CURLM* channel) : Transfer(to_send), multi(channel) {}
+  ~Repetition() { curl_multi_remove_handle(multi, easy.get()); }
+  /// A server may refuse a POST only because it is still executing the first one.
+  bool has_answer() const { return status() < (request.method == "POST" ? 300 : 500); }
+
+  CURLM* const multi;
+};
+
 class CurlClient final : public HttpClient {
  public:
   explicit CurlClient(HttpClientOptions options) : options_(std::move(options)) {}
@@ -166,7 +191,6 @@ class CurlClient final : public HttpClient {
                                             (transfer.sent == 0 ? ": no connection was made" : ""));
     }
     if (code != CURLE_OK) return failure(code, transfer);
-    transfer.response.status = static_cast<int>(transfer.status());
     return std::move(transfer.response);
   }
 
@@ -224,16 +248,11 @@ class CurlClient final : public HttpClient {
     if (transfer.request.upload_fd >= 0) {
       TRY_ASSIGN(transfer.upload_size, file_size(transfer.request.upload_fd, "the upload"));
     }
-    CURL* const easy = transfer.easy.get();
-    CHECK(easy != nullptr);
-    transfer.max_body = options_.max_body;
-    const Headers headers = set_up(transfer, url, deadline);
-
     Multi multi = take_channel();
     if (multi == nullptr) return cancelled(transfer);
-    CHECK(curl_multi_add_handle(multi.get(), easy) == CURLM_OK);
-    const CURLcode code = drive(multi.get(), transfer, deadline);
-    curl_multi_remove_handle(multi.get(), easy);
+    start(multi.get(), transfer, url, deadline);
+    const CURLcode code = drive(multi.get(), transfer, url, deadline);
+    curl_multi_remove_handle(multi.get(), transfer.easy.get());
     const bool ended = cancelled_;
     give_back(std::move(multi));
     if (code == kDeadlinePassed && ended) return cancelled(transfer);
@@ -251,19 +270,42 @@ class CurlClient final : public HttpClient {
   }
 
   /// Runs the transfer to its end. Returns kDeadlinePassed after a timeout or cancel().
-  CURLcode drive(CURLM* multi, Transfer& transfer, MonotonicTime deadline) {
+  CURLcode drive(CURLM* multi, Transfer& transfer, const Url& url, MonotonicTime deadline) {
     constexpr auto kAskInterval = std::chrono::seconds(3);
     MonotonicTime asked{};
-    curl_off_t sent_bytes = 0;
+    MonotonicTime repeated{};
+    std::optional<Repetition> second;
+    std::optional<Duration> patience = options_.repeat_after;
+    if (patience) *patience += std::chrono::microseconds(transfer.request.body.size() / 2);  // 2 MB a second
+    CHECK(!patience || (transfer.line == nullptr && transfer.request.download_fd < 0));
     while (!cancelled_) {
       int running = 0;
       if (curl_multi_perform(multi, &running) != CURLM_OK) return CURLE_FAILED_INIT;
-      int left = 0;
-      if (const CURLMsg* message = curl_multi_info_read(multi, &left)) return message->data.result;
-      const curl_off_t sent_before = sent_bytes;  // libcurl sends a body in memory without a callback
-      curl_easy_getinfo(transfer.easy.get(), CURLINFO_SIZE_UPLOAD_T, &sent_bytes);
-      if (sent_bytes != sent_before) transfer.last_progress = monotonic_now();
+      for (int left = 0; const CURLMsg* message = curl_multi_info_read(multi, &left); second.reset()) {
+        const bool is_first = message->easy_handle == transfer.easy.get();
+        if (!is_first && (message->data.result != CURLE_OK || !second->has_answer())) continue;
+        if (!is_first) transfer.response = std::move(second->response);
+        transfer.response.status = static_cast<int>(is_first ? transfer.status() : second->status());
+        return message->data.result;
+      }
+      transfer.note_sent_bytes();
+      if (transfer.last_progress > repeated) second.reset();  // it would only take bandwidth now
+      if (second) second->note_sent_bytes();
       long wait_ms = curl_wait_ms(phase_deadline(transfer, deadline));
+      if (patience) {
+        const MonotonicTime moved =
+            second ? second->last_progress : std::max(transfer.last_progress, repeated);
+        const long until_repetition_ms = curl_wait_ms(std::min(deadline, moved + *patience));
+        if (until_repetition_ms == 0 && wait_ms != 0) {
+          start(multi, second.emplace(transfer.request, multi), url, deadline);
+          curl_easy_setopt(second->easy.get(), CURLOPT_FRESH_CONNECT, 1L);
+          repeated = monotonic_now();
+          *patience *= 2;
+          continue;
+        }
+        // A repetition that makes progress outlives the timeout of the first transfer.
+        wait_ms = second ? until_repetition_ms : std::min(wait_ms, until_repetition_ms);
+      }
       if (wait_ms == 0) break;
       if (options_.keep_waiting && transfer.sent != 0) {
         wait_ms = std::min(wait_ms, curl_wait_ms(std::max(asked, transfer.last_progress) + kAskInterval));
@@ -278,9 +320,11 @@ class CurlClient final : public HttpClient {
     return kDeadlinePassed;
   }
 
-  Headers set_up(Transfer& transfer, const Url& url, MonotonicTime deadline) const {
+  void start(CURLM* multi, Transfer& transfer, const Url& url, MonotonicTime deadline) const {
     const HttpRequest& request = transfer.request;
     CURL* easy = transfer.easy.get();
+    CHECK(easy != nullptr);
+    transfer.max_body = options_.max_body;
     const auto set = [easy](CURLoption option, auto value) {
       CHECK(curl_easy_setopt(easy, option, value) == CURLE_OK);
     };
@@ -326,7 +370,8 @@ class CurlClient final : public HttpClient {
       set(CURLOPT_NOBODY, 1L);
     }
     set(CURLOPT_CUSTOMREQUEST, request.method.c_str());
-    return set_headers(request, has_body, easy);
+    transfer.headers = set_headers(request, has_body, easy);
+    CHECK(curl_multi_add_handle(multi, easy) == CURLM_OK);
   }
 
   static void set_tls(const TlsPem& pem, CURL* easy) {

@@ -30,6 +30,9 @@ struct HttpClientOptions {
   std::optional<Duration> stall_timeout;     ///< without progress during an upload or a response
   /// If set, called after every three seconds without progress. False ends the request like a timeout.
   std::function<bool()> keep_waiting;
+  /// If set, send() repeats a request on a new connection after this time without progress, and takes the
+  /// first answer. The time grows with the body and with each repetition. The server may execute them all.
+  std::optional<Duration> repeat_after;
 };
 
 struct HttpRequest {
@@ -56,7 +59,8 @@ class HttpClient {
   static Result<std::unique_ptr<HttpClient>> create(HttpClientOptions options);
   virtual ~HttpClient() = default;
   /// Any HTTP status is a success. After Errc::unavailable, Errc::deadline or Errc::cancelled the server may
-  /// still have executed the request. The client follows no redirects and retries only GET and HEAD.
+  /// still have executed the request. The client follows no redirects. Without `repeat_after`, it retries
+  /// only GET and HEAD.
   virtual Result<HttpResponse> send(const HttpRequest& request, MonotonicTime deadline) = 0;
   /// Passes each line of the response to `line` until it returns false, the response ends or the deadline
   /// passes; none of these is an error. A status other than 200 is Errc::unavailable.

@@ -147,6 +147,7 @@ net::BucketOptions client_options(const Location& location) {
   options.http.max_body = ObjectStore::kMaxReadBytes;
   options.http.connect_timeout = std::chrono::seconds(5);
   options.http.response_timeout = options.http.stall_timeout = std::chrono::seconds(30);
+  options.http.repeat_after = std::chrono::seconds(2);  // a commit waits for five by default
   return options;
 }
 

@@ -8,6 +8,7 @@
 #include <sys/socket.h>
 
 #include <atomic>
+#include <climits>
 #include <thread>
 
 #include "base/fd.h"
@@ -218,6 +219,71 @@ TEST_F(HttpClientTest, DoesNotRetryPossiblyExecutedWrite) {
 }
 
 // The sanitizers do not see what libcurl reads.
+class RepeatingHttpClientTest : public HttpClientTest {
+ protected:
+  RepeatingHttpClientTest() {
+    HttpClientOptions options;
+    options.repeat_after = milliseconds(20);
+    client_ = *HttpClient::create(options);
+  }
+  /// Blocks a handler until the server has seen `count` requests.
+  void await_requests(const FakeRequest& request, int count) const {
+    while (request.alive() && server_.requests() < count) std::this_thread::sleep_for(milliseconds(1));
+  }
+  std::atomic<int> arrivals_ = 0;
+};
+
+TEST_F(RepeatingHttpClientTest, RepeatsUnansweredRequests) {
+  for (const std::string method : {"GET", "PUT", "POST", "DELETE"}) {
+    server_.set_fault(HttpFault::hang, 2);
+    const HttpResponse response = send(method, "/a").value();
+    EXPECT_EQ(response.status, 200);
+    EXPECT_EQ(response.body, method + " /a\n");
+  }
+}
+
+TEST_F(RepeatingHttpClientTest, RepeatsRequestWhoseResponseStalls) {
+  handler_ = [this](const FakeRequest& request) {
+    if (++arrivals_ > 1) return echo(request);
+    FakeResponse response{200, "the beginning", {}, {}};
+    response.more = [this, request] {
+      await_requests(request, INT_MAX);
+      return std::optional<std::string>();
+    };
+    return response;
+  };
+  EXPECT_EQ(send("GET", "/a").value().body, "GET /a\n");
+}
+
+TEST_F(RepeatingHttpClientTest, SlowAnswerToTheFirstRequestCounts) {
+  handler_ = [this](const FakeRequest& request) {
+    await_requests(request, ++arrivals_ == 1 ? 3 : INT_MAX);
+    return echo(request);
+  };
+  EXPECT_EQ(send("PUT", "/a").value().status, 200);
+}
+
+TEST_F(RepeatingHttpClientTest, RefusedRepetitionDoesNotEndTheFirstRequest) {
+  for (const auto& [method, status] : {std::pair("POST", 404), std::pair("PUT", 503)}) {
+    FakeHttpServer server([this, refusal = status, began = arrivals_.load()](const FakeRequest& request) {
+      if (++arrivals_ > began + 1) return FakeResponse{refusal, "", {}, {}};
+      while (request.alive() && arrivals_ < began + 3) std::this_thread::sleep_for(milliseconds(1));
+      return echo(request);
+    });
+    EXPECT_EQ(client_->send({method, server.url(), {}, {}}, in(seconds(20))).value().status, 200) << method;
+  }
+}
+
+TEST_F(RepeatingHttpClientTest, RepetitionsEndAtTheTimeout) {
+  HttpClientOptions options;
+  options.repeat_after = milliseconds(20);
+  options.response_timeout = milliseconds(200);
+  client_ = *HttpClient::create(options);
+  server_.set_fault(HttpFault::hang);
+  EXPECT_EQ(send("GET", "/", std::chrono::hours(1)).error().code, Errc::deadline);
+  EXPECT_LE(server_.requests(), 4);
+}
+
 TEST_F(HttpClientTest, DoesNotReadTheStatusFromFreedMemory) {
   handler_ = [](const FakeRequest&) { return FakeResponse{412, "", {}, {}}; };
   ::mallopt(M_PERTURB, 0x55);
