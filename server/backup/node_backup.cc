@@ -2,6 +2,7 @@
 
 #include "backup/archive/heartbeat.h"
 #include "base/log.h"
+#include "base/parallel.h"
 #include "server/maintenance/database_files.h"
 #include "storage/recovery/renames.h"
 
@@ -247,6 +248,7 @@ Result<bool> NodeBackup::catch_up_from(backup::CatchUp& source, storage::Replica
 
 void NodeBackup::begin_term(const Term& term) {
   end_term();
+  has_given_up_ = false;
   auto stores = open_stores();
   if (stores.has_error())
     return LOG_ERROR("there is no backup until the node restarts: {}", stores.error().message);
@@ -331,17 +333,25 @@ MonotonicTime NodeBackup::stop_deadline() const {
   return deadline_in(std::chrono::milliseconds(config_.stop_timeout_ms));
 }
 
-/// Returns the error of each database whose last commits the store may lack.
+/// Outlasts an outage of the store until `deadline`. Returns the error of each database whose last commits
+/// the store may lack.
 std::vector<std::string> NodeBackup::upload_rest(backup::Destination& destination,
                                                  MonotonicTime deadline) const {
-  std::vector<std::string> errors;
-  for (const auto& [name, outcome] :
-       destination.sync("", {}, [deadline] { return monotonic_now() > deadline; })) {
-    if (outcome.has_value() || outcome.error().code == Errc::stale_epoch) continue;
-    if (store_.is_damaged(name)) continue;  // it has accepted no commits
-    errors.push_back((name.empty() ? "files" : name) + ": " + outcome.error().message);
+  constexpr auto kRetry = std::chrono::milliseconds(250);
+  for (std::vector<std::string> errors;; std::this_thread::sleep_for(kRetry)) {
+    const std::vector<std::string> earlier = std::exchange(errors, {});
+    bool is_store_down = false;
+    for (const auto& [name, outcome] :
+         destination.sync("", {}, [deadline] { return monotonic_now() > deadline; })) {
+      if (outcome.has_value() || outcome.error().code == Errc::stale_epoch) continue;
+      if (store_.is_damaged(name)) continue;  // it has accepted no commits
+      const bool is_cancelled = outcome.error().code == Errc::cancelled;
+      if (is_cancelled && !earlier.empty()) return earlier;  // they name the cause
+      is_store_down = is_store_down || (backup::is_outage(outcome.error()) && !is_cancelled);
+      errors.push_back((name.empty() ? "files" : name) + ": " + outcome.error().message);
+    }
+    if (!is_store_down || has_given_up_ || deadline_in(kRetry) > deadline) return errors;
   }
-  return errors;
 }
 
 Result<void> NodeBackup::flush(backup::Destination& destination, MonotonicTime deadline) const {
@@ -354,17 +364,18 @@ Result<void> NodeBackup::flush(backup::Destination& destination, MonotonicTime d
                   destination.status().url, errors.size(), errors.front()));
 }
 
+// The uploads run in parallel, so that a store that is down does not use up the time of the others.
 Result<void> NodeBackup::finish() {
-  Result<void> finished;
-  const MonotonicTime deadline = stop_deadline();
-  for (const auto& destination : destinations()) {
-    Result<void> flushed = flush(*destination, deadline);
-    if (flushed.has_value()) continue;
-    if (finished.has_error()) LOG_ERROR("{}", finished.error().message);
-    finished = std::move(flushed);
-  }
+  const Destinations all = destinations();
+  std::vector<Result<void>> flushed(all.size());
+  (void)for_each_request(all.size(), [&](std::size_t i) {
+    flushed[i] = flush(*all[i], stop_deadline());
+    return Result<void>();
+  });
   end_term();
-  return finished;
+  std::erase_if(flushed, [](const Result<void>& one) { return one.has_value(); });
+  for (std::size_t i = 1; i < flushed.size(); ++i) LOG_ERROR("{}", flushed[i].error().message);
+  return flushed.empty() ? Result<void>() : flushed.front();
 }
 
 std::string NodeBackup::flush_and_list_errors() {
@@ -381,6 +392,7 @@ Result<void> NodeBackup::flush_first_store() {
   const Destinations all = destinations();
   if (all.empty()) return {};
   Result<void> flushed = flush(*all.front(), stop_deadline());
+  has_given_up_ = flushed.has_error();
   const MonotonicTime deadline = deadline_in(kOtherStoresLimit);
   for (std::size_t i = 1; i < all.size(); ++i)
     if (const Result<void> other = flush(*all[i], deadline); other.has_error())

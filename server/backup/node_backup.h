@@ -89,8 +89,8 @@ class NodeBackup {
   Result<void> access() const EXCLUDES(mutex_);
   /// The first error of any store, or an empty string. A primary has those of its destinations() instead.
   std::string access_error() const EXCLUDES(mutex_);
-  /// Uploads the remaining commits, within the configured time, and ends the term. Errc::unavailable if a
-  /// store may lack some.
+  /// Uploads the remaining commits, and ends the term. Keeps trying for the configured time while a store is
+  /// down. Errc::unavailable if a store may lack some.
   Result<void> finish();
   /// Like finish(), but the term goes on, and only the first store counts. The others get a moment.
   Result<void> flush_first_store();
@@ -131,6 +131,8 @@ class NodeBackup {
   Mutex recovery_mutex_;
   std::unique_ptr<backup::Recovery> recovery_ GUARDED_BY(recovery_mutex_);
   Epoch recovery_epoch_ GUARDED_BY(recovery_mutex_);  ///< of the campaign that has begun recovery_
+  /// flush_first_store() has failed in this term, so finish() does not wait out the same outage again.
+  std::atomic<bool> has_given_up_{false};
   mutable Mutex mutex_;
   Destinations destinations_ GUARDED_BY(mutex_);
   Result<void> access_ GUARDED_BY(mutex_);

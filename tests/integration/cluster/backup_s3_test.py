@@ -156,12 +156,26 @@ class Store(S3Case):
         for environment, url, remedy in mistakes:
             use_credentials()
             os.environ.update(environment)
-            node.extra = ["--backup", url]
+            node.extra = ["--backup", url, "--set", "backup.stop-timeout=1s"]
             node.start()
             wait_until(lambda: remedy in node.log_tail(5), 10, node.log_tail)
             add_rows(node.path("app.db"))
             node.stop(status=1)
             self.assertIn("may lack the last commits", node.log_tail(5))
+
+    def test_store_that_is_down_does_not_keep_a_stop_from_the_next_one(self):
+        node = self.node("primary", extra=["--backup", f"file://{self.directory}", "--backup-interval", "1h"])
+        add_rows(node.path("app.db"))
+        node.stop()
+        node.extra = ["--backup", self.server.url("prod", 1), "--set", "backup.stop-timeout=2s", *node.extra]
+        node.start()
+        content = add_rows(node.path("app.db"))
+        node.stop(status=1)
+        self.assertRegex(node.log_tail(5), "s3://.* may lack the last commits.*check the address")
+        self.assertNotRegex(node.log_tail(), "file://.* may lack")
+        path = self.output()
+        self.sluice("restore", "-o", path, f"file://{self.directory}/app.db")
+        self.assertEqual(dump(path), content)
 
     def test_outage_blocks_no_commit_and_outlasts_the_change_log(self):
         proxy = self.proxy()
