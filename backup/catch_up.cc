@@ -42,7 +42,18 @@ class PageAppender final : public PageConsumer {
   NewerState& state_;
 };
 
-/// The changes of the manifest that a new, replaced or deleted database needs.
+/// The objects that lead from `after` to `point` without a snapshot, if they are smaller than the last one.
+std::optional<RestorePlan> plan_difference(Catalog catalog, Txid after, const RestorePoint& point) {
+  const std::vector<Object> snapshots = catalog.level(kSnapshotLevel);
+  for (const Object& snapshot : snapshots)
+    if (snapshot.max > after) catalog.remove(snapshot);
+  RestorePlan plan{point, catalog.plan(point.txid)};
+  std::erase_if(plan.objects, [after](const Object& object) { return object.max <= after; });
+  if (plan.objects.empty() || snapshots.empty() || plan.download_bytes() > snapshots.back().size) return {};
+  return plan;
+}
+
+/// The changes of the manifest that a new, replaced or deleted database needs, or its new owner or mode.
 Result<storage::ManifestEntries> entries_for(const storage::Manifest& manifest, const NewerState& state) {
   using storage::EntryType;
   const Attributes& attributes = state.point.origin->attributes;
@@ -150,6 +161,9 @@ void CatchUp::run() {
     const auto inventory = read_inventory(*remote_);
     if (inventory.has_value()) inventory_ = *inventory;
     if (inventory.has_error()) note(inventory.error());
+    const auto kept = read_kept_points(*remote_, 0);
+    if (kept.has_value()) kept_ = *kept;
+    if (kept.has_error()) note(kept.error());
   }
   std::vector<std::string> known;
   for (const auto& [name, state] : databases_)
@@ -268,8 +282,10 @@ Result<void> CatchUp::check_not_missed(const std::string& name, const RestorePoi
                     fmt::format("this node cannot take its state from epoch {}", point.origin->epoch));
 }
 
-bool CatchUp::is_from_unknown_epoch(std::uint64_t cluster, Epoch epoch) const {
-  return cluster == lineage_->cluster && epoch > lineage_->number() && epoch < numbers_.promised;
+bool CatchUp::prevails(std::uint64_t cluster, Epoch epoch) const {
+  const bool is_unknown =
+      cluster == lineage_->cluster && epoch > lineage_->number() && epoch < numbers_.promised;
+  return scope_ == Scope::authoritative || (scope_ == Scope::complete && is_unknown);
 }
 
 // I21. TXIDs say nothing here: the candidate's last commits may have been discarded, and a node that recovers
@@ -287,8 +303,10 @@ Result<bool> CatchUp::supersedes(const std::string& name, const RestorePoint& po
     return make_error(Errc::stale_epoch, fmt::format("the primary of epoch {} has written it", origin.epoch));
   if (is_missing) return !point.is_deletion();
   const Checksum content = point.is_deletion() ? kEmptyChecksum : origin.checksum;
-  return own->second.pos.checksum != content &&
-         (scope_ == Scope::authoritative || is_from_unknown_epoch(origin.cluster, origin.epoch));
+  if (own->second.pos.checksum != content) return prevails(origin.cluster, origin.epoch);
+  const storage::ManifestEntry entry = local_.manifest().find(name);
+  return prevails(origin.cluster, origin.epoch) && !point.is_deletion() &&
+         Attributes{entry.uid, entry.gid, entry.mode, origin.attributes.identity} != origin.attributes;
 }
 
 bool CatchUp::has_database_below(const std::string& directory) const {
@@ -299,9 +317,8 @@ bool CatchUp::has_database_below(const std::string& directory) const {
 
 bool CatchUp::is_newer(const TreeOrigin& origin) const {
   const bool is_other_version = storage::ManifestVersion{origin.epoch, origin.sequence} != files_version_;
-  if (scope_ == Scope::authoritative) return !has_fetched_files_ || is_other_version;
-  if (scope_ == Scope::complete && is_from_unknown_epoch(origin.cluster, origin.epoch))
-    return is_other_version;
+  if (scope_ == Scope::authoritative && !has_fetched_files_) return true;
+  if (prevails(origin.cluster, origin.epoch)) return is_other_version;
   if (origin.cluster != lineage_->cluster || origin.epoch >= numbers_.promised ||
       origin.epoch < files_version_.epoch || origin.sequence <= files_version_.sequence)
     return false;
@@ -411,45 +428,51 @@ bool CatchUp::is_newer(const std::string& name, const RestorePoint& point) const
                           {origin.lineage(), origin.epoch, origin.log_txid}) == storage::Relation::same;
 }
 
-/// The number of a late restore point that the local copy continues, or 0.
-Result<Txid> CatchUp::last_shared_point(const Archive& archive, const Catalog& catalog,
-                                        const std::string& name, std::uint32_t page_size) const {
-  const auto own = databases_.find(name);
-  if (own == databases_.end() || own->second.commit == 0 || own->second.page_size != page_size)
-    return Txid(0);
+// The epochs of one lease increase, also from one cluster to the next. The result is only a guess, which
+// checksums must confirm. The search begins at the end, where most copies are, and doubles its steps.
+Result<CatchUp::Neighbours> CatchUp::locate_own_copy(const Archive& archive, const Catalog& catalog,
+                                                     const std::string& name) const {
+  const storage::Copy own = own_copy(name);
   const std::vector<Object> points = catalog.points();
-  for (std::size_t back = 2; back <= points.size(); back *= 2) {
-    TRY_ASSIGN(const RestorePoint point, archive.read_point(points[points.size() - back]));
-    if (!point.origin || point.is_deletion() || point.page_size != page_size) break;
-    const storage::Relation relation =
-        storage::compare(storage::log_key(name), own_copy(name),
-                         {point.origin->lineage(), point.origin->epoch, point.origin->log_txid});
-    if (relation == storage::Relation::same || relation == storage::Relation::ahead) return point.txid;
+  Neighbours found;
+  for (std::size_t low = 0, high = points.size(), step = 1; low < high; step *= 2) {
+    const std::size_t middle = high - std::min(step, (high - low + 1) / 2);
+    TRY_ASSIGN(const RestorePoint point, archive.read_point(points[middle]));
+    if (point.origin && std::tie(point.origin->epoch, point.origin->log_txid) > std::tie(own.epoch, own.txid))
+      std::tie(high, found.second) = std::pair(middle, point);
+    else
+      std::tie(low, found.first) = std::pair(middle + 1, point);
   }
-  return Txid(0);
+  return found;
 }
 
 Result<NewerState> CatchUp::download(const Archive& archive, const Catalog& catalog, const std::string& name,
                                      const RestorePoint& point) {
-  const Origin& origin = *point.origin;
-  const auto own = databases_.find(name);
-  const bool continues =
-      storage::compare(storage::log_key(name), own_copy(name),
-                       {origin.lineage(), origin.epoch, origin.log_txid}) == storage::Relation::behind;
+  const DatabaseState own = databases_.contains(name) ? databases_.at(name) : DatabaseState();
+  const auto is_behind = [&](const Origin& origin) {
+    return storage::compare(storage::log_key(name), own_copy(name),
+                            {origin.lineage(), origin.epoch, origin.log_txid}) == storage::Relation::behind;
+  };
+  // I8. Only the content can tell after a recovery, which begins another lineage. A kept point has commits
+  // that the next upload has undone, and those may include the candidate's.
+  const auto has_own_commits = [&](const std::optional<RestorePoint>& one) {
+    if (scope_ == Scope::if_quick || !one || !one->origin) return false;
+    for (const KeptPoint& kept : kept_)
+      if (kept.database == name && kept.timestamp_ms >= one->timestamp_ms) return false;
+    return one->origin->checksum == own.pos.checksum || is_behind(*one->origin);
+  };
   TRY_ASSIGN(TempFile file, TempFile::create(tmp_dir_, "catch-up-"));
-  NewerState state{name,
-                   point,
-                   own != databases_.end() ? own->second.pos : Pos{},
-                   continues,
-                   std::move(file),
-                   {},
-                   {},
-                   removes_database(name, point)};
+  NewerState state{name, point, own.pos, false, std::move(file), {}, {}, removes_database(name, point)};
   state.may_go_back = scope_ != Scope::if_quick;
+  state.sets_attributes = prevails(point.origin->cluster, point.origin->epoch);
+  state.continues = state.is_partial = !point.is_deletion() && own.pos.checksum == point.origin->checksum;
+  if (state.continues) return state;  // the candidate has every page
+  TRY_ASSIGN(const auto around, own.commit != 0 ? locate_own_copy(archive, catalog, name) : Neighbours());
+  const auto& [before, after] = around;
+  state.continues = is_behind(*point.origin) || has_own_commits(before) || has_own_commits(after);
   if (point.is_deletion()) return state;
-  TRY_ASSIGN(const Txid after,
-             continues ? last_shared_point(archive, catalog, name, point.page_size) : Result<Txid>(Txid(0)));
-  TRY(download_pages(state, after));
+  const Txid base = before && after && own.page_size == point.page_size ? before->txid : Txid(0);
+  TRY(download_pages(state, base, plan_difference(catalog, base, point)));
   if (state.from.checksum == kEmptyChecksum && !storage::manifest_parent(name).empty()) {
     if (Tree tree; read_tree(*remote_, kLatestTree, tree).has_value())
       state.directories = std::move(tree.entries);
@@ -460,7 +483,7 @@ Result<NewerState> CatchUp::download(const Archive& archive, const Catalog& cata
   return state;
 }
 
-Result<void> CatchUp::download_pages(NewerState& state, Txid after) {
+Result<void> CatchUp::download_pages(NewerState& state, Txid after, std::optional<RestorePlan> plan) {
   const auto count = [this](std::uint64_t, std::uint64_t) {
     ++received_;
     return Result<void>();
@@ -468,7 +491,7 @@ Result<void> CatchUp::download_pages(NewerState& state, Txid after) {
   state.is_partial = after != Txid(0);
   const Archive archive(*remote_, state.name);
   PageAppender appender(state);
-  TRY(replay(archive, {state.point.txid, kRequestsPerDownload, count, after}, appender));
+  TRY(replay(archive, {state.point.txid, kRequestsPerDownload, count, after, std::move(plan)}, appender));
   return {};
 }
 
@@ -492,7 +515,7 @@ Result<bool> install(storage::Store& local, storage::Replica& replica, const New
     TRY(storage::follow_lineage(local, std::move(lineage), storage::EpochStore::Follower::member));
   }
   const bool is_deletion = state.point.is_deletion();
-  if (is_deletion || before == nullptr || before->deleted() ||
+  if (is_deletion || state.sets_attributes || before == nullptr || before->deleted() ||
       before->identity() != origin.attributes.identity) {
     TRY_ASSIGN(storage::ManifestEntries entries, entries_for(local.manifest(), state));
     TRY(replica.apply_manifest({local.manifest().version(), false, std::move(entries)}, promised));

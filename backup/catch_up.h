@@ -12,7 +12,9 @@
 #include <vector>
 
 #include "backup/archive/archive.h"
+#include "backup/archive/kept_points.h"
 #include "backup/archive/tree.h"
+#include "backup/restore/restore_plan.h"
 #include "base/mutex.h"
 #include "base/temp_file.h"
 #include "storage/replica/replica.h"
@@ -38,6 +40,7 @@ struct NewerState {
   bool is_partial = false;
   /// The state replaces the candidate's even if that has a higher TXID.
   bool may_go_back = false;
+  bool sets_attributes = false;  ///< the point's owner and mode also apply to an existing database
 };
 
 /// Finds and downloads the commits that one store has and a candidate lacks (I7). It works on its own threads
@@ -104,16 +107,19 @@ class CatchUp {
   bool is_newer(const std::string& name, const RestorePoint& point) const;
   /// True if the candidate needs `point` although it does not continue the candidate's copy.
   Result<bool> supersedes(const std::string& name, const RestorePoint& point) const;
-  /// True if the writer is a primary that the candidate's history lacks.
-  bool is_from_unknown_epoch(std::uint64_t cluster, Epoch epoch) const;
+  /// True if the backup wins whatever the TXIDs, because of the scope or because the candidate's history
+  /// lacks the writer's epoch.
+  bool prevails(std::uint64_t cluster, Epoch epoch) const;
   bool has_database_below(const std::string& directory) const;
   Result<void> check_not_missed(const std::string& name, const RestorePoint& point) const;
-  Result<Txid> last_shared_point(const Archive& archive, const Catalog& catalog, const std::string& name,
-                                 std::uint32_t page_size) const;
+  /// The last restore point up to the candidate's copy and the first one after it, as far as they exist.
+  using Neighbours = std::pair<std::optional<RestorePoint>, std::optional<RestorePoint>>;
+  Result<Neighbours> locate_own_copy(const Archive& archive, const Catalog& catalog,
+                                     const std::string& name) const;
   Result<NewerState> download(const Archive& archive, const Catalog& catalog, const std::string& name,
                               const RestorePoint& point);
   /// Replaces the pages of `state` with those uploaded after the restore point `after`; 0 means all.
-  Result<void> download_pages(NewerState& state, Txid after);
+  Result<void> download_pages(NewerState& state, Txid after, std::optional<RestorePlan> plan = {});
   void note(const Result<void>& outcome) EXCLUDES(mutex_);
 
   storage::Store& local_;
@@ -121,7 +127,8 @@ class CatchUp {
   const std::unique_ptr<ObjectStore> remote_;
   const std::function<bool(const std::string&)> is_wanted_;
   const Scope scope_;
-  Inventory inventory_;  ///< empty with Scope::if_quick; constant once the comparisons have begun
+  Inventory inventory_;          ///< empty with Scope::if_quick; constant once the comparisons have begun
+  std::vector<KeptPoint> kept_;  ///< likewise
   // The node's state when the work began.
   const storage::EpochNumbers numbers_;
   const std::shared_ptr<const storage::Lineage> lineage_;

@@ -8,15 +8,38 @@
 namespace sluice::backup {
 namespace {
 
-Result<void> download_groups(PackReader& packs, storage::StagedFile& staged) {
+/// The parts of `group` in which the staged file probably differs from its base. The backup reuses the
+/// extents of unchanged blocks. If it no longer lists the base, the file may still have only grown.
+std::vector<storage::ByteRange> guess_changes(const Tree& tree, const storage::StagedFile& staged,
+                                              storage::ByteRange group) {
+  const auto former = tree.contents.find(staged.base().digest);
+  const auto next = tree.contents.find(staged.version().digest);
+  if (former == tree.contents.end() || next == tree.contents.end())
+    return {{std::clamp(staged.base().size, group.begin, group.end), group.end}};
+  std::vector<storage::ByteRange> ranges;
+  for (const Extent& extent : slice(next->second, group))
+    if (slice(former->second, extent.range()) != Extents{extent}) ranges.push_back(extent.range());
+  return ranges;
+}
+
+Result<void> download_groups(const Tree& tree, PackReader& packs, storage::StagedFile& staged) {
+  const auto fetch = [&](std::uint64_t index, const std::vector<storage::ByteRange>& ranges) -> Result<void> {
+    for (const storage::ByteRange range : ranges) {
+      TRY(staged.clear(range));
+      TRY(packs.read(staged.version(), range,
+                     [&](std::uint64_t offset, ByteView piece) { return staged.write(offset, piece); }));
+    }
+    return staged.check_group(index);
+  };
   TRY(staged.open());
   for (const std::uint64_t index : storage::differing_groups(staged.version(), staged.base())) {
     if (staged.reuse_group(index)) continue;
     const storage::ByteRange group = storage::group_range(index, staged.version().size);
-    TRY(staged.clear(group));
-    TRY(packs.read(staged.version(), group,
-                   [&](std::uint64_t offset, ByteView piece) { return staged.write(offset, piece); }));
-    TRY(staged.check_group(index));
+    const bool has_base = group.begin < staged.base().size;
+    const Result<void> guessed =
+        fetch(index, has_base ? guess_changes(tree, staged, group) : std::vector{group});
+    TRY(has_base && guessed.has_error() && guessed.error().code == Errc::corrupt ? fetch(index, {group})
+                                                                                 : guessed);
   }
   return staged.check();
 }
@@ -54,7 +77,7 @@ Result<std::vector<Error>> download_files(ObjectStore& remote, const Tree& tree,
   PackReader packs(remote, tree);
   TRY(packs.for_each(versions, [&](std::size_t i) -> Result<void> {
     FileDownload& download = downloads[i];
-    const Result<void> read = download_groups(packs, download.staged);
+    const Result<void> read = download_groups(tree, packs, download.staged);
     progress(++finished);
     if (read.has_value() || read.error().code != Errc::corrupt) return read;
     download.damage = with_context(download.paths.front(), read.error());
