@@ -201,9 +201,32 @@ class RestoreRun {
       warn_of_incomplete_copy(root_);
     if (a_.in_place) return restore_scope_in_place(selection);
     (void)read_files(time_ms_);  // for the directories of the databases
+    if (name_.empty()) TRY(prepare_output_directory());
     TRY_ASSIGN(const bool has_databases, restore_databases(selection));
     TRY_ASSIGN(const bool has_files, restore_files(selection));
     return has_files && has_databases && has_restored_anything();
+  }
+
+  /// Gives a new or empty output directory the owner and mode of the source, because SQLite must create files
+  /// beside its databases. It does so first, since the repetition of an interrupted restore finds files
+  /// there.
+  Result<void> prepare_output_directory() const {
+    const auto source = tree_.entries.find(root_.path);
+    if (source == tree_.entries.end()) return {};
+    TRY(real_file_system().make_directories(directory_));
+    TRY_ASSIGN(const std::string path, RestoredFile::check_directory(directory_));
+    TRY_ASSIGN(auto present, real_file_system().list(path));
+    std::erase_if(present, [](const DirEntry& one) { return one.name == "lost+found"; });  // of a new volume
+    struct stat st{};
+    if (::stat(path.c_str(), &st) != 0 || (st.st_mode & S_ISVTX) != 0) return {};  // shared, like /tmp
+    storage::ManifestEntry entry = source->second;
+    entry.mode |= S_IRWXU;
+    if (present.empty()) restore_attributes(confined::absolute(path), entry);
+    if (!present.empty() && ::geteuid() == 0 && st.st_uid != entry.uid)
+      print_error(
+          fmt::format("{} is not empty, so it keeps its owner; the application may need `chown {}:{}` on it",
+                      path, entry.uid, entry.gid));
+    return {};
   }
 
   // The files come first, so that no application sees a row before its file (I18).

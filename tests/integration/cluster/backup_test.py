@@ -183,6 +183,29 @@ class Restore(BackupCase):
             self.assertEqual(attributes(node.path("private")), (OTHER_USER, OTHER_USER, 0o700))
         self.assertEqual(dump(path), content)
 
+    def test_new_or_empty_output_directory_gets_the_owner_and_mode(self):
+        node = self.backed_up()
+        os.chmod(node.mount, 0o750)
+        os.mkdir(node.path("sub"), 0o710)
+        self.write_history(node, 1, "sub/app.db")
+        for name in ("", "sub"):
+            for flags in (["--all"], []) if name else (["--all"],):
+                new, empty, volume, used, shared = (self.output() for _ in range(5))
+                with as_root():
+                    for path in (empty, volume + "/lost+found", used + "/other", shared):
+                        os.makedirs(path)
+                    os.chmod(shared, 0o1777)
+                for output in (new, empty, volume, used, shared):
+                    expected = attributes(output if output in (used, shared) else node.path(name))
+                    errors = self.sluice("restore", *flags, "-o", output, self.url(name))[1]
+                    self.assertEqual((attributes(output), "chown" in errors), (expected, output == used), (name, flags))
+                add_rows(os.path.join(new, "app.db" if name else "sub/app.db"))
+        with as_root():
+            subprocess.run(["chmod", "-R", "a+rX", self.directory], check=True, timeout=60)
+        output = shared + "/own"
+        self.sluice("restore", "--all", "-o", output, self.url(), user=OTHER_USER)
+        self.assertEqual(attributes(output), (OTHER_USER, OTHER_USER, 0o750))
+
     def test_all_follows_no_link_in_the_output(self):
         node = self.backed_up()
         os.mkdir(node.path("sub"))
@@ -375,7 +398,8 @@ class Recovery(BackupCase):
         self.sync(node)
         os.chmod(node.path("tenants/1.db"), 0o600)
         os.unlink(node.path("deleted.db"))
-        before = [attributes(node.path(name)) for name in ["tenants", "current", *names]]
+        os.chmod(node.mount, 0o751)
+        before = [attributes(node.path(name)) for name in ["", "tenants", "current", *names]]
         self.sync(node)
         self.wipe(node)
         out, _ = self.sluice("mount", "--data", node.data, "--listen", f"127.0.0.1:{node.port}", *node.extra, node.mount, "--",
@@ -383,7 +407,7 @@ class Recovery(BackupCase):
         self.assertEqual(out, "22\n")
         node.start()
         self.assertEqual(sorted(os.listdir(node.mount)), ["app.db", "current", "tenants"])
-        self.assertEqual([attributes(node.path(name)) for name in ["tenants", "current", *names]], before)
+        self.assertEqual([attributes(node.path(name)) for name in ["", "tenants", "current", *names]], before)
         self.assertEqual([dump(node.path(name)) for name in names], contents)
         content = add_rows(node.path("app.db"))
         self.sync(node)
