@@ -20,6 +20,9 @@ class Proxy:
         self.drop_after = None  # drops each connection after this many bytes from the target
         self.request_delay_s = 0  # applies to each HTTP request
         self.refused_methods = ()  # HTTP requests with these get 403
+        self.ignore_next = None  # the next request that matches this pattern is neither forwarded nor answered
+        self.overloaded = False  # answers every request with 503
+        self.turned_away = 0  # by these two
         self.target_port = target_port
         self.random = random.Random(seed)
         self.lock = threading.Lock()
@@ -109,6 +112,10 @@ class Proxy:
         received = 0
         try:
             while data := source.recv(1 << 16 if self.bytes_per_s else 1 << 18):
+                if not from_primary and self._turns_away(source, data):
+                    while source.recv(1 << 16):
+                        pass
+                    break
                 if from_primary or self.stalls_clients:
                     self.open_gate.wait()
                 if not from_primary and data.startswith(b"GET /v1/stream"):
@@ -140,6 +147,17 @@ class Proxy:
                 s.shutdown(socket.SHUT_RDWR)
             except OSError:
                 pass
+
+    def _turns_away(self, client, data):
+        with self.lock:
+            if self.overloaded and re.match(rb"[A-Z]+ /\S* HTTP/", data):
+                client.sendall(b"HTTP/1.1 503 Slow Down\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
+            elif self.ignore_next and re.match(self.ignore_next, data):
+                self.ignore_next = None
+            else:
+                return False
+            self.turned_away += 1
+            return True
 
     def _maybe_corrupt(self, data):
         with self.lock:

@@ -6,6 +6,7 @@ import json
 import os
 import random
 import shutil
+import threading
 import time
 
 from cases import connect, wait_until
@@ -33,12 +34,14 @@ def upload_of(note):
 class Replacements(BucketCase):
     def test_nothing_acknowledged_is_lost_with_sync_backup(self):
         self.flags = SYNC_BACKUP
-        self.replace([self.overlap, self.overlap_unreachable, self.stop, self.kill, self.kill_beside_standby, self.freeze_and_wake, self.stall], EVENTS)
+        self.replace([self.overlap, self.overlap_unreachable, self.stop, self.kill, self.kill_beside_standby, self.freeze_and_wake, self.stall,
+                      self.stop_after_unanswered_upload], EVENTS)
 
     def test_planned_deploys_lose_nothing_without_it(self):
         self.sluice("backup", "keygen", self.root + "/key")
         self.flags = ["--backup-key-file", self.root + "/key"]
-        self.replace([self.overlap, self.overlap_unreachable, self.stop, self.release_without_key], EVENTS // 3)
+        self.replace([self.overlap, self.overlap_unreachable, self.stop, self.release_without_key, self.stop_after_unanswered_upload,
+                      self.stop_during_overload], EVENTS // 3)
 
     def replace(self, kinds, number_of_events):
         print(f"SLUICE_FRESH_SEED={SEED}")
@@ -114,6 +117,20 @@ class Replacements(BucketCase):
     def stop(self, old):
         old.stop()
         Balancer.target = self.next_server()
+
+    def stop_after_unanswered_upload(self, old):
+        before = old.link.turned_away
+        old.link.ignore_next = rb"PUT \S*/(app.db|.sluice-files)/"
+        wait_until(lambda: old.link.turned_away > before, 30, "an upload gets no answer")
+        self.stop(old)
+
+    def stop_during_overload(self, old):
+        """The store answers 503 for longer than the retries of one request last, but not until the lease ends."""
+        old.link.overloaded = True
+        healer = threading.Timer(0.8, setattr, (old.link, "overloaded", False))
+        healer.start()
+        self.stop(old)
+        healer.join()
 
     def kill(self, old):
         old.kill()

@@ -4,6 +4,7 @@ import contextlib
 import itertools
 import json
 import os
+import random
 import re
 import signal
 import sqlite3
@@ -11,8 +12,8 @@ import subprocess
 import time
 import urllib.parse
 
-from backup_case import FAST, BackupCase, add_rows, dump, execute
-from cases import BINARY, ROOT, Node, connect, count, wait_until
+from backup_case import FAST, NO_COMPACTION, BackupCase, add_rows, dump, execute
+from cases import BINARY, OTHER_USER, ROOT, Node, connect, count, wait_until
 from nodes import PATIENCE, TestFailure
 from object_stores import Minio, use_credentials
 from proxy import Proxy
@@ -208,6 +209,154 @@ class Replacement(BucketCase):
         for node in (old, new):
             node.kill()
         self.assertEqual(dump(self.await_lead(self.server()).path("app.db")), content)
+
+
+class BadRequests(BucketCase):
+    lease_seconds = 30
+
+    def test_unanswered_request_fails_no_commit(self):
+        node = self.await_lead(self.server(*SYNC_BACKUP, "--sync-timeout", "20s"))  # less than the timeout of a request
+        add_rows(node.path("app.db"))
+        for pattern in (rb"PUT \S*/app.db/", rb"GET \S*/lease.json"):
+            node.link.ignore_next = pattern
+            add_rows(node.path("app.db"), 1)
+        node.link.ignore_next = rb"PUT \S*/points/"
+        write(node.path("file"), "content")
+        self.assertEqual(node.link.turned_away, 3)
+
+    def test_stop_outlasts_an_overloaded_store(self):
+        node = self.await_lead(self.server("--backup-interval", "1h"))
+        add_rows(node.path("app.db"))
+        self.sluice("backup", "sync", "--url", node.url)
+        node.link.overloaded = True
+        content = add_rows(node.path("app.db"))
+        write(node.path("file"), "last")
+        node.process.terminate()
+        wait_until(lambda: node.link.turned_away > 15 or node.process.poll() is not None, 30, "several uploads have failed")
+        node.link.overloaded = False
+        self.assertEqual(node.process.wait(60), 0)
+        node = self.await_lead(self.server())
+        self.assertEqual((dump(node.path("app.db")), read(node.path("file"))), (content, "last"))
+
+
+class ReturningServer(BucketCase):
+    """The first server returns with its disk after another one has started from the bucket."""
+
+    user = ROOT
+
+    def setUp(self):
+        super().setUp()
+        self.first = self.await_lead(self.server("--backup-interval", "1h", *NO_COMPACTION))
+        for name in ("app.db", "idle.db", "removed.db"):
+            add_rows(self.first.path(name))
+        execute(self.first.path("app.db"), "CREATE TABLE large AS SELECT randomblob(1000000)")
+        for name in ("log", "image"):
+            write(self.first.path(name), random.Random(name).randbytes(500_000).hex())
+        for name in ("changed", "removed"):
+            write(self.first.path(name), "old")
+
+    def state(self, node):
+        found = {}
+        for name in ("", *(name for name in os.listdir(node.mount) if ".db-" not in name)):
+            status = os.stat(node.path(name))
+            content = dump(node.path(name)) if name.endswith(".db") else name and read(node.path(name))
+            found[name] = (status.st_uid, status.st_gid, status.st_mode, hash(str(content)))
+        return found
+
+    def change(self, node, text):
+        add_rows(node.path("app.db"), 1)
+        write(node.path("changed"), text)
+        for name, mode in (("log", "a"), ("image", "r+")):
+            with open(node.path(name), mode, encoding="ascii") as file:
+                file.write(text)
+
+    def come_back(self):
+        """Returns the number of bytes that it has exchanged with the bucket."""
+        before = self.first.link.forwarded
+        self.first.start()
+        self.await_lead(self.first)
+        return self.first.link.forwarded - before
+
+    def lost(self):
+        return [name for _, _, names in os.walk(self.first.data + "/lost+found") for name in names]
+
+    def test_fetches_only_the_difference_and_reports_no_loss(self):
+        for round_number in range(2):
+            self.first.stop()
+            other = self.await_lead(self.server())
+            self.change(other, f"round {round_number}")
+            for name in ("", "app.db", "idle.db", "log"):
+                os.chown(other.path(name), OTHER_USER + round_number, OTHER_USER)
+                os.chmod(other.path(name), 0o750 + round_number)
+            for name in () if round_number else ("removed", "removed.db"):
+                os.unlink(other.path(name))
+            expected = self.state(other)
+            other.stop()
+            self.assertLess(self.come_back(), 400_000)
+            self.assertEqual(self.state(self.first), expected)
+            self.assertEqual((self.lost(), self.problems(self.first)), ([], []))
+
+    def test_bypasses_a_later_snapshot(self):
+        self.first.stop()
+        other = self.await_lead(self.server(*FAST, "--backup-snapshot-interval", "300ms"))
+        for number in range(10):
+            add_rows(other.path("app.db"), 1)
+            with open(other.path("log"), "a", encoding="ascii") as file:
+                file.write(f"line {number}\n")
+            self.sluice("backup", "sync", "--url", other.url)
+        wait_until(lambda: len(self.keys("prod/app.db/0009/")) > 1, 30, "a snapshot")
+        expected = self.state(other)
+        other.stop()
+        self.assertLess(self.come_back(), 400_000)
+        self.assertEqual((self.state(self.first), self.lost()), (expected, []))
+
+    def test_standby_that_left_between_two_restore_points_reports_no_loss(self):
+        primary, self.first = self.first, self.server()
+        self.await_member(self.first, primary)
+        self.sluice("backup", "sync", "--url", primary.url)
+        content = add_rows(primary.path("app.db"))
+        wait_until(lambda: dump(self.first.path("app.db")) == content, 30, "the standby has the commit")
+        self.first.stop()
+        add_rows(primary.path("app.db"))
+        primary.stop()
+        other = self.await_lead(self.server())
+        self.change(other, "new")
+        expected = self.state(other)
+        other.stop()
+        self.assertLess(self.come_back(), 400_000)
+        self.assertEqual((self.state(self.first), self.lost()), (expected, []))
+
+    def test_commit_that_never_reached_the_bucket_is_reported(self):
+        self.sluice("backup", "sync", "--url", self.first.url)
+        execute(self.first.path("app.db"), "CREATE TABLE lost(x); UPDATE large SET rowid = 2")
+        self.first.position("app.db")
+        self.first.kill()
+        other = self.await_lead(self.server())
+        self.change(other, "new")
+        expected = self.state(other)
+        other.stop()
+        self.come_back()
+        self.assertEqual(self.state(self.first), expected)
+        self.assertEqual([one["database"] for one in self.first.status()["diverged"]], ["app.db"])
+
+    def test_commit_whose_late_upload_was_undone_is_reported(self):
+        self.sluice("backup", "sync", "--url", self.first.url)
+        objects = self.keys("prod/app.db/")
+        execute(self.first.path("app.db"), "DELETE FROM t")
+        self.first.stop()
+        late, = set(self.keys("prod/app.db/")) - set(objects)
+        saved = os.path.join(self.root, "saved")
+        self.store.request("GET", "/" + late, "-o", saved)
+        for key in (late, "prod/.sluice/heartbeat"):
+            self.store.request("DELETE", "/" + key)
+        other = self.await_lead(self.server())
+        self.sluice("backup", "sync", "--url", other.url)
+        self.store.request("PUT", "/" + late, "--data-binary", "@" + saved)
+        content = add_rows(other.path("app.db"), 1)
+        other.stop()
+        self.come_back()
+        self.assertEqual(dump(self.first.path("app.db")), content)
+        self.assertEqual([one["database"] for one in self.first.status()["diverged"]], ["app.db"])
 
 
 class Refusals(BucketCase):
