@@ -44,7 +44,7 @@ std::vector<Pos> history_samples(const Database& database, Txid upto) {
   const std::uint64_t dense = std::max(oldest, last.value() > kDense ? last.value() - kDense : 0);
   for (std::uint64_t txid = dense; txid <= last.value(); ++txid) add(txid);
   for (std::uint64_t back = 2 * kDense; last.value() > oldest + back; back *= 2) add(last.value() - back);
-  if (dense > oldest) add(oldest);
+  if (dense > oldest) add(std::max<std::uint64_t>(oldest, 1));
   // Start at the end of the log: the newest epoch may have written all change sets above `upto`.
   Txid at = log.sendable();
   for (std::size_t epochs = 0; epochs < kMaxEpochs && at >= first; ++epochs) {

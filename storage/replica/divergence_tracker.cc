@@ -5,6 +5,7 @@
 
 #include "base/log.h"
 #include "storage/tree/manifest/manifest.h"
+#include "storage/uploaded_state.h"
 
 namespace sluice::storage {
 namespace {
@@ -41,7 +42,7 @@ Result<void> DivergenceTracker::save_diverged() {
   lost.ancestor = common_ancestor(database_, history_.history_samples);
   if (lost.ancestor == mine) return {};
   const EpochNumbers numbers = context_.store.epochs().numbers();
-  if (!lost.ancestor && is_only_behind(numbers)) return {};
+  if (!lost.ancestor && (is_only_behind(numbers) || was_recovered(numbers))) return {};
   lost.database = name_;
   lost.epoch = database_.epoch();
   lost.primary_epoch = history_.primary_epoch;
@@ -92,6 +93,13 @@ bool DivergenceTracker::has_only_unacknowledged_commits(const EpochNumbers& numb
     return true;
   });
   return read.has_value() && reached == database_.pos() && shared < reached.txid;
+}
+
+// A server that recovers the backup shares no epoch with this node, and logs the recovered content as TXID 1.
+bool DivergenceTracker::was_recovered(const EpochNumbers& numbers) const {
+  if (context_.store.epochs().lineage()->at_or_before(numbers.adopted) != nullptr) return false;
+  return std::ranges::count(history_.history_samples, Pos{Txid(1), database_.pos().checksum}) != 0 ||
+         has_uploaded_state(context_.store, name_);
 }
 
 // Decides for a replica that is too far behind to compare the logs.

@@ -29,6 +29,7 @@ class DivergenceTracker {
 
  private:
   bool is_only_behind(const EpochNumbers& numbers) const;
+  bool was_recovered(const EpochNumbers& numbers) const;
   bool has_only_unacknowledged_commits(const EpochNumbers& numbers) const;
   bool log_has_all(const Diverged& lost, const EpochNumbers& numbers) const;
 

@@ -296,6 +296,33 @@ class ReturningServer(BucketCase):
             self.assertEqual(self.state(self.first), expected)
             self.assertEqual((self.lost(), self.problems(self.first)), ([], []))
 
+    def test_follows_a_running_successor_and_reports_no_loss(self):
+        self.first.stop()
+        between = self.await_lead(self.server())
+        self.change(between, "between")
+        between.stop()
+        other = self.await_lead(self.server())
+        self.change(other, "new")
+        for name in ("removed", "removed.db"):
+            os.unlink(other.path(name))
+        self.first.start()
+        self.await_member(self.first, other)
+        wait_until(lambda: self.state(self.first) == self.state(other), 30, "the first server has caught up")
+        self.assertEqual(self.lost(), [])
+
+    def test_follows_a_running_successor_after_a_crash_and_reports_only_the_loss(self):
+        self.sluice("backup", "sync", "--url", self.first.url)
+        self.first.link.cut()
+        add_rows(self.first.path("app.db"), 2)
+        write(self.first.path("removed"), "lost")
+        self.first.kill()
+        self.first.link.heal()
+        other = self.await_lead(self.server())
+        self.first.start()
+        self.await_member(self.first, other)
+        self.assertEqual([one["database"] for one in self.first.status()["diverged"]], ["app.db"])
+        self.assertIn("removed", self.lost())
+
     def test_bypasses_a_later_snapshot(self):
         self.first.stop()
         other = self.await_lead(self.server(*FAST, "--backup-snapshot-interval", "300ms"))
