@@ -8,17 +8,18 @@
 namespace sluice::backup {
 namespace {
 
-/// The parts of `group` in which the staged file probably differs from its base. The backup reuses the
-/// extents of unchanged blocks. If it no longer lists the base, the file may still have only grown.
+/// The parts of `group` in which the staged file probably differs from its base. A larger file has probably
+/// only grown. In any other, the unchanged blocks are probably still in the group's oldest pack.
 std::vector<storage::ByteRange> guess_changes(const Tree& tree, const storage::StagedFile& staged,
                                               storage::ByteRange group) {
-  const auto former = tree.contents.find(staged.base().digest);
-  const auto next = tree.contents.find(staged.version().digest);
-  if (former == tree.contents.end() || next == tree.contents.end())
+  const auto content = tree.contents.find(staged.version().digest);
+  if (content == tree.contents.end() || staged.version().size > staged.base().size)
     return {{std::clamp(staged.base().size, group.begin, group.end), group.end}};
+  const Extents extents = slice(content->second, group);
+  const auto oldest = std::ranges::min_element(extents, {}, &Extent::pack);
   std::vector<storage::ByteRange> ranges;
-  for (const Extent& extent : slice(next->second, group))
-    if (slice(former->second, extent.range()) != Extents{extent}) ranges.push_back(extent.range());
+  for (const Extent& extent : extents)
+    if (extent.pack != oldest->pack) ranges.push_back(extent.range());
   return ranges;
 }
 
