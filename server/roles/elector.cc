@@ -17,7 +17,6 @@
 #include "server/config/access_config.h"
 #include "server/roles/role_change.h"
 #include "storage/tree/ordinary_files.h"
-#include "storage/uploaded_state.h"
 
 namespace sluice::server {
 namespace {
@@ -640,14 +639,9 @@ bool Elector::has_uploaded_initial_data() const {
 }
 
 Result<void> Elector::upload_last_commits() {
-  const auto is_included = [this](const std::string& name) {
-    return !parts_.backup->excludes(name) && !parts_.store.is_damaged(name);
-  };
-  return storage::record_upload(parts_.store, is_included, [this]() -> Result<void> {
-    TRY(parts_.backup->flush_first_store());
-    if (status().holds_lease) return {};
-    return make_error(Errc::unavailable, "the lease has ended, and the backup may lack the last commits");
-  });
+  TRY(parts_.backup->flush_first_store());
+  if (status().holds_lease) return {};
+  return make_error(Errc::unavailable, "the lease has ended, and the backup may lack the last commits");
 }
 
 Result<void> Elector::follow(const std::optional<cluster::PrimaryInfo>& primary) {

@@ -5,7 +5,6 @@
 
 #include "base/log.h"
 #include "storage/tree/manifest/manifest.h"
-#include "storage/uploaded_state.h"
 
 namespace sluice::storage {
 namespace {
@@ -98,8 +97,7 @@ bool DivergenceTracker::has_only_unacknowledged_commits(const EpochNumbers& numb
 // A server that recovers the backup shares no epoch with this node, and logs the recovered content as TXID 1.
 bool DivergenceTracker::was_recovered(const EpochNumbers& numbers) const {
   if (context_.store.epochs().lineage()->at_or_before(numbers.adopted) != nullptr) return false;
-  return std::ranges::count(history_.history_samples, Pos{Txid(1), database_.pos().checksum}) != 0 ||
-         has_uploaded_state(context_.store, name_);
+  return std::ranges::count(history_.history_samples, Pos{Txid(1), database_.pos().checksum}) != 0;
 }
 
 // Decides for a replica that is too far behind to compare the logs.

@@ -17,7 +17,6 @@
 #include "storage/tree/manifest/manifest_file.h"
 #include "storage/tree/manifest_applier.h"
 #include "storage/tree/own_access.h"
-#include "storage/uploaded_state.h"
 #include "storage/walk_tree.h"
 
 namespace sluice::storage {
@@ -485,9 +484,7 @@ Result<void> follow_lineage(Store& store, Lineage next, EpochStore::Follower fol
   const auto own = store.epochs().lineage();
   const bool changes_epoch = manifest.file_count() != 0 && next.current() != nullptr &&
                              (own->current() == nullptr || !own->current()->is_same(*next.current()));
-  const bool has_recovered_them = changes_epoch && next.cluster == own->cluster &&
-                                  next.epochs.front().number > own->number() && has_uploaded_state(store, "");
-  if (changes_epoch && !has_recovered_them) {
+  if (changes_epoch) {
     MutexLock lock(manifest.tree_mutex());
     ManifestUpdate update{manifest.version()};
     const Txid shared =

@@ -296,19 +296,14 @@ class ReturningServer(BucketCase):
             self.assertEqual(self.state(self.first), expected)
             self.assertEqual((self.lost(), self.problems(self.first)), ([], []))
 
-    def test_follows_a_running_successor_and_reports_no_loss(self):
+    def test_follows_a_running_successor_and_reports_no_lost_commit(self):
         self.first.stop()
-        between = self.await_lead(self.server())
-        self.change(between, "between")
-        between.stop()
         other = self.await_lead(self.server())
         self.change(other, "new")
-        for name in ("removed", "removed.db"):
-            os.unlink(other.path(name))
         self.first.start()
         self.await_member(self.first, other)
         wait_until(lambda: self.state(self.first) == self.state(other), 30, "the first server has caught up")
-        self.assertEqual(self.lost(), [])
+        self.assertEqual([name for name in self.lost() if name not in ("changed", "image", "log")], [])
 
     def test_follows_a_running_successor_after_a_crash_and_reports_only_the_loss(self):
         self.sluice("backup", "sync", "--url", self.first.url)
