@@ -439,9 +439,9 @@ Result<CatchUp::Neighbours> CatchUp::locate_own_copy(const Archive& archive, con
     const std::size_t middle = high - std::min(step, (high - low + 1) / 2);
     TRY_ASSIGN(const RestorePoint point, archive.read_point(points[middle]));
     if (point.origin && std::tie(point.origin->epoch, point.origin->log_txid) > std::tie(own.epoch, own.txid))
-      std::tie(high, found.second) = std::pair(middle, point);
+      std::tie(high, found.after) = std::pair(middle, point);
     else
-      std::tie(low, found.first) = std::pair(middle + 1, point);
+      std::tie(low, found.before) = std::pair(middle + 1, point);
   }
   return found;
 }
@@ -455,7 +455,7 @@ Result<NewerState> CatchUp::download(const Archive& archive, const Catalog& cata
   };
   // I8. Only the content can tell after a recovery, which begins another lineage. A kept point has commits
   // that the next upload has undone, and those may include the candidate's.
-  const auto has_own_commits = [&](const std::optional<RestorePoint>& one) {
+  const auto includes_local_commits = [&](const std::optional<RestorePoint>& one) {
     if (scope_ == Scope::if_quick || !one || !one->origin) return false;
     for (const KeptPoint& kept : kept_)
       if (kept.database == name && kept.timestamp_ms >= one->timestamp_ms) return false;
@@ -465,11 +465,13 @@ Result<NewerState> CatchUp::download(const Archive& archive, const Catalog& cata
   NewerState state{name, point, own.pos, false, std::move(file), {}, {}, removes_database(name, point)};
   state.may_go_back = scope_ != Scope::if_quick;
   state.sets_attributes = prevails(point.origin->cluster, point.origin->epoch);
-  state.continues = state.is_partial = !point.is_deletion() && own.pos.checksum == point.origin->checksum;
-  if (state.continues) return state;  // the candidate has every page
+  const bool has_every_page = !point.is_deletion() && own.pos.checksum == point.origin->checksum;
+  state.continues = state.is_partial = has_every_page;
+  if (has_every_page) return state;
   TRY_ASSIGN(const auto around, own.commit != 0 ? locate_own_copy(archive, catalog, name) : Neighbours());
   const auto& [before, after] = around;
-  state.continues = is_behind(*point.origin) || has_own_commits(before) || has_own_commits(after);
+  state.continues =
+      is_behind(*point.origin) || includes_local_commits(before) || includes_local_commits(after);
   if (point.is_deletion()) return state;
   const Txid base = before && after && own.page_size == point.page_size ? before->txid : Txid(0);
   TRY(download_pages(state, base, plan_difference(catalog, base, point)));

@@ -113,7 +113,9 @@ class CatchUp {
   bool has_database_below(const std::string& directory) const;
   Result<void> check_not_missed(const std::string& name, const RestorePoint& point) const;
   /// The last restore point up to the candidate's copy and the first one after it, as far as they exist.
-  using Neighbours = std::pair<std::optional<RestorePoint>, std::optional<RestorePoint>>;
+  struct Neighbours {
+    std::optional<RestorePoint> before{}, after{};
+  };
   Result<Neighbours> locate_own_copy(const Archive& archive, const Catalog& catalog,
                                      const std::string& name) const;
   Result<NewerState> download(const Archive& archive, const Catalog& catalog, const std::string& name,

@@ -173,8 +173,11 @@ long curl_wait_ms(MonotonicTime deadline) {
 struct Repetition : Transfer {
   Repetition(const HttpRequest& to_send, CURLM* channel) : Transfer(to_send), multi(channel) {}
   ~Repetition() { curl_multi_remove_handle(multi, easy.get()); }
-  /// A server may refuse a POST only because it is still executing the first one.
-  bool has_answer() const { return status() < (request.method == "POST" ? 300 : 500); }
+  /// A server may refuse the request only because it is still executing the first one.
+  bool has_answer() const {
+    const bool is_busy = status() == 408 || status() == 409 || status() == 429;
+    return !is_busy && status() < (request.method == "POST" ? 300 : 500);
+  }
 
   CURLM* const multi;
 };
@@ -277,7 +280,8 @@ class CurlClient final : public HttpClient {
     std::optional<Repetition> second;
     std::optional<Duration> patience = options_.repeat_after;
     if (patience) *patience += std::chrono::microseconds(transfer.request.body.size() / 2);  // 2 MB a second
-    CHECK(!patience || (transfer.line == nullptr && transfer.request.download_fd < 0));
+    CHECK(!patience || (transfer.line == nullptr &&
+                        std::max(transfer.request.download_fd, transfer.request.upload_fd) < 0));
     while (!cancelled_) {
       int running = 0;
       if (curl_multi_perform(multi, &running) != CURLM_OK) return CURLE_FAILED_INIT;

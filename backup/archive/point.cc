@@ -206,7 +206,7 @@ PointObjects plan_points(const PointObjects& listed, std::uint64_t from) {
     const std::uint64_t next = plan.empty() ? from : plan.back().last + 1;
     if (object.kind == PointObject::Kind::snapshot || object.last < from || object.first > next) continue;
     while (!plan.empty() && object.first <= std::max(plan.back().first, from)) plan.pop_back();
-    plan.push_back(object);
+    if (plan.empty() || plan.back().last != object.last) plan.push_back(object);
   }
   return plan;
 }

@@ -47,7 +47,7 @@ using Extents = std::vector<Extent>;
 Extents slice(const Extents& extents, storage::ByteRange range);
 
 /// How a point describes the bytes of one file. An extent without a pack stands for the same range of `base`.
-/// A point thus never says where older bytes are, so that a snapshot can move them while uploads go on.
+/// An upload thus never says where older bytes are, so that a snapshot can move them while uploads go on.
 struct ListedContent {
   /// A file's content before the point. Zero stands for the file that had the same path.
   storage::Digest base{};

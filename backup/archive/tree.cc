@@ -25,8 +25,8 @@ Error missing_point(const ObjectStore& store, std::uint64_t generation, std::uin
 /// Replaces the extents without a pack by those of the base, which `tree` has.
 Extents resolve(const ListedContent& listed, const std::string& path, const Tree& tree) {
   const auto former = tree.entries.find(path);
-  const bool has_base = listed.base != storage::Digest{} || former == tree.entries.end();
-  const auto base = tree.contents.find(has_base ? listed.base : former->second.file.digest);
+  const bool uses_same_path = listed.base == storage::Digest{} && former != tree.entries.end();
+  const auto base = tree.contents.find(uses_same_path ? former->second.file.digest : listed.base);
   Extents extents;
   for (const Extent& extent : listed.extents) {
     const bool is_unchanged = extent.pack == PackId() && base != tree.contents.end();
@@ -56,8 +56,8 @@ Result<PointObjects> find_beginnings(ObjectStore& store, PointObjects listed, st
   return listed;
 }
 
-/// True if `tree` is a state of the `listed` generation that later points can bring to `time_ms`. A tree
-/// begins again from a newer snapshot when it has to read anything, so that it forgets the embedded packs.
+/// True if later points can bring `tree` to `time_ms`. If a newer snapshot exists, the tree stays only if it
+/// is already current. Otherwise it begins again from that snapshot, which frees its embedded packs.
 bool can_continue(const Tree& tree, const PointObjects& listed, const PointObject& beginning,
                   std::int64_t time_ms) {
   if (tree.lacks_later_changes || tree.origin.time_ms > time_ms) return false;
@@ -100,6 +100,17 @@ Result<bool> apply_objects(ObjectStore& store, const PointObjects& plan, std::in
   return true;
 }
 
+/// Reads the last intact object among `beginnings`. Without one, the tree has no points, but `damage`.
+Result<Tree> read_beginning(ObjectStore& store, std::uint64_t generation, PointObjects beginnings) {
+  for (; !beginnings.empty(); beginnings.pop_back()) {
+    auto tree = read_complete_point(store, beginnings.back());
+    if (tree.has_value() || tree.error().code != Errc::corrupt) return tree;
+    if (beginnings.size() == 1) return Tree{.generation = generation, .damage = tree.error()};
+    LOG_ERROR("{}; reading the changes that it replaces", tree.error().message);
+  }
+  return Tree{.generation = generation, .damage = missing_point(store, generation, 0)};
+}
+
 /// Continues `tree` with the points of `generation` up to `time_ms`. Returns true if it has run out of points
 /// before it found a later change.
 Result<bool> read_generation(ObjectStore& store, std::uint64_t generation, std::int64_t time_ms, Tree& tree) {
@@ -110,15 +121,8 @@ Result<bool> read_generation(ObjectStore& store, std::uint64_t generation, std::
     TRY_ASSIGN(listed, list_points(store, generation));
   }
   TRY_ASSIGN(PointObjects beginnings, find_beginnings(store, listed, time_ms));
-  if (beginnings.empty() || !can_continue(tree, listed, beginnings.back(), time_ms)) tree = {generation};
-  tree.damage = missing_point(store, generation, 0);
-  for (; tree.points == 0 && !beginnings.empty(); beginnings.pop_back()) {
-    auto complete = read_complete_point(store, beginnings.back());
-    if (complete.has_error() && complete.error().code != Errc::corrupt) return complete.error();
-    if (complete.has_value()) tree = std::move(*complete);
-    if (complete.has_error()) tree.damage = complete.error();
-    if (complete.has_error() && beginnings.size() > 1)
-      LOG_ERROR("{}; reading the changes that it replaces", complete.error().message);
+  if (beginnings.empty() || !can_continue(tree, listed, beginnings.back(), time_ms)) {
+    TRY_ASSIGN(tree, read_beginning(store, generation, beginnings));
   }
   if (tree.points == 0) return false;
   tree.damage.reset();

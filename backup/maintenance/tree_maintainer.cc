@@ -1,11 +1,11 @@
 #include "backup/maintenance/tree_maintainer.h"
 
 #include <algorithm>
-#include <numeric>
 
 #include "backup/archive/archive.h"
 #include "backup/archive/pack_reader.h"
 #include "backup/upload/pack_writer.h"
+#include "base/check.h"
 #include "base/parallel.h"
 
 namespace sluice::backup {
@@ -116,6 +116,7 @@ Result<void> TreeMaintainer::replace(std::span<const PointObject> run, const Poi
   for (const PointObject& input : run)
     if (input.kind == Kind::merged || !merged.points[input.first - object.first].is_pinned)
       keys.push_back(input.key());
+  CHECK(std::ranges::count(keys, object.key()) == 0);
   return policy_.retention_ms == 0 ? Result<void>() : remote_.remove(keys);
 }
 
@@ -177,6 +178,7 @@ Result<void> TreeMaintainer::repack(Tree& tree) {
 // ---- Retention ----
 
 Result<bool> TreeMaintainer::expire() {
+  if (policy_.retention_ms == 0) return false;
   TRY_ASSIGN(PointObjects listed, list_all_points(remote_));
   TRY_ASSIGN(const bool is_own_backup, is_own(listed));
   if (!is_own_backup) return false;
@@ -195,7 +197,8 @@ Result<bool> TreeMaintainer::expire() {
 Result<std::optional<PointObject>> TreeMaintainer::find_oldest_needed(const PointObjects& listed) {
   std::optional<PointObject> oldest;
   for (const PointObject& object : listed) {
-    // A new generation, or the snapshot of another node, may have been made without a snapshot.
+    // Skip a snapshot if a later generation or an overlapping snapshot exists. Those may have been made from
+    // an earlier state, and use packs that this snapshot has dropped.
     const auto bypasses = [&object](const PointObject& other) {
       const bool covers =
           other.kind == Kind::snapshot && other.first <= object.last && other.last >= object.last;
@@ -241,10 +244,10 @@ Result<void> TreeMaintainer::remove_before(const PointObject& oldest, PointObjec
 // embeds the small packs that no other point uses. `next` is the first object of the next generation.
 Result<void> TreeMaintainer::merge_old_generation(std::span<const PointObject> uploads,
                                                   const PointObject& next) {
-  const bool has_every_upload =
-      std::cmp_equal(std::ranges::count(uploads, Kind::upload, &PointObject::kind), uploads.back().last + 1);
-  if (!has_every_upload || uploads.size() != uploads.back().last + 1) return {};
-  if (uploads.size() <= kPointsPerMerge || next.last != 0) return {};
+  const auto singles =
+      static_cast<std::size_t>(std::ranges::count(uploads, Kind::upload, &PointObject::kind));
+  const bool is_unmerged = singles == uploads.size() && singles == uploads.back().last + 1;
+  if (!is_unmerged || singles <= kPointsPerMerge || next.last != 0) return {};
   TRY_ASSIGN(Points merged, read_all(uploads.subspan(1)));
   std::map<PackId, std::uint64_t> ends;
   for (const Point& point : merged.points)

@@ -205,7 +205,7 @@ Result<void> TreeUploader::upload_changes() {
   TRY(starts_over ? write_all(changes, new_generation, since_ms != 0 ? since_ms : read_ms)
                   : write_changes(changes, times, read_ms));
   damaged_ids_.clear();
-  unlisted_.clear();
+  kept_for_retry_.clear();
   {
     MutexLock lock(times_mutex_);
     std::erase_if(times_, [read_ms](const auto& change) { return change.second.last_ms < read_ms; });
@@ -243,14 +243,13 @@ Result<void> TreeUploader::write_all(Points& changes, std::uint64_t generation, 
 }
 
 // It reads the state again, because head_ does not know where the contents are.
-Result<void> TreeUploader::repeat_in_next_generation(const TreeOrigin& origin) {
+Result<void> TreeUploader::repeat_in_next_generation(TreeOrigin origin) {
+  const Checksum expected = std::exchange(head_, {}).identity();
   Tree state;
   TRY(read_tree(remote_, kLatestTree, state));
-  if (state.damage || state.identity() != head_.identity()) {
-    head_ = {};
+  if (state.damage || state.identity() != expected)
     return make_error(Errc::exists, "the list of files in " + remote_.url() + " has changed meanwhile");
-  }
-  return begin_generation(head_.generation + 1, origin, state);
+  return begin_generation(state.generation + 1, origin, state);
 }
 
 Result<void> TreeUploader::begin_generation(std::uint64_t generation, const TreeOrigin& origin,
@@ -328,9 +327,9 @@ Result<void> TreeUploader::write_changes(Points& changes, const Times& times, st
   return append(changes);
 }
 
-// I15. The next index may be free because another writer's point has been merged or has expired. If this
-// uploader wrote the previous point, that point would be pinned, and only retention could have removed it. In
-// all other cases, a listing shows whether the new point is really the last one.
+// I15. Merges free indexes, so a successful write does not prove that the point is the last one. A
+// successor's first point is pinned, and keeps its index until it expires. A listing is therefore needed only
+// after this uploader's own first point, and after a long pause.
 Result<void> TreeUploader::append(Points& changes) {
   Point& point = changes.points.front();
   point.is_pinned = written_ != head_.identity();
@@ -342,7 +341,7 @@ Result<void> TreeUploader::append(Points& changes) {
     TRY_ASSIGN(const PointObjects later, list_points(remote_, head_.generation, index + 1));
     if (!later.empty()) return make_error(Errc::exists, "another node has continued " + remote_.url());
   }
-  for (auto& [path, content] : point.contents) content = {};
+  for (auto& [path, content] : point.contents) content = {};  // head_ keeps only the digests
   head_.apply(point);
   written_ = head_.identity();
   return {};
@@ -352,7 +351,7 @@ Result<void> TreeUploader::append(Points& changes) {
 // that it cannot read from the point.
 Result<void> TreeUploader::upload_contents(Points& changes, std::uint64_t first_use) {
   Point& point = changes.points.front();
-  if (std::exchange(unlisted_for_, first_use) != first_use) unlisted_.clear();
+  if (std::exchange(retry_number_, first_use) != first_use) kept_for_retry_.clear();
   // Each file builds on the last version with its id. After a rename, the old path is in the point too.
   std::map<std::uint64_t, storage::FileVersion> bases;
   for (const auto& [path, entry] : point.update.entries)
@@ -370,7 +369,7 @@ Result<void> TreeUploader::upload_contents(Points& changes, std::uint64_t first_
   std::uint64_t bytes = 0;
   for (const auto& [path, entry] : point.update.entries) {
     const storage::Digest& digest = entry.file.digest;
-    const bool is_stored = head_.contents.contains(digest) || unlisted_.contains(digest);
+    const bool is_stored = head_.contents.contains(digest) || kept_for_retry_.contains(digest);
     if (entry.file.size == 0 || is_stored || uploads.contains(digest)) continue;
     Upload& upload = uploads.emplace(digest, Upload{{entry.file, entry.content}}).first->second;
     const auto base = bases.find(entry.file.id);
@@ -399,7 +398,7 @@ Result<void> TreeUploader::upload_contents(Points& changes, std::uint64_t first_
   if (written.has_value()) written = packs.finish();
   for (const auto& [digest, upload] : uploads)
     if (!is_embedded && upload.outcome.has_value() && packs.has_stored(upload.content.extents))
-      unlisted_[digest] = upload.content;
+      kept_for_retry_[digest] = upload.content;
   TRY(written);
 
   for (const auto& [path, entry] : point.update.entries) {
@@ -407,8 +406,8 @@ Result<void> TreeUploader::upload_contents(Points& changes, std::uint64_t first_
     if (const auto upload = uploads.find(digest); upload != uploads.end()) {
       if (upload->second.outcome.has_error()) skipped_[path] = upload->second.outcome.error().message;
       if (upload->second.outcome.has_value()) point.contents[path] = upload->second.content;
-    } else if (const auto unlisted = unlisted_.find(digest); unlisted != unlisted_.end()) {
-      point.contents[path] = unlisted->second;
+    } else if (const auto kept = kept_for_retry_.find(digest); kept != kept_for_retry_.end()) {
+      point.contents[path] = kept->second;
     } else if (entry.file.size != 0) {
       point.contents[path] = {digest, {{0, entry.file.size}}};
     }
@@ -435,6 +434,8 @@ Result<void> TreeUploader::write_file(const storage::Revision& file, const stora
                                ? make_error(Errc::cancelled, "the backup has stopped")
                                : packs.write(position, bytes, extents);
         });
+    if (written.has_error() && written.error().code == Errc::not_found)
+      return make_error(Errc::unavailable, written.error().message);
     TRY(written);
     if (read.has_error()) return make_error(Errc::not_found, read.error().message);
   }
@@ -482,7 +483,7 @@ void TreeUploader::note_findings(const Tree& stored, std::uint64_t uploaded_befo
   MutexLock lock(mutex_);
   for (const auto& [path, entry] : stored.entries)
     if (damaged.contains(entry.file.digest)) damaged_ids_.insert(entry.file.id);
-  if (stored.damage || !damaged.empty()) unlisted_.clear();
+  if (stored.damage || !damaged.empty()) kept_for_retry_.clear();
   const bool is_recent =
       uploaded_before <= stored.identity().value() && stored.identity() <= head_.identity();
   const bool has_same_writer =

@@ -83,7 +83,7 @@ class TreeUploader {
   Result<void> upload_contents(Points& changes, std::uint64_t first_use) REQUIRES(mutex_);
   Result<void> write_file(const storage::Revision& file, const storage::ByteRanges& ranges, PackWriter& packs,
                           Extents& extents) const;
-  Result<void> repeat_in_next_generation(const TreeOrigin& origin) REQUIRES(mutex_);
+  Result<void> repeat_in_next_generation(TreeOrigin origin) REQUIRES(mutex_);
   Result<void> begin_generation(std::uint64_t generation, const TreeOrigin& origin, const Tree& state)
       REQUIRES(mutex_);
   TreeOrigin origin_at(std::int64_t time_ms, std::uint64_t sequence) const REQUIRES(mutex_);
@@ -103,10 +103,10 @@ class TreeUploader {
   /// Its `contents` only tell which digests are stored, because a snapshot can move the bytes at any time.
   Tree head_ GUARDED_BY(mutex_);
   Checksum written_ GUARDED_BY(mutex_);  ///< Tree::identity() after the last point of this uploader
-  /// The contents whose packs are stored for the point `unlisted_for_`, which a failure has kept from being
+  /// The contents whose packs are stored for the point `retry_number_`, which a failure has kept from being
   /// written.
-  std::map<storage::Digest, ListedContent> unlisted_ GUARDED_BY(mutex_);
-  std::uint64_t unlisted_for_ GUARDED_BY(mutex_) = 0;
+  std::map<storage::Digest, ListedContent> kept_for_retry_ GUARDED_BY(mutex_);
+  std::uint64_t retry_number_ GUARDED_BY(mutex_) = 0;
   std::set<std::uint64_t> damaged_ids_
       GUARDED_BY(mutex_);  ///< of the files that must be uploaded again as a whole
   bool is_head_loaded_ GUARDED_BY(mutex_) = false;

@@ -228,9 +228,11 @@ std::string Elector::backup_unfitness() const {
   constexpr auto kFirstCheckLimit = seconds(3);
   const Result<void> access = parts_.backup->access();
   if (access.has_value() || roles_.primary() != nullptr) return {};
-  const bool is_silent = access.error().code == Errc::busy ? monotonic_now() > created_at_ + kFirstCheckLimit
-                                                           : backup::is_outage(access.error());
-  if (is_silent && !(rules().needs_whole_backup() && status().store_error.empty())) return {};
+  const bool is_first_check_late =
+      access.error().code == Errc::busy && monotonic_now() > created_at_ + kFirstCheckLimit;
+  const bool is_outage = is_first_check_late || backup::is_outage(access.error());
+  const bool outage_counts = rules().needs_whole_backup() && status().store_error.empty();
+  if (is_outage && !outage_counts) return {};
   return "this node could not continue the backup to " + access.error().message;
 }
 

@@ -4,7 +4,8 @@
 //
 //   bench_life async|backup FIRST_MS FROM_HOUR TO_HOUR [--load FILE] --save FILE
 //
-// The server began at FIRST_MS. The output is a JSON object with the requests of the last day.
+// The server began at FIRST_MS. The output is a JSON object with the requests of the last day. After
+// --load, it has those of the last 12 hours, which leaves out the compaction of the old objects.
 #include <sqlite3.h>
 
 #include <cstring>
@@ -316,7 +317,7 @@ int live(const std::vector<std::string>& arguments) {
   const std::int64_t first_ms = std::stoll(arguments.at(2));
   const std::int64_t from = std::stoll(arguments.at(3)) * kSecondsPerHour;
   const std::int64_t to = std::stoll(arguments.at(4)) * kSecondsPerHour;
-  const std::int64_t counted_from = std::max(from, to - 24 * kSecondsPerHour);
+  const std::int64_t counted_from = std::max(from, to - (from == 0 ? 24 : 12) * kSecondsPerHour);
   silence_logging();
   SimulatedClock clock;
   clock.ms = first_ms;

@@ -222,6 +222,21 @@ TEST_F(BackupOfFiles, ReaderFollowsAMergeThatRemovesItsObjects) {
   }
 }
 
+TEST_F(BackupOfFiles, MergeMayBeRepeatedAfterItsInputsCouldNotBeRemoved) {
+  write_log(18);
+  ASSERT_TRUE(term_->compact().has_value());
+  write_log(16);
+  clock_.advance(policy_.snapshot_interval_ms);
+  const std::uint64_t creations = store_.creations;
+  store_.before_request = [&, requests = 0]() mutable {  // the write of the merged object is the first
+    return store_.creations != creations && ++requests == 2 ? Fault::refuse : Fault::none;
+  };
+  ASSERT_TRUE(term_->compact().has_error());
+  store_.before_request = nullptr;
+  ASSERT_TRUE(term_->compact().has_value());
+  EXPECT_TRUE(restores(model_));
+}
+
 TEST_F(BackupOfFiles, CorruptSnapshotIsBypassedAndKeepsItsPredecessor) {
   write_log(5);
   clock_.advance(policy_.snapshot_interval_ms);
