@@ -58,7 +58,8 @@ Result<storage::ManifestEntries> entries_for(const storage::Manifest& manifest, 
   using storage::EntryType;
   const Attributes& attributes = state.point.origin->attributes;
   const auto in_use = [&](const std::string& path) {
-    return make_error(Errc::exists, "the path " + path + " is in use on this node");
+    return make_error(Errc::exists,
+                      "the path " + path + " is in use on this node; start it with an empty data directory");
   };
   const EntryType own = manifest.find(state.name).type;
   storage::ManifestEntries entries;
@@ -328,6 +329,27 @@ bool CatchUp::is_newer(const TreeOrigin& origin) const {
                           {origin.lineage(), origin.epoch, Txid(origin.sequence)}) == storage::Relation::same;
 }
 
+// I8. The backup has had a version if its state just after the candidate's last change has that content. A
+// wrong time can only make the candidate save more than it must.
+Result<storage::ManifestEntries> CatchUp::find_unsent_files(const storage::ManifestUpdate& update) const {
+  constexpr std::int64_t kNotificationDelayMs = 250;
+  storage::ManifestEntries unsent;
+  std::int64_t last_change_ms = 0;
+  local_.manifest().for_each([&](const std::string& path, const storage::ManifestEntry& own) {
+    last_change_ms = std::max(last_change_ms, own.file.published_ms);
+    const auto next = update.entries.find(path);
+    const bool is_replaced = next != update.entries.end() && !next->second.file.has_same_content(own.file);
+    if (is_replaced && own.file.size != 0) unsent.emplace(path, own).first->second.file.sequence = 0;
+  });
+  Tree then;
+  const Result<void> read =
+      unsent.empty() ? Result<void>() : read_tree(*remote_, last_change_ms + kNotificationDelayMs, then);
+  if (read.has_error() && read.error().code != Errc::position) return read.error();
+  std::erase_if(unsent,
+                [&then](const auto& file) { return then.contents.contains(file.second.file.digest); });
+  return unsent;
+}
+
 // The update leaves the candidate's databases and the directories above them alone. If one of them is in the
 // way, the manifest keeps its version, so that another CatchUp after the deletions can complete the update.
 Result<void> CatchUp::fetch_files() {
@@ -362,6 +384,11 @@ Result<void> CatchUp::fetch_files() {
   const auto has_file = [this](const auto& change) {
     return change.second.is_file() || local_.manifest().find(change.first).is_file();
   };
+  const storage::ManifestVersion own_version = local_.manifest().version();
+  const bool continues_own_files = tree.origin.cluster == lineage_->cluster &&
+                                   update.version.epoch == own_version.epoch && update.version >= own_version;
+  TRY_ASSIGN(auto unsent,
+             is_exact && !continues_own_files ? find_unsent_files(update) : storage::ManifestEntries());
   files_version_ = update.version;
   has_fetched_files_ = true;
   if (is_exact ? update.entries.empty() : std::ranges::none_of(update.entries, has_file)) return {};
@@ -383,6 +410,7 @@ Result<void> CatchUp::fetch_files() {
   point.timestamp_ms = tree.origin.time_ms;
   downloaded_.push_back({"the files", point, {}, false, std::move(*file), {}, {}, false, std::move(update)});
   downloaded_.back().may_go_back = is_exact;
+  downloaded_.back().unsent = std::move(unsent);
   changed_.notify_all();
   return {};
 }
@@ -500,6 +528,8 @@ Result<void> CatchUp::download_pages(NewerState& state, Txid after, std::optiona
 Result<bool> install(storage::Store& local, storage::Replica& replica, const NewerState& state) {
   if (state.files) {
     if (!state.may_go_back && state.files->version <= local.manifest().version()) return false;
+    if (MutexLock lock(local.manifest().tree_mutex()); !state.unsent.empty())
+      local.manifest().apply({local.manifest().version(), false, state.unsent});
     TRY(replica.apply_manifest(*state.files, local.epochs().promised()));
     TRY(local.manifest_file().sync());
     return true;

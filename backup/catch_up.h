@@ -40,6 +40,9 @@ struct NewerState {
   bool is_partial = false;
   /// The state replaces the candidate's even if that has a higher TXID.
   bool may_go_back = false;
+  /// The files that `files` replaces and the backup has never had, marked as unconfirmed so that they are
+  /// saved.
+  storage::ManifestEntries unsent{};
   bool sets_attributes = false;  ///< the point's owner and mode also apply to an existing database
 };
 
@@ -96,6 +99,7 @@ class CatchUp {
   Result<void> examine_all(const std::vector<std::string>& names);
   Result<void> examine(const std::string& name) EXCLUDES(mutex_);
   /// Downloads the files for take() if the store has later ones.
+  Result<storage::ManifestEntries> find_unsent_files(const storage::ManifestUpdate& update) const;
   Result<void> fetch_files() EXCLUDES(mutex_, files_mutex_);
   bool is_newer(const TreeOrigin& origin) const REQUIRES(files_mutex_);
   Result<void> fetch_removals() EXCLUDES(mutex_);

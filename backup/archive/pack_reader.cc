@@ -14,6 +14,7 @@ namespace {
 constexpr std::uint64_t kMaxReadBytes = 4u << 20;
 /// Downloading this much costs about as long as another request.
 constexpr std::uint64_t kRequestCostBytes = 256u << 10;
+constexpr std::uint64_t kShortExtentBytes = 1u << 20;  ///< such extents share requests
 constexpr std::uint64_t kMaxLoadedBytes = 128u << 20;
 
 }  // namespace
@@ -29,7 +30,7 @@ Result<void> PackReader::for_each(const std::vector<storage::FileVersion>& files
     if (content == tree_.contents.end() || content->second.empty()) continue;
     first_places[i] = {content->second.front().pack, content->second.front().offset};
     for (const Extent& extent : content->second)
-      if (extent.length <= kRequestCostBytes && !tree_.embedded.contains(extent.pack))
+      if (extent.length <= kShortExtentBytes && !tree_.embedded.contains(extent.pack))
         short_extents.emplace(Place(extent.pack, extent.offset), extent.length);
   }
   auto last = spans_.end();

@@ -171,7 +171,7 @@ class Azurite(S3Server):
 
 class DistantStore:
     """A proxy that delays each request by `delay` seconds, and counts them by their price class in `counts`. Of those,
-    `lease_requests` concern the lease, and `large_reads` ask for at least 1 MiB of a pack. `received` counts the bytes from the store."""
+    the ones in `lease_counts` concern the lease, and `large_reads` ask for at least 1 MiB of a pack. `received` counts the bytes from the store."""
 
     def __init__(self, target_port, delay=0.025):
         self.target_port, self.port, self.delay = target_port, free_port(), delay
@@ -179,8 +179,8 @@ class DistantStore:
         threading.Thread(target=asyncio.run, args=[self.serve()], daemon=True).start()
 
     def reset(self):
-        self.counts = collections.Counter()
-        self.received = self.lease_requests = self.large_reads = 0
+        self.counts, self.lease_counts = collections.Counter(), collections.Counter()
+        self.received = self.large_reads = 0
 
     async def serve(self):
         await (await asyncio.start_server(self.relay, "127.0.0.1", self.port, backlog=512)).serve_forever()
@@ -201,8 +201,9 @@ class DistantStore:
             while data := await reader.read(1 << 16):
                 if request := re.match(rb"(GET|PUT|POST|DELETE) (/\S*) HTTP/1.1\r\n", data):
                     method, target = request[1].decode(), request[2]
-                    self.counts["LIST" if b"list-type" in target else "DELETE" if b"?delete" in target else method.replace("POST", "PUT")] += 1
-                    self.lease_requests += b"election" in target
+                    kind = "LIST" if b"list-type" in target else "DELETE" if b"?delete" in target else method.replace("POST", "PUT")
+                    self.counts[kind] += 1
+                    self.lease_counts[kind] += b"election" in target
                     if b"/packs/" in target and (wanted := re.search(rb"(?i)range: bytes=(\d+)-(\d+)", data)):
                         self.large_reads += int(wanted[2]) - int(wanted[1]) >= 1 << 20
                     await asyncio.sleep(self.delay)

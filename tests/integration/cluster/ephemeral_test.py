@@ -361,6 +361,21 @@ class ReturningServer(BucketCase):
         self.assertEqual(self.state(self.first), expected)
         self.assertEqual([one["database"] for one in self.first.status()["diverged"]], ["app.db"])
 
+    def test_files_that_never_reached_the_bucket_are_saved(self):
+        self.sluice("backup", "sync", "--url", self.first.url)
+        self.first.link.cut()
+        write(self.first.path("new"), "unsent")
+        write(self.first.path("removed"), "unsent too")
+        self.first.kill()
+        self.first.link.heal()
+        other = self.await_lead(self.server())
+        self.change(other, "new")
+        expected = self.state(other)
+        other.stop()
+        self.come_back()
+        self.assertEqual(self.state(self.first), expected)
+        self.assertEqual(sorted(self.lost()), ["new", "removed"])
+
     def test_commit_whose_late_upload_was_undone_is_reported(self):
         self.sluice("backup", "sync", "--url", self.first.url)
         objects = self.keys("prod/app.db/")
