@@ -65,6 +65,8 @@ class Destination {
     return has_uploaded_initial_databases() && tree_.uploaded_end() != 0;
   }
 
+  /// Always false with waiters, which confirm a change only after its upload.
+  bool lacks_confirmed_changes() const { return waiters_ == nullptr && status().lag_ms > 0; }
   bool has_failing_upload() const { return !board_.failing(StatusBoard::Work::upload).empty(); }
 
   /// Ends all work without waiting for it.

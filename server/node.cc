@@ -172,6 +172,8 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   void schedule_maintenance();
   void maintain();
   void hand_over();
+  bool has_only_copy_of_changes() const;
+  void await_lease_for_last_uploads();
   void stop_application();
 
   const Config config_;
@@ -849,8 +851,30 @@ void NodeImpl::prepare_upgrade() {
 
 // Graceful stop: once the application has exited, stop API requests, close the role's files in the mount,
 // unmount (capture or apply finishes pending work), sync the log and checksums, then release the store.
+/// True for an ephemeral node that has lost its lease before its last uploads, unless a successor has its
+/// changes.
+bool NodeImpl::has_only_copy_of_changes() const {
+  if (!has_started_ || !config_.ephemeral || !backup_->has_left_changes_behind()) return false;
+  const std::shared_ptr<ReplicaRole> replica = roles_->replica();
+  return replica == nullptr || !replica->connected() || !summary().diverged.empty();
+}
+
+// Only the holder of the lease may upload (I21).
+void NodeImpl::await_lease_for_last_uploads() {
+  const MonotonicTime deadline = deadline_in(std::chrono::milliseconds(config_.backup.stop_timeout_ms));
+  const auto has_successor = [this] {
+    const std::shared_ptr<ReplicaRole> replica = roles_->replica();
+    return replica != nullptr && replica->connected();
+  };
+  if (has_only_copy_of_changes())
+    LOG_WARN("the backup lacks the last changes; waiting for the lease to upload them");
+  for (; has_only_copy_of_changes() && !has_successor() && monotonic_now() < deadline; beat())
+    std::this_thread::sleep_for(std::chrono::milliseconds(50));
+}
+
 Result<void> NodeImpl::stop() {
   if (std::exchange(stopped_, true)) return {};
+  await_lease_for_last_uploads();
   if (overlap_) overlap_->stop();
   if (has_started_ && config_.run_on == RunOn::primary) stop_application();
   stopping_ = true;
@@ -860,6 +884,10 @@ Result<void> NodeImpl::stop() {
     if (result.has_error() && !first.has_error()) first = std::move(result);
   };
   if (elector_) keep(elector_->stop());  // a primary hands off to another node
+  if (has_only_copy_of_changes())
+    keep(make_error(Errc::unavailable,
+                    "the backup lacks the last changes, because this node has lost its lease before it could "
+                    "upload them; keep its data directory"));
   secrets_->on_reload([] {});
   if (http_) http_->stop();
   if (application_) application_->stop();

@@ -248,7 +248,8 @@ Result<bool> NodeBackup::catch_up_from(backup::CatchUp& source, storage::Replica
 
 void NodeBackup::begin_term(const Term& term) {
   end_term();
-  has_given_up_ = false;
+  flush_ = Flush::none;
+  has_left_changes_behind_ = false;
   auto stores = open_stores();
   if (stores.has_error())
     return LOG_ERROR("there is no backup until the node restarts: {}", stores.error().message);
@@ -287,6 +288,7 @@ void NodeBackup::end_term() {
     ended.swap(destinations_);
   }
   if (ended.empty()) return;
+  has_left_changes_behind_ = flush_ != Flush::succeeded && ended.front()->lacks_confirmed_changes();
   access_checks_.schedule("", deadline_in(kFirstAccessPause));
   for (const auto& destination : ended) destination->cancel();
   // A destructor waits for its threads, which a hung network file system can block.
@@ -350,7 +352,7 @@ std::vector<std::string> NodeBackup::upload_rest(backup::Destination& destinatio
       is_store_down = is_store_down || (backup::is_outage(outcome.error()) && !is_cancelled);
       errors.push_back((name.empty() ? "files" : name) + ": " + outcome.error().message);
     }
-    if (!is_store_down || has_given_up_ || deadline_in(kRetry) > deadline) return errors;
+    if (!is_store_down || flush_ == Flush::failed || deadline_in(kRetry) > deadline) return errors;
   }
 }
 
@@ -392,7 +394,7 @@ Result<void> NodeBackup::flush_first_store() {
   const Destinations all = destinations();
   if (all.empty()) return {};
   Result<void> flushed = flush(*all.front(), stop_deadline());
-  has_given_up_ = flushed.has_error();
+  flush_ = flushed.has_value() ? Flush::succeeded : Flush::failed;
   const MonotonicTime deadline = deadline_in(kOtherStoresLimit);
   for (std::size_t i = 1; i < all.size(); ++i)
     if (const Result<void> other = flush(*all[i], deadline); other.has_error())

@@ -82,6 +82,8 @@ class NodeBackup {
   void begin_term(const Term& term) EXCLUDES(mutex_);
   /// Stops the uploads without waiting. The next primary continues the backup.
   void end_term() EXCLUDES(mutex_);
+  /// True if this node's last term has ended before the first store had all of its confirmed changes.
+  bool has_left_changes_behind() const { return has_left_changes_behind_; }
   /// Checks in the background that this node could continue the backup, and repeats that regularly while it
   /// is not the primary. A node that is no candidate of elections needs no right to write.
   void watch_access(bool is_candidate) EXCLUDES(mutex_);
@@ -132,7 +134,11 @@ class NodeBackup {
   std::unique_ptr<backup::Recovery> recovery_ GUARDED_BY(recovery_mutex_);
   Epoch recovery_epoch_ GUARDED_BY(recovery_mutex_);  ///< of the campaign that has begun recovery_
   /// flush_first_store() has failed in this term, so finish() does not wait out the same outage again.
-  std::atomic<bool> has_given_up_{false};
+  /// The outcome of flush_first_store() in this term. After a failure, later uploads no longer wait for an
+  /// outage.
+  enum class Flush { none, succeeded, failed };
+  std::atomic<Flush> flush_{Flush::none};
+  std::atomic<bool> has_left_changes_behind_{false};
   mutable Mutex mutex_;
   Destinations destinations_ GUARDED_BY(mutex_);
   Result<void> access_ GUARDED_BY(mutex_);

@@ -238,6 +238,29 @@ class BadRequests(BucketCase):
         node = self.await_lead(self.server())
         self.assertEqual((dump(node.path("app.db")), read(node.path("file"))), (content, "last"))
 
+    def outlast_lease(self, *flags):
+        """Returns a node that has lost its lease with a commit that is not uploaded, and the database's content."""
+        node = self.await_lead(self.server(*flags))
+        add_rows(node.path("app.db"))
+        self.sluice("backup", "sync", "--url", node.url)
+        node.link.overloaded = True
+        content = add_rows(node.path("app.db"))
+        wait_until(lambda: node.status()["role"] == "replica", 60, "the lease has ended")
+        node.process.terminate()
+        return node, content
+
+    def test_stop_after_the_end_of_the_lease_waits_for_the_store(self):
+        node, content = self.outlast_lease()
+        wait_until(lambda: "waiting for the lease" in node.log_tail(), 30, node.log_tail)
+        node.link.overloaded = False
+        self.assertEqual(node.process.wait(60), 0)
+        self.assertEqual(dump(self.await_lead(self.server()).path("app.db")), content)
+
+    def test_stop_after_the_end_of_the_lease_reports_the_loss(self):
+        node, _ = self.outlast_lease("--set", "backup.stop-timeout=1s")
+        self.assertEqual(node.process.wait(60), 1)
+        self.assertIn("the backup lacks the last changes, because", node.log_tail())
+
 
 class ReturningServer(BucketCase):
     """The first server returns with its disk after another one has started from the bucket."""
