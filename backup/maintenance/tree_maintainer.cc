@@ -65,19 +65,25 @@ Result<void> TreeMaintainer::do_due_work(std::uint64_t generation) {
   beginning_ = beginning != listed.rend() ? *beginning : PointObject();
   const PointObjects changes = plan_points(listed, beginning_.last + 1);
   if (beginning == listed.rend() || changes.empty()) return {};
-  // The last upload stays, so that version 0.1 sees that it cannot read all points.
-  std::span<const PointObject> run = std::span(changes).first(changes.size() - 1);
   const bool needs_snapshot = is_snapshot_due(beginning_, changes);
-  if (!needs_snapshot) run = due_for_merge(run);
-  if (!needs_snapshot && run.empty()) return {};
+  // The last upload stays, so that version 0.1 sees that it cannot read all points.
+  const auto due = due_for_merge(std::span(changes).first(changes.size() - 1));
+  if (!needs_snapshot && due.empty()) return {};
   TRY_ASSIGN(const bool is_own_backup, is_own(listed));
   if (!is_own_backup) return {};
+  if (!needs_snapshot) return merge(due);
+  // Nothing merges the points before a snapshot later, so this includes those that have arrived meanwhile.
+  TRY_ASSIGN(const std::uint64_t last, write_snapshot());
+  TRY_ASSIGN(PointObjects covered, list_points(remote_, generation, beginning_.last));
+  std::erase_if(covered, [last](const PointObject& object) { return object.last >= last; });
+  return merge(plan_points(covered, beginning_.last + 1));
+}
+
+Result<void> TreeMaintainer::merge(std::span<const PointObject> run) {
   while (total_bytes(run) > kMaxMergedBytes) run = run.first(run.size() / 2);
-  if (run.size() > 1) {
-    TRY_ASSIGN(const Points merged, read_all(run));
-    TRY(replace(run, merged));
-  }
-  return needs_snapshot ? write_snapshot() : Result<void>();
+  if (run.size() < 2) return {};
+  TRY_ASSIGN(const Points merged, read_all(run));
+  return replace(run, merged);
 }
 
 // A snapshot waits until the changes are as large as its predecessor, so that a large tree is not written
@@ -120,15 +126,17 @@ Result<void> TreeMaintainer::replace(std::span<const PointObject> run, const Poi
   return policy_.retention_ms == 0 ? Result<void>() : remote_.remove(keys);
 }
 
-Result<void> TreeMaintainer::write_snapshot() {
+/// Returns the index of the last point that it includes.
+Result<std::uint64_t> TreeMaintainer::write_snapshot() {
   Tree tree;
   TRY(read_tree(remote_, kLatestTree, tree));
   if (tree.damage) return *tree.damage;
-  if (tree.points <= tree.first_read.last + 1) return {};  // another node has written it
+  if (tree.points <= tree.first_read.last + 1) return tree.first_read.last;  // another node has written it
   TRY(repack(tree));
   const PointObject snapshot{tree.generation, tree.first_read.last + 1, tree.points - 1, Kind::snapshot};
   const Result<void> written = write_points(remote_, snapshot, tree.to_complete_point());
-  return written.has_error() && written.error().code == Errc::exists ? Result<void>() : written;
+  if (written.has_error() && written.error().code != Errc::exists) return written.error();
+  return snapshot.last;
 }
 
 // Copies the bytes into new packs that are embedded, that keep a mostly unused pack alive, or whose small

@@ -33,7 +33,8 @@ class TreeMaintainer {
   Result<bool> is_own(const PointObjects& listed);
   Result<void> do_due_work(std::uint64_t generation);
   bool is_snapshot_due(const PointObject& beginning, const PointObjects& changes) const;
-  Result<void> write_snapshot();
+  Result<void> merge(std::span<const PointObject> run);
+  Result<std::uint64_t> write_snapshot();
   Result<void> repack(Tree& tree);
   Result<Points> read_all(std::span<const PointObject> run);
   Result<void> replace(std::span<const PointObject> run, const Points& merged);

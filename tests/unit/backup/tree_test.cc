@@ -223,18 +223,33 @@ TEST_F(BackupOfFiles, ReaderFollowsAMergeThatRemovesItsObjects) {
 }
 
 TEST_F(BackupOfFiles, MergeMayBeRepeatedAfterItsInputsCouldNotBeRemoved) {
-  write_log(18);
+  write_log(110);
+  std::map<std::string, Bytes> inputs;
+  for (int line = 0; line < 30; ++line) {
+    append("log", noise(100));
+    ASSERT_TRUE(term_->upload().has_value());
+  }
+  for (const std::string& key : keys("points")) inputs[key] = store_.content(key);
   ASSERT_TRUE(term_->compact().has_value());
-  write_log(16);
+  ASSERT_EQ(keys("merged").size(), 1u);
+  const auto [then, then_ms] = std::pair(model_, clock_.wall_ms());
+  for (const auto& [key, content] : inputs) (void)store_.put(key, content, 0, IfExists::fail);
+  EXPECT_EQ(plan_points(list_points(store_, 1).value(), 1).size(), 2u);
   clock_.advance(policy_.snapshot_interval_ms);
-  const std::uint64_t creations = store_.creations;
-  store_.before_request = [&, requests = 0]() mutable {  // the write of the merged object is the first
-    return store_.creations != creations && ++requests == 2 ? Fault::refuse : Fault::none;
+  write_log(16);
+  EXPECT_TRUE(restores(then, then_ms));
+}
+
+TEST_F(BackupOfFiles, SnapshotLeavesNoUploadsBehindThatArriveMeanwhile) {
+  write_log(5);
+  clock_.advance(policy_.snapshot_interval_ms);
+  store_.before_request = [&, requests = 0]() mutable {
+    if (++requests == 2) write_log(10);
+    return Fault::none;
   };
-  ASSERT_TRUE(term_->compact().has_error());
-  store_.before_request = nullptr;
   ASSERT_TRUE(term_->compact().has_value());
-  EXPECT_TRUE(restores(model_));
+  store_.before_request = nullptr;
+  EXPECT_EQ(keys("points").size(), 4u) << "the first and the last upload, the merged object and the snapshot";
 }
 
 TEST_F(BackupOfFiles, CorruptSnapshotIsBypassedAndKeepsItsPredecessor) {
