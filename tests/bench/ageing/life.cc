@@ -223,7 +223,7 @@ class Application final : public storage::PageSource {
     return ByteView(image_).subspan((pgno.value() - 1) * std::size_t{kPageBytes}, kPageBytes);
   }
   Bytes noise(std::size_t size) {
-    Bytes bytes(size);
+    Bytes bytes(size, std::byte{'\n'});
     for (std::size_t at = 0; at + 8 <= size; at += 8) store_le<std::uint64_t>(&bytes[at], random_());
     return bytes;
   }
