@@ -551,7 +551,7 @@ Result<bool> install(storage::Store& local, storage::Replica& replica, const New
       before->identity() != origin.attributes.identity) {
     TRY_ASSIGN(storage::ManifestEntries entries, entries_for(local.manifest(), state));
     TRY(replica.apply_manifest({local.manifest().version(), false, std::move(entries)}, promised));
-    (void)local.manifest_file().sync();
+    TRY(local.manifest_file().sync());
   }
   TRY_ASSIGN(const auto database, replica.database(state.name));
   database->follow(

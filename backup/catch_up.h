@@ -140,12 +140,12 @@ class CatchUp {
   const std::shared_ptr<const storage::Lineage> lineage_;
   const std::map<std::string, DatabaseState> databases_;
 
-  Mutex files_mutex_;                                                ///< held during requests
+  Mutex files_mutex_{"CatchUp.files"};                               ///< held during requests
   storage::ManifestVersion files_version_ GUARDED_BY(files_mutex_);  ///< of the node, or of the last download
   bool has_fetched_files_ GUARDED_BY(files_mutex_) = false;
   std::atomic<bool> is_comparing_{true};
   std::atomic<std::uint64_t> received_{0};  ///< pieces of objects
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"CatchUp"};
   CondVar changed_;
   bool is_running_ GUARDED_BY(mutex_) = true;
   bool is_cancelled_ GUARDED_BY(mutex_) = false;

@@ -215,7 +215,7 @@ Result<void> Destination::watch_writers() {
   }
   if (tree_.has_foreign_head()) {
     TRY_ASSIGN(const bool has_been_continued, tree_.has_been_continued());
-    if (has_been_continued) (void)save_tree({.check = true}, nullptr);
+    if (has_been_continued) ignore_error(save_tree({.check = true}, nullptr), "the next upload tries again");
   }
   if (!heads.empty() || tree_.has_foreign_head()) schedule(Chore::watch_writers, watch_interval());
   return {};
@@ -256,7 +256,8 @@ Destination::Outcomes Destination::sync(const std::string& name, const UploadReq
   };
   // From now on, a restore notices it if these uploads vanish. They are in the store even if this fails.
   if (std::ranges::none_of(outcomes, shows_outage) && !cancelled())
-    (void)write_heartbeat(HeartbeatWriter::When::if_inventory_changed);
+    ignore_error(write_heartbeat(HeartbeatWriter::When::if_inventory_changed),
+                 "the next heartbeat lists them");
   for (const auto& [one, reason] : find_unreplicated())
     if ((name.empty() || name == one) && !policy_.excluded.matches(one))
       outcomes.insert_or_assign(one, make_error(Errc::unsupported, reason));
@@ -296,8 +297,7 @@ std::set<std::string> Destination::find_intact(const std::vector<std::string>& n
                                                const Cancelled& cancelled) {
   Mutex mutex;
   std::set<std::string> intact;
-  // After an error, the uploaders check the remaining names, and report the cause.
-  (void)for_each_in_parallel(names.size(), [&](std::size_t i) -> Result<void> {
+  const Result<void> done = for_each_in_parallel(names.size(), [&](std::size_t i) -> Result<void> {
     const auto uploaded = uploads_.head(names[i]);
     if (!uploaded || !uploads_.has_succeeded(names[i]) || cancelled()) return {};
     const Archive archive(*remote_, names[i]);
@@ -308,6 +308,7 @@ std::set<std::string> Destination::find_intact(const std::vector<std::string>& n
     if (is_or_continues(last, *uploaded)) intact.insert(names[i]);
     return {};
   });
+  ignore_error(done, "the uploaders check the remaining names, and report the cause");
   return intact;
 }
 
@@ -318,7 +319,8 @@ Destination::Outcomes Destination::upload_now(const std::string& name, const Upl
     schedule(Chore::verify_again, std::chrono::seconds(1));
   }
   // The uploads of the databases wait for the files.
-  if (name.empty() && request.take_over && prepare().has_value()) (void)save_tree(request, nullptr);
+  if (name.empty() && request.take_over && prepare().has_value())
+    ignore_error(save_tree(request, nullptr), "the uploads below report it");
   Outcomes outcomes;
   std::optional<Error> outage;
   std::set<std::string> requested;
@@ -413,7 +415,7 @@ void Destination::repair(const std::string& name, const Error& damage) {
   uploads_.request(name, {.snapshot = true});
   // The cause, such as an emptied bucket, may also have hit the idle databases.
   for (const std::string& other : names_of("")) uploads_.request(other, {.check = true});
-  (void)save_tree({.check = true}, nullptr);
+  ignore_error(save_tree({.check = true}, nullptr), "the next upload tries again");
 }
 
 // `uploaded` is the point at which sync() has found the backup to have this node's content.
@@ -464,8 +466,8 @@ Destination::Outcomes Destination::verify(const std::string& name, const Cancell
     return outcomes;
   const std::int64_t now_ms = local_.clock().wall_ms();
   board_.set_verified(now_ms);
-  // Without the record, the next primary only verifies earlier.
-  (void)remote_->put(verified_key(), as_bytes(format_utc(now_ms)), now_ms, IfExists::replace);
+  ignore_error(remote_->put(verified_key(), as_bytes(format_utc(now_ms)), now_ms, IfExists::replace),
+               "the next primary only verifies earlier");
   return outcomes;
 }
 
@@ -554,14 +556,14 @@ void Destination::note_entry(const std::string& path, storage::EntryType type) {
 Result<void> Destination::await_attributes() {
   std::map<std::string, std::uint64_t> tickets;
   {
-    MutexLock lock(tree_mutex_);
+    MutexLock lock(tree_upload_mutex_);
     tickets = attribute_tickets_;
   }
   for (const auto& [name, ticket] : tickets) {
     const auto done = uploads_.await(name, ticket, [this] { return cancelled_.load(); });
     if (done.has_error() && (is_outage(done.error()) || done.error().code == Errc::cancelled))
       return done.error();
-    MutexLock lock(tree_mutex_);
+    MutexLock lock(tree_upload_mutex_);
     if (const auto found = attribute_tickets_.find(name);
         found != attribute_tickets_.end() && found->second == ticket)
       attribute_tickets_.erase(found);
@@ -573,7 +575,7 @@ Result<void> Destination::await_attributes() {
 Result<void> Destination::save_tree(const UploadRequest& request, Outcomes* outcomes) {
   storage::Manifest::Cursor end = 0;
   {
-    MutexLock lock(tree_mutex_);
+    MutexLock lock(tree_upload_mutex_);
     if (const auto update = local_.manifest().read(manifest_cursor_)) {
       for (const auto& [path, entry] : update->entries) note_entry(path, entry.type);
     }
@@ -784,7 +786,7 @@ Result<void> Destination::verify_again() {
   ++verify_retries_;
   std::vector<std::string> names = board_.failing(StatusBoard::Work::verification);
   if (!names.empty() && names.front().empty()) names.resize(1);  // which verifies everything
-  for (const std::string& name : names) (void)verify(name, [this] { return cancelled_.load(); });
+  for (const std::string& name : names) verify(name, [this] { return cancelled_.load(); });
   if (board_.failing(StatusBoard::Work::verification).empty()) verify_retries_ = 0;
   return {};
 }
@@ -803,10 +805,11 @@ Result<void> Destination::verify_if_due() {
   const bool is_new_backup = text.starts_with(kNotVerifiedSince);
   if (is_new_backup) text.remove_prefix(kNotVerifiedSince.size());
   const std::optional<std::int64_t> parsed_ms = parse_timestamp_ms(text);
-  // Records when the backup began. If this fails, the first verification is only delayed.
+  // Records when the backup began.
   if (!parsed_ms)
-    (void)remote_->put(verified_key(), as_bytes(std::string(kNotVerifiedSince) + format_utc(now_ms)), now_ms,
-                       IfExists::replace);
+    ignore_error(remote_->put(verified_key(), as_bytes(std::string(kNotVerifiedSince) + format_utc(now_ms)),
+                              now_ms, IfExists::replace),
+                 "the first verification is only delayed");
   const std::int64_t recorded_ms = std::min(parsed_ms.value_or(now_ms), now_ms);
   if (parsed_ms && !is_new_backup) board_.set_verified(std::max(board_.status().verified_ms, recorded_ms));
   const std::int64_t verified_ms = board_.status().verified_ms;

@@ -77,7 +77,7 @@ class Destination {
   struct Maintained {
     Maintained(Archive archive, const Policy& policy, Clock& clock)
         : maintainer(std::move(archive), policy, clock) {}
-    Mutex mutex;  ///< held during requests
+    Mutex mutex{"Destination.maintainer"};  ///< held during requests
     Maintainer maintainer GUARDED_BY(mutex);
     unsigned failures GUARDED_BY(mutex) = 0;
     std::atomic<std::int64_t> uploaded_ms{0};
@@ -123,9 +123,9 @@ class Destination {
   std::optional<std::uint64_t> end_of_files() const;
   void note_end(const std::string& name, std::optional<std::uint64_t> end);
   void run_chore(Chore chore);
-  Result<void> save_tree(const UploadRequest& request, Outcomes* outcomes) EXCLUDES(tree_mutex_);
-  void note_entry(const std::string& path, storage::EntryType type) REQUIRES(tree_mutex_);
-  Result<void> await_attributes() EXCLUDES(tree_mutex_);
+  Result<void> save_tree(const UploadRequest& request, Outcomes* outcomes) EXCLUDES(tree_upload_mutex_);
+  void note_entry(const std::string& path, storage::EntryType type) REQUIRES(tree_upload_mutex_);
+  Result<void> await_attributes() EXCLUDES(tree_upload_mutex_);
   Duration tree_delay() const;
   Duration short_delay() const;
   void schedule_upload(const std::string& name, Duration first_delay);
@@ -161,31 +161,31 @@ class Destination {
       names_of("");  ///< the databases at the start of the term
   StatusBoard board_;
 
-  Mutex prepare_mutex_;
+  Mutex prepare_mutex_{"Destination.prepare"};
   Result<void> prepared_ GUARDED_BY(prepare_mutex_) = make_error(Errc::unavailable, "");
   MonotonicTime prepare_again_ GUARDED_BY(prepare_mutex_){};
 
-  Mutex recovered_mutex_;
+  Mutex recovered_mutex_{"Destination.recovered"};
   std::optional<RecoveredStates> recovered_ GUARDED_BY(recovered_mutex_);  ///< read on first use
 
-  Mutex absent_mutex_;  ///< held while writing to the backups of absent databases
+  Mutex absent_mutex_{"Destination.absent"};  ///< held while writing to the backups of absent databases
 
   std::atomic<bool> has_expired_tree_{false};  ///< at least once in this term
   std::atomic<unsigned> absent_retries_{0};
   std::atomic<unsigned> verify_retries_{0};
   std::atomic<std::int64_t> latest_seen_ms_{0};  ///< by watch_clock()
 
-  Mutex tree_mutex_;
-  storage::Manifest::Cursor manifest_cursor_ GUARDED_BY(tree_mutex_) = 0;
+  Mutex tree_upload_mutex_{"Destination.tree_upload"};
+  storage::Manifest::Cursor manifest_cursor_ GUARDED_BY(tree_upload_mutex_) = 0;
   /// With waiters: the uploads that bring the databases' entries up to `manifest_cursor_`.
-  std::map<std::string, std::uint64_t> attribute_tickets_ GUARDED_BY(tree_mutex_);
+  std::map<std::string, std::uint64_t> attribute_tickets_ GUARDED_BY(tree_upload_mutex_);
   TreeUploader tree_{context_, local_, *remote_};
   TreeMaintainer tree_maintainer_{*remote_, policy_, local_.clock(), lineage_->cluster};
   std::atomic<std::uint64_t> compacted_identity_{0};  ///< Tree::identity() when compact_tree() last began
   /// Until then, the next upload of a database is expected to take the changes of files along.
   std::atomic<MonotonicTime> files_due_{};
 
-  Mutex maintained_mutex_;
+  Mutex maintained_mutex_{"Destination.maintained"};
   std::map<std::string, Maintained> maintained_ GUARDED_BY(maintained_mutex_);  ///< never erased
 
   HeartbeatWriter heartbeats_{local_, *remote_, policy_, [this] { return ends(); }};

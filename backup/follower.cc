@@ -380,7 +380,8 @@ Result<void> Follower::install_all(const Changes& changes, bool with_content) {
   const Result<void> done = for_each_in_parallel(due.size(), [&](std::size_t i) {
     outcomes[i] = install(due[i]->first, due[i]->second);
     if (outcomes[i].has_error() && outcomes[i].error().code == Errc::position)
-      (void)install_compacted(due[i]->first, due[i]->second.head.point.txid);
+      ignore_error(install_compacted(due[i]->first, due[i]->second.head.point.txid),
+                   "the follower tries again later");
     return record_outcome(due[i]->first, outcomes[i]);
   });
   for (std::size_t i = 0; i < due.size(); ++i) {

@@ -91,7 +91,7 @@ class Follower {
   std::optional<std::pair<Checksum, TreeOrigin>> newest_tree_;  ///< the identity and origin of tree_ so far
   std::optional<ObjectInfo> installed_tree_;                    ///< Tree::last_read
 
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"Follower"};
   std::set<std::string> damaged_ GUARDED_BY(mutex_);            ///< see fetch_again()
   std::map<std::string, Failure> failures_ GUARDED_BY(mutex_);  ///< by database; "" stands for the files
   std::string error_ GUARDED_BY(mutex_);                        ///< of the last poll

@@ -120,8 +120,10 @@ Result<void> place_restored(const storage::Placement& placement, const std::stri
 void Recovery::remove_downloads(const storage::Store& local) {
   const auto files = local.fs().list(staging_dir(local));
   if (files.has_error()) return;
-  for (const DirEntry& file : *files) (void)local.fs().unlink(staging_dir(local) + "/" + file.name);
-  (void)local.fs().remove_directory(staging_dir(local));
+  for (const DirEntry& file : *files)
+    ignore_error(local.fs().unlink(staging_dir(local) + "/" + file.name),
+                 "a leftover file only wastes space");
+  ignore_error(local.fs().remove_directory(staging_dir(local)), "a leftover file only wastes space");
 }
 
 bool Recovery::is_needed(const storage::Store& local) {

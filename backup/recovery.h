@@ -102,7 +102,7 @@ class Recovery {
   const std::unique_ptr<ObjectStore> restore_from_;
   const storage::LocalPatterns excluded_;
   const std::optional<std::int64_t> restore_time_ms_;
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"Recovery"};
   CondVar changed_;
   enum class State { downloading, downloaded, cancelled };
   State state_ GUARDED_BY(mutex_) = State::downloading;

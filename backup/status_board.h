@@ -10,8 +10,7 @@
 
 namespace sluice::backup {
 
-/// Collects the outcomes of the work on one store, and logs errors without repeating them. Thread-safe; the
-/// mutex is a leaf in the lock order.
+/// Collects the outcomes of the work on one store, and logs errors without repeating them. Thread-safe.
 class StatusBoard {
  public:
   enum class Work { upload, maintenance, verification };
@@ -34,7 +33,7 @@ class StatusBoard {
   void note_error(const std::string& database, const Error& error) REQUIRES(mutex_);
 
   Clock& clock_;
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"BackupStatusBoard"};
   BackupStatus status_ GUARDED_BY(mutex_);
   std::map<std::pair<Work, std::string>, std::string> failing_ GUARDED_BY(mutex_);
   std::map<std::pair<std::string, std::int64_t>, KeptPoint> kept_ GUARDED_BY(mutex_);

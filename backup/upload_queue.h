@@ -59,7 +59,7 @@ class UploadQueue {
   struct Entry {
     /// Held during requests, by the database's own job or by that of a rename's source. A thread holds at
     /// most one of these.
-    Mutex upload_mutex;
+    Mutex upload_mutex{"UploadQueue.upload"};
     std::unique_ptr<Uploader> uploader GUARDED_BY(upload_mutex);
     bool was_active GUARDED_BY(upload_mutex) = false;  ///< since the last Hooks::maintain
     // UploadQueue::mutex_ guards the rest.
@@ -92,7 +92,7 @@ class UploadQueue {
   const UploadContext& context_;
   StatusBoard& board_;
   const Hooks hooks_;
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"UploadQueue"};
   CondVar ended_;
   std::map<std::string, Entry> entries_ GUARDED_BY(mutex_);  ///< never erased
   Scheduler scheduler_;

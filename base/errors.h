@@ -45,8 +45,16 @@ struct Error {
 /// Called by Boost.System for value() on a failed Result, which is a bug. Throws std::logic_error.
 [[noreturn]] void throw_exception_from_error(const Error& error, const boost::source_location& where);
 
+/// A value or an Error. Dropping one fails the build; see ignore_error().
 template <class T>
-using Result = boost::system::result<T, Error>;
+class [[nodiscard]] Result : public boost::system::result<T, Error> {
+ public:
+  using boost::system::result<T, Error>::result;
+};
+
+/// Drops a Result on purpose. The second argument tells the reader why a failure does no harm.
+template <class T, std::size_t N>
+void ignore_error(const Result<T>&, const char (& /*reason*/)[N]) {}
 
 inline Error make_error(Errc code, std::string message) {
   return Error{code, std::move(message), 0};

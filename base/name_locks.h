@@ -1,7 +1,8 @@
-// Striped locks, keyed by name.
+// Striped locks, keyed by name or number.
 #pragma once
 
-#include <array>
+#include <cstdint>
+#include <deque>
 #include <functional>
 #include <string_view>
 
@@ -9,13 +10,18 @@
 
 namespace sluice {
 
-/// Different names can share a mutex, so holding two at once can deadlock.
+/// Different keys can share a mutex, so holding two at once can deadlock.
 class NameLocks {
  public:
-  Mutex& of(std::string_view name) { return mutexes_[std::hash<std::string_view>{}(name) % mutexes_.size()]; }
+  explicit NameLocks(const char* mutex_name) {
+    while (mutexes_.size() < kCount) mutexes_.emplace_back(mutex_name);
+  }
+  Mutex& of(std::uint64_t number) { return mutexes_[number % kCount]; }
+  Mutex& of(std::string_view name) { return of(std::hash<std::string_view>{}(name)); }
 
  private:
-  std::array<Mutex, 64> mutexes_;
+  static constexpr std::size_t kCount = 64;
+  std::deque<Mutex> mutexes_;
 };
 
 }  // namespace sluice

@@ -7,6 +7,7 @@
 #include <thread>
 #include <vector>
 
+#include "base/check.h"
 #include "base/mutex.h"
 
 namespace sluice {
@@ -48,6 +49,14 @@ Result<void> run_on_threads(std::size_t wanted, std::size_t count,
 
 Result<void> for_each_in_parallel(std::size_t count, FunctionRef<Result<void>(std::size_t)> work) {
   return run_on_threads(std::min(kThreads, count / kShare), count, work);
+}
+
+void run_in_parallel(std::size_t count, FunctionRef<void(std::size_t)> work) {
+  const Result<void> done = for_each_in_parallel(count, [&](std::size_t i) {
+    work(i);
+    return Result<void>();
+  });
+  CHECK(done.has_value());
 }
 
 Result<void> for_each_request(std::size_t count, FunctionRef<Result<void>(std::size_t)> work) {

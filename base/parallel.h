@@ -12,7 +12,9 @@ namespace sluice {
 /// them. After an error no further call starts, and the first error is returned. `work` must be thread-safe.
 /// Concurrent syncs cost little more than one.
 Result<void> for_each_in_parallel(std::size_t count, FunctionRef<Result<void>(std::size_t)> work);
-/// The same with up to 64 threads, for work that mostly waits for the network.
+/// The same for work that cannot fail.
+void run_in_parallel(std::size_t count, FunctionRef<void(std::size_t)> work);
+/// Like for_each_in_parallel() with up to 64 threads, for work that mostly waits for the network.
 Result<void> for_each_request(std::size_t count, FunctionRef<Result<void>(std::size_t)> work);
 
 }  // namespace sluice

@@ -59,7 +59,7 @@ class FilePool final : public ResourcePool {
     if (::getrlimit(RLIMIT_NOFILE, &limit) != 0) return kMinOpen;
     return std::clamp<std::size_t>(limit.rlim_max / 4, kMinOpen, kMaxOpen);
   }
-  Mutex syncfs_mutex_;  ///< acquired before the pool's mutex
+  Mutex syncfs_mutex_{"FilePool.syncfs"};
   std::chrono::steady_clock::time_point failed_at_ GUARDED_BY(syncfs_mutex_){};
 };
 

@@ -21,7 +21,7 @@ namespace sluice {
 
 class ResourcePool;
 
-/// One resource. Thread-safe. Lock order: a member's mutex, then the pool's.
+/// One resource. Thread-safe.
 class PooledResource {
  public:
   explicit PooledResource(ResourcePool& pool) : pool_(pool) {}
@@ -45,7 +45,7 @@ class PooledResource {
  private:
   friend class ResourcePool;
   ResourcePool& pool_;
-  Mutex mutex_;  ///< serializes opening; held over file I/O
+  Mutex mutex_{"PooledResource"};  ///< serializes opening; held over file I/O
   std::atomic<bool> open_{false};
   std::atomic<std::uint32_t> users_{0};
   std::atomic<bool> recently_used_{false};
@@ -83,7 +83,7 @@ class ResourcePool {
   static bool close(PooledResource& member);
 
   std::atomic<std::size_t> limit_;
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"ResourcePool"};
   std::vector<PooledResource*> open_ GUARDED_BY(mutex_);  ///< the ring of the clock algorithm
   std::size_t hand_ GUARDED_BY(mutex_) = 0;
 };

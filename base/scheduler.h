@@ -38,7 +38,7 @@ class Scheduler {
 
   const std::function<void(const std::string&)> job_;
   const std::size_t max_workers_;
-  Mutex mutex_;
+  Mutex mutex_{"Scheduler"};
   CondVar changed_;
   std::map<std::string, MonotonicTime> due_ GUARDED_BY(mutex_);
   /// The entries of `due_`, without the running keys.

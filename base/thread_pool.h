@@ -37,7 +37,7 @@ class ThreadPool {
   const std::string name_;
   const std::size_t max_threads_;
   sigset_t signal_mask_{};
-  Mutex mutex_;
+  Mutex mutex_{"ThreadPool"};
   CondVar wake_;
   std::deque<std::function<void()>> queue_ GUARDED_BY(mutex_);
   bool stopping_ GUARDED_BY(mutex_) = false;

@@ -1,5 +1,7 @@
 # Compiler warnings for every target.
 add_compile_options(-Wall -Wextra -Wpedantic -Wshadow -Wconversion -Wnon-virtual-dtor -Woverloaded-virtual)
+# A dropped Result fails every build (base/errors.h).
+add_compile_options($<$<COMPILE_LANGUAGE:CXX>:-Werror=unused-result>)
 if(CMAKE_CXX_COMPILER_ID STREQUAL "Clang")
   add_compile_options(-Wthread-safety)
 elseif(CMAKE_UNITY_BUILD)

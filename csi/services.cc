@@ -1,7 +1,6 @@
 #include "csi/services.h"
 
 // gRPC defines these macros of base/mutex.h too.
-#undef ACQUIRED_BEFORE
 #undef GUARDED_BY
 #undef LOCK_RETURNED
 #undef NO_THREAD_SAFETY_ANALYSIS

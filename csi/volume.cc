@@ -64,7 +64,7 @@ void Volume::serve_requests() {
     if (const Result<void> answered = answer(connection.get()); answered.has_error()) {
       const std::string& reason = answered.error().message;
       if (limiter.admits(reason)) LOG_WARN("no mount in {}: {}", path_, reason);
-      (void)send_with_fd(connection.get(), -1, as_bytes(reason));
+      ignore_error(send_with_fd(connection.get(), -1, as_bytes(reason)), "the peer may have left");
     }
   } while (pause());
 }

@@ -38,7 +38,7 @@ class Volume {
   const std::string path_;
   const int listener_;  ///< the thread of serve_requests() closes it after stop()
   std::atomic<bool> is_listener_closed_{false};
-  Mutex mutex_;
+  Mutex mutex_{"Volume"};
   CondVar stopping_;
   bool stopped_ GUARDED_BY(mutex_) = false;
   std::string container_ GUARDED_BY(mutex_);  ///< serves the mount; empty if there is no mount

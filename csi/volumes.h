@@ -35,7 +35,7 @@ class Volumes {
 
   const std::string prefix_;
   const int scratch_;
-  Mutex mutex_;
+  Mutex mutex_{"Volumes"};
   std::map<std::string, std::shared_ptr<Volume>> volumes_ GUARDED_BY(mutex_);
   std::set<std::string> running_ GUARDED_BY(mutex_);  ///< the paths with a call
 };

@@ -47,10 +47,10 @@ bool ObserverSwitch::await_unused(unsigned side, MonotonicTime deadline) {
 void ObserverSwitch::exchange(Observer& next) {
   const unsigned before = generation_.load() % 2;
   // Both waits terminate because a request waits only for the disk or for another request.
-  (void)await_unused(1 - before, MonotonicTime::max());
+  await_unused(1 - before, MonotonicTime::max());
   sides_[1 - before].observer = &next;
   ++generation_;
-  (void)await_unused(before, MonotonicTime::max());
+  await_unused(before, MonotonicTime::max());
 }
 
 void ObserverSwitch::drain(MonotonicTime deadline) {
@@ -58,7 +58,7 @@ void ObserverSwitch::drain(MonotonicTime deadline) {
   if (!await_unused(1 - before, deadline)) return;
   sides_[1 - before].observer = sides_[before].observer.load();
   ++generation_;
-  (void)await_unused(before, deadline);
+  await_unused(before, deadline);
 }
 
 }  // namespace sluice::fuse

@@ -56,7 +56,7 @@ class ObserverSwitch {
 
   std::array<Side, 2> sides_;
   std::atomic<unsigned> generation_{2};  ///< the current side is generation_ % 2
-  Mutex mutex_;
+  Mutex mutex_{"ObserverSwitch"};
   CondVar unused_;
 };
 

@@ -83,7 +83,7 @@ class TreeQuorum {
   ThreadPool& pool_;
   const Waits waits_;
   const CaptureFunction capture_;
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"TreeQuorum"};
   std::set<std::string> unconfirmed_ GUARDED_BY(mutex_);  ///< listed paths whose last wait has failed
 };
 

@@ -396,8 +396,7 @@ class CurlClient final : public HttpClient {
     const auto add = [&headers](const std::string& header) {
       curl_slist* list = curl_slist_append(headers.get(), header.c_str());
       CHECK(list != nullptr);
-      static_cast<void>(headers.release());
-      headers.reset(list);
+      if (headers == nullptr) headers.reset(list);  // later calls return the same first element
     };
     bool has_type = false;
     for (const std::string& header : request.headers) {
@@ -432,7 +431,7 @@ class CurlClient final : public HttpClient {
   }
 
   const HttpClientOptions options_;
-  Mutex mutex_;
+  Mutex mutex_{"CurlClient"};
   std::atomic<bool> cancelled_ = false;
   std::vector<Multi> idle_ GUARDED_BY(mutex_);
   std::set<CURLM*> busy_ GUARDED_BY(mutex_);

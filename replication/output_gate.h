@@ -76,7 +76,7 @@ class OutputGate {
   void end_waits(Sequence sequence, const Result<void>& outcome) REQUIRES(mutex_);
   void doubt() REQUIRES(mutex_);
 
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"OutputGate"};
   State state_ GUARDED_BY(mutex_) = State::disabled;
   Generation generation_ GUARDED_BY(mutex_) = 0;
   Sequence shown_ GUARDED_BY(mutex_) = 0;

@@ -46,7 +46,7 @@ class TaskGroup {
     if (--running_ == 0) idle_.notify_all();
   }
 
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"TaskGroup"};
   CondVar idle_;
   bool closed_ GUARDED_BY(mutex_) = false;
   std::size_t running_ GUARDED_BY(mutex_) = 0;

@@ -444,7 +444,8 @@ NodeBackup::Term NodeImpl::backup_term(const PrimaryRole& primary) {
 OverlapGuard::Actions NodeImpl::overlap_actions() {
   const auto stop_writes = [this] {
     roles_->stop_commits();
-    if (const auto primary = roles_->primary()) (void)primary->capture().capture_all();
+    if (const auto primary = roles_->primary())
+      ignore_error(primary->capture().capture_all(), "a database that fails reports that itself");
   };
   const auto step_down = [this] {
     if (elector_) return elector_->resign();
@@ -498,7 +499,7 @@ void NodeImpl::recover_manifest(std::optional<Role> static_role, bool lost_files
     storage::ManifestApplier(storage::Placement{*store_, nullptr}).restore();
   } else if (store_->last_role() == Role::primary && static_role != Role::primary) {
     storage::ManifestRecorder(*store_, store_->epochs().adopted()).record_subtree("");
-    (void)store_->manifest_file().sync();
+    ignore_error(store_->manifest_file().sync(), "it logs its error");
   }
 }
 

@@ -210,7 +210,7 @@ class Database {
   const std::string checksums_path_;
   Clock& clock_;
   const Options options_;
-  Mutex commit_mutex_;
+  Mutex commit_mutex_{"Database.commit"};
   std::unique_ptr<ChangeLog> log_;
   std::unique_ptr<PageChecksums> checksums_ GUARDED_BY(commit_mutex_);
   PageSource* page_source_ GUARDED_BY(commit_mutex_) = nullptr;
@@ -221,7 +221,7 @@ class Database {
   std::atomic<Txid> last_tentative_{};             ///< the latest mark, or 0 once that is confirmed
   bool marked_ GUARDED_BY(commit_mutex_) = false;  ///< the current log has a mark from this boot
 
-  mutable Mutex state_mutex_;
+  mutable Mutex state_mutex_{"Database.state"};
   RecordInfo last_ GUARDED_BY(state_mutex_);
   std::string fault_ GUARDED_BY(state_mutex_);
   std::string waiting_ GUARDED_BY(state_mutex_);

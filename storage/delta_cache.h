@@ -40,7 +40,7 @@ class DeltaCache {
   }
 
   std::atomic<bool> is_enabled_{false};
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"DeltaCache"};
   std::map<Key, std::shared_ptr<const Bytes>> deltas_ GUARDED_BY(mutex_);
   std::deque<Key> order_ GUARDED_BY(mutex_);  ///< the oldest first
   std::size_t bytes_ GUARDED_BY(mutex_) = 0;

@@ -108,8 +108,8 @@ class EpochStore {
 
   FileSystem& fs_;
   const std::string path_;
-  Mutex change_mutex_ ACQUIRED_BEFORE(mutex_);  ///< one writer of the file; held over file I/O
-  mutable Mutex mutex_;                         ///< leaf
+  Mutex change_mutex_{"EpochStore.change"};  ///< one writer of the file; held over file I/O
+  mutable Mutex mutex_{"EpochStore"};
   CondVar pass_released_;
   EpochNumbers numbers_ GUARDED_BY(mutex_);  ///< in force
   EpochNumbers saved_ GUARDED_BY(mutex_);    ///< on disk

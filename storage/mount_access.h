@@ -47,9 +47,8 @@ class MountAccess {
   /// Runs `change`, which unlinks, renames or replaces `path` in the backing tree. Clients that have the file
   /// open keep it, even across a hot restart. Returns the result of `change`, or an error if the open file
   /// cannot be preserved.
-  virtual Result<void> displace(const std::string& path, FunctionRef<Result<void>()> change) {
-    (void)path;  // in a plain directory, open files survive anyway
-    return change();
+  virtual Result<void> displace(const std::string& /*path*/, FunctionRef<Result<void>()> change) {
+    return change();  // in a plain directory, open files survive anyway
   }
   /// Call inside displace() of `to`, after its change has renamed the ordinary file `from` to `to`.
   virtual void moved(const std::string& /*from*/, const std::string& /*to*/) {}

@@ -95,14 +95,14 @@ class PageChecksums : private PooledResource {
   std::atomic<bool> stored_{false};               ///< the mapping was written since the last sync
 
   /// Held while a state or mark is written, because checkpoint() may run concurrently with set_mark().
-  mutable Mutex mark_mutex_ ACQUIRED_BEFORE(state_mutex_);
+  mutable Mutex mark_mutex_{"PageChecksums.mark"};
   std::optional<LogMark> mark_ GUARDED_BY(mark_mutex_);
   bool complete_ GUARDED_BY(mark_mutex_) = false;  ///< see complete_at_mark()
   std::uint64_t mark_sequence_ GUARDED_BY(mark_mutex_) = 0;
   std::uint64_t written_state_ GUARDED_BY(mark_mutex_) = 0;  ///< sequence of the newest state in the file
   bool mark_ended_ GUARDED_BY(mark_mutex_) = false;          ///< a sync has failed
 
-  mutable Mutex state_mutex_;
+  mutable Mutex state_mutex_{"PageChecksums.state"};
   ChecksumsState state_ GUARDED_BY(state_mutex_);
   std::uint64_t sequence_ GUARDED_BY(state_mutex_) = 0;
   std::optional<Error> sync_failed_ GUARDED_BY(state_mutex_);

@@ -349,8 +349,8 @@ Result<void> Store::open_existing() {
     if (!has_segments) {  // it never had content, or its removal was interrupted
       // An empty log is the only evidence that an encrypted file of unknown page size is a database.
       if (const auto file = file_exists(fs_, backing_path(*name)); file.has_value() && *file) continue;
-      (void)unlink_if_exists(fs_, checksums_root() + "/" + entry.name);
-      (void)fs_.remove_directory(log_root() + "/" + entry.name);
+      ignore_error(unlink_if_exists(fs_, checksums_root() + "/" + entry.name), "the next start tries again");
+      ignore_error(fs_.remove_directory(log_root() + "/" + entry.name), "the next start tries again");
       continue;
     }
     auto opened = open_database(*name);

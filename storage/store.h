@@ -154,12 +154,12 @@ class Store {
   UniqueFd lock_;
   bool machine_restarted_ = false;
   std::atomic<bool> files_untrusted_{false};
-  Mutex tombstones_mutex_;                               ///< taken before all others
+  Mutex tombstones_mutex_{"Store.tombstones"};
   Tombstones tombstones_ GUARDED_BY(tombstones_mutex_);  ///< the content of the file
-  // These two are taken before mutex_ and held during file I/O, so databases can be opened in parallel.
-  Mutex identity_mutex_ ACQUIRED_BEFORE(mutex_);
-  NameLocks opening_;  ///< log and checksums of one database
-  mutable Mutex mutex_;
+  // These two are held during file I/O, so databases can be opened in parallel.
+  Mutex identity_mutex_{"Store.identity"};
+  NameLocks opening_{"Store.opening"};  ///< log and checksums of one database
+  mutable Mutex mutex_{"Store"};
   std::optional<Role> last_role_ GUARDED_BY(mutex_);
   std::map<std::string, std::shared_ptr<Database>> databases_ GUARDED_BY(mutex_);
   std::map<std::string, Error> damaged_ GUARDED_BY(mutex_);

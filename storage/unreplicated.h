@@ -10,7 +10,7 @@ namespace sluice::storage {
 
 /// I14: the databases whose content on this node is not in their change log, each with the reason. The
 /// status, the metrics and the position files read this list. It is not stored: capture finds the causes
-/// again when it starts. Thread-safe; the mutex is a leaf in the lock order.
+/// again when it starts. Thread-safe.
 class Unreplicated {
  public:
   /// Each cause is reported and cleared independently. reason() returns the first one that applies.
@@ -39,7 +39,7 @@ class Unreplicated {
   std::map<std::string, std::string> list() const EXCLUDES(mutex_);
 
  private:
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"Unreplicated"};
   std::map<std::string, std::map<Cause, std::string>, std::less<>> reports_ GUARDED_BY(mutex_);
 };
 

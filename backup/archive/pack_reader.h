@@ -28,7 +28,7 @@ class PackReader {
   /// A range of a pack with several short extents. The first read loads it, and the last one frees it.
   struct Span {
     std::uint64_t end = 0;
-    Mutex mutex;
+    Mutex mutex{"PackReader.span"};
     std::size_t unread GUARDED_BY(mutex) = 0;      ///< extents
     std::optional<Bytes> bytes GUARDED_BY(mutex);  ///< empty if they cannot be had
   };

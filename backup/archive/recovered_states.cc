@@ -39,7 +39,7 @@ Result<void> add_recovered_states(ObjectStore& store, NodeId node, RecoveredStat
     else if (i + 1 >= kKeptRecords)
       expired.push_back(records[i].key);
   }
-  if (!expired.empty()) (void)store.remove(expired);  // the node may lack the right to delete
+  if (!expired.empty()) ignore_error(store.remove(expired), "the node may lack the right to delete");
   Bytes record(states.size() * kStateBytes);
   std::byte* at = record.data();
   for (const auto& [key, checksum] : states) {

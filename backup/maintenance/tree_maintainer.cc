@@ -164,7 +164,7 @@ Result<void> TreeMaintainer::repack(Tree& tree) {
   }
   PackReader reader(remote_, moving);
   PackWriter writer(remote_, tree.identity().value(), clock_.wall_ms());
-  Mutex one_file_at_a_time;
+  Mutex one_file_at_a_time{"TreeMaintainer.file"};
   TRY(reader.for_each(files, [&](std::size_t i) -> Result<void> {
     MutexLock lock(one_file_at_a_time);
     Extents moved;

@@ -9,7 +9,8 @@ namespace sluice::backup {
 
 Result<std::optional<ltx::Decoder::Progress>> CheckedCopy::begin(const RestorePlan& plan) {
   file_.reset();
-  static Mutex reserving;  // the verifications of several stores must not count on the same space
+  // The verifications of several stores must not count on the same space.
+  static Mutex reserving{"CheckedCopy.reserving"};
   MutexLock lock(reserving);
   struct statvfs disk{};
   if (check_.run && ::statvfs(check_.tmp_dir.c_str(), &disk) == 0 &&

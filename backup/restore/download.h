@@ -36,7 +36,7 @@ class Download {
   std::deque<std::shared_ptr<Chunk>> chunks_;
   std::size_t used_ = 0;  ///< bytes of the first chunk that have been read
   Bytes spare_;
-  Mutex mutex_;
+  Mutex mutex_{"Download"};
   CondVar arrived_;
   ThreadPool pool_;
 };

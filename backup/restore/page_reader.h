@@ -33,7 +33,7 @@ class PageReader {
 
   const Archive archive_;
   const RestorePlan plan_;
-  Mutex mutex_;  ///< held while the layers are loaded
+  Mutex mutex_{"PageReader"};  ///< held while the layers are loaded
   Layers layers_ GUARDED_BY(mutex_);
 };
 

@@ -112,7 +112,7 @@ bool PartialFile::has_progress() const {
 void PartialFile::remove() {
   image_.reset();
   discard();
-  (void)fs_.unlink(path_);
+  ignore_error(fs_.unlink(path_), "a leftover file only wastes space");
 }
 
 }  // namespace sluice::backup

@@ -19,7 +19,7 @@ class PartialFile final : public PageConsumer {
   Result<std::optional<ltx::Decoder::Progress>> begin(const RestorePlan& plan) override;
   Result<void> page(Pgno pgno, ByteView content) override;
   Result<void> reached(const ltx::Decoder::Progress& progress) override;
-  void discard() override { (void)fs_.unlink(progress_path()); }
+  void discard() override { ignore_error(fs_.unlink(progress_path()), "the file may not exist"); }
   /// Syncs the file. Reads back only the pages that an earlier process has written.
   Result<Checksum> end() override;
   /// After end().

@@ -47,7 +47,7 @@ class BucketConnection {
   std::function<void()> on_answer_ = [] {};
   std::atomic<std::uint64_t> requests_{0};
   std::atomic<std::uint64_t> received_{0};  ///< pieces of responses
-  Mutex mutex_;
+  Mutex mutex_{"BucketConnection"};
   CondVar changed_;
   bool cancelled_ GUARDED_BY(mutex_) = false;
   std::map<std::string, net::BucketRequest> unanswered_ GUARDED_BY(mutex_);  ///< by key; see create_once()

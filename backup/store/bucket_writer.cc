@@ -8,7 +8,7 @@
 namespace sluice::backup {
 
 BucketWriter::~BucketWriter() {
-  (void)await_parts();
+  ignore_error(await_parts(), "the upload is being abandoned");
   if (!upload_.id.empty()) connection_.client().abort_upload(upload_, connection_);
 }
 

@@ -34,7 +34,7 @@ class BucketWriter final : public ObjectWriter {
   std::string buffer_;
   std::size_t parts_ = 0;
 
-  Mutex mutex_;
+  Mutex mutex_{"BucketWriter"};
   CondVar part_done_;
   std::size_t running_ GUARDED_BY(mutex_) = 0;
   std::vector<std::string> etags_ GUARDED_BY(mutex_);

@@ -237,7 +237,7 @@ class EncryptingStore final : public ObjectStore {
   const Result<void> key_file_status_;  ///< the error of a key file that could not be read
   std::atomic<bool> is_prepared_{false};
   std::atomic<bool> is_key_listed_{false};  ///< the first one, in kKeyDirectory
-  Mutex mutex_;
+  Mutex mutex_{"EncryptingStore"};
   std::unordered_map<std::string, Cipher> ciphers_ GUARDED_BY(mutex_);  ///< saves requests for headers
 };
 

@@ -46,9 +46,9 @@ class HeartbeatWriter {
   const Policy& policy_;
   const std::function<Ends()> ends_;
 
-  Mutex write_mutex_ ACQUIRED_BEFORE(mutex_);     ///< held during requests, so that they arrive in order
+  Mutex write_mutex_{"HeartbeatWriter.write"};    ///< held during requests, so that they arrive in order
   Inventory inherited_ GUARDED_BY(write_mutex_);  ///< applies to each name until ends_() has it
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"HeartbeatWriter"};
   Inventory stored_ GUARDED_BY(mutex_);
 };
 

@@ -36,7 +36,7 @@ class RenameIndex {
 
  private:
   storage::Store& local_;
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"RenameIndex"};
   mutable std::shared_ptr<const storage::Renames> indexed_ GUARDED_BY(mutex_);
   mutable std::map<std::string, std::vector<const storage::Rename*>> by_name_ GUARDED_BY(mutex_);
 };

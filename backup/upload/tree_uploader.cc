@@ -183,7 +183,7 @@ Result<void> TreeUploader::upload_changes() {
                .read(cursor_, storage::Manifest::Moves::as_complete_update)
                .value_or(storage::ManifestUpdate());
   // After a power failure, the node would take files that only the backup has for another server's.
-  (void)local_.manifest_file().sync();
+  ignore_error(local_.manifest_file().sync(), "a full disk must not stop the backup");
   update.renames.clear();
   update.former.clear();
   for (auto& [path, entry] : update.entries)

@@ -96,10 +96,10 @@ class TreeUploader {
   std::atomic<storage::Manifest::Cursor> uploaded_end_{0};
   std::atomic<bool> has_foreign_head_{false};
   std::atomic<std::int64_t> uploaded_ms_{0};  ///< the time of the latest point
-  Mutex times_mutex_;                         ///< taken after mutex_, and not held during requests
+  Mutex times_mutex_{"TreeUploader.times"};   ///< not held during requests
   storage::Manifest::Cursor times_cursor_ GUARDED_BY(times_mutex_) = local_.manifest().end();
   Times times_ GUARDED_BY(times_mutex_);  ///< of the changes that are not uploaded
-  mutable Mutex mutex_;                   ///< held during the requests of an upload
+  mutable Mutex mutex_{"TreeUploader"};   ///< held during the requests of an upload
   /// Its `contents` only tell which digests are stored, because a snapshot can move the bytes at any time.
   Tree head_ GUARDED_BY(mutex_);
   Checksum written_ GUARDED_BY(mutex_);  ///< Tree::identity() after the last point of this uploader

@@ -215,10 +215,11 @@ Result<void> Uploader::load_head(bool take_over) {
 std::optional<Txid> Uploader::find_in_log(Checksum checksum) const {
   if (const Pos pos = database_->pos(); pos.checksum == checksum) return pos.txid;
   std::optional<Txid> found;
-  (void)database_->log().for_each(Txid(0), [&](const storage::ChangeLog::Handle& record) {
+  const Result<void> done = database_->log().for_each(Txid(0), [&](const storage::ChangeLog::Handle& record) {
     if (record.info.pos.checksum == checksum) found = record.info.pos.txid;
     return !found;
   });
+  ignore_error(done, "a damaged record only hides a match");
   return found;
 }
 

@@ -29,7 +29,7 @@ class ElectionImpl final : public Election {
       : ctx_(tasks, leaser, role, std::move(options)),
         state_(std::in_place_type<Follower>, ctx_),
         store_wakeup_(tasks.make_wakeup()) {}
-  ~ElectionImpl() override { (void)stop(); }
+  ~ElectionImpl() override { ignore_error(stop(), "an earlier stop() has reported it"); }
 
   void resume(std::shared_ptr<Lease> lease, bool leads) override {
     if (lease == nullptr && !leads) return;
@@ -256,7 +256,8 @@ class ElectionImpl final : public Election {
       const auto next = std::get<Leader>(state_).choose_successor("");
       if (next.has_error()) LOG_INFO("stopping without a successor: {}", next.error().message);
       const std::shared_ptr<void> held = ctx_.options.hold_requests();
-      (void)resign(next.has_value() ? *next : std::nullopt, ElectionState::stopped);
+      ignore_error(resign(next.has_value() ? *next : std::nullopt, ElectionState::stopped),
+                   "stop() returns it");
     } else if (is<Leader>()) {
       step_down(ElectionState::stopped);
     }
@@ -317,12 +318,12 @@ class ElectionImpl final : public Election {
     if (const std::optional<Member> successor = leader.successor_for_full_disk()) {
       const std::shared_ptr<void> held = ctx_.options.hold_requests();
       leader.stop_writes_until_logged();
-      (void)resign(successor, ElectionState::waiting);  // it logs its error
+      ignore_error(resign(successor, ElectionState::waiting), "it logs its error");
       return;
     }
     if (const std::optional<Member> successor = leader.successor_for_failed_application()) {
       const std::shared_ptr<void> held = ctx_.options.hold_requests();
-      (void)resign(successor, ElectionState::waiting);
+      ignore_error(resign(successor, ElectionState::waiting), "it logs its error");
       return;
     }
     const Result<Leader::NextStep> next = leader.step();

@@ -33,15 +33,14 @@ class Vouch {
  private:
   const Clock& clock_;
   const Duration term_;
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"Vouch"};
   std::optional<PrimaryInfo> primary_ GUARDED_BY(mutex_);
   MonotonicTime ends_ GUARDED_BY(mutex_);
   Epoch lowest_ GUARDED_BY(mutex_);  ///< the lowest epoch that may get a vouch
 };
 
 /// On the primary, asks the members to vouch whenever a renewal of the lease is late. It has its own thread,
-/// because the store can block the renewer and the election thread. Thread-safe. Lock order: its mutex, then
-/// LeaseKeeper's.
+/// because the store can block the renewer and the election thread. Thread-safe.
 class Failsafe {
  public:
   /// All arguments must outlive it.
@@ -70,7 +69,7 @@ class Failsafe {
   LeaseKeeper& keeper_;
   const ElectionOptions& options_;
   const std::unique_ptr<Wakeup> wakeup_;
-  Mutex mutex_;
+  Mutex mutex_{"Failsafe"};
   Voters voters_ GUARDED_BY(mutex_);
   MonotonicTime confirmed_at_ GUARDED_BY(mutex_) = kLongAgo;  ///< the start of the last successful round
   bool wants_confirmation_ GUARDED_BY(mutex_) = false;  ///< a caller has asked since the last round began

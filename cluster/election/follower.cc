@@ -76,7 +76,7 @@ void Follower::refresh_record() {
   const bool is_read = ctx_.membership.read().has_value();
   if (is_read && ctx_.membership.record().cluster_id == cluster_id_of(*ctx_.role.lineage())) {
     ctx_.adopt_sync_mode();
-    (void)ctx_.membership.save(ctx_.role);
+    ignore_error(ctx_.membership.save(ctx_.role), "the next refresh saves it again");
   }
   const bool is_settled = is_read && ctx_.membership.record().find(ctx_.node_id()) != nullptr;
   refresh_at_ = ctx_.after(is_settled ? kFollowerInterval : kFollowerInterval / 2);

@@ -33,7 +33,7 @@ class JobQueue {
 
   Tasks& tasks_;
   const std::unique_ptr<Wakeup> wakeup_;
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"JobQueue"};
   std::deque<std::shared_ptr<Job>> jobs_ GUARDED_BY(mutex_);
   bool stopping_ GUARDED_BY(mutex_) = false;
 };

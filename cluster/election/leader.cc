@@ -173,7 +173,7 @@ void Leader::update_record() {
   if (change == ChangeState::ready && record.members.size() >= ctx_.role.rules().copies)
     quorum_expires_ = ctx_.after(ctx_.options.cut_off_timeout);
   if (next_members_.empty()) {
-    (void)ctx_.membership.save(ctx_.role);      // after a failure, a hot restart only repeats the change
+    ignore_error(ctx_.membership.save(ctx_.role), "a hot restart only repeats the change");
     ctx_.set_voters(epoch_, {record.members});  // also for a member that has moved
   }
   ctx_.publish(ElectionState::leading, epoch_);
@@ -509,7 +509,8 @@ Result<NodeId> Leader::await_complete_member(std::optional<NodeId> wanted) {
       return make_error(Errc::cancelled, awaited.front().url + " has been stopped");
     // From now on the process may be killed, or lose the lease, without a lagging member taking over.
     if (transfer.elapsed() >= kRecordAfter)
-      (void)record_backlogs(backlogs, ctx_.membership.record().preferred);
+      ignore_error(record_backlogs(backlogs, ctx_.membership.record().preferred),
+                   "the next round records them");
     TRY(transfer.wait(awaited));
   }
 }
@@ -563,7 +564,7 @@ void Leader::record_end_of_writes() {
   if (record.epoch != epoch_ || record.rules.is_synchronous()) return;
   if (!has_lease() || ctx_.status.is_store_failing()) return;
   record.primary = NodeId(0);
-  (void)write_record(record);  // a failure can only delay the next primary
+  ignore_error(write_record(record), "a failure can only delay the next primary");
 }
 
 Result<void> Leader::check_can_change() const {

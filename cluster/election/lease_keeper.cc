@@ -166,7 +166,7 @@ void LeaseKeeper::renew_until_stopped() {
     if (!options_.must_yield || !valid() || !options_.must_yield(tasks_.clock().now() + interval)) continue;
     give_up(lease->epoch());
     if (options_.may_release_early && options_.may_release_early())
-      (void)lease->release(tasks_.clock().now() + interval);  // otherwise it expires
+      ignore_error(lease->release(tasks_.clock().now() + interval), "otherwise the lease expires");
   }
 }
 

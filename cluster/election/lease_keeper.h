@@ -72,7 +72,7 @@ class LeaseKeeper {
   const std::unique_ptr<Wakeup> renew_wakeup_;
   const std::unique_ptr<Wakeup> watch_wakeup_;
   LatencyHistogram renewals_;
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"LeaseKeeper"};
   std::shared_ptr<ExtendedLease> lease_ GUARDED_BY(mutex_);
   MonotonicTime renew_until_ GUARDED_BY(mutex_){};
   bool ended_ GUARDED_BY(mutex_) = false;

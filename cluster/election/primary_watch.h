@@ -41,7 +41,7 @@ class PrimaryWatch {
   const ElectionOptions& options_;
   const std::function<void()> changed_;
   const std::unique_ptr<Wakeup> wakeup_;
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"PrimaryWatch"};
   std::optional<PrimaryInfo> primary_ GUARDED_BY(mutex_);
   Epoch lost_ GUARDED_BY(mutex_);
   Epoch restarting_ GUARDED_BY(mutex_);  ///< see expect_restart(); 0 if there is none

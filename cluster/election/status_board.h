@@ -11,7 +11,7 @@
 
 namespace sluice::cluster {
 
-/// The status that the election's threads publish. Thread-safe. Lock order: this mutex, then LeaseKeeper's.
+/// The status that the election's threads publish. Thread-safe.
 class StatusBoard {
  public:
   struct Observation {
@@ -76,7 +76,7 @@ class StatusBoard {
   }
 
  private:
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"ElectionStatusBoard"};
   ElectionStatus status_ GUARDED_BY(mutex_);
   bool primary_known_ GUARDED_BY(mutex_) = false;
 };

@@ -29,7 +29,7 @@ class RealWakeup final : public Wakeup {
   }
 
  private:
-  Mutex mutex_;
+  Mutex mutex_{"RealWakeup"};
   CondVar changed_;
   bool notified_ GUARDED_BY(mutex_) = false;
 };

@@ -237,7 +237,7 @@ class DocumentLease final : public Lease {
   const std::shared_ptr<Access> access_;
   const std::shared_ptr<Access> parting_;  ///< never cancelled
   const LeaseDocument mine_;
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"DocumentLease"};
   State state_ GUARDED_BY(mutex_) = State::held;
   std::uint64_t change_ GUARDED_BY(mutex_) = 0;
   std::string version_ GUARDED_BY(mutex_);
@@ -404,14 +404,14 @@ class DocumentLeaser final : public Leaser {
       return present.has_value() && *present == known;
     };
     // The pause prevents a busy loop when watches end early.
-    static_cast<void>(access_->store().watch(see, until));
+    ignore_error(access_->store().watch(see, until), "the caller reads the lease afterwards");
     if (present.has_value() && *present == known) access_->pause(access_->options().poll_interval, until);
     return present;
   }
 
   const std::shared_ptr<Access> access_;
   const std::shared_ptr<Access> parting_;
-  Mutex mutex_;
+  Mutex mutex_{"DocumentLeaser"};
   bool checked_ GUARDED_BY(mutex_) = false;
   std::string abandoned_ GUARDED_BY(mutex_);  ///< nonce of the last attempt with an unknown outcome
   std::optional<std::string> seen_text_ GUARDED_BY(mutex_);  ///< the text last read

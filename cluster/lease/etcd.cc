@@ -328,7 +328,7 @@ class EtcdLeaser final : public Leaser {
       return std::unique_ptr<Lease>(
           std::make_unique<EtcdLease>(clients_, options_.key, terms, begin + terms.ttl - terms.margin));
     // After a lost response the write may still take effect, but not once the etcd lease has ended.
-    static_cast<void>(revoke(client(), terms.id, deadline));
+    ignore_error(revoke(client(), terms.id, deadline), "otherwise the lease expires");
     if (outcome.has_error()) return outcome.error();
     return std::unique_ptr<Lease>();
   }

@@ -44,7 +44,7 @@ class EtcdClient {
   const std::unique_ptr<net::HttpClient> http_;
   std::atomic<std::size_t> preferred_ = 0;  ///< the member that answered last
   Pause pause_;
-  Mutex mutex_;
+  Mutex mutex_{"EtcdClient"};
   /// An empty string means that authentication is disabled.
   std::optional<std::string> token_ GUARDED_BY(mutex_);
 };

@@ -24,7 +24,7 @@ class Pause {
   }
 
  private:
-  Mutex mutex_;
+  Mutex mutex_{"Pause"};
   CondVar wakeup_;
   bool cancelled_ GUARDED_BY(mutex_) = false;
 };

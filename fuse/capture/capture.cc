@@ -209,11 +209,12 @@ class CaptureImpl final : public Capture {
   std::atomic<bool> refuses_tree_changes_{false};
   std::atomic<std::uint64_t> file_commits_{0};
   std::atomic<storage::Manifest::Cursor> synced_end_{0};  ///< of the last sync_tree() that has succeeded
-  Mutex adoption_mutex_;     ///< taken before all others; hand_over() and finish() wait for it
-  Mutex capture_all_mutex_;  ///< a second caller would miss the marks that the first has taken
-  Mutex rename_mutex_;       ///< taken before the commit locks, for a whole rename or removal
-  Mutex opening_mutex_;      ///< taken before the commit lock of a new database
-  Mutex mutex_;
+  Mutex adoption_mutex_{"Capture.adoption"};              ///< hand_over() and finish() wait for it
+  /// A second caller would miss the marks that the first has taken.
+  Mutex capture_all_mutex_{"Capture.capture_all"};
+  Mutex rename_mutex_{"Capture.rename"};  ///< held for a whole rename or removal
+  Mutex opening_mutex_{"Capture.opening"};
+  Mutex mutex_{"Capture"};
   std::map<std::string, DatabasePtr, std::less<>> databases_ GUARDED_BY(mutex_);
   std::map<std::string, Error> damaged_ GUARDED_BY(mutex_);  ///< see Store::damaged()
   bool stopped_ GUARDED_BY(mutex_) = false;
@@ -314,11 +315,10 @@ void CaptureImpl::make_durable(const std::vector<DatabasePtr>& unsynced) {
   const bool everything = unsynced.size() > kSyncEverything &&
                           context_.store.fs().sync_everything(context_.store.data_dir()).has_value() &&
                           ::syncfs(file_system_.get()) == 0;
-  (void)for_each_in_parallel(unsynced.size(), [&](std::size_t i) -> Result<void> {
+  run_in_parallel(unsynced.size(), [&](std::size_t i) {
     CapturePipeline& pipeline = unsynced[i]->pipeline();
     const Result<void> durable = everything ? pipeline.mark_durable() : pipeline.make_durable();
     if (durable.has_error()) unsynced[i]->pipeline().reject(durable.error(), false);
-    return {};
   });
 }
 
@@ -381,13 +381,12 @@ std::set<std::string> CaptureImpl::hand_over(const std::set<std::string>& in_use
   std::vector<DatabasePtr> databases = list();
   Mutex mutex;
   std::set<std::string> unclean;
-  (void)for_each_in_parallel(databases.size(), [&](std::size_t i) -> Result<void> {
+  run_in_parallel(databases.size(), [&](std::size_t i) {
     const Result<void> done = databases[i]->hand_over(in_use.contains(databases[i]->name()));
-    if (!done.has_error()) return {};
+    if (!done.has_error()) return;
     LOG_ERROR("{}: its last commits could not be captured: {}", databases[i]->name(), done.error().message);
     MutexLock lock(mutex);
     unclean.insert(databases[i]->name());
-    return {};
   });
   context_.access.store(nullptr);
   databases.clear();
@@ -408,12 +407,11 @@ std::set<std::string> CaptureImpl::capture_at_stop() {
   for (const DatabasePtr& database : databases) unclean.insert(database->name());
   // A database that fails a step skips the following steps.
   const auto each = [&databases](Result<void> (CapturedDatabase::*step)()) {
-    (void)for_each_in_parallel(databases.size(), [&](std::size_t i) -> Result<void> {
+    run_in_parallel(databases.size(), [&](std::size_t i) {
       const Result<void> done = (*databases[i].*step)();
-      if (!done.has_error()) return {};
+      if (!done.has_error()) return;
       LOG_WARN("{}: stopping: {}", databases[i]->name(), done.error().message);
       databases[i] = nullptr;
-      return {};
     });
     std::erase(databases, nullptr);
   };
@@ -432,7 +430,7 @@ Result<void> CaptureImpl::capture_now(const std::string& name) {
       return make_error(Errc::unavailable, "this node is stepping down as the primary; try again");
     return make_error(Errc::not_found, "no database " + name);
   }
-  (void)database->capture_deferred(CapturedDatabase::Caller::position);
+  database->capture_deferred(CapturedDatabase::Caller::position);
   return database->scheduler().capture_and_sync();
 }
 
@@ -845,10 +843,12 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
   if (is_damaged(from) || is_damaged(to) || context_.refuse_commits) return EIO;
   const std::vector<DatabasePtr> moved =
       op.file == FileKind::directory ? below(from) : std::vector<DatabasePtr>{};
-  for (const DatabasePtr& database : moved) (void)database->scheduler().capture_and_sync(false);
+  for (const DatabasePtr& database : moved)
+    ignore_error(database->scheduler().capture_and_sync(false), "the rename copes with uncaptured commits");
   const DatabasePtr source = op.file == FileKind::directory ? nullptr : database_of(op);
   if (source == nullptr && op.file == FileKind::database) return EIO;  // as in run()
-  if (source != nullptr) (void)source->scheduler().capture_and_sync(false);
+  if (source != nullptr)
+    ignore_error(source->scheduler().capture_and_sync(false), "the rename copes with uncaptured commits");
   const std::vector<DatabasePtr> sources = op.file == FileKind::database ? std::vector{source} : moved;
   const DatabasePtr receiver = owner_of_side_file(to);
   const DatabasePtr target = op.replaces ? find(to) : nullptr;

@@ -250,7 +250,7 @@ void CapturedDatabase::opened(const Op& op) {
 void CapturedDatabase::released(const Op& op) {
   // A client that died can leave a synced but unpublished commit, which the next writer overwrites.
   if (op.file == FileKind::wal) durability_.set_client_synced({});
-  if (op.file == FileKind::database) (void)wal_keeper_.is_hidden();  // closes its descriptor if it can
+  if (op.file == FileKind::database) wal_keeper_.is_hidden();  // closes its descriptor if it can
 }
 
 void CapturedDatabase::file_replaced() {
@@ -346,7 +346,7 @@ Result<void> CapturedDatabase::close() {
 }
 
 Result<void> CapturedDatabase::hand_over(bool in_use) {
-  (void)capture_deferred(in_use ? Caller::timer : Caller::hand_over);
+  capture_deferred(in_use ? Caller::timer : Caller::hand_over);
   TRY(pipeline_->begin_hand_over(in_use));
   TRY(scheduler_->capture_and_sync());
   TRY(pipeline_->end_hand_over());

@@ -102,8 +102,8 @@ class CapturedDatabase {
   storage::FileCapture file_{context_, *pipeline_, *scheduler_, quorum_};
   WalKeeper wal_keeper_{context_, database_};
   /// I2: all clients sync the WAL through one backing descriptor, which reports an error only once. A sync
-  /// therefore records its outcome before the next one starts. Taken before the commit lock.
-  Mutex wal_sync_mutex_;
+  /// therefore records its outcome before the next one starts.
+  Mutex wal_sync_mutex_{"CapturedDatabase.wal_sync"};
   std::atomic<bool> has_ended_journal_{false};  ///< SQLite has run a write transaction with a journal
 };
 

@@ -52,13 +52,12 @@ std::map<std::string, Error> find_lost_databases(storage::Store& store,
   const auto databases = store.list();
   Mutex mutex;
   std::map<std::string, Error> lost;
-  (void)for_each_in_parallel(databases.size(), [&](std::size_t i) -> Result<void> {
+  run_in_parallel(databases.size(), [&](std::size_t i) {
     storage::Database& database = *databases[i];
-    if (database.deleted() || in_use.contains(database.name())) return {};
+    if (database.deleted() || in_use.contains(database.name())) return;
     const Result<void> checked = check_files(store, database, last_run);
     MutexLock lock(mutex);
     if (checked.has_error()) lost.emplace(database.name(), checked.error());
-    return {};
   });
   return lost;
 }

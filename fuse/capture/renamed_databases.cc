@@ -97,7 +97,8 @@ Result<void> RenamedDatabases::log_move(const Move& move, const storage::Rename&
   const bool is_exact =
       move.coverage == Coverage::file_only && !has_merged_wal && !has_side_content(rename.to);
   TRY(target.file_renamed(rename, storage::page_sums_of(move.source->pipeline().database()), is_exact));
-  if (is_exact) (void)move.target->scheduler().capture_and_sync(false);  // removes a rescan marker
+  if (is_exact)
+    ignore_error(move.target->scheduler().capture_and_sync(false), "it only removes a rescan marker");
   return {};
 }
 
@@ -119,18 +120,17 @@ void RenamedDatabases::log(const storage::ManifestRecorder* recorder, bool has_m
   if (synced.has_value() && recorder != nullptr) recorder->record_renames(renames);
   context_.store.manifest().end_batch();
   std::atomic<bool> is_complete{true};
-  (void)for_each_in_parallel(moves_.size(), [&](std::size_t i) -> Result<void> {
+  run_in_parallel(moves_.size(), [&](std::size_t i) {
     const Move& move = moves_[i];
     const Result<void> logged = synced.has_error() ? synced : log_move(move, renames[i], has_merged_wal);
     if (logged.has_value()) {
       move.source->file_removed();
-      return {};
+      return;
     }
     is_complete = false;
     // I17: the source's log must not end while the target's lacks the content.
     for (CapturePipeline* const pipeline : {&move.source->pipeline(), &move.target->pipeline()})
       pipeline->stop(with_context("cannot log the rename of " + from_ + " to " + to_, logged.error()));
-    return {};
   });
   if (is_complete) storage::end_rename(context_.store);
 }

@@ -66,7 +66,7 @@ class Tailer {
   UniqueFd inotify_;
   std::thread thread_;
 
-  Mutex mutex_;
+  Mutex mutex_{"Tailer"};
   bool stopping_ GUARDED_BY(mutex_) = false;
   bool idle_ GUARDED_BY(mutex_) = true;  ///< the thread must be woken to see requests_
   std::map<std::string, std::pair<std::shared_ptr<CapturedDatabase>, std::string>> requests_
@@ -75,7 +75,8 @@ class Tailer {
   std::map<std::pair<std::string, Timer>, std::pair<MonotonicTime, std::shared_ptr<CapturedDatabase>>> timers_
       GUARDED_BY(mutex_);
 
-  Mutex round_mutex_;  ///< taken before mutex_; guards the rest, except before start() and after stop()
+  /// Guards the rest, except before start() and after stop().
+  Mutex round_mutex_{"Tailer.round"};
   using Entries = std::map<std::string, Entry>;
   Entries entries_;
   std::unordered_map<int, std::string> by_watch_;

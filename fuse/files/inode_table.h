@@ -17,6 +17,7 @@
 
 #include "base/fd.h"
 #include "base/mutex.h"
+#include "base/name_locks.h"
 #include "base/strong_int.h"
 #include "fuse/observer.h"
 #include "fuse/restart/node_records.h"
@@ -125,7 +126,7 @@ class InodeTable {
 
   /// Serialises opening and closing a node, from the decision until the table is updated. Never held during a
   /// reply or a call to the observer.
-  Mutex& open_mutex(InodeId id) { return open_mutexes_[(id.value() & 0xffffffff) % open_mutexes_.size()]; }
+  Mutex& open_mutex(InodeId id) { return open_mutexes_.of(id.value()); }
   /// Counts another open. Returns nullopt if the node is not open yet.
   std::optional<OpenState> add_open(InodeId id) EXCLUDES(mutex_);
   void first_open(InodeId id, OpenState state) EXCLUDES(mutex_);
@@ -231,7 +232,7 @@ class InodeTable {
   void link_up(std::uint32_t slot) REQUIRES(mutex_);
   void release_if_unused(InodeId id) REQUIRES(mutex_);
 
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"InodeTable"};
   restart::NodeRecords records_ GUARDED_BY(mutex_);
   std::vector<std::unique_ptr<Node>> nodes_ GUARDED_BY(mutex_);  // slot -> node; slot 0 is never used
   std::vector<std::uint32_t> free_slots_ GUARDED_BY(mutex_);
@@ -241,7 +242,7 @@ class InodeTable {
   std::set<std::uint32_t> stale_ GUARDED_BY(mutex_);
   std::unordered_map<std::uint32_t, std::shared_ptr<const FileNames>> former_names_ GUARDED_BY(mutex_);
   std::uint64_t names_epoch_ GUARDED_BY(mutex_) = 1;  // grows when a directory moves
-  std::array<Mutex, 64> open_mutexes_;
+  NameLocks open_mutexes_{"InodeTable.open"};
 };
 
 }  // namespace sluice::fuse

@@ -82,7 +82,7 @@ class LockTable {
     std::optional<std::uint64_t> write_byte{};  ///< see mark_writer()
   };
 
-  Mutex mutex_;
+  Mutex mutex_{"LockTable"};
   DescriptorStore* store_ GUARDED_BY(mutex_) = nullptr;
   std::map<Owner, Entry> entries_ GUARDED_BY(mutex_);
   std::atomic<std::uint64_t> ended_writes_{0};

@@ -74,7 +74,7 @@ class OpenFiles {
   const Slot* get(HandleId id) const REQUIRES(mutex_);
 
   restart::State* const state_;
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"OpenFiles"};
   std::unordered_map<std::uint64_t, HandleId> restored_ GUARDED_BY(mutex_);
   std::vector<Slot> slots_ GUARDED_BY(mutex_);
   std::set<std::pair<InodeId, std::uint32_t>> by_node_ GUARDED_BY(mutex_);  ///< node and slot

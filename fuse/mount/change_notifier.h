@@ -28,7 +28,7 @@ class ChangeNotifier {
   void enqueue(const std::string& key) EXCLUDES(mutex_);
   void run_round() EXCLUDES(mutex_);
 
-  Mutex mutex_;
+  Mutex mutex_{"ChangeNotifier"};
   storage::MountAccess* mount_ GUARDED_BY(mutex_) = nullptr;
   MonotonicTime next_round_ GUARDED_BY(mutex_){};
   std::deque<std::string> queue_ GUARDED_BY(mutex_);

@@ -215,7 +215,7 @@ struct Handlers {
       wanted.lock.l_type = F_RDLCK;
       if ((operation & LOCK_EX) != 0) wanted.lock.l_type = F_WRLCK;
       if ((operation & LOCK_UN) != 0) wanted.lock.l_type = F_UNLCK;
-      (void)ops.file_locks.try_handle(r, wanted, FileLockOps::Call::flock);
+      ops.file_locks.try_handle(r, wanted, FileLockOps::Call::flock);
     });
   }
   static void flush(fuse_req_t req, fuse_ino_t ino, fuse_file_info* fi) {

@@ -163,7 +163,7 @@ class MountImpl final : public Mount {
   UniqueFd abort_file_;  ///< from the CSI plugin or the previous process; otherwise opened on demand
   IoPath io_ = IoPath::native;
   std::atomic<bool> stopping_{false};
-  Mutex stop_mutex_;
+  Mutex stop_mutex_{"Mount.stop"};
   CondVar never_;  // never notified; used for timed waits
   bool mounted_ GUARDED_BY(stop_mutex_) = false;
 };

@@ -90,7 +90,7 @@ class Session {
   std::atomic<bool> polling_{false};  // a worker is in poll_for_request()
   RequestRun run_;
 
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"Session"};
   CondVar changed_;
   bool initialised_ GUARDED_BY(mutex_) = false;
   bool ended_ GUARDED_BY(mutex_) = false;

@@ -17,7 +17,7 @@ void answer(Request& request, const std::string& text, std::size_t size) {
 
 int AttributeOps::open(InodeId id, UniqueFd& fd) {
   open_nodes_.find_node(id);  // may reopen the file, which takes the tree lock
-  const std::shared_lock tree(names_.tree_mutex());
+  const std::shared_lock tree(names_.paths_mutex());
   const auto node = p_.nodes.find(id);
   if (!node || p_.store == nullptr ||
       (node->kind != FileKind::directory && !(node->kind == FileKind::plain && node->regular)))
@@ -54,7 +54,7 @@ void AttributeOps::set(Request request, InodeId id, const std::string& name,
   if (const int err = open(id, fd)) return err == ESTALE ? retries_.refuse(request) : request.error(err);
   if (id == kRootNode && p_.is_replica()) return request.error(EROFS);  // its changes are not forwarded
   const auto paths = [&]() -> std::vector<std::string> {
-    const std::shared_lock tree(names_.tree_mutex());
+    const std::shared_lock tree(names_.paths_mutex());
     const auto node = p_.nodes.find(id);
     if (!node || !node->linked) return {};
     return node->shared ? p_.store->files().find(node->names->path).names : std::vector{node->names->path};

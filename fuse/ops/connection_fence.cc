@@ -234,8 +234,8 @@ int ConnectionFence::rename(const ObserverSwitch::Use& observer, const Op& op, F
     return node.linked && node.names->path == to + "-shm";
   };
   if (replaces && std::ranges::any_of(fenced.back().nodes, is_index)) {
-    (void)p_.tree.chown(to + "-shm", source.st_uid, source.st_gid);
-    (void)p_.tree.chmod(to + "-shm", source.st_mode & 0666);
+    p_.tree.chown(to + "-shm", source.st_uid, source.st_gid);
+    p_.tree.chmod(to + "-shm", source.st_mode & 0666);
   }
   fence_empty_predecessors(to);
   if (!replaces) fenced.push_back({to});  // the observer must not take a leftover -shm for one in use
@@ -495,8 +495,8 @@ void ConnectionFence::replace_index(const NodeView& index) {
     const CreatingAs owner({.parent = {}, .name = {}, .uid = st.st_uid, .gid = st.st_gid});
     if (p_.tree.open_file(path, flags, 0600, fd) != 0) return;  // SQLite creates it
   }
-  (void)p_.tree.chown(path, st.st_uid, st.st_gid);
-  (void)p_.tree.chmod(path, st.st_mode & 0777);
+  p_.tree.chown(path, st.st_uid, st.st_gid);
+  p_.tree.chmod(path, st.st_mode & 0777);
 }
 
 // ---- WALs and journals of fenced connections ----

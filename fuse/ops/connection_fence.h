@@ -127,7 +127,7 @@ class ConnectionFence {
   /// The files of fenced connections, which may close them before resume() can mark their WALs and journals.
   std::vector<NodeView> open_at_restart_;
   std::once_flag resumed_;
-  Mutex mutex_;
+  Mutex mutex_{"ConnectionFence"};
   std::map<InodeId, FileStamp> stamps_ GUARDED_BY(mutex_);  ///< of open stale nodes
 };
 

@@ -36,7 +36,7 @@ class DatabaseDetector {
   Observer::History history(const std::string& path) const;
 
   const OperationParts& p_;
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"DatabaseDetector"};
   /// Hashes of the paths that SQLite has used. A replica has no Observer::History for a local file.
   std::unordered_set<std::size_t> sqlite_paths_ GUARDED_BY(mutex_);
   std::unordered_set<std::uint64_t> journal_looked_up_ GUARDED_BY(mutex_);  ///< node ids

@@ -23,7 +23,7 @@ class Dispatcher {
  private:
   ObserverSwitch& observers_;
   ThreadPool& pool_;
-  Mutex parked_mutex_;
+  Mutex parked_mutex_{"Dispatcher.parked"};
   CondVar unparked_;
   unsigned parked_ GUARDED_BY(parked_mutex_) = 0;
 };

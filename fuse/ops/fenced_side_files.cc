@@ -23,7 +23,7 @@ constexpr const char* kMarkAttribute = "user.sluice.fenced";
 std::string FencedSideFiles::identify(const std::string& path, const struct stat& st) const {
   const std::size_t slash = path.rfind('/');
   struct stat directory{};
-  if (slash != std::string::npos) (void)p_.tree.stat(path.substr(0, slash), directory);
+  if (slash != std::string::npos) p_.tree.stat(path.substr(0, slash), directory);
   return fmt::format("{} {} {}.{} {}/{}/", st.st_ino, st.st_size, st.st_mtim.tv_sec, st.st_mtim.tv_nsec,
                      directory.st_ino, path.substr(slash + 1));
 }
@@ -77,7 +77,7 @@ void FencedSideFiles::remove(const std::string& database, ino_t arrived,
     struct stat st{};
     if (p_.tree.stat(path, st) != 0 || !S_ISREG(st.st_mode)) continue;
     UniqueFd file;
-    (void)p_.tree.open_file(path, O_RDONLY, 0, file);
+    p_.tree.open_file(path, O_RDONLY, 0, file);
     const std::string mark = read_mark(path, file.get());
     if (mark.empty()) continue;
     const std::string identity = identify(path, st);

@@ -40,7 +40,7 @@ class FencedSideFiles {
 
   const OperationParts& p_;
   std::string lost_found_;
-  Mutex mutex_;
+  Mutex mutex_{"FencedSideFiles"};
   /// By path, the marks that the backing file system could not store.
   std::map<std::string, std::string> unsaved_ GUARDED_BY(mutex_);
 };

@@ -178,7 +178,7 @@ int FileLockOps::apply_request(std::uint64_t file, const Pending& pending) {
   const auto is_in_the_way = [&wanted](const Held& other) { return other.lock.conflicts_with(wanted.lock); };
   const int err = std::ranges::any_of(holders, is_in_the_way) ? EAGAIN : acquire(wanted, before, purpose);
   // As in the kernel. Two holders that both converted a shared flock would otherwise wait for each other.
-  if (err == EAGAIN && before.lock.is_flock) (void)release(before, bytes);
+  if (err == EAGAIN && before.lock.is_flock) release(before, bytes);
   return err;
 }
 
@@ -341,7 +341,7 @@ void FileLockOps::persist_in(DescriptorStore& descriptors) {
       LOG_ERROR("an upgrade would drop the locks on files: {}", kept.error().message);
   }
   Bytes bytes(value_or(file_size(saved_.get(), kSavedLocks), 0));
-  (void)read_full(saved_.get(), 0, bytes, kSavedLocks);
+  ignore_error(read_full(saved_.get(), 0, bytes, kSavedLocks), "unread locks are dropped");
   std::istringstream text{std::string(as_text(bytes))};
   std::uint64_t node = 0;
   std::uint64_t handle = 0;

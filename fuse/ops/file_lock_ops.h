@@ -71,7 +71,7 @@ class FileLockOps {
   const OperationParts& p_;
   OpenNodes& open_nodes_;
   FilePublisher& publisher_;
-  Mutex mutex_;  ///< taken before those of the file table and of the handles
+  Mutex mutex_{"FileLockOps"};
   bool is_stopped_ GUARDED_BY(mutex_) = false;
   std::map<std::uint64_t, File> files_ GUARDED_BY(mutex_);  ///< by FileLock::file
   UniqueFd saved_ GUARDED_BY(mutex_);                       ///< a copy of all Held, for the next process

@@ -86,7 +86,7 @@ void FileOps::create(Request request, InodeId parent, const std::string& name, m
   std::string path;
   Op op = open_op(OpKind::create, request, flags);
   {
-    const std::shared_lock tree(names_.tree_mutex());
+    const std::shared_lock tree(names_.paths_mutex());
     const auto found = p_.nodes.child_path(parent, name);
     if (!found) return request.error(ESTALE);
     path = *found;
@@ -515,7 +515,9 @@ void FileOps::getattr(Request request, InodeId node, bool by_handle) {
   const int err = open_nodes_.stat_node(node, st, kind);
   if (fence_.is_stale(node)) {
     if (fence_.answer_revoker(request, node)) return;
-    return by_handle && err == 0 ? (void)request.attr(st, 0) : retries_.refuse_getattr(request, node);
+    if (!by_handle || err != 0) return retries_.refuse_getattr(request, node);
+    request.attr(st, 0);
+    return;
   }
   if (kind == FileKind::plain) hard_links::keep_kernel_link_count(p_, node);
   if (err == ESTALE && kind == FileKind::plain) return getattr_replaced(std::move(request), node);
@@ -776,7 +778,7 @@ int FileOps::apply_attr(InodeId id, const AttrChange& change) {
   FileKind kind{};
   if (const int err = open_nodes_.stat_node(id, st, kind); err != 0) return err;
   if (kind == FileKind::virtual_file) return 0;
-  std::shared_lock tree(names_.tree_mutex());
+  std::shared_lock tree(names_.paths_mutex());
   const auto node = p_.nodes.find(id);
   if (!node) return ESTALE;
   const bool by_fd = node->file != nullptr;

@@ -103,10 +103,10 @@ class FileOps {
   InUseGuard& in_use_;
   RequestReplay replay_{p_, names_, open_nodes_};
   WalOpenFallback fallback_;
-  Mutex log_mutex_;  ///< leaf
+  Mutex log_mutex_{"FileOps.log"};
   LogLimiter refused_reads_ GUARDED_BY(log_mutex_);
   /// Shared from adding or removing a handle until the observer has been told; exclusive in announce_opens().
-  std::shared_mutex announce_mutex_;
+  SharedMutex announce_mutex_{"FileOps.announce"};
   std::atomic<bool> writers_wait_{false};
 };
 

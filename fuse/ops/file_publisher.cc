@@ -177,8 +177,7 @@ void FilePublisher::publish_later(const std::shared_ptr<const BackingFile>& file
     timer_.schedule(kReleased, deadline_in(kWritePause));
     return;
   }
-  dispatcher_.post([this, file] { (void)publish_now(file->tracked, file->fd.get(), Publication::closed); },
-                   &pool_);
+  dispatcher_.post([this, file] { publish_now(file->tracked, file->fd.get(), Publication::closed); }, &pool_);
 }
 
 // Many files then share one update, and the files of an index are not caught in the middle of their changes.
@@ -193,7 +192,7 @@ void FilePublisher::publish_released_files() {
   const auto writers = files_with_writers();
   for (const storage::FilePtr& file : files)
     if (!writers.contains(file) && !is_published(file) && !waiting_.is_paused(WaitingWrites::tree_change))
-      (void)ObserverSwitch::Use(p_.observers)->publish(file, -1, Publication::closed);
+      ObserverSwitch::Use(p_.observers)->publish(file, -1, Publication::closed);
 }
 
 bool FilePublisher::is_conflict(const storage::FilePtr& file) const {
@@ -206,7 +205,7 @@ void FilePublisher::publish_replaced_files() {
   for (const auto& [file, node] : files_with_writers()) {
     const storage::FileTable::View own = p_.store->files().view(file);
     if (own.names.empty() && own.has_changed() && !is_conflict(file))
-      (void)publish_now(file, node.file->fd.get(), Publication::periodic);
+      publish_now(file, node.file->fd.get(), Publication::periodic);
   }
 }
 
@@ -230,8 +229,8 @@ void FilePublisher::publish_changed_files() {
     const auto writer = writers.find(file);
     const bool is_open = writer != writers.end();
     if (is_open && must_postpone_conflict(file)) continue;
-    (void)publish_now(file, is_open ? writer->second.file->fd.get() : -1,
-                      is_open ? Publication::periodic : Publication::closed);
+    publish_now(file, is_open ? writer->second.file->fd.get() : -1,
+                is_open ? Publication::periodic : Publication::closed);
     if (is_open && table.view(file).state == storage::TrackedFile::State::discarded)
       p_.nodes.store_write_state(writer->second.id, restart::WriteState::discarded);
   }

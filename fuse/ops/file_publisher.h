@@ -67,7 +67,7 @@ class FilePublisher {
   WriteWindow window_;
   std::map<std::uint64_t, MonotonicTime> next_conflicts_;  ///< by file id; only for the timer's thread
   std::atomic<MonotonicTime> last_write_{};
-  Mutex mutex_;  ///< a leaf
+  Mutex mutex_{"FilePublisher"};
   /// Closed files that wait for a pause of all writers, and since when (Observer::publishes_at_close()).
   std::vector<std::shared_ptr<storage::TrackedFile>> released_ GUARDED_BY(mutex_);
   MonotonicTime first_release_ GUARDED_BY(mutex_){};

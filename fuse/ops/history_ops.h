@@ -57,7 +57,7 @@ class HistoryOps {
   HistorySource* const source_;
   const BackingTree& tree_;
   Dispatcher& dispatcher_;
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"HistoryOps"};
   std::uint64_t next_id_ GUARDED_BY(mutex_);
   std::map<InodeId, Node> nodes_ GUARDED_BY(mutex_);
   std::map<std::pair<InodeId, std::string>, InodeId> names_ GUARDED_BY(mutex_);

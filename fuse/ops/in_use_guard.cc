@@ -104,7 +104,7 @@ int InUseGuard::before_unlink(FileKind kind, const std::string& path, pid_t thre
   fence_.await_resumption();  // the previous process may have died in the fence below
   if (const int err = is_in_use(kind, path) ? fence_.disconnect(database) : 0) return err;
   if (!lacks_checkpoint(kind, path, thread)) return 0;
-  (void)becomes_false([&] { return fence_.has_connections_to(path); });
+  becomes_false([&] { return fence_.has_connections_to(path); });
   return ObserverSwitch::Use(p_.observers)->checkpoint(database);
 }
 

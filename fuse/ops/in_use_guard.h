@@ -54,7 +54,7 @@ class InUseGuard {
   const OperationParts& p_;
   Dispatcher& dispatcher_;
   ConnectionFence& fence_;
-  Mutex mutex_;
+  Mutex mutex_{"InUseGuard"};
   LogLimiter refusals_ GUARDED_BY(mutex_);
   /// Not the disk pool, whose threads can wait for the directory that such a request has locked.
   ThreadPool pool_{"in-use", 64};

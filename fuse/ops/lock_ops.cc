@@ -56,7 +56,7 @@ void LockOps::set(Request request, const LockRequest& wanted) {
     // the client would never release it, and would block every writer and this node's replication.
     struct flock undone = wanted.lock;
     undone.l_type = F_UNLCK;
-    (void)table_.set(wanted.owner, wanted.handle, -1, undone);
+    table_.set(wanted.owner, wanted.handle, -1, undone);
   }
   const auto node = p_.nodes.find(wanted.owner.node);
   if (!node || !node->linked || node->stale) return set_directly(request, wanted);
@@ -91,7 +91,7 @@ bool LockOps::hold_until_turn(Request& request, const LockRequest& wanted, const
       // The snapshot has to follow the other nodes' commits.
       dispatcher_.post(
           [observer, arbiter, database, go_on] {
-            (void)arbiter->expect_writer(database, true);
+            arbiter->expect_writer(database, true);
             go_on();
           },
           &arbiter->waiting_pool());

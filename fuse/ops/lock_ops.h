@@ -71,7 +71,7 @@ class LockOps {
   LockTable table_;
   WriterQueue writers_;
 
-  Mutex mutex_;
+  Mutex mutex_{"LockOps"};
   CondVar stopping_;
   bool stopped_ GUARDED_BY(mutex_) = false;
   std::list<Blocked> blocked_ GUARDED_BY(mutex_);  ///< retry_blocked() runs while this is not empty

@@ -20,7 +20,7 @@
 namespace sluice::fuse {
 
 int NameResolver::find_entry(InodeId parent, std::string_view name, EntryReply& reply) {
-  const std::shared_lock tree(tree_mutex_);
+  const std::shared_lock tree(paths_mutex_);
   const auto path = p_.nodes.child_path(parent, name);
   if (!path) return ESTALE;
   struct stat st{};
@@ -61,7 +61,7 @@ CreatingAs::~CreatingAs() {
 }
 
 int NameResolver::make_node(const Creation& creation, EntryReply& entry, UniqueFd& file) {
-  const std::shared_lock tree(tree_mutex_);
+  const std::shared_lock tree(paths_mutex_);
   const auto path = p_.nodes.child_path(creation.parent, creation.name);
   if (!path) return ESTALE;
   if (virtual_kind(*path) && is_virtual(creation.parent, creation.name, *path)) return EACCES;
@@ -90,7 +90,7 @@ int NameResolver::make_node(const Creation& creation, EntryReply& entry, UniqueF
     // The kernel keeps its negative entry after an error, so the file must not stay. Closing it first frees a
     // descriptor, in case the error is EMFILE.
     file.reset();
-    (void)p_.tree.unlink(*path);
+    p_.tree.unlink(*path);
     return err;
   }
   fence_.file_created(*path);
@@ -211,7 +211,7 @@ FileKind NameResolver::kind_of_child(InodeId parent, std::string_view name, cons
 std::optional<NodeView> NameResolver::find_reclassified(InodeId id) {
   auto node = p_.nodes.find(id);
   if (!node || node->kind != FileKind::plain || !node->linked || !side_file(node->names->path)) return node;
-  const std::shared_lock tree(tree_mutex_);
+  const std::shared_lock tree(paths_mutex_);
   const FileKind kind = kind_by_name(node->names->path);
   if (kind != FileKind::plain && p_.tree.is_regular(node->names->path)) p_.nodes.set_kind(id, kind);
   return p_.nodes.find(id);

@@ -1,7 +1,5 @@
 #pragma once
 
-#include <shared_mutex>
-
 #include "fuse/ops/connection_fence.h"
 #include "fuse/ops/database_detector.h"
 #include "fuse/ops/parts.h"
@@ -52,7 +50,7 @@ class NameResolver {
   ConnectionFence& fence() { return fence_; }
   /// Keeps paths valid: shared from building a path until it has been used, exclusive while a directory
   /// moves or a file with hard links loses a name.
-  std::shared_mutex& tree_mutex() { return tree_mutex_; }
+  SharedMutex& paths_mutex() { return paths_mutex_; }
   /// Looks up a name and counts the lookup.
   int find_entry(InodeId parent, std::string_view name, EntryReply& reply);
   /// Creates a regular file, or finds one that appeared in the backing tree, and counts a lookup. Sets `file`
@@ -73,7 +71,7 @@ class NameResolver {
   void show_pending_size(FileKind kind, const std::string& path, ino_t inode, struct stat& st) const;
   double attr_timeout_s(FileKind kind, const struct stat& st) const;
 
-  // For these, the caller holds tree_mutex(). `path` is the path of `name` in `parent`.
+  // For these, the caller holds paths_mutex(). `path` is the path of `name` in `parent`.
   FileKind classify(const std::string& path, const struct stat& st) const;
   FileKind kind_by_name(const std::string& path) const;
   FileKind kind_of_child(InodeId parent, std::string_view name, const std::string& path,
@@ -105,7 +103,7 @@ class NameResolver {
   const OperationParts& p_;
   DatabaseDetector detector_{p_};
   ConnectionFence& fence_;
-  std::shared_mutex tree_mutex_;
+  SharedMutex paths_mutex_{"NameResolver.paths"};
 };
 
 }  // namespace sluice::fuse

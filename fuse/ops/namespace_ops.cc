@@ -92,7 +92,7 @@ void NamespaceOps::readlink(Request request, InodeId id) {
   std::string target;
   int err = ESTALE;
   {
-    const std::shared_lock tree(names_.tree_mutex());
+    const std::shared_lock tree(names_.paths_mutex());
     const auto node = p_.nodes.find(id);
     if (node && node->linked) err = p_.tree.read_symlink(node->names->path, target);
   }
@@ -116,7 +116,7 @@ void NamespaceOps::mknod(Request request, InodeId parent, const std::string& nam
   op.kind = OpKind::create;
   op.own = p_.own_threads.contains(request.thread_id());
   {
-    const std::shared_lock tree(names_.tree_mutex());
+    const std::shared_lock tree(names_.paths_mutex());
     path = p_.nodes.child_path(parent, name).value_or(std::string{});
     if (!names_.may_pair(request, path, nullptr)) return request.error(EACCES);
     op.file = names_.kind_by_name(path);
@@ -173,7 +173,7 @@ void NamespaceOps::link(Request request, InodeId id, InodeId parent, const std::
 
 int NamespaceOps::link_now(const restart::Flight& flight, InodeId id, InodeId parent, const std::string& name,
                            EntryReply& reply) {
-  const std::shared_lock tree(names_.tree_mutex());
+  const std::shared_lock tree(names_.paths_mutex());
   const auto node = p_.nodes.find(id);
   const auto path = p_.nodes.child_path(parent, name);
   if (!node || !node->linked || !path) return ESTALE;
@@ -207,7 +207,7 @@ void NamespaceOps::unlink(Request request, InodeId parent, const std::string& na
   std::string path;
   int err = ESTALE;
   {
-    const std::shared_lock tree(names_.tree_mutex());
+    const std::shared_lock tree(names_.paths_mutex());
     if (const auto found = p_.nodes.child_path(parent, name)) {
       path = *found;
       struct stat st{};
@@ -309,7 +309,7 @@ void NamespaceOps::rmdir(Request request, InodeId parent, const std::string& nam
   TreeChange change(p_, dispatcher_, request);
   int err = ESTALE;
   {
-    const std::shared_lock tree(names_.tree_mutex());
+    const std::shared_lock tree(names_.paths_mutex());
     if (const auto path = p_.nodes.child_path(parent, name)) {
       change.will_move({{parent, name, *path}});
       const restart::Flight& flight = request.flight();
@@ -402,7 +402,7 @@ void NamespaceOps::exchange(Request request, InodeId parent, const std::string& 
   TreeChange change(p_, dispatcher_, request);
   int err = ESTALE;
   {
-    const std::unique_lock tree(names_.tree_mutex());
+    const std::unique_lock tree(names_.paths_mutex());
     const auto path = p_.nodes.child_path(parent, name);
     const auto other_path = p_.nodes.child_path(other_parent, other_name);
     if (path && other_path) {
@@ -466,7 +466,7 @@ void NamespaceOps::readdir(Request request, InodeId id, std::size_t size, std::i
   int err = 0;
   bool full = false;
   {
-    const std::shared_lock tree(names_.tree_mutex());
+    const std::shared_lock tree(names_.paths_mutex());
     const auto node = p_.nodes.find(id);
     if (!node || !node->linked || node->kind != FileKind::directory) {
       err = ESTALE;
@@ -501,7 +501,7 @@ void NamespaceOps::fsyncdir(Request request, InodeId id) {
   std::string path;
   int err = ESTALE;
   {
-    const std::shared_lock tree(names_.tree_mutex());
+    const std::shared_lock tree(names_.paths_mutex());
     const auto node = p_.nodes.find(id);
     if (node && node->linked)
       err = p_.tree.open_file(path = node->names->path, O_RDONLY | O_DIRECTORY, 0, directory);
@@ -527,7 +527,7 @@ void NamespaceOps::make_entry(Request request, const Creation& creation, TreeCha
   reply.node = InodeId(flight.node());
   int err = ESTALE;
   {
-    const std::shared_lock tree(names_.tree_mutex());
+    const std::shared_lock tree(names_.paths_mutex());
     if (const auto path = p_.nodes.child_path(creation.parent, creation.name)) {
       change.will_create({creation.parent, creation.name, *path}, kind);
       err = flight.done_before() ? 0 : make_entry_now(creation, *path, make, reply);
@@ -569,7 +569,7 @@ int NamespaceOps::make_entry_now(const Creation& creation, const std::string& pa
   if (err == 0) err = names_.take_ownership(creation, path, st);
   if (err != 0) {
     // As in NameResolver::make_node(), a failed request leaves no entry.
-    if (p_.tree.unlink(path) != 0) (void)p_.tree.remove_directory(path);
+    if (p_.tree.unlink(path) != 0) p_.tree.remove_directory(path);
     return err;
   }
   return names_.enter(creation.parent, creation.name, path, st, !made_before, reply);
@@ -595,14 +595,14 @@ void NamespaceOps::report_rename(const Renaming& r) {
 }
 
 std::optional<std::string> NamespaceOps::settled_path(InodeId parent, const std::string& name) {
-  const std::shared_lock tree(names_.tree_mutex());
+  const std::shared_lock tree(names_.paths_mutex());
   return p_.nodes.child_path(parent, name);
 }
 
 // With hot restart a file that is open keeps a hidden name.
 int NamespaceOps::unlink_now(InodeId parent, const std::string& name, const Removal& removal) {
-  std::unique_lock<std::shared_mutex> exclusive(names_.tree_mutex(), std::defer_lock);
-  std::shared_lock shared(names_.tree_mutex(), std::defer_lock);
+  std::unique_lock<SharedMutex> exclusive(names_.paths_mutex(), std::defer_lock);
+  std::shared_lock shared(names_.paths_mutex(), std::defer_lock);
   if (removal.kind == FileKind::plain && may_have_links(p_.nodes.child(parent, name)))
     exclusive.lock();
   else
@@ -636,7 +636,7 @@ int NamespaceOps::unlink_now(InodeId parent, const std::string& name, const Remo
 // Fills in `op`. If the rename happened before a hot restart, the file kinds come from the request's record.
 int NamespaceOps::describe_rename(const Request& caller, Renaming& r, Op& op, std::string& path,
                                   std::string& new_path) {
-  const std::shared_lock tree(names_.tree_mutex());
+  const std::shared_lock tree(names_.paths_mutex());
   const auto from = p_.nodes.child_path(r.parent, r.name);
   const auto to = p_.nodes.child_path(r.new_parent, r.new_name);
   if (!from || !to) return ESTALE;
@@ -688,8 +688,8 @@ int NamespaceOps::describe_rename(const Request& caller, Renaming& r, Op& op, st
 
 int NamespaceOps::rename_now(const Renaming& r) {
   CHECK(!r.directory || r.observed_paths);  // capture must see the databases that move with it
-  std::unique_lock<std::shared_mutex> exclusive(names_.tree_mutex(), std::defer_lock);
-  std::shared_lock shared(names_.tree_mutex(), std::defer_lock);
+  std::unique_lock<SharedMutex> exclusive(names_.paths_mutex(), std::defer_lock);
+  std::shared_lock shared(names_.paths_mutex(), std::defer_lock);
   if (r.directory || may_have_links(p_.nodes.child(r.parent, r.name)) ||
       may_have_links(p_.nodes.child(r.new_parent, r.new_name)))
     exclusive.lock();

@@ -48,7 +48,7 @@ void NodeRevoker::revoke(InodeId node, const std::string& path) {
 std::optional<int> NodeRevoker::find_lock(const std::string& path, short type, off_t offset, off_t length) {
   constexpr int kUnknown = -1;
   const auto found = std::make_shared<std::atomic<int>>(kUnknown);
-  (void)run_in_time([=, this, mounted = mountpoint_ + "/" + path] {
+  run_in_time([=, this, mounted = mountpoint_ + "/" + path] {
     const OwnThreads::Scope own(p_.own_threads);
     UniqueFd fd;
     const confined::Path file = p_.serves_locks ? p_.tree.locate(path) : confined::absolute(mounted);

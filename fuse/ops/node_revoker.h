@@ -47,7 +47,7 @@ class NodeRevoker {
   const OperationParts& p_;
   std::string mountpoint_;
   std::atomic<std::uint64_t> revoking_{0};  ///< an InodeId
-  Mutex mutex_;
+  Mutex mutex_{"NodeRevoker"};
   CondVar stopped_;
   Sweep sweep_ GUARDED_BY(mutex_) = Sweep::idle;
   ThreadPool tasks_{"revoke", 1};

@@ -22,7 +22,7 @@ std::optional<NodeView> OpenNodes::find_node(InodeId id) {
 
 int OpenNodes::stat_node(InodeId id, struct stat& st, FileKind& kind) {
   find_node(id);  // may reopen the file, which takes the tree lock
-  const std::shared_lock tree(names_.tree_mutex());
+  const std::shared_lock tree(names_.paths_mutex());
   const auto node = p_.nodes.find(id);
   if (!node) return ESTALE;
   kind = node->kind;
@@ -54,7 +54,7 @@ int OpenNodes::truncate_node(InodeId id, std::uint64_t size) {
   if (!node) return ESTALE;
   std::shared_ptr<const BackingFile> file = node->file;
   if (!file || !file->writable) {
-    const std::shared_lock tree(names_.tree_mutex());
+    const std::shared_lock tree(names_.paths_mutex());
     node = p_.nodes.find(id);
     if (!node || !node->linked) return ESTALE;
     FileKind kind{};
@@ -109,7 +109,7 @@ int OpenNodes::open_node(InodeId id, bool write, OpenState& state) {
   FileKind kind{};
   int err = ESTALE;
   {
-    const std::shared_lock tree(names_.tree_mutex());
+    const std::shared_lock tree(names_.paths_mutex());
     const auto node = p_.nodes.find(id);
     if (node && node->linked) err = open_backing(*node, true, file, kind);
   }
@@ -157,7 +157,7 @@ void OpenNodes::close_node(InodeId id) {
 
 storage::FilePtr OpenNodes::track_renamed(InodeId id) {
   MutexLock lock(p_.nodes.open_mutex(id));
-  const std::shared_lock tree(names_.tree_mutex());
+  const std::shared_lock tree(names_.paths_mutex());
   const auto node = p_.nodes.find(id);
   if (!node || !node->linked || !is_ordinary(node->kind, node->names->path)) return nullptr;
   UniqueFd fd(node->file ? ::fcntl(node->file->fd.get(), F_DUPFD_CLOEXEC, 0) : -1);
@@ -269,7 +269,7 @@ int OpenNodes::open_first(InodeId id, bool write, OpenState& state) {
   FileKind kind{};
   std::optional<NodeView> node;
   {
-    const std::shared_lock tree(names_.tree_mutex());
+    const std::shared_lock tree(names_.paths_mutex());
     node = p_.nodes.find(id);
     if (!node || !node->linked) return ESTALE;
     if (const int err = open_backing(*node, write, file, kind); err != 0) return err;
@@ -339,7 +339,7 @@ int OpenNodes::open_inherited(const NodeView& node, int flags, UniqueFd& fd) {
     if (err != 0 && err != ENOENT) first = err;
     return false;
   };
-  const std::shared_lock tree(names_.tree_mutex());
+  const std::shared_lock tree(names_.paths_mutex());
   if (node.linked && matches(p_.tree.open_file(node.names->path, flags, 0, fd))) return 0;
   if (p_.hidden != nullptr && matches(p_.hidden->open_file(node.id, flags, fd))) return 0;
   if (p_.state == nullptr) return first;

@@ -67,9 +67,9 @@ class OpenNodes {
   NameResolver& names_;
   int device_fd_ = -1;
   std::atomic<IoPath> io_path_{IoPath::automatic};  ///< automatic: not known yet
-  Mutex wal_mutex_;                                 ///< held during the first open of a -wal
+  Mutex wal_mutex_{"OpenNodes.wal"};                ///< held during the first open of a -wal
   bool allows_wal_passthrough_ GUARDED_BY(wal_mutex_) = true;
-  Mutex write_state_mutex_;
+  Mutex write_state_mutex_{"OpenNodes.write_state"};
 };
 
 }  // namespace sluice::fuse

@@ -1,7 +1,6 @@
 // The file system: one function per FUSE request. It runs on FUSE workers, and on a pool for parked requests.
 //
-// Lock order: InodeTable::open_mutex, NameResolver::tree_mutex, the tables' own mutexes. None of them is held
-// while Observer::run() is called, a file is read, written or synced, or a request is answered.
+// docs/internals/locks.md has the rules for its mutexes.
 #pragma once
 
 #include "fuse/ops/file_lock_ops.h"

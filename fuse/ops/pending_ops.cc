@@ -29,7 +29,7 @@ bool PendingOps::lookup(Request& request, InodeId parent, std::string_view name)
   const auto path = p_.nodes.child_path(parent, name);
   const auto database = path ? p_.pending->find(*path) : std::nullopt;
   const auto st = database ? attributes(*database) : std::nullopt;
-  if (st) (void)request.entry({InodeId(kOwnedBits | database->number), *st, 0, 0});
+  if (st) request.entry({InodeId(kOwnedBits | database->number), *st, 0, 0});
   return st.has_value();
 }
 

@@ -33,7 +33,8 @@ void StaleRetries::refuse_getattr(Request& request, InodeId node) {
         std::cmp_less_equal(view->opens, std::ranges::count(held_, node, &Retry::node)))
       found = std::exchange(retry->second.found, std::nullopt);
   }
-  found && found->node == node ? (void)request.attr(found->attr, 0) : refuse(request);
+  if (!found || found->node != node) return refuse(request);
+  request.attr(found->attr, 0);
 }
 
 void StaleRetries::remember(pid_t thread, const EntryReply& reply) {

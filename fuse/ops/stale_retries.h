@@ -50,7 +50,7 @@ class StaleRetries {
   void release_expired() EXCLUDES(mutex_);
 
   OpenNodes& open_nodes_;
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"StaleRetries"};
   std::map<pid_t, Retry> retries_ GUARDED_BY(mutex_);
   std::vector<Retry> held_ GUARDED_BY(mutex_);  ///< each counts as an open of its node
   Scheduler timer_{"stale-retries", 1, [this](const std::string&) { release_expired(); }};

@@ -63,7 +63,7 @@ class WaitingWrites {
   const Duration limit_;
   std::array<std::atomic<bool>, 2> is_paused_{};    ///< by Kind
   std::array<std::atomic<unsigned>, 2> tickets_{};  ///< by Kind
-  Mutex mutex_;                                     ///< leaf
+  Mutex mutex_{"WaitingWrites"};
   bool stopped_ GUARDED_BY(mutex_) = false;
   std::map<std::string, Outage> outages_ GUARDED_BY(mutex_);
   std::list<Waiter> waiters_ GUARDED_BY(mutex_);  ///< retry_all() is queued while this is not empty

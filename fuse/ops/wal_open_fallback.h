@@ -31,7 +31,7 @@ class WalOpenFallback {
   }
 
  private:
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"WalOpenFallback"};
   std::set<std::pair<InodeId, HandleId>> handles_ GUARDED_BY(mutex_);
 };
 

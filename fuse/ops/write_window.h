@@ -46,7 +46,7 @@ class WriteWindow {
   }
 
  private:
-  Mutex mutex_;  ///< a leaf
+  Mutex mutex_{"WriteWindow"};
   std::uint64_t size_ GUARDED_BY(mutex_) = 2u << 20;
   std::uint64_t written_ GUARDED_BY(mutex_) = 0;
   std::uint64_t file_commits_ GUARDED_BY(mutex_) = 0;

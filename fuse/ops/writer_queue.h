@@ -80,7 +80,7 @@ class WriterQueue {
   void note_refusal(Queue& queue, std::uint64_t owner, pid_t thread) REQUIRES(mutex_);
   void advance(const std::string& database) EXCLUDES(mutex_);
 
-  Mutex mutex_;  ///< a leaf
+  Mutex mutex_{"WriterQueue"};
   bool is_stopped_ GUARDED_BY(mutex_) = false;
   std::map<std::string, Queue> queues_ GUARDED_BY(mutex_);
   Scheduler timer_{"writer-queue", 1, [this](const std::string& database) { advance(database); }};

@@ -42,7 +42,7 @@ class OrphanFence {
   storage::Store& store_;
   const int ending_ms_;
   std::map<std::string, Error> refused_;  ///< constant after run() or resume()
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"OrphanFence"};
   std::map<std::string, std::vector<Holder>> orphans_ GUARDED_BY(mutex_);
 };
 

@@ -80,7 +80,7 @@ class InFlight {
   bool free_some() REQUIRES(mutex_);
 
   State& state_;
-  Mutex mutex_;
+  Mutex mutex_{"InFlight"};
   std::vector<std::uint32_t> free_ GUARDED_BY(mutex_);
   std::unordered_map<std::uint64_t, std::uint32_t> left_
       GUARDED_BY(mutex_);  ///< previous processes' slots, by id

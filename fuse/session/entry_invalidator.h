@@ -41,7 +41,7 @@ class EntryInvalidator {
 
  private:
   Invalidator& invalidator_;
-  Mutex mutex_;
+  Mutex mutex_{"EntryInvalidator"};
   CondVar changed_;
   unsigned deferrals_ GUARDED_BY(mutex_) = 0;
   std::uint64_t posted_ GUARDED_BY(mutex_) = 0;

@@ -74,7 +74,7 @@ class Invalidator {
       EXCLUDES(mutex_);
   void run();
 
-  Mutex mutex_;
+  Mutex mutex_{"Invalidator"};
   CondVar changed_;
   fuse_session* session_ GUARDED_BY(mutex_) = nullptr;
   unsigned users_ GUARDED_BY(mutex_) = 0;  // calls that are using session_

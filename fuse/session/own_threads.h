@@ -49,7 +49,7 @@ class OwnThreads {
   };
 
  private:
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"OwnThreads"};
   std::map<pid_t, std::string> paths_ GUARDED_BY(mutex_);
 };
 

@@ -91,7 +91,7 @@ class RequestRun {
   std::atomic<std::int64_t> equal_until_ns_{0};  ///< the runner uses SCHED_OTHER until then; 0: SCHED_IDLE
   std::atomic<std::uint64_t> runs_{0};
 
-  Mutex mutex_;
+  Mutex mutex_{"RequestRun"};
   CondVar changed_;
   std::atomic<pid_t> runner_{0};             ///< changed under the mutex
   cpu_set_t affinity_ GUARDED_BY(mutex_){};  ///< the runner's original affinity

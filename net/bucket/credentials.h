@@ -41,7 +41,7 @@ class CredentialProvider {
 
   const std::string region_;
   const std::unique_ptr<HttpClient> http_;
-  Mutex mutex_;  ///< held during a search
+  Mutex mutex_{"CredentialProvider"};  ///< held during a search
   std::optional<AwsCredentials> cached_ GUARDED_BY(mutex_);
   std::int64_t renew_ms_ GUARDED_BY(mutex_) = 0;
 };

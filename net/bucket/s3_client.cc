@@ -182,7 +182,8 @@ class S3Client final : public BucketClient {
   }
 
   void abort_upload(const PartedUpload& upload, Send send) const override {
-    (void)send({"DELETE", upload.key, {{"uploadId", upload.id}}});
+    ignore_error(send({"DELETE", upload.key, {{"uploadId", upload.id}}}),
+                 "an abandoned upload only wastes space");
   }
 
  private:

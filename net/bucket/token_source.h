@@ -35,7 +35,7 @@ class TokenSource {
 
   const Options options_;
   const std::unique_ptr<HttpClient> http_;
-  Mutex mutex_;  ///< held during a request
+  Mutex mutex_{"TokenSource"};  ///< held during a request
   std::string token_ GUARDED_BY(mutex_);
   std::int64_t expires_ms_ GUARDED_BY(mutex_) = 0;
   std::int64_t renew_ms_ GUARDED_BY(mutex_) = 0;

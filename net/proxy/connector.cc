@@ -53,7 +53,10 @@ asio::awaitable<Result<BackendConnection>> Connector::to_application() {
 // A load balancer sends no requests to a node whose application is down. The status would report the failure
 // after the application's return, so the proxy tries to connect until it succeeds.
 asio::awaitable<void> Connector::probe_application() {
-  if (is_refusing_) (void)co_await to_application();
+  if (is_refusing_) {
+    const Result<BackendConnection> probe = co_await to_application();
+    ignore_error(probe, "the attempt updates is_refusing_");
+  }
 }
 
 void Connector::begin_probing() {

@@ -68,7 +68,7 @@ class Connector {
   std::string tunnel_url_;                ///< of the tunnels in idle_
   std::deque<IdleTunnel> idle_;           ///< oldest first
   Timer idle_timer_{loop_};
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"Connector"};
   std::string application_failure_ GUARDED_BY(mutex_);
 };
 

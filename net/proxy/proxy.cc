@@ -204,7 +204,7 @@ class ProxyImpl final : public Proxy {
   DescriptorStore* const descriptors_;
   const std::string id_ = fmt::format("sluice-{:08x}", std::random_device()());
   std::atomic<bool> stopped_{false};
-  Mutex admission_mutex_;
+  Mutex admission_mutex_{"Proxy.admission"};
   std::shared_ptr<void> tunnel_admission_ GUARDED_BY(admission_mutex_) = std::make_shared<char>();
   // The loop destroys the unfinished sessions, whose destructors use these.
   RequestCounts counts_;

@@ -41,7 +41,7 @@ class WriteBarrier {
   }
 
  private:
-  Mutex mutex_;
+  Mutex mutex_{"WriteBarrier"};
   CondVar drained_;
   std::size_t closers_ GUARDED_BY(mutex_) = 0;
   std::size_t writes_ GUARDED_BY(mutex_) = 0;

@@ -152,7 +152,7 @@ class DatabaseFeed : public std::enable_shared_from_this<DatabaseFeed> {
   std::uint64_t summary_generation_ = 0;
   MonotonicTime summary_arrived_{};
 
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"DatabaseFeed"};
   std::vector<Outgoing> outgoing_ GUARDED_BY(mutex_);
   ResyncProgress progress_ GUARDED_BY(mutex_);
   MonotonicTime phase_began_ GUARDED_BY(mutex_){};

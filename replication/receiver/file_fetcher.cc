@@ -252,7 +252,7 @@ void FileFetcher::apply_background() {
   wanted_.erase(file.path());
   entry.content = file.finish();
   store_.files().clear_problem(file.path());
-  (void)apply_now({version_, false, {{file.path(), std::move(entry)}}});
+  ignore_error(apply_now({version_, false, {{file.path(), std::move(entry)}}}), "the file stays as it was");
 }
 
 // The first update of a connection shows which of the earlier transfers will never resume.
@@ -260,7 +260,9 @@ void FileFetcher::remove_unused_staged_files() const {
   std::set<std::string> resumable;
   for (const auto& [path, wanted] : wanted_) resumable.insert(to_hex(wanted.entry.file.id));
   for (const DirEntry& file : value_or(store_.fs().list(store_.incoming_dir()), {}))
-    if (!resumable.contains(file.name)) (void)store_.fs().unlink(store_.incoming_dir() + "/" + file.name);
+    if (!resumable.contains(file.name))
+      ignore_error(store_.fs().unlink(store_.incoming_dir() + "/" + file.name),
+                   "a leftover file only wastes space");
 }
 
 }  // namespace sluice::replication

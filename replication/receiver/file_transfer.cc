@@ -68,7 +68,7 @@ Result<void> FileTransfer::received(const FileRequest& request, ByteView payload
   if (!request.wants_digests) {
     TRY(staged_->write(request.offset, payload));
     if (const auto ended = group_ends_.extract(request.offset + request.length))
-      (void)staged_->check_group(ended.mapped());
+      ignore_error(staged_->check_group(ended.mapped()), "check() covers an unchecked group");
     return {};
   }
   const std::uint64_t index = request.offset / kGroupBytes;
@@ -78,7 +78,7 @@ Result<void> FileTransfer::received(const FileRequest& request, ByteView payload
   TRY_ASSIGN(const std::vector<ByteRange> wanted, staged_->plan_group(index, blocks));
   ranges_.insert(ranges_.end(), wanted.begin(), wanted.end());
   if (wanted.empty())
-    (void)staged_->check_group(index);
+    ignore_error(staged_->check_group(index), "check() covers an unchecked group");
   else
     group_ends_[wanted.back().end] = index;
   return {};

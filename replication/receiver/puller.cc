@@ -153,7 +153,7 @@ class Puller final : public UpstreamSession::Owner {
   std::unique_ptr<net::Dialer> dialer_;
   std::unique_ptr<UpstreamSession> session_;
 
-  Mutex mutex_;
+  Mutex mutex_{"Puller"};
   CondVar changed_;
   std::optional<Result<void>> outcome_ GUARDED_BY(mutex_);
 };

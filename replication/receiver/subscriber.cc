@@ -133,7 +133,7 @@ class SubscriberImpl final : public Subscriber, public UpstreamSession::Owner {
   std::minstd_rand random_{std::random_device{}()};
 
   std::atomic<std::uint64_t> reads_{0};
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"Subscriber"};
   Feeds feeds_ GUARDED_BY(mutex_);  // changed on the loop thread only
   bool stopped_ GUARDED_BY(mutex_) = false;
   SubscriberStatus status_ GUARDED_BY(mutex_);

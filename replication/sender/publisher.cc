@@ -32,7 +32,7 @@ PublisherOptions checked(PublisherOptions options) {
 
 // The cursor for reading a database's newest change sets once for all replicas.
 struct Tail {
-  Mutex mutex;
+  Mutex mutex{"Publisher.tail"};
   std::optional<Pos> sent GUARDED_BY(mutex);  // nullopt if unknown: each stream reads the log itself
 };
 
@@ -112,7 +112,7 @@ class PublisherImpl final : public Publisher, public ReplicaSession::Owner {
   std::optional<storage::Manifest::Cursor> final_manifest_;  // at the first call of backlogs()
   std::map<NodeId, Departure> departed_;                     // of members
 
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"Publisher"};
   std::unordered_map<std::string, Entry> databases_ GUARDED_BY(mutex_);
   std::uint32_t last_number_ GUARDED_BY(mutex_) = 0;
   std::unordered_set<std::string> woken_ GUARDED_BY(mutex_);

@@ -120,7 +120,7 @@ class Quorum final : public storage::QuorumWaiter {
   const QuorumOptions options_;
   std::atomic<std::size_t> waiting_{0};
   std::atomic<bool> has_failed_{false};
-  Mutex mutex_;
+  Mutex mutex_{"Quorum"};
   std::unordered_map<std::string, Holdings> databases_ GUARDED_BY(mutex_);  ///< entries are never erased
   Holdings manifest_ GUARDED_BY(mutex_);  ///< its busy_until applies to every database too
   std::optional<Duration> tree_limit_ GUARDED_BY(mutex_);

@@ -150,7 +150,7 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   bool is_throttled_ = false;                            // the connection is paused until its queue shrinks
   std::unordered_map<std::string, Txid> skipped_;        ///< databases that are not sent unless they change
 
-  mutable Mutex status_mutex_;
+  mutable Mutex status_mutex_{"ReplicaSession.status"};
   ReplicaStatus status_ GUARDED_BY(status_mutex_);
   MonotonicTime heard_at_ GUARDED_BY(status_mutex_) = kLongAgo;
   bool greeted_ GUARDED_BY(status_mutex_) = false;

@@ -74,7 +74,7 @@ class SnapshotSender final : private storage::SnapshotSink, private storage::Rec
   std::uint64_t delivered_;
   std::optional<std::uint32_t> differing_;
 
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"SnapshotSender"};
   CondVar changed_;
   ResyncProgress progress_ GUARDED_BY(mutex_);
   MonotonicTime began_ GUARDED_BY(mutex_) = monotonic_now();

@@ -17,7 +17,7 @@ class ConnectionPeer final : public ForwardingPeer {
   void close() EXCLUDES(mutex_);
 
  private:
-  Mutex mutex_;
+  Mutex mutex_{"ConnectionPeer"};
   EventLoop* loop_ GUARDED_BY(mutex_);
   const std::weak_ptr<Connection> connection_;
 };

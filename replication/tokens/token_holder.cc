@@ -48,7 +48,7 @@ bool TokenHolder::try_begin_transaction(const std::string& name) {
 
 bool TokenHolder::expect_transaction(const std::string& name, bool may_block) {
   MutexLock lock(mutex_);
-  if (may_block) (void)fetch(name, std::nullopt);
+  if (may_block) ignore_error(fetch(name, std::nullopt), "the transaction fetches it again");
   const auto it = tokens_.find(name);
   if (it == tokens_.end() || !try_mark_held(*it->second)) return false;
   it->second->keep_until = std::max(it->second->keep_until, deadline_in(options_.expected_wait));

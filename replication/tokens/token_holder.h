@@ -149,7 +149,7 @@ class TokenHolder final : public ForwardingHandler {
   const TokenHolderOptions options_;
   LatencyHistogram wait_latency_;
   LatencyHistogram commit_latency_;
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"TokenHolder"};
   PeerPtr primary_ GUARDED_BY(mutex_);
   std::uint64_t last_serial_ GUARDED_BY(mutex_) = 0;
   std::map<std::string, TokenPtr> tokens_ GUARDED_BY(mutex_);  ///< none has ended

@@ -127,7 +127,7 @@ class TokenQueue final : public ForwardingHandler {
   storage::Store& store_;
   const TokenQueueOptions options_;
   MemoryBudget memory_{256u << 20};  ///< for the tokens and the commits in progress
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"TokenQueue"};
   CondVar changed_;
   State state_ GUARDED_BY(mutex_) = State::paused;
   std::map<std::string, Token> tokens_ GUARDED_BY(mutex_);

@@ -67,7 +67,7 @@ void SecretStore::compare_files() {
   const std::string before = std::exchange(seen_, read_for_comparison(files_));
   if (seen_ != loaded_ && seen_ == before) {
     loaded_ = seen_;
-    (void)reload();
+    ignore_error(reload(), "it logs its error");
   }
   watcher_.schedule("", deadline_in(seen_ == loaded_ ? kInterval : kSecondLook));
 }

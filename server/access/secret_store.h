@@ -29,9 +29,9 @@ class SecretStore {
   void compare_files() EXCLUDES(mutex_);
 
   const SecretFiles files_;
-  Mutex reload_mutex_ ACQUIRED_BEFORE(mutex_);
+  Mutex reload_mutex_{"SecretStore.reload"};
   std::function<void()> listener_ GUARDED_BY(reload_mutex_) = [] {};
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"SecretStore"};
   std::shared_ptr<const Secrets> current_ GUARDED_BY(mutex_);
   // The files' content at the last load and at the last comparison. Only the watcher uses them.
   std::string loaded_;

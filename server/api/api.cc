@@ -621,7 +621,7 @@ Api::Response Api::import_upload(const Call& call) {
                                   has_content ? "database" : "file", name));
   }
   // If capture skips a file with a valid header, its WAL has another page size. The import would apply it.
-  if (has_content) (void)call.role->capture_now(name);
+  if (has_content) ignore_error(call.role->capture_now(name), "only its report below matters");
   if (store.unreplicated().has(name, storage::Unreplicated::Cause::format)) {
     const auto file = store.fs().open(store.backing_path(name), {});
     if (file.has_value() && sqlite::describe_database(**file, 0).has_value())

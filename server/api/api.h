@@ -165,8 +165,8 @@ class Api final : public net::HttpHandler {
   ApiNode& node_;
   const AccessControl& access_;
   ProgressBoard progress_;
-  Mutex import_mutex_;  ///< one import at a time
-  mutable Mutex mutex_;
+  Mutex import_mutex_{"Api.import"};  ///< one import at a time
+  mutable Mutex mutex_{"Api"};
   std::shared_ptr<ApiRole> role_ GUARDED_BY(mutex_);
   NodeStatus starting_status_ GUARDED_BY(mutex_);
 };

@@ -51,7 +51,7 @@ cluster::Promise report_positions(storage::Store& store) {
   promise.adopted = numbers.adopted;
   promise.counter = numbers.counter;
   promise.lineage = *store.epochs().lineage();
-  (void)store.manifest_file().sync();
+  ignore_error(store.manifest_file().sync(), "a member with a full disk must still vote");
   promise.manifest = store.manifest().version();
   promise.has_file_problems = !store.files().problems().empty();
   for (const auto& database : store.list()) {

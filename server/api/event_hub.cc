@@ -130,7 +130,7 @@ class EventHub::Feed final : public net::HttpFeed {
   EventHub& hub_;
   bool begun_ = false;                ///< used only by read(), one thread at a time
   std::map<std::string, Txid> seen_;  ///< likewise
-  Mutex mutex_;
+  Mutex mutex_{"EventHub.feed"};
   std::function<void()> wake_ GUARDED_BY(mutex_);
   std::set<std::string> changed_ GUARDED_BY(mutex_);
   std::vector<std::string> queued_ GUARDED_BY(mutex_);

@@ -44,7 +44,7 @@ class EventHub {
   const storage::Store& store_;
   const std::function<PrimaryEvent()> primary_;
   std::atomic<std::size_t> listeners_{0};
-  Mutex mutex_;
+  Mutex mutex_{"EventHub"};
   std::vector<std::weak_ptr<Feed>> feeds_ GUARDED_BY(mutex_);
 };
 

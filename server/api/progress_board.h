@@ -48,7 +48,7 @@ class ProgressBoard {
   }
 
  private:
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"ProgressBoard"};
   std::map<std::string, Progress> running_ GUARDED_BY(mutex_);
 };
 

@@ -74,7 +74,7 @@ class NodeApplication {
   net::Proxy* const proxy_;
   const bool has_runner_ = config_.has_runner();
   std::atomic<bool> is_in_first_start_{has_runner_ && config_.run_on == RunOn::all};
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"NodeApplication"};
   Period period_ GUARDED_BY(mutex_);  ///< empty until start()
   UniqueFd socket_ GUARDED_BY(mutex_);
   std::uint64_t mount_device_ GUARDED_BY(mutex_) = 0;

@@ -41,7 +41,7 @@ class OutputRelay {
   Pipe own_errors_;
   UniqueFd standard_error_;  ///< this process's original one
   Pipe stop_;                ///< the destructor closes its writer
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"OutputRelay"};
   std::string tail_ GUARDED_BY(mutex_);
   std::thread thread_;
 };

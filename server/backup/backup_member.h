@@ -55,7 +55,7 @@ class BackupMember final : public backup::UploadWaiters {
   const bool holds_commits_;
   const ConfirmLease confirm_lease_;
   std::atomic<bool> has_lease_{true};  ///< the last result of confirm_lease_
-  Mutex mutex_;
+  Mutex mutex_{"BackupMember"};
   Uploads unconfirmed_ GUARDED_BY(mutex_);
   std::map<std::string, Txid> uploaded_ GUARDED_BY(mutex_);
   storage::Manifest::Cursor unacknowledged_end_ GUARDED_BY(mutex_) = 0;

@@ -61,10 +61,10 @@ class HistoryView final : public fuse::HistorySource {
     std::shared_ptr<const Overview> overview = std::make_shared<Overview>();
     MonotonicTime expires{};
   };
-  Mutex overviews_mutex_;  ///< held during requests
+  Mutex overviews_mutex_{"HistoryView.overviews"};  ///< held during requests
   std::map<const backup::ObjectStore*, CachedOverview> overviews_
       GUARDED_BY(overviews_mutex_);  ///< the last one read
-  Mutex mutex_;
+  Mutex mutex_{"HistoryView"};
   /// Opening a database looks it up several times. The whole cache expires at once.
   std::map<std::pair<std::int64_t, std::string>, fuse::HistoryEntry> cache_ GUARDED_BY(mutex_);
   MonotonicTime cache_expires_ GUARDED_BY(mutex_){};

@@ -370,10 +370,11 @@ Result<void> NodeBackup::flush(backup::Destination& destination, MonotonicTime d
 Result<void> NodeBackup::finish() {
   const Destinations all = destinations();
   std::vector<Result<void>> flushed(all.size());
-  (void)for_each_request(all.size(), [&](std::size_t i) {
+  const Result<void> done = for_each_request(all.size(), [&](std::size_t i) {
     flushed[i] = flush(*all[i], stop_deadline());
     return Result<void>();
   });
+  ignore_error(done, "the work returns no error");
   end_term();
   std::erase_if(flushed, [](const Result<void>& one) { return one.has_value(); });
   for (std::size_t i = 1; i < flushed.size(); ++i) LOG_ERROR("{}", flushed[i].error().message);

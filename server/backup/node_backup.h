@@ -130,7 +130,7 @@ class NodeBackup {
   /// Destroys old destinations. Unlike the disk pool, no commit waits
   /// for it.
   std::unique_ptr<ThreadPool> pool_;
-  Mutex recovery_mutex_;
+  Mutex recovery_mutex_{"NodeBackup.recovery"};
   std::unique_ptr<backup::Recovery> recovery_ GUARDED_BY(recovery_mutex_);
   Epoch recovery_epoch_ GUARDED_BY(recovery_mutex_);  ///< of the campaign that has begun recovery_
   /// flush_first_store() has failed in this term, so finish() does not wait out the same outage again.
@@ -139,7 +139,7 @@ class NodeBackup {
   enum class Flush { none, succeeded, failed };
   std::atomic<Flush> flush_{Flush::none};
   std::atomic<bool> has_left_changes_behind_{false};
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"NodeBackup"};
   Destinations destinations_ GUARDED_BY(mutex_);
   Result<void> access_ GUARDED_BY(mutex_);
   std::string access_error_ GUARDED_BY(mutex_);

@@ -36,7 +36,7 @@ class OverlapGuard {
 
   NodeBackup& backup_;
   const Actions actions_;
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"OverlapGuard"};
   std::string reason_ GUARDED_BY(mutex_);
   Scheduler thread_{"overlap", 1, [this](const std::string&) { end_writes(); }};
 };

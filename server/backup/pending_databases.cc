@@ -59,7 +59,8 @@ void PendingDatabases::abandon() {
   if (const Result<void> noted = storage::add_missing_databases(local_, names); noted.has_error())
     LOG_ERROR("cannot record the databases that this node lacks: {}", noted.error().message);
   for (const auto& [name, entry] : entries_)
-    if (has_placeholder(local_, name)) (void)local_.fs().unlink(local_.backing_path(name));
+    if (has_placeholder(local_, name))
+      ignore_error(local_.fs().unlink(local_.backing_path(name)), "an empty file has no data");
   entries_.clear();
   count_ = 0;
   backup::Recovery::remove_downloads(local_);
@@ -91,7 +92,8 @@ std::optional<fuse::PendingSource::Database> PendingDatabases::find(const std::s
   if (entry == entries_.end()) return std::nullopt;
   const backup::DeferredDatabase& listed = listed_[entry->second.number];
   const std::string staged = backup::staged_path(local_, path);
-  if (!entry->second.download) (void)local_.fs().open(staged, {.write = true, .create = true});
+  if (!entry->second.download)
+    ignore_error(local_.fs().open(staged, {.write = true, .create = true}), "the download creates it too");
   struct stat st{};
   (void)confined::stat(local_.fs().locate(staged), st);
   return Database{entry->second.number, path, listed.size, listed.modified_ms, st.st_ino};
@@ -210,7 +212,7 @@ void PendingDatabases::restore(const std::string& name) {
   }
   // Another member may have sent or deleted the database while this node was not the primary.
   if (downloaded->has_value() && (*downloaded)->point.is_deletion() && has_placeholder(local_, name))
-    (void)local_.fs().unlink(local_.backing_path(name));
+    ignore_error(local_.fs().unlink(local_.backing_path(name)), "an empty file has no data");
   const HashedPages* const content = downloaded->has_value() ? (*downloaded)->content.get() : nullptr;
   Result<void> added;
   if (has_placeholder(local_, name))

@@ -62,7 +62,7 @@ class PendingDatabases final : public fuse::PendingSource {
   storage::Store& local_;
   const std::vector<std::unique_ptr<backup::ObjectStore>> stores_;
   std::atomic<std::size_t> count_{0};  ///< of entries_
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"PendingDatabases"};
   CondVar changed_;
   std::vector<backup::DeferredDatabase> listed_
       GUARDED_BY(mutex_);  ///< by number, including the finished ones

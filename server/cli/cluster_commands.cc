@@ -216,7 +216,7 @@ Result<int> run_halted(ApiClient& client, const RunArguments& a, std::string_vie
   const auto give_back = [&] { return expect_ok(client.remove(halt_address(a, halt.id))); };
   auto child = Child::spawn(application_options(application));
   if (child.has_error()) {
-    (void)give_back();
+    ignore_error(give_back(), "the halt expires by itself");
     print_error(child.error().message);
     return child.error().code == Errc::not_found ? kExitNotFound : kExitNotExecutable;
   }

@@ -64,7 +64,7 @@ int serve(const Config& config, Signals& signals, Node& node, const DescriptorLi
     if (is_stop(signal.number) && is_from(::getppid())) return kExitOk;
     if (signal.number == SIGUSR2 && is_from(::getpid())) link.notify("UPGRADE=1");  // from the API
     if (signal.number == SIGUSR1) node.note_refused_upgrade();                      // from the supervisor
-    if (signal.number == SIGHUP) (void)node.reload_secrets();
+    if (signal.number == SIGHUP) ignore_error(node.reload_secrets(), "it logs its error");
     if (signal.number == kDrainSignal) {
       node.drain();
       link.notify("DRAINED=1");

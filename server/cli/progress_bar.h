@@ -22,7 +22,7 @@ class ProgressBar {
   const std::string label_;
   const bool is_visible_;
   const MonotonicTime started_ = monotonic_now();
-  Mutex mutex_;
+  Mutex mutex_{"ProgressBar"};
   std::string step_ GUARDED_BY(mutex_);
   MonotonicTime next_draw_ GUARDED_BY(mutex_){};
 };

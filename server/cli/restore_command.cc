@@ -200,7 +200,8 @@ class RestoreRun {
     if (std::ranges::any_of(selection, [](const auto& one) { return one.second && one.second->origin; }))
       warn_of_incomplete_copy(root_);
     if (a_.in_place) return restore_scope_in_place(selection);
-    (void)read_files(time_ms_);  // for the directories of the databases
+    ignore_error(read_files(time_ms_),
+                 "the directories then get default rights");  // for the directories of the databases
     if (name_.empty()) TRY(prepare_output_directory());
     TRY_ASSIGN(const bool has_databases, restore_databases(selection));
     TRY_ASSIGN(const bool has_files, restore_files(selection));

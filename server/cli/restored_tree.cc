@@ -132,10 +132,10 @@ class TreeRestore {
 }  // namespace
 
 void restore_attributes(const confined::Path& file, const ManifestEntry& entry) {
-  if (!entry.attributes.empty()) (void)storage::write_attributes(file, entry.attributes);
+  if (!entry.attributes.empty()) storage::write_attributes(file, entry.attributes);
   if (::geteuid() == 0) (void)confined::chown(file, entry.uid, entry.gid);
   if (entry.type != EntryType::symlink) (void)confined::chmod(file, entry.mode);
-  if (entry.is_file()) (void)storage::set_modified_ns(file, entry.file.modified_ns);
+  if (entry.is_file()) storage::set_modified_ns(file, entry.file.modified_ns);
 }
 
 Result<bool> restore_tree(backup::ObjectStore& store, const backup::Tree& tree, const std::string& directory,

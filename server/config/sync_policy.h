@@ -68,7 +68,7 @@ class SyncSettings {
 
  private:
   const SyncPolicy configured_;
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"SyncSettings"};
   std::optional<SyncMode> cluster_mode_ GUARDED_BY(mutex_);
 };
 

@@ -51,7 +51,7 @@ class FileLocks {
   int decide(File& file, const storage::FileLock& lock, storage::LockPurpose purpose) REQUIRES(mutex_);
 
   const Clock& clock_;
-  Mutex mutex_;
+  Mutex mutex_{"FileLocks"};
   MonotonicTime grace_ends_ GUARDED_BY(mutex_) = kLongAgo;
   std::function<bool(std::uint64_t file)> is_new_ GUARDED_BY(mutex_);
   std::map<std::uint64_t, File> files_ GUARDED_BY(mutex_);

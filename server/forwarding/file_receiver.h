@@ -38,7 +38,7 @@ class FileReceiver {
   storage::Store& store_;
   const storage::ManifestRecorder& recorder_;
   storage::QuorumWaiter* const quorum_;
-  Mutex mutex_;
+  Mutex mutex_{"FileReceiver"};
   std::map<Key, storage::StagedFile> unfinished_ GUARDED_BY(mutex_);  ///< between two pieces
 };
 

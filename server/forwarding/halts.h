@@ -29,7 +29,7 @@ class Halts final : public HaltApi {
 
   replication::TokenHolder& tokens_;
   const Position position_;
-  Mutex mutex_;
+  Mutex mutex_{"Halts"};
   std::map<std::string, Halt> halts_ GUARDED_BY(mutex_);  ///< the id is empty while a halt begins or ends
   Scheduler expiry_;                                      ///< last, because its thread uses the others
 };

@@ -93,7 +93,8 @@ void JournalTransactions::end_all(MonotonicTime deadline) {
     const Result<void> discarded =
         storage::discard_journal(store_, store_.backing_path(name) + "-journal", [&] {
           if (database == nullptr || database->disconnect().has_error())
-            (void)databases_.access()->supersede(name, [] { return Result<void>(); });
+            ignore_error(databases_.access()->supersede(name, [] { return Result<void>(); }),
+                         "an empty change cannot fail");
           end(name, entry.second.owner);
           return Result<void>();
         });

@@ -83,7 +83,7 @@ class JournalTransactions {
   const ReplicaDatabases& databases_;
   storage::Store& store_ = databases_.store();
   replication::TokenHolder& tokens_;
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"JournalTransactions"};
   CondVar ended_;
   std::map<std::string, Transaction, std::less<>> transactions_ GUARDED_BY(mutex_);
 };

@@ -53,7 +53,7 @@ class LockDelegations {
   void retry_reclaim(const std::string& name) EXCLUDES(mutex_);
 
   replication::TokenHolder& tokens_;
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"LockDelegations"};
   CondVar retried_;
   std::map<std::string, Delegation, std::less<>> delegations_ GUARDED_BY(mutex_);
   Scheduler timer_;  ///< last, because its thread uses the others

@@ -63,7 +63,7 @@ class NameForwarder final : public replication::ForwardingHandler {
   const std::function<Pos(const std::string&)> position_;
   const std::function<void(Watermark)> on_changed_;
   std::atomic<std::uint64_t> file_pieces_{0};  ///< counts those that replication has received
-  Mutex mutex_;
+  Mutex mutex_{"NameForwarder"};
   CondVar changed_;
   replication::PeerPtr primary_ GUARDED_BY(mutex_);
   /// The connection is about to end, which would leave the outcome of a further request unknown.

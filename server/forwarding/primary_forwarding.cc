@@ -104,7 +104,7 @@ bool PrimaryForwarding::drain(FunctionRef<MonotonicTime()> deadline) {
 }
 
 bool PrimaryForwarding::finish_writes(MonotonicTime deadline) {
-  (void)drain([deadline] { return deadline; });
+  drain([deadline] { return deadline; });
   end_name_changes([deadline] { return deadline; });
   return monotonic_now() < deadline;
 }
@@ -242,7 +242,7 @@ bool PrimaryForwarding::reaches_quorum(const fuse::SqliteLock& lock) {
   CHECK(lock.kind != fuse::SqliteLock::Kind::shared);            // reads need no quorum
   constexpr auto kLongestWait = std::chrono::milliseconds(500);  // it stalls the readers of the same process
   if (is_on_quorum(lock, kLongAgo)) return true;
-  (void)capture_(lock.database);  // logs the reversal of a refused commit
+  ignore_error(capture_(lock.database), "the wait below decides");  // logs the reversal of a refused commit
   const auto database = parts_.store.find(lock.database);
   const Txid txid = database != nullptr ? database->pos().txid : Txid(0);
   MonotonicTime deadline;

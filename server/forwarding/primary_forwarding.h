@@ -99,7 +99,7 @@ class PrimaryForwarding final : public replication::ForwardingHandler, public fu
   const std::function<Result<void>(const std::string&)> check_logged_;
   std::atomic<State> state_{State::paused};
   std::atomic<bool> has_started_{false};
-  Mutex quorum_waits_mutex_;                                                        ///< leaf
+  Mutex quorum_waits_mutex_{"PrimaryForwarding.quorum_waits"};
   std::map<std::string, QuorumWait> quorum_waits_ GUARDED_BY(quorum_waits_mutex_);  ///< by database
   // Set before state_ becomes `serving`.
   storage::MountAccess* access_ = nullptr;
@@ -109,7 +109,7 @@ class PrimaryForwarding final : public replication::ForwardingHandler, public fu
   replication::TokenQueue queue_;
   std::atomic<std::uint64_t> refused_writes_{0};
   std::atomic<unsigned> queued_name_changes_{0};
-  Mutex peers_mutex_;
+  Mutex peers_mutex_{"PrimaryForwarding.peers"};
   std::set<replication::PeerPtr> peers_ GUARDED_BY(peers_mutex_);  ///< that may still wait for an answer
   CondVar peers_changed_;
   const storage::ManifestRecorder recorder_;

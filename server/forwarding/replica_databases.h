@@ -35,7 +35,8 @@ class ReplicaDatabases {
   }
   /// Tries to open a database that a client's lock has kept closed. Blocks on the disk.
   void try_open(const std::string& name) const {
-    if (storage::Replica* const replica = replica_) (void)replica->database(name);
+    if (storage::Replica* const replica = replica_)
+      ignore_error(replica->database(name), "the replica tries again later");
   }
 
   /// The position that clients see; Pos{} if the database is deleted or not open.

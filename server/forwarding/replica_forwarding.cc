@@ -215,7 +215,7 @@ int ReplicaForwarding::finish_former_publication(const storage::FilePtr& file) {
 
 int ReplicaForwarding::publish(const storage::FilePtr& file, int fd, fuse::Publication occasion) {
   if (!databases_.is_serving()) return ENOTCONN;
-  if (occasion == fuse::Publication::synced) (void)publish_all();  // their own closes report a failure
+  if (occasion == fuse::Publication::synced) ignore_error(publish_all(), "their own closes report a failure");
   storage::FileTable& table = parts_.store.files();
   const storage::FileTable::PublicationLock publishing(table, file);
   const storage::FileTable::View before = table.view(file);

@@ -58,7 +58,7 @@ class ReplicaForwarding final : public replication::ForwardingHandler,
   int lock_file(const storage::FileLock& lock, storage::LockPurpose purpose) override {
     return names_.lock_file(lock, purpose);
   }
-  void publish_files() override { (void)publish_all(); }
+  void publish_files() override { ignore_error(publish_all(), "their own closes report a failure"); }
   void discard_file(const storage::FilePtr& file) override;
   ThreadPool& waiting_pool() override { return waiting_; }
   ThreadPool* finishing_pool() override { return &finishing_; }
@@ -90,7 +90,7 @@ class ReplicaForwarding final : public replication::ForwardingHandler,
   const ForwardingParts parts_;
   const bool serves_locks_ = parts_.config.write_modes().serves_locks;
   ReplicaDatabases databases_{parts_.store};
-  Mutex log_mutex_;
+  Mutex log_mutex_{"ReplicaForwarding.log"};
   LogLimiter refusals_ GUARDED_BY(log_mutex_);
   replication::TokenHolder tokens_;
   LockDelegations delegations_{tokens_};

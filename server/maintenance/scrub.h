@@ -54,7 +54,7 @@ class Scrubber {
   ScrubOptions options_;
   Damaged damaged_;
   DamagedFile damaged_file_;
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"Scrubber"};
   std::map<std::string, ScrubStatus> status_ GUARDED_BY(mutex_);
   Scheduler scheduler_{"scrub", 1, [this](const std::string&) { run(); }};
 };

@@ -108,7 +108,7 @@ class Verifier {
   std::uint32_t next_ = 1;
   Bytes buffer_;
   std::optional<MonotonicTime> busy_since_;
-  Mutex pause_mutex_;
+  Mutex pause_mutex_{"Verifier.pause"};
   CondVar pause_wake_;
 };
 

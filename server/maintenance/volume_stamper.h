@@ -25,7 +25,7 @@ class VolumeStamper {
   std::atomic<storage::Store*> store_{nullptr};  ///< set between start() and stop()
   std::atomic<bool> changed_{false};
   std::atomic<MonotonicTime> earliest_{};  ///< of the next stamp
-  Mutex mutex_;                            ///< held while writing a stamp
+  Mutex mutex_{"VolumeStamper"};           ///< held while writing a stamp
   bool failed_before_ GUARDED_BY(mutex_) = false;
   Scheduler scheduler_{"stamp", 1, [this](const std::string&) { stamp(); }};
 };

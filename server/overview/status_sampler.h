@@ -26,7 +26,8 @@ class StatusSampler {
   void sample() EXCLUDES(mutex_);
 
   Sources sources_;
-  Mutex mutex_;  ///< held while calling `sources_`, so that observations are recorded in order
+  /// Held while calling `sources_`, so that observations are recorded in order.
+  Mutex mutex_{"StatusSampler"};
   std::int64_t elapsed_ms_ GUARDED_BY(mutex_) = 0;
   StatusHistory history_ GUARDED_BY(mutex_);
   Scheduler scheduler_{"status", 1, [this](const std::string&) { sample(); }};

@@ -58,7 +58,7 @@ class NodeProxy final : private net::ProxyNode {
   const NodeRoles* roles_ = nullptr;
   Elector* elector_ = nullptr;
   replication::OutputGate* gate_ = nullptr;
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"NodeProxy"};
   std::shared_ptr<PrimaryRole> primary_ GUARDED_BY(mutex_);  ///< at most one of the two is set
   std::shared_ptr<ReplicaRole> replica_ GUARDED_BY(mutex_);
   Watermark watermark_ GUARDED_BY(mutex_);  ///< the last one issued or reached

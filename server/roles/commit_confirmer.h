@@ -66,7 +66,7 @@ class CommitConfirmer {
   storage::Manifest::Cursor manifest_cursor_ = 0;          ///< of the capturing thread
   Round unconfirmed_;                                      ///< of the waiting thread
   replication::OutputGate::Sequence failed_sequence_ = 0;  ///< likewise
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"CommitConfirmer"};
   std::string error_ GUARDED_BY(mutex_);
   replication::OutputGate::Sequence reported_sequence_ GUARDED_BY(mutex_) = 0;  ///< of error_
   ThreadPool waiting_{"confirm", 1};

@@ -39,7 +39,7 @@ class DiskMonitor {
   const storage::Store& store_;
   const std::unique_ptr<cluster::Wakeup> wakeup_ = tasks_.make_wakeup();
   std::shared_ptr<File> file_;  ///< unlinked; only the monitor's thread uses it
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"DiskMonitor"};
   cluster::DiskHealth health_ GUARDED_BY(mutex_);
   std::optional<MonotonicTime> probing_since_ GUARDED_BY(mutex_);
   std::shared_ptr<File> reserve_ GUARDED_BY(mutex_);

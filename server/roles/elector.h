@@ -17,7 +17,7 @@ class Elector final : public ApiElection, private cluster::NodeRole {
  public:
   /// `parts` and `roles` must outlive the elector. Errc::invalid_argument: invalid lease configuration.
   static Result<std::unique_ptr<Elector>> create(const NodeParts& parts, NodeRoles& roles);
-  ~Elector() override { (void)stop(); }
+  ~Elector() override { ignore_error(stop(), "an earlier stop() has reported it"); }
 
   /// Resumes the previous process's lease (see cluster::Election::resume). Call before start().
   void resume(const std::optional<SharedLeaseState::HeldLease>& lease, bool leads);
@@ -152,12 +152,12 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   std::atomic<Epoch> restarting_epoch_{};  ///< set by announce_restart()
   std::atomic<bool> has_withdrawn_{false};
   std::atomic<bool> has_resigned_{false};
-  Mutex leaving_mutex_;
+  Mutex leaving_mutex_{"Elector.leaving"};
   std::map<NodeId, MonotonicTime> leaving_until_ GUARDED_BY(leaving_mutex_);  ///< see release_member()
-  mutable Mutex voters_mutex_;
+  mutable Mutex voters_mutex_{"Elector.voters"};
   std::shared_ptr<const replication::Membership::Voters> voters_ GUARDED_BY(voters_mutex_) =
       std::make_shared<const replication::Membership::Voters>();
-  Mutex reachable_mutex_;
+  Mutex reachable_mutex_{"Elector.reachable"};
   Result<void> reachable_ GUARDED_BY(reachable_mutex_) =
       make_error(Errc::busy, "the other members have not connected to this node yet");
   std::unique_ptr<cluster::Leaser> leaser_;

@@ -39,7 +39,8 @@ bool may_exist(FileSystem& fs, const std::string& path) {
 // connections of every open database, starting with the `stuck` ones. The WALs keep their commits.
 void disconnect_all_clients(fuse::Mount& mount, const std::set<std::string>& stuck) {
   const auto disconnect = [&mount](const std::string& name) {
-    (void)mount.access().supersede(name, [] { return Result<void>(); });
+    ignore_error(mount.access().supersede(name, [] { return Result<void>(); }),
+                 "the process is about to exit");
   };
   for (const std::string& name : stuck) disconnect(name);
   for (const std::string& name : mount.databases_in_use()) disconnect(name);
@@ -219,7 +220,7 @@ void NodeRoles::stop_writes(MonotonicTime deadline) {
              draining + std::min<Duration>(kGrace, stop_by_.load() - kForce - draining) / 4;
     });
     mount_->hold_back_writers(true, stop_by_.load() - kForce);
-    (void)hold_all(false);
+    hold_all(false);
     // A copy gets the same time to end as a transaction.
     while (role->capture().has_open_copy() && system_clock().now() + kSlice + kForce < stop_by_.load())
       std::this_thread::sleep_for(kSlice);
@@ -285,7 +286,7 @@ Result<void> NodeRoles::step_down(const std::optional<cluster::PrimaryInfo>& pri
     MutexLock lock(stop_mutex_);
     stop_by_ =
         system_clock().now() + (parts_.stopping.load() ? kStoppingGrace : std::chrono::milliseconds(kGrace));
-    (void)hold_all(true);
+    hold_all(true);
     stop_by_ = MonotonicTime::max();
   }
   const auto next = std::make_shared<ReplicaRole>(parts_);

@@ -75,15 +75,15 @@ class NodeRoles {
   std::function<void(const std::shared_ptr<ServingRole>&)> changed_;
   fuse::Mount* mount_ = nullptr;
 
-  Mutex change_mutex_ ACQUIRED_BEFORE(stop_mutex_);  ///< one change at a time
+  Mutex change_mutex_{"NodeRoles.change"};  ///< one change at a time
   bool ended_ GUARDED_BY(change_mutex_) = false;
   std::atomic<bool> leading_{false};  ///< clients may write
   std::atomic<MonotonicTime> lease_expires_{MonotonicTime::max()};
   std::atomic<unsigned> stops_{0};                            ///< calls of stop_writes()
   std::atomic<MonotonicTime> stop_by_{MonotonicTime::max()};  ///< earliest deadline of those calls
-  Mutex stop_mutex_ ACQUIRED_BEFORE(state_mutex_);  ///< held while taking or releasing the write locks
+  Mutex stop_mutex_{"NodeRoles.stop"};              ///< held while taking or releasing the write locks
   std::unique_ptr<storage::RoleChangeLocks> held_;  ///< set once, by attach()
-  mutable Mutex state_mutex_;
+  mutable Mutex state_mutex_{"NodeRoles.state"};
   std::shared_ptr<ServingRole> role_ GUARDED_BY(state_mutex_);
 };
 

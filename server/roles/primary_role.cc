@@ -165,9 +165,8 @@ void PrimaryRole::publish_open_files() {
 void PrimaryRole::capture_new_databases() {
   auto databases = parts_.store.list();
   std::erase_if(databases, [](const auto& database) { return database->pos().txid != Txid(0); });
-  (void)for_each_in_parallel(databases.size(), [&](std::size_t i) -> Result<void> {
-    (void)capture_->capture_now(databases[i]->name());
-    return {};
+  run_in_parallel(databases.size(), [&](std::size_t i) {
+    ignore_error(capture_->capture_now(databases[i]->name()), "a database that fails reports that itself");
   });
 }
 
@@ -175,7 +174,7 @@ std::set<std::string> PrimaryRole::hand_over(const std::set<std::string>& in_use
   forwarding_->stop();
   std::set<std::string> unclean = capture_->hand_over(in_use);
   parts_.store_observer.set_recorder(nullptr);
-  (void)parts_.store.manifest_file().sync();
+  ignore_error(parts_.store.manifest_file().sync(), "it logs its error");
   end_confirmations(unclean.empty());
   publisher_->stop();
   return unclean;

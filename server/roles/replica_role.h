@@ -100,7 +100,7 @@ class ReplicaRole final : public ServingRole,
   std::unique_ptr<storage::Replica> replica_;
   std::atomic<storage::Replica*> live_{nullptr};  ///< replica_, for virtual file reads that race serve()
   std::shared_ptr<replication::Publisher> publisher_;
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"ReplicaRole"};
   std::optional<cluster::PrimaryInfo> primary_ GUARDED_BY(mutex_);
   std::shared_ptr<replication::Subscriber> subscriber_ GUARDED_BY(mutex_);
   std::shared_ptr<backup::Follower> follower_ GUARDED_BY(mutex_);

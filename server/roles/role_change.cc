@@ -110,7 +110,7 @@ Result<void> run_step(storage::Store& store, storage::RecoveryStep step, storage
     case Step::record_role:
       storage::end_rename(store);  // a demotion has set aside the files of a rename that was not logged
       if (role == storage::Role::primary) {
-        storage::drop_incomplete_renames(store);
+        TRY(storage::drop_incomplete_renames(store));
         TRY(storage::withhold_missing_databases(store));
         TRY(store.markers().remove_all(storage::Marker::client_journal));  // a primary plays journals back
       }

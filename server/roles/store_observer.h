@@ -66,7 +66,7 @@ class StoreObserver final : public storage::DatabaseObserver {
   }
 
   std::vector<Subscriber> subscribers_;
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"StoreObserver"};
   std::shared_ptr<replication::Publisher> publisher_ GUARDED_BY(mutex_);
   std::shared_ptr<const storage::ManifestRecorder> recorder_ GUARDED_BY(mutex_);
   std::function<void(const std::string&)> appended_ GUARDED_BY(mutex_);

@@ -39,7 +39,7 @@ class DescriptorLink : public DescriptorStore {
   void take_list(int list_fd);
 
   UniqueFd socket_;
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"DescriptorLink"};
   std::map<std::string, UniqueFd> unclaimed_ GUARDED_BY(mutex_);
 };
 

@@ -224,7 +224,7 @@ void CapturePipeline::release_committed() {
   durability_.journal_ended();
   durability_.names_changed();
   if (journal_.is_active()) acknowledged_.pos = database_->pos();  // the rollback needs no quorum
-  (void)database_->log().release_hold();
+  database_->log().release_hold();
 }
 
 void CapturePipeline::mark_external_change() {
@@ -349,7 +349,7 @@ Result<void> CapturePipeline::end_hand_over() {
   if (wal_.is_ahead_of_readers() || wal_.pending().blocks_writer())
     return make_error(Errc::busy, "a commit may still be published");
   files_.set_index(nullptr);
-  (void)database_->log().release_hold();
+  database_->log().release_hold();
   if (rescans_.has_uncaptured_writes()) return make_error(Errc::busy, "it is still being written");
   if (rescans_.has(Rescan::unreadable) && !database_->deleted())
     return make_error(Errc::unsupported, "its file is not replicated");
@@ -476,7 +476,7 @@ void CapturePipeline::file_removed() {
     }
     track_publication();
   }
-  (void)make_durable();
+  ignore_error(make_durable(), "a failed sync fails the database");
 }
 
 bool CapturePipeline::disconnected() {
@@ -542,7 +542,7 @@ void CapturePipeline::finish_transaction() {
 
 void CapturePipeline::file_opened() {
   MutexLock lock(mutex_);
-  if (files_.database() == nullptr) (void)refresh_database_file();
+  if (files_.database() == nullptr) ignore_error(refresh_database_file(), "the next capture opens it");
 }
 
 bool CapturePipeline::begin_journal() {

@@ -237,7 +237,7 @@ class CapturePipeline final : public PageSource {
   const std::shared_ptr<void> counted_;  // destroyed last
   CaptureContext& context_;
   const std::shared_ptr<Database> database_;
-  Mutex sync_mutex_;  ///< serialises make_durable(); taken before the commit lock
+  Mutex sync_mutex_{"CapturePipeline.sync"};  ///< serialises make_durable()
   Mutex& mutex_;
   const bool uses_quorum_;
   DatabaseFiles files_;

@@ -32,7 +32,7 @@ class CaptureScheduler : public std::enable_shared_from_this<CaptureScheduler> {
   Coalescer capture_requests_;
   Coalescer sync_requests_;
   std::atomic<MonotonicTime> retry_at_{};
-  Mutex mutex_;  ///< taken after the commit lock
+  Mutex mutex_{"CaptureScheduler"};
   std::uint64_t syncs_ GUARDED_BY(mutex_) = 0;
   std::uint64_t maintained_log_bytes_ GUARDED_BY(mutex_) = 0;
   std::string last_error_ GUARDED_BY(mutex_);

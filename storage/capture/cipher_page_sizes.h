@@ -34,7 +34,7 @@ class CipherPageSizes {
   static constexpr std::size_t kSaltSize = 16;
   static constexpr std::size_t kMaxSalts = 100'000;
 
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"CipherPageSizes"};
   std::map<std::string, std::uint32_t> sizes_ GUARDED_BY(mutex_);
 };
 

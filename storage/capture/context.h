@@ -32,7 +32,7 @@ class PipelineCount {
   void wait_for_zero() EXCLUDES(mutex_);
 
  private:
-  Mutex mutex_;
+  Mutex mutex_{"PipelineCount"};
   CondVar zero_;
   std::size_t count_ GUARDED_BY(mutex_) = 0;
 };

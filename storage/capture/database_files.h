@@ -78,7 +78,7 @@ class DatabaseFiles {
   std::shared_ptr<File> database_;
   std::shared_ptr<const File> rolled_back_;
   std::atomic<bool> has_database_{false};
-  mutable Mutex mutex_;  ///< taken after the commit lock; changing wal_ or index_ needs both
+  mutable Mutex mutex_{"DatabaseFiles"};  ///< changing wal_ or index_ needs both
   std::shared_ptr<File> wal_;
   std::shared_ptr<const ShmView> index_;
   std::atomic<ShmState> shm_state_{ShmState::absent};

@@ -59,7 +59,7 @@ class DurabilityTracker {
   /// A position rather than a size: the synced bytes after it belong to an older generation or to a
   /// rolled-back transaction, and the frames that replace them are not synced.
   sqlite::WalPosition wal_synced_;
-  mutable Mutex mutex_;  ///< taken after the commit lock
+  mutable Mutex mutex_{"DurabilityTracker"};
   sqlite::WalPosition client_synced_ GUARDED_BY(mutex_);
 };
 

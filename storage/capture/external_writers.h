@@ -11,8 +11,7 @@
 namespace sluice::storage {
 
 /// The open files through which programs write without SQLite's journal and POSIX locks, such as cp and
-/// rsync. A database may be incomplete until they are closed. Paths are relative to the mount. Thread-safe;
-/// the mutex is a leaf in the lock order.
+/// rsync. A database may be incomplete until they are closed. Paths are relative to the mount. Thread-safe.
 class ExternalWriters {
  public:
   /// Registers Op::handle, or updates its path.
@@ -32,7 +31,7 @@ class ExternalWriters {
   }
 
  private:
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"ExternalWriters"};
   std::map<std::uint64_t, std::string> paths_ GUARDED_BY(mutex_);
 };
 

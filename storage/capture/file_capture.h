@@ -96,8 +96,8 @@ class FileCapture {
   Database& database_ = pipeline_.database();
   DatabaseFiles& files_ = pipeline_.files();
   /// I2: all clients sync the file through one backing descriptor, which reports an error only once. A sync
-  /// therefore records its outcome before the next one starts. Taken before the commit lock.
-  Mutex sync_mutex_;
+  /// therefore records its outcome before the next one starts.
+  Mutex sync_mutex_{"FileCapture.sync"};
   std::optional<UnjournaledWriter> writer_ GUARDED_BY(pipeline_.mutex_);
   std::uint64_t checkpointer_ GUARDED_BY(pipeline_.mutex_) = 0;  ///< the handle of the last backfill
   std::optional<MonotonicTime> deferred_since_ GUARDED_BY(pipeline_.mutex_);

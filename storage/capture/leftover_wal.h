@@ -75,7 +75,7 @@ class LeftoverWal {
 
   CaptureContext& context_;
   CapturePipeline& pipeline_;
-  Mutex origin_mutex_;  ///< serializes changes of the marker; a leaf in the lock order
+  Mutex origin_mutex_{"LeftoverWal.origin"};  ///< serializes changes of the marker
   std::atomic<Origin> origin_{Origin::unknown};
   std::atomic<bool> backfills_on_open_{false};  ///< cleared once the database turns out to be in WAL mode
   std::atomic<bool> has_failed_copy_{false};

@@ -23,7 +23,7 @@ class MarkedDatabases {
   }
 
  private:
-  Mutex mutex_;
+  Mutex mutex_{"MarkedDatabases"};
   std::set<std::string> names_ GUARDED_BY(mutex_);
 };
 

@@ -164,7 +164,7 @@ Result<void> QuorumCommit::commit_journal() {
     const bool rolls_back = pipeline_.journal_.must_roll_back() || pipeline_.acknowledged_.rolling_back;
     if (rolls_back || !pipeline_.journal_.has_uncommitted_pages()) return {};
     if (pipeline_.acknowledged_.file_changes == pipeline_.durability().file_changes()) return {};
-    (void)pipeline_.database().log().release_hold();  // set for a journal that was open at a hot restart
+    pipeline_.database().log().release_hold();  // set for a journal that was open at a hot restart
   }
   const LatencyTimer timer(&context_.counters.quorum_commits);
   const auto capture = [](WalCapture&, JournalCapture& journal) { return journal.capture(); };

@@ -675,7 +675,7 @@ Result<bool> WalCapture::repair() {
     return fs.sync_directory(parent_directory(path));
   };
   if (const Result<void> replaced = replace(); replaced.has_error()) {
-    (void)fs.unlink(temporary);
+    ignore_error(fs.unlink(temporary), "a leftover file only wastes space");
     if (replaced.error().code == Errc::corrupt) return false;
     return with_context("cannot rewrite its WAL, which has commits that SQLite would lose", replaced.error());
   }

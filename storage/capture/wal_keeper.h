@@ -9,7 +9,7 @@ namespace sluice::storage {
 /// Sluice adds such a WAL for a forwarded write or the replica role, and commits in it may leave the header's
 /// change counter as it is. An idle connection validates its cache with that counter, but it also drops the
 /// cache when it finds a WAL. So when SQLite removes or empties the WAL, a WAL with only a header takes its
-/// place (decision 0016). Thread-safe; the mutex is a leaf in the lock order.
+/// place (decision 0016). Thread-safe.
 class WalKeeper {
  public:
   WalKeeper(CaptureContext& context, const Database& database) : context_(context), database_(database) {}
@@ -31,7 +31,7 @@ class WalKeeper {
  private:
   CaptureContext& context_;
   const Database& database_;
-  Mutex mutex_;
+  Mutex mutex_{"WalKeeper"};
   UniqueFd probe_ GUARDED_BY(mutex_);  ///< the database file in the mount, while the WAL is hidden
 };
 

@@ -50,7 +50,7 @@ class ImageWriter {
     group_.clear();
     inputs_.clear();
     // Free the space, in case the disk is full.
-    if (written.has_error()) (void)fs_.unlink(temporary);
+    if (written.has_error()) ignore_error(fs_.unlink(temporary), "a leftover file only wastes space");
     return written;
   }
 
@@ -214,7 +214,8 @@ Result<void> LostAndFound::keep_copy(const Content& content, Diverged& lost) {
   TRY_ASSIGN(const std::string directory, make_directory(lost.database));
   const std::string name = lost.id + ".db";
   const Result<void> written = write_copy(content, directory + "/" + name);
-  if (written.has_error()) (void)store_.fs().unlink(directory + "/" + name);  // the disk may be full
+  if (written.has_error())
+    ignore_error(store_.fs().unlink(directory + "/" + name), "the first error is reported");
   TRY(written);
   lost.copy = escape_name(lost.database) + "/" + name;
   return {};

@@ -85,7 +85,7 @@ class MountWriter final : public ForwardedWriter {
   std::unique_ptr<WalWriter> writer_;  ///< exists while the write locks are held
   BackfillBuffers buffers_;
   Bytes scratch_;
-  Mutex publish_mutex_;
+  Mutex publish_mutex_{"MountWriter.publish"};
   bool ended_ GUARDED_BY(publish_mutex_) = false;
 };
 
@@ -158,7 +158,7 @@ Result<void> MountWriter::open_locked(MonotonicTime deadline) {
 
 std::array<std::byte, sqlite::kHeadSize> MountWriter::read_head() const {
   std::array<std::byte, sqlite::kHeadSize> head{};
-  (void)read_full(files_->database(), 0, head, name_);  // a shorter file is not in rollback mode
+  ignore_error(read_full(files_->database(), 0, head, name_), "a shorter file is not in rollback mode");
   return head;
 }
 
@@ -274,8 +274,9 @@ Result<Pos> MountWriter::create(const CommitImage& image, const NewDatabase& cre
   if (database == nullptr || database->deleted())
     return make_error(Errc::unsupported, name_ + " is not replicated; see `sluice status` on the primary");
   const Pos pos = database->pos();
-  // The replica keeps the token. If the locks are busy, its next commit tries again.
-  if (!parts_.access.serves_locks()) (void)lock(deadline_in(std::chrono::seconds(1)));
+  // The replica keeps the token.
+  if (!parts_.access.serves_locks())
+    ignore_error(lock(deadline_in(std::chrono::seconds(1))), "its next commit tries again");
   return pos;
 }
 

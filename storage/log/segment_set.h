@@ -49,8 +49,8 @@ struct SegmentSet {
   std::shared_ptr<File> current;  ///< the last segment; set under `mutex`, read without it by the appender
 
   /// Serializes the removal of segments, whose names a new file may reuse. Held during file I/O.
-  Mutex directory_mutex ACQUIRED_BEFORE(mutex);
-  mutable Mutex mutex;
+  Mutex directory_mutex{"SegmentSet.directory"};
+  mutable Mutex mutex{"SegmentSet"};
   CondVar synced;  ///< notified when a sync ends or `generation` changes
   std::vector<std::shared_ptr<Segment>> segments GUARDED_BY(mutex);  ///< oldest first
   std::optional<RecordInfo> last GUARDED_BY(mutex);

@@ -118,11 +118,12 @@ class PrimaryFiles {
 
   /// Visits the retained change sets in order.
   void for_each_record(FunctionRef<void(const RecordInfo&)> visit) const {
-    // A damaged record only makes the log explain less.
-    (void)database_.log().for_each(database_.log().first_readable(), [&](const ChangeLog::Handle& record) {
-      if (!record.info.base) visit(record.info);
-      return true;
-    });
+    const Result<void> done =
+        database_.log().for_each(database_.log().first_readable(), [&](const ChangeLog::Handle& record) {
+          if (!record.info.base) visit(record.info);
+          return true;
+        });
+    ignore_error(done, "a damaged record only makes the log explain less");
   }
 
   /// Visits every retained version of the database's present pages, oldest first.

@@ -58,9 +58,10 @@ Result<Renames> find_unlisted(Store& store, const std::string& from, const std::
 
 // If the lease has expired during a hot restart, every WAL is immutable until the node has locked its
 // database (I6). The WAL of a renamed or replaced database needs no lock, because the mount fenced its
-// connections before it renamed the file (I11). If this fails, the caller's open or rename reports it.
+// connections before it renamed the file (I11).
 void make_fenced_wal_mutable(const Store& store, const std::string& name) {
-  (void)set_immutable(store.backing_path(name) + "-wal", false);
+  ignore_error(set_immutable(store.backing_path(name) + "-wal", false),
+               "the caller's open or rename reports it");
 }
 
 Result<void> merge_wal_into(const Store& store, const std::string& wal_path, const std::string& to) {
@@ -149,7 +150,7 @@ Result<void> recover_on_primary(Store& store) {
     TRY(carry_wal(store, from, to));
   }
   ManifestRecorder(store, store.epochs().adopted()).record_renames(std::move(unlisted));
-  store.manifest_file().sync();
+  TRY(store.manifest_file().sync());
 
   for (const auto renames = store.manifest().renames(); const Rename& rename : *renames) {
     const auto source = store.find(rename.from);
@@ -303,8 +304,7 @@ void end_rename(const Store& store) {
 Result<void> recover_renames(Store& store) {
   if (store.last_role() == Role::primary) {
     TRY(recover_on_primary(store));
-    drop_incomplete_renames(store);  // the operator may have removed a damaged log
-    return {};
+    return drop_incomplete_renames(store);  // the operator may have removed a damaged log
   }
   for (const auto renames = store.manifest().renames(); const Rename& rename : *renames)
     TRY(recover_on_replica(store, rename));
@@ -350,7 +350,7 @@ Result<void> drop_all_renames(Store& store) {
   return store.manifest_file().sync();
 }
 
-void drop_incomplete_renames(Store& store) {
+Result<void> drop_incomplete_renames(Store& store) {
   Manifest& manifest = store.manifest();
   {
     MutexLock lock(manifest.tree_mutex());
@@ -359,10 +359,10 @@ void drop_incomplete_renames(Store& store) {
       return !rename.is_included_in(state_of(store, rename.to)) ||
              state_of(store, rename.from).pos.txid <= rename.last;
     };
-    if (std::erase_if(renames, is_incomplete) == 0) return;
+    if (std::erase_if(renames, is_incomplete) == 0) return {};
     manifest.apply({manifest.version(), true, manifest.subtree(""), std::move(renames)});
   }
-  store.manifest_file().sync();
+  return store.manifest_file().sync();
 }
 
 }  // namespace sluice::storage

@@ -54,7 +54,7 @@ Result<void> complete_renames(const Store& store, RenameCompleter& completer);
 Result<void> complete_renames(Store& store);
 /// Removes the renames that the logs do not include from the manifest. A primary calls it before it logs
 /// anything, because its change sets may take the TXIDs of such a rename.
-void drop_incomplete_renames(Store& store);
+Result<void> drop_incomplete_renames(Store& store);
 /// Removes all renames from the manifest, durably. Call it before the databases get states from another
 /// history, in which the TXIDs of these renames mean nothing.
 Result<void> drop_all_renames(Store& store);

@@ -107,7 +107,8 @@ Result<LockedFiles> RoleChangeLocks::hold_file(const std::string& name, Monotoni
   TRY_ASSIGN(held.files, open_files(access_, name));
   const int wait_ms = ms_until(deadline, kExclusiveWaitMs);
   std::array<std::byte, sqlite::kHeadSize> head{};
-  (void)read_full(held.files->database(), 0, head, name);  // a shorter file has no connection in WAL mode
+  ignore_error(read_full(held.files->database(), 0, head, name),
+               "a shorter file has no connection in WAL mode");
   const auto format = sqlite::describe_database(head, head.size(), sqlite::kHeadSize);
   // An existing WAL overrides the header (decision 0001), and a replica leaves one beside every database.
   TRY_ASSIGN(const bool has_wal, file_exists(store_.fs(), store_.backing_path(name) + "-wal"));

@@ -93,7 +93,7 @@ class RoleChangeLocks {
   Store& store_;
   MountAccess& access_;
   const Hooks hooks_;
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"RoleChangeLocks"};
   std::map<std::string, LockedFiles> held_ GUARDED_BY(mutex_);
   std::set<std::string> stuck_ GUARDED_BY(mutex_);
   MonotonicTime demoted_at_ GUARDED_BY(mutex_) = system_clock().now();

@@ -38,7 +38,7 @@ class LastSeen {
         cut_(store.tmp_dir() + "/" + escape_name(name) + ".unlogged") {}
   ~LastSeen() {
     wal_.reset();
-    (void)fs_.unlink(cut_);
+    ignore_error(fs_.unlink(cut_), "a leftover file only wastes space");
   }
 
   Result<void> open(const std::optional<sqlite::WalIndexHeader>& index, std::uint32_t logged_page_size) {
@@ -177,7 +177,8 @@ Result<void> note_unlogged_commits(const Store& store, const std::string& name) 
 }
 
 Result<void> forget_unlogged_commits(const Store& store, const std::string& name) {
-  (void)store.markers().remove_unsynced(Marker::forwarded_commit, name);
+  ignore_error(store.markers().remove_unsynced(Marker::forwarded_commit, name),
+               "a stale marker only causes another check");
   return store.markers().remove_unsynced(Marker::unlogged_commits, name);
 }
 
@@ -191,7 +192,8 @@ static Result<void> keep_if_unlogged(Store& store, Database& database) {
     if (unlogged) TRY(note_unlogged_commits(store, name));
   }
   if (!unlogged) {
-    (void)store.markers().remove_unsynced(Marker::forwarded_commit, name);
+    ignore_error(store.markers().remove_unsynced(Marker::forwarded_commit, name),
+                 "a stale marker only causes another check");
     return {};
   }
   const Result<void> kept = keep(store, database, index);

@@ -222,7 +222,7 @@ void Checkpointer::report_pinned(const BackfillResult& result) {
   const bool is_pinned = is_blocked ? now - blocked_since_ >= kBlockedReportDelay
                                     : !result.complete && result.mx_frame >= context_.options.max_wal_frames;
   if (!is_pinned) {
-    if (pin_reported_ != MonotonicTime{}) (void)database_.set_warning({});
+    if (pin_reported_ != MonotonicTime{}) database_.set_warning({});
     pin_reported_ = {};
     return;
   }
@@ -232,13 +232,13 @@ void Checkpointer::report_pinned(const BackfillResult& result) {
     constexpr const char* kBlocked =
         "a long transaction keeps this node's clients from seeing newer commits; end it, or use WAL mode";
     LOG_WARN("{}: {}", name_, kBlocked);
-    (void)database_.set_warning(kBlocked);
+    database_.set_warning(kBlocked);
     return;
   }
   const std::string readers = files_.live().readers();
   LOG_WARN("{}: the WAL has {} frames and cannot start over: a long read transaction of process {} needs it",
            name_, result.mx_frame, readers.empty() ? "unknown" : readers);
-  (void)database_.set_warning(
+  database_.set_warning(
       fmt::format("its WAL cannot start over: a long read transaction of process {} needs it",
                   readers.empty() ? "unknown" : readers));
 }

@@ -26,7 +26,7 @@ class LockedDatabases {
   }
 
  private:
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"LockedDatabases"};
   std::set<std::string, std::less<>> names_ GUARDED_BY(mutex_);
 };
 

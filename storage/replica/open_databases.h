@@ -39,7 +39,7 @@ class OpenDatabases {
     std::list<Key>::iterator place;  ///< open_.end() while closed
   };
   const std::size_t limit_;
-  Mutex mutex_;
+  Mutex mutex_{"OpenDatabases"};
   std::list<Key> open_ GUARDED_BY(mutex_);  ///< most recently used first
   std::unordered_map<Key, Entry> entries_ GUARDED_BY(mutex_);
 };

@@ -49,7 +49,7 @@ class PendingFile {
   const std::string spool_path_;
   const std::unique_ptr<File> base_;
   const ino_t inode_;
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"PendingFile"};
   /// Has the written bytes at their offsets. nullptr unless is_dirty(); the members below need it.
   std::unique_ptr<File> spool_ GUARDED_BY(mutex_);
   std::map<std::uint64_t, std::uint64_t> written_ GUARDED_BY(mutex_);  ///< from begin to end; no two touch

@@ -44,10 +44,11 @@ Result<void> check_post(Database& database, const ChangeSetHeader& head,
 
 Bytes peek_page_one(FunctionRef<Result<void>(ltx::PageVisitor)> decode) {
   Bytes page_one;
-  (void)decode([&page_one](Pgno pgno, ByteView page) -> Result<void> {
+  const Result<void> done = decode([&page_one](Pgno pgno, ByteView page) -> Result<void> {
     if (pgno == Pgno(1)) page_one.assign(page.begin(), page.end());
     return make_error(Errc::cancelled, "only the first page is needed");
   });
+  ignore_error(done, "the caller checks what it gets");
   return page_one;
 }
 

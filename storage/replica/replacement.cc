@@ -71,7 +71,7 @@ Result<void> Replacement::publish(std::uint32_t commit, const Pos& pos) {
 void Replacement::unlock() {
   if (!locked_) return;
   files_.unlock(first_lock(), lock_count());
-  if (files_.has_private_wal()) (void)files_.downgrade();
+  if (files_.has_private_wal()) ignore_error(files_.downgrade(), "releasing a lock cannot conflict");
   writer_.cancel();
   locked_ = false;
 }

@@ -172,7 +172,7 @@ class StoreReplica final : public Replica, private RenameCompleter {
     });
     if (listed == renames->rend())
       return make_error(Errc::position, fmt::format("the manifest has no rename to {} at {}", name, pos));
-    store_.manifest_file().sync();  // recovery needs the rename
+    TRY(store_.manifest_file().sync());  // recovery needs the rename
     TRY_ASSIGN(const auto source, lock_and_open(listed->from));
     TRY_ASSIGN(const auto target, lock_and_open(name));
     return target->rename_from(*source, *listed);
@@ -264,7 +264,7 @@ class StoreReplica final : public Replica, private RenameCompleter {
 
   void record_positions() override {
     for (const auto& database : all_open())
-      if (database->uses_journal()) (void)database->idle_checkpoint();
+      if (database->uses_journal()) database->idle_checkpoint();
   }
 
   void stop() override {
@@ -367,8 +367,8 @@ class StoreReplica final : public Replica, private RenameCompleter {
   ReplicaContext context_;
   std::atomic<std::uint64_t> manifest_steps_{0};
   std::atomic<bool> manifest_lacks_space_{false};  ///< changes under the manifest's tree mutex
-  NameLocks opening_;  ///< taken before mutex_; held during disk I/O, unlike mutex_
-  mutable Mutex mutex_;
+  NameLocks opening_{"Replica.opening"};           ///< held during disk I/O, unlike mutex_
+  mutable Mutex mutex_{"Replica"};
   std::map<std::string, std::shared_ptr<LiveReplicaDatabase>> databases_ GUARDED_BY(mutex_);
   bool stopped_ GUARDED_BY(mutex_) = false;
   /// Declared last, because its thread uses the other members. Pool tasks may keep it alive longer.
@@ -409,7 +409,8 @@ Result<std::unique_ptr<Replica>> Replica::open(Store& store, MountAccess& access
   TRY(replace_damaged({store, &access}));
   // The first direct open needs the root's lock in the kernel. Later, a forwarded rename can hold that lock
   // while it waits for this replica.
-  if (access.serves_locks()) (void)access.open_directly(to_hex(random_u64()), O_RDONLY);
+  if (access.serves_locks())
+    ignore_error(access.open_directly(to_hex(random_u64()), O_RDONLY), "the name does not exist");
   auto replica = std::make_unique<StoreReplica>(store, access, pool, options, held);
   TRY(replica->open_all());
   return std::unique_ptr<Replica>(std::move(replica));

@@ -149,7 +149,7 @@ Result<void> LiveReplicaDatabase::take_write_locks() {
   const Result<void> ended = forwarder_.reclaim(kClientWaitMs);
   if (health_.failed()) return {};  // the promotion refuses or withholds this copy
   TRY(ended);
-  if (!files_.has_private_wal()) (void)settle_wal();  // a primary would keep a WAL that is no longer needed
+  if (!files_.has_private_wal()) settle_wal();  // a primary would keep a WAL that is no longer needed
   if (!files_.accepts_appends()) return {};
   if (files_.has_private_wal()) {  // it cannot be handed over, so the file has to get its commits
     for (const MonotonicTime deadline = deadline_in(std::chrono::milliseconds(kClientWaitMs));;) {
@@ -235,7 +235,7 @@ Result<void> LiveReplicaDatabase::hand_over(RoleChangeLocks& held) {
   MutexLock lock(apply_mutex_);
   applier_.incoming().reset();
   receiver_.reset();
-  if (files_.is_open() && context_.allows_idle()) (void)become_idle();
+  if (files_.is_open() && context_.allows_idle()) become_idle();
   stopped_ = true;
   Result<void> kept;
   if (files_.is_open()) {
@@ -338,7 +338,7 @@ Result<void> LiveReplicaDatabase::finish_change_set() {
     return with_context(name_, std::move(finished).error());
   }
   if (files_.is_open()) context_.open_databases->used(&files_);
-  if (!files_.has_private_wal()) (void)settle_wal();
+  if (!files_.has_private_wal()) settle_wal();
   context_.changed(name_);
   return {};
 }
@@ -346,7 +346,7 @@ Result<void> LiveReplicaDatabase::finish_change_set() {
 void LiveReplicaDatabase::report_blocked(const Result<void>& outcome) {
   const bool blocked = outcome.has_error() && outcome.error().code == Errc::busy;
   if (std::exchange(reported_blocked_, blocked) || blocked)
-    (void)database_->set_warning(blocked ? "replication waits for a lock: " + outcome.error().message : "");
+    database_->set_warning(blocked ? "replication waits for a lock: " + outcome.error().message : "");
 }
 
 Result<void> LiveReplicaDatabase::apply_incoming() {
@@ -391,13 +391,13 @@ Result<void> LiveReplicaDatabase::append_in_rollback_mode() {
 // node while the content is unusable. Once a snapshot has repaired the copy, the hold would only
 // block acknowledgements.
 void LiveReplicaDatabase::end_capture_hold() {
-  if (!health_.failed()) (void)database_->log().release_hold();
+  if (!health_.failed()) database_->log().release_hold();
 }
 
 Result<Txid> LiveReplicaDatabase::sync() {
   end_capture_hold();
   TRY(database_->sync());
-  (void)context_.store.manifest_file().sync();  // an acknowledged database must keep its owner and mode
+  TRY(context_.store.manifest_file().sync());  // an acknowledged database must keep its owner and mode
   return health_.failed() ? Txid(0) : database_->log().sendable();
 }
 
@@ -463,7 +463,7 @@ Result<void> LiveReplicaDatabase::finish_snapshot(const DatabaseState& end) {
   if (!files_.is_open()) forwarder_.abandon();
   report_blocked(finished);
   TRY(finished);
-  if (!files_.has_private_wal()) (void)settle_wal();
+  if (!files_.has_private_wal()) settle_wal();
   context_.changed(name_);
   return {};
 }
@@ -569,7 +569,7 @@ void LiveReplicaDatabase::checkpoint() {
   MutexLock lock(apply_mutex_);
   if (stopped_ || forwarder_.active() || !files_.accepts_appends() || health_.failed()) return;
   if (!checkpointer_.try_run(Checkpointer::Record::if_due) || files_.begin_append(false).has_error()) return;
-  (void)checkpointer_.restart_wal_if_due();  // an error fails the database
+  ignore_error(checkpointer_.restart_wal_if_due(), "an error fails the database");
   files_.writer().cancel();
 }
 

@@ -1,11 +1,10 @@
 // One database on a replica. Serializes the calls and dispatches them to its components.
 //
-// Lock order, outermost first:
+// Its mutexes cover:
 //   apply mutex       receiving, installing, opening and stopping; a rename takes two, by address
 //   checkpoint mutex  a backfill; opening, replacing or closing the files
 //   commit lock       position, log and checksums. Also held while a change set becomes visible, so that page
 //                     reads match the position. No FUSE request under it, except LiveFiles::write_wal().
-//   leaf mutexes      ReplicaHealth, WriteForwarder, OpenDatabases
 #pragma once
 
 #include <memory>
@@ -137,7 +136,7 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
   const std::shared_ptr<Database> database_;
   const std::string& name_ = database_->name();
 
-  Mutex apply_mutex_;
+  Mutex apply_mutex_{"ReplicaDatabase.apply"};
   bool stopped_ GUARDED_BY(apply_mutex_) = false;
   bool reported_blocked_ GUARDED_BY(apply_mutex_) = false;
   // Each component uses only those above it.

@@ -167,7 +167,7 @@ Result<void> ReplicaFiles::read_page(Pgno pgno, ByteSpan out) NO_THREAD_SAFETY_A
     const std::uint64_t at = sqlite::frame_offset(view.page_size, frame) + sqlite::kWalFrameHeaderSize;
     TRY(read_full(live().wal(), at, out, live().wal_name()));
     // A client wrote the frame if this node was the primary or had the write token.
-    (void)sqlite::match_logged_page(pgno, out, database_.checksums().get(pgno));
+    sqlite::match_logged_page(pgno, out, database_.checksums().get(pgno));
     return {};
   }
   return read_full(live().database(), std::uint64_t{pgno.value() - 1} * view.page_size, out, name_);

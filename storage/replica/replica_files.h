@@ -116,7 +116,7 @@ class ReplicaFiles final : public PageSource {
   ReplicaHealth& health_;
   const std::string& name_ = database_.name();
   const std::shared_ptr<OpenDatabases> open_databases_ = context_.open_databases;
-  Mutex checkpoint_mutex_;
+  Mutex checkpoint_mutex_{"ReplicaFiles.checkpoint"};
   std::atomic<State> state_{State::closed};
   std::atomic<bool> has_private_wal_{false};
   std::unique_ptr<OpenFiles> open_;

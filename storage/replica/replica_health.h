@@ -38,7 +38,7 @@ class ReplicaHealth {
   const MarkerStore& markers_;
   const std::string name_;
   ReplicaListener& listener_;
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"ReplicaHealth"};
   std::uint64_t failures_ GUARDED_BY(mutex_) = 0;
   std::uint64_t cleared_ GUARDED_BY(mutex_) = 0;  ///< failures that a snapshot has repaired
   Pos applied_ GUARDED_BY(mutex_);

@@ -76,7 +76,7 @@ class WriteForwarder {
   /// Set while commit_state_ is `sent` or `logged`. In `logged`, the apply mutex suffices for reading it.
   LocalCommit commit_;
   Epoch epoch_ GUARDED_BY(database_.commit_mutex());
-  mutable Mutex wal_mutex_;
+  mutable Mutex wal_mutex_{"WriteForwarder.wal"};
   std::shared_ptr<const File> wal_ GUARDED_BY(wal_mutex_);
   mutable sqlite::CommitDetector detector_;
 };

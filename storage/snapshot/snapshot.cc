@@ -402,7 +402,7 @@ class Copier {
   DatabaseState end_;
   std::optional<MonotonicTime> busy_since_;
   milliseconds retry_ = kFirstRetry;
-  Mutex wait_mutex_;
+  Mutex wait_mutex_{"Copier.wait"};
   CondVar wait_;
 };
 

@@ -16,7 +16,7 @@ class SnapshotSink {
  public:
   virtual ~SnapshotSink() = default;
   /// Called before begin() if the receiver's pages were compared, with an estimate of how many differ.
-  virtual void differing(std::uint32_t pages) { static_cast<void>(pages); }
+  virtual void differing(std::uint32_t /*pages*/) {}
   /// Called before the first page, and again to restart if the page size changes. `pages` is the current
   /// database size, for progress reports.
   virtual Result<void> begin(std::uint32_t page_size, std::uint32_t pages) = 0;

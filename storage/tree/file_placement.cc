@@ -184,16 +184,18 @@ Result<void> save_conflict(Store& store, const FileTable::View& file) {
              directory);
   std::ranges::sort(earlier, std::greater(), &DirEntry::name);
   for (std::size_t i = kKeptVersions - 1; i < earlier.size(); ++i)
-    (void)store.fs().unlink(directory + "/" + earlier[i].name);
+    ignore_error(store.fs().unlink(directory + "/" + earlier[i].name), "a leftover file only wastes space");
   return store.fs().sync_directory(directory);
 }
 
 std::set<std::string> list_conflicts(const Store& store) {
   std::set<std::string> paths;
-  (void)walk_tree(store.fs(), store.lost_found_dir() + "/conflicts", [&paths](const std::string& copy) {
-    paths.insert(manifest_parent(copy));
-    return Result<void>();
-  });
+  const Result<void> done =
+      walk_tree(store.fs(), store.lost_found_dir() + "/conflicts", [&paths](const std::string& copy) {
+        paths.insert(manifest_parent(copy));
+        return Result<void>();
+      });
+  ignore_error(done, "the directory may not exist");
   return paths;
 }
 

@@ -51,7 +51,7 @@ std::vector<std::string> list_if_only_side_files(const confined::Path& directory
   if (confined::open(directory, O_RDONLY | O_DIRECTORY, 0, fd) != 0) return {};
   const DirPtr stream(::fdopendir(fd.get()));
   if (stream == nullptr) return {};
-  (void)fd.release();
+  fd.release();
   std::vector<std::string> names;
   while (const dirent* entry = ::readdir(stream.get())) {
     std::string name = entry->d_name;
@@ -133,7 +133,7 @@ bool ManifestApplier::move_directory(const DirectoryMove& move, const ManifestEn
   }
   ManifestEntries new_paths = parents;
   new_paths[move.to] = source;
-  (void)manifest.any_below(move.from, [&](const std::string& path, const ManifestEntry& entry) {
+  manifest.any_below(move.from, [&](const std::string& path, const ManifestEntry& entry) {
     if (!entry.is_file()) new_paths[move.to + path.substr(move.from.size())] = entry;
     return false;
   });

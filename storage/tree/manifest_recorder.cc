@@ -161,7 +161,7 @@ void ManifestRecorder::record_database(const Database& database) const {
 
 // I2, I18: a commit may depend on every change of the tree before it.
 void ManifestRecorder::sync() const {
-  (void)store_.manifest_file().sync();
+  ignore_error(store_.manifest_file().sync(), "it logs its error, and the next call tries again");
 }
 
 Result<FileTable::View> ManifestRecorder::publish(const FilePtr& file, bool is_open,
@@ -189,7 +189,7 @@ Result<FileTable::View> ManifestRecorder::publish(const FilePtr& file, bool is_o
 }
 
 void ManifestRecorder::publish_all(const MountAccess& access) const {
-  (void)publish_with_others(nullptr, false, -1, &access);
+  ignore_error(publish_with_others(nullptr, false, -1, &access), "an unpublished file is tried again");
 }
 
 // A program's files may only make sense together, as those of an index do. They therefore share one update,

@@ -43,7 +43,7 @@ std::optional<Head> read_head(const Store& store, const std::string& path) {
   UniqueFd fd;
   std::size_t done = 0;
   if (st.st_size != 0 && confined::open_regular(file, O_RDONLY, 0, fd) == 0)
-    (void)read_all(fd.get(), 0, head.bytes, done);
+    read_all(fd.get(), 0, head.bytes, done);
   head.bytes.resize(done);
   return head;
 }
@@ -136,9 +136,9 @@ Result<std::vector<FoundFile>> track_files(Store& store, bool has_lost_power,
                                   (::geteuid() == 0 && (st.st_uid != listed.uid || st.st_gid != listed.gid));
     if (listed.is_file() && store.last_role() == Role::replica && has_other_rights &&
         read_file_id(store.fs().locate(backing)) == listed.file.id)
-      (void)set_owner_and_mode(store.fs().locate(backing), listed);
+      ignore_error(set_owner_and_mode(store.fs().locate(backing), listed), "the next start tries again");
     if (st.st_nlink > 1 && !linked.try_emplace(st.st_ino, path).second) {
-      (void)table.link(linked[st.st_ino], path, [] { return 0; });
+      table.link(linked[st.st_ino], path, [] { return 0; });
       links.push_back(path);
       return {};
     }
@@ -181,7 +181,7 @@ void hash_found_file(Store& store, FoundFile& found, bool is_hot_restart) {
                                                 begins_with(taken->content, listed.file));
   if (listed.is_file() && listed.file.has_same_content(taken->version)) {
     table.set_version(file, listed.file);
-    (void)set_modified_ns(store.locate(path), listed.file.modified_ns);
+    set_modified_ns(store.locate(path), listed.file.modified_ns);
     return;
   }
   FileVersion& version = taken->version;
@@ -353,7 +353,7 @@ Result<std::vector<std::string>> adopt_files(Store& store, bool is_hot_restart) 
     if (entry.is_file()) paths.push_back(path);
     // Many tools omit extended attributes when they copy a data directory. That loss must not replicate.
     if (!entry.attributes.empty() && !is_hot_restart && read_attributes(store.locate(path)).empty())
-      (void)write_attributes(store.locate(path), entry.attributes);
+      write_attributes(store.locate(path), entry.attributes);
   });
   const Placement placement{store, nullptr};
   std::set<FilePtr> short_of_bytes;
@@ -374,7 +374,7 @@ Result<std::vector<std::string>> adopt_files(Store& store, bool is_hot_restart) 
       if (found.version.size != 0)
         paths.push_back(path);
       else if (found.content != nullptr && removes_empty_files)
-        (void)FilePlacement{placement}.remove(path);
+        ignore_error(FilePlacement{placement}.remove(path), "an empty file has no data");
       else
         unlisted.push_back(path);
     }
@@ -442,10 +442,10 @@ Result<std::vector<std::string>> adopt_files(Store& store, bool is_hot_restart) 
   return undecided;
 }
 
-// Without the file, the next start is only more careful, so a failure does not matter.
 void note_files_stopped(Store& store) {
   if (store.files().changed_files().empty() && store.files().sync().has_value())
-    (void)store.fs().open(store.data_dir() + kFilesStoppedFile, {.write = true, .create = true});
+    ignore_error(store.fs().open(store.data_dir() + kFilesStoppedFile, {.write = true, .create = true}),
+                 "the next start is only more careful");
 }
 
 void add_unused_files_to_manifest(Store& store, const MountAccess& access,

@@ -86,7 +86,7 @@ Result<void> Placement::displace(const std::string& name, FunctionRef<Result<voi
   // I18: the file table must learn that the name no longer has its ordinary file, if it had one.
   const auto through_table = [&] {
     Result<void> changed;
-    (void)store.files().remove(name, [&] { return (changed = change()).has_value() ? 0 : EIO; });
+    store.files().remove(name, [&] { return (changed = change()).has_value() ? 0 : EIO; });
     return changed;
   };
   TRY(access != nullptr ? access->displace(name, through_table) : through_table());

@@ -31,7 +31,7 @@ class IndexBlocks {
   std::uint32_t find(Pgno pgno, std::uint32_t mx_frame) const;
 
  private:
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"IndexBlocks"};
   std::vector<Mapping> blocks_ GUARDED_BY(mutex_);
 };
 

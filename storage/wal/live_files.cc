@@ -66,7 +66,8 @@ LiveFiles::~LiveFiles() {
   if (descriptors == nullptr) return;
   close_wal();
   if (database_locks()) {
-    (void)ofd_lock(database_locks().get(), F_UNLCK, sqlite::kPendingByte, 2 + sqlite::kSharedSize);
+    ignore_error(ofd_lock(database_locks().get(), F_UNLCK, sqlite::kPendingByte, 2 + sqlite::kSharedSize),
+                 "releasing a lock cannot conflict");
     descriptors->drop(label_of(kDatabaseLabel, name_));
   }
 }
@@ -343,7 +344,9 @@ Result<void> LiveFiles::forbid_wal_restart(int wait_ms) {
 }
 
 void LiveFiles::allow_wal_restart() {
-  if (restart_lock_) (void)ofd_lock(restart_lock_.get(), F_UNLCK, kLastReadLock, 1);
+  if (restart_lock_)
+    ignore_error(ofd_lock(restart_lock_.get(), F_UNLCK, kLastReadLock, 1),
+                 "releasing a lock cannot conflict");
 }
 
 Result<void> LiveFiles::lock_shm(short type, ShmLock first, unsigned count, int wait_ms) {
@@ -365,7 +368,7 @@ Result<void> LiveFiles::lock(ShmLock first, unsigned count, int wait_ms) {
 Result<void> LiveFiles::exclude_writers(ShmLock byte, int wait_ms) {
   if (try_lock(byte, 1)) return {};
   TRY(lock_shm(F_RDLCK, byte, 1, wait_ms));
-  (void)try_lock(byte, 1);
+  try_lock(byte, 1);
   return {};
 }
 
@@ -374,8 +377,8 @@ bool LiveFiles::try_lock(ShmLock first, unsigned count) {
 }
 
 void LiveFiles::unlock(ShmLock first, unsigned count) {
-  // Unlocking bytes of one's own open file cannot conflict; ENOLCK needs a lock table that is full.
-  (void)ofd_lock(shm_locks().get(), F_UNLCK, static_cast<std::uint64_t>(first), count);
+  ignore_error(ofd_lock(shm_locks().get(), F_UNLCK, static_cast<std::uint64_t>(first), count),
+               "releasing a lock cannot conflict");
 }
 
 Result<void> LiveFiles::lock_each(ShmLock first, unsigned count, int wait_ms) {

@@ -71,7 +71,7 @@ class WalIndexProcess {
   void stop(bool kill) REQUIRES(mutex_);
 
   const Start start_;
-  mutable Mutex mutex_;  ///< leaf lock; held while waiting for the child
+  mutable Mutex mutex_{"WalIndexProcess"};  ///< held while waiting for the child
   HelperProcess process_ GUARDED_BY(mutex_);
   bool lost_ GUARDED_BY(mutex_) = false;  ///< the child died or timed out in the last call
   std::map<std::uint32_t, Registered> files_ GUARDED_BY(mutex_);

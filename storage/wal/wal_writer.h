@@ -142,7 +142,7 @@ class WalWriter {
   std::uint64_t write_at_ = 0;  ///< file offset of buffer_[0]
   std::vector<std::uint32_t> pages_;
 
-  mutable Mutex mutex_;
+  mutable Mutex mutex_{"WalWriter"};
   View view_ GUARDED_BY(mutex_);
   std::optional<AppliedMark> base_ GUARDED_BY(mutex_);  ///< content of the database file before frame 1
   std::deque<AppliedMark> marks_ GUARDED_BY(mutex_);    ///< ascending

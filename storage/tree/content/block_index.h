@@ -53,7 +53,7 @@ class BlockIndex {
  private:
   using Entries = std::list<std::pair<Digest, BlockDigests>>;
 
-  Mutex mutex_;                         ///< a leaf
+  Mutex mutex_{"BlockIndex"};
   Entries entries_ GUARDED_BY(mutex_);  ///< the most recently used first, with FileVersion::group_key()
   std::map<Digest, Entries::iterator> by_key_ GUARDED_BY(mutex_);
   std::size_t bytes_ GUARDED_BY(mutex_) = 0;

@@ -74,7 +74,7 @@ class Content {
 
   const std::uint64_t size_;
   const std::shared_ptr<ThreadPool> trash_;
-  mutable Mutex mutex_;  ///< a leaf
+  mutable Mutex mutex_{"Content"};
   ByteRanges own_ GUARDED_BY(mutex_);
   confined::Path file_ GUARDED_BY(mutex_);  ///< has own_
   std::shared_ptr<const Opener> inode_ GUARDED_BY(mutex_);

@@ -547,7 +547,7 @@ Result<void> FileTable::save_copy(const Content& content, const std::string& pat
   if (const int err = confined::open_regular(fs_.locate(path), O_WRONLY | O_CREAT | O_EXCL, 0600, fd))
     return errno_error("create " + path, err);
   const Result<void> copied = extend(fd.get(), 0, content);
-  if (copied.has_error()) (void)fs_.unlink(path);
+  if (copied.has_error()) ignore_error(fs_.unlink(path), "the first error is reported");
   return copied;
 }
 
@@ -601,7 +601,7 @@ Result<std::optional<std::uint64_t>> FileTable::patch(const FilePtr& file, const
       // The inode may have bytes of both versions, so the next attempt must not build on it.
       MutexLock lock(mutex_);
       for (const ByteRange& range : lost) file->written_.add(range);
-      (void)add_reader(file, 0);  // the newest reader is no longer the version's
+      add_reader(file, 0);  // the newest reader is no longer the version's
       return written.error();
     }
   }

@@ -26,6 +26,7 @@
 #include "base/clock.h"
 #include "base/function_ref.h"
 #include "base/mutex.h"
+#include "base/name_locks.h"
 #include "base/os.h"
 #include "base/thread_pool.h"
 #include "storage/tree/content/block_index.h"
@@ -58,8 +59,9 @@ class TrackedFile {
 
   const ino_t inode_;
   const std::shared_ptr<ThreadPool> trash_;
-  Mutex publication_mutex_;
-  Mutex writes_;  ///< held during a write, and while a version is cut off from later writes
+  Mutex publication_mutex_{"TrackedFile.publication"};
+  /// Held during a write, and while a version is cut off from later writes.
+  Mutex writes_{"TrackedFile.writes"};
   // FileTable::mutex_ guards the rest.
   State state_ = State::unchanged;
   std::vector<std::string> names_;
@@ -207,9 +209,7 @@ class FileTable {
   /// Copies `content` to the new absolute `path`, durably.
   Result<void> save_copy(const Content& content, const std::string& path) const;
   /// Held while another writer's version replaces the file with this id. Taken after a publication_mutex().
-  Mutex& replacement_mutex(std::uint64_t id) {
-    return replacement_mutexes_[id % replacement_mutexes_.size()];
-  }
+  Mutex& replacement_mutex(std::uint64_t id) { return replacement_mutexes_.of(id); }
   /// Completes a patch() that a crash has interrupted. Call it first when a node starts.
   Result<void> recover() { return redo_log_.replay(); }
   /// Gives `path` a new inode with `version`, copying `content` unless it is staged. `prepare` receives the
@@ -283,9 +283,9 @@ class FileTable {
   const std::shared_ptr<ThreadPool> trash_ = std::make_shared<ThreadPool>("file-trash", 1);
   BlockIndex blocks_;
   RedoLog redo_log_{fs_, data_dir_};
-  std::array<Mutex, 64> replacement_mutexes_;
-  Mutex sync_mutex_ ACQUIRED_BEFORE(mutex_);
-  mutable Mutex mutex_;  ///< held during renames and removals, but not during reads and writes
+  NameLocks replacement_mutexes_{"FileTable.replacement"};
+  Mutex sync_mutex_{"FileTable.sync"};
+  mutable Mutex mutex_{"FileTable"};  ///< held during renames and removals, but not during reads and writes
   std::map<std::string, FilePtr> by_name_ GUARDED_BY(mutex_);
   std::unordered_map<std::uint64_t, FilePtr> by_id_ GUARDED_BY(mutex_);  ///< the files with a name
   std::map<FilePtr, MonotonicTime> changed_ GUARDED_BY(mutex_);          ///< since when

@@ -24,7 +24,7 @@ class RedoLog {
  private:
   FileSystem& fs_;
   const std::string data_dir_;
-  Mutex mutex_;
+  Mutex mutex_{"RedoLog"};
   std::unique_ptr<File> log_ GUARDED_BY(mutex_);
 };
 

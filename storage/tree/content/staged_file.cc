@@ -133,7 +133,7 @@ ContentPtr StagedFile::finish() {
 
 void StagedFile::discard() {
   file_.reset();
-  (void)fs_.unlink(path_);
+  ignore_error(fs_.unlink(path_), "a leftover file only wastes space");
 }
 
 }  // namespace sluice::storage

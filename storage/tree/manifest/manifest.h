@@ -87,8 +87,8 @@ class Manifest {
   ManifestEntries former_since(Cursor cursor) const REQUIRES(mutex_);
 
   std::function<void()> listener_;
-  Mutex tree_mutex_ ACQUIRED_BEFORE(mutex_);
-  mutable Mutex mutex_;  ///< leaf
+  Mutex tree_mutex_{"Manifest.tree"};
+  mutable Mutex mutex_{"Manifest"};
   bool in_batch_ GUARDED_BY(mutex_) = false;
   ManifestVersion version_ GUARDED_BY(mutex_);
   ManifestEntries entries_ GUARDED_BY(mutex_);

@@ -46,7 +46,7 @@ class ManifestFile {
   const std::function<Result<void>()> sync_files_;
   Manifest manifest_;
   std::set<std::string> unsynced_at_load_;
-  Mutex mutex_;
+  Mutex mutex_{"ManifestFile"};
   State state_ GUARDED_BY(mutex_) = State::synced;
   std::unique_ptr<File> file_ GUARDED_BY(mutex_);  ///< open unless saved_ is 0
   Manifest::Cursor saved_ GUARDED_BY(mutex_) = 0;
