@@ -9,12 +9,7 @@
 
 #include "base/function_ref.h"
 #include "base/thread_pool.h"
-#include "storage/tree/file_lock.h"
 #include "storage/types/ids.h"
-
-namespace sluice::storage {
-class TrackedFile;
-}  // namespace sluice::storage
 
 namespace sluice::fuse {
 
@@ -115,23 +110,6 @@ class LockArbiter {
   /// A writer is about to ask for the WAL's write lock. Returns true if the write token is here, and keeps it
   /// for a moment. With `may_block`, it runs on waiting_pool(), and fetches the token.
   virtual bool expect_writer(const std::string& database, bool may_block) = 0;
-
-  // The locks on ordinary files (decision 0046). All but lock_session() block.
-  /// Changes whenever the primary may have forgotten this node's locks. 0 if there is no primary.
-  virtual std::uint64_t lock_session() = 0;
-  /// Sends `lock` to the primary. After a grant, this node has the files of the previous holder. Returns 0
-  /// or:
-  ///   EAGAIN    a conflict
-  ///   EBUSY     ask again
-  ///   ENOLCK    the lock to confirm is lost, or the primary has too many locks
-  ///   EROFS     this node may not change files
-  ///   ENOTCONN  the outcome is unknown
-  virtual int lock_file(const storage::FileLock& lock, storage::LockPurpose purpose) = 0;
-  /// Publishes the writes to all files that are still open. Their own closes report a failure.
-  virtual void publish_files() = 0;
-  /// Makes the further writes and closes of a file fail, because its lock is lost. Does nothing on the
-  /// primary.
-  virtual void discard_file(const std::shared_ptr<storage::TrackedFile>& file) = 0;
 
   virtual ThreadPool& waiting_pool() = 0;
   /// Separate from waiting_pool(), whose tasks wait for transactions to end. nullptr if end_transaction()

@@ -36,7 +36,7 @@
 #include "storage/copy_detection.h"
 #include "storage/data_directory_check.h"
 #include "storage/recovery/renames.h"
-#include "storage/tree/file_placement.h"
+#include "storage/tree/content/file_table.h"
 #include "storage/tree/manifest/manifest_file.h"
 #include "storage/tree/manifest_applier.h"
 #include "storage/tree/ordinary_files.h"
@@ -514,7 +514,7 @@ void NodeImpl::maintain() {
   if (config_.retention_interval_ms > 0) {
     using Checkpoint = storage::Database::Checkpoint;
     maintain_databases(*store_, is_primary() ? Checkpoint::if_due : Checkpoint::none);
-    roles_->now()->observer().discard_expired_wals();
+    roles_->now()->observer().side_files().discard_expired_wals();
   }
   fence_->sweep();   // clean up after orphans that have exited
   ::malloc_trim(0);  // return memory freed by idle databases to the system
@@ -744,7 +744,7 @@ NodeStatus NodeImpl::status() const {
   for (const auto& [path, problem] : store_->files().problems())
     s.file_problems.emplace(path, problem.message);
   s.local_patterns = store_->options().local.patterns;
-  s.conflicts = storage::list_conflicts(*store_);
+  s.refused_files = store_->files().recently_refused();
   s.has_discarded_files = value_or(store_->fs().exists(store_->lost_found_dir() + "/files"), false);
   role->add_databases(s);
   for (replication::ReplicaStatus& replica : s.replicas) {

@@ -11,6 +11,7 @@
 #include "base/log.h"
 #include "base/parallel.h"
 #include "fuse/capture/captured_database.h"
+#include "fuse/capture/primary_tree.h"
 #include "fuse/capture/recovery.h"
 #include "fuse/capture/renamed_databases.h"
 #include "fuse/capture/tailer.h"
@@ -41,10 +42,7 @@ bool may_begin_copy(const Op& open) {
   return open.file == FileKind::database && !open.write_access && !open.own && !open.unlinked;
 }
 
-/// Set while CaptureImpl::rename() performs a rename that it records itself.
-thread_local bool records_move_later = false;
-
-class CaptureImpl final : public Capture {
+class CaptureImpl final : public Capture, SideFileObserver {
  public:
   CaptureImpl(storage::Store& store, ThreadPool& pool, CaptureOptions options)
       : options_(std::move(options)),
@@ -53,11 +51,7 @@ class CaptureImpl final : public Capture {
             options_, [](const auto& database) { database->scheduler().schedule(); },
             [this](const auto& database, Timer timer) { timer_due(database, timer); }) {
     (void)confined::open(store.fs().locate(store.data_dir()), O_RDONLY | O_DIRECTORY, 0, file_system_);
-    context_.publish_files = [this] {
-      if (!context_.store.files().has_unpublished_files()) return;
-      publish_all();
-      if (options_.quorum == options_.pacing_quorum) ++file_commits_;  // otherwise only responses wait
-    };
+    context_.publish_files = [this] { tree_.publish_for_commit(); };
     if (options_.quorum == nullptr) return;
     quorum_pool_ = std::make_unique<ThreadPool>("commit", kQuorumThreads);
     tree_quorum_.emplace(store, *options_.quorum, *quorum_pool_,
@@ -66,6 +60,7 @@ class CaptureImpl final : public Capture {
                            const DatabasePtr database = find(name);
                            return database != nullptr ? database->capture_for_quorum(moment) : Result<void>();
                          });
+    tree_.use_quorum(&*tree_quorum_);
   }
   ~CaptureImpl() override { stop(); }
 
@@ -86,7 +81,7 @@ class CaptureImpl final : public Capture {
   }
   const CaptureCounters& counters() const override { return counters_; }
   void refuse_commits(bool refuse) override { context_.refuse_commits.store(refuse); }
-  void refuse_tree_changes() override { refuses_tree_changes_ = true; }
+  void refuse_tree_changes() override { tree_.refuse_changes(); }
   bool has_open_copy() override;
   std::set<std::string> hand_over(const std::set<std::string>& in_use) override;
   void finish() override;
@@ -113,38 +108,17 @@ class CaptureImpl final : public Capture {
   void discard_expired_wals() override {
     for (const DatabasePtr& database : list()) database->leftover_wal().discard_if_expired();
   }
-  bool has_space_for_entry() const override {
-    return options_.recorder == nullptr || options_.recorder->has_space();
-  }
-  void entry_changed(const std::string& path) override {
-    if (options_.recorder != nullptr) options_.recorder->record_subtree(path);
-  }
-  void entry_moved(const std::string& from, const std::string& to) override {
-    if (options_.recorder != nullptr && !records_move_later) options_.recorder->record_move(from, to);
-  }
-  void attributes_changed(const std::string& path) override {
-    if (options_.recorder != nullptr) options_.recorder->record_attributes(path);
-  }
   bool changes_side_files() const override { return false; }
   bool needs_wal_writes(std::string_view name) override {
     return options_.quorum != nullptr && options_.quorum->needs_quorum(name);
   }
   ThreadPool* pool_for(const Op& op) override;
   LockArbiter* lock_arbiter() override { return options_.lock_arbiter; }
-  TreeQuorum* tree_quorum() override { return tree_quorum_ ? &*tree_quorum_ : nullptr; }
   History history(const std::string& name) override;
   bool adopt(const std::string& name) override;
-  TreeAccess tree_access() const override {
-    return context_.refuse_commits || refuses_tree_changes_ ? TreeAccess::ending : TreeAccess::writable;
-  }
-  int publish(const storage::FilePtr& file, int fd, Publication occasion) override;
-  bool publishes_at_close() const override { return !options_.is_only_writer; }
-  std::uint64_t file_commits() const override { return file_commits_; }
-  bool has_unsynced_tree() const override {
-    return options_.recorder != nullptr &&
-           (context_.store.files().has_unpublished_files() || context_.store.manifest().end() > synced_end_);
-  }
-  int sync_tree(const std::string& path) override { return replicate_tree({path}, options_.quorum); }
+  TreeObserver& tree() override { return tree_; }
+  FileObserver& files() override { return tree_; }
+  SideFileObserver& side_files() override { return *this; }
   bool file_lacks_commits(std::string_view name) override {
     const DatabasePtr database = find(name);
     return database != nullptr && database->leftover_wal().has_failed_copy() &&
@@ -186,9 +160,7 @@ class CaptureImpl final : public Capture {
   void disappeared(const DatabasePtr& database);
   void appeared(const std::string& path);
   int remove_super_journal(const Op& op, FunctionRef<int()> perform);
-  void publish_all() const;
   /// Publishes all files and syncs them. Then waits for the members of `quorum`, if set, that `paths` need.
-  int replicate_tree(const std::vector<std::string>& paths, storage::QuorumWaiter* quorum);
   void capture_later(const DatabasePtr& database) {
     tailer_.schedule(database, Timer::unjournaled, kUnjournaledDelay);
   }
@@ -206,10 +178,8 @@ class CaptureImpl final : public Capture {
   ThreadPool open_pool_{"open", kOpenThreads};
   std::unique_ptr<ThreadPool> quorum_pool_;
   std::optional<TreeQuorum> tree_quorum_;
-  std::atomic<bool> refuses_tree_changes_{false};
-  std::atomic<std::uint64_t> file_commits_{0};
-  std::atomic<storage::Manifest::Cursor> synced_end_{0};  ///< of the last sync_tree() that has succeeded
-  Mutex adoption_mutex_{"Capture.adoption"};              ///< hand_over() and finish() wait for it
+  PrimaryTree tree_{context_, options_};
+  Mutex adoption_mutex_{"Capture.adoption"};  ///< hand_over() and finish() wait for it
   /// A second caller would miss the marks that the first has taken.
   Mutex capture_all_mutex_{"Capture.capture_all"};
   Mutex rename_mutex_{"Capture.rename"};  ///< held for a whole rename or removal
@@ -440,7 +410,7 @@ Result<void> CaptureImpl::check_logged(const std::string& name) {
 }
 
 Result<void> CaptureImpl::capture_all(FunctionRef<bool(const storage::Database&, const Error&)> matters) {
-  publish_all();
+  tree_.publish_all();
   MutexLock one_at_a_time(capture_all_mutex_);
   // In this order, because the tailer marks a database before it lets go of it.
   const std::vector<std::string> active = tailer_.active();
@@ -467,7 +437,7 @@ Result<void> CaptureImpl::capture_all(FunctionRef<bool(const storage::Database&,
 
 Result<void> CaptureImpl::check_leading() {
   MutexLock lock(mutex_);
-  if (!stopped_ && tree_access() == TreeAccess::writable) return {};
+  if (!stopped_ && tree_.access() == TreeAccess::writable) return {};
   return make_error(Errc::unavailable, "this node is stepping down as the primary");
 }
 
@@ -517,7 +487,7 @@ Result<void> CaptureImpl::begin_serving(const std::string& name, std::string_vie
     damaged_.erase(name);
   }
   TRY(recovered);
-  entry_changed(name);
+  tree_.entry_changed(name);
   wake(database);
   capture_later(database);
   return capture_now(name);
@@ -545,7 +515,7 @@ Result<void> CaptureImpl::place_branch(const std::string& source, const std::str
       return errno_error("create " + name, err);
     }
     appeared(name);
-    entry_changed(name);
+    tree_.entry_changed(name);
     TRY(store.fs().sync_directory(parent_directory(path)));
   }
   return database->scheduler().capture_and_sync();  // reads the whole file
@@ -640,56 +610,6 @@ int CaptureImpl::checkpoint(std::string_view name) {
   }
   LOG_WARN("{}: its WAL must stay, because its commits cannot be copied: {}", name, copied.error().message);
   return copied.error().code == Errc::no_space ? ENOSPC : EIO;
-}
-
-int CaptureImpl::publish(const storage::FilePtr& file, int fd, Publication occasion) {
-  if (options_.recorder == nullptr) return 0;
-  storage::MountAccess* const access = context_.access.load();
-  if (tree_access() == TreeAccess::ending || access == nullptr) return ENOTCONN;
-  storage::FileTable& table = context_.store.files();
-  const auto published = options_.recorder->publish(file, is_open(occasion), {context_.store, access}, fd);
-  if (published.has_error()) return published.error().code == Errc::no_space ? ENOSPC : EIO;
-  // If another node's version had replaced `file`, the publication has given its names to a new inode.
-  const std::vector<std::string> names = table.find(table.view(file).version.id).names;
-  int err = 0;
-  switch (occasion) {
-    case Publication::periodic:
-      return 0;
-    case Publication::paced:
-      return options_.pacing_quorum != nullptr ? replicate_tree(names, options_.pacing_quorum) : 0;
-    case Publication::closed:
-      if (tree_quorum_ && !names.empty() && tree_quorum_->needs_quorum(names.front()))
-        err = tree_quorum_->await_manifest(names);
-      break;
-    case Publication::synced:
-      err = replicate_tree(names, options_.quorum);
-  }
-  if (err == 0) table.finish_publication(*published);
-  return err;
-}
-
-void CaptureImpl::publish_all() const {
-  const storage::MountAccess* const access = context_.access.load();
-  if (context_.store.files().has_unpublished_files() && options_.recorder != nullptr && access != nullptr)
-    options_.recorder->publish_all(*access);
-}
-
-int CaptureImpl::replicate_tree(const std::vector<std::string>& paths, storage::QuorumWaiter* quorum) {
-  publish_all();
-  const storage::Manifest::Cursor end = context_.store.manifest().end();
-  // After a power failure, content that the manifest does not list counts as damage.
-  if (context_.store.manifest_file().sync().has_error()) return EIO;
-  storage::SyncMode mode;
-  for (const std::string& path : paths)
-    mode = mode | (quorum != nullptr ? quorum->needed(path) : storage::SyncMode());
-  if (const Result<void> confirmed = mode.waits() ? quorum->wait_for_manifest(end, mode) : Result<void>();
-      confirmed.has_error()) {
-    LOG_WARN("'{}': the change is made on this node, but a failover can undo it: {}", paths.front(),
-             confirmed.error().message);
-    return EIO;
-  }
-  if (options_.quorum == nullptr || mode.waits()) synced_end_ = end;
-  return 0;
 }
 
 Observer::History CaptureImpl::history(const std::string& name) {
@@ -878,9 +798,8 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
   // and mode, and a failover would keep them.
   const bool replaces_database = op.file == FileKind::database && !renamed.moves().empty() &&
                                  !renamed.moves().front().target->pipeline().database().deleted();
-  records_move_later = ends_database || replaces_database;
-  const int rc = perform();
-  records_move_later = false;
+  const int rc =
+      ends_database || replaces_database ? PrimaryTree::without_recording_move(perform) : perform();
   if (rc != 0) {
     for (const DatabasePtr& database : replaced) database->pipeline().expect_replacement(false);
     renamed.cancel();
@@ -926,7 +845,7 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
   } else if (op.file != FileKind::database && op.replaces && op.replaced_kind == FileKind::database) {
     appeared(to);
   }
-  if (ends_database || replaces_database) entry_moved(from, to);
+  if (ends_database || replaces_database) tree_.entry_moved(from, to);
   if (receiver != nullptr) appeared(receiver->name());
   return 0;
 }

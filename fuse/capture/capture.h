@@ -80,7 +80,8 @@ class Capture : public Observer {
   /// I6. While true, commits that need a file operation fail with EIO: journal commits, unjournaled writes,
   /// removals and renames. Rollbacks succeed. To stop WAL commits, the caller holds SQLite's write locks.
   virtual void refuse_commits(bool refuse) = 0;
-  /// Makes tree_access() TreeAccess::ending, as refuse_commits() does, but lets running changes finish.
+  /// Makes TreeObserver::access() TreeAccess::ending, as refuse_commits() does, but lets running changes
+  /// finish.
   virtual void refuse_tree_changes() = 0;
   /// True while a program such as cp has a database's file open for writing. The kernel reports a close
   /// asynchronously, so this can stay true for a moment after the program has exited. Takes no commit lock.

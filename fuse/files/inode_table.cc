@@ -82,9 +82,8 @@ std::shared_ptr<const FileNames> InodeTable::names_of(const Node& node) const {
 }
 
 NodeView InodeTable::view(InodeId id, const Node& node) const {
-  return NodeView{id,
-                  node.kind,
-                  node.backing_ino,
+  return NodeView{node,
+                  id,
                   node.linked,
                   node.opens,
                   names_of(node),
@@ -92,11 +91,7 @@ NodeView InodeTable::view(InodeId id, const Node& node) const {
                   node.open.backing_id,
                   node.open.hidden,
                   node.stale,
-                  node.incarnation,
-                  node.links == Links::shared,
-                  node.accessed,
-                  node.shown_counter,
-                  node.regular};
+                  node.links == Links::shared};
 }
 
 std::optional<NodeView> InodeTable::find(InodeId id) const {
@@ -196,7 +191,7 @@ void InodeTable::mark_shared(InodeId id) {
   if (const auto it = shared_.find(node.backing_ino); it != shared_.end()) unshare(it->second.node);
   shared_[node.backing_ino].node = id;
   node.links = Links::shared;
-  if (auto* stored = records_.find(slot_of(id))) stored->links = static_cast<std::uint8_t>(node.links);
+  save(id);
 }
 
 void InodeTable::unshare(InodeId id) {
@@ -205,7 +200,7 @@ void InodeTable::unshare(InodeId id) {
   shared_.erase(node.backing_ino);
   for (const InodeId alias : aliases) unlink_node(alias);
   node.links = Links::single;
-  if (auto* stored = records_.find(slot_of(id))) stored->links = static_cast<std::uint8_t>(node.links);
+  save(id);
 }
 
 void InodeTable::set_name(InodeId id, InodeId parent, std::string_view name) {
@@ -349,7 +344,7 @@ void InodeTable::set_kind(InodeId id, FileKind kind) {
   Node* node = get(id);
   if (node == nullptr || node->kind == kind) return;
   node->kind = kind;
-  if (auto* stored = records_.find(slot_of(id))) stored->kind = static_cast<std::uint8_t>(kind);
+  save(id);
   if (node->linked)
     node->names.reset();
   else
@@ -408,11 +403,6 @@ OpenState InodeTable::drop_open(InodeId id) {
   return last;
 }
 
-void InodeTable::set_accessed(InodeId id) {
-  MutexLock lock(mutex_);
-  if (Node* node = get(id)) node->accessed = true;
-}
-
 void InodeTable::set_former_path(InodeId id, std::string path) {
   MutexLock lock(mutex_);
   Node* node = get(id);
@@ -422,7 +412,8 @@ void InodeTable::set_former_path(InodeId id, std::string path) {
 
 void InodeTable::set_regular(InodeId id) {
   MutexLock lock(mutex_);
-  if (Node* node = get(id)) node->regular = true;
+  Node* node = get(id);
+  if (node != nullptr && !std::exchange(node->regular, true)) save(id);
 }
 
 void InodeTable::show_counter(InodeId id, std::uint32_t counter) {
@@ -430,7 +421,7 @@ void InodeTable::show_counter(InodeId id, std::uint32_t counter) {
   Node* node = get(id);
   if (node == nullptr) return;
   node->shown_counter = counter;
-  if (auto* stored = records_.find(slot_of(id))) stored->shown_counter = counter;
+  save(id);
 }
 
 void InodeTable::store_file_id(InodeId id, std::uint64_t file_id) {
@@ -514,14 +505,15 @@ void InodeTable::store_new(std::uint32_t slot) {
   restart::NodeRecord to{};
   to.generation = node.generation;
   to.linked = 1;
-  to.incarnation = node.incarnation;
-  to.links = static_cast<std::uint8_t>(node.links);
-  to.kind = static_cast<std::uint8_t>(node.kind);
+  to.state.store<InodeState>(node);
   to.parent = node.parent.value();
-  to.backing_ino = node.backing_ino;
   to.lookups = node.lookups;
   restart::store_name(to.name, node.name);
   records_.add(slot, to);
+}
+
+void InodeTable::save(InodeId id) {
+  if (auto* to = records_.find(slot_of(id))) to->state.store<InodeState>(*get(id));
 }
 
 void InodeTable::store_lookups(InodeId id) {
@@ -534,16 +526,11 @@ void InodeTable::load(std::uint32_t slot) {
   node.generation = from.generation;
   if (from.used == 0) return;
   node.used = true;
-  node.accessed = true;  // the record lacks this flag, so assume an access
+  static_cast<InodeState&>(node) = from.state.load<InodeState>();
   node.stale = from.fence != restart::FenceState::none;
-  node.incarnation = from.incarnation;
-  node.shown_counter = from.shown_counter;
   node.linked = from.linked != 0 && from.fence != restart::FenceState::complete;
-  node.links = static_cast<Links>(from.links);
-  node.kind = static_cast<FileKind>(from.kind);
   node.parent = InodeId(from.parent);
   node.name = restart::load_name(from.name);
-  node.backing_ino = from.backing_ino;
   node.lookups = from.lookups;
   node.open.backing_id = from.backing_id;
 }
@@ -558,9 +545,12 @@ void InodeTable::link_up(std::uint32_t slot) {
     ++parent->children;
     return;
   }
+  // Its last path is lost only if its directory has gone too.
+  node.names =
+      parent != nullptr ? names_of(node) : std::make_shared<const FileNames>(FileNames{node.name, {}});
+  if (node.opens > 0) former_names_.emplace(slot, node.names);
   node.linked = false;
   node.parent = InodeId{};
-  node.names = std::make_shared<const FileNames>(FileNames{node.name, {}});
   records_.find(slot)->linked = 0;
 }
 

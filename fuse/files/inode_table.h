@@ -41,23 +41,32 @@ struct BackingFile {
       tracked{};  ///< unless the file was local or no ordinary file when opened
 };
 
-/// A snapshot of a node.
-struct NodeView {
-  InodeId id;
-  FileKind kind{};
+/// The hot restart state holds a copy of this whole struct, so a new field survives without further code.
+struct InodeState {
+  enum class Links : std::uint8_t {
+    single,
+    shared,  ///< has or had hard links; its `names` are any one of its names
+    alias,   ///< a further name of the shared node with the same backing inode; unknown to the kernel
+  };
   ino_t backing_ino = 0;
+  std::uint32_t shown_counter = 0;  ///< see InodeTable::show_counter()
+  FileKind kind = FileKind::plain;
+  Links links = Links::single;
+  std::uint8_t incarnation = 0;  ///< see incarnation_mask()
+  bool regular = false;          ///< see InodeTable::set_regular()
+};
+
+/// A snapshot of a node.
+struct NodeView : InodeState {
+  InodeId id;
   bool linked = false;  ///< still reachable by its name
   unsigned opens = 0;
   std::shared_ptr<const FileNames> names;
   std::shared_ptr<const BackingFile> file;  ///< null while the node is closed; see also OpenState
   int backing_id = 0;
   bool hidden = false;
-  bool stale = false;               ///< fenced by ConnectionFence
-  std::uint8_t incarnation = 0;     ///< see incarnation_mask()
-  bool shared = false;              ///< has or had hard links; `names` is any one of its names
-  bool accessed = false;            ///< see InodeTable::set_accessed()
-  std::uint32_t shown_counter = 0;  ///< see InodeTable::show_counter()
-  bool regular = false;             ///< see InodeTable::set_regular()
+  bool stale = false;   ///< fenced by ConnectionFence
+  bool shared = false;  ///< see Links::shared
 };
 
 /// State shared by all opens of a node. `backing_id` is 0 without passthrough. After a hot restart, `file` is
@@ -138,11 +147,9 @@ class InodeTable {
   /// Counts a close. After the last one, returns the state that the caller must close.
   OpenState drop_open(InodeId id) EXCLUDES(mutex_);
 
-  /// Records the node's first READ or WRITE. Until then, neither the kernel nor a client has cached content.
-  void set_accessed(InodeId id) EXCLUDES(mutex_);
   /// Changes the path of an unlinked, closed ordinary file, until a hot restart. Ignores other nodes.
   void set_former_path(InodeId id, std::string path) EXCLUDES(mutex_);
-  /// Records that the kernel knows the node as a regular file. A hot restart forgets this.
+  /// Records that the kernel knows the node as a regular file.
   void set_regular(InodeId id) EXCLUDES(mutex_);
   /// Sets the change counter that reads of a database show instead of the stored one, or 0 for none
   /// (storage/sqlite/change_counter.h).
@@ -171,29 +178,18 @@ class InodeTable {
   std::size_t size() const EXCLUDES(mutex_);
 
  private:
-  enum class Links : std::uint8_t {
-    single,
-    shared,  ///< listed in shared_
-    alias,   ///< a further name of the shared node with the same backing inode; unknown to the kernel
-  };
+  using Links = InodeState::Links;
   struct SharedFile {
     InodeId node;
     std::vector<InodeId> aliases;
   };
-  struct Node {
-    Links links = Links::single;
+  struct Node : InodeState {  // call save() after a change of its InodeState
     std::uint32_t generation = 0;
     bool used = false;
     bool linked = false;
     bool stale = false;
-    bool accessed = false;
-    bool regular = false;
-    std::uint8_t incarnation = 0;
-    FileKind kind = FileKind::plain;
-    std::uint32_t shown_counter = 0;
     InodeId parent;
     std::string name;
-    ino_t backing_ino = 0;
     std::uint64_t lookups = 0;
     std::uint32_t children = 0;
     std::uint32_t opens = 0;
@@ -227,6 +223,7 @@ class InodeTable {
   void unlink_node(InodeId id) REQUIRES(mutex_);
   std::optional<std::uint32_t> free_slot() REQUIRES(mutex_);
   void store_new(std::uint32_t slot) REQUIRES(mutex_);
+  void save(InodeId id) REQUIRES(mutex_);
   void store_lookups(InodeId id) REQUIRES(mutex_);
   void load(std::uint32_t slot) REQUIRES(mutex_);
   void link_up(std::uint32_t slot) REQUIRES(mutex_);

@@ -1,5 +1,7 @@
 #include "fuse/files/lock_table.h"
 
+#include <sys/file.h>
+
 #include <algorithm>
 #include <cerrno>
 #include <cinttypes>
@@ -23,6 +25,7 @@ void unlock_whole_file(int file) {
   struct flock all{};
   all.l_type = F_UNLCK;
   (void)::fcntl(file, F_OFD_SETLK, &all);
+  ::flock(file, LOCK_UN);
 }
 
 bool covers(const struct flock& lock, std::uint64_t offset) {
@@ -48,7 +51,7 @@ void LockTable::persist_in(DescriptorStore& store, FunctionRef<bool(InodeId, Han
         std::sscanf(label.c_str(), "lock-%" SCNx64 "-%" SCNx64 "-%" SCNx64, &node, &owner, &handle);
     UniqueFd file = store.take(label);
     if (fields == 3 && is_open(InodeId(node), HandleId(handle))) {
-      entries_.emplace(Owner{InodeId(node), owner}, Entry{std::move(file), HandleId(handle)});
+      entries_.emplace(Owner{InodeId(node), owner}, Entry{std::move(file), HandleId(handle), label});
     } else {
       unlock_whole_file(file.get());
       store.drop(label);
@@ -56,17 +59,34 @@ void LockTable::persist_in(DescriptorStore& store, FunctionRef<bool(InodeId, Han
   }
 }
 
+LockTable::Entry* LockTable::enter(const Owner& owner, HandleId handle, int file) {
+  if (const auto it = entries_.find(owner); it != entries_.end()) {
+    // The kernel can give a closed file's owner to the next open, whose lock may overtake the RELEASE.
+    it->second.handle = handle;
+    return &it->second;
+  }
+  UniqueFd own = open_again(file);
+  std::string label = lock_label(owner, handle);
+  // A lock that a hot restart would drop unnoticed must not be granted.
+  if (!own || (store_ != nullptr && store_->keep(label, own.get()).has_error())) return nullptr;
+  return &entries_.emplace(owner, Entry{std::move(own), handle, std::move(label), {}, false, {}})
+              .first->second;
+}
+
+int LockTable::set_flock(InodeId node, HandleId handle, int file, int operation) {
+  MutexLock guard(mutex_);
+  const Owner owner{node, handle.value()};  // the kernel's owners are random, so they differ from it
+  if (operation == LOCK_UN && !entries_.contains(owner)) return 0;
+  const Entry* const entry = enter(owner, handle, file);
+  if (entry == nullptr) return ENOLCK;
+  return ::flock(entry->file.get(), operation | LOCK_NB) == 0 ? 0 : errno;
+}
+
 int LockTable::set(const Owner& owner, HandleId handle, int file, struct flock lock) {
   MutexLock guard(mutex_);
-  auto it = entries_.find(owner);
-  if (it == entries_.end()) {
-    if (lock.l_type == F_UNLCK) return 0;
-    UniqueFd own = open_again(file);
-    if (!own) return ENOLCK;
-    // A lock that a hot restart would drop unnoticed must not be granted.
-    if (store_ != nullptr && store_->keep(lock_label(owner, handle), own.get()).has_error()) return ENOLCK;
-    it = entries_.emplace(owner, Entry{std::move(own), handle, {}, false, {}}).first;
-  }
+  if (lock.l_type != F_UNLCK && enter(owner, handle, file) == nullptr) return ENOLCK;
+  const auto it = entries_.find(owner);
+  if (it == entries_.end()) return 0;
   lock.l_pid = 0;
   if (::fcntl(it->second.file.get(), F_OFD_SETLK, &lock) != 0) return errno;
   const bool is_whole_file = lock.l_start == 0 && lock.l_len == 0;
@@ -161,7 +181,7 @@ std::vector<LockTable::Transaction> LockTable::release(InodeId node,
       continue;
     }
     unlock_whole_file(entry.file.get());
-    if (store_ != nullptr) store_->drop(lock_label(owner, entry.handle));
+    if (store_ != nullptr) store_->drop(entry.label);
     if (entry.write_byte) ++ended_writes_;
     if (entry.transaction) transactions.push_back(std::move(*entry.transaction));
     it = entries_.erase(it);

@@ -1,4 +1,4 @@
-// The POSIX locks of a mount's clients, if the node serves them (decision 0023).
+// The POSIX and flock(2) locks of a mount's clients, if the node serves them (decision 0023).
 //
 // Each lock owner gets its own open file description of the backing file. The kernel then decides conflicts,
 // including those with the node's own locks on that file.
@@ -41,6 +41,8 @@ class LockTable {
 
   /// F_SETLK. `file` is a descriptor of the backing file. EAGAIN on a conflict.
   int set(const Owner& owner, HandleId handle, int file, struct flock lock) EXCLUDES(mutex_);
+  /// flock(2) with LOCK_SH, LOCK_EX or LOCK_UN. The lock belongs to `handle`. EAGAIN on a conflict.
+  int set_flock(InodeId node, HandleId handle, int file, int operation) EXCLUDES(mutex_);
   /// F_GETLK. The process id of a conflicting lock is 0.
   int test(const Owner& owner, int file, struct flock& lock) EXCLUDES(mutex_);
 
@@ -75,12 +77,16 @@ class LockTable {
  private:
   struct Entry {
     UniqueFd file;
-    HandleId handle;  ///< through which the owner took its first lock
+    HandleId handle;    ///< through which the owner took its last lock
+    std::string label;  ///< in the DescriptorStore
     std::optional<Transaction> transaction{};
     bool may_hold_locks = true;
     std::bitset<5> read_marks{0b11111};         ///< those of a previous process are unknown
     std::optional<std::uint64_t> write_byte{};  ///< see mark_writer()
   };
+
+  /// Returns nullptr if the owner is new, and cannot get a descriptor.
+  Entry* enter(const Owner& owner, HandleId handle, int file) REQUIRES(mutex_);
 
   Mutex mutex_{"LockTable"};
   DescriptorStore* store_ GUARDED_BY(mutex_) = nullptr;

@@ -8,13 +8,6 @@
 namespace sluice::fuse {
 namespace {
 
-std::uint8_t flags_of(const OpenFile& file) {
-  return static_cast<std::uint8_t>(
-      (file.write_access ? restart::kWriteAccess : 0) | (file.write_only ? restart::kWriteOnly : 0) |
-      (file.own ? restart::kOwn : 0) | (file.incomplete ? restart::kIncomplete : 0) |
-      (file.last_writer ? restart::kLastWriter : 0));
-}
-
 HandleId id_of(std::uint32_t slot, std::uint32_t generation) {
   return HandleId(std::uint64_t{generation} << 32 | slot);
 }
@@ -34,13 +27,9 @@ OpenFiles::OpenFiles(restart::State* state) : state_(state) {
       free_.push_back(slot);
       continue;
     }
-    entry.file =
-        OpenFile{InodeId(record.node), (record.flags & restart::kWriteAccess) != 0,
-                 (record.flags & restart::kWriteOnly) != 0, (record.flags & restart::kOwn) != 0, nullptr};
-    entry.file.uid = record.uid;
-    entry.file.gid = record.gid;
-    entry.file.incomplete = (record.flags & restart::kIncomplete) != 0;
-    entry.file.last_writer = (record.flags & restart::kLastWriter) != 0;
+    static_cast<HandleState&>(entry.file) = record.state.load<HandleState>();
+    entry.file.id = id_of(slot, entry.generation);
+    entry.file.unique = record.unique;
     by_node_.emplace(entry.file.node, slot);
     if (record.unique != 0) restored_[record.unique] = id_of(slot, entry.generation);
   }
@@ -51,6 +40,10 @@ const OpenFiles::Slot* OpenFiles::get(HandleId id) const {
   const auto generation = static_cast<std::uint32_t>(id.value() >> 32);
   if (slot >= slots_.size()) return nullptr;
   return slots_[slot].used && slots_[slot].generation == generation ? &slots_[slot] : nullptr;
+}
+
+void OpenFiles::save(std::uint32_t slot) {
+  if (state_ != nullptr) state_->open(slot).state.store<HandleState>(slots_[slot].file);
 }
 
 HandleId OpenFiles::add(OpenFile file, std::uint64_t unique) {
@@ -65,16 +58,15 @@ HandleId OpenFiles::add(OpenFile file, std::uint64_t unique) {
   ++entry.generation;
   entry.used = true;
   entry.file = std::move(file);
+  entry.file.id = id_of(slot, entry.generation);
+  entry.file.unique = unique;
   by_node_.emplace(entry.file.node, slot);
   if (state_ != nullptr) {
     CHECK(slot < restart::kMaxOpens);  // far above the limit of open files of any machine
     restart::OpenRecord& record = state_->open(slot);
     record.generation = entry.generation;
-    record.flags = flags_of(entry.file);
-    record.node = entry.file.node.value();
     record.unique = unique;
-    record.uid = entry.file.uid;
-    record.gid = entry.file.gid;
+    save(slot);
     if (state_->header().open_slots <= slot) state_->header().open_slots = slot + 1;
     restart::in_order();
     record.used = 1;
@@ -92,22 +84,35 @@ std::optional<HandleId> OpenFiles::restored(std::uint64_t unique) const {
 std::vector<OpenFile> OpenFiles::list() const {
   MutexLock lock(mutex_);
   std::vector<OpenFile> files;
-  for (std::uint32_t slot = 0; slot < slots_.size(); ++slot) {
-    if (!slots_[slot].used) continue;
-    files.push_back(slots_[slot].file);
-    files.back().id = id_of(slot, slots_[slot].generation);
-  }
+  for (const Slot& slot : slots_)
+    if (slot.used) files.push_back(slot.file);
   return files;
 }
 
 std::vector<OpenFile> OpenFiles::of_node(InodeId node) const {
   MutexLock lock(mutex_);
   std::vector<OpenFile> files;
-  for (auto it = by_node_.lower_bound({node, 0u}); it != by_node_.end() && it->first == node; ++it) {
+  for (auto it = by_node_.lower_bound({node, 0u}); it != by_node_.end() && it->first == node; ++it)
     files.push_back(slots_[it->second].file);
-    files.back().id = id_of(it->second, slots_[it->second].generation);
-  }
   return files;
+}
+
+Origin OpenFiles::origin_of(InodeId node) const {
+  MutexLock lock(mutex_);
+  Origin origin = Origin::existing;
+  for (auto it = by_node_.lower_bound({node, 0u}); it != by_node_.end() && it->first == node; ++it)
+    origin = std::max(origin, slots_[it->second].file.origin);
+  return origin;
+}
+
+void OpenFiles::raise_origin(InodeId node, Origin origin, std::uint64_t unique) {
+  MutexLock lock(mutex_);
+  for (auto it = by_node_.lower_bound({node, 0u}); it != by_node_.end() && it->first == node; ++it) {
+    OpenFile& file = slots_[it->second].file;
+    if (!file.write_access || (unique != 0 && file.unique > unique)) continue;
+    file.origin = std::max(file.origin, origin);
+    save(it->second);
+  }
 }
 
 std::optional<OpenFile> OpenFiles::find(HandleId id) const {
@@ -122,12 +127,12 @@ void OpenFiles::set_content(HandleId id, std::shared_ptr<const std::string> cont
   if (const Slot* slot = get(id)) const_cast<Slot*>(slot)->file.content = std::move(content);
 }
 
-void OpenFiles::set_flag(HandleId id, bool OpenFile::* flag, bool value) {
+void OpenFiles::set_flag(HandleId id, bool HandleState::* flag, bool value) {
   MutexLock lock(mutex_);
   auto* slot = const_cast<Slot*>(get(id));
   if (slot == nullptr) return;
   slot->file.*flag = value;
-  if (state_ != nullptr) state_->open(static_cast<std::uint32_t>(id.value())).flags = flags_of(slot->file);
+  save(static_cast<std::uint32_t>(id.value()));
 }
 
 void OpenFiles::set_last_writer(HandleId id) {

@@ -1,5 +1,7 @@
 #include "fuse/mount/handlers.h"
 
+#include <sys/file.h>
+
 #include <cerrno>
 #include <exception>
 
@@ -159,7 +161,6 @@ struct Handlers {
   }
   static void release(fuse_req_t req, fuse_ino_t ino, fuse_file_info* fi) {
     call(req, [&](Operations& ops, Request r) {
-      if (ops.parts.serves_locks) ops.file_locks.handle_released(InodeId(ino), HandleId(fi->fh));
       if (HistoryOps::owns(InodeId(ino))) return r.error(0);
       if (ops.parts.serves_locks) ops.locks.handle_released(InodeId(ino), HandleId(fi->fh));
       ops.files.release(std::move(r), InodeId(ino), HandleId(fi->fh));
@@ -176,8 +177,10 @@ struct Handlers {
   static void write(fuse_req_t req, fuse_ino_t ino, const char* data, std::size_t size, off_t offset,
                     fuse_file_info* fi) {
     call(req, [&](Operations& ops, Request r) {
-      ops.files.write(std::move(r), InodeId(ino), HandleId(fi->fh), std::as_bytes(std::span(data, size)),
-                      static_cast<std::uint64_t>(offset), (fi->flags & O_APPEND) != 0 && fi->writepage == 0);
+      const bool appends = (fi->flags & O_APPEND) != 0 && fi->writepage == 0;
+      ops.files.write(std::move(r),
+                      {InodeId(ino), HandleId(fi->fh), static_cast<std::uint64_t>(offset), appends},
+                      std::as_bytes(std::span(data, size)));
     });
   }
   static void fsync(fuse_req_t req, fuse_ino_t ino, int data_only, fuse_file_info* fi) {
@@ -192,51 +195,37 @@ struct Handlers {
     call(req, [&](Operations& ops, Request r) {
       if (HistoryOps::owns(InodeId(ino))) return r.error(ENOTTY);
 
-      ops.files.ioctl(std::move(r), InodeId(ino), HandleId(fi->fh), command);
+      ops.files.ioctl(std::move(r), HandleId(fi->fh), command);
     });
   }
   static void getlk(fuse_req_t req, fuse_ino_t ino, fuse_file_info* fi, struct flock* lock) {
     call(req, [&](Operations& ops, Request r) {
-      const LockRequest wanted{{InodeId(ino), fi->lock_owner}, HandleId(fi->fh), *lock};
-      if (!ops.file_locks.try_handle(r, wanted, FileLockOps::Call::fcntl_test))
-        ops.locks.test(std::move(r), wanted.owner, *lock);
+      ops.locks.test(std::move(r), {InodeId(ino), fi->lock_owner}, *lock);
     });
   }
   static void setlk(fuse_req_t req, fuse_ino_t ino, fuse_file_info* fi, struct flock* lock, int blocks) {
     call(req, [&](Operations& ops, Request r) {
       const LockRequest wanted{{InodeId(ino), fi->lock_owner}, HandleId(fi->fh), *lock, blocks != 0};
-      if (!ops.file_locks.try_handle(r, wanted, FileLockOps::Call::fcntl))
-        ops.locks.set(std::move(r), wanted);
+      ops.locks.set(std::move(r), wanted);
     });
   }
   static void set_flock(fuse_req_t req, fuse_ino_t ino, fuse_file_info* fi, int operation) {
     call(req, [&](Operations& ops, Request r) {
-      LockRequest wanted{{InodeId(ino), fi->lock_owner}, HandleId(fi->fh), {}, (operation & LOCK_NB) == 0};
+      LockRequest wanted{
+          {InodeId(ino), fi->lock_owner}, HandleId(fi->fh), {}, (operation & LOCK_NB) == 0, true};
       wanted.lock.l_type = F_RDLCK;
       if ((operation & LOCK_EX) != 0) wanted.lock.l_type = F_WRLCK;
       if ((operation & LOCK_UN) != 0) wanted.lock.l_type = F_UNLCK;
-      ops.file_locks.try_handle(r, wanted, FileLockOps::Call::flock);
+      ops.locks.set(std::move(r), wanted);
     });
   }
   static void flush(fuse_req_t req, fuse_ino_t ino, fuse_file_info* fi) {
     call(req, [&](Operations& ops, Request r) {
       if (HistoryOps::owns(InodeId(ino))) return r.error(0);
-      const LockTable::Owner owner{InodeId(ino), fi->lock_owner};
-      const auto file = ops.parts.handles.find(HandleId(fi->fh));
-      const auto node = ops.parts.nodes.find(InodeId(ino));
-      if (file && node && node->kind == FileKind::plain) {
-        const auto unlock = [&ops, owner](Request answer) {
-          if (!ops.parts.serves_locks) return answer.error(0);
-          LockRequest all{owner, HandleId()};
-          all.lock.l_type = F_UNLCK;
-          const bool is_taken = ops.file_locks.try_handle(answer, all, FileLockOps::Call::fcntl);
-          ops.locks.flush(is_taken ? std::nullopt : std::optional(std::move(answer)), owner);
-        };
-        return file->write_access ? ops.files.flush(std::move(r), InodeId(ino), unlock)
-                                  : unlock(std::move(r));
-      }
-      if (!ops.parts.serves_locks) return r.error(0);
-      ops.locks.flush(std::move(r), owner);
+      const auto unlock = [&ops, owner = LockTable::Owner{InodeId(ino), fi->lock_owner}](Request flushed) {
+        ops.parts.serves_locks ? ops.locks.flush(std::move(flushed), owner) : flushed.error(0);
+      };
+      ops.files.flush(std::move(r), InodeId(ino), HandleId(fi->fh), unlock);
     });
   }
   static void opendir(fuse_req_t req, fuse_ino_t, fuse_file_info*) { fuse_reply_err(req, ENOSYS); }

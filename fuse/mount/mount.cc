@@ -224,7 +224,6 @@ Result<void> MountImpl::resume_serving(const MountOptions& options) {
   descriptors_ = options.descriptors;
   access_.set_descriptors(descriptors_);
   operations_.locks.persist_in(*descriptors_);
-  operations_.file_locks.persist_in(*descriptors_);
   for (const OpenFile& file : handles_.list()) invalidator_.assume_invalidated(file.node);
   if (options.before_serving) TRY(options.before_serving(access_));
   operations_.publisher.resume();
@@ -345,7 +344,6 @@ Result<void> MountImpl::keep(const MountOptions& options, int device_fd) {
   descriptors_ = options.descriptors;
   access_.set_descriptors(descriptors_);
   operations_.locks.persist_in(*descriptors_);
-  operations_.file_locks.persist_in(*descriptors_);
   return options.descriptors->keep(kConnectionName, device_fd);
 }
 
@@ -385,7 +383,6 @@ void MountImpl::end_session() {
   }
   invalidator_.stop();
   operations_.locks.stop();
-  operations_.file_locks.stop();
   operations_.dispatcher.drain();
 }
 

@@ -64,7 +64,7 @@ void AttributeOps::set(Request request, InodeId id, const std::string& name,
   if (const int err = storage::change_attribute(fd.get(), name, value, flags)) return request.error(err);
   // See NamespaceOps::report_entry().
   for (std::vector<std::string> reported, now; (now = paths()) != reported; reported = now)
-    for (const std::string& path : now) ObserverSwitch::Use(p_.observers)->attributes_changed(path);
+    for (const std::string& path : now) ObserverSwitch::Use(p_.observers)->tree().attributes_changed(path);
   std::move(change).reply(std::move(request));
 }
 

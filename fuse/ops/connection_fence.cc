@@ -94,10 +94,10 @@ void ConnectionFence::complete_interrupted() {
     });
     // If this is still the primary, the resent request may remove or replace the database. The marks have no
     // effect unless other content takes its name.
-    if (observer->tree_access() == Observer::TreeAccess::writable)
+    if (observer->tree().access() == TreeAccess::writable)
       side_files_.note(fenced.database, open_at_restart_, 0);
     fenced.nodes.push_back(std::move(file));
-    observer->disconnected(fenced.database);
+    observer->side_files().disconnected(fenced.database);
     finish(fenced);
   }
   finish({"", std::move(sides)});
@@ -179,7 +179,7 @@ int ConnectionFence::run(const ObserverSwitch::Use& observer, const Op& op, Func
     return op.file == FileKind::directory ? perform() : rename(observer, op, change, fenced);
   });
   for (const Fenced& one : fenced) {
-    observer->disconnected(one.database);
+    observer->side_files().disconnected(one.database);
     finish(one);
   }
   return rc;
@@ -195,9 +195,9 @@ int ConnectionFence::unlink(const Op& op, FunctionRef<int()> perform, std::vecto
 int ConnectionFence::disconnect(const std::string& database) {
   const ObserverSwitch::Use observer(p_.observers);
   if (observer->changes_side_files()) return EROFS;  // the node has become a replica
-  observer->take_over_wal(database);
+  observer->side_files().take_over_wal(database);
   const Fenced fenced = begin(database);
-  observer->disconnected(database);
+  observer->side_files().disconnected(database);
   finish(fenced);
   return 0;
 }
@@ -217,7 +217,7 @@ int ConnectionFence::rename(const ObserverSwitch::Use& observer, const Op& op, F
   const bool replaces =
       op.replaces && (op.replaced_kind == FileKind::database || op.file == FileKind::database);
   if (leaves && has_unfinished_commit(from)) return EBUSY;
-  const bool target_has_wal = replaces && observer->has_client_wal(to);
+  const bool target_has_wal = replaces && observer->side_files().has_client_wal(to);
   // The source comes first, so that a WAL that was renamed ahead of it does not count as the target's.
   if (leaves) fenced.push_back(begin(from));
   if (replaces) fenced.push_back(begin(to));

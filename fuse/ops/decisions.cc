@@ -7,7 +7,7 @@
 namespace sluice::fuse {
 
 Destination decide_destination(const ChangeFacts& change) {
-  using Access = Observer::TreeAccess;
+  using Access = TreeAccess;
   CHECK(change.can_forward || !change.is_forwarded);
   CHECK(change.is_replicated || !change.would_stay_local);
   if (change.is_forwarded) return Destination::primary;
@@ -41,6 +41,15 @@ OpenStep decide_open(const OpenFacts& open) {
   if (is_outdated && !open.is_retry) return OpenStep::look_up_again;
   if (!open.writes || !open.is_replica) return OpenStep::open;
   return open.may_become_database || open.primary_takes_writes ? OpenStep::open : OpenStep::refuse_read_only;
+}
+
+WriteStep decide_write(Writer writer, storage::TrackedFile::Place place, Origin origin, storage::Edit edit) {
+  using Place = storage::TrackedFile::Place;
+  if (writer == Writer::none) return WriteStep::refuse_read_only;
+  if (place == Place::removed) return WriteStep::write;  // no other node will see it
+  if (writer == Writer::replica && origin == Origin::existing) return WriteStep::refuse_modification;
+  if (place == Place::replaced && edit == storage::Edit::modification) return WriteStep::refuse_outdated;
+  return WriteStep::write;
 }
 
 }  // namespace sluice::fuse

@@ -2,13 +2,15 @@
 // callers gather the facts first, and act on the result afterwards.
 #pragma once
 
+#include "fuse/files/open_files.h"
 #include "fuse/observer.h"
+#include "storage/tree/content/file_table.h"
 
 namespace sluice::fuse {
 
 /// A request that changes a name, an owner or a mode, or that opens a file for writing.
 struct ChangeFacts {
-  Observer::TreeAccess access{};
+  TreeAccess access{};
   bool can_forward = false;    ///< replica.writes is `forward`
   bool is_forwarded = false;   ///< see LockArbiter::forwards()
   bool is_replicated = false;  ///< false for local files, and for what a transaction needs in order to end
@@ -57,5 +59,20 @@ struct OpenFacts {
 };
 enum class OpenStep { open, look_up_again, refuse_read_only };
 OpenStep decide_open(const OpenFacts& open);
+
+/// How this node can publish an ordinary file.
+enum class Writer {
+  primary,
+  replica,  ///< through write forwarding
+  none,     ///< it does not forward writes, or the file exists only on this replica
+};
+enum class WriteStep {
+  write,
+  refuse_read_only,     ///< EROFS
+  refuse_modification,  ///< EROFS, and the log and the status name the file
+  refuse_outdated,      ///< ESTALE, likewise
+};
+/// The table "Who may write" of docs/internals/files.md.
+WriteStep decide_write(Writer writer, storage::TrackedFile::Place place, Origin origin, storage::Edit edit);
 
 }  // namespace sluice::fuse

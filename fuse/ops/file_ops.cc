@@ -94,8 +94,8 @@ void FileOps::create(Request request, InodeId parent, const std::string& name, m
     op.file = names_.kind_by_name(path);
     if (open_nodes_.is_ordinary(op.file, path)) {
       const ObserverSwitch::Use observer(p_.observers);
-      if (!observer->has_space_for_entry()) return request.error(ENOSPC);
-      if (observer->tree_access() == Observer::TreeAccess::read_only && !may_be_sqlite_open(flags))
+      if (!observer->tree().has_space_for_entry()) return request.error(ENOSPC);
+      if (observer->tree().access() == TreeAccess::read_only && !may_be_sqlite_open(flags))
         return request.error(EROFS);
     }
     // The node's side files have the database's attributes from the start, because the kernel caches them.
@@ -121,17 +121,18 @@ void FileOps::create(Request request, InodeId parent, const std::string& name, m
         int err = observer->run(o, [] { return 0; });
         EntryReply entry;
         OpenState state;
-        if (err == 0) err = open_nodes_.create_node(creation, entry, state);
+        Origin origin{};
+        if (err == 0) err = open_nodes_.create_node(creation, entry, state, origin);
         if (err == ESTALE) return retries_.refuse(r);
         if (err != 0) return r.error(err);
-        answer_creation(observer, r, o, entry, state);
+        answer_creation(observer, r, o, entry, state, origin);
       });
 }
 
 void FileOps::answer_creation(const ObserverSwitch::Use& observer, Request& request, const Op& op,
-                              const EntryReply& entry, const OpenState& state) {
+                              const EntryReply& entry, const OpenState& state, Origin origin) {
   CHECK(op.kind == OpKind::create && state.file != nullptr);
-  const HandleId handle = add_handle(observer, request, entry.node, op);
+  const HandleId handle = add_handle(observer, request, entry.node, op, origin);
   if (fence_.is_late_index(op, request.thread_id()))
     request.error(ESTALE);
   else if (request.create(entry, open_nodes_.make_open_reply(state, handle, op.file, op.write_access,
@@ -143,7 +144,8 @@ void FileOps::answer_creation(const ObserverSwitch::Use& observer, Request& requ
   observer->released(with_handle(op, handle));
 }
 
-bool FileOps::open_created(Request& request, InodeId parent, const std::string& name, int flags) {
+bool FileOps::open_created(Request& request, InodeId parent, const std::string& name, int flags,
+                           Origin origin) {
   EntryReply entry;
   if (names_.find_entry(parent, name, entry) != 0) return false;
   Op op = open_op(OpKind::create, request, flags);
@@ -154,12 +156,15 @@ bool FileOps::open_created(Request& request, InodeId parent, const std::string& 
     p_.nodes.forget(entry.node, 1);
     return false;
   }
-  // The kernel leaves O_TRUNC to a creation.
-  if ((flags & O_TRUNC) != 0 && entry.attr.st_size != 0 && open_nodes_.truncate_node(entry.node, 0) == 0)
+  // Another node may have written the new file already. The kernel leaves O_TRUNC to a creation.
+  if (entry.attr.st_size != 0) origin = Origin::existing;
+  if ((flags & O_TRUNC) != 0 && origin == Origin::existing && open_nodes_.truncate_node(entry.node, 0) == 0) {
     entry.attr.st_size = 0;
+    origin = Origin::emptied;
+  }
   op.file = node->kind;
   op.path = node->names->path;
-  answer_creation(ObserverSwitch::Use(p_.observers), request, op, entry, state);
+  answer_creation(ObserverSwitch::Use(p_.observers), request, op, entry, state, origin);
   return true;
 }
 
@@ -175,9 +180,10 @@ OpenFacts FileOps::describe_open(const NodeView& node, int flags, bool is_retry)
   facts.is_replica = p_.is_replica();
   facts.writes = (flags & O_ACCMODE) != O_RDONLY;
   facts.may_become_database = st.st_size == 0 && may_be_sqlite_open(flags);
-  if (facts.writes && facts.is_replica && !facts.may_become_database)
-    facts.primary_takes_writes =
-        p_.serves_locks && publisher_.may_write(p_.store->files().track(path, node.backing_ino));
+  if (facts.writes && facts.is_replica && !facts.may_become_database && p_.serves_locks) {
+    const storage::FilePtr file = p_.store->files().track(path, node.backing_ino);
+    facts.primary_takes_writes = file == nullptr || p_.store->files().view(file).has_version();
+  }
   return facts;
 }
 
@@ -246,7 +252,10 @@ void FileOps::open(Request request, InodeId id, int flags, bool is_retry, const 
 void FileOps::release(Request request, InodeId id, HandleId handle) {
   const ObserverSwitch::Use observer(p_.observers);
   const std::shared_lock announcing(announce_mutex_);
-  fallback_.remove(id, handle);
+  // The file stays this node's own until its last writer closes it. The kernel sends RELEASE in the
+  // background, so an open that has followed the close may be here already.
+  if (const auto closing = p_.handles.find(handle); closing && closing->origin != Origin::existing)
+    p_.handles.raise_origin(id, closing->origin, request.flight().unique());
   const auto file = p_.handles.remove(handle);
   auto node = names_.find_reclassified(id);
   if (!file || !node || node->kind == FileKind::virtual_file) return request.error(0);
@@ -288,18 +297,21 @@ void FileOps::detect_ordinary_file(const NodeView& node) {
   publisher_.publish_later(std::make_shared<const BackingFile>(BackingFile{{}, false, tracked}));
 }
 
-void FileOps::flush(Request request, InodeId id, const FilePublisher::Then& then) {
-  const auto node = open_nodes_.find_node(id);
-  if (node && node->file && !ObserverSwitch::Use(p_.observers)->publishes_at_close())
+void FileOps::flush(Request request, InodeId id, HandleId handle, const FilePublisher::Then& then) {
+  const auto file = p_.handles.find(handle);
+  const auto node = file && file->write_access ? open_nodes_.find_node(id) : std::nullopt;
+  if (!node || node->kind != FileKind::plain) return then(std::move(request));
+  if (node->file && !ObserverSwitch::Use(p_.observers)->files().publishes_at_close())
     return then(std::move(request));  // release() does
-  publisher_.publish(std::move(request), id, node ? node->file : nullptr, Publication::closed, then);
+  publisher_.publish(std::move(request), id, node->file, Publication::closed, then);
 }
 
 int FileOps::change_plain(const NodeView& node, storage::ByteRange range, FunctionRef<int()> perform) {
   CHECK(node.file != nullptr);
   const storage::FilePtr& tracked = node.file->tracked;
   if (tracked == nullptr) return perform();
-  return publisher_.may_write(tracked) ? open_nodes_.change_file(node.id, tracked, range, perform) : EROFS;
+  return open_nodes_.change_file(
+      node.id, tracked, OpenNodes::Change::in_place, [range] { return range; }, perform);
 }
 
 // A copy of a file that lacks commits can be damaged (decision 0029). The mount cannot refuse the open,
@@ -333,7 +345,6 @@ void FileOps::read(Request request, InodeId id, HandleId handle, std::size_t siz
   }
   if (!node->file) return request.error(EBADF);
   if (!allows_read(*node, handle, size, offset)) return request.error(EIO);
-  if (!node->accessed) p_.nodes.set_accessed(id);
   const ByteSpan buffer = read_buffer(size);
   std::size_t done = 0;
   int err = 0;
@@ -354,87 +365,104 @@ void FileOps::read(Request request, InodeId id, HandleId handle, std::size_t siz
     request.data(buffer.first(done));
 }
 
-void FileOps::write(Request request, InodeId id, HandleId handle, ByteView data, std::uint64_t offset,
-                    bool appends, bool is_paced) {
-  auto node = open_nodes_.find_node(id);
-  if (!node || !node->file || !node->file->writable) return request.error(node ? EBADF : ESTALE);
-  if (node->stale && node->kind != FileKind::shm) return request.error(ESTALE);  // I11
-  const auto file = p_.handles.find(handle);
-  if (file && file->is_guarded && node->linked) {
-    const auto again = [=, this, copy = Bytes(data.begin(), data.end())](Request r) {
-      p_.handles.set_flag(handle, &OpenFile::is_guarded, false);
-      write(std::move(r), id, handle, copy, offset, appends);
+// A write waits for at most one thing: a database that it would overwrite must be closed, and the quorum must
+// have the earlier writes to ordinary files.
+void FileOps::write(Request request, const WriteRequest& write, ByteView data) {
+  const auto node = open_nodes_.find_node(write.node);
+  const auto handle = p_.handles.find(write.handle);
+  const auto write_later = [&]() -> FilePublisher::Then {
+    return [this, write, copy = Bytes(data.begin(), data.end())](Request later) {
+      p_.handles.set_flag(write.handle, &OpenFile::is_guarded, false);
+      write_now(std::move(later), write, copy);
     };
+  };
+  if (!node || !node->file || node->stale) return write_now(std::move(request), write, data);
+  if (handle && handle->is_guarded && node->linked)
     return in_use_.await_close(
         std::move(request), "to overwrite " + node->names->path,
-        [this, names = node->names] { return in_use_.database_if_in_use(names->database); }, again,
-        [this, id, offset, size = data.size()] { p_.invalidator.drop(id, offset, size); });
+        [this, names = node->names] { return in_use_.database_if_in_use(names->database); }, write_later(),
+        [this, write, size = data.size()] { p_.invalidator.drop(write.node, write.offset, size); });
+  if (node->kind == FileKind::plain && publisher_.pace(request, node->file, data.size(), write_later)) return;
+  write_now(std::move(request), write, data);
+}
+
+void FileOps::write_now(Request request, const WriteRequest& write, ByteView data) {
+  auto node = open_nodes_.find_node(write.node);
+  if (!node || !node->file || !node->file->writable) return request.error(node ? EBADF : ESTALE);
+  if (node->stale && node->kind != FileKind::shm) return request.error(ESTALE);  // I11
+  if (!hard_links::allows_write(*node, write.offset, data)) return request.error(EPERM);
+  if (node->kind == FileKind::plain && write.offset == 0) {
+    if (const int err = classify_write(*node, write, data)) return request.error(err);
+    node = p_.nodes.find(write.node);
   }
-  const auto write_later = [&]() -> FilePublisher::Then {
-    return [=, this, copy = Bytes(data.begin(), data.end())](Request r) {
-      write(std::move(r), id, handle, copy, offset, appends, true);
-    };
-  };
-  if (node->kind == FileKind::plain && !is_paced &&
-      publisher_.pace(request, node->file, data.size(), write_later))
-    return;
-  if (!node->accessed) p_.nodes.set_accessed(id);
-  // The kernel takes the end of the file from its cache, which may lack another node's append.
-  const bool finds_end = appends && node->kind == FileKind::plain && node->file->tracked != nullptr;
-  const auto find_end = [&] {
-    // A WRITE that the kernel resends after a hot restart must not append its bytes a second time.
-    return request.flight().begun_before() ? request.flight().before(0)
-                                           : value_or(file_size(node->file->fd.get(), ""), offset);
-  };
-  if (finds_end) {
-    const std::uint64_t end = find_end();
-    request.flight().begin(end);
-    if (std::exchange(offset, end) != end) p_.invalidator.post(id);
+  if (is_observed(node->kind)) return write_observed(std::move(request), *node, write, data);
+  write_plain(request, *node, write, data);
+}
+
+// Makes the plain file a database if `data` is the beginning of one. Returns 0 or an errno.
+int FileOps::classify_write(const NodeView& node, const WriteRequest& write, ByteView data) {
+  const int fd = node.file->fd.get();
+  if (write.appends && value_or(file_size(fd, ""), 0) != 0) return 0;
+  if (!names_.detector().begins_database(node.names->path, data)) return 0;
+  if (hard_links::has_other_name(node, fd)) return EPERM;
+  // The database's writes will not pass through the table, which must keep an earlier version readable.
+  const storage::FilePtr& tracked = node.file->tracked;
+  if (tracked != nullptr && p_.store->files().view(tracked).version.size != 0) {
+    if (const int err = change_plain(node, {0, storage::kEndOfFile}, [] { return 0; })) return err;
+    p_.store->files().set_state(tracked, storage::TrackedFile::State::unchanged);
   }
-  if (!hard_links::allows_write(*node, offset, data)) return request.error(EPERM);
-  if (node->kind == FileKind::plain && offset == 0 &&
-      names_.detector().begins_database(node->names->path, data)) {
-    if (hard_links::has_other_name(*node, node->file->fd.get())) return request.error(EPERM);
-    // The database's writes will not pass through the table, which must keep an earlier version readable.
-    const storage::FilePtr& tracked = node->file->tracked;
-    if (tracked != nullptr && p_.store->files().view(tracked).version.size != 0) {
-      if (const int err = change_plain(*node, {0, storage::kEndOfFile}, [] { return 0; }))
-        return request.error(err);
-      p_.store->files().set_state(tracked, storage::TrackedFile::State::unchanged);
+  names_.become_database(node);
+  return 0;
+}
+
+// The event "write" of docs/internals/files.md. A local file is only written.
+void FileOps::write_plain(Request& request, const NodeView& node, const WriteRequest& write, ByteView data) {
+  const int fd = node.file->fd.get();
+  const restart::Flight& flight = request.flight();
+  std::uint64_t offset = write.offset;
+  // The kernel takes the end of the file from its cache, which may lack what replication has appended. A
+  // WRITE that it resends after a hot restart must not append its bytes a second time.
+  const auto find_range = [&] {
+    if (write.appends) {
+      offset = flight.begun_before() ? flight.before(0) : value_or(file_size(fd, ""), offset);
+      flight.begin(offset);
     }
-    names_.become_database(*node);
-    node = p_.nodes.find(id);
+    return storage::ByteRange{offset, offset + data.size()};
+  };
+  std::size_t done = 0;
+  const auto perform = [&] { return write_all(fd, offset, data, done); };
+  const auto change = write.appends ? OpenNodes::Change::append : OpenNodes::Change::in_place;
+  const storage::FilePtr& tracked = node.file->tracked;
+  const int err =
+      tracked != nullptr ? open_nodes_.change_file(node.id, tracked, change, find_range, perform) : perform();
+
+  // The kernel's cache has the bytes at the offset that it has chosen, even if the write has failed.
+  if (offset != write.offset) p_.invalidator.post(node.id);
+  if (err != 0 && done == 0) {
+    p_.invalidator.drop(node.id, write.offset, data.size());
+    return request.error(err);
   }
-  if (!is_observed(node->kind)) {
-    std::size_t done = 0;
-    // Until change_plain() excludes it, another node's version can be copied into the file and move its end.
-    bool has_end_moved = false;
-    const int err = change_plain(*node, {offset, offset + data.size()}, [&] {
-      has_end_moved = finds_end && find_end() != offset;
-      return has_end_moved ? 0 : write_all(node->file->fd.get(), offset, data, done);
-    });
-    if (has_end_moved)
-      write(std::move(request), id, handle, data, offset, appends, true);
-    else if (err != 0 && done == 0)
-      request.error(err);
-    else
-      request.written(done);
-    return;
-  }
-  Op op = op_on(*node, OpKind::write);
-  op.offset = offset;
+  request.written(done);
+}
+
+void FileOps::write_observed(Request request, const NodeView& node, const WriteRequest& write,
+                             ByteView data) {
+  const InodeId id = node.id;
+  const auto file = p_.handles.find(write.handle);
+  Op op = op_on(node, OpKind::write);
+  op.offset = write.offset;
   op.data = data;
-  op.handle = handle.value();
+  op.handle = write.handle.value();
   op.write_access = true;
   op.write_only = file && file->write_only;
   op.is_fenced = [this, id] { return fence_.is_stale(id); };
   op.own = (file && file->own) || p_.own_threads.contains(request.thread_id());
   const bool ends_shown_counter =
-      node->shown_counter != 0 && offset == 0 && !op.own &&
-      (op.write_only || sqlite::continues_change_counter(data, node->shown_counter));
+      node.shown_counter != 0 && write.offset == 0 && !op.own &&
+      (op.write_only || sqlite::continues_change_counter(data, node.shown_counter));
   dispatcher_.observe(std::move(request), op,
-                      [this, id, backing = node->file, ends_shown_counter](
-                          const ObserverSwitch::Use& observer, Request& r, const Op& o) {
+                      [this, id, backing = node.file, ends_shown_counter](const ObserverSwitch::Use& observer,
+                                                                          Request& r, const Op& o) {
                         std::size_t done = o.data.size();  // if the observer stores the data itself
                         const int err = observer->run(o, [&] {
                           if (o.file != FileKind::shm && o.is_fenced())
@@ -498,15 +526,20 @@ void FileOps::fallocate(Request request, InodeId id, int mode, off_t offset, off
                    [&] { return ::fallocate(node->file->fd.get(), mode, offset, length) == 0 ? 0 : errno; }));
 }
 
-void FileOps::ioctl(Request request, InodeId id, HandleId handle, unsigned command) {
-  if (command == WalOpenFallback::kIdentifyingIoctl) fallback_.add(id, handle);
+void FileOps::ioctl(Request request, HandleId handle, unsigned command) {
+  constexpr unsigned kGetFeatures = 0x8004f50c;  // F2FS_IOC_GET_FEATURES
+  if (command == kGetFeatures) p_.handles.set_flag(handle, &OpenFile::needs_wal_fallback, true);
   request.error(ENOTTY);
 }
 
+// A replica refuses to open a WAL for writing, and SQLite's unix VFS then opens it read-only. The VFS of
+// ncruces/go-sqlite3 has no such fallback, so the mount falls back for it: the open succeeds and writes fail.
+// Such a handle cannot use passthrough, which is why other clients do not get one (decision 0015). That VFS
+// reveals itself by an ioctl on every file that it opens.
 bool FileOps::needs_fallback(const Op& op) const {
   if (op.file != FileKind::wal || op.write_only) return false;
   const auto database = p_.nodes.find_path(std::string(op.database));
-  return database && fallback_.is_needed(*database);
+  return database && std::ranges::any_of(p_.handles.of_node(*database), &OpenFile::needs_wal_fallback);
 }
 
 void FileOps::getattr(Request request, InodeId node, bool by_handle) {
@@ -618,8 +651,7 @@ void FileOps::set_plain_attributes(Request request, const NodeView& node, const 
   const storage::FilePtr file = node.file     ? node.file->tracked
                                 : node.linked ? p_.store->files().track(node.names->path, node.backing_ino)
                                               : nullptr;
-  if (file != nullptr && !publisher_.may_write(file) &&
-      (changes_version || p_.store->files().view(file).has_version()))
+  if (file != nullptr && p_.is_replica() && !p_.serves_locks && p_.store->files().view(file).has_version())
     return request.error(EROFS);
   int err = resizes ? open_nodes_.truncate_node(id, static_cast<std::uint64_t>(change.attr.st_size)) : 0;
   if (err != 0) return err == ESTALE ? retries_.refuse(request) : request.error(err);
@@ -630,14 +662,16 @@ void FileOps::set_plain_attributes(Request request, const NodeView& node, const 
   if (changes_only_time && before.names.empty()) return finish_setattr(std::move(request), id, change);
   AttrChange times = change;
   times.what &= FUSE_SET_ATTR_ATIME | FUSE_SET_ATTR_ATIME_NOW | kTouch;
-  err = open_nodes_.change_file(id, file, {}, [&] { return apply_attr(id, times); });
+  err = open_nodes_.change_file(
+      id, file,
+      resizes && change.attr.st_size == 0 ? OpenNodes::Change::emptying : OpenNodes::Change::in_place,
+      [] { return storage::ByteRange(); }, [&] { return apply_attr(id, times); });
   if (err != 0) return err == ESTALE ? retries_.refuse(request) : request.error(err);
   AttrChange rest = change;
   rest.what &= ~times.what;
   if (has_writer(id) && !changes_only_time) return finish_setattr(std::move(request), id, rest);
-  // With its descriptor, a truncated file is published even if another version has replaced it.
   const auto published =
-      resizes && node.file ? node.file : std::make_shared<const BackingFile>(BackingFile{{}, false, file});
+      node.file ? node.file : std::make_shared<const BackingFile>(BackingFile{{}, false, file});
   publisher_.publish(std::move(request), id, published, Publication::closed,
                      [this, id, rest](Request r) { finish_setattr(std::move(r), id, rest); });
 }
@@ -693,7 +727,7 @@ Op FileOps::open_op(OpKind kind, const Request& request, int flags) const {
 }
 
 HandleId FileOps::add_handle(const ObserverSwitch::Use& observer, const Request& request, InodeId node,
-                             const Op& op) {
+                             const Op& op, Origin origin) {
   CHECK(op.kind == OpKind::open || op.kind == OpKind::create);
   CHECK(op.write_access || !op.write_only);
   // ConnectionFence::clients_have_rights() needs the supplementary group that gave access, if there is one.
@@ -705,32 +739,31 @@ HandleId FileOps::add_handle(const ObserverSwitch::Use& observer, const Request&
       request.is_in_group(st.st_gid))
     gid = st.st_gid;
   const bool incomplete = op.kind == OpKind::open && op.file == FileKind::database && !op.write_access &&
-                          !op.own && !op.unlinked && observer->file_lacks_commits(op.database) &&
+                          !op.own && !op.unlinked && observer->side_files().file_lacks_commits(op.database) &&
                           !OwnThreads::is_in_this_process(request.thread_id());
   const bool is_guarded = op.write_only && op.file == FileKind::database && !op.unlinked &&
                           !in_use_.database_if_in_use(std::string(op.path)).empty();
   const std::shared_lock announcing(announce_mutex_);
-  const OpenFile file{.node = node,
-                      .write_access = op.write_access,
-                      .write_only = op.write_only,
-                      .own = op.own,
-                      .content = nullptr,
-                      .told = observer.generation(),
-                      .uid = request.uid(),
-                      .gid = gid,
-                      .incomplete = incomplete,
-                      .thread_id = request.thread_id(),
-                      .is_guarded = is_guarded};
-  const HandleId handle = p_.handles.add(file, request.flight().unique());
+  const HandleState state{.node = node,
+                          .write_access = op.write_access,
+                          .write_only = op.write_only,
+                          .own = op.own,
+                          .origin = origin,
+                          .uid = request.uid(),
+                          .gid = gid,
+                          .thread_id = request.thread_id(),
+                          .incomplete = incomplete,
+                          .is_guarded = is_guarded};
+  const HandleId handle = p_.handles.add({state, nullptr, observer.generation()}, request.flight().unique());
   observer->opened(with_handle(op, handle));
   relist_side_files(observer, op);
   return handle;
 }
 
-// The kernel caches listings. See Observer::hides_unused_side_files().
+// The kernel caches listings. See SideFileObserver::hides_unused_side_files().
 void FileOps::relist_side_files(const ObserverSwitch::Use& observer, const Op& op) {
   if (!p_.serves_locks || op.file != FileKind::wal || op.own ||
-      !observer->hides_unused_side_files(op.database))
+      !observer->side_files().hides_unused_side_files(op.database))
     return;
   if (const auto parent = p_.nodes.find_parent(op.path)) p_.invalidator.post(*parent);
 }
@@ -738,8 +771,7 @@ void FileOps::relist_side_files(const ObserverSwitch::Use& observer, const Op& o
 void FileOps::open_virtual(Request& request, InodeId id, int flags) {
   if ((flags & O_ACCMODE) != O_RDONLY) return request.error(EACCES);
   OpenReply reply;
-  const HandleId handle =
-      p_.handles.add(OpenFile{id, false, false, false, nullptr}, request.flight().unique());
+  const HandleId handle = p_.handles.add(OpenFile{{id}}, request.flight().unique());
   reply.handle = handle.value();
   reply.flags = protocol::kOpenDirectIo | protocol::kOpenNoFlush;  // every read comes here
   if (!request.open(reply)) p_.handles.remove(handle);
@@ -823,7 +855,7 @@ int FileOps::apply_attr(InodeId id, const AttrChange& change) {
                                          : std::vector<std::string>();
     if (paths.empty() && (kind == FileKind::database || !is_observed(kind))) paths.push_back(reported);
     tree.unlock();
-    for (const std::string& one : paths) ObserverSwitch::Use(p_.observers)->attributes_changed(one);
+    for (const std::string& one : paths) ObserverSwitch::Use(p_.observers)->tree().attributes_changed(one);
   }
   return err;
 }

@@ -9,7 +9,6 @@
 #include "fuse/ops/in_use_guard.h"
 #include "fuse/ops/request_replay.h"
 #include "fuse/ops/stale_retries.h"
-#include "fuse/ops/wal_open_fallback.h"
 
 namespace sluice::fuse {
 
@@ -18,6 +17,14 @@ struct AttrChange {
   int what = 0;
   struct stat attr{};
   std::optional<HandleId> handle{};  ///< of ftruncate(2), as opposed to truncate(2) or O_TRUNC
+};
+
+/// The arguments of WRITE, without its bytes.
+struct WriteRequest {
+  InodeId node;
+  HandleId handle;
+  std::uint64_t offset = 0;
+  bool appends = false;  ///< O_APPEND
 };
 
 /// True for the flags with which SQLite opens a database that may not exist yet. A replica creates such a
@@ -40,19 +47,18 @@ class FileOps {
   void create(Request request, InodeId parent, const std::string& name, mode_t mode, int flags);
   /// Answers a CREATE with the ordinary file that the primary has created or found. Returns false, and leaves
   /// `request` unanswered, if the name has no such file.
-  bool open_created(Request& request, InodeId parent, const std::string& name, int flags);
+  bool open_created(Request& request, InodeId parent, const std::string& name, int flags, Origin origin);
   /// `is_retry`: see StaleRetries::take(). `fetched`: see StaleRetries::refuse().
   void open(Request request, InodeId id, int flags, bool is_retry, const std::string& fetched = {});
   /// Continues a FLUSH with `then` once the ordinary file is published.
-  void flush(Request request, InodeId id, const FilePublisher::Then& then);
+  void flush(Request request, InodeId id, HandleId handle, const FilePublisher::Then& then);
   void release(Request request, InodeId id, HandleId handle);
   void read(Request request, InodeId id, HandleId handle, std::size_t size, std::uint64_t offset);
-  void write(Request request, InodeId id, HandleId handle, ByteView data, std::uint64_t offset, bool appends,
-             bool is_paced = false);
+  void write(Request request, const WriteRequest& write, ByteView data);
   void fsync(Request request, InodeId id, HandleId handle, bool data_only);
   void fallocate(Request request, InodeId id, int mode, off_t offset, off_t length);
   /// Supports no command.
-  void ioctl(Request request, InodeId id, HandleId handle, unsigned command);
+  void ioctl(Request request, HandleId handle, unsigned command);
   /// `by_handle`: the kernel needs the size for a read or a seek. It is false for fstat(2).
   void getattr(Request request, InodeId node, bool by_handle);
   void setattr(Request request, InodeId id, const AttrChange& change);
@@ -69,12 +75,16 @@ class FileOps {
   void getattr_replaced(Request request, InodeId id);
   bool allows_read(const NodeView& node, HandleId handle, std::size_t size, std::uint64_t offset);
   Op open_op(OpKind kind, const Request& request, int flags) const;
-  HandleId add_handle(const ObserverSwitch::Use& observer, const Request& request, InodeId node,
-                      const Op& op);
+  HandleId add_handle(const ObserverSwitch::Use& observer, const Request& request, InodeId node, const Op& op,
+                      Origin origin = Origin::existing);
+  void write_now(Request request, const WriteRequest& write, ByteView data);
+  int classify_write(const NodeView& node, const WriteRequest& write, ByteView data);
+  void write_plain(Request& request, const NodeView& node, const WriteRequest& write, ByteView data);
+  void write_observed(Request request, const NodeView& node, const WriteRequest& write, ByteView data);
   /// Runs `perform`, which changes the content of a plain file within `range`. Returns 0 or an errno.
   int change_plain(const NodeView& node, storage::ByteRange range, FunctionRef<int()> perform);
   void answer_creation(const ObserverSwitch::Use& observer, Request& request, const Op& op,
-                       const EntryReply& entry, const OpenState& state);
+                       const EntryReply& entry, const OpenState& state, Origin origin);
   OpenFacts describe_open(const NodeView& node, int flags, bool is_retry) const;
   bool has_writer(InodeId id) const;
   /// True on the primary, for a client's request. A replica refuses to change a database's files anyway.
@@ -102,7 +112,6 @@ class FileOps {
   FilePublisher& publisher_;
   InUseGuard& in_use_;
   RequestReplay replay_{p_, names_, open_nodes_};
-  WalOpenFallback fallback_;
   Mutex log_mutex_{"FileOps.log"};
   LogLimiter refused_reads_ GUARDED_BY(log_mutex_);
   /// Shared from adding or removing a handle until the observer has been told; exclusive in announce_opens().

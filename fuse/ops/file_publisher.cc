@@ -12,6 +12,11 @@ namespace {
 constexpr auto kPublicationAge = std::chrono::seconds(2);
 constexpr auto kPublicationInterval = std::chrono::milliseconds(500);
 constexpr auto kWritePause = std::chrono::milliseconds(20);
+/// An open file that is being rewritten is probably half saved, until the writes pause for this long.
+constexpr auto kRewritePause = std::chrono::seconds(1);
+constexpr auto kLongestRewrite = std::chrono::seconds(10);
+/// Such a file may use this many windows, so that its writer is rarely paced in the middle of a save.
+constexpr std::size_t kWindowsOfRewrite = 16;
 constexpr const char* kReleased = "released";  ///< a key of the timer
 
 }  // namespace
@@ -26,12 +31,10 @@ void FilePublisher::resume() {
     if (file == nullptr) continue;
     storage::FileTable& table = p_.store->files();
     if (stored.write_state == restart::WriteState::discarded) table.set_state(file, FileState::discarded);
-    if (stored.write_state != restart::WriteState::unpublished) continue;
-    const FileState state = table.view(file).state;
-    if (state == FileState::found) table.set_state(file, FileState::changed);
-    // The manifest lists this content, or another node's version has replaced the inode. The close still has
-    // to publish it and wait for the quorum, but a periodic publication must not overwrite that version.
-    if (state == FileState::unchanged) table.set_state(file, FileState::publishing);
+    if (stored.write_state == restart::WriteState::modification)
+      table.resume_writes(file, storage::Edit::modification);
+    if (stored.write_state == restart::WriteState::replacement)
+      table.resume_writes(file, storage::Edit::replacement);
   }
 }
 
@@ -45,13 +48,6 @@ void FilePublisher::stop() {
   timer_.join();
 }
 
-// A file without a version exists only on this replica, so the primary could not take its content.
-bool FilePublisher::may_write(const storage::FilePtr& file) const {
-  return file == nullptr ||
-         ObserverSwitch::Use(p_.observers)->tree_access() != Observer::TreeAccess::read_only ||
-         (p_.serves_locks && p_.store->files().view(file).has_version());
-}
-
 bool FilePublisher::is_published(const storage::FilePtr& file) const {
   if (!file->publication_mutex().try_lock()) return false;  // the running publication may fail
   const storage::FileTable::View view = p_.store->files().view(file);
@@ -59,16 +55,11 @@ bool FilePublisher::is_published(const storage::FilePtr& file) const {
   return !view.needs_publication(false) && view.state != storage::TrackedFile::State::discarded;
 }
 
-// A publication by path borrows a writer's descriptor, if there is one. Another node's version may have
-// replaced the file, and then only that descriptor reaches the writer's bytes. Without it they would be
-// dropped, and the writer's close would still succeed (I18).
-int FilePublisher::publish_now(const storage::FilePtr& file, int fd, Publication occasion) {
+Published FilePublisher::publish_now(const storage::FilePtr& file, Publication occasion) {
   CHECK(file != nullptr);
-  const auto writers = fd < 0 ? files_with_writers() : std::map<storage::FilePtr, NodeView>();
-  if (const auto writer = writers.find(file); writer != writers.end()) fd = writer->second.file->fd.get();
-  const int err = ObserverSwitch::Use(p_.observers)->publish(file, fd, occasion);
-  if (err != 0) finish_if_no_writer(file);
-  return err;
+  const Published result = ObserverSwitch::Use(p_.observers)->files().publish(file, occasion);
+  if (result != Published::yes) finish_if_no_writer(file);
+  return result;
 }
 
 // If a close misses the quorum, each later close publishes the file again. That must end with the last
@@ -119,16 +110,16 @@ void FilePublisher::attempt(Request request, const std::shared_ptr<const Backing
   if (waiting_.is_paused(WaitingWrites::tree_change)) return wait(std::move(request));
   dispatcher_.post(
       [=, this, parked = std::make_shared<Request>(std::move(request))] {
-        int err = 0;
+        Published result{};
         {
           // A rename has locked its directories, and may wait for an inode that an FSYNC has locked.
           const EntryInvalidator::Deferral deferral(p_.entries);
-          err = publish_now(file->tracked, file->fd.get(), occasion);
+          result = publish_now(file->tracked, occasion);
         }
-        if (err == ENOTCONN) return wait(std::move(*parked));
-        if (err != 0 && occasion == Publication::paced) window_.failed();
+        if (result == Published::no_primary) return wait(std::move(*parked));
+        if (result != Published::yes && occasion == Publication::paced) window_.failed();
         if (ticket != nullptr) waiting_.end_outage(WaitingWrites::kTree);
-        err != 0 ? parked->error(err) : then(std::move(*parked));
+        result != Published::yes ? parked->error(to_errno(result)) : then(std::move(*parked));
       },
       &pool_);
 }
@@ -146,7 +137,8 @@ bool FilePublisher::pace(Request& request, const std::shared_ptr<const BackingFi
                          FunctionRef<Then()> make_then) {
   // A write that the kernel resends after a hot restart may have been made already.
   if (file->tracked == nullptr || request.flight().begun_before()) return false;
-  const std::uint64_t due = window_.add(bytes, ObserverSwitch::Use(p_.observers)->file_commits());
+  if (p_.store->files().is_being_rewritten(file->tracked)) bytes /= kWindowsOfRewrite;
+  const std::uint64_t due = window_.add(bytes, ObserverSwitch::Use(p_.observers)->files().file_commits());
   last_write_ = monotonic_now();
   if (due == 0) return false;
   const auto go_on = [this, due, began = monotonic_now(), then = make_then()](Request confirmed) {
@@ -159,17 +151,18 @@ bool FilePublisher::pace(Request& request, const std::shared_ptr<const BackingFi
 
 void FilePublisher::sync_tree(Request request, const std::string& path) {
   ObserverSwitch::Use observer(p_.observers);
-  if (!observer->has_unsynced_tree()) return request.error(0);
+  if (!observer->files().has_unsynced_tree()) return request.error(0);
   const auto parked =
       std::make_shared<std::pair<ObserverSwitch::Use, Request>>(std::move(observer), std::move(request));
-  dispatcher_.post([parked, path] { parked->second.error(parked->first->sync_tree(path)); }, &pool_);
+  dispatcher_.post([parked, path] { parked->second.error(to_errno(parked->first->files().sync_tree(path))); },
+                   &pool_);
 }
 
 void FilePublisher::publish_later(const std::shared_ptr<const BackingFile>& file) {
   if (file == nullptr || file->tracked == nullptr) return;
   finish_if_no_writer(file->tracked);
   if (is_published(file->tracked)) return;
-  if (!ObserverSwitch::Use(p_.observers)->publishes_at_close() &&
+  if (!ObserverSwitch::Use(p_.observers)->files().publishes_at_close() &&
       !p_.store->files().view(file->tracked).names.empty()) {
     MutexLock lock(mutex_);
     if (released_.empty()) first_release_ = monotonic_now();
@@ -177,11 +170,26 @@ void FilePublisher::publish_later(const std::shared_ptr<const BackingFile>& file
     timer_.schedule(kReleased, deadline_in(kWritePause));
     return;
   }
-  dispatcher_.post([this, file] { publish_now(file->tracked, file->fd.get(), Publication::closed); }, &pool_);
+  dispatcher_.post([this, file] { publish_now(file->tracked, Publication::closed); }, &pool_);
 }
 
-// Many files then share one update, and the files of an index are not caught in the middle of their changes.
+// A failover keeps what was published last, and many programs cannot read a file that they had half saved.
+// Each publication includes all changed files, so the timers hold back all of them. A commit or an fsync does
+// not wait for this.
+bool FilePublisher::awaits_end_of_rewrite(const std::map<storage::FilePtr, NodeView>& writers) const {
+  if (monotonic_now() - last_write_.load() >= kRewritePause) return false;
+  const storage::FileTable& table = p_.store->files();
+  const auto is_named = [&table](const storage::FilePtr& file) { return !table.view(file).names.empty(); };
+  if (std::ranges::any_of(table.changed_files(kLongestRewrite), is_named)) return false;
+  return std::ranges::any_of(writers, [&](const auto& writer) {
+    return is_named(writer.first) && table.is_being_rewritten(writer.first);
+  });
+}
+
+// Many files then share one update.
 void FilePublisher::publish_released_files() {
+  if (awaits_end_of_rewrite(files_with_writers()))
+    return timer_.schedule(kReleased, deadline_in(kWritePause));
   std::vector<storage::FilePtr> files;
   {
     MutexLock lock(mutex_);
@@ -192,46 +200,33 @@ void FilePublisher::publish_released_files() {
   const auto writers = files_with_writers();
   for (const storage::FilePtr& file : files)
     if (!writers.contains(file) && !is_published(file) && !waiting_.is_paused(WaitingWrites::tree_change))
-      ObserverSwitch::Use(p_.observers)->publish(file, -1, Publication::closed);
+      publish_unattended(file);
 }
 
-bool FilePublisher::is_conflict(const storage::FilePtr& file) const {
+// No call waits for this publication, so it must not replace a version that another node has written since.
+void FilePublisher::publish_unattended(const storage::FilePtr& file) {
   storage::FileTable& table = p_.store->files();
-  const storage::FileTable::View own = table.view(file);
-  return own.names.empty() && table.find(own.version.id).version.tag() != table.parent_tag(file);
-}
-
-void FilePublisher::publish_replaced_files() {
-  for (const auto& [file, node] : files_with_writers()) {
-    const storage::FileTable::View own = p_.store->files().view(file);
-    if (own.names.empty() && own.has_changed() && !is_conflict(file))
-      publish_now(file, node.file->fd.get(), Publication::periodic);
-  }
-}
-
-// Nodes that keep one log open replace each other's versions. Each such conflict sends the whole file and
-// saves a copy, so this function lets one through each minute.
-bool FilePublisher::must_postpone_conflict(const storage::FilePtr& file) {
-  constexpr auto kConflictInterval = std::chrono::minutes(1);
-  std::erase_if(next_conflicts_, [](const auto& next) { return next.second <= monotonic_now(); });
-  return is_conflict(file) &&
-         !next_conflicts_.try_emplace(p_.store->files().view(file).version.id, deadline_in(kConflictInterval))
-              .second;
+  if (table.view(file).place == storage::TrackedFile::Place::replaced)
+    table.set_state(file, storage::TrackedFile::State::unchanged);
+  else
+    publish_now(file, Publication::closed);
 }
 
 // A file whose publication fails stays changed, so the next round tries again.
 void FilePublisher::publish_changed_files() {
   storage::FileTable& table = p_.store->files();
-  const std::vector<storage::FilePtr> due = table.changed_files(kPublicationAge);
+  std::vector<storage::FilePtr> due = table.changed_files(kPublicationAge);
   const auto writers = due.empty() ? std::map<storage::FilePtr, NodeView>() : files_with_writers();
+  if (awaits_end_of_rewrite(writers)) due.clear();
   for (const storage::FilePtr& file : due) {
     if (!timer_.sleep_until(kLongAgo) || waiting_.is_paused(WaitingWrites::tree_change)) return;
     const auto writer = writers.find(file);
-    const bool is_open = writer != writers.end();
-    if (is_open && must_postpone_conflict(file)) continue;
-    publish_now(file, is_open ? writer->second.file->fd.get() : -1,
-                is_open ? Publication::periodic : Publication::closed);
-    if (is_open && table.view(file).state == storage::TrackedFile::State::discarded)
+    if (writer == writers.end()) {
+      publish_unattended(file);
+      continue;
+    }
+    publish_now(file, Publication::periodic);
+    if (table.view(file).state == storage::TrackedFile::State::discarded)
       p_.nodes.store_write_state(writer->second.id, restart::WriteState::discarded);
   }
   if (!table.changed_files().empty()) timer_.schedule("", deadline_in(kPublicationInterval));

@@ -1,4 +1,5 @@
-// Decides when the content of an ordinary file is published (decision 0030). The observer does the work.
+// Decides when the content of an ordinary file is published (docs/internals/files.md). The
+// FileObserver does the work.
 #pragma once
 
 #include "base/scheduler.h"
@@ -27,8 +28,6 @@ class FilePublisher {
   /// Ends that, and waits for it. Idempotent.
   void stop();
 
-  /// True if clients may change `file` on this node.
-  bool may_write(const std::shared_ptr<storage::TrackedFile>& file) const;
   /// Publishes `file`, that of node `id`, if that is needed, and then continues with `then`, at once or on
   /// another thread. If it fails, it answers `request` with the error instead. While there is no primary, it
   /// waits like any write.
@@ -42,21 +41,18 @@ class FilePublisher {
             FunctionRef<Then()> make_then);
   /// Answers the fsync of the directory `path`, once all earlier changes of the tree are durable.
   void sync_tree(Request request, const std::string& path);
-  /// Publishes the open files that another node's version had replaced before their changes, unless that is a
-  /// conflict. Only this class has their descriptors. Blocks.
-  void publish_replaced_files();
   /// For changes that no request waits for, such as those through a mapping after close(2).
   void publish_later(const std::shared_ptr<const BackingFile>& file);
 
  private:
   bool is_published(const std::shared_ptr<storage::TrackedFile>& file) const;
-  int publish_now(const std::shared_ptr<storage::TrackedFile>& file, int fd, Publication occasion);
+  Published publish_now(const std::shared_ptr<storage::TrackedFile>& file, Publication occasion);
   void finish_if_no_writer(const std::shared_ptr<storage::TrackedFile>& file);
   std::map<std::shared_ptr<storage::TrackedFile>, NodeView> files_with_writers() const;
   void attempt(Request request, const std::shared_ptr<const BackingFile>& file, Publication occasion,
                const Then& then, MonotonicTime deadline);
-  bool is_conflict(const std::shared_ptr<storage::TrackedFile>& file) const;
-  bool must_postpone_conflict(const std::shared_ptr<storage::TrackedFile>& file);
+  bool awaits_end_of_rewrite(const std::map<std::shared_ptr<storage::TrackedFile>, NodeView>& writers) const;
+  void publish_unattended(const std::shared_ptr<storage::TrackedFile>& file);
   void publish_changed_files();
   void publish_released_files() EXCLUDES(mutex_);
 
@@ -65,10 +61,9 @@ class FilePublisher {
   OpenNodes& open_nodes_;
   WaitingWrites& waiting_;
   WriteWindow window_;
-  std::map<std::uint64_t, MonotonicTime> next_conflicts_;  ///< by file id; only for the timer's thread
   std::atomic<MonotonicTime> last_write_{};
   Mutex mutex_{"FilePublisher"};
-  /// Closed files that wait for a pause of all writers, and since when (Observer::publishes_at_close()).
+  /// Closed files that wait for a pause of all writers, and since when (FileObserver::publishes_at_close()).
   std::vector<std::shared_ptr<storage::TrackedFile>> released_ GUARDED_BY(mutex_);
   MonotonicTime first_release_ GUARDED_BY(mutex_){};
   ThreadPool pool_{"publish", 64};

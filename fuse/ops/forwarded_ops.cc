@@ -67,7 +67,9 @@ void ForwardedOps::create(Request request, InodeId parent, const std::string& na
     CreateFacts facts{err, (flags & O_EXCL) != 0, may_be_sqlite_open(flags), p_.tree.stat(path, st) == 0};
     facts.has_rights = err == EEXIST && may_read_and_write(r, st);
     facts.attempts = attempts;
-    if (decide_creation(facts) == CreateStep::open && files_.open_created(r, parent, name, flags)) return;
+    const Origin origin = err == 0 ? Origin::created : Origin::existing;
+    if (decide_creation(facts) == CreateStep::open && files_.open_created(r, parent, name, flags, origin))
+      return;
     facts.cannot_open = true;
     facts.is_database = p_.store->manifest().find(path).type == storage::EntryType::database;
     const CreateStep step = decide_creation(facts);
@@ -90,7 +92,7 @@ static std::vector<std::string> names_of_file(const OperationParts& parts, Inode
   return node->shared && parts.store != nullptr ? parts.store->files().find(path).names : std::vector{path};
 }
 
-// As on NFS, a writer begins with the content of the last close on any node.
+// A writer may be about to empty the file, so it must not get one that the primary has renamed or removed.
 void ForwardedOps::open(Request request, InodeId id, int flags) {
   const auto node = p_.nodes.find(id);
   const Attempt attempt = node ? retries_.take(request.thread_id(), *node) : Attempt::first;
@@ -111,8 +113,8 @@ void ForwardedOps::open(Request request, InodeId id, int flags) {
 }
 
 // A replica's copy of an ordinary file may be outdated, and a local change would publish all of it. The
-// primary therefore sets a time itself, and truncate(2) first fetches the last version, as an open for
-// writing does.
+// primary therefore sets a time itself. truncate(2) first asks what has the name now, as an open for writing
+// does.
 void ForwardedOps::set_size_or_time(Request request, const NodeView& node, const AttrChange& change) {
   CHECK(node.kind == FileKind::plain && p_.store != nullptr);
   const InodeId id = node.id;
@@ -123,8 +125,8 @@ void ForwardedOps::set_size_or_time(Request request, const NodeView& node, const
   const bool has_own_content = file != nullptr && p_.store->files().view(file).needs_publication(false);
   if (has_own_content) return set_here(std::move(request));
   if (resizes) {
-    // The open of the handle or the first attempt has fetched the file, and size 0 needs no content.
-    if (change.handle || change.attr.st_size == 0 ||
+    // A writer's open or the first attempt has asked already.
+    if (std::ranges::any_of(p_.handles.of_node(id), &OpenFile::write_access) ||
         retries_.take(request.thread_id(), node) == Attempt::retry_after_fetch)
       return set_here(std::move(request));
     const auto truncate = [=, this, inode = node.backing_ino, names = names_of_file(p_, id)](Request r,
@@ -278,9 +280,9 @@ void ForwardedOps::run(Request request, Route route) {
   if (request.flight().may_have_happened()) return route.run_locally(std::move(request));
   LockArbiter* const arbiter = p_.serves_locks ? observer->lock_arbiter() : nullptr;
   const NameChange& change = route.changes.front();
-  const Observer::TreeAccess access = observer->tree_access();
+  const TreeAccess access = observer->tree().access();
   // A primary needs no further facts, some of which cost system calls.
-  const bool replicates = access != Observer::TreeAccess::writable && is_replicated(change);
+  const bool replicates = access != TreeAccess::writable && is_replicated(change);
   switch (decide_destination(
       {.access = access,
        .can_forward = p_.serves_locks,

@@ -90,7 +90,7 @@ bool InUseGuard::lacks_checkpoint(FileKind kind, const std::string& path, pid_t 
   if (kind != FileKind::wal) return false;
   const std::string_view database = database_of(kind, path);
   return !fence_.has_connections_to(database) &&
-         ObserverSwitch::Use(p_.observers)->owes_checkpoint(database) &&
+         ObserverSwitch::Use(p_.observers)->side_files().owes_checkpoint(database) &&
          !OwnThreads::is_in_this_process(thread);
 }
 
@@ -105,7 +105,7 @@ int InUseGuard::before_unlink(FileKind kind, const std::string& path, pid_t thre
   if (const int err = is_in_use(kind, path) ? fence_.disconnect(database) : 0) return err;
   if (!lacks_checkpoint(kind, path, thread)) return 0;
   becomes_false([&] { return fence_.has_connections_to(path); });
-  return ObserverSwitch::Use(p_.observers)->checkpoint(database);
+  return ObserverSwitch::Use(p_.observers)->side_files().checkpoint(database);
 }
 
 }  // namespace sluice::fuse

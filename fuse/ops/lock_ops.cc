@@ -1,5 +1,7 @@
 #include "fuse/ops/lock_ops.h"
 
+#include <sys/file.h>
+
 #include <algorithm>
 #include <cerrno>
 
@@ -12,7 +14,17 @@ namespace sluice::fuse {
 namespace {
 
 constexpr auto kBlockedRetryPause = std::chrono::milliseconds(5);
+/// close(2) returns before the RELEASE that ends its flock has arrived, so a conflict must last this long.
+constexpr auto kReleaseDelay = std::chrono::milliseconds(25);
 constexpr off_t kReadMarks = 5;
+
+/// SQLite locks these bytes of a new database while that is still an empty ordinary file.
+bool is_in_sqlite_lock_page(const struct flock& lock) {
+  constexpr std::uint64_t kLockBytes = 512;
+  const std::uint64_t offset = static_cast<std::uint64_t>(lock.l_start) - sqlite::kPendingByte;
+  return lock.l_len > 0 && offset < kLockBytes &&
+         static_cast<std::uint64_t>(lock.l_len) <= kLockBytes - offset;
+}
 
 bool takes_turn(const SqliteLock& lock) {
   return lock.kind == SqliteLock::Kind::write && lock.in_read_transaction;
@@ -45,6 +57,9 @@ void LockOps::test(Request request, const LockTable::Owner& owner, struct flock 
 }
 
 void LockOps::set(Request request, const LockRequest& wanted) {
+  if (wanted.lock.l_type == F_WRLCK && !is_in_sqlite_lock_page(wanted.lock))
+    if (const int err = open_nodes_.check_exclusive_lock(wanted.owner.node)) return request.error(err);
+  if (wanted.is_flock) return set_directly(request, wanted);
   if (wanted.lock.l_type == F_UNLCK) {
     const int err = table_.set(wanted.owner, wanted.handle, -1, wanted.lock);
     auto transaction = table_.detach_transaction(wanted.owner, wanted.lock);
@@ -104,8 +119,13 @@ bool LockOps::hold_until_turn(Request& request, const LockRequest& wanted, const
 int LockOps::try_set(const LockRequest& wanted) {
   const InodeId id = wanted.owner.node;
   const auto node = open_nodes_.find_node(id);
-  if (!node || !node->file || node->stale) return wanted.lock.l_type == F_RDLCK ? 0 : ESTALE;
-  const int err = table_.set(wanted.owner, wanted.handle, node->file->fd.get(), wanted.lock);
+  if (!node || !node->file || node->stale) return wanted.lock.l_type != F_WRLCK ? 0 : ESTALE;
+  const int file = node->file->fd.get();
+  const int operation = wanted.lock.l_type == F_WRLCK   ? LOCK_EX
+                        : wanted.lock.l_type == F_RDLCK ? LOCK_SH
+                                                        : LOCK_UN;
+  const int err = wanted.is_flock ? table_.set_flock(id, wanted.handle, file, operation)
+                                  : table_.set(wanted.owner, wanted.handle, file, wanted.lock);
   if (const auto now = p_.nodes.find(id); now && now->stale) release_all(id);  // fenced meanwhile
   return err;
 }
@@ -115,10 +135,11 @@ void LockOps::set_directly(Request& request, const LockRequest& wanted) {
 }
 
 void LockOps::answer_or_block(Request& request, const LockRequest& wanted, int err) {
-  if (err != EAGAIN || !wanted.blocks) return request.error(err);
+  if (err != EAGAIN || !(wanted.blocks || wanted.is_flock)) return request.error(err);
   MutexLock lock(mutex_);
   if (stopped_) return request.error(ENOLCK);
-  blocked_.push_back({std::move(request), wanted});
+  blocked_.push_back(
+      {std::move(request), wanted, wanted.blocks ? MonotonicTime::max() : deadline_in(kReleaseDelay)});
   if (blocked_.size() > 1) return;
   retries_.post([this] { retry_blocked(); });
 }
@@ -259,8 +280,9 @@ void LockOps::retry_blocked() {
     if (!stopped_) stopping_.wait_until(mutex_, deadline_in(kBlockedRetryPause));
     for (auto it = blocked_.begin(); it != blocked_.end();) {
       const int err = stopped_ ? ENOLCK : it->request.is_interrupted() ? EINTR : try_set(it->wanted);
-      if (err != EAGAIN) it->request.error(err);
-      it = err != EAGAIN ? blocked_.erase(it) : std::next(it);
+      const bool has_ended = err != EAGAIN || monotonic_now() >= it->deadline;
+      if (has_ended) it->request.error(err);
+      it = has_ended ? blocked_.erase(it) : std::next(it);
     }
   }
 }

@@ -16,11 +16,12 @@ struct LockRequest {
   LockTable::Owner owner;
   HandleId handle;
   struct flock lock{};
-  bool blocks = false;  ///< F_SETLKW
+  bool blocks = false;    ///< F_SETLKW
+  bool is_flock = false;  ///< flock(2), for which only the type of `lock` counts
 };
 
-/// Handles the FUSE requests for POSIX locks, if OperationParts::serves_locks. Asks the observer's
-/// LockArbiter before it grants one of SQLite's locks.
+/// Handles the FUSE requests for locks, if OperationParts::serves_locks. Asks the observer's LockArbiter
+/// before it grants one of SQLite's locks. Any other lock excludes only the clients of this node.
 class LockOps {
  public:
   LockOps(const OperationParts& parts, Dispatcher& dispatcher, ConnectionFence& fence, OpenNodes& open_nodes,
@@ -33,7 +34,7 @@ class LockOps {
   /// A process has closed a descriptor of the file, or has exited. POSIX releases all its locks on the file.
   /// Answers `request`, if there is one, when the transactions of those locks have ended.
   void flush(std::optional<Request> request, const LockTable::Owner& owner);
-  /// Releases the locks that belong to an open file description (F_OFD_SETLK).
+  /// Releases the locks that belong to an open file description (F_OFD_SETLK and flock).
   void handle_released(InodeId node, HandleId handle);
   /// See Mount::ended_writes().
   std::uint64_t ended_writes() const { return table_.ended_writes(); }
@@ -45,6 +46,7 @@ class LockOps {
   struct Blocked {
     Request request;
     LockRequest wanted;
+    MonotonicTime deadline;
   };
 
   int try_set(const LockRequest& wanted);

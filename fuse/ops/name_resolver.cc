@@ -129,7 +129,8 @@ bool NameResolver::before_lookup(InodeId parent, std::string_view name) {
     // A replica adopts nothing, but it must refuse SQLite's commits to an encrypted file too.
     if (p_.tree.has_bytes(base->names->path)) p_.nodes.set_kind(base->id, FileKind::database);
   }
-  return side->kind != FileKind::wal || !ObserverSwitch::Use(p_.observers)->hides_wal(base->names->path);
+  return side->kind != FileKind::wal ||
+         !ObserverSwitch::Use(p_.observers)->side_files().hides_wal(base->names->path);
 }
 
 // The kernel must not answer the lookups that DatabaseDetector::note_lookup() relies on.

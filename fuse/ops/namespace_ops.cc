@@ -132,7 +132,7 @@ void NamespaceOps::mknod(Request request, InodeId parent, const std::string& nam
                         EntryReply entry;
                         UniqueFd fd;
                         if (err == 0) err = names_.make_node(creation, entry, fd);
-                        if (err == 0 && is_ordinary) observer->entry_changed(std::string(o.path));
+                        if (err == 0 && is_ordinary) observer->tree().entry_changed(std::string(o.path));
                         if (err != 0)
                           r.error(err);
                         else
@@ -143,7 +143,7 @@ void NamespaceOps::mknod(Request request, InodeId parent, const std::string& nam
 void NamespaceOps::mkdir(Request request, InodeId parent, const std::string& name, mode_t mode) {
   const Creation creation{parent, name, mode, request.uid(), request.gid(), true, false, request.flight()};
   make_entry(std::move(request), creation, TreeChange::Entry::replicated, [&](const std::string& path) {
-    if (!ObserverSwitch::Use(p_.observers)->has_space_for_entry()) return ENOSPC;
+    if (!ObserverSwitch::Use(p_.observers)->tree().has_space_for_entry()) return ENOSPC;
     return p_.tree.make_directory(path, mode & 07777);
   });
 }
@@ -152,7 +152,7 @@ void NamespaceOps::symlink(Request request, const std::string& target, InodeId p
                            const std::string& name) {
   const Creation creation{parent, name, 0777, request.uid(), request.gid(), true, false, request.flight()};
   make_entry(std::move(request), creation, TreeChange::Entry::replicated, [&](const std::string& path) {
-    if (!ObserverSwitch::Use(p_.observers)->has_space_for_entry()) return ENOSPC;
+    if (!ObserverSwitch::Use(p_.observers)->tree().has_space_for_entry()) return ENOSPC;
     return p_.tree.make_symlink(target, path);
   });
 }
@@ -166,7 +166,7 @@ void NamespaceOps::link(Request request, InodeId id, InodeId parent, const std::
                      is_ordinary ? TreeChange::Entry::replicated : TreeChange::Entry::local);
   EntryReply reply;
   if (const int err = link_now(request.flight(), id, parent, name, reply)) return request.error(err);
-  ObserverSwitch::Use(p_.observers)->entry_changed(path);
+  ObserverSwitch::Use(p_.observers)->tree().entry_changed(path);
   request.flight().done(0, reply.node.value());
   reply_with_entry(std::move(change), std::move(request), reply);
 }
@@ -221,7 +221,7 @@ void NamespaceOps::unlink(Request request, InodeId parent, const std::string& na
         removal.ino = st.st_ino;
         removal.kind = names_.kind_of_child(parent, name, path, st);
         if ((removal.kind == FileKind::plain || removal.kind == FileKind::database) &&
-            !ObserverSwitch::Use(p_.observers)->may_remove(path))
+            !ObserverSwitch::Use(p_.observers)->tree().may_remove(path))
           err = EROFS;
       } else if (err == ENOENT && names_.is_virtual(parent, name, path)) {
         err = EACCES;
@@ -316,7 +316,7 @@ void NamespaceOps::rmdir(Request request, InodeId parent, const std::string& nam
       struct stat st{};
       if (names_.removed_before(flight, *path)) {
         err = flight.result();
-      } else if (!ObserverSwitch::Use(p_.observers)->may_remove(*path)) {
+      } else if (!ObserverSwitch::Use(p_.observers)->tree().may_remove(*path)) {
         err = EROFS;
       } else if (err = p_.tree.stat(*path, st); err == 0) {
         flight.begin(st.st_ino);
@@ -429,7 +429,7 @@ int NamespaceOps::exchange_now(const restart::Flight& flight, const ChangedName&
         names_.detector().is_local(one.path) != names_.detector().is_local(other.path))
       return EINVAL;
     if (const ObserverSwitch::Use observer(p_.observers);
-        !observer->may_remove(one.path) || !observer->may_remove(other.path))
+        !observer->tree().may_remove(one.path) || !observer->tree().may_remove(other.path))
       return EROFS;
     flight.begin(st.st_ino);
     const auto swap = [&] { return p_.tree.rename(one.path, other.path, RENAME_EXCHANGE); };
@@ -452,7 +452,9 @@ bool NamespaceOps::is_unused_side_file(const NodeView& directory, const std::str
   if (!side || (side->kind != FileKind::wal && side->kind != FileKind::shm)) return false;
   const std::string base(side->base);
   const std::string& path = directory.names->path;
-  if (!ObserverSwitch::Use(p_.observers)->hides_unused_side_files(path.empty() ? base : path + "/" + base))
+  if (!ObserverSwitch::Use(p_.observers)
+           ->side_files()
+           .hides_unused_side_files(path.empty() ? base : path + "/" + base))
     return false;
   const auto wal = p_.nodes.child(directory.id, base + "-wal");
   return !wal || std::ranges::all_of(p_.handles.of_node(wal->id), &OpenFile::own);
@@ -582,7 +584,7 @@ int NamespaceOps::make_entry_now(const Creation& creation, const std::string& pa
 void NamespaceOps::report_entry(InodeId parent, const std::string& name) {
   for (std::optional<std::string> reported, path; (path = settled_path(parent, name)) && path != reported;
        reported = path)
-    ObserverSwitch::Use(p_.observers)->entry_changed(*path);
+    ObserverSwitch::Use(p_.observers)->tree().entry_changed(*path);
 }
 
 // See report_entry().
@@ -590,7 +592,7 @@ void NamespaceOps::report_rename(const Renaming& r) {
   for (std::pair<std::optional<std::string>, std::optional<std::string>> reported;;) {
     const std::pair paths(settled_path(r.parent, r.name), settled_path(r.new_parent, r.new_name));
     if (!paths.first || !paths.second || std::exchange(reported, paths) == paths) return;
-    ObserverSwitch::Use(p_.observers)->entry_moved(*paths.first, *paths.second);
+    ObserverSwitch::Use(p_.observers)->tree().entry_moved(*paths.first, *paths.second);
   }
 }
 
@@ -655,7 +657,7 @@ int NamespaceOps::describe_rename(const Request& caller, Renaming& r, Op& op, st
   const int err = p_.tree.stat(path, st);
   if (err != 0) return err == ENOENT && names_.is_virtual(r.parent, r.name, path) ? EACCES : err;
   if (const ObserverSwitch::Use observer(p_.observers);
-      !observer->may_remove(path) || !observer->may_remove(new_path))
+      !observer->tree().may_remove(path) || !observer->tree().may_remove(new_path))
     return EROFS;
   const bool is_local = names_.detector().is_local(path);
   if (is_local != names_.detector().is_local(new_path) && !S_ISFIFO(st.st_mode) && !S_ISSOCK(st.st_mode)) {

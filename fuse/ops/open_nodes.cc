@@ -64,24 +64,54 @@ int OpenNodes::truncate_node(InodeId id, std::uint64_t size) {
     return ::ftruncate(file->fd.get(), static_cast<off_t>(size)) == 0 ? 0 : errno;
   };
   const bool is_tracked = file->tracked != nullptr && node->kind == FileKind::plain;
-  if (const int err =
-          is_tracked ? change_file(id, file->tracked, {size, storage::kEndOfFile}, truncate) : truncate())
+  const auto cut_off = [size] { return storage::ByteRange{size, storage::kEndOfFile}; };
+  const Change change = size == 0 ? Change::emptying : Change::in_place;
+  if (const int err = is_tracked ? change_file(id, file->tracked, change, cut_off, truncate) : truncate())
     return err;
   if (size == 0 && node->shown_counter != 0) p_.nodes.show_counter(id, 0);
   return 0;
 }
 
-int OpenNodes::change_file(InodeId id, const storage::FilePtr& file, storage::ByteRange range,
-                           FunctionRef<int()> perform) {
+Writer OpenNodes::writer_of(const storage::FileTable::View& file) const {
+  if (!p_.is_replica()) return Writer::primary;
+  return p_.serves_locks && file.has_version() ? Writer::replica : Writer::none;
+}
+
+int OpenNodes::change_file(InodeId id, const storage::FilePtr& file, Change change,
+                           FunctionRef<storage::ByteRange()> find_range, FunctionRef<int()> perform) {
   CHECK(file != nullptr && p_.store != nullptr);
-  return p_.store->files().write(file, range, [&] {
-    p_.nodes.store_file_id(id, p_.store->files().view(file).version.id);  // a failover can have changed it
+  storage::FileTable& table = p_.store->files();
+  const storage::FileTable::View view = table.view(file);
+  const Origin origin = change == Change::emptying ? Origin::emptied : p_.handles.origin_of(id);
+  const bool replaces = origin != Origin::existing && change != Change::append;
+  const storage::Edit edit = replaces ? storage::Edit::replacement : storage::Edit::modification;
+  const WriteStep step = decide_write(writer_of(view), view.place, origin, edit);
+  if (step == WriteStep::refuse_modification || step == WriteStep::refuse_outdated)
+    table.report_refusal(view);
+  if (step != WriteStep::write) return step == WriteStep::refuse_outdated ? ESTALE : EROFS;
+  const int err = table.write(file, edit, find_range, [&] {
+    p_.nodes.store_file_id(id, view.version.id);  // a failover can have changed it
     {
       MutexLock lock(write_state_mutex_);
-      p_.nodes.store_write_state(id, restart::WriteState::unpublished);
+      p_.nodes.store_write_state(
+          id, replaces ? restart::WriteState::replacement : restart::WriteState::modification);
     }
     return perform();
   });
+  if (err == 0 && change == Change::emptying) p_.handles.raise_origin(id, Origin::emptied);
+  return err;
+}
+
+// The lock would not exclude the programs of other nodes. Emptying the file is not enough, because libraries
+// such as Python's filelock open their lock file with O_TRUNC.
+int OpenNodes::check_exclusive_lock(InodeId id) {
+  const auto node = find_node(id);
+  const bool is_ordinary_file = node && node->kind == FileKind::plain && node->file && node->file->tracked;
+  if (!is_ordinary_file || !p_.is_replica() || p_.handles.origin_of(id) == Origin::created) return 0;
+  const storage::FileTable::View view = p_.store->files().view(node->file->tracked);
+  if (view.place == storage::TrackedFile::Place::removed) return 0;
+  p_.store->files().report_refusal(view);
+  return EROFS;
 }
 
 void OpenNodes::note_publication(InodeId id, FunctionRef<bool()> is_published) {
@@ -122,9 +152,10 @@ int OpenNodes::open_node(InodeId id, bool write, OpenState& state) {
   return err;
 }
 
-int OpenNodes::create_node(const Creation& creation, EntryReply& entry, OpenState& state) {
+int OpenNodes::create_node(const Creation& creation, EntryReply& entry, OpenState& state, Origin& origin) {
   UniqueFd fd;
   if (const int err = names_.make_node(creation, entry, fd); err != 0) return err;
+  origin = fd ? Origin::created : Origin::existing;
   int err = 0;
   if (!fd) {
     // The observer approved a new file. ESTALE makes the kernel repeat the lookup and open the existing one.
@@ -182,7 +213,13 @@ std::shared_ptr<const BackingFile> OpenNodes::make_backing(UniqueFd fd, bool wri
       p_.store->files().set_state(tracked, storage::TrackedFile::State::changed);
   }
   p_.nodes.store_file_id(node.id, tracked != nullptr ? p_.store->files().view(tracked).version.id : 0);
-  return std::make_shared<const BackingFile>(BackingFile{std::move(fd), writable, std::move(tracked)});
+  return share({std::move(fd), writable, std::move(tracked)});
+}
+
+std::shared_ptr<const BackingFile> OpenNodes::share(BackingFile file) const {
+  auto shared = std::make_shared<const BackingFile>(std::move(file));
+  if (shared->tracked != nullptr) p_.store->files().set_descriptor(shared->tracked, {shared, &shared->fd});
+  return shared;
 }
 
 OpenReply OpenNodes::make_open_reply(const OpenState& state, HandleId handle, FileKind kind, bool writes,
@@ -261,7 +298,7 @@ int OpenNodes::register_open(InodeId id, FileKind kind, std::shared_ptr<const Ba
   const ObserverSwitch::Use observer(p_.observers);
   MutexLock lock(wal_mutex_);
   return enter(allows_wal_passthrough_ && !may_forward &&
-               (!node || !observer->needs_wal_writes(node->names->database)));
+               (!node || !observer->side_files().needs_wal_writes(node->names->database)));
 }
 
 int OpenNodes::open_first(InodeId id, bool write, OpenState& state) {
@@ -311,7 +348,7 @@ std::shared_ptr<const BackingFile> OpenNodes::reopen_file(const NodeView& node) 
     if (open_inherited(node, writable ? O_RDWR : O_RDONLY, fd) != 0) continue;
     storage::FilePtr tracked = track_inherited(node, fd.get());
     if (tracked == nullptr) return make_backing(std::move(fd), writable, node, node.kind);
-    return std::make_shared<const BackingFile>(BackingFile{std::move(fd), writable, std::move(tracked)});
+    return share({std::move(fd), writable, std::move(tracked)});
   }
   return nullptr;
 }

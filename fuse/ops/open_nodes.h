@@ -3,8 +3,8 @@
 #include <atomic>
 
 #include "base/function_ref.h"
+#include "fuse/ops/decisions.h"
 #include "fuse/ops/name_resolver.h"
-#include "storage/tree/content/byte_ranges.h"
 
 namespace sluice::fuse {
 
@@ -31,16 +31,23 @@ class OpenNodes {
   std::optional<NodeView> find_node(InodeId id);
   int stat_node(InodeId id, struct stat& st, FileKind& kind);
   int truncate_node(InodeId id, std::uint64_t size);
+  /// What a client's request does to an ordinary file.
+  enum class Change { in_place, append, emptying };
   /// FileTable::write() for the ordinary file of node `id`. Every change by a client must use this function,
-  /// which tells the next worker that the file needs a publication (I18).
-  int change_file(InodeId id, const std::shared_ptr<storage::TrackedFile>& file, storage::ByteRange range,
-                  FunctionRef<int()> perform) EXCLUDES(write_state_mutex_);
+  /// which refuses what decide_write() does not allow, and tells the next worker that the file needs a
+  /// publication (I18).
+  int change_file(InodeId id, const storage::FilePtr& file, Change change,
+                  FunctionRef<storage::ByteRange()> find_range, FunctionRef<int()> perform)
+      EXCLUDES(write_state_mutex_);
+  Writer writer_of(const storage::FileTable::View& file) const;
+  /// EROFS if a client of this replica may not lock the ordinary file of node `id` exclusively.
+  int check_exclusive_lock(InodeId id);
   /// Tells the next worker that the file needs no publication, if `is_published` returns true. No
   /// change_file() can come between the two steps.
   void note_publication(InodeId id, FunctionRef<bool()> is_published) EXCLUDES(write_state_mutex_);
   int open_node(InodeId id, bool write, OpenState& state);
-  /// Creates and opens a file.
-  int create_node(const Creation& creation, EntryReply& entry, OpenState& state);
+  /// Creates and opens a file. `origin` tells whether it has existed already.
+  int create_node(const Creation& creation, EntryReply& entry, OpenState& state, Origin& origin);
   void close_node(InodeId id);
   /// Call after a rename has taken a file out of `--local`. Returns it, once its handles' writes are tracked.
   std::shared_ptr<storage::TrackedFile> track_renamed(InodeId id);
@@ -55,6 +62,7 @@ class OpenNodes {
   /// Returns nullptr if `path` has lost the file meanwhile.
   std::shared_ptr<const BackingFile> make_backing(UniqueFd fd, bool writable, const NodeView& node,
                                                   FileKind kind, bool is_new = false) const;
+  std::shared_ptr<const BackingFile> share(BackingFile file) const;
   int register_open(InodeId id, FileKind kind, std::shared_ptr<const BackingFile> file, OpenState& state);
   int open_first(InodeId id, bool write, OpenState& state);
   bool wal_changes_externally() const;

@@ -3,7 +3,6 @@
 // docs/internals/locks.md has the rules for its mutexes.
 #pragma once
 
-#include "fuse/ops/file_lock_ops.h"
 #include "fuse/ops/file_ops.h"
 #include "fuse/ops/forwarded_ops.h"
 #include "fuse/ops/history_ops.h"
@@ -31,7 +30,6 @@ struct Operations {
   FileOps files{parts, dispatcher, resolver, open_nodes, retries, publisher, in_use};
   AttributeOps attributes{parts, dispatcher, resolver, open_nodes, retries};
   LockOps locks{parts, dispatcher, fence, open_nodes, files, waiting_writes};
-  FileLockOps file_locks{parts, open_nodes, publisher};
   ForwardedOps forwarded{parts,   dispatcher, resolver,       names,  files,
                          retries, publisher,  waiting_writes, in_use, attributes};
   OwnDirectory own_directory{parts, resolver};

@@ -42,9 +42,7 @@ struct OperationParts {
   storage::Store* store = nullptr;   ///< see MountOptions
   PendingSource* pending = nullptr;  ///< see MountOptions
 
-  bool is_replica() const {
-    return ObserverSwitch::Use(observers)->tree_access() == Observer::TreeAccess::read_only;
-  }
+  bool is_replica() const { return ObserverSwitch::Use(observers)->tree().access() == TreeAccess::read_only; }
 };
 
 }  // namespace sluice::fuse

@@ -28,7 +28,8 @@ bool RequestReplay::answer_open_again(Request& request, bool for_writing) {
                                                 true, request.thread_id());
   if (node->kind == FileKind::virtual_file) reply.flags = protocol::kOpenDirectIo | protocol::kOpenNoFlush;
   if (file->incomplete) reply.bypass_cache();
-  if (for_writing && !file->write_access) reply.flags |= protocol::kOpenDirectIo;  // see WalOpenFallback
+  if (for_writing && !file->write_access)
+    reply.flags |= protocol::kOpenDirectIo;  // FileOps::needs_fallback()
   request.open(reply);
   return true;
 }

@@ -107,7 +107,8 @@ void TreeChange::reply(Request request, std::function<void(Request&, int)> answe
       [parked, send = std::move(answer)] {
         const TreeChange& change = parked->first;
         int outcome = change.unpublished_ != nullptr &&
-                              change.observer_->publish(change.unpublished_, -1, Publication::closed) != 0
+                              change.observer_->files().publish(change.unpublished_, Publication::closed) !=
+                                  Published::yes
                           ? EIO
                           : 0;
         if (outcome == 0 && change.waits_)
@@ -125,7 +126,7 @@ void run_and_reply(const OperationParts& parts, Dispatcher& dispatcher, Observer
                    const Op& op, bool happened, const std::vector<ChangedName>& names,
                    FunctionRef<int()> perform) {
   CHECK(TreeQuorum::runs(op));
-  TreeQuorum* const quorum = observer.tree_quorum();
+  TreeQuorum* const quorum = observer.tree().quorum();
   if (quorum != nullptr) {
     request.flight().require_quorum();
     bool changed = happened;

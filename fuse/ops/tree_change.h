@@ -54,7 +54,7 @@ class TreeChange {
   Dispatcher& dispatcher_;
   ObserverSwitch::Use observer_;
   const restart::Flight flight_;
-  TreeQuorum* const quorum_ = observer_->tree_quorum();
+  TreeQuorum* const quorum_ = observer_->tree().quorum();
   bool waits_ = flight_.needs_quorum();  ///< a hot restart must not end the wait
   std::vector<ChangedName> names_;
   std::vector<std::string> paths_;

@@ -27,14 +27,14 @@ class WriteForwarding {
   virtual std::optional<int> run_pending(const Op& /*op*/, FunctionRef<int()> /*perform*/) {
     return std::nullopt;
   }
-  /// See Observer for these two.
+  /// See SideFileObserver and Observer for these two.
   virtual bool file_lacks_commits(std::string_view /*database*/) const { return false; }
   virtual std::shared_ptr<const storage::PendingFile> pending_file(std::string_view /*database*/) const {
     return nullptr;
   }
-  /// See Observer::publish(). Without forwarding, it discards the changes and returns EROFS.
-  virtual int publish(const std::shared_ptr<storage::TrackedFile>& /*file*/, int /*fd*/, Publication) {
-    return EROFS;
+  /// See FileObserver::publish().
+  virtual Published publish(const std::shared_ptr<storage::TrackedFile>& /*file*/, Publication) {
+    return Published::read_only;
   }
   virtual ThreadPool& pool() = 0;
 };
@@ -50,7 +50,7 @@ class ReplicatedNames {
   virtual bool is_replicated_entry(const std::string& path) const = 0;
   /// True once the node holds the database's write locks. Until then clients can open it only for reading.
   virtual bool is_locked(std::string_view name) const = 0;
-  /// True if commits would wait for a quorum after a promotion (Observer::needs_wal_writes).
+  /// True if commits would wait for a quorum after a promotion (SideFileObserver::needs_wal_writes).
   virtual bool uses_quorum(std::string_view name) const = 0;
 };
 
@@ -64,7 +64,7 @@ struct WriteGuardOptions {
 };
 
 /// Thread-safe. All operations except forwarded commits run inline.
-class WriteGuard final : public Observer {
+class WriteGuard final : public Observer, TreeObserver, FileObserver, SideFileObserver {
  public:
   /// `names` outlives the guard.
   WriteGuard(const ReplicatedNames& names, const WriteGuardOptions& options)
@@ -80,16 +80,6 @@ class WriteGuard final : public Observer {
   std::shared_ptr<const storage::PendingFile> pending_file(std::string_view database) override {
     return options_.forwarding != nullptr ? options_.forwarding->pending_file(database) : nullptr;
   }
-  bool file_lacks_commits(std::string_view database) override {
-    return options_.forwarding != nullptr && options_.forwarding->file_lacks_commits(database);
-  }
-  TreeAccess tree_access() const override { return TreeAccess::read_only; }
-  int publish(const std::shared_ptr<storage::TrackedFile>& file, int fd, Publication occasion) override {
-    return options_.forwarding != nullptr ? options_.forwarding->publish(file, fd, occasion) : EROFS;
-  }
-  bool may_remove(const std::string& path) const override { return !names_.is_replicated_entry(path); }
-  bool hides_unused_side_files(std::string_view database) override { return names_.is_replicated(database); }
-  bool needs_wal_writes(std::string_view database) override { return names_.uses_quorum(database); }
   History history(const std::string& name) override {
     return names_.is_replicated(name) ? History::replicated : History::none;
   }
@@ -97,8 +87,23 @@ class WriteGuard final : public Observer {
     return options_.forwarding != nullptr ? &options_.forwarding->pool() : nullptr;
   }
   LockArbiter* lock_arbiter() override { return options_.lock_arbiter; }
+  TreeObserver& tree() override { return *this; }
+  FileObserver& files() override { return *this; }
+  SideFileObserver& side_files() override { return *this; }
 
  private:
+  TreeAccess access() const override { return TreeAccess::read_only; }
+  bool may_remove(const std::string& path) const override { return !names_.is_replicated_entry(path); }
+  Published publish(const std::shared_ptr<storage::TrackedFile>& file, Publication occasion) override {
+    return options_.forwarding != nullptr ? options_.forwarding->publish(file, occasion)
+                                          : Published::read_only;
+  }
+  bool file_lacks_commits(std::string_view database) override {
+    return options_.forwarding != nullptr && options_.forwarding->file_lacks_commits(database);
+  }
+  bool hides_unused_side_files(std::string_view database) override { return names_.is_replicated(database); }
+  bool needs_wal_writes(std::string_view database) override { return names_.uses_quorum(database); }
+
   /// 0, or the errno that refuses the operation.
   int refuse(const Op& op) const;
   int refuse_open(const Op& op) const;

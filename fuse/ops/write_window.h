@@ -21,7 +21,7 @@ class WriteWindow {
   static constexpr Duration kTarget = std::chrono::milliseconds(60);
 
   /// Counts a write, and returns 0 if it may go on. Otherwise the writer has to wait for the confirmation of
-  /// the returned number of bytes, and then calls confirmed() or failed(). A new Observer::file_commits()
+  /// the returned number of bytes, and then calls confirmed() or failed(). A new FileObserver::file_commits()
   /// empties the window, so that a short burst between two commits is published whole.
   std::uint64_t add(std::uint64_t bytes, std::uint64_t file_commits) EXCLUDES(mutex_) {
     MutexLock lock(mutex_);

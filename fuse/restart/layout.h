@@ -5,13 +5,16 @@
 
 #include <array>
 #include <atomic>
+#include <bit>
 #include <cstddef>
 #include <cstdint>
+#include <cstring>
+#include <type_traits>
 
 namespace sluice::fuse::restart {
 
 inline constexpr std::uint64_t kMagic = 0x31454741'54535546;  // "FUSTAGE1" in memory
-inline constexpr std::uint32_t kLayoutVersion = 4;
+inline constexpr std::uint32_t kLayoutVersion = 5;
 
 inline constexpr std::uint32_t kMaxNodes = 1u << 20;
 inline constexpr std::uint32_t kMaxOpens = 1u << 18;
@@ -27,11 +30,32 @@ struct NameRecord {
 };
 static_assert(sizeof(NameRecord) == 258);
 
+/// The bytes of a struct that the mount saves as a whole. A store() may change only one of its fields, so
+/// that a process that dies in the middle leaves the old or the new value. A change of that struct needs a
+/// new kLayoutVersion.
+template <std::size_t kBytes>
+struct alignas(8) SavedStruct {
+  std::array<std::byte, kBytes> bytes;
+
+  template <class State>
+  void store(const State& state) {
+    static_assert(std::is_trivially_copyable_v<State> && sizeof(State) == kBytes);
+    std::memcpy(bytes.data(), &state, kBytes);
+  }
+  template <class State>
+  State load() const {
+    return std::bit_cast<State>(bytes);
+  }
+};
+
 /// What has become of the clients' writes to an open ordinary file.
-enum class WriteState : std::uint32_t {
-  published = 0,    ///< a close, sync or rename has published all of them
-  unpublished = 1,  ///< stored before each write; a periodic publication does not end it
-  discarded = 2,    ///< the file is in lost+found
+enum class WriteState : std::uint8_t {
+  published,  ///< a close, sync or rename has published all of them
+  // These two are stored before each write, and name its storage::Edit. A periodic publication does not end
+  // them.
+  modification,
+  replacement,
+  discarded,
 };
 
 /// How far ConnectionFence has got with a node. The node is stale in every state but `none`.
@@ -46,40 +70,25 @@ struct NodeRecord {
   std::uint32_t generation;
   std::uint8_t used;
   std::uint8_t linked;  ///< reachable by its name
-  std::uint8_t kind;    ///< FileKind
-  std::uint8_t links;   ///< InodeTable::Links
+  FenceState fence;
+  WriteState write_state;
   std::uint64_t parent;
-  std::uint64_t backing_ino;
   std::uint64_t lookups;    ///< incremented before the reply: may be too high, never too low
+  std::uint64_t file_id;    ///< the FileVersion::id of an open ordinary file, or 0
+  SavedStruct<16> state;    ///< InodeState
   std::int32_t backing_id;  ///< 0: none. Cleared before the id is closed
   NameRecord name;
-  FenceState fence;
-  std::uint8_t incarnation;
-  std::uint32_t shown_counter;
-  WriteState write_state;
-  std::uint64_t file_id;  ///< the FileVersion::id of an open ordinary file, or 0
 };
 static_assert(sizeof(NodeRecord) == 312);
 
 /// An open file. The open counts of nodes are rebuilt from these records.
 struct OpenRecord {
   std::uint32_t generation;
-  std::uint8_t used;
-  std::uint8_t flags;  ///< OpenFlag
-  std::uint16_t padding;
-  std::uint64_t node;
-  std::uint64_t unique;  ///< id of the OPEN or CREATE request
-  std::uint32_t uid;
-  std::uint32_t gid;
+  std::uint32_t used;
+  std::uint64_t unique;   ///< id of the OPEN or CREATE request
+  SavedStruct<32> state;  ///< HandleState
 };
-static_assert(sizeof(OpenRecord) == 32);
-enum OpenFlag : std::uint8_t {
-  kWriteAccess = 1,
-  kWriteOnly = 2,
-  kOwn = 4,
-  kIncomplete = 16,
-  kLastWriter = 32
-};
+static_assert(sizeof(OpenRecord) == 48);
 
 enum class Phase : std::uint32_t {
   taken = 0,  ///< read from the kernel; nothing has happened

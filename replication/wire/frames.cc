@@ -110,19 +110,6 @@ void put(const CommitFrame& m, stream::Frame& f) {
   out->mutable_creation()->set_gid(m.creation->gid);
   out->mutable_creation()->set_mode(m.creation->mode);
 }
-void to_wire(const storage::FileLock& lock, storage::LockPurpose purpose, stream::FileLock* out) {
-  out->set_purpose(static_cast<stream::FileLock::Purpose>(purpose));
-  out->set_file(lock.file);
-  out->set_owner(lock.owner);
-  out->set_node(lock.node.value());
-  out->set_is_flock(lock.is_flock);
-  for (const auto& [bytes, is_exclusive] : lock.ranges) {
-    auto* range = out->add_ranges();
-    range->set_begin(bytes.begin);
-    range->set_end(bytes.end);
-    range->set_is_exclusive(is_exclusive);
-  }
-}
 void put(const NameRequest& m, stream::Frame& f) {
   auto* out = f.mutable_name_request();
   out->set_serial(m.serial);
@@ -139,7 +126,6 @@ void put(const NameRequest& m, stream::Frame& f) {
   out->set_checksum(m.checksum.value());
   if (m.modified_ns) out->set_modified_ns(*m.modified_ns);
   if (m.value) out->set_value(*m.value);
-  if (m.operation == NameRequest::Operation::lock) to_wire(m.lock, m.purpose, out->mutable_lock());
   if (m.operation != NameRequest::Operation::write && m.operation != NameRequest::Operation::find) return;
   Bytes version;
   storage::encode_file_version(m.version, version);
@@ -150,7 +136,7 @@ void put(const NameRequest& m, stream::Frame& f) {
   piece->set_offset(m.piece.offset);
   piece->set_zeros(m.piece.zeros);
   piece->set_is_last(m.piece.is_last);
-  piece->set_parent_tag(m.piece.parent_tag);
+  piece->set_parent_tag(m.piece.base_tag);
 }
 void put(const ManifestAck&, stream::Frame& f) {
   f.mutable_manifest_ack();
@@ -427,19 +413,12 @@ Result<Message> decode_name_request(const stream::NameRequest& m) {
                   m.group(),
                   {},
                   {m.piece().transfer(), m.piece().base_tag(), m.piece().offset(), m.piece().zeros(),
-                   m.piece().is_last(), m.piece().parent_tag()},
+                   m.piece().is_last()},
                   m.is_synced(),
                   Checksum(m.checksum())};
   if (m.has_modified_ns()) out.modified_ns = m.modified_ns();
   TRY(check_text(m.value(), "an attribute"));
   if (m.has_value()) out.value = m.value();
-  if (!stream::FileLock::Purpose_IsValid(m.lock().purpose()) ||
-      std::cmp_greater(m.lock().ranges_size(), storage::FileLock::kMaxRanges))
-    return bad("an invalid lock");
-  out.purpose = static_cast<storage::LockPurpose>(m.lock().purpose());
-  out.lock = {m.lock().file(), m.lock().owner(), m.lock().is_flock(), {}, NodeId(m.lock().node())};
-  for (const auto& range : m.lock().ranges())
-    out.lock.ranges.push_back({{range.begin(), range.end()}, range.is_exclusive()});
   if (out.operation != NameRequest::Operation::write && out.operation != NameRequest::Operation::find)
     return Message(out);
   ByteView encoded = as_bytes(m.version());

@@ -17,7 +17,6 @@
 #include "replication/database_filter.h"
 #include "storage/lineage.h"
 #include "storage/replica/commit_image.h"
-#include "storage/tree/file_lock.h"
 #include "storage/tree/manifest/manifest_summary.h"
 #include "storage/types/database_state.h"
 #include "storage/types/partial_change_set.h"
@@ -245,7 +244,6 @@ struct FilePiece {
   std::uint64_t offset = 0;
   std::uint64_t zeros = 0;
   bool is_last = false;
-  std::uint64_t parent_tag = 0;
 };
 struct NameRequest {
   enum class Operation {
@@ -281,8 +279,6 @@ struct NameRequest {
   Checksum checksum{};
   std::optional<std::int64_t> modified_ns{};
   std::optional<std::string> value{};
-  storage::FileLock lock{};
-  storage::LockPurpose purpose{};
 };
 struct ManifestAck {};
 struct NameReply {

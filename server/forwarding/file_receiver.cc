@@ -6,33 +6,35 @@
 
 namespace sluice::server {
 
-int FileReceiver::run(const replication::ForwardingPeer* peer, const replication::NameRequest& request,
-                      ByteView payload, storage::MountAccess& access) {
+FileAnswer FileReceiver::run(const replication::ForwardingPeer* peer, const replication::NameRequest& request,
+                             ByteView payload, storage::MountAccess& access) {
   if (request.operation == replication::NameRequest::Operation::find)
-    return store_.files().find(request.version.id).file != nullptr ? 0 : ENOENT;
+    return store_.files().find(request.version.id).file != nullptr ? FileAnswer::ok : FileAnswer::removed;
   CHECK(request.operation == replication::NameRequest::Operation::write ||
         request.operation == replication::NameRequest::Operation::refresh);
   if (request.operation == replication::NameRequest::Operation::write) {
     if (const Result<void> written = write({peer, request.piece.transfer}, request, payload, access);
         written.has_error()) {
       const Errc why = written.error().code;
-      if (why == Errc::not_found || why == Errc::position) return why == Errc::position ? ESTALE : ENOENT;
+      if (why == Errc::not_found) return FileAnswer::removed;
+      if (why == Errc::position) return FileAnswer::other_base;
       LOG_WARN("{}: cannot store the content from {}: {}", request.path, peer->name(),
                written.error().message);
-      return why == Errc::no_space ? ENOSPC : EIO;
+      return why == Errc::no_space ? FileAnswer::no_space : FileAnswer::failed;
     }
-    if (!request.piece.is_last) return 0;
+    if (!request.piece.is_last) return FileAnswer::ok;
   }
   // A client's fsync needs this node's disk in every mode, and its close only as a part of the quorum.
   const bool is_fsync =
       request.is_synced && request.operation == replication::NameRequest::Operation::refresh;
   const bool needs_quorum = request.is_synced && quorum_ != nullptr && quorum_->needs_quorum(request.path);
-  if (!is_fsync && !needs_quorum) return 0;
+  if (!is_fsync && !needs_quorum) return FileAnswer::ok;
   const storage::Manifest::Cursor end = store_.manifest().end();
-  if (store_.manifest_file().sync().has_error()) return ETIMEDOUT;
-  if (!needs_quorum) return 0;
+  if (store_.manifest_file().sync().has_error()) return FileAnswer::not_durable;
+  if (!needs_quorum) return FileAnswer::ok;
   const Result<void> confirmed = quorum_->wait_for_manifest(end, quorum_->needed(request.path));
-  return confirmed.has_value() ? 0 : confirmed.error().code == Errc::cancelled ? ENOTCONN : ETIMEDOUT;
+  if (confirmed.has_value()) return FileAnswer::ok;
+  return confirmed.error().code == Errc::cancelled ? FileAnswer::not_primary : FileAnswer::not_durable;
 }
 
 Result<void> FileReceiver::write(const Key& key, const replication::NameRequest& request, ByteView payload,
@@ -66,7 +68,7 @@ Result<void> FileReceiver::write(const Key& key, const replication::NameRequest&
   if (stored.has_value() && staged->is_whole())
     stored = storage::sync_paths(store_.fs(), {staged->path()}, store_.data_dir());
   if (stored.has_value())
-    return recorder_.replace(request.version, staged->finish(), {store_, &access}, piece.parent_tag);
+    return recorder_.replace(request.version, staged->finish(), {store_, &access}, piece.base_tag);
   staged->discard();
   if (stored.error().code == Errc::corrupt && piece.base_tag != 0)
     return make_error(Errc::position, "the file has changed");

@@ -1,6 +1,8 @@
-// Receives the new versions of ordinary files that the replicas' clients have written (decision 0030).
+// Receives the new versions of ordinary files that the replicas' clients have written
+// (docs/internals/files.md).
 #pragma once
 
+#include <cerrno>
 #include <map>
 
 #include "replication/tokens/forwarding_peer.h"
@@ -9,6 +11,19 @@
 #include "storage/tree/manifest_recorder.h"
 
 namespace sluice::server {
+
+/// The primary's answer to a request about a file's content. It travels in NameReply::error.
+enum class FileAnswer : int {
+  ok = 0,
+  removed = ENOENT,         ///< no file has the id
+  other_base = ESTALE,      ///< the file no longer has the bytes to which the pieces refer
+  not_durable = ETIMEDOUT,  ///< the primary has the version, but its disk or the quorum may lack it
+  no_space = ENOSPC,
+  read_only = EROFS,  ///< the sender may not write
+  failed = EIO,
+  not_primary = ENOTCONN,
+  lost = ECONNRESET,  ///< no answer has come, so the outcome is unknown
+};
 
 /// Thread-safe.
 class FileReceiver {
@@ -20,12 +35,9 @@ class FileReceiver {
   ~FileReceiver() { disconnected(nullptr); }
 
   /// Carries out a NameRequest that writes, refreshes or finds a file. The replica's kernel has checked the
-  /// client's rights when it opened the file. Blocks, and returns 0 or an errno:
-  ///   ENOENT     no file has the id
-  ///   ESTALE     this node lacks the base to which the pieces refer
-  ///   ETIMEDOUT  this node has the version, but the quorum may lack it
-  int run(const replication::ForwardingPeer* peer, const replication::NameRequest& request, ByteView payload,
-          storage::MountAccess& access) EXCLUDES(mutex_);
+  /// client's rights when it opened the file. Blocks.
+  FileAnswer run(const replication::ForwardingPeer* peer, const replication::NameRequest& request,
+                 ByteView payload, storage::MountAccess& access) EXCLUDES(mutex_);
   /// Drops the unfinished versions of `peer`, or with nullptr all of them.
   void disconnected(const replication::ForwardingPeer* peer) EXCLUDES(mutex_);
 

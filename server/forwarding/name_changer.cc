@@ -94,7 +94,7 @@ class NameChanger {
   int publish(const std::string& path, int err) const {
     const storage::FilePtr file = parts_.store.files().find(path).file;
     if (file == nullptr) return err;
-    const auto published = recorder_.publish(file, false, {parts_.store, &parts_.access}, -1);
+    const auto published = recorder_.publish(file, false, {parts_.store, &parts_.access});
     if (published.has_error()) return EIO;
     const bool is_created = err == 0 && published->version.size == 0;  // create() is then the writer
     if (is_created || !parts_.access.is_being_written(path))

@@ -7,7 +7,6 @@
 #include "base/check.h"
 #include "base/log.h"
 #include "fuse/files/kind.h"
-#include "server/forwarding/file_locks.h"
 #include "storage/tree/manifest/manifest_file.h"
 #include "storage/tree/ordinary_files.h"
 
@@ -162,139 +161,6 @@ int NameForwarder::forward(const fuse::NameChange& change) {
   return reply.error;
 }
 
-int NameForwarder::send_file(const storage::FilePtr& file, int fd, fuse::Publication occasion) {
-  CHECK(file != nullptr);
-  using Operation = replication::NameRequest::Operation;
-  storage::FileTable& table = store_.files();
-  const storage::FileTable::View before = table.view(file);
-  const storage::FileTable::View listed =
-      table.find(before.version.id);  // another version may have its names
-  const bool is_open = fuse::is_open(occasion);
-  if (table.has_unconfirmed_lock(before.version.id, lock_session())) return ENOTCONN;
-  if (is_open && fd < 0 && listed.file != file) return 0;  // only its writer's descriptor reaches its bytes
-  // Only the primary knows whether the file has been removed. This node also lacks the id in the middle of a
-  // rename, and until it has caught up after a hot restart. Each request needs a valid path.
-  if (listed.file == nullptr && fd >= 0 && before.needs_publication(is_open) &&
-      ask({.operation = Operation::find, .path = "any", .version = {.id = before.version.id}}).error !=
-          ENOENT)
-    return ENOTCONN;
-  // Nothing can be sent if the file is removed, discarded, or replaced and closed.
-  if (listed.file == nullptr || (listed.file != file && fd < 0)) {
-    table.set_state(file, storage::TrackedFile::State::unchanged);
-    return table.view(file).state == storage::TrackedFile::State::discarded ? EIO : 0;
-  }
-  CHECK(!listed.names.empty());
-  replication::NameRequest request{.operation = Operation::refresh,
-                                   .path = listed.names.front(),
-                                   .is_synced = occasion != fuse::Publication::periodic};
-  // After a power failure, the primary's version counts. So fsync must reach its disk, and not only this one.
-  const auto finish = [this, occasion, refresh = request] {
-    const int err = occasion == fuse::Publication::synced ? ask(refresh).error : 0;
-    return err == kLostReply ? ENOTCONN : err;
-  };
-  if (!before.needs_publication(is_open)) return finish();
-  if (!storage::is_ordinary_file(store_, request.path)) {
-    // Replication has just removed or renamed the file. The next attempt finds its present name, if any.
-    if (table.find(before.version.id).names != listed.names) return ENOTCONN;
-    // The file is becoming a database, whose first commit JournalTransactions sends.
-    table.set_state(file, storage::TrackedFile::State::unchanged);
-    return is_open || store_.is_logged(request.path) ? 0 : EROFS;
-  }
-  const storage::ManifestEntry base = store_.manifest().find(request.path);
-  const std::uint64_t generation = this->generation();
-  const std::uint64_t parent_tag = listed.file == file ? base.file.tag() : table.parent_tag(file);
-  const auto taken = table.take_version(file, is_open, fd);
-  if (taken.has_error()) return EIO;
-  request.operation = Operation::write;
-  request.version = taken->version;
-  replication::NameReply reply =
-      send_pieces(request, taken->revision(), {base.file, base.content}, parent_tag);
-  // The primary has another base. That is no conflict if it is this file's last version, whose answer was
-  // lost.
-  if (reply.error == ESTALE) reply = send_pieces(request, taken->revision(), {}, before.version.tag());
-  const auto keep_for_retry = [&] {
-    table.set_state(file, storage::TrackedFile::State::changed);
-    return ENOTCONN;
-  };
-  if (reply.error == kLostReply || reply.error == ENOTCONN) return keep_for_retry();
-  // The primary may have answered in the middle of the file's removal.
-  const auto is_removed = [&] { return table.find(before.version.id).file == nullptr; };
-  // A new primary can reach the reply's sequence number without this version of the file.
-  const auto is_listed_or_replaced = [&] {
-    const storage::FileTable::View now = table.view(file);
-    return now.names.empty() || now.version != taken->version ||
-           store_.manifest().find(now.names.front()).file.has_same_content(now.version);
-  };
-  const bool primary_has_version = reply.error == 0 || reply.error == ETIMEDOUT;
-  const bool shows_outcome = await(generation, [&] {
-    // The manifest keeps its sequence number while this node cannot store some other file.
-    if (store_.manifest().version().sequence < reply.manifest && !table.lacks_files()) return false;
-    return primary_has_version ? is_listed_or_replaced() : reply.error != ENOENT || is_removed();
-  });
-  if (table.view(file).state == storage::TrackedFile::State::discarded) return EIO;
-  // I18, I19: the file counts as changed until this node's manifest lists the version. Before that, the
-  // output gate delays no response for it, and no update would correct the file after a failover.
-  if (primary_has_version && !shows_outcome) return keep_for_retry();
-  store_.manifest_file().save();  // the next worker would otherwise take the version for an unconfirmed one
-  if (reply.error != 0 && !(reply.error == ENOENT && is_removed())) return reply.error;
-  if (!is_open) table.finish_publication(*taken);
-  if (occasion == fuse::Publication::synced && store_.manifest_file().sync().has_error()) return EIO;
-  return finish();
-}
-
-replication::NameReply NameForwarder::send_pieces(replication::NameRequest request,
-                                                  const storage::Revision& file,
-                                                  const storage::Revision& base, std::uint64_t parent_tag) {
-  CHECK(file.content != nullptr);
-  // Each piece repeats the version, whose size grows with the file's.
-  if (storage::encoded_entry_bytes("", {.type = storage::EntryType::file, .file = file.version}) >
-      replication::kMaxMessage / 2)
-    return {0, EFBIG};
-  storage::BlockIndex& blocks = store_.files().blocks();
-  const bool has_base = base.content != nullptr && base.version.size != 0;
-  const Result<storage::ByteRanges> difference =
-      blocks.difference(file, has_base ? base : storage::Revision());
-  if (difference.has_error()) return {0, EIO};
-  request.piece = {
-      .transfer = random_u64(), .base_tag = has_base ? base.version.tag() : 0, .parent_tag = parent_tag};
-  replication::NameReply reply;
-  Bytes payload;
-  // Sends the piece so far unless the next bytes can join it. Before them, the bytes from `zeros_from` are
-  // zeros.
-  const auto add = [&](std::uint64_t zeros_from, std::uint64_t offset, ByteView bytes) -> Result<void> {
-    const bool joins = zeros_from == offset && offset == request.piece.offset + payload.size() &&
-                       payload.size() + bytes.size() <= replication::kMaxPayload;
-    if (!joins && (!payload.empty() || request.piece.zeros != 0))
-      reply = ask(request, std::exchange(payload, {}));
-    if (!joins) std::tie(request.piece.offset, request.piece.zeros) = std::pair(offset, offset - zeros_from);
-    payload.insert(payload.end(), bytes.begin(), bytes.end());
-    return reply.error == 0 ? Result<void>() : make_error(Errc::cancelled, "");
-  };
-  for (storage::ByteRange rest : difference->all()) {
-    Result<void> sent = blocks.read_verified(file, rest, [&](std::uint64_t offset, ByteView bytes) {
-      return add(std::exchange(rest.begin, offset + bytes.size()), offset, bytes);
-    });
-    if (sent.has_value() && !rest.empty()) sent = add(rest.begin, rest.end, {});
-    if (sent.has_error()) return reply.error != 0 ? reply : replication::NameReply{0, EIO};
-  }
-  request.piece.is_last = true;
-  return ask(request, payload);
-}
-
-std::uint64_t NameForwarder::lock_session() {
-  MutexLock lock(mutex_);
-  return is_primary_leaving_ ? 0 : lock_session_;
-}
-
-int NameForwarder::lock_file(const storage::FileLock& lock, storage::LockPurpose purpose) {
-  const std::uint64_t generation = this->generation();
-  const replication::NameReply reply = ask(lock_request(lock, purpose, store_.node_id()));
-  if (reply.error != 0) return reply.error == kLostReply ? ENOTCONN : reply.error;
-  if (purpose == storage::LockPurpose::test || purpose == storage::LockPurpose::confirm) return 0;
-  return await(generation, [&] { return store_.manifest().version().sequence >= reply.manifest; }) ? 0
-                                                                                                   : ENOTCONN;
-}
-
 replication::NameReply NameForwarder::ask(replication::NameRequest request, ByteView payload) {
   MutexLock lock(mutex_);
   const std::uint64_t generation = generation_;
@@ -369,7 +235,6 @@ void NameForwarder::cancel_all() {
 void NameForwarder::connected(const replication::PeerPtr& peer) {
   MutexLock lock(mutex_);
   primary_ = peer;
-  lock_session_ = peer != nullptr ? random_u64() | 1 : 0;
   is_primary_leaving_ = false;
   changed_.notify_all();
 }

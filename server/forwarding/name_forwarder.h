@@ -14,7 +14,7 @@
 
 namespace sluice::server {
 
-/// Sends a replica's changes of names and of ordinary files to the primary, and waits until replication has
+/// Sends a replica's changes of names to the primary, and waits until replication has
 /// made them here. Thread-safe.
 class NameForwarder final : public replication::ForwardingHandler {
  public:
@@ -28,13 +28,14 @@ class NameForwarder final : public replication::ForwardingHandler {
   bool forwards(const fuse::NameChange& change) const;
   /// ENOTCONN if there is no primary; EIO if the outcome is unknown, or if the change does not arrive here.
   int forward(const fuse::NameChange& change) EXCLUDES(mutex_);
-  /// Sends the present content of an ordinary file, and waits until the manifest lists it. The caller holds
-  /// its publication_mutex(). ENOTCONN if it has to be sent again; after any other error it must be
-  /// discarded.
-  int send_file(const storage::FilePtr& file, int fd, fuse::Publication occasion) EXCLUDES(mutex_);
-  /// See fuse::LockArbiter.
-  std::uint64_t lock_session() EXCLUDES(mutex_);
-  int lock_file(const storage::FileLock& lock, storage::LockPurpose purpose) EXCLUDES(mutex_);
+
+  /// Sends one request, and waits for its reply. The error is ENOTCONN if the request was not carried out,
+  /// and ECONNRESET if that is unknown.
+  replication::NameReply ask(replication::NameRequest request, ByteView payload = {}) EXCLUDES(mutex_);
+  /// Counts cancel_all(). Read it before a request, and pass it to await().
+  std::uint64_t generation() EXCLUDES(mutex_);
+  /// Waits for `has_arrived` for as long as files keep arriving, and returns its last result.
+  bool await(std::uint64_t generation, FunctionRef<bool()> has_arrived) EXCLUDES(mutex_);
   /// Ends the calls that are waiting, so that the role can change.
   void cancel_all() EXCLUDES(mutex_);
 
@@ -49,13 +50,6 @@ class NameForwarder final : public replication::ForwardingHandler {
   bool exists(const std::string& path) const;
   bool is_listed(const std::string& path) const;
   bool has_local_files(const std::string& directory) const;
-  replication::NameReply ask(replication::NameRequest request, ByteView payload = {}) EXCLUDES(mutex_);
-  /// Sends the ranges in which `file` differs from `base`.
-  replication::NameReply send_pieces(replication::NameRequest request, const storage::Revision& file,
-                                     const storage::Revision& base, std::uint64_t parent_tag);
-  /// Waits for `has_arrived` for as long as files keep arriving.
-  bool await(std::uint64_t generation, FunctionRef<bool()> has_arrived) EXCLUDES(mutex_);
-  std::uint64_t generation() EXCLUDES(mutex_);
   bool has_arrived(const fuse::NameChange& change, const replication::NameReply& reply) const;
   bool pause(std::uint64_t generation) EXCLUDES(mutex_);
 
@@ -68,8 +62,7 @@ class NameForwarder final : public replication::ForwardingHandler {
   replication::PeerPtr primary_ GUARDED_BY(mutex_);
   /// The connection is about to end, which would leave the outcome of a further request unknown.
   bool is_primary_leaving_ GUARDED_BY(mutex_) = false;
-  std::uint64_t generation_ GUARDED_BY(mutex_) = 0;  ///< counts cancel_all()
-  std::uint64_t lock_session_ GUARDED_BY(mutex_) = 0;
+  std::uint64_t generation_ GUARDED_BY(mutex_) = 0;
   std::uint64_t last_serial_ GUARDED_BY(mutex_) = 0;
   std::map<std::uint64_t, std::optional<replication::NameReply>> replies_ GUARDED_BY(mutex_);
 };

@@ -89,10 +89,6 @@ void PrimaryForwarding::start(storage::MountAccess& access) {
     wal_index_process_ = std::make_unique<storage::WalIndexProcess>(
         [descriptors = parts_.descriptors] { return start_index_process(descriptors); });
   }
-  locks_.begin_grace_period([this, began = monotonic_now()](std::uint64_t file) {
-    return parts_.store.files().was_created_after(file, began);
-  });
-  has_started_ = true;
   State expected = State::paused;
   if (state_.compare_exchange_strong(expected, State::serving)) queue_.start();
 }
@@ -153,18 +149,9 @@ void PrimaryForwarding::received(const replication::PeerPtr& peer, const replica
     return forget_peer(peer);
   queue_.received(peer, message, payload);
   if (request == nullptr) return;
-  if (request->operation != replication::NameRequest::Operation::lock)
-    return change_name_later(peer, *request, payload);
-  peer->send(set_lock(peer.get(), *request));
-}
-
-replication::NameReply PrimaryForwarding::set_lock(FileLocks::Peer peer,
-                                                   const replication::NameRequest& request) {
-  // A handoff waits for the local transactions after those of the replicas, and they may still lock a file.
-  if (peer != nullptr && !takes_changes())
-    return {request.serial, state_ == State::paused ? EBUSY : ENOTCONN};
-  const int err = locks_.set(peer, request.lock, request.purpose);
-  return {.serial = request.serial, .error = err, .manifest = parts_.store.manifest().version().sequence};
+  if (request->operation == replication::NameRequest::Operation::lock)
+    return peer->send(replication::NameReply{request->serial, ENOLCK});
+  change_name_later(peer, *request, payload);
 }
 
 void PrimaryForwarding::connected(const replication::PeerPtr& peer) {
@@ -177,7 +164,6 @@ void PrimaryForwarding::connected(const replication::PeerPtr& peer) {
 void PrimaryForwarding::disconnected(const replication::PeerPtr& peer) {
   forget_peer(peer);
   queue_.disconnected(peer);
-  locks_.disconnected(peer.get());
   file_writes_.post([this, peer] { files_.disconnected(peer.get()); });
 }
 
@@ -195,7 +181,7 @@ void PrimaryForwarding::change_name_later(const replication::PeerPtr& peer,
     while (state_ == State::paused) std::this_thread::sleep_for(std::chrono::milliseconds(1));
     replication::NameReply reply = not_primary;
     if (takes_changes() && is_content) {
-      reply.error = files_.run(peer.get(), request, piece, *access_);
+      reply.error = static_cast<int>(files_.run(peer.get(), request, piece, *access_));
       reply.manifest = parts_.store.manifest().version().sequence;
     } else if (takes_changes()) {
       reply = change_name(writer_parts(), recorder_, request);
@@ -318,20 +304,5 @@ void PrimaryForwarding::end_transaction(const std::string& database, std::uint64
 bool PrimaryForwarding::expect_writer(const std::string& database, bool may_block) {
   return state_ != State::serving || local_->holder.expect_transaction(database, may_block);
 }
-
-std::uint64_t PrimaryForwarding::lock_session() {
-  return has_started_ ? lock_session_ : 0;
-}
-
-int PrimaryForwarding::lock_file(const storage::FileLock& lock, storage::LockPurpose purpose) {
-  return set_lock(nullptr, lock_request(lock, purpose, parts_.store.node_id())).error;
-}
-
-void PrimaryForwarding::publish_files() {
-  if (has_started_) recorder_.publish_all(*access_);
-}
-
-// The primary's copy is the cluster's, and has to stay. A write that another holder has missed is a conflict.
-void PrimaryForwarding::discard_file(const storage::FilePtr& /*file*/) {}
 
 }  // namespace sluice::server

@@ -7,7 +7,6 @@
 
 #include "fuse/lock_arbiter.h"
 #include "replication/tokens/token_holder.h"
-#include "server/forwarding/file_locks.h"
 #include "server/forwarding/file_receiver.h"
 #include "server/forwarding/forwarding_parts.h"
 #include "server/forwarding/halts.h"
@@ -54,10 +53,6 @@ class PrimaryForwarding final : public replication::ForwardingHandler, public fu
   Verdict admit(const fuse::SqliteLock& lock) override;
   void end_transaction(const std::string& database, std::uint64_t owner) override;
   bool expect_writer(const std::string& database, bool may_block) override;
-  std::uint64_t lock_session() override;
-  int lock_file(const storage::FileLock& lock, storage::LockPurpose purpose) override;
-  void publish_files() override;
-  void discard_file(const storage::FilePtr& file) override;
   ThreadPool& waiting_pool() override { return local_->waiting; }
 
  private:
@@ -84,7 +79,6 @@ class PrimaryForwarding final : public replication::ForwardingHandler, public fu
   replication::TokenQueueOptions queue_options(Epoch epoch);
   storage::ForwardedWriterParts writer_parts() const;
   bool takes_changes() const { return state_ == State::serving || state_ == State::draining; }
-  replication::NameReply set_lock(FileLocks::Peer peer, const replication::NameRequest& request);
   bool needs_no_token(const fuse::SqliteLock& lock) const;
   bool is_empty_file(const std::string& name) const;
   bool is_on_quorum(const fuse::SqliteLock& lock, MonotonicTime deadline) const;
@@ -98,7 +92,6 @@ class PrimaryForwarding final : public replication::ForwardingHandler, public fu
   const std::function<Result<void>(const std::string&)> capture_;
   const std::function<Result<void>(const std::string&)> check_logged_;
   std::atomic<State> state_{State::paused};
-  std::atomic<bool> has_started_{false};
   Mutex quorum_waits_mutex_{"PrimaryForwarding.quorum_waits"};
   std::map<std::string, QuorumWait> quorum_waits_ GUARDED_BY(quorum_waits_mutex_);  ///< by database
   // Set before state_ becomes `serving`.
@@ -113,8 +106,6 @@ class PrimaryForwarding final : public replication::ForwardingHandler, public fu
   std::set<replication::PeerPtr> peers_ GUARDED_BY(peers_mutex_);  ///< that may still wait for an answer
   CondVar peers_changed_;
   const storage::ManifestRecorder recorder_;
-  const std::uint64_t lock_session_ = random_u64() | 1;
-  FileLocks locks_{system_clock()};
   FileReceiver files_{parts_.store, recorder_, quorum_};
   ThreadPool name_changes_{"name-change", 1};
   ThreadPool file_writes_{"file-write", 16};

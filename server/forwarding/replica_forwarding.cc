@@ -3,7 +3,6 @@
 #include "base/check.h"
 #include "base/log.h"
 #include "storage/sqlite/wal_format.h"
-#include "storage/tree/manifest_applier.h"
 
 namespace sluice::server {
 
@@ -12,7 +11,7 @@ ReplicaForwarding::ReplicaForwarding(const ForwardingParts& parts)
       tokens_({.position = [this](const std::string& name) { return position(name); },
                .on_unpinned = [this](const std::string& name) { halts_.end_soon(name); },
                .on_committed = parts.on_forwarded_commit,
-               .before_commit = [this] { return publish_all(); },
+               .before_commit = [this] { return files_.publish_all(); },
                .has_broken_disk = parts.has_broken_disk}),
       halts_(tokens_, [this](const std::string& name) { return position(name); }) {}
 
@@ -196,69 +195,6 @@ int ReplicaForwarding::forward(const fuse::NameChange& change) {
       change.kind == fuse::NameChange::Kind::rename ? databases_.find_forwarding(change.new_path) : nullptr;
   if (err == 0 && target != nullptr) target->backfill();
   return err;
-}
-
-// This node has published all of the file as the primary, but the close has not succeeded yet. Only the next
-// primary's manifest shows whether that version has survived (I18), so the close waits for it.
-int ReplicaForwarding::finish_former_publication(const storage::FilePtr& file) {
-  storage::Store& store = parts_.store;
-  const auto lineage = store.epochs().lineage();
-  const bool has_successor = lineage->current() != nullptr && lineage->current()->primary != store.node_id();
-  if (!has_successor || store.manifest().version().epoch != lineage->number()) return ENOTCONN;
-  for (const std::string& path : store.files().view(file).names)
-    if (const auto listed = store.manifest().find(path); listed.is_file() && listed.file.is_unconfirmed())
-      return ENOTCONN;
-  if (store.files().view(file).state == storage::TrackedFile::State::discarded) return EIO;
-  store.files().set_state(file, storage::TrackedFile::State::unchanged);
-  return 0;
-}
-
-int ReplicaForwarding::publish(const storage::FilePtr& file, int fd, fuse::Publication occasion) {
-  if (!databases_.is_serving()) return ENOTCONN;
-  if (occasion == fuse::Publication::synced) ignore_error(publish_all(), "their own closes report a failure");
-  storage::FileTable& table = parts_.store.files();
-  const storage::FileTable::PublicationLock publishing(table, file);
-  const storage::FileTable::View before = table.view(file);
-  if (before.state == storage::TrackedFile::State::discarded) return EIO;
-  const bool is_new = before.needs_publication(fuse::is_open(occasion));
-  if (!is_new && (!serves_locks_ || !before.has_version())) return 0;
-  if (!serves_locks_ && !before.has_changed()) return finish_former_publication(file);
-  const int err = serves_locks_ ? names_.send_file(file, fd, occasion) : EROFS;
-  // After ETIMEDOUT, the primary has the content, but the quorum may lack it.
-  if (err == 0 || err == ENOTCONN || err == ETIMEDOUT || !is_new) return err == ETIMEDOUT ? EIO : err;
-  // The writer does not learn of this failure. The file stays changed, so that its next commit fails too
-  // (I18).
-  if (occasion == fuse::Publication::periodic && serves_locks_ && (err == ENOSPC || err == EIO)) {
-    table.set_state(file, storage::TrackedFile::State::changed);
-    return err;
-  }
-  const std::string reason = serves_locks_
-                                 ? errno_error("the primary has refused its new content", err).message
-                                 : "it was written while this node stopped being the primary";
-  storage::ManifestApplier({parts_.store, databases_.access()}).discard_changes(file, reason);
-  return err == ENOENT || err == ESTALE ? EIO : err;
-}
-
-void ReplicaForwarding::discard_file(const storage::FilePtr& file) {
-  if (!databases_.is_serving()) return;
-  const storage::FileTable::PublicationLock publishing(parts_.store.files(), file);
-  storage::ManifestApplier({parts_.store, databases_.access()})
-      .discard_changes(file,
-                       "its lock was lost while this node had no primary; restart the program that held it");
-}
-
-// I18. The primary sends the files before the commit that follows them. A file without a name needs its
-// writer's descriptor, and is sent at its close, unless it was removed.
-Result<void> ReplicaForwarding::publish_all() {
-  storage::FileTable& table = parts_.store.files();
-  if (!serves_locks_ || !table.has_unpublished_files()) return {};
-  for (const storage::FilePtr& file : table.unpublished_files()) {
-    const storage::FileTable::View view = table.view(file);
-    if (view.names.empty() || !view.has_version()) continue;
-    if (const int err = publish(file, -1, fuse::Publication::periodic))
-      return errno_error("send " + view.names.front() + ", which was written before it", err);
-  }
-  return {};
 }
 
 // SQLite reads the WAL, but a program that opens the file only for reading may be copying it.

@@ -3,6 +3,7 @@
 
 #include "base/log_limiter.h"
 #include "fuse/ops/write_guard.h"
+#include "server/forwarding/file_forwarder.h"
 #include "server/forwarding/forwarding_parts.h"
 #include "server/forwarding/halts.h"
 #include "server/forwarding/journal_transactions.h"
@@ -27,6 +28,8 @@ class ReplicaForwarding final : public replication::ForwardingHandler,
   void release_tokens();
   /// Call before a promotion, after release_tokens(): ends the transactions whose writes are pending.
   void end_pending_writes();
+  /// Sends the writes to the files that are still open. Blocks.
+  void publish_files() { ignore_error(files_.publish_all(), "their own closes report a failure"); }
   void stop();
   /// nullptr unless the mount serves locks.
   HaltApi* halts() { return serves_locks_ ? &halts_ : nullptr; }
@@ -54,12 +57,6 @@ class ReplicaForwarding final : public replication::ForwardingHandler,
   bool expect_writer(const std::string& database, bool may_block) override {
     return tokens_.expect_transaction(database, may_block);
   }
-  std::uint64_t lock_session() override { return names_.lock_session(); }
-  int lock_file(const storage::FileLock& lock, storage::LockPurpose purpose) override {
-    return names_.lock_file(lock, purpose);
-  }
-  void publish_files() override { ignore_error(publish_all(), "their own closes report a failure"); }
-  void discard_file(const storage::FilePtr& file) override;
   ThreadPool& waiting_pool() override { return waiting_; }
   ThreadPool* finishing_pool() override { return &finishing_; }
 
@@ -67,7 +64,9 @@ class ReplicaForwarding final : public replication::ForwardingHandler,
   bool may_write(std::string_view database) const override { return delegations_.may_write(database); }
   bool ends_commit(const fuse::Op& op) const override;
   int before_commit(const fuse::Op& op) override;
-  int publish(const storage::FilePtr& file, int fd, fuse::Publication occasion) override;
+  fuse::Published publish(const storage::FilePtr& file, fuse::Publication occasion) override {
+    return files_.publish(file, occasion);
+  }
   std::optional<int> run_pending(const fuse::Op& op, FunctionRef<int()> perform) override;
   std::shared_ptr<const storage::PendingFile> pending_file(std::string_view database) const override;
   bool file_lacks_commits(std::string_view database) const override;
@@ -79,8 +78,6 @@ class ReplicaForwarding final : public replication::ForwardingHandler,
   }
   Pos position(const std::string& name) const { return databases_.position(name); }
   std::shared_ptr<storage::ForwardingDatabase> incomplete_source(const fuse::Op& op) const;
-  Result<void> publish_all();
-  int finish_former_publication(const storage::FilePtr& file);
   bool needs_token_to_read(const std::string& name) const;
   Result<void> begin_writing(const std::string& name, std::uint64_t owner);
   Result<Verdict> begin_reading(const fuse::SqliteLock& lock);
@@ -97,6 +94,7 @@ class ReplicaForwarding final : public replication::ForwardingHandler,
   JournalTransactions transactions_{databases_, tokens_};
   NameForwarder names_{parts_.store, [this](const std::string& name) { return position(name); },
                        parts_.on_forwarded_commit};
+  FileForwarder files_{parts_.store, databases_, names_, serves_locks_};
   Halts halts_;
   // One pool for each step of a transaction, because each step can wait for another client's later step.
   ThreadPool waiting_{"token-wait", 32};

@@ -8,6 +8,7 @@
 #include "server/config/access_config.h"
 #include "server/config/config.h"
 #include "server/config/sync_policy.h"
+#include "storage/tree/content/file_table.h"
 
 namespace sluice::server {
 namespace {
@@ -78,12 +79,9 @@ void add_database_problems(ProblemList& list, const NodeStatus& status) {
                 "fix the cause; a replica then fetches the file again", [](const auto& problem) {
                   return fmt::format("the file {} is not in sync: {}", problem.first, problem.second);
                 });
-  list.add_each(status.conflicts, warning, "files were changed on two nodes at once",
-                "lock such a file, or keep it on each node with --local; the replaced versions are in "
-                "lost+found/conflicts "
-                "in that node's data directory, which you can then remove",
-                [](const std::string& path) {
-                  return fmt::format("the file {} was changed on two nodes at once", path);
+  list.add_each(status.refused_files, warning, "files could not be modified or locked",
+                storage::kRefusalRemedy, [](const std::string& path) {
+                  return fmt::format("a program was not allowed to modify or lock the file {}", path);
                 });
   if (status.has_discarded_files)
     list.add(warning, "lost+found has files that the cluster lacks",

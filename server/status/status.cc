@@ -312,12 +312,12 @@ std::string status_json(const NodeStatus& s) {
   json::array file_problems;
   for (const auto& [path, reason] : s.file_problems)
     file_problems.push_back(json::object{{"path", clean_utf8(path)}, {"reason", clean_utf8(reason)}});
-  json::array conflicts;
-  for (const std::string& path : s.conflicts) conflicts.emplace_back(clean_utf8(path));
+  json::array refused_files;
+  for (const std::string& path : s.refused_files) refused_files.emplace_back(clean_utf8(path));
   out["files"] = json::object{{"count", s.files},
                               {"problems", std::move(file_problems)},
                               {"has_discarded", s.has_discarded_files},
-                              {"conflicts", std::move(conflicts)},
+                              {"refused", std::move(refused_files)},
                               {"local", json::array(s.local_patterns.begin(), s.local_patterns.end())}};
   json::array diverged;
   for (const auto& d : s.diverged) diverged.push_back(json::parse(storage::diverged_json(d)));

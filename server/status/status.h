@@ -83,7 +83,7 @@ struct NodeStatus {
   std::size_t files = 0;                               ///< the replicated ordinary files
   std::map<std::string, std::string> file_problems{};  ///< by path: why this node cannot store or read it
   std::vector<std::string> local_patterns;
-  std::set<std::string> conflicts;                       ///< see storage::list_conflicts()
+  std::set<std::string> refused_files;                   ///< see storage::FileTable::recently_refused()
   bool has_discarded_files = false;                      ///< DATA/lost+found/files exists
   std::vector<backup::BackupStatus> backups{};           ///< primary
   std::vector<std::string> subscription{};               ///< a partial replica's patterns

@@ -1,41 +1,44 @@
 #include "storage/tree/decisions.h"
 
-#include "base/check.h"
-
 namespace sluice::storage {
 
-Arrival decide_arrival(const OccupyingFile& own) {
-  CHECK(!own.is_ahead || (own.has_same_id && !own.has_same_content));
-  CHECK(!own.moves_on || !own.has_same_id);
-  if (own.is_ahead) return Arrival::keep;
-  if (own.moves_on || own.has_unpublished_writes) return Arrival::replace;  // the inode lives on
-  if (own.has_same_content)
-    return !own.has_same_id && own.may_change_id ? Arrival::adopt_id : Arrival::replace;
-  if (own.is_superseded || own.is_empty || own.is_continued) return Arrival::replace;
-  return Arrival::save_and_replace;
+PublicationStep decide_publication(const FileTable::View& file, bool is_open) {
+  using Place = TrackedFile::Place;
+  if (file.state == TrackedFile::State::discarded) return PublicationStep::fail;
+  if (!file.needs_publication(is_open)) return PublicationStep::nothing;
+  if (file.place == Place::named) return PublicationStep::take_version;
+  if (file.place == Place::removed || !file.has_descriptor) return PublicationStep::drop_writes;
+  // Two nodes that keep one file open would otherwise replace each other's versions without end.
+  if (is_open) return PublicationStep::nothing;
+  return file.edit == Edit::replacement ? PublicationStep::take_version : PublicationStep::discard;
 }
 
-Removal decide_removal(const UnlistedFile& own) {
-  CHECK(!own.becomes_database || !own.becomes_local);
-  if (own.is_elsewhere || own.becomes_local) return Removal::forget;
+Arrival decide_arrival(OwnCopy own, Arriving arriving) {
+  if (own == OwnCopy::lives_on) return Arrival::replace;
+  if (arriving == Arriving::same_under_new_id) return Arrival::adopt_id;
+  if (own == OwnCopy::empty || arriving == Arriving::contains_it) return Arrival::replace;
+  const bool is_superseded = own == OwnCopy::confirmed && arriving == Arriving::written;
+  return is_superseded ? Arrival::replace : Arrival::save_and_replace;
+}
+
+Removal decide_removal(OwnCopy own, Successor successor) {
+  if (successor == Successor::local_file) return Removal::forget;
   // An arriving database fills an empty file, so that its connections keep working.
-  if (own.is_empty) return own.becomes_database ? Removal::forget : Removal::remove;
-  // Another name keeps the content. A hard link in lost+found would go on changing with that name.
-  return own.is_confirmed || own.has_other_names ? Removal::remove : Removal::save;
+  if (own == OwnCopy::empty && successor == Successor::database) return Removal::forget;
+  return own == OwnCopy::unconfirmed ? Removal::save : Removal::remove;
 }
 
-Adoption decide_adoption(const FileAtStart& file) {
-  using OnDisk = FileAtStart::OnDisk;
-  CHECK(!file.was_primary || !file.resumes_replica);
-  switch (file.on_disk) {
+Adoption decide_adoption(OnDisk on_disk, FormerRole role) {
+  const bool is_resumed = role == FormerRole::resumed_replica;
+  switch (on_disk) {
     case OnDisk::listed_version:
-      CHECK(file.is_listed);
       return Adoption::keep_entry;
     case OnDisk::other_version:
+      return Adoption::list_unconfirmed;
     case OnDisk::other_content:
-      if (!file.resumes_replica) return Adoption::list_unconfirmed;
-      if (!file.is_listed) return Adoption::list_as_received;
-      return file.on_disk == OnDisk::other_content ? Adoption::ask_clients : Adoption::list_unconfirmed;
+      return is_resumed ? Adoption::ask_clients : Adoption::list_unconfirmed;
+    case OnDisk::unlisted_file:
+      return is_resumed ? Adoption::list_as_received : Adoption::list_unconfirmed;
     case OnDisk::damaged:
     case OnDisk::unreadable:
     case OnDisk::lost:
@@ -43,7 +46,7 @@ Adoption decide_adoption(const FileAtStart& file) {
     case OnDisk::removed:
       break;
   }
-  return file.was_primary ? Adoption::record_later : Adoption::unlist;
+  return role == FormerRole::primary ? Adoption::record_later : Adoption::unlist;
 }
 
 }  // namespace sluice::storage

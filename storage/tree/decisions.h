@@ -1,61 +1,77 @@
-// The rules by which a node treats its own copy of an ordinary file (decision 0030). The functions are pure:
-// their callers gather the facts first, and act on the result afterwards.
+// The tables of docs/internals/files.md, as pure functions.
 #pragma once
+
+#include "storage/tree/content/file_table.h"
 
 namespace sluice::storage {
 
-/// A replica's regular file, when another version arrives for its name.
-struct OccupyingFile {
-  bool has_same_id = false;       ///< as the arriving version
-  bool has_same_content = false;  ///< likewise
-  bool is_ahead = false;          ///< a client here has written it after the arriving version
-  bool has_unpublished_writes = false;
-  bool is_empty = false;
-  bool moves_on = false;  ///< the same update gives it another name
-  /// A primary has had it, and a client has written the arriving version, which is therefore no damage.
-  bool is_superseded = false;
-  bool is_continued = false;   ///< the arriving version begins with its bytes
-  bool may_change_id = false;  ///< it has one name and is not discarded, and no file has the arriving id
+// ---- A close, an fsync, a commit or the timer publishes a file ----
+
+enum class PublicationStep {
+  nothing,       ///< no write has to be published on this occasion
+  take_version,  ///< and make it the file's next version
+  drop_writes,   ///< they count as made before the file's removal or replacement, and the close succeeds
+  discard,       ///< the writes have modified a version that another node has replaced
+  fail,          ///< the file was discarded earlier
+};
+/// `is_open`: no close or fsync has asked for the publication.
+PublicationStep decide_publication(const FileTable::View& file, bool is_open);
+
+// ---- A manifest update reaches a replica, which has a regular file under a changed name ----
+
+/// What would be lost with that file.
+enum class OwnCopy {
+  empty,
+  lives_on,     ///< the inode keeps another name, or its writer will publish it
+  confirmed,    ///< a primary has had its version
+  unconfirmed,  ///< it may be the only copy of its bytes
+};
+
+/// How the arriving version relates to that file.
+enum class Arriving {
+  same_under_new_id,  ///< a failover or a recovery has given the file another id
+  contains_it,        ///< it is equal, or begins with the file's bytes
+  written,            ///< a client has written other content
+  found,              ///< a node has found other content on its disk, which may be damage
 };
 enum class Arrival {
-  keep,              ///< only the owner and the mode arrive
-  adopt_id,          ///< it is the same file, which a failover or a recovery has given another id
-  replace,           ///< nothing is lost: the cluster has its bytes, or its writer will publish them
-  save_and_replace,  ///< it may be the only good copy, or an unfinished write, so it goes to lost+found (I8)
+  adopt_id,
+  replace,
+  save_and_replace,  ///< the file goes to lost+found (I8)
 };
-Arrival decide_arrival(const OccupyingFile& own);
+Arrival decide_arrival(OwnCopy own, Arriving arriving);
 
-/// A replica's listed file, when an update removes its entry or gives that another type.
-struct UnlistedFile {
-  bool becomes_database = false;
-  bool becomes_local = false;  ///< the entry is removed, and the name matches `--local`
-  bool is_elsewhere = false;   ///< the name leads to another inode or to a database by now
-  bool is_empty = false;
-  bool is_confirmed = false;  ///< a primary has had this version
-  bool has_other_names = false;
+/// What the name is after an update that does not list it as an ordinary file any more.
+enum class Successor {
+  database,
+  local_file,  ///< the entry is removed, and the name matches `--local`
+  other,       ///< nothing, a directory or a symbolic link
 };
 enum class Removal {
   forget,  ///< the name stays, but no longer as an ordinary file's
   remove,
-  save,  ///< no other node is known to have it, so it goes to lost+found (I8)
+  save,  ///< the file goes to lost+found (I8)
 };
-Removal decide_removal(const UnlistedFile& own);
+Removal decide_removal(OwnCopy own, Successor successor);
 
-/// One name of an ordinary file, when a node starts and compares its backing tree with its manifest.
-struct FileAtStart {
-  enum class OnDisk {
-    listed_version,
-    other_version,  ///< with the listed content, but another id or time
-    other_content,
-    damaged,  ///< a power failure has cost it listed bytes
-    unreadable,
-    lost,     ///< missing, although this node has not removed it
-    removed,  ///< or renamed, by this node
-  };
-  OnDisk on_disk{};
-  bool is_listed = false;
-  bool was_primary = false;
-  bool resumes_replica = false;  ///< a hot restart, so a client may be writing the file
+// ---- A node starts, and compares its backing tree with its manifest ----
+
+/// What one name has on the disk.
+enum class OnDisk {
+  listed_version,
+  other_version,  ///< the listed content, but with another id or time
+  other_content,
+  unlisted_file,
+  damaged,  ///< a power failure has cost it listed bytes
+  unreadable,
+  lost,     ///< missing, although this node has not removed it
+  removed,  ///< or renamed, by this node
+};
+/// What the previous process was.
+enum class FormerRole {
+  primary,
+  replica,
+  resumed_replica,  ///< before a hot restart, so its clients may still be writing
 };
 enum class Adoption {
   keep_entry,
@@ -66,6 +82,6 @@ enum class Adoption {
   unlist,
   record_later,  ///< a primary's first scan publishes the removal as a change
 };
-Adoption decide_adoption(const FileAtStart& file);
+Adoption decide_adoption(OnDisk on_disk, FormerRole role);
 
 }  // namespace sluice::storage

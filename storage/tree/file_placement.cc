@@ -10,7 +10,6 @@
 #include "base/log.h"
 #include "storage/tree/manifest/extended_attributes.h"
 #include "storage/tree/own_access.h"
-#include "storage/walk_tree.h"
 
 namespace sluice::storage {
 
@@ -82,7 +81,7 @@ Result<void> FilePlacement::put(const std::string& path, ManifestEntry& entry,
       TRY(set_attributes(staged, false));
       return displace(path, rename);
     };
-    TRY_ASSIGN(own, table.install(path, entry.content, entry.file, replaced, prepare));
+    TRY_ASSIGN(own, table.install(path, entry.content, entry.file, expected, prepare));
     CHECK(own.version.id == entry.file.id && own.content != nullptr);
     entry.content = own.content;
     return {};
@@ -170,33 +169,6 @@ Result<void> FilePlacement::quarantine(const std::string& path, const std::strin
   else
     LOG_WARN("{}: {}; moved to {}", path, reason, target);
   return store.fs().sync_directory(parent_directory(target));
-}
-
-Result<void> save_conflict(Store& store, const FileTable::View& file) {
-  constexpr std::size_t kKeptVersions = 10;
-  const std::string directory = store.lost_found_dir() + "/conflicts/" + file.names.front();
-  TRY(store.fs().make_directories(directory));
-  TRY_ASSIGN(std::vector<DirEntry> earlier, store.fs().list(directory));
-  const std::string name = format_utc(store.clock().wall_ms()) + "-" + to_hex(random_u64()).substr(0, 4);
-  TRY(store.files().save_copy(*file.content, directory + "/" + name));
-  if (earlier.empty())
-    LOG_WARN("{}: two nodes have changed it at once; the earlier version is in {}", file.names.front(),
-             directory);
-  std::ranges::sort(earlier, std::greater(), &DirEntry::name);
-  for (std::size_t i = kKeptVersions - 1; i < earlier.size(); ++i)
-    ignore_error(store.fs().unlink(directory + "/" + earlier[i].name), "a leftover file only wastes space");
-  return store.fs().sync_directory(directory);
-}
-
-std::set<std::string> list_conflicts(const Store& store) {
-  std::set<std::string> paths;
-  const Result<void> done =
-      walk_tree(store.fs(), store.lost_found_dir() + "/conflicts", [&paths](const std::string& copy) {
-        paths.insert(manifest_parent(copy));
-        return Result<void>();
-      });
-  ignore_error(done, "the directory may not exist");
-  return paths;
 }
 
 }  // namespace sluice::storage

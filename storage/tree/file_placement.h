@@ -18,8 +18,8 @@ Result<void> set_owner_and_mode(const confined::Path& file, const ManifestEntry&
 /// wait for that with their directory locked.
 struct FilePlacement {
   const Placement& placement;
-  /// If set, put() fails with ESTALE instead of giving a new inode to a name that this file has lost.
-  FilePtr replaced = nullptr;
+  /// put() fails with ESTALE instead of giving a new inode to a name that has something else.
+  FileTable::Expected expected{};
 
   /// Makes `path` the file of `entry`, atomically for readers, and sets `entry.content` to the result. It
   /// prefers the inode that has the entry's id: it renames that from a name that `is_leaving`, links it, or
@@ -43,11 +43,5 @@ struct FilePlacement {
   Result<void> displace(const std::string& path, FunctionRef<int()> change) const;
   confined::Path locate(const std::string& path) const;
 };
-
-/// Copies the version of `file` to lost+found/conflicts/PATH/TIME, because another node's version is about to
-/// replace it. Only the last ten of each path stay.
-Result<void> save_conflict(Store& store, const FileTable::View& file);
-/// The paths that have such copies.
-std::set<std::string> list_conflicts(const Store& store);
 
 }  // namespace sluice::storage

@@ -70,7 +70,7 @@ bool follows_lossless_failover(const Store& store) {
 }  // namespace
 
 ManifestApplier::Failures ManifestApplier::apply(ManifestUpdate update) {
-  CHECK(changes_.empty() && ahead_ids_.empty());
+  CHECK(changes_.empty() && written_ids_.empty());
   Manifest& manifest = store_.manifest();
   if (update.complete || !update.renames.empty()) {
     auto renames = std::make_shared<Renames>(update.complete ? Renames() : *renames_);
@@ -105,7 +105,7 @@ ManifestApplier::Failures ManifestApplier::apply(ManifestUpdate update) {
   if (store_.files().lacks_files()) update.version = manifest.version();
   manifest.apply(update);
   changes_.clear();
-  ahead_ids_.clear();
+  written_ids_.clear();
   for (const Rename& rename : update.renames)
     if (txid_of(rename.from) <= rename.last) place_renamed(rename.from);
   return failures;
@@ -285,14 +285,17 @@ Result<void> ManifestApplier::remove_file(const std::string& path, const Manifes
     if (next == EntryType::absent && !store_.options().local.matches(path)) remove(path);
     return {};
   }
-  const Removal removal = decide_removal({
-      .becomes_database = next == EntryType::database,
-      .becomes_local = next == EntryType::absent && store_.options().local.matches(path),
-      .is_elsewhere = st.st_ino != file.file->inode() || holds_database(path),
-      .is_empty = st.st_size == 0,
-      .is_confirmed = !before.file.is_unconfirmed(),
-      .has_other_names = file.names.size() > 1,
-  });
+  // A hard link in lost+found would go on changing with the file's other name.
+  const OwnCopy own = st.st_size == 0                ? OwnCopy::empty
+                      : file.names.size() > 1        ? OwnCopy::lives_on
+                      : before.file.is_unconfirmed() ? OwnCopy::unconfirmed
+                                                     : OwnCopy::confirmed;
+  const bool becomes_local = next == EntryType::absent && store_.options().local.matches(path);
+  const Successor successor = next == EntryType::database ? Successor::database
+                              : becomes_local             ? Successor::local_file
+                                                          : Successor::other;
+  const bool has_lost_name = st.st_ino != file.file->inode() || holds_database(path);
+  const Removal removal = has_lost_name ? Removal::forget : decide_removal(own, successor);
   if (removal == Removal::forget) {
     table.forget(path);
     return {};
@@ -326,35 +329,44 @@ ManifestApplier::Failures ManifestApplier::place_files(ManifestEntries& entries)
 void ManifestApplier::place_listed_files(ManifestEntries entries) {
   const Failures failures = place_files(entries);
   for (const auto& [path, entry] : entries) store_.manifest().set_content(path, entry.content);
-  // I18: with sequence number 0, the entry differs from the primary's, so the next connection fetches the
-  // file.
+  // I18: an unconfirmed entry makes the next connection fetch the file.
   ManifestUpdate lacking{store_.manifest().version()};
   for (const auto& [path, error] : failures) {
     store_.files().report(path, {"this node cannot store it: " + error.message + "; restart the node", true});
     ManifestEntry& entry = lacking.entries[path] = entries.at(path);
-    entry.file.sequence = 0;
+    entry.file.sequence = FileVersion::kUnconfirmed;
   }
   if (!failures.empty()) store_.manifest().apply(lacking);
   sync_directories();
 }
 
-OccupyingFile ManifestApplier::describe_occupant(const std::string& path, const FileTable::View& own,
-                                                 bool has_no_bytes, const ManifestEntry& arriving) const {
+// Prepares `own`, the regular file at `path`, for losing its name to the version in `arriving`.
+Result<void> ManifestApplier::make_room(const std::string& path, const FileTable::View& own,
+                                        bool has_no_bytes, const ManifestEntry& arriving) {
   FileTable& table = store_.files();
   const ManifestEntry listed = store_.manifest().find(path);
-  OccupyingFile facts;
-  facts.has_same_id = own.version.id == arriving.file.id;
-  facts.has_unpublished_writes = own.has_changed();
-  facts.is_empty = has_no_bytes && !own.has_changed();
-  facts.has_same_content = own.content != nullptr ? own.version.has_same_content(arriving.file)
-                                                  : facts.is_empty && arriving.file.size == 0;
-  facts.is_ahead = has_written_after(own, listed.file, arriving.file);
-  facts.moves_on = !facts.has_same_id && arriving_ids_.contains(own.version.id);
-  facts.is_superseded = listed.is_file() && !listed.file.is_unconfirmed() && !arriving.file.is_found;
-  facts.is_continued = arriving.content != nullptr && arriving.content->continues(own.content);
-  facts.may_change_id = own.names.size() == 1 && own.state != TrackedFile::State::discarded &&
-                        table.find(arriving.file.id).file == nullptr;
-  return facts;
+  const bool has_other_id = own.version.id != arriving.file.id;
+  OwnCopy copy =
+      listed.is_file() && !listed.file.is_unconfirmed() ? OwnCopy::confirmed : OwnCopy::unconfirmed;
+  if (has_no_bytes) copy = OwnCopy::empty;
+  if (own.has_changed() || (has_other_id && arriving_ids_.contains(own.version.id))) copy = OwnCopy::lives_on;
+
+  const bool is_equal = own.content != nullptr ? own.version.has_same_content(arriving.file)
+                                               : has_no_bytes && arriving.file.size == 0;
+  const bool may_take_id = own.names.size() == 1 && own.state != TrackedFile::State::discarded &&
+                           table.find(arriving.file.id).file == nullptr;
+  Arriving relation = arriving.file.is_found ? Arriving::found : Arriving::written;
+  if (is_equal || (arriving.content != nullptr && arriving.content->continues(own.content)))
+    relation = Arriving::contains_it;
+  if (is_equal && has_other_id && may_take_id) relation = Arriving::same_under_new_id;
+
+  const Arrival arrival = decide_arrival(copy, relation);
+  if (arrival == Arrival::adopt_id) table.set_version_if_same_content(own.file, arriving.file);
+  if (arrival != Arrival::save_and_replace) return {};
+  const FilePlacement files{placement_};
+  if (relation == Arriving::found) return files.quarantine(path, "it has changed on another node's disk");
+  return files.quarantine(path, "the primary has other content",
+                          listed.is_file() && follows_lossless_failover(store_));
 }
 
 Result<void> ManifestApplier::place_file(const std::string& path, ManifestEntry& entry) {
@@ -370,21 +382,11 @@ Result<void> ManifestApplier::place_file(const std::string& path, ManifestEntry&
     TRY(files.quarantine(path, "the primary has a file there"));
   if (const FilePtr present = err == 0 && S_ISREG(st.st_mode) ? table.track(path, st.st_ino) : nullptr) {
     const FileTable::View own = table.view(present);
-    const ManifestEntry before = store_.manifest().find(path);
-    switch (decide_arrival(describe_occupant(path, own, st.st_size == 0, entry))) {
-      case Arrival::keep:
-        if (entry.content == nullptr) entry.content = before.content;
-        return set_attributes(path, entry);
-      case Arrival::adopt_id:
-        table.set_version_if_same_content(own.file, entry.file);
-        break;
-      case Arrival::replace:
-        break;
-      case Arrival::save_and_replace:
-        TRY(entry.file.is_found ? files.quarantine(path, "it has changed on another node's disk")
-                                : files.quarantine(path, "the primary has other content",
-                                                   before.is_file() && follows_lossless_failover(store_)));
+    if (is_own_earlier_version(own, entry.file)) {
+      if (entry.content == nullptr) entry.content = store_.manifest().find(path).content;
+      return set_attributes(path, entry);
     }
+    TRY(make_room(path, own, st.st_size == 0, entry));
   }
   const auto is_leaving = [this, &entry](const std::string& name) {
     const auto change = changes_.find(name);
@@ -395,7 +397,7 @@ Result<void> ManifestApplier::place_file(const std::string& path, ManifestEntry&
   const FileTable::View same = table.find(entry.file.id);
   const bool keeps_name =
       store_.manifest().find(path).file.id == entry.file.id && std::ranges::count(same.names, path) != 0;
-  if (!is_ahead(same, entry.file)) {
+  if (!is_own_earlier_version(same, entry.file)) {
     const Result<void> put = files.put(path, entry, is_leaving);
     // A change in place leaves the directory as it was.
     if (!keeps_name || table.find(path).file != same.file)
@@ -404,41 +406,30 @@ Result<void> ManifestApplier::place_file(const std::string& path, ManifestEntry&
   }
   unsynced_.insert(parent_directory(store_.backing_path(path)));
   // A copy of the listed version under the new name would split a hard link from the writer's inode.
-  ahead_ids_.insert(entry.file.id);
+  written_ids_.insert(entry.file.id);
   if (std::ranges::count(same.names, path) == 0) TRY(files.give_name(same, path, is_leaving));
   return set_attributes(path, entry);
 }
 
-// True if a client of this node has written `own` after the version `arriving`. `listed` is the version of
-// one of its names. The writer's inode must then keep that name, so that programs here read what it has
-// written.
-bool ManifestApplier::has_written_after(const FileTable::View& own, const FileVersion& listed,
-                                        const FileVersion& arriving) const {
-  if (own.content == nullptr || own.version.id != arriving.id || own.version.has_same_content(arriving))
-    return false;
-  const auto is_being_written = [this](const std::string& name) {
-    return placement_.access != nullptr && placement_.access->is_being_written(name);
-  };
-  const bool is_listed = listed.digest != Digest{};
-  const bool is_being_sent =
-      is_listed && !listed.has_same_content(own.version) && std::ranges::any_of(own.names, is_being_written);
+// True if a client of this node has gone on writing `own` after the version `arriving`. The writer's inode
+// must then keep the file's names, so that programs here read what it has written.
+bool ManifestApplier::is_own_earlier_version(const FileTable::View& own, const FileVersion& arriving) const {
+  if (own.content == nullptr || own.version.id != arriving.id) return false;
+  if (own.version.has_same_content(arriving)) return false;  // FilePlacement::put() keeps such an inode
+  if (written_ids_.contains(arriving.id)) return true;       // its listed name may have moved
+  FileVersion listed;
+  bool has_writer = false;
+  for (const std::string& name : own.names) {
+    if (const FileVersion version = store_.manifest().find(name).file; version.id == arriving.id)
+      listed = version;
+    has_writer |= placement_.access != nullptr && placement_.access->is_being_written(name);
+  }
+  const bool is_being_sent = has_writer && listed.id == arriving.id && !listed.has_same_content(own.version);
   if (!own.has_changed() && !is_being_sent) return false;
-  // Only the attributes are new.
-  if (arriving.has_same_content(listed)) return true;
+  if (arriving.has_same_content(listed)) return true;  // only its name or its attributes are new
   // This node may have sent the beginning of `own`, and missed the answer. An empty version does not count,
   // because it may be another node's truncation.
-  if (!arriving.is_open || arriving.size == 0 || arriving.size >= own.version.size) return false;
-  return begins_with(own.content, arriving);
-}
-
-// The same for a file that lacks the arriving version's name.
-bool ManifestApplier::is_ahead(const FileTable::View& own, const FileVersion& arriving) const {
-  if (own.content == nullptr || own.version.has_same_content(arriving)) return false;
-  if (ahead_ids_.contains(arriving.id)) return true;  // its listed name may have moved
-  return std::ranges::any_of(own.names, [&](const std::string& name) {
-    const ManifestEntry listed = store_.manifest().find(name);
-    return listed.is_file() && listed.file.id == arriving.id && has_written_after(own, listed.file, arriving);
-  });
+  return arriving.is_open && arriving.size != 0 && begins_with(own.content, arriving);
 }
 
 // ---- Databases, directories and links ----

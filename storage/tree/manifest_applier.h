@@ -75,11 +75,9 @@ class ManifestApplier {
   /// Removes what changes_ removes or gives another type, at the paths that `is_due` accepts.
   void remove_changed(FunctionRef<bool(const std::string&)> is_due);
   Result<void> remove_file(const std::string& path, const ManifestEntry& before, EntryType next);
-  OccupyingFile describe_occupant(const std::string& path, const FileTable::View& own, bool has_no_bytes,
-                                  const ManifestEntry& arriving) const;
-  bool has_written_after(const FileTable::View& own, const FileVersion& listed,
-                         const FileVersion& arriving) const;
-  bool is_ahead(const FileTable::View& own, const FileVersion& arriving) const;
+  Result<void> make_room(const std::string& path, const FileTable::View& own, bool has_no_bytes,
+                         const ManifestEntry& arriving);
+  bool is_own_earlier_version(const FileTable::View& own, const FileVersion& arriving) const;
   Failures place_files(ManifestEntries& entries);
   /// For entries that the manifest has already.
   void place_listed_files(ManifestEntries entries);
@@ -109,7 +107,7 @@ class ManifestApplier {
   std::shared_ptr<const Renames> renames_ = store_.manifest().renames();
   ManifestEntries changes_;               ///< during apply()
   std::set<std::uint64_t> arriving_ids_;  ///< of the files in changes_
-  std::set<std::uint64_t> ahead_ids_;     ///< those of them for which is_ahead() has been true
+  std::set<std::uint64_t> written_ids_;   ///< those for which is_own_earlier_version() has been true
   bool lacks_space_ = false;
   std::set<std::string> unsynced_;  ///< directories, as absolute paths
 };

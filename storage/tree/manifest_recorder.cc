@@ -7,6 +7,7 @@
 
 #include "base/check.h"
 #include "base/log.h"
+#include "storage/tree/decisions.h"
 #include "storage/tree/file_placement.h"
 #include "storage/tree/manifest/extended_attributes.h"
 #include "storage/tree/manifest/manifest_file.h"
@@ -165,37 +166,44 @@ void ManifestRecorder::sync() const {
 }
 
 Result<FileTable::View> ManifestRecorder::publish(const FilePtr& file, bool is_open,
-                                                  const Placement& placement, int fd) const {
+                                                  const Placement& placement) const {
   CHECK(file != nullptr);
   FileTable& table = store_.files();
   if (!table.view(file).names.empty()) {
-    TRY_ASSIGN(FileTable::View published, publish_with_others(file, is_open, fd, placement.access));
+    TRY_ASSIGN(FileTable::View published, publish_with_others(file, is_open, placement.access));
     if (!table.view(file).names.empty() || published.file != nullptr) return published;
   }
   const FileTable::PublicationLock publishing(table, file);
-  const FileTable::View before = table.view(file);
-  if (before.state == TrackedFile::State::discarded) return errno_error("publish a discarded file", EIO);
-  if (!before.needs_publication(is_open)) return FileTable::View();
-  if (table.find(before.version.id).file == nullptr || fd < 0) {  // it has been removed, and not replaced
-    table.set_state(file, TrackedFile::State::unchanged);
-    return FileTable::View();
+  switch (decide_publication(table.view(file), is_open)) {
+    case PublicationStep::nothing:
+      return FileTable::View();
+    case PublicationStep::drop_writes:
+      table.set_state(file, TrackedFile::State::unchanged);
+      return FileTable::View();
+    case PublicationStep::discard:
+      table.report_refusal(table.view(file));
+      table.set_state(file, TrackedFile::State::discarded);
+      [[fallthrough]];
+    case PublicationStep::fail:
+      return errno_error("publish a discarded file", EIO);
+    case PublicationStep::take_version:
+      break;
   }
-  const std::uint64_t parent_tag = table.parent_tag(file);
-  TRY_ASSIGN(const FileTable::View taken, table.take_version(file, is_open, fd));
-  const Result<void> replaced = replace(taken.version, taken.content, placement, parent_tag);
+  TRY_ASSIGN(const FileTable::View taken, table.take_version(file, is_open));
+  const Result<void> replaced = replace(taken.version, taken.content, placement, 0);
   if (replaced.has_value() || replaced.error().code == Errc::not_found) return taken;
   table.set_state(file, TrackedFile::State::changed);  // no other inode has these writes
   return replaced.error();
 }
 
 void ManifestRecorder::publish_all(const MountAccess& access) const {
-  ignore_error(publish_with_others(nullptr, false, -1, &access), "an unpublished file is tried again");
+  ignore_error(publish_with_others(nullptr, false, &access), "an unpublished file is tried again");
 }
 
 // A program's files may only make sense together, as those of an index do. They therefore share one update,
 // so that a failover keeps the changes of all or of none. Files without a name are left out: their
-// publication needs the writer's descriptor, and can block on the mount.
-Result<FileTable::View> ManifestRecorder::publish_with_others(const FilePtr& own, bool is_open, int fd,
+// publication can block on the mount.
+Result<FileTable::View> ManifestRecorder::publish_with_others(const FilePtr& own, bool is_open,
                                                               const MountAccess* access) const {
   FileTable& table = store_.files();
   std::set<FilePtr> files;  // all threads lock them in this order
@@ -217,7 +225,7 @@ Result<FileTable::View> ManifestRecorder::publish_with_others(const FilePtr& own
       published = errno_error("publish a discarded file", EIO);
     if (before.names.empty() || !before.needs_publication(file != own || is_open)) continue;
     const bool has_writer = file == own ? is_open : std::ranges::any_of(before.names, is_being_written);
-    const Result<FileTable::View> version = take_version(file, has_writer, file == own ? fd : -1);
+    const Result<FileTable::View> version = take_version(file, has_writer);
     if (file == own) published = version;
     if (version.has_error() || version->file == nullptr) continue;
     taken.push_back(file);
@@ -228,17 +236,17 @@ Result<FileTable::View> ManifestRecorder::publish_with_others(const FilePtr& own
   return published;
 }
 
-Result<FileTable::View> ManifestRecorder::take_version(const FilePtr& file, bool is_open, int fd) const {
+Result<FileTable::View> ManifestRecorder::take_version(const FilePtr& file, bool is_open) const {
   FileTable& table = store_.files();
   const FileTable::View before = table.view(file);
   if (before.names.empty() || !is_ordinary_file(store_, before.names.front())) {
     // A client may have renamed the file just now, or another node's version may have replaced it.
     if (const FileTable::View now = table.view(file); now.names != before.names)
-      return now.names.empty() ? FileTable::View() : take_version(file, is_open, fd);
+      return now.names.empty() ? FileTable::View() : take_version(file, is_open);
     table.set_state(file, TrackedFile::State::unchanged);
     return FileTable::View();
   }
-  auto taken = table.take_version(file, is_open, fd);
+  auto taken = table.take_version(file, is_open);
   const std::vector<std::string> names = table.view(file).names;
   if (taken.has_error() && names.empty()) return FileTable::View();  // it was removed meanwhile
   if (taken.has_error())
@@ -263,16 +271,11 @@ void ManifestRecorder::record_names(const std::vector<FilePtr>& files) const {
 
 // A client can rename, replace or remove the file at any moment, and the function then begins again.
 Result<void> ManifestRecorder::replace(const FileVersion& version, const ContentPtr& content,
-                                       const Placement& placement, std::uint64_t parent_tag) const {
+                                       const Placement& placement, std::uint64_t base_tag) const {
   CHECK(content != nullptr);
   constexpr int kMaxAttempts = 100;
   FileTable& table = store_.files();
   MutexLock replacing(table.replacement_mutex(version.id));
-  const FileTable::View loser = table.find(version.id);
-  const bool is_unseen = loser.content != nullptr && loser.version.tag() != parent_tag;
-  // A version loses nothing if the new one contains it, as after an append whose answer was lost.
-  if (is_unseen && loser.version.size != 0 && !begins_with(content, loser.version))
-    TRY(save_conflict(store_, loser));
   for (int attempt = 1;; ++attempt) {
     const FileTable::View former = table.find(version.id);
     if (former.file == nullptr) return make_error(Errc::not_found, "the file has been removed");
@@ -288,9 +291,11 @@ Result<void> ManifestRecorder::replace(const FileVersion& version, const Content
                           version,
                           content,
                           read_attributes(store_.locate(former.names.front()))};
-      for (const std::string& path : former.names)
-        TRY((FilePlacement{placement, former.file}.put(path, entry,
-                                                       [](const std::string&) { return false; })));
+      FilePlacement files{placement, {former.file, base_tag}};
+      for (const std::string& path : former.names) {
+        TRY(files.put(path, entry, [](const std::string&) { return false; }));
+        files.expected.base_tag = 0;  // the first name has decided
+      }
       return {};
     };
     const Result<void> placed = put();
@@ -300,6 +305,8 @@ Result<void> ManifestRecorder::replace(const FileVersion& version, const Content
       continue;
     if (placed.has_value() && now.file != nullptr) record_names({now.file});
     if (placed.has_error()) record(now.names, Depth::entry);
+    if (placed.has_error() && placed.error().sys_errno == ESTALE && base_tag != 0)
+      return make_error(Errc::position, "the file has changed");
     return placed;
   }
 }
@@ -386,7 +393,7 @@ void ManifestRecorder::number_files(ManifestEntries& entries, std::uint64_t sequ
     const FileVersion listed = store_.manifest().find(path).file;
     FileVersion& version = entry.file;
     const bool is_listed =
-        listed.id == version.id && listed.has_same_content(version) && listed.sequence != 0;
+        listed.id == version.id && listed.has_same_content(version) && !listed.is_unconfirmed();
     version.sequence = is_listed ? listed.sequence : sequence;
     version.published_ms = is_listed ? listed.published_ms : store_.clock().wall_ms();
     // An equal entry is no change, so it would go on referring to the bytes of a replaced inode.

@@ -28,20 +28,17 @@ class ManifestRecorder {
   /// Lists the renames in one update, and sets their sequence number. Call before their logs change (I17).
   void record_renames(Renames renames) const;
   /// Publishes the present content of `file` and of all other changed files (I18), and blocks while they are
-  /// hashed. If another node's version has replaced the file, this content replaces that version, which needs
-  /// `placement` and `fd`, a descriptor of `file`. Returns the published version for
+  /// hashed. `placement` is for a file in Place::replaced. Returns the published version for
   /// FileTable::finish_publication(), or an empty View if there was nothing to publish.
-  Result<FileTable::View> publish(const FilePtr& file, bool is_open, const Placement& placement,
-                                  int fd) const;
+  Result<FileTable::View> publish(const FilePtr& file, bool is_open, const Placement& placement) const;
   /// Publishes every write that has ended before the call (I18). It leaves out a file that cannot be read, or
   /// that has no name. The caller may hold a commit lock.
   void publish_all(const MountAccess& access) const;
   /// Makes `content` the next version of the file with the id of `version`, under all of its names.
-  /// `parent_tag` is that of the version which the writer has changed. If the file has another one by now,
-  /// that one is saved as a conflict. Errc::not_found if the file has been removed. Must not run on a FUSE
-  /// worker.
+  /// Errc::not_found if the file has been removed. Unless `base_tag` is 0, Errc::position if the file no
+  /// longer has the bytes of that version. Must not run on a FUSE worker.
   Result<void> replace(const FileVersion& version, const ContentPtr& content, const Placement& placement,
-                       std::uint64_t parent_tag) const;
+                       std::uint64_t base_tag) const;
   /// Call before change sets are sent. After a power failure, only the manifest shows that a missing file had
   /// existed, and must not be replicated as a deletion. Does no I/O unless the manifest has changed.
   void sync() const;
@@ -50,9 +47,9 @@ class ManifestRecorder {
   enum class Depth { entry, subtree };
 
   void record(const std::vector<std::string>& paths, Depth depth) const;
-  Result<FileTable::View> publish_with_others(const FilePtr& own, bool is_open, int fd,
+  Result<FileTable::View> publish_with_others(const FilePtr& own, bool is_open,
                                               const MountAccess* access) const;
-  Result<FileTable::View> take_version(const FilePtr& file, bool is_open, int fd) const;
+  Result<FileTable::View> take_version(const FilePtr& file, bool is_open) const;
   void record_names(const std::vector<FilePtr>& files) const;
   bool record_directory_move(const DirectoryMove& move) const;
   void record_locked(const std::vector<std::string>& paths, Depth depth) const;

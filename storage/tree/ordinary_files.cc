@@ -64,7 +64,7 @@ bool may_have_side_files(const Store& store, const std::string& path) {
 /// Unconfirms the entry of a file that this node has lost, so that it differs from the other nodes' entries.
 void mark_as_lacking(ManifestEntry& entry) {
   CHECK(entry.is_file());
-  entry.file.sequence = 0;
+  entry.file.sequence = FileVersion::kUnconfirmed;
   entry.file.is_found = true;
 }
 
@@ -246,6 +246,119 @@ bool is_unlisted(const Manifest& manifest, const std::string& path) {
          manifest.find(manifest_parent(path)).type == EntryType::directory;
 }
 
+/// What adopt_files() has learnt about the backing tree.
+struct Survey {
+  bool is_hot_restart = false;
+  bool has_lost_power = false;
+  std::vector<FoundFile> found{};      ///< the files that do not have their listed size and time
+  std::set<FilePtr> short_of_bytes{};  ///< those of them that do not begin with their listed bytes
+  std::set<std::string> damaged{};     ///< see find_damaged_files()
+  std::vector<std::string> listed{};   ///< the names of the manifest's ordinary files
+  std::vector<std::string> added{};    ///< the names of unlisted files that have bytes
+  std::vector<std::string> waiting{};  ///< the names that may need an entry, depending on the mount's clients
+};
+
+/// Enters all ordinary files in the FileTable. Each is then `unchanged`, or `found` with a new version.
+Result<Survey> survey_files(Store& store, bool is_hot_restart) {
+  Survey survey{.is_hot_restart = is_hot_restart};
+  TRY_ASSIGN(survey.has_lost_power, detect_power_failure(store, is_hot_restart));
+  TRY_ASSIGN(survey.found, track_files(store, survey.has_lost_power, survey.waiting));
+  if (survey.found.size() > 1000) LOG_INFO("reading {} new or changed files", survey.found.size());
+  TRY(for_each_in_parallel(survey.found.size(), [&](std::size_t i) -> Result<void> {
+    hash_found_file(store, survey.found[i], is_hot_restart);
+    return {};
+  }));
+  for (const FoundFile& found : survey.found)
+    if (!found.has_listed_bytes) survey.short_of_bytes.insert(found.file);
+  store.manifest().for_each([&survey](const std::string& path, const ManifestEntry& entry) {
+    if (entry.is_file()) survey.listed.push_back(path);
+  });
+  survey.damaged = find_damaged_files(store, survey.listed, survey.short_of_bytes, survey.has_lost_power);
+  return survey;
+}
+
+/// Many tools omit extended attributes when they copy a data directory. That loss must not replicate.
+void restore_extended_attributes(const Store& store) {
+  store.manifest().for_each([&store](const std::string& path, const ManifestEntry& entry) {
+    if (!entry.attributes.empty() && read_attributes(store.locate(path)).empty())
+      write_attributes(store.locate(path), entry.attributes);
+  });
+}
+
+/// Puts each name that the manifest lacks into Survey::added or Survey::waiting, or removes it.
+void sort_unlisted_files(Store& store, Survey& survey) {
+  FileTable& table = store.files();
+  // An empty file waits, because a connection may expect a database in it. A replica's cold start has no
+  // connections, and the primary sends an empty file again if it has one. But an empty file may be the new
+  // name of a missing file, and this node may become the primary.
+  const auto is_missing = [&table](const std::string& path) { return table.find(path).file == nullptr; };
+  const bool removes_empty_files = !survey.is_hot_restart && store.last_role() == Role::replica &&
+                                   std::ranges::none_of(survey.listed, is_missing);
+  const Placement placement{store, nullptr};
+  for (const FoundFile& one : survey.found) {
+    const FileTable::View found = table.view(one.file);
+    for (const std::string& path : found.names) {
+      if (!is_unlisted(store.manifest(), path)) continue;
+      if (found.version.size != 0)
+        survey.added.push_back(path);
+      else if (found.content != nullptr && removes_empty_files)
+        ignore_error(FilePlacement{placement}.remove(path), "an empty file has no data");
+      else
+        survey.waiting.push_back(path);
+    }
+  }
+}
+
+OnDisk find_on_disk(const Store& store, const Survey& survey, const std::string& path) {
+  const ManifestEntry entry = store.manifest().find(path);
+  const FileTable::View found = store.files().find(path);
+  if (found.file == nullptr) {
+    const auto is_new_name = [&](const std::string& name) {
+      return store.manifest().find(name).file.id != entry.file.id;
+    };
+    if (std::ranges::any_of(store.files().find(entry.file.id).names, is_new_name)) return OnDisk::removed;
+    return is_lost(store, path, entry, survey.is_hot_restart, survey.has_lost_power) ? OnDisk::lost
+                                                                                     : OnDisk::removed;
+  }
+  if (found.content == nullptr) return OnDisk::unreadable;
+  if (!entry.is_file()) return OnDisk::unlisted_file;
+  if (entry.file == found.version) return OnDisk::listed_version;
+  if (survey.damaged.contains(path)) return OnDisk::damaged;
+  return found.state == TrackedFile::State::found ? OnDisk::other_content : OnDisk::other_version;
+}
+
+/// Carries out the Adoption of one name. A change of its entry goes into `update`.
+void adopt_name(Store& store, const Survey& survey, const std::string& path, Adoption adoption,
+                ManifestUpdate& update) {
+  const FileTable::View found = store.files().find(path);
+  ManifestEntry entry = store.manifest().find(path);
+  switch (adoption) {
+    case Adoption::keep_entry:
+      store.manifest().set_content(path, found.content);
+      break;
+    case Adoption::ask_clients: {
+      const ContentPtr bytes = survey.short_of_bytes.contains(found.file) ? nullptr : found.content;
+      store.manifest().set_content(path, store.files().prefix(bytes, entry.file.size));
+      break;
+    }
+    case Adoption::list_as_received:
+      update.entries[path] = with_version(store, entry, found, update.version.sequence);
+      break;
+    case Adoption::list_unconfirmed:
+      update.entries[path] = with_version(store, entry, found, FileVersion::kUnconfirmed);
+      break;
+    case Adoption::list_as_lacking:
+      mark_as_lacking(entry);
+      update.entries[path] = entry;
+      break;
+    case Adoption::unlist:
+      update.entries[path] = {};
+      break;
+    case Adoption::record_later:
+      break;
+  }
+}
+
 }  // namespace
 
 bool is_local(const Store& store, const std::string& path) {
@@ -336,108 +449,40 @@ bool cannot_be_database(const Store& store, const std::string& path) {
          !sqlite::may_be_encrypted_database(head->bytes, head->file_size);
 }
 
+// The event "start" of docs/internals/files.md.
 Result<std::vector<std::string>> adopt_files(Store& store, bool is_hot_restart) {
-  std::vector<std::string> unlisted;
-  TRY(store.files().recover());
-  TRY_ASSIGN(const bool has_lost_power, detect_power_failure(store, is_hot_restart));
-  TRY_ASSIGN(std::vector<FoundFile> unknown, track_files(store, has_lost_power, unlisted));
-  if (unknown.size() > 1000) LOG_INFO("reading {} new or changed files", unknown.size());
-  TRY(for_each_in_parallel(unknown.size(), [&](std::size_t i) -> Result<void> {
-    hash_found_file(store, unknown[i], is_hot_restart);
-    return {};
-  }));
   Manifest& manifest = store.manifest();
-  FileTable& table = store.files();
-  std::vector<std::string> paths;
-  manifest.for_each([&](const std::string& path, const ManifestEntry& entry) {
-    if (entry.is_file()) paths.push_back(path);
-    // Many tools omit extended attributes when they copy a data directory. That loss must not replicate.
-    if (!entry.attributes.empty() && !is_hot_restart && read_attributes(store.locate(path)).empty())
-      write_attributes(store.locate(path), entry.attributes);
-  });
-  const Placement placement{store, nullptr};
-  std::set<FilePtr> short_of_bytes;
-  for (const FoundFile& found : unknown)
-    if (!found.has_listed_bytes) short_of_bytes.insert(found.file);
-  const std::set<std::string> damaged = find_damaged_files(store, paths, short_of_bytes, has_lost_power);
-  const bool has_missing_files =
-      std::ranges::any_of(paths, [&](const std::string& path) { return table.find(path).file == nullptr; });
-  // A cold start has no connections, and the primary sends an empty file again if it has one. But an empty
-  // file may be the new name of a missing file, and this node may become the primary.
-  const bool removes_empty_files =
-      !is_hot_restart && store.last_role() == Role::replica && !has_missing_files;
-  for (const FoundFile& one : unknown) {
-    const FileTable::View found = table.view(one.file);
-    for (const std::string& path : found.names) {
-      if (!is_unlisted(manifest, path)) continue;
-      // An empty file stays unlisted, because a connection may be waiting in it for a database.
-      if (found.version.size != 0)
-        paths.push_back(path);
-      else if (found.content != nullptr && removes_empty_files)
-        ignore_error(FilePlacement{placement}.remove(path), "an empty file has no data");
-      else
-        unlisted.push_back(path);
-    }
-  }
+
+  // 1. Complete an interrupted overwrite, and then find out what the disk has.
+  TRY(store.files().recover());
+  TRY_ASSIGN(Survey survey, survey_files(store, is_hot_restart));
+  if (!is_hot_restart) restore_extended_attributes(store);
+  sort_unlisted_files(store, survey);
+
+  // 2. Decide each name's entry.
+  FormerRole role = store.last_role() == Role::primary ? FormerRole::primary : FormerRole::replica;
+  if (is_hot_restart && store.last_role() == Role::replica) role = FormerRole::resumed_replica;
   ManifestUpdate update{manifest.version()};
-  bool has_lost_files = false;
-  const bool resumes_replica = is_hot_restart && store.last_role() == Role::replica;
   std::vector<std::string> undecided;
-  using OnDisk = FileAtStart::OnDisk;
-  const auto find_on_disk = [&](const std::string& path, const FileTable::View& found,
-                                const ManifestEntry& entry) {
-    const auto is_new_name = [&](const std::string& name) {
-      return manifest.find(name).file.id != entry.file.id;
-    };
-    if (found.file == nullptr)
-      return std::ranges::none_of(table.find(entry.file.id).names, is_new_name) &&
-                     is_lost(store, path, entry, is_hot_restart, has_lost_power)
-                 ? OnDisk::lost
-                 : OnDisk::removed;
-    if (found.content == nullptr) return OnDisk::unreadable;
-    if (entry.is_file() && entry.file == found.version) return OnDisk::listed_version;
-    if (damaged.contains(path)) return OnDisk::damaged;
-    return found.state == TrackedFile::State::found ? OnDisk::other_content : OnDisk::other_version;
-  };
-  for (const std::string& path : paths) {
-    const FileTable::View found = table.find(path);
-    ManifestEntry entry = manifest.find(path);
-    const OnDisk on_disk = find_on_disk(path, found, entry);
-    switch (
-        decide_adoption({on_disk, entry.is_file(), store.last_role() == Role::primary, resumes_replica})) {
-      case Adoption::keep_entry:
-        manifest.set_content(path, found.content);
-        break;
-      case Adoption::ask_clients: {
-        manifest.set_content(path, table.prefix(short_of_bytes.contains(found.file) ? nullptr : found.content,
-                                                entry.file.size));
-        undecided.push_back(path);
-        break;
-      }
-      case Adoption::list_as_received:
-        update.entries[path] = with_version(store, entry, found, update.version.sequence);
-        break;
-      case Adoption::list_unconfirmed:
-        update.entries[path] = with_version(store, entry, found, 0);
-        break;
-      case Adoption::list_as_lacking:
-        if (on_disk != OnDisk::unreadable) table.report(path, {on_disk == OnDisk::lost ? kLost : kDamaged});
-        has_lost_files |= on_disk != OnDisk::damaged;
-        mark_as_lacking(entry);
-        update.entries[path] = entry;
-        break;
-      case Adoption::unlist:
-        update.entries[path] = {};
-        break;
-      case Adoption::record_later:
-        break;
+  bool may_lack_directories = false;
+  for (const std::vector<std::string>* paths : {&survey.listed, &survey.added}) {
+    for (const std::string& path : *paths) {
+      const OnDisk on_disk = find_on_disk(store, survey, path);
+      const Adoption adoption = decide_adoption(on_disk, role);
+      adopt_name(store, survey, path, adoption, update);
+      if (adoption == Adoption::ask_clients) undecided.push_back(path);
+      if (on_disk == OnDisk::damaged) store.files().report(path, {kDamaged});
+      if (on_disk == OnDisk::lost) store.files().report(path, {kLost});
+      may_lack_directories |= on_disk == OnDisk::lost || on_disk == OnDisk::unreadable;
     }
   }
+
+  // 3. Change the manifest, but not its version: a start is no change that other nodes could lack.
   if (MutexLock lock(manifest.tree_mutex()); !update.entries.empty()) manifest.apply(update);
-  CHECK(manifest.version() == update.version);  // a start is no change that other nodes could lack
-  if (!damaged.empty()) TRY(store.manifest_file().sync());   // the next start cannot detect the power failure
-  if (has_lost_files) ManifestApplier(placement).restore();  // their directories
-  for (const std::string& path : unlisted)
+  CHECK(manifest.version() == update.version);
+  if (!survey.damaged.empty()) TRY(store.manifest_file().sync());  // the next start cannot detect the damage
+  if (may_lack_directories) ManifestApplier({store, nullptr}).restore();
+  for (const std::string& path : survey.waiting)
     if (is_unlisted(manifest, path)) undecided.push_back(path);
   return undecided;
 }
@@ -457,7 +502,7 @@ void add_unused_files_to_manifest(Store& store, const MountAccess& access,
     const FileTable::View found = store.files().find(path);
     if (ManifestEntry listed = manifest.find(path); listed.is_file()) {
       if (found.state == TrackedFile::State::found)
-        update.entries[path] = with_version(store, listed, found, 0);
+        update.entries[path] = with_version(store, listed, found, FileVersion::kUnconfirmed);
       continue;
     }
     struct stat st{};
@@ -492,7 +537,7 @@ Result<void> follow_lineage(Store& store, Lineage next, EpochStore::Follower fol
                          {next, next.number(), Txid(UINT64_MAX)});
     manifest.for_each([&](const std::string& path, const ManifestEntry& entry) {
       if (!entry.is_file() || entry.file.sequence <= shared.value()) return;
-      update.entries.emplace(path, entry).first->second.file.sequence = 0;
+      update.entries.emplace(path, entry).first->second.file.sequence = FileVersion::kUnconfirmed;
     });
     manifest.apply(update);
   }

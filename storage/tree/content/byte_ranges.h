@@ -40,6 +40,10 @@ class ByteRanges {
       parts.push_back(range.within({it->second, it->first}));
     return parts;
   }
+  bool overlaps(const ByteRange& range) const {
+    const auto it = ends_.upper_bound(range.begin);
+    return !range.empty() && it != ends_.end() && it->second < range.end;
+  }
   std::vector<ByteRange> all() const { return within({0, UINT64_MAX}); }
   /// The longest beginning of `range` that is either wholly in the set, or wholly outside. The flag says
   /// which.

@@ -33,18 +33,12 @@ Result<UniqueFd> duplicate(int fd) {
   return copy ? Result<UniqueFd>(std::move(copy)) : errno_error("dup", errno);
 }
 
-/// Copies `content` into the file `fd`, from `offset` to the end. Holes stay holes.
-Result<void> copy_from(std::uint64_t offset, const Content& content, int fd) {
-  TRY(content.read_data({offset, content.size()}, [fd](std::uint64_t at, ByteView piece) {
+/// Extends the file `fd`, which has `size` bytes, with the rest of `content`, durably. Holes stay holes.
+Result<void> extend(int fd, std::uint64_t size, const Content& content) {
+  TRY(content.read_data({size, content.size()}, [fd](std::uint64_t at, ByteView piece) {
     return write_full(fd, at, piece, "the file");
   }));
   if (::ftruncate(fd, static_cast<off_t>(content.size())) != 0) return errno_error("extend the file", errno);
-  return {};
-}
-
-/// Extends the file `fd`, which has `size` bytes, with the rest of `content`, durably.
-Result<void> extend(int fd, std::uint64_t size, const Content& content) {
-  TRY(copy_from(size, content, fd));
   return sync_data(fd, "the file");
 }
 
@@ -126,8 +120,19 @@ std::string FileTable::temporary_path() const {
 
 // ---- Names ----
 
-FileTable::View FileTable::view_of(const FilePtr& file) {
-  return {file, file->state_, file->names_, file->version_, file->content_, file->versions_taken_};
+FileTable::View FileTable::view_of(const FilePtr& file) const {
+  using Place = TrackedFile::Place;
+  const Place place = !file->names_.empty()                ? Place::named
+                      : by_id_.contains(file->version_.id) ? Place::replaced
+                                                           : Place::removed;
+  return {file,           file->state_,   file->names_,
+          file->version_, file->content_, file->versions_taken_,
+          place,          file->edit_,    !file->descriptor_.expired()};
+}
+
+bool FileTable::has_bytes_of_version(const TrackedFile& file) const {
+  return file.state_ != FileState::changed && file.content_ != nullptr &&
+         file.content_ == file.readers_.back().lock();
 }
 
 FileTable::View FileTable::view(const FilePtr& file) const {
@@ -163,9 +168,13 @@ FilePtr FileTable::track(const std::string& path, ino_t inode, bool is_new) {
   if (struct stat st{}; confined::stat_regular(locate(path), st) != 0 || st.st_ino != inode) return nullptr;
   auto file = std::make_shared<TrackedFile>(inode, trash_);
   file->version_.id = random_u64();
-  if (is_new) file->created_at_ = monotonic_now();
   add_name(file, path);
   return file;
+}
+
+void FileTable::set_descriptor(const FilePtr& file, const std::shared_ptr<const UniqueFd>& fd) {
+  MutexLock lock(mutex_);
+  file->descriptor_ = fd;
 }
 
 void FileTable::adopt(const std::string& path, ino_t inode, const FileVersion& version) {
@@ -318,6 +327,20 @@ void FileTable::set_state_locked(const FilePtr& file, FileState state) {
   has_unpublished_files_ = !changed_.empty() || !publishing_.empty();
 }
 
+// A file that is `unchanged` has its content in the manifest, or has been replaced. Its close still has to
+// publish it and wait for the quorum.
+void FileTable::resume_writes(const FilePtr& file, Edit edit) {
+  MutexLock lock(mutex_);
+  file->edit_ = edit;
+  if (file->state_ == FileState::found) set_state_locked(file, FileState::changed);
+  if (file->state_ == FileState::unchanged) set_state_locked(file, FileState::publishing);
+}
+
+bool FileTable::is_being_rewritten(const FilePtr& file) const {
+  MutexLock lock(mutex_);
+  return file->state_ == FileState::changed && file->written_.overlaps({0, file->version_.size});
+}
+
 std::vector<FilePtr> FileTable::unpublished_files() const {
   MutexLock lock(mutex_);
   std::vector<FilePtr> files(publishing_.begin(), publishing_.end());
@@ -343,14 +366,17 @@ void FileTable::set_listener(std::function<void()> listener) {
   if (listener_ && !changed_.empty()) listener_();
 }
 
-int FileTable::write(const FilePtr& file, ByteRange range, FunctionRef<int()> perform) {
+int FileTable::write(const FilePtr& file, Edit edit, FunctionRef<ByteRange()> find_range,
+                     FunctionRef<int()> perform) {
   CHECK(file != nullptr);
   MutexLock writing(file->writes_);
+  const ByteRange range = find_range();
   {
     MutexLock lock(mutex_);
     if (file->state_ == FileState::discarded) return EIO;
     if (last_append_.inode == file->inode_) last_append_ = {};
     file->written_.add(range);
+    file->edit_ = edit;
     set_state_locked(file, FileState::changed);
   }
   preserve(file, {range});
@@ -398,7 +424,8 @@ ContentPtr FileTable::add_reader(const FilePtr& file, std::uint64_t size) {
   return content;
 }
 
-Result<FileTable::View> FileTable::take_version(const FilePtr& file, bool is_open, int fd) {
+Result<FileTable::View> FileTable::take_version(const FilePtr& file, bool is_open) {
+  std::shared_ptr<const UniqueFd> descriptor;  // if this is its last user, it closes without the mutex
   Revision former;
   FileVersion version{.is_open = is_open};
   ContentPtr content;
@@ -408,6 +435,8 @@ Result<FileTable::View> FileTable::take_version(const FilePtr& file, bool is_ope
     MutexLock no_writes(file->writes_);
     MutexLock lock(mutex_);
     has_name = !file->names_.empty();
+    descriptor = file->descriptor_.lock();
+    const int fd = descriptor != nullptr ? descriptor->get() : -1;
     struct stat st{};
     const int err = has_name                ? confined::stat(locate(file->names_.front()), st)
                     : ::fstat(fd, &st) == 0 ? 0
@@ -504,64 +533,15 @@ ContentPtr FileTable::prefix(const ContentPtr& content, std::uint64_t size) cons
   return std::make_shared<Content>(size, confined::Path(), ByteRanges(), content, trash_);
 }
 
-// I18: the present version must not be older than the file's own, or the copy would undo a client's writes.
-// It is older while the file's version is being published, and while this node cannot store what arrives.
-Result<bool> FileTable::catch_up(const FilePtr& file, int fd) {
-  if (!view(file).names.empty()) return false;  // a lock need not wait for the publication of such a file
-  MutexLock no_publication(file->publication_mutex());
-  MutexLock no_writes(file->writes_);
-  const View own = view(file);
-  const View present = find(own.version.id);
-  if (!own.names.empty() || own.has_changed() || own.state == FileState::discarded || lacks_files() ||
-      present.content == nullptr || present.version.has_same_content(own.version))
-    return false;
-  // A hot restart forgets the file's version, so only its bytes show that it has unpublished appends. An
-  // empty present version does not count, because it may be another node's truncation.
-  TRY_ASSIGN(const std::uint64_t size, file_size(fd, "the replaced file"));
-  const bool is_forgotten = size != own.version.size;
-  if (is_forgotten && own.state == FileState::publishing && present.version.size != 0) {
-    const auto own_bytes = std::make_shared<Content>(size, [fd] { return duplicate(fd); }, trash_);
-    if (begins_with(own_bytes, present.version)) return false;
-  }
-  preserve(file, {{0, kEndOfFile}});
-  const UniqueFd writable(::open(confined::descriptor_path(fd).c_str(), O_WRONLY | O_TRUNC | O_CLOEXEC));
-  if (!writable) return errno_error("open the replaced file", errno);
-  const Result<void> copied = copy_from(0, *present.content, writable.get());
-  MutexLock lock(mutex_);
-  file->version_ = present.version;
-  set_state_locked(file, copied.has_value() ? FileState::unchanged : FileState::discarded);
-  TRY(copied);
-  return true;
-}
-
-std::uint64_t FileTable::parent_tag(const FilePtr& file) {
-  const std::uint64_t present = find(view(file).version.id).version.tag();
-  MutexLock lock(mutex_);
-  // A failed publication leaves a version that no other node has.
-  if (present != file->parent_tag_) file->parent_tag_ = file->version_.tag();
-  return file->parent_tag_;
-}
-
-Result<void> FileTable::save_copy(const Content& content, const std::string& path) const {
-  UniqueFd fd;
-  if (const int err = confined::open_regular(fs_.locate(path), O_WRONLY | O_CREAT | O_EXCL, 0600, fd))
-    return errno_error("create " + path, err);
-  const Result<void> copied = extend(fd.get(), 0, content);
-  if (copied.has_error()) ignore_error(fs_.unlink(path), "the first error is reported");
-  return copied;
-}
-
 Result<ContentPtr> FileTable::copy_to_temporary(const ContentPtr& content, std::uint64_t size) const {
   if (content == nullptr && size != 0) return make_error(Errc::not_found, "this node lacks the content");
   const std::string path = temporary_path();
-  if (size != 0) {
-    TRY(save_copy(*content, path));
-  } else {
-    UniqueFd empty;
-    if (const int err = confined::open_regular(fs_.locate(path), O_WRONLY | O_CREAT | O_EXCL, 0600, empty))
-      return errno_error("create " + path, err);
-  }
-  return stage(path, size, {}, nullptr);
+  UniqueFd fd;
+  if (const int err = confined::open_regular(fs_.locate(path), O_WRONLY | O_CREAT | O_EXCL, 0600, fd))
+    return errno_error("create " + path, err);
+  const ContentPtr copy = stage(path, size, {}, nullptr);  // it removes the file after an error
+  if (size != 0) TRY(extend(fd.get(), 0, *content));
+  return copy;
 }
 
 Result<std::optional<std::uint64_t>> FileTable::patch(const FilePtr& file, const ContentPtr& content,
@@ -579,8 +559,7 @@ Result<std::optional<std::uint64_t>> FileTable::patch(const FilePtr& file, const
   std::string name;
   {
     MutexLock lock(mutex_);
-    if (base != file->content_ || base != file->readers_.back().lock() || file->state_ == FileState::changed)
-      return kNeedsInode;
+    if (base != file->content_ || !has_bytes_of_version(*file)) return kNeedsInode;
     name = file->names_.front();
     if (confined::open_regular(locate(name), O_WRONLY, 0, fd) != 0) return kNeedsInode;
     file->may_have_grown_ = true;
@@ -611,7 +590,7 @@ Result<std::optional<std::uint64_t>> FileTable::patch(const FilePtr& file, const
 }
 
 Result<FileTable::View> FileTable::install(
-    const std::string& path, const ContentPtr& content, const FileVersion& version, const FilePtr& replaced,
+    const std::string& path, const ContentPtr& content, const FileVersion& version, const Expected& expected,
     FunctionRef<Result<void>(const confined::Path&, FunctionRef<int()>)> prepare) {
   ContentPtr staged = content;
   if (content == nullptr || !content->whole_file()) {
@@ -626,7 +605,11 @@ Result<FileTable::View> FileTable::install(
   TRY(prepare(*source, [&] {
     MutexLock lock(mutex_);
     const auto present = by_name_.find(path);
-    if (replaced != nullptr && (present == by_name_.end() || present->second != replaced)) return ESTALE;
+    const FilePtr& former = expected.file;
+    if (former != nullptr && (present == by_name_.end() || present->second != former)) return ESTALE;
+    if (expected.base_tag != 0 &&
+        (former->version_.tag() != expected.base_tag || !has_bytes_of_version(*former)))
+      return ESTALE;
     const auto file = std::make_shared<TrackedFile>(st.st_ino, trash_);
     const auto rename = [&] { return confined::rename(*source, locate(path)); };
     if (const int err = take_name(path, [&] { return staged->move_into_tree(rename, opener_of(file)); }))
@@ -693,24 +676,6 @@ Result<void> FileTable::sync() {
 
 // ---- Problems ----
 
-void FileTable::note_lock(std::uint64_t id, std::optional<std::uint64_t> session) {
-  MutexLock lock(mutex_);
-  lock_sessions_.erase(id);
-  if (session) lock_sessions_.emplace(id, *session);
-}
-
-bool FileTable::was_created_after(std::uint64_t id, MonotonicTime time) const {
-  MutexLock lock(mutex_);
-  const auto file = by_id_.find(id);
-  return file != by_id_.end() && file->second->created_at_ > time;
-}
-
-bool FileTable::has_unconfirmed_lock(std::uint64_t id, std::uint64_t session) const {
-  MutexLock lock(mutex_);
-  const auto noted = lock_sessions_.find(id);
-  return noted != lock_sessions_.end() && (noted->second == 0 || noted->second != session);
-}
-
 void FileTable::report(const std::string& path, Problem problem) {
   MutexLock lock(mutex_);
   Problem& known = problems_[path];
@@ -731,6 +696,25 @@ std::map<std::string, FileTable::Problem> FileTable::problems() const {
 bool FileTable::lacks_files() const {
   MutexLock lock(mutex_);
   return std::ranges::any_of(problems_, [](const auto& problem) { return problem.second.is_lacking; });
+}
+
+void FileTable::report_refusal(const View& file) {
+  constexpr auto kReportTime = std::chrono::minutes(10);
+  constexpr std::size_t kMaxNames = 100;
+  const std::vector<std::string> names = file.names.empty() ? find(file.version.id).names : file.names;
+  MutexLock lock(mutex_);
+  std::erase_if(refusals_, [now = monotonic_now()](const auto& one) { return one.second <= now; });
+  if (names.empty() || (refusals_.size() >= kMaxNames && !refusals_.contains(names.front()))) return;
+  if (refusals_.insert_or_assign(names.front(), deadline_in(kReportTime)).second)
+    LOG_WARN("{}: refused to modify or lock it; {}", names.front(), kRefusalRemedy);
+}
+
+std::set<std::string> FileTable::recently_refused() const {
+  MutexLock lock(mutex_);
+  std::set<std::string> names;
+  for (const auto& [name, until] : refusals_)
+    if (until > monotonic_now()) names.insert(name);
+  return names;
 }
 
 }  // namespace sluice::storage

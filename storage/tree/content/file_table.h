@@ -1,5 +1,5 @@
 // Knows a node's ordinary files, and keeps each published version readable while a replica or a backup needs
-// it (I18, decision 0030).
+// it (I18). docs/internals/files.md describes the states of a file, and the events that change them.
 //
 // A version normally takes no space, because its bytes are those of the file in the backing tree. Every
 // operation that would destroy them goes through the table, which first saves them in DATA/tmp:
@@ -34,15 +34,35 @@
 
 namespace sluice::storage {
 
+/// For the log and the status, after FileTable::report_refusal().
+inline constexpr const char* kRefusalRemedy =
+    "a file has one writer, so a replica can create and replace files, but not append to them, change them "
+    "in "
+    "place or lock them. Keep the file on each node with --local, store its data in the database, or run the "
+    "application with --run-on primary";
+
+/// What a client's write does to the file as a whole.
+enum class Edit {
+  modification,  ///< it builds on the published content, and is valid only while that is the present version
+  replacement,   ///< the client has created or emptied the file, and does not append
+};
+
 /// One inode of the backing tree. It lives while it has a name, a handle or a Content.
 class TrackedFile {
  public:
+  /// How the inode's bytes relate to its version.
   enum class State {
     unchanged,  ///< since its version, if it has one
     changed,
     publishing,  ///< unchanged since take_version(), but the next close must still publish that version
     found,       ///< it had changed when the node started
     discarded,   ///< the cluster will not get its content, so its writes and closes must fail
+  };
+  /// How the inode relates to the file with its FileVersion::id.
+  enum class Place {
+    named,
+    replaced,  ///< another node's version of the file has a new inode, which has taken the names
+    removed,   ///< no inode with the id has a name
   };
   TrackedFile(ino_t inode, std::shared_ptr<ThreadPool> trash) : inode_(inode), trash_(std::move(trash)) {}
   ~TrackedFile();
@@ -64,6 +84,8 @@ class TrackedFile {
   Mutex writes_{"TrackedFile.writes"};
   // FileTable::mutex_ guards the rest.
   State state_ = State::unchanged;
+  Edit edit_ = Edit::replacement;             ///< of the last write
+  std::weak_ptr<const UniqueFd> descriptor_;  ///< the mount's, while a client has the file open
   std::vector<std::string> names_;
   confined::Path kept_;  ///< a hard link in DATA/tmp, if the file has lost its last name
   UniqueFd nameless_;    ///< a descriptor, if it had neither when a version was taken
@@ -71,10 +93,8 @@ class TrackedFile {
   ContentPtr content_;   ///< of version_; nullptr without a version or without a name
   ByteRanges written_;   ///< since the last of readers_ was made
   std::vector<std::weak_ptr<Content>> readers_;  ///< the contents that read from this inode, oldest first
-  std::uint64_t parent_tag_ = 0;                 ///< the last result of FileTable::parent_tag()
   std::uint64_t stored_id_ = 0;                  ///< see write_file_id()
   std::uint64_t versions_taken_ = 0;             ///< lets finish_publication() ignore an outdated View
-  MonotonicTime created_at_ = kLongAgo;          ///< see FileTable::was_created_after()
   bool may_have_grown_ = false;                  ///< see FileTable::may_have_grown()
 };
 using FilePtr = std::shared_ptr<TrackedFile>;
@@ -91,6 +111,9 @@ class FileTable {
     FileVersion version{};  ///< only `id` is set while the file has never had a version
     ContentPtr content{};
     std::uint64_t versions_taken = 0;
+    TrackedFile::Place place = TrackedFile::Place::removed;
+    Edit edit{};
+    bool has_descriptor = false;  ///< so its bytes can be read even without a name
 
     bool has_changed() const { return state == TrackedFile::State::changed; }
     bool has_version() const { return version.digest != Digest{}; }
@@ -137,6 +160,8 @@ class FileTable {
   /// The file at `path`, which the table adds if it has none with that inode, or if `is_new`. nullptr if
   /// `path` has another inode by now.
   FilePtr track(const std::string& path, ino_t inode, bool is_new = false) EXCLUDES(mutex_);
+  /// Lets take_version() reach the file through a client's descriptor, after it has lost its last name.
+  void set_descriptor(const FilePtr& file, const std::shared_ptr<const UniqueFd>& fd) EXCLUDES(mutex_);
   /// For a node's start, when no client can change the tree: adds the file at `path` with a known version.
   void adopt(const std::string& path, ino_t inode, const FileVersion& version) EXCLUDES(mutex_);
   /// After a hot restart, the file for a handle whose path no longer leads to `inode`. If `may_have_name`, it
@@ -150,9 +175,11 @@ class FileTable {
 
   // ---- Changes of the backing tree. Each function calls `perform` at most once. ----
 
-  /// `perform` changes no bytes outside `range`, except that it may extend the file with zeros. Blocks for a
-  /// copy if a version has those bytes. EIO for a discarded file.
-  int write(const FilePtr& file, ByteRange range, FunctionRef<int()> perform) EXCLUDES(mutex_);
+  /// `perform` changes no bytes outside the result of `find_range`, except that it may extend the file with
+  /// zeros. No other change of the file comes between the two calls. Blocks for a copy if a version has those
+  /// bytes. EIO for a discarded file.
+  int write(const FilePtr& file, Edit edit, FunctionRef<ByteRange()> find_range, FunctionRef<int()> perform)
+      EXCLUDES(mutex_);
   int remove(const std::string& path, FunctionRef<int()> perform) EXCLUDES(mutex_);
   /// For a file or a directory.
   int rename(const std::string& from, const std::string& to, FunctionRef<int()> perform) EXCLUDES(mutex_);
@@ -163,6 +190,10 @@ class FileTable {
   // ---- Versions ----
 
   void set_state(const FilePtr& file, TrackedFile::State state) EXCLUDES(mutex_);
+  /// After a hot restart, for an open file that has had writes since its last close or fsync.
+  void resume_writes(const FilePtr& file, Edit edit) EXCLUDES(mutex_);
+  /// True if the file's unpublished writes have overwritten or cut off bytes of its version.
+  bool is_being_rewritten(const FilePtr& file) const EXCLUDES(mutex_);
   /// The files that have been in State::changed for at least `age`.
   std::vector<FilePtr> changed_files(Duration age = {}) const EXCLUDES(mutex_);
   /// The files with writes that the manifest may lack: the changed ones, and those with a PublicationLock.
@@ -171,11 +202,10 @@ class FileTable {
   bool has_unpublished_files() const { return has_unpublished_files_; }
   /// `listener` runs when changed_files() stops being empty. It must not block or use the table.
   void set_listener(std::function<void()> listener) EXCLUDES(mutex_);
-  /// Makes the file's present content its version, and hashes the blocks that were written. `fd` is a
-  /// descriptor of a file that may have lost its name, or -1. The caller holds its publication_mutex(). The
-  /// file is then in State::publishing until finish_publication(). The version is on disk, or the next sync()
-  /// includes it.
-  Result<View> take_version(const FilePtr& file, bool is_open, int fd = -1) EXCLUDES(mutex_);
+  /// Makes the file's present content its version, and hashes the blocks that were written. The caller holds
+  /// its publication_mutex(). The file is then in State::publishing until finish_publication(). The version
+  /// is on disk, or the next sync() includes it.
+  Result<View> take_version(const FilePtr& file, bool is_open) EXCLUDES(mutex_);
   /// Lets later closes of the file succeed at once. Call it when the closed version in `taken` is as durable
   /// as `sync` requires, or when the file has no writer (I18). Does nothing if `taken` has no file, or if a
   /// write or another take_version() has followed it.
@@ -200,23 +230,20 @@ class FileTable {
   /// an append, a state between them.
   Result<std::optional<std::uint64_t>> patch(const FilePtr& file, const ContentPtr& content,
                                              const FileVersion& version) EXCLUDES(mutex_);
-  /// If another version has replaced the unchanged `file`, copies the present version into it, and returns
-  /// true. `fd` is a descriptor of `file`. The file stays without a name.
-  Result<bool> catch_up(const FilePtr& file, int fd) EXCLUDES(mutex_);
-  /// The tag of the version on which the next publication of the replaced `file` builds. Call it before
-  /// take_version(). That is the present version, unless another writer's has come between.
-  std::uint64_t parent_tag(const FilePtr& file) EXCLUDES(mutex_);
-  /// Copies `content` to the new absolute `path`, durably.
-  Result<void> save_copy(const Content& content, const std::string& path) const;
   /// Held while another writer's version replaces the file with this id. Taken after a publication_mutex().
   Mutex& replacement_mutex(std::uint64_t id) { return replacement_mutexes_.of(id); }
   /// Completes a patch() that a crash has interrupted. Call it first when a node starts.
   Result<void> recover() { return redo_log_.replay(); }
+  /// What install() expects to find under the name.
+  struct Expected {
+    FilePtr file;                ///< nullptr accepts anything
+    std::uint64_t base_tag = 0;  ///< unless it is 0, `file` must have exactly the bytes of that version
+  };
   /// Gives `path` a new inode with `version`, copying `content` unless it is staged. `prepare` receives the
   /// inode's temporary path, and a function that renames it to `path`, which it must call. That function
-  /// fails with ESTALE if `replaced` is set and no longer has the name.
+  /// fails with ESTALE if the name does not have what is `expected`.
   Result<View> install(const std::string& path, const ContentPtr& content, const FileVersion& version,
-                       const FilePtr& replaced,
+                       const Expected& expected,
                        FunctionRef<Result<void>(const confined::Path&, FunctionRef<int()>)> prepare)
       EXCLUDES(mutex_);
   /// True if patch() has changed the inode at `path`, or an earlier process may have. The mount's clients
@@ -234,17 +261,6 @@ class FileTable {
   /// Does no I/O if nothing is unsynced. ManifestFile calls it before each of its own syncs.
   Result<void> sync() EXCLUDES(mutex_, sync_mutex_);
 
-  // ---- Locks (decision 0046) ----
-
-  /// Notes that a client of this node has an exclusive lock on the file `id`, which the primary has confirmed
-  /// in `session` (fuse::LockArbiter::lock_session()). nullopt: no client has one.
-  void note_lock(std::uint64_t id, std::optional<std::uint64_t> session) EXCLUDES(mutex_);
-  /// True if a client of this node has created the file `id` after `time`, so that it can have no earlier
-  /// lock.
-  bool was_created_after(std::uint64_t id, MonotonicTime time) const EXCLUDES(mutex_);
-  /// True if a noted lock is from another session. It may be lost, so the file must not be sent yet.
-  bool has_unconfirmed_lock(std::uint64_t id, std::uint64_t session) const EXCLUDES(mutex_);
-
   // ---- Problems ----
 
   /// Logs the problem if it is new.
@@ -253,6 +269,10 @@ class FileTable {
   std::map<std::string, Problem> problems() const EXCLUDES(mutex_);
   /// True while a problem has Problem::is_lacking.
   bool lacks_files() const EXCLUDES(mutex_);
+  /// Logs that a client may not modify or lock `file`, unless recently_refused() has its name already.
+  void report_refusal(const View& file) EXCLUDES(mutex_);
+  /// The names of the files with such a refusal in the last ten minutes.
+  std::set<std::string> recently_refused() const EXCLUDES(mutex_);
 
  private:
   struct Append {
@@ -262,7 +282,9 @@ class FileTable {
   };
 
   confined::Path locate(const std::string& path) const;
-  static View view_of(const FilePtr& file);
+  View view_of(const FilePtr& file) const REQUIRES(mutex_);
+  /// False if a client has written the file since its version, also while the next one is being taken.
+  bool has_bytes_of_version(const TrackedFile& file) const REQUIRES(mutex_);
   void set_state_locked(const FilePtr& file, TrackedFile::State state) REQUIRES(mutex_);
   void set_version_locked(const FilePtr& file, const FileVersion& version, ContentPtr content)
       REQUIRES(mutex_);
@@ -294,9 +316,9 @@ class FileTable {
   /// Each path with the serial of its last change. The empty path stands for the whole file system.
   std::map<std::string, std::uint64_t> unsynced_ GUARDED_BY(mutex_);
   std::uint64_t unsynced_serial_ GUARDED_BY(mutex_) = 0;
-  std::map<std::uint64_t, std::uint64_t> lock_sessions_ GUARDED_BY(mutex_);  ///< by file id
   Append last_append_ GUARDED_BY(mutex_);
   std::map<std::string, Problem> problems_ GUARDED_BY(mutex_);
+  std::map<std::string, MonotonicTime> refusals_ GUARDED_BY(mutex_);  ///< until when each is reported
   std::function<void()> listener_ GUARDED_BY(mutex_);
 };
 

@@ -33,13 +33,15 @@ using GroupDigests = std::map<std::uint64_t, Digest>;
 
 /// One published state of an ordinary file (decisions 0030 and 0045).
 struct FileVersion {
+  /// The primary may never have had the version. Its entry differs from every entry of the primary.
+  static constexpr std::uint64_t kUnconfirmed = 0;
+
   std::uint64_t id = 0;  ///< random; a file keeps it through writes and renames, and its hard links share it
   std::uint64_t size = 0;
   Digest digest{};
   std::int64_t modified_ns = 0;  ///< since 1970
-  /// The manifest's sequence number when it first listed this content under this id. 0 if the primary may
-  /// never have had this version.
-  std::uint64_t sequence = 0;
+  /// The manifest's sequence number when it first listed this content under this id, or kUnconfirmed.
+  std::uint64_t sequence = kUnconfirmed;
   std::int64_t published_ms = 0;  ///< the primary's time at `sequence`
   bool is_open = false;           ///< a program was still writing the file
   /// This content did not come through a mount. It may be damage, so other nodes save the version before it.
@@ -51,7 +53,7 @@ struct FileVersion {
     return size == other.size && digest == other.digest;
   }
   /// True if no primary is known to have had this version.
-  bool is_unconfirmed() const { return sequence == 0; }
+  bool is_unconfirmed() const { return sequence == kUnconfirmed; }
   /// Names the content in a request. Only the whole digest proves it.
   std::uint64_t tag() const { return load_be<std::uint64_t>(digest.data()); }
   std::uint64_t group_count() const { return (size + kGroupBytes - 1) / kGroupBytes; }

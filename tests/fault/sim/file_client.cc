@@ -14,7 +14,7 @@ using fuse::NameChange;
 using fuse::Publication;
 using Kind = FileCall::Kind;
 using State = storage::TrackedFile::State;
-using TreeAccess = fuse::Observer::TreeAccess;
+using TreeAccess = fuse::TreeAccess;
 
 std::map<ino_t, FileClient*> clients;  ///< by the root of the backing tree
 
@@ -91,7 +91,7 @@ int FileClient::change_name(FileCall& call, bool is_own) {
       const bool opens = call.kind == Kind::create || call.kind == Kind::open;
       return err == 0 && opens ? open_here(observer, call, false) : err;
     }
-    if (observer->tree_access() != TreeAccess::ending || call.kind == Kind::open)
+    if (observer->tree().access() != TreeAccess::ending || call.kind == Kind::open)
       return change_here(observer, call);
     return forwards_ ? ENOTCONN : EROFS;
   };
@@ -104,10 +104,10 @@ int FileClient::change_here(const Use& observer, FileCall& call) {
   if (call.kind == Kind::rename || call.kind == Kind::unlink || call.kind == Kind::rmdir)
     return move_here(observer, call);
   // A real replica would make a local directory or symbolic link, which the model has no place for.
-  if (observer->tree_access() == TreeAccess::read_only) return EROFS;
+  if (observer->tree().access() == TreeAccess::read_only) return EROFS;
   if (call.kind == Kind::create) return open_here(observer, call, true);
   const std::string& path = call.kind == Kind::link ? call.other : call.path;
-  fuse::TreeQuorum* const quorum = observer->tree_quorum();
+  fuse::TreeQuorum* const quorum = observer->tree().quorum();
   const bool waits = quorum != nullptr && quorum->needs_quorum(path);
   const auto link = [&] { return confined::link(locate(call.path), locate(path)); };
   if (call.kind == Kind::link && table_.find(call.path).file == nullptr) return ENOENT;
@@ -115,7 +115,7 @@ int FileClient::change_here(const Use& observer, FileCall& call) {
                   : call.kind == Kind::mkdir ? confined::make_directory(locate(path), call.mode)
                                              : confined::make_symlink(call.other, locate(path));
   if (err != 0) return err;
-  observer->entry_changed(path);
+  observer->tree().entry_changed(path);
   return waits ? quorum->await_manifest({path}) : 0;
 }
 
@@ -125,7 +125,7 @@ int FileClient::move_here(const Use& observer, const FileCall& call) {
   if (renames) paths.push_back(call.other);
   struct stat st{};
   if (const int err = confined::stat(locate(call.path), st)) return err;
-  if (!observer->may_remove(call.path) || !observer->may_remove(paths.back())) return EROFS;
+  if (!observer->tree().may_remove(call.path) || !observer->tree().may_remove(paths.back())) return EROFS;
   const auto perform = [&] {
     const confined::Path from = locate(call.path);
     const int err =
@@ -133,10 +133,12 @@ int FileClient::move_here(const Use& observer, const FileCall& call) {
             ? table_.rename(call.path, call.other, [&] { return confined::rename(from, locate(call.other)); })
         : call.kind == Kind::rmdir ? confined::remove_directory(from)
                                    : table_.remove(call.path, [&] { return confined::unlink(from); });
-    if (err == 0) renames ? observer->entry_moved(call.path, call.other) : observer->entry_changed(call.path);
+    if (err == 0)
+      renames ? observer->tree().entry_moved(call.path, call.other)
+              : observer->tree().entry_changed(call.path);
     return err;
   };
-  fuse::TreeQuorum* const quorum = observer->tree_quorum();
+  fuse::TreeQuorum* const quorum = observer->tree().quorum();
   if (renames && S_ISDIR(st.st_mode)) {
     fuse::Op op;
     op.kind = fuse::OpKind::rename;
@@ -156,13 +158,13 @@ int FileClient::move_here(const Use& observer, const FileCall& call) {
 
 int FileClient::chmod_here(const Use& observer, const FileCall& call) {
   const storage::FileTable::View file = table_.find(call.path);
-  if (observer->tree_access() == TreeAccess::read_only && (file.file == nullptr || !may_write(file.file)))
+  if (observer->tree().access() == TreeAccess::read_only && (file.file == nullptr || !may_write(file.file)))
     return EROFS;
-  fuse::TreeQuorum* const quorum = observer->tree_quorum();
+  fuse::TreeQuorum* const quorum = observer->tree().quorum();
   const bool waits = quorum != nullptr && quorum->waits_for(call.path, {{}, {}, call.mode});
   if (const int err = confined::chmod(locate(call.path), call.mode)) return err;
   for (const std::string& name : file.file != nullptr ? file.names : std::vector{call.path})
-    observer->attributes_changed(name);
+    observer->tree().attributes_changed(name);
   return waits ? quorum->await_manifest({call.path}) : 0;
 }
 
@@ -179,7 +181,7 @@ int FileClient::open_here(const Use& observer, FileCall& call, bool creates) {
     if (call.kind == Kind::create && !creates) return EIO;  // the primary has made the file
     return err != 0 ? err : file == nullptr ? ESTALE : EROFS;
   }
-  if (creates && observer->tree_access() != TreeAccess::read_only) table_.set_state(file, State::changed);
+  if (creates && observer->tree().access() != TreeAccess::read_only) table_.set_state(file, State::changed);
   call.fd = fd.get();
   handles_[call.fd] = {std::move(fd), file};
   call.data.resize(static_cast<std::size_t>(::lseek(call.fd, 0, SEEK_END)));
@@ -205,7 +207,7 @@ int FileClient::close(int fd) {
   const auto handle = handles_.extract(fd);
   if (descriptor_of(file) >= 0) return err;
   finish_if_no_writer(file);
-  if (!is_published(file) && Use(observers_)->publish(file, fd, Publication::closed) != 0)
+  if (!is_published(file) && Use(observers_)->files().publish(file, fd, Publication::closed) != 0)
     finish_if_no_writer(file);
   return err;
 }
@@ -228,7 +230,7 @@ int FileClient::publish(const storage::FilePtr& file, Publication occasion) {
 // The duplicate stays valid if the application closes the file meanwhile.
 int FileClient::publish_now(const storage::FilePtr& file, Publication occasion) {
   const UniqueFd fd(::fcntl(descriptor_of(file), F_DUPFD_CLOEXEC, 0));
-  const int err = Use(observers_)->publish(file, fd.get(), occasion);
+  const int err = Use(observers_)->files().publish(file, fd.get(), occasion);
   if (err != 0) finish_if_no_writer(file);
   return err;
 }
@@ -256,7 +258,7 @@ bool FileClient::is_published(const storage::FilePtr& file) const {
 }
 
 bool FileClient::may_write(const storage::FilePtr& file) const {
-  return Use(observers_)->tree_access() != TreeAccess::read_only ||
+  return Use(observers_)->tree().access() != TreeAccess::read_only ||
          (forwards_ && table_.view(file).has_version());
 }
 

@@ -14,11 +14,10 @@ Result<void> wrapped_sync(FileTable* table) {
   return planted == Plant::unsynced_files ? Result<void>() : real_sync(table);
 }
 
-WRAP(Result<FileTable::View>, take_version, (FileTable*, const storage::FilePtr&, bool, int),
-     "_ZN6sluice7storage9FileTable12take_versionERKSt10shared_ptrINS0_11TrackedFileEEbi");
-Result<FileTable::View> wrapped_take_version(FileTable* table, const storage::FilePtr& file, bool is_open,
-                                             int fd) {
-  Result<FileTable::View> taken = real_take_version(table, file, is_open, fd);
+WRAP(Result<FileTable::View>, take_version, (FileTable*, const storage::FilePtr&, bool),
+     "_ZN6sluice7storage9FileTable12take_versionERKSt10shared_ptrINS0_11TrackedFileEEb");
+Result<FileTable::View> wrapped_take_version(FileTable* table, const storage::FilePtr& file, bool is_open) {
+  Result<FileTable::View> taken = real_take_version(table, file, is_open);
   if (planted == Plant::early_publication && taken.has_value() && !is_open) table->finish_publication(*taken);
   return taken;
 }

@@ -25,7 +25,7 @@ class NoVirtualFiles final : public VirtualFiles {
 };
 
 /// Wraps capture so that a test can intercept operations.
-class Between final : public Observer {
+class Between final : public Observer, SideFileObserver {
  public:
   Between(Capture& capture, std::function<std::function<int(const Op&)>()> before)
       : capture_(capture), before_(std::move(before)) {}
@@ -39,8 +39,11 @@ class Between final : public Observer {
   }
   void opened(const Op& op) override { capture_.opened(op); }
   void released(const Op& op) override { capture_.released(op); }
-  void disconnected(std::string_view database) override { capture_.disconnected(database); }
-  bool needs_wal_writes(std::string_view database) override { return capture_.needs_wal_writes(database); }
+  void disconnected(std::string_view database) override { capture_.side_files().disconnected(database); }
+  bool needs_wal_writes(std::string_view database) override {
+    return capture_.side_files().needs_wal_writes(database);
+  }
+  SideFileObserver& side_files() override { return *this; }
   ThreadPool* pool_for(const Op& op) override { return capture_.pool_for(op); }
 
  private:

@@ -8,7 +8,7 @@ namespace sluice::fuse {
 namespace {
 
 TEST(MountDecisions, Destination) {
-  using enum Observer::TreeAccess;
+  using enum TreeAccess;
   const struct {
     const char* story;
     ChangeFacts change;
@@ -106,6 +106,31 @@ TEST(MountDecisions, Open) {
       {"a client has removed it, and opens /proc/self/fd", {.name = missing}, OpenStep::open},
   };
   for (const auto& row : table) EXPECT_EQ(decide_open(row.open), row.expected) << row.story;
+}
+
+TEST(MountDecisions, Write) {
+  using enum storage::TrackedFile::Place;
+  using enum storage::Edit;
+  using enum Origin;
+  const struct {
+    const char* story;
+    Writer writer;
+    storage::TrackedFile::Place place;
+    Origin origin;
+    storage::Edit edit;
+    WriteStep expected;
+  } table[] = {
+      {"the primary appends", Writer::primary, named, existing, modification, WriteStep::write},
+      {"a replica appends", Writer::replica, named, existing, modification, WriteStep::refuse_modification},
+      {"an upload", Writer::replica, named, created, replacement, WriteStep::write},
+      {"a new log", Writer::replica, named, created, modification, WriteStep::write},
+      {"a temporary file", Writer::replica, removed, existing, modification, WriteStep::write},
+      {"the later replacement", Writer::replica, replaced, emptied, replacement, WriteStep::write},
+      {"a replaced log", Writer::primary, replaced, created, modification, WriteStep::refuse_outdated},
+      {"no forwarding", Writer::none, named, created, replacement, WriteStep::refuse_read_only},
+  };
+  for (const auto& row : table)
+    EXPECT_EQ(decide_write(row.writer, row.place, row.origin, row.edit), row.expected) << row.story;
 }
 
 }  // namespace

@@ -179,11 +179,11 @@ TEST_F(HotRestartStateTest, RemovalAndLastForgetFreeTheNode) {
 
 TEST_F(HotRestartStateTest, OpenFileUpdateIsAtomic) {
   OpenFiles files(state_.get());
-  const HandleId first = files.add(OpenFile{InodeId(5), true, false, false, nullptr}, 77);
+  const HandleId first = files.add(OpenFile{{InodeId(5), true, false, false}}, 77);
   const int states = at_every_prefix(
       *state_,
       [&] {
-        files.add(OpenFile{InodeId(6), true, true, true, nullptr}, 78);
+        files.add(OpenFile{{InodeId(6), true, true, true}}, 78);
         files.remove(first);
       },
       [&](State& found) {
@@ -201,12 +201,12 @@ TEST_F(HotRestartStateTest, OpenFileUpdateIsAtomic) {
 
 TEST_F(HotRestartStateTest, HandlesAreNotReused) {
   OpenFiles files(state_.get());
-  const HandleId first = files.add(OpenFile{InodeId(5), false, false, false, nullptr}, 77);
+  const HandleId first = files.add(OpenFile{{InodeId(5), false, false, false}}, 77);
   files.remove(first);
   auto state = next(*state_);
   OpenFiles after(state.get());
   EXPECT_FALSE(after.restored(77));
-  EXPECT_NE(after.add(OpenFile{InodeId(6), false, false, false, nullptr}), first);
+  EXPECT_NE(after.add(OpenFile{{InodeId(6), false, false, false}}), first);
   EXPECT_FALSE(after.remove(first));
 }
 

@@ -7,8 +7,8 @@ namespace {
 
 TEST(OpenFiles, RemembersHowAFileWasOpened) {
   OpenFiles files;
-  const HandleId a = files.add(OpenFile{InodeId(5), true, true, false, nullptr});
-  const HandleId b = files.add(OpenFile{InodeId(6), false, false, true, nullptr});
+  const HandleId a = files.add(OpenFile{{InodeId(5), true, true, false}});
+  const HandleId b = files.add(OpenFile{{InodeId(6), false, false, true}});
   EXPECT_NE(a, b);
   EXPECT_TRUE(files.find(a)->write_only);
   EXPECT_TRUE(files.find(b)->own);
@@ -18,10 +18,10 @@ TEST(OpenFiles, RemembersHowAFileWasOpened) {
 
 TEST(OpenFiles, SecondRemovalFindsNothing) {
   OpenFiles files;
-  const HandleId a = files.add(OpenFile{InodeId(5), false, false, false, nullptr});
+  const HandleId a = files.add(OpenFile{{InodeId(5), false, false, false}});
   EXPECT_TRUE(files.remove(a));
   EXPECT_FALSE(files.remove(a));
-  const HandleId b = files.add(OpenFile{InodeId(6), false, false, false, nullptr});
+  const HandleId b = files.add(OpenFile{{InodeId(6), false, false, false}});
   EXPECT_NE(a, b);  // same slot, another generation
   EXPECT_FALSE(files.remove(a));
   EXPECT_TRUE(files.find(b));

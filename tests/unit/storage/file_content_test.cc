@@ -24,6 +24,9 @@ struct Copy {
     ::fstat(fd.get(), &st);
     file = table.track("f", st.st_ino);
   }
+  int write(ByteRange range, FunctionRef<int()> perform) {
+    return table.write(file, Edit::modification, [range] { return range; }, perform);
+  }
   Revision publish() { return table.take_version(file, true)->revision(); }
 
   test::TempDir directory;
@@ -46,18 +49,17 @@ void change(Copy& copy, Bytes& model, std::mt19937_64& random) {
   const std::uint64_t offset = random() % 2 == 0 ? edge : edge - std::min(edge, random() % 50'000);
   if (random() % 6 == 0) {
     model.resize(offset);
-    ASSERT_EQ(copy.table.write(copy.file, {offset, kEndOfFile},
-                               [&] { return ::ftruncate(copy.fd.get(), static_cast<off_t>(offset)); }),
+    ASSERT_EQ(copy.write({offset, kEndOfFile},
+                         [&] { return ::ftruncate(copy.fd.get(), static_cast<off_t>(offset)); }),
               0);
     return;
   }
   const Bytes data(1 + random() % 70'000, static_cast<std::byte>(random() % 3));
   model.resize(std::max(model.size(), offset + data.size()));
   std::ranges::copy(data, model.begin() + static_cast<std::ptrdiff_t>(offset));
-  ASSERT_EQ(
-      copy.table.write(copy.file, {offset, offset + data.size()},
+  ASSERT_EQ(copy.write({offset, offset + data.size()},
                        [&] { return write_full(copy.fd.get(), offset, data, "").has_value() ? 0 : EIO; }),
-      0);
+            0);
 }
 
 /// Brings `replica` to `file` by the digests of its blocks. Returns the number of bytes that it has needed.
@@ -82,7 +84,7 @@ std::uint64_t replicate(Copy& primary, const Revision& file, Copy& replica) {
   const auto rename = [](const confined::Path&, FunctionRef<int()> perform) {
     return perform() == 0 ? Result<void>() : errno_error("", EIO);
   };
-  EXPECT_TRUE(replica.table.install("f", content, file.version, nullptr, rename).has_value());
+  EXPECT_TRUE(replica.table.install("f", content, file.version, {}, rename).has_value());
   return needed;
 }
 
@@ -115,8 +117,8 @@ TEST(FileContent, HolesAndUnchangedBlocksCostNothing) {
   for (const std::uint64_t offset :
        {std::uint64_t{8} << 40, std::uint64_t{5} << 30, (std::uint64_t{5} << 30) + 9}) {
     ASSERT_EQ(
-        primary.table.write(
-            primary.file, {offset, offset + 1},
+        primary.write(
+            {offset, offset + 1},
             [&] { return ::pwrite(primary.fd.get(), "x", 1, static_cast<off_t>(offset)) == 1 ? 0 : errno; }),
         0);
     EXPECT_LE(replicate(primary, primary.publish(), replica), kBlockBytes);
@@ -131,7 +133,7 @@ TEST(FileContent, ReplicaThatHasLostItsVersionReceivesTheNextOneWhole) {
   Copy replica;
   const auto write_and_replicate = [&](const Bytes& data) {
     const auto write = [&] { return write_full(primary.fd.get(), 0, data, "").has_value() ? 0 : EIO; };
-    EXPECT_EQ(primary.table.write(primary.file, {0, data.size()}, write), 0);
+    EXPECT_EQ(primary.write({0, data.size()}, write), 0);
     return replicate(primary, primary.publish(), replica);
   };
   write_and_replicate(Bytes(3 * kBlockBytes, std::byte{1}));

@@ -5,77 +5,101 @@
 namespace sluice::storage {
 namespace {
 
-TEST(TreeDecisions, Arrival) {
+TEST(TreeDecisions, Publication) {
+  using enum TrackedFile::State;
+  using Place = TrackedFile::Place;
+  using enum PublicationStep;
+  const auto file = [](TrackedFile::State state, Place place, Edit edit = Edit::replacement) {
+    return FileTable::View{
+        .file = nullptr, .state = state, .place = place, .edit = edit, .has_descriptor = true};
+  };
+  FileTable::View closed = file(changed, Place::replaced);
+  closed.has_descriptor = false;
   const struct {
     const char* story;
-    OccupyingFile own;
+    FileTable::View file;
+    PublicationStep by_timer, by_close;
+  } table[] = {
+      {"nobody has written", file(unchanged, Place::named), nothing, nothing},
+      {"the usual write", file(changed, Place::named, Edit::modification), take_version, take_version},
+      {"the timer has published it", file(publishing, Place::named), nothing, take_version},
+      {"a temporary file", file(changed, Place::removed), drop_writes, drop_writes},
+      {"two nodes replace it", file(changed, Place::replaced), nothing, take_version},
+      {"its writer has gone", closed, drop_writes, drop_writes},
+      {"an append to an old version", file(changed, Place::replaced, Edit::modification), nothing, discard},
+      {"a failover has lost it", file(discarded, Place::removed), fail, fail},
+  };
+  for (const auto& row : table) {
+    EXPECT_EQ(decide_publication(row.file, true), row.by_timer) << row.story;
+    EXPECT_EQ(decide_publication(row.file, false), row.by_close) << row.story;
+  }
+}
+
+TEST(TreeDecisions, Arrival) {
+  using enum OwnCopy;
+  using enum Arriving;
+  const struct {
+    const char* story;
+    OwnCopy own;
+    Arriving arriving;
     Arrival expected;
   } table[] = {
-      {"the usual update", {.has_same_id = true, .is_superseded = true}, Arrival::replace},
-      {"a rename over a confirmed file", {.is_superseded = true}, Arrival::replace},
-      {"only a former primary had it", {.has_same_id = true}, Arrival::save_and_replace},
-      {"a file that no primary has listed", {}, Arrival::save_and_replace},
-      {"the new version has all of its bytes", {.has_same_id = true, .is_continued = true}, Arrival::replace},
-      {"it has no bytes to lose", {.is_empty = true}, Arrival::replace},
-      {"it gets another name", {.moves_on = true}, Arrival::replace},
-      {"its writer will publish it", {.has_same_id = true, .has_unpublished_writes = true}, Arrival::replace},
-      {"its own earlier version returns",
-       {.has_same_id = true, .is_ahead = true, .has_unpublished_writes = true, .is_superseded = true},
-       Arrival::keep},
-      {"a recovery has changed its id", {.has_same_content = true, .may_change_id = true}, Arrival::adopt_id},
-      {"an equal file with hard links", {.has_same_content = true}, Arrival::replace},
-      {"an equal file that gets another name",
-       {.has_same_content = true, .moves_on = true, .may_change_id = true},
-       Arrival::replace},
-      {"an equal file that is being written",
-       {.has_same_content = true, .has_unpublished_writes = true, .may_change_id = true},
-       Arrival::replace},
+      {"the usual update", confirmed, written, Arrival::replace},
+      {"the primary's disk has changed it", confirmed, found, Arrival::save_and_replace},
+      {"only a former primary had it", unconfirmed, written, Arrival::save_and_replace},
+      {"the new version has all of its bytes", unconfirmed, contains_it, Arrival::replace},
+      {"it has no bytes to lose", empty, found, Arrival::replace},
+      {"its writer will publish it", lives_on, found, Arrival::replace},
+      {"a recovery has changed its id", unconfirmed, same_under_new_id, Arrival::adopt_id},
+      {"an equal file that gets another name", lives_on, same_under_new_id, Arrival::replace},
   };
-  for (const auto& row : table) EXPECT_EQ(decide_arrival(row.own), row.expected) << row.story;
+  for (const auto& row : table) EXPECT_EQ(decide_arrival(row.own, row.arriving), row.expected) << row.story;
 }
 
 TEST(TreeDecisions, Removal) {
+  using enum OwnCopy;
+  using enum Successor;
   const struct {
     const char* story;
-    UnlistedFile own;
+    OwnCopy own;
+    Successor successor;
     Removal expected;
   } table[] = {
-      {"the usual removal", {.is_confirmed = true}, Removal::remove},
-      {"only a former primary had it", {}, Removal::save},
-      {"the same, but a hard link stays", {.has_other_names = true}, Removal::remove},
-      {"the same, but it is empty", {.is_empty = true}, Removal::remove},
-      {"a connection may be waiting in it", {.becomes_database = true, .is_empty = true}, Removal::forget},
-      {"a database replaces its bytes", {.becomes_database = true, .is_confirmed = true}, Removal::remove},
-      {"a database replaces unconfirmed bytes", {.becomes_database = true}, Removal::save},
-      {"the operator has made it local", {.becomes_local = true, .is_confirmed = true}, Removal::forget},
-      {"the name has another file", {.is_elsewhere = true}, Removal::forget},
+      {"the usual removal", confirmed, other, Removal::remove},
+      {"only a former primary had it", unconfirmed, other, Removal::save},
+      {"a hard link stays", lives_on, other, Removal::remove},
+      {"it is empty", empty, other, Removal::remove},
+      {"a connection may be waiting in it", empty, database, Removal::forget},
+      {"a database replaces its bytes", confirmed, database, Removal::remove},
+      {"a database replaces unconfirmed bytes", unconfirmed, database, Removal::save},
+      {"the operator has made it local", confirmed, local_file, Removal::forget},
   };
-  for (const auto& row : table) EXPECT_EQ(decide_removal(row.own), row.expected) << row.story;
+  for (const auto& row : table) EXPECT_EQ(decide_removal(row.own, row.successor), row.expected) << row.story;
 }
 
 TEST(TreeDecisions, Adoption) {
-  using enum FileAtStart::OnDisk;
+  using enum OnDisk;
+  using enum FormerRole;
   const struct {
     const char* story;
-    FileAtStart file;
+    OnDisk on_disk;
+    FormerRole role;
     Adoption expected;
   } table[] = {
-      {"nothing has happened", {listed_version, true}, Adoption::keep_entry},
-      {"a crash after a write", {other_content, true, true}, Adoption::list_unconfirmed},
-      {"a crash after a creation", {other_content, false, true}, Adoption::list_unconfirmed},
-      {"a replica's cold start", {other_content, true}, Adoption::list_unconfirmed},
-      {"a client may still be writing it", {other_content, true, false, true}, Adoption::ask_clients},
-      {"a copy has split a hard link", {other_version, true, false, true}, Adoption::list_unconfirmed},
-      {"the worker died before it listed it",
-       {other_content, false, false, true},
-       Adoption::list_as_received},
-      {"a power failure", {damaged, true, true}, Adoption::list_as_lacking},
-      {"a bad disk", {unreadable, true, true}, Adoption::list_as_lacking},
-      {"the operator has deleted it", {lost, true, true}, Adoption::list_as_lacking},
-      {"a primary's crash after a removal", {removed, true, true}, Adoption::record_later},
-      {"a replica's crash after a removal", {removed, true}, Adoption::unlist},
+      {"nothing has happened", listed_version, replica, Adoption::keep_entry},
+      {"a crash after a write", other_content, primary, Adoption::list_unconfirmed},
+      {"a crash after a creation", unlisted_file, primary, Adoption::list_unconfirmed},
+      {"a replica's cold start", other_content, replica, Adoption::list_unconfirmed},
+      {"a client may still be writing it", other_content, resumed_replica, Adoption::ask_clients},
+      {"a copy has split a hard link", other_version, resumed_replica, Adoption::list_unconfirmed},
+      {"the worker died before it listed it", unlisted_file, resumed_replica, Adoption::list_as_received},
+      {"a power failure", damaged, primary, Adoption::list_as_lacking},
+      {"a bad disk", unreadable, primary, Adoption::list_as_lacking},
+      {"the operator has deleted it", lost, primary, Adoption::list_as_lacking},
+      {"a primary's crash after a removal", removed, primary, Adoption::record_later},
+      {"a replica's crash after a removal", removed, replica, Adoption::unlist},
   };
-  for (const auto& row : table) EXPECT_EQ(decide_adoption(row.file), row.expected) << row.story;
+  for (const auto& row : table) EXPECT_EQ(decide_adoption(row.on_disk, row.role), row.expected) << row.story;
 }
 
 }  // namespace

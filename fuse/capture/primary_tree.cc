@@ -1,0 +1,106 @@
+#include "fuse/capture/primary_tree.h"
+
+#include "base/log.h"
+#include "storage/tree/manifest/manifest_file.h"
+
+namespace sluice::fuse {
+namespace {
+
+thread_local bool caller_records_move = false;
+
+}  // namespace
+
+TreeAccess PrimaryTree::access() const {
+  return context_.refuse_commits || refuses_changes_ ? TreeAccess::ending : TreeAccess::writable;
+}
+
+// ---- Names ----
+
+bool PrimaryTree::has_space_for_entry() const {
+  return options_.recorder == nullptr || options_.recorder->has_space();
+}
+
+void PrimaryTree::entry_changed(const std::string& path) {
+  if (options_.recorder != nullptr) options_.recorder->record_subtree(path);
+}
+
+void PrimaryTree::entry_moved(const std::string& from, const std::string& to) {
+  if (options_.recorder != nullptr && !caller_records_move) options_.recorder->record_move(from, to);
+}
+
+int PrimaryTree::without_recording_move(FunctionRef<int()> rename) {
+  caller_records_move = true;
+  const int err = rename();
+  caller_records_move = false;
+  return err;
+}
+
+void PrimaryTree::attributes_changed(const std::string& path) {
+  if (options_.recorder != nullptr) options_.recorder->record_attributes(path);
+}
+
+// ---- Content ----
+
+Published PrimaryTree::publish(const storage::FilePtr& file, Publication occasion) {
+  if (options_.recorder == nullptr) return Published::yes;
+  storage::MountAccess* const mount = context_.access.load();
+  if (access() == TreeAccess::ending || mount == nullptr) return Published::no_primary;
+  storage::FileTable& table = context_.store.files();
+  const auto taken = options_.recorder->publish(file, is_open(occasion), {context_.store, mount});
+  if (taken.has_error())
+    return taken.error().code == Errc::no_space ? Published::no_space : Published::failed;
+  // A file that was in Place::replaced has been copied to a new inode, which has the names.
+  const std::vector<std::string> names = table.find(table.view(file).version.id).names;
+  switch (occasion) {
+    case Publication::periodic:
+      return Published::yes;
+    case Publication::paced:
+      return options_.pacing_quorum != nullptr ? replicate(names, options_.pacing_quorum) : Published::yes;
+    case Publication::closed: {
+      const bool waits = quorum_ != nullptr && !names.empty() && quorum_->needs_quorum(names.front());
+      if (waits && quorum_->await_manifest(names) != 0) return Published::not_durable;
+      break;
+    }
+    case Publication::synced:
+      if (replicate(names, options_.quorum) != Published::yes) return Published::not_durable;
+  }
+  table.finish_publication(*taken);
+  return Published::yes;
+}
+
+void PrimaryTree::publish_all() const {
+  const storage::MountAccess* const mount = context_.access.load();
+  if (context_.store.files().has_unpublished_files() && options_.recorder != nullptr && mount != nullptr)
+    options_.recorder->publish_all(*mount);
+}
+
+void PrimaryTree::publish_for_commit() {
+  if (!context_.store.files().has_unpublished_files()) return;
+  publish_all();
+  if (options_.quorum == options_.pacing_quorum) ++file_commits_;  // otherwise only responses wait
+}
+
+bool PrimaryTree::has_unsynced_tree() const {
+  return options_.recorder != nullptr &&
+         (context_.store.files().has_unpublished_files() || context_.store.manifest().end() > synced_end_);
+}
+
+Published PrimaryTree::replicate(const std::vector<std::string>& paths, storage::QuorumWaiter* quorum) {
+  publish_all();
+  const storage::Manifest::Cursor end = context_.store.manifest().end();
+  // After a power failure, content that the manifest does not list counts as damage.
+  if (context_.store.manifest_file().sync().has_error()) return Published::not_durable;
+  storage::SyncMode mode;
+  for (const std::string& path : paths)
+    mode = mode | (quorum != nullptr ? quorum->needed(path) : storage::SyncMode());
+  if (const Result<void> confirmed = mode.waits() ? quorum->wait_for_manifest(end, mode) : Result<void>();
+      confirmed.has_error()) {
+    LOG_WARN("'{}': the change is made on this node, but a failover can undo it: {}", paths.front(),
+             confirmed.error().message);
+    return Published::not_durable;
+  }
+  if (options_.quorum == nullptr || mode.waits()) synced_end_ = end;
+  return Published::yes;
+}
+
+}  // namespace sluice::fuse
