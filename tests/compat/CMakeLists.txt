@@ -16,7 +16,7 @@ foreach(suite forwarded_django monitoring openapi page web_servers)
   sluice_command_test(compat.${suite} FULL CPU_BOUND ENV ${env} COMMAND ${SLUICE_PYTHON} -m unittest ${suite}_test)
 endforeach()
 sluice_command_test(compat.web.example FULL ENV ${env} COMMAND "${CMAKE_SOURCE_DIR}/deploy/examples/django/run")
-foreach(engine Chroma LevelDb)
+foreach(engine Chroma ChromaIngest LevelDb)
   sluice_command_test(compat.open_files.${engine} FULL CPU_BOUND TIMEOUT 900 ENV ${env}
     COMMAND ${SLUICE_PYTHON} -m unittest open_files_test.${engine})
 endforeach()

@@ -94,6 +94,51 @@ def lacking(keys):
 """
 
 
+class ChromaIngest(SingleAppCase):
+    """Chroma saves its index in thousands of small writes, and cannot read a half-saved one. That is rare in a plain directory."""
+
+    FAILOVERS, MOST_BROKEN = 30, 3
+    program = Chroma.program.replace('"sync_threshold": 100', '"sync_threshold": 1000').replace("randbytes(32)", "randbytes(8)")
+    # Each start works in a new directory, and first checks the previous one, in a child that may crash.
+    START = """
+import os, subprocess, sys
+python, program, mount, root = sys.argv[1:]
+rounds = sorted(int(name[5:]) for name in os.listdir(root) if name.startswith("round") and name[5:].isdigit())
+if rounds:
+    check = subprocess.run([python, program, f"{mount}/{rounds[-1]}", f"{root}/round{rounds[-1]}"], check=False)
+    with open(root + "/outcomes", "a") as outcomes:
+        print(check.returncode, file=outcomes)
+os.execv(python, [python, program, f"{mount}/{len(rounds)}", f"{root}/round{len(rounds)}", "write"])
+"""
+
+    def run_app(self, node):
+        node.extra += ["--owner", "0:0"]
+        program = self.file("program.py", PRELUDE + self.program + LOOP.replace("range(20)", "range(500)") + "sys.exit(bool(missing))")
+        node.command = [Chroma.python, self.file("start.py", self.START), Chroma.python, program, node.mount, self.root]
+
+    def wait_for_ingest(self, number):
+        ledger = f"{self.root}/round{number}"
+        wait_until(lambda: os.path.exists(ledger) and os.path.getsize(ledger) > 100_000, 120, lambda: self.primary().log_tail())
+
+    def test_failovers_rarely_break_the_index(self):
+        self.start_cluster(*ON_PRIMARY, "--sync", "quorum", lease_seconds=5)
+        for number in range(self.FAILOVERS):
+            self.wait_for_ingest(number)
+            time.sleep(3 * random.random())
+            former = self.primary()
+            former.kill()
+            self.primary()
+            former.start()
+            self.wait_until_whole()
+        self.wait_for_ingest(self.FAILOVERS)
+        with open(self.root + "/outcomes", encoding="ascii") as file:
+            outcomes = file.read().split()
+        broken = len(outcomes) - outcomes.count("0")
+        print(f"{broken} of {len(outcomes)} failovers have broken the index")
+        self.assertEqual(len(outcomes), self.FAILOVERS)
+        self.assertLessEqual(broken, self.MOST_BROKEN)
+
+
 class LevelDb(OpenFilesTests, SingleAppCase):
     """Its small write buffer makes it replace its log and its tables often."""
 

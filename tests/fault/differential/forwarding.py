@@ -58,6 +58,9 @@ class ForwardingWorld(World):
         if not replica_can:
             self.use(self.pair.primary)
 
+    def will_write_file(self, name, how):
+        self._use_primary_unless(limits.can_write_file(os.path.exists(self.oracle.path(name)), how))
+
     def _open_on(self, node, name):
         return [each for each in self.connections.values() if each.node is node and name in each.names]
 

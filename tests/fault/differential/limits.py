@@ -38,3 +38,8 @@ def can_transfer(tool):
 def can_remove_listed_files(wal_is_open):
     """The -wal and -shm of an open database vanish with it, so a program that has listed them gets ENOENT."""
     return not wal_is_open
+
+
+def can_write_file(exists, how):
+    """A replica creates and replaces ordinary files, but never modifies one."""
+    return not exists or how in ("wb", "xb")

@@ -347,10 +347,12 @@ class Machine(RuleBasedStateMachine):
 
     @step(user=USERS, name=file_names, how=one_of("wb", "ab", "xb"), size=FILE_SIZES, weight=2)
     def write_file(self, user, name, how, size):
+        self.world.will_write_file(name, how)
         self.oracle.on_both(user, files.write, name, how, size, self.example.step_number)
 
     @step(user=USERS, name=ordinary_files, how=one_of("ab", "r+b", "truncate"), size=FILE_SIZES, weight=2)
     def change_file(self, user, name, how, size):
+        self.world.will_write_file(name, "wb" if (how, size) == ("truncate", 0) else how)
         if how == "truncate":
             self.oracle.on_both(user, os.truncate, name, size)
         else:

@@ -44,6 +44,9 @@ class World:
         """Waits until the replica has the primary's changes."""
         self.compare()
 
+    def will_write_file(self, name, how):
+        """Call before a step writes the ordinary file `name`. `how` is a mode of open(), or "truncate"."""
+
     def compare_other_node(self, _name):
         """Compares while a client on the step's node has locked the database."""
         self.compare()

@@ -100,6 +100,24 @@ class OpenFiles(FilesBackupCase):
             replica.resume()
             wait_until(lambda: primary.is_primary() and replica.status()["ready"], 30, "the quorum is back")
 
+    def test_timer_publishes_no_file_that_is_being_rewritten(self):
+        """The writes outlast the timer and exceed the window. Appends alone are published meanwhile."""
+        primary, replica = self.pair()
+        for name in ("index", "log"):
+            write(primary.path(name), b"saved")
+        wait_same_tree(primary, replica)
+        seen = {}
+        for name, mode in (("index", "wb"), ("log", "ab")):
+            with open(primary.path(name), mode, buffering=0) as file:
+                sizes = seen[name] = set()
+                for _ in range(80):
+                    file.write(b"x" * 50_000)
+                    sizes.add(len(read(replica.path(name))))
+                    time.sleep(0.05)
+            wait_same_tree(primary, replica)
+        self.assertEqual(seen["index"], {len(b"saved")})
+        self.assertGreater(len(seen["log"]), 1)
+
 
 class Blocks(FilesBackupCase):
     def test_overwrites_appends_and_holes_cost_their_blocks(self):
@@ -130,9 +148,11 @@ class Blocks(FilesBackupCase):
 
     def test_replica_sends_only_what_it_has_changed(self):
         primary, one, two = self.trio(None)
-        write(one.path("large"), os.urandom(3 * MB))
-        before = one.status()["primary"]["bytes_sent"]
-        shell(one, "printf x | dd of=large bs=1 seek=2000000 conv=notrunc status=none; fallocate -p -o 70000 -l 200000 large; truncate -s 90M large")
+        with open(one.path("large"), "wb", buffering=0) as file:
+            file.write(os.urandom(3 * MB))
+            os.fsync(file.fileno())
+            before = one.status()["primary"]["bytes_sent"]
+            shell(one, "printf x | dd of=large bs=1 seek=2000000 conv=notrunc status=none; fallocate -p -o 70000 -l 200000 large; truncate -s 90M large")
         wait_same_tree(one, primary, two)
         self.bytes_sent(primary)
         self.assertLess(one.status()["primary"]["bytes_sent"] - before, 3 * MB + 300_000)

@@ -4,7 +4,6 @@ import concurrent.futures
 import contextlib
 import ctypes
 import errno
-import fcntl
 import glob
 import hashlib
 import itertools
@@ -158,8 +157,8 @@ class FilesCase(ForwardingCase):
 
 
 SCRIPT = """mkdir -p d/e empty; echo one >d/a; : >d/nothing; head -c 3000000 /dev/urandom >d/e/large; ln d/a d/hard; ln -s a d/soft
-    chmod 640 d/a; touch -d 2020-01-02 d/e/large; echo two >>d/hard; echo new >d/tmp; mv d/tmp d/nothing; cp -p d/a copy
-    mv d/e moved; truncate -s 1000 copy; echo x >swap; mv swap gone; rm gone; mkdir gone; echo y >gone/y; rm -r gone; echo z >gone"""
+    chmod 640 d/a; touch -d 2020-01-02 d/e/large; printf 'one\\ntwo\\n' >d/hard; echo new >d/tmp; mv d/tmp d/nothing; cp -p d/a copy
+    mv d/e moved; truncate -s 1000 sparse; echo x >swap; mv swap gone; rm gone; mkdir gone; echo y >gone/y; rm -r gone; echo z >gone"""
 
 
 class Replication(FilesCase):
@@ -710,7 +709,7 @@ class Forwarding(FilesCase):
         renames = {"a": "z", "b": "y", "c": "x"}
         shell(primary, "touch -d 2020-01-02 a b c")
         wait_same_tree(primary, replica)
-        with open(replica.path("a"), "ab", 0) as written, open(replica.path("b"), "ab", 0) as idle:
+        with open(replica.path("a"), "wb", 0) as written, open(replica.path("b"), "wb", 0) as idle:
             link.cut()
             primary.stop()
             with as_root():
@@ -820,10 +819,10 @@ class Forwarding(FilesCase):
                     time.sleep(0.001)
                 os.write(lock, b"%d" % (int(read(node.path("counter"))) + 1))
                 os.close(lock)
-                write(node.path("reflog"), b"x", "ab")
+                write(node.path("history"), (read(node.path("history")) or b"") + b"x")
                 os.rename(node.path("counter.lock"), node.path("counter"))
         in_parallel(increment, nodes)
-        self.assertEqual((read(nodes[0].path("counter")), read(nodes[0].path("reflog"))), (b"75", b"x" * 75))
+        self.assertEqual((read(nodes[0].path("counter")), read(nodes[0].path("history"))), (b"75", b"x" * 75))
 
     def test_open_succeeds_while_another_node_creates_and_removes_the_name(self):
         def churn(node):
@@ -833,7 +832,7 @@ class Forwarding(FilesCase):
                     os.unlink(node.path("a"))
         in_parallel(churn, self.trio(None)[:2])
 
-    def test_append_does_not_bring_back_a_directory_whose_database_is_still_moving(self):
+    def test_write_does_not_bring_back_a_directory_whose_database_is_still_moving(self):
         primary, replica, _ = self.trio(None)
         for old, new in ((f"old{number}", f"new{number}") for number in range(5)):
             os.mkdir(primary.path(old))
@@ -844,7 +843,7 @@ class Forwarding(FilesCase):
             wait_same_position(primary, replica, old + "/app.db")
             os.rename(primary.path(old), primary.path(new))
             with contextlib.suppress(FileNotFoundError):
-                write(replica.path(old + "/log"), b"y", "ab")
+                write(replica.path(old + "/log"), b"y")
             self.assertFalse(os.path.exists(primary.path(old)))
 
     def test_database_follows_rapid_renames_of_its_directory(self):
@@ -858,19 +857,15 @@ class Forwarding(FilesCase):
         for replica in replicas:
             wait_until(lambda: glob.glob(replica.path("*/app.db")) == [replica.path("59/app.db")], 30, replica.log_tail)
 
-    def test_writers_in_turn_see_the_size_of_a_file_with_hard_links(self):
+    def test_replacement_reaches_every_name_of_a_file_with_hard_links(self):
         nodes = self.trio(None)
         write(nodes[0].path("a"), b"")
         os.link(nodes[0].path("a"), nodes[0].path("b"))
         wait_same_tree(*nodes)
-        expected = b""
         for number in range(30):
             node = nodes[number % 3]
-            with open(node.path("ab"[number % 2]), "r+b") as file:
-                file.seek(0, os.SEEK_END)
-                file.write(record := b"%03d" % number)
-            expected += record
-            self.assertEqual(read(node.path("a")), expected)
+            write(node.path("ab"[number % 2]), content := b"%d" % number * number)
+            self.assertEqual([read(node.path(name)) for name in "ab"], [content] * 2)
 
     def test_writer_fetches_the_last_version_after_a_stale_stat(self):
         primary, link, replica = self.linked_pair(FORWARD)
@@ -883,17 +878,17 @@ class Forwarding(FilesCase):
         os.unlink(primary.path("removed"))
         wait_until(lambda: "removed" not in os.listdir(replica.path("")), 15, "the file is removed")
         link.stall_target()
-        write(primary.path("uncached/a"), b"newer")
+        shell(primary, "mv uncached/a uncached/kept; echo newer >uncached/a")
         with contextlib.suppress(OSError):
             os.fstat(removed)
         threading.Timer(0.1, link.heal).start()
-        with open(replica.path("uncached/a"), "ab") as file:
-            file.write(b"!")
-        self.assertEqual(read(primary.path("uncached/a")), b"newer!")
+        write(replica.path("uncached/a"), b"!")
+        self.assertEqual([read(primary.path("uncached/" + name)) for name in ("a", "kept")], [b"!", b"old"])
 
     def test_writer_leaves_a_file_alone_that_has_lost_the_name(self):
         primary, link, replica = self.linked_pair(FORWARD)
-        for name, is_linked in (("renamed", False), ("linked", True)):
+        for number, (is_linked, opens) in enumerate(itertools.product((False, True), repeat=2)):
+            name = str(number)
             path = primary.path(name)
             write(path, b"old")
             if is_linked:
@@ -903,12 +898,12 @@ class Forwarding(FilesCase):
             os.unlink(path) if is_linked else os.rename(path, path + ".kept")
             write(path, b"new")
             threading.Timer(0.2, link.heal).start()
-            write(replica.path(name), b"!", "ab")
-            self.assertEqual((read(path), read(path + ".kept")), (b"new!", b"old"))
+            write(replica.path(name), b"") if opens else os.truncate(replica.path(name), 0)
+            self.assertEqual((read(path), read(path + ".kept")), (b"", b"old"))
 
-    def test_new_time_or_size_from_a_lagging_replica_does_not_bring_back_old_content(self):
+    def test_new_time_from_a_lagging_replica_does_not_bring_back_old_content(self):
         primary, link, replica = self.linked_pair(FORWARD)
-        changes = ((os.utime, b"newer"), (lambda path: os.truncate(path, 3), b"new"), (lambda path: os.utime(path, (7, 7)), b"newer"))
+        changes = ((os.utime, b"newer"), (lambda path: os.utime(path, (7, 7)), b"newer"))
         for old, has_reader, (change, expected) in itertools.product((b"", b"older"), (False, True), changes):
             write(primary.path("a"), old)
             wait_content(replica, "a", old)
@@ -934,23 +929,9 @@ class Forwarding(FilesCase):
                 os.utime(file.fileno())
             self.assertEqual([read(node.path("a")) for node in nodes], [b"newer"] * 2)
 
-    def test_last_close_wins(self):
-        nodes = self.trio(None)
-        for order in itertools.permutations(nodes):
-            write(nodes[0].path("a"), b"old")
-            wait_same_tree(*nodes)
-            files = [open(node.path("a"), "r+b", 0) for node in order]  # pylint: disable=consider-using-with
-            for node, file in zip(order, files):
-                file.write(node.name.encode())
-            for file in files:
-                file.close()
-            for node in nodes:
-                wait_content(node, "a", order[-1].name.encode())
-        self.assertEqual([discarded(node) for node in nodes], [{}] * 3)
-
     def test_git_works_on_every_node(self):
         nodes = self.trio(None)
-        git = "export HOME=/nonexistent; git -c user.name=a -c user.email=a@b"
+        git = "export HOME=/nonexistent; git -c user.name=a -c user.email=a@b -c core.logAllRefUpdates=false"
         shell(nodes[1], f"{git} init -q -b main repository")
         for number, node in enumerate(nodes * 2):
             wait_same_tree(*nodes)
@@ -996,7 +977,7 @@ class HotRestart(FilesCase):
         nodes = primary, replica = self.supervised_pair()
         write(primary.path("old"), b"old")
         wait_content(replica, "old", b"old")
-        with open(replica.path("new"), "wb", 0) as new, open(replica.path("old"), "r+b", 0) as old:
+        with open(replica.path("new"), "wb", 0) as new, open(replica.path("old"), "wb", 0) as old:
             for content in (b"onetwo", b"onetwo" * 2):
                 for file in (new, old):
                     file.write(b"one")
@@ -1024,26 +1005,6 @@ class HotRestart(FilesCase):
                 files["late"].write(b"!")
             self.assertEqual([read(node.path(name)) for name in files], [b"own!", b"own!", b"other"])
             wait_same_tree(*nodes)
-
-    def test_lock_after_the_restart_updates_replaced_files_and_undoes_no_append(self):
-        nodes = self.supervised_pair()
-        for node, other in itertools.permutations(nodes):
-            with contextlib.ExitStack() as stack:
-                ahead, behind, lock = (stack.enter_context(open(node.path(node.name + name), "a+b", 0)) for name in "abc")
-                for file in (ahead, behind):
-                    os.fsync(file.fileno())
-                    write(other.path(os.path.basename(file.name)), b"one")
-                    wait_content(node, os.path.basename(file.name), b"one")
-                fcntl.flock(lock, fcntl.LOCK_EX)
-                behind.write(b"two")
-                fcntl.flock(lock, fcntl.LOCK_UN)
-                write(other.path(node.name + "b"), b"three", "ab")
-                wait_content(node, node.name + "b", b"onetwothree")
-                ahead.write(b"two")
-                self.restart(node, nodes)
-                fcntl.flock(lock, fcntl.LOCK_EX)
-                self.assertEqual([os.pread(file.fileno(), 99, 0) for file in (ahead, behind)], [b"onetwo", b"onetwothree"])
-            wait_content(other, node.name + "a", b"onetwo")
 
     def test_close_on_the_primary_waits_for_the_quorum(self):
         primary, replica = self.supervised_pair("--sync", "2", "--sync-timeout", "2s")

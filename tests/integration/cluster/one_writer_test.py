@@ -1,0 +1,229 @@
+"""Tests the rule that a replica creates and replaces ordinary files, but never modifies one (docs/internals/files.md)."""
+
+import concurrent.futures
+import contextlib
+import errno
+import fcntl
+import itertools
+import mmap
+import os
+import struct
+import subprocess
+import sys
+import threading
+
+from cases import FORWARD, as_root, connect, wait_until
+from files_test import MB, FilesCase, discarded, read, wait_content, wait_same_tree, write
+from forwarding_test import DATABASE, in_parallel
+
+
+def is_locked(path, operation=fcntl.LOCK_EX):
+    with open(path, "rb") as file:
+        try:
+            fcntl.flock(file, operation | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return True
+        fcntl.flock(file, fcntl.LOCK_UN)
+        return False
+
+
+def lock_range(file, kind, start, length):
+    fcntl.fcntl(file, fcntl.F_OFD_SETLK, struct.pack("hhqqi4x", kind, os.SEEK_SET, start, length, 0))
+
+
+def write_through_mapping(file):
+    with mmap.mmap(file.fileno(), 0) as mapping:
+        mapping[0] = 0
+        mapping.flush()
+
+
+def refused(node):
+    return node.status()["files"]["refused"]
+
+
+class Refusals(FilesCase):
+    def test_replica_modifies_and_locks_no_existing_file(self):
+        primary, _, replica = self.linked_pair(FORWARD)
+        changes = {"append": ("ab", lambda file: file.write(b"new")),
+                   "overwrite": ("r+b", lambda file: file.write(b"new")),
+                   "shorten": ("r+b", lambda file: file.truncate(1)),
+                   "shorten by name": ("rb", lambda file: os.truncate(file.name, 1)),
+                   "allocate": ("r+b", lambda file: os.posix_fallocate(file.fileno(), 0, MB)),
+                   "map": ("r+b", write_through_mapping),
+                   "flock": ("rb", lambda file: fcntl.flock(file, fcntl.LOCK_EX)),
+                   "lockf": ("r+b", lambda file: fcntl.lockf(file, fcntl.LOCK_EX))}
+        for name, (mode, change) in changes.items():
+            write(primary.path(name), b"old")
+            wait_content(replica, name, b"old")
+            with self.subTest(name), contextlib.suppress(OSError), open(replica.path(name), mode, 0) as file:
+                self.assertEqual(read(file.name), b"old")  # fills the kernel's cache
+                self.expect_error(errno.EROFS, change, file)
+                fcntl.flock(file, fcntl.LOCK_SH)
+            wait_content(replica, name, b"old")
+            self.assertEqual(read(primary.path(name)), b"old")
+        self.assertEqual((refused(replica), refused(primary), discarded(replica)), (sorted(changes), [], {}))
+        with as_root():
+            report = subprocess.run([replica.binary, "status", "--url", replica.url], capture_output=True, text=True, timeout=60, check=False)
+        for text, part in itertools.product((report.stdout, replica.log_tail()), ("--local", "the database", "--run-on primary", "append")):
+            self.assertIn(part, text)
+
+    def test_new_file_is_the_replicas_own_until_its_last_close(self):
+        primary, _, replica = self.linked_pair(FORWARD)
+        with open(replica.path("new"), "x+b", 0) as first, open(replica.path("new"), "ab", 0) as second:
+            fcntl.flock(first, fcntl.LOCK_EX)
+            self.assertTrue(is_locked(first.name))
+            first.write(b"one")
+            os.fsync(first.fileno())
+            os.pwrite(first.fileno(), b"O", 0)
+            first.close()
+            wait_until(lambda: not is_locked(second.name), 20, "the close releases the lock")
+            second.write(b"two")
+        self.assertEqual((read(primary.path("new")), refused(replica)), (b"Onetwo", []))
+        wait_same_tree(primary, replica)
+        self.expect_error(errno.EROFS, write, replica.path("new"), b"three", "ab")
+
+    def test_emptied_file_can_be_written_but_not_locked(self):
+        """Python's filelock opens its file in this way, and would take a lock that excludes no other node."""
+        primary, _, replica = self.linked_pair(FORWARD)
+        write(primary.path("lock"), b"")
+        wait_content(replica, "lock", b"")
+        with open(replica.path("lock"), "w+b", 0) as file:
+            self.expect_error(errno.EROFS, fcntl.flock, file, fcntl.LOCK_EX)
+            file.write(b"text")
+        self.assertEqual(read(primary.path("lock")), b"text")
+
+    def test_local_files_and_databases_are_locked_on_their_node(self):
+        primary, _, replica = self.linked_pair([*FORWARD, "--local", "local"])
+        self.create([primary, replica])
+        for node in (primary, replica):
+            write(node.path("local"), b"one")
+            write(node.path("local"), b"two", "ab")
+            for path in map(node.path, ("local", DATABASE)):
+                with open(path, "rb") as file:
+                    fcntl.flock(file, fcntl.LOCK_EX)
+                    self.assertTrue(is_locked(path))
+                wait_until(lambda path=path: not is_locked(path), 20, "the close releases the lock")
+
+    def test_former_primary_stops_modifying_and_the_next_one_begins(self):
+        former, successor, _ = nodes = self.elected_trio("--sync", "quorum")
+        write(former.path("log"), b"a")
+        wait_same_tree(*nodes)
+        with open(former.path("log"), "ab", 0) as log:
+            log.write(b"b")
+            successor.promote()
+            self.expect_error(errno.EROFS, log.write, b"x")
+        write(successor.path("log"), b"c", "ab")
+        wait_content(former, "log", b"abc")
+
+
+class LocksOfOneNode(FilesCase):
+    def test_counters_under_each_kind_of_lock(self):
+        """Each close releases its lock, and the kernel gives the next open the same lock owner."""
+        primary = self.node("primary", extra=FORWARD)
+        for lock in (lambda file: fcntl.flock(file, fcntl.LOCK_EX), lambda file: lock_range(file, fcntl.F_WRLCK, 0, 0)):
+            def count(name, lock=lock):
+                for _ in range(100):
+                    with open(primary.path(name), "r+b", 0) as file:
+                        while True:
+                            with contextlib.suppress(BlockingIOError):
+                                lock(file)
+                                break
+                        os.pwrite(file.fileno(), b"%d" % (int(file.read()) + 1), 0)
+            for name in "ab":
+                write(primary.path(name), b"0")
+            in_parallel(count, "ababab")
+            self.assertEqual([read(primary.path(name)) for name in "ab"], [b"300"] * 2)
+
+    def test_flock_is_independent_of_posix_locks_and_outlasts_a_hot_restart(self):
+        primary = self.node("primary", extra=FORWARD)
+        with open(primary.path("file"), "w+b") as first, open(primary.path("file"), "r+b") as second:
+            fcntl.flock(first, fcntl.LOCK_SH)
+            lock_range(second, fcntl.F_WRLCK, 0, 0)
+            primary.wait_worker(primary.kill_worker())
+            self.assertEqual([is_locked(first.name, kind) for kind in (fcntl.LOCK_SH, fcntl.LOCK_EX)], [False, True])
+            self.expect_error(errno.EAGAIN, lock_range, first, fcntl.F_RDLCK, 50, 1)
+        wait_until(lambda: not is_locked(first.name), 20, "the close releases the lock")
+
+
+class TwoWriters(FilesCase):
+    def test_later_replacement_wins(self):
+        nodes = self.trio(None)
+        for order in itertools.permutations(nodes):
+            write(nodes[0].path("a"), b"old")
+            wait_same_tree(*nodes)
+            files = [open(node.path("a"), "wb", 0) for node in reversed(order)]  # pylint: disable=consider-using-with
+            for node, file in zip(order, reversed(files)):
+                file.write(node.name.encode())
+                file.close()
+            for node in nodes:
+                wait_content(node, "a", order[-1].name.encode())
+        self.assertEqual([(discarded(node), refused(node)) for node in nodes], [({}, [])] * 3)
+
+    def test_racing_replacements_all_succeed_and_leave_a_whole_version(self):
+        nodes = self.trio(None)
+        versions = {node: node.name.encode() * (20_000 + 999 * number) for number, node in enumerate(nodes)}
+
+        def replace(node):
+            for _ in range(30):
+                with open(node.path("a"), "wb", 0) as file:
+                    file.write(versions[node][:10])
+                    os.fsync(file.fileno())
+                    file.write(versions[node][10:])
+        in_parallel(replace, nodes)
+        wait_same_tree(*nodes)
+        self.assertIn(read(nodes[0].path("a")), versions.values())
+
+    def test_modification_fails_once_another_node_has_replaced_the_file(self):
+        nodes = self.linked_pair(FORWARD)[::2]
+        for appender, other in itertools.permutations(nodes):
+            with open(appender.path(appender.name), "ab", 0) as log:
+                log.write(b"one")
+                os.fsync(log.fileno())
+                write(other.path(appender.name), b"other")
+                wait_content(appender, appender.name, b"other")
+                self.expect_error(errno.ESTALE, log.write, b"two")
+            self.assertEqual([read(node.path(appender.name)) for node in nodes], [b"other"] * 2)
+            self.assertEqual(refused(appender), [appender.name])
+
+    def test_append_of_a_replica_undoes_no_append_of_the_primary(self):
+        """The replica has created the log, and has not heard of the primary's line."""
+        primary, link, replica = self.linked_pair(FORWARD)
+        for name, is_synced in (("synced", True), ("unpublished", False)):
+            own = os.open(replica.path(name), os.O_WRONLY | os.O_CREAT | os.O_APPEND)
+            link.stall_target()
+            with open(primary.path(name), "ab", 0) as log:
+                log.write(b"primary")
+                if is_synced:
+                    os.fsync(log.fileno())
+                os.write(own, b"replica")
+                threading.Timer(0.2, link.heal).start()
+                self.expect_error(errno.EIO, os.close, own)
+            wait_content(replica, name, b"primary")
+            self.assertIn(name, refused(replica))
+
+    def test_new_files_of_a_replica_keep_their_content_while_the_primary_commits(self):
+        """A commit publishes the empty file that the primary has just created for the replica. That version must not come back."""
+        primary = self.node("primary", extra=FORWARD)
+        replica = self.node("replica", primary, FORWARD)
+        replica.wait_ready()
+        names, ended = [f"upload{number}" for number in range(1200)], threading.Event()
+
+        def commit(number):
+            with contextlib.closing(connect(primary.path(f"{number}.db"))) as db:
+                db.executescript("PRAGMA journal_mode=WAL; PRAGMA synchronous=OFF; CREATE TABLE t(x)")
+                while not ended.wait(0.0005):
+                    db.execute("INSERT INTO t VALUES(1)")
+
+        for _ in os.sched_getaffinity(0):  # busy processors delay the primary's background work
+            spinner = subprocess.Popen([sys.executable, "-I", "-S", "-c", "while True: pass"])
+            self.addCleanup(spinner.wait)
+            self.addCleanup(spinner.kill)
+        with concurrent.futures.ThreadPoolExecutor(11) as pool:
+            commits = [pool.submit(commit, number) for number in range(3)]
+            try:
+                list(pool.map(lambda name: write(replica.path(name), b"content"), names))
+            finally:
+                ended.set()
+            for one in commits:
+                one.result()
+        self.assertEqual([name for name in names if read(primary.path(name)) != b"content"], [])
