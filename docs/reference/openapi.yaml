@@ -411,7 +411,7 @@ components:
             count: *integer
             problems: {type: array, items: {type: object, properties: {path: *string, reason: *string}}}
             has_discarded: *boolean
-            conflicts: {type: array, items: {type: string}, description: The files that two nodes have changed at once}
+            refused: {type: array, items: {type: string}, description: The files that a program on this node was not allowed to modify or lock in the last ten minutes}
             local: {type: array, items: {type: string}, description: The patterns of `--local`}
         diverged: *reports
         sync_mode: *string
