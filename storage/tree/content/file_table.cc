@@ -67,8 +67,11 @@ Result<void> sync_paths(FileSystem& fs, const std::vector<std::string>& paths, c
     UniqueFd file;
     const int err = confined::open(fs.locate(paths[i]), O_RDONLY, 0, file);
     if (err == EACCES) return fs.sync_everything(data_dir);
-    if (err == ENOENT || err == ENOTDIR || err == ELOOP) return {};
+    // A link, a socket or a FIFO may have taken the name. None of them has content to sync.
+    if (err == ENOENT || err == ENOTDIR || err == ELOOP || err == ENXIO) return {};
     if (err != 0) return errno_error("open " + paths[i], err);
+    if (struct stat st{}; ::fstat(file.get(), &st) == 0 && !S_ISREG(st.st_mode) && !S_ISDIR(st.st_mode))
+      return {};
     return ::fsync(file.get()) == 0 ? Result<void>() : errno_error("fsync " + paths[i], errno);
   };
   if (paths.size() > 3) return for_each_in_parallel(paths.size(), sync_one);
