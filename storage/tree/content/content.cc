@@ -13,8 +13,8 @@ constexpr std::uint64_t kMinSparseBytes = 128u << 10;
 /// preserve() copies whole units, so that a run of small writes needs few copies.
 constexpr std::uint64_t kPreservedBytes = 32u << 10;
 
-/// Reads the first piece of data in `range` into `piece`, and returns its offset. Without data, `piece` is
-/// empty, and the offset is the end of the range.
+/// Reads the first piece of data in `range` into `piece`, and returns its offset. The bytes before that
+/// offset are zeros. `piece` may be empty.
 Result<std::uint64_t> read_first_piece(int fd, ByteRange range, Bytes& piece) {
   if (range.size() >= kMinSparseBytes) {
     const off_t data = ::lseek(fd, static_cast<off_t>(range.begin), SEEK_DATA);
@@ -22,12 +22,16 @@ Result<std::uint64_t> read_first_piece(int fd, ByteRange range, Bytes& piece) {
     if (data < 0 && errno == ENXIO && value_or(file_size(fd, ""), 0) >= range.end) range.begin = range.end;
   }
   piece.resize(std::min<std::uint64_t>(range.size(), kContentPieceBytes));
-  // A piece ends at a hole, or a file with scattered blocks would be copied as a dense one.
-  if (const off_t hole =
-          piece.size() >= kMinSparseBytes ? ::lseek(fd, static_cast<off_t>(range.begin), SEEK_HOLE) : -1;
-      hole > static_cast<off_t>(range.begin))
+  const bool may_be_sparse = piece.size() >= kMinSparseBytes;
+  const off_t hole = may_be_sparse ? ::lseek(fd, static_cast<off_t>(range.begin), SEEK_HOLE) : -1;
+  if (std::cmp_greater(hole, range.begin) && std::cmp_less(hole, range.end)) {
+    // A piece ends at a hole, or a file with scattered blocks would be copied as a dense one.
     piece.resize(std::min<std::uint64_t>(piece.size(), static_cast<std::uint64_t>(hole) - range.begin));
+    // Space from fallocate(2) counts as a hole only until it is in the page cache, so do not read ahead.
+    (void)::posix_fadvise(fd, 0, 0, POSIX_FADV_RANDOM);
+  }
   TRY(read_full(fd, range.begin, piece, "the file"));
+  if (may_be_sparse && all_zero(piece)) range.begin += std::exchange(piece, {}).size();
   return range.begin;
 }
 
