@@ -43,7 +43,6 @@ struct HandleState {
   bool last_writer = false;
   /// It was opened write-only while its database was in use, so InUseGuard has to allow its first change.
   bool is_guarded = false;
-  bool has_read = false;  ///< of a database: a READ has used this handle
   /// Of a database: its client cannot fall back to a read-only WAL (FileOps::needs_fallback()).
   bool needs_wal_fallback = false;
 };

@@ -28,17 +28,16 @@ bool mode_permits(const struct stat& st, uid_t uid, gid_t gid, mode_t wanted) {
   return uid == 0 || (st.st_mode >> shift & wanted) == wanted;
 }
 
-/// All threads outside the node's PID namespace have the id 0, and count as one process.
-bool are_in_one_process(pid_t thread, pid_t other) {
-  return thread == other || ::access(fmt::format("/proc/{}/task/{}", thread, other).c_str(), F_OK) == 0;
-}
-
 bool has_journal_header(int journal) {
   char first = 0;
   return ::pread(journal, &first, 1, 0) == 1 && first != 0;
 }
 
 }  // namespace
+
+bool are_in_one_process(pid_t thread, pid_t other) {
+  return thread == other || ::access(fmt::format("/proc/{}/task/{}", thread, other).c_str(), F_OK) == 0;
+}
 
 ConnectionFence::ConnectionFence(const OperationParts& parts)
     : p_(parts), used_(parts.state != nullptr && parts.state->is_inherited()) {}

@@ -17,6 +17,9 @@
 
 namespace sluice::fuse {
 
+/// All threads outside the node's PID namespace have the id 0, and count as one process.
+bool are_in_one_process(pid_t thread, pid_t other);
+
 /// Thread-safe. Paths are relative to the mount.
 class ConnectionFence {
  public:

@@ -319,7 +319,6 @@ int FileOps::change_plain(const NodeView& node, storage::ByteRange range, Functi
 bool FileOps::allows_read(const NodeView& node, HandleId handle, std::size_t size, std::uint64_t offset) {
   CHECK(node.file != nullptr);
   const auto file = node.kind == FileKind::database ? p_.handles.find(handle) : std::nullopt;
-  if (file && !file->has_read) p_.handles.set_flag(handle, &OpenFile::has_read, true);
   if (!file || !file->incomplete) return true;
   if (offset == 0 && size == sqlite::kDatabaseHeaderSize) {
     p_.handles.set_flag(handle, &OpenFile::incomplete, false);
@@ -612,9 +611,8 @@ void FileOps::setattr(Request request, InodeId id, const AttrChange& change) {
   const bool is_foreign =
       !change.handle || (file && file->is_guarded);  // SQLite truncates only by its handles
   if (is_foreign && node->linked && is_database_file(node->kind) && is_client_on_primary(request)) {
-    const auto caller = node->kind == FileKind::database && !change.handle
-                            ? std::optional(request.thread_id())
-                            : std::nullopt;
+    const bool empties = node->kind == FileKind::database && !change.handle && size == 0;
+    const auto caller = empties ? std::optional(request.thread_id()) : std::nullopt;
     const auto obstacle = [this, caller, names = node->names] {
       return in_use_.database_if_in_use(names->database, caller);
     };

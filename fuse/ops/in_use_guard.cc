@@ -24,16 +24,16 @@ bool becomes_false(FunctionRef<bool()> condition) {
 
 }  // namespace
 
-std::string InUseGuard::database_if_in_use(const std::string& database,
-                                           std::optional<pid_t> truncating) const {
+std::string InUseGuard::database_if_in_use(const std::string& database, std::optional<pid_t> emptying) const {
   const auto node = p_.nodes.node_at(database);
   if (!node || node->kind != FileKind::database || !fence_.has_connections(node)) return "";
-  if (!truncating || fence_.has_connections_to(database + "-wal")) return database;
-  std::vector<OpenFile> readers = p_.handles.of_node(node->id);
-  std::erase_if(readers, [](const OpenFile& file) { return file.own || file.write_only; });
-  const bool is_only_the_caller =
-      readers.size() == 1 && readers.front().thread_id == *truncating && !readers.front().has_read;
-  return is_only_the_caller ? "" : database;
+  if (!emptying || fence_.has_connections_to(database + "-wal") ||
+      fence_.has_connections_to(database + "-journal"))
+    return database;
+  const auto is_other_program = [&](const OpenFile& file) {
+    return !file.own && !file.write_only && !are_in_one_process(*emptying, file.thread_id);
+  };
+  return std::ranges::any_of(p_.handles.of_node(node->id), is_other_program) ? database : "";
 }
 
 std::string InUseGuard::owner_if_in_use(const std::string& path) const {
@@ -46,7 +46,9 @@ std::string InUseGuard::in_use_below(const std::string& directory) const {
   for (const OpenFile& file : p_.handles.list()) {
     const auto node = p_.nodes.find(file.node);
     if (!node || !node->linked || !node->names->path.starts_with(directory + "/")) continue;
-    if (std::string database = database_if_in_use(node->names->path); !database.empty()) return database;
+    // A download looks like a read-only connection. Without a WAL, neither can change a file.
+    if (!file.write_access && node->kind != FileKind::wal) continue;
+    if (std::string database = database_if_in_use(node->names->database); !database.empty()) return database;
   }
   return "";
 }

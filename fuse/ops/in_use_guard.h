@@ -23,10 +23,11 @@ class InUseGuard {
   InUseGuard(const OperationParts& parts, Dispatcher& dispatcher, ConnectionFence& fence)
       : p_(parts), dispatcher_(dispatcher), fence_(fence) {}
 
-  /// `database` if it is open, and otherwise "". `truncating` is a thread that may be in the middle of an
-  /// open(2) of the database with O_TRUNC, whose handle does not count.
+  /// `database` if it is open, and otherwise "". `emptying` is a thread that truncates the file to nothing.
+  /// The idle rollback-mode connections of its own process do not count, because Laravel and Prisma reset a
+  /// database in that way.
   std::string database_if_in_use(const std::string& database,
-                                 std::optional<pid_t> truncating = std::nullopt) const;
+                                 std::optional<pid_t> emptying = std::nullopt) const;
   /// The same for the database that `path` would be a side file of.
   std::string owner_if_in_use(const std::string& path) const;
   /// The same for any database below `directory`.
