@@ -65,7 +65,7 @@ struct Op {
   bool database_in_use = false;  ///< unlink of a -wal: another client has its database open
   bool by_path = false;          ///< truncate: O_TRUNC or truncate(2), which SQLite never uses
   bool write_access = false;     ///< open, create: O_WRONLY or O_RDWR
-  bool write_only = false;       ///< open, create: O_WRONLY (cp, dd: never SQLite)
+  bool write_only = false;       ///< open, create: O_WRONLY, or other flags that rule out SQLite
   bool unlinked = false;         ///< the file has no name any more; path is its last one
   bool own = false;              ///< issued by this process through its own mount (MountAccess)
   bool parked = false;           ///< running on a pool thread, which may send requests to the mount
@@ -113,14 +113,9 @@ class Observer {
     return nullptr;
   }
 
-  enum class History {
-    none,
-    former,  ///< a database had this name, but no content is replicated under it now
-    replicated,
-  };
-  /// Whether `name` is or was a database. Does not block; the caller may hold the mount's locks.
-  virtual History history(const std::string& /*name*/) { return History::none; }
-  /// Offers an ordinary file that has turned out to be a database. Returns false to keep it an ordinary file.
+  /// Call when `name` may be a database, before capture sees its writes. Returns true if its pages hold all
+  /// of its bytes, so that they are about to be logged. Otherwise the file stays an ordinary one on the other
+  /// nodes until SQLite commits to it (decision 0049).
   virtual bool adopt(const std::string& /*name*/) { return false; }
 
   // The role's further interfaces. The defaults replicate nothing, and allow everything.

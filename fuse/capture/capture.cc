@@ -114,7 +114,6 @@ class CaptureImpl final : public Capture, SideFileObserver {
   }
   ThreadPool* pool_for(const Op& op) override;
   LockArbiter* lock_arbiter() override { return options_.lock_arbiter; }
-  History history(const std::string& name) override;
   bool adopt(const std::string& name) override;
   TreeObserver& tree() override { return tree_; }
   FileObserver& files() override { return tree_; }
@@ -151,7 +150,6 @@ class CaptureImpl final : public Capture, SideFileObserver {
                                        const DatabasePtr& source) EXCLUDES(mutex_);
   DatabasePtr owner_of_side_file(std::string_view path) EXCLUDES(mutex_);
   Result<std::vector<RenamedDatabases::Move>> moves_of(const Op& op, const std::vector<DatabasePtr>& sources);
-  Result<void> check_replacement(const std::string& from, CapturedDatabase& target);
   int rename(const Op& op, FunctionRef<int()> perform) REQUIRES(rename_mutex_);
   int run_on_database(const Op& op, FunctionRef<int()> perform);
   Result<void> place_branch(const std::string& source, const std::string& name, const std::string& file);
@@ -612,26 +610,14 @@ int CaptureImpl::checkpoint(std::string_view name) {
   return copied.error().code == Errc::no_space ? ENOSPC : EIO;
 }
 
-Observer::History CaptureImpl::history(const std::string& name) {
-  {
-    MutexLock lock(mutex_);
-    if (damaged_.contains(name)) return History::former;
-  }
-  const auto database = context_.store.find(name);
-  if (database == nullptr) return History::none;
-  return database->deleted() ? History::former : History::replicated;
-}
-
-// If the change log cannot be opened, the file still becomes a database, whose writes then fail.
 bool CaptureImpl::adopt(const std::string& name) {
-  struct stat st{};
-  const int err = confined::stat_regular(context_.store.locate(name), st);
-  if (err != 0 || st.st_size == 0) return err == 0;
+  const auto st = context_.store.stat(name);
+  if (!st || st->st_size == 0 || is_too_long(name)) return false;
   const auto database = open_database(name);
-  if (database.has_error() || (*database)->reads_mount()) return true;
-  (*database)->pipeline().adopt();
+  if (database.has_error() || (*database)->reads_mount()) return false;
+  const bool fits = (*database)->pipeline().adopt();
   wake(*database);
-  return true;
+  return fits;
 }
 
 // I14: in MVCC mode, Turso commits by appending to the ordinary file X-log.
@@ -736,27 +722,6 @@ Result<std::vector<RenamedDatabases::Move>> CaptureImpl::moves_of(const Op& op,
   return moves;
 }
 
-// I14: if capture skipped the new file, the quorum would keep the old database, and a failover would undo an
-// acknowledged rename. A WAL or journal that has arrived first gives capture the page size.
-Result<void> CaptureImpl::check_replacement(const std::string& from, CapturedDatabase& target) {
-  storage::Store& store = context_.store;
-  if (!target.pipeline().uses_quorum() || target.pipeline().database().deleted() ||
-      target.leftover_wal().origin() == LeftoverWal::Origin::copied_in ||
-      storage::cannot_be_database(store, from))
-    return {};
-  UniqueFd file;
-  std::array<std::byte, sqlite::kHeadSize> head{};
-  if (confined::open_regular(store.locate(from), O_RDONLY, 0, file) != 0 ||
-      read_full(file.get(), 0, head, from).has_error())
-    return {};  // it is a symbolic link, too short for a database, or was renamed before a hot restart
-  if (sqlite::describe_database(head, head.size(), context_.cipher_page_sizes.find(head)).has_value())
-    return {};
-  return make_error(
-      Errc::unsupported,
-      "the replicas cannot get a database with an unknown page size; if the file is encrypted, "
-      "first commit any change to it on the primary, and otherwise first remove the old database");
-}
-
 int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
   const std::string from(op.path);
   const std::string to(op.new_path);
@@ -782,7 +747,6 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
   RenamedDatabases renamed(context_, from, to,
                            moves.has_value() ? *moves : std::vector<RenamedDatabases::Move>());
   Result<void> begun = op.file == FileKind::database ? source->roll_back_hot_journal() : Result<void>();
-  if (begun.has_value() && target != nullptr) begun = check_replacement(from, *target);
   if (begun.has_value()) begun = moves.has_value() ? renamed.begin(find(to)) : moves.error();
   if (begun.has_error()) {
     LOG_WARN("cannot rename {} to {}: {}", from, to, begun.error().message);
@@ -792,8 +756,7 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
   for (const DatabasePtr& database : replaced) database->pipeline().expect_replacement(true);
   // The manifest cannot list an ordinary file until the database of that name is deleted. It keeps the file's
   // old name until then, or no other node would have the file.
-  const bool ends_database =
-      op.file == FileKind::plain && target != nullptr && storage::cannot_be_database(context_.store, from);
+  const bool ends_database = op.file == FileKind::plain && target != nullptr;
   // I13: until the manifest lists the rename, replicas would give the replaced database the new one's owner
   // and mode, and a failover would keep them.
   const bool replaces_database = op.file == FileKind::database && !renamed.moves().empty() &&
@@ -839,7 +802,7 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
     source->file_replaced();  // it lost its -wal or -journal
     if (source->state().is_replaced) wake(source);
   }
-  if (op.file == FileKind::plain && target != nullptr && storage::cannot_be_database(context_.store, to)) {
+  if (ends_database) {
     target->file_removed();  // an ordinary file has replaced it
     disappeared(target);
   } else if (op.file != FileKind::database && op.replaces && op.replaced_kind == FileKind::database) {
@@ -876,6 +839,9 @@ void CaptureImpl::opened(const Op& op) {
   if (external) context_.writers.add(op.handle, op.path);  // a plain file may become a database
   const DatabasePtr database = database_of(op);
   if (database == nullptr) return;
+  // The file was an ordinary one if the kernel has answered SQLite's lookups, or if a program is copying it.
+  if (side && !op.own && (external || op.file == FileKind::wal) && database->pipeline().database().deleted())
+    (void)adopt(database->name());
   // The node writes the WAL for its replicas. If the last connection closes meanwhile, SQLite cannot remove
   // the WAL.
   if (op.own && op.file == FileKind::wal && op.write_access && context_.access.load() != nullptr)

@@ -3,15 +3,12 @@
 #include <fcntl.h>
 #include <sys/stat.h>
 
-#include <array>
 #include <cerrno>
 #include <utility>
 
 #include "base/log.h"
 #include "base/utf8.h"
 #include "fuse/files/kind.h"
-#include "storage/sqlite/database_format.h"
-#include "storage/sqlite/wal_reader.h"
 #include "storage/tree/content/file_table.h"
 #include "storage/tree/manifest/manifest.h"
 #include "storage/tree/ordinary_files.h"
@@ -45,23 +42,6 @@ bool changed_after(FileSystem& fs, const std::string& path, const timespec& time
   return std::pair(st.st_ctim.tv_sec, st.st_ctim.tv_nsec) > std::pair(time.tv_sec, time.tv_nsec);
 }
 
-// DatabaseDetector finds other encrypted databases when SQLite opens them.
-Result<bool> is_database_at_start(storage::Store& store, const std::string& name, const File& file) {
-  std::array<std::byte, sqlite::kHeadSize> buffer{};
-  TRY_ASSIGN(const std::size_t n, file.read_at(0, buffer));
-  const ByteView head = ByteView(buffer).first(n);
-  if (sqlite::looks_like_database(head)) return true;
-  TRY_ASSIGN(const std::uint64_t size, file.size());
-  if (!sqlite::may_be_encrypted_database(head, size)) return false;
-  if (sqlite::has_database_extension(name) || store.find(name) != nullptr) return true;
-  // An empty change log shows that the file was recognised before, while its page size was unknown.
-  TRY_ASSIGN(const bool recognised,
-             store.fs().exists(store.data_dir() + "/log/" + storage::escape_name(name)));
-  if (recognised) return true;
-  const auto wal = store.fs().open(store.backing_path(name) + "-wal", {});
-  return wal.has_value() && sqlite::read_wal_header(**wal).has_value();
-}
-
 }  // namespace
 
 Result<void> walk_files(storage::Store& store, FunctionRef<Result<void>(const std::string& path)> visit) {
@@ -71,14 +51,8 @@ Result<void> walk_files(storage::Store& store, FunctionRef<Result<void>(const st
 Result<std::vector<std::string>> find_database_files(storage::Store& store) {
   std::vector<std::string> names;
   TRY(walk_files(store, [&](const std::string& path) -> Result<void> {
-    // A database consists of whole pages, and adopt_files() has examined the file already.
-    const storage::FileTable::View ordinary = store.files().find(path);
-    if (ordinary.version.size % sqlite::kHeadSize != 0 || storage::is_local(store, path)) return {};
-    auto opened = store.fs().open(store.backing_path(path), {});
-    if (opened.has_error() && storage::is_out_of_reach(opened.error())) return {};
-    TRY_ASSIGN(const auto file, std::move(opened));
-    TRY_ASSIGN(const bool database, is_database_at_start(store, path, *file));
-    if (database) names.push_back(path);
+    if (store.files().find(path).file == nullptr && storage::is_database_file(store, path))
+      names.push_back(path);
     return {};
   }));
   return names;

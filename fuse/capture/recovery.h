@@ -17,7 +17,7 @@ namespace sluice::fuse {
 /// Calls `visit` with the path, relative to the mount, of each file in the backing tree.
 Result<void> walk_files(storage::Store& store, FunctionRef<Result<void>(const std::string& path)> visit);
 
-/// Names of all SQLite databases in the backing tree, by content.
+/// The names of the databases in the backing tree, including those without a change log.
 Result<std::vector<std::string>> find_database_files(storage::Store& store);
 
 /// The record of the previous run: file sizes and times after a clean stop, otherwise the time it ended.

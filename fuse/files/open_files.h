@@ -30,8 +30,8 @@ enum class Origin : std::uint8_t {
 struct HandleState {
   InodeId node;
   bool write_access = false;
-  bool write_only = false;
-  bool own = false;  ///< opened through MountAccess
+  bool write_only = false;  ///< see Op::write_only
+  bool own = false;         ///< opened through MountAccess
   Origin origin = Origin::existing;
   /// The opener, and the group through which it has access to the file.
   uid_t uid = static_cast<uid_t>(-1);
@@ -43,6 +43,7 @@ struct HandleState {
   bool last_writer = false;
   /// It was opened write-only while its database was in use, so InUseGuard has to allow its first change.
   bool is_guarded = false;
+  bool has_emptied = false;  ///< its thread has emptied the file by its path, which SQLite never does
   /// Of a database: its client cannot fall back to a read-only WAL (FileOps::needs_fallback()).
   bool needs_wal_fallback = false;
 };

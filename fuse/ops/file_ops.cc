@@ -267,7 +267,7 @@ void FileOps::release(Request request, InodeId id, HandleId handle) {
   // The kernel sends RELEASE in the background, so the next writer may have begun already.
   if (node->kind == FileKind::plain && file->write_access && !has_writer(id))
     publisher_.publish_later(node->file);
-  if (node->kind == FileKind::database && file->write_only && node->opens == 1) detect_ordinary_file(*node);
+  kinds_.before_release(*node, *file);
   node->file.reset();  // so that open_nodes_.close_node() closes it
   open_nodes_.close_node(id);
   observer->released(with_handle(op_of_open(*node, *file), handle));
@@ -284,34 +284,17 @@ bool FileOps::has_writer(InodeId id) const {
   return std::ranges::any_of(p_.handles.of_node(id), &OpenFile::write_access);
 }
 
-void FileOps::detect_ordinary_file(const NodeView& node) {
-  CHECK(node.kind == FileKind::database);
-  const std::string& path = node.names->path;
-  struct stat st{};
-  if (p_.store == nullptr || !node.linked || p_.tree.stat(path, st) != 0 || st.st_size == 0 ||
-      p_.is_replica() || !storage::is_ordinary_file(*p_.store, path))
-    return;
-  p_.nodes.set_kind(node.id, FileKind::plain);
-  const storage::FilePtr tracked = p_.store->files().track(path, st.st_ino, true);
-  if (tracked != nullptr) p_.store->files().set_state(tracked, storage::TrackedFile::State::changed);
-  publisher_.publish_later(std::make_shared<const BackingFile>(BackingFile{{}, false, tracked}));
-}
-
 void FileOps::flush(Request request, InodeId id, HandleId handle, const FilePublisher::Then& then) {
   const auto file = p_.handles.find(handle);
-  const auto node = file && file->write_access ? open_nodes_.find_node(id) : std::nullopt;
-  if (!node || node->kind != FileKind::plain) return then(std::move(request));
-  if (node->file && !ObserverSwitch::Use(p_.observers)->files().publishes_at_close())
-    return then(std::move(request));  // release() does
-  publisher_.publish(std::move(request), id, node->file, Publication::closed, then);
-}
-
-int FileOps::change_plain(const NodeView& node, storage::ByteRange range, FunctionRef<int()> perform) {
-  CHECK(node.file != nullptr);
-  const storage::FilePtr& tracked = node.file->tracked;
-  if (tracked == nullptr) return perform();
-  return open_nodes_.change_file(
-      node.id, tracked, OpenNodes::Change::in_place, [range] { return range; }, perform);
+  const auto before = file && file->write_access ? p_.nodes.find(id) : std::nullopt;
+  if (!before || (before->kind != FileKind::plain && !file->write_only)) return then(std::move(request));
+  kinds_.before_flush(std::move(request), id, handle, [this, id, then](Request classified) {
+    const auto node = open_nodes_.find_node(id);
+    if (!node || node->kind != FileKind::plain) return then(std::move(classified));
+    if (node->file && !ObserverSwitch::Use(p_.observers)->files().publishes_at_close())
+      return then(std::move(classified));  // release() does
+    publisher_.publish(std::move(classified), id, node->file, Publication::closed, then);
+  });
 }
 
 // A copy of a file that lacks commits can be damaged (decision 0029). The mount cannot refuse the open,
@@ -389,29 +372,10 @@ void FileOps::write_now(Request request, const WriteRequest& write, ByteView dat
   auto node = open_nodes_.find_node(write.node);
   if (!node || !node->file || !node->file->writable) return request.error(node ? EBADF : ESTALE);
   if (node->stale && node->kind != FileKind::shm) return request.error(ESTALE);  // I11
-  if (!hard_links::allows_write(*node, write.offset, data)) return request.error(EPERM);
-  if (node->kind == FileKind::plain && write.offset == 0) {
-    if (const int err = classify_write(*node, write, data)) return request.error(err);
-    node = p_.nodes.find(write.node);
-  }
+  const auto handle = write.offset == 0 ? p_.handles.find(write.handle) : std::nullopt;
+  if (handle && kinds_.before_first_page(*node, *handle, data)) node = p_.nodes.find(write.node);
   if (is_observed(node->kind)) return write_observed(std::move(request), *node, write, data);
   write_plain(request, *node, write, data);
-}
-
-// Makes the plain file a database if `data` is the beginning of one. Returns 0 or an errno.
-int FileOps::classify_write(const NodeView& node, const WriteRequest& write, ByteView data) {
-  const int fd = node.file->fd.get();
-  if (write.appends && value_or(file_size(fd, ""), 0) != 0) return 0;
-  if (!names_.detector().begins_database(node.names->path, data)) return 0;
-  if (hard_links::has_other_name(node, fd)) return EPERM;
-  // The database's writes will not pass through the table, which must keep an earlier version readable.
-  const storage::FilePtr& tracked = node.file->tracked;
-  if (tracked != nullptr && p_.store->files().view(tracked).version.size != 0) {
-    if (const int err = change_plain(node, {0, storage::kEndOfFile}, [] { return 0; })) return err;
-    p_.store->files().set_state(tracked, storage::TrackedFile::State::unchanged);
-  }
-  names_.become_database(node);
-  return 0;
 }
 
 // The event "write" of docs/internals/files.md. A local file is only written.
@@ -431,9 +395,7 @@ void FileOps::write_plain(Request& request, const NodeView& node, const WriteReq
   std::size_t done = 0;
   const auto perform = [&] { return write_all(fd, offset, data, done); };
   const auto change = write.appends ? OpenNodes::Change::append : OpenNodes::Change::in_place;
-  const storage::FilePtr& tracked = node.file->tracked;
-  const int err =
-      tracked != nullptr ? open_nodes_.change_file(node.id, tracked, change, find_range, perform) : perform();
+  const int err = open_nodes_.change_file(node.id, node.file->tracked, change, find_range, perform);
 
   // The kernel's cache has the bytes at the offset that it has chosen, even if the write has failed.
   if (offset != write.offset) p_.invalidator.post(node.id);
@@ -520,9 +482,14 @@ void FileOps::fallocate(Request request, InodeId id, int mode, off_t offset, off
   if (node->kind != FileKind::plain) return request.error(EOPNOTSUPP);
   const auto begin = static_cast<std::uint64_t>(offset);
   const bool keeps_bytes = (mode & ~FALLOC_FL_KEEP_SIZE) == 0;  // FUSE has no mode that shifts bytes
+  const auto find_range = [&] {
+    return storage::ByteRange{begin, keeps_bytes ? begin : begin + static_cast<std::uint64_t>(length)};
+  };
+  const auto perform = [&] {
+    return ::fallocate(node->file->fd.get(), mode, offset, length) == 0 ? 0 : errno;
+  };
   request.error(
-      change_plain(*node, {begin, keeps_bytes ? begin : begin + static_cast<std::uint64_t>(length)},
-                   [&] { return ::fallocate(node->file->fd.get(), mode, offset, length) == 0 ? 0 : errno; }));
+      open_nodes_.change_file(id, node->file->tracked, OpenNodes::Change::in_place, find_range, perform));
 }
 
 void FileOps::ioctl(Request request, HandleId handle, unsigned command) {
@@ -593,6 +560,9 @@ void FileOps::setattr(Request request, InodeId id, const AttrChange& change) {
   // libfaketime, it has a time in place of "now".
   if ((change.what | FUSE_SET_ATTR_MTIME_NOW) == kTouch && p_.own_threads.contains(request.thread_id()))
     return getattr(std::move(request), id, false);
+  const bool empties_by_path =
+      (change.what & FUSE_SET_ATTR_SIZE) != 0 && change.attr.st_size == 0 && !change.handle;
+  if (empties_by_path) kinds_.note_emptying(id, request.thread_id());
   if (open_nodes_.is_ordinary(node->kind, node->names->path))
     return set_plain_attributes(std::move(request), *node, change);
   if ((change.what & FUSE_SET_ATTR_SIZE) == 0) {
@@ -611,7 +581,7 @@ void FileOps::setattr(Request request, InodeId id, const AttrChange& change) {
   const bool is_foreign =
       !change.handle || (file && file->is_guarded);  // SQLite truncates only by its handles
   if (is_foreign && node->linked && is_database_file(node->kind) && is_client_on_primary(request)) {
-    const bool empties = node->kind == FileKind::database && !change.handle && size == 0;
+    const bool empties = node->kind == FileKind::database && empties_by_path;
     const auto caller = empties ? std::optional(request.thread_id()) : std::nullopt;
     const auto obstacle = [this, caller, names = node->names] {
       return in_use_.database_if_in_use(names->database, caller);
@@ -619,6 +589,9 @@ void FileOps::setattr(Request request, InodeId id, const AttrChange& change) {
     if (!obstacle().empty())
       return in_use_.await_close(std::move(request), "to truncate " + node->names->path, obstacle,
                                  [=, this](Request r) { setattr(std::move(r), id, change); });
+    if (empties && !kinds_.expects_copy(id))
+      return kinds_.empty_database(std::move(request), *node,
+                                   [=, this](Request r) { finish_setattr(std::move(r), id, change); });
   }
   // The node's own access to a mapped wal-index that has shrunk would end the process with SIGBUS.
   struct stat st{};
@@ -681,6 +654,7 @@ void FileOps::observe_truncate(Request request, const NodeView& node, const Attr
   op.size = static_cast<std::uint64_t>(change.attr.st_size);
   op.own = p_.own_threads.contains(request.thread_id());
   op.by_path = !change.handle;
+  if (change.handle && node.kind == FileKind::database) p_.handles.set_last_writer(*change.handle);
   op.is_fenced = [this, id] { return fence_.is_stale(id); };
   dispatcher_.observe(std::move(request), op,
                       [this, id, change](const ObserverSwitch::Use& observer, Request& r, const Op& o) {
@@ -719,8 +693,8 @@ Op FileOps::open_op(OpKind kind, const Request& request, int flags) const {
   op.kind = kind;
   const int access = flags & O_ACCMODE;
   op.write_access = access != O_RDONLY;
-  op.write_only = access == O_WRONLY;
   op.own = p_.own_threads.contains(request.thread_id());
+  op.write_only = access == O_WRONLY || (op.write_access && !op.own && !may_be_sqlite_open(flags));
   return op;
 }
 

@@ -7,6 +7,7 @@
 #include "fuse/ops/dispatcher.h"
 #include "fuse/ops/file_publisher.h"
 #include "fuse/ops/in_use_guard.h"
+#include "fuse/ops/kind_changes.h"
 #include "fuse/ops/request_replay.h"
 #include "fuse/ops/stale_retries.h"
 
@@ -78,11 +79,8 @@ class FileOps {
   HandleId add_handle(const ObserverSwitch::Use& observer, const Request& request, InodeId node, const Op& op,
                       Origin origin = Origin::existing);
   void write_now(Request request, const WriteRequest& write, ByteView data);
-  int classify_write(const NodeView& node, const WriteRequest& write, ByteView data);
   void write_plain(Request& request, const NodeView& node, const WriteRequest& write, ByteView data);
   void write_observed(Request request, const NodeView& node, const WriteRequest& write, ByteView data);
-  /// Runs `perform`, which changes the content of a plain file within `range`. Returns 0 or an errno.
-  int change_plain(const NodeView& node, storage::ByteRange range, FunctionRef<int()> perform);
   void answer_creation(const ObserverSwitch::Use& observer, Request& request, const Op& op,
                        const EntryReply& entry, const OpenState& state, Origin origin);
   OpenFacts describe_open(const NodeView& node, int flags, bool is_retry) const;
@@ -90,8 +88,6 @@ class FileOps {
   /// True on the primary, for a client's request. A replica refuses to change a database's files anyway.
   bool is_client_on_primary(const Request& request) const;
   void set_plain_attributes(Request request, const NodeView& node, const AttrChange& change);
-  /// Makes the last writer's file an ordinary one if it has stopped being a database.
-  void detect_ordinary_file(const NodeView& node);
   bool needs_fallback(const Op& op) const;
   void relist_side_files(const ObserverSwitch::Use& observer, const Op& op);
   void open_virtual(Request& request, InodeId id, int flags);
@@ -111,6 +107,7 @@ class FileOps {
   StaleRetries& retries_;
   FilePublisher& publisher_;
   InUseGuard& in_use_;
+  KindChanges kinds_{p_, dispatcher_, names_, open_nodes_, publisher_, in_use_.pool()};
   RequestReplay replay_{p_, names_, open_nodes_};
   Mutex log_mutex_{"FileOps.log"};
   LogLimiter refused_reads_ GUARDED_BY(log_mutex_);

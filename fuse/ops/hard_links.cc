@@ -1,27 +1,13 @@
 #include "fuse/ops/hard_links.h"
 
-#include <algorithm>
-#include <array>
-
-#include "base/check.h"
-#include "base/os.h"
 #include "fuse/files/kind.h"
-#include "storage/sqlite/database_header.h"
 #include "storage/store.h"
 #include "storage/tree/content/file_table.h"
 
 namespace sluice::fuse::hard_links {
-namespace {
 
 bool has_other_name(const NodeView& node, const struct stat& st) {
-  return st.st_nlink > (node.linked ? 1u : 0u) + (node.hidden ? 1u : 0u);
-}
-
-}  // namespace
-
-bool has_other_name(const NodeView& node, int fd) {
-  struct stat st{};
-  return node.shared && (::fstat(fd, &st) != 0 || has_other_name(node, st));
+  return node.shared && st.st_nlink > (node.linked ? 1u : 0u) + (node.hidden ? 1u : 0u);
 }
 
 bool allows_name(const BackingTree& tree, const std::string& path) {
@@ -36,22 +22,6 @@ bool is_beside_linked_file(const BackingTree& tree, const InodeTable& nodes, con
   struct stat st{};
   if (confined::stat_regular(tree.locate(std::string(side->base)), st) != 0) return false;
   return base ? has_other_name(*base, st) : st.st_nlink > 1;
-}
-
-bool allows_write(const NodeView& node, std::uint64_t offset, ByteView data) {
-  CHECK(node.file != nullptr);
-  if (!node.shared || (node.kind == FileKind::plain && offset >= sqlite::kMagic.size())) return true;
-  const int fd = node.file->fd.get();
-  if (!has_other_name(node, fd)) return true;
-  if (node.kind != FileKind::plain) return false;
-  // The magic string ends with a zero byte, which extending a short file would supply.
-  std::array<std::byte, sqlite::kMagic.size()> head{};
-  std::size_t done = 0;
-  if (read_all(fd, 0, head, done) != 0) return false;
-  std::copy_n(data.data(), std::min<std::size_t>(data.size(), sqlite::kMagic.size() - offset),
-              head.data() + offset);
-  head.back() = std::byte{0};
-  return !sqlite::looks_like_database(head);
 }
 
 // Prevents this race, after which the kernel refuses link() with ENOENT:

@@ -9,14 +9,12 @@
 
 namespace sluice::fuse::hard_links {
 
-/// True if `node`, which is open as `fd`, can be reached by a name other than its own.
-bool has_other_name(const NodeView& node, int fd);
+/// True if `node`, which has the attributes `st`, can be reached by a name other than its own.
+bool has_other_name(const NodeView& node, const struct stat& st);
 /// True if a file with several names may have this one: it does not name a side file, and has none.
 bool allows_name(const BackingTree& tree, const std::string& path);
 /// True if a file at `path` would be a side file of an ordinary file with several names.
 bool is_beside_linked_file(const BackingTree& tree, const InodeTable& nodes, const std::string& path);
-/// False if the open `node` has another name, and is a database or would begin like one after the write.
-bool allows_write(const NodeView& node, std::uint64_t offset, ByteView data);
 /// Call for an ordinary file between its stat and the reply to GETATTR or LOOKUP. If the file has or had hard
 /// links, the kernel then passes the attributes to the caller but keeps its own link count.
 ///

@@ -116,18 +116,14 @@ void NameResolver::become_database(const NodeView& node) {
   if (const auto parent = p_.nodes.find_parent(path)) p_.invalidator.post(*parent);
 }
 
-void NameResolver::adopt(const NodeView& node) {
-  if (ObserverSwitch::Use(p_.observers)->adopt(node.names->path)) become_database(node);
-}
-
 bool NameResolver::before_lookup(InodeId parent, std::string_view name) {
   const auto side = side_file(name);
   const auto base = side ? p_.nodes.child(parent, side->base) : std::nullopt;
   if (!base || detector_.is_local(base->names->path)) return true;
   if (detector_.note_lookup(*base, side->kind)) {
-    adopt(*base);
-    // A replica adopts nothing, but it must refuse SQLite's commits to an encrypted file too.
-    if (p_.tree.has_bytes(base->names->path)) p_.nodes.set_kind(base->id, FileKind::database);
+    (void)ObserverSwitch::Use(p_.observers)->adopt(base->names->path);
+    // A replica must refuse SQLite's commits too, but an empty file may be waiting for its database.
+    if (!p_.is_replica() || p_.tree.has_bytes(base->names->path)) become_database(*base);
   }
   return side->kind != FileKind::wal ||
          !ObserverSwitch::Use(p_.observers)->side_files().hides_wal(base->names->path);
@@ -138,20 +134,17 @@ bool NameResolver::must_see_lookups(InodeId parent, std::string_view name) const
   const auto side = side_file(name);
   if (!side) return false;
   const auto base = p_.nodes.child(parent, side->base);
-  return !base || base->kind != FileKind::database;
+  return !base || base->kind != FileKind::database ||
+         (p_.store != nullptr && !p_.store->is_logged(base->names->path));
 }
 
 void NameResolver::detect_database(InodeId id) {
   const auto node = p_.nodes.find(id);
-  if (!node || node->kind != FileKind::plain || !node->linked || detector_.is_local(node->names->path))
+  if (!node || node->kind != FileKind::plain || !node->linked || node->shared ||
+      !detector_.is_database(node->names->path))
     return;
-  // Small writes can create a database header without any single write containing it.
-  if (node->file && detector_.is_database(node->names->path, node->file->fd.get())) {
-    become_database(*node);
-    adopt(*node);
-  } else if (!node->shared && detector_.is_named_like_database(node->names->path)) {
-    adopt(*node);
-  }
+  become_database(*node);
+  (void)ObserverSwitch::Use(p_.observers)->adopt(node->names->path);
 }
 
 std::shared_ptr<const storage::PendingFile> NameResolver::pending_file(FileKind kind, const std::string& path,
@@ -184,21 +177,21 @@ FileKind NameResolver::classify(const std::string& path, const struct stat& st) 
   if (S_ISDIR(st.st_mode)) return FileKind::directory;
   if (!S_ISREG(st.st_mode) || detector_.is_local(path)) return FileKind::plain;
   if (const FileKind kind = kind_by_name(path); kind != FileKind::plain) return kind;
-  if (st.st_size == 0)
-    return p_.tree.is_regular(path + "-journal") || p_.tree.is_regular(path + "-wal") ? FileKind::database
-                                                                                      : FileKind::plain;
-  UniqueFd fd;
-  if (p_.tree.open_file(path, O_RDONLY, 0, fd) != 0) return FileKind::plain;
-  return detector_.is_database(path, fd.get()) ? FileKind::database : FileKind::plain;
+  const auto is_beside = [&](const char* suffix) {
+    return p_.tree.is_regular(path + suffix) && detector_.is_side_file(path + suffix, path);
+  };
+  const bool is_database =
+      st.st_size == 0 ? is_beside("-journal") || is_beside("-wal") : detector_.is_database(path);
+  return is_database ? FileKind::database : FileKind::plain;
 }
 
 FileKind NameResolver::kind_by_name(const std::string& path) const {
   const std::size_t slash = path.rfind('/');
   const std::size_t name_at = slash == std::string::npos ? 0 : slash + 1;
   const auto side = side_file(std::string_view(path).substr(name_at));
-  if (!side || detector_.is_local(path)) return FileKind::plain;
-  const std::string base = path.substr(0, name_at) + std::string(side->base);
-  return p_.tree.is_regular(base) && detector_.can_have_side_files(base) ? side->kind : FileKind::plain;
+  return side && detector_.is_side_file(path, path.substr(0, name_at) + std::string(side->base))
+             ? side->kind
+             : FileKind::plain;
 }
 
 FileKind NameResolver::kind_of_child(InodeId parent, std::string_view name, const std::string& path,
@@ -260,11 +253,7 @@ void NameResolver::promote_base(InodeId parent, std::string_view name, const std
     return;
   fence_.fence_empty_predecessors(database_of(side->kind, path));
   const auto base = p_.nodes.child(parent, side->base);
-  if (!base || base->kind != FileKind::plain) return;
-  struct stat st{};
-  if (p_.tree.stat(std::string(database_of(side->kind, path)), st) == 0 && S_ISREG(st.st_mode) &&
-      st.st_size == 0)
-    become_database(*base);
+  if (base && base->kind == FileKind::plain && kind_by_name(path) != FileKind::plain) become_database(*base);
 }
 
 int NameResolver::take_ownership(const Creation& creation, const std::string& path, struct stat& st) const {

@@ -62,7 +62,7 @@ class NameResolver {
   /// Call before a client's lookup, which can reveal that an ordinary file is a database. Returns false if
   /// the lookup must fail.
   bool before_lookup(InodeId parent, std::string_view name);
-  /// Call after an ordinary file was written or renamed, which can make it a database.
+  /// Makes a plain file a database if DatabaseDetector takes it for one, as after its rename to a WAL's side.
   void detect_database(InodeId id);
   /// See Observer::pending_file(); nullptr unless it belongs to the backing file `inode`.
   std::shared_ptr<const storage::PendingFile> pending_file(FileKind kind, const std::string& path,
@@ -80,7 +80,7 @@ class NameResolver {
   /// Adds the name to the inode table. `fresh` is true for a file that was just created.
   int enter(InodeId parent, std::string_view name, const std::string& path, const struct stat& st, bool fresh,
             EntryReply& reply);
-  /// An empty file becomes a database when its -journal or -wal appears.
+  /// A file becomes a database when its -journal or -wal appears.
   void promote_base(InodeId parent, std::string_view name, const std::string& path);
   int take_ownership(const Creation& creation, const std::string& path, struct stat& st) const;
   /// False if a new file at `path` would join a database and a WAL or journal that the caller cannot read.
@@ -96,7 +96,6 @@ class NameResolver {
   std::optional<NodeView> find_reclassified(InodeId id);
 
  private:
-  void adopt(const NodeView& node);
   bool must_see_lookups(InodeId parent, std::string_view name) const;
   bool is_database(InodeId parent, std::string_view name, const std::string& path) const;
 

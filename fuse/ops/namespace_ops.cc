@@ -182,9 +182,8 @@ int NamespaceOps::link_now(const restart::Flight& flight, InodeId id, InodeId pa
   struct stat st{};
   if (p_.tree.stat(from, st) != 0 || st.st_ino != node->backing_ino) return ESTALE;
   // Symbolic links are replicated by name, so they cannot share an inode either.
-  if (S_ISLNK(st.st_mode) || names_.detector().is_named_like_database(from) ||
-      names_.classify(from, st) != FileKind::plain || !hard_links::allows_name(p_.tree, from) ||
-      !hard_links::allows_name(p_.tree, *path))
+  if (S_ISLNK(st.st_mode) || names_.classify(from, st) != FileKind::plain ||
+      !hard_links::allows_name(p_.tree, from) || !hard_links::allows_name(p_.tree, *path))
     return EPERM;
   if (S_ISREG(st.st_mode)) {
     const bool is_ordinary = open_nodes_.is_ordinary(FileKind::plain, *path);
@@ -376,10 +375,14 @@ void NamespaceOps::rename(Request request, InodeId parent, const std::string& na
   op.new_path = new_path;
   op.own = p_.own_threads.contains(request.thread_id());
   dispatcher_.observe(
-      std::move(request), op,
-      [this, changed, happened, perform](const ObserverSwitch::Use& observer, Request& r, const Op& o) {
+      std::move(request), op, [=, this](const ObserverSwitch::Use& observer, Request& r, const Op& o) {
         run_and_reply(p_, dispatcher_, *observer, r, o, happened, changed, [&] {
-          const int rc = run_or_replay(observer, o, happened, perform);
+          int rc = run_or_replay(observer, o, happened, perform);
+          if (const auto moved = rc == 0 ? p_.nodes.child(new_parent, new_name) : std::nullopt) {
+            const auto file = leaves_local ? open_nodes_.track_renamed(moved->id) : nullptr;
+            if (file != nullptr && observer->publish(file, -1, Publication::closed) != 0) rc = EIO;
+            names_.detect_database(moved->id);
+          }
           // The previous process, or this one's recovery, may have copied the WAL's commits into the file.
           const bool may_have_changed = happened && o.parked && o.file == FileKind::database;
           if (const auto moved = may_have_changed ? p_.nodes.find_path(o.new_path) : std::nullopt)
@@ -392,9 +395,9 @@ void NamespaceOps::rename(Request request, InodeId parent, const std::string& na
 }
 
 bool NamespaceOps::is_surely_plain(const std::string& path, const struct stat& st) const {
+  const auto node = p_.nodes.node_at(path);  // SQLite may have opened an ordinary file
   return S_ISREG(st.st_mode) && p_.store != nullptr && !side_file(path) &&
-         names_.classify(path, st) == FileKind::plain && !names_.detector().is_named_like_database(path) &&
-         (st.st_size == 0 || storage::cannot_be_database(*p_.store, path));
+         names_.classify(path, st) == FileKind::plain && (!node || node->kind == FileKind::plain);
 }
 
 void NamespaceOps::exchange(Request request, InodeId parent, const std::string& name, InodeId other_parent,
@@ -661,18 +664,15 @@ int NamespaceOps::describe_rename(const Request& caller, Renaming& r, Op& op, st
     return EROFS;
   const bool is_local = names_.detector().is_local(path);
   if (is_local != names_.detector().is_local(new_path) && !S_ISFIFO(st.st_mode) && !S_ISSOCK(st.st_mode)) {
-    struct stat target{};
-    const bool replaces_database =
-        p_.tree.stat(new_path, target) == 0 && names_.classify(new_path, target) != FileKind::plain;
     // As between two file systems: mv copies the file instead.
-    if (p_.is_replica() || st.st_nlink > 1 || !is_surely_plain(path, st) || side_file(new_path) ||
-        names_.detector().is_named_like_database(new_path) || replaces_database)
-      return EXDEV;
+    if (p_.is_replica() || st.st_nlink > 1 || !is_surely_plain(path, st) || side_file(new_path)) return EXDEV;
     r.leaves_local = is_local;
     r.enters_local = !is_local;
   }
   r.ino = st.st_ino;
-  op.file = names_.kind_of_child(r.parent, r.name, path, st);
+  op.file = r.leaves_local && names_.detector().fits_in_pages(path)
+                ? FileKind::database
+                : names_.kind_of_child(r.parent, r.name, path, st);
   const bool has_links = op.file == FileKind::plain && st.st_nlink > 1;
   if (has_links && !hard_links::allows_name(p_.tree, new_path)) return EPERM;
   if (hard_links::is_beside_linked_file(p_.tree, p_.nodes, new_path)) return EPERM;
@@ -682,7 +682,6 @@ int NamespaceOps::describe_rename(const Request& caller, Renaming& r, Op& op, st
     op.replaced_kind = names_.kind_of_child(r.new_parent, r.new_name, new_path, st);
   else if (names_.is_virtual(r.new_parent, r.new_name, new_path))
     return EACCES;
-  if (has_links && op.replaced_kind == FileKind::database) return EPERM;
   r.kinds = static_cast<std::uint64_t>(op.file) | static_cast<std::uint64_t>(op.replaced_kind) << 8 |
             (op.replaces ? 1u << 16 : 0u);
   return 0;
@@ -735,15 +734,17 @@ int NamespaceOps::rename_now(const Renaming& r) {
   return err;
 }
 
-// A side file is classified by its name, but a database remains a database.
+// A side file is classified by its name. A database remains a database, and an ordinary file an ordinary one.
 void NamespaceOps::reclassify(const Renaming& r, const std::string& to) {
   CHECK(!r.directory);
   const auto node = p_.nodes.child(r.new_parent, r.new_name);
   struct stat st{};
   if (!node || node->kind == FileKind::directory || p_.tree.stat(to, st) != 0) return;
-  const FileKind kind = names_.classify(to, st);
-  if (kind != node->kind && (kind != FileKind::plain || node->kind != FileKind::database))
-    p_.nodes.set_kind(node->id, kind);
+  FileKind kind = names_.classify(to, st);
+  const bool was_database = static_cast<FileKind>(r.kinds & 0xff) == FileKind::database;
+  if (kind == FileKind::plain || (kind == FileKind::database && st.st_size != 0))
+    kind = was_database ? FileKind::database : FileKind::plain;
+  if (kind != node->kind) p_.nodes.set_kind(node->id, kind);
   names_.promote_base(r.new_parent, r.new_name, to);
 }
 

@@ -79,7 +79,7 @@ Writer OpenNodes::writer_of(const storage::FileTable::View& file) const {
 
 int OpenNodes::change_file(InodeId id, const storage::FilePtr& file, Change change,
                            FunctionRef<storage::ByteRange()> find_range, FunctionRef<int()> perform) {
-  CHECK(file != nullptr && p_.store != nullptr);
+  if (file == nullptr) return perform();
   storage::FileTable& table = p_.store->files();
   const storage::FileTable::View view = table.view(file);
   const Origin origin = change == Change::emptying ? Origin::emptied : p_.handles.origin_of(id);
@@ -90,6 +90,8 @@ int OpenNodes::change_file(InodeId id, const storage::FilePtr& file, Change chan
     table.report_refusal(view);
   if (step != WriteStep::write) return step == WriteStep::refuse_outdated ? ESTALE : EROFS;
   const int err = table.write(file, edit, find_range, [&] {
+    // The close of another descriptor has just made it a database. Capture must see the repeated call.
+    if (const auto node = p_.nodes.find(id); node && node->kind == FileKind::database) return EINTR;
     p_.nodes.store_file_id(id, view.version.id);  // a failover can have changed it
     {
       MutexLock lock(write_state_mutex_);
@@ -226,9 +228,11 @@ OpenReply OpenNodes::make_open_reply(const OpenState& state, HandleId handle, Fi
                                      pid_t opener) const {
   OpenReply reply;
   reply.handle = handle.value();
-  // FLUSH releases a client's locks, and publishes an ordinary file. A killed node could not exit if it had
-  // to answer its own FLUSH. That includes the files that it opens with a client's rights.
-  const bool may_publish = kind == FileKind::plain && writes && p_.store != nullptr;
+  // FLUSH releases a client's locks, and publishes an ordinary file or a copy. A killed node could not exit
+  // if it had to answer its own FLUSH. That includes the files that it opens with a client's rights.
+  const auto file = kind == FileKind::database ? p_.handles.find(handle) : std::nullopt;
+  const bool may_publish =
+      (kind == FileKind::plain || (file && file->write_only)) && writes && p_.store != nullptr;
   if (!(p_.serves_locks || may_publish) || OwnThreads::is_in_this_process(opener))
     reply.flags = protocol::kOpenNoFlush;
   if (state.backing_id != 0) {
@@ -266,8 +270,7 @@ int OpenNodes::open_backing(const NodeView& node, bool write, std::shared_ptr<co
   kind = names_.kind_by_name(path);
   if (kind == FileKind::plain) {
     const bool was_database = node.kind == FileKind::database;
-    kind =
-        was_database || names_.detector().is_database(path, fd.get()) ? FileKind::database : FileKind::plain;
+    kind = was_database || names_.detector().is_database(path) ? FileKind::database : FileKind::plain;
   }
   file = make_backing(std::move(fd), writable, node, kind);
   return file != nullptr ? 0 : ESTALE;

@@ -35,7 +35,7 @@ class OpenNodes {
   enum class Change { in_place, append, emptying };
   /// FileTable::write() for the ordinary file of node `id`. Every change by a client must use this function,
   /// which refuses what decide_write() does not allow, and tells the next worker that the file needs a
-  /// publication (I18).
+  /// publication (I18). Without a `file`, it only calls `perform`.
   int change_file(InodeId id, const storage::FilePtr& file, Change change,
                   FunctionRef<storage::ByteRange()> find_range, FunctionRef<int()> perform)
       EXCLUDES(write_state_mutex_);
@@ -49,7 +49,7 @@ class OpenNodes {
   /// Creates and opens a file. `origin` tells whether it has existed already.
   int create_node(const Creation& creation, EntryReply& entry, OpenState& state, Origin& origin);
   void close_node(InodeId id);
-  /// Call after a rename has taken a file out of `--local`. Returns it, once its handles' writes are tracked.
+  /// Call after a local file or a database has become ordinary. Returns it, once its writes are tracked.
   std::shared_ptr<storage::TrackedFile> track_renamed(InodeId id);
   OpenReply make_open_reply(const OpenState& state, HandleId handle, FileKind kind, bool writes,
                             pid_t opener) const;

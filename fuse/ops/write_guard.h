@@ -80,9 +80,6 @@ class WriteGuard final : public Observer, TreeObserver, FileObserver, SideFileOb
   std::shared_ptr<const storage::PendingFile> pending_file(std::string_view database) override {
     return options_.forwarding != nullptr ? options_.forwarding->pending_file(database) : nullptr;
   }
-  History history(const std::string& name) override {
-    return names_.is_replicated(name) ? History::replicated : History::none;
-  }
   ThreadPool* pool_for(const Op&) override {
     return options_.forwarding != nullptr ? &options_.forwarding->pool() : nullptr;
   }

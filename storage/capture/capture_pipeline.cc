@@ -8,6 +8,7 @@
 #include "base/log.h"
 #include "storage/recovery/file_set.h"
 #include "storage/sqlite/journal.h"
+#include "storage/tree/ordinary_files.h"
 
 namespace sluice::storage {
 
@@ -446,11 +447,18 @@ Result<void> CapturePipeline::file_renamed(const Rename& rename, const PageSums&
   return {};
 }
 
-void CapturePipeline::adopt() {
+bool CapturePipeline::file_fits_in_pages() const {
+  return fits_in_pages(context_.store, name(),
+                       [this](ByteView head) { return context_.cipher_page_sizes.find(head); });
+}
+
+bool CapturePipeline::adopt() {
   if (const auto opened = open_files(); opened.has_error())
     LOG_WARN("{}: {}", name(), opened.error().message);
+  const bool fits = file_fits_in_pages();
   MutexLock lock(mutex_);
-  rescans_.set(Rescan::replaced);
+  fits ? defer_rescan() : rescans_.set(Rescan::unreadable);
+  return fits;
 }
 
 void CapturePipeline::drop_wal() {
@@ -474,6 +482,7 @@ void CapturePipeline::file_removed() {
       LOG_ERROR("{}: deleted, but that could not be recorded yet: {}", name(), logged.error().message);
       return;
     }
+    rescans_.clear(Rescan::replaced);
     track_publication();
   }
   ignore_error(make_durable(), "a failed sync fails the database");
@@ -671,6 +680,11 @@ Result<void> CapturePipeline::capture_deletion() NO_THREAD_SAFETY_ANALYSIS {  //
 }
 
 Result<void> CapturePipeline::rescan(std::string_view why) {
+  // Decision 0049: no log begins with a file whose bytes it would lose, unless SQLite has written that file.
+  if (database_->deleted() && !has_dirty_pages() && !file_fits_in_pages()) {
+    rescans_.set(Rescan::unreadable);
+    return {};
+  }
   Result<void> compared = wal_.rescan(why);
   if (compared.has_error() && compared.error().code == Errc::unsupported)
     return {};  // format_ has reported it

@@ -104,8 +104,9 @@ class CapturePipeline final : public PageSource {
   /// Logs the arrival of the source's file. Unless `is_exact`, the next capture compares all pages. After an
   /// error, the caller must fail() the database.
   Result<void> file_renamed(const Rename& rename, const PageSums& sums, bool is_exact) EXCLUDES(mutex_);
-  /// Requests the first capture of a file that was an ordinary file until now.
-  void adopt() EXCLUDES(mutex_);
+  /// Takes over a file that may have been an ordinary one until now. Returns true if it fits in pages, and is
+  /// about to be logged. A new database's log otherwise begins with SQLite's first commit (decision 0049).
+  bool adopt() EXCLUDES(mutex_);
 
   // ---- changes of the side files; `perform` and the results are 0 or an errno ----
 
@@ -210,6 +211,7 @@ class CapturePipeline final : public PageSource {
   /// journal from now on. Changes none of SQLite's files. The journal's writer must be unable to commit.
   Result<void> capture_through_journal() REQUIRES(mutex_);
   Result<void> capture_deletion() REQUIRES(mutex_);
+  bool file_fits_in_pages() const;
   /// Like WalCapture::rescan(), but a file that is not a database is skipped until it becomes one again.
   Result<void> rescan(std::string_view why) REQUIRES(mutex_);
   /// Makes the next start rescan the database, if a rescan is pending or `always` is true.

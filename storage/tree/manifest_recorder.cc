@@ -360,8 +360,10 @@ void ManifestRecorder::add_entries(std::string path, Depth depth, ManifestEntrie
   }
   // A file that was copied before its database has turned out to be a side file.
   if (const auto it = entries.find(path); it != entries.end() && it->second.type == EntryType::database)
-    for (const char* suffix : {"-wal", "-shm", "-journal"})
+    for (const char* suffix : {"-wal", "-shm", "-journal"}) {
+      store_.files().forget(path + suffix);
       if (manifest.find(path + suffix).is_file()) entries[path + suffix] = {};
+    }
 }
 
 void ManifestRecorder::record_locked(const std::vector<std::string>& paths, Depth depth) const {

@@ -10,6 +10,8 @@
 #include "base/log.h"
 #include "base/parallel.h"
 #include "storage/sqlite/database_format.h"
+#include "storage/sqlite/journal.h"
+#include "storage/sqlite/wal_format.h"
 #include "storage/tree/content/file_table.h"
 #include "storage/tree/decisions.h"
 #include "storage/tree/file_placement.h"
@@ -17,6 +19,7 @@
 #include "storage/tree/manifest/manifest_file.h"
 #include "storage/tree/manifest_applier.h"
 #include "storage/tree/own_access.h"
+#include "storage/types/database_name.h"
 #include "storage/walk_tree.h"
 
 namespace sluice::storage {
@@ -32,6 +35,7 @@ constexpr const char* kLost =
 struct Head {
   Bytes bytes;
   std::uint64_t file_size = 0;
+  bool has_hard_links = false;
 };
 
 /// nullopt unless `path` is a regular file. The bytes are missing if it cannot be read.
@@ -39,7 +43,7 @@ std::optional<Head> read_head(const Store& store, const std::string& path) {
   const confined::Path file = store.locate(path);
   struct stat st{};
   if (confined::stat_regular(file, st) != 0) return std::nullopt;
-  Head head{Bytes(sqlite::kHeadSize), static_cast<std::uint64_t>(st.st_size)};
+  Head head{Bytes(sqlite::kHeadSize), static_cast<std::uint64_t>(st.st_size), st.st_nlink > 1};
   UniqueFd fd;
   std::size_t done = 0;
   if (st.st_size != 0 && confined::open_regular(file, O_RDONLY, 0, fd) == 0)
@@ -59,6 +63,49 @@ bool may_have_side_files(const Store& store, const std::string& path) {
     return true;
   const auto head = read_head(store, path);
   return head && (all_zero(head->bytes) || sqlite::looks_like_database(head->bytes));
+}
+
+/// True if `path` has been replicating as an ordinary file. It does so until a change log takes over.
+bool is_known_file(const Store& store, const std::string& path) {
+  return store.files().find(path).file != nullptr || store.manifest().find(path).is_file();
+}
+
+/// The WAL with frames, or the journal of an unfinished transaction, beside `path`; otherwise "".
+std::string side_file_with_pages(const Store& store, const std::string& path) {
+  const auto wal = read_head(store, path + "-wal");
+  if (wal && wal->bytes.size() > sqlite::kWalHeaderSize && sqlite::parse_wal_header(wal->bytes).has_value())
+    return path + "-wal";
+  const auto journal = store.fs().open(store.backing_path(path) + "-journal", {});
+  return journal.has_value() && value_or(sqlite::journal_page_size(**journal), 0) != 0 ? path + "-journal"
+                                                                                       : "";
+}
+
+/// SQLite never writes the page that has its lock bytes, so no change log has it.
+bool has_empty_lock_page(const Store& store, const std::string& path, const sqlite::DatabaseFormat& format) {
+  const std::uint32_t index = lock_page(format.page_size).value() - 1;
+  if (format.file_pages <= index) return true;
+  Bytes page(format.page_size);
+  UniqueFd fd;
+  return confined::open_regular(store.locate(path), O_RDONLY, 0, fd) == 0 &&
+         read_full(fd.get(), std::uint64_t{index} * format.page_size, page, path).has_value() &&
+         all_zero(page);
+}
+
+enum class ReplicatedBy { nothing, bytes, pages };
+
+ReplicatedBy find_replication(const Store& store, const std::string& path) {
+  const auto file = is_ordinary_name(store, path) ? store.stat(path) : std::nullopt;
+  if (!file || !S_ISREG(file->st_mode)) return ReplicatedBy::nothing;
+  if (has_database(store, path)) return ReplicatedBy::pages;
+  if (file->st_size == 0) return ReplicatedBy::bytes;
+  if (!is_known_file(store, path))
+    return fits_in_pages(store, path) ? ReplicatedBy::pages : ReplicatedBy::bytes;
+  // Capture is about to log the file if it has seen a write, which leaves a marker, a journal or WAL frames.
+  if (store.find(path) == nullptr) return ReplicatedBy::bytes;
+  const std::string side = side_file_with_pages(store, path);
+  const bool has_side_file = !side.empty() && !is_ordinary_name(store, side) && fits_in_pages(store, path);
+  const bool has_marker = value_or(store.markers().exists(Marker::rescan, path), false);
+  return has_side_file || has_marker ? ReplicatedBy::pages : ReplicatedBy::bytes;
 }
 
 /// Unconfirms the entry of a file that this node has lost, so that it differs from the other nodes' entries.
@@ -415,16 +462,31 @@ bool can_move_whole(const Store& store, const DirectoryMove& move) {
 bool is_ordinary_name(const Store& store, const std::string& path) {
   if (is_local(store, path)) return false;
   const std::string base = side_file_base(path);
-  return base.empty() || !may_have_side_files(store, base);
+  if (base.empty() || !may_have_side_files(store, base)) return true;
+  return !has_database(store, base) && is_known_file(store, path);
 }
 
-// An encrypted database that nothing has revealed yet is an ordinary file (decision 0016).
 bool is_ordinary_file(const Store& store, const std::string& path) {
-  if (!is_ordinary_name(store, path) || has_database(store, path)) return false;
+  return find_replication(store, path) == ReplicatedBy::bytes;
+}
+
+bool is_database_file(const Store& store, const std::string& path) {
+  return find_replication(store, path) == ReplicatedBy::pages;
+}
+
+bool fits_in_pages(const Store& store, const std::string& path,
+                   FunctionRef<std::uint32_t(ByteView)> cipher_page_size) {
   const auto head = read_head(store, path);
-  if (!head || sqlite::looks_like_database(head->bytes)) return false;
-  // Capture may be about to log a file with a former database's name.
-  return store.find(path) == nullptr || head->file_size == 0 || cannot_be_database(store, path);
+  if (!head || head->file_size == 0 || head->has_hard_links) return false;
+  const auto format = sqlite::describe_database(head->bytes, head->file_size, cipher_page_size(head->bytes));
+  if (format.has_value() && format->journaling != sqlite::Journaling::foreign &&
+      head->file_size % format->page_size == 0 &&
+      (format->claimed_pages == 0 || format->claimed_pages == format->file_pages))
+    return has_empty_lock_page(store, path, *format);
+  // A first transaction can write other pages before page 1.
+  const bool may_be_sqlite = format.has_value() || all_zero(head->bytes) ||
+                             sqlite::may_be_encrypted_database(head->bytes, head->file_size);
+  return may_be_sqlite && !side_file_with_pages(store, path).empty();
 }
 
 Result<void> check_name_is_free(const Store& store, const std::string& name) {
@@ -439,14 +501,6 @@ Result<void> check_name_is_free(const Store& store, const std::string& name) {
     if (confined::stat(store.locate(path), st) != ENOENT)
       return make_error(Errc::exists, "'" + path + "' exists; remove it, or choose another name");
   return {};
-}
-
-bool cannot_be_database(const Store& store, const std::string& path) {
-  const auto head = read_head(store, path);
-  constexpr std::uint64_t kSmallestPageBytes = 512;
-  return head && !(all_zero(head->bytes) && head->file_size % kSmallestPageBytes == 0) &&
-         !sqlite::looks_like_database(head->bytes) &&
-         !sqlite::may_be_encrypted_database(head->bytes, head->file_size);
 }
 
 // The event "start" of docs/internals/files.md.

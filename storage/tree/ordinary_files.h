@@ -1,5 +1,5 @@
 // Decides which regular files are replicated as ordinary files, and finds their versions when a node starts
-// (decision 0030). Paths are relative to the mount.
+// (decisions 0030 and 0049). Paths are relative to the mount.
 #pragma once
 
 #include <string>
@@ -19,19 +19,24 @@ bool changes_locality_below(const Store& store, const std::string& from, const s
 /// True if `move`, before or after its rename, concerns only listed files, directories and links, and leaves
 /// them within the manifest's limits.
 bool can_move_whole(const Store& store, const DirectoryMove& move);
-/// False if a regular file at `path` stays on this node whatever it contains: it is local, or it has the name
-/// of a database's side file.
+/// False if a regular file at `path` stays on this node whatever it contains: it is local, or it is a
+/// database's side file.
 bool is_ordinary_name(const Store& store, const std::string& path);
-/// True if the regular file at `path` has an ordinary name and is no database. Only this function decides
-/// between the two kinds.
+
+/// A regular file with an ordinary name replicates either by its bytes or by its pages (decision 0049). Only
+/// these two functions decide that. Both are false for any other path.
 bool is_ordinary_file(const Store& store, const std::string& path);
+bool is_database_file(const Store& store, const std::string& path);
+/// True if a change log would lose nothing of the file at `path`: it consists of exactly the pages of a
+/// database, or a WAL or journal beside it defines its content. `cipher_page_size` takes the beginning of an
+/// encrypted file, and returns its page size or 0.
+bool fits_in_pages(
+    const Store& store, const std::string& path,
+    FunctionRef<std::uint32_t(ByteView)> cipher_page_size = [](ByteView) { return std::uint32_t{0}; });
 
 /// Fails unless a replicated database can be put at `name` without replacing anything, or meeting the side
 /// files of another one.
 Result<void> check_name_is_free(const Store& store, const std::string& name);
-
-/// True if the regular file at `path` cannot be a database, not even an encrypted or unfinished one.
-bool cannot_be_database(const Store& store, const std::string& path);
 
 /// Enters the backing tree's ordinary files in the FileTable, and hashes those that differ from the manifest.
 /// Their entries become unconfirmed. Call it once, before the node uses the manifest or serves.

@@ -1,0 +1,182 @@
+#include "fuse/ops/kind_changes.h"
+
+#include <algorithm>
+
+#include "base/check.h"
+#include "base/log.h"
+#include "fuse/tree_quorum.h"
+#include "storage/sqlite/database_header.h"
+#include "storage/tree/content/file_table.h"
+#include "storage/tree/ordinary_files.h"
+#include "storage/types/database_name.h"
+
+namespace sluice::fuse {
+
+/// The release of an earlier copy's handle can arrive late.
+static bool is_about_to_copy(const OpenFile& file) {
+  return file.write_only && !file.last_writer;
+}
+
+// The kernel may still cache the absence of a former database's journal and WAL, and then hides SQLite's
+// lookups. Without a journal, this write is the only sign of SQLite.
+bool KindChanges::before_first_page(const NodeView& node, const OpenFile& writer, ByteView data) {
+  if (node.kind != FileKind::plain || node.shared) return false;
+  const bool is_sqlite = (p_.store == nullptr && sqlite::looks_like_database(data)) ||
+                         (!writer.write_only && !writer.has_emptied &&
+                          names_.detector().may_be_first_page(node.names->path, data));
+  if (is_sqlite) make_database(node, {0, storage::kEndOfFile});
+  return is_sqlite;
+}
+
+void KindChanges::before_flush(Request request, InodeId id, HandleId handle, const Then& then) {
+  const auto node = open_nodes_.find_node(id);
+  const auto writer = p_.handles.find(handle);
+  if (p_.store == nullptr || !node || !node->file || !node->linked || node->stale || !writer ||
+      ObserverSwitch::Use(p_.observers)->tree().access() != TreeAccess::writable)
+    return then(std::move(request));
+  const std::string& path = node->names->path;
+  const bool is_ordinary = node->kind == FileKind::plain && node->file->tracked != nullptr;
+  const bool is_copied_over = node->kind == FileKind::database && writer->write_only && writer->last_writer &&
+                              p_.tree.has_bytes(path) && !names_.fence().has_connections(node, true) &&
+                              !names_.fence().has_connections_to(path + "-wal");
+  if (!is_ordinary && !is_copied_over) return then(std::move(request));
+  const bool fits = storage::fits_in_pages(*p_.store, path) && storage::check_name_length(path).has_value();
+  if (is_ordinary && fits) {
+    const auto adopt = [this, file = *node](Observer& observer, const Op&) {
+      make_database(file, {});
+      if (!observer.adopt(file.names->path)) make_ordinary(file, true);  // a write has come in between
+      return 0;
+    };
+    return run(std::move(request), *node, adopt, then);
+  }
+  // A write through another descriptor can reach capture just after a database has ended.
+  const bool is_captured =
+      is_copied_over || (p_.store->find(path) != nullptr && storage::is_database_file(*p_.store, path));
+  if (!is_captured || (fits && ObserverSwitch::Use(p_.observers)->tree().quorum() == nullptr))
+    return then(std::move(request));
+  const auto finish = [this, file = *node, handle, fits](Observer& observer, const Op& removal) {
+    // Capture may know more: the page size of an encrypted file.
+    const bool is_adopted = file.kind == FileKind::database && observer.adopt(file.names->path);
+    if (!is_adopted && !fits) return end_database(observer, removal, file, [] { return 0; });
+    Op copy = removal;  // capture would wait for the release, which comes only after close(2) has returned
+    std::tie(copy.kind, copy.write_access, copy.handle) = std::tuple(OpKind::open, true, handle.value());
+    observer.released(copy);
+    return 0;
+  };
+  run(std::move(request), *node, finish, then);
+}
+
+void KindChanges::before_release(const NodeView& node, const OpenFile& file) {
+  if (p_.store == nullptr || !node.linked || node.stale || node.opens != 1 || !is_database_file(node.kind))
+    return;
+  const std::string& path = node.names->path;
+  const std::string& database = node.names->database;
+  const auto st = p_.store->is_logged(database) ? std::nullopt : p_.store->stat(path);
+  if (!st || st->st_ino != node.backing_ino) return;
+  const bool is_ordinary =
+      node.kind == FileKind::database
+          ? storage::is_ordinary_file(*p_.store, path) && names_.classify(path, *st) == FileKind::plain
+          : file.write_only && !names_.fence().has_connections_to(database) &&
+                !storage::fits_in_pages(*p_.store, database);
+  if (!is_ordinary) return;
+  if (p_.is_replica()) return p_.nodes.set_kind(node.id, FileKind::plain);  // it has refused all writes
+  const storage::FileVersion known = p_.store->files().find(path).version;
+  const storage::FilePtr tracked = make_ordinary(
+      node, std::cmp_not_equal(known.size, st->st_size) || known.modified_ns != storage::modified_ns_of(*st));
+  publisher_.publish_later(std::make_shared<const BackingFile>(BackingFile{{}, false, tracked}));
+  // The name of this file had made its neighbour a database.
+  const auto base = path != database ? p_.nodes.node_at(database) : std::nullopt;
+  if (base && base->opens == 0 && storage::is_ordinary_file(*p_.store, database))
+    p_.nodes.set_kind(base->id, FileKind::plain);
+}
+
+// The request does not name its handle. If there is a write-only one, the others may be SQLite's.
+void KindChanges::note_emptying(InodeId id, pid_t thread) {
+  const std::vector<OpenFile> files = p_.handles.of_node(id);
+  if (std::ranges::any_of(files, is_about_to_copy)) return;
+  for (const OpenFile& file : files)
+    if (file.thread_id == thread) p_.handles.set_flag(file.id, &OpenFile::has_emptied, true);
+}
+
+bool KindChanges::expects_copy(InodeId id) {
+  bool is_expected = p_.store == nullptr;
+  for (const OpenFile& file : p_.handles.of_node(id)) {
+    if (!is_about_to_copy(file)) continue;
+    p_.handles.set_flag(file.id, &OpenFile::is_guarded, false);  // an empty file needs no protection
+    is_expected = true;
+  }
+  return is_expected;
+}
+
+void KindChanges::empty_database(Request request, const NodeView& node, const Then& then) {
+  const auto empty = [this, node](Observer& observer, const Op& removal) {
+    return end_database(observer, removal, node, [&] { return open_nodes_.truncate_node(node.id, 0); });
+  };
+  const auto publish = [this, path = node.names->path, then](Request emptied) {
+    publisher_.publish(std::move(emptied), path, then);
+  };
+  run(std::move(request), node, empty, publish);
+}
+
+// For capture and for the quorum, a change of the kind is the removal of the file that has had this name.
+void KindChanges::run(Request request, const NodeView& node, Change change, const Then& then) {
+  const auto parked = std::make_shared<std::pair<ObserverSwitch::Use, Request>>(
+      ObserverSwitch::Use(p_.observers), std::move(request));
+  dispatcher_.post(
+      [parked, names = node.names, perform = std::move(change), then] {
+        const Op removal{.kind = OpKind::unlink,
+                         .file = FileKind::database,
+                         .path = names->path,
+                         .database = names->path,
+                         .data = {},
+                         .new_path = {},
+                         .parked = true};
+        Observer& observer = *parked->first;
+        const auto apply = [&] {
+          return observer.tree().access() == TreeAccess::writable ? perform(observer, removal) : EIO;
+        };
+        TreeQuorum* const quorum = observer.tree().quorum();
+        const int err = quorum != nullptr ? quorum->run(removal, false, apply) : apply();
+        err != 0 ? parked->second.error(err) : then(std::move(parked->second));
+      },
+      &pool_);
+}
+
+// Later writes do not pass through the file table, so it first saves the `rewritten` bytes of its versions.
+void KindChanges::make_database(const NodeView& node, storage::ByteRange rewritten) {
+  const auto become = [&] {
+    names_.become_database(node);
+    return 0;
+  };
+  const storage::FilePtr& tracked = node.file->tracked;
+  const auto find_range = [rewritten] { return rewritten; };
+  if (tracked == nullptr ||
+      p_.store->files().write(tracked, storage::Edit::replacement, find_range, become) != 0)
+    return names_.become_database(node);
+  p_.store->files().set_state(tracked, storage::TrackedFile::State::unchanged);
+  open_nodes_.note_publication(node.id, [] { return true; });
+}
+
+int KindChanges::end_database(Observer& observer, const Op& removal, const NodeView& node,
+                              FunctionRef<int()> perform) {
+  if (const int err = observer.run(removal, perform)) return err;
+  if (make_ordinary(node, true) != nullptr && storage::is_ordinary_file(*p_.store, node.names->path))
+    return 0;
+  LOG_WARN("{}: it is no longer a database, but cannot be replicated as a file yet; write it again",
+           node.names->path);
+  return EIO;
+}
+
+// `has_changed`: writes have bypassed the file table, so it must not build on an earlier version.
+storage::FilePtr KindChanges::make_ordinary(const NodeView& node, bool has_changed) {
+  CHECK(node.linked);
+  storage::FileTable& table = p_.store->files();
+  const storage::FilePtr tracked = table.track(node.names->path, node.backing_ino, has_changed);
+  if (tracked != nullptr && has_changed) table.set_state(tracked, storage::TrackedFile::State::changed);
+  p_.nodes.set_kind(node.id, FileKind::plain);
+  if (const auto parent = p_.nodes.find_parent(node.names->path))
+    p_.invalidator.post(*parent);  // X-pos is gone
+  return open_nodes_.track_renamed(node.id);
+}
+
+}  // namespace sluice::fuse
