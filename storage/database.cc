@@ -7,6 +7,7 @@
 #include "storage/change_set_writer.h"
 #include "storage/ltx/checksum.h"
 #include "storage/ltx/decoder.h"
+#include "storage/types/identity.h"
 
 namespace sluice::storage {
 namespace {
@@ -154,7 +155,7 @@ DatabaseId Database::identity_for(const RecordInfo& next) const {
   const std::uint64_t seed[] = {next.epoch.value(), next.pos.txid.value(), next.pos.checksum.value(),
                                 static_cast<std::uint64_t>(next.timestamp_ms)};
   const std::uint64_t hash = ltx::hash64(std::as_bytes(std::span<const std::uint64_t>(seed)));
-  return DatabaseId(static_cast<std::uint32_t>(hash % kMaxDatabaseId + 1));
+  return make_identity(hash, next.pos.checksum);
 }
 
 std::string Database::fault() const {

@@ -372,7 +372,7 @@ Result<RestorePoint> Maintainer::verify(const std::function<bool()>& cancelled, 
   TRY_ASSIGN(const Replayed replayed,
              replay(archive_, {Latest{}, kVerifyParallelism, check_cancelled}, copy));
   if (!replayed.damage.empty()) return replayed.damage.front();
-  TRY_ASSIGN(const std::string skipped, copy.check(cancelled));
+  TRY_ASSIGN(const std::string skipped, copy.check(replayed.point, cancelled));
   if (!skipped.empty()) LOG_WARN("{}: its checksums match, but {}", archive_.url(), skipped);
   return replayed.point;
 }

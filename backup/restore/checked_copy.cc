@@ -4,6 +4,7 @@
 
 #include "base/mutex.h"
 #include "base/os.h"
+#include "storage/types/identity.h"
 
 namespace sluice::backup {
 
@@ -30,10 +31,16 @@ Result<void> CheckedCopy::page(Pgno pgno, ByteView content) {
   return table_.page(pgno, content);
 }
 
-Result<std::string> CheckedCopy::check(const std::function<bool()>& cancelled) const {
+Result<std::string> CheckedCopy::check(const RestorePoint& point,
+                                       const std::function<bool()>& cancelled) const {
   if (!check_.run) return std::string();
   if (!file_) return "quick_check has not run, because " + check_.tmp_dir + " has too little free space";
-  return check_.run(file_->path(), cancelled);
+  Result<std::string> checked = check_.run(file_->path(), cancelled);
+  // A visitor can upload a damaged SQLite file, and the backup of that file is not at fault.
+  const bool is_mere_copy =
+      point.origin && storage::has_first_content(point.origin->attributes.identity, point.origin->checksum);
+  if (checked.has_value() || !is_mere_copy || checked.error().code == Errc::cancelled) return checked;
+  return "no transaction has changed it since it was copied in, and " + checked.error().message;
 }
 
 }  // namespace sluice::backup

@@ -28,8 +28,9 @@ class CheckedCopy final : public PageConsumer {
   Result<void> page(Pgno pgno, ByteView content) override;
   Result<Checksum> end() override { return table_.end(); }
 
-  /// After a successful replay. Returns the result of FileCheck::run, or why there is no file.
-  Result<std::string> check(const std::function<bool()>& cancelled) const;
+  /// After a successful replay of `point`. Returns the result of FileCheck::run, or why there is no file. The
+  /// damage of a database that was only copied in is no error, but a remark.
+  Result<std::string> check(const RestorePoint& point, const std::function<bool()>& cancelled) const;
 
  private:
   const FileCheck& check_;

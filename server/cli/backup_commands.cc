@@ -155,7 +155,8 @@ Result<bool> verify_store(const BackupArguments& a) {
     if (replayed.has_error() && replayed.error().code == Errc::not_found)
       continue;  // deleted, and just expired
     is_from_sluice = is_from_sluice || (replayed.has_value() && replayed->point.origin && !name.empty());
-    const auto skipped = replayed.has_value() ? copy.check([] { return false; }) : replayed.error();
+    const auto skipped =
+        replayed.has_value() ? copy.check(replayed->point, [] { return false; }) : replayed.error();
     if (skipped.has_error() && backup::is_outage(skipped.error())) return skipped.error();
     intact = intact && skipped.has_value() && replayed->damage.empty();
     print_line(skipped.has_error()
