@@ -72,6 +72,11 @@ void encode_point(const Point& point, Bytes& out) {
   }
   append_numbers(out, {point.times.size()});
   for (const auto& [path, time_ms] : point.times) append_numbers(out, {static_cast<std::uint64_t>(time_ms)});
+  append_numbers(out, {point.modifications.size()});
+  for (const auto& [path, one] : point.modifications) {
+    append_numbers(out, {static_cast<std::uint64_t>(one.time_ns), one.checksum.value(), path.size()});
+    out.insert(out.end(), as_bytes(path).begin(), as_bytes(path).end());
+  }
 }
 
 /// Decodes the update, the contents and the times.
@@ -112,6 +117,10 @@ std::optional<Points> decode_points(ByteView bytes) {
       Point& point = content.points.emplace_back(Point{decode_origin(in)});
       point.is_pinned = in.number() != 0;
       decode_changes(in, false, point);
+      for (std::uint64_t paths = in.number(); paths != 0 && in.ok; --paths) {
+        const Modification one{static_cast<std::int64_t>(in.number()), Checksum(in.number())};
+        point.modifications.emplace(as_text(in.bytes(in.number())), one);
+      }
     }
     for (std::uint64_t left = in.number(); left != 0 && in.ok; --left) {
       const PackId id{in.number(), in.number()};

@@ -66,6 +66,14 @@ struct TreeOrigin {
   storage::Lineage lineage() const { return {cluster, {{epoch, epoch_id}}}; }
 };
 
+/// The modification time of a directory or a database, which the manifest does not have.
+struct Modification {
+  std::int64_t time_ns = 0;  ///< since 1970
+  Checksum checksum{};       ///< of a database at that time
+  bool operator==(const Modification&) const = default;
+};
+using Modifications = std::map<std::string, Modification>;  ///< by path
+
 struct Point {
   TreeOrigin origin{};
   storage::ManifestUpdate update{};
@@ -75,6 +83,7 @@ struct Point {
   /// Its writer did not write the previous point. Its own object stays after a merge, because it keeps the
   /// previous writer from taking the same index (I15).
   bool is_pinned = false;
+  Modifications modifications{};  ///< the changed ones; an empty one removes its path
 };
 
 /// The content of a PointObject.

@@ -187,6 +187,8 @@ void Tree::apply(const Point& point, std::int64_t time_ms) {
     own.content.reset();
     if (entry.type == storage::EntryType::absent) entries.erase(path);
   }
+  for (const auto& [path, one] : point.modifications)
+    one != Modification() ? void(modifications[path] = one) : void(modifications.erase(path));
   for (const storage::Digest& digest : replaced) {
     if (--holders[digest] != 0) continue;
     holders.erase(digest);
@@ -197,6 +199,7 @@ void Tree::apply(const Point& point, std::int64_t time_ms) {
 Points Tree::to_complete_point() const {
   Points complete;
   Point& point = complete.points.emplace_back(Point{origin, {{}, true, entries}});
+  point.modifications = modifications;
   for (const auto& [path, entry] : entries) {
     if (entry.file.size == 0) continue;
     const auto content = contents.find(entry.file.digest);

@@ -26,6 +26,7 @@ struct Tree {
   ObjectInfo last_read{};
 
   bool lacks_later_changes = false;  ///< of its last point
+  Modifications modifications{};
 
   /// Identifies the point in the record of a recovery, and in an Inventory. It grows with each point.
   Checksum identity() const { return Checksum(point_number(generation, points)); }

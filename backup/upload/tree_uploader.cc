@@ -54,7 +54,7 @@ Result<TreeOrigin> TreeUploader::upload(const UploadRequest& request, Adoption a
   for (int conflicts = 0;;) {
     Result<void> done = is_head_loaded_ ? Result<void>() : load_head(request.take_over, adoption);
     if (done.has_value() && !first_head_) first_head_ = head_.identity();
-    if (done.has_value()) done = upload_changes();
+    if (done.has_value()) done = upload_changes(request.check);
     if (done.has_value()) done = leave_first_point_behind();
     if (done.has_value()) {
       uploaded_identity_ = head_.identity().value();
@@ -152,7 +152,7 @@ TreeOrigin TreeUploader::origin_at(std::int64_t time_ms, std::uint64_t sequence)
           context_.lineage.cluster, epoch.number, epoch.id, sequence};
 }
 
-Result<void> TreeUploader::upload_changes() {
+Result<void> TreeUploader::upload_changes(bool checks_all) {
   const std::int64_t since_ms = waiting_since_ms_;
   const bool starts_over = head_.points == 0 || head_.damage.has_value();
   std::uint64_t new_generation = 0;
@@ -202,6 +202,7 @@ Result<void> TreeUploader::upload_changes() {
     MutexLock lock(times_mutex_);
     times = times_;
   }
+  add_modifications(changes.points.front(), times, checks_all || starts_over);
   TRY(starts_over ? write_all(changes, new_generation, since_ms != 0 ? since_ms : read_ms)
                   : write_changes(changes, times, read_ms));
   damaged_ids_.clear();
@@ -216,6 +217,34 @@ Result<void> TreeUploader::upload_changes() {
   waiting_since_ms_ = 0;
   if (local_.manifest().end() != cursor_) waiting_since_ms_ = read_ms;
   return {};
+}
+
+// Nothing reports a change of these times, so an upload reads those around its changes, and a check reads
+// all. The times alone are no reason to continue another cluster's backup.
+void TreeUploader::add_modifications(Point& point, const Times& times, bool checks_all) const {
+  if (point.update.entries.empty() && (!checks_all || head_.origin.cluster != context_.lineage.cluster))
+    return;
+  std::set<std::string> paths;
+  for (const auto& [path, changed] : times) paths.insert({path, storage::manifest_parent(path)});
+  for (const auto& [path, entry] : point.update.entries) paths.insert({path, storage::manifest_parent(path)});
+  if (checks_all) {
+    for (const auto& [path, known] : head_.modifications) paths.insert(path);
+    local_.manifest().for_each([&paths](const std::string& path, const ManifestEntry& entry) {
+      if (!entry.is_file()) paths.insert(path);
+    });
+  }
+  paths.erase("");  // a restore leaves the time of its output directory alone
+  for (const std::string& path : paths) {
+    const EntryType type = local_.manifest().find(path).type;
+    const auto database = type == EntryType::database ? local_.find(path) : nullptr;
+    Modification now{0, database != nullptr ? database->pos().checksum : Checksum()};
+    if (const auto st =
+            database != nullptr || type == EntryType::directory ? local_.stat(path) : std::nullopt)
+      now.time_ns = storage::modified_ns_of(*st);
+    const auto known = head_.modifications.find(path);
+    if (now != (known != head_.modifications.end() ? known->second : Modification()))
+      point.modifications[path] = now;
+  }
 }
 
 // See ObjectStore::has_conditional_writes(). No point of a new generation depends on an earlier one.
@@ -307,7 +336,7 @@ std::set<std::int64_t> TreeUploader::beginnings_of_periods(const Times& times) {
 Result<void> TreeUploader::write_changes(Points& changes, const Times& times, std::int64_t read_ms) {
   Point& point = changes.points.front();
   const storage::ManifestUpdate& update = point.update;
-  if (update.entries.empty()) return {};
+  if (update.entries.empty() && point.modifications.empty()) return {};
   const std::int64_t unseen_until_ms = end_of_unseen_files(update, times);
   const std::set<std::int64_t> beginnings = beginnings_of_periods(times);
   const auto time_of = [&](const std::string& path, const ManifestEntry& entry) -> std::int64_t {
@@ -323,7 +352,9 @@ Result<void> TreeUploader::write_changes(Points& changes, const Times& times, st
     point.times[path] = std::max(std::min(time_of(path, entry), read_ms), head_.origin.time_ms);
     first_ms = std::min(first_ms, point.times[path]);
   }
-  point.origin = origin_at(first_ms, update.version.sequence);
+  // Without a change of the manifest, the update has no version.
+  point.origin =
+      origin_at(first_ms, update.version.sequence != 0 ? update.version.sequence : head_.origin.sequence);
   return append(changes);
 }
 

@@ -71,7 +71,8 @@ class TreeUploader {
   };
   using Times = std::map<std::string, FirstAndLast>;  ///< by path
 
-  Result<void> upload_changes() REQUIRES(mutex_);
+  Result<void> upload_changes(bool checks_all) REQUIRES(mutex_);
+  void add_modifications(Point& point, const Times& times, bool checks_all) const REQUIRES(mutex_);
   Result<void> write_changes(Points& changes, const Times& times, std::int64_t read_ms) REQUIRES(mutex_);
   Result<void> append(Points& changes) REQUIRES(mutex_);
   std::int64_t end_of_unseen_files(const storage::ManifestUpdate& update, const Times& times) const

@@ -183,7 +183,11 @@ class RestoreRun {
       const auto database = databases.find(path);
       const bool is_database =
           database != databases.end() && database->second && !database->second->is_deletion();
-      if (scope_.contains(path) && !is_database) entries.emplace(destination_of(path), entry);
+      if (!scope_.contains(path) || is_database) continue;
+      storage::ManifestEntry& wanted = entries[destination_of(path)] = entry;
+      const auto modified = tree_.modifications.find(path);
+      if (entry.type == storage::EntryType::directory && modified != tree_.modifications.end())
+        wanted.file.modified_ns = modified->second.time_ns;
     }
     entries.erase("");
     return entries;
@@ -294,7 +298,8 @@ class RestoreRun {
         has_found_data_ = true;
         continue;
       }
-      const auto restored = restore_one(archive, directory_, name, selected, IfDeleted::skip);
+      const auto restored =
+          restore_one(archive, directory_, name, selected, IfDeleted::skip, tree_.modifications[path]);
       if (restored.has_error() &&
           (restored.error().code == Errc::unavailable || restored.error().code == Errc::cancelled))
         return restored.error();
@@ -413,8 +418,8 @@ class RestoreRun {
   /// point.
   Result<backup::RestorePoint> restore_one(const backup::Archive& archive, const std::string& directory,
                                            const std::string& name,
-                                           std::optional<backup::RestorePoint> selected,
-                                           IfDeleted if_deleted) {
+                                           std::optional<backup::RestorePoint> selected, IfDeleted if_deleted,
+                                           const backup::Modification& modified = {}) {
     if (!selected) {
       TRY_ASSIGN(const backup::RestorePlan plan, backup::RestorePlanner(archive, options_.target).plan());
       selected = plan.point;
@@ -432,7 +437,10 @@ class RestoreRun {
     TRY_ASSIGN(const auto file, RestoredFile::open(output, directories_));
     TRY_ASSIGN(const backup::Replayed replayed, download(archive, *selected, file->partial()));
     const auto& origin = replayed.point.origin;
-    TRY(file->publish(origin ? std::optional(origin->attributes) : std::nullopt));
+    // A commit after the recorded time has changed the checksum, and then the point has the better time.
+    const bool is_current = origin && modified.checksum == origin->checksum;
+    TRY(file->publish(origin ? std::optional(origin->attributes) : std::nullopt,
+                      is_current ? modified.time_ns : replayed.point.timestamp_ms * 1'000'000));
     print_line(
         fmt::format("restored {}/{} as of {}", directory, name, format_utc(replayed.point.timestamp_ms)));
     return replayed.point;

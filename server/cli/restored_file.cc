@@ -10,6 +10,7 @@
 #include <array>
 
 #include "server/cli/commands.h"
+#include "storage/tree/content/file_table.h"
 #include "storage/types/database_name.h"
 
 namespace sluice::server {
@@ -108,7 +109,8 @@ RestoredFile::~RestoredFile() {
   }
 }
 
-Result<void> RestoredFile::publish(const std::optional<backup::Attributes>& attributes) {
+Result<void> RestoredFile::publish(const std::optional<backup::Attributes>& attributes,
+                                   std::int64_t modified_ns) {
   partial_->discard();
   const mode_t mask = ::umask(0);
   ::umask(mask);
@@ -118,6 +120,7 @@ Result<void> RestoredFile::publish(const std::optional<backup::Attributes>& attr
   TRY(check_output());
   for (const char* suffix : kLeftoverSuffixes) TRY(unlink_if_exists(*files_, path_ + suffix));
   const confined::Path from = files_->locate(partial_->path());
+  (void)storage::set_modified_ns(from, modified_ns);  // the output's file system may lack times
   int err = confined::rename(from, files_->locate(path_), force_ ? 0 : RENAME_NOREPLACE);
   if (err == EINVAL) err = confined::rename(from, files_->locate(path_));  // NFS
   if (err != 0) return errno_error("create " + path_, err);

@@ -33,7 +33,7 @@ class RestoredFile {
 
   backup::PartialFile& partial() { return *partial_; }
   /// Gives the file its attributes and its name. Only root can set the owner.
-  Result<void> publish(const std::optional<backup::Attributes>& attributes);
+  Result<void> publish(const std::optional<backup::Attributes>& attributes, std::int64_t modified_ns);
 
  private:
   RestoredFile() = default;

@@ -135,7 +135,7 @@ void restore_attributes(const confined::Path& file, const ManifestEntry& entry) 
   if (!entry.attributes.empty()) storage::write_attributes(file, entry.attributes);
   if (::geteuid() == 0) (void)confined::chown(file, entry.uid, entry.gid);
   if (entry.type != EntryType::symlink) (void)confined::chmod(file, entry.mode);
-  if (entry.is_file()) storage::set_modified_ns(file, entry.file.modified_ns);
+  if (entry.is_file() || entry.file.modified_ns != 0) storage::set_modified_ns(file, entry.file.modified_ns);
 }
 
 Result<bool> restore_tree(backup::ObjectStore& store, const backup::Tree& tree, const std::string& directory,
