@@ -40,6 +40,13 @@ int OpenNodes::stat_node(InodeId id, struct stat& st, FileKind& kind) {
     st.st_ino ^= incarnation_mask(node->incarnation);
     return 0;
   }
+  // A client can still have a removed directory open, but the mount cannot. It shows the root's owner and
+  // mode. On a replica, the kernel may not know of the removal, and needs ESTALE to look the name up again.
+  if (!node->linked && kind == FileKind::directory && !p_.is_replica() && p_.tree.stat("", st) == 0) {
+    st.st_ino = node->backing_ino;
+    st.st_nlink = 0;
+    return 0;
+  }
   if (!node->linked) return ESTALE;
   const int err = p_.tree.stat(path, st);
   if (err != 0) return err == ENOENT ? ESTALE : err;
