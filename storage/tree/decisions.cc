@@ -25,6 +25,7 @@ Removal decide_removal(OwnCopy own, Successor successor) {
   if (successor == Successor::local_file) return Removal::forget;
   // An arriving database fills an empty file, so that its connections keep working.
   if (own == OwnCopy::empty && successor == Successor::database) return Removal::forget;
+  if (own == OwnCopy::confirmed && successor == Successor::database) return Removal::keep;
   return own == OwnCopy::unconfirmed ? Removal::save : Removal::remove;
 }
 

@@ -48,6 +48,7 @@ enum class Successor {
   other,       ///< nothing, a directory or a symbolic link
 };
 enum class Removal {
+  keep,    ///< until its database arrives, so that a failover in between leaves one of the two
   forget,  ///< the name stays, but no longer as an ordinary file's
   remove,
   save,  ///< the file goes to lost+found (I8)

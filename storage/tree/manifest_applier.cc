@@ -244,11 +244,13 @@ bool ManifestApplier::is_in_the_way(const std::string& path) const {
   return false;
 }
 
-// True if `name` is an empty file that has been waiting for the first change set of its database.
+// True if `name` is an empty or formerly ordinary file that is waiting for the first change set of its
+// database.
 bool ManifestApplier::is_unfilled_database(const std::string& name) const {
   struct stat st{};
   return store_.manifest().find(name).type == EntryType::database &&
-         confined::stat_regular(store_.locate(name), st) == 0 && st.st_size == 0 && !holds_database(name);
+         confined::stat_regular(store_.locate(name), st) == 0 && !holds_database(name) &&
+         (st.st_size == 0 || store_.files().classify(name) == FileTable::Entry::confirmed_file);
 }
 
 void ManifestApplier::remove_changed(FunctionRef<bool(const std::string&)> is_due) {
@@ -296,6 +298,7 @@ Result<void> ManifestApplier::remove_file(const std::string& path, const Manifes
                                                           : Successor::other;
   const bool has_lost_name = st.st_ino != file.file->inode() || holds_database(path);
   const Removal removal = has_lost_name ? Removal::forget : decide_removal(own, successor);
+  if (removal == Removal::keep) return {};
   if (removal == Removal::forget) {
     table.forget(path);
     return {};

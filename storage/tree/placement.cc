@@ -285,7 +285,8 @@ Result<void> Placement::make_parents(const std::string& name) const {
 Result<void> Placement::clear_way(const std::string& name) const {
   TRY(make_parents(name));
   FileSystem& fs = store.fs();
-  TRY_ASSIGN(const bool exists, fs.exists(store.backing_path(name)));
+  const FileTable::Entry present = store.files().classify(name);  // a confirmed file precedes its database
+  const bool exists = present == FileTable::Entry::other || present == FileTable::Entry::unconfirmed_file;
   TRY_ASSIGN(const bool journal, fs.exists(store.backing_path(name) + "-journal"));
   if (exists || journal) {
     TRY_ASSIGN(const std::string moved, quarantine(name, "local"));

@@ -70,7 +70,7 @@ TEST(TreeDecisions, Removal) {
       {"a hard link stays", lives_on, other, Removal::remove},
       {"it is empty", empty, other, Removal::remove},
       {"a connection may be waiting in it", empty, database, Removal::forget},
-      {"a database replaces its bytes", confirmed, database, Removal::remove},
+      {"a database replaces its bytes", confirmed, database, Removal::keep},
       {"a database replaces unconfirmed bytes", unconfirmed, database, Removal::save},
       {"the operator has made it local", confirmed, local_file, Removal::forget},
   };
