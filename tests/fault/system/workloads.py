@@ -514,9 +514,13 @@ class Uploads(Bank):
 
     name = "uploads"
     databases = {"index.db": ("wal", "normal")}
+    # The header of a database with three pages of 1,024 bytes. No upload has that size (decision 0049).
+    HEADER = b"SQLite format 3\0\4\0\1\1\0\x40\x20\x20\0\0\0\1\0\0\0\3".ljust(92, b"\0") + b"\0\0\0\1\0\0\0\0"
 
     def write(self, database, db, key=None, size=None):
-        content = self.random.randbytes(self.random.choice((0, 100, 100, 5000, 40_000)))
+        content = self.random.randbytes(self.random.choice((0, 100, 100, 2048, 4096, 5000, 40_000)))
+        if self.random.random() < 0.3:  # a database that is cut short, or has bytes after its last page
+            content = self.HEADER + content[len(self.HEADER):]
         key = f"{next(self.keys)}.{digest_of(content)}"
         path = os.path.join(self.folder, key)
         try:

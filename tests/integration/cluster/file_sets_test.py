@@ -383,15 +383,13 @@ class FirstCommit(FileSetCase):
                 db.close()
                 if mode == "MEMORY":
                     self.assertEqual(content(path), b"")
-        self.replica.start()
+        self.primary.stop()
+        self.primary.extra[-1] = "20s"
+        for node in (self.primary, self.replica):
+            node.start()
         for number in range(len(cases)):
             shutil.copyfile(self.create(self.outside(f"{number}.db")), self.primary.path(f"{number}.db"))
             self.expect(f"{number}.db", 0)
-
-    def test_write_only_copies_do_not_wait(self):
-        shutil.copyfile(self.create(self.outside("copied")), self.primary.path("copied"))
-        self.replica.start()
-        self.expect("copied", 0)
 
 
 class HotRestart(FileSetCase):

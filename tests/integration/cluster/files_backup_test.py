@@ -1,13 +1,15 @@
 """Tests decision 0030: the backup has the ordinary files, and no restore point has a row without its file (I18)."""
 
+import contextlib
 import glob
 import os
 import shutil
+import sqlite3
 import time
 
-from backup_case import FAST, BackupCase, now
-from cases import OTHER_USER, as_root, as_user, wait_until
-from files_test import MB, SCRIPT, FilesCase, read, rows_without_files, shell, tree, wait_same_tree, write
+from backup_case import FAST, BackupCase, add_rows, now
+from cases import FORWARD, OTHER_USER, as_root, as_user, count, wait_same_position, wait_until
+from files_test import MB, SCRIPT, FilesCase, discarded, read, rows_without_files, shell, tree, wait_content, wait_same_tree, write
 from forwarding_test import DATABASE, query
 from volume_test import members
 
@@ -32,7 +34,174 @@ class FilesBackupCase(BackupCase, FilesCase):
             return self.pack_bytes()
 
 
+class Contents(FilesBackupCase):
+    """Tests decision 0049: a closed file keeps its bytes on every node and in the backup, whatever they are."""
+
+    def setUp(self):
+        super().setUp()
+        self.whole = read(self.database_file("whole.db", 500))
+        in_wal_mode = read(self.database_file("wal.db", 500, journal_mode="wal"))
+        self.odd = {"header": self.whole[:16] + os.urandom(5000), "magic": self.whole[:16], "short": self.whole[:10_000],
+                    "pages": self.whole[:8192], "short-in-wal-mode": in_wal_mode[:8192], "longer": self.whole + b"more",
+                    "extra-page": self.whole + os.urandom(4096), "other-engine": self.whole[:18] + b"\xff\xff" + self.whole[20:],
+                    "random": os.urandom(8192), "zeros": bytes(4096), "text": b"text"}
+
+    def start(self, *extra):
+        self.primary = self.backed_up(extra=[*FAST, *extra])
+        self.replica = self.node("replica", self.primary, [flag for flag in extra if flag in FORWARD])
+        self.replica.wait_ready()
+
+    def expect(self, files):
+        for name, content in files.items():
+            wait_content(self.replica, name, content)
+        self.sluice("backup", "verify", "--url", self.primary.url)
+        restored = self.restored_tree()
+        with as_root():
+            self.assertEqual([name for name, content in files.items() if read(os.path.join(restored, name)) != content], [])
+        self.assertEqual([one for one in self.primary.status()["databases"] if "not_replicated" in one], [])
+        self.assertEqual(discarded(self.replica), {})
+
+    def restart(self):
+        for node in (self.primary, self.replica):
+            node.stop()
+        for node in (self.primary, self.replica):
+            node.start()
+        self.replica.wait_ready()
+
+    def test_new_files_on_either_node_and_after_a_restart(self):
+        self.start(*FORWARD)
+        files = {}
+        for node in (self.primary, self.replica):
+            for name, content in {**self.odd, "whole": self.whole}.items():
+                for path, mode in ((f"{node.name}-{name}.db", "wb"), (f"{node.name}-{name}", "w+b")):
+                    write(node.path(path), content, mode)
+                    files[path] = content
+        self.expect(files)
+        self.restart()
+        self.expect(files)
+
+    def replace_databases(self, node, ways):
+        files = {f"{way}-{name}": content for way in ways for name, content in self.odd.items()}
+        for name in files:
+            write(self.primary.path(name), self.whole)
+        for name, content in files.items():
+            wait_same_position(self.primary, self.replica, name)
+            path = node.path(name)
+            if name.startswith("unlink"):
+                os.unlink(path)
+            if name.startswith(("rename", "local")):
+                temporary = node.path("new.tmp" if name.startswith("local") else "new")
+                write(temporary, content)
+                os.rename(temporary, path)
+            else:
+                write(path, content, "w+b" if "+" in name else "wb")
+        self.expect(files)
+        return files
+
+    def test_files_replace_databases(self):
+        self.start("--local", "*.tmp")
+        files = self.replace_databases(self.primary, ("truncate", "truncate+", "unlink", "unlink+", "rename", "local"))
+        self.restart()
+        self.expect(files)
+
+    def test_files_replace_databases_with_a_quorum(self):
+        self.start(*FORWARD, "--sync", "2", "--local", "*.tmp")
+        self.replace_databases(self.primary, ("truncate", "truncate+", "unlink+", "local"))
+
+    def test_files_of_a_replica_replace_databases(self):
+        self.start(*FORWARD)
+        self.replace_databases(self.replica, ("unlink", "rename"))
+
+    def test_resumed_upload_becomes_a_database_only_while_it_is_one(self):
+        self.start()
+        path, sent = self.primary.path("map.gpkg"), b""
+        for piece in (self.whole[:10], self.whole[10:8192], self.whole[8192:], b"more"):
+            write(path, piece, "ab")
+            sent += piece
+            self.expect({"map.gpkg": sent})
+            self.assertEqual(self.primary.position("map.gpkg") != "", sent == self.whole)
+            self.restart()
+
+    def test_sqlite_changes_no_file_by_reading_it(self):
+        self.start()
+        for name, content in self.odd.items():
+            write(self.primary.path(name), content)
+            with contextlib.suppress(sqlite3.Error):
+                count(self.primary.path(name))
+        self.expect(self.odd)
+        for name in self.odd:
+            write(self.primary.path(name), b"!", "ab")
+        self.expect({name: content + b"!" for name, content in self.odd.items()})
+
+    def test_commit_makes_a_file_a_database(self):
+        self.start("--sync", "2")
+        for mode in ("delete", "wal"):
+            write(self.primary.path(mode), read(self.database_file(mode, journal_mode=mode)) + bytes(8192))
+            add_rows(self.primary.path(mode), 1, mode)
+            wait_same_position(self.primary, self.replica, mode)
+            self.assertEqual(count(self.replica.path(mode)), 101)
+
+    def test_replica_keeps_a_file_until_its_database_arrives(self):
+        primary, replica = self.pair()
+        content = read(self.database_file("large.db", 20_000))
+        write(primary.path("upload"), content[:-1])
+        wait_content(replica, "upload", content[:-1])
+        write(primary.path("upload"), content[-1:], "ab")
+        wait_until(lambda: self.assertIsNotNone(read(replica.path("upload"))) or replica.position("upload"), 20, "the database", 0.001)
+        wait_content(replica, "upload", content)
+        self.assertEqual(replica.list_data("lost+found"), [])
+
+    def test_close_of_a_whole_database_waits_for_the_quorum(self):
+        self.start("--sync", "2")
+        other = self.database_file("other.db", 7)
+        for name, content in (("new", self.whole), ("replaced", self.whole), ("replaced", read(other))):
+            write(self.primary.path(name), content)
+        self.primary.kill()
+        wait_content(self.replica, "new", self.whole)
+        wait_content(self.replica, "replaced", read(other))
+
+    def test_damaged_upload_fails_no_verification(self):
+        self.start()
+        damaged = self.whole[:4096] + os.urandom(len(self.whole) - 4096)
+        write(self.primary.path("new"), damaged)
+        os.rename(self.primary.path("new"), self.primary.path("a.sqlite"))
+        self.expect({"a.sqlite": damaged})
+        self.assertIn("since it was copied in", self.sluice("backup", "verify", self.url())[0])
+
+    def test_every_content_leaves_local_by_a_rename(self):
+        self.start("--local", "*.tmp")
+        files = {name + ".db": content for name, content in {**self.odd, "whole": self.whole}.items()}
+        for name, content in files.items():
+            write(self.primary.path("new.tmp"), content)
+            os.rename(self.primary.path("new.tmp"), self.primary.path(name))
+        self.expect(files)
+        wait_same_position(self.primary, self.replica, "whole.db")
+
+    def test_journal_beside_an_empty_file_is_a_file(self):
+        self.start()
+        files = {"work": b"", "work-journal": b"Dear diary", "work-wal": b""}
+        for name, content in files.items():
+            write(self.primary.path(name), content)
+        self.expect(files)
+        self.restart()
+        write(self.primary.path("work"), b"text")
+        self.expect({**files, "work": b"text"})
+
+
 class Restore(FilesBackupCase):
+    def test_directories_and_databases_keep_their_times(self):
+        node = self.backed_up()
+        shell(node, "mkdir -p a/b empty; echo text >a/b/file")
+        add_rows(node.path("a/app.db"))
+        self.sync(node)
+        times = {"a/app.db": 10**18 + 1, "a/b/file": -10**17 - 1, "a/b": -10**17, "a": 2 * 10**17, "empty": 3 * 10**17}
+        for name, time_ns in times.items():
+            os.utime(node.path(name), ns=(time_ns, time_ns))
+        self.sync(node)
+        restored = self.restored_tree()
+        with as_root():
+            self.assertEqual({name: os.stat(os.path.join(restored, name)).st_mtime_ns for name in times}, times)
+
     def test_every_way_gives_the_tree_of_its_time(self):
         node = self.backed_up()
         history = []

@@ -598,7 +598,6 @@ class Local(FilesCase):
                 db.execute("PRAGMA journal_mode=wal")
                 fill(db, rows)
                 server.bind(node.path("socket"))
-        self.expect_error(errno.EXDEV, os.rename, primary.path("data/sessions.db"), primary.path("shared"))
         os.rename(primary.path("cache/a"), primary.path("shared"))
         wait_content(replica, "shared", b"primary\n")
         self.assertEqual([read(replica.path(name)) for name in ("cache/a", "data/app.pid")], [b"replica\n"] * 2)

@@ -148,7 +148,7 @@ class Copies(ForeignCase):
             target = os.open(self.primary.path("a.db"), os.O_WRONLY)
             os.pwrite(target, data[:int(size * part)], 0)
             self.primary.kill()
-            os.close(target)
+            self.assertRaises(OSError, os.close, target)
             self.primary.start()
             # The file is a mixture of both databases and must get a new position.
             wait_same_position(self.primary, self.replica, "a.db")
@@ -198,8 +198,7 @@ class Becoming(ForeignCase):
     def test_truncated_in_the_middle(self):
         self.database("a.db", 3000)
         run("truncate", "-s", "8192", self.primary.path("a.db"))
-        wait_until(lambda: self.warning(), 30, "the warning")
-        self.primary.verify("a.db")
+        self.assertEqual(self.primary.position("a.db"), "")  # it has become an ordinary file
         run("cp", self.database_file("source.db", 30), self.primary.path("a.db"))
         self.equal("a.db", 30)
 

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from cases import BINARY, FORWARD, ClusterCase, as_root, connect, count, fill, wait_until
 from cluster_nodes import ClusterNode, Etcd, Loopback
+from files_test import read
 
 COUNT = "SELECT count(*) FROM t;"
 CREATE = "CREATE TABLE t(x);"
@@ -79,6 +80,11 @@ class FormatCase(ClusterCase):
     def assert_reported(self, name, text):
         wait_until(lambda: text in reason(self.primary, name), 15, lambda: f"{name}: {text}\n{self.primary.log_tail()}")
 
+    def assert_is_ordinary(self, name):
+        content, copy = Path(self.primary.path(name)).read_bytes(), Path(self.replica.path(name))
+        wait_until(lambda: read(copy) == content, 15, lambda: f"{name} has arrived\n{self.primary.log_tail()}")
+        self.assertEqual((self.primary.position(name), reason(self.primary, name)), ("", ""))
+
     def assert_encrypted_rows(self, name, number, **settings):
         self.assert_replicated(name)
         self.assertEqual(cipher(self.replica.path(name), COUNT, **settings), str(number))
@@ -130,23 +136,30 @@ class Encrypted(FormatCase):
             cipher(self.primary.path("copied-memory"), "PRAGMA journal_mode=memory;" + rows(1))
         self.assertEqual(cipher(self.primary.path("copied-memory"), COUNT), "20")
 
-    def test_copy_is_reported_until_its_first_write(self):
+    def test_copy_is_an_ordinary_file_until_its_first_write(self):
         self.start()
         for mode in ("delete", "wal", "memory"):
             with self.subTest(mode):
                 shutil.copy(self.encrypted_file(mode, mode), self.primary.path(mode))
                 self.assertEqual(cipher(self.primary.path(mode), COUNT), "20")
-                self.assert_reported(mode, "encrypted")
+                self.assert_is_ordinary(mode)
                 cipher(self.primary.path(mode), f"PRAGMA journal_mode={mode};" + rows(1))
                 self.assert_encrypted_rows(mode, 21)
 
-    def test_report_survives_a_restart(self):
-        self.primary = self.node("primary")
-        shutil.copy(self.encrypted_file("a"), self.primary.path("a"))
-        cipher(self.primary.path("a"), COUNT)
-        self.primary.stop()
-        self.primary.start()
-        self.assert_reported("a", "encrypted")
+    def test_copy_with_its_wal_is_complete_before_it_is_opened(self):
+        self.start()
+        source = self.encrypted_file("source", "wal")
+        subprocess.run(["sqlcipher", source], input=f"{unlock()} {rows(5)}\n.system kill -9 $PPID\n", capture_output=True, text=True,
+                       timeout=60, check=False)
+        for name, suffixes in (("a.db", ("", "-wal")), ("b.db", ("-wal", "")), ("c", ("", "-wal")), ("d", ("-wal", ""))):
+            for suffix in suffixes:
+                shutil.copy(source + suffix, self.primary.path(name + suffix))
+        for name in ("a.db", "b.db", "d"):
+            self.assert_encrypted_rows(name, 25)
+        for name in ("c", "c-wal"):
+            self.assert_is_ordinary(name)
+        self.assertEqual(cipher(self.primary.path("c"), COUNT), "25")
+        self.assert_encrypted_rows("c", 25)
 
     def test_replica_refuses_commits_to_a_local_copy(self):
         self.primary, self.replica = self.elected_pair()
@@ -173,7 +186,7 @@ class Encrypted(FormatCase):
         wait_until(lambda: self.primary.get("/v1/databases/b/export")[1] == Path(backup).read_bytes(), 15, "the restore")
         self.assert_encrypted_rows("b", 3)
         shutil.copy(self.encrypted_file("larger-pages", "wal", page_size=4096), path)
-        self.assert_reported("b", "encrypted")
+        self.assert_is_ordinary("b")
         cipher(path, rows(1), page_size=4096)
         self.assert_encrypted_rows("b", 21, page_size=4096)
         os.unlink(path)
@@ -187,9 +200,9 @@ class Encrypted(FormatCase):
             os.makedirs(os.path.join(self.primary.data, "fs"))
             os.rename(source, os.path.join(self.primary.data, "fs", "a.db"))
         self.primary.start()
-        self.assert_reported("a.db", "encrypted")
-        cipher(self.primary.path("a.db"), rows(1))
         self.replica = self.node("replica", self.primary)
+        self.assert_is_ordinary("a.db")
+        cipher(self.primary.path("a.db"), rows(1))
         self.assert_encrypted_rows("a.db", 21)
 
     def test_crash_during_a_transaction(self):
@@ -239,8 +252,8 @@ class Encrypted(FormatCase):
             self.assertEqual(node.status()["databases"], [])
 
 
-class ReplacedByUnreplicatedFile(FormatCase):
-    """The replica still has the former database, so its commits do not fit the primary's file."""
+class ReplacedByEncryptedCopy(FormatCase):
+    """The copy is an ordinary file until a commit on the primary reveals its page size."""
 
     def start_forwarding(self, *extra):
         flags = [*FORWARD, "--write-wait", "0", *extra]
@@ -254,10 +267,11 @@ class ReplacedByUnreplicatedFile(FormatCase):
         return self.primary.path(mode)
 
     def assert_write_is_refused(self, name):
-        with self.assertRaisesRegex(sqlite3.OperationalError, "locked"):
+        with self.assertRaises(sqlite3.OperationalError):
             cipher(self.replica.path(name), "PRAGMA busy_timeout=0;" + rows(1))
 
     def assert_primary_must_write_first(self, name):
+        self.assert_is_ordinary(name)
         self.assert_write_is_refused(name)
         cipher(self.primary.path(name), rows(1))
         self.assert_encrypted_rows(name, 21)
@@ -277,15 +291,12 @@ class ReplacedByUnreplicatedFile(FormatCase):
             self.assert_write_is_refused("wal")
         self.assert_primary_must_write_first("wal")
 
-    def test_rename_with_sync_is_refused_until_the_first_commit(self):
+    def test_rename_with_sync(self):
         self.start_forwarding(*SYNC)
         path = self.create("wal")
         shutil.copy(self.encrypted_file("wal", "wal"), path + ".tmp")
-        self.assertRaisesRegex(OSError, "Input/output", os.rename, path + ".tmp", path)
-        self.assert_encrypted_rows("wal", 50)
-        cipher(path + ".tmp", rows(1))
         os.rename(path + ".tmp", path)
-        self.assert_encrypted_rows("wal", 21)
+        self.assert_primary_must_write_first("wal")
 
 
 class Checksummed(FormatCase):
@@ -389,8 +400,8 @@ class UntrustedSizes(FormatCase):
         self.start()
         for mode in ("delete", "wal"):
             source = self.database_file(mode, journal_mode=mode)
-            patch(source, 28, struct.pack(">I", 50_000))
             self.copy_in(source, mode)
+            patch(self.primary.path(mode), 28, struct.pack(">I", 50_000))
             self.assert_reported(mode, "claims pages")
             self.assert_replica_has_at_most(mode, os.path.getsize(source))
             for node in (self.primary, self.replica):
@@ -422,8 +433,8 @@ class UntrustedSizes(FormatCase):
         self.start()
         for name, mode, offset in (("read-only", "delete", 18), ("longer", "delete", 50_000), ("much-longer", "wal", 2 << 20)):
             source = self.database_file(name, journal_mode=mode)
-            patch(source, offset, b"\3")
             self.copy_in(source, name)
+            patch(self.primary.path(name), offset, b"\3")
             self.assert_replicated(name)
             self.assert_replica_has_at_most(name, 128 << 10)
             self.assertEqual(count(self.replica.path(name)), 100)
@@ -490,17 +501,16 @@ class Reports(FormatCase):
         source = self.database_file("a.db")
         patch(source, 18, b"\xff\xff")
         shutil.copy(source, self.primary.path("a.db"))
-        self.assert_reported("a.db", "MVCC")
-        self.assertRaises(OSError, open, self.primary.path("a.db-log"), "w+b")
-        self.assert_export_fails(self.primary, "a.db", "MVCC")
-        self.assertEqual(self.primary.request("POST", "/v1/databases/a.db/verify?integrity=1")[0], 200)
+        self.assert_is_ordinary("a.db")
+        os.close(os.open(self.primary.path("a.db-wal"), os.O_RDWR | os.O_CREAT))  # as the engine does
+        self.assertRaises(OSError, os.open, self.primary.path("a.db-log"), os.O_RDWR | os.O_CREAT)
 
     def test_role_changes_keep_reported_files(self):
         self.primary, self.replica = self.elected_pair()
         self.damage("damaged.db", 0, b"damage")
         self.damage("mvcc.db", 18, b"\xff\xff")
         shutil.copy(self.encrypted_file("a.db"), self.primary.path("a.db"))
-        for name, text in (("damaged.db", "header"), ("mvcc.db", "MVCC"), ("a.db", "encrypted")):
+        for name, text in (("damaged.db", "header"), ("mvcc.db", "MVCC")):
             self.assert_reported(name, text)
         self.hand_off()
         self.assert_replicated("damaged.db")
@@ -510,13 +520,15 @@ class Reports(FormatCase):
             self.assertEqual(Path(saved).read_bytes()[:6], b"damage")
         self.hand_off()
         self.assert_reported("mvcc.db", "MVCC")
-        self.assert_reported("a.db", "encrypted")
+        self.assert_is_ordinary("a.db")
         self.assertEqual(cipher(self.primary.path("a.db"), COUNT), "20")
 
     def test_demoted_node_reports_its_mvcc_log(self):
         self.primary, self.replica = self.elected_pair()
         self.damage("a.db", 18, b"\xff\xff")
         self.assert_reported("a.db", "MVCC")
+        self.assert_export_fails(self.primary, "a.db", "MVCC")
+        self.assertEqual(self.primary.request("POST", "/v1/databases/a.db/verify?integrity=1")[0], 200)
         log = Path(self.primary.path("a.db-log"))
         log.write_bytes(b"commits")
         self.hand_off()

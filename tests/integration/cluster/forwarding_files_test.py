@@ -473,12 +473,12 @@ class Copies(FilesCase):
         primary, replica = self.duo()
         source = self.database_file("source.db", 7)
         before = count(primary.path(DATABASE))
-        for name in DATABASE, "new.db":
-            self.assertRaisesRegex(OSError, "Read-only", shutil.copyfile, source, replica.path(name))
+        self.assertRaisesRegex(OSError, "Read-only", shutil.copyfile, source, replica.path(DATABASE))
         self.assertRaisesRegex(OSError, "Read-only", os.truncate, replica.path(DATABASE), 0)
         self.assertIn("sluice import", replica.log_tail())
         self.expect_rows([primary, replica], before)
-        shutil.copyfile(source, primary.path("new.db"))
+        shutil.copyfile(source, replica.path("new.db"))  # an ordinary file, until SQLite opens it on the primary
+        self.assertEqual(count(primary.path("new.db")), 7)
         wait_same_position(primary, replica, "new.db")
         self.assertEqual(count(replica.path("new.db")), 7)
 

@@ -83,8 +83,7 @@ class Names(ClusterCase):
         os.makedirs(deep)
         source = self.database_file("source.db")
         for action, origin, target in ((os.rename, node.path("d/app.db"), node.path("n" * 252)),
-                                       (os.rename, node.path("d"), deep + "/d"),
-                                       (shutil.copy, source, deep + "/app.db")):
+                                       (os.rename, node.path("d"), deep + "/d")):
             with self.assertRaises(OSError) as refused:
                 action(origin, target)
             self.assertEqual(refused.exception.errno, errno.ENAMETOOLONG)

@@ -1,16 +1,18 @@
 """The mount behaves like an ordinary directory for files that are not databases."""
 
+import contextlib
 import fcntl
 import os
 import pathlib
 import random
 import socket
 import sqlite3
+import stat
 import subprocess
 import tempfile
 import unittest
 
-from cases import ClusterCase, connect, count, fill, wait_until
+from cases import ClusterCase, as_root, connect, count, fill, wait_until
 
 
 class OrdinaryFiles(ClusterCase):
@@ -46,6 +48,57 @@ class OrdinaryFiles(ClusterCase):
             file.write(b"x")
         subprocess.run(["fallocate", "-l", "8192", self.mount / "space"], check=True, timeout=60)
         self.assertEqual((self.mount / "space").read_bytes(), bytes(8192))
+
+    def test_fifo_and_socket_under_a_removed_name_fail_no_sync(self):
+        for name, kind in (("fifo", stat.S_IFIFO), ("socket", stat.S_IFSOCK)):
+            (self.mount / name).touch()
+            (self.mount / name).unlink()
+            os.mknod(self.mount / name, kind | 0o600)
+            with open(self.mount / "upload", "wb", 0) as file:
+                file.write(b"data")
+                os.fsync(file.fileno())
+
+    def test_truncation_does_not_copy_reserved_space(self):
+        def written():
+            with as_root(), open(f"/proc/{self.primary.worker()}/io", encoding="ascii") as counters:
+                return int(counters.read().split()[3])
+
+        before = written()
+        with open(self.mount / "block", "wb", 0) as file:
+            os.posix_fallocate(file.fileno(), 0, 64 << 20)
+            file.write(b"x" * 5000)
+            os.fsync(file.fileno())
+            file.truncate(5000)
+        self.assertLess(written() - before, 4 << 20)
+
+    def test_program_empties_its_own_idle_database(self):
+        path = self.mount / "app.db"
+        for empty in (lambda: path.write_bytes(b""), lambda: os.truncate(path, 0)):
+            with open(path, "rb") as file:
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+            with contextlib.closing(connect(path)) as db:
+                db.execute("SELECT * FROM t").fetchall()
+                empty()
+                fill(db, 2)
+            self.assertEqual(count(path), 2)
+            self.primary.verify("app.db")
+
+    def test_download_of_a_database_does_not_hold_its_directory(self):
+        (self.mount / "current").mkdir()
+        content = (self.mount / "app.db").read_bytes()
+        (self.mount / "current/map.gpkg").write_bytes(content)
+        with open(self.mount / "current/map.gpkg", "rb") as download:
+            os.rename(self.mount / "current", self.mount / "old")
+            self.assertEqual(download.read(), content)
+
+    def test_open_directory_outlives_its_name(self):
+        for name in ("old", "new"):
+            (self.mount / name).mkdir()
+        directory = os.open(self.mount / "old", os.O_RDONLY)
+        self.addCleanup(os.close, directory)
+        before = os.fstat(directory)
+        os.rename(self.mount / "new", self.mount / "old")
+        self.assertEqual((os.fstat(directory).st_ino, os.fstat(directory).st_nlink), (before.st_ino, 0))
 
     def test_hard_links_match_a_plain_directory(self):
         plain = pathlib.Path(self.root, "plain")
@@ -106,13 +159,9 @@ class OrdinaryFiles(ClusterCase):
         self.assertRaises(PermissionError, os.link, a, self.mount / "app.db-wal")
         self.assertRaises(PermissionError, os.rename, a, self.mount / "later.db-wal")
         self.assertRaises(PermissionError, (self.mount / "b-journal").touch)
-        self.assertRaises(PermissionError, os.rename, a, database)
-        (self.mount / "encrypted.db").write_bytes(random.Random(1).randbytes(8192))
-        self.assertRaises(PermissionError, os.link, self.mount / "encrypted.db", self.mount / "c")
         content = database.read_bytes()
-        with open(a, "wb", 0) as file:
-            file.write(content[:8])
-            self.assertRaises(PermissionError, file.write, content[8:])
+        a.write_bytes(content)
+        self.assertEqual((b.read_bytes(), self.primary.position("a")), (content, ""))
         a.unlink()
         b.write_bytes(content)
         self.assertEqual(count(b), 3)

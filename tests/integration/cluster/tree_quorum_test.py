@@ -158,22 +158,26 @@ class WithoutQuorum(TreeCase):
     def test_rename_changes_nothing_if_the_quorum_lacks_its_source(self):
         primary = self.node("primary", extra=self.flags("300ms"))
         create(primary.path("free.db"))
-        shutil.copyfile(self.database_file("source.db"), primary.path("copy.db"))
+        self.assert_fails(errno.EIO, shutil.copyfile, self.database_file("source.db"), primary.path("copy.db"))
         for source, target in (("free.db", "a.db"), ("copy.db", "a.db"), ("copy.db", "free2.db")):
             self.assert_fails(errno.EIO, os.rename, primary.path(source), primary.path(target))
         self.assertEqual(sorted(os.listdir(primary.mount)), ["copy.db", "free.db"])
 
     def test_rename_of_an_unfinished_copy_is_refused(self):
         primary, _, _ = self.linked_pair("2s")
+        create(primary.path("copy.db"))
         with open(self.database_file("source.db"), "rb") as source, open(primary.path("copy.db"), "wb", 0) as copy:
             copy.write(source.read())
             self.assert_fails(errno.EBUSY, os.rename, primary.path("copy.db"), primary.path("new.db"))
         os.rename(primary.path("copy.db"), primary.path("new.db"))
 
     def test_other_operations_do_not_wait(self):
-        primary = self.node("primary", extra=self.flags("300ms"))
+        primary = self.node("primary")
         path = primary.path
         shutil.copyfile(self.database_file("source.db", journal_mode="wal"), path("copy.db"))
+        primary.stop()
+        primary.extra += self.flags("300ms")
+        primary.start()
         wait_until(lambda: primary.position("copy.db"), 30, "the copy is captured")
         os.chmod(path("copy.db"), mode(path("copy.db")))
         os.chmod(primary.mount, mode(primary.mount))

@@ -2,12 +2,11 @@
 
 import itertools
 import os
-import shutil
 import sqlite3
 from pathlib import Path
 
 from cases import as_root, connect, count, wait_until
-from formats_test import COUNT, CREATE, SYNC, FormatCase, cipher, rows
+from formats_test import CREATE, SYNC, FormatCase, cipher, rows
 
 SETTINGS = [f"PRAGMA journal_mode={mode}; PRAGMA synchronous={synchronous}; PRAGMA cache_size=2;"
             for mode in ("MEMORY", "OFF") for synchronous in ("OFF", "FULL")]
@@ -57,37 +56,15 @@ class FirstCommit(FormatCase):
                 self.assert_replicated(str(number))
                 self.assertEqual(count(self.replica.path(str(number))), 3)
 
-    def test_read_write_copy_waits_for_the_quorum_whatever_the_size_of_its_writes(self):
+    def test_close_of_a_copy_waits_for_the_quorum_also_after_a_hot_restart(self):
         self.start_alone()
-        content = Path(self.database_file("source.db", rows=2000)).read_bytes()
-        for size in (200, 4096, 5000, 32768, 1 << 20):
-            with self.subTest(size=size), open(self.primary.path(f"{size}.db"), "w+b", buffering=0) as file:
-                with self.assertRaises(OSError):
-                    while file.tell() < len(content):
-                        file.write(content[file.tell():file.tell() + size])
-                self.assertGreaterEqual(file.tell() + size, len(content))
-
-    def test_first_commit_waits_for_the_quorum_across_a_hot_restart(self):
-        self.primary = self.node("primary", extra=(*SYNC, "--sync-timeout", "100ms"))
         content = Path(self.database_file("source.db")).read_bytes()
-        with open(self.primary.path("a.db"), "w+b", buffering=0) as file:
-            file.write(content[:4096])
-            worker = self.primary.worker()
-            self.primary.kill_worker()
-            self.primary.wait_worker(after=worker)
-            # The last write misses its quorum. An earlier one is refused if the new worker has found the file incomplete.
-            with self.assertRaises(OSError):
-                for at in range(4096, len(content), 4096):
-                    file.write(content[at:at + 4096])
-
-    def test_page_by_page_copy_of_a_longer_file(self):
-        self.start(SYNC)
-        content = Path(self.database_file("source.db")).read_bytes() + bytes(8192)
-        with open(self.primary.path("a.db"), "w+b", buffering=0) as file:
-            for at in range(0, len(content), 4096):
-                file.write(content[at:at + 4096])
-        self.assert_replicated("a.db")
-        self.assertEqual(count(self.replica.path("a.db")), 100)
+        for name, mode in itertools.product(("a.db", "a.db", "b.db"), ("wb", "w+b")):
+            with self.assertRaises(OSError), open(self.primary.path(name), mode, buffering=0) as file:
+                file.write(content[:4096])
+                if name == "b.db":
+                    self.primary.wait_worker(after=self.primary.kill_worker())
+                file.write(content[4096:])
 
 
 class LocalFiles(FormatCase):
@@ -107,17 +84,6 @@ class LocalFiles(FormatCase):
         self.assertRaises(sqlite3.OperationalError, cipher, self.replica.path("new"), SETTINGS[0] + CREATE)
         cipher(self.primary.path("new"), CREATE + rows(2))
         self.assert_encrypted_rows("new", 2)
-
-    def test_encrypted_copy_is_an_ordinary_file_until_sqlite_opens_it(self):
-        self.start()
-        source = self.encrypted_file("source")
-        shutil.copy(source, self.primary.path("a"))
-        copy = Path(self.replica.path("a"))
-        wait_until(lambda: copy.exists() and copy.read_bytes() == Path(source).read_bytes(), 15, "the file arrives")
-        self.assertEqual(cipher(self.primary.path("a"), COUNT), "20")
-        self.assert_reported("a", "encrypted")
-        cipher(self.primary.path("a"), rows(2))
-        self.assert_encrypted_rows("a", 22)
 
 
 class FailedJournalSync(FormatCase):
