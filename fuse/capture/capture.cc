@@ -841,7 +841,7 @@ void CaptureImpl::opened(const Op& op) {
   if (database == nullptr) return;
   // The file was an ordinary one if the kernel has answered SQLite's lookups, or if a program is copying it.
   if (side && !op.own && (external || op.file == FileKind::wal) && database->pipeline().database().deleted())
-    (void)adopt(database->name());
+    adopt(database->name());
   // The node writes the WAL for its replicas. If the last connection closes meanwhile, SQLite cannot remove
   // the WAL.
   if (op.own && op.file == FileKind::wal && op.write_access && context_.access.load() != nullptr)

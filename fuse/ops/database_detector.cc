@@ -19,8 +19,7 @@ Bytes head_of_file(const BackingTree& tree, const std::string& path) {
   Bytes head(sqlite::kHeadSize);
   std::size_t done = 0;
   UniqueFd fd;
-  if (confined::open_regular(tree.locate(path), O_RDONLY, 0, fd) == 0)
-    (void)read_all(fd.get(), 0, head, done);
+  if (confined::open_regular(tree.locate(path), O_RDONLY, 0, fd) == 0) read_all(fd.get(), 0, head, done);
   head.resize(done);
   return head;
 }

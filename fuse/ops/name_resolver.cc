@@ -121,7 +121,7 @@ bool NameResolver::before_lookup(InodeId parent, std::string_view name) {
   const auto base = side ? p_.nodes.child(parent, side->base) : std::nullopt;
   if (!base || detector_.is_local(base->names->path)) return true;
   if (detector_.note_lookup(*base, side->kind)) {
-    (void)ObserverSwitch::Use(p_.observers)->adopt(base->names->path);
+    ObserverSwitch::Use(p_.observers)->adopt(base->names->path);
     // A replica must refuse SQLite's commits too, but an empty file may be waiting for its database.
     if (!p_.is_replica() || p_.tree.has_bytes(base->names->path)) become_database(*base);
   }
@@ -144,7 +144,7 @@ void NameResolver::detect_database(InodeId id) {
       !detector_.is_database(node->names->path))
     return;
   become_database(*node);
-  (void)ObserverSwitch::Use(p_.observers)->adopt(node->names->path);
+  ObserverSwitch::Use(p_.observers)->adopt(node->names->path);
 }
 
 std::shared_ptr<const storage::PendingFile> NameResolver::pending_file(FileKind kind, const std::string& path,

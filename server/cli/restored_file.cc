@@ -120,7 +120,7 @@ Result<void> RestoredFile::publish(const std::optional<backup::Attributes>& attr
   TRY(check_output());
   for (const char* suffix : kLeftoverSuffixes) TRY(unlink_if_exists(*files_, path_ + suffix));
   const confined::Path from = files_->locate(partial_->path());
-  (void)storage::set_modified_ns(from, modified_ns);  // the output's file system may lack times
+  storage::set_modified_ns(from, modified_ns);  // the output's file system may lack times
   int err = confined::rename(from, files_->locate(path_), force_ ? 0 : RENAME_NOREPLACE);
   if (err == EINVAL) err = confined::rename(from, files_->locate(path_));  // NFS
   if (err != 0) return errno_error("create " + path_, err);
