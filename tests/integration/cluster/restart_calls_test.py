@@ -12,7 +12,7 @@ import os
 import stat
 import subprocess
 
-from cases import FORWARD, connect
+from cases import FORWARD, as_root, connect
 from files_test import FilesCase, read, wait_content, write
 
 LIBC = ctypes.CDLL(None, use_errno=True)
@@ -150,8 +150,10 @@ class EveryCall(FilesCase):
         expected = self.use(node, "before", self.build_scene(primary, node, "before"))
         self.assertGreater(len(set(map(str, expected.values()))), 15)
         # It starts first, because a child process would inherit the descriptors, and close them.
-        with subprocess.Popen(["sh", "-c", 'read _ && exec "$0" upgrade --url "$1"', node.binary, node.url], stdin=subprocess.PIPE,
-                              stdout=subprocess.DEVNULL) as upgrade:
+        with as_root():
+            upgrade = subprocess.Popen(["sh", "-pc", 'read _ && exec "$0" upgrade --url "$1"', node.binary, node.url],
+                                       stdin=subprocess.PIPE, stdout=subprocess.DEVNULL)
+        with upgrade:
             scene = self.build_scene(primary, node, "after")
             upgrade.communicate(b"\n", timeout=60)
         self.assertEqual(upgrade.returncode, 0)
