@@ -168,23 +168,18 @@ bool FileOps::open_created(Request& request, InodeId parent, const std::string& 
   return true;
 }
 
-OpenFacts FileOps::describe_open(const NodeView& node, int flags, bool is_retry) const {
-  using Name = OpenFacts::Name;
+// Returns 0, EROFS, or ESTALE if the kernel should look the name up again, which it does only once.
+int FileOps::check_ordinary_open(const NodeView& node, int flags, bool is_retry) const {
   const std::string& path = node.names->path;
   struct stat st{};
-  OpenFacts facts;
-  facts.name = p_.tree.stat(path, st) != 0     ? Name::missing
-               : st.st_ino == node.backing_ino ? Name::this_file
-                                               : Name::other_file;
-  facts.is_retry = is_retry;
-  facts.is_replica = p_.is_replica();
-  facts.writes = (flags & O_ACCMODE) != O_RDONLY;
-  facts.may_become_database = st.st_size == 0 && may_be_sqlite_open(flags);
-  if (facts.writes && facts.is_replica && !facts.may_become_database && p_.serves_locks) {
-    const storage::FilePtr file = p_.store->files().track(path, node.backing_ino);
-    facts.primary_takes_writes = file == nullptr || p_.store->files().view(file).has_version();
-  }
-  return facts;
+  // The kernel can still have the name of a file that replication has just replaced or removed.
+  const bool is_outdated = p_.tree.stat(path, st) == 0 ? st.st_ino != node.backing_ino : p_.is_replica();
+  if (is_outdated && !is_retry) return ESTALE;
+  if ((flags & O_ACCMODE) == O_RDONLY || !p_.is_replica()) return 0;
+  if (st.st_size == 0 && may_be_sqlite_open(flags)) return 0;  // it may become a database
+  if (!p_.serves_locks) return EROFS;
+  const storage::FilePtr file = p_.store->files().track(path, node.backing_ino);
+  return file == nullptr || p_.store->files().view(file).has_version() ? 0 : EROFS;
 }
 
 void FileOps::open(Request request, InodeId id, int flags, bool is_retry, const std::string& fetched) {
@@ -197,9 +192,8 @@ void FileOps::open(Request request, InodeId id, int flags, bool is_retry, const 
   }
   Op op = open_op(OpKind::open, request, flags);
   if (open_nodes_.is_ordinary(node->kind, node->names->path) && (op.write_access || node->opens != 0)) {
-    const OpenStep step = decide_open(describe_open(*node, flags, is_retry));
-    if (step == OpenStep::look_up_again) return retries_.refuse(request, fetched);
-    if (step == OpenStep::refuse_read_only) return request.error(EROFS);
+    if (const int err = check_ordinary_open(*node, flags, is_retry))
+      return err == ESTALE ? retries_.refuse(request, fetched) : request.error(err);
   }
   op.file = node->kind;
   op.path = node->names->path;

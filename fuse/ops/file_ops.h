@@ -3,7 +3,6 @@
 #include <set>
 
 #include "base/log_limiter.h"
-#include "fuse/ops/decisions.h"
 #include "fuse/ops/dispatcher.h"
 #include "fuse/ops/file_publisher.h"
 #include "fuse/ops/in_use_guard.h"
@@ -83,7 +82,7 @@ class FileOps {
   void write_observed(Request request, const NodeView& node, const WriteRequest& write, ByteView data);
   void answer_creation(const ObserverSwitch::Use& observer, Request& request, const Op& op,
                        const EntryReply& entry, const OpenState& state, Origin origin);
-  OpenFacts describe_open(const NodeView& node, int flags, bool is_retry) const;
+  int check_ordinary_open(const NodeView& node, int flags, bool is_retry) const;
   bool has_writer(InodeId id) const;
   /// True on the primary, for a client's request. A replica refuses to change a database's files anyway.
   bool is_client_on_primary(const Request& request) const;

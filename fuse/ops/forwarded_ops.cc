@@ -4,7 +4,6 @@
 #include <linux/fs.h>
 
 #include "base/check.h"
-#include "fuse/ops/decisions.h"
 #include "fuse/session/lowlevel.h"
 #include "storage/store.h"
 #include "storage/tree/manifest/extended_attributes.h"
@@ -63,20 +62,24 @@ void ForwardedOps::create(Request request, InodeId parent, const std::string& na
   const std::string path = path_of(parent, name);
   const auto create_here = [=, this](Request r) { files_.create(std::move(r), parent, name, mode, flags); };
   const auto answer = [=, this](Request r, int err) {
+    constexpr unsigned kMaxAttempts = 100;
+    constexpr unsigned kSqliteAttempts = 10;  // the primary does not list a database before its first commit
+    const bool has_existed = err == EEXIST && (flags & O_EXCL) == 0;
+    if (err == EROFS && may_be_sqlite_open(flags)) return create_here(std::move(r));
+    if (err != 0 && !has_existed) return r.error(err);
     struct stat st{};
-    CreateFacts facts{err, (flags & O_EXCL) != 0, may_be_sqlite_open(flags), p_.tree.stat(path, st) == 0};
-    facts.has_rights = err == EEXIST && may_read_and_write(r, st);
-    facts.attempts = attempts;
-    const Origin origin = err == 0 ? Origin::created : Origin::existing;
-    if (decide_creation(facts) == CreateStep::open && files_.open_created(r, parent, name, flags, origin))
-      return;
-    facts.cannot_open = true;
-    facts.is_database = p_.store->manifest().find(path).type == storage::EntryType::database;
-    const CreateStep step = decide_creation(facts);
-    CHECK(step != CreateStep::open);
-    if (step == CreateStep::fail) return r.error(err);
-    if (step == CreateStep::look_up_again) return retries_.refuse(r);
-    if (step == CreateStep::create_here) return create_here(std::move(r));
+    const bool is_here = p_.tree.stat(path, st) == 0;
+    // After ESTALE, the kernel opens it as an existing file, and checks the client's rights.
+    if (is_here && has_existed && !may_read_and_write(r, st)) return retries_.refuse(r);
+    const Origin origin = has_existed ? Origin::existing : Origin::created;
+    if (is_here && files_.open_created(r, parent, name, flags, origin)) return;
+    const bool is_database = p_.store->manifest().find(path).type == storage::EntryType::database;
+    if (is_here && is_database) return retries_.refuse(r);
+    // In an empty file, SQLite can wait for the database, or create it.
+    const bool awaits_database = is_database || (has_existed && attempts >= kSqliteAttempts);
+    if ((awaits_database && may_be_sqlite_open(flags)) || attempts == kMaxAttempts)
+      return create_here(std::move(r));
+    // Another node has removed the file again, or it is still on its way.
     r.flight().cancel();
     create(std::move(r), parent, name, mode, flags, attempts + 1);
   };
@@ -280,27 +283,15 @@ void ForwardedOps::run(Request request, Route route) {
   if (request.flight().may_have_happened()) return route.run_locally(std::move(request));
   LockArbiter* const arbiter = p_.serves_locks ? observer->lock_arbiter() : nullptr;
   const NameChange& change = route.changes.front();
+  if (arbiter != nullptr && arbiter->forwards(change))
+    return forward(std::move(request), std::move(observer), std::move(route));
   const TreeAccess access = observer->tree().access();
-  // A primary needs no further facts, some of which cost system calls.
-  const bool replicates = access != TreeAccess::writable && is_replicated(change);
-  switch (decide_destination(
-      {.access = access,
-       .can_forward = p_.serves_locks,
-       .is_forwarded = arbiter != nullptr && arbiter->forwards(change),
-       .is_replicated = replicates,
-       .would_stay_local = replicates && would_stay_local(change),
-       .is_for_replica = replicates && OwnThreads::is_in_this_process(request.thread_id())})) {
-    case Destination::this_node:
-      return route.run_locally(std::move(request));
-    case Destination::primary:
-      return forward(std::move(request), std::move(observer), std::move(route));
-    case Destination::next_primary:
-      return wait_for_primary(std::move(request), std::move(route));
-    case Destination::refuse_read_only:
-      return request.error(EROFS);
-    case Destination::refuse_to_replica:
-      return request.error(ENOTCONN);
-  }
+  if (access == TreeAccess::writable || !is_replicated(change)) return route.run_locally(std::move(request));
+  if (access == TreeAccess::read_only)
+    return would_stay_local(change) ? request.error(EROFS) : route.run_locally(std::move(request));
+  // The primary is stepping down. If it makes the change for a replica, that one asks the next primary.
+  if (OwnThreads::is_in_this_process(request.thread_id())) return request.error(ENOTCONN);
+  p_.serves_locks ? wait_for_primary(std::move(request), std::move(route)) : request.error(EROFS);
 }
 
 void ForwardedOps::forward(Request request, ObserverSwitch::Use observer, Route route) {
