@@ -11,13 +11,13 @@ namespace {
 /// state published.
 constexpr auto kPublicationAge = std::chrono::seconds(2);
 constexpr auto kPublicationInterval = std::chrono::milliseconds(500);
+/// After a pause this long, closed files are published at once. Many of them then share one update.
 constexpr auto kWritePause = std::chrono::milliseconds(20);
 /// An open file that is being rewritten is probably half saved, until the writes pause for this long.
 constexpr auto kRewritePause = std::chrono::seconds(1);
 constexpr auto kLongestRewrite = std::chrono::seconds(10);
 /// Such a file may use this many windows, so that its writer is rarely paced in the middle of a save.
 constexpr std::size_t kWindowsOfRewrite = 16;
-constexpr const char* kReleased = "released";  ///< a key of the timer
 
 }  // namespace
 
@@ -164,11 +164,8 @@ void FilePublisher::publish_later(const std::shared_ptr<const BackingFile>& file
   if (is_published(file->tracked)) return;
   if (!ObserverSwitch::Use(p_.observers)->files().publishes_at_close() &&
       !p_.store->files().view(file->tracked).names.empty()) {
-    MutexLock lock(mutex_);
-    if (released_.empty()) first_release_ = monotonic_now();
-    released_.push_back(file->tracked);
-    timer_.schedule(kReleased, deadline_in(kWritePause));
-    return;
+    p_.store->files().set_state(file->tracked, storage::TrackedFile::State::changed);
+    return timer_.schedule("", deadline_in(kWritePause));
   }
   dispatcher_.post([this, file] { publish_now(file->tracked, Publication::closed); }, &pool_);
 }
@@ -186,50 +183,34 @@ bool FilePublisher::awaits_end_of_rewrite(const std::map<storage::FilePtr, NodeV
   });
 }
 
-// Many files then share one update.
-void FilePublisher::publish_released_files() {
-  if (awaits_end_of_rewrite(files_with_writers()))
-    return timer_.schedule(kReleased, deadline_in(kWritePause));
-  std::vector<storage::FilePtr> files;
-  {
-    MutexLock lock(mutex_);
-    const MonotonicTime due = std::min(last_write_.load() + kWritePause, first_release_ + kPublicationAge);
-    if (due > monotonic_now()) return timer_.schedule(kReleased, due);
-    files.swap(released_);
-  }
-  const auto writers = files_with_writers();
-  for (const storage::FilePtr& file : files)
-    if (!writers.contains(file) && !is_published(file) && !waiting_.is_paused(WaitingWrites::tree_change))
-      publish_unattended(file);
-}
-
-// No call waits for this publication, so it must not replace a version that another node has written since.
-void FilePublisher::publish_unattended(const storage::FilePtr& file) {
-  storage::FileTable& table = p_.store->files();
-  if (table.view(file).place == storage::TrackedFile::Place::replaced)
-    table.set_state(file, storage::TrackedFile::State::unchanged);
-  else
-    publish_now(file, Publication::closed);
-}
-
 // A file whose publication fails stays changed, so the next round tries again.
 void FilePublisher::publish_changed_files() {
   storage::FileTable& table = p_.store->files();
+  const auto writers = files_with_writers();
   std::vector<storage::FilePtr> due = table.changed_files(kPublicationAge);
-  const auto writers = due.empty() ? std::map<storage::FilePtr, NodeView>() : files_with_writers();
+  const MonotonicTime paused_at = last_write_.load() + kWritePause;
+  const bool closes_publish = ObserverSwitch::Use(p_.observers)->files().publishes_at_close();
+  if (!closes_publish && paused_at <= monotonic_now())
+    std::ranges::copy_if(table.changed_files(), std::back_inserter(due),
+                         [&writers](const storage::FilePtr& file) { return !writers.contains(file); });
   if (awaits_end_of_rewrite(writers)) due.clear();
   for (const storage::FilePtr& file : due) {
     if (!timer_.sleep_until(kLongAgo) || waiting_.is_paused(WaitingWrites::tree_change)) return;
     const auto writer = writers.find(file);
-    if (writer == writers.end()) {
-      publish_unattended(file);
-      continue;
+    if (writer != writers.end()) {
+      publish_now(file, Publication::periodic);
+      if (table.view(file).state == storage::TrackedFile::State::discarded)
+        p_.nodes.store_write_state(writer->second.id, restart::WriteState::discarded);
+    } else if (table.view(file).place == storage::TrackedFile::Place::replaced) {
+      table.set_state(file,
+                      storage::TrackedFile::State::unchanged);  // no call waits, so the other node has won
+    } else if (!is_published(file)) {
+      publish_now(file, Publication::closed);
     }
-    publish_now(file, Publication::periodic);
-    if (table.view(file).state == storage::TrackedFile::State::discarded)
-      p_.nodes.store_write_state(writer->second.id, restart::WriteState::discarded);
   }
-  if (!table.changed_files().empty()) timer_.schedule("", deadline_in(kPublicationInterval));
+  const bool awaits_pause = !closes_publish && paused_at > monotonic_now();
+  if (table.has_unpublished_files())
+    timer_.schedule("", awaits_pause ? deadline_in(kWritePause) : deadline_in(kPublicationInterval));
 }
 
 }  // namespace sluice::fuse

@@ -52,9 +52,7 @@ class FilePublisher {
   void attempt(Request request, const std::shared_ptr<const BackingFile>& file, Publication occasion,
                const Then& then, MonotonicTime deadline);
   bool awaits_end_of_rewrite(const std::map<std::shared_ptr<storage::TrackedFile>, NodeView>& writers) const;
-  void publish_unattended(const std::shared_ptr<storage::TrackedFile>& file);
   void publish_changed_files();
-  void publish_released_files() EXCLUDES(mutex_);
 
   const OperationParts& p_;
   Dispatcher& dispatcher_;
@@ -62,14 +60,8 @@ class FilePublisher {
   WaitingWrites& waiting_;
   WriteWindow window_;
   std::atomic<MonotonicTime> last_write_{};
-  Mutex mutex_{"FilePublisher"};
-  /// Closed files that wait for a pause of all writers, and since when (FileObserver::publishes_at_close()).
-  std::vector<std::shared_ptr<storage::TrackedFile>> released_ GUARDED_BY(mutex_);
-  MonotonicTime first_release_ GUARDED_BY(mutex_){};
   ThreadPool pool_{"publish", 64};
-  Scheduler timer_{"publish-open", 1, [this](const std::string& key) {
-                     key.empty() ? publish_changed_files() : publish_released_files();
-                   }};
+  Scheduler timer_{"publish-open", 1, [this](const std::string&) { publish_changed_files(); }};
 };
 
 }  // namespace sluice::fuse
