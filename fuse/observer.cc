@@ -11,19 +11,4 @@ bool ends_journal(const Op& op) {
          all_zero(op.data);
 }
 
-TreeObserver& Observer::tree() {
-  static TreeObserver none;
-  return none;
-}
-
-FileObserver& Observer::files() {
-  static FileObserver none;
-  return none;
-}
-
-SideFileObserver& Observer::side_files() {
-  static SideFileObserver none;
-  return none;
-}
-
 }  // namespace sluice::fuse

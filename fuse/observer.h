@@ -119,9 +119,13 @@ class Observer {
   virtual bool adopt(const std::string& /*name*/) { return false; }
 
   // The role's further interfaces. The defaults replicate nothing, and allow everything.
-  virtual TreeObserver& tree();
-  virtual FileObserver& files();
-  virtual SideFileObserver& side_files();
+  virtual TreeObserver& tree() { return unobserved_; }
+  virtual FileObserver& files() { return unobserved_; }
+  virtual SideFileObserver& side_files() { return unobserved_; }
+
+ private:
+  struct Unobserved final : TreeObserver, FileObserver, SideFileObserver {
+  } unobserved_;
 };
 
 /// Contents of the virtual files. Thread-safe; only position() may block.
