@@ -244,6 +244,7 @@ struct FilePiece {
   std::uint64_t offset = 0;
   std::uint64_t zeros = 0;
   bool is_last = false;
+  std::uint64_t parent_tag = 0;
 };
 struct NameRequest {
   enum class Operation {

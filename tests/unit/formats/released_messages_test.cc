@@ -137,12 +137,6 @@ std::vector<Sample> frame_samples() {
   for (const auto operation : {mkdir, rmdir, unlink, rename, symlink, chmod, chown, create, link, refresh})
     add(NameRequest{2, operation, "path", "new", operation == rename ? 1u : 0u, 3, 4, 5, 6, 7});
   add(NameRequest{2, write, "path", "", 0, 3, 4, 5, 6, 7, file_version(), {8, 9, 11, 10, true, 12}, true});
-  samples.push_back({NameRequest{.serial = 2,
-                                 .operation = lock,
-                                 .path = "any",
-                                 .lock = {3, 4, true, {{{5, 6}, true}}, NodeId(7)},
-                                 .purpose = storage::LockPurpose::confirm},
-                     ".lock"});
   samples.push_back(
       {NameRequest{.serial = 2, .operation = find, .path = "", .version = file_version()}, ".find"});
   samples.push_back({NameRequest{.serial = 2,
@@ -179,6 +173,10 @@ TEST(ReleasedMessages, Frames) {
     expect_frozen("frame." + kind_name(sample.message) + sample.variant, sample, encode, decode);
     kinds.insert(sample.message.index());
   }
+  // This version sends no locks, but has to answer those of 0.1.
+  const auto lock = decode(as_bytes(net::from_base64(released("frame.NameRequest.lock", "")).value()));
+  ASSERT_TRUE(lock.has_value());
+  EXPECT_EQ(std::get<NameRequest>(lock->message).operation, NameRequest::Operation::lock);
   EXPECT_EQ(kinds.size(), std::variant_size_v<Message>) << "a new kind of frame needs a sample";
   EXPECT_EQ(kMinVersion, 2u) << "version 0.1 speaks only protocol 2";
 }
