@@ -79,7 +79,8 @@ class FileObserver {
   }
   /// False if a close need not wait for the publication, because no application runs on another node.
   virtual bool publishes_at_close() const { return true; }
-  /// Counts the commits that have published all files, and that wait for them as far as anything does.
+  /// Counts the commits and closes that have published all files, and that wait for them as far as anything
+  /// does.
   virtual std::uint64_t file_commits() const { return 0; }
   /// True if the fsync of a directory must call sync_tree(). Does not block.
   virtual bool has_unsynced_tree() const { return false; }

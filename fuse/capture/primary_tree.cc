@@ -59,6 +59,7 @@ Published PrimaryTree::publish(const storage::FilePtr& file, Publication occasio
     case Publication::closed: {
       const bool waits = quorum_ != nullptr && !names.empty() && quorum_->needs_quorum(names.front());
       if (waits && quorum_->await_manifest(names) != 0) return Published::not_durable;
+      if (taken->file != nullptr && (waits || options_.pacing_quorum == nullptr)) ++file_commits_;
       break;
     }
     case Publication::synced:

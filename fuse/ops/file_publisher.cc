@@ -17,7 +17,7 @@ constexpr auto kWritePause = std::chrono::milliseconds(20);
 constexpr auto kRewritePause = std::chrono::seconds(1);
 constexpr auto kLongestRewrite = std::chrono::seconds(10);
 /// Such a file may use this many windows, so that its writer is rarely paced in the middle of a save.
-constexpr std::size_t kWindowsOfRewrite = 16;
+constexpr std::uint64_t kWindowsOfRewrite = 16;
 
 }  // namespace
 
@@ -137,8 +137,9 @@ bool FilePublisher::pace(Request& request, const std::shared_ptr<const BackingFi
                          FunctionRef<Then()> make_then) {
   // A write that the kernel resends after a hot restart may have been made already.
   if (file->tracked == nullptr || request.flight().begun_before()) return false;
-  if (p_.store->files().is_being_rewritten(file->tracked)) bytes /= kWindowsOfRewrite;
-  const std::uint64_t due = window_.add(bytes, ObserverSwitch::Use(p_.observers)->files().file_commits());
+  const std::uint64_t windows = p_.store->files().is_being_rewritten(file->tracked) ? kWindowsOfRewrite : 1;
+  const std::uint64_t due =
+      window_.add(bytes, ObserverSwitch::Use(p_.observers)->files().file_commits(), windows);
   last_write_ = monotonic_now();
   if (due == 0) return false;
   const auto go_on = [this, due, began = monotonic_now(), then = make_then()](Request confirmed) {

@@ -22,11 +22,13 @@ class WriteWindow {
 
   /// Counts a write, and returns 0 if it may go on. Otherwise the writer has to wait for the confirmation of
   /// the returned number of bytes, and then calls confirmed() or failed(). A new FileObserver::file_commits()
-  /// empties the window, so that a short burst between two commits is published whole.
-  std::uint64_t add(std::uint64_t bytes, std::uint64_t file_commits) EXCLUDES(mutex_) {
+  /// empties the window, so that a short burst between two commits is published whole. The write may go on
+  /// until so many `windows` are used up.
+  std::uint64_t add(std::uint64_t bytes, std::uint64_t file_commits, std::uint64_t windows = 1)
+      EXCLUDES(mutex_) {
     MutexLock lock(mutex_);
     if (std::exchange(file_commits_, file_commits) != file_commits) written_ = 0;
-    const std::uint64_t due = written_ >= size_ ? std::exchange(written_, 0) : 0;
+    const std::uint64_t due = written_ >= size_ * windows ? std::exchange(written_, 0) : 0;
     written_ += bytes;
     return due;
   }

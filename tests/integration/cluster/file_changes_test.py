@@ -5,6 +5,7 @@ import ctypes
 import errno
 import mmap
 import os
+import time
 
 from backup_case import now
 from cases import FORWARD, as_root, connect, wait_until
