@@ -380,7 +380,8 @@ void NamespaceOps::rename(Request request, InodeId parent, const std::string& na
           int rc = run_or_replay(observer, o, happened, perform);
           if (const auto moved = rc == 0 ? p_.nodes.child(new_parent, new_name) : std::nullopt) {
             const auto file = leaves_local ? open_nodes_.track_renamed(moved->id) : nullptr;
-            if (file != nullptr && observer->publish(file, -1, Publication::closed) != 0) rc = EIO;
+            if (file != nullptr && observer->files().publish(file, Publication::closed) != Published::yes)
+              rc = EIO;
             names_.detect_database(moved->id);
           }
           // The previous process, or this one's recovery, may have copied the WAL's commits into the file.
