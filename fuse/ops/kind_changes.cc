@@ -44,7 +44,9 @@ void KindChanges::before_flush(Request request, InodeId id, HandleId handle, con
   if (is_ordinary && fits) {
     const auto adopt = [this, file = *node](Observer& observer, const Op&) {
       make_database(file, {});
-      if (!observer.adopt(file.names->path)) make_ordinary(file, true);  // a write has come in between
+      if (observer.adopt(file.names->path)) return 0;
+      make_ordinary(file, true);  // a write has come in between
+      open_nodes_.track_renamed(file.id);
       return 0;
     };
     return run(std::move(request), *node, adopt, then);
@@ -79,11 +81,17 @@ void KindChanges::before_release(const NodeView& node, const OpenFile& file) {
           : file.write_only && !names_.fence().has_connections_to(database) &&
                 !storage::fits_in_pages(*p_.store, database);
   if (!is_ordinary) return;
-  if (p_.is_replica()) return p_.nodes.set_kind(node.id, FileKind::plain);  // it has refused all writes
   const storage::FileVersion known = p_.store->files().find(path).version;
-  const storage::FilePtr tracked = make_ordinary(
-      node, std::cmp_not_equal(known.size, st->st_size) || known.modified_ns != storage::modified_ns_of(*st));
-  publisher_.publish_later(std::make_shared<const BackingFile>(BackingFile{{}, false, tracked}));
+  const bool is_replica = p_.is_replica();  // it has refused all writes
+  {
+    MutexLock no_opens(p_.nodes.open_mutex(node.id));  // the next connection may have begun already
+    if (p_.nodes.find(node.id).value_or(node).opens != 1) return;
+    if (is_replica) return p_.nodes.set_kind(node.id, FileKind::plain);
+    make_ordinary(node, std::cmp_not_equal(known.size, st->st_size) ||
+                            known.modified_ns != storage::modified_ns_of(*st));
+  }
+  publisher_.publish_later(
+      std::make_shared<const BackingFile>(BackingFile{{}, false, open_nodes_.track_renamed(node.id)}));
   // The name of this file had made its neighbour a database.
   const auto base = path != database ? p_.nodes.node_at(database) : std::nullopt;
   if (base && base->opens == 0 && storage::is_ordinary_file(*p_.store, database))
@@ -159,24 +167,25 @@ void KindChanges::make_database(const NodeView& node, storage::ByteRange rewritt
 
 int KindChanges::end_database(Observer& observer, const Op& removal, const NodeView& node,
                               FunctionRef<int()> perform) {
-  if (const int err = observer.run(removal, perform)) return err;
-  if (make_ordinary(node, true) != nullptr && storage::is_ordinary_file(*p_.store, node.names->path))
+  // The observer excludes renames, which may have given the name to another file since the request arrived.
+  const auto end = [&] { return p_.tree.has_inode(node.names->path, node.backing_ino) ? perform() : ESTALE; };
+  if (const int err = observer.run(removal, end)) return err;
+  make_ordinary(node, true);
+  if (open_nodes_.track_renamed(node.id) != nullptr && storage::is_ordinary_file(*p_.store, node.names->path))
     return 0;
   LOG_WARN("{}: it is no longer a database, but cannot be replicated as a file yet; write it again",
            node.names->path);
   return EIO;
 }
 
-// `has_changed`: writes have bypassed the file table, so it must not build on an earlier version.
-storage::FilePtr KindChanges::make_ordinary(const NodeView& node, bool has_changed) {
-  CHECK(node.linked);
-  storage::FileTable& table = p_.store->files();
-  const storage::FilePtr tracked = table.track(node.names->path, node.backing_ino, has_changed);
-  if (tracked != nullptr && has_changed) table.set_state(tracked, storage::TrackedFile::State::changed);
+// `has_changed`: writes have bypassed the file table, so it must not build on an earlier version. The open
+// handles then need OpenNodes::track_renamed().
+void KindChanges::make_ordinary(const NodeView& node, bool has_changed) {
+  CHECK(node.linked && p_.store != nullptr);
+  const storage::FilePtr tracked = p_.store->files().track(node.names->path, node.backing_ino, has_changed);
+  if (tracked == nullptr) return;  // a rename has come in between
+  if (has_changed) p_.store->files().set_state(tracked, storage::TrackedFile::State::changed);
   p_.nodes.set_kind(node.id, FileKind::plain);
-  if (const auto parent = p_.nodes.find_parent(node.names->path))
-    p_.invalidator.post(*parent);  // X-pos is gone
-  return open_nodes_.track_renamed(node.id);
 }
 
 }  // namespace sluice::fuse

@@ -45,7 +45,7 @@ class KindChanges {
   void run(Request request, const NodeView& node, Change change, const Then& then);
   void make_database(const NodeView& node, storage::ByteRange rewritten);
   int end_database(Observer& observer, const Op& removal, const NodeView& node, FunctionRef<int()> perform);
-  std::shared_ptr<storage::TrackedFile> make_ordinary(const NodeView& node, bool has_changed);
+  void make_ordinary(const NodeView& node, bool has_changed);
 
   const OperationParts& p_;
   Dispatcher& dispatcher_;
