@@ -681,7 +681,8 @@ Result<void> CapturePipeline::capture_deletion() NO_THREAD_SAFETY_ANALYSIS {  //
 
 Result<void> CapturePipeline::rescan(std::string_view why) {
   // Decision 0049: no log begins with a file whose bytes it would lose, unless SQLite has written that file.
-  if (database_->deleted() && !has_dirty_pages() && !file_fits_in_pages()) {
+  if (database_->deleted() && !has_dirty_pages() &&
+      (!file_fits_in_pages() || is_ordinary_file(context_.store, name()))) {
     rescans_.set(Rescan::unreadable);
     return {};
   }

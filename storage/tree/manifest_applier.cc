@@ -298,7 +298,10 @@ Result<void> ManifestApplier::remove_file(const std::string& path, const Manifes
                                                           : Successor::other;
   const bool has_lost_name = st.st_ino != file.file->inode() || holds_database(path);
   const Removal removal = has_lost_name ? Removal::forget : decide_removal(own, successor);
-  if (removal == Removal::keep) return {};
+  if (removal == Removal::keep) {
+    table.set_version_if_same_content(file.file, before.file);  // a former primary's table has no sequence
+    return {};
+  }
   if (removal == Removal::forget) {
     table.forget(path);
     return {};
@@ -721,10 +724,11 @@ bool ManifestApplier::holds_database(const std::string& path) const {
   struct stat st{};
   if (confined::stat(store_.locate(path), st) != 0) return false;
   if (S_ISREG(st.st_mode)) {
-    // A deletion is logged before the files are removed. Another file has no WAL and no database header.
     const auto database = store_.find(path);
-    return database != nullptr &&
-           (!database->deleted() || confined::stat(store_.locate(path + "-wal"), st) == 0 ||
+    if (database == nullptr || !database->deleted()) return database != nullptr;
+    // A deletion is logged before the files are removed. An ordinary file can look like them.
+    return store_.files().find(path).version.size == 0 &&
+           (confined::stat(store_.locate(path + "-wal"), st) == 0 ||
             placement_.needs_no_wal(store_.backing_path(path)));
   }
   if (!S_ISDIR(st.st_mode)) return false;

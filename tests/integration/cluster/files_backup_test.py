@@ -2,6 +2,7 @@
 
 import contextlib
 import glob
+import itertools
 import os
 import shutil
 import sqlite3
@@ -95,22 +96,42 @@ class Contents(FilesBackupCase):
                 os.rename(temporary, path)
             else:
                 write(path, content, "w+b" if "+" in name else "wb")
-        self.expect(files)
         return files
 
     def test_files_replace_databases(self):
         self.start("--local", "*.tmp")
         files = self.replace_databases(self.primary, ("truncate", "truncate+", "unlink", "unlink+", "rename", "local"))
+        self.expect(files)
         self.restart()
         self.expect(files)
 
     def test_files_replace_databases_with_a_quorum(self):
         self.start(*FORWARD, "--sync", "2", "--local", "*.tmp")
-        self.replace_databases(self.primary, ("truncate", "truncate+", "unlink+", "local"))
+        self.expect(self.replace_databases(self.primary, ("truncate", "truncate+", "unlink+", "local")))
 
     def test_files_of_a_replica_replace_databases(self):
         self.start(*FORWARD)
-        self.replace_databases(self.replica, ("unlink", "rename"))
+        self.expect(self.replace_databases(self.replica, ("unlink", "rename")))
+
+    def test_files_under_former_names_of_databases_change_across_handoffs_and_crashes(self):
+        self.primary, self.replica = self.elected_pair()
+        files = self.replace_databases(self.replica, ("unlink",))
+        for event in (lambda: None, self.replica.promote, self.primary.promote, self.crash_replica):
+            event()
+            nodes = (self.primary, self.replica)
+            leader = next(node for node in nodes if node.is_primary())
+            for name in files:
+                files[name] += b"!"
+                write(leader.path(name), b"!", "ab")
+            for node, (name, content) in itertools.product(nodes, files.items()):
+                wait_content(node, name, content)
+        shell(self.primary, "rm *")
+        wait_until(lambda: not os.listdir(self.replica.mount), 20, "the files are removed")
+        self.assertEqual([node.list_data("lost+found") for node in nodes], [[], []])
+
+    def crash_replica(self):
+        self.replica.kill()
+        self.replica.start()
 
     def test_resumed_upload_becomes_a_database_only_while_it_is_one(self):
         self.start()
