@@ -210,9 +210,10 @@ void DatabaseFeed::process_item(Item item) {
     snapshot_bytes_ = 0;  // its pages may have to be sent again, which is no progress
   }
   bool awaited = false;
+  std::shared_ptr<storage::ReplicaDatabase> former;  // closing it takes mutexes that precede mutex_
   {
     MutexLock lock(mutex_);
-    shared_ = database_;
+    former = std::exchange(shared_, database_);
     status_.partial = partial_;
     status_.snapshot_bytes = snapshot_bytes_;
     if (database_) {
