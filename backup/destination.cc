@@ -295,7 +295,7 @@ bool Destination::is_or_continues(const RestorePoint& point, const RestorePoint&
 /// uploaders need not list it themselves, which would delay their uploads.
 std::set<std::string> Destination::find_intact(const std::vector<std::string>& names,
                                                const Cancelled& cancelled) {
-  Mutex mutex;
+  Mutex mutex{"Destination.intact"};
   std::set<std::string> intact;
   const Result<void> done = for_each_in_parallel(names.size(), [&](std::size_t i) -> Result<void> {
     const auto uploaded = uploads_.head(names[i]);

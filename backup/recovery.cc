@@ -279,7 +279,7 @@ Result<std::map<std::string, Recovery::Sources>> Recovery::find_sources() {
   std::map<std::string, Sources> sources;
   std::vector<std::vector<std::string>> archives;  // of each store
   for (ObjectStore* const remote : stores_) {
-    Mutex mutex;
+    Mutex mutex{"Recovery.sources"};
     auto names =
         find_archives(*remote, {}, [&](const std::string& name, const Catalog& catalog) -> Result<void> {
           if (remote != restore_from_.get() && excluded_.matches(name)) {
@@ -354,7 +354,7 @@ Result<void> Recovery::download() {
   TRY(local_.fs().make_directories(staging_dir(local_)));
   const std::size_t parallelism =
       missing.size() < kRequestsForOneDatabase ? kRequestsForOneDatabase : kRequestsForEachOfMany;
-  Mutex staged_mutex;
+  Mutex staged_mutex{"Recovery.staged"};
   TRY(for_each_in_parallel(missing.size(), [&](std::size_t i) -> Result<void> {
     const auto replayed = download_database(missing[i].first, missing[i].second, parallelism);
     if (replayed.has_error() && replayed.error().code != Errc::corrupt) return replayed.error();

@@ -11,15 +11,18 @@
 namespace sluice {
 namespace {
 
-/// The names of the mutexes that this thread holds. They need no destructor, because a thread's other
-/// destructors may still take a mutex.
-thread_local std::array<const char*, 64> held_mutexes;
-thread_local std::size_t held_mutex_count = 0;
+struct HeldMutexes {
+  const char* name = nullptr;
+  std::size_t count = 0;
+};
+/// It has no destructor, because a thread's other destructors may still take a mutex.
+thread_local std::array<HeldMutexes, 24> held_mutexes;
 
-/// True if `order`, which has a space before and after each name, allows the holder of `held` to wait for
-/// `wanted`. A name that is listed twice can follow itself.
-bool may_follow(std::string_view order, const char* held, const char* wanted) {
-  return order.find(fmt::format(" {} ", held)) < order.rfind(fmt::format(" {} ", wanted));
+/// True if `order`, which has a space before and after each name, lets the holder of `held` wait for
+/// `wanted`. A name that is listed twice can follow itself. Only tests have unnamed mutexes.
+bool may_follow(std::string_view order, std::string_view held, std::string_view wanted) {
+  return order.find(fmt::format(" {} ", held)) < order.rfind(fmt::format(" {} ", wanted)) ||
+         held == "unnamed" || wanted == "unnamed";
 }
 
 }  // namespace
@@ -27,21 +30,22 @@ bool may_follow(std::string_view order, const char* held, const char* wanted) {
 const char* const LockRank::order_ = std::getenv("SLUICE_LOCK_ORDER");
 
 void LockRank::add_to_thread(bool may_wait) const {
-  for (std::size_t i = 0; may_wait && i < held_mutex_count; ++i) {
-    if (may_follow(order_, held_mutexes[i], name_)) continue;
+  for (const HeldMutexes& held : held_mutexes) {
+    if (!may_wait || held.count == 0 || may_follow(order_, held.name, name_)) continue;
     const std::string rule =
-        fmt::format("docs/internals/locks.md lets a holder of {} lock {}", held_mutexes[i], name_);
+        fmt::format("docs/internals/locks.md lets a holder of {} lock {}", held.name, name_);
     check_failed(rule.c_str(), __FILE__, __LINE__);
   }
-  CHECK(held_mutex_count < held_mutexes.size());
-  held_mutexes[held_mutex_count++] = name_;
+  auto place = std::ranges::find(held_mutexes, name_, &HeldMutexes::name);
+  if (place == held_mutexes.end()) place = std::ranges::find(held_mutexes, 0u, &HeldMutexes::count);
+  CHECK(place != held_mutexes.end());
+  *place = {name_, place->count + 1};
 }
 
 void LockRank::remove_from_thread() const {
-  const auto end = held_mutexes.begin() + held_mutex_count;
-  const auto found = std::find(held_mutexes.begin(), end, name_);
-  CHECK(found != end);  // only the thread that has locked a mutex may unlock it
-  *found = held_mutexes[--held_mutex_count];
+  const auto place = std::ranges::find(held_mutexes, name_, &HeldMutexes::name);
+  CHECK(place != held_mutexes.end() && place->count != 0);  // only the thread that has a mutex may unlock it
+  --place->count;
 }
 
 }  // namespace sluice

@@ -21,7 +21,7 @@ Result<void> run_on_threads(std::size_t wanted, std::size_t count,
                             FunctionRef<Result<void>(std::size_t)> work) {
   std::atomic<std::size_t> next{0};
   std::atomic<bool> failed{false};
-  Mutex mutex;
+  Mutex mutex{"run_on_threads"};
   std::optional<Error> first;
   const auto run = [&] {
     while (!failed.load()) {

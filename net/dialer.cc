@@ -36,7 +36,7 @@ struct Lookup {
     return found;
   }
 
-  Mutex mutex;
+  Mutex mutex{"Dialer.lookup"};
   Result<Addresses> found GUARDED_BY(mutex) = make_error(Errc::deadline, "the lookup has not ended");
   /// For the loop's thread. Empty once the Dialer is gone; the loop may then be gone too.
   std::function<void()> wake GUARDED_BY(mutex);

@@ -71,7 +71,7 @@ Result<void> ofd_lock(int fd, short type, std::uint64_t start, std::uint64_t len
 
 Result<void> ofd_lock_wait(int fd, short type, std::uint64_t start, std::uint64_t length, int deadline_ms) {
   const auto deadline = std::chrono::steady_clock::now() + std::chrono::milliseconds(deadline_ms);
-  Mutex mutex;
+  Mutex mutex{"ofd_lock_wait"};
   CondVar never;  // never notified; used as a timed sleep
   MutexLock hold(mutex);
   for (;;) {

@@ -128,7 +128,7 @@ Result<std::map<storage::Digest, Error>> find_damaged_files(ObjectStore& store, 
     files.push_back(entry.file);
     paths.push_back(path);
   }
-  Mutex mutex;
+  Mutex mutex{"find_damaged_files"};
   std::map<storage::Digest, Error> damaged;
   PackReader packs(store, tree);
   TRY(packs.for_each(files, [&](std::size_t i) -> Result<void> {

@@ -164,7 +164,7 @@ Result<void> Candidate::collect_promises(std::vector<Answer>& answers, std::vect
   const std::vector<Member> members = members_to_ask();
   // On a distant or slow member, the connection and the list of databases can take longer than one timeout.
   const MonotonicTime deadline = ctx_.after(ctx_.options.ask_timeout * (1 + std::min(ctx_.failures, 4U)));
-  Mutex mutex;
+  Mutex mutex{"Candidate.promises"};
   std::size_t left = members.size();
   std::optional<Error> outdated;
   std::vector<std::optional<Promise>> promises(members.size());

@@ -31,7 +31,7 @@ bool ElectionContext::can_others_lead(MonotonicTime deadline) const {
 
 std::vector<PeerState> ElectionContext::ask_states(const std::vector<Member>& members,
                                                    MonotonicTime deadline) const {
-  Mutex mutex;
+  Mutex mutex{"ElectionContext.states"};
   std::vector<PeerState> states;
   ask_all(tasks, members, [&](const Member& member) {
     const Result<PeerState> state = role.ask_state(member, deadline);
@@ -44,7 +44,7 @@ std::vector<PeerState> ElectionContext::ask_states(const std::vector<Member>& me
 Result<void> ElectionContext::check_reachable(const Member& target,
                                               const std::vector<Member>& members) const {
   const MonotonicTime deadline = after(options.reach_timeout + options.ask_timeout);
-  Mutex mutex;
+  Mutex mutex{"ElectionContext.reachable"};
   Result<void> outcome;
   ask_all(tasks, members, [&](const Member& member) {
     if (member.id == target.id) return;

@@ -347,7 +347,7 @@ std::set<std::string> CaptureImpl::hand_over(const std::set<std::string>& in_use
   tailer_.stop();
   context_.stopping.store(true);  // nothing stays open through the mount
   std::vector<DatabasePtr> databases = list();
-  Mutex mutex;
+  Mutex mutex{"Capture.unclean"};
   std::set<std::string> unclean;
   run_in_parallel(databases.size(), [&](std::size_t i) {
     const Result<void> done = databases[i]->hand_over(in_use.contains(databases[i]->name()));

@@ -71,7 +71,7 @@ int CapturedDatabase::to_errno(const Error& error) const {
 Result<UniqueFd> CapturedDatabase::open_during_unlink(const Op& op) {
   constexpr auto kOpenWait = std::chrono::seconds(3);
   struct Outcome {
-    Mutex mutex;
+    Mutex mutex{"CapturedDatabase.outcome"};
     CondVar arrived;
     std::optional<UniqueFd> locked GUARDED_BY(mutex);
   };

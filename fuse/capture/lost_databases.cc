@@ -50,7 +50,7 @@ std::map<std::string, Error> find_lost_databases(storage::Store& store,
                                                  const std::map<std::string, Error>& in_use) {
   const CleanStop last_run = read_clean_stop(store);
   const auto databases = store.list();
-  Mutex mutex;
+  Mutex mutex{"find_lost_databases"};
   std::map<std::string, Error> lost;
   run_in_parallel(databases.size(), [&](std::size_t i) {
     storage::Database& database = *databases[i];
