@@ -186,14 +186,17 @@ Bytes Disk::content(int file, std::mt19937_64& random, Data data, std::size_t cu
   return content;
 }
 
-std::optional<Attributes> Disk::choose_attributes(int file, std::mt19937_64& random, Policy policy,
-                                                  const std::vector<bool>& kept) const {
+std::optional<Attributes> Disk::choose_attributes(int file, std::mt19937_64& random,
+                                                  const std::vector<bool>& kept, bool has_new_content) const {
   const auto found = files_.find(file);
   if (found == files_.end() || found->second.attributes.empty()) return std::nullopt;
-  std::size_t certain =
-      policy.keeps_attributes ? point_ : last_sync_;  // the changes before this point survive
+  std::size_t certain = last_sync_;  // the changes before this point survive
   for (std::size_t i = 0; i < names_.size(); ++i)
     if (kept[i]) certain = std::max(certain, names_[i].at);
+  const auto is_truncation = [this](std::size_t at) { return ops_[at].kind == OpKind::truncate; };
+  const std::vector<std::size_t>& since = found->second.since;
+  if (const auto cut = std::ranges::find_if(since, is_truncation); has_new_content && cut != since.end())
+    certain = std::max(certain, *cut);
   const std::vector<std::size_t>& changes = found->second.attributes;
   std::size_t first = 0;
   while (first + 1 < changes.size() && changes[first + 1] < certain) ++first;
@@ -222,8 +225,6 @@ Image Disk::sample(std::mt19937_64& random, Policy policy) const {
         image.links[below] = first_names[file];
         continue;
       }
-      if (const auto attributes = choose_attributes(file, random, policy, kept))
-        image.attributes[below] = *attributes;
       if (known.contains(file)) {
         image.directories.insert(below);
         left.emplace_back(below, file);
@@ -232,6 +233,10 @@ Image Disk::sample(std::mt19937_64& random, Policy policy) const {
         const Data data = policy.data == Data::luck && random() % 4 == 0 ? Data::all : policy.data;
         image.files[below] = content(file, random, data, cut);
       }
+      const bool has_new_content = files_.contains(file) && image.files.contains(below) &&
+                                   image.files[below] != files_.at(file).synced;
+      if (const auto attributes = choose_attributes(file, random, kept, has_new_content))
+        image.attributes[below] = *attributes;
     }
   }
   return image;

@@ -12,7 +12,8 @@
 // piece may still extend the file with zeros. Truncations survive or are lost in the same way.
 //
 // A mode and a modification time, if they are recorded, follow ext4 in both models: they survive if any
-// later sync or change of a name does.
+// later sync or change of a name does. Those of a truncation survive if the file has any new content, because
+// ext4 logs a size together with its time.
 #pragma once
 
 #include <map>
@@ -32,7 +33,6 @@ enum class Data { none, all, prefix, luck };
 struct Policy {
   Names names{};
   Data data{};
-  bool keeps_attributes = false;  ///< every mode and modification time survives
 };
 
 /// Chooses a random loss policy.
@@ -68,8 +68,8 @@ class Disk {
   };
 
   void sync(File& file) const;
-  std::optional<Attributes> choose_attributes(int file, std::mt19937_64& random, Policy policy,
-                                              const std::vector<bool>& kept) const;
+  std::optional<Attributes> choose_attributes(int file, std::mt19937_64& random,
+                                              const std::vector<bool>& kept, bool has_new_content) const;
   std::vector<bool> choose_names(std::mt19937_64& random, Names names) const;
   Bytes content(int file, std::mt19937_64& random, Data data, std::size_t cut) const;
   void build(const std::vector<bool>& kept, std::map<int, std::map<std::string, int>>& directories,

@@ -250,6 +250,12 @@ int fchmodat(int directory, const char* name, mode_t mode, int flags) noexcept {
   return pl::recorded(pl::full_path(directory, name), &pl::Recorder::changed_attributes,
                       [&] { return ::syscall(SYS_fchmodat, directory, name, mode); });
 }
+int fchmod(int fd, mode_t mode) noexcept {
+  std::string path = pl::full_path(fd, "");
+  path.pop_back();
+  return pl::recorded(path, &pl::Recorder::changed_attributes,
+                      [&] { return ::syscall(SYS_fchmod, fd, mode); });
+}
 int utimensat(int directory, const char* name, const timespec times[2], int flags) noexcept {
   return pl::recorded(pl::full_path(directory, name), &pl::Recorder::changed_attributes,
                       [&] { return ::syscall(SYS_utimensat, directory, name, times, flags); });

@@ -1,19 +1,20 @@
 # The simulator (docs/internals/testing.md) runs a cluster in one process, in simulated time. It interposes libc's thread
 # functions, so it conflicts with sanitizers.
-add_executable(sim application.cc broken_lease.cc cluster.cc computer.cc file_client.cc file_model.cc file_workload.cc
-  interpose.cc lease_store.cc ledger.cc log.cc main.cc mount.cc network.cc own_calls.cc planted_faults.cc scheduler.cc served_locks.cc)
+add_executable(sim application.cc broken_lease.cc cluster.cc computer.cc file_model.cc file_workload.cc
+  interpose.cc kernel.cc kernel_mount.cc lease_store.cc ledger.cc log.cc main.cc mount.cc network.cc planted_faults.cc scheduler.cc
+  served_locks.cc)
 target_link_libraries(sim PRIVATE simulated_disk sluice_server sluice_test_support apply_test_support PkgConfig::SQLITE3 Threads::Threads)
 target_include_directories(sim PRIVATE "${CMAKE_SOURCE_DIR}")
 target_compile_options(sim PRIVATE $<$<NOT:$<CONFIG:Debug>>:-O2>)
 # Export the interposed libc functions, so that shared libraries call them.
 set_target_properties(sim PROPERTIES ENABLE_EXPORTS ON)
 # Each WRAP(symbol) in these files redirects the product's calls of that function.
-foreach(source own_calls.cc planted_faults.cc)
+foreach(source kernel_mount.cc mount.cc planted_faults.cc)
   set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${source})
   file(READ ${source} text)
   string(REGEX REPLACE "\"\n +\"" "" text "${text}")  # the formatter splits long strings
-  string(REGEX MATCHALL "_ZN[A-Za-z0-9_]+" symbols "${text}")
-  list(TRANSFORM symbols PREPEND "LINKER:--wrap=")
+  string(REGEX MATCHALL "\nWRAP[^\"]+\"[^\"]+" symbols "${text}")
+  list(TRANSFORM symbols REPLACE "[^\"]+\"" "LINKER:--wrap=")
   target_link_options(sim PRIVATE ${symbols})
 endforeach()
 
@@ -34,14 +35,14 @@ foreach(sync quorum async)
   foreach(forward "" forward)
     string(JOIN _ mode ${forward} ${sync})
     list(TRANSFORM forward PREPEND --)
-    set(files ${sim} --files --avoid-known --sync ${sync} ${forward})
+    set(files ${sim} --files --sync ${sync} ${forward})
     sluice_command_test(sim.short_files_${mode} CPU_BOUND COMMAND ${files} --count 6)
     sluice_command_test(sim.files_${mode} FULL CPU_BOUND COMMAND ${files} --count 200)
     sluice_command_test(sim.fresh_seeds_files_${mode} FULL CPU_BOUND COMMAND ${SLUICE_WITH_FRESH_SEED} ${files} --count 100)
   endforeach()
 endforeach()
 sluice_command_test(sim.replays_files FULL CPU_BOUND
-  COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/replay_test" ${sim} quorum --files --avoid-known --forward)
+  COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/replay_test" ${sim} quorum --files --forward)
 
 # The simulator must report each planted fault by the invariant that it breaks.
 function(sim_finds name pattern)
@@ -50,7 +51,7 @@ endfunction()
 sim_finds(an_endless_lease "^at .* s: I6: " --sync async --broken-lease)
 sim_finds(a_missing_sync "^I7: .* is lost" --forget .seg)
 sim_finds(an_unconfirmed_commit "^I7: .* is lost" --forward --broken-commit)
-sim_finds(unsynced_files "come to rest: node . has" --files --avoid-known --plant unsynced-files)
-sim_finds(an_early_publication "differs from the model: .*(is lost|wrong content)" --files --avoid-known --plant early-publication)
-sim_finds(stray_directories "come to rest: node . has" --files --avoid-known --plant stray-directories)
-sim_finds(stray_files "come to rest: node . has" --files --avoid-known --plant stray-files)
+sim_finds(unsynced_files "come to rest: node . has" --files --plant unsynced-files)
+sim_finds(an_early_publication "differs from the model: .*(is lost|wrong content)" --files --plant early-publication)
+sim_finds(stray_directories "come to rest: node . has" --files --plant stray-directories)
+sim_finds(stray_files "come to rest: node . has" --files --plant stray-files)

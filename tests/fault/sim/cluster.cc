@@ -33,11 +33,10 @@ Cluster::Cluster(const Options& options) : options_(options) {
   Scheduler::instance().begin(options_.seed, world_);
   ledger_.forward = options_.forward;
   ledger_.replicas_create = options_.forward && random(2) == 0;
-  install_disks();
+  install_disks(options_.files);
   Network::instance().begin(kNodes);
   LeaseStore::instance().broken = options_.broken_lease;
   hide_forwarding_errors(options_.broken_commit);
-  if (options_.files) simulate_files();
   powerloss::forget_syncs(options_.forget);
   for (std::size_t i = 0; i < kNodes; ++i) {
     nodes_[i] = std::make_unique<Computer>(i, options_, ledger_);

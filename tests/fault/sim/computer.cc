@@ -10,7 +10,7 @@
 #include "tests/fault/powerloss/app_mount.h"
 #include "tests/fault/powerloss/disk.h"
 #include "tests/fault/sim/application.h"
-#include "tests/fault/sim/mount.h"
+#include "tests/fault/sim/kernel_mount.h"
 #include "tests/fault/sim/network.h"
 
 namespace sluice::sim {
@@ -34,10 +34,10 @@ std::string lines_of(const std::string& path) {
 
 }  // namespace
 
-void install_disks() {
+void install_disks(bool has_real_mounts) {
   // Only one thread runs at a time, and a killed thread must not keep one of SQLite's global mutexes.
   sqlite3_config(SQLITE_CONFIG_SINGLETHREAD);
-  powerloss::AppMount::instance().install();
+  has_real_mounts ? KernelMount::install() : powerloss::AppMount::instance().install();
   sqlite3_vfs_find("unix")->xRandomness = fill_random;
   powerloss::before_sync([] {
     if (Scheduler::active()) Scheduler::instance().sleep(Scheduler::instance().random(20us, 2ms));
@@ -58,7 +58,7 @@ std::string Computer::url(std::size_t number) {
 
 server::Config Computer::config() const {
   server::Config config;
-  config.mountpoint = "/" + machine_->name;
+  config.mountpoint = options_.files ? data_ + ".mount" : "/" + machine_->name;
   config.data_dir = data_;
   config.listen = url(number_).substr(7);
   config.insecure = true;  // simulated sockets have no users
@@ -81,13 +81,13 @@ void Computer::make_disk() {
   const std::string before = data_;
   data_ = fmt::format("{}/{}", options_.scratch, machine_->name);
   std::filesystem::create_directory(data_);
+  if (options_.files) std::filesystem::create_directory(config().mountpoint);
   if (end_ == End::killed) powerloss::write_image(powerloss::read_image(before), data_);
   if (end_ != End::power) return;
   std::mt19937_64 random(Scheduler::instance().random(UINT64_MAX));
   powerloss::Disk disk(trace_);
   disk.advance(trace_.size());
-  powerloss::Policy policy = powerloss::policy_of(random);
-  policy.keeps_attributes = options_.avoids_known;
+  const powerloss::Policy policy = powerloss::policy_of(random);
   powerloss::write_image(disk.sample(random, policy), data_);
 }
 
@@ -183,8 +183,8 @@ std::string Computer::post(const std::string& target) {
   return answer;
 }
 
-FileClient* Computer::files() const {
-  return serves() && !stopping_ ? file_client("/" + machine_->name) : nullptr;
+KernelMount* Computer::files() const {
+  return serves() && !stopping_ ? KernelMount::of(*machine_) : nullptr;
 }
 
 bool Computer::run_application(const std::function<void()>& body) {

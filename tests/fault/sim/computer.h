@@ -15,7 +15,7 @@
 
 namespace sluice::sim {
 
-class FileClient;
+struct KernelMount;
 
 inline constexpr std::size_t kNodes = 3;
 
@@ -55,8 +55,8 @@ class Computer {
   /// Sends a POST request to the node's API. Returns the response or an error message.
   std::string post(const std::string& target);
 
-  /// The mount's system calls for ordinary files, or nullptr unless applications run. Only with `--files`.
-  FileClient* files() const;
+  /// The mount, or nullptr unless applications run. Only with `--files`.
+  KernelMount* files() const;
   /// Runs `body` as an application, and waits for it. Returns false if the node has ended before it.
   bool run_application(const std::function<void()>& body);
   /// The directory with the files that applications see.
@@ -103,6 +103,6 @@ class Computer {
 };
 
 /// Attributes file operations to the running machine. Call once, before any machine is created.
-void install_disks();
+void install_disks(bool has_real_mounts);
 
 }  // namespace sluice::sim

@@ -1,4 +1,5 @@
-// A system call on a mount's ordinary files. The workload, the model and the file client share only this.
+// A system call on a mount, or a whole connection of SQLite. The workload, the model and the mount share only
+// this.
 #pragma once
 
 #include <sys/types.h>
@@ -8,10 +9,14 @@
 
 namespace sluice::sim {
 
+/// In the model, a database is a file whose content begins like this. The rest tells its commits apart.
+inline constexpr const char* kDatabaseContent = "#database";
+
 struct FileCall {
   enum class Kind {
-    create,  ///< open(O_WRONLY | O_CREAT | O_EXCL)
-    open,    ///< open(O_RDWR), and a read of the whole file
+    create,   ///< open(O_WRONLY | O_CREAT | O_EXCL)
+    open,     ///< open(O_RDWR), and a read of the whole file
+    replace,  ///< open(O_WRONLY | O_TRUNC)
     mkdir,
     symlink,
     link,
@@ -19,6 +24,9 @@ struct FileCall {
     unlink,
     rmdir,
     chmod,
+    create_database,  ///< with one commit, which stores `data`
+    commit,
+    query,  ///< sets `data`
     // The rest use `fd`.
     write,
     truncate,
@@ -30,10 +38,14 @@ struct FileCall {
   std::string path{};
   std::string other{};  ///< the new name, or the target of a symbolic link
   mode_t mode = 0;
-  int fd = -1;             ///< create and open set it
+  int fd = -1;             ///< the calls that open a file set it
+  ino_t inode = 0;         ///< likewise
+  bool uses_wal = false;   ///< for create_database
   std::size_t offset = 0;  ///< of a write, or the new size
   std::string data{};      ///< to write; open sets it
 
+  bool opens() const { return kind == Kind::create || kind == Kind::open || kind == Kind::replace; }
+  bool commits() const { return kind == Kind::create_database || kind == Kind::commit; }
   bool has_two_names() const { return kind == Kind::link || kind == Kind::rename; }
 };
 

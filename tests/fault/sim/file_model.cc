@@ -19,6 +19,7 @@ bool is_within(const std::string& path, const std::string& top) {
 
 /// Shows runs of equal bytes, such as "a*10 0*4096".
 std::string describe(const std::string& content) {
+  if (content.starts_with(kDatabaseContent)) return content;
   std::string text;
   for (std::size_t at = 0, end = 0; at < content.size(); at = end) {
     end = std::min(content.find_first_not_of(content[at], at), content.size());
@@ -42,8 +43,12 @@ Tree read_tree(const std::string& directory) {
   Tree tree;
   for (const std::string& path : image.directories)
     tree[path] = {FileType::directory, image.attributes[path].mode, "", path};
-  for (const auto& [path, content] : image.files)
-    tree[path] = {FileType::file, image.attributes[path].mode, std::string(as_text(content)), path};
+  for (const auto& [path, content] : image.files) {
+    if (path.find('-') != std::string::npos) continue;
+    const std::string text(as_text(content).starts_with("SQLite format 3") ? kDatabaseContent
+                                                                           : as_text(content));
+    tree[path] = {FileType::file, image.attributes[path].mode, text, path};
+  }
   for (const auto& [path, target] : image.symlinks) tree[path] = {FileType::symlink, 0, target, path};
   for (const auto& [path, first] : image.links) tree[path] = tree[first];
   return tree;
@@ -92,6 +97,13 @@ std::string FileModel::difference(const Tree& tree) const {
   return differences.contains("") ? "" : fmt::format("{}", fmt::join(differences, ", or "));
 }
 
+bool FileModel::may_be(const Tree& tree) const {
+  FileModel vague = *this;
+  for (Inode& inode : vague.inodes_)
+    if (inode.is_database()) inode.contents.insert(kDatabaseContent);
+  return vague.difference(tree).empty();
+}
+
 std::string FileModel::difference(const Tree& tree, const Names& names) const {
   for (const auto& [path, entry] : tree)
     if (!names.contains(path)) return path + " should not exist";
@@ -120,11 +132,17 @@ bool FileModel::accepts(const FileCall& call) const {
   if (call.has_two_names() && !(is_certain(call.other) && has_parent(call.other))) return false;
   const std::optional<FileType> type = type_of(call.path);
   const std::optional<FileType> replaced = type_of(call.other);
+  const bool is_database = type && inodes_[*find(call.path)].is_database();
+  if (call.kind != Kind::commit && has_interrupted_commit(call.path)) return false;
+  if (call.has_two_names() && has_interrupted_commit(call.other)) return false;
   switch (call.kind) {
     case Kind::open:
-      return type == FileType::file;
+    case Kind::replace:
+      return type == FileType::file && !is_database;
+    case Kind::commit:
+      return is_database && !inodes_[*find(call.path)].may_be_absent;
     case Kind::link:
-      return type == FileType::file && !replaced;
+      return type == FileType::file && !is_database && !replaced;
     case Kind::rename:
       if (!type || is_within(call.other, call.path)) return false;
       return !replaced ||
@@ -142,6 +160,16 @@ bool FileModel::accepts(const FileCall& call) const {
 
 void FileModel::apply(const FileCall& call, bool is_certain) {
   if (call.kind == Kind::open) return;
+  if (call.kind == Kind::replace || call.kind == Kind::commit) {
+    Inode& inode = inodes_[*find(call.path)];
+    if (is_certain && call.kind == Kind::commit) inode.contents.clear();
+    inode.contents.insert(call.data);
+    return;
+  }
+  if (call.kind == Kind::create_database) {
+    inodes_.push_back({FileType::file, {0644}, {call.data}, !is_certain});
+    if (!is_certain) inodes_.back().contents.insert({"", kDatabaseContent});
+  }
   if (call.kind == Kind::chmod) {
     Inode& inode = inodes_[*find(call.path)];
     if (is_certain && !inode.may_be_absent) inode.modes.clear();
@@ -197,6 +225,15 @@ bool FileModel::is_certain(const std::string& path) const {
     return names;
   };
   return std::ranges::all_of(states_, [&](const Names& one) { return related(one) == related(names()); });
+}
+
+// docs/limits.md, "A program that was killed leaves a `-wal` with commits": a database and its side files
+// must stay together until a connection has recovered it.
+bool FileModel::has_interrupted_commit(const std::string& path) const {
+  return std::ranges::any_of(names(), [&](const auto& name) {
+    const Inode& inode = inodes_[name.second];
+    return is_within(name.first, path) && inode.is_database() && inode.contents.size() > 1;
+  });
 }
 
 bool FileModel::is_empty(const std::string& directory) const {

@@ -23,6 +23,7 @@ struct TreeEntry {
 };
 using Tree = std::map<std::string, TreeEntry>;
 
+/// Omits the side files of databases, and gives every database the content kDatabaseContent.
 Tree read_tree(const std::string& directory);
 /// One line for each name.
 std::string describe(const Tree& tree);
@@ -38,6 +39,7 @@ class FileModel {
     bool may_be_torn = false;    ///< its writer's node has lost its power
 
     bool allows(const std::string& content) const;
+    bool is_database() const { return contents.rbegin()->starts_with(kDatabaseContent); }
   };
   using Names = std::map<std::string, std::size_t>;  ///< with the numbers of their inodes
 
@@ -45,6 +47,8 @@ class FileModel {
   void adopt(const Tree& tree);
   /// Describes how `tree` differs from the possible states, or returns "" if it is one of them.
   std::string difference(const Tree& tree) const;
+  /// The same for a result of read_tree(), which does not show the commits of databases.
+  bool may_be(const Tree& tree) const;
 
   /// True if `call`, which takes paths, succeeds and has the same effect in every possible state.
   bool accepts(const FileCall& call) const;
@@ -63,6 +67,7 @@ class FileModel {
 
  private:
   bool is_certain(const std::string& path) const;
+  bool has_interrupted_commit(const std::string& path) const;
   bool is_empty(const std::string& directory) const;
   std::optional<FileType> type_of(const std::string& path) const;
   bool has_parent(const std::string& path) const;

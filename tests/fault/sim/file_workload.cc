@@ -5,7 +5,8 @@
 
 #include <cstring>
 
-#include "tests/fault/sim/file_client.h"
+#include "fuse/files/shown_inode.h"
+#include "tests/fault/sim/kernel_mount.h"
 #include "tests/fault/sim/log.h"
 
 namespace sluice::sim {
@@ -35,6 +36,7 @@ bool is_unknown(int err) {
 std::string describe(const FileCall& call) {
   static constexpr const char* kNames[] = {"create",
                                            "open",
+                                           "replace",
                                            "mkdir",
                                            "symlink",
                                            "link",
@@ -42,6 +44,9 @@ std::string describe(const FileCall& call) {
                                            "unlink",
                                            "rmdir",
                                            "chmod",
+                                           "create the database",
+                                           "commit to",
+                                           "query",
                                            "write",
                                            "truncate",
                                            "fsync",
@@ -49,6 +54,7 @@ std::string describe(const FileCall& call) {
                                            "close"};
   std::string text = fmt::format("{} {}", kNames[static_cast<int>(call.kind)], call.path);
   if (!call.other.empty()) text += ' ' + call.other;
+  if (call.commits()) text += fmt::format(" {}{}", call.data, call.uses_wal ? " in WAL mode" : "");
   if (call.mode != 0) text += fmt::format(" {:o}", call.mode);
   if (call.kind == Kind::write) text += fmt::format(" {}*{}", call.data[0], call.data.size());
   if (call.kind == Kind::write || call.kind == Kind::truncate) text += fmt::format(" at {}", call.offset);
@@ -59,7 +65,7 @@ std::string describe(const FileCall& call) {
 
 void FileWorkload::start(bool has_faults) {
   has_faults_ = has_faults;
-  is_finishing_ = may_have_split_rename_ = false;
+  is_finishing_ = false;
   thread_ = std::thread([this] {
     Scheduler& scheduler = Scheduler::instance();
     // The calls slow down, so that few of them span a failover.
@@ -93,19 +99,23 @@ void FileWorkload::step() {
   }
   const std::optional<std::size_t> node = options_.forward ? random(kNodes) : random_primary();
   if (!node || nodes_[*node]->files() == nullptr) return;
+  if (random(20) == 0) nodes_[*node]->files()->kernel.shrink_cache();
   for (int tries = 0; tries < 20; ++tries) {
     const FileCall call = random_path_call();
-    const bool opens = call.kind == Kind::create || call.kind == Kind::open;
-    if (!(opens && open.size() >= kMostWriters) && may_call(*node, call)) return call_with_paths(*node, call);
+    if (!(call.opens() && open.size() >= kMostWriters) && may_call(*node, call))
+      return call_with_paths(*node, call);
   }
 }
 
 FileCall FileWorkload::random_path_call() {
   FileCall call{
-      one_of({Kind::create, Kind::create, Kind::open, Kind::open, Kind::open, Kind::mkdir, Kind::symlink,
-              Kind::link, Kind::rename, Kind::rename, Kind::rename, Kind::unlink, Kind::rmdir, Kind::chmod})};
-  call.path =
-      random_path(call.kind != Kind::create && call.kind != Kind::mkdir && call.kind != Kind::symlink);
+      one_of({Kind::create, Kind::create, Kind::open, Kind::open, Kind::open, Kind::replace, Kind::mkdir,
+              Kind::symlink, Kind::link, Kind::rename, Kind::rename, Kind::rename, Kind::rename, Kind::unlink,
+              Kind::rmdir, Kind::chmod, Kind::create_database, Kind::commit})};
+  call.path = random_path(call.kind != Kind::create && call.kind != Kind::mkdir &&
+                          call.kind != Kind::symlink && call.kind != Kind::create_database);
+  if (call.commits()) call.data = fmt::format("{} {}", kDatabaseContent, random(1'000'000));
+  call.uses_wal = call.kind == Kind::create_database && random(2) == 0;
   if (call.has_two_names()) call.other = random_path(false);
   if (call.kind == Kind::symlink) call.other = fmt::format("target{}", calls_);
   if (call.kind == Kind::create || call.kind == Kind::mkdir || call.kind == Kind::chmod)
@@ -137,7 +147,8 @@ FileCall FileWorkload::random_call(const Writer& writer) {
 }
 
 bool FileWorkload::may_call(std::size_t node, const FileCall& call) {
-  if (!model_.accepts(call) || (call.kind == Kind::open && writer_of(call.path) != nullptr)) return false;
+  if (!model_.accepts(call) || (call.opens() && writer_of(call.path) != nullptr)) return false;
+  if (call.kind == Kind::create_database && !has_databases_) return false;
   // Only its writer's node is sure to know a new file.
   for (const std::string& path : {call.path, call.other}) {
     const auto inode = model_.find(path);
@@ -151,16 +162,17 @@ bool FileWorkload::may_call(std::size_t node, const FileCall& call) {
 // ---- making calls ----
 
 void FileWorkload::call_with_paths(std::size_t node, FileCall call) {
-  // docs/limits.md, "Writing through a path that another node has just changed": a node that a fault has
-  // left behind would find other files than the model. Without faults, it must ask the primary.
+  // docs/limits.md, "Writing through a path that another node has just changed": a node that lags would find
+  // other files than the model.
   Tree tree = read_tree(nodes_[node]->tree());
-  const bool is_current = model_.difference(tree).empty();
-  if (!is_current && has_faults_ && is_exact()) return;
+  const bool is_current = model_.may_be(tree);
+  if (!is_current && is_exact()) return;
   Writer opened{node, &nodes_[node]->machine(), nodes_[node]->power_failures()};
-  Writer* const moved = call.has_two_names() ? writer_of(call.path) : nullptr;
+  // The kernel itself answers a rename between two names of one file.
+  const bool moves = call.has_two_names() && model_.find(call.path) != model_.find(call.other);
+  Writer* const moved = moves ? writer_of(call.path) : nullptr;
   const int err = run(node, call);
   if (err != 0 && !is_unknown(err)) return;
-  if (options_.avoids_known && has_faults_) excuse_split_rename(call, err);
   // As in any directory, a power failure can bring back a file that was removed before its first close or
   // sync.
   const bool may_be_undone =
@@ -174,28 +186,24 @@ void FileWorkload::call_with_paths(std::size_t node, FileCall call) {
   if (call.fd < 0) return;
   opened.fd = call.fd;
   opened.inode = *model_.find(call.path);
+  opened.shown_inode = call.inode;
+  opened.is_author = call.kind != Kind::open;
+  opened.has_changed = call.kind == Kind::replace;
   opened.content = call.data;
   writers_.push_back(opened);
   if (is_exact() && !model_.inode(opened.inode).allows(call.data))
     violation_ = fmt::format("node {} opens {} with outdated content", node, call.path);
 }
 
-// See docs/internals/testing.md.
-void FileWorkload::excuse_split_rename(const FileCall& call, int err) {
-  if (call.kind != Kind::rename || err == 0) return;
-  const std::size_t number = *model_.find(call.path);
-  const FileModel::Inode& inode = model_.inode(number);
-  const bool has_links =
-      std::ranges::count(model_.names(), number, &FileModel::Names::value_type::second) > 1;
-  const auto replaced = model_.find(call.other);
-  const bool replaces_link = replaced && model_.inode(*replaced).type == FileType::symlink;
-  if (inode.type != FileType::file || has_links || replaces_link) may_have_split_rename_ = true;
-}
-
 void FileWorkload::call_with_writer(Writer& writer, FileCall call) {
   if (nodes_[writer.node]->files() == nullptr) return;
   call.fd = writer.fd;
   call.path = fmt::format("#{}", writer.inode);
+  const bool empties = call.kind == Kind::truncate && call.offset == 0;
+  // docs/internals/files.md, "Who may write": a replica never modifies a file.
+  const bool is_refused = (call.kind == Kind::write || call.kind == Kind::truncate) && !empties &&
+                          !writer.is_author && !is_primary(writer.node);
+  if (is_refused && !has_faults_) return expect_refusal(writer, call);
   const int err = run(writer.node, call);
   if (call.kind == Kind::write || call.kind == Kind::truncate) {
     if (err != 0 && err != kNodeEnded) return;
@@ -203,6 +211,7 @@ void FileWorkload::call_with_writer(Writer& writer, FileCall call) {
       writer.content.resize(call.offset);
     writer.content.replace(call.offset, call.data.size(), call.data);
     writer.has_changed = true;
+    writer.is_author |= empties;
     model_.inode(writer.inode).contents.insert(writer.content);
   } else if (err == 0) {
     confirm(writer);
@@ -212,6 +221,15 @@ void FileWorkload::call_with_writer(Writer& writer, FileCall call) {
         confirm(other);
   }
   if (call.kind == Kind::close) writer.fd = -1;
+}
+
+void FileWorkload::expect_refusal(const Writer& writer, FileCall call) {
+  if (model_.may_be_removed(writer.inode)) return;  // the node allows it as soon as it knows that
+  int err = 0;
+  nodes_[writer.node]->run_application([&] { err = nodes_[writer.node]->files()->call(call); });
+  if (err != EROFS)
+    violation_ =
+        fmt::format("the replica {} answers '{}' to {}", writer.node, std::strerror(err), describe(call));
 }
 
 void FileWorkload::confirm(Writer& writer) {
@@ -233,12 +251,11 @@ FileWorkload::Writer* FileWorkload::writer_of(const std::string& path) {
 
 // False if a failover has given the writer's names to another version.
 bool FileWorkload::is_named(const Writer& writer) {
-  struct stat st{};
-  return ::fstat(writer.fd, &st) == 0 && std::ranges::any_of(model_.names(), [&](const auto& name) {
-           struct stat named{};
-           return ::lstat((nodes_[writer.node]->tree() + "/" + name.first).c_str(), &named) == 0 &&
-                  named.st_ino == st.st_ino;
-         });
+  return std::ranges::any_of(model_.names(), [&](const auto& name) {
+    struct stat named{};
+    return ::lstat((nodes_[writer.node]->tree() + "/" + name.first).c_str(), &named) == 0 &&
+           fuse::shows_inode(writer.shown_inode, named.st_ino);
+  });
 }
 
 // docs/limits.md: "A writer whose `close` has failed can still replace a newer version". It therefore keeps
@@ -252,7 +269,7 @@ void FileWorkload::drop_dead_writers() {
 }
 
 int FileWorkload::run(std::size_t node, FileCall& call) {
-  FileClient& client = *nodes_[node]->files();
+  KernelMount& client = *nodes_[node]->files();
   say(fmt::format("node {}: {}", node, describe(call)));
   int err = kNodeEnded;
   nodes_[node]->run_application([&] { err = client.call(call); });
@@ -271,12 +288,13 @@ int FileWorkload::run(std::size_t node, FileCall& call) {
 // ---- comparing ----
 
 // Several nodes can take themselves for the primary.
+bool FileWorkload::is_primary(std::size_t node) const {
+  return nodes_[node]->files() != nullptr && nodes_[node]->node().summary().role == storage::Role::primary;
+}
+
 std::optional<std::size_t> FileWorkload::random_primary() {
-  for (std::size_t i = 0, first = random(kNodes); i < kNodes; ++i) {
-    Computer& computer = *nodes_[(first + i) % kNodes];
-    if (computer.files() != nullptr && computer.node().summary().role == storage::Role::primary)
-      return (first + i) % kNodes;
-  }
+  for (std::size_t i = 0, first = random(kNodes); i < kNodes; ++i)
+    if (is_primary((first + i) % kNodes)) return (first + i) % kNodes;
   return std::nullopt;
 }
 
@@ -291,11 +309,47 @@ std::string FileWorkload::settle() {
   }
   if (why.empty()) why = await_rest(limit);
   if (!why.empty()) return "the cluster does not come to rest: " + why;
-  const Tree tree = read_tree(nodes_[0]->tree());
+  Tree tree;
+  for (std::size_t node = 0; node < kNodes; ++node) {
+    Tree shown = read_tree(nodes_[node]->tree());
+    if (why = read_through_mount(node, shown); !why.empty()) return fmt::format("node {}: {}", node, why);
+    if (node != 0 && shown != tree)
+      return fmt::format("node {} shows\n{}and node 0 shows\n{}", node, describe(shown), describe(tree));
+    tree = shown;
+  }
   say(fmt::format("at rest, {} calls, {} turns\n{}", calls_, scheduler.turns(), describe(tree)));
   why = is_exact() ? model_.difference(tree) : "";
   if (!why.empty()) return fmt::format("the tree differs from the model: {}\n{}", why, describe(tree));
   model_.adopt(tree);
+  return {};
+}
+
+// Checks that the kernel's caches agree with `tree`, and puts the databases' last commits into it.
+std::string FileWorkload::read_through_mount(std::size_t node, Tree& tree) {
+  KernelMount& mount = *nodes_[node]->files();
+  std::set<std::string> paths;
+  for (const auto& [path, entry] : tree) paths.insert(path);
+  for (const auto& [path, inode] : model_.names()) paths.insert(path);
+  for (const std::string& path : paths) {
+    struct stat shown{};
+    struct stat stored{};
+    int err = 0;
+    nodes_[node]->run_application([&] { err = mount.stat(path, shown); });
+    const bool exists = ::lstat((nodes_[node]->tree() + "/" + path).c_str(), &stored) == 0;
+    if (exists ? err != 0 : err != ENOENT && err != ENOTDIR)
+      return fmt::format("stat {}: {}", path, std::strerror(err));
+    if (!exists) continue;
+    if (!fuse::shows_inode(shown.st_ino, stored.st_ino) || shown.st_mode != stored.st_mode)
+      return "the kernel has an outdated inode or mode for " + path;
+    std::string& content = tree.at(path).content;
+    if (content == kDatabaseContent) {
+      FileCall query{Kind::query, path};
+      if (run(node, query) != 0) return "cannot read the database " + path;
+      content = query.data;
+    } else if (S_ISREG(stored.st_mode) && shown.st_size != stored.st_size) {
+      return "the kernel has an outdated size for " + path;
+    }
+  }
   return {};
 }
 
@@ -340,6 +394,7 @@ bool FileWorkload::commit_barrier() {
 std::string FileWorkload::unsettled() {
   const std::optional<std::size_t> primary = random_primary();
   if (!primary) return "there is no primary";
+  const server::NodeStatus first = nodes_[*primary]->node().status();
   for (std::size_t i = 0; i < kNodes; ++i) {
     if (nodes_[i]->files() == nullptr || nodes_[i]->busy()) return fmt::format("node {} does not serve", i);
     const server::NodeStatus status = nodes_[i]->node().status();
@@ -347,6 +402,12 @@ std::string FileWorkload::unsettled() {
       return fmt::format("node {}: {}", i, status.not_ready_reason());
     if (const std::string what = nodes_[i]->files()->unfinished(); !what.empty())
       return fmt::format("node {}: {}", i, what);
+    for (const server::DatabaseStatus& one : first.databases) {
+      if (one.pos.checksum == kEmptyChecksum) continue;  // it is deleted, which the trees show
+      const server::DatabaseStatus* const there = status.find(one.name);
+      if (there == nullptr || there->pos != one.pos || (there->applied && *there->applied != one.pos))
+        return fmt::format("node {} is not at the primary's position in {}", i, one.name);
+    }
   }
   const Tree tree = read_tree(nodes_[*primary]->tree());
   for (std::size_t i = 0; i < kNodes; ++i)

@@ -30,7 +30,9 @@ class FileWorkload {
     const Machine* machine = nullptr;
     unsigned power_failures = 0;  ///< of the node, at the open
     int fd = -1;                  ///< -1 after a close that has failed
-    std::size_t inode = 0;
+    std::size_t inode = 0;        ///< in the model
+    ino_t shown_inode = 0;
+    bool is_author = false;  ///< it has created or emptied the file, and may therefore write on a replica
     std::string content{};
     bool has_changed = false;  ///< since the last successful close or fsync
   };
@@ -41,8 +43,8 @@ class FileWorkload {
   FileCall random_call(const Writer& writer);
   bool may_call(std::size_t node, const FileCall& call);
   void call_with_paths(std::size_t node, FileCall call);
-  void excuse_split_rename(const FileCall& call, int err);
   void call_with_writer(Writer& writer, FileCall call);
+  void expect_refusal(const Writer& writer, FileCall call);
   void confirm(Writer& writer);
   Writer* writer_of(const std::string& path);
   bool is_named(const Writer& writer);
@@ -54,16 +56,18 @@ class FileWorkload {
   void remove_reported_files();
   bool commit_barrier();
   std::string unsettled();
+  std::string read_through_mount(std::size_t node, Tree& tree);
+  bool is_primary(std::size_t node) const;
   /// With `async`, a fault may lose any change, and the nodes only have to agree.
-  bool is_exact() const { return (options_.quorum || !has_faults_) && !may_have_split_rename_; }
+  bool is_exact() const { return options_.quorum || !has_faults_; }
 
   const Nodes& nodes_;
   const Options& options_;
+  const bool has_databases_ = Scheduler::instance().random(2) == 0;
   FileModel model_;
   std::list<Writer> writers_;
   std::thread thread_;
   bool has_faults_ = false;
-  bool may_have_split_rename_ = false;  ///< a known fault, with --avoid-known
   bool is_finishing_ = false;
   unsigned calls_ = 0;  ///< that have succeeded
   std::string violation_;

@@ -141,6 +141,21 @@ int pthread_mutex_unlock(pthread_mutex_t* mutex) noexcept {
   return rc;
 }
 
+int pthread_rwlock_rdlock(pthread_rwlock_t* lock) noexcept {
+  while (::pthread_rwlock_tryrdlock(lock) == EBUSY) sim::scheduler().wait_for_lock(lock);
+  return 0;
+}
+int pthread_rwlock_wrlock(pthread_rwlock_t* lock) noexcept {
+  while (::pthread_rwlock_trywrlock(lock) == EBUSY) sim::scheduler().wait_for_lock(lock);
+  return 0;
+}
+int pthread_rwlock_unlock(pthread_rwlock_t* lock) noexcept {
+  static const auto real = sim::next<decltype(&pthread_rwlock_unlock)>("pthread_rwlock_unlock");
+  const int rc = real(lock);
+  if (Scheduler::active() && sim::scheduler().somebody_waits_for_a_lock()) sim::scheduler().wake(lock, true);
+  return rc;
+}
+
 int pthread_cond_wait(pthread_cond_t* condition, pthread_mutex_t* mutex) {
   return sim::wait_for_condition(condition, mutex, sim::kNever);
 }
@@ -254,6 +269,11 @@ int epoll_ctl(int fd, int operation, int what, epoll_event* event) noexcept {
   if (Scheduler::active()) ++sim::scheduler().machine().io;
   return static_cast<int>(
       sim::system_call(SYS_epoll_ctl, fd, operation, what, reinterpret_cast<long>(event)));
+}
+
+// With this policy, the mount's workers leave their priorities and processors alone.
+int sched_getscheduler(pid_t) noexcept {
+  return SCHED_BATCH;
 }
 
 // Asio works without timerfd.

@@ -52,7 +52,7 @@ std::string make_scratch() {
 /// A node may have had to stop writers by making their WAL immutable.
 void clear_away(const std::string& directory) {
   for (const auto& entry : std::filesystem::recursive_directory_iterator(directory))
-    if (entry.path().extension() == ".db-wal") (void)sluice::storage::set_immutable(entry.path(), false);
+    if (entry.path().string().ends_with("-wal")) (void)sluice::storage::set_immutable(entry.path(), false);
   std::filesystem::remove_all(directory);
 }
 
@@ -66,10 +66,9 @@ bool run(Options options) {
   clear_away(options.scratch);
   if (waited && WIFEXITED(status) && WEXITSTATUS(status) == 0) return true;
   const char* const why = WIFSIGNALED(status) ? ::strsignal(WTERMSIG(status)) : "see above";
-  std::fprintf(stderr, "FAILED: --seed %llu --sync %s%s%s%s (%s)\n",
+  std::fprintf(stderr, "FAILED: --seed %llu --sync %s%s%s (%s)\n",
                static_cast<unsigned long long>(options.seed), options.quorum ? "quorum" : "async",
-               options.forward ? " --forward" : "", options.files ? " --files" : "",
-               options.avoids_known ? " --avoid-known" : "", why);
+               options.forward ? " --forward" : "", options.files ? " --files" : "", why);
   return false;
 }
 
@@ -89,9 +88,8 @@ int main(int argc, char** argv) {
       ->check(CLI::IsMember({"quorum", "async"}))
       ->capture_default_str();
   app.add_flag("--forward", options.forward, "write on every node, with replica.writes: forward");
-  app.add_flag("--files", options.files, "change ordinary files and directories instead of databases");
-  app.add_flag("--avoid-known", options.avoids_known,
-               "with --files, avoid the faults that are not fixed yet");
+  app.add_flag("--files", options.files,
+               "change files, directories and names of databases through the real mount");
   app.add_flag("--trace", options.trace, "print every event");
   app.add_flag("--go-on", keep_going, "continue after a failure");
   app.add_flag("--broken-lease", options.broken_lease,

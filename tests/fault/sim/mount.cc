@@ -1,5 +1,5 @@
-// Replaces the implementation of fuse::Mount, so that server::Node runs without the kernel. The applications
-// are SQLite connections in this process (tests/fault/powerloss/app_mount.h).
+// Without `--files`, a stand-in replaces fuse::Mount, and the applications are SQLite connections that call
+// the node's observer directly (tests/fault/powerloss/app_mount.h).
 #include "fuse/mount/mount.h"
 
 #include <fcntl.h>
@@ -11,9 +11,10 @@
 #include "server/maintenance/database_files.h"
 #include "server/supervisor/connection_watch.h"
 #include "tests/fault/powerloss/app_mount.h"
-#include "tests/fault/sim/file_client.h"
+#include "tests/fault/sim/kernel_mount.h"
 #include "tests/fault/sim/mount.h"
 #include "tests/fault/sim/served_locks.h"
+#include "tests/fault/sim/wrap.h"
 #include "tests/unit/apply/support.h"
 
 namespace sluice::fuse {
@@ -22,8 +23,6 @@ namespace {
 using powerloss::AppMount;
 constexpr auto kHoldBack = std::chrono::milliseconds(1);
 bool hides_forwarding_errors = false;
-bool simulates_files = false;
-std::map<std::string, sim::FileClient*> file_clients;  ///< by mount point
 thread_local unsigned operations_until_kill = 0;
 
 Error not_simulated(const std::string& what) {
@@ -33,9 +32,8 @@ Error not_simulated(const std::string& what) {
 /// The node's own access to the mount.
 class OwnAccess final : public storage::MountAccess {
  public:
-  OwnAccess(const MountOptions& options, sim::FileClient* files)
-      : files_(files),
-        mountpoint_(options.mountpoint),
+  explicit OwnAccess(const MountOptions& options)
+      : mountpoint_(options.mountpoint),
         serves_locks_(options.serves_locks),
         directory_(options.backing_dir) {}
 
@@ -44,10 +42,7 @@ class OwnAccess final : public storage::MountAccess {
     AppMount::instance().adopt(mountpoint_, path, flags, fd.get());
     return fd;
   }
-  Result<UniqueFd> open_root() override {
-    if (files_ != nullptr) return directory_.open("", O_RDONLY | O_DIRECTORY, 0);  // see own_calls.cc
-    return open("", O_RDONLY | O_DIRECTORY, 0);
-  }
+  Result<UniqueFd> open_root() override { return open("", O_RDONLY | O_DIRECTORY, 0); }
   bool serves_locks() const override { return serves_locks_; }
   Result<UniqueFd> open_backing(const std::string& path, int flags, unsigned mode) override {
     return directory_.open_backing(path, flags, mode);
@@ -63,11 +58,8 @@ class OwnAccess final : public storage::MountAccess {
   Result<void> advance_change_counter(const std::string& name, FunctionRef<Result<void>()> change) override {
     return AppMount::instance().advance_change_counter(mountpoint_, name, change);
   }
-  bool is_being_written(const std::string& path) const override {
-    return files_ != nullptr && files_->is_open(path);
-  }
   bool has_clients(const std::string& path) const override {
-    bool found = is_being_written(path);
+    bool found = false;
     AppMount::instance().for_each_open(mountpoint_,
                                        [&](const Op& op) { found |= !op.own && op.path == path; });
     return found;
@@ -84,7 +76,6 @@ class OwnAccess final : public storage::MountAccess {
   bool passthrough() const override { return true; }
 
  private:
-  sim::FileClient* const files_;
   const std::string mountpoint_;
   const bool serves_locks_;
   storage::apply_test::PlainDirAccess directory_;
@@ -97,10 +88,7 @@ class SimMount final : public Mount, private Observer {
       : mountpoint_(options.mountpoint),
         backing_(options.backing_dir),
         observers_(observer),
-        files_(simulates_files ? std::make_unique<sim::FileClient>(options, observers_, hold_back_)
-                               : nullptr),
-        access_(options, files_.get()) {
-    file_clients[mountpoint_] = files_.get();
+        access_(options) {
     AppMount::instance().serve(mountpoint_, backing_, this);
     AppMount::instance().serve_locks(mountpoint_, options.serves_locks ? &locks_ : nullptr);
     AppMount::instance().before_open(mountpoint_, [this](const Op& op) { return before_open(op); });
@@ -109,7 +97,6 @@ class SimMount final : public Mount, private Observer {
   storage::MountAccess& access() override { return access_; }
   IoPath io_path() const override { return IoPath::native; }
   Result<void> stop(int) override {
-    if (files_ != nullptr) files_->stop();
     AppMount::instance().serve(mountpoint_, backing_, nullptr);
     AppMount::instance().serve_locks(mountpoint_, nullptr);
     releases_.stop();
@@ -182,7 +169,6 @@ class SimMount final : public Mount, private Observer {
   const std::string backing_;
   ObserverSwitch observers_;
   bool hold_back_ = false;
-  const std::unique_ptr<sim::FileClient> files_;
   OwnAccess access_;
   sim::ServedLocks locks_{observers_};
   ThreadPool releases_{"release", 1};
@@ -190,28 +176,20 @@ class SimMount final : public Mount, private Observer {
 
 }  // namespace
 
-Result<std::unique_ptr<Mount>> Mount::start(const MountOptions& options, Observer& observer, VirtualFiles&,
-                                            ThreadPool&) {
+WRAP(Result<std::unique_ptr<Mount>>, start, (const MountOptions&, Observer&, VirtualFiles&, ThreadPool&),
+     "_ZN6sluice4fuse5Mount5startERKNS0_12MountOptionsERNS0_8ObserverERNS0_12VirtualFilesERNS_10ThreadPoolE");
+Result<std::unique_ptr<Mount>> wrapped_start(const MountOptions& options, Observer& observer,
+                                             VirtualFiles& virtual_files, ThreadPool& pool) {
+  if (sim::KernelMount::is_installed()) {
+    sim::add_kernel_mount(sim::Scheduler::instance().machine(), *options.store, options.mountpoint);
+    return real_start(options, observer, virtual_files, pool);
+  }
   std::unique_ptr<Mount> mount = std::make_unique<SimMount>(options, observer);
   if (options.before_serving) TRY(options.before_serving(mount->access()));
   return mount;
 }
-bool Mount::is_hot_restart(const DescriptorStore*) {
-  return false;
-}
-Result<void> Mount::clear_mount_point(const std::string&) {
-  return {};
-}
 
 }  // namespace sluice::fuse
-
-void sluice::sim::simulate_files() {
-  fuse::simulates_files = true;
-}
-
-sluice::sim::FileClient* sluice::sim::file_client(const std::string& mountpoint) {
-  return fuse::file_clients[mountpoint];
-}
 
 void sluice::sim::kill_client_at(unsigned n) {
   fuse::operations_until_kill = n;

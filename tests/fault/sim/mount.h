@@ -1,16 +1,7 @@
 // Controls the simulated mount (mount.cc), and the faults that it injects.
 #pragma once
 
-#include <string>
-
 namespace sluice::sim {
-
-class FileClient;
-
-/// Gives every later mount a FileClient.
-void simulate_files();
-/// Returns the FileClient of a mount, or nullptr.
-FileClient* file_client(const std::string& mountpoint);
 
 /// Thrown through SQLite, which has no chance to clean up.
 struct ClientKilled {};

@@ -11,8 +11,7 @@ struct Options {
   std::uint64_t count = 1;     ///< number of consecutive seeds
   bool quorum = true;          ///< false selects async mode
   bool forward = false;        ///< the applications write on every node
-  bool files = false;          ///< ordinary files instead of databases
-  bool avoids_known = false;   ///< avoid the product's known faults (docs/internals/testing.md)
+  bool files = false;          ///< files, directories and short connections, on the real mount
   bool trace = false;          ///< print every event
   bool broken_lease = false;   ///< mutation test: leases never expire for their holder
   bool broken_commit = false;  ///< mutation test: see hide_forwarding_errors()

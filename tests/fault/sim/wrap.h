@@ -1,4 +1,4 @@
-// Redirects the product's calls of one of its own functions, with the linker's --wrap. That covers only the
+// Redirects the product's calls of a function, with the linker's --wrap. That covers only the
 // calls from other object files. CMakeLists.txt finds the symbols; `nm` shows the symbol of a function.
 #pragma once
 
