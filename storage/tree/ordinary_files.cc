@@ -13,6 +13,7 @@
 #include "storage/sqlite/journal.h"
 #include "storage/sqlite/wal_format.h"
 #include "storage/tree/content/file_table.h"
+#include "storage/tree/content/overwrite_marks.h"
 #include "storage/tree/decisions.h"
 #include "storage/tree/file_placement.h"
 #include "storage/tree/manifest/extended_attributes.h"
@@ -139,6 +140,7 @@ Result<bool> detect_power_failure(Store& store, bool is_hot_restart) {
   if (removed.has_error() && removed.error().code == Errc::not_found)
     return store.machine_restarted() && !is_hot_restart;
   TRY(removed);
+  TRY(unlink_if_exists(store.fs(), store.data_dir() + kOverwriteMarksFile));
   TRY(store.fs().sync_directory(store.data_dir()));
   return false;
 }
@@ -159,6 +161,7 @@ Result<std::vector<FoundFile>> track_files(Store& store, bool has_lost_power,
   std::unordered_map<ino_t, std::string> linked;
   std::string directory;
   UniqueFd directory_fd;  // saves two of three system calls for each file
+  const Bytes marks = value_or(read_file(store.fs(), store.data_dir() + kOverwriteMarksFile, 1 << 16), {});
   TRY(walk_tree(store.fs(), store.fs_dir(), [&](const std::string& path) -> Result<void> {
     const std::string backing = store.backing_path(path);
     if (std::exchange(directory, parent_directory(backing)) != directory &&
@@ -173,7 +176,8 @@ Result<std::vector<FoundFile>> track_files(Store& store, bool has_lost_power,
     const ManifestEntry listed = store.manifest().find(path);
     // The size and the time can reach the disk without the content.
     const bool is_in_doubt = is_marked_as_lacking(listed) ||
-                             (has_lost_power && store.manifest_file().unsynced_at_load().contains(path));
+                             (has_lost_power && (store.manifest_file().unsynced_at_load().contains(path) ||
+                                                 is_marked_as_overwritten(marks, listed.file.id)));
     const bool is_unchanged = !is_in_doubt && listed.is_file() &&
                               listed.file.modified_ns == modified_ns_of(st) &&
                               listed.file.size == static_cast<std::uint64_t>(st.st_size);

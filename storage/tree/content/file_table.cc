@@ -8,6 +8,7 @@
 #include "base/check.h"
 #include "base/log.h"
 #include "base/parallel.h"
+#include "storage/tree/content/overwrite_marks.h"
 #include "storage/tree/manifest/extended_attributes.h"
 #include "storage/types/ids.h"
 
@@ -374,14 +375,22 @@ int FileTable::write(const FilePtr& file, Edit edit, FunctionRef<ByteRange()> fi
   CHECK(file != nullptr);
   MutexLock writing(file->writes_);
   const ByteRange range = find_range();
+  std::uint64_t overwritten_id = 0;
   {
     MutexLock lock(mutex_);
     if (file->state_ == FileState::discarded) return EIO;
+    // A truncation reaches the disk together with its time.
+    if (range.begin < file->version_.size && range.end != kEndOfFile &&
+        file->written_.first_part(range) != std::pair(range, true))
+      overwritten_id = file->version_.id;
     if (last_append_.inode == file->inode_) last_append_ = {};
     file->written_.add(range);
     file->edit_ = edit;
     set_state_locked(file, FileState::changed);
   }
+  if (overwritten_id != 0)
+    ignore_error(mark_as_overwritten(fs_, data_dir_, overwritten_id),
+                 "writing in place works on a full disk");
   preserve(file, {range});
   return perform();
 }
