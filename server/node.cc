@@ -40,6 +40,7 @@
 #include "storage/tree/manifest/manifest_file.h"
 #include "storage/tree/manifest_applier.h"
 #include "storage/tree/ordinary_files.h"
+#include "storage/tree/rename_record.h"
 #include "storage/wal/write_stop.h"
 
 namespace sluice::server {
@@ -281,6 +282,7 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   TRY(fence_orphans());
   TRY_ASSIGN(const std::vector<std::string> undecided_files, storage::adopt_files(*store_, is_hot_restart_));
   TRY(storage::recover_renames(*store_));
+  TRY(storage::complete_recorded_rename(*store_, is_hot_restart_));
   TRY_ASSIGN(const auto static_role, take_static_role());
   using Trigger = storage::RecoveryTrigger;
   const Trigger trigger = is_hot_restart_ ? Trigger::hot_restart : Trigger::cold_start;

@@ -16,6 +16,7 @@
 #include "storage/tree/file_placement.h"
 #include "storage/tree/manifest/manifest_file.h"
 #include "storage/tree/ordinary_files.h"
+#include "storage/tree/rename_record.h"
 
 namespace sluice::storage {
 namespace {
@@ -85,6 +86,7 @@ ManifestApplier::Failures ManifestApplier::apply(ManifestUpdate update) {
   changes_ = manifest.difference(update);
   for (const auto& [path, entry] : changes_)
     if (entry.is_file()) arriving_ids_.insert(entry.file.id);
+  const RenameRecord record(store_, {.entries = update.renames.empty() ? changes_ : ManifestEntries()});
   write_new_paths_ahead(changes_);
   // Other removals come last, because a file may move out first, and may be a lock that guards a change.
   remove_changed([this](const std::string& path) { return is_in_the_way(path); });
@@ -138,6 +140,7 @@ bool ManifestApplier::move_directory(const DirectoryMove& move, const ManifestEn
     return false;
   });
   on_step_();
+  const RenameRecord record(store_, {.entries = parents, .moves = {move}});
   write_new_paths_ahead(new_paths);
   place_all(parents);
   if (FilePlacement{placement_}.move_directory(move).has_error()) return false;
@@ -145,7 +148,6 @@ bool ManifestApplier::move_directory(const DirectoryMove& move, const ManifestEn
     unsynced_.insert(parent_directory(store_.backing_path(path)));
   sync_directories();
   manifest.apply({.version = manifest.version(), .entries = parents, .moves = {move}});
-  store_.manifest_file().save();
   return true;
 }
 
