@@ -4,7 +4,9 @@ import contextlib
 import dataclasses
 import datetime
 import enum
+import glob
 import itertools
+import json
 import os
 import re
 import select
@@ -15,12 +17,13 @@ import sys
 import threading
 import time
 import typing
+import urllib.parse
 
 from cluster import LEASE_SECONDS
 from cluster_nodes import PORT
 from nodes import PATIENCE, TestFailure, is_mounted, user_prefix, wait_until
 from oracle import STALL_SECONDS, Loss, fail_if_any
-from workloads import WORKLOADS, Bank, Large, Names, Rollback, Uploads
+from workloads import SIDE_FILES, WORKLOADS, Bank, Large, Names, Rollback, Uploads
 
 READER = 4003  # a user who runs no workload
 SILENT_OUTAGE_SECONDS = 20
@@ -684,6 +687,61 @@ def wipe_replica(injector):
     machine.crash()
     machine.replace_disk()
     machine.start()
+
+
+def flip_bit(injector, path):
+    """Keeps the file's size and times. Returns a function that is true while the file has the damage."""
+    before = os.stat(path)
+    offset = injector.random.randrange(before.st_size)
+
+    def surroundings():
+        with contextlib.suppress(FileNotFoundError), open(path, "rb") as file:
+            return os.pread(file.fileno(), 64, max(offset - 32, 0))
+    with open(path, "r+b", buffering=0) as file:
+        os.pwrite(file.fileno(), bytes([os.pread(file.fileno(), 1, offset)[0] ^ 1 << injector.random.randrange(8)]), offset)
+    os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+    injector.system.say(f"  byte {offset} of {path}")
+    damaged = surroundings()
+    return lambda: surroundings() == damaged
+
+
+def flip_bits_on(injector, machine):
+    """Damages a database, an ordinary file and one of the node's own files. Returns a test for their repair."""
+    def files_below(*folders):
+        paths = (path for folder in folders for path in glob.glob(os.path.join(machine.data, folder), recursive=True))
+        return sorted(path for path in paths if os.path.isfile(path) and os.path.getsize(path) > 0 and not path.endswith(SIDE_FILES))
+
+    def has_sound_databases():
+        for name in injector.system.oracle.positions(machine):
+            code, report = machine.request("POST", f"/v1/databases/{urllib.parse.quote(name, safe='')}/verify")
+            if code != 200 or not json.loads(report)["ok"]:
+                return False
+        return True
+    databases = {os.path.join(machine.data, "fs", name) for name in injector.system.oracle.positions(machine)}
+    stop(injector, machine)
+    for paths in ([path for path in files_below("fs/**") if path in databases], files_below("log/**", "checksums/**", "manifest")):
+        flip_bit(injector, injector.random.choice(paths))
+    ordinary = [path for path in files_below(f"fs/{Uploads.name}/**") if path not in databases]
+    is_damaged = flip_bit(injector, injector.random.choice(ordinary)) if ordinary else lambda: False
+    usual, machine.extra = machine.extra, [*machine.extra, "--scrub-interval", "2s"]
+    machine.start()
+    machine.extra = usual
+    return lambda: not is_damaged() and injector.cluster.primary_if_whole() and has_sound_databases()
+
+
+@fault(Impact.NONE, 2, alone=True)
+def flip_bits(injector):
+    """A minority of the disks returns wrong bits. Those replicas must repair themselves while the others take commits.
+    They have no clients until then, because a program reads the wrong bits as it would in any directory."""
+    primary = injector.primary()
+    replicas = [member for member in injector.cluster.members if member is not primary]
+    injector.speed_up()
+    entries = [(float("inf"), None, machine) for machine in injector.random.sample(replicas, len(replicas) // 2)]
+    injector.pending += entries
+    repairs = [flip_bits_on(injector, machine) for _, _, machine in entries]
+    injector.wait(lambda: all(is_repaired() for is_repaired in repairs), "the replicas repair their flipped bits")
+    for entry in entries:
+        injector.pending.remove(entry)
 
 
 # ---- the stores and the backup ----
