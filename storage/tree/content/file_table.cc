@@ -379,9 +379,11 @@ int FileTable::write(const FilePtr& file, Edit edit, FunctionRef<ByteRange()> fi
   {
     MutexLock lock(mutex_);
     if (file->state_ == FileState::discarded) return EIO;
-    // A truncation reaches the disk together with its time.
-    if (range.begin < file->version_.size && range.end != kEndOfFile &&
-        file->written_.first_part(range) != std::pair(range, true))
+    // The first overwrite since the version marks the file. Emptying it reaches the disk together with its
+    // time.
+    const ByteRange listed{0, file->version_.size};
+    if (!range.within(listed).empty() && !file->written_.overlaps(listed) &&
+        range != ByteRange{0, kEndOfFile})
       overwritten_id = file->version_.id;
     if (last_append_.inode == file->inode_) last_append_ = {};
     file->written_.add(range);
