@@ -14,10 +14,6 @@
 namespace sluice::fuse {
 namespace {
 
-int result(int rc) {
-  return rc == 0 ? 0 : errno;
-}
-
 struct KernelDirent {  // struct linux_dirent64
   std::uint64_t ino;
   std::int64_t next;
@@ -63,24 +59,8 @@ int BackingTree::open_file(const std::string& path, int flags, mode_t mode, Uniq
   return confined::open(locate(path), flags, mode, out);
 }
 
-int BackingTree::make_directory(const std::string& path, mode_t mode) const {
-  return confined::make_directory(locate(path), mode);
-}
-
-int BackingTree::make_symlink(const std::string& target, const std::string& path) const {
-  return confined::make_symlink(target, locate(path));
-}
-
-int BackingTree::read_symlink(const std::string& path, std::string& target) const {
-  return confined::read_symlink(locate(path), target);
-}
-
 int BackingTree::unlink(const std::string& path) const {
   return confined::unlink(locate(path));
-}
-
-int BackingTree::remove_directory(const std::string& path) const {
-  return confined::remove_directory(locate(path));
 }
 
 int BackingTree::rename(const std::string& path, const std::string& new_path, unsigned flags) const {
@@ -93,14 +73,6 @@ int BackingTree::chmod(const std::string& path, mode_t mode) const {
 
 int BackingTree::chown(const std::string& path, uid_t uid, gid_t gid) const {
   return confined::chown(locate(path), uid, gid);
-}
-
-int BackingTree::set_times(const std::string& path, const timespec times[2]) const {
-  return confined::set_times(locate(path), times);
-}
-
-int BackingTree::statfs(struct statvfs& st) const {
-  return result(::fstatvfs(root_.get(), &st));
 }
 
 int BackingTree::list(const std::string& path, std::int64_t from, std::vector<DirectoryEntry>& out) const {

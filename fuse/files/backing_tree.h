@@ -3,7 +3,6 @@
 #pragma once
 
 #include <sys/stat.h>
-#include <sys/statvfs.h>
 
 #include <cstdint>
 #include <string>
@@ -41,16 +40,10 @@ class BackingTree {
   bool has_inode(const std::string& path, ino_t inode) const;
   /// See confined::open().
   int open_file(const std::string& path, int flags, mode_t mode, UniqueFd& out) const;
-  int make_directory(const std::string& path, mode_t mode) const;
-  int make_symlink(const std::string& target, const std::string& path) const;
-  int read_symlink(const std::string& path, std::string& target) const;
   int unlink(const std::string& path) const;
-  int remove_directory(const std::string& path) const;
   int rename(const std::string& path, const std::string& new_path, unsigned flags) const;
   int chmod(const std::string& path, mode_t mode) const;
   int chown(const std::string& path, uid_t uid, gid_t gid) const;
-  int set_times(const std::string& path, const timespec times[2]) const;
-  int statfs(struct statvfs& st) const;
   /// Reads one batch of entries from offset `from` (0 or an entry's `next`). `out` is empty at the end.
   int list(const std::string& path, std::int64_t from, std::vector<DirectoryEntry>& out) const;
 

@@ -809,7 +809,7 @@ int FileOps::apply_attr(InodeId id, const AttrChange& change) {
       times[1].tv_nsec = UTIME_NOW;
     else if ((change.what & FUSE_SET_ATTR_MTIME) != 0)
       times[1] = change.attr.st_mtim;
-    err = by_fd ? (::futimens(fd, times) == 0 ? 0 : errno) : p_.tree.set_times(path, times);
+    err = by_fd ? (::futimens(fd, times) == 0 ? 0 : errno) : confined::set_times(p_.tree.locate(path), times);
   }
   // Without the tree lock, as NamespaceOps::report_entry() explains.
   for (std::string reported = "/"; changes_rights; tree.lock()) {

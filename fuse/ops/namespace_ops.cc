@@ -94,7 +94,7 @@ void NamespaceOps::readlink(Request request, InodeId id) {
   {
     const std::shared_lock tree(names_.paths_mutex());
     const auto node = p_.nodes.find(id);
-    if (node && node->linked) err = p_.tree.read_symlink(node->names->path, target);
+    if (node && node->linked) err = confined::read_symlink(p_.tree.locate(node->names->path), target);
   }
   if (err != 0)
     request.error(err);
@@ -144,7 +144,7 @@ void NamespaceOps::mkdir(Request request, InodeId parent, const std::string& nam
   const Creation creation{parent, name, mode, request.uid(), request.gid(), true, false, request.flight()};
   make_entry(std::move(request), creation, TreeChange::Entry::replicated, [&](const std::string& path) {
     if (!ObserverSwitch::Use(p_.observers)->tree().has_space_for_entry()) return ENOSPC;
-    return p_.tree.make_directory(path, mode & 07777);
+    return confined::make_directory(p_.tree.locate(path), mode & 07777);
   });
 }
 
@@ -153,7 +153,7 @@ void NamespaceOps::symlink(Request request, const std::string& target, InodeId p
   const Creation creation{parent, name, 0777, request.uid(), request.gid(), true, false, request.flight()};
   make_entry(std::move(request), creation, TreeChange::Entry::replicated, [&](const std::string& path) {
     if (!ObserverSwitch::Use(p_.observers)->tree().has_space_for_entry()) return ENOSPC;
-    return p_.tree.make_symlink(target, path);
+    return confined::make_symlink(target, p_.tree.locate(path));
   });
 }
 
@@ -319,7 +319,7 @@ void NamespaceOps::rmdir(Request request, InodeId parent, const std::string& nam
         err = EROFS;
       } else if (err = p_.tree.stat(*path, st); err == 0) {
         flight.begin(st.st_ino);
-        err = p_.tree.remove_directory(*path);
+        err = confined::remove_directory(p_.tree.locate(*path));
       }
       if (err == 0 && !flight.done_before()) p_.nodes.removed(parent, name);
       flight.done(err);
@@ -519,10 +519,8 @@ void NamespaceOps::fsyncdir(Request request, InodeId id) {
 
 void NamespaceOps::statfs(Request request) {
   struct statvfs st{};
-  if (const int err = p_.tree.statfs(st); err != 0)
-    request.error(err);
-  else
-    request.statfs(st);
+  if (::fstatvfs(p_.tree.fd(), &st) != 0) return request.error(errno);
+  request.statfs(st);
 }
 
 void NamespaceOps::make_entry(Request request, const Creation& creation, TreeChange::Entry kind,
@@ -575,7 +573,7 @@ int NamespaceOps::make_entry_now(const Creation& creation, const std::string& pa
   if (err == 0) err = names_.take_ownership(creation, path, st);
   if (err != 0) {
     // As in NameResolver::make_node(), a failed request leaves no entry.
-    if (p_.tree.unlink(path) != 0) p_.tree.remove_directory(path);
+    if (p_.tree.unlink(path) != 0) (void)confined::remove_directory(p_.tree.locate(path));
     return err;
   }
   return names_.enter(creation.parent, creation.name, path, st, !made_before, reply);

@@ -39,7 +39,7 @@ TEST(BackingTree, FollowsNoSymlinkOutOfTheTree) {
   const sluice::test::TempDir dir;
   auto tree = BackingTree::open(dir.path());
   ASSERT_TRUE(tree);
-  ASSERT_EQ(tree->make_symlink("/etc/passwd", "link"), 0);
+  ASSERT_EQ(confined::make_symlink("/etc/passwd", tree->locate("link")), 0);
   UniqueFd fd;
   EXPECT_EQ(tree->open_file("link", O_RDONLY, 0, fd), ELOOP);
   struct stat st{};
