@@ -3,12 +3,9 @@
 #include <set>
 
 #include "base/log_limiter.h"
-#include "fuse/ops/dispatcher.h"
-#include "fuse/ops/file_publisher.h"
-#include "fuse/ops/in_use_guard.h"
 #include "fuse/ops/kind_changes.h"
+#include "fuse/ops/ops_base.h"
 #include "fuse/ops/request_replay.h"
-#include "fuse/ops/stale_retries.h"
 
 namespace sluice::fuse {
 
@@ -32,17 +29,9 @@ struct WriteRequest {
 bool may_be_sqlite_open(int flags);
 
 /// Handles the FUSE requests on file handles, content and attributes.
-class FileOps {
+class FileOps : OpsBase {
  public:
-  FileOps(const OperationParts& parts, Dispatcher& dispatcher, NameResolver& names, OpenNodes& open_nodes,
-          StaleRetries& retries, FilePublisher& publisher, InUseGuard& in_use)
-      : p_(parts),
-        dispatcher_(dispatcher),
-        names_(names),
-        open_nodes_(open_nodes),
-        retries_(retries),
-        publisher_(publisher),
-        in_use_(in_use) {}
+  explicit FileOps(const OpsBase& base) : OpsBase(base) {}
 
   void create(Request request, InodeId parent, const std::string& name, mode_t mode, int flags);
   /// Answers a CREATE with the ordinary file that the primary has created or found. Returns false, and leaves
@@ -98,15 +87,8 @@ class FileOps {
   void finish_setattr(Request request, InodeId node, const AttrChange& change);
   void drop_cached_wal(std::string_view database);
 
-  const OperationParts& p_;
-  Dispatcher& dispatcher_;
-  NameResolver& names_;
   ConnectionFence& fence_ = names_.fence();
-  OpenNodes& open_nodes_;
-  StaleRetries& retries_;
-  FilePublisher& publisher_;
-  InUseGuard& in_use_;
-  KindChanges kinds_{p_, dispatcher_, names_, open_nodes_, publisher_, in_use_.pool()};
+  KindChanges kinds_{*this};
   RequestReplay replay_{p_, names_, open_nodes_};
   Mutex log_mutex_{"FileOps.log"};
   LogLimiter refused_reads_ GUARDED_BY(log_mutex_);

@@ -27,30 +27,30 @@ static bool may_read_and_write(const Request& client, const struct stat& st) {
 
 void ForwardedOps::mkdir(Request request, InodeId parent, const std::string& name, mode_t mode) {
   run(std::move(request), {{{.kind = ChangeKind::mkdir, .path = path_of(parent, name), .mode = mode & 07777}},
-                           [=, this](Request r) { names_.mkdir(std::move(r), parent, name, mode); },
+                           [=, this](Request r) { namespace_.mkdir(std::move(r), parent, name, mode); },
                            answer_with_entry(parent, name)});
 }
 
 void ForwardedOps::mknod(Request request, InodeId parent, const std::string& name, mode_t mode) {
-  if (!S_ISREG(mode)) return names_.mknod(std::move(request), parent, name, mode);
+  if (!S_ISREG(mode)) return namespace_.mknod(std::move(request), parent, name, mode);
   run(std::move(request),
       {{{.kind = ChangeKind::create, .path = path_of(parent, name), .mode = mode & 07777}},
-       [=, this](Request r) { names_.mknod(std::move(r), parent, name, mode); },
+       [=, this](Request r) { namespace_.mknod(std::move(r), parent, name, mode); },
        answer_with_entry(parent, name)});
 }
 
 void ForwardedOps::symlink(Request request, const std::string& target, InodeId parent,
                            const std::string& name) {
   run(std::move(request), {{{ChangeKind::symlink, path_of(parent, name), target}},
-                           [=, this](Request r) { names_.symlink(std::move(r), target, parent, name); },
+                           [=, this](Request r) { namespace_.symlink(std::move(r), target, parent, name); },
                            answer_with_entry(parent, name)});
 }
 
 void ForwardedOps::link(Request request, InodeId id, InodeId parent, const std::string& name) {
   const auto node = p_.nodes.find(id);
-  if (!node || !node->linked) return names_.link(std::move(request), id, parent, name);
+  if (!node || !node->linked) return namespace_.link(std::move(request), id, parent, name);
   const Route route{{{ChangeKind::link, node->names->path, path_of(parent, name)}},
-                    [=, this](Request r) { names_.link(std::move(r), id, parent, name); },
+                    [=, this](Request r) { namespace_.link(std::move(r), id, parent, name); },
                     answer_with_entry(parent, name)};
   publisher_.publish(std::move(request), node->names->path,
                      [this, route](Request r) { run(std::move(r), route); });
@@ -186,14 +186,14 @@ void ForwardedOps::unlink(Request request, InodeId parent, const std::string& na
   const auto unlink_here = [=, this](Request r) {
     // While the request waited for a primary, this node may have fetched commits and won the election.
     if (is_replica && logged_checksum() != change.checksum) return r.error(EBUSY);
-    names_.unlink(std::move(r), parent, name);
+    namespace_.unlink(std::move(r), parent, name);
   };
   run(std::move(request), {{change}, unlink_here});
 }
 
 void ForwardedOps::rmdir(Request request, InodeId parent, const std::string& name) {
   run(std::move(request), {{{ChangeKind::rmdir, path_of(parent, name)}},
-                           [=, this](Request r) { names_.rmdir(std::move(r), parent, name); }});
+                           [=, this](Request r) { namespace_.rmdir(std::move(r), parent, name); }});
 }
 
 void ForwardedOps::rename(Request request, InodeId parent, const std::string& name, InodeId new_parent,
@@ -215,7 +215,7 @@ void ForwardedOps::rename(Request request, InodeId parent, const std::string& na
         [=, this](Request r) { rename(std::move(r), parent, name, new_parent, new_name, flags); });
   const Route route{
       {{ChangeKind::rename, path_of(parent, name), path_of(new_parent, new_name), flags}},
-      [=, this](Request r) { names_.rename(std::move(r), parent, name, new_parent, new_name, flags); },
+      [=, this](Request r) { namespace_.rename(std::move(r), parent, name, new_parent, new_name, flags); },
       [=, this](Request r, int err) {
         // The kernel moves the file's node even if replication has replaced it already.
         if (err == 0) p_.nodes.set_former_path(source_id, path_of(new_parent, new_name));
@@ -328,8 +328,8 @@ void ForwardedOps::wait_for_primary(Request request, Route route) {
 std::function<void(Request, int)> ForwardedOps::answer_with_entry(InodeId parent, const std::string& name) {
   return [this, parent, name](Request request, int err) {
     EntryReply reply;
-    if (err == 0) err = resolver_.find_entry(parent, name, reply);
-    err != 0 ? request.error(err) : resolver_.answer_entry(request, reply);
+    if (err == 0) err = names_.find_entry(parent, name, reply);
+    err != 0 ? request.error(err) : names_.answer_entry(request, reply);
   };
 }
 

@@ -2,7 +2,6 @@
 
 #include "fuse/ops/attribute_ops.h"
 #include "fuse/ops/file_ops.h"
-#include "fuse/ops/name_resolver.h"
 #include "fuse/ops/namespace_ops.h"
 #include "fuse/ops/waiting_writes.h"
 
@@ -11,21 +10,11 @@ namespace sluice::fuse {
 /// Routes the requests that change a name, an owner or a mode, or that open a file. If the observer's
 /// LockArbiter forwards a change to the primary, replication then changes the backing tree. While no node can
 /// make the change, the request waits. Any other request goes to NamespaceOps or FileOps.
-class ForwardedOps {
+class ForwardedOps : OpsBase {
  public:
-  ForwardedOps(const OperationParts& parts, Dispatcher& dispatcher, NameResolver& resolver,
-               NamespaceOps& names, FileOps& files, StaleRetries& retries, FilePublisher& publisher,
-               WaitingWrites& waiting, InUseGuard& in_use, AttributeOps& attributes)
-      : p_(parts),
-        dispatcher_(dispatcher),
-        resolver_(resolver),
-        names_(names),
-        files_(files),
-        retries_(retries),
-        publisher_(publisher),
-        waiting_(waiting),
-        in_use_(in_use),
-        attributes_(attributes) {}
+  ForwardedOps(const OpsBase& base, NamespaceOps& name_ops, FileOps& files, AttributeOps& attributes,
+               WaitingWrites& waiting)
+      : OpsBase(base), namespace_(name_ops), files_(files), attributes_(attributes), waiting_(waiting) {}
 
   void mkdir(Request request, InodeId parent, const std::string& name, mode_t mode);
   void mknod(Request request, InodeId parent, const std::string& name, mode_t mode);
@@ -62,16 +51,10 @@ class ForwardedOps {
   bool would_stay_local(const NameChange& change) const;
   std::function<void(Request, int)> answer_with_entry(InodeId parent, const std::string& name);
 
-  const OperationParts& p_;
-  Dispatcher& dispatcher_;
-  NameResolver& resolver_;
-  NamespaceOps& names_;
+  NamespaceOps& namespace_;
   FileOps& files_;
-  StaleRetries& retries_;
-  FilePublisher& publisher_;
-  WaitingWrites& waiting_;
-  InUseGuard& in_use_;
   AttributeOps& attributes_;
+  WaitingWrites& waiting_;
 };
 
 }  // namespace sluice::fuse

@@ -6,6 +6,7 @@
 #include <functional>
 
 #include "base/log.h"
+#include "base/log_limiter.h"
 #include "fuse/ops/connection_fence.h"
 #include "fuse/ops/dispatcher.h"
 

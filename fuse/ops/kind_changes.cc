@@ -147,7 +147,7 @@ void KindChanges::run(Request request, const NodeView& node, Change change, cons
         const int err = quorum != nullptr ? quorum->run(removal, false, apply) : apply();
         err != 0 ? parked->second.error(err) : then(std::move(parked->second));
       },
-      &pool_);
+      &in_use_.pool());  // it may wait for a quorum
 }
 
 // Later writes do not pass through the file table, so it first saves the `rewritten` bytes of its versions.

@@ -2,25 +2,16 @@
 // becomes a database only if SQLite uses it, or if its pages hold all of its bytes.
 #pragma once
 
-#include "fuse/ops/dispatcher.h"
-#include "fuse/ops/file_publisher.h"
+#include "fuse/ops/ops_base.h"
 
 namespace sluice::fuse {
 
 /// Thread-safe. NameResolver notices SQLite's lookups and side files; this class has the other events.
-class KindChanges {
+class KindChanges : OpsBase {
  public:
   using Then = FilePublisher::Then;
 
-  /// `pool` may wait for a quorum.
-  KindChanges(const OperationParts& parts, Dispatcher& dispatcher, NameResolver& names, OpenNodes& open_nodes,
-              FilePublisher& publisher, ThreadPool& pool)
-      : p_(parts),
-        dispatcher_(dispatcher),
-        names_(names),
-        open_nodes_(open_nodes),
-        publisher_(publisher),
-        pool_(pool) {}
+  explicit KindChanges(const OpsBase& base) : OpsBase(base) {}
 
   /// Call before `writer` writes `data` at offset 0. Returns true if that shows SQLite to be the writer of a
   /// plain file, which is then a database.
@@ -46,13 +37,6 @@ class KindChanges {
   void make_database(const NodeView& node, storage::ByteRange rewritten);
   int end_database(Observer& observer, const Op& removal, const NodeView& node, FunctionRef<int()> perform);
   void make_ordinary(const NodeView& node, bool has_changed);
-
-  const OperationParts& p_;
-  Dispatcher& dispatcher_;
-  NameResolver& names_;
-  OpenNodes& open_nodes_;
-  FilePublisher& publisher_;
-  ThreadPool& pool_;
 };
 
 }  // namespace sluice::fuse

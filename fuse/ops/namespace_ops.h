@@ -1,26 +1,15 @@
 #pragma once
 
-#include "fuse/ops/file_publisher.h"
-#include "fuse/ops/in_use_guard.h"
+#include "fuse/ops/ops_base.h"
 #include "fuse/ops/request_replay.h"
-#include "fuse/ops/stale_retries.h"
 #include "fuse/ops/tree_change.h"
 
 namespace sluice::fuse {
 
 /// Handles the FUSE requests on names and directories.
-class NamespaceOps {
+class NamespaceOps : OpsBase {
  public:
-  NamespaceOps(const OperationParts& parts, Dispatcher& dispatcher, NameResolver& names,
-               OpenNodes& open_nodes, StaleRetries& retries, FilePublisher& publisher, InUseGuard& in_use)
-      : p_(parts),
-        dispatcher_(dispatcher),
-        names_(names),
-        open_nodes_(open_nodes),
-        retries_(retries),
-        publisher_(publisher),
-        in_use_(in_use),
-        replay_(parts, names, open_nodes) {}
+  explicit NamespaceOps(const OpsBase& base) : OpsBase(base) {}
 
   void lookup(Request request, InodeId parent, const char* name);
   void forget(InodeId node, std::uint64_t lookups);
@@ -70,14 +59,7 @@ class NamespaceOps {
                EntryReply& reply);
   bool needs_hidden_name(const std::optional<NodeView>& node) const;
 
-  const OperationParts& p_;
-  Dispatcher& dispatcher_;
-  NameResolver& names_;
-  OpenNodes& open_nodes_;
-  StaleRetries& retries_;
-  FilePublisher& publisher_;
-  InUseGuard& in_use_;
-  RequestReplay replay_;
+  RequestReplay replay_{p_, names_, open_nodes_};
   /// For lookups that wait for a replacement. They hold a directory lock, for which the disk pool may be
   /// waiting.
   ThreadPool lookups_{"lookup", 2};

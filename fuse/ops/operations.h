@@ -26,12 +26,12 @@ struct Operations {
   WaitingWrites waiting_writes{parts.write_wait};
   StaleRetries retries{open_nodes};
   FilePublisher publisher{parts, dispatcher, open_nodes, waiting_writes};
-  NamespaceOps names{parts, dispatcher, resolver, open_nodes, retries, publisher, in_use};
-  FileOps files{parts, dispatcher, resolver, open_nodes, retries, publisher, in_use};
-  AttributeOps attributes{parts, dispatcher, resolver, open_nodes, retries};
+  const OpsBase base{parts, dispatcher, resolver, open_nodes, retries, publisher, in_use};
+  NamespaceOps names{base};
+  FileOps files{base};
+  AttributeOps attributes{base};
   LockOps locks{parts, dispatcher, fence, open_nodes, files, waiting_writes};
-  ForwardedOps forwarded{parts,   dispatcher, resolver,       names,  files,
-                         retries, publisher,  waiting_writes, in_use, attributes};
+  ForwardedOps forwarded{base, names, files, attributes, waiting_writes};
   OwnDirectory own_directory{parts, resolver};
   HistoryOps history{parts.history, parts.tree, dispatcher};
   PendingOps pending{parts, dispatcher};
