@@ -469,37 +469,23 @@ bool NamespaceOps::is_unused_side_file(const NodeView& directory, const std::str
 // Virtual files are not listed, so that recursive tools skip them (decision 0002).
 void NamespaceOps::readdir(Request request, InodeId id, std::size_t size, std::int64_t offset) {
   Listing listing(size);
-  int err = 0;
-  bool full = false;
-  {
+  const auto fill = [&] {
     const std::shared_lock tree(names_.paths_mutex());
     const auto node = p_.nodes.find(id);
-    if (!node || !node->linked || node->kind != FileKind::directory) {
-      err = ESTALE;
-      full = true;
-    }
-    bool at_end = false;
-    std::vector<DirectoryEntry> entries;
-    std::int64_t at = offset;
-    while (!full && !at_end) {
-      if (err = p_.tree.list(node->names->path, at, entries); err != 0) break;
-      at_end = entries.empty();
+    if (!node || !node->linked || node->kind != FileKind::directory) return ESTALE;
+    for (std::vector<DirectoryEntry> entries;; offset = entries.back().next) {
+      if (const int err = p_.tree.list(node->names->path, offset, entries)) return err;
+      if (entries.empty()) return 0;
       for (const DirectoryEntry& entry : entries) {
+        if (is_unused_side_file(*node, entry.name)) continue;
         // A socket may stand for a pending database, and the kernel keeps the listing.
         const auto type = entry.type == DT_SOCK ? mode_t{0} : static_cast<mode_t>(DTTOIF(entry.type));
-        if (!is_unused_side_file(*node, entry.name) &&
-            !listing.add(entry.name, request.shown_inode(entry.ino), type, entry.next)) {
-          full = true;
-          break;
-        }
-        at = entry.next;
+        if (!listing.add(entry.name, request.shown_inode(entry.ino), type, entry.next)) return 0;
       }
     }
-  }
-  if (err != 0)
-    request.error(err == ENOENT ? ESTALE : err);
-  else
-    request.data(listing.bytes());
+  };
+  if (const int err = fill()) return request.error(err == ENOENT ? ESTALE : err);
+  request.data(listing.bytes());
 }
 
 void NamespaceOps::fsyncdir(Request request, InodeId id) {
