@@ -7,6 +7,7 @@
 
 #include <cerrno>
 #include <chrono>
+#include <cstdlib>
 #include <fstream>
 #include <limits>
 #include <set>
@@ -33,30 +34,6 @@ struct flock make_lock(short type, std::uint64_t start, std::uint64_t length) {
 
 std::string range_text(std::uint64_t start, std::uint64_t length) {
   return fmt::format("bytes {}+{}", start, length);
-}
-
-/// One line of /proc/locks: "1: POSIX  ADVISORY  WRITE 1234 00:2a:99 120 127" ("EOF" as the last field means
-/// no end).
-struct LockLine {
-  long pid = 0;
-  std::uint64_t first = 0;
-  std::uint64_t last = 0;
-};
-
-bool parse_lock_line(const std::string& line, dev_t device, ino_t inode, LockLine& out) {
-  std::istringstream in(line);
-  std::string index, family, advice, type, file, last;
-  if (!(in >> index >> family)) return false;
-  if (family == "->" && !(in >> family)) return false;  // a waiter, not a holder
-  if (line.find("->") != std::string::npos) return false;
-  if (!(in >> advice >> type >> out.pid >> file >> out.first >> last)) return false;
-  if (file != fmt::format("{:02x}:{:02x}:{}", major(device), minor(device), inode)) return false;
-  if (last == "EOF") {
-    out.last = std::numeric_limits<std::uint64_t>::max();
-    return true;
-  }
-  std::istringstream number(last);
-  return static_cast<bool>(number >> out.last);
 }
 
 }  // namespace
@@ -115,13 +92,18 @@ std::string lock_holders(int fd, std::uint64_t start, std::uint64_t length) {
   const std::uint64_t last = length == 0 ? std::numeric_limits<std::uint64_t>::max() : start + length - 1;
   std::set<long> pids;
   std::ifstream in("/proc/locks");
-  std::string line;
-  while (std::getline(in, line)) {
-    LockLine lock;
+  const std::string wanted = fmt::format("{:02x}:{:02x}:{}", major(st.st_dev), minor(st.st_dev), st.st_ino);
+  // "1: POSIX  ADVISORY  WRITE 1234 00:2a:99 120 127". "EOF" as the last field means no end.
+  for (std::string line; std::getline(in, line);) {
+    if (line.find("->") != std::string::npos) continue;  // a waiter, not a holder
+    std::istringstream fields(line);
+    std::string index, family, advice, type, file, end;
+    long pid = 0;
+    std::uint64_t first = 0;
+    if (!(fields >> index >> family >> advice >> type >> pid >> file >> first >> end)) continue;
+    const bool overlaps = first <= last && (end == "EOF" || start <= std::strtoull(end.c_str(), nullptr, 10));
     // An OFD lock belongs to no process: its pid is -1.
-    if (parse_lock_line(line, st.st_dev, st.st_ino, lock) && lock.pid > 0 && lock.first <= last &&
-        start <= lock.last)
-      pids.insert(lock.pid);
+    if (file == wanted && pid > 0 && overlaps) pids.insert(pid);
   }
   std::string text;
   for (const long pid : pids) text += (text.empty() ? "" : ", ") + std::to_string(pid);
