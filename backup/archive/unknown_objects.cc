@@ -1,6 +1,5 @@
 #include "backup/archive/unknown_objects.h"
 
-#include <algorithm>
 #include <set>
 
 #include "backup/archive/archive.h"

@@ -158,7 +158,6 @@ class CaptureImpl final : public Capture, SideFileObserver {
   void disappeared(const DatabasePtr& database);
   void appeared(const std::string& path);
   int remove_super_journal(const Op& op, FunctionRef<int()> perform);
-  /// Publishes all files and syncs them. Then waits for the members of `quorum`, if set, that `paths` need.
   void capture_later(const DatabasePtr& database) {
     tailer_.schedule(database, Timer::unjournaled, kUnjournaledDelay);
   }

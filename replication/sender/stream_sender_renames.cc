@@ -5,7 +5,6 @@
 #include <algorithm>
 #include <tuple>
 
-#include "base/check.h"
 #include "base/log.h"
 #include "replication/sender/stream_sender.h"
 

@@ -12,7 +12,6 @@
 #include "storage/recovery/unlogged_commits.h"
 #include "storage/replica/replica.h"
 #include "storage/sqlite/journal.h"
-#include "storage/tree/manifest/manifest.h"
 #include "storage/tree/placement.h"
 
 namespace sluice::server {

@@ -1,7 +1,6 @@
 #include "storage/forwarded_commits/forwarded_writer.h"
 
 #include <array>
-#include <thread>
 
 #include "base/check.h"
 #include "base/log.h"

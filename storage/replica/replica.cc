@@ -5,7 +5,6 @@
 #include <algorithm>
 #include <map>
 
-#include "base/check.h"
 #include "base/log.h"
 #include "base/name_locks.h"
 #include "base/os.h"

@@ -1,6 +1,5 @@
 #include "storage/tree/ordinary_files.h"
 
-#include <array>
 #include <map>
 #include <set>
 #include <unordered_map>
