@@ -69,7 +69,6 @@ class PublisherImpl final : public Publisher, public ReplicaSession::Owner {
   std::vector<ReplicaStatus> replicas() const override EXCLUDES(mutex_);
   std::map<NodeId, MonotonicTime> last_heard() const override EXCLUDES(mutex_);
   std::vector<Backlog> backlogs() override EXCLUDES(mutex_);
-  void database_added(const std::string& name) override EXCLUDES(mutex_);
   void manifest_changed() override EXCLUDES(mutex_);
   void stop() override EXCLUDES(mutex_);
   void on_appended(storage::Database& database) override EXCLUDES(mutex_);
@@ -335,17 +334,6 @@ void PublisherImpl::wake_all() {
     }
     for (const auto& session : sessions) session->wake(tracked);
   }
-}
-
-void PublisherImpl::database_added(const std::string& name) {
-  {
-    MutexLock lock(mutex_);
-    if (stopped_) return;
-    // The database may have been rebased, so reset the shared cursor.
-    const auto it = databases_.find(name);
-    if (it != databases_.end()) it->second.tail = std::make_shared<Tail>();
-  }
-  wake_later(name);
 }
 
 void PublisherImpl::manifest_changed() {

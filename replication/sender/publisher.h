@@ -99,8 +99,6 @@ class Publisher : public storage::DatabaseObserver {
   /// The backlogs of the members that are connected, or have been. Visits every database. Not during or after
   /// stop().
   virtual std::vector<Backlog> backlogs() = 0;
-  /// Notifies replicas that a database was created or rebased.
-  virtual void database_added(const std::string& name) = 0;
   /// Sends the changes of the store's manifest to the replicas. Does not block.
   virtual void manifest_changed() = 0;
   /// Waits up to stop_wait_ms for connected replicas to acknowledge all durable change sets, then closes all

@@ -209,7 +209,6 @@ TestDatabase& TestPrimary::database(const std::string& name, std::uint32_t page_
     auto opened = store_->open_database(name);
     CHECK(opened.has_value());
     database = std::make_unique<TestDatabase>(*opened, page_size);
-    publisher_->database_added(name);
   }
   return *database;
 }
