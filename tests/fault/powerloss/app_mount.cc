@@ -120,7 +120,7 @@ void add_directory(const Served& mount, int fd, bool own) {
 void add_file(AppFile file, int fd, OpKind how) {
   file.fd = fd;
   if (fuse::Observer* const observer = file.mount->observer) {
-    file.asked_wal = file.kind == FileKind::wal && observer->needs_wal_writes(file.database);
+    file.asked_wal = file.kind == FileKind::wal && observer->side_files().needs_wal_writes(file.database);
     observer->opened(operation(how, file));
   }
   files[fd] = std::move(file);

@@ -82,7 +82,7 @@ class OwnAccess final : public storage::MountAccess {
 };
 
 /// Passes application operations to the observer of the node's current role.
-class SimMount final : public Mount, private Observer {
+class SimMount final : public Mount, private Observer, private SideFileObserver {
  public:
   SimMount(const MountOptions& options, Observer& observer)
       : mountpoint_(options.mountpoint),
@@ -161,8 +161,9 @@ class SimMount final : public Mount, private Observer {
   std::shared_ptr<const storage::PendingFile> pending_file(std::string_view database) override {
     return ObserverSwitch::Use(observers_)->pending_file(database);
   }
+  SideFileObserver& side_files() override { return *this; }
   bool needs_wal_writes(std::string_view database) override {
-    return access_.serves_locks() || ObserverSwitch::Use(observers_)->needs_wal_writes(database);
+    return access_.serves_locks() || ObserverSwitch::Use(observers_)->side_files().needs_wal_writes(database);
   }
 
   const std::string mountpoint_;
