@@ -5,6 +5,7 @@
 #include <algorithm>
 #include <array>
 #include <cstdlib>
+#include <cstring>
 
 #include "base/check.h"
 
@@ -18,11 +19,20 @@ struct HeldMutexes {
 /// It has no destructor, because a thread's other destructors may still take a mutex.
 thread_local std::array<HeldMutexes, 24> held_mutexes;
 
-/// True if `order`, which has a space before and after each name, lets the holder of `held` wait for
-/// `wanted`. A name that is listed twice can follow itself. Only tests have unnamed mutexes.
-bool may_follow(std::string_view order, std::string_view held, std::string_view wanted) {
-  return order.find(fmt::format(" {} ", held)) < order.rfind(fmt::format(" {} ", wanted)) ||
-         held == "unnamed" || wanted == "unnamed";
+/// The first `name` after the beginning of `list`, which has a space before and after each name; or nullptr.
+const char* find_name(const char* list, const char* name) {
+  const char* found = std::strstr(list + 1, name);
+  while (found != nullptr && (found[-1] != ' ' || found[std::strlen(name)] != ' '))
+    found = std::strstr(found + 1, name);
+  return found;
+}
+
+/// A name that is listed twice can follow itself. Only tests have unnamed mutexes.
+bool may_follow(const char* order, const char* held, const char* wanted) {
+  const char* const rank = find_name(order, held);
+  if (rank != nullptr && (find_name(rank, wanted) != nullptr || find_name(order, wanted) == nullptr))
+    return true;
+  return std::strcmp(held, "unnamed") == 0 || std::strcmp(wanted, "unnamed") == 0;
 }
 
 }  // namespace
