@@ -324,9 +324,10 @@ void InodeTable::detach_idle(InodeId parent, std::string_view name) {
 
 void InodeTable::moved(InodeId parent, std::string_view name, InodeId new_parent, std::string_view new_name) {
   MutexLock lock(mutex_);
+  const auto replaced = lookup_name(new_parent, new_name);
+  if (replaced && replaced != lookup_name(parent, name)) remove_name(*replaced);
+  // If both names were links to one file, that removal can have given this name to another node.
   const auto id = lookup_name(parent, name);
-  if (const auto replaced = lookup_name(new_parent, new_name); replaced && replaced != id)
-    remove_name(*replaced);
   Node* target = get(new_parent);
   if (!id) return;
   if (target == nullptr || !target->linked) return remove_name(*id);
