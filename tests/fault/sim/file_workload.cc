@@ -204,7 +204,7 @@ void FileWorkload::call_with_writer(Writer& writer, FileCall call) {
   const bool is_refused = (call.kind == Kind::write || call.kind == Kind::truncate) && !empties &&
                           !writer.is_author && !is_primary(writer.node);
   if (is_refused && !has_faults_) return expect_refusal(writer, call);
-  const int err = run(writer.node, call);
+  const int err = run(writer.node, call, model_.may_be_removed(writer.inode));
   if (call.kind == Kind::write || call.kind == Kind::truncate) {
     if (err != 0 && err != kNodeEnded) return;
     if (call.kind == Kind::truncate || writer.content.size() < call.offset)
@@ -268,7 +268,7 @@ void FileWorkload::drop_dead_writers() {
   });
 }
 
-int FileWorkload::run(std::size_t node, FileCall& call) {
+int FileWorkload::run(std::size_t node, FileCall& call, bool is_removed) {
   KernelMount& client = *nodes_[node]->files();
   say(fmt::format("node {}: {}", node, describe(call)));
   int err = kNodeEnded;
@@ -281,6 +281,8 @@ int FileWorkload::run(std::size_t node, FileCall& call) {
   }
   const std::string failure = fmt::format("node {}: {} fails: {}", node, describe(call), std::strerror(err));
   say(failure);
+  // I11: a removed file that is empty may be SQLite's, so it is fenced when a database gets its name.
+  if (err == ESTALE && has_databases_ && is_removed) return err;
   if (!has_faults_ && thread_.joinable()) violation_ = "without a fault, " + failure;
   return err;
 }

@@ -49,7 +49,7 @@ class FileWorkload {
   Writer* writer_of(const std::string& path);
   bool is_named(const Writer& writer);
   void drop_dead_writers();
-  int run(std::size_t node, FileCall& call);
+  int run(std::size_t node, FileCall& call, bool is_removed = false);
 
   std::optional<std::size_t> random_primary();
   std::string await_rest(Time limit);
