@@ -319,7 +319,8 @@ void InodeTable::detach_idle(InodeId parent, std::string_view name) {
   const auto id = lookup_name(parent, name);
   if (!id) return;
   const Node& node = *get(*id);
-  if (node.opens == 0 && node.kind != FileKind::directory) remove_name(*id);
+  // A shared node is found again by its inode. If it kept a name that is gone, its other names would fail.
+  if ((node.opens == 0 || node.links == Links::shared) && node.kind != FileKind::directory) remove_name(*id);
 }
 
 void InodeTable::moved(InodeId parent, std::string_view name, InodeId new_parent, std::string_view new_name) {
