@@ -101,7 +101,8 @@ ReplicatedBy find_replication(const Store& store, const std::string& path) {
   if (!is_known_file(store, path))
     return fits_in_pages(store, path) ? ReplicatedBy::pages : ReplicatedBy::bytes;
   // Capture is about to log the file if it has seen a write, which leaves a marker, a journal or WAL frames.
-  if (store.find(path) == nullptr) return ReplicatedBy::bytes;
+  // At a start, a file that the table lacks can also be in a first transaction, whose log has been lost.
+  if (store.find(path) == nullptr && store.files().find(path).file != nullptr) return ReplicatedBy::bytes;
   const std::string side = side_file_with_pages(store, path);
   const bool has_side_file = !side.empty() && !is_ordinary_name(store, side) && fits_in_pages(store, path);
   const bool has_marker = value_or(store.markers().exists(Marker::rescan, path), false);
