@@ -729,7 +729,9 @@ bool ManifestApplier::holds_database(const std::string& path) const {
     const auto database = store_.find(path);
     if (database == nullptr || !database->deleted()) return database != nullptr;
     // A deletion is logged before the files are removed. An ordinary file can look like them.
-    return store_.files().find(path).version.size == 0 &&
+    const FileVersion own = store_.files().find(path).version;
+    const bool is_listed_file = own.id != 0 && own.id == store_.manifest().find(path).file.id;
+    return own.size == 0 && !is_listed_file &&
            (confined::stat(store_.locate(path + "-wal"), st) == 0 ||
             placement_.needs_no_wal(store_.backing_path(path)));
   }
