@@ -38,11 +38,12 @@ struct FileCall {
   std::string path{};
   std::string other{};  ///< the new name, or the target of a symbolic link
   mode_t mode = 0;
-  int fd = -1;             ///< the calls that open a file set it
-  ino_t inode = 0;         ///< likewise
-  bool uses_wal = false;   ///< for create_database
-  std::size_t offset = 0;  ///< of a write, or the new size
-  std::string data{};      ///< to write; open sets it
+  int fd = -1;               ///< the calls that open a file set it
+  ino_t inode = 0;           ///< likewise
+  bool is_database = false;  ///< for unlink
+  bool uses_wal = false;     ///< for create_database
+  std::size_t offset = 0;    ///< of a write, or the new size
+  std::string data{};        ///< to write; open sets it
 
   bool opens() const { return kind == Kind::create || kind == Kind::open || kind == Kind::replace; }
   bool commits() const { return kind == Kind::create_database || kind == Kind::commit; }

@@ -115,6 +115,7 @@ FileCall FileWorkload::random_path_call() {
   call.path = random_path(call.kind != Kind::create && call.kind != Kind::mkdir &&
                           call.kind != Kind::symlink && call.kind != Kind::create_database);
   if (call.commits()) call.data = fmt::format("{} {}", kDatabaseContent, random(1'000'000));
+  if (const auto inode = model_.find(call.path)) call.is_database = model_.inode(*inode).is_database();
   call.uses_wal = call.kind == Kind::create_database && random(2) == 0;
   if (call.has_two_names()) call.other = random_path(false);
   if (call.kind == Kind::symlink) call.other = fmt::format("target{}", calls_);
@@ -215,10 +216,12 @@ void FileWorkload::call_with_writer(Writer& writer, FileCall call) {
     model_.inode(writer.inode).contents.insert(writer.content);
   } else if (err == 0) {
     confirm(writer);
-    // I18: an fsync includes the earlier writes to all files that are open on its node.
+    // I18: an fsync includes the earlier writes to all files that are open on its node. But the
+    // sync mode belongs to a name, so that of a removed file waits for no quorum.
+    const bool syncs_all =
+        call.kind == Kind::fsync && is_named(writer) && !model_.may_be_removed(writer.inode);
     for (Writer& other : writers_)
-      if (call.kind == Kind::fsync && other.machine == writer.machine && other.fd >= 0 && is_named(other))
-        confirm(other);
+      if (syncs_all && other.machine == writer.machine && other.fd >= 0 && is_named(other)) confirm(other);
   }
   if (call.kind == Kind::close) writer.fd = -1;
 }

@@ -450,9 +450,15 @@ int KernelMount::call(FileCall& call) {
       return kernel.link(call.path, call.other);
     case Kind::rename:
       return kernel.rename(call.path, call.other);
-    case Kind::unlink:
+    case Kind::unlink: {
+      const int err = kernel.remove(call.path, false);
+      // A database is removed with its side files. A WAL that stayed would make the next file a database.
+      for (const char* suffix : {"-wal", "-shm"})
+        if (err == 0 && call.is_database) kernel.remove(call.path + suffix, false);
+      return err;
+    }
     case Kind::rmdir:
-      return kernel.remove(call.path, call.kind == Kind::rmdir);
+      return kernel.remove(call.path, true);
     case Kind::chmod:
       return kernel.setattr(call.path, new_mode(call.mode));
     case Kind::create_database:
