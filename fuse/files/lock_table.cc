@@ -51,7 +51,8 @@ void LockTable::persist_in(DescriptorStore& store, FunctionRef<bool(InodeId, Han
         std::sscanf(label.c_str(), "lock-%" SCNx64 "-%" SCNx64 "-%" SCNx64, &node, &owner, &handle);
     UniqueFd file = store.take(label);
     if (fields == 3 && is_open(InodeId(node), HandleId(handle))) {
-      entries_.emplace(Owner{InodeId(node), owner}, Entry{std::move(file), HandleId(handle), label});
+      entries_.emplace(Owner{InodeId(node), owner},
+                       Entry{std::move(file), HandleId(handle), HandleId(handle)});
     } else {
       unlock_whole_file(file.get());
       store.drop(label);
@@ -66,11 +67,10 @@ LockTable::Entry* LockTable::enter(const Owner& owner, HandleId handle, int file
     return &it->second;
   }
   UniqueFd own = open_again(file);
-  std::string label = lock_label(owner, handle);
   // A lock that a hot restart would drop unnoticed must not be granted.
-  if (!own || (store_ != nullptr && store_->keep(label, own.get()).has_error())) return nullptr;
-  return &entries_.emplace(owner, Entry{std::move(own), handle, std::move(label), {}, false, {}})
-              .first->second;
+  if (!own || (store_ != nullptr && store_->keep(lock_label(owner, handle), own.get()).has_error()))
+    return nullptr;
+  return &entries_.emplace(owner, Entry{std::move(own), handle, handle, {}, false, {}}).first->second;
 }
 
 int LockTable::set_flock(InodeId node, HandleId handle, int file, int operation) {
@@ -177,11 +177,15 @@ std::vector<LockTable::Transaction> LockTable::release(InodeId node,
   for (auto it = entries_.lower_bound({node, 0}); it != entries_.end() && it->first.node == node;) {
     auto& [owner, entry] = *it;
     if (!matches(owner.id, entry.handle)) {
+      // The next process adopts only a lock whose name has an open handle.
+      if (store_ != nullptr && matches(owner.id, entry.stored_as) &&
+          store_->keep(lock_label(owner, entry.handle), entry.file.get()).has_value())
+        store_->drop(lock_label(owner, std::exchange(entry.stored_as, entry.handle)));
       ++it;
       continue;
     }
     unlock_whole_file(entry.file.get());
-    if (store_ != nullptr) store_->drop(entry.label);
+    if (store_ != nullptr) store_->drop(lock_label(owner, entry.stored_as));
     if (entry.write_byte) ++ended_writes_;
     if (entry.transaction) transactions.push_back(std::move(*entry.transaction));
     it = entries_.erase(it);

@@ -77,8 +77,8 @@ class LockTable {
  private:
   struct Entry {
     UniqueFd file;
-    HandleId handle;    ///< through which the owner took its last lock
-    std::string label;  ///< in the DescriptorStore
+    HandleId handle;     ///< through which the owner took its last lock
+    HandleId stored_as;  ///< the handle in its name in the DescriptorStore
     std::optional<Transaction> transaction{};
     bool may_hold_locks = true;
     std::bitset<5> read_marks{0b11111};         ///< those of a previous process are unknown

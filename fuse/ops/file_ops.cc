@@ -246,8 +246,8 @@ void FileOps::open(Request request, InodeId id, int flags, bool is_retry, const 
 void FileOps::release(Request request, InodeId id, HandleId handle) {
   const ObserverSwitch::Use observer(p_.observers);
   const std::shared_lock announcing(announce_mutex_);
-  // The file stays this node's own until its last writer closes it. The kernel sends RELEASE in the
-  // background, so an open that has followed the close may be here already.
+  // The origin passes to the writers that were opened before this close. The ids of the requests tell them
+  // from a later open that has overtaken the RELEASE.
   if (const auto closing = p_.handles.find(handle); closing && closing->origin != Origin::existing)
     p_.handles.raise_origin(id, closing->origin, request.flight().unique());
   const auto file = p_.handles.remove(handle);
@@ -341,8 +341,8 @@ void FileOps::read(Request request, InodeId id, HandleId handle, std::size_t siz
     request.data(buffer.first(done));
 }
 
-// A write waits for at most one thing: a database that it would overwrite must be closed, and the quorum must
-// have the earlier writes to ordinary files.
+// A write may wait for one of two things: the close of a database that it would overwrite, or the quorum's
+// confirmation of earlier writes to ordinary files.
 void FileOps::write(Request request, const WriteRequest& write, ByteView data) {
   const auto node = open_nodes_.find_node(write.node);
   const auto handle = p_.handles.find(write.handle);
@@ -369,11 +369,11 @@ void FileOps::write_now(Request request, const WriteRequest& write, ByteView dat
   const auto handle = write.offset == 0 ? p_.handles.find(write.handle) : std::nullopt;
   if (handle && kinds_.before_first_page(*node, *handle, data)) node = p_.nodes.find(write.node);
   if (is_observed(node->kind)) return write_observed(std::move(request), *node, write, data);
-  write_plain(request, *node, write, data);
+  write_plain(std::move(request), *node, write, data);
 }
 
 // The event "write" of docs/internals/files.md. A local file is only written.
-void FileOps::write_plain(Request& request, const NodeView& node, const WriteRequest& write, ByteView data) {
+void FileOps::write_plain(Request request, const NodeView& node, const WriteRequest& write, ByteView data) {
   const int fd = node.file->fd.get();
   const restart::Flight& flight = request.flight();
   std::uint64_t offset = write.offset;
@@ -390,6 +390,7 @@ void FileOps::write_plain(Request& request, const NodeView& node, const WriteReq
   const auto perform = [&] { return write_all(fd, offset, data, done); };
   const auto change = write.appends ? OpenNodes::Change::append : OpenNodes::Change::in_place;
   const int err = open_nodes_.change_file(node.id, node.file->tracked, change, find_range, perform);
+  if (err == EINTR) return write_now(std::move(request), write, data);  // it has just become a database
 
   // The kernel's cache has the bytes at the offset that it has chosen, even if the write has failed.
   if (offset != write.offset) p_.invalidator.post(node.id);
@@ -482,8 +483,9 @@ void FileOps::fallocate(Request request, InodeId id, int mode, off_t offset, off
   const auto perform = [&] {
     return ::fallocate(node->file->fd.get(), mode, offset, length) == 0 ? 0 : errno;
   };
-  request.error(
-      open_nodes_.change_file(id, node->file->tracked, OpenNodes::Change::in_place, find_range, perform));
+  request.error(open_nodes_.change_file(
+      id, node->file->tracked, keeps_bytes ? OpenNodes::Change::keeps_bytes : OpenNodes::Change::in_place,
+      find_range, perform));
 }
 
 void FileOps::ioctl(Request request, HandleId handle, unsigned command) {
@@ -629,7 +631,7 @@ void FileOps::set_plain_attributes(Request request, const NodeView& node, const 
   times.what &= FUSE_SET_ATTR_ATIME | FUSE_SET_ATTR_ATIME_NOW | kTouch;
   err = open_nodes_.change_file(
       id, file,
-      resizes && change.attr.st_size == 0 ? OpenNodes::Change::emptying : OpenNodes::Change::in_place,
+      resizes && change.attr.st_size == 0 ? OpenNodes::Change::emptying : OpenNodes::Change::keeps_bytes,
       [] { return storage::ByteRange(); }, [&] { return apply_attr(id, times); });
   if (err != 0) return err == ESTALE ? retries_.refuse(request) : request.error(err);
   AttrChange rest = change;

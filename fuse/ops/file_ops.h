@@ -67,7 +67,7 @@ class FileOps : OpsBase {
   HandleId add_handle(const ObserverSwitch::Use& observer, const Request& request, InodeId node, const Op& op,
                       Origin origin = Origin::existing);
   void write_now(Request request, const WriteRequest& write, ByteView data);
-  void write_plain(Request& request, const NodeView& node, const WriteRequest& write, ByteView data);
+  void write_plain(Request request, const NodeView& node, const WriteRequest& write, ByteView data);
   void write_observed(Request request, const NodeView& node, const WriteRequest& write, ByteView data);
   void answer_creation(const ObserverSwitch::Use& observer, Request& request, const Op& op,
                        const EntryReply& entry, const OpenState& state, Origin origin);

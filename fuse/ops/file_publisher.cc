@@ -30,6 +30,7 @@ void FilePublisher::resume() {
     const storage::FilePtr file = node && node->file ? node->file->tracked : nullptr;
     if (file == nullptr) continue;
     storage::FileTable& table = p_.store->files();
+    table.set_descriptor(file, {node->file, &node->file->fd});
     if (stored.write_state == restart::WriteState::discarded) table.set_state(file, FileState::discarded);
     if (stored.write_state == restart::WriteState::modification)
       table.resume_writes(file, storage::Edit::modification);
@@ -203,8 +204,9 @@ void FilePublisher::publish_changed_files() {
       if (table.view(file).state == storage::TrackedFile::State::discarded)
         p_.nodes.store_write_state(writer->second.id, restart::WriteState::discarded);
     } else if (table.view(file).place == storage::TrackedFile::Place::replaced) {
-      table.set_state(file,
-                      storage::TrackedFile::State::unchanged);  // no call waits, so the other node has won
+      if (!files_with_writers().contains(file))
+        table.set_state(file,
+                        storage::TrackedFile::State::unchanged);  // no call waits, so the other node has won
     } else if (!is_published(file)) {
       publish_now(file, Publication::closed);
     }

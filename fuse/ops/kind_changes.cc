@@ -12,7 +12,7 @@
 
 namespace sluice::fuse {
 
-/// The release of an earlier copy's handle can arrive late.
+/// A write-only handle that has written belongs to an earlier copy, whose RELEASE is late.
 static bool is_about_to_copy(const OpenFile& file) {
   return file.write_only && !file.last_writer;
 }

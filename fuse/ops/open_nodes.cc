@@ -90,15 +90,19 @@ int OpenNodes::change_file(InodeId id, const storage::FilePtr& file, Change chan
   storage::FileTable& table = p_.store->files();
   const storage::FileTable::View view = table.view(file);
   const Origin origin = change == Change::emptying ? Origin::emptied : p_.handles.origin_of(id);
-  const bool replaces = origin != Origin::existing && change != Change::append;
+  const bool appends =
+      change == Change::keeps_bytes ? view.edit == storage::Edit::modification : change == Change::append;
+  const bool replaces = origin != Origin::existing && !appends;
   const storage::Edit edit = replaces ? storage::Edit::replacement : storage::Edit::modification;
   const WriteStep step = decide_write(writer_of(view), view.place, origin, edit);
   if (step == WriteStep::refuse_modification || step == WriteStep::refuse_outdated)
     table.report_refusal(view);
   if (step != WriteStep::write) return step == WriteStep::refuse_outdated ? ESTALE : EROFS;
   const int err = table.write(file, edit, find_range, [&] {
-    // The close of another descriptor has just made it a database. Capture must see the repeated call.
-    if (const auto node = p_.nodes.find(id); node && node->kind == FileKind::database) return EINTR;
+    // The close of another descriptor may just have made it a database. Capture must see the repeated call.
+    const auto node = p_.nodes.find(id);
+    if (node && node->kind == FileKind::database) return EINTR;
+    if (node && node->file && !view.has_descriptor) table.set_descriptor(file, {node->file, &node->file->fd});
     p_.nodes.store_file_id(id, view.version.id);  // a failover can have changed it
     {
       MutexLock lock(write_state_mutex_);
@@ -222,13 +226,7 @@ std::shared_ptr<const BackingFile> OpenNodes::make_backing(UniqueFd fd, bool wri
       p_.store->files().set_state(tracked, storage::TrackedFile::State::changed);
   }
   p_.nodes.store_file_id(node.id, tracked != nullptr ? p_.store->files().view(tracked).version.id : 0);
-  return share({std::move(fd), writable, std::move(tracked)});
-}
-
-std::shared_ptr<const BackingFile> OpenNodes::share(BackingFile file) const {
-  auto shared = std::make_shared<const BackingFile>(std::move(file));
-  if (shared->tracked != nullptr) p_.store->files().set_descriptor(shared->tracked, {shared, &shared->fd});
-  return shared;
+  return std::make_shared<const BackingFile>(BackingFile{std::move(fd), writable, std::move(tracked)});
 }
 
 OpenReply OpenNodes::make_open_reply(const OpenState& state, HandleId handle, FileKind kind, bool writes,
@@ -358,7 +356,7 @@ std::shared_ptr<const BackingFile> OpenNodes::reopen_file(const NodeView& node) 
     if (open_inherited(node, writable ? O_RDWR : O_RDONLY, fd) != 0) continue;
     storage::FilePtr tracked = track_inherited(node, fd.get());
     if (tracked == nullptr) return make_backing(std::move(fd), writable, node, node.kind);
-    return share({std::move(fd), writable, std::move(tracked)});
+    return std::make_shared<const BackingFile>(BackingFile{std::move(fd), writable, std::move(tracked)});
   }
   return nullptr;
 }

@@ -32,7 +32,12 @@ class OpenNodes {
   int stat_node(InodeId id, struct stat& st, FileKind& kind);
   int truncate_node(InodeId id, std::uint64_t size);
   /// What a client's request does to an ordinary file.
-  enum class Change { in_place, append, emptying };
+  enum class Change {
+    in_place,
+    append,
+    emptying,
+    keeps_bytes,  ///< a new time, or reserved space
+  };
   /// FileTable::write() for the ordinary file of node `id`. Every change by a client must use this function,
   /// which refuses what decide_write() does not allow, and tells the next worker that the file needs a
   /// publication (I18). Without a `file`, it only calls `perform`.
@@ -62,7 +67,6 @@ class OpenNodes {
   /// Returns nullptr if `path` has lost the file meanwhile.
   std::shared_ptr<const BackingFile> make_backing(UniqueFd fd, bool writable, const NodeView& node,
                                                   FileKind kind, bool is_new = false) const;
-  std::shared_ptr<const BackingFile> share(BackingFile file) const;
   int register_open(InodeId id, FileKind kind, std::shared_ptr<const BackingFile> file, OpenState& state);
   int open_first(InodeId id, bool write, OpenState& state);
   bool wal_changes_externally() const;

@@ -76,8 +76,8 @@ Result<void> FileForwarder::publish_all() {
   return {};
 }
 
-// If this node has published all of the file as the primary, only the next primary's manifest shows whether
-// that version has survived (I18), so the close waits for it.
+// For a former primary that cannot forward. Its unpublished writes fail. Its published ones succeed once the
+// next primary's manifest shows that they have survived (I18).
 Published FileForwarder::settle_former_writes(const View& own) {
   if (own.has_changed()) return Published::read_only;
   const auto lineage = store_.epochs().lineage();
@@ -109,8 +109,8 @@ Published FileForwarder::send_file(const View& own, Publication occasion) {
   if (taken.has_error()) return Published::failed;
   const Reply reply = send_version(*taken, occasion != Publication::periodic);
 
-  // 3. Wait until replication shows the outcome here. Before that, the output gate would delay no response
-  //    for the version, and no update would correct the file after a failover (I18, I19).
+  // 3. Wait until this node's manifest shows the outcome. Until then, no response would wait for the version,
+  //    and a failover that lost it would go unnoticed here (I18, I19).
   const bool is_shown =
       !must_repeat(reply.answer) && primary_.await(generation, [&] { return shows_outcome(*taken, reply); });
   if (table_.view(file).state == FileState::discarded) return Published::failed;
@@ -182,14 +182,16 @@ FileForwarder::Reply FileForwarder::send_version(const View& taken, bool waits_f
     const Reply reply = send_pieces(request, taken.revision(), base);
     return reply.answer == FileAnswer::other_base ? send_pieces(request, taken.revision(), {}) : reply;
   }
-  for (;;) {
-    if (base.version.tag() == 0) return {FileAnswer::lost};  // replication is moving the file
+  // While the inode keeps its name, each listed version is this writer's own. So the base is read first.
+  while (table_.view(taken.file).place != FilePlace::replaced) {
+    if (base.version.tag() == 0) return {FileAnswer::lost};  // replication is moving or removing the file
     const Reply reply = send_pieces(request, taken.revision(), base);
     if (reply.answer != FileAnswer::other_base) return reply;
     if (!primary_.await(generation, [&] { return shows_outcome(taken, reply); })) return {FileAnswer::lost};
     const std::uint64_t refused_tag = std::exchange(base, listed_revision(id)).version.tag();
-    if (table_.view(taken.file).place != FilePlace::named || base.version.tag() == refused_tag) return reply;
+    if (base.version.tag() == refused_tag) break;
   }
+  return {FileAnswer::other_base};
 }
 
 FileForwarder::Reply FileForwarder::send_pieces(replication::NameRequest request,
@@ -205,6 +207,7 @@ FileForwarder::Reply FileForwarder::send_pieces(replication::NameRequest request
   const Result<storage::ByteRanges> difference =
       blocks.difference(file, has_base ? base : storage::Revision());
   if (difference.has_error()) return {FileAnswer::failed};
+  // Only a primary of version 0.1 reads the parent tag.
   request.piece = {
       .transfer = random_u64(), .base_tag = base.version.tag(), .parent_tag = base.version.tag()};
   Reply reply;

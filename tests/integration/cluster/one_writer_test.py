@@ -196,6 +196,7 @@ class TwoWriters(FilesCase):
                 if is_synced:
                     os.fsync(log.fileno())
                 os.write(own, b"replica")
+                os.utime(own)  # it must not turn the append into a replacement
                 threading.Timer(0.2, link.heal).start()
                 self.expect_error(errno.EIO, os.close, own)
             wait_content(replica, name, b"primary")
