@@ -68,29 +68,36 @@ bool NameForwarder::is_listed(const std::string& path) const {
   return store_.manifest().find(path).type != storage::EntryType::absent;
 }
 
-PathUse NameForwarder::use_of(const std::string& path) const {
+// True also for an unused name, at which a file may arrive at any moment. The manifest lists a file only
+// after its arrival, so the file table is asked first.
+bool NameForwarder::may_be_ordinary_file(const std::string& path) const {
   using Entry = storage::FileTable::Entry;
-  if (storage::is_local(store_, path)) return PathUse::local;
-  // The manifest lists a file only after its arrival, so the file table is asked first.
   const Entry entry = store_.files().classify(path);
   const bool may_be_file = entry == Entry::absent || entry == Entry::confirmed_file;
-  if ((may_be_file && storage::is_ordinary_name(store_, path)) || store_.manifest().find(path).is_file())
-    return PathUse::file;
-  if (store_.is_logged(path)) return PathUse::database;
-  if (is_side_file(path)) return path.ends_with("-journal") ? PathUse::journal : PathUse::wal_or_index;
-  if (may_be_arriving(store_, path)) return PathUse::directory_or_link;
-  const storage::EntryType type = store_.manifest().find(path).type;
-  const bool is_listed = type == storage::EntryType::directory || type == storage::EntryType::symlink;
-  return is_listed ? PathUse::directory_or_link : PathUse::unlisted;
+  return (may_be_file && storage::is_ordinary_name(store_, path)) || store_.manifest().find(path).is_file();
 }
 
 bool NameForwarder::forwards(const fuse::NameChange& change) const {
-  if (change.path.empty()) return false;  // each node has its own `--owner`
+  const std::string& path = change.path;
+  const ChangeKind kind = change.kind;
+  if (path.empty()) return false;  // each node has its own `--owner`
   // The primary creates a file exclusively, so whatever has the name here does not matter.
-  if (change.kind == ChangeKind::create) return storage::is_ordinary_name(store_, change.path);
-  const bool has_target = change.kind == ChangeKind::rename || change.kind == ChangeKind::link;
-  return is_forwarded(change.kind, use_of(change.path),
-                      has_target ? use_of(change.new_path) : PathUse::unlisted);
+  if (kind == ChangeKind::create) return storage::is_ordinary_name(store_, path);
+  const bool has_target = kind == ChangeKind::rename || kind == ChangeKind::link;
+  if (storage::is_local(store_, path) || (has_target && storage::is_local(store_, change.new_path)))
+    return false;
+  if (may_be_ordinary_file(path))
+    return !has_target || !is_side_file(change.new_path) || may_be_ordinary_file(change.new_path) ||
+           store_.is_logged(change.new_path);
+  if (kind == ChangeKind::mkdir || kind == ChangeKind::symlink) return true;
+  if (kind == ChangeKind::link || kind == ChangeKind::refresh || kind == ChangeKind::touch)
+    return false;  // these apply only to ordinary files
+  if (store_.is_logged(path)) return true;
+  // The removal of a journal is a commit.
+  if (is_side_file(path)) return kind == ChangeKind::unlink && !path.ends_with("-journal");
+  if (may_be_arriving(store_, path)) return true;
+  const storage::EntryType type = store_.manifest().find(path).type;
+  return type == storage::EntryType::directory || type == storage::EntryType::symlink;
 }
 
 // Replication would leave such files behind under the directory's old name.

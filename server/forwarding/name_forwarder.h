@@ -8,7 +8,6 @@
 #include "base/watermark.h"
 #include "fuse/observer.h"
 #include "replication/tokens/forwarding_peer.h"
-#include "server/forwarding/decisions.h"
 #include "storage/store.h"
 #include "storage/tree/content/file_table.h"
 
@@ -45,7 +44,7 @@ class NameForwarder final : public replication::ForwardingHandler {
   void disconnected(const replication::PeerPtr& peer) override EXCLUDES(mutex_);
 
  private:
-  PathUse use_of(const std::string& path) const;
+  bool may_be_ordinary_file(const std::string& path) const;
   bool is_side_file(const std::string& path) const;
   bool exists(const std::string& path) const;
   bool is_listed(const std::string& path) const;
