@@ -46,6 +46,7 @@ enum class Publication {
   paced,     ///< a program has written much, and waits until the quorum has all files
   closed,    ///< also for a rename. The caller waits for the quorum if each call does (TreeQuorum::Waits)
   synced,  ///< the caller waits until this disk and the quorum have all files, even if this one is unchanged
+  withdrawn,  ///< a replica undoes the emptying of the file, and the outcome is Published::read_only
 };
 inline bool is_open(Publication occasion) {
   return occasion == Publication::periodic || occasion == Publication::paced;

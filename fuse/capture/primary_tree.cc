@@ -42,6 +42,7 @@ void PrimaryTree::attributes_changed(const std::string& path) {
 // ---- Content ----
 
 Published PrimaryTree::publish(const storage::FilePtr& file, Publication occasion) {
+  if (occasion == Publication::withdrawn) return Published::read_only;  // it has just been promoted
   if (options_.recorder == nullptr) return Published::yes;
   storage::MountAccess* const mount = context_.access.load();
   if (access() == TreeAccess::ending || mount == nullptr) return Published::no_primary;
@@ -53,6 +54,7 @@ Published PrimaryTree::publish(const storage::FilePtr& file, Publication occasio
   const std::vector<std::string> names = table.find(table.view(file).version.id).names;
   switch (occasion) {
     case Publication::periodic:
+    case Publication::withdrawn:
       return Published::yes;
     case Publication::paced:
       return options_.pacing_quorum != nullptr ? replicate(names, options_.pacing_quorum) : Published::yes;

@@ -22,8 +22,10 @@ using HandleId = StrongInt<struct HandleIdTag, std::uint64_t>;
 /// Where the content comes from that a handle of an ordinary file writes to (docs/internals/files.md).
 enum class Origin : std::uint8_t {
   existing,
-  emptied,  ///< a client of this node has truncated it to zero while the handle was open
-  created,  ///< by the open of this handle
+  emptied,     ///< a client of this node has truncated it to zero while the handle was open
+  created,     ///< by the open of this handle
+  locked_out,  ///< the replica has refused an exclusive lock, so the program must not replace the file
+               ///< without it
 };
 
 /// The hot restart state holds a copy of this whole struct, so a new field survives without further code.

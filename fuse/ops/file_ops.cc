@@ -443,6 +443,24 @@ void FileOps::write_observed(Request request, const NodeView& node, const WriteR
                       });
 }
 
+// The lock would not exclude the programs of other nodes. Having emptied the file is not enough, because lock
+// libraries open their file with O_TRUNC. The refusal must not cost the file its content, so it undoes that.
+bool FileOps::refuse_lock(Request& request, InodeId id) {
+  const auto node = open_nodes_.find_node(id);
+  const bool is_ordinary = node && node->kind == FileKind::plain && node->file && node->file->tracked;
+  if (!is_ordinary || !p_.is_replica() || p_.handles.origin_of(id) == Origin::created) return false;
+  const storage::FileTable::View view = p_.store->files().view(node->file->tracked);
+  if (view.place == storage::TrackedFile::Place::removed) return false;
+  p_.store->files().report_refusal(view);
+  const bool is_empty = value_or(file_size(node->file->fd.get(), ""), 0) == 0;
+  if (is_empty || !view.has_changed()) p_.handles.raise_origin(id, Origin::locked_out);
+  if (is_empty && view.has_changed())
+    publisher_.publish(std::move(request), id, node->file, Publication::withdrawn, {});
+  else
+    request.error(EROFS);
+  return true;
+}
+
 void FileOps::fsync(Request request, InodeId id, HandleId handle, bool data_only) {
   const auto node = open_nodes_.find_node(id);
   if (!node || !node->file) {

@@ -44,6 +44,9 @@ class FileOps : OpsBase {
   void release(Request request, InodeId id, HandleId handle);
   void read(Request request, InodeId id, HandleId handle, std::size_t size, std::uint64_t offset);
   void write(Request request, const WriteRequest& write, ByteView data);
+  /// Returns true, and answers `request` with EROFS, if this replica may not lock the ordinary file
+  /// exclusively.
+  bool refuse_lock(Request& request, InodeId id);
   void fsync(Request request, InodeId id, HandleId handle, bool data_only);
   void fallocate(Request request, InodeId id, int mode, off_t offset, off_t length);
   /// Supports no command.

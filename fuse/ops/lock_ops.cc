@@ -33,7 +33,7 @@ bool takes_turn(const SqliteLock& lock) {
 }  // namespace
 
 LockOps::LockOps(const OperationParts& parts, Dispatcher& dispatcher, ConnectionFence& fence,
-                 OpenNodes& open_nodes, const FileOps& files, WaitingWrites& waiting)
+                 OpenNodes& open_nodes, FileOps& files, WaitingWrites& waiting)
     : p_(parts), dispatcher_(dispatcher), open_nodes_(open_nodes), files_(files), waiting_(waiting) {
   // I11: a fenced connection may share its backing file with new ones, and must not block them.
   if (p_.serves_locks) fence.on_stale([this](InodeId node) { release_all(node); });
@@ -57,8 +57,9 @@ void LockOps::test(Request request, const LockTable::Owner& owner, struct flock 
 }
 
 void LockOps::set(Request request, const LockRequest& wanted) {
-  if (wanted.lock.l_type == F_WRLCK && !is_in_sqlite_lock_page(wanted.lock))
-    if (const int err = open_nodes_.check_exclusive_lock(wanted.owner.node)) return request.error(err);
+  if (wanted.lock.l_type == F_WRLCK && !is_in_sqlite_lock_page(wanted.lock) &&
+      files_.refuse_lock(request, wanted.owner.node))
+    return;
   if (wanted.is_flock) return set_directly(request, wanted);
   if (wanted.lock.l_type == F_UNLCK) {
     const int err = table_.set(wanted.owner, wanted.handle, -1, wanted.lock);

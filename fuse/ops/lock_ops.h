@@ -25,7 +25,7 @@ struct LockRequest {
 class LockOps {
  public:
   LockOps(const OperationParts& parts, Dispatcher& dispatcher, ConnectionFence& fence, OpenNodes& open_nodes,
-          const FileOps& files, WaitingWrites& waiting);
+          FileOps& files, WaitingWrites& waiting);
 
   /// See LockTable::persist_in().
   void persist_in(DescriptorStore& store);
@@ -68,7 +68,7 @@ class LockOps {
   const OperationParts& p_;
   Dispatcher& dispatcher_;
   OpenNodes& open_nodes_;
-  const FileOps& files_;
+  FileOps& files_;
   WaitingWrites& waiting_;
   LockTable table_;
   WriterQueue writers_;

@@ -79,22 +79,21 @@ int OpenNodes::truncate_node(InodeId id, std::uint64_t size) {
   return 0;
 }
 
-Writer OpenNodes::writer_of(const storage::FileTable::View& file) const {
-  if (!p_.is_replica()) return Writer::primary;
-  return p_.serves_locks && file.has_version() ? Writer::replica : Writer::none;
-}
-
 int OpenNodes::change_file(InodeId id, const storage::FilePtr& file, Change change,
                            FunctionRef<storage::ByteRange()> find_range, FunctionRef<int()> perform) {
   if (file == nullptr) return perform();
   storage::FileTable& table = p_.store->files();
   const storage::FileTable::View view = table.view(file);
-  const Origin origin = change == Change::emptying ? Origin::emptied : p_.handles.origin_of(id);
+  const Writer writer = !p_.is_replica()                        ? Writer::primary
+                        : p_.serves_locks && view.has_version() ? Writer::replica
+                                                                : Writer::none;
+  Origin origin = p_.handles.origin_of(id);
+  if (change == Change::emptying) origin = std::max(origin, Origin::emptied);
   const bool appends =
       change == Change::keeps_bytes ? view.edit == storage::Edit::modification : change == Change::append;
   const bool replaces = origin != Origin::existing && !appends;
   const storage::Edit edit = replaces ? storage::Edit::replacement : storage::Edit::modification;
-  const WriteStep step = decide_write(writer_of(view), view.place, origin, edit);
+  const WriteStep step = decide_write(writer, view.place, origin, edit);
   if (step == WriteStep::refuse_modification || step == WriteStep::refuse_outdated)
     table.report_refusal(view);
   if (step != WriteStep::write) return step == WriteStep::refuse_outdated ? ESTALE : EROFS;
@@ -113,18 +112,6 @@ int OpenNodes::change_file(InodeId id, const storage::FilePtr& file, Change chan
   });
   if (err == 0 && change == Change::emptying) p_.handles.raise_origin(id, Origin::emptied);
   return err;
-}
-
-// The lock would not exclude the programs of other nodes. Emptying the file is not enough, because libraries
-// such as Python's filelock open their lock file with O_TRUNC.
-int OpenNodes::check_exclusive_lock(InodeId id) {
-  const auto node = find_node(id);
-  const bool is_ordinary_file = node && node->kind == FileKind::plain && node->file && node->file->tracked;
-  if (!is_ordinary_file || !p_.is_replica() || p_.handles.origin_of(id) == Origin::created) return 0;
-  const storage::FileTable::View view = p_.store->files().view(node->file->tracked);
-  if (view.place == storage::TrackedFile::Place::removed) return 0;
-  p_.store->files().report_refusal(view);
-  return EROFS;
 }
 
 void OpenNodes::note_publication(InodeId id, FunctionRef<bool()> is_published) {

@@ -44,9 +44,6 @@ class OpenNodes {
   int change_file(InodeId id, const storage::FilePtr& file, Change change,
                   FunctionRef<storage::ByteRange()> find_range, FunctionRef<int()> perform)
       EXCLUDES(write_state_mutex_);
-  Writer writer_of(const storage::FileTable::View& file) const;
-  /// EROFS if a client of this replica may not lock the ordinary file of node `id` exclusively.
-  int check_exclusive_lock(InodeId id);
   /// Tells the next worker that the file needs no publication, if `is_published` returns true. No
   /// change_file() can come between the two steps.
   void note_publication(InodeId id, FunctionRef<bool()> is_published) EXCLUDES(write_state_mutex_);

@@ -31,6 +31,13 @@ Published FileForwarder::publish(const storage::FilePtr& file, Publication occas
   if (occasion == Publication::synced) ignore_error(publish_all(), "their own closes report a failure");
   const storage::FileTable::PublicationLock publishing(table_, file);
   const View own = table_.view(file);
+  const auto discard = [&](const char* reason) {
+    storage::ManifestApplier({store_, replica_.access()}).discard_changes(file, reason);
+  };
+  if (occasion == Publication::withdrawn) {
+    if (own.has_changed()) discard("a program has written it without the lock that it had asked for");
+    return Published::read_only;
+  }
   Published result = Published::yes;
   switch (storage::decide_publication(own, is_open(occasion))) {
     case PublicationStep::fail:
@@ -48,12 +55,9 @@ Published FileForwarder::publish(const storage::FilePtr& file, Publication occas
   }
   if (result == Published::yes && occasion == Publication::synced) return sync_on_primary(table_.view(file));
 
-  const auto discard = [&](const char* reason) {
-    storage::ManifestApplier({store_, replica_.access()}).discard_changes(file, reason);
-  };
   if (result == Published::outdated) {
     table_.report_refusal(own);
-    discard("another node has changed it while a program here was modifying it");
+    discard("another node has changed or locked it while a program here was writing it");
   } else if (result == Published::read_only) {
     discard("it was written while this node could not change files");
   } else if (result == Published::no_space || result == Published::failed) {
@@ -207,7 +211,6 @@ FileForwarder::Reply FileForwarder::send_pieces(replication::NameRequest request
   const Result<storage::ByteRanges> difference =
       blocks.difference(file, has_base ? base : storage::Revision());
   if (difference.has_error()) return {FileAnswer::failed};
-  // Only a primary of version 0.1 reads the parent tag.
   request.piece = {
       .transfer = random_u64(), .base_tag = base.version.tag(), .parent_tag = base.version.tag()};
   Reply reply;

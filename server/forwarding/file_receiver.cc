@@ -1,10 +1,25 @@
 #include "server/forwarding/file_receiver.h"
 
+#include <fcntl.h>
+#include <sys/file.h>
+
 #include "base/check.h"
 #include "base/log.h"
 #include "storage/tree/manifest/manifest_file.h"
 
 namespace sluice::server {
+
+// A new version can get a new inode, on which a second client could then take the same lock.
+static bool has_exclusive_lock(storage::Store& store, std::uint64_t id) {
+  const std::vector<std::string> names = store.files().find(id).names;
+  UniqueFd file;
+  if (names.empty() || confined::open_regular(store.locate(names.front()), O_RDONLY, 0, file) != 0)
+    return false;
+  struct flock range{};
+  range.l_type = F_RDLCK;
+  if (::fcntl(file.get(), F_OFD_GETLK, &range) == 0 && range.l_type != F_UNLCK) return true;
+  return ::flock(file.get(), LOCK_SH | LOCK_NB) != 0 && errno == EWOULDBLOCK;
+}
 
 FileAnswer FileReceiver::run(const replication::ForwardingPeer* peer, const replication::NameRequest& request,
                              ByteView payload, storage::MountAccess& access) {
@@ -67,8 +82,12 @@ Result<void> FileReceiver::write(const Key& key, const replication::NameRequest&
   if (stored.has_value()) stored = staged->check();
   if (stored.has_value() && staged->is_whole())
     stored = storage::sync_paths(store_.fs(), {staged->path()}, store_.data_dir());
+  if (stored.has_value() && has_exclusive_lock(store_, request.version.id))
+    stored = make_error(Errc::position, "a program on the primary has locked the file");
+  // A replica of version 0.1 sends its modifications whole, and then only the parent tag names their base.
+  const std::uint64_t base_tag = piece.base_tag != 0 ? piece.base_tag : piece.parent_tag;
   if (stored.has_value())
-    return recorder_.replace(request.version, staged->finish(), {store_, &access}, piece.base_tag);
+    return recorder_.replace(request.version, staged->finish(), {store_, &access}, base_tag);
   staged->discard();
   if (stored.error().code == Errc::corrupt && piece.base_tag != 0)
     return make_error(Errc::position, "the file has changed");

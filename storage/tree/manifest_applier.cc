@@ -211,13 +211,16 @@ Result<void> ManifestApplier::restore_attributes(const std::string& name, const 
 void ManifestApplier::discard_changes(const FilePtr& file, const std::string& reason) {
   CHECK(file != nullptr && changes_.empty());
   const FileTable::View changed = store_.files().view(file);
+  store_.files().set_state(file, TrackedFile::State::discarded);
   ManifestEntries listed;
   for (const std::string& path : changed.names) {
     listed.emplace(path, store_.manifest().find(path));
-    if (const auto moved = FilePlacement{placement_}.quarantine(path, reason); moved.has_error())
+    const FilePlacement files{placement_};
+    const auto st = store_.stat(path);
+    if (const auto moved = st && st->st_size == 0 ? files.remove(path) : files.quarantine(path, reason);
+        moved.has_error())
       LOG_ERROR("{}: {}, and it cannot be moved to lost+found: {}", path, reason, moved.error().message);
   }
-  store_.files().set_state(file, TrackedFile::State::discarded);
   place_listed_files(std::move(listed));
 }
 

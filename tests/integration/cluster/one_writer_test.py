@@ -82,15 +82,32 @@ class Refusals(FilesCase):
         wait_same_tree(primary, replica)
         self.expect_error(errno.EROFS, write, replica.path("new"), b"three", "ab")
 
-    def test_emptied_file_can_be_written_but_not_locked(self):
-        """Python's filelock opens its file in this way, and would take a lock that excludes no other node."""
+    def test_program_without_its_lock_replaces_nothing(self):
+        """Python's filelock and Django empty the file before they lock it. PHP ignores the refusal, and empties it then."""
         primary, _, replica = self.linked_pair(FORWARD)
-        write(primary.path("lock"), b"")
-        wait_content(replica, "lock", b"")
-        with open(replica.path("lock"), "w+b", 0) as file:
+        for mode in ("w+b", "r+b"):
+            write(primary.path(mode), b"old")
+            wait_content(replica, mode, b"old")
+            file = open(replica.path(mode), mode, 0)  # pylint: disable=consider-using-with
             self.expect_error(errno.EROFS, fcntl.flock, file, fcntl.LOCK_EX)
-            file.write(b"text")
-        self.assertEqual(read(primary.path("lock")), b"text")
+            self.assertRaises(OSError, file.truncate, 0)
+            self.assertRaises(OSError, file.write, b"new")
+            with contextlib.suppress(OSError):
+                file.close()
+            self.assertEqual([read(node.path(mode)) for node in (primary, replica)], [b"old"] * 2)
+        self.assertEqual(discarded(replica), {})
+
+    def test_replica_replaces_no_file_that_is_locked_on_the_primary(self):
+        primary, _, replica = self.linked_pair(FORWARD)
+        for name, lock in (("flock", fcntl.flock), ("range", lambda file, _: lock_range(file, fcntl.F_WRLCK, 0, 0))):
+            with open(primary.path(name), "wb", 0) as file:
+                lock(file, fcntl.LOCK_EX)
+                file.write(b"pid")
+                os.fsync(file.fileno())
+                wait_content(replica, name, b"pid")
+                self.expect_error(errno.EIO, write, replica.path(name), b"")
+                self.assertEqual(os.stat(file.name).st_ino, os.fstat(file.fileno()).st_ino)
+            self.assertEqual([read(node.path(name)) for node in (primary, replica)], [b"pid"] * 2)
 
     def test_local_files_and_databases_are_locked_on_their_node(self):
         primary, _, replica = self.linked_pair([*FORWARD, "--local", "local"])
