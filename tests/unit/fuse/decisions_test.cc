@@ -21,6 +21,8 @@ TEST(MountDecisions, Write) {
   } table[] = {
       {"the primary appends", Writer::primary, named, existing, modification, WriteStep::write},
       {"a replica appends", Writer::replica, named, existing, modification, WriteStep::refuse_modification},
+      {"PHP ignores its lock", Writer::replica, named, locked_out, replacement,
+       WriteStep::refuse_modification},
       {"an upload", Writer::replica, named, created, replacement, WriteStep::write},
       {"a new log", Writer::replica, named, created, modification, WriteStep::write},
       {"a temporary file", Writer::replica, removed, existing, modification, WriteStep::write},
