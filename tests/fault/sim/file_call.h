@@ -40,7 +40,7 @@ struct FileCall {
   mode_t mode = 0;
   int fd = -1;               ///< the calls that open a file set it
   ino_t inode = 0;           ///< likewise
-  bool is_database = false;  ///< for unlink
+  bool is_database = false;  ///< what `path` names
   bool uses_wal = false;     ///< for create_database
   std::size_t offset = 0;    ///< of a write, or the new size
   std::string data{};        ///< to write; open sets it

@@ -118,6 +118,10 @@ FileCall FileWorkload::random_path_call() {
   if (const auto inode = model_.find(call.path)) call.is_database = model_.inode(*inode).is_database();
   call.uses_wal = call.kind == Kind::create_database && random(2) == 0;
   if (call.has_two_names()) call.other = random_path(false);
+  // Databases share directories with the other files, but not their names.
+  std::string& new_name = call.kind == Kind::create_database ? call.path : call.other;
+  if (call.kind == Kind::create_database || (call.kind == Kind::rename && call.is_database))
+    new_name.back() = one_of({'x', 'y'});
   if (call.kind == Kind::symlink) call.other = fmt::format("target{}", calls_);
   if (call.kind == Kind::create || call.kind == Kind::mkdir || call.kind == Kind::chmod)
     call.mode = one_of<mode_t>({0700, 0740, 0750, 0755});
@@ -286,6 +290,8 @@ int FileWorkload::run(std::size_t node, FileCall& call, bool is_removed) {
   say(failure);
   // I11: a removed file that is empty may be SQLite's, so it is fenced when a database gets its name.
   if (err == ESTALE && has_databases_ && is_removed) return err;
+  // A replica may not remove a database while it lacks one of its commits.
+  if (err == EBUSY && call.kind == Kind::unlink && call.is_database && !is_primary(node)) return err;
   if (!has_faults_ && thread_.joinable()) violation_ = "without a fault, " + failure;
   return err;
 }
