@@ -178,6 +178,7 @@ void FileWorkload::call_with_paths(std::size_t node, FileCall call) {
   Writer* const moved = moves ? writer_of(call.path) : nullptr;
   const int err = run(node, call);
   if (err != 0 && !is_unknown(err)) return;
+  if (err != 0 && call.kind == Kind::create_database) interrupted_creations_.insert(call.path);
   // As in any directory, a power failure can bring back a file that was removed before its first close or
   // sync.
   const bool may_be_undone =
@@ -332,6 +333,7 @@ std::string FileWorkload::settle() {
   why = is_exact() ? model_.difference(tree) : "";
   if (!why.empty()) return fmt::format("the tree differs from the model: {}\n{}", why, describe(tree));
   model_.adopt(tree);
+  interrupted_creations_.clear();
   return {};
 }
 
@@ -369,6 +371,7 @@ std::string FileWorkload::await_rest(Time limit) {
   std::string why;
   for (Time pause = 10ms; !(why = unsettled()).empty() && scheduler.now() < limit; pause += pause / 4) {
     if (pause > 1s) remove_reported_files();
+    if (pause > 1s) remove_interrupted_creations();
     scheduler.sleep(pause);
   }
   return why;
@@ -390,6 +393,22 @@ void FileWorkload::remove_reported_files() {
     FileCall unlink{Kind::unlink, path};
     if (was_missing) succeeds(close);
     succeeds(unlink);
+  }
+}
+
+// The file of a database whose first transaction was interrupted stays local to its node, until a program
+// removes it there. The whole-system test does the same.
+void FileWorkload::remove_interrupted_creations() {
+  for (std::size_t node = 0; node < kNodes; ++node) {
+    for (const auto& [path, entry] : read_tree(nodes_[node]->tree())) {
+      if (!interrupted_creations_.contains(path) || nodes_[node]->files() == nullptr || is_primary(node))
+        continue;
+      const server::NodeStatus status = nodes_[node]->node().status();
+      const server::DatabaseStatus* const logged = status.find(path);
+      FileCall unlink{.kind = Kind::unlink, .path = path, .is_database = true};
+      if (logged == nullptr || logged->pos.txid == Txid(0) || logged->pos.checksum == kEmptyChecksum)
+        run(node, unlink);
+    }
   }
 }
 

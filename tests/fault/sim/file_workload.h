@@ -54,6 +54,7 @@ class FileWorkload {
   std::optional<std::size_t> random_primary();
   std::string await_rest(Time limit);
   void remove_reported_files();
+  void remove_interrupted_creations();
   bool commit_barrier();
   std::string unsettled();
   std::string read_through_mount(std::size_t node, Tree& tree);
@@ -66,6 +67,7 @@ class FileWorkload {
   const bool has_databases_ = Scheduler::instance().random(2) == 0;
   FileModel model_;
   std::list<Writer> writers_;
+  std::set<std::string> interrupted_creations_;
   std::thread thread_;
   bool has_faults_ = false;
   bool is_finishing_ = false;

@@ -453,7 +453,7 @@ int KernelMount::call(FileCall& call) {
     case Kind::unlink: {
       const int err = kernel.remove(call.path, false);
       // A database is removed with its side files. A WAL that stayed would make the next file a database.
-      for (const char* suffix : {"-wal", "-shm"})
+      for (const char* suffix : {"-wal", "-shm", "-journal"})
         if (err == 0 && call.is_database) kernel.remove(call.path + suffix, false);
       return err;
     }
