@@ -13,8 +13,7 @@ constexpr auto kPublicationAge = std::chrono::seconds(2);
 constexpr auto kPublicationInterval = std::chrono::milliseconds(500);
 /// After a pause this long, closed files are published at once. Many of them then share one update.
 constexpr auto kWritePause = std::chrono::milliseconds(20);
-/// An open file that is being rewritten is probably half saved, until the writes pause for this long.
-constexpr auto kRewritePause = std::chrono::seconds(1);
+/// An open file that is being rewritten may be half saved, so the timer holds it back for this long.
 constexpr auto kLongestRewrite = std::chrono::seconds(10);
 /// Such a file may use this many windows, so that its writer is rarely paced in the middle of a save.
 constexpr std::uint64_t kWindowsOfRewrite = 16;
@@ -176,7 +175,6 @@ void FilePublisher::publish_later(const std::shared_ptr<const BackingFile>& file
 // Each publication includes all changed files, so the timers hold back all of them. A commit or an fsync does
 // not wait for this.
 bool FilePublisher::awaits_end_of_rewrite(const std::map<storage::FilePtr, NodeView>& writers) const {
-  if (monotonic_now() - last_write_.load() >= kRewritePause) return false;
   const storage::FileTable& table = p_.store->files();
   const auto is_named = [&table](const storage::FilePtr& file) { return !table.view(file).names.empty(); };
   if (std::ranges::any_of(table.changed_files(kLongestRewrite), is_named)) return false;
