@@ -321,6 +321,7 @@ std::string FileWorkload::settle() {
   }
   if (why.empty()) why = await_rest(limit);
   if (!why.empty()) return "the cluster does not come to rest: " + why;
+  scheduler.sleep(100ms);  // a replica tells its kernel only after it has changed and synced a file
   Tree tree;
   for (std::size_t node = 0; node < kNodes; ++node) {
     Tree shown = read_tree(nodes_[node]->tree());
@@ -401,8 +402,7 @@ void FileWorkload::remove_reported_files() {
 void FileWorkload::remove_interrupted_creations() {
   for (std::size_t node = 0; node < kNodes; ++node) {
     for (const auto& [path, entry] : read_tree(nodes_[node]->tree())) {
-      if (!interrupted_creations_.contains(path) || nodes_[node]->files() == nullptr || is_primary(node))
-        continue;
+      if (!interrupted_creations_.contains(path) || nodes_[node]->files() == nullptr) continue;
       const server::NodeStatus status = nodes_[node]->node().status();
       const server::DatabaseStatus* const logged = status.find(path);
       FileCall unlink{.kind = Kind::unlink, .path = path, .is_database = true};
