@@ -109,6 +109,7 @@ void FileOps::create(Request request, InodeId parent, const std::string& name, m
   }
   op.path = path;
   op.database = database_of(op.file, path);
+  if (op.file == FileKind::super_journal) op.write_only = false;  // SQLite creates it with O_EXCL
   const auto obstacle = [this, path] { return in_use_.owner_if_in_use(path); };
   if (op.write_only && is_client_on_primary(request) && !obstacle().empty())
     return in_use_.await_close(std::move(request), "to create " + path, obstacle,
