@@ -164,6 +164,8 @@ class World:
         if tool == "mv":
             self.replacing(source, moved_to=target)
         self._transfer_files(user, tool, source, target, order)
+        if tool == "rsync" and files.has_content(self.oracle.path(target) + "-journal"):
+            self.oracle.on_both("root", sql.session, target)  # until then, both are ordinary files (decision 0049)
 
     def is_open(self, name):
         return name == self.in_transaction or any(name in each.names for each in self.connections.values())

@@ -1,6 +1,7 @@
 """Tests a former primary that rejoins with unreplicated commits, and the effect of promises on
 replication."""
 
+import concurrent.futures
 import contextlib
 import json
 import os
@@ -242,7 +243,9 @@ class QuorumFailover(FilesCase):
             upload.write(b"never closed")
             for client in clients.values():
                 client.send("DELETE FROM t")
-            shutil.copyfile(source, self.old.path("copied.db"))
+            copier = concurrent.futures.ThreadPoolExecutor(1)
+            self.addCleanup(copier.shutdown)
+            copier.submit(shutil.copyfile, source, self.old.path("copied.db"))  # its close waits for the quorum
             wait_until(lambda: all(self.txids()[name] != before[name] for name in names), 30, "the old primary logs the changes")
             self.old.kill()
             for client in clients.values():

@@ -193,13 +193,17 @@ class Restore(IdentityCase):
         """Performs SQLite's system calls by hand, to stop between them."""
         primary = self.node("primary")
         path = build(primary.path("a.db"), "old")
+
+        def open_journal():
+            os.close(os.open(path + "-journal", os.O_RDWR | os.O_CREAT, 0o644))
+
         with open(path, "r+b") as old:
             fcntl.lockf(old, fcntl.LOCK_EX, 1, RESERVED_BYTE)
-            open(path + "-journal", "w+b").close()
+            open_journal()
             rename_over(self.backup(), path)
-            self.assertRaises(OSError, open, path + "-journal", "w+b")
+            self.assertRaises(OSError, open_journal)
             new = self.open(path, READ)
-            self.assertRaises(OSError, open, path + "-journal", "w+b")
+            self.assertRaises(OSError, open_journal)
             self.assertFalse(os.path.exists(path + "-journal"))
             new.execute(WRITE)
 

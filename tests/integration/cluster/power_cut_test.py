@@ -167,8 +167,9 @@ class FilesOnDisk(FilesCase):
     def test_replica_acknowledges_its_own_writers_file_only_from_its_disk(self):
         primary = self.node("primary", extra=[*FORWARD, "--sync", "2"])
         replica = self.node_on_disk("replica", primary, FORWARD)
-        write(replica.path("upload"), b"photo" * 4000)
-        write(replica.path("upload"), b"!", "ab")
+        with open(replica.path("upload"), "wb", 0) as file:
+            file.write(b"photo" * 4000)
+            file.write(b"!")
         self.cut_power(replica)
         self.assertEqual(self.on_disk(replica, "upload"), b"photo" * 4000 + b"!")
 
