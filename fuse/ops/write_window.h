@@ -22,13 +22,16 @@ class WriteWindow {
 
   /// Counts a write, and returns 0 if it may go on. Otherwise the writer has to wait for the confirmation of
   /// the returned number of bytes, and then calls confirmed() or failed(). A new FileObserver::file_commits()
-  /// empties the window, so that a short burst between two commits is published whole. The write may go on
-  /// until so many `windows` are used up.
+  /// empties the window, so that a short burst between two commits is published whole. Until it is empty
+  /// again, all writes may use `windows` times its size, because a program can save its state in several
+  /// files.
   std::uint64_t add(std::uint64_t bytes, std::uint64_t file_commits, std::uint64_t windows = 1)
       EXCLUDES(mutex_) {
     MutexLock lock(mutex_);
     if (std::exchange(file_commits_, file_commits) != file_commits) written_ = 0;
-    const std::uint64_t due = written_ >= size_ * windows ? std::exchange(written_, 0) : 0;
+    windows_ = written_ == 0 ? windows : std::max(windows_, windows);
+    const std::uint64_t due = written_ >= size_ * windows_ ? std::exchange(written_, 0) : 0;
+    if (due != 0) windows_ = windows;
     written_ += bytes;
     return due;
   }
@@ -45,12 +48,14 @@ class WriteWindow {
   void failed() EXCLUDES(mutex_) {
     MutexLock lock(mutex_);
     written_ = size_ = kMinBytes;
+    windows_ = 1;
   }
 
  private:
   Mutex mutex_{"WriteWindow"};
   std::uint64_t size_ GUARDED_BY(mutex_) = 2u << 20;
   std::uint64_t written_ GUARDED_BY(mutex_) = 0;
+  std::uint64_t windows_ GUARDED_BY(mutex_) = 1;
   std::uint64_t file_commits_ GUARDED_BY(mutex_) = 0;
   std::optional<Duration> fastest_ GUARDED_BY(mutex_);  ///< of the confirmations with the smallest window
 };
