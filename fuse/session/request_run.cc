@@ -197,6 +197,8 @@ RequestRun::Part RequestRun::part_of(std::uint32_t opcode) {
     case FUSE_LOOKUP:
     case FUSE_GETATTR:
     case FUSE_SETATTR:
+    case FUSE_GETXATTR:  // the kernel asks for "security.capability" at each fchown, which SQLite calls as
+                         // root
     case FUSE_UNLINK:
     case FUSE_OPEN:
     case FUSE_WRITE:
