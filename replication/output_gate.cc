@@ -88,6 +88,12 @@ void OutputGate::end_leading(bool is_durable) {
   end_waits(shown_, {});
 }
 
+std::optional<OutputGate::Sequence> OutputGate::settled(std::optional<Generation> since) const {
+  MutexLock lock(mutex_);
+  const bool is_settled = state_ == State::leading && since == generation_ && confirmed_ == shown_;
+  return is_settled ? std::optional(shown_) : std::nullopt;
+}
+
 OutputGate::Sequence OutputGate::shown() const {
   MutexLock lock(mutex_);
   return shown_;

@@ -59,6 +59,8 @@ class OutputGate {
   /// are.
   void end_leading(bool is_durable) EXCLUDES(mutex_);
 
+  /// On a primary, shown() if that is confirmed and the generation is still `since`. Otherwise nullopt.
+  std::optional<Sequence> settled(std::optional<Generation> since) const EXCLUDES(mutex_);
   Sequence shown() const EXCLUDES(mutex_);
   /// Call before content can become visible. Does nothing while the gate is disabled.
   void show(Sequence sequence) EXCLUDES(mutex_);

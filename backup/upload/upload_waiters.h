@@ -12,11 +12,9 @@ namespace sluice::backup {
 class UploadWaiters {
  public:
   virtual ~UploadWaiters() = default;
-  /// True if the changes of `database` have to be uploaded at once.
+  /// True if the changes of `database` have to be uploaded at once. A commit may become visible only after
+  /// its upload, so the backup also takes tentative change sets.
   virtual bool awaits(const std::string& database) const = 0;
-  /// True if a commit becomes visible only after its upload. The backup then also takes tentative change
-  /// sets.
-  virtual bool holds_commits() const = 0;
 
   /// A restore gives `database` at `txid` of its change log, or later. An excluded database has every TXID.
   virtual void uploaded(const std::string& database, Txid txid) = 0;

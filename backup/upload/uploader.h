@@ -49,7 +49,7 @@ struct UploadContext {
     return waiters != nullptr && waiters->awaits(database);
   }
   PageCollector collector_of(storage::Database& database) const {
-    return {database, collector, is_awaited(database.name()) && waiters->holds_commits()};
+    return {database, collector, is_awaited(database.name())};
   }
 };
 

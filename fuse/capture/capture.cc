@@ -54,8 +54,9 @@ class CaptureImpl final : public Capture, SideFileObserver {
     context_.publish_files = [this] { tree_.publish_for_commit(); };
     if (options_.quorum == nullptr) return;
     quorum_pool_ = std::make_unique<ThreadPool>("commit", kQuorumThreads);
+    const bool waits_at_sync = options_.is_only_writer || !options_.holds_all_commits;
     tree_quorum_.emplace(store, *options_.quorum, *quorum_pool_,
-                         options_.is_only_writer ? TreeQuorum::Waits::at_sync : TreeQuorum::Waits::each_call,
+                         waits_at_sync ? TreeQuorum::Waits::at_sync : TreeQuorum::Waits::each_call,
                          [this](const std::string& name, TreeQuorum::Moment moment) {
                            const DatabasePtr database = find(name);
                            return database != nullptr ? database->capture_for_quorum(moment) : Result<void>();
@@ -70,6 +71,7 @@ class CaptureImpl final : public Capture, SideFileObserver {
   Result<void> check_logged(const std::string& name) override;
   using Capture::capture_all;
   Result<void> capture_all(FunctionRef<bool(const storage::Database&, const Error&)> matters) override;
+  bool has_captured_all() override;
   Result<void> adopt_withheld(const std::string& name) override;
   Result<void> add_branch(const std::string& source, const std::string& name,
                           const std::string& file) override;
@@ -110,7 +112,7 @@ class CaptureImpl final : public Capture, SideFileObserver {
   }
   bool changes_side_files() const override { return false; }
   bool needs_wal_writes(std::string_view name) override {
-    return options_.quorum != nullptr && options_.quorum->needs_quorum(name);
+    return options_.holds_all_commits && options_.quorum != nullptr && options_.quorum->needs_quorum(name);
   }
   ThreadPool* pool_for(const Op& op) override;
   LockArbiter* lock_arbiter() override { return options_.lock_arbiter; }
@@ -432,6 +434,23 @@ Result<void> CaptureImpl::capture_all(FunctionRef<bool(const storage::Database&,
   return first;
 }
 
+// On the plain path, reading a wal-index is a request to the mount, which can block.
+bool CaptureImpl::has_captured_all() {
+  if (context_.plain || context_.store.files().has_unpublished_files() || !capture_all_mutex_.try_lock())
+    return false;
+  const auto is_logged = [this](const std::string& name) {
+    const DatabasePtr database = find(name);
+    return database == nullptr || (database->pipeline().has_logged_visible_commits() &&
+                                   !context_.store.unreplicated().differs_from_log(name));
+  };
+  const std::vector<std::string> active = tailer_.active();  // first, as in capture_all()
+  std::optional<std::set<std::string>> names = context_.marked.peek();
+  if (names) names->insert(active.begin(), active.end());
+  const bool has_all = names && std::ranges::all_of(*names, is_logged);
+  capture_all_mutex_.unlock();
+  return has_all && check_leading().has_value();
+}
+
 Result<void> CaptureImpl::check_leading() {
   MutexLock lock(mutex_);
   if (!stopped_ && tree_.access() == TreeAccess::writable) return {};
@@ -625,7 +644,7 @@ bool CaptureImpl::bypasses_quorum(const Op& op) {
   if (options_.quorum == nullptr || !op.write_access || op.write_only || !op.path.ends_with(kLog))
     return false;
   const DatabasePtr database = find(op.path.substr(0, op.path.size() - kLog.size()));
-  if (database == nullptr || !database->pipeline().uses_quorum()) return false;
+  if (database == nullptr || !database->pipeline().holds_all_commits()) return false;
   const auto file = database->pipeline().files().open("");
   if (file.has_error() || *file == nullptr) return false;
   const auto format = sqlite::describe_database(**file, 0);

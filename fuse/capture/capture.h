@@ -26,9 +26,6 @@ struct CaptureOptions : storage::PipelineOptions {
   const storage::ManifestRecorder* recorder = nullptr;
   /// No application runs on another node, so only an fsync and a commit wait for changes of the tree.
   bool is_only_writer = false;
-  /// With `sync`, also if only responses wait: bounds what the quorum lacks of ordinary files. Outlives
-  /// capture.
-  storage::QuorumWaiter* pacing_quorum = nullptr;
 };
 
 using storage::CaptureCounters;
@@ -61,6 +58,8 @@ class Capture : public Observer {
       return database.fault().empty() && error.code != Errc::unsupported;
     });
   }
+  /// True if capture_all() would log nothing, and would succeed. Does not block, and may be false needlessly.
+  virtual bool has_captured_all() = 0;
   /// Serves a withheld database (Store::withhold()) with its files as they are, and replicates their
   /// difference from the log. Blocks. Errc::not_found if it is not withheld.
   virtual Result<void> adopt_withheld(const std::string& database) = 0;

@@ -39,6 +39,7 @@ bool CapturedDatabase::reads_mount() const {
 
 bool CapturedDatabase::waits_for_quorum(const Op& op) {
   if (!pipeline_->uses_quorum()) return false;
+  if (!pipeline_->holds_all_commits()) return op.kind == OpKind::fsync;
   if (op.file == FileKind::journal) return ends_journal(op);
   if (op.file == FileKind::database) return op.kind == OpKind::fsync;
   if (op.file != FileKind::wal || op.kind != OpKind::write) return false;
@@ -105,8 +106,11 @@ int CapturedDatabase::run(const Op& op, FunctionRef<int()> perform) {
   if (locks && op.kind != OpKind::fsync && op.kind != OpKind::unlink) pipeline_->open_index();
   Result<UniqueFd> locked = op.kind == OpKind::unlink ? open_during_unlink(op) : UniqueFd();
   if (locked.has_error()) return to_errno(locked.error());
+  const bool commits = op.parked && op.file == FileKind::wal && pipeline_->uses_quorum();
+  if (commits) ++commits_;
   const Result<int> rc = op.parked && replaces_database(op) ? replace_database(op, perform)
                                                             : dispatch(op, perform, std::move(*locked));
+  if (commits) --commits_;
   if (locks && context_.stopping.load(std::memory_order_relaxed)) release_mount_files();
   return rc.has_error() ? to_errno(rc.error()) : *rc;
 }
@@ -146,20 +150,21 @@ Result<int> CapturedDatabase::dispatch(const Op& op, FunctionRef<int()> perform,
         return pipeline_->run_external_change(perform);
       if (ends_journal(op)) return end_journal(op, perform);
       if (op.kind == OpKind::write) {
-        if (pipeline_->uses_quorum() && storage::names_foreign_super_journal(context_.store, name(), op.data))
+        if (pipeline_->holds_all_commits() &&
+            storage::names_foreign_super_journal(context_.store, name(), op.data))
           return EIO;
         if (!pipeline_->begin_journal()) return EIO;
       }
       return perform();
     case FileKind::wal:
-      if (op.kind == OpKind::fsync) return sync_wal(perform);
+      if (op.kind == OpKind::fsync) return sync_wal(op, perform);
       if (op.kind == OpKind::truncate &&
           (context_.writers.has_file(op.path) || context_.is_closed(std::string(op.path))))
         return pipeline_->run_external_change(perform);
       if (op.kind == OpKind::truncate || op.kind == OpKind::unlink)
         return remove_wal(op, perform, std::move(locked));
       if (!op.own && context_.refuse_commits) return EIO;
-      return pipeline_->uses_quorum() && !context_.writers.has_file(op.path)
+      return pipeline_->holds_all_commits() && !context_.writers.has_file(op.path)
                  ? quorum_.write_wal(op.offset, op.data, perform, op.is_fenced)
                  : perform();
     case FileKind::shm:
@@ -171,8 +176,10 @@ Result<int> CapturedDatabase::dispatch(const Op& op, FunctionRef<int()> perform,
 }
 
 Result<int> CapturedDatabase::sync_database(const Op& op, FunctionRef<int()> perform) {
+  const bool lacks_journal = waits_only_at_sync() && state().has_unjournaled_writes;
   TRY_ASSIGN(const int rc, file_.sync(op.handle, perform));
   if (rc != 0) return rc;
+  if (lacks_journal) TRY(quorum_.await_logged());
   // Another program can sync the file in the middle of a transaction. If that sync missed the quorum,
   // commit_journal() would expect a rollback, and would let the writer's COMMIT pass without a quorum.
   if (pipeline_->uses_quorum() && (op.own || op.by_last_writer)) TRY(quorum_.commit_journal());
@@ -186,14 +193,14 @@ Result<int> CapturedDatabase::then_sync(Result<int> outcome) {
 
 Result<int> CapturedDatabase::end_journal(const Op& op, FunctionRef<int()> perform) {
   has_ended_journal_ = true;
-  if (pipeline_->uses_quorum()) TRY(quorum_.commit_journal());
+  if (pipeline_->holds_all_commits()) TRY(quorum_.commit_journal());
   return then_sync(pipeline_->end_journal(op.kind == OpKind::unlink, perform));
 }
 
 // The change set stays held back until the database's own journal ends.
 int CapturedDatabase::prepare_super_journal_commit(std::string_view super_journal) {
   if (!state().has_open_journal || !storage::takes_part(context_.store, name(), super_journal)) return 0;
-  if (pipeline_->uses_quorum()) {
+  if (pipeline_->holds_all_commits()) {
     const Result<void> committed = quorum_.commit_journal();
     return committed.has_error() ? to_errno(committed.error()) : 0;
   }
@@ -202,15 +209,23 @@ int CapturedDatabase::prepare_super_journal_commit(std::string_view super_journa
 }
 
 // SQLite syncs the WAL before a checkpoint and, with synchronous=FULL, before publishing a commit. That
-// satisfies I2, so capture does not sync those frames again.
-Result<int> CapturedDatabase::sync_wal(FunctionRef<int()> perform) {
+// satisfies I2, so capture does not sync those frames again. In both cases, SQLite promises that the commits
+// survive a power failure, so they must also survive a failover.
+Result<int> CapturedDatabase::sync_wal(const Op& op, FunctionRef<int()> perform) {
   const auto end = storage::last_commit_in_wal(files_, durability_.client_synced());
-  MutexLock syncing(wal_sync_mutex_);
-  if (pipeline_->failed()) return EIO;
-  const int rc = perform();
-  if (rc == 0 && end) durability_.set_client_synced(*end);
-  if (rc != 0) pipeline_->stop_after_failed_sync(errno_error("fsync of its WAL " + files_.path("-wal"), rc));
-  return rc;
+  const bool waits = waits_only_at_sync() && op.write_access && !op.own && (!end || end->frame != 0);
+  if (waits) TRY(quorum_.capture_for_sync(end.value_or(sqlite::WalPosition())));
+  {
+    MutexLock syncing(wal_sync_mutex_);
+    if (pipeline_->failed()) return EIO;
+    if (const int rc = perform(); rc != 0) {
+      pipeline_->stop_after_failed_sync(errno_error("fsync of its WAL " + files_.path("-wal"), rc));
+      return rc;
+    }
+    if (end) durability_.set_client_synced(*end);
+  }
+  if (waits) TRY(quorum_.await_logged());
+  return 0;
 }
 
 // Handles both unlink and truncate.

@@ -40,6 +40,8 @@ class CapturedDatabase {
   /// not wait for the lock then. Takes no lock.
   bool reads_mount() const;
   CapturePipeline::State state() { return pipeline_->state(); }
+  /// True while a request on the WAL captures a commit itself, and waits for its quorum.
+  bool is_committing() const { return commits_ != 0; }
 
   // See Observer. can_run_inline() and run() never get an open, a creation or a rename.
   bool can_run_inline(const Op& op);
@@ -78,6 +80,7 @@ class CapturedDatabase {
   bool is_incomplete_new_file();
   Result<UniqueFd> open_during_unlink(const Op& op);
   bool waits_for_quorum(const Op& op);
+  bool waits_only_at_sync() const { return pipeline_->uses_quorum() && !pipeline_->holds_all_commits(); }
   int to_errno(const Error& error) const;
   // These return the errno of the operation or 0, or an error if capture refuses it. `locked` is the result
   // of open_during_unlink().
@@ -85,7 +88,7 @@ class CapturedDatabase {
   Result<int> replace_database(const Op& op, FunctionRef<int()> perform);
   Result<int> sync_database(const Op& op, FunctionRef<int()> perform);
   Result<int> end_journal(const Op& op, FunctionRef<int()> perform);
-  Result<int> sync_wal(FunctionRef<int()> perform);
+  Result<int> sync_wal(const Op& op, FunctionRef<int()> perform);
   Result<int> remove_wal(const Op& op, FunctionRef<int()> perform, UniqueFd locked);
   Result<int> then_sync(Result<int> outcome);
 
@@ -104,6 +107,7 @@ class CapturedDatabase {
   /// I2: all clients sync the WAL through one backing descriptor, which reports an error only once. A sync
   /// therefore records its outcome before the next one starts.
   Mutex wal_sync_mutex_{"CapturedDatabase.wal_sync"};
+  std::atomic<int> commits_{0};                 ///< see is_committing()
   std::atomic<bool> has_ended_journal_{false};  ///< SQLite has run a write transaction with a journal
 };
 

@@ -57,15 +57,15 @@ Published PrimaryTree::publish(const storage::FilePtr& file, Publication occasio
     case Publication::withdrawn:
       return Published::yes;
     case Publication::paced:
-      return options_.pacing_quorum != nullptr ? replicate(names, options_.pacing_quorum) : Published::yes;
+      return options_.quorum != nullptr ? replicate(names) : Published::yes;
     case Publication::closed: {
       const bool waits = quorum_ != nullptr && !names.empty() && quorum_->needs_quorum(names.front());
       if (waits && quorum_->await_manifest(names) != 0) return Published::not_durable;
-      if (taken->file != nullptr && (waits || options_.pacing_quorum == nullptr)) ++file_commits_;
+      if (taken->file != nullptr && (waits || options_.quorum == nullptr)) ++file_commits_;
       break;
     }
     case Publication::synced:
-      if (replicate(names, options_.quorum) != Published::yes) return Published::not_durable;
+      if (replicate(names) != Published::yes) return Published::not_durable;
   }
   table.finish_publication(*taken);
   return Published::yes;
@@ -80,7 +80,8 @@ void PrimaryTree::publish_all() const {
 void PrimaryTree::publish_for_commit() {
   if (!context_.store.files().has_unpublished_files()) return;
   publish_all();
-  if (options_.quorum == options_.pacing_quorum) ++file_commits_;  // otherwise only responses wait
+  if (options_.quorum == nullptr || options_.holds_all_commits)
+    ++file_commits_;  // otherwise only responses wait
 }
 
 bool PrimaryTree::has_unsynced_tree() const {
@@ -88,7 +89,8 @@ bool PrimaryTree::has_unsynced_tree() const {
          (context_.store.files().has_unpublished_files() || context_.store.manifest().end() > synced_end_);
 }
 
-Published PrimaryTree::replicate(const std::vector<std::string>& paths, storage::QuorumWaiter* quorum) {
+Published PrimaryTree::replicate(const std::vector<std::string>& paths) {
+  storage::QuorumWaiter* const quorum = options_.quorum;
   publish_all();
   const storage::Manifest::Cursor end = context_.store.manifest().end();
   // After a power failure, content that the manifest does not list counts as damage.
@@ -102,7 +104,7 @@ Published PrimaryTree::replicate(const std::vector<std::string>& paths, storage:
              confirmed.error().message);
     return Published::not_durable;
   }
-  if (options_.quorum == nullptr || mode.waits()) synced_end_ = end;
+  if (quorum == nullptr || mode.waits()) synced_end_ = end;
   return Published::yes;
 }
 

@@ -38,10 +38,10 @@ class PrimaryTree final : public TreeObserver, public FileObserver {
   bool publishes_at_close() const override { return !options_.is_only_writer; }
   std::uint64_t file_commits() const override { return file_commits_; }
   bool has_unsynced_tree() const override;
-  Published sync_tree(const std::string& path) override { return replicate({path}, options_.quorum); }
+  Published sync_tree(const std::string& path) override { return replicate({path}); }
 
  private:
-  Published replicate(const std::vector<std::string>& paths, storage::QuorumWaiter* quorum);
+  Published replicate(const std::vector<std::string>& paths);
 
   const storage::CaptureContext& context_;
   const CaptureOptions& options_;

@@ -204,10 +204,11 @@ void Tailer::poll_busy(MonotonicTime now) {
   found_ = false;
   std::erase_if(busy_, [&](Entry* const busy) {
     Entry& entry = *busy;
-    if (entry.database->pipeline().may_have_work()) {
+    const bool is_committing = entry.database->is_committing();  // a capture would only sync the WAL again
+    if (is_committing || entry.database->pipeline().may_have_work()) {
       entry.last_change = now;
       found_ = true;
-      capture_(entry.database);
+      if (!is_committing) capture_(entry.database);
       return false;
     }
     if (now - entry.last_change <= idle_after()) return false;

@@ -482,6 +482,7 @@ void FileOps::fsync(Request request, InodeId id, HandleId handle, bool data_only
   Op op = with_handle(op_on(*node, OpKind::fsync), handle);
   const auto file = p_.handles.find(handle);
   op.own = (file && file->own) || p_.own_threads.contains(request.thread_id());
+  op.write_access = file && file->write_access;
   op.by_last_writer = !file || file->last_writer;
   dispatcher_.observe(std::move(request), op,
                       [perform](const ObserverSwitch::Use& observer, Request& r, const Op& o) {

@@ -22,7 +22,9 @@ int WriteGuard::run(const Op& op, FunctionRef<int()> perform) {
     return err;
   }
   if (op.kind == OpKind::write && op.file == FileKind::wal && !forwarded) return EROFS;
-  if (op.kind == OpKind::fsync && forwarded) return 0;  // the primary makes the commit durable
+  if (op.kind == OpKind::fsync && forwarded) return options_.forwarding->sync_commit(op);
+  // SQLite is syncing a commit that it wrote before a demotion, or before the loss of the write token.
+  if (op.kind == OpKind::fsync && op.file == FileKind::wal && op.write_access) return EIO;
   const int err = ends_commit ? options_.forwarding->before_commit(op) : 0;
   return err != 0 ? err : perform();
 }

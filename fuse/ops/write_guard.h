@@ -22,6 +22,9 @@ class WriteForwarding {
   /// Runs on pool() before such a write to a -wal, and waits for the primary. Returns 0, or an errno to fail
   /// the commit.
   virtual int before_commit(const Op& op) = 0;
+  /// Runs on pool() instead of the sync of a -wal, because the primary makes the commit durable. Returns 0 or
+  /// an errno.
+  virtual int sync_commit(const Op& /*op*/) { return 0; }
   /// Runs an operation of a transaction in rollback mode (decision 0029), on pool() if it
   /// ends_commit(). Returns 0 or an errno, or nullopt if `op` belongs to none.
   virtual std::optional<int> run_pending(const Op& /*op*/, FunctionRef<int()> /*perform*/) {

@@ -182,7 +182,7 @@ bool DatabaseFeed::drain_one() {
   Item item;
   switch (next(item)) {
     case Step::idle:
-      notify();
+      sync_and_notify();
       return false;
     case Step::abort:
       interrupt_open();
@@ -251,9 +251,29 @@ void DatabaseFeed::process_item(Item item) {
       if (result.has_error()) fail(result.error(), item.generation, item.arrived);
     }
     awaited = awaited_;
+    if (awaited && queue_.empty()) return;  // sync_and_notify() follows
   }
   if (awaited) request_sync();
   notify();
+}
+
+// A commit on the primary waits for this sync. Running it on the thread that has applied the change set saves
+// a change of threads, and lets one acknowledgement report both steps. The next frame can start another task.
+void DatabaseFeed::sync_and_notify() {
+  std::shared_ptr<storage::ReplicaDatabase> database;
+  std::uint64_t lineage = 0;
+  {
+    MutexLock lock(mutex_);
+    if (awaited_ && status_.unsynced && !syncing_ && shared_ && !context_.tasks.closed()) {
+      syncing_ = true;
+      status_.unsynced = false;
+      database = shared_;
+      lineage = lineage_;
+    } else if (awaited_ && status_.unsynced && syncing_) {
+      return;  // the running sync notifies, and starts the next one
+    }
+  }
+  database != nullptr ? sync(*database, lineage) : notify();
 }
 
 // Records the failure and drops the rest of the generation.
@@ -338,9 +358,8 @@ void DatabaseFeed::sync(storage::ReplicaDatabase& database, std::uint64_t lineag
     MutexLock lock(mutex_);
     CHECK(syncing_ && lineage <= lineage_);
     syncing_ = false;
-    if (shared_.get() != &database) return;  // discarded meanwhile
-    if (lineage != lineage_) {
-      status_.unsynced = true;  // the sync predates a snapshot: repeat it
+    if (shared_.get() != &database || lineage != lineage_) {
+      status_.unsynced = shared_ != nullptr;  // the sync predates a snapshot or a discard: repeat it
     } else if (durable.has_value()) {
       status_.durable = *durable;  // I5: the only place where it rises
     } else {

@@ -114,6 +114,7 @@ class DatabaseFeed : public std::enable_shared_from_this<DatabaseFeed> {
   bool drain_one() EXCLUDES(mutex_);
   void process_item(Item item) EXCLUDES(mutex_);
   void sync(storage::ReplicaDatabase& database, std::uint64_t lineage) EXCLUDES(mutex_);
+  void sync_and_notify() EXCLUDES(mutex_);
   void continue_summary() EXCLUDES(mutex_);
   void fail(const Error& error, std::uint64_t generation, MonotonicTime arrived) REQUIRES(mutex_);
   void interrupt_open();

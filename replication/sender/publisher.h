@@ -51,7 +51,8 @@ struct PublisherOptions {
   int stall_timeout_ms = 30'000;   ///< limit for a blocked socket or an unacknowledged snapshot
   Quorum* quorum = nullptr;        ///< primary only: receives acknowledgements; must outlive the publisher
   ForwardingHandler* forwarding = nullptr;  ///< primary only; must outlive the publisher
-  OutputGate* gate = nullptr;  ///< if set, it decides when the replicas get confirmations; likewise
+  OutputGate* gate = nullptr;     ///< if set, it decides when the replicas get confirmations; likewise
+  Duration confirmation_delay{};  ///< the frames that are sent within it share one confirmation
   std::function<bool()> is_starting_application{};  ///< see Heartbeat; optional, and must not block
   int stop_wait_ms = 3000;                          ///< how long stop() waits for final acknowledgements
 };

@@ -177,6 +177,7 @@ Result<void> Quorum::block_while_progressing(Holdings& holdings, Waiter& waiter,
     // A disconnection can shorten the extension.
     waiter.deadline =
         std::min(progress_deadline(holdings, waiter.position, waiter.mode), deadline_in(options_.timeout));
+    if (waiter.change == Change::output) waiter.deadline = std::min(waiter.deadline, output_ends_);
     if (monotonic_now() >= waiter.deadline) return waited;
   }
 }
@@ -185,6 +186,31 @@ Result<void> Quorum::wait_for_manifest(storage::Manifest::Cursor end, storage::S
   Waiter waiter{Change::tree, end, mode, deadline_in(options_.timeout)};
   MutexLock lock(mutex_);
   return block_while_progressing(manifest_, waiter, [] { return std::string("the change of the manifest"); });
+}
+
+bool Quorum::has(const std::string& database, Txid txid) {
+  const Waiter waiter{Change::output, txid.value(), options_.needed(database), kLongAgo};
+  MutexLock lock(mutex_);
+  return is_satisfied(databases_[database], waiter);
+}
+
+Result<void> Quorum::wait_for_output(const std::string& database, Txid txid) {
+  Waiter waiter{Change::output, txid.value(), options_.needed(database), deadline_in(options_.timeout)};
+  MutexLock lock(mutex_);
+  return block_while_progressing(databases_[database], waiter,
+                                 [&] { return fmt::format("commit {} of {}", txid, database); });
+}
+
+Result<void> Quorum::wait_for_output(storage::Manifest::Cursor end, storage::SyncMode mode) {
+  Waiter waiter{Change::output, end, mode, deadline_in(options_.timeout)};
+  MutexLock lock(mutex_);
+  return block_while_progressing(manifest_, waiter, [] { return std::string("the change of the manifest"); });
+}
+
+void Quorum::limit_output(MonotonicTime end) {
+  MutexLock lock(mutex_);
+  output_ends_ = end;
+  wake_all();
 }
 
 Result<void> Quorum::block(Holdings& holdings, Waiter& waiter, FunctionRef<std::string()> what) {
@@ -197,6 +223,7 @@ Result<void> Quorum::block(Holdings& holdings, Waiter& waiter, FunctionRef<std::
   while (!is_cancelled(waiter.change) && !is_satisfied(holdings, waiter)) {
     const MonotonicTime now = monotonic_now();
     if (tree_limit_ && waiter.change == Change::tree) cancels_at = std::min(cancels_at, now + *tree_limit_);
+    if (waiter.change == Change::output) waiter.deadline = std::min(waiter.deadline, output_ends_);
     if (now >= cancels_at) {
       state_ = State::commits_only;
       wake_all();

@@ -69,6 +69,15 @@ class Quorum final : public storage::QuorumWaiter {
       EXCLUDES(mutex_);
   bool are_tree_changes_cancelled() const override { return is_cancelled(Change::tree); }
 
+  /// True if enough members have synced `database` up to `txid`. Does not block.
+  bool has(const std::string& database, Txid txid) EXCLUDES(mutex_);
+  /// Like wait_for_database() and wait_for_manifest(), for the output gate. Only limit_output() cancels them,
+  /// because a demotion still confirms the responses after it has stopped the writes.
+  Result<void> wait_for_output(const std::string& database, Txid txid) EXCLUDES(mutex_);
+  Result<void> wait_for_output(storage::Manifest::Cursor end, storage::SyncMode mode) EXCLUDES(mutex_);
+  /// Makes those waits fail at `end`.
+  void limit_output(MonotonicTime end) EXCLUDES(mutex_);
+
   /// How many members, including the primary, a commit to `database` needs now.
   std::size_t copies_needed(std::string_view database) const;
   /// The number of commits and changes of the tree that are waiting.
@@ -79,13 +88,13 @@ class Quorum final : public storage::QuorumWaiter {
   void cancel_tree_changes() EXCLUDES(mutex_) { advance_to(State::commits_only); }
   /// Does so as soon as one of them has waited for `limit` from now on. A healthy quorum answers sooner.
   void limit_tree_changes(Duration limit) EXCLUDES(mutex_);
-  /// Like cancel_tree_changes(), for all waits.
+  /// Like cancel_tree_changes(), for commits too.
   void stop() EXCLUDES(mutex_) { advance_to(State::stopped); }
 
  private:
   using Position = std::uint64_t;  ///< a TXID, or a cursor of the manifest
   enum class State { running, commits_only, stopped };
-  enum class Change { commit, tree };
+  enum class Change { commit, tree, output };
   struct Waiter {
     Change change;
     Position position;
@@ -112,7 +121,8 @@ class Quorum final : public storage::QuorumWaiter {
       REQUIRES(mutex_);
   Result<void> block(Holdings& holdings, Waiter& waiter, FunctionRef<std::string()> what) REQUIRES(mutex_);
   bool is_cancelled(Change change) const {
-    return state_ >= (change == Change::tree ? State::commits_only : State::stopped);
+    return change != Change::output &&
+           state_ >= (change == Change::tree ? State::commits_only : State::stopped);
   }
   void advance_to(State state) EXCLUDES(mutex_);
   void wake_all() REQUIRES(mutex_);
@@ -124,6 +134,7 @@ class Quorum final : public storage::QuorumWaiter {
   std::unordered_map<std::string, Holdings> databases_ GUARDED_BY(mutex_);  ///< entries are never erased
   Holdings manifest_ GUARDED_BY(mutex_);  ///< its busy_until applies to every database too
   std::optional<Duration> tree_limit_ GUARDED_BY(mutex_);
+  MonotonicTime output_ends_ GUARDED_BY(mutex_) = MonotonicTime::max();
   std::atomic<State> state_{State::running};  ///< changes under mutex_
 };
 

@@ -99,7 +99,10 @@ void ReplicaSession::on_written() {
   if (phase_ == Phase::streaming) {
     if (connection_->queued_bytes() == 0) announced_memory_.clear();
     sender_->on_written();
-    request_confirmation();
+    if (context_.options.confirmation_delay == Duration::zero())
+      request_confirmation();
+    else if (!confirmation_timer_.armed())
+      confirmation_timer_.start(context_.options.confirmation_delay, [this] { request_confirmation(); });
     if (phase_ == Phase::closed) return;
   }
   if (connection_->queued_bytes() <= kMaxBacklogBytes && std::exchange(is_throttled_, false))
@@ -566,6 +569,7 @@ void ReplicaSession::advance_to(Phase phase) {
 void ReplicaSession::stop_work() {
   advance_to(Phase::closed);
   heartbeat_timer_.cancel();
+  confirmation_timer_.cancel();
   sender_->cancel();
   if (context_.options.gate != nullptr) context_.options.gate->forget(this);
   if (peer_ == nullptr) return;

@@ -131,6 +131,7 @@ class ReplicaSession : public Connection::Handler, public std::enable_shared_fro
   std::shared_ptr<StreamSender> sender_;
   std::shared_ptr<ConnectionPeer> peer_;  // while the replica may forward writes
   Timer heartbeat_timer_;
+  Timer confirmation_timer_{context_.loop};
   MonotonicTime started_;
   bool has_streamed_ = false;
   bool has_said_goodbye_ = false;

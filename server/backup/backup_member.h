@@ -20,15 +20,10 @@ class BackupMember final : public backup::UploadWaiters {
   /// `store` outlives it. Each backup store has its own `id`. If `confirm_lease` is set, it is called after
   /// each upload, and the upload counts only if it returns true (I21).
   BackupMember(const storage::Store& store, std::shared_ptr<replication::Quorum> quorum, NodeId id,
-               bool holds_commits, ConfirmLease confirm_lease)
-      : store_(store),
-        quorum_(std::move(quorum)),
-        id_(id),
-        holds_commits_(holds_commits),
-        confirm_lease_(std::move(confirm_lease)) {}
+               ConfirmLease confirm_lease)
+      : store_(store), quorum_(std::move(quorum)), id_(id), confirm_lease_(std::move(confirm_lease)) {}
 
   bool awaits(const std::string& database) const override { return quorum_->needs_quorum(database); }
-  bool holds_commits() const override { return holds_commits_; }
   void uploaded(const std::string& database, Txid txid) override EXCLUDES(mutex_);
   void uploaded_manifest(storage::Manifest::Cursor end) override EXCLUDES(mutex_);
   void uploading(const std::string& database, std::uint64_t bytes) override;
@@ -52,7 +47,6 @@ class BackupMember final : public backup::UploadWaiters {
   const storage::Store& store_;
   const std::shared_ptr<replication::Quorum> quorum_;
   const NodeId id_;
-  const bool holds_commits_;
   const ConfirmLease confirm_lease_;
   std::atomic<bool> has_lease_{true};  ///< the last result of confirm_lease_
   Mutex mutex_{"BackupMember"};

@@ -253,18 +253,17 @@ void NodeBackup::begin_term(const Term& term) {
   auto stores = open_stores();
   if (stores.has_error())
     return LOG_ERROR("there is no backup until the node restarts: {}", stores.error().message);
-  const bool holds_commits = term.sync.holds_commits();
   Destinations begun;
   for (auto& store : *stores) {
     backup::Destination::Options options{
-        config_.policy, holds_commits,           {store_.tmp_dir(), quick_check_in_child},
+        config_.policy, term.sync.waits(),       {store_.tmp_dir(), quick_check_in_child},
         nullptr,        term.is_fenced_by_lease, term.holds_lease,
         term.on_overlap};
     if (!begun.empty()) options.on_overlap = nullptr;  // the first store still takes the commits
     std::shared_ptr<BackupMember> member;
     if (term.quorum != nullptr && (begun.empty() || !term.confirm_lease))
-      options.waiters = member = std::make_shared<BackupMember>(store_, term.quorum, NodeId(begun.size() + 1),
-                                                                holds_commits, term.confirm_lease);
+      options.waiters = member =
+          std::make_shared<BackupMember>(store_, term.quorum, NodeId(begun.size() + 1), term.confirm_lease);
     backup::ObjectStore& remote = *store;
     begun.push_back(std::make_shared<backup::Destination>(store_, std::move(store), options));
     // The first commit of a term waits for a dozen requests in a row. The retries of an upload that fails get

@@ -340,9 +340,8 @@ const std::vector<ConfigKey>& node_keys() {
        "waits for --backup instead of other nodes",
        set_sync},
       {"sync-wait", "--sync-wait", "commit|response",
-       "what waits for --sync: each commit (default), or only the proxy's responses, so that concurrent "
-       "requests "
-       "share one round trip",
+       "what waits for --sync: commit (default) is every commit; response is the commits that SQLite syncs "
+       "and the proxy's responses, which is faster with synchronous=NORMAL",
        set_sync_wait},
       {"sync-timeout", "--sync-timeout", "DURATION",
        "fail a commit, change or response whose wait has made no progress for this time (default 5s)",

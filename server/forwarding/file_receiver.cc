@@ -42,7 +42,8 @@ FileAnswer FileReceiver::run(const replication::ForwardingPeer* peer, const repl
   // A client's fsync needs this node's disk in every mode, and its close only as a part of the quorum.
   const bool is_fsync =
       request.is_synced && request.operation == replication::NameRequest::Operation::refresh;
-  const bool needs_quorum = request.is_synced && quorum_ != nullptr && quorum_->needs_quorum(request.path);
+  const bool needs_quorum = (is_fsync || (request.is_synced && holds_closes_)) && quorum_ != nullptr &&
+                            quorum_->needs_quorum(request.path);
   if (!is_fsync && !needs_quorum) return FileAnswer::ok;
   const storage::Manifest::Cursor end = store_.manifest().end();
   if (store_.manifest_file().sync().has_error()) return FileAnswer::not_durable;

@@ -28,10 +28,11 @@ enum class FileAnswer : int {
 /// Thread-safe.
 class FileReceiver {
  public:
-  /// `quorum` is nullptr without `sync`. The arguments outlive this object.
+  /// `quorum` is nullptr without `sync`. An fsync waits for it, and a close too if `holds_closes`. The
+  /// arguments outlive this object.
   FileReceiver(storage::Store& store, const storage::ManifestRecorder& recorder,
-               storage::QuorumWaiter* quorum)
-      : store_(store), recorder_(recorder), quorum_(quorum) {}
+               storage::QuorumWaiter* quorum, bool holds_closes)
+      : store_(store), recorder_(recorder), quorum_(quorum), holds_closes_(holds_closes) {}
   ~FileReceiver() { disconnected(nullptr); }
 
   /// Carries out a NameRequest that writes, refreshes or finds a file. The replica's kernel has checked the
@@ -50,6 +51,7 @@ class FileReceiver {
   storage::Store& store_;
   const storage::ManifestRecorder& recorder_;
   storage::QuorumWaiter* const quorum_;
+  const bool holds_closes_;
   Mutex mutex_{"FileReceiver"};
   std::map<Key, storage::StagedFile> unfinished_ GUARDED_BY(mutex_);  ///< between two pieces
 };

@@ -5,6 +5,7 @@
 
 #include "base/descriptor_store.h"
 #include "base/watermark.h"
+#include "replication/output_gate.h"
 #include "server/config/config.h"
 #include "storage/store.h"
 
@@ -16,6 +17,7 @@ struct ForwardingParts {
   const std::string& hostname;
   DescriptorStore* descriptors;  ///< nullptr without hot restart
   storage::Store& store;
+  replication::OutputGate& gate;
   /// See replication::TokenQueueOptions::issue_watermark and TokenHolderOptions::on_committed. Both are empty
   /// without a proxy.
   std::function<Watermark()> issue_watermark;

@@ -27,14 +27,16 @@ PrimaryForwarding::LocalClients::LocalClients(const std::function<Pos(const std:
       halts(holder, position) {}
 
 PrimaryForwarding::PrimaryForwarding(const ForwardingParts& parts, Epoch epoch, storage::QuorumWaiter* quorum,
+                                     bool holds_all_commits,
                                      std::function<Result<void>(const std::string&)> capture,
                                      std::function<Result<void>(const std::string&)> check_logged)
     : parts_(parts),
-      quorum_(quorum),
+      quorum_(holds_all_commits ? quorum : nullptr),
       capture_(std::move(capture)),
       check_logged_(std::move(check_logged)),
       queue_(parts_.store, queue_options(epoch)),
-      recorder_(parts_.store, epoch) {
+      recorder_(parts_.store, epoch),
+      files_(parts_.store, recorder_, quorum, holds_all_commits) {
   if (local_ == nullptr) return;
   local_->holder.connected(std::make_shared<CallbackPeer>(
       parts_.hostname, epoch,

@@ -19,10 +19,10 @@ namespace sluice::server {
 /// Thread-safe.
 class PrimaryForwarding final : public replication::ForwardingHandler, public fuse::LockArbiter {
  public:
-  /// For the last three, see storage::ForwardedWriterParts. `quorum` must outlive this object. The functions
-  /// are not called after stop().
+  /// `quorum` must outlive this object; see storage::PipelineOptions for it and the flag. For the functions,
+  /// see storage::ForwardedWriterParts. They are not called after stop().
   PrimaryForwarding(const ForwardingParts& parts, Epoch epoch, storage::QuorumWaiter* quorum,
-                    std::function<Result<void>(const std::string&)> capture,
+                    bool holds_all_commits, std::function<Result<void>(const std::string&)> capture,
                     std::function<Result<void>(const std::string&)> check_logged);
   ~PrimaryForwarding() override;
 
@@ -88,7 +88,7 @@ class PrimaryForwarding final : public replication::ForwardingHandler, public fu
                          ByteView payload);
 
   const ForwardingParts parts_;
-  storage::QuorumWaiter* const quorum_;
+  storage::QuorumWaiter* const quorum_;  ///< nullptr unless all commits wait for it
   const std::function<Result<void>(const std::string&)> capture_;
   const std::function<Result<void>(const std::string&)> check_logged_;
   std::atomic<State> state_{State::paused};
@@ -106,7 +106,7 @@ class PrimaryForwarding final : public replication::ForwardingHandler, public fu
   std::set<replication::PeerPtr> peers_ GUARDED_BY(peers_mutex_);  ///< that may still wait for an answer
   CondVar peers_changed_;
   const storage::ManifestRecorder recorder_;
-  FileReceiver files_{parts_.store, recorder_, quorum_};
+  FileReceiver files_;
   ThreadPool name_changes_{"name-change", 1};
   ThreadPool file_writes_{"file-write", 16};
 };

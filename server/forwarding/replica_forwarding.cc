@@ -1,5 +1,7 @@
 #include "server/forwarding/replica_forwarding.h"
 
+#include <future>
+
 #include "base/check.h"
 #include "base/log.h"
 #include "storage/sqlite/wal_format.h"
@@ -218,6 +220,7 @@ bool ReplicaForwarding::file_lacks_commits(std::string_view database) const {
 bool ReplicaForwarding::ends_commit(const fuse::Op& op) const {
   if (op.file != fuse::FileKind::wal)
     return serves_locks_ && (transactions_.ends_commit(op) || incomplete_source(op) != nullptr);
+  if (op.kind == fuse::OpKind::fsync) return true;
   return op.kind == fuse::OpKind::write && delegations_.ends_commit(op.database, op.offset, op.data);
 }
 
@@ -228,6 +231,21 @@ int ReplicaForwarding::before_commit(const fuse::Op& op) {
   if (committed.has_value()) return 0;
   LOG_WARN("{}: a forwarded commit failed, and may or may not take effect: {}", name,
            committed.error().message);
+  return EIO;
+}
+
+// With `sync-wait: response`, the primary has not waited for the quorum. But this node has the commit by now,
+// so its gate opens only when a quorum has it too. A failover in between ends the delegation.
+int ReplicaForwarding::sync_commit(const fuse::Op& op) {
+  const SyncPolicy& sync = parts_.config.sync;
+  if (!parts_.gate.is_enabled() || (sync.mode.waits() && !sync.needed(op.database).waits())) return 0;
+  const auto outcome = std::make_shared<std::promise<Result<void>>>();
+  const auto set = [outcome](const Result<void>& durable) { outcome->set_value(durable); };
+  if (const auto known = parts_.gate.wait(parts_.gate.generation(), this, set)) set(*known);
+  const Result<void> durable = outcome->get_future().get();
+  if (durable.has_value() && may_write(op.database)) return 0;
+  LOG_WARN("{}: a forwarded commit may or may not last: {}", op.database,
+           durable.has_error() ? durable.error().message : "the primary has changed");
   return EIO;
 }
 

@@ -64,6 +64,7 @@ class ReplicaForwarding final : public replication::ForwardingHandler,
   bool may_write(std::string_view database) const override { return delegations_.may_write(database); }
   bool ends_commit(const fuse::Op& op) const override;
   int before_commit(const fuse::Op& op) override;
+  int sync_commit(const fuse::Op& op) override;
   fuse::Published publish(const storage::FilePtr& file, fuse::Publication occasion) override {
     return files_.publish(file, occasion);
   }

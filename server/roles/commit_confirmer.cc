@@ -30,6 +30,18 @@ void CommitConfirmer::start() {
   });
 }
 
+// A round takes the marks away before it has their quorum. So none may be open, or begin meanwhile.
+bool CommitConfirmer::has_confirmed_all(std::optional<replication::OutputGate::Generation> since) {
+  const auto sequence = gate_.settled(since);
+  if (!sequence || !capture_.has_captured_all() || store_.manifest().end() != manifest_cursor_) return false;
+  const auto has_quorum = [this](const std::string& name) {
+    const auto database = store_.find(name);
+    return database == nullptr || quorum_.has(name, database->pos().txid);
+  };
+  const auto changed = changed_.peek();
+  return changed && std::ranges::all_of(*changed, has_quorum) && gate_.settled(since) == sequence;
+}
+
 std::string CommitConfirmer::error() const {
   MutexLock lock(mutex_);
   return error_;
@@ -121,16 +133,16 @@ void CommitConfirmer::await_round(const Round& round) {
 Result<void> CommitConfirmer::await_unconfirmed() {
   for (auto& databases = unconfirmed_.databases; !databases.empty(); databases.erase(databases.begin())) {
     const auto& [name, txid] = *databases.begin();
-    TRY(quorum_.wait_for_database(name, txid, quorum_.needed(name)));
+    TRY(quorum_.wait_for_output(name, txid));
   }
-  TRY(quorum_.wait_for_manifest(unconfirmed_.manifest, tree_mode_));
+  TRY(quorum_.wait_for_output(unconfirmed_.manifest, tree_mode_));
   unconfirmed_.manifest = 0;
   return {};
 }
 
 void CommitConfirmer::finish(bool is_captured) {
   if (state_.exchange(State::finishing) != State::running) return;
-  quorum_.limit_tree_changes(is_captured ? Duration(kLastRoundLimit) : Duration::zero());
+  quorum_.limit_output(is_captured ? deadline_in(kLastRoundLimit) : kLongAgo);
   wait_until_idle(capturing_);
   wait_until_idle(waiting_);
   const Result<Round> last = is_captured ? take_changes(0) : make_error(Errc::cancelled, "");

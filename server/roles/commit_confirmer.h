@@ -26,6 +26,9 @@ class CommitConfirmer {
   void start();
   /// Call after each append to a log. Does not block.
   void appended(const std::string& database) { changed_.mark(database); }
+  /// True if a wait at the gate would succeed without waiting for anything. Does not block, and may be false
+  /// needlessly.
+  bool has_confirmed_all(std::optional<replication::OutputGate::Generation> since);
   /// Gives the gate up, after a short wait for the last commits. `is_captured`: clients can no longer commit,
   /// and the logs have all that they have committed. Idempotent, but not concurrently with itself or start().
   void finish(bool is_captured);
@@ -63,9 +66,9 @@ class CommitConfirmer {
   std::atomic<std::size_t> open_rounds_{0};   ///< that the waiting thread has not finished
   std::atomic<bool> has_unconfirmed_{false};  ///< `unconfirmed_` is not empty; valid without open rounds
   std::atomic<std::uint64_t> failures_{0};
-  storage::Manifest::Cursor manifest_cursor_ = 0;          ///< of the capturing thread
-  Round unconfirmed_;                                      ///< of the waiting thread
-  replication::OutputGate::Sequence failed_sequence_ = 0;  ///< likewise
+  std::atomic<storage::Manifest::Cursor> manifest_cursor_{0};  ///< changed by the capturing thread
+  Round unconfirmed_;                                          ///< of the waiting thread
+  replication::OutputGate::Sequence failed_sequence_ = 0;      ///< likewise
   mutable Mutex mutex_{"CommitConfirmer"};
   std::string error_ GUARDED_BY(mutex_);
   replication::OutputGate::Sequence reported_sequence_ GUARDED_BY(mutex_) = 0;  ///< of error_

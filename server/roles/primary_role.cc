@@ -46,14 +46,14 @@ PrimaryRole::PrimaryRole(const NodeParts& parts, Epoch epoch, bool connected) : 
     if (!sync_.strictest().backup) quorum_options.membership = parts_.membership;
     quorum_ = std::make_shared<replication::Quorum>(std::move(quorum_options));
   }
-  if (sync_.holds_commits()) commit_quorum_ = quorum_.get();
   if (backup_quorum() == nullptr) publisher_options.quorum = quorum_.get();
   publisher_options.gate = &parts_.gate;
+  if (parts_.config.run_on == RunOn::primary) publisher_options.confirmation_delay = kStandbyInterval;
   publisher_options.is_starting_application = [application = parts_.application] {
     return application->is_in_first_start();
   };
   forwarding_ = std::make_unique<PrimaryForwarding>(
-      parts_.for_forwarding(), epoch_, commit_quorum_,
+      parts_.for_forwarding(), epoch_, quorum_.get(), sync_.holds_commits(),
       [this](const std::string& name) { return capture_->capture_now(name); },
       [this](const std::string& name) { return capture_->check_logged(name); });
   publisher_options.forwarding = forwarding_.get();
@@ -61,8 +61,10 @@ PrimaryRole::PrimaryRole(const NodeParts& parts, Epoch epoch, bool connected) : 
   fuse::CaptureOptions capture_options;
   capture_options.epoch = epoch_;
   capture_options.recorder = recorder_.get();
-  capture_options.quorum = commit_quorum_;
-  capture_options.pacing_quorum = quorum_.get();
+  capture_options.quorum = quorum_.get();
+  capture_options.holds_all_commits = sync_.holds_commits();
+  // A commit or a response that waits does its own capture, and frequent polls would only compete with that.
+  if (!sync_.rules().has_async) capture_options.poll_us *= 8;
   capture_options.is_only_writer = parts_.config.run_on == RunOn::primary;
   capture_options.lock_arbiter = forwarding_.get();
   capture_options.refused = parts_.fence.refused();
@@ -153,7 +155,7 @@ void PrimaryRole::publish_open_files() {
       continue;
     }
     const auto has_quorum_writer = [&](const std::string& path) {
-      return parts_.sync.policy().holds_commits(path) && access != nullptr && access->is_being_written(path);
+      return sync_.needed(path).waits() && access != nullptr && access->is_being_written(path);
     };
     if (!before.needs_publication(false) || std::ranges::none_of(before.names, has_quorum_writer))
       table.finish_publication(*taken);

@@ -11,6 +11,10 @@
 
 namespace sluice::server {
 
+/// If only the primary runs the application, the members answer no requests. They then get confirmations and
+/// watermarks only this often, for the sake of their edge replicas.
+inline constexpr auto kStandbyInterval = std::chrono::milliseconds(50);
+
 class PrimaryRole final : public ServingRole {
  public:
   /// `connected` is true if the mount already has clients (after a hot restart or a promotion).
@@ -50,19 +54,23 @@ class PrimaryRole final : public ServingRole {
   }
   /// Fails all current and future changes of the tree that wait for a quorum.
   void cancel_tree_changes() {
-    if (commit_quorum_ != nullptr) commit_quorum_->cancel_tree_changes();
+    if (quorum_ != nullptr) quorum_->cancel_tree_changes();
   }
   /// See replication::Quorum::limit_tree_changes().
   void limit_tree_changes(Duration limit) {
-    if (commit_quorum_ != nullptr) commit_quorum_->limit_tree_changes(limit);
+    if (quorum_ != nullptr) quorum_->limit_tree_changes(limit);
   }
   /// Fails all current and future commits that wait for a quorum.
   void refuse_waiting() {
-    if (commit_quorum_ != nullptr) commit_quorum_->stop();
+    if (quorum_ != nullptr) quorum_->stop();
   }
   /// Stops capture for a demotion (see Capture::hand_over) and sends the remaining changes to the replicas.
   std::set<std::string> hand_over(const std::set<std::string>& in_use);
 
+  /// See CommitConfirmer.
+  bool has_confirmed_all(std::optional<replication::OutputGate::Generation> since) {
+    return confirmer_ != nullptr && confirmer_->has_confirmed_all(since);
+  }
   /// Captures all commits so far, and tells the replicas that they make up `watermark`. Blocks on disk.
   Result<void> publish_watermark(Watermark watermark);
 
@@ -100,8 +108,6 @@ class PrimaryRole final : public ServingRole {
   const std::shared_ptr<const storage::ManifestRecorder> recorder_ =
       std::make_shared<storage::ManifestRecorder>(parts_.store, epoch_);
   std::shared_ptr<replication::Quorum> quorum_;  ///< nullptr if all commits are asynchronous
-  replication::Quorum* commit_quorum_ =
-      nullptr;  ///< the same, unless the responses wait instead of the commits
   std::unique_ptr<PrimaryForwarding> forwarding_;
   std::shared_ptr<replication::Publisher> publisher_;
   std::unique_ptr<fuse::Capture> capture_;

@@ -53,7 +53,7 @@ struct NodeParts {
   DiskMonitor* disk = nullptr;  ///< set with elections, and if the mount serves locks
 
   ForwardingParts for_forwarding() const {
-    return {config, hostname, descriptors, store, issue_watermark, on_forwarded_commit, [this] {
+    return {config, hostname, descriptors, store, gate, issue_watermark, on_forwarded_commit, [this] {
               return disk != nullptr && disk->health().state == cluster::DiskHealth::State::broken;
             }};
   }

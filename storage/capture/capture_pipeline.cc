@@ -274,6 +274,14 @@ bool CapturePipeline::may_have_work() {
   return found;
 }
 
+bool CapturePipeline::has_logged_visible_commits() {
+  if (!mutex_.try_lock()) return false;
+  const bool is_logged = !failed() && !rescans_.has_uncaptured_writes() &&
+                         !rescans_.has(Rescan::unreadable) && !has_journal() && wal_.has_logged_published();
+  mutex_.unlock();
+  return is_logged;
+}
+
 bool CapturePipeline::may_have_uncommitted_frames() {
   if (!mutex_.try_lock()) return true;
   const bool found = !failed() && wal_.has_uncommitted_frames();
@@ -521,7 +529,7 @@ Result<int> CapturePipeline::end_journal(bool removes, FunctionRef<int()> perfor
   // I2: SQLite may not sync the end of its journal, and a journal that returns after a power failure can undo
   // the commit. The reply therefore waits for that sync if other nodes or other databases have committed
   // already.
-  const bool syncs_end = uses_quorum_ || value_or(has_super_journal(), true);
+  const bool syncs_end = holds_all_commits() || logged || value_or(has_super_journal(), true);
   if (const int rc = perform(); rc != 0) return rc;
   if (syncs_end) {
     const Result<void> synced = removes ? sync_directories(false) : sync_journal();
@@ -773,6 +781,23 @@ Result<void> CapturePipeline::make_durable() {
   // A deletion that was logged during the syncs needs the marker until it is durable itself.
   if (captured_more && database_->deleted()) remove_marker = false;
   return remove_marker && marker_is_obsolete() ? rescans_.remove_marker() : Result<void>();
+}
+
+// The members then sync the change set while this node syncs the WAL. If a power failure loses the frames,
+// the next start restores their pages from the log. No client has been told of that commit yet.
+Result<void> CapturePipeline::release_unpublished() {
+  MutexLock syncing(sync_mutex_);
+  Txid captured;
+  {
+    MutexLock lock(mutex_);
+    TRY(check_health_locked());
+    const auto published = wal_position().frame != 0 ? std::optional(wal_position()) : std::nullopt;
+    if (wal_.pending().frames() == nullptr || !durability_.is_durable(published)) return {};
+    captured = database_->pos().txid;
+  }
+  const Result<void> synced = database_->sync(captured);
+  MutexLock lock(mutex_);
+  return synced.has_error() ? fail(synced.error()) : synced;
 }
 
 Result<void> CapturePipeline::mark_durable() {

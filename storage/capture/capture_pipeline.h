@@ -23,7 +23,10 @@ class CapturePipeline final : public PageSource {
   ~CapturePipeline() override;
 
   const std::string& name() const { return database_->name(); }
+  /// True if the commits that SQLite syncs wait for a quorum.
   bool uses_quorum() const { return uses_quorum_; }
+  /// True if the others do so too.
+  bool holds_all_commits() const { return uses_quorum_ && context_.options.holds_all_commits; }
   Database& database() { return *database_; }
   DatabaseFiles& files() { return files_; }
   DurabilityTracker& durability() { return durability_; }
@@ -68,6 +71,9 @@ class CapturePipeline final : public PageSource {
 
   /// A cheap test of whether capture_committed() has work to do. Also true if the commit lock is taken.
   bool may_have_work() EXCLUDES(mutex_);
+  /// True if the log has every commit that readers can see. Does not wait for the commit lock, and returns
+  /// false in every unusual state.
+  bool has_logged_visible_commits() EXCLUDES(mutex_);
   /// True if the WAL has frames that no commit covers yet, or if the commit lock is taken.
   bool may_have_uncommitted_frames() EXCLUDES(mutex_);
   /// Captures what readers can see. Returns true if make_durable() must follow.
@@ -140,6 +146,9 @@ class CapturePipeline final : public PageSource {
   bool is_durable() EXCLUDES(mutex_);
   /// I2: syncs the files that the change sets were read from, then the log, then notifies the sender.
   Result<void> make_durable() EXCLUDES(mutex_);
+  /// I2: lets an unpublished WAL commit leave the node before its frames are synced, if nothing else needs a
+  /// sync. Its writer must stay blocked until they are. make_durable() must follow.
+  Result<void> release_unpublished() EXCLUDES(mutex_);
   /// Replaces make_durable() after the whole file system was synced with no client connected.
   Result<void> mark_durable() EXCLUDES(mutex_);
   /// Syncs the database's directory and, with `ancestors`, the directories above it.

@@ -22,6 +22,8 @@ struct PipelineOptions {
   bool clients_connected = false;
   /// Acknowledges quorum commits, and outlives capture. If it is nullptr, no commit waits.
   QuorumWaiter* quorum = nullptr;
+  /// False if only the commits that SQLite syncs wait for `quorum` (`sync-wait: response`).
+  bool holds_all_commits = true;
 };
 
 /// Counts live capture pipelines, which pool tasks can keep alive after capture has stopped. Thread-safe.

@@ -94,7 +94,7 @@ bool FileCapture::may_block(const FileChange* write) {
   const bool may_end_first_commit = write != nullptr && is_client_page_write(*write) &&
                                     database_.page_count() == 0 && !pipeline_.has_journal();
   const bool blocks = files_.needs_index() || (write != nullptr && needs_identification(*write)) ||
-                      (pipeline_.uses_quorum() && may_end_first_commit);
+                      (pipeline_.holds_all_commits() && may_end_first_commit);
   pipeline_.mutex_.unlock();
   return blocks;
 }
@@ -122,7 +122,7 @@ Result<int> FileCapture::change(const FileChange& change, FunctionRef<int()> per
     if (pipeline_.failed()) return EIO;
     TRY(pipeline_.refresh_database_file());
     const Pos before = database_.pos();
-    if (pipeline_.uses_quorum() && ignores_journal(change)) return needs_journal();
+    if (pipeline_.holds_all_commits() && ignores_journal(change)) return needs_journal();
     const bool external = is_external(change);
     if (!external) TRY(pipeline_.before_backfill());
     TRY_ASSIGN(WriteFacts facts, gather(change, external));
@@ -164,7 +164,7 @@ Result<int> FileCapture::change(const FileChange& change, FunctionRef<int()> per
 
 // Returns true if the write ends a first commit, which must wait for its quorum.
 Result<bool> FileCapture::before_unjournaled(const FileChange& change, const WriteFacts& facts) {
-  const bool needs_quorum = pipeline_.uses_quorum() && !facts.external;
+  const bool needs_quorum = pipeline_.holds_all_commits() && !facts.external;
   TRY_ASSIGN(const FirstCommitWrite verdict,
              needs_quorum ? judge_unjournaled(change) : FirstCommitWrite::proceed);
   if (verdict == FirstCommitWrite::refuse) return needs_journal();
@@ -243,8 +243,9 @@ Result<int> FileCapture::sync(std::uint64_t handle, FunctionRef<int()> perform) 
   }
   pipeline_.durability().file_synced(covered);
   // Without a journal, SQLite syncs the file only at the end of a transaction.
-  // With `sync`, a write has ended the commit already, and a sync before that is in the middle of a copy.
-  const bool ends_commit = writer_with(handle) != nullptr && !pipeline_.uses_quorum();
+  // If all commits wait, a write has ended the commit already, and a sync before that is in the middle of a
+  // copy.
+  const bool ends_commit = writer_with(handle) != nullptr && !pipeline_.holds_all_commits();
   if (ends_commit && pipeline_.rescans_.has(Rescan::unjournaled) && !pipeline_.has_journal()) {
     context_.writers.remove(handle);
     if (pipeline_.capture_unjournaled().has_value()) clear_report();  // otherwise capture_deferred() follows

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <optional>
 #include <set>
 #include <string>
 #include <utility>
@@ -20,6 +21,11 @@ class MarkedDatabases {
   std::set<std::string> take() EXCLUDES(mutex_) {
     MutexLock lock(mutex_);
     return std::exchange(names_, {});
+  }
+  /// Returns the names and keeps their marks, or nullopt if there are more than a few.
+  std::optional<std::set<std::string>> peek() EXCLUDES(mutex_) {
+    MutexLock lock(mutex_);
+    return names_.size() <= 8 ? std::optional(names_) : std::nullopt;
   }
 
  private:

@@ -62,6 +62,7 @@ Result<void> QuorumCommit::replicate(CapturePipeline::Step capture, MonotonicTim
       std::this_thread::sleep_for(std::chrono::milliseconds(1));  // a client is connecting
       continue;
     }
+    TRY(pipeline_.release_unpublished());
     TRY(pipeline_.make_durable());
     if (pos != before)
       deadline += monotonic_now() - began;  // no member could receive the change set until now
@@ -138,6 +139,35 @@ Result<void> QuorumCommit::invalidate_frame(std::uint64_t offset, ByteView data)
     return wal.error().code == Errc::not_found ? Result<void>() : wal.error();
   TRY((*wal)->write_at(offset, inverted));
   return (*wal)->sync_data();
+}
+
+Result<void> QuorumCommit::capture_for_sync(const sqlite::WalPosition& end) {
+  const MonotonicTime deadline = deadline_in(context_.options.quorum->timeout());
+  bool is_checkpoint = false;
+  for (;; std::this_thread::sleep_for(std::chrono::milliseconds(1))) {
+    pipeline_.open_index();
+    MutexLock lock(pipeline_.mutex_);
+    TRY(pipeline_.check_health_locked());
+    Result<void> captured =
+        pipeline_.capture([&end](WalCapture& wal, JournalCapture&) { return wal.capture_synced(end); });
+    if (captured.has_error() && captured.error().code == Errc::busy && monotonic_now() < deadline) continue;
+    TRY(captured);
+    TRY(pipeline_.format_.check_replicated());  // I14
+    const auto& index = pipeline_.files().index();
+    is_checkpoint = index == nullptr || index->is_locked(sqlite::ShmLock::checkpoint);
+    break;
+  }
+  // Otherwise only the writer syncs the WAL, and it publishes nothing before the sync has returned.
+  return is_checkpoint ? Result<void>() : pipeline_.release_unpublished();
+}
+
+Result<void> QuorumCommit::await_logged() {
+  const LatencyTimer timer(&context_.counters.quorum_commits);
+  TRY(pipeline_.make_durable());
+  MonotonicTime deadline = deadline_in(context_.options.quorum->timeout());
+  Result<void> outcome = await_quorum(pipeline_.database().log().sendable(), deadline, std::nullopt);
+  if (outcome.has_error()) context_.counters.refused_commits.fetch_add(1, std::memory_order_relaxed);
+  return outcome;
 }
 
 Result<void> QuorumCommit::commit_unjournaled() {

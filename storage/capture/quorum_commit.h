@@ -15,6 +15,9 @@ namespace sluice::storage {
 ///            (a last resort, because a waiting UNLINK holds the directory lock in the kernel)
 ///   neither  the WRITE of a new database's last page, or else the FSYNC; later commits are refused
 ///
+/// Unless CapturePipeline::holds_all_commits(), only the FSYNC of the WAL or of the database file waits
+/// (decision 0050).
+///
 /// If the request fails, SQLite rolls back and another change set reverts the first. Thread-safe.
 class QuorumCommit {
  public:
@@ -27,6 +30,10 @@ class QuorumCommit {
   /// connections may be writing the original one. A refused commit then stays in place, and may take effect.
   Result<int> write_wal(std::uint64_t offset, ByteView data, FunctionRef<int()> perform,
                         FunctionRef<bool()> is_fenced);
+  /// Call before a client's sync of the WAL, whose last commit is at `end`. await_logged() follows the sync.
+  Result<void> capture_for_sync(const sqlite::WalPosition& end);
+  /// Waits until a quorum has what has been logged so far.
+  Result<void> await_logged();
   /// Waits for the open journal transaction, unless it is being rolled back or is already acknowledged.
   Result<void> commit_journal();
   /// Captures a new database's first commit, which is complete and has no journal, and waits for it.

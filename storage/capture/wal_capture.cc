@@ -349,6 +349,13 @@ Result<bool> WalCapture::has_work() {
   return has_frame(*files_.wal(), cursor_.header(), cursor_.position().frame + 1);
 }
 
+bool WalCapture::has_logged_published() {
+  if (pending_.frames() == nullptr) return !value_or(has_work(), true);
+  if (files_.liveness() != Liveness::live) return false;
+  const auto index = files_.index()->read();
+  return index.has_value() && index->state == HeaderState::valid && index->position() == logged_position();
+}
+
 bool WalCapture::has_uncommitted_frames() const {
   // Without a wal-index, has_work() examines the frames itself.
   if (files_.wal() == nullptr || files_.shm_state() != ShmState::present) return false;
@@ -401,6 +408,21 @@ Result<void> WalCapture::capture_unpublished(std::uint32_t last) {
   cursor_.seek(begin);
   pending_.set_logged(std::move(frames), pages_before);
   return {};
+}
+
+// Without a shared wal-index, every complete commit counts as published. With one, a commit whose writer has
+// gone will never be.
+Result<void> WalCapture::capture_synced(const WalPosition& end) {
+  if (end.frame == 0 || files_.wal() == nullptr || files_.liveness() != Liveness::live)
+    return capture(Trigger::gate);
+  TRY_ASSIGN(const IndexState index, files_.index()->read());
+  const bool is_published = index.header.salts == end.salts && index.header.mx_frame >= end.frame;
+  if (is_published || !files_.index()->has_writer()) return capture(Trigger::gate);
+  TRY_ASSIGN(const sqlite::WalHeader header, sqlite::read_wal_header(*files_.wal()));
+  if (header.salts != end.salts) return capture(Trigger::gate);  // it has been backfilled since
+  Result<void> captured = capture_unpublished(end.frame);
+  pending_.release_writer();
+  return captured;
 }
 
 // Without a shared wal-index, a commit can be logged before its writer's last write returns, for example by a

@@ -55,12 +55,17 @@ class WalCapture {
   /// Captures the unpublished transaction that ends with frame `last`, and leaves its writer marked as
   /// blocked. If the writer does not publish it, a later change set reverts it.
   Result<void> capture_unpublished(std::uint32_t last);
+  /// Captures the commits up to `end`, which a client is syncing. The last one may be unpublished. The client
+  /// need not be its writer, so that is not marked as blocked.
+  Result<void> capture_synced(const sqlite::WalPosition& end);
   /// Compares every page that SQLite would read now with the log, and makes one change set of the
   /// differences. Errc::unsupported: the file is not a database. After any other error, capture() retries the
   /// rescan first.
   Result<void> rescan(std::string_view why);
   /// A cheap test of whether capture() has work to do.
   Result<bool> has_work();
+  /// True if it is certain that the log has every published commit.
+  bool has_logged_published();
   /// True if frames follow the cursor: those of an open transaction, or of one that spilled and rolled back.
   bool has_uncommitted_frames() const;
   Result<void> read_page(Pgno pgno, ByteSpan out) {

@@ -82,6 +82,7 @@ class PrimaryWorld final : public World, public ShipObserver {
   void remove(Use& use);
   void note_deletion(Use& use);
   void restart();
+  bool has_quorum() const { return seed_ % 2 == 0; }
   void start_node();
   void start_again_after_a_loss();
   void foreign_step();
@@ -198,7 +199,7 @@ void PrimaryWorld::restart() {
 }
 
 void PrimaryWorld::start_node() {
-  node_ = std::make_unique<PrimaryNode>(data_, mount_, this);
+  node_ = std::make_unique<PrimaryNode>(data_, mount_, this, has_quorum());
   const std::string started = node_->start();
   if (!started.empty()) throw std::runtime_error(started);
 }
@@ -308,7 +309,8 @@ void PrimaryWorld::step() {
       if (pick(6) == 0) restart();
       break;
     case 8:
-      together();
+      // A quorum gets each database's part before the super-journal decides. The oracle cannot follow that.
+      if (!has_quorum()) together();
       break;
     case 9:
     case 10:

@@ -19,6 +19,18 @@ namespace sluice::powerloss {
 
 using storage::Database;
 
+/// Members that have every change set as soon as it may be sent.
+class InstantQuorum final : public storage::QuorumWaiter {
+ public:
+  storage::SyncMode needed(std::string_view) const override { return {2}; }
+  Duration timeout() const override { return std::chrono::seconds(5); }
+  Result<void> wait(const std::string&, Txid, MonotonicTime) override { return {}; }
+  MonotonicTime progress_deadline(const std::string&, Txid) override { return kLongAgo; }
+  Result<void> wait_for_database(const std::string&, Txid, storage::SyncMode) override { return {}; }
+  Result<void> wait_for_manifest(storage::Manifest::Cursor, storage::SyncMode) override { return {}; }
+  bool are_tree_changes_cancelled() const override { return false; }
+};
+
 class PrimaryNode::Access final : public storage::MountAccess {
  public:
   explicit Access(std::string root) : root_(std::move(root)) {}
@@ -43,9 +55,10 @@ class PrimaryNode::Access final : public storage::MountAccess {
   const std::string root_;
 };
 
-PrimaryNode::PrimaryNode(std::string data, std::string prefix, ShipObserver* observer)
+PrimaryNode::PrimaryNode(std::string data, std::string prefix, ShipObserver* observer, bool has_quorum)
     : data_(std::move(data)),
       prefix_(std::move(prefix)),
+      has_quorum_(has_quorum),
       observer_(observer),
       pool_(std::make_unique<SteppedPool>()) {}
 
@@ -80,7 +93,11 @@ std::string PrimaryNode::start() {
   }
   store_->set_observer(this);
   access_ = std::make_unique<Access>(data_ + "/fs");
-  capture_ = fuse::Capture::create(*store_, pool_->pool(), {});
+  static InstantQuorum quorum;
+  fuse::CaptureOptions capture_options;
+  capture_options.quorum = has_quorum_ ? &quorum : nullptr;
+  capture_options.holds_all_commits = false;
+  capture_ = fuse::Capture::create(*store_, pool_->pool(), capture_options);
   const auto recovered = capture_->recover();
   if (recovered.has_error()) return recovered.error().to_string();
   AppMount::instance().serve(prefix_, data_ + "/fs", capture_.get());

@@ -19,8 +19,9 @@ class ShipObserver {
 
 class PrimaryNode final : public storage::DatabaseObserver {
  public:
-  /// Serves DATA/fs at `prefix` (app_mount.h).
-  PrimaryNode(std::string data, std::string prefix, ShipObserver* observer);
+  /// Serves DATA/fs at `prefix` (app_mount.h). With `has_quorum`, synced commits leave the node before they
+  /// are published, and before their WAL frames are synced (I2).
+  PrimaryNode(std::string data, std::string prefix, ShipObserver* observer, bool has_quorum = false);
   ~PrimaryNode() override;
   /// Returns an error message, or "" on success.
   std::string start();
@@ -53,6 +54,7 @@ class PrimaryNode final : public storage::DatabaseObserver {
 
   const std::string data_;
   const std::string prefix_;
+  const bool has_quorum_;
   ShipObserver* const observer_;
   std::map<std::string, std::pair<Txid, std::int64_t>> shipped_;  ///< TXID and last user_version
   std::map<std::string, std::string> withheld_;

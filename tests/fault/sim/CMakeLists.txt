@@ -29,6 +29,9 @@ foreach(sync quorum async)
   sluice_command_test(sim.fresh_seeds_forward_${sync} FULL CPU_BOUND
     COMMAND ${SLUICE_WITH_FRESH_SEED} ${sim} --sync ${sync} --forward --count 15)
 endforeach()
+sluice_command_test(sim.short_response CPU_BOUND COMMAND ${sim} --response --count 3)
+sluice_command_test(sim.response FULL CPU_BOUND TIMEOUT 1500 COMMAND ${sim} --response --count 100)
+sluice_command_test(sim.forward_response FULL CPU_BOUND TIMEOUT 1500 COMMAND ${sim} --response --forward --count 20)
 sluice_command_test(sim.replays_forward FULL CPU_BOUND COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/replay_test" ${sim} quorum --forward)
 
 foreach(sync quorum async)

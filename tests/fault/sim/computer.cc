@@ -68,6 +68,7 @@ server::Config Computer::config() const {
   config.lease.ttl_ms = 3000;
   for (std::size_t i = 0; i < kNodes; ++i) config.lease.members.push_back(url(i));
   config.sync.mode.majority = options_.quorum;
+  if (options_.response) config.sync.wait = server::SyncWait::response;
   config.replica_writes = number_ % 2 == 0 ? server::ReplicaWrites::wait : server::ReplicaWrites::reject;
   if (options_.forward) config.replica_writes = server::ReplicaWrites::forward;
   config.retention_ms = 2000;

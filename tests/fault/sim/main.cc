@@ -66,9 +66,10 @@ bool run(Options options) {
   clear_away(options.scratch);
   if (waited && WIFEXITED(status) && WEXITSTATUS(status) == 0) return true;
   const char* const why = WIFSIGNALED(status) ? ::strsignal(WTERMSIG(status)) : "see above";
-  std::fprintf(stderr, "FAILED: --seed %llu --sync %s%s%s (%s)\n",
+  std::fprintf(stderr, "FAILED: --seed %llu --sync %s%s%s%s (%s)\n",
                static_cast<unsigned long long>(options.seed), options.quorum ? "quorum" : "async",
-               options.forward ? " --forward" : "", options.files ? " --files" : "", why);
+               options.forward ? " --forward" : "", options.files ? " --files" : "",
+               options.response ? " --response" : "", why);
   return false;
 }
 
@@ -88,6 +89,7 @@ int main(int argc, char** argv) {
       ->check(CLI::IsMember({"quorum", "async"}))
       ->capture_default_str();
   app.add_flag("--forward", options.forward, "write on every node, with replica.writes: forward");
+  app.add_flag("--response", options.response, "use sync-wait: response, with which only syncs wait");
   app.add_flag("--files", options.files,
                "change files, directories and names of databases through the real mount");
   app.add_flag("--trace", options.trace, "print every event");

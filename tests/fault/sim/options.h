@@ -9,6 +9,7 @@ namespace sluice::sim {
 struct Options {
   std::uint64_t seed = 1;
   std::uint64_t count = 1;     ///< number of consecutive seeds
+  bool response = false;       ///< not with `files`, whose model expects each close to wait
   bool quorum = true;          ///< false selects async mode
   bool forward = false;        ///< the applications write on every node
   bool files = false;          ///< files, directories and short connections, on the real mount

@@ -1,4 +1,4 @@
-"""--sync-wait response and --sync backup (decision 0036)."""
+"""--sync-wait response and --sync backup (decisions 0036 and 0050)."""
 
 import concurrent.futures
 import contextlib
@@ -9,7 +9,7 @@ import subprocess
 import time
 
 from backup_case import BackupCase, add_rows, dump, execute
-from cases import connect, count, wait_same_position, wait_until
+from cases import FORWARD, connect, count, wait_same_position, wait_until
 from files_test import read, write
 from nodes import WITHOUT_HOT_RESTART
 from object_stores import Minio, use_credentials
@@ -17,11 +17,13 @@ from proxy import Proxy
 from proxy_test import ProxiedNode, ProxyCase
 
 RESPONSE = ["--sync-wait", "response"]
+UNSYNCED_ROWS = "/rows?synchronous=off"  # with NORMAL, the close would sync
 WEBSOCKET = b"GET /websocket HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n"
 
 
 def insert(node, name="app.db"):
-    execute(node.path(name), "INSERT INTO t VALUES(1)")
+    """Does not wait for a quorum."""
+    execute(node.path(name), "PRAGMA synchronous=off; INSERT INTO t DEFAULT VALUES")
 
 
 class HeldCase(ProxyCase):
@@ -44,21 +46,118 @@ class HeldCase(ProxyCase):
             self.assertFalse(one.done() if isinstance(one, concurrent.futures.Future) else select.select([one], [], [], 0)[0], one)
 
 
-class Response(HeldCase):
+class StaticCase(HeldCase):
     """A static primary that needs one replica."""
 
-    def held_pair(self, timeout="60s"):
-        primary, replica = self.proxied_pair("--sync", "2", "--sync-timeout", timeout, *RESPONSE)
+    def held_pair(self, timeout="60s", extra=()):
+        primary, replica = self.proxied_pair("--sync", "2", "--sync-timeout", timeout, *RESPONSE, *extra)
         self.send(primary, "POST", "/rows")
         return primary, replica
 
+
+class Synced(StaticCase):
+    """What SQLite or a program syncs waits for the quorum."""
+
+    def open(self, node, script, name="app.db"):
+        db = connect(node.path(name), check_same_thread=False)
+        self.addCleanup(db.close)
+        db.executescript(script)
+        return db
+
+    def assert_waits(self, link, call, *arguments):
+        link.stall()
+        waiting = self.pool.submit(call, *arguments)
+        self.assert_held(waiting)
+        link.heal()
+        return waiting.result(30)
+
+    def test_synced_commits_wait_in_every_mode(self):
+        primary, replica = self.held_pair()
+        for number, (mode, level) in enumerate([("journal_mode=wal", "full"), ("journal_mode=wal", "extra"), ("journal_mode=delete", "normal"),
+                                                ("journal_mode=persist", "full"), ("journal_mode=memory", "full"),
+                                                ("locking_mode=exclusive; PRAGMA journal_mode=wal", "full")]):
+            with self.subTest(mode=mode, level=level):
+                name = f"{number}.db"
+                db = self.open(primary, f"PRAGMA {mode}; PRAGMA synchronous={level}; CREATE TABLE t(x)", name)
+                self.assert_waits(self.link, db.execute, "INSERT INTO t VALUES(1)")
+                self.assertEqual(count(replica.path(name)), 1)
+
+    def test_normal_commit_returns_and_its_checkpoint_waits(self):
+        primary, replica = self.held_pair()
+        db = self.open(primary, "PRAGMA synchronous=normal; INSERT INTO t VALUES(1)")
+
+        def commit_and_checkpoint():
+            db.execute("INSERT INTO t VALUES(1)")
+            self.file("committed")
+            return db.execute("PRAGMA wal_checkpoint").fetchone()[0]
+        self.link.stall()
+        waiting = self.pool.submit(commit_and_checkpoint)
+        wait_until(lambda: os.path.exists(self.root + "/committed"), 30, "the commit returns")
+        self.assert_held(waiting)
+        self.link.heal()
+        self.assertEqual((waiting.result(30), count(replica.path("app.db"))), (0, 3))
+
+    def test_fsync_of_a_file_waits(self):
+        primary, replica = self.held_pair()
+        with open(primary.path("upload"), "wb", 0) as file:
+            file.write(b"photo")
+            self.assert_waits(self.link, os.fsync, file.fileno())
+            self.assertEqual(read(replica.path("upload")), b"photo")
+
+    def test_commit_without_a_quorum_fails_and_is_reverted(self):
+        primary, replica = self.held_pair("1s")
+        db = self.open(primary, "INSERT INTO t VALUES(1)")
+        self.link.stall()
+        with self.assertRaisesRegex(sqlite3.OperationalError, "I/O error"):
+            db.execute("INSERT INTO t VALUES(1)")
+        self.link.heal()
+        wait_until(lambda: "reverting it" in primary.log_tail(), 30, primary.log_tail)
+        wait_same_position(primary, replica, "app.db")
+        self.assertEqual([count(node.path("app.db")) for node in (primary, replica)], [2, 2])
+        db.execute("INSERT INTO t VALUES(1)")
+        self.assertEqual(count(replica.path("app.db")), 3)
+
+    def test_waiting_commit_survives_a_crash_of_the_worker(self):
+        primary, replica = self.held_pair()
+        db = self.open(primary, "INSERT INTO t VALUES(1)")
+        self.link.stall()
+        waiting = self.pool.submit(db.execute, "INSERT INTO t VALUES(1)")
+        wait_until(lambda: primary.status()["sync"]["waiting"], 30, "the commit waits")
+        primary.wait_worker(after=primary.kill_worker())
+        self.assert_held(waiting)
+        self.link.heal()
+        waiting.result(60)
+        self.assertEqual([count(node.path("app.db")) for node in (primary, replica)], [3, 3])
+
+    def test_forwarded_commit_waits_only_if_it_is_synced(self):
+        flags = ["--sync", "3", "--sync-timeout", "60s", *RESPONSE, *FORWARD]
+        primary = self.proxied("primary", extra=flags)
+        link = Proxy(primary.port)
+        self.addCleanup(link.close)
+        replica = self.proxied("replica", primary.url, flags)
+        third = self.node("third", extra=["--primary-url", f"http://127.0.0.1:{link.port}"])
+        third.wait_ready()
+        self.send(primary, "POST", "/rows")
+        execute(primary.path("journal.db"), "CREATE TABLE t(x)")
+        wal, journal = (self.open(replica, "INSERT INTO t VALUES(1)", name) for name in ("app.db", "journal.db"))
+        link.stall()
+        wal.executescript("PRAGMA synchronous=normal; INSERT INTO t VALUES(1); PRAGMA synchronous=full")
+        for db in wal, journal:
+            self.assert_waits(link, db.execute, "INSERT INTO t VALUES(1)")
+        self.assertEqual(count(third.path("app.db")), 4)
+        with open(replica.path("upload"), "wb", 0) as file:
+            file.write(b"photo")
+            self.assert_waits(link, os.fsync, file.fileno())
+
+
+class Response(StaticCase):
     def test_commits_return_while_writes_and_reads_wait(self):
         primary, _ = self.held_pair()
         self.link.stall()
         self.assertEqual(self.send(primary, "GET", "/rows").json["rows"], 1, "a read of durable data needs no replica")
-        written = self.begin(primary, "POST", "/rows")
-        wait_until(lambda: count(primary.path("app.db")) == 2, 30, "the commit returns")
-        shown = self.begin(primary, "GET", "/rows")
+        written = self.begin(primary, "POST", f"{UNSYNCED_ROWS}&until={self.root}")
+        wait_until(lambda: "counted" in self.requests_of(primary), 30, "the commit returns")
+        shown = self.begin(primary, "GET", UNSYNCED_ROWS)
         self.assert_held(written, shown)
         self.link.heal()
         self.assertEqual([one.result(30).json["rows"] for one in (written, shown)], [2, 2])
@@ -69,13 +168,13 @@ class Response(HeldCase):
         add_rows(primary.path("journal.db"), journal_mode="delete")
         idle = connect(primary.path("idle.db"))
         self.addCleanup(idle.close)
-        idle.executescript("PRAGMA journal_mode=wal; CREATE TABLE t(x)")
+        idle.executescript("PRAGMA journal_mode=wal; PRAGMA synchronous=normal; CREATE TABLE t(x)")
         changes = [lambda: idle.execute("INSERT INTO t VALUES(1)"),
-                   lambda: add_rows(primary.path("journal.db"), journal_mode="delete"),
+                   lambda: insert(primary, "journal.db"),
                    lambda: execute(primary.path("journal.db"), "PRAGMA journal_mode=off; PRAGMA synchronous=off; DELETE FROM t"),
                    lambda: write(primary.path("upload"), b"file"),
-                   lambda: os.rename(primary.path("journal.db"), primary.path("renamed.db")),
-                   lambda: os.unlink(primary.path("renamed.db"))]
+                   lambda: os.rename(primary.path("upload"), primary.path("renamed")),
+                   lambda: os.unlink(primary.path("renamed"))]
         for number, change in enumerate(changes):
             self.send(primary, "GET", "/")
             self.link.stall()
@@ -91,7 +190,7 @@ class Response(HeldCase):
         primary, _ = self.held_pair("2s")
         self.link.cut()
         for method in "POST", "GET":
-            self.assertIsNone(self.send(primary, method, "/rows", status=504).json)
+            self.assertIsNone(self.send(primary, method, UNSYNCED_ROWS, status=504).json)
         self.link.heal()
         wait_until(lambda: primary.status()["replicas"], 30, "the replica is back")
         wait_until(lambda: not self.pool.submit(self.send, primary, "GET", "/rows").exception(), 30, "responses succeed again")
@@ -125,7 +224,7 @@ class Response(HeldCase):
         link.stall()
         insert(primary)
         wait_same_position(primary, edge, "app.db")
-        responses = [self.begin(node, "GET", "/rows") for node in (replica, edge)]
+        responses = [self.begin(node, "GET", UNSYNCED_ROWS) for node in (replica, edge)]
         self.assert_held(*responses)
         link.heal()
         self.assertEqual([(one.result(30).json["node"], one.result().json["rows"]) for one in responses], [("replica", 2), ("edge", 2)])
@@ -133,11 +232,13 @@ class Response(HeldCase):
     def test_database_that_came_and_went_without_the_replica_holds_nothing(self):
         primary, _ = self.held_pair()
         self.link.cut()
-        add_rows(primary.path("brief.db"))
-        os.unlink(primary.path("brief.db"))
-        response = self.begin(primary, "GET", "/rows")
+        execute(primary.path("brief.db"), "PRAGMA synchronous=off; CREATE TABLE t(x)")
+        removal = self.pool.submit(os.unlink, primary.path("brief.db"))
+        wait_until(lambda: primary.status()["sync"]["waiting"], 30, "the removal waits")
+        response = self.begin(primary, "GET", "/")
         self.link.heal()
-        response.result(30)
+        for waiting in removal, response:
+            waiting.result(30)
 
     def test_unfinished_copy_of_a_new_database_holds_nothing(self):
         primary, _ = self.held_pair("1s")
@@ -214,7 +315,7 @@ class Elected(HeldCase):
         replica.stop()
         insert(primary)
         trigger = os.path.join(self.root, "trigger")
-        response = self.begin(primary, "GET", f"/rows?until={trigger}")
+        response = self.begin(primary, "GET", f"{UNSYNCED_ROWS}&until={trigger}")
         wait_until(lambda: "counted" in self.requests_of(primary), 30, "the application has read")
         self.replace(primary, replica)
         wait_until(lambda: not primary.is_primary() and primary.position("app.db") == replica.position("app.db"), 60, primary.log_tail)
@@ -227,7 +328,7 @@ class Elected(HeldCase):
         add_rows(primary.path("journal.db"), 1, journal_mode="delete")
         self.send(primary, "GET", "/")
         replica.stop()
-        add_rows(primary.path("journal.db"), 1, journal_mode="delete")
+        insert(primary, "journal.db")
         # In its own process, because a child of this one would close the file, and so wait for the suspended node.
         reader = subprocess.Popen(["sqlite3", primary.path("journal.db")], stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0)
         self.addCleanup(reader.wait)
