@@ -44,6 +44,8 @@ proxy:                       # sends HTTP writes to the primary; set addr and ta
   read-timeout: 60s          # longest pause while receiving a body
   write-timeout: 60s         # longest pause while sending
   idle-timeout: 75s          # between a client's requests
+  target-idle-timeout: 1s    # keep a connection to the application this long for the same client; 0: close it at once
+  # threads: 4                       # default: half of the processors, at most 8
   max-body: 0                # of a request; 0: no limit
   max-connections: 4096
   fly-replay: auto           # true, false; auto: only on Fly
@@ -92,7 +94,7 @@ replica:
   write-wait: 15s            # with forward, how long a write waits for a handoff, an upgrade or an election
 
 sync: async                  # a commit waits for no other node (async), a majority (quorum), N nodes or the backup
-sync-wait: commit            # response: the proxy's responses wait instead of the commits
+sync-wait: commit            # response: only the commits that SQLite syncs, and the proxy's responses, wait
 sync-timeout: 5s             # a commit or response fails if its wait makes no progress for this time
 sync-databases: ""           # per-database overrides: "cache/*=async,payments.db=3"
 

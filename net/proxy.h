@@ -1,9 +1,9 @@
 // An HTTP/1.1 reverse proxy in front of the application (decision 0022). It sends reads to the local
-// application and writes to the primary's, and lets each client read its own writes. One thread serves all
-// connections.
+// application and writes to the primary's, and lets each client read its own writes. Each connection stays on
+// one of its threads.
 //
-//   Proxy -> ClientSession -> Router    waits until a destination can take the request, and connects
-//                          -> Exchange  relays one request and its response
+//   Proxy -> ProxyThread -> ClientSession -> Router    waits until a destination can take the request
+//                                         -> Exchange  relays one request and its response
 #pragma once
 
 #include <chrono>
@@ -22,7 +22,8 @@
 
 namespace sluice::net {
 
-/// A timeout of zero means no limit, except for `primary_timeout` and `position_timeout`.
+/// A timeout of zero means no limit, except for `primary_timeout`, `position_timeout` and
+/// `target_idle_timeout`.
 struct ProxyOptions {
   HostPort listen;
   HostPort target;                          ///< the local application
@@ -41,11 +42,15 @@ struct ProxyOptions {
   Duration write_timeout = std::chrono::seconds(60);     ///< without progress
   Duration response_timeout = std::chrono::seconds(60);  ///< from the end of a request to its response
   Duration idle_timeout = std::chrono::seconds(75);      ///< between requests
-  std::uint64_t max_body_bytes = 0;                      ///< of a request; 0: no limit
+  /// How long a connection to the application waits for its client's next request; zero: it is closed at
+  /// once. The application must wait longer, or it could close the connection while a write is on its way.
+  Duration target_idle_timeout = std::chrono::seconds(1);
+  std::uint64_t max_body_bytes = 0;  ///< of a request; 0: no limit
   std::size_t max_connections = 4096;
+  std::size_t threads = 0;  ///< 0: chosen by the number of processors
 };
 
-/// The proxy's view of the node. Called on the proxy's thread; no call may block.
+/// The proxy's view of the node. Called on the proxy's threads; no call may block.
 class ProxyNode {
  public:
   struct Upstream {
@@ -131,17 +136,18 @@ class Proxy {
   /// `deadline` passes. Pauses nest.
   virtual void pause_writes(MonotonicTime deadline) = 0;
   virtual void resume_writes() = 0;
-  /// Blocks until the requests that have arrived so far are answered, except WebSockets and event streams, or
-  /// until `deadline`.
-  virtual void finish_requests(MonotonicTime deadline) = 0;
+  /// Blocks until each request that has arrived so far is answered, or has run for `patience`. It then counts
+  /// as a long poll. WebSockets and event streams do not count. New requests are served meanwhile.
+  virtual void finish_requests(Duration patience) = 0;
   /// Call when the application has been started. Connects to it in the background until that succeeds.
   virtual void probe_application() = 0;
   /// True if the last attempt to connect to the application, since probe_application(), has succeeded.
   virtual bool is_application_listening() const = 0;
   virtual ProxyStatus status() const = 0;
   /// Prepares a hot restart, and needs `descriptors`. Leaves new connections to the next process, and stores
-  /// the idle ones for it. Blocks until the running requests have finished, except WebSockets and event
-  /// streams. At `deadline`, it treats the remaining ones like stop(). The process must exit afterwards.
+  /// the idle ones for it. Blocks until the running requests have finished, except WebSockets, event streams
+  /// and the long polls that finish_requests() has found. If there are any of the latter, reads get only one
+  /// second. At `deadline`, it treats the remaining requests like stop(). The process must exit afterwards.
   virtual void hand_over(MonotonicTime deadline) = 0;
   /// Closes the port, refuses waiting requests, and gives the others a few seconds to finish. Idempotent.
   virtual void stop() = 0;

@@ -820,7 +820,7 @@ void NodeImpl::stop_application() {
   final_pause_ = application_->pause();
   const std::shared_ptr<ReplicaRole> replica = roles_->replica();
   if (proxy_ && replica != nullptr && (was_leading || replica->connected()))
-    proxy_->proxy().finish_requests(deadline_in(kRequestsLimit));
+    proxy_->proxy().finish_requests(kRequestsLimit);
   if (elector_) elector_->announce_stop();
 }
 
@@ -834,6 +834,7 @@ void NodeImpl::drain() {
 
 void NodeImpl::prepare_upgrade() {
   LOG_INFO("preparing for the upgrade");
+  if (proxy_) proxy_->proxy().finish_requests(net::Proxy::kDrainLimit);  // before new ones have to wait
   // The next process would not know of a handoff, and would send requests to an application that is stopping.
   while (config_.run_on == RunOn::primary && application_->is_paused()) {
     std::this_thread::sleep_for(std::chrono::milliseconds(50));

@@ -7,12 +7,12 @@
 namespace sluice::net {
 
 ClientSession::ClientSession(const Exchange::Context& context, RequestCounts& counts, ConnectionTable& table,
-                             Socket socket, ByteView unread, bool is_tunnel)
+                             Transport& transport, bool is_tunnel, std::uint64_t number)
     : context_(context),
       counts_(counts),
-      client_(std::move(socket), unread),
+      client_(Socket(context.loop.context(), transport), transport.unread),
       address_(client_.socket().peer().address()),
-      source_{is_tunnel, address_.to_string()},
+      source_{is_tunnel, address_.to_string(), client_id(context.proxy_id, number)},
       slot_(table, client_.socket(), address_) {}
 
 asio::awaitable<UniqueFd> ClientSession::run(bool is_new) {
@@ -35,6 +35,7 @@ asio::awaitable<UniqueFd> ClientSession::run(bool is_new) {
       request_began_ = monotonic_now();
       next = co_await serve_request();
       request_began_ = MonotonicTime::max();
+      is_long_poll_ = false;
       --counts_.active;
     } else {
       // The forwarding proxy may already have sent a write, and reads this refusal as its response. That
@@ -47,12 +48,19 @@ asio::awaitable<UniqueFd> ClientSession::run(bool is_new) {
   }
   slot_.set_evictable(true);
   is_closing_ = true;
+  close_kept_connection();
   co_await lingering_close();
   co_return UniqueFd();
 }
 
 void ClientSession::notice_stop() {
   if (awaits_head_ && (is_ending_tunnel() || moves_to_next_process())) client_.socket().cancel();
+}
+
+bool ClientSession::is_awaited(MonotonicTime called, Duration patience) {
+  if (request_began_ > called || !delays_restart()) return false;
+  is_long_poll_ = monotonic_now() - request_began_ >= patience;
+  return !is_long_poll_;
 }
 
 /// Returns false if the connection has ended or must end.
@@ -91,10 +99,11 @@ asio::awaitable<ClientSession::Next> ClientSession::serve_request() {
     reply = co_await receive_body(body);
   }
   slot_.set_evictable(false);
+  if (request.client != kept_.client) close_kept_connection();  // a tunnel carries many clients
   const MonotonicTime arrived = monotonic_now();
   for (int attempt = 1; !reply; ++attempt) {
     ++counts_.waiting;
-    Router::Route route = co_await context_.router.route(request, client_.socket(), arrived);
+    Router::Route route = co_await context_.router.route(request, client_.socket(), arrived, kept_);
     --counts_.waiting;
     counts_.waits.observe(monotonic_now() - arrived);
     Destination* const destination = std::get_if<Destination>(&route);
@@ -105,8 +114,10 @@ asio::awaitable<ClientSession::Next> ClientSession::serve_request() {
     CHECK(request_parser_.is_done());
     Exchange exchange(context_, client_, request, body, *destination);
     exchange_ = &exchange;
+    if (!watch_.armed()) watch_client();
     const Exchange::Outcome outcome = co_await exchange.run(request.is_repeatable() && attempt == 1);
     exchange_ = nullptr;
+    keep_connection(std::move(destination->backend), request);
     if (outcome == Exchange::Outcome::failed) {
       reply = exchange.failure();
     } else if (outcome != Exchange::Outcome::not_executed) {
@@ -116,6 +127,24 @@ asio::awaitable<ClientSession::Next> ClientSession::serve_request() {
   }
   if (request.kind != ProxyRequest::Kind::health) counts_.add_reply(reply->status);
   co_return co_await send_reply(std::move(*reply), true);
+}
+
+// The exchange has closed a connection that must not be used again.
+void ClientSession::keep_connection(BackendConnection backend, const ProxyRequest& request) {
+  if (!backend.connection->socket().is_open()) return;
+  backend.client = request.client;
+  if (!backend.tunnel_url.empty()) return context_.connector.give_back(std::move(backend));
+  backend.connection->limit_read(context_.options.target_idle_timeout);
+  kept_ = std::move(backend);
+}
+
+// A request whose client has left would occupy a connection and a worker of the application until its
+// timeout. This polls, because a read could not see the end of the connection behind pipelined requests.
+void ClientSession::watch_client() {
+  constexpr auto kInterval = std::chrono::milliseconds(250);
+  if (exchange_ == nullptr) return;
+  if (monotonic_now() - request_began_ >= kInterval) exchange_->end_if_client_has_left();
+  watch_.start(kInterval, [this] { watch_client(); });
 }
 
 /// Returns a reply if the body is unacceptable. The proxy routes a request only when it has the whole body.

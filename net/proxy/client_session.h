@@ -25,8 +25,9 @@ struct RequestCounts {
 /// Serves the requests of one accepted connection, one at a time. Loop thread only.
 class ClientSession {
  public:
+  /// `number` is unique within the proxy.
   ClientSession(const Exchange::Context& context, RequestCounts& counts, ConnectionTable& table,
-                Socket socket, ByteView unread, bool is_tunnel);
+                Transport& transport, bool is_tunnel, std::uint64_t number);
   /// Ends when the connection does. After Router::prepare_restart(), it also ends when a client is between
   /// two requests, and then returns that client's socket. `is_new` is false for a socket from such a call.
   asio::awaitable<UniqueFd> run(bool is_new);
@@ -34,11 +35,14 @@ class ClientSession {
   /// end. Before a restart, an idle client's session ends too.
   void notice_stop();
   bool is_tunnel() const { return source_.is_tunnel; }
-  /// False if the session has sent its last response, or relays one that need never end.
-  bool delays_restart() const { return !is_closing_ && (exchange_ == nullptr || !exchange_->is_endless()); }
-  /// True while the session serves a request that had arrived by `time`, and whose response will end.
-  bool serves_request_begun_by(MonotonicTime time) const {
-    return request_began_ <= time && delays_restart();
+  void close_kept_connection() { kept_ = {}; }
+  /// See Proxy::finish_requests(), which was called at `called`.
+  bool is_awaited(MonotonicTime called, Duration patience);
+  bool is_long_poll() const { return is_long_poll_; }
+  bool serves_read() const { return exchange_ != nullptr && exchange_->request().is_repeatable(); }
+  /// False if the session has sent its last response, or awaits or relays one that need never end.
+  bool delays_restart() const {
+    return !is_closing_ && !is_long_poll_ && (exchange_ == nullptr || !exchange_->is_endless());
   }
 
  private:
@@ -53,6 +57,8 @@ class ClientSession {
   asio::awaitable<std::optional<ProxyReply>> receive_body(RequestBody& body);
   asio::awaitable<Next> send_reply(ProxyReply reply, bool has_request);
   asio::awaitable<void> lingering_close();
+  void keep_connection(BackendConnection backend, const ProxyRequest& request);
+  void watch_client();
 
   const Exchange::Context& context_;
   RequestCounts& counts_;
@@ -63,7 +69,10 @@ class ClientSession {
   MonotonicTime request_began_ = MonotonicTime::max();  ///< while one is served
   bool awaits_head_ = false;
   bool is_closing_ = false;
-  const Exchange* exchange_ = nullptr;  ///< while one runs
+  bool is_long_poll_ = false;
+  Exchange* exchange_ = nullptr;  ///< while one runs
+  BackendConnection kept_;        ///< to the application, between two requests of one client
+  Timer watch_{context_.loop};
   MessageParser request_parser_;
 };
 

@@ -12,64 +12,92 @@ namespace sluice::net {
 
 /// A connection that carries one request at a time.
 struct BackendConnection {
-  std::unique_ptr<HttpConnection> connection;
-  std::string tunnel_url;  ///< empty for the application
+  std::shared_ptr<HttpConnection> connection;
+  std::string tunnel_url{};  ///< empty for the application
+  std::string client{};      ///< ProxyRequest::client of its last request
 };
 
 /// How long a proxy keeps an idle tunnel for reuse. The other end keeps it open for longer; otherwise it
 /// could close the tunnel while a write is on its way.
 inline constexpr auto kTunnelIdle = std::chrono::seconds(30);
 
+/// What the proxy's threads have seen of the local application. Thread-safe.
+struct ApplicationState {
+  /// Records why the application gave no response to a request, or an empty string after a response.
+  void set_failure(std::string cause) EXCLUDES(mutex_);
+  /// See ProxyStatus::application_failure.
+  std::string failure() const EXCLUDES(mutex_);
+
+  std::atomic<bool> is_refusing{false};                  ///< the last attempt to connect to it failed
+  std::atomic<MonotonicTime> listening_since{kLongAgo};  ///< when `is_refusing` last became false
+
+ private:
+  mutable Mutex mutex_{"ApplicationState"};
+  std::string failure_ GUARDED_BY(mutex_);
+};
+
 /// Opens the connections to the application and the tunnels to the upstream node. A failure means that
-/// nothing was sent. Loop thread only, unless a method says otherwise.
-///
-/// A connection to the application carries a single request. An application may send bytes after its response
-/// at any time, or take an unread body for another request, and on a shared connection the next client would
-/// receive the result. Tunnels are reused, because the other proxy frames each response itself.
+/// nothing was sent. Loop thread only.
 class Connector {
  public:
-  Connector(EventLoop& loop, HostPort target) : loop_(loop), target_(std::move(target)) {}
+  /// The references outlive it.
+  Connector(EventLoop& loop, HostPort target, ProxyNode& node, ApplicationState& application)
+      : loop_(loop), target_(std::move(target)), node_(node), application_(application) {}
 
-  asio::awaitable<Result<BackendConnection>> to_application();
+  /// Takes the connection from `kept` if that is still usable.
+  asio::awaitable<Result<BackendConnection>> to_application(BackendConnection* kept = nullptr);
+  /// Prefers the tunnel that `client` has used last, because the other end keeps its connection to the
+  /// application for that client.
   asio::awaitable<Result<BackendConnection>> to_node(std::string url, std::string cluster,
-                                                     Credentials credentials);
+                                                     std::string_view client);
   /// Takes back a tunnel that can carry another request.
   void give_back(BackendConnection tunnel);
   void close_idle_tunnels() { idle_.clear(); }
-
-  /// See Proxy::probe_application().
-  void begin_probing();
-  /// Thread-safe.
-  bool is_application_listening() const { return !is_refusing_; }
-  /// When is_application_listening() last became true.
-  MonotonicTime listening_since() const { return listening_since_; }
-  /// Records why the application gave no response to a request, or an empty string after a response.
-  void set_application_failure(std::string cause) EXCLUDES(mutex_);
-  /// See ProxyStatus::application_failure. Thread-safe.
-  std::string application_failure() const EXCLUDES(mutex_);
+  /// Connects to the application in the background, until that succeeds.
+  void probe_application();
+  ApplicationState& application() { return application_; }
 
  private:
+  using Tunnels = std::vector<std::weak_ptr<HttpConnection>>;
   struct IdleTunnel {
-    std::unique_ptr<HttpConnection> connection;
+    BackendConnection tunnel;
     MonotonicTime expires;
   };
+  /// The attempts to connect to one destination. Thousands of held requests go on at the same moment, and
+  /// their handshakes would keep a new primary from answering the other members. So only a few attempts run
+  /// at a time. The other requests wait in turn, and share a failure.
+  struct Dials {
+    explicit Dials(EventLoop& loop) : turn(loop.context(), MonotonicTime::max()) {}
+    bool is_full() const { return running == 8; }
+    /// Ends after a dial, or after the return of a tunnel.
+    asio::awaitable<Result<void>> wait();
+    void end(Result<void> outcome);
 
-  asio::awaitable<void> probe_application();
-  asio::awaitable<Result<Transport>> dial(const std::string& url, const std::string& cluster,
-                                          const Credentials& credentials);
-  void close_expired_tunnels();
+    asio::steady_timer turn;  ///< never expires; its waits are cancelled
+    int running = 0;
+    std::uint64_t failures = 0;
+    Result<void> last_failure;
+  };
+
+  asio::awaitable<Result<BackendConnection>> dial_application();
+  asio::awaitable<Result<Transport>> dial_node(std::string url, std::string cluster);
+  std::optional<BackendConnection> take_idle_tunnel(std::string_view client);
+  void set_upstream(const std::string& url);
+  asio::awaitable<void> watch_former_upstream(std::string url, Tunnels tunnels);
+  void check_tunnels();
 
   EventLoop& loop_;
   const HostPort target_;
+  ProxyNode& node_;
+  ApplicationState& application_;
   std::vector<tcp::endpoint> target_addresses_;  ///< resolved again after a failure
-  MonotonicTime listening_since_ = kLongAgo;
+  Dials application_dials_{loop_};
   Timer probe_timer_{loop_};
-  std::atomic<bool> is_refusing_{false};  ///< the last attempt to connect to the application failed
-  std::string tunnel_url_;                ///< of the tunnels in idle_
-  std::deque<IdleTunnel> idle_;           ///< oldest first
-  Timer idle_timer_{loop_};
-  mutable Mutex mutex_{"Connector"};
-  std::string application_failure_ GUARDED_BY(mutex_);
+  std::string upstream_url_;     ///< of the following tunnels
+  Tunnels tunnels_;              ///< idle or not
+  std::deque<IdleTunnel> idle_;  ///< oldest first
+  Dials node_dials_{loop_};
+  Timer tunnel_timer_{loop_};
 };
 
 }  // namespace sluice::net

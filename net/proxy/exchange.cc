@@ -27,16 +27,15 @@ Exchange::Exchange(const Context& context, HttpConnection& client, const ProxyRe
       backend_(*destination.backend.connection),
       request_(request),
       body_(body),
-      destination_(destination),
-      watch_(context.loop) {}
+      destination_(destination) {}
 
 asio::awaitable<Exchange::Outcome> Exchange::run(bool may_repeat) {
   may_repeat_ = may_repeat;
   ended_writes_ = context_.node.ended_writes();
-  watch_client();
+  keeps_connection_ = destination_.tunnel_epoch || may_keep_connection();
   const bool is_spooled = body_.file_bytes() != 0;
-  append_request_head(output_, request_, body_.file_bytes() + body_.tail().size(), context_.proxy_id,
-                      destination_.tunnel_epoch);
+  append_request_head(output_, request_, body_.file_bytes() + body_.tail().size(), destination_.tunnel_epoch,
+                      keeps_connection_);
   if (!is_spooled) output_ += body_.tail();
   // After a failed write there may still be a response, which says why the server stopped reading.
   const error_code write_error = co_await backend_.write(output_, options_.write_timeout);
@@ -48,33 +47,42 @@ asio::awaitable<Exchange::Outcome> Exchange::run(bool may_repeat) {
   phase_ = Phase::relaying_response;
   bool is_reusable = false;
   if (!outcome) {
-    if (!destination_.tunnel_epoch) context_.connector.set_application_failure({});
+    if (!destination_.tunnel_epoch) context_.connector.application().set_failure({});
     const MessageHead& head = response_parser_.head();
     is_endless_ = head.status == 101 || head.find("Content-Type").starts_with("text/event-stream");
     if (head.status == 101)
       outcome = co_await relay_websocket();
     else
       outcome = co_await relay_response();
-    is_reusable = is_tunnel_reusable();
+    // The connection must have carried exactly one whole request and one whole response.
+    is_reusable = keeps_connection_ && head.status != 101 && head.keep_alive && is_sent_ &&
+                  response_parser_.is_done() && backend_.input().empty() && !is_doubtful_response();
   }
   phase_ = Phase::finished;
-  watch_.cancel();
+  watches_client_ = false;
 
   if (!is_reusable) backend_.socket().close();
   while (helpers_ != 0) {
     client_.socket().cancel();
     co_await helper_ended_->async_wait(kUseTuple);
   }
-  if (is_reusable) context_.connector.give_back(std::move(destination_.backend));
   co_return *outcome;
 }
 
-/// True if the tunnel has carried exactly one whole request and one whole response.
-bool Exchange::is_tunnel_reusable() {
-  if (!destination_.tunnel_epoch || !backend_.socket().is_open()) return false;
-  const MessageHead& head = response_parser_.head();
-  if (head.status == 101 || !head.keep_alive) return false;
-  return is_sent_ && response_parser_.is_done() && backend_.input().empty();
+// A connection to the application serves only one client connection. But that can be a load balancer's, with
+// the requests of many users. So it is closed whenever a careless application may send further bytes, or
+// take the request's body for another request (decision 0050). Tunnels are safe, because the other proxy
+// frames each message itself.
+bool Exchange::may_keep_connection() const {
+  const bool may_hide_request = body_.file_bytes() != 0 || body_.tail().find("HTTP/") != std::string::npos;
+  return options_.target_idle_timeout != Duration::zero() && !request_.client.empty() &&
+         request_.head.keep_alive && request_.head.method != "HEAD" && !may_hide_request;
+}
+
+bool Exchange::is_doubtful_response() const {
+  const unsigned status = response_parser_.head().status;
+  const bool may_leave_body_unread = status >= 300 && status != 302 && status != 303 && !body_.tail().empty();
+  return !destination_.tunnel_epoch && (status == 204 || status == 304 || may_leave_body_unread);
 }
 
 /// Returns nullopt once response_parser_ has the final head.
@@ -102,6 +110,7 @@ asio::awaitable<std::optional<Exchange::Outcome>> Exchange::read_response_head()
     if (head.status < 100 || (head.status == 101 && !request_.wants_websocket))
       co_return fail(502, fmt::format("the response has the unexpected status {}", head.status));
     if (head.status >= 200 || head.status == 101) co_return std::nullopt;
+    keeps_connection_ = destination_.tunnel_epoch.has_value();
     if (head.status == 100 || !request_.head.is_http11) continue;  // the proxy answers Expect itself
     if (const Result<void> durable = co_await await_durability(); durable.has_error())
       co_return refuse_response(durable.error());
@@ -117,7 +126,7 @@ Exchange::Outcome Exchange::fail(unsigned status, const std::string& cause) {
   const std::string message =
       (url.empty() ? "the application at " + options_.target.to_string() : url) + ": " + cause;
   context_.router.log_failure(message);
-  if (url.empty()) context_.connector.set_application_failure(message);
+  if (url.empty()) context_.connector.application().set_failure(message);
   failure_ = {status, "the application did not respond properly; it may have executed the request"};
   return Outcome::failed;
 }
@@ -131,7 +140,8 @@ bool Exchange::is_held() const {
 asio::awaitable<Result<void>> Exchange::await_durability() {
   constexpr auto kLookAtClient = std::chrono::milliseconds(250);
   if (backend_.bytes_read() <= durable_bytes_ || !is_held()) co_return Result<void>();
-  const std::uint64_t arrived = backend_.bytes_arrived();
+  const bool is_whole = response_parser_.is_done() && !is_endless_;
+  const std::uint64_t arrived = is_whole ? backend_.bytes_read() : backend_.bytes_arrived();
   const auto wait = std::make_shared<Wait>(context_.loop);
   const auto done = [weak = std::weak_ptr(wait), &loop = context_.loop](const Result<void>& outcome) {
     loop.post([weak, outcome] {
@@ -197,7 +207,7 @@ asio::awaitable<Exchange::Outcome> Exchange::relay_response() {
   output_ += body;
   // An event stream may be silent for any time, so it ends only when one side leaves. Other bodies have a
   // timeout.
-  if (!is_open_ended) watch_.cancel();
+  watches_client_ = is_open_ended;
   for (;;) {
     const Result<std::size_t> used = response_parser_.parse_body(backend_.input(), encoding, output_);
     if (used.has_error()) co_return Outcome::close;
@@ -233,7 +243,7 @@ asio::awaitable<bool> Exchange::read_short_body(MessageParser::Encoding encoding
 asio::awaitable<Exchange::Outcome> Exchange::relay_websocket() {
   if (const Result<void> durable = co_await await_durability(); durable.has_error())
     co_return refuse_response(durable.error());
-  watch_.cancel();  // the client's last frames must arrive
+  watches_client_ = false;  // the client's last frames must arrive
   ResponseChanges changes;
   changes.position = end_write();
   output_.clear();
@@ -293,15 +303,12 @@ asio::awaitable<void> Exchange::send_spooled_body() {
   if (phase_ == Phase::awaiting_response) backend_.limit_read(options_.response_timeout);
 }
 
-// A request whose client has left would occupy a connection and a worker of the application until its
-// timeout. This polls, because a read could not see the end of the connection behind pipelined requests.
-void Exchange::watch_client() {
-  watch_.start(std::chrono::milliseconds(250), [this] {
-    client_.detect_lost_peer();
-    if (!client_.socket().has_peer_closed()) return watch_client();
-    failure_ = {400, "the client closed the connection; the application may have executed the request"};
-    backend_.socket().close();
-  });
+void Exchange::end_if_client_has_left() {
+  if (!watches_client_) return;
+  client_.detect_lost_peer();
+  if (!client_.socket().has_peer_closed()) return;
+  failure_ = {400, "the client closed the connection; the application may have executed the request"};
+  backend_.socket().close();
 }
 
 }  // namespace sluice::net

@@ -34,7 +34,11 @@ class Exchange {
 
   /// With `may_repeat`, a connection that ends without any response gives Outcome::not_executed, and so does
   /// a response that may show data which a failover has discarded, unless the application may have written.
+  /// The destination's connection stays open only if it can carry another request.
   asio::awaitable<Outcome> run(bool may_repeat);
+  /// Call now and then during run().
+  void end_if_client_has_left();
+  const ProxyRequest& request() const { return request_; }
   const ProxyReply& failure() const { return failure_; }
   /// True once the response has turned out to be a WebSocket or an event stream.
   bool is_endless() const { return is_endless_; }
@@ -50,14 +54,14 @@ class Exchange {
   asio::awaitable<Result<void>> await_durability();
   Outcome refuse_response(const Error& cause);
   asio::awaitable<void> copy_until_closed(HttpConnection& from, HttpConnection& to);
-  bool is_tunnel_reusable();
+  bool may_keep_connection() const;
+  bool is_doubtful_response() const;
   std::optional<Watermark> end_write();
   Outcome fail(unsigned status, const std::string& cause);
 
   void start_helper(asio::awaitable<void> helper);
   asio::awaitable<void> run_helper(asio::awaitable<void> helper);
   asio::awaitable<void> send_spooled_body();
-  void watch_client();
 
   const Context& context_;
   const ProxyOptions& options_;
@@ -66,12 +70,13 @@ class Exchange {
   const ProxyRequest& request_;
   RequestBody& body_;
   Destination& destination_;
-  Timer watch_;
   MessageParser response_parser_;
   std::string output_;
   bool is_sending_ = false;  ///< send_spooled_body() is running
   bool is_sent_ = false;     ///< the destination has accepted the whole request
   bool is_endless_ = false;
+  bool watches_client_ = true;
+  bool keeps_connection_ = false;  ///< so far, nothing speaks against that
   bool may_repeat_ = false;
   std::uint64_t ended_writes_ = 0;   ///< ProxyNode::ended_writes() before the request
   std::uint64_t durable_bytes_ = 0;  ///< the application wrote these before a wait that has succeeded

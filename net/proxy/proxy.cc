@@ -1,14 +1,14 @@
 #include "net/proxy.h"
 
+#include <sys/resource.h>
+
 #include <algorithm>
 #include <random>
-#include <set>
 #include <thread>
 
 #include "base/check.h"
-#include "base/function_ref.h"
 #include "base/log.h"
-#include "net/proxy/client_session.h"
+#include "net/proxy/proxy_thread.h"
 #include "net/socket/listener.h"
 
 namespace sluice::net {
@@ -20,6 +20,7 @@ constexpr const char* kClientPrefix = "proxy-client-";
 
 /// For running requests, once the proxy refuses the waiting ones.
 constexpr auto kGrace = std::chrono::seconds(3);
+constexpr auto kShortGrace = std::chrono::seconds(1);
 
 /// Polling is acceptable once, at the end of the process.
 bool poll_until(MonotonicTime deadline, FunctionRef<bool()> is_done) {
@@ -30,10 +31,19 @@ bool poll_until(MonotonicTime deadline, FunctionRef<bool()> is_done) {
   return true;
 }
 
+/// By default, half of the processors are left to the application and to replication.
+std::size_t count_threads(const ProxyOptions& options) {
+  if (options.threads != 0) return options.threads;
+  return std::clamp<std::size_t>(std::thread::hardware_concurrency() / 2, 1, 8);
+}
+
 class ProxyImpl final : public Proxy {
  public:
   ProxyImpl(ProxyOptions options, std::string spool_dir, DescriptorStore* descriptors)
-      : options_(std::move(options)), descriptors_(descriptors), spool_{std::move(spool_dir)} {}
+      : descriptors_(descriptors),
+        shared_{std::move(options),
+                fmt::format("sluice-{:08x}", std::random_device()()),
+                {std::move(spool_dir)}} {}
   ~ProxyImpl() override { stop(); }
 
   Result<void> listen() {
@@ -41,26 +51,31 @@ class ProxyImpl final : public Proxy {
     UniqueFd inherited = descriptors_ != nullptr ? descriptors_->take(kListenerName) : UniqueFd();
     loop_.run([&] {
       bound = inherited ? listener_.adopt(std::move(inherited))
-                        : listener_.bind(options_.listen, "--proxy-listen");
+                        : listener_.bind(shared_.options.listen, "--proxy-listen");
     });
     return bound;
   }
 
   void serve(ProxyNode& node) override {
-    loop_.run([&] {
-      router_.emplace(loop_, options_, node, connector_, barrier_);
-      context_.emplace(Exchange::Context{loop_, options_, node, connector_, *router_, spool_, id_});
-      listener_.start(
-          [this](tcp::socket socket) { return begin_session(Socket(std::move(socket)), {}, clients_); });
-    });
+    // Each connection needs two descriptors. A quarter of them must remain for the databases and for
+    // replication.
+    rlimit files{};
+    ::getrlimit(RLIMIT_NOFILE, &files);
+    const std::size_t count = count_threads(shared_.options);
+    const auto share = [&](std::size_t most) {
+      return (std::min(shared_.options.max_connections, most) + count - 1) / count;
+    };
+    while (all_threads_.size() < count)
+      all_threads_.emplace_back(shared_, node, share(files.rlim_cur / 4), share(files.rlim_cur / 16));
+    is_serving_ = true;
+    probe_if_refusing();
+    loop_.run([&] { listener_.start([this](tcp::socket socket) { return accept(std::move(socket)); }); });
     if (descriptors_ == nullptr) return;
     keep(kListenerName, listening_socket());
     for (const std::string& name : descriptors_->list(kClientPrefix)) {
       Transport client{descriptors_->take(name)};
       descriptors_->drop(name);
-      loop_.run([&] {
-        spawn(loop_.context(), begin_session(Socket(loop_.context(), client), {}, clients_, false));
-      });
+      assign(std::move(client), ProxyThread::Peer::known_client);
     }
   }
 
@@ -78,53 +93,49 @@ class ProxyImpl final : public Proxy {
   std::uint16_t port() const override { return listener_.port(); }
 
   void accept_tunnel(Transport transport, bool is_member) override {
-    loop_.post([this, is_member, tunnel = std::make_shared<Transport>(std::move(transport))] {
-      if (!router_) return;
-      Socket socket(loop_.context(), *tunnel);
-      ConnectionTable& table = is_member ? member_tunnels_ : other_tunnels_;
-      spawn(loop_.context(), begin_session(std::move(socket), std::move(tunnel->unread), table));
-    });
+    if (is_serving_)
+      assign(std::move(transport), is_member ? ProxyThread::Peer::member : ProxyThread::Peer::other_node);
   }
 
   void node_changed() override {
-    loop_.post([this] {
-      if (router_) router_->wake();
-    });
+    if (shared_.counts.waiting == 0) return;
+    for (ProxyThread& thread : threads()) thread.wake();
   }
 
   void pause_writes(MonotonicTime deadline) override {
-    if (const std::size_t running = barrier_.close(deadline); running != 0)
+    if (const std::size_t running = shared_.barrier.close(deadline); running != 0)
       LOG_WARN("proxy: the application is still executing {} writes, which may fail", running);
+    each_session(&ClientSession::close_kept_connection);  // some applications wait for them when they stop
   }
 
   void resume_writes() override {
-    barrier_.open();
+    shared_.barrier.open();
     node_changed();
   }
 
-  void finish_requests(MonotonicTime deadline) override {
-    const MonotonicTime now = monotonic_now();
-    const auto is_awaited = [now](const ClientSession* session) {
-      return session->serves_request_begun_by(now);
-    };
-    poll_until(deadline, [&] { return !has_session(is_awaited); });
+  void finish_requests(Duration patience) override {
+    const MonotonicTime called = monotonic_now();
+    const auto is_awaited = [&](ClientSession& session) { return session.is_awaited(called, patience); };
+    poll_until(called + patience + kShortGrace, [&] { return !any_session(is_awaited); });
   }
 
   void probe_application() override {
-    loop_.run([this] { connector_.begin_probing(); });
+    shared_.application.is_refusing = true;
+    probe_if_refusing();
   }
 
-  bool is_application_listening() const override { return connector_.is_application_listening(); }
+  bool is_application_listening() const override { return !shared_.application.is_refusing; }
 
   ProxyStatus status() const override {
-    return {{{"local", counts_.local},
-             {"forwarded", counts_.forwarded},
-             {"replayed", counts_.replayed},
-             {"rejected", counts_.rejected},
-             {"failed", counts_.failed}},
-            counts_.waiting,
-            counts_.waits.counts(),
-            connector_.application_failure()};
+    const RequestCounts& counts = shared_.counts;
+    return {{{"local", counts.local},
+             {"forwarded", counts.forwarded},
+             {"replayed", counts.replayed},
+             {"rejected", counts.rejected},
+             {"failed", counts.failed}},
+            counts.waiting,
+            counts.waits.counts(),
+            shared_.application.failure()};
   }
 
   void hand_over(MonotonicTime deadline) override {
@@ -134,65 +145,74 @@ class ProxyImpl final : public Proxy {
       MutexLock lock(admission_mutex_);
       admission = std::exchange(tunnel_admission_, nullptr);
     }
-    loop_.run([this] {
-      listener_.close();
-      router_->prepare_restart();
-      for (ClientSession* session : sessions_) session->notice_stop();
-    });
-    const auto is_done = [&] { return admission.expired() && !has_session(&ClientSession::delays_restart); };
+    stop_accepting(&Router::prepare_restart);
+    // An application with long polls keeps getting new ones, which look like any other read.
+    const bool has_long_polls = any_session(&ClientSession::is_long_poll);
+    const MonotonicTime reads_end = has_long_polls ? deadline_in(kShortGrace) : MonotonicTime::max();
+    const auto delays = [reads_end](ClientSession& session) {
+      return session.delays_restart() && (monotonic_now() < reads_end || !session.serves_read());
+    };
+    const auto is_done = [&] { return admission.expired() && !any_session(delays); };
     if (!poll_until(deadline, is_done)) {
-      loop_.run([this] { router_->stop(); });
+      stop_accepting(&Router::stop);
       if (!poll_until(deadline_in(kGrace), is_done))
         LOG_WARN("proxy: the upgrade interrupts running requests");
     }
-    std::vector<UniqueFd> idle;
-    loop_.run([&] { idle.swap(idle_clients_); });
-    for (std::size_t i = 0; i < idle.size(); ++i) keep(kClientPrefix + std::to_string(i), idle[i].get());
+    std::size_t number = 0;
+    for (ProxyThread& thread : threads())
+      for (const UniqueFd& idle : thread.take_idle_clients())
+        keep(kClientPrefix + std::to_string(number++), idle.get());
   }
 
   void stop() override {
     if (stopped_.exchange(true)) return;
-    bool has_served = false;
-    loop_.run([&] {
-      listener_.close();
-      has_served = router_.has_value();
-      if (router_) router_->stop();
-      for (ClientSession* session : sessions_) session->notice_stop();
-    });
+    stop_accepting(&Router::stop);
     // After a failed hot restart, the connections wait for the next process.
-    if (has_served && descriptors_ != nullptr) descriptors_->drop(kListenerName);
+    if (is_serving_ && descriptors_ != nullptr) descriptors_->drop(kListenerName);
     poll_until(deadline_in(kGrace),
-               [this] { return counts_.active == 0 && !has_session(&ClientSession::is_tunnel); });
-    loop_.run([this] {
-      for (ConnectionTable* table : {&clients_, &member_tunnels_, &other_tunnels_}) table->close_all();
-    });
+               [this] { return shared_.counts.active == 0 && !any_session(&ClientSession::is_tunnel); });
     loop_.stop();
-    spool_.pool.stop();
+    for (ProxyThread& thread : threads()) thread.close();
+    shared_.spool.pool.stop();
   }
 
  private:
-  // A coroutine starts only later, so this counts the connection until then.
-  asio::awaitable<void> begin_session(Socket socket, Bytes unread, ConnectionTable& table,
-                                      bool is_new = true) {
-    ++starting_sessions_;
-    return serve_client(std::move(socket), std::move(unread), table, is_new);
+  /// Empty before serve().
+  std::ranges::subrange<std::deque<ProxyThread>::iterator> threads() {
+    if (!is_serving_) return {};
+    return all_threads_;
   }
 
-  asio::awaitable<void> serve_client(Socket socket, Bytes unread, ConnectionTable& table, bool is_new) {
-    --starting_sessions_;
-    ClientSession session(*context_, counts_, table, std::move(socket), unread, &table != &clients_);
-    const auto forget = [this](ClientSession* ended) { sessions_.erase(ended); };
-    const std::unique_ptr<ClientSession, decltype(forget)> registration(&session, forget);
-    sessions_.insert(&session);
-    UniqueFd idle = co_await session.run(is_new);
-    if (idle) idle_clients_.push_back(std::move(idle));
+  asio::awaitable<void> accept(tcp::socket socket) {
+    error_code ignored;
+    assign(Transport{UniqueFd(socket.release(ignored))}, ProxyThread::Peer::new_client);
+    co_return;
   }
 
-  /// Also true while a session is starting.
-  bool has_session(const std::function<bool(const ClientSession*)>& matches) {
+  void assign(Transport transport, ProxyThread::Peer peer) {
+    std::ranges::min_element(threads(), {}, &ProxyThread::connections)->serve(std::move(transport), peer);
+  }
+
+  void probe_if_refusing() {
+    if (is_serving_)
+      all_threads_.front().with_router([](Router& router) { router.connector().probe_application(); });
+  }
+
+  void stop_accepting(void (Router::*next_state)()) {
+    loop_.run([this] { listener_.close(); });
+    loop_.run([] {});  // the last connections reach their threads
+    for (ProxyThread& thread : threads()) thread.with_router([&](Router& router) { (router.*next_state)(); });
+    each_session(&ClientSession::notice_stop);
+  }
+
+  bool any_session(const std::function<bool(ClientSession&)>& matches) {
     bool found = false;
-    loop_.run([&] { found = starting_sessions_ != 0 || std::ranges::any_of(sessions_, matches); });
+    for (ProxyThread& thread : threads()) found = thread.any_session(matches) || found;
     return found;
+  }
+
+  void each_session(void (ClientSession::*call)()) {
+    any_session([call](ClientSession& session) { return (session.*call)(), false; });
   }
 
   void keep(const std::string& name, int socket) {
@@ -200,29 +220,15 @@ class ProxyImpl final : public Proxy {
       LOG_WARN("proxy: a socket will not survive a hot restart: {}", kept.error().message);
   }
 
-  const ProxyOptions options_;
   DescriptorStore* const descriptors_;
-  const std::string id_ = fmt::format("sluice-{:08x}", std::random_device()());
+  SharedProxyState shared_;
+  std::atomic<bool> is_serving_{false};  ///< `all_threads_` is complete
   std::atomic<bool> stopped_{false};
   Mutex admission_mutex_{"Proxy.admission"};
   std::shared_ptr<void> tunnel_admission_ GUARDED_BY(admission_mutex_) = std::make_shared<char>();
-  // The loop destroys the unfinished sessions, whose destructors use these.
-  RequestCounts counts_;
-  Spool spool_;
-  WriteBarrier barrier_;
-  ConnectionTable clients_{options_.max_connections};
-  ConnectionTable member_tunnels_{options_.max_connections};
-  ConnectionTable other_tunnels_{options_.max_connections};
-  // Loop thread only.
-  std::set<ClientSession*> sessions_;
-  std::size_t starting_sessions_ = 0;
-  std::vector<UniqueFd> idle_clients_;  ///< for the next process
-
-  EventLoop loop_{"proxy"};
+  std::deque<ProxyThread> all_threads_;
+  EventLoop loop_{"proxy-accept"};
   Listener listener_{loop_.context()};
-  Connector connector_{loop_, options_.target};
-  std::optional<Router> router_;  ///< after serve()
-  std::optional<Exchange::Context> context_;
 };
 
 }  // namespace

@@ -15,6 +15,7 @@ constexpr std::string_view kPositionField = "Sluice-Position";
 constexpr std::string_view kPositionCookie = "sluice_position=";
 constexpr std::string_view kForwardedField = "Sluice-Forwarded";  // hops and epoch, as a pair
 constexpr std::string_view kLoopField = "CDN-Loop";               // RFC 8586
+constexpr std::string_view kConnectionParameter = "; connection=";
 constexpr unsigned kMaxHops = 8;
 constexpr int kCookieSeconds = 300;
 
@@ -94,7 +95,7 @@ void append_field(std::string& out, std::string_view name, std::string_view valu
   out.append(name).append(": ").append(value).append("\r\n");
 }
 
-void append_client_fields(std::string& out, const ProxyRequest& request, std::string_view proxy_id) {
+void append_client_fields(std::string& out, const ProxyRequest& request) {
   const MessageHead& head = request.head;
   out += "X-Forwarded-For: ";
   for (const auto& [name, value] : head.fields)
@@ -105,10 +106,14 @@ void append_client_fields(std::string& out, const ProxyRequest& request, std::st
   if (head.count("X-Forwarded-Host") == 0 && head.count("Host") != 0)
     append_field(out, "X-Forwarded-Host", head.find("Host"));
   if (head.count("Host") == 0) append_field(out, "Host", "localhost");
-  append_field(out, kLoopField, proxy_id);
+  append_field(out, kLoopField, request.client);
 }
 
 }  // namespace
+
+std::string client_id(std::string_view proxy_id, std::uint64_t connection) {
+  return fmt::format("{}{}{}", proxy_id, kConnectionParameter, connection);
+}
 
 ProxyRequest::ProxyRequest(const MessageHead& request_head, const RequestSource& request_source,
                            const ProxyOptions& options)
@@ -117,7 +122,12 @@ ProxyRequest::ProxyRequest(const MessageHead& request_head, const RequestSource&
   wants_websocket = head.method == "GET" && head.is_http11 && head.has_connection_option("upgrade") &&
                     equals_ignoring_case(head.find("Upgrade"), "websocket") && !head.chunked &&
                     head.content_length.value_or(0) == 0;
-  if (!source.is_tunnel) return;
+  if (!source.is_tunnel) {
+    client = source.id;
+    return;
+  }
+  for (const auto& [name, value] : head.fields)  // the first proxy's field follows the client's own
+    if (name == kLoopField) client = value.find(kConnectionParameter) != std::string_view::npos ? value : "";
   const auto forwarded = parse_pair(head.find(kForwardedField)).value_or(std::pair(kMaxHops, 0));
   hops = static_cast<unsigned>(std::min<std::uint64_t>(forwarded.first, kMaxHops));
   sender_epoch = forwarded.second;
@@ -137,7 +147,7 @@ bool ProxyRequest::is_looping(std::string_view proxy_id) const {
 }
 
 void append_request_head(std::string& out, const ProxyRequest& request, std::uint64_t body_bytes,
-                         std::string_view proxy_id, std::optional<std::uint64_t> tunnel_epoch) {
+                         std::optional<std::uint64_t> tunnel_epoch, bool keep_alive) {
   const MessageHead& head = request.head;
   const bool is_first_hop = !request.source.is_tunnel;
   out.append(head.method).append(" ").append(head.target).append(" HTTP/1.1\r\n");
@@ -146,12 +156,12 @@ void append_request_head(std::string& out, const ProxyRequest& request, std::uin
       continue;
     append_field(out, name, value);
   }
-  if (is_first_hop) append_client_fields(out, request, proxy_id);
+  if (is_first_hop) append_client_fields(out, request);
   if (tunnel_epoch) append_field(out, kForwardedField, format_pair(request.hops + 1, *tunnel_epoch));
   if (head.chunked) append_field(out, "Content-Length", std::to_string(body_bytes));
   if (request.wants_websocket)
     out += "Connection: Upgrade\r\nUpgrade: websocket\r\n";
-  else if (!tunnel_epoch)
+  else if (!keep_alive)
     out += "Connection: close\r\n";
   out += "\r\n";
 }

@@ -14,7 +14,11 @@ inline constexpr std::string_view kNotExecutedField = "Sluice-Not-Executed";
 struct RequestSource {
   bool is_tunnel = false;  ///< another node's proxy, whose Sluice-Forwarded field is trusted
   std::string address;     ///< of a client
+  std::string id{};        ///< client_id() of a client
 };
+
+/// Names one client connection within the cluster. It is the proxy's entry in CDN-Loop.
+std::string client_id(std::string_view proxy_id, std::uint64_t connection);
 
 struct ProxyRequest {
   enum class Kind {
@@ -37,6 +41,7 @@ struct ProxyRequest {
   const RequestSource& source;
   Kind kind = Kind::read;
   bool wants_websocket = false;
+  std::string_view client;            ///< client_id() at the first proxy; empty if that has version 0.1
   std::optional<Watermark> position;  ///< Sluice-Position or its cookie: the client's last write
   unsigned hops = 0;                  ///< tunnels that the request has passed
   std::uint64_t sender_epoch = 0;     ///< ProxyNode::Upstream::epoch of the last proxy
@@ -45,7 +50,7 @@ struct ProxyRequest {
 /// Appends the head for the application or, with `tunnel_epoch`, for the upstream node's proxy. A chunked
 /// request gets the Content-Length `body_bytes`, and its body must follow decoded.
 void append_request_head(std::string& out, const ProxyRequest& request, std::uint64_t body_bytes,
-                         std::string_view proxy_id, std::optional<std::uint64_t> tunnel_epoch);
+                         std::optional<std::uint64_t> tunnel_epoch, bool keep_alive);
 
 struct ResponseChanges {
   bool keep_alive = false;

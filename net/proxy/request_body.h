@@ -1,5 +1,6 @@
 #pragma once
 
+#include <atomic>
 #include <string>
 
 #include "base/temp_file.h"
@@ -8,10 +9,10 @@
 
 namespace sluice::net {
 
-/// The temporary files of all request bodies of one proxy.
+/// The temporary files of all request bodies of one proxy. Thread-safe.
 struct Spool {
   const std::string directory;
-  std::uint64_t bytes = 0;  ///< in all files; loop thread only
+  std::atomic<std::uint64_t> bytes{0};  ///< in all files
   ThreadPool pool{"proxy-spool", 2};
 };
 

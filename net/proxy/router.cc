@@ -33,7 +33,7 @@ Router::Router(EventLoop& loop, const ProxyOptions& options, ProxyNode& node, Co
       retry_timer_(loop) {}
 
 asio::awaitable<Router::Route> Router::route(const ProxyRequest& request, Socket& client,
-                                             MonotonicTime arrived) {
+                                             MonotonicTime arrived, BackendConnection& kept) {
   using Kind = ProxyRequest::Kind;
   if (request.kind == Kind::health) co_return co_await health();
   if (request.kind == Kind::probe) co_return co_await route_probe();
@@ -65,7 +65,7 @@ asio::awaitable<Router::Route> Router::route(const ProxyRequest& request, Socket
       if (request.kind == Kind::read || !request.is_repeatable())
         destination.ended_writes = node_.ended_writes();
       destination.generation = node_.generation();
-      auto connected = co_await connector_.to_application();
+      auto connected = co_await connector_.to_application(&kept);
       if (connected.has_value()) {
         destination.backend = std::move(*connected);
         if (options_.runs_on_primary) co_await await_start_delay();
@@ -82,8 +82,7 @@ asio::awaitable<Router::Route> Router::route(const ProxyRequest& request, Socket
       destination.tunnel_epoch = upstream().epoch;
       const std::string url = upstream_.url;
       const std::string cluster = upstream_.cluster;
-      const Credentials credentials = node_.credentials();
-      auto connected = co_await connector_.to_node(url, cluster, credentials);
+      auto connected = co_await connector_.to_node(url, cluster, request.client);
       if (connected.has_value()) {
         destination.backend = std::move(*connected);
         co_return destination;
@@ -108,7 +107,7 @@ asio::awaitable<Router::Route> Router::route(const ProxyRequest& request, Socket
 // Some applications, such as Node-RED, listen a moment before they have their routes. Every request that was
 // held during a handoff would arrive in that moment, and get 404.
 asio::awaitable<void> Router::await_start_delay() {
-  const MonotonicTime ready_at = connector_.listening_since() + options_.start_delay;
+  const MonotonicTime ready_at = connector_.application().listening_since.load() + options_.start_delay;
   if (monotonic_now() >= ready_at) co_return;
   asio::steady_timer delay(woken_.get_executor(), ready_at);
   co_await delay.async_wait(kUseTuple);

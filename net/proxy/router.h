@@ -30,8 +30,11 @@ class Router {
          WriteBarrier& barrier);
 
   /// A ProxyReply means that the request has not been sent anywhere. The timeouts count from `arrived`.
-  /// A held request is dropped if its `client` disconnects.
-  asio::awaitable<Route> route(const ProxyRequest& request, Socket& client, MonotonicTime arrived);
+  /// A held request is dropped if its `client` disconnects. `kept` is the client's connection to the
+  /// application, if it has one.
+  asio::awaitable<Route> route(const ProxyRequest& request, Socket& client, MonotonicTime arrived,
+                               BackendConnection& kept);
+  Connector& connector() { return connector_; }
   /// Makes the waiting requests look at the node again.
   void wake();
   /// From now on, requests are refused instead of held.

@@ -42,9 +42,10 @@ Message set_proxy_max_body(Config& c, const std::string& v) {
   return std::nullopt;
 }
 
-Message set_proxy_max_connections(Config& c, const std::string& v) {
-  c.proxy.options.max_connections = parse_integer<std::size_t>(v).value_or(0);
-  return c.proxy.options.max_connections != 0 ? Message() : "'" + v + "' is not a positive number";
+template <std::size_t ProxyOptions::* field, std::size_t most>
+Message set_proxy_count(Config& c, const std::string& v) {
+  const std::size_t count = c.proxy.options.*field = parse_integer<std::size_t>(v).value_or(0);
+  return count != 0 && count <= most ? Message() : fmt::format("'{}' is not a number from 1 to {}", v, most);
 }
 
 Message set_fly_replay(Config& c, const std::string& v) {
@@ -104,11 +105,17 @@ const std::vector<ConfigKey>& proxy_keys() {
       {"proxy.idle-timeout", "", "DURATION",
        "keep a client's connection open this long between requests (default 75s; 0: no limit)",
        set_proxy_time<&ProxyOptions::idle_timeout>},
+      {"proxy.target-idle-timeout", "", "DURATION",
+       "keep a connection to the application this long for the same client's next request (default 1s; 0: "
+       "close it at once)",
+       set_proxy_time<&ProxyOptions::target_idle_timeout>},
       {"proxy.max-body", "--proxy-max-body", "SIZE", "longest request body (default 0: no limit)",
        set_proxy_max_body},
       {"proxy.max-connections", "", "N",
        "most client connections; further ones replace idle connections (default 4096)",
-       set_proxy_max_connections},
+       set_proxy_count<&ProxyOptions::max_connections, 1'000'000'000>},
+      {"proxy.threads", "", "N", "threads that serve requests (default: half of the processors, at most 8)",
+       set_proxy_count<&ProxyOptions::threads, 256>},
       {"proxy.fly-replay", "", "true|false|auto",
        "have Fly's proxy send writes to the primary (default auto: only on Fly)", set_fly_replay},
   };

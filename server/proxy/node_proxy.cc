@@ -17,7 +17,8 @@ constexpr auto kPublishRetry = std::chrono::milliseconds(20);
 Result<std::unique_ptr<NodeProxy>> NodeProxy::bind(const net::ProxyOptions& options,
                                                    const std::string& spool_dir, const SecretStore& secrets,
                                                    DescriptorStore* descriptors) {
-  std::unique_ptr<NodeProxy> node(new NodeProxy(secrets));
+  std::unique_ptr<NodeProxy> node(
+      new NodeProxy(secrets, options.runs_on_primary ? kStandbyInterval : kPublishInterval));
   TRY_ASSIGN(node->proxy_, net::Proxy::bind(options, spool_dir, descriptors));
   return node;
 }
@@ -81,6 +82,17 @@ net::ProxyNode::Upstream NodeProxy::upstream() const {
   return upstream;
 }
 
+std::optional<Result<void>> NodeProxy::await_durability(std::optional<std::uint64_t> since,
+                                                        replication::OutputGate::Done done) {
+  std::shared_ptr<PrimaryRole> primary;
+  {
+    MutexLock lock(mutex_);
+    primary = primary_;
+  }
+  if (primary != nullptr && primary->has_confirmed_all(since)) return Result<void>();
+  return gate_->wait(since, this, std::move(done));
+}
+
 Watermark NodeProxy::watermark() const {
   MutexLock lock(mutex_);
   return watermark_;
@@ -109,7 +121,7 @@ void NodeProxy::publish() {
   Watermark watermark;
   {
     MutexLock lock(mutex_);
-    next_publication_ = deadline_in(kPublishInterval);
+    next_publication_ = deadline_in(publish_interval_);
     primary = primary_;
     watermark = watermark_;
   }

@@ -34,7 +34,8 @@ class NodeProxy final : private net::ProxyNode {
   void stop() EXCLUDES(mutex_);
 
  private:
-  explicit NodeProxy(const SecretStore& secrets) : secrets_(secrets) {}
+  NodeProxy(const SecretStore& secrets, Duration publish_interval)
+      : secrets_(secrets), publish_interval_(publish_interval) {}
 
   bool is_leading() const override { return roles_->is_leading(); }
   bool is_confirmed_at(MonotonicTime time) override {
@@ -49,12 +50,11 @@ class NodeProxy final : private net::ProxyNode {
   bool holds_responses() const override { return gate_->is_enabled(); }
   std::optional<std::uint64_t> generation() const override { return gate_->generation(); }
   std::optional<Result<void>> await_durability(std::optional<std::uint64_t> since,
-                                               replication::OutputGate::Done done) override {
-    return gate_->wait(since, this, std::move(done));
-  }
+                                               replication::OutputGate::Done done) override EXCLUDES(mutex_);
   void publish() EXCLUDES(mutex_);
 
   const SecretStore& secrets_;
+  const Duration publish_interval_;
   const NodeRoles* roles_ = nullptr;
   Elector* elector_ = nullptr;
   replication::OutputGate* gate_ = nullptr;

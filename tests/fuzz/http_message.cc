@@ -55,11 +55,11 @@ extern "C" int LLVMFuzzerTestOneInput(const std::uint8_t* data, std::size_t size
   if (kind == Kind::request) {
     ProxyOptions options;
     options.passthrough = {"*.png"};
-    const RequestSource source{choice % 4 == 2, "192.0.2.7"};
+    const RequestSource source{choice % 4 == 2, "192.0.2.7", "sluice-1"};
     const ProxyRequest request(parser.head(), source, options);
     if (source.is_tunnel && parser.head().count("Host") == 0) return 0;  // the first proxy adds it
     request.is_looping("sluice-1");
-    append_request_head(output, request, body->size(), "sluice-1", 7);
+    append_request_head(output, request, body->size(), 7, true);
   } else {
     if (parser.head().status < 100) return 0;
     append_response_head(output, parser.head(),

@@ -28,20 +28,21 @@ class Handler(http.server.BaseHTTPRequestHandler):
             yield piece
 
     def reply(self, **fields):
-        body = json.dumps({"node": os.path.basename(MOUNT), "headers": dict(self.headers), **fields}).encode()
+        body = json.dumps({"node": os.path.basename(MOUNT), "headers": dict(self.headers), "port": self.client_address[1], **fields}).encode()
         self.send_response(200)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
         if self.command != "HEAD":
             self.wfile.write(body)
 
-    def rows(self, database="app.db", pause="0", write="", after="", until=""):
+    def rows(self, database="app.db", pause="0", write="", after="", until="", synchronous="full"):
         """POST, or any request with `write`, adds a row. The response counts the rows. It first waits for the file `after`,
         and between the count and the response for the file `until`."""
         while after and not os.path.exists(after):
             time.sleep(0.005)
         time.sleep(float(pause))
         with contextlib.closing(sqlite3.connect(f"{MOUNT}/{database}", timeout=20, isolation_level=None)) as db:
+            db.execute(f"PRAGMA synchronous={synchronous}")
             if self.command == "POST" or write:
                 db.executescript("PRAGMA journal_mode=wal; CREATE TABLE IF NOT EXISTS t(x); INSERT INTO t VALUES(1)")
             rows = db.execute("SELECT count(*) FROM t").fetchone()[0]

@@ -3,6 +3,7 @@
 import concurrent.futures
 import hashlib
 import http.client
+import itertools
 import json
 import os
 import shlex
@@ -14,7 +15,7 @@ import urllib.parse
 
 from cases import FORWARD, ClusterCase, as_root, script_command, wait_until
 from cluster_nodes import ClusterNode
-from nodes import DIE_WITH_PARENT, free_port, has_exited
+from nodes import DIE_WITH_PARENT, WITHOUT_HOT_RESTART, free_port, has_exited
 from proxy import Proxy
 
 
@@ -367,6 +368,35 @@ class Failures(ProxyCase):
             old.start()
             old.wait_ready()
 
+    def test_requests_to_a_former_primary_that_does_not_answer_end(self):
+        """A stopped process resets no connection, like a machine without power."""
+        old, new = self.elected_pair([*WITHOUT_HOT_RESTART, "--proxy-response-timeout", "0"], "2s", ProxiedNode)
+        for node in (old, new):
+            self.start_app(node)
+        self.send(new, "POST", "/")  # leaves an idle tunnel
+        old.suspend()
+        try:
+            with concurrent.futures.ThreadPoolExecutor() as pool:
+                lost = pool.submit(self.send, new, "POST", "/", status=502)
+                wait_until(lambda: new.status()["election"]["state"] == "stale", 60, new.log_tail)
+                self.sluice("promote", "--force", "--url", new.url)
+                lost.result()
+        finally:
+            old.resume()
+        self.assertIn("the former primary", new.log_tail())
+
+    def test_held_requests_share_a_few_tunnels(self):
+        primary, replica = self.proxied_pair("--set", "proxy.threads=1")
+        self.link.stall()
+        clients = [self.raw(replica, b"POST / HTTP/1.1\r\nHost: a\r\n\r\n") for _ in range(100)]
+        wait_until(lambda: replica.status()["proxy"]["waiting"] == len(clients), 30, "the proxy holds the writes")
+        dials = subprocess.check_output(["ss", "-Htn", "state", "established", f"dport = :{self.link.port}"]).splitlines()
+        self.assertLessEqual(len(dials), 8 + 1, "and the stream")
+        self.link.heal()
+        for client in clients:
+            self.assertIn(b" 200 ", self.read_until(client, b"\r\n"))
+        self.assertEqual(len(self.requests_of(primary)), len(clients))
+
     def test_handoff_waits_for_a_running_write(self):
         old, new = self.elected_pair(node_class=ProxiedNode)
         for node in (old, new):
@@ -423,6 +453,19 @@ class HotRestart(ProxyCase):
             self.assertEqual(idle.getresponse().status, 200)
             self.assertNotIn("interrupts running requests", node.log_tail())
 
+    def test_requests_go_on_while_an_upgrade_waits_for_a_long_poll(self):
+        node = self.proxied("primary")
+        poll = self.raw(node, b"GET /silent HTTP/1.1\r\nHost: a\r\n\r\n")
+        wait_until(lambda: self.requests_of(node), 30, "the application has the long poll")
+        worker = node.worker()
+        node.process.send_signal(signal.SIGUSR2)
+        wait_until(lambda: "preparing for the upgrade" in node.log_tail(), 30, node.log_tail)
+        self.send(node, "POST", "/")
+        self.assertEqual(node.worker(), worker)
+        node.wait_worker(after=worker)
+        self.assertEqual(poll.recv(1), b"")
+        self.assertNotIn("interrupts running requests", node.log_tail())
+
 
 class Protocol(ProxyCase):
     def test_long_bodies(self):
@@ -436,28 +479,51 @@ class Protocol(ProxyCase):
             wait_until(lambda: not any(os.listdir(node.data + "/tmp") for node in (primary, replica)), 30, "the stored bodies are deleted")
 
     def test_response_reaches_only_its_own_client(self):
+        """The application sends stray bytes with its response, or else it forges the response to the next request on that connection."""
         forged = "HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\nforged"
         smuggled = b"GET /smuggled HTTP/1.1\r\nHost: a\r\n\r\n"
-        cases = (("HEAD", None, "200 OK\r\nContent-Length: 44\r\n\r\n", 200, b""),
-                 ("GET", None, "204 No Content\r\nContent-Length: 44\r\n\r\n", 204, b""),
-                 ("GET", None, "304 Not Modified\r\nContent-Length: 44\r\n\r\n", 304, b""),
-                 ("GET", None, "200 OK\r\nContent-Length: 2\r\n\r\nok", 200, b"ok"),
-                 ("GET", None, "200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n", 200, b"ok"),
-                 ("GET", None, "100 Continue\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok", 200, b"ok"),
-                 ("POST", smuggled, "403 Forbidden\r\nContent-Length: 2\r\n\r\nno", 403, b"no"),
-                 ("POST", smuggled * 50_000, "403 Forbidden\r\nContent-Length: 2\r\n\r\nno", 403, b"no"))
+        doubtful = (("HEAD", None, "200 OK\r\nContent-Length: 44\r\n\r\n", 200, b""),
+                    ("GET", None, "204 No Content\r\nContent-Length: 44\r\n\r\n", 204, b""),
+                    ("GET", None, "304 Not Modified\r\nContent-Length: 44\r\n\r\n", 304, b""),
+                    ("GET", None, "100 Continue\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok", 200, b"ok"),
+                    ("POST", b"unread", "403 Forbidden\r\nContent-Length: 2\r\n\r\nno", 403, b"no"),
+                    ("POST", smuggled, "200 OK\r\nContent-Length: 2\r\n\r\nok", 200, b"ok"),
+                    ("POST", smuggled * 50_000, "403 Forbidden\r\nContent-Length: 2\r\n\r\nno", 403, b"no"))
+        flawless = (("GET", None, "200 OK\r\nContent-Length: 2\r\n\r\nok", 200, b"ok"),
+                    ("GET", None, "200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n", 200, b"ok"))
         primary, replica = self.proxied_pair("--proxy-always-forward", "*")
-        for node in (primary, replica):
-            connection = self.connection(node)  # a load balancer sends the requests of all clients through one
-            for method, body, text, status, expected in cases:
-                for stray in ("", forged):  # without it, the application forges the response to the next request
-                    connection.request(method, "/misbehave?" + urllib.parse.quote("HTTP/1.1 " + text + stray), body)
-                    response = connection.getresponse()
-                    self.assertEqual((response.status, response.read()), (status, expected), text)
-                    self.assertEqual(response.getheader("Content-Length") is None, status == 204 or "chunked" in text, text)
-                    connection.request("GET", "/")
-                    self.assertIn(b'"node": "primary"', connection.getresponse().read(), text)
+        for node, case, stray in itertools.product((primary, replica), doubtful + flawless, ("", forged)):
+            method, body, text, status, expected = case
+            connection = self.connection(node)
+            connection.request(method, "/misbehave?" + urllib.parse.quote("HTTP/1.1 " + text + stray), body)
+            response = connection.getresponse()
+            self.assertEqual((response.status, response.read()), (status, expected), text)
+            self.assertEqual(response.getheader("Content-Length") is None, status == 204 or "chunked" in text, text)
+            self.assertEqual(self.served_by(node, "GET", "/"), "primary", text)
+            if stray or case in doubtful:  # a load balancer sends the requests of all clients through one connection
+                connection.request("GET", "/")
+                self.assertIn(b'"node": "primary"', connection.getresponse().read(), text)
         self.assertNotIn("GET /smuggled", self.requests_of(primary))
+
+    def test_each_client_keeps_its_own_connection_to_the_application(self):
+        nodes = self.proxied_pair("--set", "proxy.target-idle-timeout=60s", "--set", "proxy.threads=3")
+
+        def port_at_application(connection):
+            connection.request("POST", "/", b"text")
+            return json.load(connection.getresponse())["port"]
+        clients = [self.connection(node) for node in nodes for _ in range(4)]
+        ports = [{port_at_application(client) for _ in range(3)} for client in clients]
+        self.assertEqual([len(one) for one in ports], [1] * len(clients))
+        self.assertEqual(len(set().union(*ports)), len(clients))
+
+    def test_idle_connection_to_the_application_is_closed(self):
+        for name, timeout in ("soon", "100ms"), ("at-once", "0"):
+            node = self.proxied(name, extra=["--set", "proxy.target-idle-timeout=" + timeout])
+            connection = self.connection(node)
+            connection.request("GET", "/")
+            connection.getresponse().read()
+            wait_until(lambda port=node.app_port: not subprocess.check_output(["ss", "-Htn", "state", "established", f"dport = :{port}"]),
+                       30, "the proxy closes the connection")
 
     def test_stalled_uploads_reach_no_application_and_lock_no_client_out(self):
         primary = self.proxied("primary", extra=["--set", "proxy.max-connections=4"])

@@ -20,12 +20,12 @@ class ProxyMessages : public ::testing::Test {
   }
   std::string forwarded(const std::string& fields) {
     std::string out;
-    append_request_head(out, request("POST /", fields), 0, "sluice-1", std::nullopt);
+    append_request_head(out, request("POST /", fields), 0, std::nullopt, false);
     return out;
   }
 
   MessageParser parser_;
-  RequestSource source_{false, "192.0.2.7"};
+  RequestSource source_{false, "192.0.2.7", "sluice-1"};
   ProxyOptions options_;
 };
 
