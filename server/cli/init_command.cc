@@ -133,6 +133,7 @@ data:
   if (kind != NodeKind::edge)
     text += fmt::format("backup:\n  url: {}\n  key-file: /etc/sluice/backup.key\n", yaml_scalar(a.backup));
   if (!a.local.empty()) text += "local: " + yaml_scalar(boost::join(a.local, ",")) + "\n";
+  if (!a.proxy_target.empty() && kind == NodeKind::member) text += "sync-wait: response\n";
   if (!a.proxy_target.empty())
     text += fmt::format("proxy:\n  addr: \":8080\"\n  target: {}\n", yaml_scalar(a.proxy_target));
   text += a.run_on == "primary" ? "run-on: primary\n" : "run-on: all\n";
@@ -297,8 +298,12 @@ void print_next_steps(const InitArguments& a, const NodeFiles& first) {
     print_line("Every node runs the application. That loses data if it keeps state in memory or has timers,");
     print_line("as Node-RED and most other off-the-shelf applications do. Those need --run-on primary.");
   }
+  if (first.config.find("\nsync-wait: response") != std::string::npos) {
+    print_line("The proxy confirms a write only when a failover cannot lose it (sync-wait: response).");
+    print_line("If the application also answers without the proxy, as over SSH, change that to `commit`.");
+  }
   if (first.config.find("\nsync: backup") != std::string::npos) {
-    print_line("Each commit waits for the bucket (sync: backup), so that one node can go on without a loss.");
+    print_line("Each write waits for the bucket (sync: backup), so that one node can go on without a loss.");
     print_line("With three nodes, `sluice sync-mode quorum` makes commits and failovers faster.");
   } else if (a.hosts.size() == 2) {
     print_error("warning: with fewer than three nodes, writes stop when any node is down");

@@ -32,6 +32,11 @@ class Charts(unittest.TestCase):
             self.assertNotEqual(status, 0, setting)
             self.assertIn(message, output)
 
+    def test_responses_wait_if_there_is_a_quorum_and_a_proxy(self):
+        for values, wait in (("{}", "response"), ("sync: 2", "response"), ("sync: async", "commit"), ("proxy: {enabled: false}", "commit"),
+                             ("syncWait: commit", "commit")):
+            self.assertIn("--sync-wait=" + wait, str(render("StatefulSet", values)), values)
+
     def test_named_secrets_replace_the_generated_ones(self):
         self.assertEqual(render("Secret", """{token: {secretName: a}, tls: {secretName: b}, networkPolicy: {enabled: false},
                                               serviceMonitor: {enabled: true, secretName: c}}"""), [])

@@ -156,7 +156,7 @@ r.urlopen("https://127.0.0.1:20202/v1/status", context=ssl._create_unverified_co
         run("kubectl exec notes-0 -- sh -c 'umask 077; echo text >/sluice/databases/private'")
         with open(self.top / "notes.yaml", "a", encoding="utf-8") as values:
             values.write('proxy: {passthrough: ["/static/*"], alwaysForward: ["/auth/*"]}\n')
-            values.write("syncWait: response\n" + code_blocks("kubernetes.md", "Monitor")[0])
+            values.write(code_blocks("kubernetes.md", "Monitor")[0])
         self.follow("Upgrade")
         for name, pod in pods().items():
             self.assertNotEqual(pod["metadata"]["uid"], before[name]["metadata"]["uid"])

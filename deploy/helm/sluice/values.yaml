@@ -32,7 +32,7 @@ sluice:
 replicas: 3
 runOn: primary               # one instance, on the primary; or all, for an application that keeps no state in memory
 sync: quorum                 # or async, or a number of nodes
-syncWait: commit             # or response: only the proxy's responses wait for `sync`
+syncWait: auto               # with the proxy, response: synced commits and the responses wait for `sync`; without it, commit: all commits wait
 replicaWrites: forward       # with `runOn: all`: the application can write on every pod; wait is faster if all writes pass the proxy
 hotRestart: auto             # on with Linux 6.9 or later; also true or false
 

@@ -102,9 +102,9 @@ class Injector:
     def allow(self, impact):
         self.system.round.may_have_failed_over |= impact >= Impact.FAILOVER
         if not self.has("waiting_commits") and impact == Impact.DISK_LOSS:
-            self.system.round.excuse(Loss.GONE)
+            self.system.round.excuse(Loss.GONE, despite_quorum=False)
         if not self.has("waiting_commits") and impact == Impact.FAILOVER and self.has("elections"):
-            self.system.round.excuse(Loss.SAVED)
+            self.system.round.excuse(Loss.SAVED, despite_quorum=False)
 
     def slow_down(self, megabits=None):
         """Widens the windows of races, which a fast machine hides."""

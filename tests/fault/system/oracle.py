@@ -85,15 +85,16 @@ class Round:
         with open(os.path.join(os.path.dirname(self.ledger), f"{node}.log"), encoding="utf-8", errors="replace") as log:
             return any(line >= began and f" {path}: " in line and re.search(pattern, line) for line in log for path in paths)
 
-    def excuse(self, loss, since=0, until=float("inf")):
+    def excuse(self, loss, since=0, until=float("inf"), despite_quorum=True):
         """Allows this loss for the commits that are acknowledged between two monotonic times."""
-        self._excuses.append((loss, since, until))
+        self._excuses.append((loss, since, until, despite_quorum))
 
     def may_lose_commits(self):
         return bool(self._excuses)
 
     def allowed_loss(self, ack):
-        return max((loss for loss, since, until in self._excuses if since <= ack["at"] <= until), default=Loss.NONE)
+        return max((loss for loss, since, until, despite_quorum in self._excuses
+                    if since <= ack["at"] <= until and (despite_quorum or not ack.get("has_quorum"))), default=Loss.NONE)
 
     def must_survive(self, ack):
         return self.allowed_loss(ack) == Loss.NONE

@@ -22,7 +22,7 @@ class SingleInstance(SingleAppCase):
         self.random = random.Random(SEED)
         network = Network(3)
         self.addCleanup(network.close)
-        self.start_cluster(*ON_PRIMARY, "--sync", "quorum", network=network)
+        self.start_cluster(*ON_PRIMARY, "--sync", "quorum", "--sync-wait", "response", network=network)
         planned, unplanned = [self.hand_off, self.restart, self.upgrade], [self.kill, self.freeze, self.partition, self.cut_one_way]
         deck = (planned + [self.hand_off] + unplanned) * EVENTS
         events = self.random.sample(deck[:EVENTS], EVENTS)

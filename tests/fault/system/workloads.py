@@ -238,7 +238,8 @@ class Bank(Workload):
             raise
         forwarded = not self.client.is_primary()
         for database, number in numbers.items():
-            self.note("ack", database=database, key=key, number=number, began=began, forwarded=forwarded)
+            has_quorum = self.client.holds_responses and self.databases[database][1] == "full"  # decision 0050
+            self.note("ack", database=database, key=key, number=number, began=began, forwarded=forwarded, has_quorum=has_quorum)
 
     def write(self, database, db, key=None, size=None):
         key, began = key or next(self.keys), time.monotonic()

@@ -31,7 +31,8 @@ args:
   - --lease-key={{ .Release.Name }}
   - --lease-ttl={{ .Values.lease.ttl }}
   - --sync={{ .Values.sync }}
-  - --sync-wait={{ .Values.syncWait }}
+  {{- $holdsResponses := and .Values.proxy.enabled (not (has (toString .Values.sync) (list "async" "1"))) }}
+  - --sync-wait={{ eq .Values.syncWait "auto" | ternary (ternary "response" "commit" $holdsResponses) .Values.syncWait }}
   - --run-on={{ .Values.runOn }}
   {{- if eq .Values.runOn "primary" }}
   - --set=runner-socket=/run/sluice-runner/socket
