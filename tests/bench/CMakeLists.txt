@@ -19,6 +19,13 @@ sluice_command_test(bench.writers FULL CPU_BOUND
   COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/writers" --seconds 1 --rounds 1 --binary $<TARGET_FILE:sluice>)
 sluice_command_test(bench.files FULL CPU_BOUND
   COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/files" --size 16 --tree 200 --many 500 --rounds 1 --binary $<TARGET_FILE:sluice>)
+pkg_check_modules(LIBPQ QUIET IMPORTED_TARGET libpq)  # from deploy/setup --full
+if(LIBPQ_FOUND)
+  add_executable(bench_web_app web_app.cc)
+  target_link_libraries(bench_web_app PRIVATE PkgConfig::SQLITE3 PkgConfig::LIBPQ Threads::Threads)
+  sluice_command_test(bench.web FULL SERIAL
+    COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/web" --seconds 1 --rounds 1 --binary $<TARGET_FILE:sluice> --app $<TARGET_FILE:bench_web_app>)
+endif()
 add_subdirectory(ageing)
 sluice_command_test(bench.ageing FULL CPU_BOUND
   COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/ageing/run" --hours 2 --seconds 5 --binary $<TARGET_FILE:sluice> --life $<TARGET_FILE:bench_life>)

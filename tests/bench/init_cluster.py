@@ -9,7 +9,7 @@ from object_stores import Minio, use_credentials
 HOSTS = ("127.0.0.2", "127.0.0.3", "127.0.0.4")
 
 
-def create_init_cluster(binary, root, cleanup, command_of):
+def create_init_cluster(binary, root, cleanup, command_of, init_flags=()):
     """Returns the nodes, not yet started. Only their paths, addresses and commands differ from the generated settings.
 
     `cleanup` is an ExitStack. `command_of(node)` returns the application, which listens at node.host and node.app_port.
@@ -19,7 +19,7 @@ def create_init_cluster(binary, root, cleanup, command_of):
     cleanup.callback(store.kill)
     store.start()
     files = pathlib.Path(root, "cluster")
-    subprocess.run([binary, "init", files, *HOSTS, "--backup", store.url("bench"), "--owner", "0:0", "--", "true"],
+    subprocess.run([binary, "init", files, *HOSTS, "--backup", store.url("bench"), "--owner", "0:0", *init_flags, "--", "true"],
                    check=True, stdout=subprocess.DEVNULL)
     nodes = []
     for number, host in enumerate(HOSTS):
