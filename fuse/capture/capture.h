@@ -58,7 +58,8 @@ class Capture : public Observer {
       return database.fault().empty() && error.code != Errc::unsupported;
     });
   }
-  /// True if capture_all() would log nothing, and would succeed. Does not block, and may be false needlessly.
+  /// True if capture_all() would log nothing, and would succeed. May be false needlessly. It may
+  /// wait for one poll of the tailer and read WAL headers, but never waits for a sync or a client.
   virtual bool has_captured_all() = 0;
   /// Serves a withheld database (Store::withhold()) with its files as they are, and replicates their
   /// difference from the log. Blocks. Errc::not_found if it is not withheld.

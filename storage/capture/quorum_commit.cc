@@ -157,7 +157,8 @@ Result<void> QuorumCommit::capture_for_sync(const sqlite::WalPosition& end) {
     is_checkpoint = index == nullptr || index->is_locked(sqlite::ShmLock::checkpoint);
     break;
   }
-  // Otherwise only the writer syncs the WAL, and it publishes nothing before the sync has returned.
+  // A checkpoint's sync does not block the writer, so the frames must be synced before they leave. Any other
+  // sync is the writer's own, which publishes its commit only after the sync has returned.
   return is_checkpoint ? Result<void>() : pipeline_.release_unpublished();
 }
 

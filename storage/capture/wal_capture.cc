@@ -410,8 +410,8 @@ Result<void> WalCapture::capture_unpublished(std::uint32_t last) {
   return {};
 }
 
-// Without a shared wal-index, every complete commit counts as published. With one, a commit whose writer has
-// gone will never be.
+// Only a commit whose writer still holds the write lock of a shared wal-index is captured as unpublished. In
+// every other case, an ordinary capture suffices.
 Result<void> WalCapture::capture_synced(const WalPosition& end) {
   if (end.frame == 0 || files_.wal() == nullptr || files_.liveness() != Liveness::live)
     return capture(Trigger::gate);
