@@ -238,7 +238,9 @@ int ReplicaForwarding::before_commit(const fuse::Op& op) {
 // so its gate opens only when a quorum has it too. A failover in between ends the delegation.
 int ReplicaForwarding::sync_commit(const fuse::Op& op) {
   const SyncPolicy& sync = parts_.config.sync;
-  if (!parts_.gate.is_enabled() || (sync.mode.waits() && !sync.needed(op.database).waits())) return 0;
+  // A node without its own `sync` setting follows the primary's gate, so only an explicit rule exempts.
+  const bool is_exempt = sync.mode.waits() && !sync.needed(op.database).waits();
+  if (!parts_.gate.is_enabled() || is_exempt) return 0;
   const auto outcome = std::make_shared<std::promise<Result<void>>>();
   const auto set = [outcome](const Result<void>& durable) { outcome->set_value(durable); };
   if (const auto known = parts_.gate.wait(parts_.gate.generation(), this, set)) set(*known);

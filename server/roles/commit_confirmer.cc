@@ -30,7 +30,8 @@ void CommitConfirmer::start() {
   });
 }
 
-// A round takes the marks away before it has their quorum. So none may be open, or begin meanwhile.
+// A round takes the marks and the manifest's changes away before it has their quorum. So this reads those
+// first, and then checks that no round is open, and that none has left anything unconfirmed.
 bool CommitConfirmer::has_confirmed_all(std::optional<replication::OutputGate::Generation> since) {
   const auto sequence = gate_.settled(since);
   if (!sequence || !capture_.has_captured_all() || store_.manifest().end() != manifest_cursor_) return false;
@@ -39,7 +40,8 @@ bool CommitConfirmer::has_confirmed_all(std::optional<replication::OutputGate::G
     return database == nullptr || quorum_.has(name, database->pos().txid);
   };
   const auto changed = changed_.peek();
-  return changed && std::ranges::all_of(*changed, has_quorum) && gate_.settled(since) == sequence;
+  return changed && std::ranges::all_of(*changed, has_quorum) && open_rounds_ == 0 && !has_unconfirmed_ &&
+         gate_.settled(since) == sequence;
 }
 
 std::string CommitConfirmer::error() const {
@@ -64,10 +66,12 @@ void CommitConfirmer::capture_round() {
   const replication::OutputGate::Sequence sequence = gate_.shown();  // first, so that the capture covers it
   const Result<void> captured = capture_commits();
   if (state_ != State::running) return;  // finish() decides
+  ++open_rounds_;                        // before the round takes the marks; see has_confirmed_all()
   Result<Round> round = captured.has_value() ? take_changes(sequence) : captured.error();
-  if (round.has_error()) return conclude(sequence, round.error());
-  if (round->is_empty() && open_rounds_ == 0 && !has_unconfirmed_) return conclude(sequence, {});
-  ++open_rounds_;
+  if (round.has_error() || (round->is_empty() && open_rounds_ == 1 && !has_unconfirmed_)) {
+    --open_rounds_;
+    return conclude(sequence, round.has_error() ? round.error() : Result<void>());
+  }
   waiting_.post([this, next = std::move(*round)] { await_round(next); });
 }
 

@@ -26,8 +26,8 @@ class CommitConfirmer {
   void start();
   /// Call after each append to a log. Does not block.
   void appended(const std::string& database) { changed_.mark(database); }
-  /// True if a wait at the gate would succeed without waiting for anything. Does not block, and may be false
-  /// needlessly.
+  /// True if a wait at the gate would succeed without waiting for anything. May be false needlessly. Blocks
+  /// like fuse::Capture::has_captured_all().
   bool has_confirmed_all(std::optional<replication::OutputGate::Generation> since);
   /// Gives the gate up, after a short wait for the last commits. `is_captured`: clients can no longer commit,
   /// and the logs have all that they have committed. Idempotent, but not concurrently with itself or start().
