@@ -136,8 +136,9 @@ class Proxy {
   /// `deadline` passes. Pauses nest.
   virtual void pause_writes(MonotonicTime deadline) = 0;
   virtual void resume_writes() = 0;
-  /// Blocks until each request that has arrived so far is answered, or has run for `patience`. It then counts
-  /// as a long poll. WebSockets and event streams do not count. New requests are served meanwhile.
+  /// Blocks until each request that has arrived so far is answered, for at most about `patience`. New
+  /// requests are served meanwhile. A request that the application has had for that long is marked as a long
+  /// poll, and hand_over() does not wait for it. Neither waits for WebSockets and event streams.
   virtual void finish_requests(Duration patience) = 0;
   /// Call when the application has been started. Connects to it in the background until that succeeds.
   virtual void probe_application() = 0;

@@ -57,10 +57,8 @@ void ClientSession::notice_stop() {
   if (awaits_head_ && (is_ending_tunnel() || moves_to_next_process())) client_.socket().cancel();
 }
 
-bool ClientSession::is_awaited(MonotonicTime called, Duration patience) {
-  if (request_began_ > called || !delays_restart()) return false;
-  is_long_poll_ = monotonic_now() - request_began_ >= patience;
-  return !is_long_poll_;
+void ClientSession::mark_if_long_poll(Duration patience) {
+  if (exchange_ != nullptr && monotonic_now() - exchange_began_ >= patience) is_long_poll_ = true;
 }
 
 /// Returns false if the connection has ended or must end.
@@ -114,6 +112,7 @@ asio::awaitable<ClientSession::Next> ClientSession::serve_request() {
     CHECK(request_parser_.is_done());
     Exchange exchange(context_, client_, request, body, *destination);
     exchange_ = &exchange;
+    exchange_began_ = monotonic_now();
     if (!watch_.armed()) watch_client();
     const Exchange::Outcome outcome = co_await exchange.run(request.is_repeatable() && attempt == 1);
     exchange_ = nullptr;

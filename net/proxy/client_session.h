@@ -36,8 +36,10 @@ class ClientSession {
   void notice_stop();
   bool is_tunnel() const { return source_.is_tunnel; }
   void close_kept_connection() { kept_ = {}; }
-  /// See Proxy::finish_requests(), which was called at `called`.
-  bool is_awaited(MonotonicTime called, Duration patience);
+  /// Marks the current request if the application has had it for `patience` without finishing it.
+  void mark_if_long_poll(Duration patience);
+  /// True if a request that began before `time` still delays a restart.
+  bool serves_request_from(MonotonicTime time) const { return request_began_ <= time && delays_restart(); }
   bool is_long_poll() const { return is_long_poll_; }
   bool serves_read() const { return exchange_ != nullptr && exchange_->request().is_repeatable(); }
   /// False if the session has sent its last response, or awaits or relays one that need never end.
@@ -71,7 +73,8 @@ class ClientSession {
   bool is_closing_ = false;
   bool is_long_poll_ = false;
   Exchange* exchange_ = nullptr;  ///< while one runs
-  BackendConnection kept_;        ///< to the application, between two requests of one client
+  MonotonicTime exchange_began_{};
+  BackendConnection kept_;  ///< to the application, between two requests of one client
   Timer watch_{context_.loop};
   MessageParser request_parser_;
 };

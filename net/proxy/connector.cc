@@ -181,9 +181,9 @@ void Connector::set_upstream(const std::string& url) {
         watch_former_upstream(std::exchange(upstream_url_, url), std::exchange(tunnels_, {})));
 }
 
-// A machine that loses power closes no connection, so its requests would wait for their timeout. But after a
-// handoff, the former primary still finishes its requests, and passes on those that it has held. They end
-// only if it accepts no further tunnel. One that is stopping gets the time of one attempt to finish them.
+// Closes the tunnels to a former primary once that node accepts no new tunnel. A machine that has lost power
+// would leave them hanging. After a handoff, the former primary still answers, and may finish their requests.
+// A node that is stopping gets kConnectTimeout for that.
 asio::awaitable<void> Connector::watch_former_upstream(std::string url, Tunnels tunnels) {
   const auto has_ended = [](const std::weak_ptr<HttpConnection>& tunnel) { return tunnel.expired(); };
   const std::string any_cluster;

@@ -57,8 +57,8 @@ class ProxyImpl final : public Proxy {
   }
 
   void serve(ProxyNode& node) override {
-    // Each connection needs two descriptors. A quarter of them must remain for the databases and for
-    // replication.
+    // Each connection needs two descriptors. Clients may use half of the limit, and each kind of tunnel an
+    // eighth, which leaves a quarter for the databases and for replication.
     rlimit files{};
     ::getrlimit(RLIMIT_NOFILE, &files);
     const std::size_t count = count_threads(shared_.options);
@@ -115,7 +115,10 @@ class ProxyImpl final : public Proxy {
 
   void finish_requests(Duration patience) override {
     const MonotonicTime called = monotonic_now();
-    const auto is_awaited = [&](ClientSession& session) { return session.is_awaited(called, patience); };
+    const auto is_awaited = [&](ClientSession& session) {
+      session.mark_if_long_poll(patience);
+      return session.serves_request_from(called);
+    };
     poll_until(called + patience + kShortGrace, [&] { return !any_session(is_awaited); });
   }
 
