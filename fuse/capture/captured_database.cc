@@ -224,8 +224,10 @@ Result<int> CapturedDatabase::sync_wal(const Op& op, FunctionRef<int()> perform)
     }
     if (end) durability_.set_client_synced(*end);
   }
-  if (waits) TRY(quorum_.await_logged());
-  return 0;
+  const Result<void> confirmed = waits ? quorum_.await_logged() : Result<void>();
+  if (confirmed.has_value()) return 0;
+  durability_.set_client_synced({});  // SQLite will overwrite the frames of this commit
+  return confirmed.error();
 }
 
 // Handles both unlink and truncate.

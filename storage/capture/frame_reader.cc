@@ -57,17 +57,14 @@ std::optional<WalPosition> last_commit_in_wal(const DatabaseFiles& files, const 
   if (wal == nullptr) return std::nullopt;
   const auto header = sqlite::read_wal_header(*wal);
   if (header.has_error()) return std::nullopt;
-  WalPosition start{header->salts, 0, header->checksum};
+  const WalPosition beginning{header->salts, 0, header->checksum};
+  WalPosition start = header->salts == known.salts ? known : beginning;
   if (shm != nullptr && shm->liveness() == Liveness::live) {
+    // `known` may never have been published, and the next commit then overwrites its frames.
     const auto index = shm->read();
     const bool valid = index.has_value() && index->state == sqlite::HeaderState::valid;
-    if (valid && index->header.mx_frame != 0 && index->header.salts == header->salts)
-      start = index->position();
-  }
-  // If the commit at `known` has failed, the next one has overwritten its frames.
-  if (known.salts == header->salts && known.frame > start.frame) {
-    const auto frame = read_frame_header(*wal, header->page_size, known.frame);
-    if (frame.has_value() && *frame && (*frame)->checksum == known.checksum) start = known;
+    const bool has_frames = valid && index->header.mx_frame != 0 && index->header.salts == header->salts;
+    start = has_frames ? index->position() : beginning;
   }
   const auto scan = scan_chain(*wal, *header, start);
   return scan.has_value() ? std::optional(scan->end) : std::nullopt;

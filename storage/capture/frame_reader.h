@@ -33,7 +33,7 @@ Result<bool> has_frame(const File& wal, const sqlite::WalHeader& header, std::ui
 Result<sqlite::WalScan> scan_chain(const File& wal, const sqlite::WalHeader& header,
                                    const sqlite::WalPosition& start, FrameSet* frames = nullptr);
 /// Returns the last commit in the WAL, even if it is unpublished, or nullopt if that cannot be determined.
-/// `known` is an earlier commit at which the search can start. Thread-safe.
+/// `known` is an earlier commit at which the search starts without a shared wal-index. Thread-safe.
 std::optional<sqlite::WalPosition> last_commit_in_wal(const DatabaseFiles& files,
                                                       const sqlite::WalPosition& known);
 

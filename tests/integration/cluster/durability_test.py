@@ -85,20 +85,14 @@ class Synced(StaticCase):
     def test_commits_that_overwrite_a_failed_one_wait(self):
         primary, replica = self.held_pair("1s")
         db = self.open(primary, "INSERT INTO t VALUES(1)")
-        for rows in "(1)", "(zeroblob(20000))":
+        for failing in "(1)", "(2)", "(zeroblob(20000))":
             self.link.stall()
             with self.assertRaisesRegex(sqlite3.OperationalError, "I/O error"):
-                db.execute("INSERT INTO t VALUES" + rows)
+                db.execute("INSERT INTO t VALUES" + failing)
             self.link.heal()
             wait_same_position(primary, replica, "app.db")
-            db.execute("INSERT INTO t VALUES(2)")
+            db.execute("INSERT INTO t VALUES(3)")
             self.assertEqual(count(replica.path("app.db")), count(primary.path("app.db")))
-            self.link.stall()
-            with self.assertRaisesRegex(sqlite3.OperationalError, "I/O error"):
-                db.execute("INSERT INTO t VALUES(3)")
-            self.link.heal()
-            wait_same_position(primary, replica, "app.db")
-            db.execute("INSERT INTO t VALUES(4)")
 
     def test_normal_commit_returns_and_its_checkpoint_waits(self):
         primary, replica = self.held_pair()
