@@ -96,6 +96,8 @@ asio::awaitable<ClientSession::Next> ClientSession::serve_request() {
   } else if (!request_parser_.is_done()) {
     reply = co_await receive_body(body);
   }
+  // A new connection may have replaced this one after the request was read. Nothing could answer it then.
+  if (!client_.socket().is_open()) co_return Next::close;
   slot_.set_evictable(false);
   if (request.client != kept_.client) close_kept_connection();  // a tunnel carries many clients
   const MonotonicTime arrived = monotonic_now();

@@ -82,7 +82,9 @@ bool Exchange::may_keep_connection() const {
 bool Exchange::is_doubtful_response() const {
   const unsigned status = response_parser_.head().status;
   const bool may_leave_body_unread = status >= 300 && status != 302 && status != 303 && !body_.tail().empty();
-  return !destination_.tunnel_epoch && (status == 204 || status == 304 || may_leave_body_unread);
+  const bool may_close_unannounced = status >= 500;  // as uvicorn does after an exception
+  return !destination_.tunnel_epoch &&
+         (status == 204 || status == 304 || may_leave_body_unread || may_close_unannounced);
 }
 
 /// Returns nullopt once response_parser_ has the final head.

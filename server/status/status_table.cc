@@ -109,8 +109,8 @@ std::string node_settings(const json::object& status) {
     out += "election  " + text(election->as_object(), "state") + "\n";
   if (const json::value* sync = status.if_contains("sync")) {
     const json::object& o = sync->as_object();
-    out += fmt::format("sync      {}, {} commits waiting, {} refused\n", text(o, "mode"), text(o, "waiting"),
-                       text(o, "refused"));
+    out += fmt::format("sync      {} (sync-wait: {}), {} commits waiting, {} refused\n", text(o, "mode"),
+                       text(o, "wait"), text(o, "waiting"), text(o, "refused"));
   }
   return out + access_lines(status) + application_lines(status) + backup_errors(status);
 }

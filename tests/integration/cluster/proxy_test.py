@@ -1,6 +1,7 @@
 """The HTTP proxy in front of a small web application (tests/support/web_app.py)."""
 
 import concurrent.futures
+import contextlib
 import hashlib
 import http.client
 import itertools
@@ -486,6 +487,7 @@ class Protocol(ProxyCase):
                     ("GET", None, "204 No Content\r\nContent-Length: 44\r\n\r\n", 204, b""),
                     ("GET", None, "304 Not Modified\r\nContent-Length: 44\r\n\r\n", 304, b""),
                     ("GET", None, "100 Continue\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok", 200, b"ok"),
+                    ("GET", None, "500 Internal Server Error\r\nContent-Length: 2\r\n\r\nno", 500, b"no"),
                     ("POST", b"unread", "403 Forbidden\r\nContent-Length: 2\r\n\r\nno", 403, b"no"),
                     ("POST", smuggled, "200 OK\r\nContent-Length: 2\r\n\r\nok", 200, b"ok"),
                     ("POST", smuggled * 50_000, "403 Forbidden\r\nContent-Length: 2\r\n\r\nno", 403, b"no"))
@@ -535,6 +537,18 @@ class Protocol(ProxyCase):
         self.assertEqual(self.requests_of(primary), ["POST /"])
         stalled.sendall(b"x")
         self.assertIn(b" 200 ", self.read_until(stalled, b"\r\n"))
+
+    def test_request_of_a_replaced_connection_is_not_executed(self):
+        primary = self.proxied("primary", extra=["--set", "proxy.max-connections=4"])
+        primary.suspend()  # so that it accepts all of them at once
+        clients = [self.raw(primary, b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n") for _ in range(20)]
+        primary.resume()
+        answered = 0
+        for client in clients:
+            with contextlib.suppress(ConnectionResetError):
+                answered += client.recv(100).startswith(b"HTTP/1.1 200")
+        self.send(primary, "GET", "/")
+        self.assertEqual(self.requests_of(primary).count("POST /"), answered)
 
     def test_uploads_cannot_fill_the_data_disk(self):
         primary = self.proxied("primary")
