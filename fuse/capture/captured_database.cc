@@ -39,8 +39,8 @@ bool CapturedDatabase::reads_mount() const {
 
 bool CapturedDatabase::waits_for_quorum(const Op& op) {
   if (!pipeline_->uses_quorum()) return false;
+  if (op.file == FileKind::journal && journal_end_waits() && ends_journal(op)) return true;
   if (!pipeline_->holds_all_commits()) return op.kind == OpKind::fsync;
-  if (op.file == FileKind::journal) return ends_journal(op);
   if (op.file == FileKind::database) return op.kind == OpKind::fsync;
   if (op.file != FileKind::wal || op.kind != OpKind::write) return false;
   const auto frame = quorum_.commit_frame(op.offset, op.data);
@@ -176,10 +176,15 @@ Result<int> CapturedDatabase::dispatch(const Op& op, FunctionRef<int()> perform,
 }
 
 Result<int> CapturedDatabase::sync_database(const Op& op, FunctionRef<int()> perform) {
-  const bool lacks_journal = waits_only_at_sync() && state().has_unjournaled_writes;
+  // A sync that the kernel sends again after a hot restart must wait too. So neither of these two depends on
+  // what this process has seen of the transaction's writes.
+  const bool has_journal = state().has_open_journal;
+  const bool lacks_journal =
+      waits_only_at_sync() && op.write_access && !op.own && !has_journal && files_.share_wal() == nullptr;
+  if (has_journal && waits_only_at_sync()) is_journal_commit_synced_ = true;
   TRY_ASSIGN(const int rc, file_.sync(op.handle, perform));
   if (rc != 0) return rc;
-  if (lacks_journal) TRY(quorum_.await_logged());
+  if (lacks_journal) TRY(quorum_.await_logged(storage::QuorumCommit::Patience::until_timeout));
   // Another program can sync the file in the middle of a transaction. If that sync missed the quorum,
   // commit_journal() would expect a rollback, and would let the writer's COMMIT pass without a quorum.
   if (pipeline_->uses_quorum() && (op.own || op.by_last_writer)) TRY(quorum_.commit_journal());
@@ -193,14 +198,15 @@ Result<int> CapturedDatabase::then_sync(Result<int> outcome) {
 
 Result<int> CapturedDatabase::end_journal(const Op& op, FunctionRef<int()> perform) {
   has_ended_journal_ = true;
-  if (pipeline_->holds_all_commits()) TRY(quorum_.commit_journal());
+  if (journal_end_waits()) TRY(quorum_.commit_journal());
+  is_journal_commit_synced_ = false;
   return then_sync(pipeline_->end_journal(op.kind == OpKind::unlink, perform));
 }
 
 // The change set stays held back until the database's own journal ends.
 int CapturedDatabase::prepare_super_journal_commit(std::string_view super_journal) {
   if (!state().has_open_journal || !storage::takes_part(context_.store, name(), super_journal)) return 0;
-  if (pipeline_->holds_all_commits()) {
+  if (journal_end_waits()) {
     const Result<void> committed = quorum_.commit_journal();
     return committed.has_error() ? to_errno(committed.error()) : 0;
   }
@@ -212,6 +218,7 @@ int CapturedDatabase::prepare_super_journal_commit(std::string_view super_journa
 // satisfies I2, so capture does not sync those frames again. In both cases, SQLite promises that the commits
 // survive a power failure, so they must also survive a failover.
 Result<int> CapturedDatabase::sync_wal(const Op& op, FunctionRef<int()> perform) {
+  using Patience = storage::QuorumCommit::Patience;
   const auto end = storage::last_commit_in_wal(files_, durability_.client_synced());
   const bool waits = waits_only_at_sync() && op.write_access && !op.own && (!end || end->frame != 0);
   if (waits) TRY(quorum_.capture_for_sync(end.value_or(sqlite::WalPosition())));
@@ -224,7 +231,11 @@ Result<int> CapturedDatabase::sync_wal(const Op& op, FunctionRef<int()> perform)
     }
     if (end) durability_.set_client_synced(*end);
   }
-  const Result<void> confirmed = waits ? quorum_.await_logged() : Result<void>();
+  // Only a shared wal-index shows capture that SQLite has abandoned a commit whose frames are complete.
+  // Without one, the sync must therefore not fail for as long as this node stays the primary.
+  const auto patience =
+      files_.liveness() == storage::Liveness::live ? Patience::until_timeout : Patience::until_role_ends;
+  const Result<void> confirmed = waits ? quorum_.await_logged(patience) : Result<void>();
   if (confirmed.has_value()) return 0;
   durability_.set_client_synced({});  // SQLite will overwrite the frames of this commit
   return confirmed.error();

@@ -81,6 +81,7 @@ class CapturedDatabase {
   Result<UniqueFd> open_during_unlink(const Op& op);
   bool waits_for_quorum(const Op& op);
   bool waits_only_at_sync() const { return pipeline_->uses_quorum() && !pipeline_->holds_all_commits(); }
+  bool journal_end_waits() const { return pipeline_->holds_all_commits() || is_journal_commit_synced_; }
   int to_errno(const Error& error) const;
   // These return the errno of the operation or 0, or an error if capture refuses it. `locked` is the result
   // of open_during_unlink().
@@ -107,8 +108,9 @@ class CapturedDatabase {
   /// I2: all clients sync the WAL through one backing descriptor, which reports an error only once. A sync
   /// therefore records its outcome before the next one starts.
   Mutex wal_sync_mutex_{"CapturedDatabase.wal_sync"};
-  std::atomic<int> commits_{0};                 ///< see is_committing()
-  std::atomic<bool> has_ended_journal_{false};  ///< SQLite has run a write transaction with a journal
+  std::atomic<int> commits_{0};                        ///< see is_committing()
+  std::atomic<bool> has_ended_journal_{false};         ///< SQLite has run a write transaction with a journal
+  std::atomic<bool> is_journal_commit_synced_{false};  ///< the file was synced during the open journal
 };
 
 }  // namespace sluice::fuse

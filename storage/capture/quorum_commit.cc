@@ -162,10 +162,11 @@ Result<void> QuorumCommit::capture_for_sync(const sqlite::WalPosition& end) {
   return is_checkpoint ? Result<void>() : pipeline_.release_unpublished();
 }
 
-Result<void> QuorumCommit::await_logged() {
+Result<void> QuorumCommit::await_logged(Patience patience) {
   const LatencyTimer timer(&context_.counters.quorum_commits);
   TRY(pipeline_.make_durable());
-  MonotonicTime deadline = deadline_in(context_.options.quorum->timeout());
+  MonotonicTime deadline = deadline_in(
+      patience == Patience::until_timeout ? context_.options.quorum->timeout() : std::chrono::years(10));
   Result<void> outcome = await_quorum(pipeline_.database().log().sendable(), deadline, std::nullopt);
   if (outcome.has_error()) context_.counters.refused_commits.fetch_add(1, std::memory_order_relaxed);
   return outcome;

@@ -32,8 +32,9 @@ class QuorumCommit {
                         FunctionRef<bool()> is_fenced);
   /// Call before a client's sync of the WAL, whose last commit is at `end`. await_logged() follows the sync.
   Result<void> capture_for_sync(const sqlite::WalPosition& end);
+  enum class Patience { until_timeout, until_role_ends };
   /// Waits until a quorum has what has been logged so far.
-  Result<void> await_logged();
+  Result<void> await_logged(Patience patience);
   /// Waits for the open journal transaction, unless it is being rolled back or is already acknowledged.
   Result<void> commit_journal();
   /// Captures a new database's first commit, which is complete and has no journal, and waits for it.

@@ -94,6 +94,31 @@ class Synced(StaticCase):
             db.execute("INSERT INTO t VALUES(3)")
             self.assertEqual(count(replica.path("app.db")), count(primary.path("app.db")))
 
+    def test_sync_without_a_shared_index_outlasts_the_timeout(self):
+        primary, replica = self.held_pair("200ms")
+        db = self.open(primary, "PRAGMA locking_mode=exclusive; PRAGMA journal_mode=wal; CREATE TABLE t(x)", "alone.db")
+        self.link.stall()
+        waiting = self.pool.submit(db.execute, "INSERT INTO t VALUES(1)")
+        time.sleep(1)
+        self.assertFalse(waiting.done())
+        self.link.heal()
+        waiting.result(30)
+        self.assertEqual(count(replica.path("alone.db")), 1)
+
+    def test_sync_that_a_hot_restart_repeats_still_waits(self):
+        primary, replica = self.held_pair()
+        for mode in "delete", "memory", "wal":
+            db = self.open(primary, f"PRAGMA journal_mode={mode}; CREATE TABLE t(x)", mode + ".db")
+            self.link.stall()
+            waiting = self.pool.submit(db.execute, "INSERT INTO t VALUES(1)")
+            wait_until(lambda: primary.status()["sync"]["waiting"], 30, "the commit waits")
+            self.assert_held(waiting)
+            primary.wait_worker(after=primary.kill_worker())
+            self.assert_held(waiting)
+            self.link.heal()
+            waiting.result(30)
+            self.assertEqual(count(replica.path(mode + ".db")), 1)
+
     def test_normal_commit_returns_and_its_checkpoint_waits(self):
         primary, replica = self.held_pair()
         db = self.open(primary, "PRAGMA synchronous=normal; INSERT INTO t VALUES(1)")
