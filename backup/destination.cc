@@ -23,7 +23,7 @@ constexpr auto kRepairPause = std::chrono::minutes(1);
 constexpr unsigned kQuickRetries = 4;
 constexpr auto kClockCheckInterval = std::chrono::seconds(5);
 /// From the beginning of a new backup until its first verification.
-constexpr std::int64_t kEarlyVerifyMs = 60 * Policy::kMinute;
+constexpr std::int64_t kEarlyVerifyMs = 5 * Policy::kMinute;
 /// Until then, the record of the last verification has this text, followed by the time of that beginning.
 constexpr std::string_view kNotVerifiedSince = "not since ";
 
@@ -141,9 +141,19 @@ BackupStatus Destination::status() const {
       since_ms != 0 && local_.manifest().file_count() != 0)
     status.lag_ms = std::max(status.lag_ms, local_.clock().wall_ms() - since_ms);
   status.requests = remote_->requests();
+  status.restorable_from_ms = tree_maintainer_.oldest_ms();
+  if (status.restorable_from_ms != 0 && policy_.retention_ms != 0)
+    status.restorable_from_ms =
+        std::max(status.restorable_from_ms, local_.clock().wall_ms() - policy_.retention_ms);
   const std::int64_t oldest_ms = oldest_report_ms();
   std::erase_if(status.kept, [oldest_ms](const KeptPoint& point) { return point.found_ms < oldest_ms; });
   return status;
+}
+
+Result<void> Destination::read_named_points() {
+  TRY_ASSIGN(auto points, list_named_points(*remote_));
+  board_.set_named_points(std::move(points));
+  return {};
 }
 
 std::int64_t Destination::oldest_report_ms() const {
@@ -634,8 +644,8 @@ Result<void> Destination::compact_tree() {
 }
 
 void Destination::schedule_tree_expiry() {
-  if (policy_.retention_ms == 0) return;
   if (!has_expired_tree_) return schedule(Chore::expire_tree, short_delay());  // as for the databases
+  if (policy_.retention_ms == 0) return;
   schedule(
       Chore::expire_tree,
       milliseconds(
@@ -654,6 +664,7 @@ Result<void> Destination::expire_tree() {
 Result<void> Destination::find_absent() {
   TRY_ASSIGN(const auto kept, read_kept_points(*remote_, oldest_report_ms()));
   for (const KeptPoint& point : kept) board_.report_kept(point);
+  TRY(read_named_points());
   TRY_ASSIGN(const auto names,
              find_archives(*remote_, [this](const std::string& name) { return !is_absent(name); }));
   TRY_ASSIGN(const Outcomes outcomes, delete_lost(names, false));

@@ -72,6 +72,8 @@ class Destination {
   /// Ends all work without waiting for it.
   void cancel();
   BackupStatus status() const;
+  /// Brings BackupStatus::named_points up to date. Blocks.
+  Result<void> read_named_points();
 
  private:
   struct Maintained {

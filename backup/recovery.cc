@@ -187,7 +187,10 @@ void Recovery::run() {
       changed_.notify_all();
       return;
     }
-    activity_ = "this node has no data and waits for its backup: " + done.error().message;
+    const bool has_files = !value_or(local_.fs().list(local_.fs_dir()), {}).empty();
+    activity_ = (has_files ? "this node keeps its files in " + local_.fs_dir() + ", but first"
+                           : "this node has no data and") +
+                " waits for its backup: " + done.error().message;
     if (std::exchange(last_code, done.error().code) != done.error().code ||
         attempt % kAttemptsPerLogLine == 0)
       LOG_ERROR("{}; to start empty instead, remove {}", activity_,

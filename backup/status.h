@@ -7,6 +7,7 @@
 #include <vector>
 
 #include "backup/archive/kept_points.h"
+#include "backup/archive/named_points.h"
 
 namespace sluice::backup {
 
@@ -23,6 +24,8 @@ struct BackupStatus {
   std::uint64_t errors = 0;
   std::uint64_t repairs = 0;  ///< snapshots requested because of damaged objects
   std::vector<KeptPoint> kept{};
+  std::int64_t restorable_from_ms = 0;  ///< everything can be restored to any time from then on
+  std::vector<NamedPoint> named_points{};
 };
 
 /// The state of a replica that follows a backup.

@@ -59,6 +59,11 @@ void StatusBoard::set_verified(std::int64_t wall_ms) {
   status_.verified_ms = wall_ms;
 }
 
+void StatusBoard::set_named_points(std::vector<NamedPoint> points) {
+  MutexLock lock(mutex_);
+  status_.named_points = std::move(points);
+}
+
 std::vector<std::string> StatusBoard::failing(Work work) const {
   MutexLock lock(mutex_);
   std::vector<std::string> names;

@@ -24,6 +24,7 @@ class StatusBoard {
   void report_kept(const KeptPoint& point) EXCLUDES(mutex_);
   void set_uploaded() EXCLUDES(mutex_);
   void set_verified(std::int64_t wall_ms) EXCLUDES(mutex_);
+  void set_named_points(std::vector<NamedPoint> points) EXCLUDES(mutex_);
   /// The databases whose last `work` has failed, sorted.
   std::vector<std::string> failing(Work work) const EXCLUDES(mutex_);
   /// Leaves lag_ms and requests at 0.

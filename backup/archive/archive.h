@@ -39,6 +39,7 @@ class Archive {
 
   bool has_conditional_writes() const { return store_->has_conditional_writes(); }
   std::string url() const;
+  std::string key(const Object& object) const;
   std::string url(const Object& object) const { return store_->url() + "/" + key(object); }
   /// Adds the object's URL to an error of its decoder.
   Error blame(const Object& object, const Error& error) const;
@@ -65,7 +66,6 @@ class Archive {
   Catalog to_catalog(const std::vector<ObjectInfo>& listed) const;
 
  private:
-  std::string key(const Object& object) const;
   std::string thinning_mark_prefix() const { return directory_ + "thinned-"; }
 
   ObjectStore* store_;

@@ -227,6 +227,16 @@ Result<std::optional<TreeOrigin>> read_latest_origin(ObjectStore& store) {
   return std::optional(origin);
 }
 
+Result<std::int64_t> read_oldest_time(ObjectStore& store, const PointObjects& listed) {
+  for (const PointObject& object : listed) {
+    if (!object.is_complete()) continue;
+    const auto origin = read_origin(store, object);
+    if (origin.has_value()) return origin->time_ms;
+    if (origin.error().code != Errc::corrupt) return origin.error();
+  }
+  return 0;
+}
+
 Result<void> read_tree(ObjectStore& store, std::int64_t time_ms, Tree& tree, const Inventory& inventory) {
   TRY_ASSIGN(std::vector<std::uint64_t> generations, list_generations(store));
   const bool has_expired = !generations.empty() && generations.front() != 1;

@@ -41,6 +41,9 @@ struct Tree {
 /// The writer of the latest point, without reading the tree; nullopt if there is none.
 Result<std::optional<TreeOrigin>> read_latest_origin(ObjectStore& store);
 
+/// The time of the oldest state among the `listed` objects; 0 if there is none that can be read.
+Result<std::int64_t> read_oldest_time(ObjectStore& store, const PointObjects& listed);
+
 /// Makes `tree` the state at `time_ms`, and reads only the points that it lacks. It is empty if the backup
 /// began later. Sets Tree::damage if it has to stop at an earlier state, also because the points do not reach
 /// the end that `inventory` records. Errc::position if retention has removed that time.

@@ -186,8 +186,9 @@ Result<void> TreeMaintainer::repack(Tree& tree) {
 // ---- Retention ----
 
 Result<bool> TreeMaintainer::expire() {
-  if (policy_.retention_ms == 0) return false;
   TRY_ASSIGN(PointObjects listed, list_all_points(remote_));
+  TRY_ASSIGN(oldest_ms_, read_oldest_time(remote_, listed));
+  if (policy_.retention_ms == 0) return false;
   TRY_ASSIGN(const bool is_own_backup, is_own(listed));
   if (!is_own_backup) return false;
   TRY_ASSIGN(const auto oldest, find_oldest_needed(listed));

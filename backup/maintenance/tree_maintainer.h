@@ -1,5 +1,6 @@
 #pragma once
 
+#include <atomic>
 #include <span>
 
 #include "backup/archive/policy.h"
@@ -28,6 +29,8 @@ class TreeMaintainer {
   /// Removes what no time within the retention needs, and merges the generations that version 0.1 has left.
   /// Returns false if nothing can expire before the next point.
   Result<bool> expire();
+  /// The time of the oldest state that the last expire() has found, or 0. Thread-safe.
+  std::int64_t oldest_ms() const { return oldest_ms_; }
 
  private:
   Result<bool> is_own(const PointObjects& listed);
@@ -46,6 +49,7 @@ class TreeMaintainer {
   const Policy& policy_;
   Clock& clock_;
   const std::uint64_t cluster_;
+  std::atomic<std::int64_t> oldest_ms_{0};
   PointObject beginning_;  ///< the latest complete object that compact() has seen
 };
 
