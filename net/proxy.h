@@ -142,6 +142,8 @@ class Proxy {
   virtual void finish_requests(Duration patience) = 0;
   /// Call when the application has been started. Connects to it in the background until that succeeds.
   virtual void probe_application() = 0;
+  /// While this is false, requests for the application wait as if it did not listen. Initially true.
+  virtual void set_application_ready(bool is_ready) = 0;
   /// True if the last attempt to connect to the application, since probe_application(), has succeeded.
   virtual bool is_application_listening() const = 0;
   virtual ProxyStatus status() const = 0;

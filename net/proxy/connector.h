@@ -28,6 +28,7 @@ struct ApplicationState {
   /// See ProxyStatus::application_failure.
   std::string failure() const EXCLUDES(mutex_);
 
+  std::atomic<bool> is_ready{true};                      ///< see Proxy::set_application_ready()
   std::atomic<bool> is_refusing{false};                  ///< the last attempt to connect to it failed
   std::atomic<MonotonicTime> listening_since{kLongAgo};  ///< when `is_refusing` last became false
 

@@ -127,6 +127,8 @@ class ProxyImpl final : public Proxy {
     probe_if_refusing();
   }
 
+  void set_application_ready(bool is_ready) override { shared_.application.is_ready = is_ready; }
+
   bool is_application_listening() const override { return !shared_.application.is_refusing; }
 
   ProxyStatus status() const override {

@@ -7,6 +7,7 @@ namespace {
 
 constexpr auto kRetryInterval = std::chrono::milliseconds(50);
 constexpr const char* kNoApplication = "the application does not accept connections";
+constexpr const char* kNotReady = "the application does not pass its health check";
 /// Fly's proxy does not replay a longer request.
 constexpr std::uint64_t kMaxReplayBytes = 1'000'000;
 
@@ -65,7 +66,11 @@ asio::awaitable<Router::Route> Router::route(const ProxyRequest& request, Socket
       if (request.kind == Kind::read || !request.is_repeatable())
         destination.ended_writes = node_.ended_writes();
       destination.generation = node_.generation();
-      auto connected = co_await connector_.to_application(&kept);
+      Result<BackendConnection> connected = BackendConnection();
+      if (connector_.application().is_ready)
+        connected = co_await connector_.to_application(&kept);
+      else
+        connected = make_error(Errc::unavailable, kNotReady);
       if (connected.has_value()) {
         destination.backend = std::move(*connected);
         if (options_.runs_on_primary) co_await await_start_delay();
@@ -188,6 +193,7 @@ asio::awaitable<ProxyReply> Router::health() {
   if (options_.runs_on_primary && !node_.is_leading()) co_return replication_health();
   Result<BackendConnection> connected = co_await connector_.to_application();
   if (connected.has_error()) co_return ProxyReply{503, kNoApplication};
+  if (!connector_.application().is_ready) co_return ProxyReply{503, kNotReady};
   co_return replication_health();
 }
 
