@@ -46,19 +46,20 @@ Result<UniqueFd> open_fusectl_file(dev_t device, const char* name, int access) {
 
 }  // namespace
 
-std::vector<MountEntry> list_mounts() {
-  std::ifstream in("/proc/self/mountinfo");
+std::vector<MountEntry> list_mounts(const std::string& process) {
+  std::ifstream in("/proc/" + process + "/mountinfo");
   std::vector<MountEntry> mounts;
   for (std::string line; std::getline(in, line);) {
     // "36 35 98:0 /root /mount/point options - type source options"
     std::istringstream fields(line);
-    std::string skipped, path, type, source;
+    std::string skipped, path, options, type, source;
     unsigned major_number = 0, minor_number = 0;
     char colon = 0;
-    fields >> skipped >> skipped >> major_number >> colon >> minor_number >> skipped >> path;
+    fields >> skipped >> skipped >> major_number >> colon >> minor_number >> skipped >> path >> options;
     while (fields && skipped != "-") fields >> skipped;
     if (fields >> type >> source)
-      mounts.push_back({unescape(path), type, unescape(source), makedev(major_number, minor_number)});
+      mounts.push_back({unescape(path), type, unescape(source), makedev(major_number, minor_number),
+                        options.starts_with("ro")});
   }
   return mounts;
 }

@@ -20,10 +20,11 @@ struct MountEntry {
   std::string type;
   std::string source;
   dev_t device = 0;
+  bool is_read_only = false;
 };
 
-/// Returns an empty list if /proc is not mounted.
-std::vector<MountEntry> list_mounts();
+/// `process` is a name in /proc. Returns an empty list if there is no such process, or /proc is not mounted.
+std::vector<MountEntry> list_mounts(const std::string& process = "self");
 /// Returns the topmost mount at the canonical `path`. Its type is empty if there is none.
 MountEntry mounted_at(const std::string& path);
 

@@ -49,11 +49,11 @@ Result<void> check_empty(const std::string& path) {
   if (!dir) return errno_error("open mount point " + path, errno);
   while (const dirent* entry = ::readdir(dir.get())) {
     const std::string_view name = entry->d_name;
-    if (name == "." || name == "..") continue;
+    if (name == "." || name == ".." || name == kCoveredDataName || name == "lost+found") continue;
     if (!is_leftover_side_file(path, name))
       return bad_mount_point(
-          path, fmt::format("the directory is not empty (it has \"{}\"); move its files elsewhere, "
-                            "start Sluice, and add any database that you need with `sluice import`",
+          path, fmt::format("the directory is not empty (it has \"{}\"); choose an empty one, or let "
+                            "`sluice protect` take it over with its files",
                             name));
     LOG_WARN("{}/{} was left by a process that had lost its mount; it stays under the new one", path, name);
   }
