@@ -1,6 +1,8 @@
 # Example for: sluice mount --config sluice.yml. See docs/reference/configuration.md for all keys and defaults.
 # $NAME and ${NAME} expand to environment variables.
 
+# name: my-app              # for commands, if the machine has several nodes
+
 fuse:
   dir: /srv/databases        # mount point; must be empty
   allow-other: false         # true: users other than the one that runs Sluice can use the mount
@@ -73,6 +75,7 @@ lease:
 
 backup:
   # url: s3://my-bucket/prod         # or gs://…, abs://…, file:///mnt/backup/sluice, or a list; the same on all nodes
+  # credentials-file: /etc/sluice/credentials  # AWS_ACCESS_KEY_ID=… and so on, one per line
   # exclude: [previews]              # databases that replicate, but are not backed up
   # restore-from: s3://my-bucket/prod  # for a staging cluster: start from this backup, and never write to it
   # restore-unencrypted: true  # read restore-from without the key
@@ -100,7 +103,13 @@ sync-databases: ""           # per-database overrides: "cache/*=async,payments.d
 
 ephemeral: false             # true: the disk and the address do not last; start from the bucket of backup.url
 run-on: all                  # primary: only the primary runs the application, which may then keep state in memory
-stop-timeout: 20s            # with run-on primary, the time from SIGTERM to SIGKILL
+# service: [my-app]          # systemd services that replace exec; `sluice protect` sets them up
+restart-app: false           # true: start the application again whenever it ends; the systemd units set it
+restart-status: 0,100        # exit statuses with which the application asks for a restart
+stop-signal: SIGTERM
+stop-timeout: 20s            # the time from the stop signal to SIGKILL
+# health-check: /health      # a path at proxy.target, or a URL; requests wait until it answers with a status below 400
+health-timeout: 30s          # an application whose health check gets no answer for this long is restarted
 runner-socket: ""            # with run-on primary, replaces exec for an application in another container
 skip-sync: false             # true: start the application before a replica has caught up
 unmount-wait: 5s

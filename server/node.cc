@@ -3,6 +3,7 @@
 #include <malloc.h>
 #include <signal.h>
 #include <sys/eventfd.h>
+#include <sys/statvfs.h>
 #include <unistd.h>
 
 #include <atomic>
@@ -131,6 +132,8 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   StatusHistory history() override { return sampler_.history(); }
   net::Credentials credentials() const override { return secrets_->credentials(); }
   Result<void> upgrade() override;
+  Result<void> stop_application_manually(bool is_for_restore) override;
+  Result<void> start_application_manually() override;
   bool prepares_application() const override { return application_->is_preparing(); }
   const std::string& mountpoint() const override { return config_.mountpoint; }
   storage::Store& store() override { return *store_; }
@@ -176,6 +179,7 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   bool has_only_copy_of_changes() const;
   void await_lease_for_last_uploads();
   void stop_application();
+  Result<std::string> stop_marker() const;
 
   const Config config_;
   SyncSettings sync_{config_.sync};
@@ -302,6 +306,12 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   parts_->on_applied = [this](const std::string& database) { notifier_.changed(database); };
   application_ = std::make_unique<NodeApplication>(config_, std::move(runner_socket_), proxy());
   parts_->application = application_.get();
+  if (const auto marker = stop_marker(); marker && value_or(store_->fs().exists(*marker), false)) {
+    LOG_WARN("the application stays stopped until `sluice app start`");
+    using enum ApplicationStatus::State;
+    const Bytes reason = value_or(read_file(store_->fs(), *marker, 100), {});
+    TRY(application_->stop_manually(as_text(reason) == to_string(restoring) ? restoring : stopped));
+  }
   follows_first_start_ =
       store_->manifest().empty() || is_hot_restart_;  // its application may still be waiting
   if (config_.lease.elects() || config_.write_modes().serves_locks)
@@ -689,11 +699,33 @@ Result<void> NodeImpl::upgrade() {
   return ::kill(::getpid(), SIGUSR2) == 0 ? Result<void>() : errno_error("kill", errno);
 }
 
+/// The file that exists while the operator keeps the application stopped.
+Result<std::string> NodeImpl::stop_marker() const {
+  if (config_.has_runner()) return store_->data_dir() + "/application-stopped";
+  return make_error(Errc::unsupported, "this node does not run the application; stop and start it yourself");
+}
+
+Result<void> NodeImpl::stop_application_manually(bool is_for_restore) {
+  const auto reason =
+      is_for_restore ? ApplicationStatus::State::restoring : ApplicationStatus::State::stopped;
+  TRY_ASSIGN(const std::string marker, stop_marker());
+  TRY(write_file_atomically(store_->fs(), marker, as_bytes(to_string(reason))));
+  return application_->stop_manually(reason);
+}
+
+Result<void> NodeImpl::start_application_manually() {
+  TRY_ASSIGN(const std::string marker, stop_marker());
+  TRY(unlink_if_exists(store_->fs(), marker));
+  application_->start_manually();
+  return store_->fs().sync_directory(store_->data_dir());
+}
+
 /// The fields that do not depend on the role.
 NodeStatus NodeImpl::basic_status() const {
   NodeStatus s;
   s.node_id = store_->node_id();
   s.hostname = hostname_;
+  s.instance = config_.name;
   s.advertise_url = config_.advertise_url;
   s.process = ::getpid();
   s.refused_upgrades = refused_upgrades_.load();
@@ -723,6 +755,7 @@ NodeStatus NodeImpl::summary() const {
   if (elector_) s.backup_unfitness = elector_->backup_unfitness();
   s.overlap = overlap_->reason();
   s.application = application_->status();
+  s.has_runner = config_.has_runner();
   s.runs_on_primary = config_.run_on == RunOn::primary;
   role->add_summary(s);
   return s;
@@ -743,6 +776,8 @@ NodeStatus NodeImpl::status() const {
   add_unserved(s, store_->damaged());
   add_unreplicated(s, store_->unreplicated());
   s.files = store_->manifest().file_count();
+  if (struct statvfs disk{}; ::fstatvfs(store_->lock_fd(), &disk) == 0)
+    s.free_bytes = disk.f_bavail * disk.f_frsize;
   for (const auto& [path, problem] : store_->files().problems())
     s.file_problems.emplace(path, problem.message);
   s.local_patterns = store_->options().local.patterns;

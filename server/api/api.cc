@@ -189,10 +189,14 @@ const Api::Endpoint* Api::find_endpoint(const net::ServerRequest& request) {
       {"DELETE", "/v1/halt", {member}, with_role, control, &Api::halt},
       {"POST", "/v1/follow", {admin}, with_role, control, &Api::follow},
       {"POST", "/v1/upgrade", {admin}, with_role, reply, &Api::upgrade},
+      {"POST", "/v1/application/stop", {admin}, with_role, slow, &Api::application},
+      {"POST", "/v1/application/start", {admin}, with_role, slow, &Api::application},
+      {"POST", "/v1/application/restart", {admin}, with_role, slow, &Api::application},
       {"GET", "/v1/progress/*", {admin}, with_role, reply, &Api::progress},
       {"POST", "/v1/backup/sync", {admin}, by_primary, slow, &Api::backup},
       {"POST", "/v1/backup/verify", {admin}, by_primary, slow, &Api::backup},
       {"POST", "/v1/backup/take-over", {admin}, by_primary, slow, &Api::backup},
+      {"POST", "/v1/backup/named-points", {admin}, by_primary, slow, &Api::backup},
       {"GET", "/v1/diverged", {admin}, with_role, quick, &Api::diverged},
       {"GET", "/v1/diverged/*/*", {admin}, with_role, quick, &Api::diverged},
       {"GET", "/v1/diverged/*/*/*", {admin}, with_role, slow, &Api::diverged},
@@ -514,6 +518,15 @@ Api::Response Api::upgrade(const Call&) {
     return net::error_response(409, "unsupported", asked.error().message);
   TRY(asked);
   return json_response({{"process", ::getpid()}});
+}
+
+Api::Response Api::application(const Call& call) {
+  const std::string& action = call.request.path[2];
+  const Result<void> stopped =
+      action != "start" ? node_.stop_application_manually(flag(call.request, "restore")) : Result<void>();
+  if (action != "stop") TRY(node_.start_application_manually());
+  TRY(stopped);
+  return ok_response();
 }
 
 // ---- databases ----

@@ -83,6 +83,15 @@ class ApiNode {
   /// Requests a hot restart into the installed executable, without blocking. Errc::unsupported without hot
   /// restart.
   virtual Result<void> upgrade() = 0;
+  /// Stops the application until the next function is called, also across restarts of the node. Blocks.
+  /// Errc::unsupported if the node does not run an application.
+  virtual Result<void> stop_application_manually(bool /*is_for_restore*/) {
+    return make_error(Errc::unsupported, "no application");
+  }
+  /// Does not wait for the application. The same error.
+  virtual Result<void> start_application_manually() {
+    return make_error(Errc::unsupported, "no application");
+  }
   /// True until the node begins the last of several `exec` commands. Does not block.
   virtual bool prepares_application() const { return false; }
   virtual const std::string& mountpoint() const = 0;
@@ -152,6 +161,7 @@ class Api final : public net::HttpHandler {
   Response adopt(const Call& call);
   Response halt(const Call& call);
   Response upgrade(const Call& call);
+  Response application(const Call& call);
   Response progress(const Call& call);
   Response backup(const Call& call);
   Response diverged(const Call& call);

@@ -25,10 +25,29 @@ constexpr auto kStartLimit = std::chrono::minutes(5);
 /// Without the proxy, nothing shows when the application has created its files.
 constexpr auto kHeadStart = std::chrono::seconds(5);
 
+const std::string kHealthJob = "health";
+constexpr const char* kNotChecked = "its health check has not answered yet";
+
 }  // namespace
 
+NodeApplication::NodeApplication(const Config& config, UniqueFd socket, net::Proxy* proxy)
+    : config_(config), proxy_(proxy), socket_(std::move(socket)) {
+  if (config.health_check.empty()) return;
+  net::HttpClientOptions options;
+  options.use_proxy = false;
+  health_client_ = std::move(net::HttpClient::create(options).value());
+  MutexLock lock(mutex_);
+  set_health_problem(kNotChecked);
+}
+
+void NodeApplication::stop() {
+  if (health_client_) health_client_->cancel();
+  scheduler_.join();
+}
+
 void NodeApplication::start(Period period) {
-  if (!has_runner_ && proxy_ == nullptr) return;
+  if (!has_runner_ && proxy_ == nullptr && !health_client_) return;
+  if (health_client_) scheduler_.schedule(kHealthJob, kLongAgo);
   if (proxy_ != nullptr && config_.run_on == RunOn::all) proxy_->probe_application();
   struct statx mount{};
   ::statx(AT_FDCWD, config_.mountpoint.c_str(), AT_STATX_DONT_SYNC, STATX_TYPE,
@@ -59,7 +78,7 @@ void NodeApplication::sync_with_runner() {
   const RunnerRequest request = make_request(period);
   send_message(socket_.get(), request);
   update_status(period.has_value());
-  const bool may_run = period && config_.run_on == RunOn::primary && pauses_ == 0;
+  const bool may_run = period && config_.run_on == RunOn::primary && pauses_ == 0 && !manual_stop_;
   const bool is_runner_idle = has_runner_ && !has_lost_runner() && report_.state == RunnerReport::State::idle;
   const bool awaits_start = may_run && is_runner_idle;
   scheduler_.schedule("", deadline_in(awaits_start ? kShortInterval : kRequestInterval));
@@ -69,16 +88,22 @@ void NodeApplication::reconnect() {
   if (socket_ && is_hung_up(socket_.get())) socket_.reset();
   if (socket_ || config_.runner_socket.empty()) return;
   socket_ = connect_to_runner(config_.runner_socket);
-  if (socket_) report_ = {};  // the application's container has been started again
+  if (!socket_) return;
+  hung_start_ = 0;
+  report_ = {};  // the application's container has been started again
 }
 
 RunnerRequest NodeApplication::make_request(const std::optional<RunPeriod>& period) const {
   using enum RunnerRequest::Action;
   RunnerRequest request{.stop_timeout = std::chrono::milliseconds(config_.stop_timeout_ms),
                         .sent_at = monotonic_now(),
-                        .mount_device = mount_device_};
+                        .mount_device = mount_device_,
+                        .stop_signal = config_.stop_signal,
+                        .restart_statuses = config_.restart_statuses,
+                        .manual_starts = manual_starts_,
+                        .hung_start = hung_start_};
   if (config_.run_on == RunOn::all) {
-    request.action = may_start_ ? run : keep;
+    request.action = manual_stop_ ? stop : may_start_ ? run : keep;
   } else if (!period) {
     request.action = kill;
   } else if (request.sent_at < period->begins || request.sent_at >= period->ends) {
@@ -87,7 +112,7 @@ RunnerRequest NodeApplication::make_request(const std::optional<RunPeriod>& peri
     request.action = keep;
   } else {
     const bool must_stay_stopped = period->is_quorum_leaving && report_.state == RunnerReport::State::idle;
-    request.action = pauses_ != 0 || must_stay_stopped ? stop : run;
+    request.action = pauses_ != 0 || manual_stop_ || must_stay_stopped ? stop : run;
     request.epoch = period->epoch.value();
     request.kill_at = period->ends;
   }
@@ -103,6 +128,55 @@ void NodeApplication::receive_reports() {
   if (report_.starts == starts) return;
   has_been_up_ = false;
   if (proxy_ != nullptr) proxy_->probe_application();
+  if (!health_client_) return;
+  passed_at_.reset();
+  set_health_problem(kNotChecked);
+  scheduler_.schedule(kHealthJob, kLongAgo);
+}
+
+void NodeApplication::set_health_problem(std::string problem) {
+  health_problem_ = std::move(problem);
+  if (proxy_ != nullptr) proxy_->set_application_ready(health_problem_.empty());
+}
+
+// An application that has been ready gets `health-timeout` before a bad answer counts. It is killed only if
+// it gives no answer at all, because one that answers 503 may be in the middle of maintenance.
+void NodeApplication::check_health() {
+  const Duration timeout = std::chrono::milliseconds(config_.health_timeout_ms);
+  const auto current_start = [this]() REQUIRES(mutex_) {
+    const bool runs = has_runner_ ? report_.state == RunnerReport::State::running
+                                  : status_.state != ApplicationStatus::State::standby;
+    return runs ? std::optional(report_.starts) : std::nullopt;
+  };
+  std::optional<std::uint64_t> start;
+  {
+    MutexLock lock(mutex_);
+    start = current_start();
+  }
+  net::HttpRequest request;
+  request.url = config_.health_check;
+  const Result<net::HttpResponse> answer = start ? health_client_->send(request, deadline_in(timeout))
+                                                 : make_error(Errc::unavailable, "it is not running");
+
+  MutexLock lock(mutex_);
+  if (start != current_start()) {
+    passed_at_.reset();
+  } else if (answer.has_value() ? answer->status < 400 : answer.error().code == Errc::too_large) {
+    passed_at_ = monotonic_now();
+    set_health_problem({});
+  } else if (answer.has_value()) {
+    if (!passed_at_ || monotonic_now() - *passed_at_ > timeout)
+      set_health_problem(fmt::format("its health check answers with status {}", answer->status));
+  } else {
+    if (passed_at_ && answer.error().code == Errc::deadline && has_runner_) {
+      LOG_ERROR("killing the application, because {} has not answered within health-timeout", request.url);
+      hung_start_ = *start;
+    }
+    passed_at_.reset();
+    set_health_problem("its health check fails: " + answer.error().message);
+  }
+  const bool is_awaited = start && !health_problem_.empty();
+  scheduler_.schedule(kHealthJob, deadline_in(std::chrono::milliseconds(is_awaited || !start ? 100 : 1000)));
 }
 
 bool NodeApplication::has_lost_runner() const {
@@ -117,13 +191,15 @@ std::string NodeApplication::why_down() const {
                                          : "no `sluice run` answers at " + config_.runner_socket;
   }
   const bool is_started = !has_runner_ || report_.state == State::running;
-  if (is_started && (proxy_ == nullptr || proxy_->is_application_listening())) return {};
+  if (is_started && (proxy_ == nullptr || proxy_->is_application_listening())) return health_problem_;
+  if (report_.state == State::inactive) return "systemd has stopped " + program_of(config_.exec.front().argv);
   const char* const hint = report_.exit_status == 0 ? " (it must stay in the foreground)" : "";
   if (report_.failures > 1)
     return fmt::format("it has ended {} times in a row, last with status {}{}", report_.failures,
                        report_.exit_status, hint);
   if (report_.failures == 1) return fmt::format("it has ended with status {}{}", report_.exit_status, hint);
-  if (report_.state == State::preparing) return "an earlier command of `exec` is still running";
+  if (report_.state == State::preparing && config_.services.empty())
+    return "an earlier command of `exec` is still running";
   if (!is_started) return "it is being started";
   return "it accepts no connections at " + config_.proxy.options.target.to_string();
 }
@@ -132,7 +208,8 @@ ApplicationStatus::State NodeApplication::next_state(bool is_primary, bool is_up
   using enum ApplicationStatus::State;
   using Reported = RunnerReport::State;
   const bool is_stopped = report_.state == Reported::idle || report_.state == Reported::stopping;
-  if (has_runner_ && is_stopped && !has_lost_runner()) return standby;
+  if (has_runner_ && is_stopped && !has_lost_runner()) return manual_stop_.value_or(standby);
+  if (report_.state == Reported::inactive && !has_lost_runner()) return stopped;
   if (!has_runner_ && config_.run_on == RunOn::primary && !is_primary) return standby;
   if (is_up) return running;
   const bool is_starting = report_.state == Reported::running && !has_been_up_ && !has_lost_runner();
@@ -146,10 +223,13 @@ void NodeApplication::update_status(bool is_primary) {
   // The commands before the last one have no time limit.
   if (report_.state == RunnerReport::State::preparing && !has_lost_runner()) down_since_ = monotonic_now();
   const ApplicationStatus::State state = next_state(is_primary, cause.empty());
-  if (state == standby || state == running) down_since_ = monotonic_now();
+  if (state != starting && state != failing) down_since_ = monotonic_now();
+  if (state != running) up_since_ = monotonic_now();
+  if (report_.state == RunnerReport::State::preparing) has_been_up_ = false;
   if (state == running) has_been_up_ = true;
   if (state == running && !first_up_) first_up_ = monotonic_now();
-  if (state == failing || (first_up_ && (proxy_ != nullptr || monotonic_now() - *first_up_ >= kHeadStart)))
+  if (state == failing || manual_stop_ || state == stopped ||
+      (first_up_ && (proxy_ != nullptr || monotonic_now() - *first_up_ >= kHeadStart)))
     is_in_first_start_ = false;
   if (state == running && report_.failures < kFailureLimit) last_failure_.clear();
   if (state == failing && status_.state != failing) LOG_ERROR("the application is failing: {}", cause);
@@ -158,6 +238,8 @@ void NodeApplication::update_status(bool is_primary) {
   if (state == failing && (!has_runner_ || report_.state != RunnerReport::State::idle)) last_failure_ = cause;
 
   status_ = {state, state == standby ? last_failure_ : cause, monotonic_now() - down_since_};
+  if (state == stopped && manual_stop_) status_.cause = "`sluice app stop` has stopped it";
+  status_.up_for = monotonic_now() - up_since_;
   if (report_.failures != 0 && (state != standby || !last_failure_.empty())) {
     status_.exit_status = report_.exit_status;
     status_.last_output = report_.last_output;
@@ -175,20 +257,48 @@ std::shared_ptr<void> NodeApplication::pause() {
     MutexLock lock(mutex_);
     ++pauses_;
   }
-  if (config_.run_on == RunOn::primary && has_runner_) await_stop();
+  if (config_.run_on == RunOn::primary && has_runner_)
+    if (const Result<void> stopped = await_stop(); stopped.has_error())
+      LOG_ERROR("{}; going on, although it may still run", stopped.error().message);
   return {this, [](NodeApplication* self) { self->resume(); }};
+}
+
+Result<void> NodeApplication::stop_manually(ApplicationStatus::State reason) {
+  if (MutexLock lock(mutex_); !period_) {  // the node is starting
+    manual_stop_ = reason;
+    return {};
+  }
+  if (proxy_ != nullptr) proxy_->pause_writes(deadline_in(net::Proxy::kDrainLimit));
+  {
+    MutexLock lock(mutex_);
+    manual_stop_ = reason;
+  }
+  const Result<void> stopped = await_stop();
+  if (proxy_ != nullptr) proxy_->resume_writes();
+  return stopped;
+}
+
+void NodeApplication::start_manually() {
+  {
+    MutexLock lock(mutex_);
+    manual_stop_.reset();
+    ++manual_starts_;
+    last_failure_.clear();
+  }
+  wake();
 }
 
 // I20. The runner kills the application at the stop timeout, so only a process that hangs in the kernel
 // outlasts this wait, or a runner that hangs in another container.
-void NodeApplication::await_stop() {
+Result<void> NodeApplication::await_stop() {
   const MonotonicTime began = monotonic_now();
   const MonotonicTime deadline = began + std::chrono::milliseconds(config_.stop_timeout_ms) + kRunnerTimeout;
   for (; monotonic_now() < deadline; std::this_thread::sleep_for(kShortInterval)) {
     sync_with_runner();
     MutexLock lock(mutex_);
-    if (!period_ || !socket_) return;  // the supervisor, or the end of its container, kills the application
-    if (report_.answers >= began && report_.state == RunnerReport::State::idle) return;
+    if (!period_ || !socket_)
+      return {};  // the supervisor, or the end of its container, kills the application
+    if (report_.answers >= began && report_.state == RunnerReport::State::idle) return {};
     const bool hangs = has_lost_runner() && monotonic_now() - began > kRunnerTimeout;
     if (hangs && config_.runner_socket.empty() && report_.runner > 0) {
       LOG_ERROR(
@@ -196,7 +306,7 @@ void NodeApplication::await_stop() {
       ::kill(std::exchange(report_.runner, 0), SIGKILL);
     }
   }
-  LOG_ERROR("cannot confirm that the application has ended; going on, although it may still run");
+  return make_error(Errc::deadline, "cannot confirm that the application has ended");
 }
 
 void NodeApplication::resume() {

@@ -9,6 +9,7 @@
 #include "base/mutex.h"
 #include "base/scheduler.h"
 #include "cluster/election/node_role.h"
+#include "net/http_client.h"
 #include "net/proxy.h"
 #include "server/application/application_status.h"
 #include "server/application/runner_protocol.h"
@@ -33,12 +34,11 @@ class NodeApplication {
 
   /// `socket` leads to the supervisor's runner, if there is one. `config` and `proxy`, which may be nullptr,
   /// must outlive this object.
-  NodeApplication(const Config& config, UniqueFd socket, net::Proxy* proxy)
-      : config_(config), proxy_(proxy), socket_(std::move(socket)) {}
+  NodeApplication(const Config& config, UniqueFd socket, net::Proxy* proxy);
 
   /// Call once the proxy serves.
   void start(Period period) EXCLUDES(mutex_);
-  void stop() { scheduler_.join(); }
+  void stop();
   /// Call when the node begins or ceases to be the primary, so that the runner learns of it at once.
   void wake() { scheduler_.schedule("", kLongAgo); }
   /// With `run-on: all`, lets the runner start the commands.
@@ -47,6 +47,11 @@ class NodeApplication {
   /// `run-on: primary`, it then stops the application and waits for that. Destroying the result undoes both.
   std::shared_ptr<void> pause() EXCLUDES(mutex_);
   bool is_paused() const EXCLUDES(mutex_);
+  /// For `sluice app stop`. Waits for the running requests, stops the application, and keeps it stopped.
+  /// `reason` is `stopped` or `restoring`. Errc::deadline if it may still run.
+  Result<void> stop_manually(ApplicationStatus::State reason) EXCLUDES(mutex_);
+  /// Undoes that, and forgets earlier failures. Does not wait.
+  void start_manually() EXCLUDES(mutex_);
   /// Sends the request now, and reads the reports. It also runs five times a second.
   void sync_with_runner() EXCLUDES(mutex_);
 
@@ -67,7 +72,9 @@ class NodeApplication {
   void update_status(bool is_primary) REQUIRES(mutex_);
   std::string why_down() const REQUIRES(mutex_);
   bool has_lost_runner() const REQUIRES(mutex_);
-  void await_stop() EXCLUDES(mutex_);
+  void check_health() EXCLUDES(mutex_);
+  void set_health_problem(std::string problem) REQUIRES(mutex_);
+  Result<void> await_stop() EXCLUDES(mutex_);
   void resume() EXCLUDES(mutex_);
 
   const Config& config_;
@@ -80,14 +87,24 @@ class NodeApplication {
   std::uint64_t mount_device_ GUARDED_BY(mutex_) = 0;
   bool may_start_ GUARDED_BY(mutex_) = config_.skip_sync;
   unsigned pauses_ GUARDED_BY(mutex_) = 0;
+  std::optional<ApplicationStatus::State> manual_stop_ GUARDED_BY(mutex_);
+  std::uint64_t manual_starts_ GUARDED_BY(mutex_) = 0;
   RunnerReport report_ GUARDED_BY(mutex_);
   MonotonicTime reported_at_ GUARDED_BY(mutex_) = monotonic_now();
   MonotonicTime down_since_ GUARDED_BY(mutex_) = monotonic_now();
+  MonotonicTime up_since_ GUARDED_BY(mutex_) = monotonic_now();
   std::optional<MonotonicTime> first_up_ GUARDED_BY(mutex_);
   bool has_been_up_ GUARDED_BY(mutex_) = false;  ///< since the runner last started a command
   std::string last_failure_ GUARDED_BY(mutex_);  ///< why it was failing, until it runs here again
   ApplicationStatus status_ GUARDED_BY(mutex_);
-  Scheduler scheduler_{"application", 1, [this](const std::string&) { sync_with_runner(); }};
+
+  std::unique_ptr<net::HttpClient> health_client_;  ///< only with a health check
+  std::string health_problem_ GUARDED_BY(mutex_);   ///< empty while the application counts as ready
+  std::optional<MonotonicTime> passed_at_ GUARDED_BY(mutex_);  ///< the last good check since its start
+  std::uint64_t hung_start_ GUARDED_BY(mutex_) = 0;
+  /// The empty key runs sync_with_runner(), and any other check_health().
+  Scheduler scheduler_{"application", config_.health_check.empty() ? 1u : 2u,
+                       [this](const std::string& key) { key.empty() ? sync_with_runner() : check_health(); }};
 };
 
 }  // namespace sluice::server

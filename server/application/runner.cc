@@ -2,6 +2,7 @@
 
 #include <fcntl.h>
 #include <poll.h>
+#include <sys/mman.h>
 #include <sys/prctl.h>
 #include <sys/socket.h>
 #include <sys/wait.h>
@@ -16,6 +17,7 @@
 #include "base/subprocess.h"
 #include "server/application/output_relay.h"
 #include "server/application/runner_protocol.h"
+#include "server/application/services.h"
 
 namespace sluice::server {
 namespace {
@@ -26,12 +28,15 @@ constexpr auto kFirstBackoff = std::chrono::seconds(1);
 constexpr auto kLongestBackoff = std::chrono::seconds(10);
 /// After a run of this length, earlier failures no longer count.
 constexpr auto kStableRun = std::chrono::seconds(60);
+/// An application that ends sooner has not asked for a restart, whatever its status.
+constexpr auto kShortestRun = std::chrono::seconds(3);
 
 struct RunnerOptions {
   std::vector<std::vector<std::string>> commands;
   RunOn run_on = RunOn::primary;
-  bool restarts = true;  ///< otherwise the runner exits with the application's status
-  pid_t supervisor = 0;  ///< 0 if there is none
+  bool restarts = true;     ///< otherwise the runner exits with the application's status
+  bool may_finish = false;  ///< the runner also exits if the application ends with status 0
+  pid_t supervisor = 0;     ///< 0 if there is none
 };
 
 /// True if the file system `device` is mounted in this process's mount namespace.
@@ -54,7 +59,7 @@ class Runner {
   enum class Phase {
     stopped,
     running,      ///< one of the commands
-    terminating,  ///< SIGTERM was sent
+    terminating,  ///< the stop signal was sent
     killing,      ///< SIGKILL was sent
   };
 
@@ -69,13 +74,19 @@ class Runner {
   void answer(MonotonicTime sent_at);
   bool is_permitted() const { return request_.action != Action::kill && monotonic_now() < request_.kill_at; }
   bool is_wanted() const { return request_.action == Action::run && is_permitted() && !exit_code_; }
-  const std::string& program() const { return options_.commands[command_].front(); }
+  const std::string& program() const { return program_of(options_.commands[command_]); }
+  bool runs_services() const { return options_.commands.front().front() == kServiceCommand; }
+  int stop_signal() const {
+    return request_.stop_signal != 0 && !runs_services() ? request_.stop_signal : SIGTERM;
+  }
+  RunnerReport::State running_state() const;
 
   const RunnerOptions options_;
   Signals signals_;
   UniqueFd socket_;
   const UniqueFd listener_;
   std::unique_ptr<OutputRelay> output_;  ///< only with `restarts`
+  UniqueFd service_state_;               ///< see kServiceStateFd
 
   RunnerRequest request_;  ///< the last one other than Action::keep
   Phase phase_ = Phase::stopped;
@@ -103,7 +114,10 @@ Result<int> Runner::run() {
       receive_signal(**signal);
     std::optional<MonotonicTime> sent_at;
     while (const std::optional<RunnerRequest> request = receive_request(socket_.get())) {
-      if (request->action != Action::keep) request_ = *request;
+      if (request->action != Action::keep) {
+        if (request->manual_starts != request_.manual_starts) report_.failures = 0;
+        request_ = *request;
+      }
       if (request->signal != 0)
         handle_signal(request->signal);
       else
@@ -130,7 +144,7 @@ void Runner::wait_for_event() {
                                pollfd{socket_ ? -1 : listener_.get(), POLLIN, 0}};
   (void)::poll(fds.data(), fds.size(), phase_ == Phase::killing ? kKillAgainMs : ms_until(due, 1000) + 1);
   if ((fds[1].revents & POLLHUP) != 0) socket_.reset();
-  if (fds[2].revents != 0) socket_ = UniqueFd(::accept4(listener_.get(), nullptr, nullptr, SOCK_CLOEXEC));
+  if (fds[2].revents != 0) socket_ = accept_node(listener_.get());
 }
 
 // The supervisor decides when the application gets a signal, and says so in a request. A signal that reaches
@@ -149,7 +163,7 @@ void Runner::receive_signal(const Signals::Received& signal) {
 void Runner::handle_signal(int number) {
   if (is_stop(number)) exit_code_ = exit_code_.value_or(kExitOk);
   const bool is_left_to_advance = is_stop(number) && options_.run_on == RunOn::primary;
-  if (process_ != 0 && !is_left_to_advance) ::kill(process_, number);
+  if (process_ != 0 && !is_left_to_advance) ::kill(process_, number == SIGTERM ? stop_signal() : number);
 }
 
 void Runner::reap() {
@@ -170,11 +184,14 @@ void Runner::advance() {
   } else if (is_alive && !is_permitted()) {
     LOG_WARN("killing the application, because this node has not confirmed its lease and its quorum in time");
     begin_killing();
-  } else if (phase_ == Phase::running && options_.run_on == RunOn::primary && !is_wanted()) {
+  } else if (phase_ == Phase::running && !is_wanted() &&
+             (options_.run_on == RunOn::primary || request_.action == Action::stop)) {
     LOG_INFO("stopping the application");
-    ::kill(process_, SIGTERM);
+    ::kill(process_, stop_signal());
     phase_ = Phase::terminating;
     phase_deadline_ = deadline_in(request_.stop_timeout);
+  } else if (phase_ == Phase::running && request_.hung_start == report_.starts) {
+    ::kill(process_, SIGKILL);  // which counts as a failure
   } else if (phase_ == Phase::terminating && monotonic_now() >= phase_deadline_) {
     LOG_WARN("killing the application, because it has not ended within stop-timeout");
     begin_killing();
@@ -212,6 +229,11 @@ void Runner::start_command(std::size_t index) {
     output_->clear();
     options.descriptors = output_->descriptors();
   }
+  if (runs_services()) {
+    service_state_ = UniqueFd(::memfd_create("service-state", MFD_CLOEXEC));
+    options.subcommand = true;
+    options.descriptors[kServiceStateFd] = service_state_.get();
+  }
   const Result<pid_t> started =
       options_.supervisor != 0 || sees_mount(request_.mount_device)
           ? spawn_process(std::move(options))
@@ -233,33 +255,46 @@ void Runner::start_command(std::size_t index) {
 void Runner::command_ended(int status) {
   LOG_INFO("{} ended with status {}", program(), status);
   process_ = 0;
+  if (const auto& argv = options_.commands.front(); runs_services())
+    kill_services(argv[1], {argv.begin() + 2, argv.end()});
   // A shell or a package manager may have ended without passing the signal on.
-  if (phase_ == Phase::terminating) signal_descendants(SIGTERM);
+  if (phase_ == Phase::terminating) signal_descendants(stop_signal());
   if (phase_ != Phase::running) return;
   if (status == 0 && command_ + 1 < options_.commands.size() && !exit_code_)
     return start_command(command_ + 1);
 
-  const bool is_finished = status == 0 && options_.run_on == RunOn::all;
-  if (exit_code_ || is_finished || !options_.restarts) {
+  if (exit_code_ || (status == 0 && options_.may_finish) || !options_.restarts) {
     exit_code_ = status;
     phase_ = Phase::stopped;
     if (options_.run_on == RunOn::primary) begin_killing();
     return;
   }
+  begin_killing();  // the processes that it has left
+  const bool is_last = command_ + 1 == options_.commands.size();
+  if (is_last && std::ranges::count(request_.restart_statuses, status) != 0 &&
+      monotonic_now() - started_at_ >= kShortestRun)
+    return LOG_INFO("the application asks for a restart");
   const Duration backoff = std::min<Duration>(
       kFirstBackoff * (1 << std::min<std::uint64_t>(report_.failures, 10)), kLongestBackoff);
   LOG_WARN("the application has ended; starting it again in {} s", backoff / std::chrono::seconds(1));
   restart_at_ = deadline_in(backoff);
-  begin_killing();  // the processes that it has left
   ++report_.failures;
   report_.exit_status = status;
   failed_start_ = report_.starts;
 }
 
+RunnerReport::State Runner::running_state() const {
+  using enum RunnerReport::State;
+  if (!runs_services()) return command_ + 1 < options_.commands.size() ? preparing : running;
+  ServiceState state = ServiceState::starting;
+  (void)::pread(service_state_.get(), &state, 1, 0);
+  return state == ServiceState::running ? running : state == ServiceState::stopped ? inactive : preparing;
+}
+
 void Runner::answer(MonotonicTime sent_at) {
   using State = RunnerReport::State;
   if (phase_ == Phase::running)
-    report_.state = command_ + 1 < options_.commands.size() ? State::preparing : State::running;
+    report_.state = running_state();
   else if (is_wanted() && phase_ != Phase::terminating)
     report_.state = State::restarting;
   else
@@ -281,8 +316,10 @@ Result<Child> start_runner(const Config& config, UniqueFd& socket) {
     return errno_error("socketpair", errno);
   socket = UniqueFd(ends[0]);
   const UniqueFd runner_socket(ends[1]);
-  std::string settings = fmt::format("{} {:d} {:d} {:d}", ::getpid(), config.run_on == RunOn::primary,
-                                     config.lease.elects(), config.log_json);
+  const bool is_on_primary = config.run_on == RunOn::primary;
+  std::string settings = fmt::format("{} {:d} {:d} {:d} {:d}", ::getpid(), is_on_primary,
+                                     config.lease.elects() || config.restarts_application,
+                                     !is_on_primary && !config.restarts_application, config.log_json);
   for (const ExecCommand& command : config.commands()) settings += '\0' + join_command(command.argv);
   if (::send(socket.get(), settings.data(), settings.size(), MSG_DONTWAIT) < 0)
     return errno_error("pass the commands to the runner", errno);
@@ -305,7 +342,7 @@ Result<int> run_for_supervisor(int socket_fd) {
   RunnerOptions options;
   bool is_on_primary = false;
   LogOptions logging;
-  settings >> options.supervisor >> is_on_primary >> options.restarts >> logging.json;
+  settings >> options.supervisor >> is_on_primary >> options.restarts >> options.may_finish >> logging.json;
   settings.ignore();
   for (std::string command; std::getline(settings, command, '\0');)
     options.commands.push_back(split_command(command).value());

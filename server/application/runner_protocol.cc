@@ -9,6 +9,8 @@
 #include <boost/json.hpp>
 #include <filesystem>
 
+#include "base/log.h"
+
 namespace sluice::server {
 namespace {
 
@@ -39,6 +41,12 @@ MonotonicTime time_field(const json::object& message, std::string_view name) {
   return MonotonicTime(Duration(number_field<Duration::rep>(message, name)));
 }
 
+std::vector<int> list_field(const json::object& message, std::string_view name) {
+  const json::value* const value = message.if_contains(name);
+  const auto list = json::try_value_to<std::vector<int>>(value != nullptr ? *value : json::value());
+  return list.has_value() ? *list : std::vector<int>();
+}
+
 /// Calls bind(2) or connect(2) for a new socket. On failure, see errno.
 UniqueFd open_socket(const std::string& path, int (*attach)(int, const sockaddr*, socklen_t)) {
   sockaddr_un address{AF_UNIX, {}};
@@ -59,6 +67,16 @@ Result<UniqueFd> listen_for_node(const std::string& path) {
   return listener;
 }
 
+UniqueFd accept_node(int listener) {
+  UniqueFd socket(::accept4(listener, nullptr, nullptr, SOCK_CLOEXEC));
+  ucred peer{};
+  socklen_t size = sizeof peer;
+  if (::getsockopt(socket.get(), SOL_SOCKET, SO_PEERCRED, &peer, &size) != 0) return {};
+  if (peer.uid == 0 || peer.uid == ::geteuid()) return socket;
+  LOG_WARN("refusing a node of user {}; run the node as root, or as this user", peer.uid);
+  return {};
+}
+
 UniqueFd connect_to_runner(const std::string& path) {
   return open_socket(path, ::connect);
 }
@@ -70,7 +88,11 @@ void send_message(int socket, const RunnerRequest& request) {
                        {"stop_timeout_ns", request.stop_timeout.count()},
                        {"sent_at_ns", request.sent_at.time_since_epoch().count()},
                        {"mount_device", request.mount_device},
-                       {"signal", request.signal}});
+                       {"signal", request.signal},
+                       {"stop_signal", request.stop_signal},
+                       {"restart_statuses", json::value_from(request.restart_statuses)},
+                       {"manual_starts", request.manual_starts},
+                       {"hung_start", request.hung_start}});
 }
 
 void send_message(int socket, const RunnerReport& report) {
@@ -92,7 +114,11 @@ std::optional<RunnerRequest> receive_request(int socket) {
                        Duration(number_field<Duration::rep>(*message, "stop_timeout_ns")),
                        time_field(*message, "sent_at_ns"),
                        number_field<std::uint64_t>(*message, "mount_device"),
-                       number_field<int>(*message, "signal")};
+                       number_field<int>(*message, "signal"),
+                       number_field<int>(*message, "stop_signal"),
+                       list_field(*message, "restart_statuses"),
+                       number_field<std::uint64_t>(*message, "manual_starts"),
+                       number_field<std::uint64_t>(*message, "hung_start")};
 }
 
 std::optional<RunnerReport> receive_report(int socket) {

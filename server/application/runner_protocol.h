@@ -9,6 +9,7 @@
 
 #include <optional>
 #include <string>
+#include <vector>
 
 #include "base/clock.h"
 #include "base/errors.h"
@@ -23,7 +24,7 @@ struct RunnerRequest {
   enum class Action {
     keep,  ///< the earlier request remains in force
     run,
-    stop,  ///< SIGTERM, and SIGKILL after `stop_timeout`
+    stop,  ///< `stop_signal`, and SIGKILL after `stop_timeout`
     kill,
   };
   Action action = Action::keep;
@@ -36,15 +37,20 @@ struct RunnerRequest {
   /// A signal that the supervisor passes on, with Action::keep. The kernel could merge a real signal with one
   /// from another sender.
   int signal = 0;
+  int stop_signal = 0;                  ///< 0 stands for SIGTERM
+  std::vector<int> restart_statuses{};  ///< see Config
+  std::uint64_t manual_starts = 0;      ///< earlier failures no longer count when this changes
+  std::uint64_t hung_start = 0;         ///< the runner kills the command of this RunnerReport::starts
 };
 
 struct RunnerReport {
   enum class State {
     idle,       ///< no process runs, and the node wants none
-    preparing,  ///< a command before the last one runs
+    preparing,  ///< a command before the last one runs, or a systemd service is starting
     running,
     restarting,  ///< waits after a failure
     stopping,
+    inactive,  ///< a systemd service was stopped without Sluice
   };
   State state = State::idle;
   MonotonicTime answers{};     ///< RunnerRequest::sent_at
@@ -57,6 +63,8 @@ struct RunnerReport {
 
 /// For a runner in another container. Errc::in_use if another one listens at `path`.
 Result<UniqueFd> listen_for_node(const std::string& path);
+/// Returns an invalid descriptor unless the peer is root or this process's user. Does not block.
+UniqueFd accept_node(int listener);
 /// Does not block. Returns an invalid descriptor if no runner listens at `path`.
 UniqueFd connect_to_runner(const std::string& path);
 

@@ -33,6 +33,12 @@ Result<net::ServerResponse> backup_request(const NodeBackup& backup, const net::
     return make_error(Errc::unavailable, name + " is still being restored; try again later");
   const NodeBackup::Destinations destinations = backup.destinations();
   if (destinations.empty()) return make_error(Errc::unavailable, "this node is changing its role; try again");
+  if (action == "named-points") {
+    TRY(destinations.front()->read_named_points());
+    net::ServerResponse response;
+    response.body = "{\"status\":\"ok\"}\n";
+    return response;
+  }
   const backup::UploadRequest upload{
       .pin = request.parameter("pin") == "1", .check = true, .take_over = action == "take-over"};
   boost::json::array results;

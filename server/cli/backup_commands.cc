@@ -1,16 +1,21 @@
-// `sluice backup`: list, verify, sync, take-over and keygen.
+// `sluice backup` and `sluice point`.
 #include <CLI/CLI.hpp>
 #include <algorithm>
 #include <boost/json.hpp>
 #include <filesystem>
 
+#include "backup/archive/named_points.h"
 #include "backup/archive/pack_reader.h"
 #include "backup/archive/tree.h"
 #include "backup/restore/checked_copy.h"
+#include "backup/restore/state_copy.h"
 #include "backup/store/keys.h"
 #include "base/parallel.h"
+#include "base/timestamp.h"
 #include "server/cli/backup_support.h"
+#include "server/config/config.h"
 #include "server/maintenance/database_files.h"
+#include "server/overview/cluster_table.h"
 #include "server/status/table.h"
 
 namespace sluice::server {
@@ -19,6 +24,7 @@ namespace {
 struct BackupArguments : NodeArguments {
   std::string source;  ///< a backup URL, or a database of the node
   std::string key_file;
+  std::string point;
   bool rotate = false;
   bool points = false;
   bool as_json = false;
@@ -98,15 +104,44 @@ Result<std::vector<PointRange>> list_archive(const backup::Archive& archive, boo
   }
 }
 
-Result<bool> list_backup(const BackupArguments& a) {
-  TRY_ASSIGN(const auto store, InterruptibleStore::open(a.source, a.key_file));
+/// The ordinary files, the last verification and the named points of a whole backup. Empty for a part of one.
+Result<std::string> describe_files(const InterruptibleStore::Root& root) {
+  if (!root.has_own_objects || !root.path.empty()) return std::string();
+  backup::Tree tree;
+  TRY(backup::read_tree(*root.store, backup::kLatestTree, tree, root.inventory));
+  TRY_ASSIGN(const auto listed, backup::list_all_points(*root.store));
+  TRY_ASSIGN(const std::int64_t oldest_ms, backup::read_oldest_time(*root.store, listed));
+  TRY_ASSIGN(const auto points, backup::list_named_points(*root.store));
+  std::size_t files = 0;
+  double bytes = 0;
+  for (const auto& [path, entry] : tree.entries) {
+    files += entry.is_file() ? 1u : 0u;
+    bytes += static_cast<double>(entry.file.size);
+  }
+  const Bytes verified = value_or(root.store->get(backup::kInternalDirectory + "verified"), {});
+  std::string text = fmt::format("\nFiles: {} of {}", files, human_bytes(bytes));
+  if (oldest_ms != 0)
+    text +=
+        fmt::format(", with changes from {} to {}", format_utc(oldest_ms), format_utc(tree.origin.time_ms));
+  if (tree.damage) text += "; DAMAGED: " + printable(tree.damage->message);
+  return text +
+         fmt::format("\nLast verified: {}\n",
+                     parse_timestamp_ms(as_text(verified)) ? as_text(verified) : "not yet") +
+         named_point_lines(points);
+}
+
+Result<bool> list_backup(BackupArguments a) {
+  TRY_ASSIGN(const BackupSource source, find_backup_source(a, a.source, a.key_file));
+  TRY_ASSIGN(const auto store, InterruptibleStore::open(source));
   TRY_ASSIGN(const auto root, store->find_root());
   const backup::Inventory inventory = databases_below(root);
-  TRY_ASSIGN(const auto names, archives_in(**store, inventory));
+  TRY_ASSIGN(const std::string files, a.as_json ? std::string() : describe_files(root));
+  const auto names = archives_in(**store, inventory);
+  if (files.empty() || (names.has_error() && names.error().code != Errc::not_found)) TRY(names);
   Table table({"DATABASE", "FROM", "TO", "POINTS", "LAST TXID", "SIZE", "GRANULARITY"});
   boost::json::array all;
   bool intact = true;
-  for (const std::string& name : names) {
+  for (const std::string& name : value_or(names, {})) {
     const backup::Archive archive(**store, name, inventory);
     const std::string shown = name.empty() ? archive.url().substr(archive.url().rfind('/') + 1) : name;
     Result<void> damage;
@@ -123,51 +158,68 @@ Result<bool> list_backup(const BackupArguments& a) {
                  granularity(range) + (range.to.is_deletion() ? "; then deleted" : "")});
     }
   }
-  std::fputs((a.as_json ? boost::json::serialize(all) + "\n" : table.render()).c_str(), stdout);
+  std::fputs((a.as_json ? boost::json::serialize(all) + "\n" : table.render() + files).c_str(), stdout);
   return intact;
 }
 
-Result<bool> verify_store(const BackupArguments& a) {
-  TRY_ASSIGN(const auto store, InterruptibleStore::open(a.source, a.key_file));
-  TRY_ASSIGN(const auto root, store->find_root());
-  backup::Tree tree;
-  if (root.path.empty()) TRY(backup::read_tree(**store, backup::kLatestTree, tree, root.inventory));
-  TRY_ASSIGN(const auto damaged, backup::find_damaged_files(**store, tree, [] { return false; }));
-  const bool has_files = tree.damage || std::ranges::any_of(tree.entries, [](const auto& entry) {
-                           return entry.second.is_file();
-                         });
-  const std::string files = (**store).url() + " (files)";
-  if (tree.damage) print_line(files + ": FAILED: " + tree.damage->message);
-  for (const auto& [digest, error] : damaged) print_line(files + ": FAILED: " + error.message);
-  bool intact = !tree.damage && damaged.empty();
-  if (has_files && intact) print_line(files + ": restores to " + format_utc(tree.origin.time_ms));
-  const backup::Inventory inventory = databases_below(root);
-  const auto names = archives_in(**store, inventory);
-  if (names.has_error() && names.error().code == Errc::not_found && has_files) return intact;
-  TRY(names);
-  TRY_ASSIGN(const std::string tmp_dir, canonical_path(std::filesystem::temp_directory_path()));
-  const backup::FileCheck check{tmp_dir, quick_check_in_child};
-  bool is_from_sluice = false;
-  for (const std::string& name : *names) {
-    const backup::Archive archive(**store, name, inventory);
-    backup::CheckedCopy copy(check);
-    const auto replayed = replay_with_progress(archive, {}, copy);
-    if (replayed.has_error() && replayed.error().code == Errc::not_found)
-      continue;  // deleted, and just expired
-    is_from_sluice = is_from_sluice || (replayed.has_value() && replayed->point.origin && !name.empty());
-    const auto skipped =
-        replayed.has_value() ? copy.check(replayed->point, [] { return false; }) : replayed.error();
-    if (skipped.has_error() && backup::is_outage(skipped.error())) return skipped.error();
-    intact = intact && skipped.has_value() && replayed->damage.empty();
-    print_line(skipped.has_error()
-                   ? fmt::format("{}: FAILED: {}", archive.url(), skipped.error().message)
-                   : fmt::format("{}: {} {}, checksum {}{}{}", archive.url(),
-                                 replayed->point.is_deletion() ? "deleted at" : "restores to",
-                                 format_utc(replayed->point.timestamp_ms), to_hex(replayed->checksum.value()),
-                                 skipped->empty() ? "" : "; ", *skipped));
-  }
-  if (is_from_sluice) warn_of_incomplete_copy(root);
-  return intact;
+Result<bool> verify_store(BackupArguments a) {
+  TRY_ASSIGN(const BackupSource source, find_backup_source(a, a.source, a.key_file));
+  TRY_ASSIGN(const auto store, InterruptibleStore::open(source));
+  return verify_backup(*store);
+}
+
+Result<void> check_point_name(const std::string& name) {
+  if (is_plain_name(name)) return {};
+  return make_error(Errc::invalid_argument,
+                    "'" + name + "' is not a name of letters, digits, '-', '_' and '.'");
+}
+
+void show_points_in_status(const NodeArguments& a) {
+  if (const auto primary = primary_client(a))
+    ignore_error(primary->post("/v1/backup/named-points"), "the next primary reads the list anyway");
+}
+
+Result<bool> add_point(BackupArguments a) {
+  TRY(check_point_name(a.point));
+  TRY_ASSIGN(BackupSource source, find_backup_source(a, "", a.key_file));
+  TRY_ASSIGN(const backup::Keys keys, backup::read_key_file(source.key_file));
+  TRY_ASSIGN(const auto store, backup::open_store(source.root, kCommandAttempts, keys));
+  TRY_ASSIGN(const auto points, backup::list_named_points(*store));
+  if (std::ranges::count(points, a.point, &backup::NamedPoint::name) != 0)
+    return make_error(Errc::exists,
+                      "the point " + a.point + " exists; choose another name, or `sluice point remove` it");
+  TRY(backup::remove_named_point(*store, a.point));  // the remains of an interrupted attempt
+  TRY_ASSIGN(const ApiClient primary, primary_client(a));
+  TRY_ASSIGN(const auto outcomes, post_backup_action(primary, "sync", "", true));
+  TRY(check_outcomes(outcomes));
+  if (outcomes.empty()) return make_error(Errc::not_found, "there is no database and no file to keep");
+
+  const backup::NamedPoint point{a.point, system_clock().wall_ms()};
+  source.path = backup::named_point_directory(a.point);
+  // On a disk, a store does not create its own directory.
+  TRY(store->put(*source.path + "/" + backup::kInternalDirectory + "probe", as_bytes("probe"), point.time_ms,
+                 backup::IfExists::replace));
+  TRY_ASSIGN(const auto copy, InterruptibleStore::open(source));
+  print_line("copying the present state within the backup");
+  TRY(backup::copy_latest_state(*store, **copy));
+  TRY_ASSIGN(const bool is_intact, verify_backup(*copy));
+  if (!is_intact)
+    return make_error(Errc::corrupt, "the point was not added; run `sluice backup verify`, and try again");
+  TRY(backup::add_named_point(*store, point));
+  show_points_in_status(a);
+  print_line(fmt::format("added the point {0}; `{1}{0}` returns to it", a.point, undo_command(a)));
+  return true;
+}
+
+Result<void> remove_point(BackupArguments a) {
+  TRY(check_point_name(a.point));
+  TRY_ASSIGN(const BackupSource source, find_backup_source(a, "", a.key_file));
+  TRY_ASSIGN(const auto store, InterruptibleStore::open(source));
+  TRY_ASSIGN(const bool has_removed, backup::remove_named_point(**store, a.point));
+  if (!has_removed) return make_error(Errc::not_found, "there is no point named " + a.point);
+  show_points_in_status(a);
+  print_line("removed the point " + a.point);
+  return {};
 }
 
 Result<bool> generate_backup_key(const BackupArguments& a) {
@@ -214,13 +266,55 @@ std::shared_ptr<BackupArguments> add_node_command(CLI::App* command, const char*
 
 }  // namespace
 
+Result<bool> verify_backup(const InterruptibleStore& store) {
+  TRY_ASSIGN(const auto root, store.find_root());
+  backup::Tree tree;
+  if (root.path.empty()) TRY(backup::read_tree(*store, backup::kLatestTree, tree, root.inventory));
+  TRY_ASSIGN(const auto damaged, backup::find_damaged_files(*store, tree, [] { return false; }));
+  const bool has_files = tree.damage || std::ranges::any_of(tree.entries, [](const auto& entry) {
+                           return entry.second.is_file();
+                         });
+  const std::string files = (*store).url() + " (files)";
+  if (tree.damage) print_line(files + ": FAILED: " + tree.damage->message);
+  for (const auto& [digest, error] : damaged) print_line(files + ": FAILED: " + error.message);
+  bool intact = !tree.damage && damaged.empty();
+  if (has_files && intact) print_line(files + ": restores to " + format_utc(tree.origin.time_ms));
+  const backup::Inventory inventory = databases_below(root);
+  const auto names = archives_in(*store, inventory);
+  if (names.has_error() && names.error().code == Errc::not_found && has_files) return intact;
+  TRY(names);
+  TRY_ASSIGN(const std::string tmp_dir, canonical_path(std::filesystem::temp_directory_path()));
+  const backup::FileCheck check{tmp_dir, quick_check_in_child};
+  bool is_from_sluice = false;
+  for (const std::string& name : *names) {
+    const backup::Archive archive(*store, name, inventory);
+    backup::CheckedCopy copy(check);
+    const auto replayed = replay_with_progress(archive, {}, copy);
+    if (replayed.has_error() && replayed.error().code == Errc::not_found)
+      continue;  // deleted, and just expired
+    is_from_sluice = is_from_sluice || (replayed.has_value() && replayed->point.origin && !name.empty());
+    const auto skipped =
+        replayed.has_value() ? copy.check(replayed->point, [] { return false; }) : replayed.error();
+    if (skipped.has_error() && backup::is_outage(skipped.error())) return skipped.error();
+    intact = intact && skipped.has_value() && replayed->damage.empty();
+    print_line(skipped.has_error()
+                   ? fmt::format("{}: FAILED: {}", archive.url(), skipped.error().message)
+                   : fmt::format("{}: {} {}, checksum {}{}{}", archive.url(),
+                                 replayed->point.is_deletion() ? "deleted at" : "restores to",
+                                 format_utc(replayed->point.timestamp_ms), to_hex(replayed->checksum.value()),
+                                 skipped->empty() ? "" : "; ", *skipped));
+  }
+  if (is_from_sluice) warn_of_incomplete_copy(root);
+  return intact;
+}
+
 void add_backup_commands(CLI::App& app, Command& selected) {
   auto* group = app.add_subcommand("backup", "Inspect and verify backups");
   group->require_subcommand(1);
 
-  auto* list = group->add_subcommand("list", "Show the restorable time ranges; needs no node");
-  const auto arguments = std::make_shared<BackupArguments>();
-  list->add_option("URL", arguments->source, "backup URL, or URL/NAME for one database")->required();
+  auto* list = group->add_subcommand("list", "Show the databases, files and times that can be restored");
+  const auto arguments = add_node_command(
+      list, "SOURCE", "URL or URL/NAME, which needs no node; by default, this node's backup");
   list->add_flag("--points", arguments->points, "show every restore point");
   list->add_flag("--json", arguments->as_json, "print JSON");
   add_key_option(list, arguments->key_file);
@@ -252,6 +346,19 @@ void add_backup_commands(CLI::App& app, Command& selected) {
   keygen->add_flag("--rotate", key->rotate,
                    "add the key to an existing file, which keeps its keys for older objects");
   on_selected(keygen, key, selected, generate_backup_key);
+
+  auto* points = app.add_subcommand("point", "Keep the present state under a name, as before an upgrade");
+  points->require_subcommand(1);
+  const auto point_arguments = [](CLI::App* command) {
+    auto named = with_node_options<BackupArguments>(command);
+    command->add_option("NAME", named->point, "letters, digits, '-', '_' and '.'")->required();
+    return named;
+  };
+  auto* add =
+      points->add_subcommand("add", "Copy the present state within the backup, where it never expires");
+  on_selected(add, point_arguments(add), selected, add_point);
+  auto* remove = points->add_subcommand("remove", "Delete a named point");
+  on_selected(remove, point_arguments(remove), selected, remove_point);
 }
 
 }  // namespace sluice::server

@@ -5,28 +5,61 @@
 #include <CLI/CLI.hpp>
 #include <boost/json.hpp>
 #include <csignal>
+#include <filesystem>
+#include <regex>
 
 #include "backup/archive/heartbeat.h"
+#include "backup/archive/named_points.h"
 #include "backup/archive/unknown_objects.h"
 #include "backup/restore/selection.h"
 #include "backup/store/location.h"
 #include "base/timestamp.h"
 #include "net/url/url.h"
+#include "server/cli/local_node.h"
 #include "server/cli/progress_bar.h"
+#include "server/config/environment_file.h"
 #include "server/process/app_runner.h"
 
 namespace sluice::server {
 namespace {
 
-constexpr int kCommandAttempts = 7;  ///< about six seconds of backoff
 constexpr int kSignalPollMs = 10;
 
 }  // namespace
 
-Result<std::unique_ptr<InterruptibleStore>> InterruptibleStore::open(const std::string& url,
-                                                                     const std::string& key_file) {
-  TRY_ASSIGN(const backup::Location location, backup::Location::parse(url));
-  TRY_ASSIGN(const backup::Keys keys, backup::read_key_file(key_file));
+backup::Location BackupSource::location() const {
+  backup::Location whole = root;
+  for (const std::string& part :
+       {point.empty() ? "" : backup::named_point_directory(point), path.value_or("")})
+    if (!part.empty()) whole.path += (whole.path.empty() ? "" : "/") + part;
+  return whole;
+}
+
+Result<BackupSource> find_backup_source(NodeArguments& node, const std::string& source,
+                                        const std::string& key_file) {
+  if (source.find(":/") != std::string::npos) {
+    TRY_ASSIGN(backup::Location location, backup::Location::parse(source));
+    return BackupSource{std::move(location), key_file};
+  }
+  if (source.starts_with('/') && node.instance.empty()) node.instance = source;
+  TRY_ASSIGN(const auto local, find_local_node(node.url, node.instance));
+  if (!local || local->backup_url.empty() || (!node.url.empty() && !local->has_url(node.url)))
+    return make_error(
+        Errc::invalid_argument,
+        "no node on this machine has a backup; run the command as its user, or give the backup's "
+        "URL, such as s3://BUCKET/PREFIX or file:///DIRECTORY");
+  TRY(use_credentials_file(local->credentials_file));
+  TRY_ASSIGN(backup::Location location, backup::Location::parse(local->backup_url));
+  // A relative path starts at the working directory if that is in the mount, and otherwise at the mount.
+  auto path = source.empty() ? std::optional(source) : local->path_in_mount(source);
+  if (!path) path = local->path_in_mount(std::filesystem::path(local->mountpoint) / source);
+  if (!path) return make_error(Errc::invalid_argument, source + " is not in " + local->mountpoint);
+  return BackupSource{std::move(location), key_file.empty() ? local->backup_key_file : key_file, path};
+}
+
+Result<std::unique_ptr<InterruptibleStore>> InterruptibleStore::open(const BackupSource& source) {
+  const backup::Location location = source.location();
+  TRY_ASSIGN(const backup::Keys keys, backup::read_key_file(source.key_file));
   TRY_ASSIGN(Signals signals, Signals::create());
   std::unique_ptr<InterruptibleStore> opened(new InterruptibleStore);
   for (backup::Location above = location;;) {
@@ -37,6 +70,15 @@ Result<std::unique_ptr<InterruptibleStore>> InterruptibleStore::open(const std::
     const std::size_t slash = above.path.rfind('/');
     if (above.path.empty() || slash == 0) break;  // the root of a bucket, or a directory in /
     above.path.resize(slash == std::string::npos ? 0 : slash);
+  }
+  if (!source.point.empty()) {
+    const auto is_root = [&source](const Root& one) { return one.store->url() == source.root.url(); };
+    TRY_ASSIGN(const auto points,
+               backup::list_named_points(*std::ranges::find_if(opened->stores_, is_root)->store));
+    if (std::ranges::count(points, source.point, &backup::NamedPoint::name) == 0)
+      return make_error(Errc::not_found,
+                        fmt::format("{} has no point named '{}'; `sluice backup list` shows the names",
+                                    source.root.url(), source.point));
   }
   opened->watcher_ = std::thread([self = opened.get(), signals = std::move(signals)]() mutable {
     for (bool interrupted = false; !self->closing_;) {
@@ -95,9 +137,20 @@ void add_key_option(CLI::App* command, std::string& key_file) {
       ->type_name("FILE");
 }
 
-std::string check_timestamp(const std::string& text) {
-  return parse_timestamp_ms(text) ? ""
-                                  : "'" + text + "' is not a time with a zone, such as 2026-12-24T10:00:00Z";
+std::string normalize_timestamp(std::string& text) {
+  static const std::regex kAgo(R"(([0-9.]+) *(s|sec|second|m|min|minute|h|hour|d|day)s? +ago)");
+  if (std::smatch parts; std::regex_match(text, parts, kAgo))
+    if (const auto elapsed_ms = parse_duration_ms(parts.str(1) + parts.str(2).front()))
+      text = format_utc(std::max<std::int64_t>(system_clock().wall_ms() - *elapsed_ms, 0));
+  if (parse_timestamp_ms(text)) return {};
+  return "'" + text + "' is not a time with a zone, such as 2026-12-24T10:00:00Z, or '10 minutes ago'";
+}
+
+CLI::Option* add_timestamp_option(CLI::App* command, std::string& timestamp, const std::string& help) {
+  return command
+      ->add_option("--timestamp", timestamp, help + ", such as 2026-12-24T10:00:00Z or '10 minutes ago'")
+      ->type_name("TIME")
+      ->transform(CLI::Validator(normalize_timestamp, ""));
 }
 
 Result<std::vector<std::string>> archives_in(backup::ObjectStore& store, const backup::Inventory& inventory) {
@@ -134,6 +187,15 @@ Result<ApiClient> primary_client(const NodeArguments& arguments) {
   const boost::json::value primary = boost::json::parse(reply.body);
   if (primary.at("is_primary").as_bool()) return client;
   return client.with_url(std::string(primary.at("url").as_string()));
+}
+
+Result<void> check_outcomes(const std::vector<BackupOutcome>& outcomes) {
+  for (const BackupOutcome& outcome : outcomes)
+    if (!outcome.error.empty())
+      return make_error(Errc::io,
+                        fmt::format("the backup of {} has failed: {}",
+                                    outcome.name.empty() ? "the files" : outcome.name, outcome.error));
+  return {};
 }
 
 Result<std::vector<BackupOutcome>> post_backup_action(const ApiClient& client, const std::string& action,

@@ -8,16 +8,39 @@
 #include <vector>
 
 #include "backup/restore/replay.h"
+#include "backup/store/location.h"
 #include "server/cli/client_support.h"
 
+namespace CLI {
+class Option;
+}
+
 namespace sluice::server {
+
+/// For backup::open_store(); about six seconds of backoff.
+inline constexpr int kCommandAttempts = 7;
+
+/// The part of a backup that a command reads.
+struct BackupSource {
+  backup::Location root;  ///< the URL that the user has given, or else the node's backup
+  std::string key_file{};
+  std::optional<std::string> path{};  ///< below the node's backup; nullopt if the user has given a URL
+  std::string point{};                ///< the name of a named point, if one is wanted
+
+  backup::Location location() const;
+};
+
+/// `source` is a URL. Otherwise it is empty or a path in the mount of a node on this machine, whose backup,
+/// key and credentials then apply. An absolute path also sets `node.instance`. Call it before any other
+/// thread exists.
+Result<BackupSource> find_backup_source(NodeArguments& node, const std::string& source,
+                                        const std::string& key_file);
 
 /// A store that a command has opened. SIGINT, SIGTERM and SIGHUP cancel its requests, so that the command can
 /// clean up. Create it before any other thread.
 class InterruptibleStore {
  public:
-  static Result<std::unique_ptr<InterruptibleStore>> open(const std::string& url,
-                                                          const std::string& key_file);
+  static Result<std::unique_ptr<InterruptibleStore>> open(const BackupSource& source);
   ~InterruptibleStore();
   backup::ObjectStore& operator*() const { return *stores_.front().store; }
 
@@ -42,8 +65,11 @@ class InterruptibleStore {
 /// Adds --backup-key-file to a command that reads a backup.
 void add_key_option(CLI::App* command, std::string& key_file);
 
-/// Returns the mistake in a --timestamp, or an empty string.
-std::string check_timestamp(const std::string& text);
+/// Replaces a time such as "10 minutes ago" by its RFC 3339 form. Returns the mistake in `text`, or an empty
+/// string.
+std::string normalize_timestamp(std::string& text);
+/// Adds --timestamp, whose value is then an RFC 3339 time.
+CLI::Option* add_timestamp_option(CLI::App* command, std::string& timestamp, const std::string& help);
 
 /// Call for a whole backup that Sluice has written. A copy that was made with a shell's `*` lacks the hidden
 /// directories.
@@ -61,6 +87,14 @@ Result<std::vector<std::string>> archives_in(backup::ObjectStore& store, const b
 Result<backup::Replayed> replay_with_progress(const backup::Archive& archive, backup::ReplayOptions options,
                                               backup::PageConsumer& consumer);
 
+/// Restores the latest state of `store` without keeping it, and prints the outcomes. False if one has failed.
+Result<bool> verify_backup(const InterruptibleStore& store);
+
+/// "sluice undo ", with the user's --instance.
+inline std::string undo_command(const NodeArguments& a) {
+  return a.instance.empty() ? "sluice undo " : "sluice undo --instance " + a.instance + " ";
+}
+
 /// A client of the primary of the cluster that the node in `arguments` belongs to.
 Result<ApiClient> primary_client(const NodeArguments& arguments);
 
@@ -72,6 +106,8 @@ struct BackupOutcome {
   bool is_excluded = false;  ///< by --backup-exclude; only the name is set then
   std::string error;         ///< empty on success
 };
+/// Errc::io with the first failure among `outcomes`.
+Result<void> check_outcomes(const std::vector<BackupOutcome>& outcomes);
 /// Sends POST /v1/backup/`action`. `name` is empty for all databases.
 Result<std::vector<BackupOutcome>> post_backup_action(const ApiClient& client, const std::string& action,
                                                       const std::string& name, bool pin = false);

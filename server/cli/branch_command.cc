@@ -32,9 +32,7 @@ void add_branch_command(CLI::App& app, Command& selected) {
   const auto a = std::make_shared<BranchArguments>();
   command->add_option("SOURCE", a->source, "the database to copy, relative to the mount")->required();
   command->add_option("NAME", a->name, "the new database; its directory must exist")->required();
-  command->add_option("--timestamp", a->timestamp, "copy the backup's last state up to this RFC 3339 time")
-      ->type_name("TIME")
-      ->check(check_timestamp);
+  add_timestamp_option(command, a->timestamp, "copy the backup's last state up to this time");
   add_node_options(command, *a);
   on_selected(command, a, selected, run_branch);
 }

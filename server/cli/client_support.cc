@@ -48,6 +48,10 @@ void add_node_options(CLI::App* command, NodeArguments& arguments) {
         ->group("Credentials");
   };
   SecretFiles& files = arguments.secrets;
+  add("-i,--instance", arguments.instance, "the name of an instance on this machine, or a path in it",
+      "SLUICE_INSTANCE")
+      ->type_name("NAME")
+      ->group("Options");
   add("--url", arguments.url, "the node's URL; by default, the node on this machine", "SLUICE_URL")
       ->type_name("URL")
       ->group("Options");
@@ -58,13 +62,18 @@ void add_node_options(CLI::App* command, NodeArguments& arguments) {
   add("--tls-key", files.tls_key, "the client certificate's private key, PEM", "SLUICE_TLS_KEY");
 }
 
+void add_instance_argument(CLI::App* command, NodeArguments& arguments) {
+  command->add_option("INSTANCE", arguments.instance, "the same as --instance");
+}
+
 Result<ApiClient> make_client(NodeArguments arguments) {
   SecretFiles& files = arguments.secrets;
   if (const char* token = std::getenv("SLUICE_TOKEN")) files.token_text = token;
   if (files.tls_certificate.empty() != files.tls_key.empty() || (!files.tls_key.empty() && !files.has_tls()))
     return make_error(Errc::invalid_argument,
                       "a client certificate needs all of --tls-cert, --tls-key and --tls-ca");
-  TRY_ASSIGN(const auto local, find_local_node(arguments.url));
+  TRY_ASSIGN(const auto local, find_local_node(arguments.url, arguments.instance));
+  if (local && local->url.empty()) return make_error(Errc::invalid_argument, local->config_error);
   if (local) TRY(fill_in(arguments, *local));
   TRY_ASSIGN(Secrets secrets, Secrets::load(files));
   ApiClientOptions options;
@@ -81,6 +90,11 @@ Result<boost::json::object> get_status(const ApiClient& client) {
   const boost::json::value status = net::parse_json(reply.body);
   if (!status.is_object()) return make_error(Errc::protocol, "cannot parse the node's status");
   return status.get_object();
+}
+
+Result<ClusterStatus> get_cluster_status(const ApiClient& client) {
+  TRY_ASSIGN(const net::HttpResponse reply, expect_ok(client.get("/v1/cluster")));
+  return parse_cluster_status(reply.body);
 }
 
 Result<void> write_new_file(const std::string& path, bool force,

@@ -11,16 +11,21 @@
 #include "server/access/secrets.h"
 #include "server/cli/commands.h"
 #include "server/client/api_client.h"
+#include "server/overview/cluster_status.h"
 
 namespace sluice::server {
 
 struct NodeArguments {
-  std::string url;  ///< empty: the node on this machine
+  std::string url;       ///< empty: the node on this machine
+  std::string instance;  ///< chooses among several on this machine, by a name or a path
   SecretFiles secrets;
 };
 
-/// Adds --url, --token-file and the TLS options.
+/// Adds --instance, --url, --token-file and the TLS options.
 void add_node_options(CLI::App* command, NodeArguments& arguments);
+
+/// Adds the positional form of --instance.
+void add_instance_argument(CLI::App* command, NodeArguments& arguments);
 
 /// Returns new arguments for `command`, with those options.
 template <class Arguments>
@@ -34,6 +39,9 @@ Result<ApiClient> make_client(NodeArguments arguments);
 
 /// Requests /v1/status.
 Result<boost::json::object> get_status(const ApiClient& client);
+
+/// Requests /v1/cluster.
+Result<ClusterStatus> get_cluster_status(const ApiClient& client);
 
 /// Creates `path` atomically: `write` fills a temporary file, which is then synced and renamed. Returns
 /// Errc::exists if `path` exists and `force` is false.

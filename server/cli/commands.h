@@ -25,13 +25,15 @@ void when_selected(CLI::App* command, Command& selected, Command run);
 void add_mount_command(CLI::App& app, std::vector<std::string> application, Command& selected);
 void add_doctor_command(CLI::App& app, std::vector<std::string> application, Command& selected);
 void add_init_command(CLI::App& app, std::vector<std::string> application, Command& selected);
+void add_protect_commands(CLI::App& app, Command& selected);
+void add_application_commands(CLI::App& app, Command& selected);
 void add_status_command(CLI::App& app, Command& selected);
 void add_client_commands(CLI::App& app, Command& selected);
 /// `application`: as above, for `sluice run`.
 void add_cluster_commands(CLI::App& app, const std::vector<std::string>& application, Command& selected);
 void add_diverged_commands(CLI::App& app, Command& selected);
 void add_cert_command(CLI::App& app, Command& selected);
-void add_restore_command(CLI::App& app, Command& selected);
+void add_restore_commands(CLI::App& app, Command& selected);
 void add_branch_command(CLI::App& app, Command& selected);
 void add_backup_commands(CLI::App& app, Command& selected);
 /// Adds the hidden subcommands that the node runs as child processes.

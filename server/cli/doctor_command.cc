@@ -7,6 +7,7 @@
 #include "server/cli/mount_arguments.h"
 #include "server/config/litefs.h"
 #include "server/doctor/checks.h"
+#include "server/instance/instance.h"
 
 namespace sluice::server {
 namespace {
@@ -45,6 +46,15 @@ bool run_doctor(MountArguments arguments) {
   if (arguments.config_file.empty() && arguments.mountpoint.empty())
     arguments.config_file = find_litefs_config();
   const bool describes_node = has_flags || !arguments.config_file.empty() || !arguments.mountpoint.empty();
+  if (const auto instances = installed_instances(); !describes_node && !instances.empty()) {
+    bool are_suitable = true;
+    for (const Instance& instance : instances) {
+      print_line("INSTANCE " + instance.name);
+      arguments.config_file = instance.config_file();
+      are_suitable &= run_doctor(arguments);
+    }
+    return are_suitable;
+  }
   if (!describes_node && ::access(kPackagedConfig, F_OK) == 0) {
     arguments.config_file = kPackagedConfig;
   } else if (!describes_node) {
@@ -71,7 +81,8 @@ void add_doctor_command(CLI::App& app, std::vector<std::string> application, Com
   arguments->application = std::move(application);
   add_mount_options(doctor, *arguments);
   doctor->footer(
-      std::string("Takes the arguments of `sluice mount`. Without any, it reads litefs.yml or ") +
+      std::string("Takes the arguments of `sluice mount`. Without any, it checks the instances of `sluice "
+                  "protect`, or reads litefs.yml or ") +
       kPackagedConfig +
       ".\nRun it as the node's user, with the node's environment. It is safe while the node runs.");
   when_selected(doctor, selected, [arguments] { return run_doctor(*arguments) ? kExitOk : kExitFailure; });

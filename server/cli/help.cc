@@ -24,7 +24,8 @@ constexpr const char* kDefaultGroup = "Options";
 /// The root's commands, in the order of the help.
 const std::vector<std::pair<std::string, Words>>& command_groups() {
   static const std::vector<std::pair<std::string, Words>> groups = {
-      {"Node commands", {"mount", "init", "doctor", "status", "upgrade", "cert", "version"}},
+      {"Everyday commands", {"protect", "status", "undo", "point", "app", "unprotect"}},
+      {"Node commands", {"mount", "init", "doctor", "upgrade", "cert", "version"}},
       {"Data and backup commands", {"import", "export", "branch", "backup", "restore"}},
       {"Cluster commands", {"promote", "forget", "sync-mode", "run"}},
       {"Repair commands", {"verify", "diverged", "follow", "adopt", "log"}}};
@@ -37,6 +38,17 @@ constexpr std::string_view kExamples[] = {
     "sluice mount --data /tmp/b-data --listen 127.0.0.1:20203 --primary-url http://127.0.0.1 /tmp/b",
     "sluice mount --config /etc/sluice/sluice.yml -- my-app serve",
     "sluice init my-cluster node1 node2 node3 --owner 1000:1000 --backup s3://BUCKET/PREFIX -- my-app",
+    "sluice init my-cluster node1 node2 node3 --from gitea --proxy-target 127.0.0.1:3000",
+    "sluice protect /var/lib/gitea --service gitea --backup s3://BUCKET/gitea",
+    "sluice protect /srv/wiki/data --compose /srv/wiki --backup s3://BUCKET/wiki",
+    "sluice unprotect gitea",
+    "sluice app stop",
+    "sluice app start gitea",
+    "sluice app restart",
+    "sluice undo 10 minutes ago",
+    "sluice undo before-upgrade",
+    "sluice point add before-upgrade",
+    "sluice point remove before-upgrade",
     "sluice doctor --config /etc/sluice/sluice.yml",
     "sluice status --watch",
     "sluice upgrade",
@@ -52,8 +64,8 @@ constexpr std::string_view kExamples[] = {
     "sluice backup take-over app.db",
     "sluice backup keygen /etc/sluice/backup.key",
     "sluice restore -o copy.db s3://BUCKET/PREFIX/app.db",
-    "sluice restore --in-place --timestamp 2026-12-24T10:00:00Z s3://BUCKET/PREFIX/app.db",
-    "sluice restore --in-place --timestamp 2026-12-24T10:00:00Z s3://BUCKET/PREFIX/uploads",
+    "sluice restore -o copy.db --timestamp '2 hours ago' /srv/databases/app.db",
+    "sluice restore --in-place --timestamp 2026-12-24T10:00:00Z uploads",
     "sluice promote node2",
     "sluice forget node3",
     "sluice sync-mode quorum",
@@ -68,9 +80,9 @@ constexpr std::string_view kExamples[] = {
     "sluice log dump app.db 42",
     "sluice log extract app.db 42 42.ltx"};
 constexpr std::string_view kRootExamples =
-    "  sluice mount --data /var/lib/sluice --backup s3://BUCKET/PREFIX /srv/databases\n"
-    "  sluice init my-cluster node1 node2 node3 --owner 1000:1000 --backup s3://BUCKET/PREFIX -- my-app\n"
-    "  sluice status\n";
+    "  sluice protect /var/lib/gitea --service gitea --backup s3://BUCKET/gitea\n"
+    "  sluice status\n"
+    "  sluice undo 10 minutes ago\n";
 
 /// Such as "sluice backup list".
 std::string full_name(const CLI::App& command) {

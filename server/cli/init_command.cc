@@ -1,47 +1,28 @@
 // `sluice init`: writes the configuration and the keys of a single server or of a cluster (decision 0040).
 #include <fmt/format.h>
-#include <sys/stat.h>
 #include <unistd.h>
 
 #include <CLI/CLI.hpp>
 #include <boost/algorithm/string.hpp>
-#include <boost/json.hpp>
 #include <filesystem>
 #include <set>
 
 #include "base/os.h"
 #include "server/cli/certificate_files.h"
 #include "server/cli/client_support.h"
-#include "server/cli/mount_arguments.h"
+#include "server/cli/config_merge.h"
+#include "server/cli/setup_arguments.h"
+#include "server/config/environment_file.h"
 
 namespace sluice::server {
 namespace {
 
-constexpr std::uint64_t kMaxInitFileBytes = 1u << 20;
-
-// One of two nodes is no majority, so the bucket takes the place of the third. A failover then lasts as long
-// as the lease.
-constexpr const char* kSyncOfTwoHosts = "  ttl: 10s\nsync: backup";
-
-struct InitArguments {
-  std::string directory;
-  std::vector<std::string> hosts;
-  std::vector<std::string> edge_hosts;
-  std::vector<std::string> local;
-  std::string backup;
-  std::string owner;
-  std::string proxy_target;
-  std::string run_on = "primary";
-  std::vector<std::string> environment;
-  std::vector<std::string> application;
+struct InitArguments : SetupArguments {
+  std::string output;  ///< the directory with the keys and the nodes' files
+  std::string from;    ///< the directory of a protected server's configuration
+  std::string environment_file;
   bool force = false;
   const CLI::App* command = nullptr;
-};
-
-enum class NodeKind : std::uint8_t {
-  single,  ///< The only host: a static primary with a backup, which listens only on loopback.
-  member,  ///< Takes part in elections.
-  edge,    ///< Only reads, from the first member. It gets no secret that gives more rights than that.
 };
 
 struct NodeFiles {
@@ -51,16 +32,9 @@ struct NodeFiles {
   net::KeyPair certificate;
 };
 
-/// A JSON string is a YAML scalar. The escape keeps the node from expanding `$NAME`.
-std::string yaml_scalar(const std::string& text) {
-  return boost::replace_all_copy(boost::json::serialize(boost::json::string(text)), "$", "\\x24");
-}
-
-/// Returns the command that starts the application as its owner, with only that user's login variables and
-/// --env.
-Result<std::string> application_command(const InitArguments& a, const Owner& owner) {
-  std::vector<std::string> words = a.environment;
-  for (std::string& setting : words) {
+/// Gives each --env a value, and puts the variables of --env-file before them.
+Result<void> complete_environment(InitArguments& a) {
+  for (std::string& setting : a.environment) {
     const std::string name = setting.substr(0, setting.find('='));
     if (name.empty() || name.starts_with('-'))
       return make_error(Errc::invalid_argument, "--env must be NAME=VALUE or NAME, such as PORT=8000");
@@ -71,101 +45,33 @@ Result<std::string> application_command(const InitArguments& a, const Owner& own
                         "--env " + name + " is not set; export it, or write NAME=VALUE");
     setting += std::string("=") + value;
   }
-  if (!words.empty()) words.insert(words.begin(), "env");
-  words.insert(words.end(), a.application.begin(), a.application.end());
-  return fmt::format("setpriv --reuid {} --regid {} --clear-groups --reset-env -- {}", owner.uid, owner.gid,
-                     join_command(std::move(words)));
-}
-
-std::string member_url(const std::string& host) {
-  return "https://" + net::HostPort{host, net::kDefaultNodePort}.to_string();
-}
-
-/// Returns the sections of sluice.yml that say how the node reaches the others.
-std::string network_config(const InitArguments& a, const std::string& host, NodeKind kind,
-                           const std::string& lease_type) {
-  if (kind == NodeKind::single) return "";
-  const std::string http = fmt::format(R"(http:
-  addr: ":{}"
-  tls-ca: /etc/sluice/ca.pem
-  tls-cert: /etc/sluice/node.pem
-  tls-key: /etc/sluice/node.key
-)",
-                                       net::kDefaultNodePort);
-  if (kind == NodeKind::edge)
-    return http + fmt::format("lease:\n  hostname: {}\n  primary-url: {}\n", yaml_scalar(host),
-                              yaml_scalar(member_url(a.hosts.front())));
-  std::vector<std::string> members;
-  std::ranges::transform(a.hosts, std::back_inserter(members), member_url);
-  return http + fmt::format(R"(  access-file: /etc/sluice/access
-lease:
-  type: {}
-  hostname: {}
-  advertise-url: {}
-  members: {}
-{}
-)",
-                            lease_type, yaml_scalar(host), yaml_scalar(member_url(host)),
-                            yaml_scalar(boost::join(members, ",")),
-                            a.hosts.size() == 2 ? kSyncOfTwoHosts : "sync: quorum");
-}
-
-/// Returns a valid sluice.yml.
-Result<std::string> node_config(const InitArguments& a, const std::string& host, NodeKind kind) {
-  TRY_ASSIGN(const backup::Location store, backup::Location::parse(a.backup));
-  if (store.bucket.empty() && kind != NodeKind::single)
-    return make_error(Errc::invalid_argument,
-                      "--backup must be a bucket (s3://, gs:// or abs://), because it also holds the lease");
-  const std::optional<Owner> owner = parse_owner(a.owner);
-  if (!owner)
-    return make_error(Errc::invalid_argument, "--owner must be a numeric UID:GID, such as 1000:1000");
-  if (!a.proxy_target.empty() && net::parse_host_port(a.proxy_target).has_error())
-    return make_error(Errc::invalid_argument, "--proxy-target must be HOST:PORT, such as 127.0.0.1:8000");
-  std::string text = fmt::format(R"(# Written by `sluice init`. It belongs in /etc/sluice on one node.
-fuse:
-  dir: /srv/databases
-  owner: {}
-data:
-  dir: /var/lib/sluice
-)",
-                                 yaml_scalar(a.owner));
-  text += network_config(a, host, kind, store.scheme);
-  if (kind != NodeKind::edge)
-    text += fmt::format("backup:\n  url: {}\n  key-file: /etc/sluice/backup.key\n", yaml_scalar(a.backup));
-  if (!a.local.empty()) text += "local: " + yaml_scalar(boost::join(a.local, ",")) + "\n";
-  if (!a.proxy_target.empty() && kind == NodeKind::member) text += "sync-wait: response\n";
-  if (!a.proxy_target.empty())
-    text += fmt::format("proxy:\n  addr: \":8080\"\n  target: {}\n", yaml_scalar(a.proxy_target));
-  text += a.run_on == "primary" ? "run-on: primary\n" : "run-on: all\n";
-  if (!a.application.empty()) {
-    TRY_ASSIGN(const std::string command, application_command(a, *owner));
-    text += "exec: " + yaml_scalar(command) + "\n";
-  }
-  MountArguments mount;
-  mount.config_file = "sluice.yml";
-  mount.config_text = text;
-  const Result<Config> config = make_config(std::move(mount));
-  if (config.has_value()) return text;
-  return make_error(Errc::invalid_argument, boost::replace_all_copy(config.error().message, "\n", "; "));
+  if (a.environment_file.empty()) return {};
+  TRY_ASSIGN(const auto variables, read_environment_file(a.environment_file));
+  a.environment.insert(a.environment.begin(), variables.begin(), variables.end());
+  return {};
 }
 
 /// Without `--`, the words of the application's command would become hosts.
 Result<void> check_has_dashes(const InitArguments& a) {
+  if (a.hosts.empty()) return make_error(Errc::invalid_argument, "HOST is required");
+  if (!a.services.empty() && a.directory.empty())
+    return make_error(Errc::invalid_argument,
+                      "--service needs --dir, the directory of the application's data");
   if (a.run_on != "primary" && a.run_on != "all" && a.run_on != "none")
     return make_error(Errc::invalid_argument, "--run-on must be primary, all or none");
-  if (a.run_on == "none" && !(a.application.empty() && a.environment.empty()))
+  if (a.run_on == "none" && !(a.application.empty() && a.environment.empty() && a.services.empty()))
     return make_error(Errc::invalid_argument,
                       "with --run-on none, Sluice starts no application; remove its command and --env");
-  if (a.run_on != "none" && a.application.empty())
+  if (a.run_on != "none" && a.application.empty() && a.services.empty())
     return make_error(Errc::invalid_argument,
                       fmt::format("the application's command is missing, and the hosts would be: {}. End the "
-                                  "line with `-- APP ARG...`",
+                                  "line with `-- APP ARG...`, or name its --service",
                                   boost::join(a.hosts, " ")));
   const auto is_host = [](const CLI::Option* option) { return option->get_name() == "HOST"; };
   const auto& order = a.command->parse_order();
   const auto first = std::ranges::find_if(order, is_host);
   const auto adjacent = static_cast<std::size_t>(std::find_if_not(first, order.end(), is_host) - first);
-  if (adjacent >= a.hosts.size()) return {};
+  if (adjacent == 0 || adjacent >= a.hosts.size()) return {};
   return make_error(Errc::invalid_argument, "'" + a.hosts[adjacent] +
                                                 "' is apart from the other hosts; list the hosts together, "
                                                 "and put `--` before the application's command");
@@ -180,7 +86,7 @@ Result<void> check_hosts(const InitArguments& a) {
   hosts.insert(hosts.end(), a.edge_hosts.begin(), a.edge_hosts.end());
   std::set<std::string> seen;
   for (const std::string& host : hosts) {
-    const auto address = net::parse_node_url(member_url(host));
+    const auto address = net::parse_node_url(a.member_url(host));
     if (!address || address->host != host || host.starts_with('.') ||
         host.find_first_of("*,") != std::string::npos)
       return make_error(Errc::invalid_argument, "'" + host +
@@ -193,55 +99,61 @@ Result<void> check_hosts(const InitArguments& a) {
   return {};
 }
 
-/// The path of the host's sluice.yml from an earlier run. A new host inherits the edits of another one of its
-/// kind. Empty if there is no such file.
-std::string earlier_config(const std::string& directory, const std::string& host, NodeKind kind) {
+NodeKind kind_of_config(const std::string& text) {
+  if (text.find(" primary-url:") != std::string::npos) return NodeKind::edge;
+  return text.find(" members:") != std::string::npos ? NodeKind::member : NodeKind::single;
+}
+
+/// The directory with the host's sluice.yml from an earlier run. A new host inherits the edits of another one
+/// of its kind, or of the protected server. Empty if there is none.
+std::filesystem::path earlier_directory(const InitArguments& a, const std::string& host, NodeKind kind) {
   std::error_code error;
-  std::set<std::string> similar;
-  for (const auto& entry : std::filesystem::directory_iterator(directory, error)) {
-    const std::string path = entry.path() / "sluice.yml";
-    const auto content = read_file(real_file_system(), path, kMaxInitFileBytes);
-    if (entry.path().filename() == host && std::filesystem::exists(path, error)) return path;
-    const bool is_edge = content && as_text(*content).find("\n  primary-url:") != std::string_view::npos;
-    if (content && is_edge == (kind == NodeKind::edge)) similar.insert(path);
+  std::set<std::pair<bool, std::string>> similar;  // those of the same kind first
+  for (const auto& entry : std::filesystem::directory_iterator(a.output, error)) {
+    const auto content = read_text_file(entry.path() / "sluice.yml");
+    if (content && entry.path().filename() == host) return entry.path();
+    if (content && (kind_of_config(*content) == NodeKind::edge) == (kind == NodeKind::edge))
+      similar.emplace(kind_of_config(*content) != kind, entry.path());
   }
-  return similar.empty() ? "" : *similar.begin();
+  return !similar.empty() ? similar.begin()->second : kind != NodeKind::edge ? a.from : "";
 }
 
-/// Returns the file at `path`, with the operator's edits, and with the hosts of `generated`. Errc::exists if
-/// it contradicts another argument.
-Result<std::string> merge_config(const std::string& path, const std::string& generated) {
-  TRY_ASSIGN(const Bytes content, read_file(real_file_system(), path, kMaxInitFileBytes));
-  std::string text = std::string(as_text(content));
-  const auto line_of = [](const std::string& config, const std::string& key) {
-    const std::size_t start = std::min(config.find("\n" + key), config.size());
-    return config.substr(start, config.find('\n', start + 1) - start);
-  };
-  const auto differs = [&path](const std::string& key) {
-    return make_error(
-        Errc::exists,
-        fmt::format("these arguments would change '{}' in {}; repeat those of the first run, or add "
-                    "--force, which keeps the keys but discards your edits of that file",
-                    boost::trim_copy(key), path));
-  };
-  for (const std::string key : {"  owner:", "  url:", "local:", "  target:", "run-on:", "exec:"})
-    if (text.find(line_of(generated, key)) == std::string::npos) return differs(key);
-  for (const std::string key : {"  hostname:", "  advertise-url:", "  members:", "  primary-url:"}) {
-    if (line_of(text, key).empty() != line_of(generated, key).empty()) return differs(key);
-    boost::replace_first(text, line_of(text, key), line_of(generated, key));
-  }
-  return text;
-}
-
-Result<void> make_private_directory(const std::string& path) {
-  if (::mkdir(path.c_str(), 0700) != 0 && errno != EEXIST) return errno_error("create " + path, errno);
-  return real_file_system().sync_directory(parent_directory(path));
+/// Returns the host's sluice.yml, with the operator's edits since the run with the arguments `earlier`.
+Result<std::string> edited_config(const InitArguments& a, const std::optional<SetupArguments>& earlier,
+                                  const std::string& host, NodeKind kind) {
+  TRY(check_node_config(a, host, kind));
+  const std::string generated = node_config(a, host, kind);
+  const std::filesystem::path directory = a.force ? "" : earlier_directory(a, host, kind);
+  if (directory.empty()) return generated;
+  TRY_ASSIGN(const std::string edited, read_text_file(directory / "sluice.yml"));
+  if ((kind_of_config(edited) == NodeKind::edge) != (kind == NodeKind::edge))  // their secrets differ
+    return make_error(Errc::exists,
+                      host +
+                          " would change between edge replica and member; give it another name, or remove " +
+                          directory.string());
+  // Version 0.1 did not remember its arguments. These dummy values differ from the new ones, so the merge
+  // writes each line again that comes from an argument.
+  SetupArguments unknown;
+  unknown.hosts.assign(a.hosts.size(), "?");
+  unknown.run_on = a.run_on == "primary" ? "all" : "primary";
+  std::string before = node_config(earlier.value_or(unknown), earlier ? directory.filename().string() : "?",
+                                   kind_of_config(edited));
+  if (!earlier) before += "sync-wait: response\n";  // a new default, which must not change a running cluster
+  const std::string merged = merge_config(edited, before, generated);
+  Config parsed;
+  for (const ConfigError& error : load_yaml(merged, parsed))
+    if (error.key.empty())  // it is not YAML
+      return make_error(
+          Errc::invalid_argument,
+          fmt::format("cannot keep your edits of {}/sluice.yml; write one key on each line, or discard "
+                      "them with --force",
+                      directory.string()));
+  return merged;
 }
 
 /// Returns the content of the file with the token for the status page, which it creates if necessary.
 Result<std::string> monitor_token(const std::string& path) {
-  if (const auto earlier = read_file(real_file_system(), path, kMaxInitFileBytes))
-    return std::string(as_text(*earlier));
+  if (const auto earlier = read_text_file(path)) return earlier;
   std::array<unsigned char, 24> secret{};
   if (::getentropy(secret.data(), secret.size()) != 0) return errno_error("getentropy", errno);
   std::string token = fmt::format("{:02x}\n", fmt::join(secret, ""));
@@ -249,9 +161,8 @@ Result<std::string> monitor_token(const std::string& path) {
   return token;
 }
 
-/// Replaces only sluice.yml, because a node may be using the other files.
-Result<void> write_node_files(const NodeFiles& node, const std::string& authority,
-                              const std::string& token_path) {
+/// Keeps the certificate and the tokens, because a node may be using them.
+Result<void> write_node_files(const InitArguments& a, const NodeFiles& node, const std::string& authority) {
   TRY(make_private_directory(node.directory));
   const auto is_missing = [&node](const char* name) {
     return !value_or(real_file_system().exists(node.directory + name), true);
@@ -262,35 +173,35 @@ Result<void> write_node_files(const NodeFiles& node, const std::string& authorit
       TRY(write_key_pair(node.directory + "/node", node.certificate));
   }
   if (node.kind == NodeKind::member) {
-    TRY_ASSIGN(const std::string token, monitor_token(token_path));
+    TRY_ASSIGN(const std::string token, monitor_token(a.output + "/monitor.token"));
     if (is_missing("/access")) TRY(write_text_file(node.directory + "/access", "monitor " + token, 0600));
   }
+  for (const char* secret : {"/backup.key", "/credentials"})
+    if (const auto text = read_text_file(a.output + secret); text && node.kind != NodeKind::edge)
+      TRY(write_text_file(node.directory + secret, *text, 0600));
   return write_text_file(node.directory + "/sluice.yml", node.config, 0600);  // --env may have secrets
 }
 
-Result<NodeFiles> make_node_files(const InitArguments& a, const std::string& host, NodeKind kind,
-                                  const net::KeyPair& authority) {
-  TRY_ASSIGN(std::string config, node_config(a, host, kind));
-  if (const std::string earlier = earlier_config(a.directory, host, kind); !earlier.empty() && !a.force) {
-    TRY_ASSIGN(config, merge_config(earlier, config));
-  }
+Result<NodeFiles> make_node_files(const InitArguments& a, const std::optional<SetupArguments>& earlier,
+                                  const std::string& host, NodeKind kind, const net::KeyPair& authority) {
+  TRY_ASSIGN(std::string config, edited_config(a, earlier, host, kind));
   // A command on a member uses its node's certificate to call the primary.
   const Grant grant{kind == NodeKind::edge ? AccessRole::replica : AccessRole::admin};
   TRY_ASSIGN(net::KeyPair certificate,
              net::issue_certificate(authority, certificate_request("node", {host}, grant, kCertificateDays)));
-  return NodeFiles{kind, a.directory + "/" + host, std::move(config), std::move(certificate)};
+  return NodeFiles{kind, a.output + "/" + host, std::move(config), std::move(certificate)};
 }
 
 void print_next_steps(const InitArguments& a, const NodeFiles& first) {
-  print_line("Copy each node's files and backup.key to its /etc/sluice, and run `sluice doctor` there.");
-  if (!a.edge_hosts.empty()) print_line("Give an edge replica only its own files, without backup.key.");
-  print_line("Keep " + a.directory + " in a safe place, apart from the nodes and the bucket:");
+  print_line(fmt::format("Copy the files of each node to its {}, and run `sluice {}` there.",
+                         a.instance().config_dir(), a.name.empty() ? "doctor" : "protect " + a.name));
+  print_line("Keep " + a.output + " in a safe place, apart from the nodes and the bucket:");
   print_line("no backup can be restored without backup.key, and no node can be added without ca.key.");
-  print_line("Save this command there too. A node that is running uses new settings only after a restart.");
+  print_line("A node that is running uses new settings only after a restart.");
   if (first.kind == NodeKind::single) return;
   print_line(fmt::format("For the status page, open {}/ and enter the token from {}/monitor.token.",
-                         member_url(a.hosts.front()), a.directory));
-  print_line("Your browser warns about the certificate until you import " + a.directory + "/ca.pem.");
+                         a.member_url(a.hosts.front()), a.output));
+  print_line("Your browser warns about the certificate until you import " + a.output + "/ca.pem.");
   if (a.run_on == "primary") {
     print_line("Only the primary runs the application. If it keeps no state in memory and has no timers,");
     print_line("as a typical Rails or Django application, --run-on all runs it on every node.");
@@ -310,43 +221,87 @@ void print_next_steps(const InitArguments& a, const NodeFiles& first) {
   }
 }
 
-Result<void> init_cluster(const InitArguments& a) {
+/// Completes `a` from its last run, or from the protected server. Returns the arguments of that run.
+Result<std::optional<SetupArguments>> recall_arguments(InitArguments& a) {
+  TRY(complete_environment(a));
+  if (!a.from.empty() && a.from.find('/') == std::string::npos && !path_exists(a.from + "/sluice.yml"))
+    a.from = Instance{a.from}.config_dir();
+  TRY_ASSIGN(auto earlier, read_setup_arguments(a.output));
+  if (earlier && !a.from.empty() &&
+      value_or(read_setup_arguments(a.from), earlier).value_or(*earlier).name != earlier->name)
+    return make_error(Errc::exists, a.output + " belongs to another instance; name a new directory");
+  if (earlier && !a.force && earlier->hosts.size() > 1 && !a.hosts.empty() &&
+      std::ranges::find_first_of(a.hosts, earlier->hosts) == a.hosts.end())
+    return make_error(Errc::invalid_argument, "list all hosts, and not only the new ones; so far they are " +
+                                                  boost::join(earlier->hosts, " "));
+  if (!earlier && !a.from.empty()) {
+    TRY_ASSIGN(earlier, read_setup_arguments(a.from));
+    if (!earlier)
+      return make_error(Errc::not_found,
+                        "`sluice protect` has not written " + a.from + "; run this as root on that server");
+  }
+  if (earlier && (!a.force || !a.from.empty())) a.fill_from(*earlier);
+  if (a.run_on.empty()) a.run_on = "primary";
+  while (a.directory.size() > 1 && a.directory.ends_with('/')) a.directory.pop_back();
+  if (a.name.empty() && !a.directory.empty()) a.name = a.derive_name();
+  if (!a.name.empty() && a.directory.empty()) return make_error(Errc::invalid_argument, "--name needs --dir");
+  return earlier;
+}
+
+/// The content of the file `credentials`. The first source that has any counts, so a shell with the keys of
+/// another account changes nothing.
+std::string find_credentials(const InitArguments& a) {
+  for (const std::string& directory : {a.output, a.from})
+    if (const auto text = read_text_file(directory + "/credentials"); text && !directory.empty())
+      return *text;
+  return a.backup.starts_with("file:") ? "" : bucket_variables();
+}
+
+Result<void> init_cluster(InitArguments a) {
   // Everything is checked before the first write.
+  TRY_ASSIGN(const auto earlier, recall_arguments(a));
   TRY(check_has_dashes(a));
   TRY(check_hosts(a));
-  const std::string key_path = a.directory + "/backup.key";
-  TRY_ASSIGN(const auto found, read_authority(a.directory + "/ca"));
+  const std::string credentials = find_credentials(a);
+  a.has_credentials = !credentials.empty();
+  TRY_ASSIGN(const std::string server_key,
+             a.from.empty() ? std::string() : read_text_file(a.from + "/backup.key"));
+  const std::string key_path = a.output + "/backup.key";
+  TRY_ASSIGN(const auto found, read_authority(a.output + "/ca"));
   std::error_code error;
   const bool has_key = std::filesystem::exists(key_path, error);
-  const auto files = std::distance(std::filesystem::directory_iterator(a.directory, error), {});
+  const auto files = std::distance(std::filesystem::directory_iterator(a.output, error), {});
   // New keys would split a cluster whose files are here. A backup.key on its own is for a new authority.
   if (found || has_key) TRY(backup::read_key_file(key_path));
   if (!found && files > (has_key ? 1 : 0))
     return make_error(
         Errc::exists,
-        a.directory +
+        a.output +
             " is not empty and has no ca.key; name a new directory, or that of an earlier `sluice init`");
   const net::KeyPair authority = found ? *found : net::create_authority(kAuthorityDays);
   std::vector<NodeFiles> nodes;
   for (const std::string& host : a.hosts) {
     const NodeKind kind = a.hosts.size() == 1 ? NodeKind::single : NodeKind::member;
-    TRY_ASSIGN(NodeFiles node, make_node_files(a, host, kind, authority));
+    TRY_ASSIGN(NodeFiles node, make_node_files(a, earlier, host, kind, authority));
     nodes.push_back(std::move(node));
   }
   for (const std::string& host : a.edge_hosts) {
-    TRY_ASSIGN(NodeFiles node, make_node_files(a, host, NodeKind::edge, authority));
+    TRY_ASSIGN(NodeFiles node, make_node_files(a, earlier, host, NodeKind::edge, authority));
     nodes.push_back(std::move(node));
   }
 
   if (!found) {
-    TRY(make_private_directory(a.directory));
-    if (!has_key) TRY(backup::generate_key(key_path, backup::KeyFile::create));
-    TRY(write_key_pair(a.directory + "/ca", authority));
+    TRY(make_private_directory(a.output));
+    if (!has_key && !server_key.empty()) TRY(write_text_file(key_path, server_key, 0600));
+    if (!has_key && server_key.empty()) TRY(backup::generate_key(key_path, backup::KeyFile::create));
+    TRY(write_key_pair(a.output + "/ca", authority));
   }
+  if (a.has_credentials) TRY(write_text_file(a.output + "/credentials", credentials, 0600));
   for (const NodeFiles& node : nodes) {
-    TRY(write_node_files(node, authority.certificate, a.directory + "/monitor.token"));
+    TRY(write_node_files(a, node, authority.certificate));
     print_line("wrote " + node.directory + "/");
   }
+  TRY(write_setup_arguments(a.output, a));
   print_next_steps(a, nodes.front());
   return {};
 }
@@ -359,21 +314,29 @@ void add_init_command(CLI::App& app, std::vector<std::string> application, Comma
   auto a = std::make_shared<InitArguments>();
   a->application = std::move(application);
   a->command = init;
-  init->add_option("DIR", a->directory, "a new directory, for the cluster's keys and each node's files")
+  init->add_option(
+          "DIR", a->output,
+          "a directory for the cluster's keys and each node's files, which remembers the other arguments")
       ->required();
   init->add_option(
-          "HOST", a->hosts,
-          "the names or IP addresses at which the nodes reach each other; one host is a server with a "
-          "backup, and more are a cluster with TLS and failover")
-      ->required();
-  init->add_option("--backup", a->backup,
-                   "s3://BUCKET/PREFIX, gs://… or abs://…, for the backup and the lease; with one host also "
-                   "file:///DIR")
-      ->type_name("URL")
-      ->required();
-  init->add_option("--owner", a->owner, "the application's user and group")->type_name("UID:GID")->required();
+      "HOST", a->hosts,
+      "the names or IP addresses at which the nodes reach each other; one host is a server with a "
+      "backup, and more are a cluster with TLS and failover");
+  init->add_option("--from", a->from,
+                   "start from this instance of `sluice protect`, with its settings and its key")
+      ->type_name("NAME");
+  init->add_option("--dir", a->directory,
+                   "the directory of the application's data on each node (default /srv/databases)")
+      ->type_name("PATH");
+  add_setup_options(init, *a);
+  init->add_option("--owner", a->owner, "the user who runs the application's command")
+      ->type_name("USER[:GROUP]");
+  init->add_option("--port", a->port, "the port on which the nodes reach each other (default 20202)")
+      ->type_name("N");
+  init->add_option("--proxy-port", a->proxy_port, "the proxy's port for your clients (default 8080)")
+      ->type_name("N");
   init->add_option("--proxy-target", a->proxy_target,
-                   "where a web application listens; the proxy serves it on port 8080")
+                   "where a web application listens; the proxy serves it on --proxy-port")
       ->type_name("HOST:PORT");
   init->add_option(
           "--run-on", a->run_on,
@@ -385,17 +348,18 @@ void add_init_command(CLI::App& app, std::vector<std::string> application, Comma
                    "a variable for the application; without a value, the current one; repeatable")
       ->type_name("NAME[=VALUE]")
       ->allow_extra_args(false);
-  init->add_option("--local", a->local, "files that stay on their node, such as logs and caches; repeatable")
-      ->type_name("PATTERN")
-      ->allow_extra_args(false);
+  init->add_option("--env-file", a->environment_file, "a file with more variables, which is read now")
+      ->type_name("FILE");
   init->add_option("--edge", a->edge_hosts,
                    "also write a read-only replica that never becomes the primary; repeatable")
       ->type_name("HOST")
       ->allow_extra_args(false);
-  init->add_flag("--force", a->force, "discard the settings of an earlier run, but keep its keys");
+  init->add_flag("--force", a->force,
+                 "discard the arguments of earlier runs and your edits, but keep the keys");
   init->footer(
-      "Add `-- APP ARG...` to have Sluice run the application as --owner. To add a node, repeat the "
-      "command with one more HOST.");
+      "Name the application's --service and --dir, or add `-- APP ARG...` to have Sluice run it as --owner.\n"
+      "To change something, repeat the command with DIR and only the new arguments, such as all HOSTs and "
+      "one more.");
   on_selected(init, a, selected, init_cluster);
 }
 

@@ -5,6 +5,7 @@
 
 #include "fuse/mount/mount.h"
 #include "server/application/runner.h"
+#include "server/application/services.h"
 #include "server/cli/client_support.h"
 #include "server/maintenance/database_files.h"
 #include "server/process/index_process.h"
@@ -41,6 +42,16 @@ void add_internal_commands(CLI::App& app, Command& selected) {
   auto socket = std::make_shared<int>(-1);
   runner->add_option("SOCKET", *socket)->required();
   on_selected(runner, socket, selected, run_for_supervisor);
+  auto* service = add(kServiceCommand, "Run the UNITs as the application of the node at MOUNTPOINT");
+  auto units = std::make_shared<std::pair<std::string, Units>>();
+  service->add_option("MOUNTPOINT", units->first)->required();
+  service->add_option("UNIT", units->second)->required();
+  const CLI::Option* kill = service->add_flag("--kill")->description("kill them, because the node has ended");
+  on_selected(service, units, selected, [kill](const auto& a) -> Result<int> {
+    if (kill->count() == 0) return run_services(a.first, a.second);
+    kill_services(a.first, a.second);
+    return kExitOk;
+  });
   auto* watch = add("internal-watch", "Abort the mount of PROCESS if it is killed but cannot exit");
   auto process = std::make_shared<int>(0);
   watch->add_option("PROCESS", *process)->required();

@@ -13,6 +13,9 @@
 #include <map>
 
 #include "base/os.h"
+#include "fuse/mount/mount_point.h"
+#include "server/cli/mount_arguments.h"
+#include "server/instance/instance.h"
 
 namespace sluice::server {
 namespace {
@@ -25,6 +28,11 @@ std::array<std::string*, 7> announced_fields(LocalNode& node) {
   return {&node.url,         &node.advertised_url, &files.token,
           &files.token_text, &files.tls_authority, &files.tls_certificate,
           &files.tls_key};
+}
+
+/// These follow in the same way.
+std::array<std::string*, 5> later_fields(LocalNode& node) {
+  return {&node.name, &node.mountpoint, &node.backup_url, &node.backup_key_file, &node.credentials_file};
 }
 
 /// The node binds only the first address of a name, and another user could bind the others.
@@ -53,6 +61,18 @@ Result<std::string> local_url(const Config& config) {
   return "https://" + address.to_string();
 }
 
+Result<LocalNode> describe_node(const Config& config) {
+  TRY_ASSIGN(std::string url, local_url(config));
+  return LocalNode{std::move(url),
+                   config.advertise_url,
+                   config.secrets,
+                   config.name,
+                   value_or(fuse::resolve_mount_point(config.mountpoint), config.mountpoint),
+                   config.backup.first_url,
+                   config.backup.key_file,
+                   config.backup.credentials_file};
+}
+
 /// The value of a line "KEY:\tVALUE" of /proc/PROCESS/status, or "".
 std::string process_status(const std::string& process, const std::string& key) {
   std::ifstream status("/proc/" + process + "/status");
@@ -79,7 +99,9 @@ std::optional<LocalNode> read_announcement(const std::filesystem::path& process)
     LocalNode node;
     for (std::string* field : announced_fields(node)) std::getline(content, *field, '\0');
     node.secrets.is_tls_optional = content.get() == '1';
-    if (content) return node;
+    if (!content) continue;
+    for (std::string* field : later_fields(node)) std::getline(content, *field, '\0');
+    return node;
   }
   return std::nullopt;
 }
@@ -113,6 +135,18 @@ bool LocalNode::has_url(const std::string& other) const {
   return !wanted.empty() && (wanted == address_of(url) || wanted == address_of(advertised_url));
 }
 
+std::optional<std::string> LocalNode::path_in_mount(const std::string& path) const {
+  std::error_code error;
+  // The file may have been removed, and the mount may be dead.
+  std::filesystem::path full = std::filesystem::absolute(path, error).lexically_normal();
+  if (!(full / "").string().starts_with(mountpoint + "/"))
+    full = std::filesystem::weakly_canonical(full, error);
+  std::string text = full / "";
+  if (mountpoint.empty() || !text.starts_with(mountpoint + "/")) return std::nullopt;
+  text.pop_back();
+  return text.erase(0, mountpoint.size() + 1);
+}
+
 Result<void> LocalNode::check_listens() const {
   TRY_ASSIGN(const net::HostPort address, net::parse_node_url(url));
   constexpr std::size_t kAddress = 1, kState = 3, kUser = 7;  // columns, see proc(5)
@@ -130,34 +164,74 @@ Result<void> LocalNode::check_listens() const {
 }
 
 Result<UniqueFd> announce_node(const Config& config) {
-  TRY_ASSIGN(std::string url, local_url(config));
-  LocalNode node{std::move(url), config.advertise_url, config.secrets};
+  TRY_ASSIGN(LocalNode node, describe_node(config));
   std::string text;
   for (const std::string* field : announced_fields(node)) text += *field + '\0';
   text += node.secrets.is_tls_optional ? '1' : '0';
+  for (const std::string* field : later_fields(node)) text += *field + '\0';
   UniqueFd file(::memfd_create(kAnnouncementName, MFD_CLOEXEC));
   if (!file) return errno_error("memfd_create", errno);
   TRY(write_full(file.get(), 0, as_bytes(text), kAnnouncementName));
   return file;
 }
 
-Result<std::optional<LocalNode>> find_local_node(const std::string& url) {
-  const auto nodes = announced_nodes();
-  for (const auto& [id, node] : nodes)
-    if (node.has_url(url)) return std::optional(node);
-  for (std::string id = "self"; !id.empty(); id = process_status(id, "PPid"))
-    if (nodes.contains(id)) return std::optional(nodes.at(id));
-  // A supervisor that is starting a worker appears twice.
-  std::map<std::string, LocalNode> by_url;
-  for (const auto& [id, node] : nodes) by_url.emplace(node.url, node);
-  std::string urls;
-  for (const auto& [own, node] : by_url) {
-    if (by_url.size() == 1 || node.has_url("http://127.0.0.1")) return std::optional(node);
-    urls += " " + own;
+std::vector<LocalNode> local_nodes() {
+  std::vector<LocalNode> nodes;
+  const auto add = [&nodes](const LocalNode& node) {
+    const auto is_same = [&node](const LocalNode& other) {
+      return other.name == node.name && (!node.name.empty() || other.url == node.url);
+    };
+    if (std::ranges::none_of(nodes, is_same)) nodes.push_back(node);
+  };
+  for (const auto& [id, node] : announced_nodes())
+    add(node);  // a supervisor that starts a worker appears twice
+  for (const Instance& instance : installed_instances()) {
+    MountArguments arguments;
+    arguments.config_file = instance.config_file();
+    const Result<Config> config = make_config(arguments);
+    const Result<LocalNode> node = config.has_value() ? describe_node(*config) : config.error();
+    LocalNode installed = value_or(node, {});
+    installed.name = instance.name;
+    add(installed);
+    if (node.has_error())
+      std::ranges::find(nodes, instance.name, &LocalNode::name)->config_error =
+          node.error().message.substr(0, node.error().message.find('\n'));
   }
-  if (nodes.empty() || !url.empty()) return std::optional<LocalNode>();
+  std::ranges::stable_sort(nodes, {}, &LocalNode::name);
+  return nodes;
+}
+
+Result<std::optional<LocalNode>> find_local_node(const std::string& url, const std::string& instance) {
+  const std::vector<LocalNode> nodes = local_nodes();
+  const auto find = [&nodes](auto matches) {
+    const auto found = std::ranges::find_if(nodes, matches);
+    return found != nodes.end() ? std::optional(*found) : std::nullopt;
+  };
+  std::string choices;
+  for (const LocalNode& node : nodes) choices += " " + (node.name.empty() ? node.url : node.name);
+  if (!instance.empty()) {
+    if (auto named = find([&](const LocalNode& node) { return node.name == instance; })) return named;
+    if (auto mounted = find([&](const LocalNode& node) { return node.path_in_mount(instance).has_value(); });
+        mounted && (instance.find('/') != std::string::npos || path_exists(instance)))
+      return mounted;
+    return make_error(Errc::not_found,
+                      fmt::format("no instance on this machine has the name or path '{}'; {}", instance,
+                                  nodes.empty() ? "run the command as root" : "there are:" + choices));
+  }
+  if (auto addressed = find([&](const LocalNode& node) { return node.has_url(url); })) return addressed;
+  const auto running = announced_nodes();
+  for (std::string id = "self"; !id.empty(); id = process_status(id, "PPid"))
+    if (running.contains(id)) return std::optional(running.at(id));
+  if (auto here = find([](const LocalNode& node) { return node.path_in_mount(".").has_value(); }))
+    return here;
+  const bool has_names = find([](const LocalNode& node) { return !node.name.empty(); }).has_value();
+  const auto preferred = find([&](const LocalNode& node) {
+    return nodes.size() == 1 || (!has_names && node.has_url("http://127.0.0.1"));
+  });
+  if (preferred || nodes.empty() || !url.empty()) return preferred;
   return make_error(Errc::invalid_argument,
-                    "several nodes run on this machine; choose one with --url:" + urls);
+                    fmt::format("this machine has several instances; choose one with {}:{}",
+                                has_names ? "--instance" : "--url", choices));
 }
 
 }  // namespace sluice::server

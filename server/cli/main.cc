@@ -51,10 +51,12 @@ int run(int argc, char** argv) {
   add_cluster_commands(app, application, selected);
   add_mount_command(app, application, selected);
   add_init_command(app, application, selected);
+  add_protect_commands(app, selected);
+  add_application_commands(app, selected);
   add_status_command(app, selected);
   add_doctor_command(app, std::move(application), selected);
   add_client_commands(app, selected);
-  add_restore_command(app, selected);
+  add_restore_commands(app, selected);
   add_branch_command(app, selected);
   add_backup_commands(app, selected);
   add_cert_command(app, selected);

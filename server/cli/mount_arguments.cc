@@ -132,7 +132,7 @@ Result<Config> make_config(MountArguments arguments) {
   SecretFiles& files = config.secrets;
   for (std::string* path :
        {&config.mountpoint, &config.data_dir, &files.token, &files.access, &files.tls_certificate,
-        &files.tls_key, &files.tls_authority, &config.backup.key_file}) {
+        &files.tls_key, &files.tls_authority, &config.backup.key_file, &config.backup.credentials_file}) {
     if (!path->empty()) *path = std::filesystem::absolute(*path).lexically_normal().string();
     if (path->size() > 1 && path->ends_with("/")) path->pop_back();
   }

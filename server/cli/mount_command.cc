@@ -23,6 +23,7 @@
 #include "server/cli/commands.h"
 #include "server/cli/local_node.h"
 #include "server/cli/mount_arguments.h"
+#include "server/config/environment_file.h"
 #include "server/node.h"
 #include "server/process/app_runner.h"
 #include "server/process/init_process.h"
@@ -149,6 +150,12 @@ int run_worker(const Config& config, DescriptorLink& link) {
   if (signals.has_error()) return report_failed_start(signals.error());
   die_with_supervisor(link);
   const bool is_hot_restart = fuse::Mount::is_hot_restart(&link);
+  // Only the worker reads the file, so the application does not inherit the variables. After a hot restart,
+  // the mount goes on with a failing backup.
+  if (const Result<void> used = use_credentials_file(config.backup.credentials_file); used.has_error()) {
+    if (!is_hot_restart) return report_failed_start(used.error());
+    LOG_ERROR("{}", used.error().message);
+  }
   auto node = [&] {
     const PriorityBoost priority(is_hot_restart);
     const auto keep_waiting = [&] {
@@ -219,8 +226,9 @@ void add_mount_command(CLI::App& app, std::vector<std::string> application, Comm
   mount->footer(
       "Add `-- APP ARG...` to run an application once the node is ready, or with --run-on primary while it "
       "is the primary.\n"
-      "With elections, Sluice restarts an application that fails; otherwise it exits with the application's "
-      "status.\n"
+      "With --restart-app or elections, Sluice restarts an application that fails; otherwise it exits with "
+      "the "
+      "application's status.\n"
       "It forwards SIGTERM and other common signals to the application.\n"
       "SIGHUP reloads the certificates and tokens.");
   when_selected(mount, selected, [arguments] { return run_mount(*arguments); });

@@ -1,4 +1,5 @@
-// `sluice restore`: to files, or in place on a running cluster.
+// `sluice restore`: to files, or in place on a running cluster. `sluice undo` is a restore of everything in
+// place.
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -14,9 +15,11 @@
 #include "base/temp_file.h"
 #include "base/timestamp.h"
 #include "net/url/url.h"
+#include "server/cli/application_commands.h"
 #include "server/cli/backup_support.h"
 #include "server/cli/restored_file.h"
 #include "server/cli/restored_tree.h"
+#include "server/config/config.h"
 #include "storage/tree/manifest/local_patterns.h"
 
 namespace sluice::server {
@@ -28,11 +31,14 @@ struct RestoreArguments : NodeArguments {
   std::string output;
   std::string timestamp;
   std::string txid;
+  std::string point;
   std::string name;
   std::size_t parallelism = 8;
   bool force = false;
   bool all = false;
   bool in_place = false;
+  bool keeps_running = false;
+  bool is_undo = false;  ///< also removes what did not exist then
   bool if_db_not_exists = false;
   bool if_replica_exists = false;
 };
@@ -47,8 +53,8 @@ std::string base_name(const std::string& path) {
 
 class RestoreRun {
  public:
-  RestoreRun(const RestoreArguments& arguments, const InterruptibleStore& source)
-      : a_(arguments), source_(source), store_(*source) {
+  RestoreRun(const RestoreArguments& arguments, const BackupSource& origin, const InterruptibleStore& source)
+      : a_(arguments), origin_(origin), source_(source), store_(*source) {
     options_.parallelism = a_.parallelism;
     if (!a_.timestamp.empty()) time_ms_ = parse_timestamp_ms(a_.timestamp).value_or(0);
     if (!a_.timestamp.empty()) options_.target = backup::AtTime{time_ms_};
@@ -57,6 +63,22 @@ class RestoreRun {
 
   /// Returns false if some databases or files have failed, which it has reported.
   Result<bool> run() {
+    Result<bool> restored = restore();
+    if (stopped_.empty()) return restored;
+    if (has_changed_data_ && !value_or(restored, false)) {
+      print_error("the application stays stopped, because only a part is restored; repeat the command" +
+                  (a_.timestamp.empty() ? "" : " with the time " + a_.timestamp));
+      return restored;
+    }
+    print_line("starting the application");
+    const Result<void> started = start_application(stopped_);
+    if (started.has_error()) print_error(started.error().message);
+    if (restored.has_value() && started.has_error()) return false;
+    return restored;
+  }
+
+ private:
+  Result<bool> restore() {
     if (a_.in_place) {
       TRY_ASSIGN(ApiClient client, primary_client(a_));
       primary_.emplace(std::move(client));
@@ -86,7 +108,6 @@ class RestoreRun {
     return true;
   }
 
- private:
   /// What the URL names at the requested time.
   enum class Source { database, file, directory, everything };
   enum class IfDeleted { restore_last_content, skip };
@@ -236,6 +257,7 @@ class RestoreRun {
 
   // The files come first, so that no application sees a row before its file (I18).
   Result<bool> restore_scope_in_place(backup::Selection& selection) {
+    if (a_.is_undo) TRY(drop_later_databases(selection));
     TRY_ASSIGN(const bool has_files, restore_files(selection));
     if (!has_files && !a_.force)
       return make_error(Errc::io, "no database was changed; fix that, or add --force");
@@ -243,8 +265,72 @@ class RestoreRun {
     return has_files && has_databases && has_restored_anything();
   }
 
+  /// Call before each change of the live data. A node on which the operator has stopped it stays so.
+  Result<void> ensure_application_is_stopped() {
+    if (a_.keeps_running || std::exchange(has_looked_for_application_, true)) return {};
+    // A service that was stopped only through systemd could start again at any time.
+    TRY_ASSIGN(const ApplicationNodes nodes, find_application_nodes(*primary_));
+    std::ranges::copy_if(nodes, std::back_inserter(stopped_),
+                         [](const ApplicationNode& node) { return node.state != "stopped"; });
+    if (stopped_.size() != nodes.size())
+      print_line("the application is stopped already, and stays so until `sluice app start`");
+    if (!stopped_.empty()) print_line("stopping the application");
+    return stop_application(nodes, StopReason::restore);
+  }
+
+  /// Takes the databases that did not exist at the requested time out of `selection`. Fails if the backup
+  /// does not know the whole state of that time, because an undo would then remove data that did exist.
+  Result<void> drop_later_databases(backup::Selection& selection) {
+    TRY(read_files(time_ms_));
+    const Error too_early =
+        make_error(Errc::position,
+                   "the backup begins after that time; `sluice status` shows from when it is restorable");
+    if (tree_.points == 0) return too_early;
+    for (const auto& [path, point] : selection) {
+      if (point) continue;
+      const auto plan = backup::RestorePlanner({*root_.store, path, root_.inventory}, options_.target).plan();
+      if (plan.has_error() && plan.error().code != Errc::position) return plan.error();
+      if (tree_.modifications.contains(path)) return too_early;  // it existed, but was uploaded only later
+    }
+    std::erase_if(selection, [](const auto& one) { return !one.second; });
+    return {};
+  }
+
+  /// Removes what the backup has now, but did not have then. It thus removes nothing that cannot be restored.
+  Result<void> remove_later_paths(const storage::ManifestEntries& wanted,
+                                  const backup::Selection& databases) const {
+    TRY_ASSIGN(const backup::Keys keys, backup::read_key_file(origin_.key_file));
+    TRY_ASSIGN(const auto store, backup::open_store(origin_.root, kCommandAttempts, keys));
+    backup::Tree now;
+    TRY(backup::read_tree(*store, backup::kLatestTree, now));
+    TRY_ASSIGN(const backup::Selection live, backup::select_points(*store, backup::Latest{}));
+    TRY(drop_local_files(now.entries));
+    std::erase_if(now.entries, [&wanted](const auto& entry) {
+      const auto then = wanted.find(entry.first);
+      return entry.first.empty() || (then != wanted.end() && then->second.type == entry.second.type);
+    });
+    const auto has = [](const backup::Selection& selection, const std::string& path) {
+      const auto found = selection.find(path);
+      return found != selection.end() && found->second && !found->second->is_deletion();
+    };
+    for (const auto& [path, point] : live)
+      if (has(live, path) && !has(databases, path)) now.entries[path].type = storage::EntryType::database;
+    return remove_entries(now.entries, directory_);
+  }
+
   /// Backs up all that is about to be replaced, and prints the one time that has it.
-  Result<void> prepare_undo(const backup::Selection& databases, bool with_files) const {
+  Result<void> prepare_undo(const backup::Selection& databases, bool with_files) {
+    TRY(ensure_application_is_stopped());
+    if (a_.is_undo) {
+      const auto outcomes = post_backup_action(*primary_, "sync", "", true);
+      const Result<void> saved = outcomes.has_value() ? check_outcomes(*outcomes) : outcomes.error();
+      if (saved.has_error() && !a_.force)
+        return with_context("the present state would be lost; add --force to undo anyway", saved.error());
+      if (saved.has_value() && !outcomes->empty())
+        print_line("to return to the present state, run: " + undo_command(a_) +
+                   std::ranges::max(*outcomes, {}, &BackupOutcome::timestamp).timestamp);
+      return {};
+    }
     std::vector<std::string> names;
     if (with_files) names.emplace_back();
     for (const auto& [path, point] : databases)
@@ -346,11 +432,13 @@ class RestoreRun {
       const auto is_directory = [](const auto& entry) {
         return entry.second.type == storage::EntryType::directory;
       };
-      if (databases.empty() || !std::ranges::all_of(wanted.entries, is_directory)) TRY(mount);
+      if (a_.is_undo || databases.empty() || !std::ranges::all_of(wanted.entries, is_directory)) TRY(mount);
       TRY(prepare_undo(databases, files != 0));
       if (mount.has_error()) return !tree_.damage;  // an import creates the directories of its database
       directory_ = *mount;
       add_missing_parents(wanted.entries);
+      has_changed_data_ = has_changed_data_ || a_.is_undo || !wanted.entries.empty();
+      if (a_.is_undo) TRY(remove_later_paths(wanted.entries, databases));
     }
     if (wanted.entries.empty()) return !tree_.damage;
     if (!a_.in_place) {
@@ -468,6 +556,7 @@ class RestoreRun {
   /// The part of the URL after the primary's own backup URL, or else `fallback`.
   Result<std::string> live_name_of(const std::string& fallback) const {
     if (!a_.name.empty()) return a_.name;
+    if (origin_.path) return *origin_.path;
     TRY_ASSIGN(const boost::json::object status, get_status(*primary_));
     const boost::json::value* const backups = status.if_contains("backups");
     for (const boost::json::value& backup : backups != nullptr ? backups->as_array() : boost::json::array()) {
@@ -500,13 +589,14 @@ class RestoreRun {
   }
 
   Result<backup::RestorePoint> rewind(const backup::Archive& archive, const std::string& name,
-                                      const backup::RestorePoint& selected) const {
+                                      const backup::RestorePoint& selected) {
     TRY_ASSIGN(const std::string tmp_dir, canonical_path(std::filesystem::temp_directory_path()));
     TRY_ASSIGN(const TempFile temporary, TempFile::create(tmp_dir, "sluice-restore-"));
     backup::PartialFile file(real_file_system(), temporary.path(), archive.url());
     const auto replayed = download(archive, selected, file);
     file.discard();
     TRY(replayed);
+    TRY(ensure_application_is_stopped());
     TRY_ASSIGN(const auto pinned, pin_current_state(name));
     const auto& origin = replayed->point.origin;
     // These apply only if the database has been deleted.
@@ -516,12 +606,14 @@ class RestoreRun {
       target += fmt::format("&owner={}:{}&mode={:o}", origin->attributes.uid, origin->attributes.gid,
                             origin->attributes.mode);
     TRY(expect_ok(primary_->post_file(target, temporary.path())));
+    has_changed_data_ = true;
     print_line(fmt::format("restored {} in place as of {}", name, format_utc(replayed->point.timestamp_ms)));
     if (pinned && name == name_) print_undo(*pinned, name);  // see prepare_undo() for the others
     return replayed->point;
   }
 
   const RestoreArguments& a_;
+  const BackupSource& origin_;
   const InterruptibleStore& source_;
   backup::ObjectStore& store_;  ///< at the URL
   InterruptibleStore::Root root_;
@@ -534,11 +626,41 @@ class RestoreRun {
   std::string directory_;                 ///< that receives the output
   std::string name_;                      ///< of the source in directory_; empty if its content goes there
   bool has_found_data_ = false;
+  bool has_changed_data_ = false;  ///< in the running cluster
+  bool has_looked_for_application_ = false;
+  ApplicationNodes stopped_;  ///< by this restore
 };
 
-Result<bool> run_restore(const RestoreArguments& a) {
-  TRY_ASSIGN(const auto store, InterruptibleStore::open(a.source, a.key_file));
-  return RestoreRun(a, *store).run();
+Result<bool> run_restore(RestoreArguments a) {
+  if (a.source.empty() && !a.in_place && a.output.empty())
+    return make_error(Errc::invalid_argument, "name what to restore, or a directory for everything with -o");
+  TRY_ASSIGN(BackupSource origin, find_backup_source(a, a.source, a.key_file));
+  if (!a.point.empty() && !origin.path) {  // the URL may go on after the backup's root
+    TRY_ASSIGN(const auto whole, InterruptibleStore::open(origin));
+    TRY_ASSIGN(const auto root, whole->find_root());
+    origin.path = root.path;
+    std::string& path = origin.root.path;
+    if (!root.path.empty()) path.resize(path.size() - std::min(path.size(), root.path.size() + 1));
+  }
+  origin.point = a.point;
+  a.all = a.all || origin.path == "";
+  TRY_ASSIGN(const auto store, InterruptibleStore::open(origin));
+  return RestoreRun(a, origin, *store).run();
+}
+
+struct UndoArguments : RestoreArguments {
+  std::vector<std::string> words;
+};
+
+Result<bool> run_undo(UndoArguments a) {
+  std::string target = fmt::format("{}", fmt::join(a.words, " "));
+  const std::string mistake = normalize_timestamp(target);
+  if (!mistake.empty() && !is_plain_name(target)) return make_error(Errc::invalid_argument, mistake);
+  (mistake.empty() ? a.timestamp : a.point) = target;
+  if (parse_timestamp_ms(target) > system_clock().wall_ms())
+    return make_error(Errc::invalid_argument, target + " is in the future");
+  a.in_place = a.is_undo = true;
+  return run_restore(a);
 }
 
 std::string check_backup_txid(const std::string& text) {
@@ -549,28 +671,37 @@ std::string check_backup_txid(const std::string& text) {
 
 }  // namespace
 
-void add_restore_command(CLI::App& app, Command& selected) {
-  auto* command = app.add_subcommand(
-      "restore", "Restore databases and files from a backup; needs no node unless --in-place");
-  const auto a = std::make_shared<RestoreArguments>();
-  command
-      ->add_option("SOURCE", a->source,
-                   "URL/NAME of a database, a file or a directory; with --all, the backup URL")
+void add_restore_commands(CLI::App& app, Command& selected) {
+  auto* undo =
+      app.add_subcommand("undo", "Return all databases and files to an earlier time or a named point");
+  const auto undone = with_node_options<UndoArguments>(undo);
+  undo->add_option("WHEN", undone->words,
+                   "such as 10 minutes ago, 2026-12-24T10:00:00Z, or the name of a point")
       ->required();
+  undo->add_flag("--force", undone->force, "continue even if the present state cannot be backed up first");
+  undo->footer(
+      "Stops the application, removes what was created since, and starts the application again. Run it on "
+      "the primary.");
+  on_selected(undo, undone, selected, run_undo);
+
+  auto* command = app.add_subcommand("restore", "Restore some databases or files, or a copy of everything");
+  const auto a = std::make_shared<RestoreArguments>();
+  command->add_option("SOURCE", a->source,
+                      "the path of a database, a file or a directory in the mount. Without a node, URL/NAME, "
+                      "or the backup's URL with --all");
   auto* output =
       command
           ->add_option("-o,--output", a->output,
                        "file or directory to write (default: its name in the backup; with --all: .)")
           ->type_name("PATH");
-  auto* timestamp = command
-                        ->add_option("--timestamp", a->timestamp,
-                                     "restore the last state up to this RFC 3339 time (default: the latest)")
-                        ->type_name("TIME")
-                        ->check(check_timestamp);
+  auto* timestamp = add_timestamp_option(command, a->timestamp, "restore the last state up to this time");
   auto* txid = command->add_option("--txid", a->txid, "restore this point of `sluice backup list --points`")
                    ->type_name("TXID")
                    ->check(check_backup_txid)
                    ->excludes(timestamp);
+  command->add_option("--point", a->point, "restore this point of `sluice point add`")
+      ->type_name("NAME")
+      ->excludes(timestamp, txid);
   auto* all =
       command->add_flag("--all", a->all, "restore every database, file, directory and link")->excludes(txid);
   command->add_flag("--force", a->force,
@@ -581,18 +712,21 @@ void add_restore_command(CLI::App& app, Command& selected) {
                     "succeed without restoring if there is no backup");
   command->add_option("--parallelism", a->parallelism, "concurrent requests (default 8)")
       ->check(CLI::Range(1, 64));
-  auto* in_place =
-      command
-          ->add_flag("--in-place", a->in_place,
-                     "restore into the running cluster; each database changes in one transaction")
-          ->excludes(output)
-          ->excludes(if_missing);
+  auto* in_place = command
+                       ->add_flag("--in-place", a->in_place,
+                                  "restore into the running cluster, while its application is stopped")
+                       ->excludes(output)
+                       ->excludes(if_missing);
   command
       ->add_option("--name", a->name,
                    "with --in-place, the path in the mount (default: its name in the backup)")
       ->type_name("NAME")
       ->needs(in_place)
       ->excludes(all);
+  command
+      ->add_flag("--keep-running", a->keeps_running,
+                 "do not stop the application; each database changes in one transaction")
+      ->needs(in_place);
   add_key_option(command, a->key_file);
   add_node_options(command, *a);
   on_selected(command, a, selected, run_restore);

@@ -145,4 +145,21 @@ Result<bool> restore_tree(backup::ObjectStore& store, const backup::Tree& tree, 
   return TreeRestore(store, tree, *fs, root, if_present).run();
 }
 
+Result<void> remove_entries(const storage::ManifestEntries& entries, const std::string& directory) {
+  TRY_ASSIGN(const std::string root, canonical_path(directory));
+  TRY_ASSIGN(const auto fs, file_system_beneath(root));
+  for (auto it = entries.rbegin(); it != entries.rend(); ++it) {
+    const auto& [path, entry] = *it;
+    const confined::Path file = fs->locate(root + "/" + path);
+    const int err =
+        entry.type == EntryType::directory ? confined::remove_directory(file) : confined::unlink(file);
+    if (err != 0 && err != ENOENT && err != ENOTEMPTY) return errno_error("remove " + path, err);
+    if (entry.type != EntryType::database) continue;
+    for (const char* suffix : {"-wal", "-shm", "-journal"})
+      (void)confined::unlink(fs->locate(root + "/" + path + suffix));
+  }
+  if (!entries.empty()) print_line(fmt::format("removed {} path(s) that did not exist then", entries.size()));
+  return {};
+}
+
 }  // namespace sluice::server

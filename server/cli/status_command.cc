@@ -6,8 +6,11 @@
 #include <thread>
 
 #include "server/cli/client_support.h"
+#include "server/cli/local_node.h"
+#include "server/instance/instance.h"
 #include "server/overview/cluster_table.h"
 #include "server/status/status_table.h"
+#include "server/status/table.h"
 
 namespace sluice::server {
 namespace {
@@ -18,16 +21,66 @@ struct StatusArguments : NodeArguments {
   bool watch = false;
 };
 
+std::string remedy_for(const LocalNode& node) {
+  if (node.name.empty()) return {};
+  return fmt::format(
+      "`sluice protect {}` starts it, also after an interruption; `journalctl -u {}` has its log", node.name,
+      Instance{node.name}.unit());
+}
+
+Problem config_problem(const LocalNode& node) {
+  return {Severity::error, "the node could not start again: " + node.config_error, "correct that file", "",
+          node.name};
+}
+
+/// One row for each node on this machine, and their problems.
+std::string instances_text(const std::vector<LocalNode>& nodes) {
+  Table table({"INSTANCE", "DIRECTORY", "APPLICATION", "DATA", "RESTORABLE FROM"});
+  std::vector<Problem> problems;
+  for (const LocalNode& node : nodes) {
+    NodeArguments chosen;
+    (node.name.empty() ? chosen.url : chosen.instance) = node.name.empty() ? node.url : node.name;
+    const std::string name = chosen.url + chosen.instance;
+    const Result<ApiClient> client = make_client(chosen);
+    const Result<ClusterStatus> cluster = client.has_value() ? get_cluster_status(*client) : client.error();
+    if (cluster.has_error()) {
+      table.row({name, node.mountpoint, "-", "-", "-"});
+      problems.push_back({Severity::error, "the node gives no status: " + cluster.error().message,
+                          remedy_for(node), "", name});
+      continue;
+    }
+    const std::string& application = cluster->nodes.front().application;
+    const std::int64_t from_ms = cluster->backups.empty() ? 0 : cluster->backups.front().restorable_from_ms;
+    table.row({name, printable(node.mountpoint), application.empty() ? "-" : printable(application),
+               data_summary(*cluster), from_ms != 0 ? format_utc(from_ms) : "-"});
+    if (!node.config_error.empty()) problems.push_back(config_problem(node));
+    for (const Problem& problem : cluster->problems) {
+      problems.push_back(problem);
+      problems.back().node =
+          cluster->nodes.size() == 1 || problem.node.empty() ? name : name + " on " + problem.node;
+    }
+  }
+  return problem_lines(problems) + "\n" + table.render() + "\n`sluice status INSTANCE` shows more.\n";
+}
+
 Result<std::string> status_text(const StatusArguments& a) {
+  const auto chosen = find_local_node(a.url, a.instance);
+  if (chosen.has_error() && chosen.error().code == Errc::invalid_argument && !a.as_json)
+    return instances_text(local_nodes());
   TRY_ASSIGN(const ApiClient client, make_client(a));
-  TRY_ASSIGN(const net::HttpResponse node, expect_ok(client.get("/v1/status")));
+  const LocalNode local = a.url.empty() ? value_or(chosen, std::nullopt).value_or(LocalNode()) : LocalNode();
+  auto reply = expect_ok(client.get("/v1/status"));
+  if (reply.has_error() && !local.name.empty())
+    reply = make_error(reply.error().code, reply.error().message + ". " + remedy_for(local));
+  TRY_ASSIGN(const net::HttpResponse node, std::move(reply));
   if (a.as_json) return node.body;
   TRY_ASSIGN(const std::string details, a.all
                                             ? status_table(node.body, std::numeric_limits<std::size_t>::max())
                                             : status_table(node.body));
   // A node that has not been upgraded yet may lack the overview.
-  const auto reply = expect_ok(client.get("/v1/cluster"));
-  const Result<ClusterStatus> cluster = reply.has_value() ? parse_cluster_status(reply->body) : reply.error();
+  Result<ClusterStatus> cluster = get_cluster_status(client);
+  if (cluster.has_value() && !local.config_error.empty())
+    cluster->problems.insert(cluster->problems.begin(), config_problem(local));
   const std::string overview =
       cluster.has_value()
           ? cluster_table(*cluster)
@@ -61,9 +114,10 @@ Result<void> print_status(const StatusArguments& a) {
 }  // namespace
 
 void add_status_command(CLI::App& app, Command& selected) {
-  auto* status = app.add_subcommand(
-      "status", "Show the cluster's problems, nodes and backups, and this node's databases");
+  auto* status =
+      app.add_subcommand("status", "Show the problems, the data, the application and what can be restored");
   auto arguments = with_node_options<StatusArguments>(status);
+  add_instance_argument(status, *arguments);
   status->add_flag("--watch", arguments->watch, "repeat every two seconds");
   status->add_flag("--all", arguments->all, "list every database instead of the ten that changed last");
   status->add_flag("--json", arguments->as_json, "print this node's full status as JSON");

@@ -47,7 +47,7 @@ class ApiClient {
  private:
   Result<net::HttpResponse> send(const char* method, const std::string& target,
                                  net::HttpRequest request = {}) const;
-  const ApiClientOptions options_;
+  ApiClientOptions options_;
 };
 
 /// Turns a status other than 200 into an Error with the node's message.

@@ -13,6 +13,7 @@ namespace {
 
 Message set_backup_urls(Config& c, const std::string& v) {
   c.backup.locations.clear();
+  c.backup.first_url = v.substr(0, v.find('\n'));
   std::istringstream lines(v);
   for (std::string url; std::getline(lines, url);) {
     auto location = backup::Location::parse(url);
@@ -122,6 +123,9 @@ const std::vector<ConfigKey>& backup_keys() {
          c.backup.key_file = v;
          return std::nullopt;
        }},
+      {"backup.credentials-file", "", "FILE",
+       "lines such as AWS_ACCESS_KEY_ID=…, which replace those variables for the bucket, but not for APP",
+       set_text<&Config::backup, &BackupConfig::credentials_file>},
       {"backup.interval", "--backup-interval", "DURATION",
        "shortest time between two uploads of a database (default 1s)",
        set_policy<&Policy::upload_interval_ms>},

@@ -13,12 +13,14 @@ struct ConfigKey;
 
 struct BackupConfig {
   std::vector<backup::Location> locations;
+  std::string first_url;  ///< as it was given
   std::optional<backup::Location> restore_from;
   std::optional<std::int64_t> restore_time_ms;  ///< for restore_from; nullopt: the latest state
   bool restores_unencrypted = false;            ///< restore_from is read without the key
   std::optional<backup::Location> follow;
   std::int64_t follow_interval_ms = 0;  ///< see backup::Follower::Options
   std::string key_file;                 ///< empty: no encryption
+  std::string credentials_file;         ///< see use_credentials_file()
   backup::Policy policy;
   std::int64_t stop_timeout_ms = 30'000;
 };

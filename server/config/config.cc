@@ -5,6 +5,7 @@
 
 #include <algorithm>
 #include <array>
+#include <cstring>
 #include <set>
 
 #include "base/check.h"
@@ -248,16 +249,48 @@ class Loader {
   std::vector<ConfigError>& errors_;
 };
 
+Message set_services(Config& c, const std::string& v) {
+  for (std::string& unit : c.services = split_list(v, ",\n")) {
+    if (!parse_service(unit)) return "'" + unit + "' is not the name of a systemd service";
+    unit = *parse_service(unit);
+  }
+  return std::nullopt;
+}
+
+Message set_stop_signal(Config& c, const std::string& v) {
+  for (const int number : {SIGTERM, SIGINT, SIGQUIT, SIGHUP, SIGUSR1, SIGUSR2, SIGWINCH}) {
+    c.stop_signal = number;
+    if (const std::string name = ::sigabbrev_np(number); v == name || v == "SIG" + name) return std::nullopt;
+  }
+  return "'" + v + "' is not SIGTERM, SIGINT, SIGQUIT, SIGHUP, SIGUSR1, SIGUSR2 or SIGWINCH";
+}
+
+Message set_restart_statuses(Config& c, const std::string& v) {
+  c.restart_statuses.clear();
+  for (const std::string& word : split_list(v, ",\n")) {
+    const auto status = parse_integer<std::uint8_t>(word);
+    if (!status) return "'" + word + "' is not an exit status from 0 to 255";
+    c.restart_statuses.push_back(*status);
+  }
+  return std::nullopt;
+}
+
 const std::vector<ConfigKey>& node_keys() {
   static const std::vector<ConfigKey> keys = {
+      {"name", "", "NAME", "the name by which commands find this node among several on one machine",
+       [](Config& c, const std::string& v) -> Message {
+         c.name = v;
+         return is_plain_name(v) ? Message()
+                                 : "'" + v + "' is not a name of letters, digits, '-', '_' and '.'";
+       }},
       {"fuse.dir", "", "MOUNTPOINT", "directory to mount on; must be empty", set_text<&Config::mountpoint>},
       {"fuse.allow-other", "--allow-other", "", "let other users use the mount",
        set_bool<&Config::allow_other>},
-      {"fuse.owner", "--owner", "UID:GID",
+      {"fuse.owner", "--owner", "USER[:GROUP]",
        "give the mount's root to this user and group; implies --allow-other for another user",
        [](Config& c, const std::string& v) -> Message {
-         c.owner = parse_owner(v);
-         if (!c.owner) return "'" + v + "' is not a numeric UID:GID, such as 1000:1000";
+         c.owner = find_owner(v);
+         if (!c.owner) return "'" + v + "' is neither a user of this machine nor UID:GID, such as 1000:1000";
          return std::nullopt;
        }},
       {"fuse.immutable-mount-point", "--immutable-mount-point", "",
@@ -310,9 +343,23 @@ const std::vector<ConfigKey>& node_keys() {
        "the nodes that run APP: only the primary, for an application that expects to be alone, or all "
        "(default, except with --ephemeral)",
        set_run_on},
-      {"stop-timeout", "", "DURATION",
-       "with run-on primary, how long APP may take to stop before it is killed (default 20s)",
+      {"service", "", "UNIT",
+       "a systemd service that replaces APP; `sluice protect` sets it up; may be a list", set_services, true},
+      {"restart-app", "--restart-app", "",
+       "start APP again whenever it ends, instead of exiting with it; the systemd units set this",
+       set_bool<&Config::restarts_application>},
+      {"restart-status", "", "N,…",
+       "exit statuses with which APP asks for a restart, which is then no failure (default 0,100)",
+       set_restart_statuses, true},
+      {"stop-signal", "", "SIGNAL", "the signal that stops APP (default SIGTERM)", set_stop_signal},
+      {"stop-timeout", "", "DURATION", "how long APP may take to stop before it is killed (default 20s)",
        set_duration<&Config::stop_timeout_ms>},
+      {"health-check", "--health-check", "PATH|URL",
+       "a path at --proxy-target, or a URL, that answers with a status below 400 once APP is ready",
+       set_text<&Config::health_check>},
+      {"health-timeout", "", "DURATION",
+       "restart APP if its health check gets no answer for this long (default 30s)",
+       set_duration<&Config::health_timeout_ms>},
       {"runner-socket", "", "PATH",
        "with run-on primary, the socket of the `sluice run --socket` that runs APP in another container",
        set_text<&Config::runner_socket>},
@@ -377,6 +424,32 @@ void choose_automatic_settings(Config& config) {
     config.replica_writes = ReplicaWrites::reject;
 }
 
+/// Call after finish_proxy().
+void finish_health_check(Config& config, std::vector<ConfigError>& errors) {
+  if (config.health_check.empty()) return;
+  net::HostPort target = config.proxy.options.target;
+  if (target.host.empty()) target.host = "localhost";
+  if (config.health_check.starts_with('/') && config.proxy.enabled())
+    config.health_check.insert(0, "http://" + target.to_string());
+  if (net::parse_url(config.health_check).has_error())
+    errors.push_back(
+        {0, "health-check",
+         "must be a URL such as http://127.0.0.1:8000/health; with the proxy, the path is enough"});
+  if (config.health_timeout_ms <= 0 || config.health_timeout_ms > backup::Policy::kDay)
+    errors.push_back({0, "health-timeout", "must be more than 0, and at most a day"});
+  config.proxy.options.start_delay = {};
+}
+
+void finish_services(Config& config, std::vector<ConfigError>& errors) {
+  if (config.services.empty()) return;
+  if (!config.exec.empty())
+    errors.push_back({0, "service", "replaces `-- APP` and exec; remove one of them"});
+  config.exec = {{{kServiceCommand, config.mountpoint}}};
+  std::ranges::copy(config.services, std::back_inserter(config.exec.front().argv));
+  config.restarts_application = true;
+  if (config.run_on == RunOn::automatic) config.run_on = RunOn::primary;
+}
+
 void check_run_on(const Config& config, std::vector<ConfigError>& errors) {
   constexpr std::int64_t kDay_ms = 24 * 3'600'000;
   // An ephemeral node may be a sidecar, beside an application that starts only once the node leads.
@@ -427,6 +500,7 @@ std::vector<ConfigError> load_yaml(std::string_view text, Config& config) {
 
 std::vector<ConfigError> finish_config(Config& config) {
   std::vector<ConfigError> errors;
+  finish_services(config, errors);
   if (config.run_on == RunOn::automatic) config.run_on = config.ephemeral ? RunOn::primary : RunOn::all;
   if (config.ephemeral) finish_ephemeral(config, errors);
   if (config.lease.elects()) {
@@ -459,6 +533,7 @@ std::vector<ConfigError> finish_config(Config& config) {
   }
   finish_access(config, errors);
   finish_proxy(config, errors);
+  finish_health_check(config, errors);
   check_run_on(config, errors);
   choose_automatic_settings(config);
   finish_backup(config, errors);

@@ -2,6 +2,7 @@
 // defines both the key and the flag of every setting. Keys use LiteFS's names where the meaning is the same.
 #pragma once
 
+#include <csignal>
 #include <cstdint>
 #include <functional>
 #include <optional>
@@ -46,7 +47,12 @@ struct Owner {
   bool operator==(const Owner&) const = default;
 };
 
+/// The subcommand of Sluice that stands for the units of `service` in Config::exec. Its arguments are the
+/// mount point and the units.
+inline constexpr const char* kServiceCommand = "internal-service";
+
 struct Config {
+  std::string name;  ///< of the instance; may be empty
   std::string mountpoint;
   std::string data_dir;
   std::string listen = "127.0.0.1:20202";  ///< host:port; an empty host means every address
@@ -85,10 +91,16 @@ struct Config {
   bool log_json = false;
   bool debug = false;
   std::vector<ExecCommand> exec;
+  std::vector<std::string> services;  ///< systemd units, for which finish_config() sets `exec`
   RunOn run_on = RunOn::automatic;
-  std::int64_t stop_timeout_ms = 20'000;  ///< with RunOn::primary, from SIGTERM to SIGKILL
-  std::string runner_socket;              ///< replaces `exec` if the application is in another container
-  std::vector<std::string> warnings;      ///< such as LiteFS settings that have no effect
+  bool restarts_application = false;  ///< whenever it ends; otherwise only with elections, after a failure
+  std::vector<int> restart_statuses{0, 100};  ///< with which the application asks for a restart
+  int stop_signal = SIGTERM;
+  std::int64_t stop_timeout_ms = 20'000;  ///< from `stop_signal` to SIGKILL
+  std::string health_check;               ///< a URL after finish_config(); may be empty
+  std::int64_t health_timeout_ms = 30'000;
+  std::string runner_socket;          ///< replaces `exec` if the application is in another container
+  std::vector<std::string> warnings;  ///< such as LiteFS settings that have no effect
 
   /// Meaningful only with a static lease.
   bool is_replica() const { return !primary_url.empty() || backup.follow; }
@@ -154,6 +166,15 @@ std::optional<bool> parse_bool(std::string_view text);
 std::optional<std::string> parse_patterns(const std::string& text, storage::LocalPatterns& out);
 /// Parses numeric "UID:GID".
 std::optional<Owner> parse_owner(std::string_view text);
+/// Like parse_owner(), but also accepts this machine's names, and a user without a group.
+std::optional<Owner> find_owner(const std::string& text);
+/// True if `text` can name an instance or a restore point, and needs no quotes in a shell or a URL.
+bool is_plain_name(std::string_view text);
+/// Appends ".service" unless `text` ends with that. Returns nullopt if it cannot name a systemd service.
+std::optional<std::string> parse_service(std::string text);
+/// The program that `argv` runs in the end. `sluice init` writes `setpriv OPTION... -- [env NAME=VALUE...]
+/// PROGRAM`.
+const std::string& program_of(const std::vector<std::string>& argv);
 /// Splits `text` at any of the `separators`, trims spaces, and drops empty items.
 std::vector<std::string> split_list(std::string_view text, std::string_view separators);
 /// Splits words like a POSIX shell, without expansion. Returns nullopt for an unterminated quote.

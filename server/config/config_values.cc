@@ -1,5 +1,8 @@
 // The parsers of single values: durations, sizes, addresses, commands, environment references.
 
+#include <grp.h>
+#include <pwd.h>
+
 #include <boost/algorithm/string.hpp>
 #include <cctype>
 #include <charconv>
@@ -151,6 +154,40 @@ std::optional<Owner> parse_owner(std::string_view text) {
   const Owner owner{parse_integer<std::uint32_t>(text.substr(0, colon)).value_or(kUnchanged),
                     parse_integer<std::uint32_t>(text.substr(colon + 1)).value_or(kUnchanged)};
   return owner.uid != kUnchanged && owner.gid != kUnchanged ? std::optional(owner) : std::nullopt;
+}
+
+std::optional<Owner> find_owner(const std::string& text) {
+  const std::size_t colon = text.find(':');
+  std::string user = text.substr(0, colon);
+  std::string group = colon == std::string::npos ? "" : text.substr(colon + 1);
+  if (const auto numeric = parse_owner(text)) return numeric;
+  const auto uid = parse_integer<uid_t>(user);
+  if (const passwd* const found = uid ? ::getpwuid(*uid) : ::getpwnam(user.c_str())) {
+    user = std::to_string(found->pw_uid);
+    if (colon == std::string::npos) group = std::to_string(found->pw_gid);
+  }
+  if (const struct group* const found = ::getgrnam(group.c_str())) group = std::to_string(found->gr_gid);
+  return parse_owner(user + ":" + group);
+}
+
+bool is_plain_name(std::string_view text) {
+  return !text.empty() && text.size() <= 64 && is_name(text.front()) &&
+         std::ranges::all_of(text, [](char c) { return is_name(c) || c == '-' || c == '.'; });
+}
+
+std::optional<std::string> parse_service(std::string text) {
+  const auto is_allowed = [](char c) { return is_name(c) || c == '-' || c == '.' || c == '@' || c == ':'; };
+  if (text.empty() || !is_name(text.front()) || !std::ranges::all_of(text, is_allowed)) return std::nullopt;
+  return text.ends_with(".service") ? text : text + ".service";
+}
+
+const std::string& program_of(const std::vector<std::string>& argv) {
+  const auto dashes = std::ranges::find(argv, "--");
+  if (argv.front() == kServiceCommand && argv.size() > 2) return argv[2];
+  if (argv.front() != "setpriv" || argv.end() - dashes < 2) return argv.front();
+  return *std::find_if_not(dashes + 1, argv.end() - 1, [](const std::string& word) {
+    return word == "env" || word.find('=') != std::string::npos;
+  });
 }
 
 std::optional<bool> parse_bool(std::string_view text) {

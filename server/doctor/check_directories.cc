@@ -76,33 +76,6 @@ std::filesystem::path closed_parent(const std::filesystem::path& mountpoint, con
   return {};
 }
 
-Finding check_file_system(const std::string& directory) {
-  constexpr const char* kRemote =
-      "a network or FUSE file system, whose locks and syncs Sluice cannot rely on";
-  static const std::map<std::uint32_t, const char*> kUnsuitable = {
-      {NFS_SUPER_MAGIC, kRemote},
-      {CIFS_SUPER_MAGIC, kRemote},
-      {SMB2_SUPER_MAGIC, kRemote},
-      {V9FS_MAGIC, kRemote},
-      {FUSE_SUPER_MAGIC, kRemote},
-      {CEPH_SUPER_MAGIC, kRemote},
-      {TMPFS_MAGIC, "in memory, so a reboot erases it"},
-      {OVERLAYFS_SUPER_MAGIC, "in the container, so removing the container erases it"}};
-  struct statfs found{};
-  if (::statfs(directory.c_str(), &found) != 0)
-    return {Level::error, "file system", errno_error("statfs " + directory, errno).message};
-  if (const auto unsuitable = kUnsuitable.find(static_cast<std::uint32_t>(found.f_type));
-      unsuitable != kUnsuitable.end())
-    return {Level::warning, "file system",
-            fmt::format("the data directory is {}; use a volume with a local file system such as ext4",
-                        unsuitable->second)};
-  constexpr double kLittleSpace = 1 << 30;  // the default limit of one change log
-  const double free = static_cast<double>(found.f_bavail) * static_cast<double>(found.f_bsize);
-  if (free >= kLittleSpace) return {Level::ok, "file system", human_bytes(free) + " free"};
-  return {Level::warning, "file system",
-          "only " + human_bytes(free) + " free; enlarge the volume, or lower --retention-bytes"};
-}
-
 Finding check_fencing(const std::string& directory) {
   const Result<void> immutable = storage::can_be_immutable(directory);
   if (immutable.has_value()) return {Level::ok, "fencing", "files can be made immutable"};
@@ -129,6 +102,33 @@ Finding check_mount_directory(const Config& config) {
 }
 
 }  // namespace
+
+Finding check_file_system(const std::string& directory) {
+  constexpr const char* kRemote =
+      "a network or FUSE file system, whose locks and syncs Sluice cannot rely on";
+  static const std::map<std::uint32_t, const char*> kUnsuitable = {
+      {NFS_SUPER_MAGIC, kRemote},
+      {CIFS_SUPER_MAGIC, kRemote},
+      {SMB2_SUPER_MAGIC, kRemote},
+      {V9FS_MAGIC, kRemote},
+      {FUSE_SUPER_MAGIC, kRemote},
+      {CEPH_SUPER_MAGIC, kRemote},
+      {TMPFS_MAGIC, "in memory, so a reboot erases it"},
+      {OVERLAYFS_SUPER_MAGIC, "in the container, so removing the container erases it"}};
+  struct statfs found{};
+  if (::statfs(directory.c_str(), &found) != 0)
+    return {Level::error, "file system", errno_error("statfs " + directory, errno).message};
+  if (const auto unsuitable = kUnsuitable.find(static_cast<std::uint32_t>(found.f_type));
+      unsuitable != kUnsuitable.end())
+    return {Level::warning, "file system",
+            fmt::format("the data directory is {}; use a volume with a local file system such as ext4",
+                        unsuitable->second)};
+  constexpr double kLittleSpace = 1 << 30;  // the default limit of one change log
+  const double free = static_cast<double>(found.f_bavail) * static_cast<double>(found.f_bsize);
+  if (free >= kLittleSpace) return {Level::ok, "file system", human_bytes(free) + " free"};
+  return {Level::warning, "file system",
+          "only " + human_bytes(free) + " free; enlarge the volume, or lower --retention-bytes"};
+}
 
 bool is_running(const Config& config) {
   return is_locked(config.data_dir) && is_mounted(config.mountpoint);

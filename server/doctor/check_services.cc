@@ -1,3 +1,5 @@
+#include <pwd.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #include <cstdlib>
@@ -8,8 +10,11 @@
 #include "net/http_server.h"
 #include "net/proxy.h"
 #include "server/access/secrets.h"
+#include "server/application/services.h"
 #include "server/client/api_client.h"
+#include "server/config/environment_file.h"
 #include "server/doctor/checks.h"
+#include "server/process/systemd.h"
 
 namespace sluice::server {
 namespace {
@@ -50,18 +55,18 @@ Result<void> check_ports(const Config& config) {
   return {};
 }
 
-/// `sluice init` starts the application as `setpriv OPTION... -- [env NAME=VALUE...] PROGRAM`.
-std::vector<std::string> programs_of(const std::vector<std::string>& argv) {
-  const auto dashes = std::ranges::find(argv, "--");
-  if (argv.front() != "setpriv" || argv.end() - dashes < 2) return {argv.front()};
-  const auto is_setting = [](const std::string& word) {
-    return word == "env" || word.find('=') != std::string::npos;
-  };
-  const auto program = std::find_if_not(dashes + 1, argv.end() - 1, is_setting);
-  return {argv.front(), *program};
+/// Runs test(1) as `user`, so that groups and access control lists count.
+bool passes_test(const Owner& user, const char* flag, const std::string& path) {
+  std::vector<std::string> argv{"test", flag, path};
+  const std::string uid = std::to_string(user.uid);
+  if (::geteuid() == 0 && user.uid != 0)
+    argv.insert(argv.begin(), {"setpriv", "--reuid", uid, "--regid", std::to_string(user.gid),
+                               ::getpwuid(user.uid) != nullptr ? "--init-groups" : "--clear-groups"});
+  return run_tool(argv, std::chrono::milliseconds(kServiceLimit_ms)).has_value();
 }
 
-Result<void> check_program(const std::string& program, const std::vector<std::string>& argv) {
+Result<void> check_program(const std::string& program, const std::vector<std::string>& argv,
+                           const Owner& user) {
   const bool has_login_path = program != argv.front() && std::ranges::count(argv, "--reset-env") != 0;
   const char* search =
       has_login_path ? "/usr/local/bin:/bin:/usr/bin" : std::getenv("PATH");  // see setpriv(1)
@@ -71,9 +76,35 @@ Result<void> check_program(const std::string& program, const std::vector<std::st
   for (std::string& directory : candidates) directory += "/" + program;
   if (program.find('/') != std::string::npos) candidates = {program};
   for (const std::string& path : candidates)
-    if (::access(path.c_str(), X_OK) == 0) return {};
-  return make_error(Errc::not_found,
-                    program + " is missing or not executable; give its full path, or correct PATH");
+    if (passes_test(user, "-x", path)) return {};
+  return make_error(
+      Errc::not_found,
+      fmt::format("{} is missing or not executable for user {}; give its full path, or correct PATH", program,
+                  user.uid));
+}
+
+Result<void> check_unit(const Config& config, const std::string& unit) {
+  TRY_ASSIGN(auto properties, show_unit(unit));
+  if (properties["LoadState"] != "loaded")
+    return make_error(Errc::not_found,
+                      fmt::format("systemd says that {} is {}; see `systemctl list-units --type service`",
+                                  unit, properties["LoadState"]));
+  if (properties["Id"] != unit)
+    return make_error(Errc::invalid_argument, unit + " is an alias; name " + properties["Id"]);
+  if (unit == config.services.front() && is_job(properties))
+    return make_error(Errc::invalid_argument,
+                      unit + " runs once and ends; name the application's main service first");
+  const std::optional<Owner> user = find_owner(properties["User"]);
+  struct stat st{};
+  if (!user || !is_running(config) || passes_test(*user, "-w", config.mountpoint) ||
+      ::stat(config.mountpoint.c_str(), &st) != 0 || st.st_uid == 0)
+    return {};
+  return make_error(
+      Errc::io,
+      fmt::format(
+          "{0} belongs to user {1}, and {2} cannot write there. If the user had that number on another "
+          "machine, run `chown -R --from={1} {3}: {0}`",
+          config.mountpoint, st.st_uid, unit, properties["User"]));
 }
 
 /// A request for the stream without an upgrade tests the credentials and starts nothing.
@@ -139,14 +170,29 @@ Result<void> check_readable(const backup::Location& location, const std::string&
 
 }  // namespace
 
-Findings check_services(const Config& config) {
+Findings check_application(const Config& config) {
   Findings findings;
+  for (const std::string& unit : config.services)
+    findings.push_back(finding_of("application", check_unit(config, unit), unit + " is installed"));
+  if (!config.services.empty()) return findings;
+  const Owner own{::geteuid(), ::getegid()};
+  for (const ExecCommand& command : config.exec) {
+    const std::vector<std::string>& argv = command.argv;
+    findings.push_back(
+        finding_of("application", check_program(argv.front(), argv, own), argv.front() + " is executable"));
+    if (const std::string& program = program_of(argv); &program != &argv.front())
+      findings.push_back(finding_of("application", check_program(program, argv, config.owner.value_or(own)),
+                                    program + " is executable"));
+  }
+  return findings;
+}
+
+Findings check_services(const Config& config) {
+  Findings findings = check_application(config);
   if (!is_running(config))
     findings.push_back(finding_of("port", check_ports(config), config.listen + " is free"));
-  for (const ExecCommand& command : config.exec)
-    for (const std::string& program : programs_of(command.argv))
-      findings.push_back(
-          finding_of("application", check_program(program, command.argv), program + " is executable"));
+  if (const Result<void> used = use_credentials_file(config.backup.credentials_file); used.has_error())
+    findings.push_back(finding_of("backup", used, ""));
   const auto secrets = Secrets::load(config.secrets);
   findings.push_back(secrets.has_value() ? check_secrets(config, *secrets)
                                          : finding_of("security", secrets, ""));

@@ -27,7 +27,12 @@ Findings check_machine(const Config& config);
 bool is_running(const Config& config);
 /// The data directory, its file system and the mount point.
 Findings check_directories(const Config& config);
-/// The application, the secrets, the ports, the primary, the lease store and the backups.
+/// The file system of `directory`, which exists.
+Finding check_file_system(const std::string& directory);
+/// Its programs or systemd services, as far as possible with the rights of its user.
+Findings check_application(const Config& config);
+/// The application, the secrets, the ports, the primary, the lease store and the backups. Sets the variables
+/// of the credentials file, so no other thread may run.
 Findings check_services(const Config& config);
 
 /// `success` as an ok finding, or the error.

@@ -6,6 +6,10 @@
 
 #include "base/utf8.h"
 
+namespace sluice::backup {
+BOOST_DESCRIBE_STRUCT(NamedPoint, (), (name, time_ms))
+}
+
 namespace sluice::server {
 
 BOOST_DESCRIBE_ENUM(Severity, error, warning)
@@ -13,15 +17,16 @@ BOOST_DESCRIBE_ENUM(NodeState, ready, not_ready, connected, unreachable, disconn
 BOOST_DESCRIBE_STRUCT(Problem, (), (severity, message, remedy, node_id, node))
 BOOST_DESCRIBE_STRUCT(ClusterNode, (),
                       (id, name, url, state, is_primary, is_member, upstream_id, version, epoch, lag_ms,
-                       lag_history, is_follower, run_on))
+                       lag_history, is_follower, run_on, application, runs_application, free_bytes))
 BOOST_DESCRIBE_STRUCT(DatabaseSummary, (), (name, txid, bytes, journal_mode, changed_ms, condition))
-BOOST_DESCRIBE_STRUCT(BackupSummary, (), (url, lag_ms, uploaded_ms, verified_ms, is_failing))
+BOOST_DESCRIBE_STRUCT(BackupSummary, (),
+                      (url, lag_ms, uploaded_ms, verified_ms, is_failing, restorable_from_ms, named_points))
 BOOST_DESCRIBE_STRUCT(PrimaryChange, (),
                       (time_ms, from_epoch, from_id, from, to_epoch, to_id, to, lost_change_sets))
 BOOST_DESCRIBE_STRUCT(DivergedCount, (), (node_id, epoch, change_sets))
 BOOST_DESCRIBE_STRUCT(ClusterStatus, (),
                       (time_ms, lag_interval_ms, problems, nodes, database_count, database_bytes, databases,
-                       backups, primary_changes, diverged))
+                       backups, primary_changes, diverged, instance, file_count))
 
 namespace {
 

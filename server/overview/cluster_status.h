@@ -9,6 +9,7 @@
 #include <string_view>
 #include <vector>
 
+#include "backup/status.h"
 #include "base/errors.h"
 
 namespace sluice::server {
@@ -53,8 +54,11 @@ struct ClusterNode {
   std::uint64_t epoch = 0;
   std::optional<std::int64_t> lag_ms{};
   LagHistory lag_history{};
-  bool is_follower = false;  ///< of a backup
-  std::string run_on{};      ///< "primary" or "all"; empty if the node knows of no application
+  bool is_follower = false;       ///< of a backup
+  std::string run_on{};           ///< "primary" or "all"; empty if the node knows of no application
+  std::string application{};      ///< its ApplicationStatus::State; likewise
+  bool runs_application = false;  ///< it can stop and start the application
+  std::optional<std::uint64_t> free_bytes{};
 };
 
 struct DatabaseSummary {
@@ -72,6 +76,8 @@ struct BackupSummary {
   std::int64_t uploaded_ms = 0;
   std::int64_t verified_ms = 0;
   bool is_failing = false;
+  std::int64_t restorable_from_ms = 0;  ///< see backup::BackupStatus
+  std::vector<backup::NamedPoint> named_points{};
 };
 
 /// A handoff or a failover.
@@ -105,6 +111,8 @@ struct ClusterStatus {
   std::vector<BackupSummary> backups;
   std::vector<PrimaryChange> primary_changes;  ///< newest first
   std::vector<DivergedCount> diverged;
+  std::string instance;                     ///< the name of the answering node's instance, if it has one
+  std::optional<std::uint64_t> file_count;  ///< of ordinary files; nullopt if the primary is of version 0.1
 };
 
 /// "not ready" for NodeState::not_ready.

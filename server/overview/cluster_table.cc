@@ -17,23 +17,11 @@ std::string cell(const std::string& text) {
   return text.empty() ? "-" : printable(text);
 }
 
-std::string problem_lines(const std::vector<Problem>& problems) {
-  if (problems.empty()) return "No problems.\n";
-  std::string lines;
-  for (const Problem& problem : problems) {
-    lines +=
-        fmt::format("{:<8} {}{}\n", problem.severity == Severity::error ? "ERROR" : "WARNING",
-                    problem.node.empty() ? "" : printable(problem.node) + ": ", printable(problem.message));
-    if (!problem.remedy.empty()) lines += fmt::format("{:<8} -> {}\n", "", printable(problem.remedy));
-  }
-  return lines;
-}
-
 std::string node_lines(std::vector<ClusterNode> nodes) {
   const std::string own_id = nodes.front().id;
   std::ranges::sort(nodes, {},
                     [](const ClusterNode& node) { return std::pair(!node.is_primary, node.name); });
-  Table table({"NODE", "ROLE", "STATE", "LAG", "VERSION", "URL"});
+  Table table({"NODE", "ROLE", "STATE", "LAG", "APPLICATION", "DISK FREE", "VERSION", "URL"});
   for (const ClusterNode& node : nodes) {
     const bool is_known = is_own_report(node.state) || node.state == NodeState::connected;
     table.row({cell(node.name) + (node.id == own_id ? " (this)" : ""),
@@ -42,17 +30,21 @@ std::string node_lines(std::vector<ClusterNode> nodes) {
                : is_known         ? "replica"
                                   : "-",
                to_string(node.state), node.lag_ms ? fmt::format("{} ms", *node.lag_ms) : "-",
-               cell(node.version), cell(node.url)});
+               cell(node.application),
+               node.free_bytes ? human_bytes(static_cast<double>(*node.free_bytes)) : "-", cell(node.version),
+               cell(node.url)});
   }
   return table.render();
 }
 
-std::string backup_lines(const std::vector<BackupSummary>& backups) {
-  Table table({"BACKUP", "STATE", "LAG", "VERIFIED"});
-  for (const BackupSummary& backup : backups)
+std::string backup_lines(const ClusterStatus& status) {
+  if (status.backups.empty()) return {};
+  const auto time = [](std::int64_t ms) { return ms == 0 ? "not yet" : format_utc(ms); };
+  Table table({"BACKUP", "STATE", "LAG", "RESTORABLE FROM", "VERIFIED"});
+  for (const BackupSummary& backup : status.backups)
     table.row({cell(backup.url), backup.is_failing ? "failing" : "ok", fmt::format("{} ms", backup.lag_ms),
-               backup.verified_ms == 0 ? "not yet" : format_utc(backup.verified_ms)});
-  return backups.empty() ? "" : "\n" + table.render();
+               time(backup.restorable_from_ms), time(backup.verified_ms)});
+  return "\n" + table.render() + named_point_lines(status.backups.front().named_points);
 }
 
 std::string change_lines(std::vector<PrimaryChange> changes) {
@@ -67,9 +59,34 @@ std::string change_lines(std::vector<PrimaryChange> changes) {
 
 }  // namespace
 
+std::string problem_lines(const std::vector<Problem>& problems) {
+  if (problems.empty()) return "No problems.\n";
+  std::string lines;
+  for (const Problem& problem : problems) {
+    lines +=
+        fmt::format("{:<8} {}{}\n", problem.severity == Severity::error ? "ERROR" : "WARNING",
+                    problem.node.empty() ? "" : printable(problem.node) + ": ", printable(problem.message));
+    if (!problem.remedy.empty()) lines += fmt::format("{:<8} -> {}\n", "", printable(problem.remedy));
+  }
+  return lines;
+}
+
+std::string named_point_lines(const std::vector<backup::NamedPoint>& points) {
+  Table table({"NAMED POINT", "TIME"});
+  for (const backup::NamedPoint& point : points)
+    table.row({printable(point.name), format_utc(point.time_ms)});
+  return points.empty() ? "" : "\n" + table.render();
+}
+
+std::string data_summary(const ClusterStatus& status) {
+  return fmt::format("{} database(s) of {}{}", status.database_count,
+                     human_bytes(static_cast<double>(status.database_bytes)),
+                     status.file_count ? fmt::format(", and {} file(s)", *status.file_count) : "");
+}
+
 std::string cluster_table(const ClusterStatus& status) {
-  return problem_lines(status.problems) + "\n" + node_lines(status.nodes) + backup_lines(status.backups) +
-         change_lines(status.primary_changes);
+  return problem_lines(status.problems) + "\nData: " + data_summary(status) + "\n\n" +
+         node_lines(status.nodes) + backup_lines(status) + change_lines(status.primary_changes);
 }
 
 }  // namespace sluice::server

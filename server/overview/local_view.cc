@@ -20,6 +20,9 @@ ClusterNode own_node(const NodeStatus& status, const StatusHistory& history) {
   node.is_primary = status.role == storage::Role::primary && !status.has_lost_lease();
   node.is_follower = status.follower.has_value();
   if (status.application) node.run_on = status.runs_on_primary ? "primary" : "all";
+  if (status.application) node.application = to_string(status.application->state);
+  node.runs_application = status.has_runner;
+  node.free_bytes = status.free_bytes;
   node.upstream_id = upstream_id_of(status);
   node.version = SLUICE_VERSION;
   node.epoch = status.epochs.adopted.value();
@@ -67,6 +70,8 @@ void add_databases(ClusterStatus& view, const NodeStatus& status) {
 ClusterStatus local_view(const NodeStatus& status, const StatusHistory& history, std::int64_t now_ms) {
   ClusterStatus view;
   view.time_ms = now_ms;
+  view.instance = status.instance;
+  view.file_count = status.files;
   view.problems = find_problems(status, now_ms);
   view.nodes = history.replicas();
   view.nodes.insert(view.nodes.begin(), own_node(status, history));
@@ -77,8 +82,8 @@ ClusterStatus local_view(const NodeStatus& status, const StatusHistory& history,
   add_upstream(view.nodes, status);
   add_databases(view, status);
   for (const backup::BackupStatus& backup : status.backups)
-    view.backups.push_back(
-        {backup.url, backup.lag_ms, backup.uploaded_ms, backup.verified_ms, !backup.failing.empty()});
+    view.backups.push_back({backup.url, backup.lag_ms, backup.uploaded_ms, backup.verified_ms,
+                            !backup.failing.empty(), backup.restorable_from_ms, backup.named_points});
   view.primary_changes = history.primary_changes();
   std::map<Epoch, std::uint64_t> diverged;
   for (const storage::Diverged& report : status.diverged) diverged[report.epoch] += report.change_sets;

@@ -44,6 +44,7 @@ void add_peer_view(ClusterStatus& all, const std::string& url, ClusterStatus pee
   if (author.is_primary && !all.nodes.front().is_primary) {
     all.database_count = peer.database_count;
     all.database_bytes = peer.database_bytes;
+    all.file_count = peer.file_count;
     all.databases = std::move(peer.databases);
     all.backups = std::move(peer.backups);
   }

@@ -197,6 +197,7 @@ void add_application_problems(ProblemList& list, const ApplicationStatus& applic
   using enum ApplicationStatus::State;
   constexpr std::size_t kShownOutputBytes = 300;
   constexpr auto kLongStart = std::chrono::seconds(30);  // by default, held requests fail then
+  constexpr auto kTimeForFirstFile = std::chrono::seconds(5);
   std::string cause = application.cause;
   if (!application.last_output.empty()) {
     const std::string output =
@@ -204,13 +205,18 @@ void add_application_problems(ProblemList& list, const ApplicationStatus& applic
     const std::size_t hidden = output.size() - std::min(output.size(), kShownOutputBytes);
     cause += fmt::format("; its last output: {}{}", hidden != 0 ? "..." : "", output.substr(hidden));
   }
-  const char* const remedy =
-      "check the application's log and its command, and that it listens at --proxy-target";
+  const std::string remedy = std::string("check the application's log and its command") +
+                             (status.proxy ? ", and that it listens at --proxy-target" : "");
   if (application.state == failing)
     list.add(Severity::error, "the application is FAILING: " + cause, remedy);
+  else if (application.state == stopped)
+    list.add(Severity::warning, "the application is stopped: " + application.cause, "run `sluice app start`");
+  else if (application.state == restoring)
+    list.add(Severity::error, "the application is stopped for a restore, and its data may be half restored",
+             "if that command has ended, repeat it; `sluice app start` would use the data as it is");
   else if (application.state == starting)
     list.add(application.down_for > kLongStart ? Severity::error : Severity::warning,
-             "the application is not up: " + cause, std::string("wait, or ") + remedy);
+             "the application is not up: " + cause, "wait, or " + remedy);
   else if (application.state == standby && !application.cause.empty())
     list.add(Severity::warning, "the application failed when this node was last the primary: " + cause,
              "fix the cause; then restart this node, or try again with `sluice promote`");
@@ -218,6 +224,11 @@ void add_application_problems(ProblemList& list, const ApplicationStatus& applic
     list.add(Severity::error,
              "the application does not answer the proxy: " + status.proxy->application_failure,
              "check the application's log");
+  const bool is_empty = status.databases.empty() && status.files == 0 && status.pending_databases == 0;
+  if (is_empty && application.up_for > kTimeForFirstFile && status.role == storage::Role::primary)
+    list.add(Severity::warning,
+             "the application runs, but " + status.mountpoint + " has no database and no file to protect",
+             "check where the application keeps its data; if you expected a restore, check the backup's URL");
 }
 
 void add_backup_problems(ProblemList& list, const backup::BackupStatus& backup) {

@@ -59,7 +59,8 @@ function problemCard(problem) {
 
 function nodeCard(node) {
   const role = node.is_primary ? "primary" : node.is_follower ? "follower" : ["ready", "not_ready", "connected"].includes(node.state) && "replica";
-  const details = [role, node.lag_ms !== null && `lag ${duration(node.lag_ms)}`, node.version && `version ${node.version}`, node.url];
+  const details = [role, node.lag_ms !== null && `lag ${duration(node.lag_ms)}`, node.application && `application ${node.application}`,
+                   (node.free_bytes ?? null) !== null && `${size(node.free_bytes)} free`, node.version && `version ${node.version}`, node.url];
   return element("div", "node", element("strong", "", untrusted(node.name)), badge(TONES[node.state] ?? "", node.state.replace("_", " ")),
                  element("span", "muted", untrusted(details.filter(Boolean).join(" · "))));
 }
@@ -102,6 +103,46 @@ function lagChart(nodes, intervalMs) {
   return element("div", "", chart, legend);
 }
 
+// The user may paste the command into a shell, so it gets only names that need no quotes.
+const isPlainName = name => /^\w[\w.-]*$/.test(name);
+let choice = null;  // {time_ms}, and the name if it is a named point
+
+function showRestorePoints(status) {
+  const backup = status.backups[0];
+  byId("restore").hidden = !backup?.restorable_from_ms;
+  if (byId("restore").hidden) return;
+  const from = Math.ceil(backup.restorable_from_ms / 1000) * 1000;
+  const to = Math.max(from, status.time_ms - backup.lag_ms);
+  const points = backup.named_points.filter(point => isPlainName(point.name));
+  const chosen = points.find(point => point.name === choice?.name) ??
+                 {time_ms: Math.min(to, Math.max(from, choice?.time_ms ?? Math.floor(to / 1000 - 600) * 1000))};
+  if (choice === null && to - from > 600000) choice = chosen;  // the command must not change while it is copied
+  const choose = wanted => {
+    choice = wanted;
+    showRestorePoints(status);
+  };
+
+  // A named point from before the window sits at the left edge.
+  const [left, right] = [8, 1092];
+  const x = timeMs => left + (right - left) * Math.min(1, Math.max(0, (timeMs - from) / Math.max(1, status.time_ms - from)));
+  const label = (at, anchor, text) => svgElement("text", {x: at, y: 44, "text-anchor": anchor}, text);
+  const chart = svgElement("svg", {viewBox: "0 0 1100 50", role: "img", "aria-label": "The times that can be restored"},
+      svgElement("line", {x1: left, x2: right, y1: 18, y2: 18}), svgElement("rect", {x: left, y: 11, width: x(to) - left, height: 14, rx: 4}),
+      label(left, "start", `${new Date(from).toLocaleString()}, ${duration(status.time_ms - from)} ago`),
+      label(right, "end", backup.lag_ms < 5000 ? "now" : `the last ${duration(backup.lag_ms)} are not backed up`),
+      ...points.map(point => svgElement("circle", {cx: x(point.time_ms), cy: 18, r: 6}, svgElement("title", {}, point.name))),
+      svgElement("line", {class: "chosen", x1: x(chosen.time_ms), x2: x(chosen.time_ms), y1: 2, y2: 33}));
+  const buttons = points.map(point => Object.assign(element("button", "", point.name), {onclick: () => choose(point)}));
+  byId("timeline").replaceChildren(chart, ...buttons);
+
+  Object.assign(byId("moment"), {min: from, max: to, value: chosen.time_ms, oninput: event => choose({time_ms: Number(event.target.value)})});
+  byId("data").textContent = `${count(status.database_count, "database")} and ${count(status.file_count ?? 0, "file")} · ` +
+      (backup.verified_ms ? `verified ${duration(Math.max(0, status.time_ms - backup.verified_ms))} ago` : "not verified yet");
+  byId("chosen").textContent = `To return everything to ${new Date(chosen.time_ms).toLocaleString()}, run this on the primary:`;
+  const command = ["sluice undo", isPlainName(status.instance) && `--instance ${status.instance}`, chosen.name ?? new Date(chosen.time_ms).toISOString()].filter(Boolean).join(" ");
+  if (byId("command").textContent !== command) byId("command").textContent = command;  // which would end a selection
+}
+
 function loss(change) {
   if (change.lost_change_sets === null) return element("span", "muted", "unknown until ", untrusted(change.from), " rejoins");
   return change.lost_change_sets === 0 ? badge("ok", "nothing") : badge("warning", count(change.lost_change_sets, "change set"));
@@ -119,6 +160,7 @@ function show(status) {
   showVerdict(problems[0]?.severity ?? "ok", problems.length === 0 ? "No problems" : count(problems.length, "problem"));
   byId("source").replaceChildren("Seen from ", untrusted(status.nodes[0].name), ` at ${new Date(status.time_ms).toLocaleTimeString()}`);
   byId("problems").replaceChildren(...problems.map(problemCard));
+  showRestorePoints(status);
   byId("nodes").replaceChildren(topology(nodes));
   byId("lag").replaceChildren(lagChart(nodes, status.lag_interval_ms));
   byId("backups").replaceChildren(table(["Store", "State", "Lag", "Verified"], status.backups.map(backup => [

@@ -48,6 +48,7 @@ struct NodeStatus {
   storage::Role role = storage::Role::primary;
   NodeId node_id;
   std::string hostname;
+  std::string instance;          ///< Config::name
   std::string primary_hostname;  ///< replica: empty if unknown
   std::string primary_url;       ///< replica
   std::string advertise_url;
@@ -81,6 +82,7 @@ struct NodeStatus {
   std::vector<storage::Diverged> diverged;             ///< reports of losses in lost+found
   std::map<std::string, std::uint64_t> capture;        ///< primary: storage/capture/counters.h, by name
   std::size_t files = 0;                               ///< the replicated ordinary files
+  std::optional<std::uint64_t> free_bytes{};           ///< on the disk of the data directory
   std::map<std::string, std::string> file_problems{};  ///< by path: why this node cannot store or read it
   std::vector<std::string> local_patterns;
   std::set<std::string> refused_files;                   ///< see storage::FileTable::recently_refused()
@@ -91,6 +93,7 @@ struct NodeStatus {
   std::optional<std::string> host_missing_from_certificate{};
   std::optional<net::ProxyStatus> proxy{};
   std::optional<ApplicationStatus> application{};
+  bool has_runner = false;       ///< see Config::has_runner()
   bool runs_on_primary = false;  ///< `run-on: primary`
   ForwardingStatus forwarding{};
   LatencyCounts fuse_latency{};

@@ -25,6 +25,7 @@
 #include "fuse/mount/mount_point.h"
 #include "server/application/runner.h"
 #include "server/application/runner_protocol.h"
+#include "server/application/services.h"
 #include "server/process/app_runner.h"
 #include "server/supervisor/shared_lease_state.h"
 #include "server/supervisor/worker_process.h"
@@ -528,6 +529,7 @@ void Supervisor::check_runner() {
   const std::optional<int> ended = runner_->try_wait();
   if (!ended) return;
   runner_.reset();
+  if (!config_.services.empty()) kill_services(config_.mountpoint, config_.services);  // before any handoff
   if (!is_node_gone)
     finish(*ended);
   else if (*ended != kExitOk)
