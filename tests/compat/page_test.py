@@ -4,13 +4,14 @@ import os
 import shutil
 import subprocess
 
-from backup_case import add_rows
+from backup_case import add_rows, dump
 from cases import BINARY, ROOT, ClusterCase, as_root, connect, wait_same_position, wait_until
 from cluster_nodes import ClusterNode, Etcd, Loopback
 from nodes import detach
 from selenium import webdriver
 from selenium.webdriver.chrome.service import Service
 from selenium.webdriver.common.by import By
+from selenium.webdriver.common.keys import Keys
 
 HOSTILE = {  # a name, and how the page must show it
     "<img src=x onerror=alert(1)>.db": "<img src=x onerror=alert(1)>.db",
@@ -60,6 +61,28 @@ class Page(ClusterCase):
             node.start()
             node.wait_ready()
         return nodes
+
+    def test_timeline_gives_the_command_for_a_point(self):
+        node = self.node("node", extra=["--backup", f"file://{self.root}/backup", "--set", "name=shop", "--restart-app"], start=False)
+        node.command = ["sleep", "600"]
+        node.start()
+        first = add_rows(node.path("app.db"))
+        self.sluice("point", "add", "before-upgrade")
+        with open(node.path("photo"), "wb") as photo:
+            photo.write(b"photo")
+        add_rows(node.path("app.db"))
+        self.browser.get(node.url)
+        self.wait_for("#data", "1 database and 1 file")
+        self.wait_for("#nodes", "application running")
+        self.assertRegex(self.text("#nodes"), r"iB free")
+
+        self.browser.find_element(By.ID, "moment").send_keys(Keys.END)
+        self.assertRegex(self.text("#command"), r"^sluice undo --instance shop 20\S+Z$")
+        self.sluice(*self.text("#command").split()[1:])
+        self.browser.find_element(By.CSS_SELECTOR, "#timeline button").click()
+        self.screenshot("timeline")
+        self.sluice(*self.text("#command").split()[1:])
+        self.assertEqual((dump(node.path("app.db")), os.path.exists(node.path("photo"))), (first, False))
 
     def test_healthy_and_degraded_cluster(self):
         first, second, third = self.start_cluster()

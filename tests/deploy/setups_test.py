@@ -25,9 +25,13 @@ class SetupCase(LanCase):
         machine = SystemdMachine()
         self.addCleanup(machine.close)
         machine.boot()
+        self.plug_in(name, machine)
+        return machine
+
+    def plug_in(self, name, machine):
+        attempt(f"ip link delete {name}")  # of its last boot
         self.connect(name, machine.init, machine.prefix)
         Path(f"/proc/{machine.init}/root/etc/hosts").write_text(HOSTS)
-        return machine
 
     def logs(self):
         return "\n\n".join(machine.run("journalctl --no-pager --lines 40 --unit sluice") for machine in self.machines.values())
@@ -61,17 +65,10 @@ class OneServerCase(SetupCase):
 class OneServer(OneServerCase):
     def test_page_and_then_a_new_machine(self):
         first, second = self.shell_on("node1"), self.shell_on("node2")
-        self.follow(self.page, "Create the configuration", first)
-        shown, = code_blocks(self.page, "Create the configuration", "yaml")
-        written = self.machines["node1"].run("tail -n +2 my-server/localhost/sluice.yml")
-        self.assertEqual(written, re.sub('s3://[^"]*', self.bucket_variables["BACKUP"], shown).strip())
-        self.assertIn("hello\nNo problems", self.follow(self.page, "Start the server", first))
-        self.assertRegex(self.follow(self.page, "Rehearse a restore", first), "hello$")
-        self.assertRegex(self.follow(self.page, "Rehearse the loss of the disk", first), "hello$")
-
+        self.assertIn("hello\nNo problems", self.follow("command.md", "On one server", first))
         self.machines["node1"].run("systemctl stop sluice")
         self.copy("my-server")
-        self.assertIn("hello\nhello\nNo problems", self.follow(self.page, "Start the server", second))
+        self.assertIn("hello\nhello\nNo problems", self.follow("command.md", "On one server", second))
 
 
 class OneServerWithoutDisk(OneServerCase):
@@ -86,7 +83,7 @@ class OneServerWithoutDisk(OneServerCase):
             run(f"curl -fsS --data hello http://{name}:8080/")
         self.machines["node1"].run("kill $(pidof sluice | tr ' ' '\\n' | sort -n | head -1); while pidof sluice; do sleep 0.2; done")
         self.assertEqual(run("curl -fsS --data again http://node2:8080/"), "hello\nhello\nagain")
-        restore = code_blocks(self.page, "Rehearse a restore")[0].replace("my-server/", "")
+        restore = code_blocks("command.md", "Rehearse a restore")[0].replace("my-cluster/", "").replace("ssh root@node2 ", "")
         self.assertRegex(run(restore, prefix=self.shell_on("node2")), "hello\nhello\nagain$")
 
     def logs(self):
@@ -95,7 +92,7 @@ class OneServerWithoutDisk(OneServerCase):
 
 class Failover(SetupCase):
     def test_page_and_then_the_loss_of_all_disks(self):
-        page, entries = "failover.md", "hello\nstill here"
+        page, entries = "command.md", "hello\nstill here"
         self.follow(page, "Create the configuration")
         self.follow(page, "Start the nodes")
         before = self.epoch()
@@ -123,12 +120,11 @@ class GrowingServer(OneServerCase):
     names = NODES
 
     def test_server_becomes_a_cluster_that_replaces_its_authority(self):
-        for heading in "Create the configuration", "Start the server":
-            self.follow(self.page, heading, self.shell_on("node1"))
+        self.follow("command.md", "On one server", self.shell_on("node1"))
         run(f"cp -a /proc/{self.machines['node1'].init}/root/root/my-server my-cluster", cwd=WORKSTATION)
-        init = code_blocks("failover.md", "Create the configuration")[0]
-        run(init.replace(" --backup", " --force --backup") + code_blocks("failover.md", "Start the nodes")[0], cwd=WORKSTATION, seconds=600)
-        self.follow("failover.md", "Start from one server")
+        init = code_blocks("command.md", "Create the configuration")[0]
+        run("sluice init my-cluster node1 node2 node3 --proxy-target 127.0.0.1:8000\n" + code_blocks("command.md", "Start the nodes")[0] +
+            "ssh root@node1 systemctl restart sluice", cwd=WORKSTATION, seconds=600)
         self.wait_for_entries("hello")
 
         run(f"""mv my-cluster former; mkdir my-cluster; cp former/backup.key my-cluster; {init}

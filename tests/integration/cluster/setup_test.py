@@ -29,27 +29,41 @@ class Init(ClusterCase):
         with open(self.root + "/cluster/10.0.0.2/sluice.yml", "a", encoding="ascii") as config:
             config.write("local: cache\n")
         before = self.files()
-        self.assertIn("would change 'url:'", self.init("a", "c", backup="s3://bucket/typo", code=1))
+        self.sluice("init", self.root + "/cluster")
         self.assertEqual(self.files(), before)
-        self.init("a", "10.0.0.2", "fd00::3")
+        self.sluice("init", self.root + "/cluster", "a", "10.0.0.2", "fd00::3")
         self.assertRegex(self.files()["fd00::3/sluice.yml"], r'(?s)advertise-url: "https://\[fd00::3\]:20202".*local: cache')
         self.init("a", "10.0.0.2", "fd00::3", owner="1:1", extra=["--force"])
         after = self.files()
-        self.assertEqual({name for name in before if after[name] != before[name]}, {"a/sluice.yml", "10.0.0.2/sluice.yml"})
+        self.assertEqual({name for name in before if after[name] != before[name]}, {"a/sluice.yml", "10.0.0.2/sluice.yml", "arguments.json"})
         self.assertEqual(after["fd00::3/ca.pem"], before["a/ca.pem"])
         self.assertEqual({os.stat(f"{self.root}/cluster/{name}").st_mode & 0o777 for name in after if name.endswith(".key")}, {0o600})
         for lost, message in ("backup.key", "backup key file"), ("ca.key", "ca.key is missing"), ("ca.pem", "has no ca.key"):
             os.unlink(f"{self.root}/cluster/{lost}")
-            self.assertIn(message, self.init("d", owner="1:1", code=1))
+            self.assertIn(message, self.init("a", "d", owner="1:1", code=1))
 
-    def test_single_host_has_no_elections_and_does_not_silently_become_a_cluster(self):
+    def test_new_arguments_keep_the_edits(self):
+        self.init("a", "b", "c", extra=["--proxy-target", "127.0.0.1:3000", "--env-file", self.file("env", "# x\nexport A='1 2'\n")])
+        path = pathlib.Path(self.root, "cluster/a/sluice.yml")
+        edited = path.read_text().replace("sync-wait: response", "sync-wait: commit  # for SSH").replace("backup:\n", "backup:\n  retention: 30d\n")
+        path.write_text(edited + "# caches\nlocal:\n  - cache\n")
+        self.sluice("init", self.root + "/cluster", "--proxy-target", "127.0.0.1:4000", "--owner", "app")
+        self.assertEqual(path.read_text(), edited.replace(":3000", ":4000").replace('"33:33"', '"app"').replace("id 33", "id app") + "# caches\nlocal:\n  - cache\n")
+        self.assertIn("A=1 2", edited)
+
+        os.unlink(self.root + "/cluster/arguments.json")  # as version 0.1 has left the directory
+        self.init("a", "b", "c", "d", extra=["--proxy-target", "127.0.0.1:3000"])
+        self.assertRegex(path.read_text(), '(?s)"33:33".*https://d:20202.*30d.*sync-wait: commit.*:3000.*- cache')
+
+    def test_single_host_has_no_elections_until_it_gets_company(self):
         for _ in range(2):
             self.init("a", backup="file:///backup", extra=["--local", "*.log", "--local", "cache"])
-        self.assertEqual(sorted(self.files()), ["a/sluice.yml", "backup.key", "ca.key", "ca.pem"])
+        self.assertEqual(sorted(self.files()), ["a/backup.key", "a/sluice.yml", "arguments.json", "backup.key", "ca.key", "ca.pem"])
         self.assertNotRegex(self.files()["a/sluice.yml"], "lease|http")
         self.assertIn('\nlocal: "*.log,cache"\n', self.files()["a/sluice.yml"])
-        self.init("a", extra=["--force"])
-        self.assertIn("--force", self.init("a", "b", "c", code=1))
+        self.init("a", "b", "c")
+        self.assertEqual(*(sorted(self.files()[host + "/sluice.yml"].replace(f'"{host}"', "").replace(f'url: "https://{host}', "").splitlines()) for host in "ab"))
+        self.assertRegex(self.files()["a/sluice.yml"], '(?s)local: "\\*.log,cache".*members: .*sync: quorum')
 
     def test_edge_replica_gets_no_secret_of_the_members(self):
         self.init("b", "c", extra=["--run-on", "all"])
@@ -59,7 +73,7 @@ class Init(ClusterCase):
         self.assertIn('primary-url: "https://b:20202"', self.files()["a/sluice.yml"])
         self.assertNotRegex(self.files()["a/sluice.yml"], "bucket|backup|access")
         self.assertIn("members:", self.files()["d/sluice.yml"])
-        self.assertIn("--force", self.init("b", "c", extra=["--run-on", "all", "--edge", "d"], code=1))
+        self.assertIn("another name", self.init("b", "c", extra=["--edge", "d"], code=1))
 
     def test_new_authority_keeps_the_backup_key(self):
         os.mkdir(self.root + "/cluster")
@@ -76,7 +90,8 @@ class Init(ClusterCase):
         self.assertIn("two or more", self.init("a", extra=["--edge", "c", "--run-on", "all"], code=1))
         self.assertIn("listed twice", self.init("a", "b", extra=["--edge", "a", "--run-on", "all"], code=1))
         self.assertIn("local", self.init("a", extra=["--local", "!cache"], code=1))
-        self.assertIn("numeric", self.init("a", owner="www-data", code=1))
+        self.assertIn("--owner must be", self.init("a", owner="33", code=1))
+        self.assertIn("needs --dir", self.init("a", extra=["--service", "app"], command=[], code=1))
         self.assertIn("another port", self.init("a", extra=["--proxy-target", "127.0.0.1:8080"], code=1))
         self.assertRegex(self.init("a", extra=["--proxy-target", "8000"], code=1), r"^sluice: --proxy-target must be HOST:PORT[^\\]*$")
         self.assertRegex(self.init("a", "b", extra=["--run-on", "none"], command=["python3", "app.py"], code=1), "'python3' .* `--` before")
@@ -93,8 +108,8 @@ class Init(ClusterCase):
             self.init("a", extra=["--env", "PORT=1, 2", "--env", "SECRET"],
                       command=["--", "sh", "-c", 'id -u; printf "%s\\n" "$HOME" "$PORT" "$SECRET" "$OTHER" "$@"', "sh", *words])
         self.assertEqual(os.stat(self.root + "/cluster/a/sluice.yml").st_mode & 0o777, 0o600)
-        run_on, command = self.files()["a/sluice.yml"].splitlines()[-2:]
-        self.assertEqual(run_on, "run-on: primary")
+        run_on, restart, command = self.files()["a/sluice.yml"].splitlines()[-3:]
+        self.assertEqual((run_on, restart), ("run-on: primary", "restart-app: true"))
         config = self.file("exec.yml", f"{run_on}\n{command}")
         node = self.node("node", start=False)
         out, _ = self.sluice("mount", "--config", config, "--data", node.data, "--listen", f"127.0.0.1:{node.port}", node.mount,
@@ -129,7 +144,8 @@ class LocalNode(ClusterCase):
         second = self.node("second", start=False)
         second.use_tls(self.root + "/tls")
         second.start()
-        self.assertIn(second.url, self.sluice("status", code=1)[1])
+        self.assertIn(second.url, self.sluice("status")[0])
+        self.assertIn(second.url, self.sluice("backup", "sync", code=1)[1])
         self.assertEqual([self.found_mount("--url", node.url) for node in (first, second)], [first.mount, second.mount])
         first.kill()
         self.assertEqual(self.found_mount(), second.mount)

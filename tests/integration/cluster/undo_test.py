@@ -1,0 +1,260 @@
+"""`sluice app`, `sluice undo`, named points and instances (decision 0051). tests/deploy/protect_test.py has the parts that need systemd."""
+
+import json
+import os
+import pathlib
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import time
+
+from backup_case import FAST, BackupCase, add_rows, dump, now
+from cases import BINARY, ROOT, USER, as_user, wait_until
+from nodes import DIE_WITH_PARENT, free_port, has_exited
+from run_on_test import ON_PRIMARY, SingleAppCase, send
+
+# It logs its starts and its stop signal, and exits with the status in the file `exit`.
+SHELL_APP = """echo $$ >>"$0/starts"
+for name in TERM INT; do trap "echo $name >>$0/signals; exit 0" $name; done
+until [ -e "$0/exit" ]; do sleep 0.05; done
+status=$(cat "$0/exit"); [ -e "$0/broken" ] || rm "$0/exit"; echo "giving up" >&2; exit $status"""
+# It answers 503 until the file `ready` exists, and no longer answers once `hang` exists.
+WEB_APP = """
+import http.server, os, sys, time
+os.chdir(sys.argv[1])
+print(os.getpid(), file=open("starts", "a"), flush=True)
+class App(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        if os.path.exists("hang"):
+            os.unlink("hang")
+            time.sleep(600)
+        self.send_response(200 if os.path.exists("ready") else 503)
+        self.send_header("Content-Length", "0")
+        self.end_headers()
+http.server.HTTPServer(("127.0.0.1", int(sys.argv[2])), App).serve_forever()
+"""
+
+
+class ApplicationCase(BackupCase):
+    user = ROOT
+
+    def server(self, *flags, name="shop", command=None):
+        key = f"{self.root}/{name}.key"
+        os.makedirs(f"{self.directory}/{name}")
+        self.sluice("backup", "keygen", key)
+        node = self.node(name, extra=["--backup", self.url(name), "--backup-key-file", key, *FAST, "--set", f"name={name}", *flags], start=False)
+        node.command = command or ["sh", "-c", SHELL_APP, self.root]
+        node.start()
+        self.wait_state(node, "running")
+        return node
+
+    def lines(self, name):
+        path = pathlib.Path(self.root, name)
+        return path.read_text(encoding="ascii").split() if path.exists() else []
+
+    def wait_starts(self, count):
+        wait_until(lambda: len(self.lines("starts")) == count, 30, lambda: self.lines("starts"))
+
+    def wait_state(self, node, state):
+        wait_until(lambda: node.status()["application"]["state"] == state, 30, node.log_tail)
+
+
+class Control(ApplicationCase):
+    def test_application_stays_stopped_until_it_is_started(self):
+        for run_on in "primary", "all":
+            with self.subTest(run_on=run_on):
+                node = self.server("--run-on", run_on, "--set", "stop-signal=SIGINT", name=run_on)
+                self.wait_starts(1)
+                self.sluice("app", "stop")
+                self.assertEqual((self.lines("signals"), has_exited(int(self.lines("starts")[0]))), (["INT"], True))
+                node.stop()
+                node.start()
+                self.wait_state(node, "stopped")
+                self.assertRegex(self.sluice("status")[0], "WARNING .*the application is stopped.*\n.*sluice app start")
+                self.assertEqual(len(self.lines("starts")), 1)
+                self.sluice("app", "start")
+                self.sluice("app", "restart")
+                self.assertEqual(len(self.lines("starts")), 3)
+                node.stop()
+                self.assertEqual(self.lines("signals"), ["INT"] * 3)
+                for name in "starts", "signals":
+                    os.unlink(f"{self.root}/{name}")
+
+    def test_node_outlives_a_failing_application(self):
+        node = self.server("--restart-app")
+        self.file("broken")
+        self.file("exit", "7")
+        self.assertRegex(self.sluice("app", "restart", code=1)[1], "(?s)giving up.*failing.*status 7")
+        os.unlink(self.root + "/exit")
+        self.sluice("app", "start")
+        self.assertNotIn("exit_status", node.status()["application"])
+
+    def test_restart_that_the_application_asks_for_is_no_failure(self):
+        node = self.server("--restart-app")
+        for count, status in enumerate(["100", "1"], 2):
+            time.sleep(3.2)  # an earlier end is always a failure
+            self.file("exit", status)
+            self.wait_starts(count)
+            self.wait_state(node, "running")
+            self.assertEqual(node.status()["application"].get("exit_status"), None if status == "100" else 1)
+
+    def test_node_without_an_application_says_so(self):
+        self.backed_up()
+        self.assertIn("does not run an application", self.sluice("app", "stop", code=1)[1])
+
+    def test_empty_mount_is_a_warning(self):
+        node = self.server()
+        wait_until(lambda: "has no database and no file" in self.sluice("status")[0], 30, node.log_tail, interval=0.5)
+        add_rows(node.path("app.db"))
+        wait_until(lambda: "No problems" in self.sluice("status")[0], 30, node.log_tail)
+
+    def test_health_check_holds_requests_and_ends_a_hang(self):
+        port, proxy = free_port(), free_port()
+        node = self.node("node", start=False, extra=["--restart-app", "--proxy-listen", f"127.0.0.1:{proxy}", "--proxy-target", f"127.0.0.1:{port}",
+                                                     "--health-check", "/health", "--set", "health-timeout=2s"])
+        node.command = [sys.executable, "-c", WEB_APP, self.root, str(port)]
+        node.start()
+        wait_until(lambda: "status 503" in node.status()["application"].get("cause", ""), 30, node.log_tail)
+        with socket.create_connection(("127.0.0.1", proxy), 30) as client:
+            client.sendall(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+            wait_until(lambda: node.status()["proxy"]["waiting"] == 1, 30, node.log_tail)
+            self.file("ready")
+            self.assertIn(b" 200 ", client.recv(100))
+        self.file("hang")
+        self.wait_starts(2)
+        self.wait_state(node, "running")
+        self.assertEqual(node.status()["application"]["exit_status"], 128 + signal.SIGKILL)
+
+    def test_runner_obeys_no_other_user(self):
+        path = self.root + "/runner"
+        with subprocess.Popen([*DIE_WITH_PARENT, BINARY, "run", "--socket", path, "--", "true"], stderr=subprocess.PIPE, text=True) as runner:
+            try:
+                wait_until(lambda: os.path.exists(path), 30, "the runner listens")
+                os.chmod(path, 0o777)
+                with as_user(USER), socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as stranger:
+                    stranger.settimeout(30)
+                    wait_until(lambda: stranger.connect_ex(path) == 0, 30, "the runner accepts")
+                    self.assertEqual(stranger.recv(100), b"")
+            finally:
+                runner.terminate()
+            self.assertIn(f"refusing a node of user {USER}", runner.stderr.read())
+
+
+class Undo(ApplicationCase):
+    def state(self, node):
+        top = pathlib.Path(node.mount)
+        return {str(path.relative_to(top)): None if path.is_dir() else dump(path) if path.suffix == ".db" else path.read_bytes()
+                for path in top.rglob("*") if not path.name.endswith(("-wal", "-shm"))}
+
+    def install(self, node):
+        os.makedirs(node.path("uploads/old"))
+        for name, content in ("uploads/old/photo", os.urandom(400_000)), ("config", b"version 1"), ("gone", b"a file"):
+            pathlib.Path(node.path(name)).write_bytes(content)
+        add_rows(node.path("app.db"))
+        add_rows(node.path("dropped.db"))
+        self.sync(node)
+        return self.state(node)
+
+    def upgrade(self, node):
+        add_rows(node.path("app.db"))
+        shutil.rmtree(node.path("uploads/old"))
+        for name in "gone", "dropped.db":
+            os.unlink(node.path(name))
+        os.makedirs(node.path("gone/now"))
+        add_rows(node.path("gone/now/new.db"))
+        pathlib.Path(node.path("config")).write_bytes(b"version 2")
+        return self.state(node)
+
+    def test_undo_returns_everything_and_can_be_undone(self):
+        node = self.server("--local", "*.log")
+        before, moment = self.install(node), now()
+        pathlib.Path(node.path("app.log")).write_bytes(b"not in the backup")
+        after = self.upgrade(node)
+        self.assertIn("begins after", self.sluice("undo", "10", "minutes", "ago", code=1)[1])
+        self.assertEqual((self.state(node), len(self.lines("starts"))), (after, 1))
+
+        out = self.sluice("undo", moment)[0]
+        self.assertEqual((self.state(node), len(self.lines("starts"))), ({**before, "app.log": b"not in the backup"}, 2))
+        self.sluice("app", "stop")
+        self.sluice("undo", out.split("sluice undo ")[1].split()[0])
+        self.assertEqual(self.state(node), after)
+        self.wait_state(node, "stopped")
+
+    def test_undo_that_fails_halfway_keeps_the_application_stopped_until_it_is_repeated(self):
+        node = self.server()
+        before, moment = self.install(node), now()
+        self.upgrade(node)
+        self.assertIn("only a part", self.sluice("undo", moment, code=1, environment={"TMPDIR": "/proc"})[1])
+        node.stop()
+        node.start()
+        self.wait_state(node, "restoring")
+        self.assertRegex(self.sluice("status")[0], "ERROR .*half restored")
+        self.sluice("undo", moment)
+        self.assertEqual((self.state(node), len(self.lines("starts"))), (before, 2))
+
+    def test_named_point_outlives_the_retention(self):
+        node = self.server("--backup-retention", "1s", "--backup-snapshot-interval", "500ms")
+        before, moment = self.install(node), now()
+        self.sluice("point", "add", "before-upgrade")
+        self.assertIn("exists", self.sluice("point", "add", "before-upgrade", code=1)[1])
+        self.upgrade(node)
+
+        def has_expired():
+            add_rows(node.path("app.db"), rows=1)
+            pathlib.Path(node.path("config")).write_bytes(os.urandom(8))
+            return subprocess.run([BINARY, "restore", "--timestamp", moment, "-o", self.output(), "config"], capture_output=True, check=False).returncode
+        wait_until(has_expired, 60, "the retention has passed", interval=0.3)
+        self.sluice("undo", moment, code=1)
+        for command in ["status"], ["backup", "list"]:
+            self.assertRegex(self.sluice(*command)[0], r"(?s)(Files: 1 |1 file).*\nbefore-upgrade +20")
+        self.sluice("undo", "before-upgrade")
+        self.assertEqual(self.state(node), before)
+
+        copy = self.output()
+        self.sluice("restore", "--point", "before-upgrade", "--backup-key-file", self.root + "/shop.key", "-o", copy, self.url("shop/dropped.db"))
+        self.assertEqual(dump(copy), before["dropped.db"])
+        self.sluice("point", "remove", "before-upgrade")
+        self.assertNotIn("before-upgrade", self.sluice("status")[0])
+        self.assertIn("no point named", self.sluice("undo", "before-upgrade", code=1)[1])
+        self.assertEqual([path for path in pathlib.Path(self.directory).rglob("*") if "before-upgrade" in str(path) and path.is_file()], [])
+
+    def test_whole_window_of_the_status_can_be_restored(self):
+        node = self.node("shop", start=False)
+        os.mkdir(node.data + "/fs")
+        content = add_rows(node.data + "/fs/app.db", rows=5000)
+        node.extra += ["--backup", self.url()]
+        node.start()
+        begins = wait_until(lambda: json.loads(node.get("/v1/cluster")[1])["backups"][0]["restorable_from_ms"], 30, node.log_tail)
+        add_rows(node.path("app.db"))
+        self.sluice("undo", time.strftime("%FT%T", time.gmtime(begins // 1000)) + f".{begins % 1000:03}Z")
+        self.assertEqual(dump(node.path("app.db")), content)
+
+    def test_commands_find_an_instance_by_its_name_or_a_path(self):
+        shop, blog = self.server(), self.server(name="blog")
+        content = add_rows(blog.path("app.db"))
+        add_rows(shop.path("app.db"), rows=3)
+        self.assertRegex(self.sluice("status")[0], f"(?s)\nblog +{blog.mount} +running.*\nshop +{shop.mount} ")
+        self.assertIn("--instance: blog shop", self.sluice("undo", "1s ago", code=1)[1])
+        self.assertIn("there are: blog shop", self.sluice("status", "wiki", code=1)[1])
+        for chosen in ["blog"], ["--instance", blog.path("app.db")]:
+            self.assertEqual(json.loads(self.sluice("status", "--json", *chosen)[0])["mount"], blog.mount)
+        self.sluice("backup", "sync", "-i", "blog")
+        copy = self.output()
+        self.sluice("restore", "--timestamp", "0 seconds ago", "-o", copy, blog.path("app.db"))
+        self.assertEqual(dump(copy), content)
+
+
+class Cluster(SingleAppCase):
+    def test_stopped_application_stays_stopped_in_a_failover(self):
+        self.start_cluster(*ON_PRIMARY)
+        first, second, third = self.nodes
+        send(third, "POST", "/one")
+        self.assertEqual(self.sluice("app", "stop", "--url", third.url)[1], "")
+        second.promote()
+        self.assertEqual([node.status()["application"]["state"] for node in self.nodes], ["stopped"] * 3)
+        self.sluice("app", "start", "--url", first.url)
+        self.assertEqual(send(first, "GET", "/")["node"], "node1")
+        self.assertEqual(len(self.instances()), 2)
+        self.assert_no_overlap()
