@@ -291,6 +291,15 @@ paths:
     post: {operationId: verifyBackup, summary: Makes a trial restore, x-role: admin, parameters: [*database], responses: *backup}
   /v1/backup/take-over:
     post: {operationId: takeOverBackup, summary: Continues the backup of another writer, x-role: admin, parameters: [*database], responses: *backup}
+  /v1/backup/named-points:
+    post: {operationId: readNamedPoints, summary: Reads the list of named points again, x-role: admin, responses: &changed {"200": {description: Done, content: {application/json: {schema: {type: object}}}}, default: *error}}
+  /v1/application/stop:
+    post: {operationId: stopApplication, summary: Stops the application on this node and keeps it stopped, x-role: admin,
+           parameters: [{name: restore, in: query, description: Marks the stop as that of a restore, schema: {type: boolean}}], responses: *changed}
+  /v1/application/start:
+    post: {operationId: startApplication, summary: Lets the application run on this node again, x-role: admin, responses: *changed}
+  /v1/application/restart:
+    post: {operationId: restartApplication, summary: Stops and starts the application on this node, x-role: admin, responses: *changed}
   /v1/diverged:
     get:
       operationId: listDiverged
@@ -427,7 +436,7 @@ components:
         application:
           type: object
           required: [state]
-          properties: {state: {enum: [standby, starting, running, failing]}, cause: *string, exit_status: *integer, last_output: *string}
+          properties: {state: {enum: [standby, starting, running, failing, stopped, restoring]}, cause: *string, exit_status: *integer, last_output: *string}
         primary:
           type: object
           properties:
@@ -506,11 +515,16 @@ components:
               is_member: *boolean
               is_follower: *boolean
               run_on: {enum: [primary, all, ""]}
+              application: {enum: [standby, starting, running, failing, stopped, restoring, ""]}
+              runs_application: *boolean
+              free_bytes: {type: [integer, "null"]}
               upstream_id: *string
               version: *string
               epoch: *integer
               lag_ms: *lag
               lag_history: {type: array, items: *lag, description: "Oldest first, at intervals of lag_interval_ms until now"}
+        instance: *string
+        file_count: {type: [integer, "null"]}
         database_count: *integer
         database_bytes: *integer
         databases:
@@ -522,7 +536,11 @@ components:
             properties: {name: *string, txid: *hex, bytes: *integer, journal_mode: *string, changed_ms: *integer, condition: *string}
         backups:
           type: array
-          items: {type: object, properties: {url: *string, lag_ms: *integer, uploaded_ms: *integer, verified_ms: *integer, is_failing: *boolean}}
+          items:
+            type: object
+            properties:
+              {url: *string, lag_ms: *integer, uploaded_ms: *integer, verified_ms: *integer, is_failing: *boolean, restorable_from_ms: *integer,
+               named_points: {type: array, items: {type: object, properties: {name: *string, time_ms: *integer}}}}
         primary_changes:
           type: array
           description: Newest first.
