@@ -8,6 +8,7 @@ import contextlib
 import re
 import subprocess
 import sys
+import tempfile
 
 from cases import ROOT, USER, ClusterCase, as_root, as_user, connect, wait_same_position
 from proxy_test import ProxyCase
@@ -48,17 +49,18 @@ class CostCase(ClusterCase):
         with as_root():
             threads = dict(line.rsplit(maxsplit=1) for line in subprocess.check_output(["ps", "-Lo", "comm=,tid=", str(node.worker())], text=True).splitlines())
             target = ["--attach", threads[thread]] if thread else ["--follow-forks", "--attach", str(node.worker())]
-            tracer = subprocess.Popen(["strace", "--summary-only", "--trace=" + ",".join(names), *target], stderr=subprocess.PIPE, text=True)
+            trace = self.enterContext(tempfile.NamedTemporaryFile("r", errors="replace"))
+            tracer = subprocess.Popen(["strace", "--output", trace.name, "--trace=" + ",".join(names), *target], stderr=subprocess.PIPE, text=True)
         with tracer:
             try:
                 self.assertIn("attached", tracer.stderr.readline())
                 yield
             finally:
+                # After SIGTERM, strace would wait for a thread that uses the mount, while it keeps the mount's threads stopped.
                 with as_root():
-                    tracer.terminate()
-            summary = tracer.stderr.read()
-        total = re.search(r"^100.00 +\S+ +\d+ +(\d+).* total$", summary, re.MULTILINE)
-        self.assertLessEqual(int(total[1] if total else 0) / REPEATS, most, summary)
+                    tracer.kill()
+        calls = collections.Counter(re.findall(r"^\d* *(\w+)\(", trace.read(), re.MULTILINE))
+        self.assertLessEqual(calls.total() / REPEATS, most, calls)
 
     def database(self, node, synchronous):
         db = connect(node.path("app.db"))

@@ -75,7 +75,8 @@ class PowerCut(ClusterCase):
         copy = pathlib.Path(self.primary.path("a.db"))
         wait_until(lambda: copy.exists() and copy.stat().st_size == template.stat().st_size, 20, "the copy is complete")
         client = self.connection_process(str(copy))
-        client.execute("BEGIN", "INSERT INTO t DEFAULT VALUES")
+        # SQLite's first sync of a WAL also syncs the directory, which could wait for the stopped replica before the commit is written.
+        client.execute("PRAGMA synchronous=OFF", "BEGIN", "INSERT INTO t DEFAULT VALUES")
         stopped.suspend()
         client.send("COMMIT")
         replicated = pathlib.Path(self.replica.path("a.db"))
