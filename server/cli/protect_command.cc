@@ -190,8 +190,8 @@ RemainAfterExit=yes
 WorkingDirectory={0}
 ExecStartPre={1} stop
 ExecStart={1} up --detach
-ExecStop=-/bin/sh -c 'for id in $$({1} ps --quiet); do docker inspect --format {{{{.HostConfig.RestartPolicy.Name}}}} $$id | grep -vqx always || docker update --restart unless-stopped $$id; done'
 ExecStop={1} stop
+ExecStop=-/bin/sh -c 'for id in $$({1} ps --all --quiet); do docker inspect --format {{{{.HostConfig.RestartPolicy.Name}}}} $$id | grep -vqx always || docker update --restart unless-stopped $$id; done'
 )",
                                   directory, compose)));
   return systemctl({"daemon-reload"});
@@ -243,7 +243,8 @@ Result<void> check_agrees(const ProtectArguments& a, const Config& config) {
     return std::ranges::all_of(some, [&all](const auto& one) { return std::ranges::count(all, one) != 0; });
   };
   storage::LocalPatterns local;
-  (void)parse_patterns(fmt::format("{}", fmt::join(a.local, ",")), local);
+  if (const auto mistake = parse_patterns(fmt::format("{}", fmt::join(a.local, ",")), local))
+    return refusal("--local: " + *mistake);
   if (a.directory != config.mountpoint)
     return refusal(
         fmt::format("the instance {0} protects {1}; choose another --name, or run `sluice unprotect {0}`",
