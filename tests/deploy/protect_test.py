@@ -235,9 +235,11 @@ class TwoApplications(ProtectCase):
 
     def unprotect_django(self):
         self.sh("sluice app stop notes")
-        before = self.sh(LISTING.format("/srv/disk"))
+        # A checkpoint changes the database's bytes, so this compares its rows.
+        listing = LISTING.format("/srv/disk") + " | sed /notes.db/d; sqlite3 -cmd '.timeout 5000' notes.db .dump"
+        before = self.sh(listing)
         self.sh("sluice unprotect notes")
-        self.assertEqual(self.sh(LISTING.format("/srv/disk")), before)
+        self.assertEqual(self.sh(listing), before)
         self.sh("! grep sluice-notes /proc/mounts; test ! -e /var/lib/sluice-notes; ! systemctl cat notes | grep -i sluice")
         self.wait_for("curl -fsS --data text=plain http://localhost:8000/notes", '"id": 5')
 

@@ -200,7 +200,7 @@ class Help(ClusterCase):
 
     def test_help_begins_with_examples_and_fits_100_columns(self):
         commands = self.check_help()
-        self.assertEqual(commands[0], "mount")
+        self.assertEqual(commands[0], "protect")
         self.assertEqual([name for name in commands if "internal" in name], [])
         self.assertEqual(len(re.findall(r"(?m)^  --", self.sluice("mount", "--help")[0])), 14)
         self.assertRegex(self.sluice("mount", "--help-all")[0], r"\nCommits:\n  --replica-writes ")

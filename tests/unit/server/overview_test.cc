@@ -77,13 +77,15 @@ TEST(Overview, ReplicaShowsEveryNodeAndTheBackupsOfThePrimary) {
   add_database(primary, "a.db");
   const ClusterStatus status = overview(member(2), {answer(primary), answer(member(3))});
   EXPECT_EQ(status.database_bytes, 4096u);
-  EXPECT_THAT(cluster_table(status),
-              StartsWith("No problems.\n\n"
-                         "NODE          ROLE     STATE  LAG   VERSION  URL\n"
-                         "node1         primary  ready  -     " SLUICE_VERSION "    http://node1\n"
-                         "node2 (this)  replica  ready  3 ms  " SLUICE_VERSION "    http://node2\n"
-                         "node3         replica  ready  3 ms  " SLUICE_VERSION "    http://node3\n\n"
-                         "BACKUP       STATE  LAG   VERIFIED\ns3://bucket  ok"));
+  EXPECT_THAT(
+      cluster_table(status),
+      StartsWith(
+          "No problems.\n\nData: 1 database(s) of 4.0 KiB, and 0 file(s)\n\n"
+          "NODE          ROLE     STATE  LAG   APPLICATION  DISK FREE  VERSION  URL\n"
+          "node1         primary  ready  -     -            -          " SLUICE_VERSION "    http://node1\n"
+          "node2 (this)  replica  ready  3 ms  -            -          " SLUICE_VERSION "    http://node2\n"
+          "node3         replica  ready  3 ms  -            -          " SLUICE_VERSION "    http://node3\n\n"
+          "BACKUP       STATE  LAG   RESTORABLE FROM  VERIFIED\ns3://bucket  ok"));
 }
 
 TEST(Overview, ErrorsOfAnyNodeComeBeforeWarnings) {
