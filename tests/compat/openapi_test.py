@@ -67,9 +67,12 @@ class OpenApi(ClusterCase):
         first, second = self.elected_pair(["--backup", f"file://{self.root}/backup"], ttl="2s", node_class=ProxiedNode)
         self.call(first, "POST", "/v1/databases/a.db/import", body=pathlib.Path(self.database_file("a.db", journal_mode="wal")).read_bytes())
         wait_same_position(first, second, "a.db")
-        for action in ("sync", "verify", "take-over"):
+        for action in ("sync", "verify", "take-over", "named-points"):
             self.call(first, "POST", "/v1/backup/" + action)
         self.call(second, "POST", "/v1/backup/sync", 503)
+        with_application = self.node("with-application", extra=["--config", self.file("exec.yml", "exec: sleep 600")])
+        for action in ("stop", "start", "restart"):
+            self.call(with_application, "POST", "/v1/application/" + action)
         lock = self.call(second, "POST", "/v1/halt?database=a.db")["id"]
         self.call(second, "DELETE", f"/v1/halt?database=a.db&id={lock}")
         self.call(first, "POST", "/v1/databases/a.db/verify?integrity=true")

@@ -379,8 +379,10 @@ class Failures(ProxyCase):
         try:
             with concurrent.futures.ThreadPoolExecutor() as pool:
                 lost = pool.submit(self.send, new, "POST", "/", status=502)
-                wait_until(lambda: new.status()["election"]["state"] == "stale", 60, new.log_tail)
-                self.sluice("promote", "--force", "--url", new.url)
+                # It takes over by itself only if the primary had already recorded it as in sync.
+                wait_until(lambda: new.is_primary() or new.status()["election"]["state"] == "stale", 60, new.log_tail)
+                if not new.is_primary():
+                    self.sluice("promote", "--force", "--url", new.url)
                 lost.result()
         finally:
             old.resume()

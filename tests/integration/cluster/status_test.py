@@ -28,7 +28,7 @@ class Overview(ClusterCase):
         add_rows(first.path("a.db"))
         wait_same_position(first, second, "a.db")
         for node in (first, second):
-            self.wait_for(node, r"\ANo problems.\n\nNODE.*\nnode0.* primary +ready.*\nnode1.* replica +ready")
+            self.wait_for(node, r"\ANo problems.\n\nData: 1 database.*\n\nNODE.*\nnode0.* primary +ready.*\nnode1.* replica +ready")
 
         second.promote()
         self.wait_for(first, r"PRIMARY CHANGED.*\n\S+ +node0 +node1 +0\n")
