@@ -231,11 +231,14 @@ Result<int> CapturedDatabase::sync_wal(const Op& op, FunctionRef<int()> perform)
     }
     if (end) durability_.set_client_synced(*end);
   }
+  if (!waits) return 0;
   // Only a shared wal-index shows capture that SQLite has abandoned a commit whose frames are complete.
   // Without one, the sync must therefore not fail for as long as this node stays the primary.
-  const auto patience =
-      files_.liveness() == storage::Liveness::live ? Patience::until_timeout : Patience::until_role_ends;
-  const Result<void> confirmed = waits ? quorum_.await_logged(patience) : Result<void>();
+  auto patience = Patience::until_role_ends;
+  if (const auto index = files_.share_wal_and_index().second;
+      files_.tracks_shm() && index && index->liveness() == storage::Liveness::live)
+    patience = Patience::until_timeout;
+  const Result<void> confirmed = quorum_.await_logged(patience);
   if (confirmed.has_value()) return 0;
   durability_.set_client_synced({});  // SQLite will overwrite the frames of this commit
   return confirmed.error();
