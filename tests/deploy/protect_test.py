@@ -253,6 +253,8 @@ class Interruptions(ProtectCase):
         self.assertIn(status, (0, 1, -9), output)  # 1 if a program that it runs was killed
         if re.search("`systemctl (start|show).*idle.service` has failed", output) and "plain directory" in output:
             self.sh("systemctl start idle")
+        if "giving the directory back" in output:  # the node may have begun a backup, which the next attempt would refuse
+            self.sh("[ -e /etc/sluice/idle/sluice.yml ] || rm -rf /var/backups/idle/{*,.[!.]*}")
         return int.from_bytes((self.root_of("node1") / "run/steps").read_bytes(), "little") == 0
 
     def check_every_step(self, directory):
