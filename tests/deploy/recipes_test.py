@@ -92,9 +92,9 @@ class RecipeTests:
             start_daemon(name, "enter-" + name, "sluice", "mount", "--config", "/etc/sluice/sluice.yml")
             nodes[name] = start_daemon.processes[-1]
         self.wait_until_healthy(NODES)
-        wait_until(lambda: "No problems" in run("ssh root@node1 sluice status || true"), 60, self.logs, interval=0.3)
         try:
-            self.first_start()
+            self.first_start()  # until then, the status warns of the empty mount
+            wait_until(lambda: "No problems" in run("ssh root@node1 sluice status || true"), 60, self.logs, interval=0.3)
             run("ssh root@node1 sluice promote")
             keys = {"before": self.write("node2", "written-before")}
             # Everything in the node's network namespace ends at once, as on a lost machine.

@@ -197,15 +197,18 @@ class Follower(LossCase):
         primary = self.backed_up()
         self.write_history(primary, 1)
         for version in (b"old", b"new"):
+            earlier_points = self.objects(".sluice-files/points/*/*")
             write(primary.path("f"), version)
             content = self.write_history(primary, 1)[0][1]
         primary.stop()
         follower = self.follower()
         follower.wait_ready()
         heartbeat = self.directory + "/.sluice/heartbeat"
-        upload, point = self.objects("app.db/ltx/0/*")[-1], self.objects(".sluice-files/points/*/*")[-1]
+        upload = self.objects("app.db/ltx/0/*")[-1]
+        # The very last point may have only modification times.
+        points = self.objects(".sluice-files/points/*/*")[len(earlier_points):]
         # Without the heartbeat, the follower has only its own copy to compare with.
-        for lost in ([self.directory + "/app.db"], [upload], [point], [heartbeat, upload], [heartbeat, point]):
+        for lost in ([self.directory + "/app.db"], [upload], points[-1:], [heartbeat, upload], [heartbeat, *points]):
             reports = follower.log_tail(10_000).count("has lost objects")
             with self.without(*lost):
                 wait_until(lambda: follower.log_tail(10_000).count("has lost objects") > reports, 30, follower.log_tail)
