@@ -559,12 +559,25 @@ void FileOps::getattr_replaced(Request request, InodeId id) {
     return;
   }
   // The request does not say which name the client has used. Replication replaces them one by one, so the
-  // repetition has to wait for the last.
-  dispatcher_.post([this, parked = std::make_shared<Request>(std::move(request))] {
-    const EntryInvalidator::Deferral deferral(p_.entries);
-    const MutexLock lock(p_.store->manifest().tree_mutex());
-    retries_.refuse(*parked);
-  });
+  // repetition has to wait for the last. It must also find the primary's last version, because no further
+  // repetition is left for the OPEN to fetch that.
+  ObserverSwitch::Use observer(p_.observers);
+  LockArbiter* const arbiter = observer->lock_arbiter();
+  const NameChange refresh{.kind = NameChange::Kind::refresh,
+                           .path = node->names->path,
+                           .uid = request.uid(),
+                           .gid = request.gid()};
+  const auto parked =
+      std::make_shared<std::pair<ObserverSwitch::Use, Request>>(std::move(observer), std::move(request));
+  dispatcher_.post(
+      [this, parked, arbiter, refresh] {
+        const EntryInvalidator::Deferral deferral(p_.entries);
+        if (arbiter != nullptr && arbiter->forwards(refresh))
+          arbiter->forward(refresh);  // a writer's OPEN reports any error
+        const MutexLock lock(p_.store->manifest().tree_mutex());
+        retries_.refuse(parked->second);
+      },
+      arbiter != nullptr ? &arbiter->waiting_pool() : nullptr);
 }
 
 void FileOps::setattr(Request request, InodeId id, const AttrChange& change) {

@@ -866,6 +866,24 @@ class Forwarding(FilesCase):
             write(node.path("ab"[number % 2]), content := b"%d" % number * number)
             self.assertEqual([read(node.path(name)) for name in "ab"], [content] * 2)
 
+    def test_permission_check_of_a_replaced_file_with_hard_links_fetches_the_last_version(self):
+        """The kernel repeats an open(2) only once. If this check has caused that, the open cannot fetch the file itself."""
+        primary, link, replica = self.linked_pair(FORWARD)
+        write(primary.path("a"), b"1")
+        os.link(primary.path("a"), primary.path("b"))
+        wait_same_tree(primary, replica)
+        os.stat(replica.path("b"))
+        replaced = os.open(replica.path("a"), os.O_PATH)
+        self.addCleanup(os.close, replaced)
+        write(primary.path("a"), b"22")
+        wait_content(replica, "b", b"22")
+        link.stall_target()
+        write(primary.path("a"), b"333")
+        threading.Timer(0.5, link.heal).start()
+        with contextlib.suppress(OSError):
+            os.fstat(replaced)
+        self.assertEqual(read(replica.path("a")), b"333")
+
     def test_writer_fetches_the_last_version_after_a_stale_stat(self):
         primary, link, replica = self.linked_pair(FORWARD)
         os.mkdir(primary.path("uncached"))
