@@ -340,6 +340,7 @@ class CurlClient final : public HttpClient {
     set(CURLOPT_PATH_AS_IS, 1L);
     if (options_.max_body > kLargeBody) set(CURLOPT_BUFFERSIZE, kLargeBuffer);
     if (!options_.use_proxy || url.address.loopback()) set(CURLOPT_PROXY, "");
+    if (!options_.unix_socket.empty()) set(CURLOPT_UNIX_SOCKET_PATH, options_.unix_socket.c_str());
     // libcurl divides this time among the host's addresses.
     set(CURLOPT_CONNECTTIMEOUT_MS, std::max(1L, curl_wait_ms(phase_deadline(transfer, deadline))));
     set(CURLOPT_DNS_CACHE_TIMEOUT, 0L);  // every new connection resolves the name again

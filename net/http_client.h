@@ -23,6 +23,7 @@ struct HttpClientOptions {
   std::shared_ptr<const TlsContext> tls;        ///< instead of the three files
   std::size_t max_body = std::size_t{1} << 20;  ///< bytes; a longer response is Errc::too_large
   bool use_proxy = true;                        ///< honour http_proxy and https_proxy, except for loopback
+  std::string unix_socket;                      ///< if set, requests go there instead of to their URL's host
 
   // Limits for the phases of a request, in addition to its deadline.
   std::optional<Duration> connect_timeout;

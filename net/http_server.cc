@@ -166,7 +166,7 @@ struct HttpServer::Impl {
     std::function<void()> close = [&owner] { owner.reset(); };
     if (owner) co_await on_pool(transfer.pool, close);
   }
-  asio::awaitable<bool> drain_body(Client& client, HeaderParser& parser);
+  asio::awaitable<bool> read_body(Client& client, HeaderParser& parser, std::string& out);
   asio::awaitable<bool> send(Client& client, ServerResponse response, bool keep_alive, bool head);
   asio::awaitable<bool> send_stream(Client& client, const HttpStream& body);
   asio::awaitable<void> send_feed(Client& client, std::shared_ptr<HttpFeed> feed);
@@ -246,7 +246,8 @@ asio::awaitable<void> HttpServer::Impl::connection(tcp::socket socket) {
     log_refusal(client, fmt::format("{} other clients have requests in progress", options.max_connections));
     co_return;
   }
-  if (options.identifies_local_users) client.peer.local_user = local_user(client.socket);
+  if (options.identifies_local_users)
+    client.peer.local_user = options.unix_socket.empty() ? local_user(client.socket) : ::geteuid();
   bool again = true;
   if (options.tls) again = co_await accept_tls(client);
   for (bool first = true; again && !client.has_left; first = false) {
@@ -337,7 +338,7 @@ asio::awaitable<bool> HttpServer::Impl::one_request(Client& client, bool first) 
     co_await close_file(file);
     is_body_read = !request.upload_path.empty();
   } else {
-    is_body_read = co_await drain_body(client, parser);
+    is_body_read = co_await read_body(client, parser, request.body);
     if (is_body_read) response = co_await handle(client, route, request);
   }
   if (!response) co_return false;
@@ -372,12 +373,13 @@ asio::awaitable<std::optional<ServerResponse>> HttpServer::Impl::handle(Client& 
   co_return response;
 }
 
-asio::awaitable<bool> HttpServer::Impl::drain_body(Client& client, HeaderParser& parser) {
+asio::awaitable<bool> HttpServer::Impl::read_body(Client& client, HeaderParser& parser, std::string& out) {
   if (parser.is_done()) co_return true;
   http::request_parser<http::string_body> body(std::move(parser));
   body.body_limit(options.body_limit);
   client.expire_after(options.io_timeout_ms);
   const auto [ec, n] = co_await http::async_read(client.socket, client.buffer, body, kUseTuple);
+  out = std::move(body.get().body());
   if (!ec) co_return true;
   ServerResponse bad = ec == http::error::body_limit
                            ? error_response(413, "too large", "this request takes no body of that size")
@@ -570,7 +572,8 @@ std::uint16_t HttpServer::port() const {
 
 Result<std::unique_ptr<HttpServer>> HttpServer::bind(HttpServerOptions options) {
   auto impl = std::make_unique<Impl>(std::move(options));
-  TRY(impl->listener.bind(impl->options.listen, "--listen"));
+  const std::string& path = impl->options.unix_socket;
+  TRY(path.empty() ? impl->listener.bind(impl->options.listen, "--listen") : impl->listener.bind(path));
   return std::unique_ptr<HttpServer>(new HttpServer(std::move(impl)));
 }
 

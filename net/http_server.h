@@ -37,6 +37,7 @@ struct ServerRequest {
   std::string authorization;                 ///< the header, as sent
   std::string host;                          ///< the header, as sent
   std::optional<std::string> origin;         ///< the header, as sent
+  std::string body;                          ///< set for Route::handle, except on upload routes
   std::string upload_path;  ///< upload routes: the file with the body; the server removes it afterwards
   /// Becomes true when the client leaves or the server stops: long work should end. Thread-safe.
   std::function<bool()> cancelled;
@@ -113,6 +114,9 @@ class HttpHandler {
 
 struct HttpServerOptions {
   HostPort listen;
+  /// If set, the server listens at this path instead. It replaces any socket there, and only this user and
+  /// root can connect.
+  std::string unix_socket;
   /// If set, the port accepts TLS as well as plain HTTP. Called for each connection.
   std::function<std::shared_ptr<const TlsContext>()> tls;
   bool identifies_local_users = false;

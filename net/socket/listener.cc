@@ -1,6 +1,8 @@
 #include "net/socket/listener.h"
 
 #include <fcntl.h>
+#include <sys/stat.h>
+#include <sys/un.h>
 
 #include <boost/asio/co_spawn.hpp>
 #include <boost/asio/ip/v6_only.hpp>
@@ -53,6 +55,23 @@ Result<void> Listener::bind(const HostPort& address, std::string_view flag) {
   if (error) return make_error(Errc::unavailable, failed + error.message());
   ::fcntl(acceptor_.native_handle(), F_SETFD, FD_CLOEXEC);
   port_ = acceptor_.local_endpoint(error).port();
+  return {};
+}
+
+Result<void> Listener::bind(const std::string& path) {
+  sockaddr_un address{.sun_family = AF_UNIX, .sun_path = {}};
+  if (path.size() >= sizeof address.sun_path)
+    return make_error(Errc::invalid_argument, path + " is too long for a socket; choose a shorter path");
+  path.copy(address.sun_path, path.size());
+  UniqueFd socket(::socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0));
+  ::unlink(path.c_str());
+  if (!socket || ::bind(socket.get(), reinterpret_cast<const sockaddr*>(&address), sizeof address) != 0 ||
+      ::chmod(path.c_str(), 0600) != 0 || ::listen(socket.get(), SOMAXCONN) != 0)
+    return errno_error("listen on " + path, errno);
+  error_code error;
+  acceptor_.assign(tcp::v4(), socket.get(), error);
+  if (error) return make_error(Errc::unavailable, "cannot listen on " + path + ": " + error.message());
+  socket.release();
   return {};
 }
 

@@ -19,6 +19,9 @@ class Listener {
   /// `flag` names the setting in errors. Errc::in_use: another program has the port. Errc::unavailable: the
   /// host is not an address of this machine, or not yet.
   Result<void> bind(const HostPort& address, std::string_view flag);
+  /// Listens on a Unix socket with mode 0600, which replaces any file at `path`. Asio's TCP sockets work
+  /// with it, but have no addresses.
+  Result<void> bind(const std::string& path);
   /// Instead of bind(): takes over a socket that another process has bound.
   Result<void> adopt(UniqueFd socket);
   /// Connections wait in the kernel until this call.

@@ -78,6 +78,11 @@ Result<HostPort> parse_node_url(std::string_view text) {
   return url->address;
 }
 
+std::string unix_socket_of(std::string_view text) {
+  constexpr std::string_view kScheme = "unix:";
+  return text.starts_with("unix:/") ? std::string(text.substr(kScheme.size())) : "";
+}
+
 bool is_https(std::string_view url) {
   const auto parsed = parse_url(url);
   return parsed && parsed->scheme == "https";

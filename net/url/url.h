@@ -38,6 +38,8 @@ Result<Url> parse_url(std::string_view text);
 Result<HostPort> parse_host_port(std::string_view text);
 /// Parses a node's URL, "http[s]://host[:port][/]".
 Result<HostPort> parse_node_url(std::string_view text);
+/// The PATH of "unix:PATH", which names a Unix socket. Empty for any other text.
+std::string unix_socket_of(std::string_view text);
 bool is_https(std::string_view url);
 /// Returns the URL without its credentials and query, for use in messages.
 std::string redact_url(std::string_view text);
