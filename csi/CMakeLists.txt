@@ -18,8 +18,9 @@ target_include_directories(sluice_csi_proto SYSTEM PUBLIC "${generated}")
 target_link_libraries(sluice_csi_proto PUBLIC PkgConfig::GRPC protobuf::libprotobuf)
 target_compile_options(sluice_csi_proto PRIVATE -w -O0)
 
-add_executable(sluice-csi container.cc main.cc mounter.cc services.cc volume.cc volumes.cc)
+add_executable(sluice-csi claim.cc claim_driver.cc container.cc dead_mounts.cc driver.cc kubernetes_api.cc main.cc mounter.cc
+               provisioner.cc services.cc volume.cc volumes.cc)
 set_source_files_properties(main.cc services.cc PROPERTIES SKIP_UNITY_BUILD_INCLUSION ON)
 target_compile_definitions(sluice-csi PRIVATE SLUICE_VERSION="${PROJECT_VERSION}")
-target_link_libraries(sluice-csi PRIVATE sluice_base sluice_csi_proto)
+target_link_libraries(sluice-csi PRIVATE sluice_base sluice_net sluice_csi_proto Boost::json)
 set_target_properties(sluice-csi PROPERTIES RUNTIME_OUTPUT_DIRECTORY "${CMAKE_BINARY_DIR}")

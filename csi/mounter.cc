@@ -1,10 +1,12 @@
 #include "csi/mounter.h"
 
 #include <fcntl.h>
+#include <linux/magic.h>
 #include <sched.h>
 #include <sys/mount.h>
 #include <sys/prctl.h>
 #include <sys/un.h>
+#include <sys/vfs.h>
 #include <sys/wait.h>
 
 #include <csignal>
@@ -50,6 +52,11 @@ Result<void> attach(const UniqueFd& mount, const std::string& path) {
 Result<void> detach(const std::string& path) {
   if (::umount2(path.c_str(), MNT_DETACH | UMOUNT_NOFOLLOW) == 0 || errno == EINVAL) return {};
   return errno_error("unmount " + path, errno);
+}
+
+Result<void> remove_target(const std::string& path) {
+  const int err = confined::remove_directory(confined::absolute(path));
+  return err == 0 || err == ENOENT ? Result<void>() : errno_error("remove " + path, err);
 }
 
 // FUSE reports thread IDs in the PID namespace of the process that created the file system, and a node
@@ -102,8 +109,7 @@ Result<void> unmount_volume(const std::string& volume) {
     TRY(unmount_fuse(volume));
     TRY(detach(volume));
   }
-  const int err = confined::remove_directory(confined::absolute(volume));
-  return err == 0 || err == ENOENT ? Result<void>() : errno_error("remove " + volume, err);
+  return remove_target(volume);
 }
 
 Result<UniqueFd> mount_socket(const std::string& volume, int scratch) {
@@ -180,6 +186,28 @@ Result<void> unmount_fuse(const std::string& volume) {
   return make_error(Errc::busy, "cannot unmount " + mount.path +
                                     " yet, because a process holds one of its requests; if this lasts, "
                                     "delete the pods that share a volume with this pod");
+}
+
+// The mount gets its flags before it is attached, because a later change would not propagate to the host.
+Result<void> bind_fuse(const std::string& source, const std::string& target, bool is_read_only) {
+  const UniqueFd mount(::open_tree(AT_FDCWD, source.c_str(), OPEN_TREE_CLONE | OPEN_TREE_CLOEXEC));
+  struct statfs status{};
+  if (!mount || ::fstatfs(mount.get(), &status) != 0) return errno_error("bind-mount " + source, errno);
+  // If the volume has just ended, the pod would write to the directory beneath it.
+  if (status.f_type != FUSE_SUPER_MAGIC) return make_error(Errc::unavailable, source + " is not mounted");
+  mount_attr flags{};
+  flags.attr_set = MOUNT_ATTR_NOSUID | MOUNT_ATTR_NODEV;
+  if (is_read_only) flags.attr_set |= MOUNT_ATTR_RDONLY;
+  if (::mount_setattr(mount.get(), "", AT_EMPTY_PATH, &flags, sizeof flags) != 0)
+    return errno_error("set the flags of a mount, which needs Linux 5.12", errno);
+  if (const int err = confined::make_directory(confined::absolute(target), 0700); err != 0 && err != EEXIST)
+    return errno_error("create " + target, err);
+  return attach(mount, target);
+}
+
+Result<void> unbind_fuse(const std::string& target) {
+  if (mounted_at(target).type == kSluiceMountType) TRY(detach(target));
+  return remove_target(target);
 }
 
 }  // namespace sluice::csi

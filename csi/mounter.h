@@ -1,5 +1,5 @@
 // The plugin's privileged operations. `volume` is the canonical path of a volume (base/csi_volume.h).
-// No function waits for a FUSE server. Calls for one volume must not overlap.
+// No function waits for a pod's FUSE server. Calls for one volume must not overlap.
 #pragma once
 
 #include <sys/socket.h>
@@ -34,5 +34,10 @@ std::string fuse_container(const std::string& volume);
 /// Aborts the connection and detaches the mount, if there is one. Errc::busy: a process keeps one of the
 /// connection's requests from ending, so the mount stays until a later call.
 Result<void> unmount_fuse(const std::string& volume);
+
+/// Creates the directory `target`, and bind-mounts the Sluice mount `source` there. Needs Linux 5.12.
+Result<void> bind_fuse(const std::string& source, const std::string& target, bool is_read_only);
+/// Reverses bind_fuse(), also if the mount has died. Idempotent.
+Result<void> unbind_fuse(const std::string& target);
 
 }  // namespace sluice::csi

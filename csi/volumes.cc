@@ -2,27 +2,10 @@
 
 #include <algorithm>
 
-#include "base/csi_volume.h"
 #include "base/log.h"
 #include "base/mounts.h"
-#include "base/os.h"
 
 namespace sluice::csi {
-
-Result<std::string> Volumes::pod_of(const std::string& path) const {
-  const std::size_t end = path.find('/', prefix_.size());
-  const bool is_normal = std::ranges::none_of(std::array{"//", "/./", "/../"}, [&](const char* part) {
-    return (path + "/").find(part) != path.npos;
-  });
-  if (!path.starts_with(prefix_) || end == path.npos || !is_normal ||
-      value_or(canonical_path(path), path) != path)
-    return make_error(
-        Errc::invalid_argument,
-        fmt::format("the target path '{}' is not in a pod's directory in {}; check the plugin's "
-                    "setting kubeletDir",
-                    path, prefix_));
-  return path.substr(0, end + 1);
-}
 
 void Volumes::resume() {
   for (const MountEntry& mount : list_mounts()) {
@@ -30,8 +13,7 @@ void Volumes::resume() {
     if (mount.source != csi_volume::kDriver || !mount.path.starts_with(prefix_) ||
         mount.path.find("/volumes/kubernetes.io~csi/") == std::string::npos)
       continue;
-    if (const Result<void> done = publish(mount.path); done.has_error())
-      LOG_ERROR("{}", done.error().message);
+    if (const Result<void> done = serve(mount.path); done.has_error()) LOG_ERROR("{}", done.error().message);
   }
 }
 
@@ -44,10 +26,16 @@ Result<void> Volumes::run_alone(const std::string& path, FunctionRef<Result<void
   return outcome;
 }
 
+Result<void> Volumes::publish(const Publication& volume) {
+  if (!volume.is_read_only) return serve(volume.path);
+  return make_error(Errc::invalid_argument,
+                    "a node writes through its mount; remove readOnly from the volume");
+}
+
 // No pod can delay these steps, because they touch no FUSE mount and no running Volume.
-Result<void> Volumes::publish(const std::string& path) {
+Result<void> Volumes::serve(const std::string& path) {
   constexpr int kMaxPerPod = 4;  // Kubernetes does not limit inline volumes
-  TRY_ASSIGN(const std::string pod, pod_of(path));
+  TRY_ASSIGN(const std::string pod, pod_directory(prefix_, path));
   return run_alone(path, [&]() -> Result<void> {
     MutexLock lock(mutex_);
     if (volumes_.contains(path)) return {};
@@ -61,8 +49,8 @@ Result<void> Volumes::publish(const std::string& path) {
   });
 }
 
-Result<void> Volumes::unpublish(const std::string& path) {
-  TRY(pod_of(path));
+Result<void> Volumes::unpublish(const std::string& /*handle*/, const std::string& path) {
+  TRY(pod_directory(prefix_, path));
   return run_alone(path, [&] {
     std::shared_ptr<Volume> volume;
     {

@@ -5,33 +5,36 @@
 #include <set>
 #include <string>
 
+#include "base/csi_volume.h"
 #include "base/function_ref.h"
+#include "csi/driver.h"
 #include "csi/volume.h"
 
 namespace sluice::csi {
 
-/// The volumes of one machine, by their target paths. The mount table is their only lasting record.
+/// The inline volumes of one machine, by their target paths. The mount table is their only lasting record.
 /// Thread-safe. Errc::invalid_argument: the path is not in a pod's directory, or contains a symbolic link.
 ///
 /// A pod can delay the calls for its own volume, so they hold no lock that another volume needs. Each takes
 /// one thread at most: Errc::busy means that an earlier call for that volume is still running.
-class Volumes {
+class Volumes final : public Driver {
  public:
-  /// `pods` is the canonical path of the kubelet's directory of that name. `scratch`: see mount_socket().
-  Volumes(const std::string& pods, int scratch) : prefix_(pods + "/"), scratch_(scratch) {}
+  /// `pods`: see pod_directory(). `scratch`: see mount_socket().
+  Volumes(std::string pods, int scratch) : prefix_(std::move(pods)), scratch_(scratch) {}
 
+  const char* name() const override { return csi_volume::kDriver; }
+  bool reads_attributes() const override { return false; }
   /// Serves the volumes that an earlier process has published. Logs failures.
   void resume() EXCLUDES(mutex_);
   /// Idempotent. Errc::too_large: the pod has too many volumes.
-  Result<void> publish(const std::string& path) EXCLUDES(mutex_);
+  Result<void> publish(const Publication& volume) override EXCLUDES(mutex_);
   /// Idempotent. Ends the FUSE mount, even if its server is running.
-  Result<void> unpublish(const std::string& path) EXCLUDES(mutex_);
+  Result<void> unpublish(const std::string& handle, const std::string& path) override EXCLUDES(mutex_);
 
  private:
   /// Runs `change` as the only call for the volume.
   Result<void> run_alone(const std::string& path, FunctionRef<Result<void>()> change) EXCLUDES(mutex_);
-  /// Returns the start of `path` that names its pod.
-  Result<std::string> pod_of(const std::string& path) const;
+  Result<void> serve(const std::string& path) EXCLUDES(mutex_);
 
   const std::string prefix_;
   const int scratch_;

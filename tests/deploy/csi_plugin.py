@@ -38,12 +38,12 @@ def signal_container(process, number=signal.SIGKILL):
 
 
 class Plugin:
-    def __init__(self, root):
+    def __init__(self, root, driver="sluice-csi", options=()):
         self.root = Path(root)
-        self.socket = self.root / "plugins_registry/sluice-csi.sock"
+        self.socket = self.root / f"plugins_registry/{driver}.sock"
         self.socket.parent.mkdir()
         (self.root / "pods").mkdir()
-        self.command = [BUILD / "sluice-csi", "--node-name=test", f"--kubelet-dir={root}"]
+        self.command = [BUILD / "sluice-csi", "--node-name=test", f"--kubelet-dir={root}", *options]
         self.process = None
 
     def start(self):

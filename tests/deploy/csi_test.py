@@ -10,12 +10,14 @@ import sys
 import tempfile
 import textwrap
 import unittest
+from pathlib import Path
 
 import grpc
 
 from cluster_nodes import ClusterNode, Etcd, Loopback
 from csi_plugin import Plugin, children, field, in_container, signal_container
 from nodes import Node, child_of, is_mounted, wait_until
+from object_stores import CREDENTIALS, Minio
 from shell import BUILD, PROGRAMS, attempt, run
 from users import ROOT, USER
 
@@ -64,6 +66,22 @@ def setUpModule():
     os.chmod(BINARY, 0o755)
 
 
+def csi_sanity(test, handle):
+    """csi-sanity gets its volume IDs from a controller. Neither driver has one, so the test provides it."""
+    services = {"Controller": {"ControllerGetCapabilities": field(1, field(1, b"")), "CreateVolume": field(1, field(2, handle)),
+                               "DeleteVolume": b"", "ControllerUnpublishVolume": b""},
+                "Identity": {"GetPluginInfo": field(1, "controller") + field(2, "1"), "GetPluginCapabilities": b"", "Probe": b""}}
+    controller = grpc.server(concurrent.futures.ThreadPoolExecutor(), [grpc.method_handlers_generic_handler(f"csi.v1.{service}", {
+        name: grpc.unary_unary_rpc_method_handler(lambda *_, answer=answer: answer) for name, answer in answers.items()
+    }) for service, answers in services.items()])
+    controller.add_insecure_port(f"unix:{test.root}/controller")
+    controller.start()
+    test.addCleanup(controller.stop, None)
+    return run(f"{PROGRAMS}/csi-sanity/bin/csi-sanity --csi.endpoint {test.plugin.socket} --csi.controllerendpoint {test.root}/controller "
+               f"--csi.mountdir {test.root}/pods/target --csi.stagingdir {test.root}/pods/staging "
+               "--ginkgo.no-color --ginkgo.focus 'Identity Service|Node Service'")
+
+
 class PluginCase(unittest.TestCase):
     def setUp(self):
         self.root = tempfile.mkdtemp(dir="/var/lib")
@@ -94,22 +112,48 @@ class PluginCase(unittest.TestCase):
         return process
 
 
+class Claims(unittest.TestCase):
+    """The driver for claims, with the real volume service. kubernetes_volumes_test.py has the rest."""
+
+    def setUp(self):
+        self.root = tempfile.mkdtemp(dir="/var/lib")
+        store = Minio(self.root)
+        self.addCleanup(store.kill)
+        store.start()
+        Path(self.root, "sluice.yml").write_text(f'backup: {{url: "{store.url("volumes")}"}}\n')
+        socket = f"{self.root}/service.sock"
+        service = subprocess.Popen([BINARY, "volumes", "serve", "--stop-volumes", f"--config={self.root}/sluice.yml",
+                                    f"--dir={self.root}/volumes", f"--socket={socket}"], env={**os.environ, **CREDENTIALS})
+        self.addCleanup(service.wait, 90)
+        self.addCleanup(service.terminate)
+        wait_until(lambda: os.path.exists(socket), 30, "the service listens")
+        self.plugin = Plugin(self.root, "sluice-volumes", [f"--volumes-socket={socket}"])
+        self.plugin.start()
+        self.addCleanup(self.plugin.kill)
+
+    def test_csi_sanity(self):
+        self.assertIn("11 Passed | 0 Failed", csi_sanity(self, "namespace_claim:1"))
+
+    def test_pods_share_a_volume_until_the_last_one_leaves(self):
+        handle = field(1, f"{'n' * 63}_{'c' * 136}:1")  # the longest name; the last value of a field counts
+        writer, reader = self.plugin.target("writer"), self.plugin.target("reader")
+        self.assertEqual(self.plugin.publish(writer), "INVALID_ARGUMENT")
+        self.assertEqual(self.plugin.publish(writer, handle + field(5, field(3, b"\x08\x05"))), "INVALID_ARGUMENT")  # ReadWriteMany
+        owner = field(8, field(1, "owner") + field(2, "7:8"))
+        self.assertEqual(self.plugin.publish(writer, handle + owner), "OK")
+        self.assertEqual(self.plugin.publish(reader, handle + owner + b"\x30\x01"), "OK")  # readonly
+        self.assertEqual((writer.stat().st_uid, writer.stat().st_gid), (7, 8))
+        (writer / "file").write_text("text")
+        self.assertIn("Read-only", attempt(f"touch {reader}/file")[1])
+        self.assertEqual(self.plugin.call("Node/NodeUnpublishVolume", handle + field(2, writer)), "OK")
+        self.assertEqual((reader / "file").read_text(), "text")
+        self.assertEqual(self.plugin.call("Node/NodeUnpublishVolume", handle + field(2, reader)), "OK")
+        wait_until(lambda: self.plugin.mounts() == [], 30, "no mount remains")
+
+
 class Calls(PluginCase):
     def test_csi_sanity(self):
-        """csi-sanity gets its volume IDs from a controller. Inline volumes have none, so the test provides one."""
-        services = {"Controller": {"ControllerGetCapabilities": field(1, field(1, b"")), "CreateVolume": field(1, field(2, "id")),
-                                   "DeleteVolume": b"", "ControllerUnpublishVolume": b""},
-                    "Identity": {"GetPluginInfo": field(1, "controller") + field(2, "1"), "GetPluginCapabilities": b"", "Probe": b""}}
-        controller = grpc.server(concurrent.futures.ThreadPoolExecutor(), [grpc.method_handlers_generic_handler(f"csi.v1.{service}", {
-            name: grpc.unary_unary_rpc_method_handler(lambda *_, answer=answer: answer) for name, answer in answers.items()
-        }) for service, answers in services.items()])
-        controller.add_insecure_port(f"unix:{self.root}/controller")
-        controller.start()
-        self.addCleanup(controller.stop, None)
-        output = run(f"{PROGRAMS}/csi-sanity/bin/csi-sanity --csi.endpoint {self.plugin.socket} --csi.controllerendpoint {self.root}/controller "
-                     f"--csi.mountdir {self.root}/pods/target --csi.stagingdir {self.root}/pods/staging "
-                     "--ginkgo.no-color --ginkgo.focus 'Identity Service|Node Service'")
-        self.assertIn("11 Passed | 0 Failed", output)
+        self.assertIn("11 Passed | 0 Failed", csi_sanity(self, "id"))
 
     def test_calls_are_idempotent_across_a_restart_and_leave_nothing(self):
         volume = self.volume()
