@@ -11,19 +11,20 @@ RUN sh deploy/setup --csi --no-packages && cpack --preset release
 FROM scratch AS package
 COPY --from=build /src/build/release/package/*.deb /
 
-# `--target csi` builds the image of the CSI plugin; see docs/guides/kubernetes.md.
-FROM debian:12-slim AS csi
-COPY --from=package sluice-csi_*.deb /tmp/
-RUN apt-get update \
-  && apt-get install -y --no-install-recommends /tmp/sluice-csi_*.deb \
-  && rm -rf /var/lib/apt/lists/* /tmp/sluice-csi_*.deb
-ENTRYPOINT ["sluice-csi"]
-
 FROM debian:12-slim AS installed
 COPY --from=package sluice_*.deb /tmp/
 RUN apt-get update \
   && apt-get install -y --no-install-recommends /tmp/sluice_*.deb ca-certificates fuse3 sqlite3 \
   && rm -rf /var/lib/apt/lists/* /tmp/sluice_*.deb
+
+# `--target csi` builds the image of the CSI plugin; see docs/guides/kubernetes.md.
+# It contains `sluice` too, which serves the volumes of claims.
+FROM installed AS csi
+COPY --from=package sluice-csi_*.deb /tmp/
+RUN apt-get update \
+  && apt-get install -y --no-install-recommends /tmp/sluice-csi_*.deb \
+  && rm -rf /var/lib/apt/lists/* /tmp/sluice-csi_*.deb
+ENTRYPOINT ["sluice-csi"]
 
 FROM installed AS portable
 RUN apt-get update && apt-get install -y --no-install-recommends patchelf

@@ -19,6 +19,19 @@ class Charts(unittest.TestCase):
     def test_lint(self):
         run(f"{HELM} lint --strict sluice-csi; {HELM} lint --strict sluice --set app.image=app,app.command[0]=serve", cwd=TOP / "deploy/helm")
 
+    def test_storage_class_comes_with_a_bucket(self):
+        def kinds(settings):
+            return {document["kind"]: document for document in yaml.safe_load_all(run(f"{template} {settings}")) if document}
+        template = f"{HELM} template test {TOP}/deploy/helm/sluice-csi --kube-version 1.30.0"
+        self.assertEqual(set(kinds("")), {"CSIDriver", "DaemonSet"})
+        values = "--set volumes.backup=s3://a/b,volumes.keySecretName=key,volumes.settings.lease.ttl=2m,volumes.metricsPort=9100"
+        run(f"{HELM} lint --strict {TOP}/deploy/helm/sluice-csi {values}")
+        self.assertEqual(kinds(values)["StorageClass"]["metadata"]["name"], "sluice")
+        self.assertEqual(yaml.safe_load(kinds(values)["ConfigMap"]["data"]["sluice.yml"]),
+                         {"backup": {"url": "s3://a/b", "key-file": "/etc/sluice-volumes/backup.key"},
+                          "lease": {"type": "kubernetes", "hostname": "${NODE_NAME}", "ttl": "2m"}})
+        self.assertIn("backup", attempt(f"{template} --set volumes.backup=/srv/backup")[1])
+
     def test_wrong_values_are_named(self):
         for setting, message in [("replica=3", "replica"), ("app.user=0", "user"), ("sync=always", "sync"), ("app.image=", "app.image"),
                                  ("app.securityContext.runAsUser=5", "runAsUser"), ("serviceMonitor.enabled=true", "apiFrom"),

@@ -1,6 +1,6 @@
 apiVersion: v2
 name: sluice-csi
-description: The CSI node plugin that mounts Sluice for unprivileged pods; install it once for each cluster
+description: The CSI plugins that mount Sluice for unprivileged pods, and a storage class; install it once for each cluster
 version: 0.1.0
 appVersion: 0.1.0
 kubeVersion: ">=1.30.0-0"
