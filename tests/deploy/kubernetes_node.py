@@ -1,4 +1,4 @@
-"""Starts a Kubernetes cluster with one node in the sandbox: control plane, containerd, kubelet, kube-proxy and CoreDNS."""
+"""Starts a Kubernetes cluster in the sandbox: the control plane, and one node with kube-proxy and CoreDNS, or several Machines."""
 
 import json
 import os
@@ -13,14 +13,16 @@ KUBECONFIG = STATE / "kubeconfig"
 CONTAINERD = "/run/containerd/containerd.sock"
 
 # The node creates no cgroups and must not change settings of the whole machine.
-PREPARE = f"""
-hostname node
+PREPARE_NODE = """
 for group in $(findmnt --noheadings --list --output TARGET --types cgroup,cgroup2); do mount -o remount,bind,ro "$group"; done
 for name in vm/overcommit_memory vm/panic_on_oom kernel/panic kernel/panic_on_oops kernel/keys/root_maxkeys kernel/keys/root_maxbytes; do
-  cat /proc/sys/$name >${{name##*/}}
-  mount --bind ${{name##*/}} /proc/sys/$name
+  cat /proc/sys/$name >${name##*/}
+  mount --bind ${name##*/} /proc/sys/$name
 done
 mount --make-rshared /
+"""
+
+PREPARE_CLUSTER = f"""
 ip link add pods address 02:00:00:00:00:01 type bridge
 ip address add {ADDRESS}/24 dev pods
 ip link set pods up
@@ -95,23 +97,98 @@ def wait_for(command, daemon):
     wait_until(lambda: succeeds(command), 120, lambda: f"{command}\n{attempt(f'tail -n 20 /var/log/{daemon}.log')[1]}", interval=0.5)
 
 
-def start(images, volumes):
-    """Starts the cluster with Podman's `images` and a number of empty volumes. `kubectl` and `helm` then work."""
-    programs = [f"{PROGRAMS}/{name}/bin" for name in ("kubernetes-server", "kubernetes-client", "kubernetes-helm", "coredns")]
-    os.environ.update(PATH=":".join([*programs, os.environ["PATH"]]), KUBECONFIG=str(KUBECONFIG))
-    for name, content in FILES.items():
+def write_files(files):
+    for name, content in files.items():
         (STATE / name).parent.mkdir(parents=True, exist_ok=True)
         (STATE / name).write_text(content if isinstance(content, str) else json.dumps(content))
-    run(PREPARE, cwd=STATE)
 
+
+def prepare_cluster():
+    programs = [f"{PROGRAMS}/{name}/bin" for name in ("kubernetes-server", "kubernetes-client", "kubernetes-helm", "coredns")]
+    os.environ.update(PATH=":".join([*programs, os.environ["PATH"]]), KUBECONFIG=str(KUBECONFIG))
+    write_files(FILES)
+    run(PREPARE_CLUSTER, cwd=STATE)
+    run("""tar --create --dereference --directory /usr/bin catatonit |
+           podman import --change 'ENTRYPOINT ["/catatonit", "-P"]' - pause""")
+
+
+def import_images(images, prefixes):
+    """Copies Podman's images to each containerd that one of the command prefixes reaches."""
+    for image in "pause", *images:
+        run(f"podman push --quiet {image} docker-archive:/var/tmp/{image}.tar:docker.io/library/{image}:latest")
+        for prefix in prefixes:
+            run(f"ctr --namespace k8s.io images import /var/tmp/{image}.tar", prefix=prefix)
+        os.remove(f"/var/tmp/{image}.tar")
+
+
+class Machine:
+    """A node with its own processes, mounts, network and disk. Its pods reach each other and the API server, but no other Service."""
+
+    def __init__(self, number):
+        self.name = f"node{number}"
+        self.number = number
+        self.address = f"10.99.0.{10 + number}"
+        self.disk = STATE / self.name
+        self.process = None
+        self.port = None  # its link to the network
+        self.prefix = []
+        network = FILES["cni/pods.conflist"]
+        bridge = {**network["plugins"][0], "ipam": {"type": "host-local", "subnet": f"10.99.{number}.0/24"}}
+        write_files({f"{self.name}/cni/pods.conflist": {**network, "plugins": [bridge]}})
+        run(f"mkdir -p {self.disk}/lib/cluster {self.disk}/log; ip route add 10.99.{number}.0/24 via {self.address}")
+
+    def boot(self):
+        start_daemon(self.name, "unshare", "--mount", "--net", "--uts", "--ipc", "--pid", "--mount-proc", "--kill-child", "catatonit", "-P")
+        self.process = start_daemon.processes[-1]
+        pid = int(wait_until(Path(f"/proc/{self.process.pid}/task/{self.process.pid}/children").read_text, 10, "the machine starts"))
+        wait_until(lambda: Path(f"/proc/{pid}/comm").read_text() == "catatonit\n", 10, "the machine has its /proc")
+        self.prefix = ["nsenter", "--all", "--target", str(pid)]
+        self.port = f"machine{pid}"
+        run(f"ip link add {self.port} type veth peer name eth0 address 02:00:00:00:01:{self.number:02} netns {pid}\n"
+            f"ip link set {self.port} master pods up")
+        self.run(f"""hostname {self.name}
+                     ip link set lo up; ip link set eth0 up; ip address add {self.address}/24 dev eth0; ip route add default via {ADDRESS}
+                     mount --bind {self.disk}/cni {STATE}/cni; mount --bind {self.disk}/log /var/log
+                     mount --rbind {STATE} {self.disk}/lib/cluster; mount --rbind {self.disk}/lib /var/lib
+                     mount -t tmpfs tmpfs /run; cd /run
+                     {PREPARE_NODE}""")
+        start_daemon(f"{self.name}-containerd", *self.prefix, "containerd", "--config", STATE / "containerd.toml")
+        wait_for(f"{' '.join(self.prefix)} ctr version", f"{self.name}-containerd")
+        start_daemon(f"{self.name}-kubelet", *self.prefix, "kubelet", f"--config={STATE}/kubelet.json", f"--kubeconfig={KUBECONFIG}",
+                     f"--node-ip={self.address}")
+
+    def run(self, script):
+        return run(script, prefix=self.prefix)
+
+    def kill(self):
+        """Ends all of the machine's processes at once. Its disk remains for the next boot()."""
+        self.process.kill()
+        self.process.wait()
+
+
+def start_machines(images, count):
+    """Starts a cluster whose nodes are `count` Machines with Podman's `images`, and returns them."""
+    prepare_cluster()
+    run(f"""echo 1 >/proc/sys/net/ipv4/ip_forward
+            iptables --table nat --append PREROUTING --destination 10.96.0.1 --protocol tcp --jump DNAT --to-destination {ADDRESS}:6443""")
+    start_control_plane()
+    machines = [Machine(number + 1) for number in range(count)]
+    for machine in machines:
+        machine.boot()
+    import_images(images, [machine.prefix for machine in machines])
+    for machine in machines:
+        wait_for(f"kubectl wait --for=condition=Ready --timeout=5s node/{machine.name}", f"{machine.name}-kubelet")
+    return machines
+
+
+def start(images, volumes):
+    """Starts a cluster of one node, with Podman's `images` and a number of empty volumes. `kubectl` and `helm` then work."""
+    prepare_cluster()
+    run(f"hostname node\n{PREPARE_NODE}", cwd=STATE)
     start_daemon("containerd", "containerd", "--config", STATE / "containerd.toml")
     start_control_plane()
     wait_for("ctr version", "containerd")
-    run("""tar --create --dereference --directory /usr/bin catatonit |
-           podman import --change 'ENTRYPOINT ["/catatonit", "-P"]' - pause""")
-    for image in "pause", *images:
-        run(f"podman push --quiet {image} docker-archive:/var/tmp/{image}.tar:docker.io/library/{image}:latest\n"
-            f"ctr --namespace k8s.io images import /var/tmp/{image}.tar; rm /var/tmp/{image}.tar")
+    import_images(images, [()])
     start_daemon("kubelet", "kubelet", f"--config={STATE}/kubelet.json", f"--kubeconfig={KUBECONFIG}", f"--node-ip={ADDRESS}")
     start_daemon("kube-proxy", "kube-proxy", f"--kubeconfig={KUBECONFIG}", "--oom-score-adj=0", "--conntrack-max-per-core=0",
                  "--conntrack-tcp-timeout-established=0", "--conntrack-tcp-timeout-close-wait=0")

@@ -1,0 +1,4 @@
+persistence: {storageClass: "", annotations: {}, existingClaim: ""}
+strategy: Recreate
+nodeSelector: {}
+tolerations: []
