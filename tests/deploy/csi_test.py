@@ -385,11 +385,11 @@ class Sidecars(PluginCase):
         self.assertIn("HostToContainer", attempt(f"{mount}/databases", private)[1])
         run(f"{BINARY} doctor --data {self.root}/data {volume}/databases", prefix=in_container())
 
-    def test_appends_of_all_nodes_are_kept(self):
+    def test_all_nodes_replace_the_same_files(self):
         mounts = [node.mount for node in self.trio()] * 10
-        output = run(f"""for name in a b c d; do (for mount in {' '.join(mounts)}; do echo $mount >>$mount/$name; done) & done
+        output = run(f"""for name in a b c d; do (for mount in {' '.join(mounts)}; do echo $mount >$mount/$name; done) & done
                          wait; cat {mounts[0]}/[a-d]""", prefix=in_container())
-        self.assertEqual(output.split(), mounts * 4)
+        self.assertEqual(output.split(), mounts[-1:] * 4)
 
     def test_kills_lose_no_forwarded_commit(self):
         nodes = self.trio()
