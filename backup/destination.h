@@ -31,8 +31,8 @@ class Destination {
     FileCheck file_check{};                    ///< for verify()
     std::shared_ptr<UploadWaiters> waiters{};  ///< only with `sync: backup`
     bool is_fenced_by_lease = false;           ///< see UploadContext
-    /// If set, no upload begins while it returns false. Does not block.
-    std::function<bool()> holds_lease{};
+    /// If set, no upload or maintenance begins while it returns an error. Does not block.
+    std::function<Result<void>()> check_lease{};
     /// If set, it is called when another server has continued a backup that this node has recovered. The
     /// destination then also watches for that. Does not block.
     std::function<void()> on_overlap{};
@@ -152,7 +152,7 @@ class Destination {
   const Policy policy_;
   const FileCheck file_check_;
   const std::shared_ptr<UploadWaiters> waiters_;
-  const std::function<bool()> holds_lease_;
+  const std::function<Result<void>()> check_lease_;
   const std::function<void()> on_overlap_;
   const std::shared_ptr<const storage::Lineage> lineage_ = local_.epochs().lineage();
   std::atomic<bool> cancelled_{false};

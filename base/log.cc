@@ -87,12 +87,14 @@ void silence_logging() {
 void init_logging(const LogOptions& options) {
   auto logger = std::make_shared<spdlog::logger>("sluice", std::make_shared<spdlog::sinks::stderr_sink_mt>());
   auto formatter = std::make_unique<spdlog::pattern_formatter>(spdlog::pattern_time_type::utc);
+  const std::string prefix = options.prefix;
   if (options.json) {
     formatter->add_flag<JsonMessageFlag>('*');
-    formatter->set_pattern(R"({"time":"%Y-%m-%dT%H:%M:%S.%eZ","level":"%l","thread":%t,"message":"%*"})");
+    formatter->set_pattern(R"({"time":"%Y-%m-%dT%H:%M:%S.%eZ","level":"%l","thread":%t,"message":")" +
+                           prefix + R"(%*"})");
   } else {
     formatter->add_flag<TextMessageFlag>('*');
-    formatter->set_pattern("%Y-%m-%dT%H:%M:%S.%eZ %l %*");
+    formatter->set_pattern("%Y-%m-%dT%H:%M:%S.%eZ %l " + prefix + "%*");
   }
   logger->set_formatter(std::move(formatter));
   logger->set_level(options.debug ? spdlog::level::debug : spdlog::level::info);

@@ -25,8 +25,9 @@ void log(LogLevel level, fmt::format_string<Arguments...> format, Arguments&&...
 }
 
 struct LogOptions {
-  bool json = false;   ///< one JSON object per line instead of text
-  bool debug = false;  ///< include debug messages
+  bool json = false;        ///< one JSON object per line instead of text
+  bool debug = false;       ///< include debug messages
+  const char* prefix = "";  ///< of every message; has no '%' and nothing that JSON must escape
 };
 
 /// Sets up the process-wide logger on standard error. Call once, before other threads start.

@@ -18,7 +18,8 @@ install(CODE "
 install(FILES "${CMAKE_BINARY_DIR}/help/sluice.1.gz" DESTINATION share/man/man1)
 install(FILES "${CMAKE_BINARY_DIR}/help/sluice.bash" DESTINATION share/bash-completion/completions RENAME sluice)
 # These files name or have absolute paths, so `cmake --install` omits them.
-install(FILES deploy/systemd/sluice.service deploy/systemd/sluice@.service DESTINATION /lib/systemd/system COMPONENT system EXCLUDE_FROM_ALL)
+install(FILES deploy/systemd/sluice.service deploy/systemd/sluice@.service deploy/systemd/sluice-volumes.service
+        DESTINATION /lib/systemd/system COMPONENT system EXCLUDE_FROM_ALL)
 install(FILES deploy/sluice.yml DESTINATION /etc/sluice COMPONENT system EXCLUDE_FROM_ALL)
 
 set(CPACK_GENERATOR DEB)

@@ -101,6 +101,7 @@ sync-wait: commit            # response: only the commits that SQLite syncs, and
 sync-timeout: 5s             # a commit or response fails if its wait makes no progress for this time
 sync-databases: ""           # per-database overrides: "cache/*=async,payments.db=3"
 
+volume: false                # `sluice volumes` sets this for the node of a container's volume
 ephemeral: false             # true: the disk and the address do not last; start from the bucket of backup.url
 run-on: all                  # primary: only the primary runs the application, which may then keep state in memory
 # service: [my-app]          # systemd services that replace exec; `sluice protect` sets them up

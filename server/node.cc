@@ -283,6 +283,10 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
     TRY_ASSIGN(lease_state_, SharedLeaseState::open(*descriptors_));
     TRY(resume_lease());
   }
+  if (config_.volume && !is_hot_restart_) {
+    TRY_ASSIGN(inherited_lease_, VolumeFiles(*store_).find_lease_for_outage(config_, *secrets_, is_copy_));
+    remains_primary_ = inherited_lease_.has_value();
+  }
   TRY(fence_orphans());
   TRY_ASSIGN(const std::vector<std::string> undecided_files, storage::adopt_files(*store_, is_hot_restart_));
   TRY(storage::recover_renames(*store_));
@@ -292,7 +296,8 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   const Trigger trigger = is_hot_restart_ ? Trigger::hot_restart : Trigger::cold_start;
   std::map<std::string, Error> refused = fence_->refused();
   if (!is_hot_restart_) TRY(check_backing_tree(static_role, refused));
-  if (!is_hot_restart_ && static_role == Role::primary) TRY(recover_from_backup(keep_waiting));
+  if (!is_hot_restart_ && static_role == Role::primary && !remains_primary_)
+    TRY(recover_from_backup(keep_waiting));
   TRY_ASSIGN(const auto plan, prepare_role(*store_, trigger, static_role, refused));
   const Role role = plan.role;
   observe_store();
@@ -362,22 +367,27 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
       [this](const std::string& path) {
         if (const auto replica = roles_->replica()) replica->fetch_again(path);
       });
-  if (elector_ && is_hot_restart_) elector_->resume(inherited_lease_, role == Role::primary);
+  if (elector_ && (is_hot_restart_ || remains_primary_))
+    elector_->resume(inherited_lease_, role == Role::primary);
   if (elector_) elector_->start();
   // A request that waits for the quorum locks its directory, so nothing above may wait for such a lock.
   storage::refresh_held(*store_, mount_->access(), held);
   if (primary != nullptr && (!elector_ || remains_primary_)) primary->start_forwarding(mount_->access());
   application_->start([this] { return elector_ ? elector_->run_period() : roles_->run_period(); });
   has_started_ = true;
-  LOG_INFO("{} {} serves {} from {}, API on port {}", role == Role::primary ? "primary" : "replica",
-           hostname_, config_.mountpoint, config_.data_dir, http_->port());
+  LOG_INFO("{} {} serves {} from {}, API on {}", role == Role::primary ? "primary" : "replica", hostname_,
+           config_.mountpoint, config_.data_dir,
+           http_->port() != 0 ? fmt::format("port {}", http_->port()) : config_.listen);
   return {};
 }
 
 Result<void> NodeImpl::listen() {
   warn_about_plain_text(config_);
   net::HttpServerOptions options;
-  TRY_ASSIGN(options.listen, net::parse_host_port(config_.listen));
+  options.unix_socket = net::unix_socket_of(config_.listen);
+  if (options.unix_socket.empty()) {
+    TRY_ASSIGN(options.listen, net::parse_host_port(config_.listen));
+  }
   options.upload_dir = store_->tmp_dir();
   options.identifies_local_users = access_.identifies_local_users();
   if (config_.secrets.has_tls()) options.tls = [this] { return secrets_->credentials().tls; };
@@ -447,7 +457,7 @@ NodeBackup::Term NodeImpl::backup_term(const PrimaryRole& primary) {
     term.confirm_lease = [this, epoch = primary.epoch()] { return elector_->confirm_lease(epoch); };
     term.is_fenced_by_lease = config_.ephemeral || term.quorum != nullptr;
   }
-  if (config_.ephemeral) term.holds_lease = [this] { return roles_->holds_lease(); };
+  if (config_.ephemeral) term.check_lease = [this] { return elector_->check_may_upload(); };
   // A cluster with lasting disks keeps its commits without the backup, and only reports the failing uploads.
   if (!elector_ || config_.ephemeral) term.on_overlap = [this] { overlap_->note_overlap(); };
   return term;
@@ -584,7 +594,8 @@ Result<void> NodeImpl::resume_lease() {
 }
 
 Result<std::optional<Role>> NodeImpl::take_static_role() {
-  if (config_.lease.elects()) return std::optional<Role>();
+  if (config_.lease.elects())
+    return remains_primary_ && !is_hot_restart_ ? Role::primary : std::optional<Role>();
   const auto lineage = store_->epochs().lineage();
   const bool has_stepped_down = store_->last_role() == Role::replica && lineage->current() != nullptr &&
                                 lineage->current()->primary == store_->node_id();
@@ -831,7 +842,7 @@ bool NodeImpl::prepare_for_application() {
 }
 
 void NodeImpl::hand_over() {
-  if (!elector_ || !roles_->is_leading()) return;
+  if (!elector_ || config_.volume || !roles_->is_leading()) return;
   const Result<void> handed = run_with_heartbeats([this] { return elector_->promote("", false, false); });
   if (handed.has_error()) return LOG_INFO("stopping without a handoff: {}", handed.error().message);
   // The successor asks for this node's promise. A container's address vanishes with it, so that request would
@@ -913,7 +924,7 @@ void NodeImpl::await_lease_for_last_uploads() {
 
 Result<void> NodeImpl::stop() {
   if (std::exchange(stopped_, true)) return {};
-  await_lease_for_last_uploads();
+  if (!config_.volume) await_lease_for_last_uploads();  // the service starts a volume again instead
   if (overlap_) overlap_->stop();
   if (has_started_ && config_.run_on == RunOn::primary) stop_application();
   stopping_ = true;
@@ -923,7 +934,7 @@ Result<void> NodeImpl::stop() {
     if (result.has_error() && !first.has_error()) first = std::move(result);
   };
   if (elector_) keep(elector_->stop());  // a primary hands off to another node
-  if (has_only_copy_of_changes())
+  if (!config_.volume && has_only_copy_of_changes())
     keep(make_error(Errc::unavailable,
                     "the backup lacks the last changes, because this node has lost its lease before it could "
                     "upload them; keep its data directory"));
@@ -948,6 +959,7 @@ Result<void> NodeImpl::stop() {
   observer_.set_publisher(nullptr);
   const bool is_synced = store_ && store_->manifest_file().sync().has_value();
   if (is_synced && role) storage::note_files_stopped(*store_);
+  if (config_.volume && has_started_ && first.has_value()) keep(VolumeFiles(*store_).note_clean_stop());
   pool_.stop();
   return first;
 }

@@ -11,6 +11,7 @@ Result<void> Candidate::campaign() {
   CHECK(epoch_ != Epoch(0));
   TRY(ctx_.membership.claim(epoch_, options.self.url, ctx_.role, [this] { return check_lease(); }));
   CHECK(ctx_.membership.record().epoch == epoch_);  // older primaries can no longer change the members
+  if (options.volume) TRY(check_former_holder());
   const MonotonicTime vouch_ends = ctx_.vouch.stop(epoch_);
   TRY(ctx_.role.follow(std::nullopt));
   ctx_.adopt_sync_mode();
@@ -94,6 +95,24 @@ Result<void> Candidate::campaign() {
   return ctx_.role.lead(epoch_);
 }
 
+// I22. The clients of a volume have open files and caches, which must not overwrite another machine's data.
+Result<void> Candidate::check_former_holder() {
+  const Record& record = ctx_.membership.record();
+  if (record.members.empty() || record.last_begun <= ctx_.role.lineage()->number() ||
+      (record.members.front().url == ctx_.options.self.url && record.last_begun <= ctx_.role.newest_epoch()))
+    return {};
+  if (ctx_.has_clients) {
+    ctx_.is_fenced = true;
+    ctx_.hold = VolumeHold::lease;
+    return make_error(Errc::stale_epoch, "another machine has taken the volume meanwhile");
+  }
+  if (record.primary == NodeId(0) || record.rules.backup) return {};
+  const std::string& former = record.members.front().hostname;
+  LOG_WARN("{} did not hand the volume back, so its last changes may be missing", former);
+  ctx_.status.update([&former](ElectionStatus& s) { s.taken_from = former; });
+  return {};
+}
+
 // Returns nullopt if the backup can have nothing that this node needs.
 std::optional<BackupCatchUp> Candidate::choose_backup_catch_up(const CatchUpPlan& plan,
                                                                const QuorumRules& rules) const {
@@ -138,6 +157,7 @@ std::vector<Member> Candidate::members_to_ask() const {
   // A lone ephemeral primary uploads everything before it stops. A request to its address would only time
   // out.
   const Record& record = ctx_.membership.record();
+  if (ctx_.options.volume) return {};
   const bool has_stopped = record.primary == NodeId(0) && record.preferred == NodeId(0);
   if (record.rules.ephemeral && ctx_.role.rules().ephemeral && record.members.size() == 1 && has_stopped)
     return {};

@@ -13,8 +13,9 @@
 namespace sluice::cluster {
 
 std::string_view to_string(ElectionState state) {
-  static constexpr std::array kNames = {"starting", "following",     "waiting", "candidate", "catching up",
-                                        "leading",  "stepping down", "stale",   "foreign",   "stopped"};
+  static constexpr std::array kNames = {"starting",    "following", "waiting",       "candidate",
+                                        "catching up", "leading",   "stepping down", "stale",
+                                        "foreign",     "in use",    "fenced",        "stopped"};
   static_assert(kNames.size() == static_cast<std::size_t>(ElectionState::stopped) + 1);
   return kNames.at(static_cast<std::size_t>(state));
 }
@@ -52,6 +53,10 @@ class ElectionImpl final : public Election {
     thread_.reset();
     ctx_.leaser.cancel();
     store_thread_.reset();
+    const auto& volume = ctx_.options.volume;
+    if (volume && last_handoff_.has_value() &&
+        ctx_.hold > (volume->keeps_lease ? VolumeHold::lease : VolumeHold::nothing))
+      return make_error(Errc::unavailable, "this machine still has the volume; the next start hands it back");
     return last_handoff_;
   }
 
@@ -232,6 +237,7 @@ class ElectionImpl final : public Election {
     state_.template emplace<Next>(ctx_, args...);
     CHECK(from < 3 && kTransitions[from][state_.index()]);
     held_ = is<Follower>() ? Epoch(0) : current_epoch();
+    if (is<Leader>()) std::tie(ctx_.hold, ctx_.has_clients) = std::pair(VolumeHold::lease_and_changes, true);
     ctx_.watch.watch(std::nullopt);
   }
 
@@ -254,7 +260,8 @@ class ElectionImpl final : public Election {
     }
     if (check_primary().has_value()) {
       const auto next = std::get<Leader>(state_).choose_successor("");
-      if (next.has_error()) LOG_INFO("stopping without a successor: {}", next.error().message);
+      if (next.has_error() && !ctx_.options.volume)
+        LOG_INFO("stopping without a successor: {}", next.error().message);
       const std::shared_ptr<void> held = ctx_.options.hold_requests();
       ignore_error(resign(next.has_value() ? *next : std::nullopt, ElectionState::stopped),
                    "stop() returns it");
@@ -271,6 +278,7 @@ class ElectionImpl final : public Election {
     if (sent.has_error()) LOG_ERROR("{}", sent.error().message);
     // Errc::busy: only the chosen successor is behind, and another member has every commit.
     last_handoff_ = sent.has_error() && sent.error().code == Errc::busy ? Result<void>() : sent;
+    if (sent.has_value()) ctx_.hold = VolumeHold::lease;
     step_down(state);
     if (last_handoff_.has_value()) ctx_.status.update([](ElectionStatus& s) { ++s.handoffs; });
     return sent;
@@ -288,6 +296,8 @@ class ElectionImpl final : public Election {
     const Epoch epoch = lease->epoch();
     transition<Candidate>(epoch, silent_urls);
     ctx_.keeper.hold(std::move(lease));
+    if (ctx_.options.volume)  // it does not watch the store from now on
+      ctx_.status.observe_later({ctx_.options.self.hostname, ctx_.options.self.url, epoch});
     LOG_INFO("acquired the lease, epoch {}", epoch);
     if (const Result<void> won = std::get<Candidate>(state_).campaign(); won.has_error()) {
       step_down(ElectionState::waiting);  // another node may have newer data, so let it go first
@@ -350,16 +360,20 @@ class ElectionImpl final : public Election {
       if (followed.has_error()) LOG_ERROR("the node could not step down: {}", followed.error().message);
       return followed.has_value();
     };
+    const auto& volume = ctx_.options.volume;
+    const bool releases = !volume || (!volume->keeps_lease && ctx_.hold != VolumeHold::lease_and_changes);
     const bool demotes_first = was_leader && ctx_.role.disk_health().state == DiskHealth::State::healthy;
     if (demotes_first) {
       constexpr Duration kHungDemotion = std::chrono::seconds(20);  // its waits for clients total 10 s
       ctx_.keeper.stop_renewing_at(ctx_.after(kHungDemotion));
-      if (become_replica()) std::get<Leader>(state_).record_end_of_writes();
+      if (become_replica() && (!volume || ctx_.hold != VolumeHold::lease_and_changes))
+        std::get<Leader>(state_).record_end_of_writes();
     }
-    if (const auto lease = ctx_.keeper.detach()) {
+    if (const auto lease = ctx_.keeper.detach(); lease != nullptr && releases) {
       const Result<void> released = lease->release(ctx_.after(ctx_.options.store_timeout));
       if (released.has_error())
         LOG_INFO("could not release the lease, so it will expire: {}", released.error().message);
+      if (released.has_value()) ctx_.hold = VolumeHold::nothing;
     }
     if (was_leader && !demotes_first) become_replica();
     transition<Follower>();
@@ -373,6 +387,12 @@ class ElectionImpl final : public Election {
     constexpr Duration kStoreWatchTimeout = std::chrono::seconds(4);
     for (bool watches = false; !ctx_.jobs.stopping();) {
       const StatusBoard::Observation last = ctx_.status.observation();
+      // A volume follows no primary, so the renewals tell its holder all that it needs.
+      if (ctx_.options.volume && held_.load() != Epoch(0) && last.known && !ctx_.status.is_store_failing()) {
+        watches = false;
+        store_wakeup_->wait_until(ctx_.after(ctx_.options.retry));
+        continue;
+      }
       const auto primary = watches ? ctx_.leaser.await_change(last.primary, ctx_.after(kStoreWatchTimeout))
                                    : ctx_.leaser.primary(ctx_.after(ctx_.options.store_timeout));
       watches = primary.has_value() && (!watches || *primary != last.primary);

@@ -17,6 +17,20 @@
 
 namespace sluice::cluster {
 
+/// What a volume may still owe to the other machines (decision 0052).
+enum class VolumeHold {
+  nothing,
+  lease,              ///< it may hold the lease
+  lease_and_changes,  ///< it may also have changes that the backup lacks, so it must not release the lease
+};
+
+/// The rules of a volume: a node without peers, whose clients Sluice cannot stop (decision 0052).
+struct VolumeOptions {
+  VolumeHold hold = VolumeHold::nothing;  ///< left by the previous process
+  bool has_clients = false;               ///< they have used the mount of the previous process
+  bool keeps_lease = false;               ///< the lease is permanent, and is never released
+};
+
 struct ElectionOptions {
   PrimaryInfo self;  ///< hostname and url of this node
   NodeId node_id;
@@ -43,6 +57,8 @@ struct ElectionOptions {
   std::function<std::shared_ptr<void>()> hold_requests = [] { return nullptr; };
   /// If set, overrides `node_id`: a clone takes a new id while it follows a primary.
   std::function<NodeId()> current_node_id{};
+  /// Set for a volume. `self.url` is then no address, and must differ for every data directory.
+  std::optional<VolumeOptions> volume{};
 };
 
 enum class ElectionState {
@@ -55,6 +71,8 @@ enum class ElectionState {
   stepping_down,
   stale,    ///< the reachable nodes may lack commits; needs more members or a forced promotion
   foreign,  ///< the lease store belongs to another cluster
+  in_use,   ///< another machine has this volume, and the node waits for it
+  fenced,   ///< another machine has taken this volume from the node's clients; the node never leads again
   stopped,
 };
 std::string_view to_string(ElectionState state);
@@ -82,6 +100,9 @@ struct ElectionStatus {
   /// quorum of members has answered.
   bool has_all_commits = false;
   bool follows_handoff = false;  ///< the latest candidacy had the promise of a primary that was handing over
+  /// For a volume, the machine that had it before, if that has not confirmed its last upload. Otherwise
+  /// empty.
+  std::string taken_from;
 };
 
 /// Thread-safe. `leaser` and `role` must outlive the election, which is the only caller of `role`.
@@ -98,7 +119,8 @@ class Election {
   virtual void resume(std::shared_ptr<Lease> lease, bool leads) = 0;
   virtual void start() = 0;
   /// A primary first hands over, like hand_over(""). Cancels `leaser`; no role change follows. Returns the
-  /// error of the last handoff, unless an epoch has begun since.
+  /// error of the last handoff, unless an epoch has begun since. A volume also fails while it may have
+  /// changes to upload, or a lease to release.
   virtual Result<void> stop() = 0;
 
   virtual ElectionStatus status() const = 0;

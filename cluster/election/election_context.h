@@ -84,6 +84,10 @@ struct ElectionContext {
   std::string failed_source;          ///< the URL of the member whose data the last campaign could not fetch
   /// No quorum connected during this node's last epoch, and no candidate has reached the node since.
   bool may_be_unreachable = false;
+  // Only a volume uses these three.
+  VolumeHold hold = options.volume.value_or(VolumeOptions()).hold;
+  bool has_clients = options.volume.value_or(VolumeOptions()).has_clients;  ///< the node has led
+  bool is_fenced = false;                        ///< another machine has taken the volume from those clients
   std::atomic<bool> must_rewrite_record{false};  ///< see Election::rewrite_record(); any thread
 
   JobQueue jobs;

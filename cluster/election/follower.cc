@@ -13,7 +13,11 @@ std::optional<MonotonicTime> Follower::step() {
   const bool is_vouched_for = vouched && (!primary || primary->epoch <= vouched->primary.epoch);
   if (is_vouched_for) primary = vouched->primary;
   replaced_.reset();
+  if (ctx_.is_fenced)
+    return blocked(ElectionState::fenced,
+                   "another machine has taken the volume, so this mount never writes again");
   if (!known && !primary) return ctx_.after(kFollowerInterval);
+  if (primary && ctx_.options.volume) return wait_for_volume(*primary);
   if (!primary) {
     if (ctx_.status.snapshot(ctx_.keeper, ctx_.tasks.clock()).state == ElectionState::following)
       ctx_.publish(ElectionState::waiting, epoch(), ctx_.campaign_error);
@@ -40,6 +44,19 @@ std::optional<MonotonicTime> Follower::step() {
     ctx_.retry_at = std::min(ctx_.retry_at, ctx_.after(ctx_.options.cut_off_timeout));
   if (ctx_.now() >= ctx_.retry_at) follow(*primary, is_vouched_for);
   return std::max(ctx_.retry_at, ctx_.after(std::chrono::milliseconds(10)));
+}
+
+// The lock on the data directory proves that an earlier holder with this node's URL has ended.
+std::optional<MonotonicTime> Follower::wait_for_volume(const PrimaryInfo& holder) {
+  if (holder.url == ctx_.options.self.url) {
+    replaced_ = holder;
+    return schedule_candidacy();
+  }
+  reset_timer();
+  ctx_.hold = VolumeHold::nothing;
+  if (!ctx_.has_clients) return blocked(ElectionState::in_use, holder.hostname + " has the volume");
+  ctx_.is_fenced = true;
+  return ctx_.now();
 }
 
 std::optional<MonotonicTime> Follower::keep_following() {
@@ -158,7 +175,8 @@ std::optional<MonotonicTime> Follower::schedule_candidacy() {
       return ctx_.retry_at;
     }
     // I6: the earlier copy of the record may have had the rules of the epoch before.
-    if (replaced_ && !ctx_.membership.record().rules.is_synchronous()) return ctx_.after(ctx_.options.retry);
+    if (replaced_ && !ctx_.options.volume && !ctx_.membership.record().rules.is_synchronous())
+      return ctx_.after(ctx_.options.retry);
     // Another node may have led and begun a handoff between two polls of the store. The delay then starts
     // again, so that the target of that handoff acquires the lease first.
     const NodeId preferred = ctx_.membership.record().preferred;
@@ -219,7 +237,9 @@ std::unique_ptr<Lease> Follower::acquire_lease() {
   // lower epoch when it joins later.
   if (const auto lineage = ctx_.role.lineage(); lineage->is_static())
     newest = std::max(newest, Epoch(lineage->number().value() + kEpochsLeftToStaticPrimaries));
-  if (replaced_) LOG_WARN("the members have lost {}; taking over its lease", replaced_->hostname);
+  ctx_.hold = std::max(ctx_.hold, VolumeHold::lease);
+  if (replaced_ && !ctx_.options.volume)
+    LOG_WARN("the members have lost {}; taking over its lease", replaced_->hostname);
   auto lease = ctx_.leaser.take_over(ctx_.options.self, newest, replaced_ ? replaced_->epoch : Epoch(0),
                                      ctx_.after(ctx_.options.store_timeout));
   if (lease.has_value()) return std::move(*lease);

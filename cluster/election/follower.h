@@ -23,6 +23,7 @@ class Follower {
 
  private:
   void follow(const PrimaryInfo& primary, bool is_vouched_for);
+  std::optional<MonotonicTime> wait_for_volume(const PrimaryInfo& holder);
   std::optional<MonotonicTime> keep_following();
   void refresh_record();
   std::string obstacle_to_leading() const;

@@ -21,6 +21,9 @@ class LeaseKeeper::ExtendedLease final : public Lease {
 
   Epoch epoch() const override { return stored_->epoch(); }
   MonotonicTime expires() const override { return std::max(stored_->expires(), extended_.load()); }
+  MonotonicTime confirmed_until() const override {
+    return std::max(stored_->confirmed_until(), extended_.load());
+  }
   Duration renew_interval() const override { return stored_->renew_interval(); }
   Result<void> renew(MonotonicTime deadline) override { return stored_->renew(deadline); }
   Result<void> release(MonotonicTime deadline) override { return stored_->release(deadline); }
@@ -133,7 +136,7 @@ void LeaseKeeper::renew_until_stopped() {
     const Duration interval = lease != nullptr ? lease->renew_interval() : Duration::zero();
     // A lease resumed after a hot restart may be close to expiry.
     if (lease != renewed && lease != nullptr)
-      next = std::min(now, lease->expires() - 3 * interval) + interval;
+      next = std::min(now, lease->confirmed_until() - 3 * interval) + interval;
     renewed = lease;
     if (interval == Duration::zero()) {
       renew_wakeup_->wait_until(now + kIdle);

@@ -122,7 +122,7 @@ class DocumentLease final : public Lease {
         parting_(std::move(parting)),
         mine_(std::move(document)),
         change_(static_cast<std::uint64_t>(access_->now().time_since_epoch() / std::chrono::microseconds(1))),
-        expires_(expires) {}
+        expires_(mine_.is_permanent ? kLongAgo : expires) {}
 
   std::string identity() const override { return encode_lease_document(mine_); }
   Epoch epoch() const override { return mine_.epoch; }
@@ -130,10 +130,16 @@ class DocumentLease final : public Lease {
 
   MonotonicTime expires() const override EXCLUDES(mutex_) {
     const MutexLock lock(mutex_);
+    return mine_.is_permanent && state_ == State::held ? MonotonicTime::max() : expires_;
+  }
+
+  MonotonicTime confirmed_until() const override EXCLUDES(mutex_) {
+    const MutexLock lock(mutex_);
     return expires_;
   }
 
   Result<void> renew(MonotonicTime deadline) override {
+    if (mine_.is_permanent) return confirm(deadline);
     TRY(find_version(deadline));
     for (;;) {
       const MonotonicTime started = access_->now();
@@ -181,6 +187,15 @@ class DocumentLease final : public Lease {
 
   MonotonicTime end_of(MonotonicTime started) const {
     return started + access_->options().ttl - access_->options().margin;
+  }
+
+  Result<void> confirm(MonotonicTime deadline) EXCLUDES(mutex_) {
+    const MonotonicTime started = access_->now();
+    TRY_ASSIGN(Document there, access_->store().read(DocumentName::lease, access_->attempt(deadline)));
+    const MutexLock lock(mutex_);
+    if (state_ != State::held || !note({false, std::move(there)})) return lost();
+    expires_ = std::max(expires_, end_of(started));
+    return {};
   }
 
   /// Reads the document version of a resumed lease.
@@ -278,6 +293,7 @@ class DocumentLeaser final : public Leaser {
                          .hostname = self.hostname,
                          .url = self.url,
                          .ttl = access_->options().ttl,
+                         .is_permanent = access_->options().is_permanent,
                          .nonce = random_nonce()};
       const LeaseView view{next.hostname, next.epoch, next.ttl, true};
       const MonotonicTime started = access_->now();
@@ -387,6 +403,7 @@ class DocumentLeaser final : public Leaser {
     }
     // This node wrote the lease but never used it, because the response was late or lost.
     const bool abandoned = !abandoned_.empty() && lease.nonce == abandoned_;
+    if (lease.is_permanent) seen_since_ = now;
     const bool free = !lease.held || abandoned || now - seen_since_ >= lease.ttl;
     const MonotonicTime look_again = free ? now + access_->options().ttl : seen_since_ + lease.ttl;
     return Sighting{std::move(lease), free, look_again};

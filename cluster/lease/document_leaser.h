@@ -24,6 +24,8 @@ struct DocumentLeaserOptions {
   Duration margin = std::chrono::seconds(1);
   /// Applies if the store has no watch, or a watch ends early.
   Duration poll_interval = std::chrono::seconds(1);
+  /// The lease never expires. Its holder only reads the document, to see whether it has been taken over.
+  bool is_permanent = false;
   Clock* clock = &system_clock();
 };
 

@@ -35,8 +35,12 @@ class Lease {
   virtual ~Lease() = default;
   /// Greater than every epoch that the store issued before.
   virtual Epoch epoch() const = 0;
-  /// Start of the last successful renewal + TTL - margin; MonotonicTime::max() for a static lease.
+  /// Start of the last successful renewal + TTL - margin; MonotonicTime::max() for a static or permanent
+  /// lease.
   virtual MonotonicTime expires() const = 0;
+  /// Until then, no other node can begin an epoch. Differs from expires() only for a permanent lease, which
+  /// an operator can take away (decision 0052).
+  virtual MonotonicTime confirmed_until() const { return expires(); }
   /// Zero if the lease needs no renewal.
   virtual Duration renew_interval() const = 0;
   /// Returns by `deadline`. Errc::stale_epoch: the lease is lost. Errc::unavailable, Errc::deadline: the

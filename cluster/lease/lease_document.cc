@@ -21,7 +21,7 @@ Error unrecognized_value(const std::string& what) {
 }  // namespace
 
 std::string encode_lease_document(const LeaseDocument& document) {
-  return json::serialize(json::object{
+  json::object object{
       {"version", kVersion},
       {"epoch", document.epoch.value()},
       {"held", document.held},
@@ -30,7 +30,9 @@ std::string encode_lease_document(const LeaseDocument& document) {
       {"ttl_ms", std::chrono::duration_cast<milliseconds>(document.ttl).count()},
       {"nonce", document.nonce},
       {"change", document.change},
-  });
+  };
+  if (document.is_permanent) object["permanent"] = true;
+  return json::serialize(object);
 }
 
 Result<LeaseDocument> parse_lease_document(const std::string& text) {
@@ -55,6 +57,7 @@ Result<LeaseDocument> parse_lease_document(const std::string& text) {
     document.hostname = root.at("hostname").as_string();
     document.url = root.at("url").as_string();
     document.ttl = milliseconds(ttl_ms);
+    document.is_permanent = root.as_object().contains("permanent");
     document.nonce = root.at("nonce").as_string();
     document.change = number("change");
     return document;

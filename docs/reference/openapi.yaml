@@ -407,6 +407,7 @@ components:
         promised: *integer
         adopted: *integer
         recovery: *string
+        overlap: *string
         pending_databases: *integer
         follower:
           type: object

@@ -257,7 +257,7 @@ void NodeBackup::begin_term(const Term& term) {
   for (auto& store : *stores) {
     backup::Destination::Options options{
         config_.policy, term.sync.waits(),       {store_.tmp_dir(), quick_check_in_child},
-        nullptr,        term.is_fenced_by_lease, term.holds_lease,
+        nullptr,        term.is_fenced_by_lease, term.check_lease,
         term.on_overlap};
     if (!begun.empty()) options.on_overlap = nullptr;  // the first store still takes the commits
     std::shared_ptr<BackupMember> member;

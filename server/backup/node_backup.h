@@ -75,7 +75,7 @@ class NodeBackup {
     BackupMember::ConfirmLease confirm_lease{};
     // See backup::Destination::Options for these.
     bool is_fenced_by_lease = false;
-    std::function<bool()> holds_lease{};
+    std::function<Result<void>()> check_lease{};
     std::function<void()> on_overlap{};
   };
   /// Starts the uploads of a primary. The functions of `term` may be called until stop() has returned.

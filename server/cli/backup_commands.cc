@@ -13,6 +13,7 @@
 #include "base/parallel.h"
 #include "base/timestamp.h"
 #include "server/cli/backup_support.h"
+#include "server/cli/volume_mount.h"
 #include "server/config/config.h"
 #include "server/maintenance/database_files.h"
 #include "server/overview/cluster_table.h"
@@ -182,6 +183,7 @@ void show_points_in_status(const NodeArguments& a) {
 Result<bool> add_point(BackupArguments a) {
   TRY(check_point_name(a.point));
   TRY_ASSIGN(BackupSource source, find_backup_source(a, "", a.key_file));
+  TRY_ASSIGN(const auto volume, mount_idle_volume(a, RunningContainers::allowed));
   TRY_ASSIGN(const backup::Keys keys, backup::read_key_file(source.key_file));
   TRY_ASSIGN(const auto store, backup::open_store(source.root, kCommandAttempts, keys));
   TRY_ASSIGN(const auto points, backup::list_named_points(*store));

@@ -74,6 +74,8 @@ Result<ApiClient> make_client(NodeArguments arguments) {
                       "a client certificate needs all of --tls-cert, --tls-key and --tls-ca");
   TRY_ASSIGN(const auto local, find_local_node(arguments.url, arguments.instance));
   if (local && local->url.empty()) return make_error(Errc::invalid_argument, local->config_error);
+  if (local && local->is_idle_volume && arguments.url.empty())
+    return make_error(Errc::unavailable, "no container on this machine is using the volume " + local->name);
   if (local) TRY(fill_in(arguments, *local));
   TRY_ASSIGN(Secrets secrets, Secrets::load(files));
   ApiClientOptions options;

@@ -26,6 +26,7 @@ void add_mount_command(CLI::App& app, std::vector<std::string> application, Comm
 void add_doctor_command(CLI::App& app, std::vector<std::string> application, Command& selected);
 void add_init_command(CLI::App& app, std::vector<std::string> application, Command& selected);
 void add_protect_commands(CLI::App& app, Command& selected);
+void add_volumes_commands(CLI::App& app, Command& selected);
 void add_application_commands(CLI::App& app, Command& selected);
 void add_status_command(CLI::App& app, Command& selected);
 void add_client_commands(CLI::App& app, Command& selected);

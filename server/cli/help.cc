@@ -24,7 +24,7 @@ constexpr const char* kDefaultGroup = "Options";
 /// The root's commands, in the order of the help.
 const std::vector<std::pair<std::string, Words>>& command_groups() {
   static const std::vector<std::pair<std::string, Words>> groups = {
-      {"Everyday commands", {"protect", "status", "undo", "point", "app", "unprotect"}},
+      {"Everyday commands", {"protect", "volumes", "status", "undo", "point", "app", "unprotect"}},
       {"Node commands", {"mount", "init", "doctor", "upgrade", "cert", "version"}},
       {"Data and backup commands", {"import", "export", "branch", "backup", "restore"}},
       {"Cluster commands", {"promote", "forget", "sync-mode", "run"}},
@@ -42,6 +42,10 @@ constexpr std::string_view kExamples[] = {
     "sluice protect /var/lib/gitea --service gitea --backup s3://BUCKET/gitea",
     "sluice protect /srv/wiki/data --compose /srv/wiki --backup s3://BUCKET/wiki",
     "sluice unprotect gitea",
+    "sluice volumes install --backup s3://BUCKET/volumes",
+    "sluice volumes take-over wiki_data",
+    "sluice volumes remove wiki_data",
+    "sluice volumes serve --config volumes.yml",
     "sluice app stop",
     "sluice app start gitea",
     "sluice app restart",

@@ -30,7 +30,7 @@ std::array<std::string*, 7> announced_fields(LocalNode& node) {
           &files.tls_key};
 }
 
-/// These follow in the same way.
+/// These follow in the same way, and then '1' for a volume.
 std::array<std::string*, 5> later_fields(LocalNode& node) {
   return {&node.name, &node.mountpoint, &node.backup_url, &node.backup_key_file, &node.credentials_file};
 }
@@ -49,6 +49,7 @@ std::string first_address(const std::string& host) {
 }
 
 Result<std::string> local_url(const Config& config) {
+  if (!net::unix_socket_of(config.listen).empty()) return config.listen;
   TRY_ASSIGN(net::HostPort address, net::parse_host_port(config.listen));
   if (address.host.find_first_not_of("0.:") == std::string::npos)
     address.host = address.host == "::" ? "::1" : "127.0.0.1";
@@ -70,7 +71,9 @@ Result<LocalNode> describe_node(const Config& config) {
                    value_or(fuse::resolve_mount_point(config.mountpoint), config.mountpoint),
                    config.backup.first_url,
                    config.backup.key_file,
-                   config.backup.credentials_file};
+                   config.backup.credentials_file,
+                   "",
+                   config.volume};
 }
 
 /// The value of a line "KEY:\tVALUE" of /proc/PROCESS/status, or "".
@@ -101,6 +104,7 @@ std::optional<LocalNode> read_announcement(const std::filesystem::path& process)
     node.secrets.is_tls_optional = content.get() == '1';
     if (!content) continue;
     for (std::string* field : later_fields(node)) std::getline(content, *field, '\0');
+    node.is_volume = content.get() == '1';
     return node;
   }
   return std::nullopt;
@@ -169,6 +173,7 @@ Result<UniqueFd> announce_node(const Config& config) {
   for (const std::string* field : announced_fields(node)) text += *field + '\0';
   text += node.secrets.is_tls_optional ? '1' : '0';
   for (const std::string* field : later_fields(node)) text += *field + '\0';
+  text += node.is_volume ? '1' : '0';
   UniqueFd file(::memfd_create(kAnnouncementName, MFD_CLOEXEC));
   if (!file) return errno_error("memfd_create", errno);
   TRY(write_full(file.get(), 0, as_bytes(text), kAnnouncementName));
@@ -196,6 +201,15 @@ std::vector<LocalNode> local_nodes() {
     if (node.has_error())
       std::ranges::find(nodes, instance.name, &LocalNode::name)->config_error =
           node.error().message.substr(0, node.error().message.find('\n'));
+  }
+  for (const DirEntry& volume : value_or(real_file_system().list(kVolumeDirectory), {})) {
+    MountArguments arguments;
+    arguments.config_file = kVolumeDirectory + "/" + volume.name + "/sluice.yml";
+    const Result<Config> config = make_config(arguments);
+    Result<LocalNode> node = config.has_value() ? describe_node(*config) : config.error();
+    if (node.has_error() || node->name != volume.name) continue;
+    node->is_idle_volume = true;
+    add(*node);
   }
   std::ranges::stable_sort(nodes, {}, &LocalNode::name);
   return nodes;

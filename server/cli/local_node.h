@@ -24,6 +24,8 @@ struct LocalNode {
   std::string backup_key_file{};
   std::string credentials_file{};
   std::string config_error{};  ///< of an installed instance; `url` is empty if it is not running either
+  bool is_volume = false;
+  bool is_idle_volume = false;  ///< no container on this machine uses it, so it has no node
 
   /// The part of `path` below the mount point, which is empty for the mount point; nullopt if it lies
   /// outside.
@@ -39,7 +41,7 @@ struct LocalNode {
 Result<UniqueFd> announce_node(const Config& config);
 
 /// The running nodes with this process's user, network namespace and root directory, and the installed
-/// instances that are not running.
+/// instances and volumes that are not running.
 std::vector<LocalNode> local_nodes();
 
 /// Returns the node that has `instance` as its name or in its mount, or Errc::not_found. If `instance` is

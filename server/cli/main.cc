@@ -52,6 +52,7 @@ int run(int argc, char** argv) {
   add_mount_command(app, application, selected);
   add_init_command(app, application, selected);
   add_protect_commands(app, selected);
+  add_volumes_commands(app, selected);
   add_application_commands(app, selected);
   add_status_command(app, selected);
   add_doctor_command(app, std::move(application), selected);

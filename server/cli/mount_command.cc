@@ -207,7 +207,8 @@ int run_mount(MountArguments arguments) {
     for (std::string line; std::getline(errors, line);) print_error(line);
     return kExitUsage;
   }
-  init_logging({.json = config->log_json, .debug = config->debug});
+  const std::string prefix = config->volume ? config->name + ": " : "";  // all volumes share one log
+  init_logging({.json = config->log_json, .debug = config->debug, .prefix = prefix.c_str()});
   if (link) return run_worker(*config, *link);
   for (const std::string& warning : config->warnings) print_error("warning: " + warning);
   create_mount_point(config->mountpoint);

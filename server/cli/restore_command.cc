@@ -19,6 +19,7 @@
 #include "server/cli/backup_support.h"
 #include "server/cli/restored_file.h"
 #include "server/cli/restored_tree.h"
+#include "server/cli/volume_mount.h"
 #include "server/config/config.h"
 #include "storage/tree/manifest/local_patterns.h"
 
@@ -642,6 +643,8 @@ Result<bool> run_restore(RestoreArguments a) {
     std::string& path = origin.root.path;
     if (!root.path.empty()) path.resize(path.size() - std::min(path.size(), root.path.size() + 1));
   }
+  const auto containers = a.keeps_running ? RunningContainers::allowed : RunningContainers::refused;
+  TRY_ASSIGN(const auto volume, a.in_place ? mount_idle_volume(a, containers) : nullptr);
   origin.point = a.point;
   a.all = a.all || origin.path == "";
   TRY_ASSIGN(const auto store, InterruptibleStore::open(origin));

@@ -23,6 +23,7 @@ struct StatusArguments : NodeArguments {
 
 std::string remedy_for(const LocalNode& node) {
   if (node.name.empty()) return {};
+  if (node.is_volume) return "`journalctl -u sluice-volumes` has its log";
   return fmt::format(
       "`sluice protect {}` starts it, also after an interruption; `journalctl -u {}` has its log", node.name,
       Instance{node.name}.unit());
@@ -41,6 +42,10 @@ std::string instances_text(const std::vector<LocalNode>& nodes) {
     NodeArguments chosen;
     (node.name.empty() ? chosen.url : chosen.instance) = node.name.empty() ? node.url : node.name;
     const std::string name = chosen.url + chosen.instance;
+    if (node.is_idle_volume) {
+      table.row({name, node.mountpoint, "not in use here", "-", "-"});
+      continue;
+    }
     const Result<ApiClient> client = make_client(chosen);
     const Result<ClusterStatus> cluster = client.has_value() ? get_cluster_status(*client) : client.error();
     if (cluster.has_error()) {
@@ -65,8 +70,10 @@ std::string instances_text(const std::vector<LocalNode>& nodes) {
 
 Result<std::string> status_text(const StatusArguments& a) {
   const auto chosen = find_local_node(a.url, a.instance);
-  if (chosen.has_error() && chosen.error().code == Errc::invalid_argument && !a.as_json)
-    return instances_text(local_nodes());
+  const bool is_ambiguous = chosen.has_error() && chosen.error().code == Errc::invalid_argument;
+  const bool has_only_idle_volume =
+      chosen.has_value() && *chosen && (*chosen)->is_idle_volume && (a.url + a.instance).empty();
+  if ((is_ambiguous || has_only_idle_volume) && !a.as_json) return instances_text(local_nodes());
   TRY_ASSIGN(const ApiClient client, make_client(a));
   const LocalNode local = a.url.empty() ? value_or(chosen, std::nullopt).value_or(LocalNode()) : LocalNode();
   auto reply = expect_ok(client.get("/v1/status"));

@@ -12,8 +12,11 @@ namespace sluice::server {
 Result<net::HttpResponse> ApiClient::send(const char* method, const std::string& target,
                                           net::HttpRequest request) const {
   using std::chrono::milliseconds;
-  TRY_ASSIGN(const net::HostPort node, net::node_address(options_.url, options_.credentials));
   net::HttpClientOptions http;
+  http.unix_socket = net::unix_socket_of(options_.url);
+  TRY_ASSIGN(
+      const net::HostPort node,
+      net::node_address(http.unix_socket.empty() ? options_.url : "http://localhost", options_.credentials));
   http.max_body = options_.max_response_bytes;
   http.use_proxy = false;
   const auto tls = options_.credentials.tls_for(options_.url);
@@ -38,6 +41,9 @@ Result<net::HttpResponse> ApiClient::send(const char* method, const std::string&
   if (const std::string& token = options_.credentials.token; !token.empty())
     request.headers.push_back("Authorization: Bearer " + token);
   auto response = client->send(request, MonotonicTime::max());
+  if (response.has_error() && !net::unix_socket_of(options_.url).empty() &&
+      response.error().code != Errc::too_large)
+    return make_error(Errc::unavailable, "no node answers at " + options_.url);
   if (response.has_error() && response.error().code == Errc::deadline)
     return make_error(Errc::unavailable,
                       response.error().message + "; the node may be frozen or still starting");

@@ -27,7 +27,7 @@ Message set_duration(Config& c, const std::string& v) {
 Message set_listen(Config& c, const std::string& v) {
   c.is_listen_given = true;
   const auto parsed = net::parse_host_port(v);
-  if (parsed.has_error()) return parsed.error().message;
+  if (parsed.has_error() && net::unix_socket_of(v).empty()) return parsed.error().message;
   c.listen = v;
   return std::nullopt;
 }
@@ -280,8 +280,9 @@ const std::vector<ConfigKey>& node_keys() {
       {"name", "", "NAME", "the name by which commands find this node among several on one machine",
        [](Config& c, const std::string& v) -> Message {
          c.name = v;
-         return is_plain_name(v) ? Message()
-                                 : "'" + v + "' is not a name of letters, digits, '-', '_' and '.'";
+         return is_plain_name(v, kLongestInstanceName)
+                    ? Message()
+                    : "'" + v + "' is not a name of letters, digits, '-', '_' and '.'";
        }},
       {"fuse.dir", "", "MOUNTPOINT", "directory to mount on; must be empty", set_text<&Config::mountpoint>},
       {"fuse.allow-other", "--allow-other", "", "let other users use the mount",
@@ -316,7 +317,9 @@ const std::vector<ConfigKey>& node_keys() {
        set_duration<&Config::scrub_interval_ms>},
       {"data.scrub-rate", "", "SIZE", "bytes that the scrub reads per second (default 16MiB; 0: no limit)",
        set_size<&Config::scrub_rate>},
-      {"http.addr", "--listen", "HOST:PORT", "API and replication address (default 127.0.0.1:20202)",
+      {"http.addr", "--listen", "HOST:PORT",
+       "API and replication address (default 127.0.0.1:20202); unix:PATH serves only the API, and only to "
+       "this user",
        set_listen},
       {"http.insecure", "--insecure", "",
        "without TLS or a token, give every client full access, also beyond loopback",
@@ -339,6 +342,10 @@ const std::vector<ConfigKey>& node_keys() {
        "for a server whose disk and address do not last: it starts from the bucket of --backup, and takes "
        "over from the server that it replaces",
        set_bool<&Config::ephemeral>},
+      {"volume", "", "true|false",
+       "an ephemeral node without peers, whose mount never writes again once another machine has taken over; "
+       "`sluice volumes` sets this",
+       set_bool<&Config::volume>},
       {"run-on", "--run-on", "primary|all",
        "the nodes that run APP: only the primary, for an application that expects to be alone, or all "
        "(default, except with --ephemeral)",
@@ -501,6 +508,7 @@ std::vector<ConfigError> load_yaml(std::string_view text, Config& config) {
 std::vector<ConfigError> finish_config(Config& config) {
   std::vector<ConfigError> errors;
   finish_services(config, errors);
+  if (config.volume) config.ephemeral = true;
   if (config.run_on == RunOn::automatic) config.run_on = config.ephemeral ? RunOn::primary : RunOn::all;
   if (config.ephemeral) finish_ephemeral(config, errors);
   if (config.lease.elects()) {

@@ -58,6 +58,7 @@ struct Config {
   std::string listen = "127.0.0.1:20202";  ///< host:port; an empty host means every address
   bool is_listen_given = false;
   bool ephemeral = false;  ///< the node has no lasting disk or address (decision 0043)
+  bool volume = false;     ///< an ephemeral node without peers, which `sluice volumes` runs (decision 0052)
   SecretFiles secrets;
   bool insecure = false;  ///< without secrets, every client is an administrator
   replication::DatabaseFilter databases;
@@ -104,6 +105,8 @@ struct Config {
 
   /// Meaningful only with a static lease.
   bool is_replica() const { return !primary_url.empty() || backup.follow; }
+  /// True for a volume that stays on its machine until an operator moves it.
+  bool keeps_lease() const { return volume && lease.ttl_ms == 0 && lease.uses_bucket(); }
   /// Valid after finish_config().
   WriteModes write_modes() const;
   bool is_candidate() const { return lease.elects() ? candidate.value_or(true) : !is_replica(); }
@@ -169,7 +172,9 @@ std::optional<Owner> parse_owner(std::string_view text);
 /// Like parse_owner(), but also accepts this machine's names, and a user without a group.
 std::optional<Owner> find_owner(const std::string& text);
 /// True if `text` can name an instance or a restore point, and needs no quotes in a shell or a URL.
-bool is_plain_name(std::string_view text);
+bool is_plain_name(std::string_view text, std::size_t longest = 64);
+/// A volume's name can have those of a Kubernetes namespace and claim.
+inline constexpr std::size_t kLongestInstanceName = 200;
 /// Appends ".service" unless `text` ends with that. Returns nullopt if it cannot name a systemd service.
 std::optional<std::string> parse_service(std::string text);
 /// The program that `argv` runs in the end. `sluice init` writes `setpriv OPTION... -- [env NAME=VALUE...]

@@ -170,8 +170,8 @@ std::optional<Owner> find_owner(const std::string& text) {
   return parse_owner(user + ":" + group);
 }
 
-bool is_plain_name(std::string_view text) {
-  return !text.empty() && text.size() <= 64 && is_name(text.front()) &&
+bool is_plain_name(std::string_view text, std::size_t longest) {
+  return !text.empty() && text.size() <= longest && is_name(text.front()) &&
          std::ranges::all_of(text, [](char c) { return is_name(c) || c == '-' || c == '.'; });
 }
 

@@ -151,6 +151,8 @@ void finish_ephemeral(Config& config, std::vector<ConfigError>& errors) {
     errors.push_back({0, "ephemeral",
                       "needs a store with conditional writes, or two servers could both become the primary; "
                       "remove conditional-writes=false, or use another store"});
+  } else if (config.volume && config.lease.type == "kubernetes") {
+    if (config.lease.ttl_ms == 0) config.lease.ttl_ms = 30'000;  // outlasts a restart of the API server
   } else if ((config.lease.elects() && config.lease.type != stores.front().scheme) ||
              !config.lease.s3_bucket.empty()) {
     errors.push_back(

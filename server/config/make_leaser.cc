@@ -97,6 +97,7 @@ Store s3(const Config& node, const SecretSource& secrets) {
     TRY(keys);  // after a hot restart, the mount goes on without the store
     return document_keys(*keys, *secrets(), is_ephemeral);
   };
+  options.is_permanent = node.keeps_lease();
   options.service = config.type;
   options.account = config.azure_account;
   options.bucket = config.s3_bucket;

@@ -47,6 +47,7 @@ Finding check_secrets(const Config& config, const Secrets& secrets) {
 }
 
 Result<void> check_ports(const Config& config) {
+  if (!net::unix_socket_of(config.listen).empty()) return {};
   net::HttpServerOptions options;
   TRY_ASSIGN(options.listen, net::parse_host_port(config.listen));
   TRY_ASSIGN(const auto api,

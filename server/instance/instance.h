@@ -10,6 +10,8 @@
 namespace sluice::server {
 
 inline const std::string kConfigDirectory = "/etc/sluice";
+/// Has a directory for each volume of `sluice volumes`, with the sluice.yml of its last mount.
+inline const std::string kVolumeDirectory = "/var/lib/sluice-volumes";
 inline const std::string kUnitDirectory = "/etc/systemd/system";
 
 struct Instance {

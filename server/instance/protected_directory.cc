@@ -51,6 +51,8 @@ Result<void> copy_attributes(const std::string& from, const std::string& to) {
   return err == 0 ? Result<void>() : errno_error("give " + to + " the owner and mode of " + from, err);
 }
 
+}  // namespace
+
 void clear_immutable_flag(const std::string& directory) {
   const UniqueFd opened(::open(directory.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC));
   unsigned flags = 0;
@@ -58,8 +60,6 @@ void clear_immutable_flag(const std::string& directory) {
   flags &= ~static_cast<unsigned>(FS_IMMUTABLE_FL);
   ::ioctl(opened.get(), FS_IOC_SETFLAGS, &flags);
 }
-
-}  // namespace
 
 ProtectedDirectory::ProtectedDirectory(std::string path, std::string data_dir)
     : path_(std::move(path)), data_dir_(std::move(data_dir)), storage_(choose_storage(path_, data_dir_)) {}

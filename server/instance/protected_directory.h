@@ -44,4 +44,7 @@ class ProtectedDirectory {
   const std::string storage_;
 };
 
+/// Undoes --immutable-mount-point, if it can. Nothing may be mounted at `directory`.
+void clear_immutable_flag(const std::string& directory);
+
 }  // namespace sluice::server

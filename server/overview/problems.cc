@@ -181,11 +181,16 @@ void add_election_problems(ProblemList& list, const cluster::ElectionStatus& ele
              election.disk.state == cluster::DiskHealth::State::full
                  ? "free space or enlarge the volume; the node then resumes"
                  : "check the kernel log, and repair or replace the disk");
+  if (!election.taken_from.empty())
+    list.add(Severity::warning,
+             election.taken_from + " did not hand the volume back, so its last changes may be missing",
+             "if it had any, they appear in lost+found there when the volume returns to it");
   if (!election.store_error.empty())
     list.add(Severity::error, "the lease store is NOT available: " + election.store_error,
-             std::string(is_ephemeral ? "writes stop when the lease ends"
-                                      : "writes that do not wait for the backup continue while the primary "
-                                        "reaches enough members, but this node cannot be elected") +
+             std::string(election.holds_lease && !election.lease_left ? "uploads wait for it"
+                         : is_ephemeral                               ? "writes stop when the lease ends"
+                                        : "writes that do not wait for the backup continue while the primary "
+                                          "reaches enough members, but this node cannot be elected") +
                  "; run `sluice doctor` with its settings");
   else if (!election.waits_for.empty())
     list.add(Severity::warning,

@@ -56,7 +56,7 @@ std::string members_path(const storage::Store& store) {
 Result<std::unique_ptr<Elector>> Elector::create(const NodeParts& parts, NodeRoles& roles) {
   std::unique_ptr<Elector> elector(new Elector(parts, roles));
   TRY_ASSIGN(elector->leaser_, make_leaser(parts.config, [&parts] { return parts.secrets.current(); }));
-  if (parts.config.ephemeral && !fuse::Mount::is_hot_restart(parts.descriptors)) {
+  if (parts.config.ephemeral && !parts.config.volume && !fuse::Mount::is_hot_restart(parts.descriptors)) {
     // The election retries after any other error.
     const Result<void> checked =
         elector->leaser_->check(deadline_in(cluster::ElectionOptions().store_timeout));
@@ -76,8 +76,16 @@ Result<std::unique_ptr<Elector>> Elector::create(const NodeParts& parts, NodeRol
   options.loss_timeout = parts.config.lease.loss_timeout();
   options.vouch_term = parts.config.lease.ttl();
   options.hold_requests = [application = parts.application] { return application->pause(); };
+  if (parts.config.volume) {
+    options.self.url = "volume:" + to_hex(parts.store.node_id().value());
+    TRY_ASSIGN(const cluster::VolumeHold hold, elector->volume_files_.note_start(options.self.url));
+    options.volume = {hold, fuse::Mount::is_hot_restart(parts.descriptors), parts.config.keeps_lease()};
+  }
   roles.set_lease_expiry(kLongAgo);  // a hot restart may have outlasted the previous process's lease
-  options.note_lease = [&roles, lease_state = parts.lease_state](const cluster::Lease* held) {
+  options.note_lease = [&roles, &self = *elector,
+                        lease_state = parts.lease_state](const cluster::Lease* held) {
+    self.confirmed_until_ = held != nullptr ? held->confirmed_until() : kLongAgo;
+    if (held != nullptr) self.volume_files_.remember(*held);
     roles.set_lease_expiry(held != nullptr ? held->expires() : kLongAgo);
     if (lease_state != nullptr) lease_state->note(held);
   };
@@ -95,7 +103,7 @@ void Elector::resume(const std::optional<SharedLeaseState::HeldLease>& left, boo
       LOG_WARN("cannot resume the previous process's lease; it will expire: {}", resumed.error().message);
     if (resumed.has_value()) lease = std::move(*resumed);
   }
-  if (lease == nullptr) parts_.lease_state->note(nullptr);
+  if (lease == nullptr && parts_.lease_state != nullptr) parts_.lease_state->note(nullptr);
   election_->resume(std::move(lease), leads);
   MutexLock lock(reachable_mutex_);
   reachable_ = {};  // a hot restart keeps the address
@@ -205,6 +213,14 @@ void Elector::resign() {
 bool Elector::confirm_lease(Epoch epoch) const {
   const auto holder = leaser_->primary(deadline_in(cluster::ElectionOptions().store_timeout));
   return holder.has_value() && *holder && (*holder)->epoch == epoch;
+}
+
+Result<void> Elector::check_may_upload() const {
+  if (monotonic_now() < confirmed_until_.load()) return {};
+  if (parts_.config.keeps_lease() && roles_.holds_lease())
+    return make_error(Errc::unavailable,
+                      "the bucket has not confirmed that this machine still has the volume");
+  return make_error(Errc::stale_epoch, "this node's lease has ended");
 }
 
 // A platform stops the old server only once the new one is healthy. If the new one had to reach the old one
@@ -588,7 +604,8 @@ std::uint64_t Elector::advance_counter() {
   storage::Store& store = parts_.store;
   const storage::EpochNumbers numbers = store.epochs().numbers();
   const MonotonicTime now = system_clock().now();
-  if (now < counted_at_ + storage::kCounterInterval) return numbers.counter;
+  // The counter shows other members that a disk was rolled back. A volume has none, and saves the requests.
+  if (parts_.config.volume || now < counted_at_ + storage::kCounterInterval) return numbers.counter;
   std::uint64_t changes = store.manifest().version().sequence;
   for (const auto& database : store.list()) changes += database->log().sendable().value();
   if (changes == counted_changes_ ||
@@ -648,12 +665,15 @@ Result<void> Elector::upload_last_commits() {
 
 Result<void> Elector::follow(const std::optional<cluster::PrimaryInfo>& primary) {
   if (roles_.primary() != nullptr && !has_space(parts_.store.data_dir())) disk_.release_reserve();
+  if (parts_.config.volume && !parts_.stopping)
+    ignore_error(volume_files_.forget_lease(), "writes must stop first");
   return roles_.follow(primary);
 }
 
 // If no other node can lead instead, one incomplete database must not keep the others from being served.
 Result<void> Elector::lead(Epoch epoch) {
   using storage::EpochStart;
+  if (parts_.config.keeps_lease()) TRY(volume_files_.save_lease());
   const cluster::ElectionStatus won = status();
   // With `sync-wait: response`, a commit succeeds before it has its quorum.
   const bool is_lossless = won.has_all_commits && parts_.sync.policy().holds_commits();

@@ -9,6 +9,7 @@
 #include "cluster/election/election.h"
 #include "server/roles/disk_monitor.h"
 #include "server/roles/node_roles.h"
+#include "server/roles/volume_files.h"
 
 namespace sluice::server {
 
@@ -35,6 +36,8 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   void resign();
   /// Asks the lease store whether it has issued no epoch after `epoch` (I21). False if it does not answer.
   bool confirm_lease(Epoch epoch) const;
+  /// Succeeds while no other node can have begun an epoch (I21). Does not block.
+  Result<void> check_may_upload() const;
   /// True for an ephemeral node that waits for the lease of a primary that it cannot reach. It has no data,
   /// and runs no application meanwhile. Does not block.
   bool is_standing_by() const;
@@ -149,7 +152,9 @@ class Elector final : public ApiElection, private cluster::NodeRole {
   MonotonicTime voters_set_at_{};
   storage::Manifest::Cursor manifest_when_voters_set_ = 0;
   std::atomic<MonotonicTime> application_may_start_at_{kLongAgo};
-  std::atomic<Epoch> restarting_epoch_{};  ///< set by announce_restart()
+  std::atomic<Epoch> restarting_epoch_{};                 ///< set by announce_restart()
+  std::atomic<MonotonicTime> confirmed_until_{kLongAgo};  ///< see cluster::Lease
+  VolumeFiles volume_files_{parts_.store};
   std::atomic<bool> has_withdrawn_{false};
   std::atomic<bool> has_resigned_{false};
   Mutex leaving_mutex_{"Elector.leaving"};

@@ -15,6 +15,8 @@ sluice_command_test(bench.proxy FULL CPU_BOUND
   COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/proxy" --seconds 1 --rounds 1 --size 16 --upload 32 --binary $<TARGET_FILE:sluice>)
 sluice_command_test(bench.standby FULL CPU_BOUND
   COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/standby" --rounds 1 --binary $<TARGET_FILE:sluice>)
+sluice_command_test(bench.volumes FULL CPU_BOUND
+  COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/volumes" --size 16 --idle 2 --binary $<TARGET_FILE:sluice>)
 sluice_command_test(bench.writers FULL CPU_BOUND
   COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/writers" --seconds 1 --rounds 1 --binary $<TARGET_FILE:sluice>)
 sluice_command_test(bench.files FULL CPU_BOUND

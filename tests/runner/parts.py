@@ -83,6 +83,6 @@ PARTS = (
              "SpilledTransactionKilledMidway.*_32768_"))),
     Part("deploy", (*PACKAGING, "deploy/", ".dockerignore", "csi/", "README.md", "docs/recipes/",
                     *(f"docs/guides/{guide}.md" for guide in ("docker", "ephemeral", "every-node", "failover", "kubernetes", "litefs",
-                                                              "command", "one-server", "systemd"))),
+                                                              "command", "kubernetes-volumes", "one-server", "systemd"))),
          (INSTALL_AND_BUILD, f"$ROOT tests/deploy/prepare {PROGRAMS}"), "build/release", "deploy", ignores_code_until_release=True),
 )

@@ -1,0 +1,253 @@
+"""Volumes that follow their containers (decision 0052), through the protocol that Docker speaks."""
+
+import contextlib
+import datetime
+import glob
+import json
+import os
+import sqlite3
+import time
+
+from cases import BINARY, ROOT, ClusterCase, wait_until
+from nodes import PATIENCE
+from object_stores import Minio, use_credentials
+from volume_hosts import Refusal, VolumeHost
+
+FAILOVER = f"lease.ttl: {2 * PATIENCE:.0f}s\n"
+
+
+def open_database(volume):
+    db = sqlite3.connect(volume + "/app.db", isolation_level=None, timeout=1)
+    db.executescript("PRAGMA journal_mode=wal; PRAGMA synchronous=normal; CREATE TABLE IF NOT EXISTS t(x)")
+    return db
+
+
+def add(volume, text):
+    with contextlib.closing(open_database(volume)) as db:
+        db.execute("INSERT INTO t VALUES(?)", [text])
+    with open(f"{volume}/{text}.txt", "w", encoding="ascii") as file:
+        file.write(text)
+        file.flush()
+        os.fsync(file.fileno())
+
+
+class VolumeCase(ClusterCase):
+    user = ROOT
+    settings = ""
+
+    def setUp(self):
+        super().setUp()
+        use_credentials()
+        self.store = Minio(self.root)
+        self.addCleanup(self.store.kill)
+        self.store.start()
+        self.one = self.host("one")
+
+    def host(self, name, settings=None):
+        host = VolumeHost(BINARY, self.root, name, self.store, self.settings if settings is None else settings)
+        self.addCleanup(host.close)
+        return host.start()
+
+    def assert_has(self, volume, *texts):
+        self.assertEqual(sorted(os.path.basename(path)[:-4] for path in glob.glob(volume + "/*.txt")), sorted(texts))
+        with contextlib.closing(open_database(volume)) as db:
+            self.assertEqual([text for text, in db.execute("SELECT x FROM t")], list(texts))
+
+    def visit(self, host, expected, new=None, **options):
+        """Runs a container that finds the `expected` texts, and adds `new`."""
+        volume = host.attach(**options)
+        self.assert_has(volume, *expected)
+        if new:
+            add(volume, new)
+        host.release(volume)
+        host.await_idle(options.get("name", "data"))
+
+    def assert_never_writes(self, volume, db, file):
+        for write in (lambda: db.execute("INSERT INTO t VALUES('late')"), lambda: (os.write(file, b"late"), os.fsync(file)), lambda: add(volume, "late")):
+            self.assertRaises((OSError, sqlite3.Error), write)
+
+
+class OneMachine(VolumeCase):
+    def test_service_can_be_killed_under_a_container(self):
+        volume = self.one.attach(owner="1000:1000")
+        self.assertEqual(os.stat(volume).st_uid, 1000)
+        with contextlib.closing(open_database(volume)) as db:
+            self.one.kill_service()
+            db.execute("SELECT * FROM t")
+            add(volume, "a")
+            self.one.start()
+        second = self.one.attach()
+        self.one.release(volume)
+        add(second, "b")
+        self.assertIn('sluice_volume_up{volume="data"} 1', self.one.request("GET", "/metrics"))
+        self.assertRegex(self.one.request("GET", "/metrics"), r'\nsluice_\w+{volume="data",\w+="app.db"')
+        self.assertIn("No problems", self.one.command("status", self.one.directory + "/data/mount"))
+        self.one.release(second)
+        self.one.await_idle()
+        self.visit(self.one, ["a", "b"])
+
+    def test_outage_stops_neither_writes_nor_restarts(self):
+        volume = self.one.attach()
+        add(volume, "a")
+        self.one.link.cut()
+        add(volume, "b")
+        self.one.release(volume)
+        volume = self.one.attach()
+        add(volume, "c")
+        self.one.crash()
+        volume = self.one.start().attach()
+        add(volume, "d")
+        self.one.link.heal()
+        self.one.release(volume)
+        self.one.await_idle()
+        self.one.link.stall()
+        volume = self.one.attach()
+        add(volume, "e")
+        self.one.link.heal()
+        self.one.release(volume)
+        self.one.await_idle()
+        self.visit(self.one, "abcde", name="copy", **{"from": "data"})
+
+    def test_machine_that_was_taken_over_cannot_damage_the_data(self):
+        two = self.host("two")
+        old = self.one.attach()
+        add(old, "a")
+        self.one.command("backup", "sync", "--url", "unix:" + glob.glob(self.one.directory + "/.*.sock")[0])
+        self.assertRaisesRegex(Refusal, "one has the volume.*take-over data", two.attach)
+        self.one.link.cut()
+        with contextlib.closing(open_database(old)) as db:
+            file = os.open(old + "/a.txt", os.O_WRONLY | os.O_APPEND)
+            add(old, "lost")
+            two.command("volumes", "take-over", "--config", two.config, "data")
+            new = two.attach()
+            self.one.link.heal()
+            wait_until(lambda: "a container that still has it must be restarted" in self.one.log_text(), 60, self.one.log_text)
+            self.assert_never_writes(old, db, file)
+            with contextlib.suppress(OSError):
+                os.close(file)
+        self.assertIn("one did not hand the volume back", two.log_text())
+        two.release(new)
+        self.visit(two, "a", name="copy", **{"from": "data"})
+
+    def test_removal_keeps_the_backup_and_gives_a_new_volume_nothing(self):
+        volume = self.one.attach()
+        add(volume, "a")
+        self.assertRaisesRegex(Refusal, "a container is using it", self.one.call, "Remove", "data")
+        self.one.command("point", "add", "early", "-i", self.one.directory + "/data/mount")
+        then = datetime.datetime.now(datetime.timezone.utc).isoformat(timespec="milliseconds")
+        time.sleep(0.01)
+        add(volume, "b")
+        self.one.release(volume)
+        self.one.call("Remove", "data")
+        self.assertEqual(os.listdir(self.one.directory), [".service"])
+        self.visit(self.one, "", "new")
+        self.visit(self.one, "ab", name="old", **{"from": "data/1"})
+        self.visit(self.one, "a", name="point", **{"from": "data/1", "at": "early"})
+        self.visit(self.one, "a", name="time", **{"from": "data/1", "at": then})
+        self.assertRaisesRegex(Refusal, "has no volume typo", self.one.attach, "wrong", **{"from": "typo"})
+
+    def test_wrong_options_are_refused_at_once(self):
+        for name, options, message in (("../x", {}, "not a name"), ("x", {"bucket": "s3://b"}, "no option `bucket`"), ("x", {"sync": "quorum"}, "sync"),
+                                       ("x", {"owner": "no such user"}, "owner"), ("x", {"local": "$AWS_SECRET_ACCESS_KEY"}, "must not contain"),
+                                       ("x", {"from": "../other"}, "not a name"), ("x", {"at": "2 hours ago"}, "named point, or a time")):
+            self.assertRaisesRegex(Refusal, message, self.one.call, "Create", name, Opts=options)
+        self.assertEqual(self.one.call("List")["Volumes"], [])
+        self.assertIn("Err", json.loads(self.one.request("POST", "/VolumeDriver.Mount", "[no json")))
+
+
+class Failover(VolumeCase):
+    settings = FAILOVER
+
+    def setUp(self):
+        super().setUp()
+        self.two = self.host("two")
+
+    def test_volume_follows_its_container(self):
+        for number, host in enumerate((self.one, self.two, self.one, self.two)):
+            self.visit(host, "abcd"[:number], "abcd"[number])
+        for host in self.one, self.two:
+            self.assertNotRegex(host.log_text(), " (warning|error) ")
+            self.assertEqual(glob.glob(host.directory + "/data/data/lost+found/*"), [])
+        self.assertRaisesRegex(Refusal, "has data already", self.host("three").attach, at="2020-01-01T00:00:00Z")
+
+    def test_kill_loses_nothing_that_has_waited_for_the_backup(self):
+        add(self.one.attach(sync="backup"), "a")
+        self.one.crash()
+        self.visit(self.two, "a", "b", sync="backup")
+        self.visit(self.one.start(), "ab")
+
+    def test_restarted_machine_takes_its_lease_back_at_once_and_uploads(self):
+        slow = self.host("slow", "lease.ttl: 1h\n")
+        volume = slow.attach()
+        slow.link.cut()
+        add(volume, "a")
+        slow.crash()
+        slow.link.heal()
+        slow.start().await_idle()
+        self.visit(self.two, "a")
+
+    def test_stop_during_an_outage_keeps_the_volume_until_it_is_uploaded(self):
+        volume = self.one.attach()
+        self.one.link.cut()
+        add(volume, "a")
+        self.one.release(volume)  # outlasts the lease
+        self.one.link.heal()
+        self.one.await_idle()
+        self.visit(self.two, "a")
+
+    def test_writes_resume_after_an_outage_in_which_no_machine_took_over(self):
+        volume = self.one.attach()
+        add(volume, "a")
+        with contextlib.closing(open_database(volume)) as db:
+            self.one.link.cut()
+            wait_until(lambda: "is a replica now" in self.one.log_text(), 60, self.one.log_text)
+            self.assertRaises(sqlite3.OperationalError, db.execute, "DELETE FROM t")
+            self.one.link.heal()
+            wait_until(lambda: self.one.log_text().count("is the primary now") == 2, 60, self.one.log_text)
+            db.execute("UPDATE t SET x = x")
+        add(volume, "b")
+        self.one.release(volume)
+        self.visit(self.two, "ab")
+
+    def test_container_that_has_lost_its_volume_never_writes_again(self):
+        self.visit(self.one, "", "a")
+        old = self.one.attach()
+        with contextlib.closing(open_database(old)) as db:
+            db.execute("UPDATE t SET x = x")
+            file = os.open(old + "/a.txt", os.O_WRONLY | os.O_APPEND)
+            self.one.link.cut()
+            self.visit(self.two, "a", "b")
+            self.assertIn("one did not hand the volume back", self.two.log_text())
+            self.one.link.heal()
+            wait_until(lambda: "a container that still has it must be restarted" in self.one.log_text(), 60, self.one.log_text)
+            self.assert_never_writes(old, db, file)
+            self.one.await_idle()
+            self.assert_never_writes(old, db, file)
+            new = self.one.attach()
+            self.assert_never_writes(old, db, file)
+            with contextlib.suppress(OSError):
+                os.close(file)
+        self.assert_has(new, "a", "b")
+        with open(new + "/a.txt", encoding="ascii") as file:
+            self.assertEqual(file.read(), "a")
+
+    def test_engine_that_gives_up_leaves_no_lease_behind(self):
+        self.visit(self.one, "", "a")
+        self.two.call("Create", "data")
+        self.two.link.stall()
+        self.assertRaises(TimeoutError, self.two.call, "Mount", "data", seconds=0.2, ID="impatient")
+        self.two.link.heal()
+        wait_until(lambda: "is the primary now" in self.two.log_text(), 60, self.two.log_text)
+        self.two.await_idle()
+        self.visit(self.one, "a")
+
+    def test_removal_on_one_machine_is_not_silent_on_another(self):
+        self.visit(self.one, "", "a")
+        volume = self.two.attach()
+        self.one.call("Remove", "data")  # only its own copy, because the volume is in use
+        self.two.release(volume)
+        self.visit(self.one, "a")
+        self.one.call("Remove", "data")
+        self.assertRaisesRegex(Refusal, "removed on another machine.*from=data/1", self.two.attach)
+        self.two.call("Remove", "data")
+        self.visit(self.two, "")
