@@ -37,7 +37,7 @@ class SystemdMachine:
         self.root = run("podman mount $(podman create systemd true)")
         run("mkdir -m 755 data disk docker cgroups; mount -t cgroup2 none cgroups", cwd=self.directory)
 
-    def boot(self):
+    def boot(self, states=("running", "degraded")):
         own_group = Path("/proc/self/cgroup").read_text().split("0::/")[1].strip()
         self.group = tempfile.mkdtemp(prefix="sluice-", dir=self.directory / "cgroups" / own_group)
         os.chmod(self.group, 0o755)
@@ -51,7 +51,7 @@ class SystemdMachine:
                 self.init = init
                 self.prefix = ["nsenter", "--all", "--target", init, "env", "--ignore-environment", "--chdir=/root",
                                "PATH=/usr/sbin:/usr/bin", "DEBIAN_FRONTEND=noninteractive"]
-                if attempt("systemctl is-system-running", prefix=self.prefix)[1] in ("running", "degraded"):
+                if attempt("systemctl is-system-running", prefix=self.prefix)[1] in states:
                     return True
             return False
 

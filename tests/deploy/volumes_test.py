@@ -130,10 +130,12 @@ class VolumesCase(ProtectCase):
         self.sh("cd gitea; docker compose up --detach", name)
         wait_until(writer.answers, 120, lambda: self.sh("cd gitea; docker compose logs --tail 30", name) + self.logs(), interval=0.2)
 
-    def cut_power(self, name):
+    def return_after_power_failure(self, name):
+        """Its engine tries to start the container while it boots, and must not get the volume."""
         machine = self.machines[name]
-        machine.close()
-        return lambda: (machine.boot(), self.plug_in(name, machine))
+        machine.boot(states=("starting", "running", "degraded"))
+        self.plug_in(name, machine)
+        self.sh("systemctl is-system-running --wait || true; cd gitea; docker compose stop", name)
 
     def logs(self):
         return "\n\n".join(attempt("journalctl --no-pager -o cat -u sluice-volumes -n 40; journalctl --no-pager -n 10", prefix=machine.prefix)[1]
@@ -215,7 +217,10 @@ class Moves(VolumesCase):
             try:
                 wait_until(lambda: len(writer.uploads) >= uploads + 5, 120, self.logs)
                 began = time.monotonic()
-                boot = self.cut_power(old) if is_killed else self.sh("cd gitea; docker compose stop", old)
+                if is_killed:
+                    self.machines[old].close()
+                else:
+                    self.sh("cd gitea; docker compose stop", old)
             finally:
                 writer.stopping.set()
                 thread.join()
@@ -224,8 +229,7 @@ class Moves(VolumesCase):
             self.assertEqual(writer.missing(), [])
             self.assertNotIn("ERROR", self.sh("sluice status", new))
             if is_killed:
-                boot()
-                self.sh("cd gitea; docker compose stop", old)  # its engine may have tried to start the container
+                self.return_after_power_failure(old)
 
 
 class PodmanMoves(Moves):

@@ -109,12 +109,11 @@ class VolumeHost:
         self.process.wait(30)
 
     def crash(self):
-        """Like a power failure, except that the disk keeps what was not synced."""
+        """Like a power failure, except that the disk keeps what was not synced. Its containers keep their dead mounts."""
         self.kill_service()
         self.kill_nodes()
-        for path in [*self.containers, *glob.glob(self.directory + "/*")]:
-            detach(path if path in self.containers else path + "/mount")
-        self.containers.clear()
+        for path in glob.glob(self.directory + "/*"):
+            detach(path + "/mount")
 
     def log_text(self):
         with open(self.log, encoding="utf-8", errors="replace") as file:
@@ -123,5 +122,7 @@ class VolumeHost:
     def close(self):
         if self.process:
             self.crash()
+        for container in self.containers:
+            detach(container)
         self.link.close()
         subprocess.run(["chattr", "-R", "-f", "-i", self.directory], capture_output=True, timeout=60, check=False)

@@ -6,7 +6,7 @@ sluice_command_test(system.name_watcher ENV "PYTHONPATH=${CMAKE_CURRENT_SOURCE_D
 
 # These run alone. With two of them on two cores, a node can wait for a processor until its short lease has ended.
 set(fresh FULL SERIAL TIMEOUT 900 COMMAND ${SLUICE_WITH_FRESH_SEED} ${system} --seconds 120)
-foreach(name single_instance replacements)
+foreach(name single_instance replacements volumes)
   sluice_command_test(system.${name} FULL SERIAL TIMEOUT 1200
     ENV SLUICE_BINARY=$<TARGET_FILE:sluice>
         "PYTHONPATH=${CMAKE_CURRENT_SOURCE_DIR}:${CMAKE_SOURCE_DIR}/tests/compat:${CMAKE_SOURCE_DIR}/tests/integration/cluster"
