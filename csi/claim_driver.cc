@@ -44,8 +44,9 @@ Result<void> ClaimDriver::publish(const Publication& volume) {
   for (const auto& [key, value] : volume.attributes) options[key] = value;
   options["id"] = handle.uid;
   TRY(call("Create", {{"Name", handle.name}, {"Opts", options}}, deadline));
-  TRY_ASSIGN(const boost::json::value mounted,
-             call("Mount", {{"Name", handle.name}, {"ID", volume.path}}, deadline));
+  TRY_ASSIGN(
+      const boost::json::value mounted,
+      call("Mount", {{"Name", handle.name}, {"ID", volume.path}, {"Repetition", "ignored"}}, deadline));
   TRY(bind_fuse(net::json_text(mounted, "/Mountpoint"), volume.path, volume.is_read_only));
   LOG_INFO("mounted {} at {}", handle.name, volume.path);
   return {};

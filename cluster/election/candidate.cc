@@ -98,15 +98,19 @@ Result<void> Candidate::campaign() {
 // I22. The clients of a volume have open files and caches, which must not overwrite another machine's data.
 Result<void> Candidate::check_former_holder() {
   const Record& record = ctx_.membership.record();
-  if (record.members.empty() || record.last_begun <= ctx_.role.lineage()->number() ||
-      (record.members.front().url == ctx_.options.self.url && record.last_begun <= ctx_.role.newest_epoch()))
-    return {};
+  if (record.members.empty()) return {};
+  const bool knows_last_epoch = record.last_begun <= ctx_.role.lineage()->number();
+  const bool last_epoch_was_own_failed_campaign =
+      record.members.front().url == ctx_.options.self.url && record.last_begun <= ctx_.role.newest_epoch();
+  if (knows_last_epoch || last_epoch_was_own_failed_campaign) return {};
   if (ctx_.has_clients) {
     ctx_.is_fenced = true;
     ctx_.hold = VolumeHold::lease;
     return make_error(Errc::stale_epoch, "another machine has taken the volume meanwhile");
   }
-  if (record.primary == NodeId(0) || record.rules.backup) return {};
+  const bool was_handed_back = record.primary == NodeId(0);
+  const bool commits_waited_for_backup = record.rules.backup;
+  if (was_handed_back || commits_waited_for_backup) return {};
   const std::string& former = record.members.front().hostname;
   LOG_WARN("{} did not hand the volume back, so its last changes may be missing", former);
   ctx_.status.update([&former](ElectionStatus& s) { s.taken_from = former; });

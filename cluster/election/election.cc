@@ -54,8 +54,9 @@ class ElectionImpl final : public Election {
     ctx_.leaser.cancel();
     store_thread_.reset();
     const auto& volume = ctx_.options.volume;
-    if (volume && last_handoff_.has_value() &&
-        ctx_.hold > (volume->keeps_lease ? VolumeHold::lease : VolumeHold::nothing))
+    const bool is_unsettled = volume && (ctx_.hold == VolumeHold::lease_and_changes ||
+                                         (ctx_.hold == VolumeHold::lease && !volume->keeps_lease));
+    if (is_unsettled && last_handoff_.has_value())
       return make_error(Errc::unavailable, "this machine still has the volume; the next start hands it back");
     return last_handoff_;
   }
@@ -237,7 +238,10 @@ class ElectionImpl final : public Election {
     state_.template emplace<Next>(ctx_, args...);
     CHECK(from < 3 && kTransitions[from][state_.index()]);
     held_ = is<Follower>() ? Epoch(0) : current_epoch();
-    if (is<Leader>()) std::tie(ctx_.hold, ctx_.has_clients) = std::pair(VolumeHold::lease_and_changes, true);
+    if (is<Leader>()) {
+      ctx_.hold = VolumeHold::lease_and_changes;
+      ctx_.has_clients = true;
+    }
     ctx_.watch.watch(std::nullopt);
   }
 
@@ -361,13 +365,13 @@ class ElectionImpl final : public Election {
       return followed.has_value();
     };
     const auto& volume = ctx_.options.volume;
-    const bool releases = !volume || (!volume->keeps_lease && ctx_.hold != VolumeHold::lease_and_changes);
+    const bool owes_uploads = volume && ctx_.hold == VolumeHold::lease_and_changes;  // I22
+    const bool releases = !owes_uploads && (!volume || !volume->keeps_lease || ctx_.is_fenced);
     const bool demotes_first = was_leader && ctx_.role.disk_health().state == DiskHealth::State::healthy;
     if (demotes_first) {
       constexpr Duration kHungDemotion = std::chrono::seconds(20);  // its waits for clients total 10 s
       ctx_.keeper.stop_renewing_at(ctx_.after(kHungDemotion));
-      if (become_replica() && (!volume || ctx_.hold != VolumeHold::lease_and_changes))
-        std::get<Leader>(state_).record_end_of_writes();
+      if (become_replica() && !owes_uploads) std::get<Leader>(state_).record_end_of_writes();
     }
     if (const auto lease = ctx_.keeper.detach(); lease != nullptr && releases) {
       const Result<void> released = lease->release(ctx_.after(ctx_.options.store_timeout));

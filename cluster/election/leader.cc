@@ -153,7 +153,8 @@ void Leader::update_record() {
   const std::vector<Member> connected = ctx_.role.adopted_members();
   if (next_members_.empty()) begin_wanted_change(connected);
   Record record = ctx_.membership.record();
-  record.preferred = NodeId(0);  // left by a failed handoff
+  record.preferred = NodeId(0);                              // left by a failed handoff
+  if (ctx_.options.volume) record.primary = ctx_.node_id();  // it may continue an epoch that a stop had ended
   const ChangeState change =
       next_members_.empty() ? ChangeState::waiting : change_state(next_members_, connected);
   if (change == ChangeState::ready) apply_change(record);

@@ -293,8 +293,8 @@ class DocumentLeaser final : public Leaser {
                          .hostname = self.hostname,
                          .url = self.url,
                          .ttl = access_->options().ttl,
-                         .is_permanent = access_->options().is_permanent,
-                         .nonce = random_nonce()};
+                         .nonce = random_nonce(),
+                         .is_permanent = access_->options().is_permanent};
       const LeaseView view{next.hostname, next.epoch, next.ttl, true};
       const MonotonicTime started = access_->now();
       auto outcome =

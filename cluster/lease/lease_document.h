@@ -17,11 +17,11 @@ struct LeaseDocument {
   std::string hostname;
   std::string url;
   Duration ttl{};
-  bool is_permanent = false;  ///< it does not expire; the field "permanent" exists only if it is true
   /// The nonce is random per epoch and `change` counts writes, so no text repeats. Content-based versions
   /// (S3) therefore always differ, and a writer recognizes its own text after a lost response.
   std::string nonce;
   std::uint64_t change = 0;
+  bool is_permanent = false;  ///< it does not expire; the field "permanent" exists only if it is true
 };
 
 std::string encode_lease_document(const LeaseDocument& document);

@@ -133,7 +133,8 @@ Result<void> with_catalog(const VolumeArguments& a,
 
 Result<void> take_over_volume(const VolumeArguments& a) {
   return with_catalog(a, [&a](const VolumeCatalog& catalog, unsigned generation) -> Result<void> {
-    TRY_ASSIGN(const std::string holder, catalog.other_holder(a.name, generation));
+    TRY_ASSIGN(const std::string holder,
+               catalog.other_holder(a.name, generation, VolumeCatalog::Expiry::ignored));
     if (holder.empty())
       return make_error(Errc::not_found, "no other machine has a volume " + a.name +
                                              "; check the name, or just start its container");
@@ -142,15 +143,19 @@ Result<void> take_over_volume(const VolumeArguments& a) {
         holder));
     std::fflush(stdout);
     TRY(catalog.take_over(a.name, generation));
-    print_line("the next machine that starts its container gets the volume");
+    print_line("the volume is free; start its container here now, before the other machine can take it back");
     return {};
   });
 }
 
 Result<void> remove_volume(const VolumeArguments& a) {
   return with_catalog(a, [&a](const VolumeCatalog& catalog, unsigned generation) -> Result<void> {
+    if (!a.is_forced && path_exists(a.host.directory_of(a.name)))
+      return make_error(Errc::in_use,
+                        "this machine has the volume; use `docker volume rm` or `podman volume rm`");
     TRY_ASSIGN(const std::string holder,
-               a.is_forced ? std::string() : catalog.other_holder(a.name, generation));
+               a.is_forced ? std::string()
+                           : catalog.other_holder(a.name, generation, VolumeCatalog::Expiry::awaited));
     if (!holder.empty())
       return make_error(Errc::in_use, holder + " has the volume; remove it there, or add --force");
     return catalog.mark_removed(a.name, generation);

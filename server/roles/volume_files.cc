@@ -1,5 +1,6 @@
 #include "server/roles/volume_files.h"
 
+#include "backup/archive/archive.h"
 #include "base/log.h"
 #include "cluster/lease/lease_document.h"
 
@@ -37,7 +38,7 @@ Result<std::optional<SharedLeaseState::HeldLease>> VolumeFiles::find_lease_for_o
       saved.epoch == epochs.promised) {
     TRY_ASSIGN(const auto leaser, make_leaser(config, [&secrets] { return secrets.current(); }));
     const auto holder = leaser->primary(deadline_in(cluster::ElectionOptions().store_timeout));
-    if (holder.has_error()) {
+    if (holder.has_error() && backup::is_outage(holder.error())) {
       LOG_WARN("starting without the bucket, because this machine had the volume last: {}",
                holder.error().message);
       return SharedLeaseState::HeldLease{identity, saved.epoch, MonotonicTime::max()};

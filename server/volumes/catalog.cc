@@ -100,7 +100,7 @@ Result<Settings> VolumeCatalog::choose_source(const std::string& name, unsigned 
   return settings;
 }
 
-/// The lease that it acquires expires, even where volumes keep theirs.
+/// Its leases are never permanent, so that an interrupted take-over does not block the volume.
 Result<std::unique_ptr<cluster::Leaser>> VolumeCatalog::leaser_of(const std::string& name,
                                                                   unsigned generation) const {
   TRY_ASSIGN(Config config, host_.node_config(name, generation));
@@ -108,11 +108,18 @@ Result<std::unique_ptr<cluster::Leaser>> VolumeCatalog::leaser_of(const std::str
   return make_leaser(config, [] { return std::make_shared<Secrets>(); });
 }
 
-Result<std::string> VolumeCatalog::other_holder(const std::string& name, unsigned generation) const {
+Result<std::string> VolumeCatalog::other_holder(const std::string& name, unsigned generation,
+                                                Expiry expiry) const {
   TRY_ASSIGN(const auto leaser, leaser_of(name, generation));
-  TRY_ASSIGN(const auto holder, leaser->primary(deadline_in(kLeaseRequestLimit)));
+  TRY_ASSIGN(auto holder, leaser->primary(deadline_in(kLeaseRequestLimit)));
   const auto own = read_file(real_file_system(), host_.data_dir_of(name) + VolumeFiles::kHolder, 4096);
-  return holder && holder->url != as_text(value_or(own, {})) ? holder->hostname : "";
+  if (!holder || holder->url == as_text(value_or(own, {}))) return "";
+  TRY_ASSIGN(const Config config, host_.node_config(name, generation));
+  if (expiry == Expiry::awaited && !config.keeps_lease()) {
+    TRY_ASSIGN(holder,
+               leaser->await_change(holder, deadline_in(config.lease.ttl() + std::chrono::seconds(2))));
+  }
+  return holder ? holder->hostname : "";
 }
 
 // Also for a generation without data, because a machine may still be making its first upload.

@@ -28,12 +28,16 @@ class VolumeCatalog {
   /// There are none if it has done so before. Errc::exists if it has other data.
   Result<Settings> choose_source(const std::string& name, unsigned generation, std::string from,
                                  const std::string& at) const;
+  /// Only a lease time without a renewal shows that a holder is gone.
+  enum class Expiry { ignored, awaited };
   /// The machine that holds the lease of `generation`, unless that is this machine or none.
-  Result<std::string> other_holder(const std::string& name, unsigned generation) const;
+  Result<std::string> other_holder(const std::string& name, unsigned generation, Expiry expiry) const;
   /// Keeps the backup.
   Result<void> mark_removed(const std::string& name, unsigned generation) const;
   /// Frees the lease of another machine, and waits until that machine must have noticed it.
   Result<void> take_over(const std::string& name, unsigned generation) const;
+  /// Makes current_generation() fail with Errc::cancelled. Does not block.
+  void cancel() const { records_->cancel(); }
 
  private:
   VolumeCatalog(const VolumeHost& host, Config shared) : host_(host), shared_(std::move(shared)) {}

@@ -111,7 +111,10 @@ Result<json::object> VolumeService::call(const std::string& method, const std::s
   const std::string user = net::json_text(body, "/ID");
   if (method == "VolumeDriver.Get") return json::object{{"Volume", describe(name, volume)}};
   if (method == "VolumeDriver.Mount" || method == "VolumeDriver.Path") {
-    if (method == "VolumeDriver.Mount") TRY(volume.mount(user, request.cancelled));
+    // Only sluice-csi sends this field.
+    const auto repetition =
+        net::json_text(body, "/Repetition") == "ignored" ? Repetition::ignored : Repetition::counts;
+    if (method == "VolumeDriver.Mount") TRY(volume.mount(user, repetition, request.cancelled));
     return json::object{{"Mountpoint", host_.mountpoint_of(name)}};
   }
   if (method == "VolumeDriver.Unmount") {

@@ -4,6 +4,7 @@
 #include <sys/wait.h>
 
 #include <filesystem>
+#include <future>
 
 #include "base/log.h"
 #include "base/mounts.h"
@@ -29,6 +30,7 @@ constexpr auto kMountLimit = seconds(100);  // Docker and the kubelet give up af
 /// Added to the lease time. Another machine that is stopping needs about that long for its last upload.
 constexpr auto kHolderWait = seconds(15);
 constexpr auto kRemovalLimit = seconds(20);
+constexpr auto kOutageTime = seconds(3);
 constexpr auto kBusyPause = milliseconds(20);
 constexpr auto kRetryPause = seconds(1);
 constexpr auto kIdlePause = seconds(10);
@@ -119,8 +121,11 @@ Result<std::unique_ptr<ContainerVolume>> ContainerVolume::load(const VolumeHost&
   TRY_ASSIGN(const Bytes text, read_file(real_file_system(), path, 1 << 20));
   try {
     const json::value root = json::parse(as_text(text));
-    Saved saved{json::value_to<unsigned>(root.at("generation")), json::value_to<Settings>(root.at("source")),
-                json::value_to<std::set<std::string>>(root.at("users")), root.at("was_taken").as_bool()};
+    const auto users = json::value_to<std::vector<std::string>>(root.at("users"));
+    Saved saved{json::value_to<unsigned>(root.at("generation")),
+                json::value_to<Settings>(root.at("source")),
+                {users.begin(), users.end()},
+                root.at("was_taken").as_bool()};
     return std::unique_ptr<ContainerVolume>(
         new ContainerVolume(host, name, json::value_to<Settings>(root.at("options")), std::move(saved)));
   } catch (const std::exception&) {
@@ -163,7 +168,8 @@ void ContainerVolume::wake() {
   changed_.notify_all();
 }
 
-Result<void> ContainerVolume::mount(const std::string& user, const std::function<bool()>& has_left) {
+Result<void> ContainerVolume::mount(const std::string& user, Repetition repetition,
+                                    const std::function<bool()>& has_left) {
   TRY_ASSIGN(const Config config, host_.node_config(name_, 1));
   const MonotonicTime deadline = deadline_in(kMountLimit);
   const Duration holder_wait = kHolderWait + (config.keeps_lease() ? Duration() : config.lease.ttl());
@@ -192,9 +198,11 @@ Result<void> ContainerVolume::mount(const std::string& user, const std::function
   }
   --waiters_;
   // An engine that has given up sends no Unmount, so its user would keep the lease for ever.
-  if (result.has_value() && !has_left() && saved_.users.insert(user).second) {
+  if (result.has_value() && !has_left() &&
+      (repetition == Repetition::counts || !saved_.users.contains(user))) {
+    const auto added = saved_.users.insert(user);
     result = save();
-    if (result.has_error()) saved_.users.erase(user);
+    if (result.has_error()) saved_.users.erase(added);
   }
   wake();
   return result;
@@ -202,8 +210,8 @@ Result<void> ContainerVolume::mount(const std::string& user, const std::function
 
 Result<void> ContainerVolume::unmount(const std::optional<std::string>& user) {
   MutexLock lock(mutex_);
-  if (std::erase_if(saved_.users, [&user](const std::string& one) { return !user || one == *user; }) == 0)
-    return {};
+  if (!user) saved_.users.clear();
+  if (user && saved_.users.extract(*user).empty()) return {};
   wake();
   return save();
 }
@@ -243,7 +251,8 @@ Result<void> ContainerVolume::remove(bool everywhere) {
       if (generation == 0) {
         TRY_ASSIGN(generation, catalog.current_generation(name_));
       }
-      TRY_ASSIGN(const std::string holder, catalog.other_holder(name_, generation));
+      TRY_ASSIGN(const std::string holder,
+                 catalog.other_holder(name_, generation, VolumeCatalog::Expiry::awaited));
       if (holder.empty()) TRY(catalog.mark_removed(name_, generation));
       LOG_INFO("{0}: removed{1}; the option from={0}/{2} gives its data", name_,
                holder.empty() ? "" : " only from this machine, because " + holder + " has it", generation);
@@ -251,7 +260,6 @@ Result<void> ContainerVolume::remove(bool everywhere) {
     const std::string directory = host_.directory_of(name_);
     TRY(fuse::Mount::clear_mount_point(host_.mountpoint_of(name_)));
     clear_immutable_flag(host_.mountpoint_of(name_));
-    MutexLock lock(mutex_);
     const bool is_kept = may_have_only_copy();
     const std::string moved =
         fmt::format("{}/.removed-{}-{}", host_.directory, name_, system_clock().wall_ms());
@@ -329,39 +337,48 @@ Duration ContainerVolume::step() {
     if (state_ != State::stopping) publish(State::waiting, "its node does not answer yet");
     return kBusyPause;
   }
+  is_starting_ = false;
   const auto [state, reason] = judge(status);
-  bool is_unused = false;
-  {
-    MutexLock lock(mutex_);
-    publish(state, reason);
-    if (state == State::fenced) drop_users(reason);
-    is_unused = !is_wanted();
-    const bool is_taken = state == State::fenced || (state == State::held_elsewhere && had_changes_);
-    if ((is_taken || state == State::ready) && std::exchange(saved_.was_taken, is_taken) != is_taken)
-      ignore_error(save(), "the next step that changes anything saves it");
-  }
-  has_answered_ = true;
-  if (state == State::ready && is_unused) {
-    if (const Result<void> uploaded = upload_everything(); uploaded.has_error()) {
-      MutexLock lock(mutex_);
-      if (!is_wanted() && !std::exchange(has_warned_, true))
-        LOG_WARN("{}: this machine keeps the volume until the bucket has its last changes: {}", name_,
-                 uploaded.error().message);
-      reason_ = uploaded.error().message;
-      if (life_ != Life::abandoned) return kRetryPause;  // remove() keeps a directory with such changes
-    }
-  } else if (state == State::ready) {
-    check_users();
+  note_state(state, reason);
+  if (state == State::ready) check_users();
+  if (must_stop_node(state)) {
+    stopping_process_ = process;
+    ::kill(process, SIGTERM);
+    return kBusyPause;
   }
   MutexLock lock(mutex_);
-  // A node that is restoring goes on, so that the engine's next attempt finds the data.
-  const bool is_done = is_unused && !is_wanted() && (state != State::waiting || life_ == Life::abandoned);
-  if (!is_done && state != State::fenced)
-    return waiters_ != 0 ? kBusyPause : state == State::ready ? Duration(kIdlePause) : kRetryPause;
+  if (waiters_ != 0) return kBusyPause;
+  return state == State::ready && is_wanted() ? kIdlePause : kRetryPause;
+}
+
+void ContainerVolume::note_state(State state, const std::string& reason) {
+  MutexLock lock(mutex_);
+  publish(state, reason);
+  if (state == State::fenced) drop_users(reason);
+  const bool was_taken_before = saved_.was_taken;
+  if (state == State::fenced || (state == State::held_elsewhere && follows_unclean_stop_))
+    saved_.was_taken = true;
+  // The election has put any changes that the backup lacked into lost+found.
+  if (state == State::ready) saved_.was_taken = false;
+  if (saved_.was_taken != was_taken_before) ignore_error(save(), "the next change saves it too");
+}
+
+// Once this returns true, no container gets the node's mount any more.
+bool ContainerVolume::must_stop_node(State state) {
+  const Result<void> uploaded = state == State::ready ? upload_everything() : Result<void>();
+  MutexLock lock(mutex_);
+  if (state != State::fenced) {
+    if (is_wanted()) return false;
+    if (uploaded.has_error() && uploaded.error().code != Errc::cancelled && !std::exchange(has_warned_, true))
+      LOG_WARN("{}: this machine keeps the volume until the bucket has its last changes: {}", name_,
+               uploaded.error().message);
+    if (uploaded.has_error()) reason_ = uploaded.error().message;
+    // A node that is restoring goes on, so that the engine's next attempt finds the data.
+    const bool has_work = uploaded.has_error() || state == State::waiting;
+    if (has_work && life_ != Life::abandoned) return false;
+  }
   publish(State::stopping, "its node is stopping");
-  stopping_process_ = process;
-  ::kill(process, SIGTERM);
-  return kBusyPause;
+  return true;
 }
 
 std::pair<ContainerVolume::State, std::string> ContainerVolume::judge(const json::value& status) {
@@ -380,26 +397,25 @@ std::pair<ContainerVolume::State, std::string> ContainerVolume::judge(const json
 }
 
 Duration ContainerVolume::step_without_node() {
-  const bool has_failed = !std::exchange(has_answered_, true);
+  follows_unclean_stop_ = has_data_file(VolumeFiles::kActive);
+  if (!follows_unclean_stop_ && user_count() == 0) evict_if_old();
+  bool is_for_container = false;
   {
     MutexLock lock(mutex_);
     drop_users("its node has ended");
-    if (has_failed)
+    if (std::exchange(is_starting_, false))
       failure_ =
           make_error(Errc::io, "its node could not start; the log of `sluice volumes serve` has the cause");
     publish(State::stopped, "its node is starting");
-    had_changes_ = has_data_file(VolumeFiles::kActive);
-    const bool is_needed = (waiters_ != 0 && !failure_) || (had_changes_ && life_ == Life::kept);
-    if (!is_needed) {
-      evict_if_old();
-      return minutes(60);
-    }
-    if (waiters_ == 0 && monotonic_now() < start_at_) return kRetryPause;
-    if (failure_ && waiters_ != 0) return kBusyPause;
+    is_for_container = waiters_ != 0 && !failure_;
+    if (!is_for_container && !(follows_unclean_stop_ && life_ == Life::kept)) return minutes(60);
+    if (!is_for_container && monotonic_now() < start_at_) return kRetryPause;
     publish(State::waiting, "waiting for the bucket");
   }
   start_at_ = deadline_in(kIdlePause);
-  const Result<void> started = start_node();
+  // The last changes are uploaded even if the volume has been removed meanwhile.
+  Result<void> started = is_for_container ? choose_generation() : Result<void>();
+  if (started.has_value()) started = start_node();
   if (started.has_value()) return kBusyPause;
   MutexLock lock(mutex_);
   const bool may_pass = backup::is_outage(started.error());
@@ -409,8 +425,6 @@ Duration ContainerVolume::step_without_node() {
 }
 
 Result<void> ContainerVolume::start_node() {
-  // A node that may hold the lease needs no answer from the bucket: nobody has removed its volume.
-  if (!had_changes_ && !has_data_file(VolumeFiles::kLease)) TRY(choose_generation());
   TRY_ASSIGN(Settings settings, settings_for(options_));
   unsigned generation = 0;
   {
@@ -430,7 +444,8 @@ Result<void> ContainerVolume::start_node() {
                             .environment = environment_without({"SLUICE_TOKEN=", "SLUICE_BACKUP_KEY_FILE="}),
                             .descriptors = {{3, lock.get()}},
                             .signals = ChildSignals::reset}));
-  has_answered_ = has_warned_ = false;
+  is_starting_ = true;
+  has_warned_ = false;
   stopping_process_ = 0;
   seen_in_use_at_ = monotonic_now();
   return {};
@@ -438,7 +453,13 @@ Result<void> ContainerVolume::start_node() {
 
 Result<void> ContainerVolume::choose_generation() {
   TRY_ASSIGN(const VolumeCatalog catalog, VolumeCatalog::open(host_));
-  TRY_ASSIGN(const unsigned current, catalog.current_generation(name_));
+  // A machine that has the lease can start without the bucket, so it does not wait for it.
+  const bool may_have_lease = follows_unclean_stop_ || has_data_file(VolumeFiles::kLease);
+  auto listing = std::async(std::launch::async, [&] { return catalog.current_generation(name_); });
+  if (may_have_lease && listing.wait_for(kOutageTime) != std::future_status::ready) catalog.cancel();
+  const Result<unsigned> listed = listing.get();
+  if (may_have_lease && listed.has_error() && backup::is_outage(listed.error())) return {};
+  TRY_ASSIGN(const unsigned current, listed);
   if (MutexLock lock(mutex_); saved_.generation != 0) {
     if (saved_.generation >= current) return {};
     return make_error(Errc::not_found,
@@ -456,8 +477,8 @@ Result<void> ContainerVolume::choose_generation() {
   return saved;
 }
 
-// The node's own stop would give up after a while, and would leave no mount for a container that returns
-// meanwhile.
+// A stopping node would give up after a timeout, and would have no mount for a container that returns
+// meanwhile. So the upload comes before the stop. Errc::cancelled if a container wants the volume.
 Result<void> ContainerVolume::upload_everything() {
   net::HttpClientOptions options;
   options.unix_socket = host_.socket_of(name_);
@@ -508,6 +529,7 @@ bool ContainerVolume::has_data_file(const char* name) const {
 
 bool ContainerVolume::may_have_only_copy() const {
   const auto saved_changes = real_file_system().list(host_.data_dir_of(name_) + "/lost+found");
+  MutexLock lock(mutex_);
   return saved_.was_taken || has_data_file(VolumeFiles::kActive) ||
          (saved_changes.has_value() && !saved_changes->empty());
 }
@@ -516,8 +538,7 @@ bool ContainerVolume::may_have_only_copy() const {
 void ContainerVolume::evict_if_old() {
   std::error_code error;
   const auto used_at = std::filesystem::last_write_time(host_.data_dir_of(name_), error);
-  if (error || std::filesystem::file_time_type::clock::now() < used_at + kCacheTime || life_ != Life::kept ||
-      may_have_only_copy())
+  if (error || std::filesystem::file_time_type::clock::now() < used_at + kCacheTime || may_have_only_copy())
     return;
   const Result<Config> config = host_.node_config(name_, 1, value_or(settings_for(options_), {}));
   if (config.has_error() || config->keeps_lease() || !config->local.patterns.empty() ||

@@ -25,7 +25,11 @@ namespace sluice::server {
 /// Followed by a process ID, it names a user that is a command. Such a user ends with its process.
 inline const std::string kProcessUser = "process:";
 
-/// Thread-safe. A user is a container, by the ID of its mount request.
+/// What a second mount() by the same user means. Docker sends one for `docker cp`, and an Unmount after it.
+/// The kubelet only repeats a request.
+enum class Repetition { counts, ignored };
+
+/// Thread-safe. A user is the ID in a request for a mount, and usually stands for a container.
 class ContainerVolume {
  public:
   /// Errc::invalid_argument: a wrong name or option. Does not contact the bucket. `host` outlives the result.
@@ -38,13 +42,15 @@ class ContainerVolume {
 
   /// Returns once the node leads and has its data, or fails before an engine would give up. Errc::in_use:
   /// another machine has the volume. Registers no user if `has_left` is true by then.
-  Result<void> mount(const std::string& user, const std::function<bool()>& has_left) EXCLUDES(mutex_);
-  /// Removes `user`, or all users if it is nullopt. Does not wait.
+  Result<void> mount(const std::string& user, Repetition repetition, const std::function<bool()>& has_left)
+      EXCLUDES(mutex_);
+  /// Undoes one mount() of `user`, or those of all users if it is nullopt. Does not wait.
   Result<void> unmount(const std::optional<std::string>& user) EXCLUDES(mutex_);
   /// Returns true once the volume has a user, or has nothing left to upload or release. False at `deadline`.
   bool await_settled(MonotonicTime deadline) EXCLUDES(mutex_);
-  /// Removes the volume from this machine. With `everywhere`, a new volume with its name starts empty, unless
-  /// another machine is using this one. Errc::in_use: it has a user, or changes that the bucket lacks.
+  /// Removes the volume from this machine, but keeps its directory under another name if the bucket may lack
+  /// some of it. With `everywhere`, a new volume with its name starts empty, unless another machine has this
+  /// one. Errc::in_use: it has a user, or its last upload is still running.
   Result<void> remove(bool everywhere) EXCLUDES(mutex_);
 
   const Settings& options() const { return options_; }
@@ -61,7 +67,7 @@ class ContainerVolume {
   struct Saved {
     unsigned generation = 0;  ///< 0 until the first mount
     Settings source;          ///< see VolumeCatalog::choose_source()
-    std::set<std::string> users;
+    std::multiset<std::string> users;
     /// Another machine took the volume while this one may have had the only copy of some changes.
     bool was_taken = false;
   };
@@ -74,6 +80,8 @@ class ContainerVolume {
   Duration step() EXCLUDES(mutex_);
   /// The state that a node's /v1/status shows, and the reason.
   static std::pair<State, std::string> judge(const boost::json::value& status);
+  void note_state(State state, const std::string& reason) EXCLUDES(mutex_);
+  bool must_stop_node(State state) EXCLUDES(mutex_);
   Duration step_without_node() EXCLUDES(mutex_);
   Result<void> start_node() EXCLUDES(mutex_);
   Result<void> choose_generation() EXCLUDES(mutex_);
@@ -81,9 +89,9 @@ class ContainerVolume {
   void publish(State state, std::string reason) REQUIRES(mutex_);
   void drop_users(const std::string& reason) REQUIRES(mutex_);
   void check_users() EXCLUDES(mutex_);
-  void evict_if_old() REQUIRES(mutex_);
+  void evict_if_old() EXCLUDES(mutex_);
   bool is_wanted() const REQUIRES(mutex_) { return waiters_ != 0 || !saved_.users.empty(); }
-  bool may_have_only_copy() const REQUIRES(mutex_);
+  bool may_have_only_copy() const EXCLUDES(mutex_);
   bool has_data_file(const char* name) const;
   void wake() REQUIRES(mutex_);
   Result<void> save() const REQUIRES(mutex_);
@@ -92,12 +100,12 @@ class ContainerVolume {
   const std::string name_;
   const Settings options_;
   // Only the thread uses these.
-  pid_t child_ = 0;             ///< until it has been reaped
-  pid_t stopping_process_ = 0;  ///< the worker that has been told to stop
-  bool had_changes_ = true;     ///< the node has started with the file VolumeFiles::kActive, or may have
-  bool has_answered_ = true;    ///< false from the node's start until its first status
-  bool has_warned_ = false;     ///< about this node's last upload
-  MonotonicTime start_at_{};    ///< no node starts before then, unless a container waits for it
+  pid_t child_ = 0;                   ///< until it has been reaped
+  pid_t stopping_process_ = 0;        ///< the worker that has been told to stop
+  bool follows_unclean_stop_ = true;  ///< the node has found the file VolumeFiles::kActive, or may have
+  bool is_starting_ = false;          ///< from the node's start until its first status
+  bool has_warned_ = false;           ///< about this node's last upload
+  MonotonicTime start_at_{};          ///< no node starts before then, unless a container waits for it
   MonotonicTime seen_in_use_at_ = monotonic_now();
 
   mutable Mutex mutex_{"ContainerVolume"};

@@ -31,6 +31,7 @@ class VolumeHost:
         self.containers = {}  # the volume of each bind mount
         with open(self.config, "w", encoding="ascii") as file:
             file.write(f'backup:\n  url: "{store.url("volumes", port or self.link.port)}"\nlease.hostname: {name}\n{settings}')
+            file.write(f"fuse.io: {os.environ.get('SLUICE_TEST_IO') or 'auto'}\n")
 
     def start(self):
         with open(self.log, "ab") as log:

@@ -13,7 +13,7 @@ from nodes import PATIENCE
 from object_stores import Minio, use_credentials
 from volume_hosts import Refusal, VolumeHost
 
-FAILOVER = f"lease.ttl: {2 * PATIENCE:.0f}s\n"
+FAILOVER = f"lease.ttl: {4 * PATIENCE:.0f}s\n"
 
 
 def open_database(volume):
@@ -78,6 +78,8 @@ class OneMachine(VolumeCase):
             self.one.start()
         second = self.one.attach()
         self.one.release(volume)
+        for method in "Mount", "Unmount":  # as for `docker cp`
+            self.one.call(method, "data", ID=second)
         add(second, "b")
         self.assertIn('sluice_volume_up{volume="data"} 1', self.one.request("GET", "/metrics"))
         self.assertRegex(self.one.request("GET", "/metrics"), r'\nsluice_\w+{volume="data",\w+="app.db"')
@@ -129,6 +131,14 @@ class OneMachine(VolumeCase):
         two.release(new)
         self.visit(two, "a", name="copy", **{"from": "data"})
 
+    def test_fenced_machine_leaves_the_volume_to_its_successor(self):
+        two = self.host("two")
+        self.visit(self.one, "", "a")
+        self.one.attach()
+        two.command("volumes", "take-over", "--config", two.config, "data")
+        self.one.await_idle()
+        self.visit(two, "a")
+
     def test_removal_keeps_the_backup_and_gives_a_new_volume_nothing(self):
         volume = self.one.attach()
         add(volume, "a")
@@ -146,6 +156,11 @@ class OneMachine(VolumeCase):
         self.visit(self.one, "a", name="time", **{"from": "data/1", "at": then})
         self.assertRaisesRegex(Refusal, "has no volume typo", self.one.attach, "wrong", **{"from": "typo"})
 
+    def test_machine_that_keeps_the_lease_notices_a_removal(self):
+        self.visit(self.one, "", "a")
+        self.one.command("volumes", "remove", "--force", "--config", self.one.config, "data")
+        self.assertRaisesRegex(Refusal, "removed on another machine", self.one.attach)
+
     def test_wrong_options_are_refused_at_once(self):
         for name, options, message in (("../x", {}, "not a name"), ("x", {"bucket": "s3://b"}, "no option `bucket`"), ("x", {"sync": "quorum"}, "sync"),
                                        ("x", {"owner": "no such user"}, "owner"), ("x", {"local": "$AWS_SECRET_ACCESS_KEY"}, "must not contain"),
@@ -155,20 +170,25 @@ class OneMachine(VolumeCase):
         self.assertIn("Err", json.loads(self.one.request("POST", "/VolumeDriver.Mount", "[no json")))
 
 
+class PlannedMoves(VolumeCase):
+    settings = "lease.ttl: 10m\n"
+
+    def test_volume_follows_its_container(self):
+        two = self.host("two")
+        for number, host in enumerate((self.one, two, self.one, two)):
+            self.visit(host, "abcd"[:number], "abcd"[number])
+        for host in self.one, two:
+            self.assertNotRegex(host.log_text(), " (warning|error) (?!data: using the plain)")
+            self.assertEqual(glob.glob(host.directory + "/data/data/lost+found/*"), [])
+        self.assertRaisesRegex(Refusal, "has data already", self.host("three").attach, at="2020-01-01T00:00:00Z")
+
+
 class Failover(VolumeCase):
     settings = FAILOVER
 
     def setUp(self):
         super().setUp()
         self.two = self.host("two")
-
-    def test_volume_follows_its_container(self):
-        for number, host in enumerate((self.one, self.two, self.one, self.two)):
-            self.visit(host, "abcd"[:number], "abcd"[number])
-        for host in self.one, self.two:
-            self.assertNotRegex(host.log_text(), " (warning|error) ")
-            self.assertEqual(glob.glob(host.directory + "/data/data/lost+found/*"), [])
-        self.assertRaisesRegex(Refusal, "has data already", self.host("three").attach, at="2020-01-01T00:00:00Z")
 
     def test_kill_loses_nothing_that_has_waited_for_the_backup(self):
         add(self.one.attach(sync="backup"), "a")
@@ -240,6 +260,13 @@ class Failover(VolumeCase):
         wait_until(lambda: "is the primary now" in self.two.log_text(), 60, self.two.log_text)
         self.two.await_idle()
         self.visit(self.one, "a")
+
+    def test_volume_of_a_lost_machine_can_be_removed(self):
+        add(self.one.attach(sync="backup"), "a")
+        self.one.crash()
+        self.two.call("Create", "data")
+        self.two.call("Remove", "data")
+        self.visit(self.two, "")
 
     def test_removal_on_one_machine_is_not_silent_on_another(self):
         self.visit(self.one, "", "a")
