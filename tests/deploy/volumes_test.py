@@ -6,6 +6,7 @@ import json
 import shutil
 import threading
 import time
+import urllib.error
 import urllib.parse
 import urllib.request
 
@@ -77,15 +78,23 @@ class Writer:
             form = f'--x\r\nContent-Disposition: form-data; name="attachment"; filename="a.txt"\r\n\r\n{text * 1000}\r\n--x--\r\n'.encode()
             try:
                 number = json.loads(self.request("repos/alice/notes/issues", {"title": text}))["number"]
+                if number == 0:  # while it stops, Gitea can answer a request with success and an empty issue
+                    continue
                 self.issues[number] = text
                 self.uploads[json.loads(self.request(f"repos/alice/notes/issues/{number}/assets", form, "multipart/form-data; boundary=x"))["uuid"]] = text
             except (OSError, ValueError):
                 pass
             self.stopping.wait(0.05)
 
+    def has(self, path, text):
+        try:
+            return text.encode() in self.request(path)
+        except urllib.error.HTTPError:
+            return False
+
     def missing(self):
-        return ([text for number, text in self.issues.items() if json.loads(self.request(f"repos/alice/notes/issues/{number}"))["title"] != text]
-                + [text for uuid, text in self.uploads.items() if self.request("/attachments/" + uuid).decode() != text * 1000])
+        return ([f"issue {number} of {len(self.issues)}" for number, text in self.issues.items() if not self.has(f"repos/alice/notes/issues/{number}", f'"{text}"')]
+                + [f"upload of {text}" for uuid, text in self.uploads.items() if not self.has("/attachments/" + uuid, text * 1000)])
 
 
 class VolumesCase(ProtectCase):
@@ -226,7 +235,8 @@ class Moves(VolumesCase):
                 thread.join()
             self.start_gitea(writer, new)
             print(f"{'kill' if is_killed else 'stop'}: Gitea answers after {time.monotonic() - began:.1f} s, with {len(writer.uploads)} uploads")
-            self.assertEqual(writer.missing(), [])
+            if missing := writer.missing():
+                self.fail(f"{missing}\n{self.logs()}")
             self.assertNotIn("ERROR", self.sh("sluice status", new))
             if is_killed:
                 self.return_after_power_failure(old)
