@@ -22,7 +22,7 @@ class MountAccess {
  public:
   virtual ~MountAccess() = default;
   /// open(2) through the mount, with rights that clients do not have (a replica's files are read-only for
-  /// them). O_CLOEXEC is added.
+  /// them). O_CLOEXEC is added. The error has the errno ENOTCONN if the mount has been unmounted or aborted.
   virtual Result<UniqueFd> open(const std::string& path, int flags, unsigned mode = 0644) = 0;
   /// Like open() of an existing file, but does not wait for a client that has locked one of its directories.
   /// Watchers of those directories get no events for the descriptor.

@@ -46,7 +46,7 @@ Result<UniqueFd> ClientLocks::open_mount_point() const {
   struct stat st{};
   if (::fstat(root.get(), &st) != 0) return errno_error("stat mount point " + mountpoint_, errno);
   if (st.st_dev != device_)
-    return make_error(Errc::unavailable, "mount point " + mountpoint_ + " is not mounted any more");
+    return Error{Errc::unavailable, "mount point " + mountpoint_ + " is not mounted any more", ENOTCONN};
   return root;
 }
 

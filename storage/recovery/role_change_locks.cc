@@ -411,6 +411,11 @@ void RoleChangeLocks::release_unclaimed() {
 }
 
 Result<void> RoleChangeLocks::quarantine(const std::string& name) {
+  // Without its mount, the node can lock and capture no database, although nothing is wrong with their files.
+  // They may be the only copy, so they stay for the next start, as after a crash.
+  if (const auto file = access_.open_directly(name, O_RDONLY);
+      file.has_error() && file.error().sys_errno == ENOTCONN)
+    return file.error();
   remove(name).reset();
   TRY_ASSIGN(const std::string moved,
              Placement({store_, &access_}).quarantine(name, "primary", hooks_.freed));

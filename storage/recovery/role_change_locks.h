@@ -63,6 +63,7 @@ class RoleChangeLocks {
   Result<void> become_replicas() EXCLUDES(mutex_);
 
   /// Moves a database with unknown content to DATA/lost+found, so that the new primary sends it again.
+  /// Fails, and moves nothing, if the mount has ended.
   Result<void> quarantine(const std::string& name) EXCLUDES(mutex_);
 
   void put(const std::string& name, LockedFiles files) EXCLUDES(mutex_);
