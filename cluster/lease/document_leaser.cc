@@ -281,7 +281,7 @@ class DocumentLeaser final : public Leaser {
   Result<std::unique_ptr<Lease>> take_over(const PrimaryInfo& self, Epoch above, Epoch replaced,
                                            MonotonicTime deadline) override {
     TRY(check(deadline));
-    TRY_ASSIGN(Document there, access_->store().read(DocumentName::lease, access_->attempt(deadline)));
+    TRY_ASSIGN(Document there, read_lease(access_->attempt(deadline)));
     for (;;) {
       TRY_ASSIGN(const Sighting seen, observe(there));
       if (!seen.free && (replaced == Epoch(0) || seen.lease.epoch != replaced)) {
@@ -323,7 +323,7 @@ class DocumentLeaser final : public Leaser {
 
   Result<std::optional<PrimaryInfo>> primary(MonotonicTime deadline) override {
     TRY(access_->check_cancelled());
-    TRY_ASSIGN(const Document there, access_->store().read(DocumentName::lease, deadline));
+    TRY_ASSIGN(const Document there, read_lease(deadline));
     TRY_ASSIGN(const Sighting seen, observe(there));
     return seen.primary();
   }
@@ -334,7 +334,7 @@ class DocumentLeaser final : public Leaser {
     MonotonicTime report_at = access_->now() + kOutage;
     for (Duration rest = kFirstPause;; rest = std::min(2 * rest, kLongestPause)) {
       TRY(access_->check_cancelled());
-      auto there = access_->store().read(DocumentName::lease, access_->attempt(deadline));
+      auto there = read_lease(access_->attempt(deadline));
       if (there.has_value()) {
         TRY_ASSIGN(const Sighting seen, observe(*there));
         if (seen.primary() != known || access_->now() >= deadline) return seen.primary();
@@ -391,11 +391,21 @@ class DocumentLeaser final : public Leaser {
     }
   };
 
+  Result<Document> read_lease(MonotonicTime deadline) EXCLUDES(mutex_) {
+    Result<Document> there = access_->store().read(DocumentName::lease, deadline);
+    const MutexLock lock(mutex_);
+    has_read_failed_ = has_read_failed_ || there.has_error();
+    return there;
+  }
+
   /// Decides from a freshly read document whether the lease is free.
   Result<Sighting> observe(const Document& there) EXCLUDES(mutex_) {
     TRY_ASSIGN(LeaseDocument lease, parse_lease_document(there.text));
-    const MonotonicTime now = access_->now();
     const MutexLock lock(mutex_);
+    const MonotonicTime now = access_->now();
+    if (std::exchange(has_read_failed_, false) && access_->options().outage_extends_lease)
+      seen_since_ += now - seen_last_;
+    seen_last_ = now;
     // Compares the text, because labelling a Kubernetes object also changes its version.
     if (there.text != seen_text_) {
       seen_text_ = there.text;
@@ -433,6 +443,8 @@ class DocumentLeaser final : public Leaser {
   std::string abandoned_ GUARDED_BY(mutex_);  ///< nonce of the last attempt with an unknown outcome
   std::optional<std::string> seen_text_ GUARDED_BY(mutex_);  ///< the text last read
   MonotonicTime seen_since_ GUARDED_BY(mutex_);              ///< when that text was first read
+  MonotonicTime seen_last_ GUARDED_BY(mutex_);               ///< when it was last read
+  bool has_read_failed_ GUARDED_BY(mutex_) = false;          ///< since then
 };
 
 }  // namespace

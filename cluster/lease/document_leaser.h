@@ -26,6 +26,9 @@ struct DocumentLeaserOptions {
   Duration poll_interval = std::chrono::seconds(1);
   /// The lease never expires. Its holder only reads the document, to see whether it has been taken over.
   bool is_permanent = false;
+  /// Another node's lease does not age while this node cannot read the store. The holder may have the only
+  /// copy of some changes, and so gets time to renew after an outage that has affected both.
+  bool outage_extends_lease = false;
   Clock* clock = &system_clock();
 };
 

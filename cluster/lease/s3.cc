@@ -179,8 +179,8 @@ Result<std::unique_ptr<Leaser>> make_s3_leaser(S3LeaseOptions options) {
     return make_error(
         Errc::invalid_argument,
         "the lease's path in the bucket may have letters, digits and \"-_./\" only; set --lease-key");
-  const DocumentLeaserOptions timing{options.ttl, options.margin, options.poll_interval,
-                                     options.is_permanent};
+  const DocumentLeaserOptions timing{options.ttl, options.margin, options.poll_interval, options.is_permanent,
+                                     options.outage_extends_lease};
   const auto connect = [&]() -> Result<std::unique_ptr<DocumentStore>> {
     TRY_ASSIGN(auto client, net::BucketClient::create(bucket));
     const std::string prefix = object_prefix(options.path);

@@ -41,7 +41,8 @@ struct S3LeaseOptions {
   Duration margin = std::chrono::seconds(3);
   /// How often nodes check for a new primary; at most TTL / 2.
   Duration poll_interval = std::chrono::seconds(1);
-  bool is_permanent = false;  ///< see DocumentLeaserOptions
+  bool is_permanent = false;          ///< see DocumentLeaserOptions
+  bool outage_extends_lease = false;  ///< likewise
 };
 
 /// net::CredentialProvider finds and renews the credentials.

@@ -57,9 +57,11 @@ Store consul(const LeaseConfig& config) {
   return cluster::make_consul_leaser(std::move(options));
 }
 
-Store kubernetes(const LeaseConfig& config) {
+Store kubernetes(const Config& node) {
+  const LeaseConfig& config = node.lease;
   cluster::KubernetesLeaseOptions options;
   set_common(config, options);
+  options.outage_extends_lease = node.volume;
   set_certificate(config, options);
   if (!config.key.empty()) options.name = config.key;
   options.kube_namespace = config.kubernetes_namespace;
@@ -98,6 +100,7 @@ Store s3(const Config& node, const SecretSource& secrets) {
     return document_keys(*keys, *secrets(), is_ephemeral);
   };
   options.is_permanent = node.keeps_lease();
+  options.outage_extends_lease = node.volume;
   options.service = config.type;
   options.account = config.azure_account;
   options.bucket = config.s3_bucket;
@@ -114,7 +117,7 @@ Result<std::unique_ptr<cluster::Leaser>> make_leaser(const Config& node, const S
   const LeaseConfig& config = node.lease;
   if (config.type == "etcd") return etcd(config);
   if (config.type == "consul") return consul(config);
-  if (config.type == "kubernetes") return kubernetes(config);
+  if (config.type == "kubernetes") return kubernetes(node);
   if (config.uses_bucket()) return s3(node, secrets);
   return make_error(Errc::invalid_argument, "lease type " + config.type + " has no store");
 }
