@@ -187,6 +187,7 @@ void Recovery::run() {
       changed_.notify_all();
       return;
     }
+    has_failed_ = true;
     const bool has_files = !value_or(local_.fs().list(local_.fs_dir()), {}).empty();
     activity_ = (has_files ? "this node keeps its files in " + local_.fs_dir() + ", but first"
                            : "this node has no data and") +

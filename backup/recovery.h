@@ -61,6 +61,8 @@ class Recovery {
   bool await(MonotonicTime deadline) EXCLUDES(mutex_);
   /// The current step, or the error that is being retried.
   std::string activity() const EXCLUDES(mutex_);
+  /// True once an attempt has failed.
+  bool has_failed() const { return has_failed_; }
   /// After await() has returned true: moves the databases into the backing tree, with their directories,
   /// owners and modes. A primary captures them when it starts. Keeps any file with content that is already
   /// there. Withholds each database that no store can restore, so that no application starts it anew.
@@ -107,6 +109,7 @@ class Recovery {
   enum class State { downloading, downloaded, cancelled };
   State state_ GUARDED_BY(mutex_) = State::downloading;
   std::string activity_ GUARDED_BY(mutex_) = "looking for a backup to restore";
+  std::atomic<bool> has_failed_ = false;
   // The thread owns these until the state is `downloaded`.
   std::vector<ObjectStore*> stores_;  ///< remotes_, or else restore_from_
   std::map<ObjectStore*, Inventory> inventories_;

@@ -783,6 +783,7 @@ NodeStatus NodeImpl::status() const {
     s.databases.push_back(std::move(one));
   }
   s.pending_error = backup_->pending().error();
+  s.is_recovery_failing = backup_->is_recovery_failing();
   s.backup_access_error = backup_->access_error();
   add_unserved(s, store_->damaged());
   add_unreplicated(s, store_->unreplicated());

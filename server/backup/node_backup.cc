@@ -144,7 +144,9 @@ Result<void> NodeBackup::recover(storage::MountAccess* access, MonotonicTime dea
     recovery_ = std::make_unique<backup::Recovery>(store_, std::move(stores), std::move(restore_from),
                                                    config_.policy.excluded, config_.restore_time_ms);
   }
-  if (!recovery_->await(deadline)) return make_error(Errc::deadline, recovery_->activity());
+  const bool is_downloaded = recovery_->await(deadline);
+  is_recovery_failing_ = !is_downloaded && recovery_->has_failed();
+  if (!is_downloaded) return make_error(Errc::deadline, recovery_->activity());
   TRY(std::exchange(recovery_, nullptr)->install({store_, access}));
   return pending_->load();
 }
@@ -153,6 +155,7 @@ void NodeBackup::cancel_recovery() {
   MutexLock lock(recovery_mutex_);
   if (!recovery_) return;
   recovery_.reset();
+  is_recovery_failing_ = false;
   backup::Recovery::remove_downloads(store_);
 }
 

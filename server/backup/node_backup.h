@@ -57,6 +57,8 @@ class NodeBackup {
   /// as its message, while the download continues in the background. `access` is nullptr before the mount
   /// exists.
   Result<void> recover(storage::MountAccess* access, MonotonicTime deadline) EXCLUDES(recovery_mutex_);
+  /// True while a recovery is repeating a download that has failed. Does not block.
+  bool is_recovery_failing() const { return is_recovery_failing_ || !pending_->error().empty(); }
   /// Ends the download of recover(), because another node has the lease. Pending databases stay pending.
   void cancel_recovery() EXCLUDES(recovery_mutex_);
 
@@ -133,6 +135,7 @@ class NodeBackup {
   Mutex recovery_mutex_{"NodeBackup.recovery"};
   std::unique_ptr<backup::Recovery> recovery_ GUARDED_BY(recovery_mutex_);
   Epoch recovery_epoch_ GUARDED_BY(recovery_mutex_);  ///< of the campaign that has begun recovery_
+  std::atomic<bool> is_recovery_failing_ = false;
   /// flush_first_store() has failed in this term, so finish() does not wait out the same outage again.
   /// The outcome of flush_first_store() in this term. After a failure, later uploads no longer wait for an
   /// outage.

@@ -284,6 +284,7 @@ std::string status_json(const NodeStatus& s) {
   if (!s.forwarding.tokens.empty()) out["write_tokens"] = tokens_json(s.forwarding.tokens);
   if (!s.overlap.empty()) out["overlap"] = clean_utf8(s.overlap);
   if (!s.recovery.empty()) out["recovery"] = clean_utf8(s.recovery);
+  if (s.is_recovery_failing) out["recovery_failing"] = true;
   if (s.certificate_expires_ms) out["certificate_expires"] = format_utc(*s.certificate_expires_ms);
   json::array subscription;
   for (const std::string& pattern : s.subscription) subscription.emplace_back(clean_utf8(pattern));

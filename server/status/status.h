@@ -104,6 +104,7 @@ struct NodeStatus {
   std::string recovery{};             ///< the activity of a static primary that is still restoring its backup
   std::size_t pending_databases = 0;  ///< that a recovery has yet to download, although the node serves
   std::string pending_error{};        ///< of one of those downloads
+  bool is_recovery_failing = false;
 
   bool has_broken_disk() const {
     return election && election->disk.state == cluster::DiskHealth::State::broken;

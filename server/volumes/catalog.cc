@@ -108,12 +108,30 @@ Result<std::unique_ptr<cluster::Leaser>> VolumeCatalog::leaser_of(const std::str
   return make_leaser(config, [] { return std::make_shared<Secrets>(); });
 }
 
+// The file is outside the data directory if the service has evicted this machine's copy.
+bool VolumeCatalog::is_this_machine(const std::string& name, const std::string& holder_url) const {
+  return std::ranges::any_of(
+      std::array{host_.data_dir_of(name), host_.directory_of(name)}, [&](const auto& directory) {
+        const auto own = read_file(real_file_system(), directory + VolumeFiles::kHolder, 4096);
+        return own.has_value() && as_text(*own) == holder_url;
+      });
+}
+
+Result<std::string> VolumeCatalog::last_other_holder(const std::string& name, unsigned generation) const {
+  TRY_ASSIGN(const std::string present, other_holder(name, generation, Expiry::ignored));
+  if (!present.empty()) return present;
+  TRY_ASSIGN(const auto leaser, leaser_of(name, generation));
+  TRY_ASSIGN(const cluster::ClusterRecord stored, leaser->read_record(deadline_in(kLeaseRequestLimit)));
+  TRY_ASSIGN(const cluster::Record record, cluster::parse_record(stored.text));
+  if (record.members.empty() || is_this_machine(name, record.members.front().url)) return "";
+  return record.members.front().hostname;
+}
+
 Result<std::string> VolumeCatalog::other_holder(const std::string& name, unsigned generation,
                                                 Expiry expiry) const {
   TRY_ASSIGN(const auto leaser, leaser_of(name, generation));
   TRY_ASSIGN(auto holder, leaser->primary(deadline_in(kLeaseRequestLimit)));
-  const auto own = read_file(real_file_system(), host_.data_dir_of(name) + VolumeFiles::kHolder, 4096);
-  if (!holder || holder->url == as_text(value_or(own, {}))) return "";
+  if (!holder || is_this_machine(name, holder->url)) return "";
   TRY_ASSIGN(const Config config, host_.node_config(name, generation));
   if (expiry == Expiry::awaited && !config.keeps_lease()) {
     TRY_ASSIGN(holder,

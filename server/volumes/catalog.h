@@ -32,6 +32,9 @@ class VolumeCatalog {
   enum class Expiry { ignored, awaited };
   /// The machine that holds the lease of `generation`, unless that is this machine or none.
   Result<std::string> other_holder(const std::string& name, unsigned generation, Expiry expiry) const;
+  /// Like other_holder(), but also a machine that had the volume last, and has handed it back. After a
+  /// take-over, that is still the former machine, even if it is this one.
+  Result<std::string> last_other_holder(const std::string& name, unsigned generation) const;
   /// Keeps the backup.
   Result<void> mark_removed(const std::string& name, unsigned generation) const;
   /// Frees the lease of another machine, and waits until that machine must have noticed it.
@@ -41,6 +44,7 @@ class VolumeCatalog {
 
  private:
   VolumeCatalog(const VolumeHost& host, Config shared) : host_(host), shared_(std::move(shared)) {}
+  bool is_this_machine(const std::string& name, const std::string& holder_url) const;
   Result<bool> has_data(const std::string& directory) const;
   Result<std::unique_ptr<cluster::Leaser>> leaser_of(const std::string& name, unsigned generation) const;
 

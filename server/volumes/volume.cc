@@ -183,7 +183,8 @@ Result<void> ContainerVolume::mount(const std::string& user, Repetition repetiti
   const std::string remedy =
       config.keeps_lease()
           ? ". To move it here, stop its containers there, and run `sluice volumes take-over " + name_ + "`"
-          : "; stop its containers there first";
+          : "; stop its containers there first. If none runs, `sluice status` there says why it keeps the "
+            "volume";
   Result<void> result;
   while (result.has_value() && (state_ != State::ready || answered_ < request)) {
     if (state_ != State::held_elsewhere) holder_deadline = deadline_in(holder_wait);
@@ -213,7 +214,9 @@ Result<void> ContainerVolume::unmount(const std::optional<std::string>& user) {
   if (!user) saved_.users.clear();
   if (user && saved_.users.extract(*user).empty()) return {};
   wake();
-  return save();
+  // The container has gone, also if the disk is full.
+  ignore_error(save(), "the next service notices that nothing has the volume mounted");
+  return {};
 }
 
 bool ContainerVolume::await_settled(MonotonicTime deadline) {
@@ -251,11 +254,13 @@ Result<void> ContainerVolume::remove(bool everywhere) {
       if (generation == 0) {
         TRY_ASSIGN(generation, catalog.current_generation(name_));
       }
-      TRY_ASSIGN(const std::string holder,
-                 catalog.other_holder(name_, generation, VolumeCatalog::Expiry::awaited));
+      // Otherwise, cleaning up on a former machine would end the volume while its container is stopped.
+      TRY_ASSIGN(const std::string holder, catalog.last_other_holder(name_, generation));
       if (holder.empty()) TRY(catalog.mark_removed(name_, generation));
-      LOG_INFO("{0}: removed{1}; the option from={0}/{2} gives its data", name_,
-               holder.empty() ? "" : " only from this machine, because " + holder + " has it", generation);
+      LOG_INFO(
+          "{0}: removed{1}; the option from={0}/{2} gives its data", name_,
+          holder.empty() ? "" : " only from this machine; `sluice volumes remove` would end it everywhere",
+          generation);
     }
     const std::string directory = host_.directory_of(name_);
     TRY(fuse::Mount::clear_mount_point(host_.mountpoint_of(name_)));
@@ -373,8 +378,10 @@ bool ContainerVolume::must_stop_node(State state) {
       LOG_WARN("{}: this machine keeps the volume until the bucket has its last changes: {}", name_,
                uploaded.error().message);
     if (uploaded.has_error()) reason_ = uploaded.error().message;
-    // A node that is restoring goes on, so that the engine's next attempt finds the data.
-    const bool has_work = uploaded.has_error() || state == State::waiting;
+    // A node that is restoring goes on, so that the engine's next attempt finds the data. If that fails, as
+    // on a full disk, it must not keep the volume from the other machines.
+    const bool has_work = uploaded.has_error() || state == State::waiting ||
+                          (state == State::restore_failing && follows_unclean_stop_);
     if (has_work && life_ != Life::abandoned) return false;
   }
   publish(State::stopping, "its node is stopping");
@@ -389,7 +396,9 @@ std::pair<ContainerVolume::State, std::string> ContainerVolume::judge(const json
   if (const std::string overlap = net::json_text(status, "/overlap"); !overlap.empty())
     return {State::fenced, overlap};
   if (election == "fenced") return {State::fenced, reason};
-  if (election == "in use") return {State::held_elsewhere, reason};
+  if (election == "in use" && store_error.empty()) return {State::held_elsewhere, reason};
+  if (status.as_object().contains("recovery_failing"))
+    return {State::restore_failing, reason.empty() ? "its download is failing" : reason};
   if (const std::string pending = net::json_text(status, "/pending_databases"); !pending.empty())
     return {State::waiting, "downloading " + pending + " database(s)"};
   if (election == "leading" && net::json_text(status, "/role") == "primary") return {State::ready, "in use"};
@@ -546,9 +555,14 @@ void ContainerVolume::evict_if_old() {
     return;
   LOG_INFO("{}: removing this machine's copy, which has not been used for a week", name_);
   const std::string moved = host_.directory_of(name_) + "/evicted";
-  if (remove_tree(moved).has_value() &&
-      real_file_system().rename(host_.data_dir_of(name_), moved).has_value())
-    ignore_error(remove_tree(moved), "it only takes space");
+  if (remove_tree(moved).has_error() ||
+      real_file_system().rename(host_.data_dir_of(name_), moved).has_error())
+    return;
+  // A removal must still know whether this machine had the volume last.
+  ignore_error(real_file_system().rename(moved + VolumeFiles::kHolder,
+                                         host_.directory_of(name_) + VolumeFiles::kHolder),
+               "a removal then affects only this machine");
+  ignore_error(remove_tree(moved), "it only takes space");
 }
 
 }  // namespace sluice::server

@@ -49,8 +49,8 @@ class ContainerVolume {
   /// Returns true once the volume has a user, or has nothing left to upload or release. False at `deadline`.
   bool await_settled(MonotonicTime deadline) EXCLUDES(mutex_);
   /// Removes the volume from this machine, but keeps its directory under another name if the bucket may lack
-  /// some of it. With `everywhere`, a new volume with its name starts empty, unless another machine has this
-  /// one. Errc::in_use: it has a user, or its last upload is still running.
+  /// some of it. With `everywhere`, a new volume with its name starts empty, unless another machine had this
+  /// one last. Errc::in_use: it has a user, or its last upload is still running.
   Result<void> remove(bool everywhere) EXCLUDES(mutex_);
 
   const Settings& options() const { return options_; }
@@ -62,7 +62,7 @@ class ContainerVolume {
   Result<std::string> get(const std::string& target) const;
 
  private:
-  enum class State { stopped, waiting, held_elsewhere, ready, fenced, stopping };
+  enum class State { stopped, waiting, restore_failing, held_elsewhere, ready, fenced, stopping };
   /// What volume.json has, apart from the options.
   struct Saved {
     unsigned generation = 0;  ///< 0 until the first mount

@@ -1,19 +1,28 @@
 """Volumes that follow their containers (decision 0052), through the protocol that Docker speaks."""
 
+import concurrent.futures
 import contextlib
 import datetime
 import glob
 import json
 import os
 import sqlite3
+import subprocess
+import sys
 import time
 
 from cases import BINARY, ROOT, ClusterCase, wait_until
-from nodes import PATIENCE
+from nodes import PATIENCE, detach, small_disk
 from object_stores import Minio, use_credentials
 from volume_hosts import Refusal, VolumeHost
 
 FAILOVER = f"lease.ttl: {4 * PATIENCE:.0f}s\n"
+KILLED_WRITER = """
+import os, sqlite3, sys
+db = sqlite3.connect(sys.argv[1], isolation_level=None)
+db.execute("INSERT INTO t VALUES('only in the WAL')")
+os._exit(0)
+"""
 
 
 def open_database(volume):
@@ -110,6 +119,20 @@ class OneMachine(VolumeCase):
         self.one.await_idle()
         self.visit(self.one, "abcde", name="copy", **{"from": "data"})
 
+    def test_unmount_at_a_shutdown_keeps_the_databases_that_are_not_uploaded(self):
+        volume = self.one.attach()
+        self.one.link.cut()
+        add(volume, "a")
+        subprocess.run([sys.executable, "-c", KILLED_WRITER, volume + "/app.db"], check=False, timeout=60)
+        self.one.kill_service()
+        subprocess.run(["umount", "--force", "--lazy", volume, self.one.directory + "/data/mount"], check=True, timeout=30)
+        wait_until(lambda: not self.one.node_processes(), 90, self.one.log_text)
+        self.one.link.heal()
+        self.one.start().await_idle()
+        self.assertEqual(glob.glob(self.one.directory + "/data/data/lost+found/*"), [])
+        with contextlib.closing(open_database(self.one.attach(name="copy", **{"from": "data"}))) as db:
+            self.assertEqual(db.execute("SELECT x FROM t").fetchall(), [("a",), ("only in the WAL",)])
+
     def test_machine_that_was_taken_over_cannot_damage_the_data(self):
         two = self.host("two")
         old = self.one.attach()
@@ -137,6 +160,7 @@ class OneMachine(VolumeCase):
         self.one.attach()
         two.command("volumes", "take-over", "--config", two.config, "data")
         self.one.await_idle()
+        self.one.call("Remove", "data")
         self.visit(two, "a")
 
     def test_removal_keeps_the_backup_and_gives_a_new_volume_nothing(self):
@@ -215,6 +239,39 @@ class Failover(VolumeCase):
         self.one.await_idle()
         self.visit(self.two, "a")
 
+    def test_waiting_machine_lets_the_holder_upload_after_an_outage_of_both(self):
+        ttl = 12 * PATIENCE
+        holder, waiter = (self.host(name, f"lease.ttl: {ttl:.0f}s\n") for name in ("holder", "waiter"))
+        volume = holder.attach()
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            waiting = pool.submit(waiter.attach)
+            wait_until(lambda: "election: in use" in waiter.log_text(), 60, waiter.log_text)
+            for host in holder, waiter:
+                host.link.cut()
+            add(volume, "a")
+            pool.submit(holder.release, volume)
+            time.sleep(ttl)
+            waiter.link.heal()
+            wait_until(lambda: "the lease store answers again" in waiter.log_text(), 60, waiter.log_text)
+            time.sleep(ttl / 4)
+            holder.link.heal()
+            self.assert_has(waiting.result(), "a")
+
+    def test_machine_without_space_leaves_the_volume_to_the_others(self):
+        volume = self.one.attach()
+        add(volume, "a")
+        with open(volume + "/large", "wb") as file:
+            file.write(os.urandom(12 << 20))
+        self.one.release(volume)
+        self.two.kill_service()
+        small_disk(self.two.directory, 8)
+        self.addCleanup(detach, self.two.directory)
+        self.two.start().call("Create", "data")
+        self.assertRaises(TimeoutError, self.two.call, "Mount", "data", seconds=1, ID="impatient")
+        wait_until(lambda: "No space left" in self.two.log_text(), 60, self.two.log_text)
+        wait_until(lambda: not self.two.node_processes(), 150, self.two.log_text)
+        self.visit(self.one, "a")
+
     def test_writes_resume_after_an_outage_in_which_no_machine_took_over(self):
         volume = self.one.attach()
         add(volume, "a")
@@ -264,8 +321,7 @@ class Failover(VolumeCase):
     def test_volume_of_a_lost_machine_can_be_removed(self):
         add(self.one.attach(sync="backup"), "a")
         self.one.crash()
-        self.two.call("Create", "data")
-        self.two.call("Remove", "data")
+        self.two.command("volumes", "remove", "--config", self.two.config, "data")
         self.visit(self.two, "")
 
     def test_removal_on_one_machine_is_not_silent_on_another(self):
@@ -273,6 +329,8 @@ class Failover(VolumeCase):
         volume = self.two.attach()
         self.one.call("Remove", "data")  # only its own copy, because the volume is in use
         self.two.release(volume)
+        self.one.call("Create", "data")
+        self.one.call("Remove", "data")  # likewise, because the other machine had it last
         self.visit(self.one, "a")
         self.one.call("Remove", "data")
         self.assertRaisesRegex(Refusal, "removed on another machine.*from=data/1", self.two.attach)
