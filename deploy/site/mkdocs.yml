@@ -6,10 +6,11 @@ use_directory_urls: false
 theme:
   name: material
   font: false
-  features: [navigation.footer, content.code.copy, search.highlight]
+  features: [navigation.footer, content.code.copy, search.highlight, toc.integrate]
   palette:
     - {media: "(prefers-color-scheme: light)", scheme: default, primary: blue grey, toggle: {icon: material/weather-night, name: Dark}}
     - {media: "(prefers-color-scheme: dark)", scheme: slate, primary: blue grey, toggle: {icon: material/weather-sunny, name: Light}}
+extra_css: [site.css]
 markdown_extensions:
   - tables
   - toc:
