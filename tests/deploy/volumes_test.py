@@ -176,6 +176,9 @@ class OneMachine(VolumesCase):
         writer.issues[1] = "first"
         self.assertEqual(self.sh("docker inspect --format '{{.State.Pid}}' $(docker ps --quiet)"), container)
         self.wait_for("systemctl is-active sluice-volumes", "^active")
+        run("ip link set node1 down")  # the shutdown cannot upload the next issue
+        self.sh(f"curl -fsS -H 'Authorization: token {writer.token}' --json '{{\"title\": \"second\"}}' http://127.0.0.1:3000/api/v1/repos/alice/notes/issues")
+        writer.issues[2] = "second"
         self.machines["node1"].reboot()  # without a network, so also without the bucket
         self.wait_for("curl -fsS http://127.0.0.1:3000/api/v1/version", "version")
         self.plug_in("node1", self.machines["node1"])
@@ -190,7 +193,7 @@ class OneMachine(VolumesCase):
         self.assertIn("stop it first", self.refused("sluice undo before-upgrade"))
         self.sh(undo)
         wait_until(writer.answers, 120, self.logs)
-        self.assertEqual([issue["title"] for issue in json.loads(writer.request("repos/alice/notes/issues"))], ["first"])
+        self.assertEqual([issue["title"] for issue in json.loads(writer.request("repos/alice/notes/issues"))], ["second", "first"])
         self.sh(rehearsal + "test -e rehearsal/gitea/app.ini")
         self.follow(PAGE, "Copy a volume", self.shell_on("node1"))
         self.assertIn("sqlite3", self.sh("docker run --rm --network none -v trial:/data busybox cat /data/gitea/app.ini; docker volume rm trial"))
