@@ -49,7 +49,10 @@ jobs:
       PART: ${{ matrix.part }}
       XDG_CACHE_HOME: /var/cache/tests
     steps:
+      # The tests of upgrades build the previous release from the history. Without git, the checkout would have none.
+      - run: apt-get update && apt-get install -y --no-install-recommends git ca-certificates && git config --system safe.directory '*'
       - uses: actions/checkout@v4
+        with: {fetch-depth: 0}
       - uses: mamba-org/setup-micromamba@v2
         with: {micromamba-binary-path: /usr/local/bin/micromamba, init-shell: none}
       # Restore earlier results, so that these three parts run only if their inputs have changed.
