@@ -119,27 +119,50 @@ class Version01(GoldenCase):
         self.check_backup(self.expected["encrypted"], *self.use_encrypted_backup())
 
 
-class History01(GoldenCase):
+class Version02(Version01):
+    version = "0.2"
+
+
+class HistoryCase(GoldenCase):
     def check_states(self, states):
         for moment, expected in states.items():
             self.sluice("restore", "--all", "--timestamp", moment, "-o", restored := self.output(), self.url())
             self.assertEqual(describe(restored), expected, moment)
 
-    def test_old_points_of_files_are_merged_and_stay_restorable(self):
-        subprocess.run(["tar", "-xf", GOLDEN / "0.1/history.tar.xz", "--warning=no-timestamp", "-C", self.root], check=True)
+    def unpack(self, version):
+        """Returns the expected state at each time, and checks them."""
+        subprocess.run(["tar", "-xf", GOLDEN / version / "history.tar.xz", "--warning=no-timestamp", "-C", self.root], check=True)
         states = json.loads(Path(self.root, "history.json").read_text())
         self.check_states(states)
+        return states
 
-        def objects():
-            return sum(len(names) for _, _, names in os.walk(self.directory + "/.sluice-files"))
-
-        before = objects()
+    def continue_backup(self, states):
+        """Returns a node that has added one state."""
         node = self.backed_up(extra=[*FAST, *CENTURY])
         node.wait_ready()
         with open(node.path("app.log"), "a", encoding="ascii") as log:
             log.write("after the upgrade\n")
         self.sync(node)
         states[now()] = describe(node.mount)
+        return node
+
+
+class History01(HistoryCase):
+    def test_old_points_of_files_are_merged_and_stay_restorable(self):
+        def objects():
+            return sum(len(names) for _, _, names in os.walk(self.directory + "/.sluice-files"))
+
+        states = self.unpack("0.1")
+        before = objects()
+        node = self.continue_backup(states)
         wait_until(lambda: objects() < before / 3, 30, lambda: f"{objects()} of {before} objects are left\n{node.log_tail()}")
+        self.check_states(states)
+        self.sluice("backup", "verify", "--url", node.url)
+
+
+class History02(HistoryCase):
+    def test_merged_points_of_files_stay_restorable(self):
+        states = self.unpack("0.2")
+        node = self.continue_backup(states)
         self.check_states(states)
         self.sluice("backup", "verify", "--url", node.url)
