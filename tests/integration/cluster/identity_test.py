@@ -214,7 +214,7 @@ class Restore(IdentityCase):
             fcntl.lockf(old, fcntl.LOCK_EX, 1, RESERVED_BYTE)
             rename_over(self.backup(), path)
             time.sleep(6)  # longer than the mount checks every writer
-            self.assertRaises(OSError, open, path + "-journal", "w+b")
+            self.assertRaises(OSError, os.open, path + "-journal", os.O_RDWR | os.O_CREAT)  # with the flags of SQLite
             self.open(path, WRITE)
 
     def test_fence_survives_hot_restart(self):
