@@ -483,7 +483,9 @@ def has_exited(pid):
     except ProcessLookupError:
         return True
     try:
-        return bool(select.select([handle], [], [], 0)[0])
+        poll = select.poll()
+        poll.register(handle, select.POLLIN)
+        return bool(poll.poll(0))
     finally:
         os.close(handle)
 
