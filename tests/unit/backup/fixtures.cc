@@ -43,6 +43,14 @@ MemoryStore::Fault MemoryStore::begin_request() {
   return std::this_thread::get_id() == owner_ && before_request ? before_request() : Fault::none;
 }
 
+void MemoryStore::run_on_other_thread(const std::function<void()>& work) {
+  std::thread([&] {
+    const std::thread::id caller = owner_.exchange(std::this_thread::get_id());
+    work();
+    owner_ = caller;
+  }).join();
+}
+
 Result<void> MemoryStore::store(const std::string& key, const Bytes& bytes, IfExists if_exists) {
   if (before_write) TRY(before_write(key));
   MutexLock lock(mutex_);

@@ -25,7 +25,9 @@ class ManualClock final : public Clock {
   std::atomic<std::int64_t> ms_{1'800'000'000'000};
 };
 
-/// Faults apply only to calls from the thread that created the store, which keeps a seeded run repeatable.
+/// Faults apply only to calls from the thread that created the store, so `before_request` needs no mutex.
+/// Where that thread shares requests with others, as in for_each_in_parallel(), a seed may not repeat
+/// exactly.
 class MemoryStore final : public ObjectStore {
  public:
   enum class Fault {
@@ -41,6 +43,9 @@ class MemoryStore final : public ObjectStore {
   /// Runs on any thread before an object is stored. Its error refuses the write.
   std::function<Result<void>(const std::string& key)> before_write;
   void deliver_delayed();
+  /// For a `before_request` that plays another node or another thread. Runs `work` on a new thread, which
+  /// holds none of the caller's mutexes and receives the faults, and waits for it.
+  void run_on_other_thread(const std::function<void()>& work);
   /// For tests that damage an object. No request may be running.
   Bytes& content(const std::string& key) { return objects_.at(key).first; }
 
@@ -69,7 +74,7 @@ class MemoryStore final : public ObjectStore {
 
   Clock& clock_;
   const std::string url_ = "memory:";
-  const std::thread::id owner_ = std::this_thread::get_id();
+  std::atomic<std::thread::id> owner_{std::this_thread::get_id()};
   std::atomic<std::uint64_t> requests_{0};
   std::atomic<std::uint64_t> bytes_read_{0};
   Mutex mutex_;

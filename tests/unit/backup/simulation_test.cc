@@ -68,7 +68,7 @@ class Simulation {
     if (depth_ < 2 && chance(10)) {
       ++depth_;
       clock_.advance(static_cast<std::int64_t>(random_() % 2000));
-      background_work();
+      store_.run_on_other_thread([this] { background_work(); });
       --depth_;
     }
     return chance(94) ? Fault::none

@@ -328,7 +328,7 @@ class FileSimulation : public FileHistory {
 
   Fault next_fault() {
     if (chance(5) && !std::exchange(is_interrupted_, true)) {
-      maintain();
+      store_.run_on_other_thread([this] { maintain(); });
       is_interrupted_ = false;
     }
     return chance(97) ? Fault::none
