@@ -13,6 +13,7 @@
 #include "storage/ltx/decoder.h"
 #include "storage/mount_access.h"
 #include "storage/sqlite/database_header.h"
+#include "storage/tree/ordinary_files.h"
 #include "tests/fault/powerloss/app_mount.h"
 
 namespace sluice::powerloss {
@@ -184,6 +185,8 @@ std::string PrimaryNode::check_content(const std::string& name) {
     if (sql.open_code() == SQLITE_OK) (void)sql.value("pragma wal_checkpoint(truncate)");
   }
   capture(name);
+  // Without syncs, a first transaction can leave bytes that pages would lose. They stay an ordinary file.
+  if (database->deleted() && storage::is_ordinary_file(*store_, name)) return "";
   Bytes content = load(path);
   const auto header = sqlite::parse_database_header(content);
   std::uint32_t pages = 0;
