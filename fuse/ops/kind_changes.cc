@@ -24,8 +24,12 @@ bool KindChanges::before_first_page(const NodeView& node, const OpenFile& writer
   const bool is_sqlite = (p_.store == nullptr && sqlite::looks_like_database(data)) ||
                          (!writer.write_only && !writer.has_emptied &&
                           names_.detector().may_be_first_page(node.names->path, data));
-  if (is_sqlite) make_database(node, {0, storage::kEndOfFile});
-  return is_sqlite;
+  if (!is_sqlite) return false;
+  // Capture does not follow a journal that is an ordinary file, so its rollback must end as it has begun.
+  if (p_.store != nullptr && storage::is_ordinary_file(*p_.store, node.names->path + "-journal"))
+    return false;
+  make_database(node, {0, storage::kEndOfFile});
+  return true;
 }
 
 void KindChanges::before_flush(Request request, InodeId id, HandleId handle, const Then& then) {

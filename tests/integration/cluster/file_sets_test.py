@@ -263,6 +263,20 @@ class Copies(FileSetCase):
     def test_temporary_names(self):
         self.check_every_order(copy_by_rename)
 
+    def test_copy_with_a_hot_journal_replaces_a_database(self):
+        """The transaction has grown the file beyond the size in its header, so the file alone is an ordinary one."""
+        source = self.die_after(self.create(self.outside("j.db")), *SPILL, "UPDATE t SET text = text || zeroblob(2000)")
+        ways = itertools.product((shutil.copyfile, copy_read_write, copy_by_rename), (("", "-journal"), ("-journal", "")))
+        for number, (copy, order) in enumerate(ways):
+            with self.subTest(copy=copy.__name__, order=order):
+                path = self.create(self.primary.path(f"{number}.db"))
+                for suffix in order:
+                    copy(source + suffix, path + suffix)
+                with contextlib.closing(connect(path)) as db:
+                    self.assertEqual(db.execute(CHANGED).fetchone(), (300, 0))
+                self.expect(f"{number}.db", 0)
+                self.expect_writable(f"{number}.db")
+
     def test_copy_over_a_set(self):
         path = self.with_wal(self.primary.path("a.db"))
         ways = itertools.product((shutil.copyfile, copy_read_write, copy_by_rename), (("", "-wal"), ("-wal", "")))
@@ -334,6 +348,7 @@ class Quorum(FileSetCase):
         return primary, self.node("replica", primary)
 
     test_cp = Copies.test_cp
+    test_copy_with_a_hot_journal_replaces_a_database = Copies.test_copy_with_a_hot_journal_replaces_a_database
     check_every_order = Copies.check_every_order
 
     def test_backups_into_the_mount(self):
