@@ -95,7 +95,7 @@ class MountImpl final : public Mount {
         hot_restart_(std::move(hot_restart)),
         nodes_(root_ino, hot_restart_.state.get()),
         handles_(hot_restart_.state.get()),
-        entries_(invalidator_, options.serves_locks),
+        entries_(invalidator_),
         observers_(observer),
         operations_({tree_, nodes_, handles_, observers_, virtual_files, pool, own_threads_, invalidator_,
                      entries_, hot_restart_.state.get(),

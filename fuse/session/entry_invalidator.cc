@@ -2,10 +2,6 @@
 
 namespace sluice::fuse {
 
-EntryInvalidator::EntryInvalidator(Invalidator& invalidator, bool may_defer) : invalidator_(invalidator) {
-  if (may_defer) thread_.emplace("entry-inval", 1);
-}
-
 EntryInvalidator::Deferral::Deferral(EntryInvalidator& owner) : owner_(owner) {
   MutexLock lock(owner_.mutex_);
   ++owner_.deferrals_;
@@ -18,10 +14,9 @@ EntryInvalidator::Deferral::~Deferral() {
 }
 
 void EntryInvalidator::invalidate(InodeId parent, std::string name) {
-  if (!thread_) return invalidator_.entry(parent, name);
   MutexLock lock(mutex_);
   const std::uint64_t number = ++posted_;
-  thread_->post([this, parent, entry = std::move(name)] {
+  thread_.post([this, parent, entry = std::move(name)] {
     invalidator_.entry(parent, entry);
     MutexLock finishing(mutex_);
     ++finished_;

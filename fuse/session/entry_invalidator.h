@@ -1,4 +1,5 @@
-// Invalidates directory entries on a mount whose requests may wait for replication.
+// Invalidates directory entries while requests may wait for replication. That happens with write forwarding,
+// and on any former primary.
 //
 // The kernel locks a directory while it waits for the reply to MKDIR, RMDIR, UNLINK or RENAME, and an
 // invalidation needs the same lock. Waiting for it would be a deadlock:
@@ -8,7 +9,6 @@
 //   waits until the file is gone        removes the file, and invalidates its entry
 #pragma once
 
-#include <optional>
 #include <string>
 
 #include "base/thread_pool.h"
@@ -19,8 +19,7 @@ namespace sluice::fuse {
 /// Thread-safe.
 class EntryInvalidator {
  public:
-  /// Unless `may_defer`, invalidations run on the caller's thread and Deferral has no effect.
-  EntryInvalidator(Invalidator& invalidator, bool may_defer);
+  explicit EntryInvalidator(Invalidator& invalidator) : invalidator_(invalidator) {}
 
   /// Marks a request that holds a directory's lock and waits for replication.
   class Deferral {
@@ -46,7 +45,7 @@ class EntryInvalidator {
   unsigned deferrals_ GUARDED_BY(mutex_) = 0;
   std::uint64_t posted_ GUARDED_BY(mutex_) = 0;
   std::uint64_t finished_ GUARDED_BY(mutex_) = 0;
-  std::optional<ThreadPool> thread_;
+  ThreadPool thread_{"entry-inval", 1};
 };
 
 }  // namespace sluice::fuse
