@@ -91,7 +91,9 @@ Published FileForwarder::settle_former_writes(const View& own) {
     if (const auto listed = store_.manifest().find(path); listed.is_file() && listed.file.is_unconfirmed())
       return Published::no_primary;
   table_.set_state(own.file, FileState::unchanged);
-  return table_.view(own.file).state == FileState::discarded ? Published::failed : Published::yes;
+  const View now = table_.view(own.file);
+  const bool is_lost = now.state == FileState::discarded || now.place == FilePlace::replaced;
+  return is_lost ? Published::failed : Published::yes;
 }
 
 // The caller holds the file's publication lock.
