@@ -183,9 +183,9 @@ class ProxyImpl final : public Proxy {
 
  private:
   /// Empty before serve().
-  std::ranges::subrange<std::deque<ProxyThread>::iterator> threads() {
-    if (!is_serving_) return {};
-    return all_threads_;
+  std::deque<ProxyThread>& threads() {
+    static std::deque<ProxyThread> none;
+    return is_serving_ ? all_threads_ : none;
   }
 
   asio::awaitable<void> accept(tcp::socket socket) {

@@ -35,7 +35,7 @@ NodeApplication::NodeApplication(const Config& config, UniqueFd socket, net::Pro
   if (config.health_check.empty()) return;
   net::HttpClientOptions options;
   options.use_proxy = false;
-  health_client_ = std::move(net::HttpClient::create(options).value());
+  health_client_ = net::HttpClient::create(options).value();
   MutexLock lock(mutex_);
   set_health_problem(kNotChecked);
 }

@@ -16,7 +16,7 @@
 
 namespace sluice::server {
 
-Result<std::string> run_tool(std::vector<std::string> argv, std::chrono::milliseconds timeout) {
+Result<std::string> run_tool(const std::vector<std::string>& argv, std::chrono::milliseconds timeout) {
   const UniqueFd output(::memfd_create("output", MFD_CLOEXEC));
   if (!output) return errno_error("memfd_create", errno);
   SpawnOptions options;
@@ -36,7 +36,7 @@ Result<std::string> run_tool(std::vector<std::string> argv, std::chrono::millise
 Result<void> systemctl(std::vector<std::string> arguments, const Units& units) {
   arguments.insert(arguments.begin(), "systemctl");
   arguments.insert(arguments.end(), units.begin(), units.end());
-  TRY(run_tool(std::move(arguments)));
+  TRY(run_tool(arguments));
   return {};
 }
 

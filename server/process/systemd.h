@@ -18,7 +18,7 @@ using Units = std::vector<std::string>;
 using UnitProperties = std::map<std::string, std::string>;
 
 /// Returns the program's standard output. Errc::io with its error output if it fails.
-Result<std::string> run_tool(std::vector<std::string> argv,
+Result<std::string> run_tool(const std::vector<std::string>& argv,
                              std::chrono::milliseconds timeout = std::chrono::hours(24 * 365));
 /// Runs `systemctl ARGUMENTS... UNITS...`.
 Result<void> systemctl(std::vector<std::string> arguments, const Units& units = {});
