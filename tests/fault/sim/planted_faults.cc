@@ -2,7 +2,6 @@
 
 #include "storage/tree/content/file_table.h"
 #include "storage/tree/manifest/manifest_file.h"
-#include "storage/tree/ordinary_files.h"
 #include "tests/fault/sim/wrap.h"
 
 namespace sluice::sim {
@@ -27,14 +26,6 @@ WRAP(void, write_ahead, (storage::ManifestFile*, storage::ManifestEntries),
      "traitsIcESaIcEEENS0_13ManifestEntryESt4lessIS8_ESaISt4pairIKS8_S9_EEE");
 void wrapped_write_ahead(storage::ManifestFile* file, storage::ManifestEntries entries) {
   if (planted != Plant::stray_directories) real_write_ahead(file, std::move(entries));
-}
-
-WRAP(void, add_unused, (storage::Store&, const storage::MountAccess&, const std::vector<std::string>&),
-     "_ZN6sluice7storage28add_unused_files_to_manifestERNS0_5StoreERKNS0_11MountAccessERKSt6vectorINSt7__"
-     "cxx1112basic_stringIcSt11char_traitsIcESaIcEEESaISC_EE");
-void wrapped_add_unused(storage::Store& store, const storage::MountAccess& access,
-                        const std::vector<std::string>& paths) {
-  if (planted != Plant::stray_files) real_add_unused(store, access, paths);
 }
 
 }  // namespace sluice::sim

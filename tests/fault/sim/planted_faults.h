@@ -11,13 +11,11 @@ enum class Plant {
   unsynced_files,     ///< a sync of the manifest does not sync the files that it lists
   early_publication,  ///< a version counts as published before the quorum has it
   stray_directories,  ///< a replica makes a directory or symbolic link before its manifest file lists it
-  stray_files,  ///< a replica does not list the empty files and hard links that it placed before a crash
 };
 
 inline const std::map<std::string, Plant> kPlants{{"unsynced-files", Plant::unsynced_files},
                                                   {"early-publication", Plant::early_publication},
-                                                  {"stray-directories", Plant::stray_directories},
-                                                  {"stray-files", Plant::stray_files}};
+                                                  {"stray-directories", Plant::stray_directories}};
 
 inline Plant planted = Plant::none;
 
