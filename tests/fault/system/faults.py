@@ -712,8 +712,10 @@ def flip_bits_on(injector, machine):
         return sorted(path for path in paths if os.path.isfile(path) and os.path.getsize(path) > 0 and not path.endswith(SIDE_FILES))
 
     def has_sound_databases():
-        for name in injector.system.oracle.positions(machine):
+        for name, position in injector.system.oracle.positions(machine).items():
             code, report = machine.request("POST", f"/v1/databases/{urllib.parse.quote(name, safe='')}/verify")
+            if code != 200 and injector.system.oracle.positions(machine).get(name) != position:
+                continue  # the other nodes' clients rename and remove databases faster than one pass can verify them
             if code != 200 or not json.loads(report)["ok"]:
                 return False
         return True

@@ -753,7 +753,8 @@ class Appends(Workload):
 
 
 class Counter(Workload):
-    """Increments a number in an ordinary file under flock. The record "ack" has the `number` that an fsync has confirmed."""
+    """Increments a number in an ordinary file under flock. The record "ack" has the `number` that an fsync has confirmed,
+    and the time at which its step `began`. Locks do not cross nodes, so a former primary's fsync can return after its successor's."""
 
     name = "counter"
     needs = frozenset({"forward"})
@@ -765,22 +766,25 @@ class Counter(Workload):
             os.fsync(file.fileno())
 
     def step(self):
+        began = time.monotonic()
         with contextlib.suppress(OSError, ValueError), open(os.path.join(self.folder, "number"), "r+b", buffering=0) as file:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)  # a blocked client could not end during a partition
             number = int(file.read()) + 1
             time.sleep(self.random.choice((0, 0, 0.05)))
             os.pwrite(file.fileno(), b"%08d" % number, 0)
             os.fsync(file.fileno())
-            self.note("ack", number=number)
+            self.note("ack", number=number, began=began)
 
     @classmethod
     def judge(cls, round_, _before, after):
-        highest = 0
+        confirmed = {}  # number: time
         for record in round_.records(cls):
-            if record["number"] <= highest:
-                yield f"{record['node']} has counted to {record['number']} after another client had reached {highest}"
+            reached = max((number for number, at in confirmed.items() if at < record["began"] or number == record["number"]), default=0)
+            if record["number"] <= reached:
+                yield f"{record['node']} has counted to {record['number']} after another client had reached {reached}"
             if round_.must_survive(record):
-                highest = max(highest, record["number"])
+                confirmed[record["number"]] = record["at"]
+        highest = max(confirmed, default=0)
         if highest and not any(after.files.get("counter/number") == digest_of(b"%08d" % number) for number in range(highest, highest + 10_000)):
             yield f"counter/number is below {highest}"
 
@@ -968,6 +972,13 @@ class NameWatcher:
             raise OSError(errno.EBUSY, "the header may be in the WAL")
         return False
 
+    def has_arrived(self, path):
+        """False while a replica has only the ordinary file with which a copy begins (decision 0049). That file follows no rename."""
+        if self.client.is_primary():
+            return True
+        with open(os.path.join(self.client.mount, path + "-pos"), encoding="ascii") as file:
+            return file.read().strip().partition("/")[2] not in ("0000000000000000", "8000000000000000")
+
     def has_possible_name(self, identity):
         """Searches in the order of the renames. A walk of the directories would miss a database that moves during the walk."""
         paths, searched = self.history.possible_names[identity], 0
@@ -987,6 +998,8 @@ class NameWatcher:
         backwards = [] if previous is None else reversed(range(len(names)))
         for index in itertools.chain(range(previous or 0, len(names)), backwards):
             if self.is_at(identity, names[index]):
+                if previous is None and not self.has_arrived(names[index]):
+                    return
                 if previous is not None and index > previous:
                     self.workload.note("followed", identity=identity)
                 self.seen_at[identity] = index
