@@ -193,6 +193,24 @@ void FileModel::apply(const FileCall& call, bool is_certain) {
   if (!is_certain) states_.insert(states_.end(), before.begin(), before.end());
 }
 
+// docs/limits.md, "A power failure": "a directory that was being renamed can leave empty directories under
+// its other name". That needs a database in it, which moves later than the directories.
+void FileModel::allow_empty_directories(const FileCall& rename) {
+  const auto is_moved_database = [&](const auto& name) {
+    return name.first.starts_with(rename.path + '/') && inodes_[name.second].is_database();
+  };
+  for (const Names& before : std::vector<Names>(states_)) {
+    if (std::ranges::none_of(before, is_moved_database)) continue;
+    Names both = before;
+    for (const auto& [path, number] : before) {
+      if (!is_within(path, rename.path) || inodes_[number].type != FileType::directory) continue;
+      inodes_.push_back(Inode(inodes_[number]));
+      both[rename.other + path.substr(rename.path.size())] = inodes_.size() - 1;
+    }
+    states_.push_back(both);
+  }
+}
+
 bool FileModel::give_up(const std::string& path) {
   std::vector<Names> states;
   for (Names names : states_) {

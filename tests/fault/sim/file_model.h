@@ -54,6 +54,8 @@ class FileModel {
   bool accepts(const FileCall& call) const;
   /// Makes an accepted call. Unless `is_certain`, the state without it also stays possible.
   void apply(const FileCall& call, bool is_certain);
+  /// Call after apply() for a rename that the end of its node has interrupted.
+  void allow_empty_directories(const FileCall& rename);
   /// Removes a file that a node has reported as damaged or missing. Returns false, and changes nothing,
   /// unless its writer has lost its power or the file may have been removed.
   bool give_up(const std::string& path);

@@ -184,6 +184,7 @@ void FileWorkload::call_with_paths(std::size_t node, FileCall call) {
   const bool may_be_undone =
       has_faults_ && call.kind == Kind::unlink && model_.inode(*model_.find(call.path)).may_be_absent;
   model_.apply(call, (err == 0 && !may_be_undone) || !is_exact());
+  if (err == kNodeEnded && call.kind == Kind::rename && is_exact()) model_.allow_empty_directories(call);
   if (err != 0) return;
   // A rename or link publishes the writes, unless a failover has given the name to another version.
   if (moved != nullptr && moved->node == node && moved->fd >= 0 && is_current &&
