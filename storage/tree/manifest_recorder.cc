@@ -10,6 +10,7 @@
 #include "storage/tree/decisions.h"
 #include "storage/tree/file_placement.h"
 #include "storage/tree/manifest/extended_attributes.h"
+#include "storage/tree/manifest/local_patterns.h"
 #include "storage/tree/manifest/manifest_file.h"
 #include "storage/tree/ordinary_files.h"
 
@@ -413,12 +414,15 @@ void ManifestRecorder::scan(const std::string& path, Depth depth, ManifestEntrie
   if (entry->type == EntryType::absent) return;
   found.emplace(path, *entry);
   if (entry->type != EntryType::directory || depth == Depth::entry) return;
-  // A file that this node has lost stays listed, until a client reuses its name (adopt_files()).
+  // A file that this node has lost stays listed (adopt_files()), until a client reuses its name or a database
+  // needs that name for a side file.
   for (const auto& [lost, problem] : store_.files().problems()) {
-    const ManifestEntry listed =
-        manifest_parent(lost) == path ? store_.manifest().find(lost) : ManifestEntry();
-    if (listed.is_file() && listed.content == nullptr &&
-        !value_or(store_.fs().exists(store_.backing_path(lost)), true))
+    if (manifest_parent(lost) != path) continue;
+    const ManifestEntry listed = store_.manifest().find(lost);
+    if (const std::string database = side_file_base(lost); !database.empty() && store_.is_logged(database))
+      store_.files().clear_problem(lost);
+    else if (listed.is_file() && listed.content == nullptr &&
+             !value_or(store_.fs().exists(store_.backing_path(lost)), true))
       found.emplace(lost, listed);
   }
   const auto children = store_.fs().list(path.empty() ? store_.fs_dir() : store_.backing_path(path));
