@@ -170,6 +170,20 @@ Result<void> start_services(const Units& units) {
   return systemctl({"start", "--no-block"}, services);
 }
 
+Result<void> stop_services(const Units& units) {
+  if (units.empty()) return {};
+  const Result<void> stopped = systemctl({"stop"}, units);
+  if (stopped.has_value()) return {};
+  // A socket with a waiting client keeps asking for the start of its service. Without a permit nothing
+  // starts, but each request cancels a stop, which systemctl reports as a failure. So the units' states
+  // decide.
+  for (const std::string& name : units) {
+    TRY_ASSIGN(UnitProperties unit, show_unit(name));
+    if (unit["ActiveState"] != "inactive" && unit["ActiveState"] != "failed") return stopped;
+  }
+  return {};
+}
+
 Result<int> run_services(const std::string& mountpoint, const Units& units) {
   TRY_ASSIGN(Signals signals, Signals::create());
   ::prctl(PR_SET_PDEATHSIG, SIGKILL);
@@ -184,7 +198,7 @@ Result<int> run_services(const std::string& mountpoint, const Units& units) {
   TRY(start_services(units));
   const Result<int> status = watch_unit(signals, {mountpoint, units.front()});
   withdraw_permits(units);
-  TRY(systemctl({"stop"}, units));
+  TRY(stop_services(units));
   return status;
 }
 

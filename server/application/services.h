@@ -28,6 +28,9 @@ bool is_job(UnitProperties& unit);
 /// services that depend on them. Does not wait for the services.
 Result<void> start_services(const Units& units);
 
+/// Stops the `units`, which must have no permits, and waits for that. Fails if one of them still runs.
+Result<void> stop_services(const Units& units);
+
 /// The main function of `sluice internal-service`. Returns the status of the first unit if that has failed,
 /// or if systemd was about to restart it, and otherwise 0.
 Result<int> run_services(const std::string& mountpoint, const Units& units);

@@ -300,7 +300,7 @@ Result<void> guard_and_stop(const Instance& instance, const Units& services) {
   for (const std::string& unit : services)
     TRY(write_unit_file(instance.service_drop_in(unit), service_drop_in(unit, instance.unit())));
   TRY(systemctl({"daemon-reload"}));
-  return services.empty() ? Result<void>() : systemctl({"stop"}, services);
+  return stop_services(services);
 }
 
 /// Stops the services, and moves their files to the node.
