@@ -77,7 +77,8 @@ def start_control_plane():
                  "--service-cluster-ip-range=10.96.0.0/24", "--kubelet-preferred-address-types=InternalIP")
     wait_for("kubectl get --raw /readyz", "kube-apiserver")
     options = [f"--kubeconfig={KUBECONFIG}", "--leader-elect=false", "--secure-port=0"]
-    start_daemon("kube-scheduler", "kube-scheduler", *options)
+    # The scheduler can miss that a pod's claim was bound, and by default looks again only after five minutes (Kubernetes issue 73216).
+    start_daemon("kube-scheduler", "kube-scheduler", *options, "--pod-max-in-unschedulable-pods-duration=10s")
     start_daemon("kube-controller-manager", "kube-controller-manager", *options, f"--root-ca-file={STATE}/certs/apiserver.crt",
                  f"--service-account-private-key-file={STATE}/accounts.key", f"--flex-volume-plugin-dir={STATE}/plugins")
 
