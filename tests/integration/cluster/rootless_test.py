@@ -68,7 +68,7 @@ class Rootless(ClusterCase):
             return found.st_uid, found.st_gid, stat.S_IMODE(found.st_mode)
         wait_until(lambda: os.path.exists(last.path("tenant/app.db")) and attributes(last) == (12, 34, 0o440), 30, "the owner")
         # A replica serves its followers from its log, which has a new database before the mount does.
-        wait_until(lambda: os.path.exists(middle.path("tenant/app.db")), 30, "the file on the middle node")
+        wait_until(lambda: os.path.exists(os.path.join(middle.data, "fs/tenant/app.db")), 30, "the file on the middle node")
         self.assertEqual(attributes(middle), (USER, USER, 0o600))
         self.assertEqual(self.sqlite(middle.path("tenant/app.db"), "SELECT count(*) FROM t"), "100")
 
