@@ -736,13 +736,25 @@ class Appends(Workload):
         return None
 
     @classmethod
+    def count_records_before_zeros(cls, log, digest):
+        """Like count_records(), for a log whose last records a power failure has turned into NUL bytes."""
+        for length in range(1, cls.MOST_RECORDS + 1):
+            records = b"".join(cls.record(log, number) for number in range(length))
+            for count in range(length):
+                if digest_of(records[:count * cls.RECORD_BYTES].ljust(len(records), b"\0")) == digest:
+                    return count
+        return None
+
+    @classmethod
     def judge(cls, round_, before, after):
         yield from (f"{path} has changed since the last check" for path, digest in before.files.items() if after.files.get(path) != digest)
         counts = collections.defaultdict(int)
         for path in after.files.keys() - before.files.keys():
             log = os.path.basename(path).partition("@")[0]
             count = cls.count_records(log, after.files[path])
-            if count is None and not round_.may_lose_power:
+            if count is None and round_.may_lose_power:
+                count = cls.count_records_before_zeros(log, after.files[path])
+            elif count is None:
                 yield f"{path} has a wrong, missing or doubled record"
             counts[log] = max(counts[log], count or 0)
         for record in round_.records(cls):
