@@ -28,7 +28,7 @@ class Proxy:
         self.lock = threading.Lock()
         self.open_gate = threading.Event()
         self.open_gate.set()
-        self.stalls_clients = True
+        self.stalls_clients = self.stalls_target = True
         self.refusing = False
         self.corrupt_after = None
         self.closed = False
@@ -49,12 +49,17 @@ class Proxy:
 
     def stall(self):
         """Stops forwarding, but keeps the connections open, until the fault is cleared."""
-        self.stalls_clients = True
+        self.stalls_clients = self.stalls_target = True
         self.open_gate.clear()
 
     def stall_target(self):
         """Like stall(), but the clients' data still reaches the target."""
-        self.stalls_clients = False
+        self.stalls_clients, self.stalls_target = False, True
+        self.open_gate.clear()
+
+    def stall_clients(self):
+        """Like stall(), but the target's data still reaches the clients."""
+        self.stalls_clients, self.stalls_target = True, False
         self.open_gate.clear()
 
     def heal(self):
@@ -116,7 +121,7 @@ class Proxy:
                     while source.recv(1 << 16):
                         pass
                     break
-                if from_primary or self.stalls_clients:
+                if self.stalls_target if from_primary else self.stalls_clients:
                     self.open_gate.wait()
                 if not from_primary and data.startswith(b"GET /v1/stream"):
                     self.streams.add(source)

@@ -252,8 +252,10 @@ class Permissions(MetadataCase):
         replica.primary_url = f"http://127.0.0.1:{link.port}"
         replica.start()
         replica.wait_ready()
-        link.stall()
+        link.stall_clients()
+        link.recording = bytearray()
         self.file(primary.path("upload"), "the primary merges all updates of the manifest until the replica has this file")
+        wait_until(lambda: b"upload" in link.recording, 30, "the primary has sent an update without the database")
         create(primary, "tenant/app.db", 0o640)
         os.chmod(primary.path("tenant"), 0o750)
         wanted = tree(primary)
