@@ -880,8 +880,15 @@ class Forwarding(FilesCase):
         link.stall_target()
         write(primary.path("a"), b"333")
         threading.Timer(0.5, link.heal).start()
-        with contextlib.suppress(OSError):
-            os.fstat(replaced)
+
+        def is_refused():
+            try:
+                os.fstat(replaced)
+            except OSError as error:
+                return error.errno == errno.ESTALE
+            return False
+        # The names are replaced one by one, and the kernel is told afterwards. Until then, the check succeeds and fetches nothing.
+        wait_until(is_refused, 10, "the replica refuses the replaced file")
         self.assertEqual(read(replica.path("a")), b"333")
 
     def test_writer_fetches_the_last_version_after_a_stale_stat(self):
