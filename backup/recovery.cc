@@ -188,7 +188,8 @@ void Recovery::run() {
       return;
     }
     has_failed_ = true;
-    const bool has_files = !value_or(local_.fs().list(local_.fs_dir()), {}).empty();
+    const bool has_files =
+        !value_or(local_.fs().list(local_.fs_dir()), {}, "it only chooses a message").empty();
     activity_ = (has_files ? "this node keeps its files in " + local_.fs_dir() + ", but first"
                            : "this node has no data and") +
                 " waits for its backup: " + done.error().message;
@@ -306,7 +307,8 @@ Result<std::map<std::string, Recovery::Sources>> Recovery::find_sources() {
     }
     archives.push_back(std::move(*names));
   }
-  const bool has_data = !sources.empty() || !value_or(local_.fs().list(local_.fs_dir()), {}).empty();
+  TRY_ASSIGN(const auto own_entries, empty_if_missing(local_.fs().list(local_.fs_dir())));
+  const bool has_data = !sources.empty() || !own_entries.empty();
   for (std::size_t i = 0; i < stores_.size(); ++i)
     TRY(refuse_unknown_objects(*stores_[i], archives[i], [&](const std::string& name) {
       return name.empty() ? has_data : sources.contains(name) || is_present(name);

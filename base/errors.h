@@ -66,10 +66,19 @@ Error errno_error(std::string_view what, int err);
 /// `error` with "context: " in front of its message.
 Error with_context(std::string_view context, Error error);
 
-/// The value of `result`, or `fallback` after any error.
-template <class T>
-T value_or(Result<T> result, std::type_identity_t<T> fallback) {
+/// The value of `result`, or `fallback` after any error. The third argument tells the reader why that does no
+/// harm, whatever the error is.
+template <class T, std::size_t N>
+T value_or(Result<T> result, std::type_identity_t<T> fallback, const char (& /*reason*/)[N]) {
   return result.has_value() ? std::move(*result) : std::move(fallback);
+}
+
+/// Turns Errc::not_found into an empty value, and keeps all other errors. Use it where a deletion depends on
+/// the value: what cannot be read is not empty.
+template <class T>
+Result<T> empty_if_missing(Result<T> result) {
+  if (result.has_error() && result.error().code == Errc::not_found) return T();
+  return result;
 }
 
 }  // namespace sluice

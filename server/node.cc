@@ -311,10 +311,12 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   parts_->on_applied = [this](const std::string& database) { notifier_.changed(database); };
   application_ = std::make_unique<NodeApplication>(config_, std::move(runner_socket_), proxy());
   parts_->application = application_.get();
-  if (const auto marker = stop_marker(); marker && value_or(store_->fs().exists(*marker), false)) {
+  if (const auto marker = stop_marker();
+      marker && value_or(store_->fs().exists(*marker), true, "the operator may have stopped it")) {
     LOG_WARN("the application stays stopped until `sluice app start`");
     using enum ApplicationStatus::State;
-    const Bytes reason = value_or(read_file(store_->fs(), *marker, 100), {});
+    const Bytes reason =
+        value_or(read_file(store_->fs(), *marker, 100), {}, "the application stays stopped either way");
     TRY(application_->stop_manually(as_text(reason) == to_string(restoring) ? restoring : stopped));
   }
   follows_first_start_ =
@@ -521,7 +523,7 @@ void NodeImpl::recover_manifest(std::optional<Role> static_role, bool lost_files
     storage::ManifestApplier(storage::Placement{*store_, nullptr}).restore();
   } else if (store_->last_role() == Role::primary && static_role != Role::primary) {
     storage::ManifestRecorder(*store_, store_->epochs().adopted()).record_subtree("");
-    ignore_error(store_->manifest_file().sync(), "it logs its error");
+    ignore_error(store_->manifest_file().sync(), "the next start scans the tree again");
   }
 }
 
@@ -794,7 +796,8 @@ NodeStatus NodeImpl::status() const {
     s.file_problems.emplace(path, problem.message);
   s.local_patterns = store_->options().local.patterns;
   s.refused_files = store_->files().recently_refused();
-  s.has_discarded_files = value_or(store_->fs().exists(store_->lost_found_dir() + "/files"), false);
+  s.has_discarded_files = value_or(store_->fs().exists(store_->lost_found_dir() + "/files"), false,
+                                   "it only adds a note to the status");
   role->add_databases(s);
   for (replication::ReplicaStatus& replica : s.replicas) {
     std::erase_if(replica.databases, [this](const auto& theirs) {

@@ -175,10 +175,9 @@ Extents slice(const Extents& extents, storage::ByteRange range) {
 }
 
 Result<std::vector<std::uint64_t>> list_generations(ObjectStore& store) {
-  const auto names = store.list_directories(kPointDirectory);
-  if (names.has_error() && names.error().code != Errc::not_found) return names.error();
+  TRY_ASSIGN(const auto names, empty_if_missing(store.list_directories(kPointDirectory)));
   std::vector<std::uint64_t> generations;
-  for (const std::string& name : value_or(names, {}))
+  for (const std::string& name : names)
     if (const auto number = parse_hex(name); number && *number != 0) generations.push_back(*number);
   std::ranges::sort(generations);
   return generations;

@@ -60,7 +60,7 @@ class EncryptingStore final : public ObjectStore {
   EncryptingStore(std::unique_ptr<ObjectStore> store, std::string root, const Result<Keys>& keys)
       : store_(std::move(store)),
         root_(std::move(root)),
-        keys_(value_or(keys, {})),
+        keys_(value_or(keys, {}, "key_file_status_ keeps the error")),
         key_file_status_(keys.has_value() ? Result<void>() : keys.error()) {}
 
   bool has_conditional_writes() const override { return store_->has_conditional_writes(); }

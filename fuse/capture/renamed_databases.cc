@@ -18,7 +18,8 @@ Result<void> RenamedDatabases::begin(const std::shared_ptr<CapturedDatabase>& ta
   if (moves_.empty()) {
     // The marker needs disk space. The kernel locks the directory, so no side file can appear meanwhile.
     const auto may_exist = [this](const char* suffix) {
-      return value_or(context_.store.fs().exists(context_.store.backing_path(to_) + suffix), true);
+      return value_or(context_.store.fs().exists(context_.store.backing_path(to_) + suffix), true,
+                      "it may exist");
     };
     if (!has_stale_side_files || !(may_exist("-wal") || may_exist("-journal"))) return {};
     TRY_ASSIGN(const bool has_begun, storage::begin_replacement(context_.store, from_, to_));

@@ -303,7 +303,8 @@ bool FileOps::allows_read(const NodeView& node, HandleId handle, std::size_t siz
     return true;
   }
   // A program may check the file's type. A copy needs a further read.
-  if (offset == 0 && size < value_or(file_size(node.file->fd.get(), ""), 0)) return true;
+  if (offset == 0 && size < value_or(file_size(node.file->fd.get(), ""), 0, "the read is then refused"))
+    return true;
   MutexLock lock(log_mutex_);
   if (refused_reads_.admits(node.names->path))
     LOG_WARN(
@@ -329,7 +330,7 @@ void FileOps::read(Request request, InodeId id, HandleId handle, std::size_t siz
   if (pending != nullptr) {
     const Result<std::size_t> length = pending->read(offset, buffer);
     err = length.has_error() ? EIO : 0;
-    done = value_or(length, 0);
+    done = value_or(length, 0, "`err` reports it");
   } else {
     err = read_all(node->file->fd.get(), offset, buffer, done);
   }
@@ -382,7 +383,9 @@ void FileOps::write_plain(Request request, const NodeView& node, const WriteRequ
   // WRITE that it resends after a hot restart must not append its bytes a second time.
   const auto find_range = [&] {
     if (write.appends) {
-      offset = flight.begun_before() ? flight.before(0) : value_or(file_size(fd, ""), offset);
+      offset = flight.begun_before()
+                   ? flight.before(0)
+                   : value_or(file_size(fd, ""), offset, "the kernel's offset is the best one left");
       flight.begin(offset);
     }
     return storage::ByteRange{offset, offset + data.size()};
@@ -453,7 +456,8 @@ bool FileOps::refuse_lock(Request& request, InodeId id) {
   const storage::FileTable::View view = p_.store->files().view(node->file->tracked);
   if (view.place == storage::TrackedFile::Place::removed) return false;
   p_.store->files().report_refusal(view);
-  const bool is_empty = value_or(file_size(node->file->fd.get(), ""), 0) == 0;
+  const bool is_empty =
+      value_or(file_size(node->file->fd.get(), ""), 1, "only an empty file is withdrawn") == 0;
   if (is_empty || !view.has_changed()) p_.handles.raise_origin(id, Origin::locked_out);
   if (is_empty && view.has_changed())
     publisher_.publish(std::move(request), id, node->file, Publication::withdrawn, {});

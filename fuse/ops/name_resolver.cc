@@ -159,7 +159,7 @@ void NameResolver::show_pending_size(FileKind kind, const std::string& path, ino
   if (kind == FileKind::plain && p_.store != nullptr) p_.store->files().hide_append(st);
   const auto pending = pending_file(kind, path, inode);
   if (pending == nullptr) return;
-  st.st_size = static_cast<off_t>(value_or(pending->size(), 0));
+  st.st_size = static_cast<off_t>(value_or(pending->size(), 0, "a read reports the error"));
   st.st_blocks = (st.st_size + 511) / 512;  // cp and tar take a file without blocks for a hole
 }
 

@@ -20,7 +20,9 @@ constexpr auto kEmptyUnitLimit = std::chrono::seconds(30);
 
 /// Returns 0 if Sluice is not mounted there.
 dev_t device_at(const std::string& mountpoint) {
-  return value_or(fuse::device_of(value_or(fuse::resolve_mount_point(mountpoint), mountpoint)), 0);
+  return value_or(fuse::device_of(value_or(fuse::resolve_mount_point(mountpoint), mountpoint,
+                                           "device_of() checks the path")),
+                  0, "0 means no mount");
 }
 
 // A container that a unit has started is in the control group of its engine. One that sees the mount only
@@ -190,7 +192,8 @@ Result<int> run_services(const std::string& mountpoint, const Units& units) {
   ::prctl(PR_SET_NAME, "sluice-service");
   TRY(real_file_system().make_directories(parent_directory(kPermitDirectory)));
   for (const std::string& unit : units) {
-    if (value_or(run_tool({"systemctl", "cat", unit}), {}).find(kPermitDirectory + unit) == std::string::npos)
+    if (value_or(run_tool({"systemctl", "cat", unit}), {}, "the unit is then refused")
+            .find(kPermitDirectory + unit) == std::string::npos)
       return make_error(Errc::invalid_argument,
                         unit + " could start without Sluice; run `sluice protect " + mountpoint + "`");
     TRY(real_file_system().open(kPermitDirectory + unit, {.write = true, .create = true}));

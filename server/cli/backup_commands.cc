@@ -119,7 +119,8 @@ Result<std::string> describe_files(const InterruptibleStore::Root& root) {
     files += entry.is_file() ? 1u : 0u;
     bytes += static_cast<double>(entry.file.size);
   }
-  const Bytes verified = value_or(root.store->get(backup::kInternalDirectory + "verified"), {});
+  const Bytes verified = value_or(root.store->get(backup::kInternalDirectory + "verified"), {},
+                                  "the listing then omits the verification");
   std::string text = fmt::format("\nFiles: {} of {}", files, human_bytes(bytes));
   if (oldest_ms != 0)
     text +=
@@ -142,7 +143,7 @@ Result<bool> list_backup(BackupArguments a) {
   Table table({"DATABASE", "FROM", "TO", "POINTS", "LAST TXID", "SIZE", "GRANULARITY"});
   boost::json::array all;
   bool intact = true;
-  for (const std::string& name : value_or(names, {})) {
+  for (const std::string& name : value_or(names, {}, "only a missing directory gets here")) {
     const backup::Archive archive(**store, name, inventory);
     const std::string shown = name.empty() ? archive.url().substr(archive.url().rfind('/') + 1) : name;
     Result<void> damage;

@@ -165,7 +165,7 @@ Result<std::string> monitor_token(const std::string& path) {
 Result<void> write_node_files(const InitArguments& a, const NodeFiles& node, const std::string& authority) {
   TRY(make_private_directory(node.directory));
   const auto is_missing = [&node](const char* name) {
-    return !value_or(real_file_system().exists(node.directory + name), true);
+    return !value_or(real_file_system().exists(node.directory + name), true, "an existing file is kept");
   };
   if (node.kind != NodeKind::single) {
     if (is_missing("/ca.pem")) TRY(write_text_file(node.directory + "/ca.pem", authority, 0644));
@@ -228,7 +228,9 @@ Result<std::optional<SetupArguments>> recall_arguments(InitArguments& a) {
     a.from = Instance{a.from}.config_dir();
   TRY_ASSIGN(auto earlier, read_setup_arguments(a.output));
   if (earlier && !a.from.empty() &&
-      value_or(read_setup_arguments(a.from), earlier).value_or(*earlier).name != earlier->name)
+      value_or(read_setup_arguments(a.from), earlier, "reading it again reports the error")
+              .value_or(*earlier)
+              .name != earlier->name)
     return make_error(Errc::exists, a.output + " belongs to another instance; name a new directory");
   if (earlier && !a.force && earlier->hosts.size() > 1 && !a.hosts.empty() &&
       std::ranges::find_first_of(a.hosts, earlier->hosts) == a.hosts.end())

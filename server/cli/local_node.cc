@@ -64,16 +64,17 @@ Result<std::string> local_url(const Config& config) {
 
 Result<LocalNode> describe_node(const Config& config) {
   TRY_ASSIGN(std::string url, local_url(config));
-  return LocalNode{std::move(url),
-                   config.advertise_url,
-                   config.secrets,
-                   config.name,
-                   value_or(fuse::resolve_mount_point(config.mountpoint), config.mountpoint),
-                   config.backup.first_url,
-                   config.backup.key_file,
-                   config.backup.credentials_file,
-                   "",
-                   config.volume};
+  return LocalNode{
+      std::move(url),
+      config.advertise_url,
+      config.secrets,
+      config.name,
+      value_or(fuse::resolve_mount_point(config.mountpoint), config.mountpoint, "it may not exist yet"),
+      config.backup.first_url,
+      config.backup.key_file,
+      config.backup.credentials_file,
+      "",
+      config.volume};
 }
 
 /// The value of a line "KEY:\tVALUE" of /proc/PROCESS/status, or "".
@@ -195,14 +196,15 @@ std::vector<LocalNode> local_nodes() {
     arguments.config_file = instance.config_file();
     const Result<Config> config = make_config(arguments);
     const Result<LocalNode> node = config.has_value() ? describe_node(*config) : config.error();
-    LocalNode installed = value_or(node, {});
+    LocalNode installed = value_or(node, {}, "config_error reports it");
     installed.name = instance.name;
     add(installed);
     if (node.has_error())
       std::ranges::find(nodes, instance.name, &LocalNode::name)->config_error =
           node.error().message.substr(0, node.error().message.find('\n'));
   }
-  for (const DirEntry& volume : value_or(real_file_system().list(kVolumeDirectory), {})) {
+  for (const DirEntry& volume :
+       value_or(real_file_system().list(kVolumeDirectory), {}, "only root may list the volumes")) {
     MountArguments arguments;
     arguments.config_file = kVolumeDirectory + "/" + volume.name + "/sluice.yml";
     const Result<Config> config = make_config(arguments);

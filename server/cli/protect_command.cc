@@ -78,7 +78,8 @@ Result<Config> read_instance_config(const Instance& instance) {
   if (config.name != instance.name)
     return refusal(instance.config_file() + " needs the line `name: " + instance.name + "`");
   // The application's user may own a parent directory, and could put a link to any other directory there.
-  if (const std::string real = value_or(fuse::resolve_mount_point(config.mountpoint), config.mountpoint);
+  if (const std::string real =
+          value_or(fuse::resolve_mount_point(config.mountpoint), config.mountpoint, "it may not exist yet");
       real != config.mountpoint)
     return refusal(
         fmt::format("{} leads through a symbolic link to {}; if that is right, write it as fuse.dir in {}",
@@ -88,7 +89,8 @@ Result<Config> read_instance_config(const Instance& instance) {
 
 /// The instance with this name, or with this directory.
 std::optional<Instance> find_instance(const std::string& name_or_path) {
-  const std::string path = value_or(fuse::resolve_mount_point(name_or_path), name_or_path);
+  const std::string path =
+      value_or(fuse::resolve_mount_point(name_or_path), name_or_path, "it may be a name");
   for (const Instance& instance : installed_instances()) {
     const Result<Config> config = read_instance_config(instance);
     if (instance.name == name_or_path || (config.has_value() && config->mountpoint == path)) return instance;
@@ -117,9 +119,10 @@ Result<void> remove_unit_file(const std::string& path) {
 }
 
 /// The services that have the instance's drop-in. The configuration may name others by now.
-Units guarded_services(const Instance& instance) {
+Result<Units> guarded_services(const Instance& instance) {
+  TRY_ASSIGN(const auto entries, empty_if_missing(real_file_system().list(kUnitDirectory)));
   Units units;
-  for (const DirEntry& entry : value_or(real_file_system().list(kUnitDirectory), {})) {
+  for (const DirEntry& entry : entries) {
     const std::string unit = entry.name.substr(0, entry.name.rfind(".d"));
     if (unit != entry.name && path_exists(instance.service_drop_in(unit))) units.push_back(unit);
   }
@@ -143,7 +146,7 @@ Result<void> fit_beside_other_instances(ProtectArguments& a) {
     if (const auto url = backup::Location::parse(a.backup);
         url && !config.backup.locations.empty() && url->url() == config.backup.locations.front().url())
       return refusal("the instance " + other.name + " uses that folder of the bucket; choose another one");
-    ports.insert(value_or(net::parse_host_port(config.listen), {}).port);
+    ports.insert(value_or(net::parse_host_port(config.listen), {}, "such an instance uses no port").port);
   }
   for (a.port = net::kDefaultNodePort; a.port < net::kDefaultNodePort + 1000; ++a.port) {
     net::HttpServerOptions options;
@@ -216,7 +219,7 @@ Result<void> create_instance(ProtectArguments& a) {
         "name the application's systemd service with --service, or its Compose project with --compose");
   if ((kConfigDirectory + "/").starts_with(a.directory + "/") || a.directory == "/")
     return refusal("name the directory that has only the application's data, such as /var/lib/gitea");
-  if (value_or(show_unit(a.instance().unit()), {})["LoadState"] != "loaded")
+  if (value_or(show_unit(a.instance().unit()), {}, "the command is then refused")["LoadState"] != "loaded")
     return refusal("systemd lacks sluice@.service; install Sluice's package, or copy that file to " +
                    kUnitDirectory);
   if (!std::filesystem::is_directory(a.directory) && a.key_file.empty())
@@ -309,7 +312,8 @@ Result<void> take_over(const Instance& instance, const Config& config, const Pro
   // `systemctl stop` runs ExecStop only for an active unit, so the unit of a running Compose project starts
   // first.
   const bool has_compose = std::ranges::count(config.services, instance.compose_service()) != 0;
-  if (has_compose && guarded_services(instance).empty() && directory.has_files())
+  TRY_ASSIGN(const Units guarded, guarded_services(instance));
+  if (has_compose && guarded.empty() && directory.has_files())
     TRY(systemctl({"start", instance.compose_service()}));
   TRY(guard_and_stop(instance, config.services));
   TRY(directory.check_unused({}));
@@ -326,9 +330,10 @@ Result<void> start_node(const Instance& instance, const Config& config, const st
         "ExecStartPre=/bin/sh -c 'mountpoint -q \"$$1\" || mount --bind \"$$0\" \"$$1\"' \"{}\" \"{}\"\n",
         covered_data_dir, config.data_dir);
   if (!config.services.empty())
-    drop_in += fmt::format("ExecStopPost={} {} --kill \"{}\" {}\n",
-                           value_or(canonical_path("/proc/self/exe"), "sluice"), kServiceCommand,
-                           config.mountpoint, fmt::join(config.services, " "));
+    drop_in +=
+        fmt::format("ExecStopPost={} {} --kill \"{}\" {}\n",
+                    value_or(canonical_path("/proc/self/exe"), "sluice", "systemd then searches its path"),
+                    kServiceCommand, config.mountpoint, fmt::join(config.services, " "));
   TRY(write_unit_file(instance.node_drop_in(), drop_in));
   TRY(systemctl({"enable", instance.unit()}));
   print_step(fmt::format("mounting {}; if that takes long, `sluice status {}` says why", config.mountpoint,
@@ -351,8 +356,8 @@ Result<void> give_back(const Instance& instance, const Config& config) {
   TRY(stop_instance(instance, config));
   ignore_error(systemctl({"reset-failed", instance.unit()}), "it has not failed");
   if (path_exists(config.mountpoint)) TRY(ProtectedDirectory(config.mountpoint, config.data_dir).move_back());
-  for (const std::string& unit : guarded_services(instance))
-    TRY(remove_unit_file(instance.service_drop_in(unit)));
+  TRY_ASSIGN(const Units guarded, guarded_services(instance));
+  for (const std::string& unit : guarded) TRY(remove_unit_file(instance.service_drop_in(unit)));
   return systemctl({"daemon-reload"});
 }
 
@@ -373,8 +378,9 @@ Result<void> forget_instance(const Instance& instance) {
 Result<void> install(const ProtectArguments& a, const Config& config) {
   const Instance instance = a.instance();
   print_step("checking the machine and the backup");
-  const bool is_first_attempt = guarded_services(instance).empty();  // only that is rolled back
-  if (!is_first_attempt) TRY(stop_instance(instance, config));       // after an interrupted `unprotect`
+  TRY_ASSIGN(const Units guarded, guarded_services(instance));
+  const bool is_first_attempt = guarded.empty();                // only that is rolled back
+  if (!is_first_attempt) TRY(stop_instance(instance, config));  // after an interrupted `unprotect`
   TRY(real_file_system().make_directories(config.mountpoint));
   const ProtectedDirectory directory(config.mountpoint, config.data_dir);
   if (is_first_attempt && !config.services.empty()) TRY(directory.check_is_new());
@@ -410,7 +416,8 @@ Result<void> reinstall(const Instance& instance, const Config& config) {
   TRY(check_has_data_directory(instance, config));
   TRY(report_findings(check_application(config)));
   TRY(stop_instance(instance, config));
-  for (const std::string& unit : guarded_services(instance))
+  TRY_ASSIGN(const Units guarded, guarded_services(instance));
+  for (const std::string& unit : guarded)
     if (std::ranges::count(config.services, unit) == 0) TRY(remove_unit_file(instance.service_drop_in(unit)));
   TRY(guard_and_stop(instance, config.services));
   return start_node(instance, config,
@@ -474,15 +481,16 @@ Result<void> choose_instance(ProtectArguments& a) {
   std::error_code error;
   const std::string absolute =
       (std::filesystem::absolute(a.directory, error) / "").lexically_normal().parent_path();
-  a.directory =
-      value_or(fuse::resolve_mount_point(absolute), std::filesystem::weakly_canonical(absolute, error));
+  a.directory = value_or(fuse::resolve_mount_point(absolute),
+                         std::filesystem::weakly_canonical(absolute, error), "it may not exist yet");
   if (const std::optional<Instance> known = find_instance(a.directory)) {
     if (!a.name.empty() && a.name != known->name)
       return refusal(a.directory + " belongs to the instance " + known->name);
     a.name = known->name;
   }
   SetupArguments named_after = a;
-  if (!a.compose.empty()) named_after.directory = value_or(canonical_path(a.compose), a.compose);
+  if (!a.compose.empty())
+    named_after.directory = value_or(canonical_path(a.compose), a.compose, "a later check reports it");
   if (std::filesystem::is_regular_file(named_after.directory, error))
     named_after.directory = parent_directory(named_after.directory);
   if (a.name.empty()) a.name = named_after.derive_name();
@@ -500,11 +508,11 @@ Result<void> protect(ProtectArguments a) {
   ::signal(SIGINT, report_interruption);
   const Result<void> installed =
       path_exists(instance.node_drop_in()) ? reinstall(instance, config) : install(a, config);
-  if (installed.has_error() && !guarded_services(instance).empty() &&
-      !systemctl({"is-active", instance.unit()}))
+  TRY_ASSIGN(const Units guarded, guarded_services(instance));
+  if (installed.has_error() && !guarded.empty() && !systemctl({"is-active", instance.unit()}))
     print_error(fmt::format("the application is down; repeat this command, or run `sluice unprotect {}`",
                             instance.name));
-  else if (installed.has_error() && !a.backup.empty() && guarded_services(instance).empty() &&
+  else if (installed.has_error() && !a.backup.empty() && guarded.empty() &&
            !path_exists(instance.node_drop_in()))
     TRY(forget_instance(instance));  // so that the next attempt can have other arguments
   TRY(installed);
@@ -522,7 +530,8 @@ Result<void> check_may_unprotect(const Instance& instance, const Config& config)
   const std::string data_dir = ProtectedDirectory(config.mountpoint, config.data_dir).storage();
   if (path_exists(data_dir + "/restore/deferred"))
     return refusal("databases are still being restored from the backup; see `sluice status`");
-  if (!value_or(real_file_system().list(data_dir + "/lost+found"), {}).empty())
+  TRY_ASSIGN(const auto discarded, empty_if_missing(real_file_system().list(data_dir + "/lost+found")));
+  if (!discarded.empty())
     return refusal(data_dir +
                    "/lost+found has data that a failover has discarded; move it away, or remove it");
   if (!path_exists(instance.node_drop_in()) || !fuse::device_of(config.mountpoint)) return {};
@@ -545,7 +554,7 @@ Result<void> unprotect(const std::string& name_or_path) {
   const bool was_running = systemctl({"is-active", instance->unit()}).has_value();
   ::signal(SIGINT, report_interruption);
   TRY(stop_instance(*instance, config));
-  if (!was_running || value_or(show_unit(instance->unit()), {})["Result"] != "success")
+  if (!was_running || value_or(show_unit(instance->unit()), {}, "it then warns")["Result"] != "success")
     print_error("warning: the backup may lack the last changes");
   TRY(check_may_unprotect(*instance, config));  // a restore may have gone on meanwhile
   TRY(give_back(*instance, config));

@@ -66,7 +66,7 @@ class RestoreRun {
   Result<bool> run() {
     Result<bool> restored = restore();
     if (stopped_.empty()) return restored;
-    if (has_changed_data_ && !value_or(restored, false)) {
+    if (has_changed_data_ && !value_or(restored, false, "the error is returned")) {
       print_error("the application stays stopped, because only a part is restored; repeat the command" +
                   (a_.timestamp.empty() ? "" : " with the time " + a_.timestamp));
       return restored;

@@ -72,7 +72,7 @@ class TreeRestore {
       return confined::read_symlink(at(path), target) == 0 && target == entry.target;
     UniqueFd file;
     if (confined::open_regular(at(path), O_RDONLY, 0, file) != 0 ||
-        value_or(file_size(file.get(), path), 0) != entry.file.size)
+        value_or(file_size(file.get(), path), 0, "the digest decides") != entry.file.size)
       return false;
     storage::Hasher hasher;
     const Result<void> read =

@@ -29,8 +29,9 @@ Result<boost::json::value> call_volume_service(const LocalNode& volume, const st
 }  // namespace
 
 Result<std::shared_ptr<void>> mount_idle_volume(const NodeArguments& node, RunningContainers containers) {
-  const LocalNode volume =
-      value_or(find_local_node(node.url, node.instance), std::nullopt).value_or(LocalNode());
+  const LocalNode volume = value_or(find_local_node(node.url, node.instance), std::nullopt,
+                                    "the command reports it when it connects")
+                               .value_or(LocalNode());
   if (!volume.is_volume || (!volume.is_idle_volume && containers == RunningContainers::allowed))
     return nullptr;
   TRY_ASSIGN(const boost::json::value found, call_volume_service(volume, "Get"));

@@ -60,15 +60,16 @@ Result<void> write_and_check(const VolumeArguments& a, const std::string& key, c
 }
 
 Result<void> install_volumes(const VolumeArguments& a) {
-  if (::geteuid() != 0 || value_or(show_unit(kVolumeUnit), {})["LoadState"] != "loaded")
+  if (::geteuid() != 0 ||
+      value_or(show_unit(kVolumeUnit), {}, "the command is then refused")["LoadState"] != "loaded")
     return make_error(Errc::invalid_argument,
                       "this command needs root, systemd and Sluice's package; elsewhere, run `sluice volumes "
                       "serve` yourself");
   const std::string installed_key = kConfigDirectory + "/volumes.key";
   const Result<Config> before = a.host.shared_config();
+  TRY_ASSIGN(const auto entries, empty_if_missing(real_file_system().list(kVolumeDirectory)));
   const bool has_volumes =
-      std::ranges::any_of(value_or(real_file_system().list(kVolumeDirectory), {}),
-                          [](const DirEntry& entry) { return !entry.name.starts_with('.'); });
+      std::ranges::any_of(entries, [](const DirEntry& entry) { return !entry.name.starts_with('.'); });
   TRY_ASSIGN(const backup::Location location, backup::Location::parse(a.backup));
   if (before.has_value() && has_volumes && before->backup.locations.front().url() != location.url())
     return make_error(Errc::invalid_argument, "this machine has volumes in " +
@@ -80,8 +81,9 @@ Result<void> install_volumes(const VolumeArguments& a) {
     TRY(backup::generate_key(installed_key, backup::KeyFile::create));
   TRY_ASSIGN(const std::string key, read_text_file(a.key_file.empty() ? installed_key : a.key_file));
   std::string credentials = bucket_variables();
-  if (credentials.empty())
-    credentials = value_or(read_text_file(kConfigDirectory + "/volumes.credentials"), "");
+  if (credentials.empty()) {
+    TRY_ASSIGN(credentials, empty_if_missing(read_text_file(kConfigDirectory + "/volumes.credentials")));
+  }
   // A trial in another directory keeps a mistake from replacing a configuration that works.
   const std::string trial = "/run/sluice-volumes-install";
   TRY(make_private_directory(trial));

@@ -144,7 +144,8 @@ std::shared_ptr<const storage::PendingFile> JournalTransactions::pending_file(st
 }
 
 std::string JournalTransactions::super_journal_of(const std::string& name) const {
-  return value_or(storage::read_super_journal_id(store_, name), std::string());
+  return value_or(storage::read_super_journal_id(store_, name), std::string(),
+                  "an unreadable journal joins no transaction");
 }
 
 // ---- the client's operations ----
@@ -194,7 +195,9 @@ std::optional<int> JournalTransactions::run_on_database(const fuse::Op& op, cons
   }
   if (op.kind != OpKind::write && op.kind != OpKind::truncate) return std::nullopt;
   // SQLite shrinks the file after the commit, when the backfill has done so already.
-  if (op.kind == OpKind::truncate && value_or(transaction.file->size(), op.size + 1) == op.size) return 0;
+  if (op.kind == OpKind::truncate &&
+      value_or(transaction.file->size(), op.size + 1, "the truncation then counts as a change") == op.size)
+    return 0;
   if (transaction.state == State::truncated) {
     LOG_WARN("{}: a client's COMMIT has failed, but has taken effect in this database", name);
     update(name, [](Transaction& current) { current.state = State::failed; });

@@ -17,7 +17,7 @@ bool ReplicaDatabases::has_replicated_directory(const std::string& name) const {
 bool ReplicaDatabases::has_journal_content(const std::string& name) const {
   const auto journal = store_.fs().open(store_.backing_path(name) + "-journal", {});
   if (journal.has_error()) return journal.error().code != Errc::not_found;
-  return value_or(sqlite::journal_has_content(**journal), true);
+  return value_or(sqlite::journal_has_content(**journal), true, "it may have content");
 }
 
 }  // namespace sluice::server

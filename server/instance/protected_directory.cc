@@ -82,9 +82,11 @@ bool ProtectedDirectory::has_files() const {
 }
 
 Result<void> ProtectedDirectory::check_is_new() const {
-  for (const std::string& directory : {data_dir_, storage_})
-    if (!value_or(real_file_system().list(directory), {}).empty())
+  for (const std::string& directory : {data_dir_, storage_}) {
+    TRY_ASSIGN(const auto entries, empty_if_missing(real_file_system().list(directory)));
+    if (!entries.empty())
       return make_error(Errc::exists, directory + " exists already; move it away, or choose another --name");
+  }
   return {};
 }
 
@@ -162,7 +164,8 @@ Result<void> ProtectedDirectory::move_back() const {
   if (fuse::device_of(path_)) return make_error(Errc::in_use, "Sluice is still mounted at " + path_);
   clear_immutable_flag(path_);
   if (storage_ != data_dir_) ::umount2(data_dir_.c_str(), UMOUNT_NOFOLLOW | MNT_DETACH);
-  if (path_exists(storage_ + "/fs")) {
+  TRY_ASSIGN(const bool has_tree, real_file_system().exists(storage_ + "/fs"));
+  if (has_tree) {
     TRY(storage::set_wals_immutable(storage_ + "/fs", false));
     if (has_node_data()) TRY(copy_attributes(storage_ + "/fs", path_));
     TRY(move_entries(storage_ + "/fs", path_));

@@ -176,7 +176,8 @@ std::set<std::string> PrimaryRole::hand_over(const std::set<std::string>& in_use
   forwarding_->stop();
   std::set<std::string> unclean = capture_->hand_over(in_use);
   parts_.store_observer.set_recorder(nullptr);
-  ignore_error(parts_.store.manifest_file().sync(), "it logs its error");
+  ignore_error(parts_.store.manifest_file().sync(),
+               "a demotion must succeed on a failing disk, and the next sync tries again");
   end_confirmations(unclean.empty());
   publisher_->stop();
   return unclean;

@@ -7,7 +7,8 @@
 namespace sluice::server {
 
 Result<cluster::VolumeHold> VolumeFiles::note_start(const std::string& holder_url) {
-  if (as_text(value_or(read_file(store_.fs(), store_.data_dir() + kHolder, 4096), {})) != holder_url)
+  if (as_text(value_or(read_file(store_.fs(), store_.data_dir() + kHolder, 4096), {},
+                       "it is then written again")) != holder_url)
     TRY(write_file_atomically(store_.fs(), store_.data_dir() + kHolder, as_bytes(holder_url)));
   TRY_ASSIGN(const bool was_active, file_exists(store_.fs(), store_.data_dir() + kActive));
   if (was_active) return cluster::VolumeHold::lease_and_changes;
@@ -31,8 +32,10 @@ Result<void> VolumeFiles::save_lease() {
 
 Result<std::optional<SharedLeaseState::HeldLease>> VolumeFiles::find_lease_for_outage(
     const Config& config, const SecretStore& secrets, bool is_copy) {
-  const std::string identity(as_text(value_or(read_file(store_.fs(), store_.data_dir() + kLease, 4096), {})));
-  const cluster::LeaseDocument saved = value_or(cluster::parse_lease_document(identity), {});
+  const std::string identity(as_text(value_or(read_file(store_.fs(), store_.data_dir() + kLease, 4096), {},
+                                              "the node then waits for the bucket")));
+  const cluster::LeaseDocument saved =
+      value_or(cluster::parse_lease_document(identity), {}, "the node then waits for the bucket");
   const storage::EpochNumbers epochs = store_.epochs().numbers();
   if (config.keeps_lease() && !is_copy && saved.is_permanent && saved.epoch == epochs.adopted &&
       saved.epoch == epochs.promised) {

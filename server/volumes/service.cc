@@ -183,7 +183,7 @@ std::string VolumeService::metrics() const {
     const Result<std::string> text = volume->get("/metrics");
     if (text.has_value() || volume->user_count() != 0)
       families[kUp] += fmt::format("sluice_volume_up{{volume=\"{}\"}} {:d}\n", name, text.has_value());
-    std::istringstream lines(value_or(text, ""));
+    std::istringstream lines(value_or(text, "", "sluice_volume_up reports it"));
     std::string comments;
     for (std::string line; std::getline(lines, line);) {
       if (line.starts_with("# HELP")) comments.clear();

@@ -335,7 +335,8 @@ void ContainerVolume::drop_users(const std::string& reason) {
 Duration ContainerVolume::step() {
   if (child_ != 0 && ::waitpid(child_, nullptr, WNOHANG) != 0) child_ = 0;
   if (child_ == 0 && !is_node_running(host_.directory_of(name_))) return step_without_node();
-  const json::value status = net::parse_json(value_or(get("/v1/status"), ""));
+  const json::value status =
+      net::parse_json(value_or(get("/v1/status"), "", "the node then counts as not answering"));
   const pid_t process = parse_integer<pid_t>(net::json_text(status, "/process")).value_or(0);
   if (process == 0 || process == stopping_process_) {
     MutexLock lock(mutex_);
@@ -533,14 +534,15 @@ void ContainerVolume::check_users() {
 }
 
 bool ContainerVolume::has_data_file(const char* name) const {
-  return path_exists(host_.data_dir_of(name_) + name);
+  return value_or(real_file_system().exists(host_.data_dir_of(name_) + name), true, "the data then stays");
 }
 
 bool ContainerVolume::may_have_only_copy() const {
-  const auto saved_changes = real_file_system().list(host_.data_dir_of(name_) + "/lost+found");
+  const auto saved_changes =
+      empty_if_missing(real_file_system().list(host_.data_dir_of(name_) + "/lost+found"));
   MutexLock lock(mutex_);
-  return saved_.was_taken || has_data_file(VolumeFiles::kActive) ||
-         (saved_changes.has_value() && !saved_changes->empty());
+  return saved_.was_taken || has_data_file(VolumeFiles::kActive) || saved_changes.has_error() ||
+         !saved_changes->empty();
 }
 
 // Otherwise a machine of a cluster would keep a copy of every volume that has ever visited it.
@@ -549,7 +551,9 @@ void ContainerVolume::evict_if_old() {
   const auto used_at = std::filesystem::last_write_time(host_.data_dir_of(name_), error);
   if (error || std::filesystem::file_time_type::clock::now() < used_at + kCacheTime || may_have_only_copy())
     return;
-  const Result<Config> config = host_.node_config(name_, 1, value_or(settings_for(options_), {}));
+  const auto settings = settings_for(options_);
+  if (settings.has_error()) return;
+  const Result<Config> config = host_.node_config(name_, 1, *settings);
   if (config.has_error() || config->keeps_lease() || !config->local.patterns.empty() ||
       !config->backup.policy.excluded.patterns.empty())
     return;

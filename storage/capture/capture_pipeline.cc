@@ -529,7 +529,8 @@ Result<int> CapturePipeline::end_journal(bool removes, FunctionRef<int()> perfor
   // I2: SQLite may not sync the end of its journal, and a journal that returns after a power failure can undo
   // the commit. The reply therefore waits for that sync if other nodes or other databases have committed
   // already.
-  const bool syncs_end = holds_all_commits() || logged || value_or(has_super_journal(), true);
+  const bool syncs_end =
+      holds_all_commits() || logged || value_or(has_super_journal(), true, "syncing is safe");
   if (const int rc = perform(); rc != 0) return rc;
   if (syncs_end) {
     const Result<void> synced = removes ? sync_directories(false) : sync_journal();

@@ -350,7 +350,7 @@ Result<bool> WalCapture::has_work() {
 }
 
 bool WalCapture::has_logged_published() {
-  if (pending_.frames() == nullptr) return !value_or(has_work(), true);
+  if (pending_.frames() == nullptr) return !value_or(has_work(), true, "it may have work");
   if (files_.liveness() != Liveness::live) return false;
   const auto index = files_.index()->read();
   return index.has_value() && index->state == HeaderState::valid && index->position() == logged_position();

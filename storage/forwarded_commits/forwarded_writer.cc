@@ -146,7 +146,7 @@ Result<void> MountWriter::open_locked(MonotonicTime deadline) {
   if (held->lock == LockedFiles::Lock::reserved && sqlite::is_rollback_database(read_head())) {
     const auto journal = parts_.store.fs().open(parts_.store.backing_path(name_) + "-journal", {});
     if (journal.has_error() && journal.error().code != Errc::not_found) return journal.error();
-    if (journal.has_value() && value_or(sqlite::journal_has_content(**journal), true))
+    if (journal.has_value() && value_or(sqlite::journal_has_content(**journal), true, "it may have content"))
       TRY(merge_file_set_through_mount(parts_.store, *files_));
     if (sqlite::is_rollback_database(read_head())) return {};
   }

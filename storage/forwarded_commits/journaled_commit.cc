@@ -56,7 +56,8 @@ Result<void> write_journaled_commit(Store& store, LiveFiles& files, const Commit
   files.copy_owner_to(journal.get());  // after a crash, clients roll it back
   // The journal is open, so the mount refuses a later rename or fences this writer.
   if (Result<void> named = files.check_name(); named.has_error()) {
-    const bool has_successor = value_or(file_exists(store.fs(), store.backing_path(files.name())), true);
+    const bool has_successor =
+        value_or(file_exists(store.fs(), store.backing_path(files.name())), true, "the journal then stays");
     if (!has_successor)
       ignore_error(unlink_journal(files),
                    "the first error is reported");  // otherwise its clients may be using the journal

@@ -414,7 +414,7 @@ Result<bool> is_recovered(Store& store, Database& database) {
   const auto journal = store.fs().open(path + "-journal", {});
   if (journal.has_error() && journal.error().code != Errc::not_found) return journal.error();
   if (journal.has_value() && (!Placement{store}.has_client_journal(database.name()) ||
-                              value_or(sqlite::journal_has_content(**journal), true)))
+                              value_or(sqlite::journal_has_content(**journal), true, "it may have content")))
     return false;
   const auto wal = store.fs().open(path + "-wal", {});
   if (wal.has_error() && wal.error().code == Errc::not_found) return Placement{store}.needs_no_wal(path);

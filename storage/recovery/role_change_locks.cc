@@ -248,7 +248,7 @@ Result<void> RoleChangeLocks::become_replica(const std::string& name, LockedFile
   if (held.lock == LockedFiles::Lock::unindexed) return convert_unindexed(*database, held, wait_ms);
   if (held.lock != LockedFiles::Lock::live) TRY((Placement{store_, &access_}.clear_side_names(name)));
   if (held.lock == LockedFiles::Lock::reserved && Placement{store_, &access_}.stays_without_wal(name) &&
-      !value_or(file_exists(store_.fs(), store_.backing_path(name) + "-journal"), true)) {
+      !value_or(file_exists(store_.fs(), store_.backing_path(name) + "-journal"), true, "it may exist")) {
     held.converted = true;  // no file changes, so the readers can continue
     return {};
   }
@@ -280,7 +280,7 @@ Result<void> RoleChangeLocks::convert_exclusive(Database& database, LockedFiles&
   const std::string& name = database.name();
   const std::string path = store_.backing_path(name);
   const Placement placement{store_, &access_};
-  const bool had_wal = value_or(file_exists(store_.fs(), path + "-wal"), true);
+  const bool had_wal = value_or(file_exists(store_.fs(), path + "-wal"), true, "it may exist");
   const auto wal = store_.fs().open(path + "-wal", {});
   std::uint64_t wal_size = 0;
   if (wal.has_value()) {

@@ -50,7 +50,7 @@ Result<BackfillResult> Checkpointer::run_locked(Record record) {
   TRY_ASSIGN(const BackfillResult result, attempt);
   // In this order, so that a concurrent after_append() either comes later or is counted.
   if (result.complete) has_backlog_ = false;
-  if (!value_or(backlog(), {}).complete) has_backlog_ = true;
+  if (!value_or(backlog(), {}, "it may have a backlog").complete) has_backlog_ = true;
   const auto mark = files_.writer().reached(result.backfilled);
   if (mark && files_.has_private_wal() && mark->pos != health_.applied()) {
     health_.set_applied(mark->pos);
@@ -124,7 +124,8 @@ bool Checkpointer::may_have_rollback_readers() const {
   std::array<std::byte, sqlite::kDatabaseHeaderSize> head{};
   if (read_full(files_.live().database(), 0, head, name_).has_error()) return true;
   const auto header = sqlite::parse_database_header(head);
-  return header.has_error() || !header->is_wal() || !value_or(backlog(), {}).complete;
+  return header.has_error() || !header->is_wal() ||
+         !value_or(backlog(), {}, "it may have a backlog").complete;
 }
 
 Result<std::unique_ptr<LiveFiles>> Checkpointer::release_for_switch(int wait_ms,
@@ -245,7 +246,7 @@ void Checkpointer::report_pinned(const BackfillResult& result) {
 
 void Checkpointer::after_append() {
   has_backlog_ = true;
-  if (files_.has_private_wal() && !value_or(backlog(), BackfillResult{}).complete) {
+  if (files_.has_private_wal() && !value_or(backlog(), BackfillResult{}, "it may have a backlog").complete) {
     context_.options.listener->on_progress(name_);  // the acknowledgement does not wait for readers
     run_in_background();
   } else {

@@ -60,8 +60,8 @@ Result<void> ReplicaOpener::recover_live() {
     const int max_ms = context_.options.resume ? kHotRestartWaitMs : context_.options.exclusive_wait_ms;
     const Result<void> alone = files->lock_exclusive(max_ms);
     // Without a WAL, the clients are in a transaction. The caller tries again.
-    const bool has_wal =
-        value_or(file_exists(context_.store.fs(), context_.store.backing_path(name_) + "-wal"), true);
+    const bool has_wal = value_or(
+        file_exists(context_.store.fs(), context_.store.backing_path(name_) + "-wal"), true, "it may exist");
     if (alone.has_error() && !has_wal && context_.store.options().keep_rollback_mode) return alone;
     if (alone.has_error()) {
       // Readers are using a state that was once committed but may not match the log. Replay would change the

@@ -154,8 +154,11 @@ Result<void> FilePlacement::quarantine(const std::string& path, const std::strin
                                 (is_unacknowledged ? "/unacknowledged/" : "/files/") +
                                 format_utc(store.clock().wall_ms() / 1000 * 1000);
   std::string target = directory + "/" + path;
-  for (unsigned n = 2; value_or(store.fs().exists(target), false); ++n)
+  for (unsigned n = 2;; ++n) {
+    TRY_ASSIGN(const bool is_taken, store.fs().exists(target));
+    if (!is_taken) break;
     target = fmt::format("{}-{}/{}", directory, n, path);
+  }
   TRY(store.fs().make_directories(parent_directory(target)));
   const FileTable::View file = store.files().find(path);
   // The state changes first, because a close takes any other file without a name for a removed one.

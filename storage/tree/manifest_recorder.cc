@@ -422,7 +422,7 @@ void ManifestRecorder::scan(const std::string& path, Depth depth, ManifestEntrie
     if (const std::string database = side_file_base(lost); !database.empty() && store_.is_logged(database))
       store_.files().clear_problem(lost);
     else if (listed.is_file() && listed.content == nullptr &&
-             !value_or(store_.fs().exists(store_.backing_path(lost)), true))
+             !value_or(store_.fs().exists(store_.backing_path(lost)), true, "the scan below reports it"))
       found.emplace(lost, listed);
   }
   const auto children = store_.fs().list(path.empty() ? store_.fs_dir() : store_.backing_path(path));

@@ -76,8 +76,10 @@ std::string side_file_with_pages(const Store& store, const std::string& path) {
   if (wal && wal->bytes.size() > sqlite::kWalHeaderSize && sqlite::parse_wal_header(wal->bytes).has_value())
     return path + "-wal";
   const auto journal = store.fs().open(store.backing_path(path) + "-journal", {});
-  return journal.has_value() && value_or(sqlite::journal_page_size(**journal), 0) != 0 ? path + "-journal"
-                                                                                       : "";
+  return journal.has_value() &&
+                 value_or(sqlite::journal_page_size(**journal), 0, "SQLite ignores such a journal") != 0
+             ? path + "-journal"
+             : "";
 }
 
 /// SQLite never writes the page that has its lock bytes, so no change log has it.
@@ -89,6 +91,14 @@ bool has_empty_lock_page(const Store& store, const std::string& path, const sqli
   return confined::open_regular(store.locate(path), O_RDONLY, 0, fd) == 0 &&
          read_full(fd.get(), std::uint64_t{index} * format.page_size, page, path).has_value() &&
          all_zero(page);
+}
+
+/// SQLite writes whole pages, but a first transaction can write other pages before page 1.
+bool may_be_written_by_sqlite(const Store& store, const std::string& path) {
+  const auto head = read_head(store, path);
+  return head && head->file_size % sqlite::kHeadSize == 0 &&
+         (sqlite::looks_like_database(head->bytes) || all_zero(head->bytes) ||
+          sqlite::may_be_encrypted_database(head->bytes, head->file_size));
 }
 
 enum class ReplicatedBy { nothing, bytes, pages };
@@ -105,8 +115,11 @@ ReplicatedBy find_replication(const Store& store, const std::string& path) {
   if (store.find(path) == nullptr && store.files().find(path).file != nullptr) return ReplicatedBy::bytes;
   const std::string side = side_file_with_pages(store, path);
   const bool has_side_file = !side.empty() && !is_ordinary_name(store, side) && fits_in_pages(store, path);
-  const bool has_marker = value_or(store.markers().exists(Marker::rescan, path), false);
-  return has_side_file || has_marker ? ReplicatedBy::pages : ReplicatedBy::bytes;
+  const bool has_marker =
+      value_or(store.markers().exists(Marker::rescan, path), false, "its bytes are then replicated");
+  // The marker of a deleted database can outlive it, so the file must also look like SQLite's work.
+  return has_side_file || (has_marker && may_be_written_by_sqlite(store, path)) ? ReplicatedBy::pages
+                                                                                : ReplicatedBy::bytes;
 }
 
 /// Unconfirms the entry of a file that this node has lost, so that it differs from the other nodes' entries.
@@ -161,7 +174,8 @@ Result<std::vector<FoundFile>> track_files(Store& store, bool has_lost_power,
   std::unordered_map<ino_t, std::string> linked;
   std::string directory;
   UniqueFd directory_fd;  // saves two of three system calls for each file
-  const Bytes marks = value_or(read_file(store.fs(), store.data_dir() + kOverwriteMarksFile, 1 << 16), {});
+  TRY_ASSIGN(const Bytes marks,
+             empty_if_missing(read_file(store.fs(), store.data_dir() + kOverwriteMarksFile, 1 << 16)));
   TRY(walk_tree(store.fs(), store.fs_dir(), [&](const std::string& path) -> Result<void> {
     const std::string backing = store.backing_path(path);
     if (std::exchange(directory, parent_directory(backing)) != directory &&
@@ -285,9 +299,13 @@ bool is_lost(const Store& store, const std::string& path, const ManifestEntry& l
   // Without the time of the node's end, as after a power failure, only an empty tree shows a loss.
   const std::string life = store.data_dir() + std::string(kLifeFile);
   struct stat ended{};
-  if (as_text(value_or(read_file(store.fs(), life, kEnded.size()), {})) != kEnded ||
+  if (as_text(value_or(read_file(store.fs(), life, kEnded.size()), {},
+                       "the time of the end is then unknown")) != kEnded ||
       confined::stat(store.fs().locate(life), ended) != 0)
-    return store.manifest().file_count() > 1 && value_or(store.fs().list(store.fs_dir()), {}).empty();
+    return store.manifest().file_count() > 1 &&
+           value_or(store.fs().list(store.fs_dir()), {},
+                    "its files then count as lost, so other nodes keep them")
+               .empty();
   return std::pair(directory.st_ctim.tv_sec, directory.st_ctim.tv_nsec) >
          std::pair(ended.st_mtim.tv_sec, ended.st_mtim.tv_nsec);
 }

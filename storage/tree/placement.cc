@@ -65,11 +65,13 @@ bool Placement::needs_no_wal(const std::string& path) const {
 
 bool Placement::stays_without_wal(const std::string& name) const {
   const std::string path = store.backing_path(name);
-  return needs_no_wal(path) && (access == nullptr || !value_or(file_exists(store.fs(), path + "-wal"), true));
+  return needs_no_wal(path) &&
+         (access == nullptr || !value_or(file_exists(store.fs(), path + "-wal"), true, "it may exist"));
 }
 
 bool Placement::has_client_journal(const std::string& name) const {
-  return value_or(store.markers().exists(Marker::client_journal, name), false);
+  return value_or(store.markers().exists(Marker::client_journal, name), false,
+                  "the journal is then recovered");
 }
 
 void Placement::forget(const std::string& path) const {
@@ -161,7 +163,8 @@ Result<void> Placement::move(const std::string& from, const std::string& to) con
     // Since prepare_move(), the manifest may have removed the target's directory, after a further rename.
     if (!is_directory(parent_directory(store.backing_path(to)))) TRY(make_parents(to));
     const std::string source = store.backing_path(from);
-    if (!needs_no_wal(source) && !value_or(file_exists(store.fs(), store.backing_path(to) + "-wal"), true))
+    if (!needs_no_wal(source) &&
+        !value_or(file_exists(store.fs(), store.backing_path(to) + "-wal"), true, "it may exist"))
       TRY(put_side_files(to, source, store.find(to)->page_size()));
     TRY(supersede(from,
                   [&] { return supersede(to, [&] { return rename_to(to, store.backing_path(from)); }); }));

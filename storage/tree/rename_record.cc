@@ -38,7 +38,7 @@ Result<void> remove_rename_record(Store& store) {
 RenameRecord::RenameRecord(Store& store, const ManifestUpdate& change)
     : store_(store), is_needed_(may_rename_in_steps(store, change)) {
   if (!is_needed_) return;
-  ignore_error(store.manifest_file().sync(), "it logs its error");
+  ignore_error(store.manifest_file().sync(), "a rename must work on a full disk");
   ignore_error(write_file_atomically(store.fs(), rename_record_path(store), encode_manifest_update(change)),
                "a rename must work on a full disk");
 }
@@ -51,7 +51,7 @@ Result<void> complete_recorded_rename(Store& store, bool is_hot_restart) {
   const Result<Bytes> record = read_file(store.fs(), rename_record_path(store), 2 * kMaxManifestBytes);
   if (record.has_error()) return record.error().code == Errc::not_found ? Result<void>() : record.error();
   ByteView rest = *record;
-  ManifestUpdate change = value_or(decode_manifest_update(rest), {});
+  ManifestUpdate change = value_or(decode_manifest_update(rest), {}, "a torn record precedes its rename");
   // Unlike Manifest::expand(), this keeps the entries that have reached the new directory already.
   for (const DirectoryMove& move : change.moves) {
     for (const auto& [path, entry] : store.manifest().subtree(move.from)) {

@@ -33,7 +33,8 @@ Result<std::string> find_super_journal(Store& store, const std::string& journal_
 /// The backing paths of the existing journals in the mount that the file `super_journal` lists.
 std::vector<std::string> listed_journals(Store& store, const std::string& super_journal) {
   constexpr std::uint64_t kMaxBytes = 1u << 20;
-  const Bytes list = value_or(read_file(store.fs(), super_journal, kMaxBytes), Bytes());
+  const Bytes list =
+      value_or(read_file(store.fs(), super_journal, kMaxBytes), Bytes(), "the super-journal then stays");
   std::istringstream names(std::string(reinterpret_cast<const char*>(list.data()), list.size()));
   std::vector<std::string> journals;
   for (std::string name; std::getline(names, name, '\0');)
@@ -47,7 +48,7 @@ std::string find_in_mount(Store& store, const std::string& client_path) {
   for (std::size_t at = client_path.find('/'); at != std::string::npos; at = client_path.find('/', at + 1)) {
     if ((client_path.substr(at) + "/").find("/../") != std::string::npos) continue;
     std::string path = store.backing_path(client_path.substr(at + 1));
-    if (value_or(store.fs().exists(path), false)) return path;
+    if (value_or(store.fs().exists(path), true, "it may exist")) return path;
   }
   return {};
 }
@@ -85,14 +86,16 @@ bool names_foreign_super_journal(Store& store, const std::string& database, Byte
 }
 
 Result<void> discard_journal(Store& store, const std::string& path, FunctionRef<Result<void>()> remove) {
-  const std::string super_journal = value_or(find_super_journal(store, path), std::string());
+  const std::string super_journal =
+      value_or(find_super_journal(store, path), std::string(), "the super-journal then stays");
   const auto journals =
       super_journal.empty() ? std::vector<std::string>() : listed_journals(store, super_journal);
   TRY(remove());
   // The super-journal must list this journal, because any user can name another user's file in one.
   if (std::ranges::find(journals, path) == journals.end()) return {};
   const bool is_needed = std::ranges::any_of(journals, [&](const std::string& journal) {
-    return value_or(find_super_journal(store, journal), super_journal) == super_journal;
+    return value_or(find_super_journal(store, journal), super_journal, "the super-journal then stays") ==
+           super_journal;
   });
   return is_needed ? Result<void>() : unlink_if_exists(store.fs(), super_journal);
 }

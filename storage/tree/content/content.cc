@@ -19,7 +19,8 @@ Result<std::uint64_t> read_first_piece(int fd, ByteRange range, Bytes& piece) {
   if (range.size() >= kMinSparseBytes) {
     const off_t data = ::lseek(fd, static_cast<off_t>(range.begin), SEEK_DATA);
     if (data >= 0) range.begin = std::min(range.end, static_cast<std::uint64_t>(data));
-    if (data < 0 && errno == ENXIO && value_or(file_size(fd, ""), 0) >= range.end) range.begin = range.end;
+    if (data < 0 && errno == ENXIO && value_or(file_size(fd, ""), 0, "the range is then read") >= range.end)
+      range.begin = range.end;
   }
   piece.resize(std::min<std::uint64_t>(range.size(), kContentPieceBytes));
   const bool may_be_sparse = piece.size() >= kMinSparseBytes;

@@ -280,7 +280,8 @@ int app_stat(const char* path, struct stat* st) {
 int app_fstat(int fd, struct stat* st) {
   if (is_fenced(fd) || ::fstat(fd, st) != 0) return -1;
   if (const auto found = files.find(fd); found != files.end()) change_device(found->second, *st);
-  if (const auto pending = pending_file(fd)) st->st_size = static_cast<off_t>(value_or(pending->size(), 0));
+  if (const auto pending = pending_file(fd))
+    st->st_size = static_cast<off_t>(value_or(pending->size(), 0, "a read reports the error"));
   return 0;
 }
 int app_lstat(const char* path, struct stat* st) {

@@ -89,5 +89,11 @@ TEST(CheckDeathTest, AbortsWithTheExpression) {
   EXPECT_DEATH(CHECK(one == 2), "CHECK failed: one == 2 at .*errors_test");
 }
 
+TEST(Errors, OnlyWhatIsMissingCountsAsEmpty) {
+  EXPECT_EQ(empty_if_missing(Result<std::string>("text")).value(), "text");
+  EXPECT_EQ(empty_if_missing(Result<std::string>(errno_error("read", ENOENT))).value(), "");
+  EXPECT_TRUE(empty_if_missing(Result<std::string>(errno_error("read", EACCES))).has_error());
+}
+
 }  // namespace
 }  // namespace sluice
