@@ -46,9 +46,9 @@ int remove_directory(const Path& path);
 /// renameat2(2)
 int rename(const Path& from, const Path& to, unsigned flags = 0);
 /// EOPNOTSUPP for a symbolic link.
-int chmod(const Path& path, mode_t mode);
+[[nodiscard]] int chmod(const Path& path, mode_t mode);
 /// lchown(2)
-int chown(const Path& path, uid_t uid, gid_t gid);
+[[nodiscard]] int chown(const Path& path, uid_t uid, gid_t gid);
 int set_times(const Path& path, const timespec times[2]);
 
 /// A name of the open file `fd`, for system calls that accept only a path.

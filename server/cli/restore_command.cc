@@ -248,7 +248,9 @@ class RestoreRun {
     if (::stat(path.c_str(), &st) != 0 || (st.st_mode & S_ISVTX) != 0) return {};  // shared, like /tmp
     storage::ManifestEntry entry = source->second;
     entry.mode |= S_IRWXU;
-    if (present.empty()) restore_attributes(confined::absolute(path), entry);
+    // Any other user may restore into a directory that is not theirs.
+    const bool may_change = ::geteuid() == 0 || ::geteuid() == st.st_uid;
+    if (present.empty() && may_change) TRY(restore_attributes(confined::absolute(path), entry));
     if (!present.empty() && ::geteuid() == 0 && st.st_uid != entry.uid)
       print_error(
           fmt::format("{} is not empty, so it keeps its owner; the application may need `chown {}:{}` on it",
@@ -399,8 +401,12 @@ class RestoreRun {
       if (restored.has_value() && a_.in_place && !directory_.empty() && restored->origin &&
           !restored->is_deletion()) {
         const backup::Attributes& then = restored->origin->attributes;
-        restore_attributes(confined::absolute(directory_ + "/" + name),
-                           {storage::EntryType::database, then.uid, then.gid, then.mode});
+        const Result<void> attributed =
+            restore_attributes(confined::absolute(directory_ + "/" + name),
+                               {storage::EntryType::database, then.uid, then.gid, then.mode});
+        if (attributed.has_error())
+          print_error(fmt::format("{} was not restored: {}", path, attributed.error().message));
+        succeeded = succeeded && attributed.has_value();
       }
       succeeded = succeeded && (restored.has_value() || is_too_new);
       has_found_data_ = has_found_data_ || !is_too_new;

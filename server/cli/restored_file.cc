@@ -10,6 +10,7 @@
 #include <array>
 
 #include "server/cli/commands.h"
+#include "server/cli/restored_tree.h"
 #include "storage/tree/content/file_table.h"
 #include "storage/types/database_name.h"
 
@@ -67,8 +68,8 @@ Result<void> RestoredFile::make_directories(const std::string& root, const std::
     if (confined::stat(directory, st) != 0 || !S_ISDIR(st.st_mode))
       return make_error(Errc::exists, path + " is a link or a file, where the backup has a directory");
     if (err != 0 || !is_recorded) continue;
-    (void)confined::chmod(directory, entry->second.mode | 0700);
-    if (::geteuid() == 0) (void)confined::chown(directory, entry->second.uid, entry->second.gid);
+    const storage::ManifestEntry& then = entry->second;
+    TRY(restore_attributes(directory, {then.type, then.uid, then.gid, then.mode | 0700}));
   }
   return {};
 }

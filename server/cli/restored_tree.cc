@@ -45,7 +45,7 @@ class TreeRestore {
     // Last, because a directory's mode may forbid writing to it.
     for (auto it = tree_.entries.rbegin(); it != tree_.entries.rend(); ++it)
       if (it->second.type == EntryType::directory && !it->first.empty())
-        restore_attributes(at(it->first), it->second);
+        TRY(note(it->first, restore_attributes(at(it->first), it->second)));
     TRY(fs_.sync_everything(root_));
     return !has_failed_;
   }
@@ -98,10 +98,8 @@ class TreeRestore {
   Result<void> put(const std::string& path, const ManifestEntry& entry, const std::string& first_name) const {
     if (struct stat st{}; confined::stat(at(path), st) == 0) {
       if (if_present_ == IfPresent::keep) return {};
-      if (is_restored(path, entry)) {
-        if (if_present_ == IfPresent::replace) restore_attributes(at(path), entry);
-        return {};
-      }
+      if (is_restored(path, entry))
+        return if_present_ == IfPresent::replace ? restore_attributes(at(path), entry) : Result<void>();
       if (if_present_ == IfPresent::fail)
         return make_error(Errc::exists, "it exists; overwrite it with --force");
     }
@@ -114,11 +112,12 @@ class TreeRestore {
                confined::link(at(first_name), hidden) != 0) {
       made = download(hidden, entry);
     }
-    if (made.has_value()) restore_attributes(hidden, entry);
+    // The content gets its name even if its attributes fail.
+    const Result<void> attributed = made.has_value() ? restore_attributes(hidden, entry) : made;
     if (const int err = made.has_value() ? confined::rename(hidden, at(path)) : 0)
       made = errno_error("create it", err);
     if (made.has_error()) (void)confined::unlink(hidden);
-    return made;
+    return made.has_error() ? made : attributed;
   }
 
   mutable backup::PackReader packs_;
@@ -131,11 +130,18 @@ class TreeRestore {
 
 }  // namespace
 
-void restore_attributes(const confined::Path& file, const ManifestEntry& entry) {
-  if (!entry.attributes.empty()) storage::write_attributes(file, entry.attributes);
-  if (::geteuid() == 0) (void)confined::chown(file, entry.uid, entry.gid);
-  if (entry.type != EntryType::symlink) (void)confined::chmod(file, entry.mode);
-  if (entry.is_file() || entry.file.modified_ns != 0) storage::set_modified_ns(file, entry.file.modified_ns);
+// The mode follows the owner, so a file that keeps the wrong owner also stays private.
+Result<void> restore_attributes(const confined::Path& file, const ManifestEntry& entry) {
+  const auto check = [](const std::string& what, int err) {
+    return err == 0 || err == EOPNOTSUPP ? Result<void>()
+                                         : errno_error("only its content is there; set its " + what, err);
+  };
+  if (!entry.attributes.empty())
+    TRY(check("extended attributes", storage::write_attributes(file, entry.attributes)));
+  if (::geteuid() == 0) TRY(check("owner", confined::chown(file, entry.uid, entry.gid)));
+  if (entry.type != EntryType::symlink) TRY(check("mode", confined::chmod(file, entry.mode)));
+  if (!entry.is_file() && entry.file.modified_ns == 0) return {};
+  return check("time", storage::set_modified_ns(file, entry.file.modified_ns));
 }
 
 Result<bool> restore_tree(backup::ObjectStore& store, const backup::Tree& tree, const std::string& directory,
