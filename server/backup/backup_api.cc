@@ -3,6 +3,7 @@
 #include <boost/json.hpp>
 
 #include "base/utf8.h"
+#include "net/json_text.h"
 #include "server/backup/node_backup.h"
 
 namespace sluice::server {
@@ -63,6 +64,18 @@ Result<net::ServerResponse> backup_request(const NodeBackup& backup, const net::
   net::ServerResponse response;
   response.body = boost::json::serialize(boost::json::object{{"results", std::move(results)}}) + "\n";
   return response;
+}
+
+Result<void> check_backup_results(std::string_view body) {
+  const boost::json::value answer = net::parse_json(body);
+  const boost::json::value* const results =
+      answer.is_object() ? answer.as_object().if_contains("results") : nullptr;
+  if (results == nullptr || !results->is_array())
+    return make_error(Errc::protocol, "the node's answer does not say what it has uploaded");
+  for (const boost::json::value& result : results->as_array())
+    if (const std::string error = net::json_text(result, "/error"); !error.empty())
+      return make_error(Errc::unavailable, error);
+  return {};
 }
 
 }  // namespace sluice::server

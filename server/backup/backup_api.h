@@ -15,4 +15,7 @@ class NodeBackup;
 Result<net::ServerResponse> backup_request(const NodeBackup& backup, const net::ServerRequest& request,
                                            const std::map<std::string, Error>& uncaptured);
 
+/// Succeeds only if `body` is an answer of backup_request() with results, of which none has failed.
+Result<void> check_backup_results(std::string_view body);
+
 }  // namespace sluice::server

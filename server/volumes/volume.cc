@@ -13,6 +13,7 @@
 #include "base/timestamp.h"
 #include "fuse/mount/mount.h"
 #include "net/json_text.h"
+#include "server/backup/backup_api.h"
 #include "server/client/api_client.h"
 #include "server/instance/protected_directory.h"
 #include "server/roles/volume_files.h"
@@ -507,11 +508,7 @@ Result<void> ContainerVolume::upload_everything() {
     upload_.reset();
   }
   TRY(response);
-  const json::value body = net::parse_json(response->body);
-  for (std::size_t i = 0; !net::json_text(body, fmt::format("/results/{}/url", i)).empty(); ++i)
-    if (const std::string error = net::json_text(body, fmt::format("/results/{}/error", i)); !error.empty())
-      return make_error(Errc::unavailable, error);
-  return {};
+  return check_backup_results(response->body);
 }
 
 // An engine or a command that is killed sends no Unmount.
