@@ -67,7 +67,7 @@ Published PrimaryTree::publish(const storage::FilePtr& file, Publication occasio
     case Publication::synced:
       if (replicate(names) != Published::yes) return Published::not_durable;
   }
-  table.finish_publication(*taken);
+  table.apply(*taken, storage::FileEvent::confirmed);
   return Published::yes;
 }
 

@@ -6,6 +6,9 @@
 
 namespace sluice::fuse {
 
+/// `appends`: the write has O_APPEND.
+storage::Edit decide_edit(Origin origin, bool appends);
+
 /// How this node can publish an ordinary file.
 enum class Writer {
   primary,

@@ -21,7 +21,6 @@ constexpr std::uint64_t kWindowsOfRewrite = 16;
 }  // namespace
 
 void FilePublisher::resume() {
-  using FileState = storage::TrackedFile::State;
   for (const OpenFile& handle : p_.handles.list()) {
     const restart::NodeRecord stored = p_.nodes.stored_record(handle.node);
     if (!handle.write_access || stored.file_id == 0) continue;
@@ -30,7 +29,8 @@ void FilePublisher::resume() {
     if (file == nullptr) continue;
     storage::FileTable& table = p_.store->files();
     table.set_descriptor(file, {node->file, &node->file->fd});
-    if (stored.write_state == restart::WriteState::discarded) table.set_state(file, FileState::discarded);
+    if (stored.write_state == restart::WriteState::discarded)
+      table.apply(table.view(file), storage::FileEvent::refused);
     if (stored.write_state == restart::WriteState::modification)
       table.resume_writes(file, storage::Edit::modification);
     if (stored.write_state == restart::WriteState::replacement)
@@ -70,7 +70,7 @@ void FilePublisher::finish_if_no_writer(const storage::FilePtr& file) {
   file->publication_mutex().unlock();
   if (view.state == storage::TrackedFile::State::publishing && !view.version.is_open &&
       !files_with_writers().contains(file))
-    p_.store->files().finish_publication(view);
+    p_.store->files().apply(view, storage::FileEvent::confirmed);
 }
 
 std::map<storage::FilePtr, NodeView> FilePublisher::files_with_writers() const {
@@ -163,9 +163,9 @@ void FilePublisher::publish_later(const std::shared_ptr<const BackingFile>& file
   if (file == nullptr || file->tracked == nullptr) return;
   finish_if_no_writer(file->tracked);
   if (is_published(file->tracked)) return;
-  if (!ObserverSwitch::Use(p_.observers)->files().publishes_at_close() &&
-      !p_.store->files().view(file->tracked).names.empty()) {
-    p_.store->files().set_state(file->tracked, storage::TrackedFile::State::changed);
+  const storage::FileTable::View view = p_.store->files().view(file->tracked);
+  if (!ObserverSwitch::Use(p_.observers)->files().publishes_at_close() && !view.names.empty()) {
+    p_.store->files().apply(view, storage::FileEvent::must_resend);  // as a closed version
     return timer_.schedule("", deadline_in(kWritePause));
   }
   dispatcher_.post([this, file] { publish_now(file->tracked, Publication::closed); }, &pool_);
@@ -201,10 +201,9 @@ void FilePublisher::publish_changed_files() {
       publish_now(file, Publication::periodic);
       if (table.view(file).state == storage::TrackedFile::State::discarded)
         p_.nodes.store_write_state(writer->second.id, restart::WriteState::discarded);
-    } else if (table.view(file).place == storage::TrackedFile::Place::replaced) {
-      if (!files_with_writers().contains(file))
-        table.set_state(file,
-                        storage::TrackedFile::State::unchanged);  // no call waits, so the other node has won
+    } else if (const auto view = table.view(file); view.place == storage::TrackedFile::Place::replaced) {
+      // No call waits, so the other node has won.
+      if (!files_with_writers().contains(file)) table.apply(view, storage::FileEvent::writes_dropped);
     } else if (!is_published(file)) {
       publish_now(file, Publication::closed);
     }

@@ -165,7 +165,7 @@ void KindChanges::make_database(const NodeView& node, storage::ByteRange rewritt
   if (tracked == nullptr ||
       p_.store->files().write(tracked, storage::Edit::replacement, find_range, become) != 0)
     return names_.become_database(node);
-  p_.store->files().set_state(tracked, storage::TrackedFile::State::unchanged);
+  p_.store->files().apply(p_.store->files().view(tracked), storage::FileEvent::no_longer_ordinary);
   open_nodes_.note_publication(node.id, [] { return true; });
 }
 
@@ -188,7 +188,7 @@ void KindChanges::make_ordinary(const NodeView& node, bool has_changed) {
   CHECK(node.linked && p_.store != nullptr);
   const storage::FilePtr tracked = p_.store->files().track(node.names->path, node.backing_ino, has_changed);
   if (tracked == nullptr) return;  // a rename has come in between
-  if (has_changed) p_.store->files().set_state(tracked, storage::TrackedFile::State::changed);
+  if (has_changed) p_.store->files().apply(p_.store->files().view(tracked), storage::FileEvent::written);
   p_.nodes.set_kind(node.id, FileKind::plain);
 }
 

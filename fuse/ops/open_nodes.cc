@@ -91,8 +91,7 @@ int OpenNodes::change_file(InodeId id, const storage::FilePtr& file, Change chan
   if (change == Change::emptying) origin = std::max(origin, Origin::emptied);
   const bool appends =
       change == Change::keeps_bytes ? view.edit == storage::Edit::modification : change == Change::append;
-  const bool replaces = origin != Origin::existing && !appends;
-  const storage::Edit edit = replaces ? storage::Edit::replacement : storage::Edit::modification;
+  const storage::Edit edit = decide_edit(origin, appends);
   const WriteStep step = decide_write(writer, view.place, origin, edit);
   if (step == WriteStep::refuse_modification || step == WriteStep::refuse_outdated)
     table.report_refusal(view);
@@ -105,8 +104,8 @@ int OpenNodes::change_file(InodeId id, const storage::FilePtr& file, Change chan
     p_.nodes.store_file_id(id, view.version.id);  // a failover can have changed it
     {
       MutexLock lock(write_state_mutex_);
-      p_.nodes.store_write_state(
-          id, replaces ? restart::WriteState::replacement : restart::WriteState::modification);
+      p_.nodes.store_write_state(id, edit == storage::Edit::replacement ? restart::WriteState::replacement
+                                                                        : restart::WriteState::modification);
     }
     return perform();
   });
@@ -210,7 +209,7 @@ std::shared_ptr<const BackingFile> OpenNodes::make_backing(UniqueFd fd, bool wri
     tracked = p_.store->files().track(node.names->path, node.backing_ino, is_new);
     if (tracked == nullptr) return nullptr;
     if (is_new && !p_.is_replica())
-      p_.store->files().set_state(tracked, storage::TrackedFile::State::changed);
+      p_.store->files().apply(p_.store->files().view(tracked), storage::FileEvent::written);
   }
   p_.nodes.store_file_id(node.id, tracked != nullptr ? p_.store->files().view(tracked).version.id : 0);
   return std::make_shared<const BackingFile>(BackingFile{std::move(fd), writable, std::move(tracked)});

@@ -62,7 +62,7 @@ Published FileForwarder::publish(const storage::FilePtr& file, Publication occas
     discard("it was written while this node could not change files");
   } else if (result == Published::no_space || result == Published::failed) {
     // No writer learns that a periodic publication has failed. Its next commit must then fail too (I18).
-    occasion == Publication::periodic ? table_.set_state(file, FileState::changed)
+    occasion == Publication::periodic ? table_.apply(own, storage::FileEvent::must_resend)
                                       : discard("the primary could not store its new content");
   }
   return result;
@@ -90,7 +90,7 @@ Published FileForwarder::settle_former_writes(const View& own) {
   for (const std::string& path : table_.view(own.file).names)
     if (const auto listed = store_.manifest().find(path); listed.is_file() && listed.file.is_unconfirmed())
       return Published::no_primary;
-  table_.set_state(own.file, FileState::unchanged);
+  table_.apply(own, storage::FileEvent::confirmed);
   const View now = table_.view(own.file);
   const bool is_lost = now.state == FileState::discarded || now.place == FilePlace::replaced;
   return is_lost ? Published::failed : Published::yes;
@@ -105,7 +105,7 @@ Published FileForwarder::send_file(const View& own, Publication occasion) {
   if (names.empty() || !storage::is_ordinary_file(store_, names.front())) {
     const bool has_just_moved = names.empty() || table_.find(own.version.id).names != names;
     if (has_just_moved) return Published::no_primary;  // the next attempt finds its new place
-    table_.set_state(file, FileState::unchanged);
+    table_.apply(own, storage::FileEvent::no_longer_ordinary);
     return is_open(occasion) || store_.is_logged(names.front()) ? Published::yes : Published::read_only;
   }
 
@@ -121,7 +121,7 @@ Published FileForwarder::send_file(const View& own, Publication occasion) {
       !must_repeat(reply.answer) && primary_.await(generation, [&] { return shows_outcome(*taken, reply); });
   if (table_.view(file).state == FileState::discarded) return Published::failed;
   if (must_repeat(reply.answer) || (primary_has_version(reply.answer) && !is_shown)) {
-    table_.set_state(file, FileState::changed);
+    table_.apply(*taken, storage::FileEvent::must_resend);
     return Published::no_primary;
   }
   store_.manifest_file().save();  // the next worker would otherwise take the version for an unconfirmed one
@@ -132,7 +132,7 @@ Published FileForwarder::send_file(const View& own, Publication occasion) {
       if (table_.view(file).place != FilePlace::removed) return Published::failed;
       [[fallthrough]];
     case FileAnswer::ok:
-      if (!is_open(occasion)) table_.finish_publication(*taken);
+      if (!is_open(occasion)) table_.apply(*taken, storage::FileEvent::confirmed);
       return Published::yes;
     case FileAnswer::not_durable:
       return Published::not_durable;
@@ -155,7 +155,7 @@ Published FileForwarder::drop_writes(const View& own) {
       ask({.operation = FileOperation::find, .path = to_hex(id), .version = {.id = id}}).answer !=
           FileAnswer::removed)
     return Published::no_primary;
-  table_.set_state(own.file, FileState::unchanged);
+  table_.apply(own, storage::FileEvent::writes_dropped);
   return table_.view(own.file).state == FileState::discarded ? Published::failed : Published::yes;
 }
 

@@ -98,7 +98,7 @@ class NameChanger {
     if (published.has_error()) return EIO;
     const bool is_created = err == 0 && published->version.size == 0;  // create() is then the writer
     if (is_created || !parts_.access.is_being_written(path))
-      parts_.store.files().finish_publication(*published);
+      parts_.store.files().apply(*published, storage::FileEvent::confirmed);
     return err;
   }
 

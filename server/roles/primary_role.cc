@@ -146,7 +146,7 @@ void PrimaryRole::publish_open_files() {
     const storage::FileTable::View before = table.view(file);
     if (before.names.empty()) continue;
     if (!storage::is_ordinary_file(parts_.store, before.names.front())) {
-      table.set_state(file, storage::TrackedFile::State::unchanged);
+      table.apply(before, storage::FileEvent::no_longer_ordinary);
       continue;
     }
     const auto taken = table.take_version(file, false);
@@ -158,7 +158,7 @@ void PrimaryRole::publish_open_files() {
       return sync_.needed(path).waits() && access != nullptr && access->is_being_written(path);
     };
     if (!before.needs_publication(false) || std::ranges::none_of(before.names, has_quorum_writer))
-      table.finish_publication(*taken);
+      table.apply(*taken, storage::FileEvent::confirmed);
     recorder_->record_subtrees(before.names);
   }
   recorder_->sync();

@@ -162,7 +162,7 @@ Result<void> FilePlacement::quarantine(const std::string& path, const std::strin
   TRY(store.fs().make_directories(parent_directory(target)));
   const FileTable::View file = store.files().find(path);
   // The state changes first, because a close takes any other file without a name for a removed one.
-  if (file.names.size() == 1) store.files().set_state(file.file, TrackedFile::State::discarded);
+  if (file.names.size() == 1) store.files().apply(file, FileEvent::refused);
   TRY(displace(path, [&] {
     return store.files().remove(path,
                                 [&] { return confined::rename(locate(path), store.fs().locate(target)); });

@@ -211,7 +211,7 @@ Result<void> ManifestApplier::restore_attributes(const std::string& name, const 
 void ManifestApplier::discard_changes(const FilePtr& file, const std::string& reason) {
   CHECK(file != nullptr && changes_.empty());
   const FileTable::View changed = store_.files().view(file);
-  store_.files().set_state(file, TrackedFile::State::discarded);
+  store_.files().apply(changed, FileEvent::refused);
   ManifestEntries listed;
   for (const std::string& path : changed.names) {
     listed.emplace(path, store_.manifest().find(path));
@@ -316,8 +316,7 @@ Result<void> ManifestApplier::remove_file(const std::string& path, const Manifes
   if (removal == Removal::save)
     return files.quarantine(path, "the primary does not have it", follows_lossless_failover(store_));
   // The close of a new, empty file must not succeed if a failover has lost it.
-  if (before.file.is_unconfirmed() && file.names.size() == 1)
-    table.set_state(file.file, TrackedFile::State::discarded);
+  if (before.file.is_unconfirmed() && file.names.size() == 1) table.apply(file, FileEvent::refused);
   return files.remove(path);
 }
 

@@ -175,15 +175,16 @@ Result<FileTable::View> ManifestRecorder::publish(const FilePtr& file, bool is_o
     if (!table.view(file).names.empty() || published.file != nullptr) return published;
   }
   const FileTable::PublicationLock publishing(table, file);
-  switch (decide_publication(table.view(file), is_open)) {
+  const FileTable::View seen = table.view(file);
+  switch (decide_publication(seen, is_open)) {
     case PublicationStep::nothing:
       return FileTable::View();
     case PublicationStep::drop_writes:
-      table.set_state(file, TrackedFile::State::unchanged);
+      table.apply(seen, FileEvent::writes_dropped);
       return FileTable::View();
     case PublicationStep::discard:
-      table.report_refusal(table.view(file));
-      table.set_state(file, TrackedFile::State::discarded);
+      table.report_refusal(seen);
+      table.apply(seen, FileEvent::refused);
       [[fallthrough]];
     case PublicationStep::fail:
       return errno_error("publish a discarded file", EIO);
@@ -193,7 +194,7 @@ Result<FileTable::View> ManifestRecorder::publish(const FilePtr& file, bool is_o
   TRY_ASSIGN(const FileTable::View taken, table.take_version(file, is_open));
   const Result<void> replaced = replace(taken.version, taken.content, placement, 0);
   if (replaced.has_value() || replaced.error().code == Errc::not_found) return taken;
-  table.set_state(file, TrackedFile::State::changed);  // no other inode has these writes
+  table.apply(taken, FileEvent::must_resend);  // no other inode has these writes
   return replaced.error();
 }
 
@@ -233,18 +234,18 @@ Result<FileTable::View> ManifestRecorder::publish_with_others(const FilePtr& own
     if (file != own && !has_writer) closed.push_back(*version);
   }
   record_names(taken);
-  for (const FileTable::View& version : closed) table.finish_publication(version);
+  for (const FileTable::View& version : closed) table.apply(version, FileEvent::confirmed);
   return published;
 }
 
 Result<FileTable::View> ManifestRecorder::take_version(const FilePtr& file, bool is_open) const {
   FileTable& table = store_.files();
   const FileTable::View before = table.view(file);
-  if (before.names.empty() || !is_ordinary_file(store_, before.names.front())) {
-    // A client may have renamed the file just now, or another node's version may have replaced it.
-    if (const FileTable::View now = table.view(file); now.names != before.names)
-      return now.names.empty() ? FileTable::View() : take_version(file, is_open);
-    table.set_state(file, TrackedFile::State::unchanged);
+  // Another node's version may have replaced it just now. Its writes stay, for decide_publication().
+  if (before.names.empty()) return FileTable::View();
+  if (!is_ordinary_file(store_, before.names.front())) {
+    if (table.view(file).names != before.names) return take_version(file, is_open);  // it has just moved
+    table.apply(before, FileEvent::no_longer_ordinary);
     return FileTable::View();
   }
   auto taken = table.take_version(file, is_open);
@@ -461,7 +462,7 @@ ManifestEntry ManifestRecorder::describe_ordinary_file(const std::string& path, 
     const FilePtr found = table.track(path, st.st_ino);
     if (found == nullptr) return {};
     if (st.st_size != 0) {
-      table.set_state(found, TrackedFile::State::changed);
+      table.apply(table.view(found), FileEvent::written);
       return {};
     }
     // An emptied database keeps its name on every node.
@@ -470,7 +471,7 @@ ManifestEntry ManifestRecorder::describe_ordinary_file(const std::string& path, 
   if (!is_ordinary_name(store_, path)) return {};
   if (file.content == nullptr) {  // other nodes keep the former file until this one is published
     if (file.state == TrackedFile::State::unchanged && is_ordinary_file(store_, path))
-      table.set_state(file.file, TrackedFile::State::changed);
+      table.apply(file, FileEvent::written);
     const ManifestEntry listed = store_.manifest().find(path);
     return listed.is_file() ? listed : ManifestEntry();
   }
@@ -485,7 +486,7 @@ ManifestEntry ManifestRecorder::describe_ordinary_file(const std::string& path, 
     }
     table.clear_problem(path);  // a client has put an intact file in its place
   }
-  if (is_found) table.set_state(file.file, TrackedFile::State::unchanged);
+  table.apply(file, FileEvent::listed);
   entry.file = file.version;
   entry.content = file.content;
   return entry;

@@ -29,7 +29,7 @@ class ManifestRecorder {
   void record_renames(Renames renames) const;
   /// Publishes the present content of `file` and of all other changed files (I18), and blocks while they are
   /// hashed. `placement` is for a file in Place::replaced. Returns the published version for
-  /// FileTable::finish_publication(), or an empty View if there was nothing to publish.
+  /// FileEvent::confirmed, or an empty View if there was nothing to publish.
   Result<FileTable::View> publish(const FilePtr& file, bool is_open, const Placement& placement) const;
   /// Publishes every write that has ended before the call (I18). It leaves out a file that cannot be read, or
   /// that has no name. The caller may hold a commit lock.

@@ -238,7 +238,7 @@ void hash_found_file(Store& store, FoundFile& found, bool is_hot_restart) {
   const std::string path = table.view(file).names.front();
   auto taken = table.take_version(file, false);
   if (taken.has_error()) return table.report(path, {"it cannot be read: " + taken.error().message});
-  table.finish_publication(*taken);
+  table.apply(*taken, FileEvent::confirmed);
   CHECK(taken->has_version() && taken->content != nullptr);
   ManifestEntry listed = store.manifest().find(path);
   listed.file.id = found.id;
@@ -254,8 +254,7 @@ void hash_found_file(Store& store, FoundFile& found, bool is_hot_restart) {
     version.is_found = !found.has_listed_bytes && !is_hot_restart;
     if (version.is_found) LOG_WARN("{} differs from its last published version", path);
   }
-  table.set_version(file, version);
-  table.set_state(file, TrackedFile::State::found);
+  table.apply(table.set_version(file, version), FileEvent::found_at_start);
 }
 
 /// Returns those of the `listed` paths whose file is damaged. A file that begins with its listed bytes has

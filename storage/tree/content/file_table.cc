@@ -80,6 +80,37 @@ Result<void> sync_paths(FileSystem& fs, const std::vector<std::string>& paths, c
   return {};
 }
 
+std::optional<TrackedFile::State> next_state(TrackedFile::State state, FileEvent event) {
+  using enum TrackedFile::State;
+  const auto only_if = [](bool applies, TrackedFile::State next) {
+    return applies ? std::optional(next) : std::nullopt;
+  };
+  if (state == discarded) return std::nullopt;
+  switch (event) {
+    case FileEvent::written:
+      return changed;
+    case FileEvent::version_taken:
+      return publishing;
+    case FileEvent::confirmed:
+      return only_if(state == publishing, unchanged);
+    case FileEvent::must_resend:
+      return only_if(state == publishing, changed);
+    case FileEvent::writes_dropped:
+      return only_if(state == changed || state == publishing, unchanged);
+    case FileEvent::no_longer_ordinary:
+      return unchanged;
+    case FileEvent::refused:
+      return discarded;
+    case FileEvent::found_at_start:
+      return only_if(state == unchanged, found);
+    case FileEvent::listed:
+      return only_if(state == found, unchanged);
+    case FileEvent::resumed:
+      break;
+  }
+  return state == found ? changed : only_if(state == unchanged, publishing);
+}
+
 // Removing a large file takes long, and the last reference can end on any thread.
 TrackedFile::~TrackedFile() {
   if (!kept_.relative.empty()) trash_->post([path = kept_] { (void)confined::unlink(path); });
@@ -130,7 +161,7 @@ FileTable::View FileTable::view_of(const FilePtr& file) const {
                       : by_id_.contains(file->version_.id) ? Place::replaced
                                                            : Place::removed;
   return {file,           file->state_,   file->names_,
-          file->version_, file->content_, file->versions_taken_,
+          file->version_, file->content_, file->events_,
           place,          file->edit_,    !file->descriptor_.expired()};
 }
 
@@ -212,8 +243,8 @@ void FileTable::set_id(const FilePtr& file, std::uint64_t id) {
 void FileTable::forget(const std::string& path) {
   MutexLock lock(mutex_);
   const auto it = by_name_.find(path);
-  if (it != by_name_.end() && it->second->names_.size() == 1 && it->second->state_ != FileState::discarded)
-    set_state_locked(it->second, FileState::unchanged);
+  if (it != by_name_.end() && it->second->names_.size() == 1)
+    apply_locked(it->second, FileEvent::no_longer_ordinary);
   drop_name(path);
 }
 
@@ -315,15 +346,20 @@ int FileTable::link(const std::string& from, const std::string& to, FunctionRef<
 
 // ---- Writes and versions ----
 
-void FileTable::set_state(const FilePtr& file, FileState state) {
+void FileTable::apply(const View& seen, FileEvent event) {
+  if (seen.file == nullptr) return;
   MutexLock lock(mutex_);
-  // A client may have written since the caller took the version.
-  if (state != FileState::publishing || file->state_ != FileState::changed) set_state_locked(file, state);
+  const bool is_outdated = seen.events != seen.file->events_;
+  if (is_outdated && next_state(seen.file->state_, event) == FileState::unchanged) return;
+  apply_locked(seen.file, event);
 }
 
-void FileTable::set_state_locked(const FilePtr& file, FileState state) {
-  if (file->state_ == FileState::discarded || std::exchange(file->state_, state) == state) return;
-  if (state != FileState::changed) {
+void FileTable::apply_locked(const FilePtr& file, FileEvent event) {
+  const std::optional<FileState> next = next_state(file->state_, event);
+  if (!next) return;
+  ++file->events_;
+  if (std::exchange(file->state_, *next) == *next) return;
+  if (*next != FileState::changed) {
     changed_.erase(file);
   } else if (changed_.emplace(file, monotonic_now()).second && changed_.size() == 1 && listener_) {
     listener_();
@@ -336,8 +372,7 @@ void FileTable::set_state_locked(const FilePtr& file, FileState state) {
 void FileTable::resume_writes(const FilePtr& file, Edit edit) {
   MutexLock lock(mutex_);
   file->edit_ = edit;
-  if (file->state_ == FileState::found) set_state_locked(file, FileState::changed);
-  if (file->state_ == FileState::unchanged) set_state_locked(file, FileState::publishing);
+  apply_locked(file, FileEvent::resumed);
 }
 
 bool FileTable::is_being_rewritten(const FilePtr& file) const {
@@ -388,7 +423,7 @@ int FileTable::write(const FilePtr& file, Edit edit, FunctionRef<ByteRange()> fi
     if (last_append_.inode == file->inode_) last_append_ = {};
     file->written_.add(range);
     file->edit_ = edit;
-    set_state_locked(file, FileState::changed);
+    apply_locked(file, FileEvent::written);
   }
   if (overwritten_id != 0)
     ignore_error(mark_as_overwritten(fs_, data_dir_, overwritten_id),
@@ -462,8 +497,7 @@ Result<FileTable::View> FileTable::take_version(const FilePtr& file, bool is_ope
     version.modified_ns = modified_ns_of(st);
     content = add_reader(file, version.size);
     written = std::exchange(file->written_, {});
-    ++file->versions_taken_;
-    set_state_locked(file, FileState::publishing);
+    apply_locked(file, FileEvent::version_taken);
   }
   // The next commit waits for sync(), which must not have much left to write.
   const auto sync_now = [&]() -> Result<void> {
@@ -481,7 +515,7 @@ Result<FileTable::View> FileTable::take_version(const FilePtr& file, bool is_ope
   MutexLock lock(mutex_);
   if (hashed.has_error()) {
     for (const ByteRange& range : written.all()) file->written_.add(range);
-    set_state_locked(file, FileState::changed);
+    apply_locked(file, FileEvent::must_resend);
     return hashed.error();
   }
   if (version.is_found && !file->names_.empty())
@@ -494,14 +528,6 @@ Result<FileTable::View> FileTable::take_version(const FilePtr& file, bool is_ope
   View taken = view_of(file);
   taken.content = std::move(content);
   return taken;
-}
-
-void FileTable::finish_publication(const View& taken) {
-  MutexLock lock(mutex_);
-  const FilePtr& file = taken.file;
-  if (file != nullptr && file->state_ == FileState::publishing &&
-      file->versions_taken_ == taken.versions_taken)
-    set_state_locked(file, FileState::unchanged);
 }
 
 void FileTable::set_version_locked(const FilePtr& file, const FileVersion& version, ContentPtr content) {
@@ -530,7 +556,7 @@ FileTable::View FileTable::set_version_if_same_content(const FilePtr& file, cons
 FileTable::View FileTable::set_known_version_locked(const FilePtr& file, const FileVersion& version) {
   set_version_locked(file, version,
                      file->content_ != nullptr ? file->content_ : add_reader(file, version.size));
-  if (file->state_ == FileState::found) set_state_locked(file, FileState::unchanged);
+  apply_locked(file, FileEvent::listed);
   return view_of(file);
 }
 

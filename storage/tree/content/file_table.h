@@ -47,6 +47,20 @@ enum class Edit {
   replacement,   ///< the client has created or emptied the file, and does not append
 };
 
+/// Everything that can change a TrackedFile::State. The diagram in docs/internals/files.md has these names.
+enum class FileEvent {
+  written,             ///< or it has got bytes in another way that no version has
+  version_taken,       ///< see FileTable::take_version()
+  confirmed,           ///< its closed version is as durable as `sync` requires, or it has no writer (I18)
+  must_resend,         ///< the version that was taken has not been published
+  writes_dropped,      ///< they count as made before its removal or replacement
+  no_longer_ordinary,  ///< it has become a database, a side file or a local file
+  refused,             ///< the primary has refused its content, or a failover has lost it
+  found_at_start,      ///< it has other bytes than the listed ones
+  listed,              ///< the manifest lists the bytes that were found
+  resumed,  ///< after a hot restart, a writer has it open with writes since its last close or fsync
+};
+
 /// One inode of the backing tree. It lives while it has a name, a handle or a Content.
 class TrackedFile {
  public:
@@ -94,10 +108,13 @@ class TrackedFile {
   ByteRanges written_;   ///< since the last of readers_ was made
   std::vector<std::weak_ptr<Content>> readers_;  ///< the contents that read from this inode, oldest first
   std::uint64_t stored_id_ = 0;                  ///< see write_file_id()
-  std::uint64_t versions_taken_ = 0;             ///< lets finish_publication() ignore an outdated View
-  bool may_have_grown_ = false;                  ///< see FileTable::may_have_grown()
+  std::uint64_t events_ = 0;  ///< how many have applied; lets FileTable::apply() recognise an outdated View
+  bool may_have_grown_ = false;  ///< see FileTable::may_have_grown()
 };
 using FilePtr = std::shared_ptr<TrackedFile>;
+
+/// nullopt if the event does not apply in that state, which then stays.
+std::optional<TrackedFile::State> next_state(TrackedFile::State state, FileEvent event);
 
 /// Paths are relative to the mount. An int result is 0 or an errno. Thread-safe. Sends no request to the
 /// mount, and takes no lock of the manifest.
@@ -110,7 +127,7 @@ class FileTable {
     std::vector<std::string> names{};
     FileVersion version{};  ///< only `id` is set while the file has never had a version
     ContentPtr content{};
-    std::uint64_t versions_taken = 0;
+    std::uint64_t events = 0;
     TrackedFile::Place place = TrackedFile::Place::removed;
     Edit edit{};
     bool has_descriptor = false;  ///< so its bytes can be read even without a name
@@ -189,7 +206,10 @@ class FileTable {
 
   // ---- Versions ----
 
-  void set_state(const FilePtr& file, TrackedFile::State state) EXCLUDES(mutex_);
+  /// Changes the state of `seen.file` as next_state() says. An event that would make the file `unchanged` is
+  /// ignored if another one has come since `seen`, because the caller has then decided about earlier bytes.
+  /// Does nothing if `seen` has no file.
+  void apply(const View& seen, FileEvent event) EXCLUDES(mutex_);
   /// After a hot restart, for an open file that has had writes since its last close or fsync.
   void resume_writes(const FilePtr& file, Edit edit) EXCLUDES(mutex_);
   /// True if the file's unpublished writes have overwritten or cut off bytes of its version.
@@ -203,13 +223,9 @@ class FileTable {
   /// `listener` runs when changed_files() stops being empty. It must not block or use the table.
   void set_listener(std::function<void()> listener) EXCLUDES(mutex_);
   /// Makes the file's present content its version, and hashes the blocks that were written. The caller holds
-  /// its publication_mutex(). The file is then in State::publishing until finish_publication(). The version
+  /// its publication_mutex(). The file is then in State::publishing until FileEvent::confirmed. The version
   /// is on disk, or the next sync() includes it.
   Result<View> take_version(const FilePtr& file, bool is_open) EXCLUDES(mutex_);
-  /// Lets later closes of the file succeed at once. Call it when the closed version in `taken` is as durable
-  /// as `sync` requires, or when the file has no writer (I18). Does nothing if `taken` has no file, or if a
-  /// write or another take_version() has followed it.
-  void finish_publication(const View& taken) EXCLUDES(mutex_);
   /// Sets the file's version without hashing. Keeps the file's Content, or creates one from its bytes.
   View set_version(const FilePtr& file, const FileVersion& version) EXCLUDES(mutex_);
   /// Like set_version(), for a caller that has found the content of `version` in the file. Does nothing if a
@@ -285,7 +301,8 @@ class FileTable {
   View view_of(const FilePtr& file) const REQUIRES(mutex_);
   /// False if a client has written the file since its version, also while the next one is being taken.
   bool has_bytes_of_version(const TrackedFile& file) const REQUIRES(mutex_);
-  void set_state_locked(const FilePtr& file, TrackedFile::State state) REQUIRES(mutex_);
+  /// The only function that changes a state.
+  void apply_locked(const FilePtr& file, FileEvent event) REQUIRES(mutex_);
   void set_version_locked(const FilePtr& file, const FileVersion& version, ContentPtr content)
       REQUIRES(mutex_);
   View set_known_version_locked(const FilePtr& file, const FileVersion& version) REQUIRES(mutex_);

@@ -17,7 +17,8 @@ WRAP(Result<FileTable::View>, take_version, (FileTable*, const storage::FilePtr&
      "_ZN6sluice7storage9FileTable12take_versionERKSt10shared_ptrINS0_11TrackedFileEEb");
 Result<FileTable::View> wrapped_take_version(FileTable* table, const storage::FilePtr& file, bool is_open) {
   Result<FileTable::View> taken = real_take_version(table, file, is_open);
-  if (planted == Plant::early_publication && taken.has_value() && !is_open) table->finish_publication(*taken);
+  if (planted == Plant::early_publication && taken.has_value() && !is_open)
+    table->apply(*taken, storage::FileEvent::confirmed);
   return taken;
 }
 

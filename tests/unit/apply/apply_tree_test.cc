@@ -313,5 +313,35 @@ TEST_F(ApplyTree, CrashBeforeTheManifestIsSavedLeavesNothingBehind) {
   EXPECT_FALSE(fs::is_symlink(replica.path("link")));
 }
 
+TEST_F(ApplyTree, AppendFailsIfAnotherNodeReplacesTheFileDuringItsPublication) {
+  FileTable& table = primary.store().files();
+  PlainDirAccess access(primary.store().fs_dir());
+  const Placement placement{primary.store(), &access};
+  for (const char* name : {"log", "other"}) std::ofstream(primary.path(name)) << name;
+  recorder.record_subtree("");
+  recorder.publish_all(access);
+  const FileTable::View log = table.find("log");
+  const auto descriptor =
+      std::make_shared<const UniqueFd>(::open(primary.path("log").c_str(), O_WRONLY | O_APPEND));
+  table.set_descriptor(log.file, descriptor);
+  ASSERT_EQ(table.write(
+                log.file, Edit::modification, [] { return ByteRange{3, 4}; },
+                [&] { return ::write(descriptor->get(), "!", 1) == 1 ? 0 : errno; }),
+            0);
+
+  // The publication asks this after it has found that the file has a name.
+  access.has_writer = [&, is_first = true]() mutable {
+    Revision replacement = table.find("other").revision();
+    replacement.version.id = log.version.id;
+    if (std::exchange(is_first, false)) {
+      EXPECT_TRUE(recorder.replace(replacement.version, replacement.content, placement, 0).has_value());
+    }
+    return true;
+  };
+  recorder.publish_all(access);
+  ASSERT_EQ(table.view(log.file).place, TrackedFile::Place::replaced);
+  EXPECT_TRUE(recorder.publish(log.file, false, placement).has_error()) << "its close must not succeed";
+}
+
 }  // namespace
 }  // namespace sluice::storage::apply_test

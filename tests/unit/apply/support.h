@@ -36,8 +36,10 @@ class PlainDirAccess final : public MountAccess {
   bool passthrough() const override;
 
   DescriptorStore* descriptors() override { return kept; }
+  bool is_being_written(const std::string&) const override { return has_writer && has_writer(); }
 
   DescriptorStore* kept = nullptr;
+  std::function<bool()> has_writer;
   /// If set, open() looks here, like a kernel that has not yet learnt of the root's rename to this path.
   std::string renamed_root;
   /// Simulated negative directory entries.

@@ -34,5 +34,15 @@ TEST(MountDecisions, Write) {
     EXPECT_EQ(decide_write(row.writer, row.place, row.origin, row.edit), row.expected) << row.story;
 }
 
+TEST(MountDecisions, OnlyTheAuthorOfAllBytesReplacesAFile) {
+  using enum storage::Edit;
+  for (const Origin origin : {Origin::created, Origin::emptied}) {
+    EXPECT_EQ(decide_edit(origin, false), replacement);
+    EXPECT_EQ(decide_edit(origin, true), modification);
+  }
+  for (const Origin origin : {Origin::existing, Origin::locked_out})
+    EXPECT_EQ(decide_edit(origin, false), modification);
+}
+
 }  // namespace
 }  // namespace sluice::fuse

@@ -219,5 +219,18 @@ TEST(DirectoryMoves, ReadersEndWithTheSameEntriesHoweverFarTheyLag) {
   }
 }
 
+TEST(FileEvents, OutdatedViewDropsNoLaterWrite) {
+  for (const FileEvent event : {FileEvent::writes_dropped, FileEvent::no_longer_ordinary}) {
+    Copy copy;
+    copy.write({0, 1}, [] { return 0; });
+    const FileTable::View seen = copy.table.view(copy.file);
+    copy.write({1, 2}, [] { return 0; });
+    copy.table.apply(seen, event);
+    EXPECT_TRUE(copy.table.view(copy.file).has_changed());
+    copy.table.apply(copy.table.view(copy.file), event);
+    EXPECT_FALSE(copy.table.view(copy.file).has_changed());
+  }
+}
+
 }  // namespace
 }  // namespace sluice::storage

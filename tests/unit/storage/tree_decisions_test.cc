@@ -1,9 +1,41 @@
 #include <gtest/gtest.h>
 
+#include <fstream>
+#include <regex>
+#include <sstream>
+
 #include "storage/tree/decisions.h"
 
 namespace sluice::storage {
 namespace {
+
+TEST(TreeDecisions, StatesChangeAlongTheEdgesOfTheDiagram) {
+  // In the order of their declarations.
+  const std::vector<std::string> states{"unchanged", "changed", "publishing", "found", "discarded"};
+  const std::vector<std::string> events{
+      "written", "version_taken",  "confirmed", "must_resend", "writes_dropped", "no_longer_ordinary",
+      "refused", "found_at_start", "listed",    "resumed"};
+  std::set<std::string> in_code;
+  for (std::size_t from = 0; from < states.size(); ++from) {
+    for (std::size_t event = 0; event < events.size(); ++event) {
+      const auto next = next_state(static_cast<TrackedFile::State>(from), static_cast<FileEvent>(event));
+      if (next && static_cast<std::size_t>(*next) != from)
+        in_code.insert(states[from] + " --> " + states.at(static_cast<std::size_t>(*next)) + ": " +
+                       events[event]);
+    }
+  }
+  std::set<std::string> in_diagram;
+  std::ifstream page(SLUICE_DOCS "/internals/files.md");
+  const std::regex edge(R"( *(\w+ --> \w+: )(.*))");
+  for (std::string line; std::getline(page, line);) {
+    std::smatch match;
+    if (!std::regex_match(line, match, edge)) continue;
+    std::istringstream labels(match[2]);
+    for (std::string label; std::getline(labels >> std::ws, label, ',');)
+      in_diagram.insert(match.str(1) + label);
+  }
+  EXPECT_EQ(in_code, in_diagram);
+}
 
 TEST(TreeDecisions, Publication) {
   using enum TrackedFile::State;
