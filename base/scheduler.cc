@@ -47,6 +47,7 @@ void Scheduler::work() {
     running_.insert(key);
     watch_queue();
     mutex_.unlock();
+    delay_.maybe_sleep();
     job_(key);
     mutex_.lock();
     running_.erase(key);

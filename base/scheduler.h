@@ -38,6 +38,7 @@ class Scheduler {
 
   const std::function<void(const std::string&)> job_;
   const std::size_t max_workers_;
+  RandomDelay delay_;
   Mutex mutex_{"Scheduler"};
   CondVar changed_;
   std::map<std::string, MonotonicTime> due_ GUARDED_BY(mutex_);

@@ -89,6 +89,7 @@ void ThreadPool::run(Threads::iterator self) {
     queue_.pop_front();
     ++busy_;
     mutex_.unlock();
+    delay_.maybe_sleep();
     task();
     task = nullptr;  // its destructor may post
     mutex_.lock();

@@ -9,6 +9,7 @@
 #include <thread>
 
 #include "base/mutex.h"
+#include "base/test_hooks.h"
 
 namespace sluice {
 
@@ -37,6 +38,7 @@ class ThreadPool {
   const std::string name_;
   const std::size_t max_threads_;
   sigset_t signal_mask_{};
+  RandomDelay delay_;
   Mutex mutex_{"ThreadPool"};
   CondVar wake_;
   std::deque<std::function<void()>> queue_ GUARDED_BY(mutex_);

@@ -17,6 +17,7 @@ void EntryInvalidator::invalidate(InodeId parent, std::string name) {
   MutexLock lock(mutex_);
   const std::uint64_t number = ++posted_;
   thread_.post([this, parent, entry = std::move(name)] {
+    hold_point("entry-invalidation");
     invalidator_.entry(parent, entry);
     MutexLock finishing(mutex_);
     ++finished_;

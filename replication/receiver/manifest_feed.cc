@@ -67,6 +67,7 @@ void ManifestFeed::set_upstream(PeerPtr upstream) {
 
 void ManifestFeed::push(Bytes encoded, const ManifestPart& last, Epoch epoch, Done done) {
   context_.tasks.post(queue_, [this, encoded = std::move(encoded), last, epoch, done = std::move(done)] {
+    hold_point("manifest-update");
     const Done on_loop = [this, done](const Result<void>& applied) {
       loop_.post([done, applied] { done(applied); });
     };
