@@ -134,6 +134,8 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   Result<void> upgrade() override;
   Result<void> stop_application_manually(bool is_for_restore) override;
   Result<void> start_application_manually() override;
+  Result<Watermark> issue_barrier() override;
+  Result<void> check_barrier(Watermark token) override;
   bool prepares_application() const override { return application_->is_preparing(); }
   const std::string& mountpoint() const override { return config_.mountpoint; }
   storage::Store& store() override { return *store_; }
@@ -218,6 +220,7 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   std::unique_ptr<NodeParts> parts_;
   std::unique_ptr<NodeRoles> roles_;
   std::unique_ptr<EventHub> events_;
+  Watermarks watermarks_{config_};
   std::unique_ptr<NodeProxy> proxy_;  // if configured
   std::unique_ptr<NodeApplication> application_;
   std::unique_ptr<Elector> elector_;  // unless the lease is static
@@ -323,10 +326,15 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
       store_->manifest().empty() || is_hot_restart_;  // its application may still be waiting
   if (config_.lease.elects() || config_.write_modes().serves_locks)
     parts_->disk = &disk_.emplace(cluster::real_tasks(), *store_);
+  parts_->on_watermark = [this](Watermark watermark) {
+    watermarks_.reached(watermark);
+    if (proxy_) proxy_->proxy().node_changed();
+  };
   if (proxy_) {
-    parts_->on_watermark = [this](Watermark watermark) { proxy_->reached(watermark); };
-    parts_->issue_watermark = [this] { return proxy_->issue_watermark(); };
-    parts_->on_forwarded_commit = [this](Watermark watermark) { proxy_->note_forwarded_commit(watermark); };
+    parts_->issue_watermark = [this] { return watermarks_.issue(); };
+    parts_->on_forwarded_commit = [this](Watermark watermark) {
+      watermarks_.note_forwarded_commit(watermark);
+    };
   }
   roles_ = std::make_unique<NodeRoles>(*parts_);
   if (config_.lease.elects() || role != Role::primary)
@@ -397,7 +405,8 @@ Result<void> NodeImpl::listen() {
   apply_secrets();
   secrets_->on_reload([this] { apply_secrets(); });
   if (config_.proxy.enabled()) {
-    TRY_ASSIGN(proxy_, NodeProxy::bind(config_.proxy.options, store_->tmp_dir(), *secrets_, descriptors_));
+    TRY_ASSIGN(proxy_, NodeProxy::bind(config_.proxy.options, store_->tmp_dir(), *secrets_, watermarks_,
+                                       descriptors_));
   }
   return {};
 }
@@ -448,6 +457,7 @@ void NodeImpl::role_changed(const std::shared_ptr<ServingRole>& role) {
       return primary->capture().add_restored(name, content, place);
     };
   backup_->pending().set_primary(stopping_ ? PendingDatabases::Add() : std::move(add));
+  watermarks_.set_primary(std::dynamic_pointer_cast<PrimaryRole>(role));
   api_.set_role(role);
   if (proxy_) proxy_->set_role(role);
   events_->primary_changed();
@@ -712,6 +722,34 @@ Result<void> NodeImpl::upgrade() {
   return ::kill(::getpid(), SIGUSR2) == 0 ? Result<void>() : errno_error("kill", errno);
 }
 
+// The watermark comes first, so the capture finds all that it covers.
+Result<Watermark> NodeImpl::issue_barrier() {
+  const std::shared_ptr<PrimaryRole> primary = roles_->primary();
+  const Watermark token = watermarks_.issue();
+  if (primary == nullptr || token.epoch != primary->epoch().value())
+    return make_error(Errc::unavailable, "this node is changing its role; send the request to the primary");
+  TRY(primary->capture().capture_all([](const storage::Database&, const Error&) { return true; }));
+  for (const auto& [path, problem] : store_->files().problems())
+    if (store_->files().find(path).has_changed()) return make_error(Errc::io, path + ": " + problem.message);
+  return token;
+}
+
+Result<void> NodeImpl::check_barrier(Watermark token) {
+  const std::shared_ptr<PrimaryRole> primary = roles_->primary();
+  const Watermark latest =
+      primary != nullptr ? Watermark{primary->epoch().value(), token.time_us} : watermarks_.latest();
+  if (std::max(latest.epoch, store_->epochs().lineage()->number().value()) > token.epoch)
+    return make_error(Errc::stale_epoch,
+                      "the primary has changed or restarted since it gave this token, and may have lost "
+                      "changes; take a new token");
+  if (latest < token) return make_error(Errc::unavailable, "this node has not received all changes yet");
+  // A watermark does not wait for a file whose transfer has failed.
+  if (const auto problems = store_->files().problems(); primary == nullptr && !problems.empty())
+    return make_error(Errc::unavailable, problems.begin()->first + ": " + problems.begin()->second.message);
+  mount_->await_invalidations();
+  return {};
+}
+
 /// The file that exists while the operator keeps the application stopped.
 Result<std::string> NodeImpl::stop_marker() const {
   if (config_.has_runner()) return store_->data_dir() + "/application-stopped";
@@ -755,6 +793,12 @@ NodeStatus NodeImpl::basic_status() const {
   s.host_missing_from_certificate = host_missing_from_certificate(config_, secrets_->credentials());
   s.pending_databases = backup_->pending().count();
   if (proxy_) s.proxy = proxy_->proxy().status();
+  if (NodeApplication::is_configured(config_))
+    s.application =
+        application_ ? application_->status() : ApplicationStatus{ApplicationStatus::State::starting};
+  s.has_runner = config_.has_runner();
+  s.runs_on_primary = config_.run_on == RunOn::primary;
+  s.is_ephemeral = config_.ephemeral;
   return s;
 }
 
@@ -763,13 +807,9 @@ NodeStatus NodeImpl::summary() const {
   NodeStatus s = basic_status();
   s.role = role->role();
   if (elector_) s.election = elector_->status();
-  s.is_ephemeral = config_.ephemeral;
   s.is_standing_by = elector_ && elector_->is_standing_by();
   if (elector_) s.backup_unfitness = elector_->backup_unfitness();
   s.overlap = overlap_->reason();
-  s.application = application_->status();
-  s.has_runner = config_.has_runner();
-  s.runs_on_primary = config_.run_on == RunOn::primary;
   role->add_summary(s);
   return s;
 }
@@ -946,6 +986,7 @@ Result<void> NodeImpl::stop() {
   if (http_) http_->stop();
   if (application_) application_->stop();
   if (proxy_) proxy_->stop();
+  watermarks_.stop();
   sampler_.stop();
   scrubber_.stop();
   maintenance_.join();

@@ -256,6 +256,27 @@ paths:
       x-role: admin
       parameters: [*name, {name: txid, in: path, required: true, schema: *string}]
       responses: {"200": {description: An LTX file, content: {application/octet-stream: {}}}, default: *error}
+  /v1/barrier:
+    post:
+      operationId: issueBarrier
+      summary: Gives a token for everything that has been committed or written on the primary
+      x-role: member
+      responses:
+        "200":
+          description: The token
+          content: {application/json: {schema: {type: object, required: [token], properties: {token: *string}}}}
+        default: *error
+  /v1/barrier/{token}:
+    get:
+      operationId: checkBarrier
+      summary: Whether this node's clients see everything that the token covers. 503 means not yet, and 409 that the primary has changed
+      x-role: member
+      parameters: [{name: token, in: path, required: true, schema: *string}]
+      responses:
+        "200":
+          description: They see it
+          content: {application/json: {schema: {type: object, properties: {status: *string}}}}
+        default: *error
   /v1/progress/{id}:
     get:
       operationId: progress

@@ -127,6 +127,10 @@ class MountImpl final : public Mount {
     return operations_.parts.nodes.passthrough_wals();
   }
   void invalidate_virtual(const std::string& path) override;
+  void await_invalidations() override {
+    entries_.await_earlier();
+    invalidator_.await_earlier();
+  }
   std::map<std::string, std::uint64_t> request_counts() const override { return session_->request_counts(); }
   LatencyCounts request_latency() const override { return session_->request_latency(); }
 

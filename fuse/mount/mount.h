@@ -147,6 +147,9 @@ class Mount {
 
   /// Drops the kernel's cache of .primary, .lag or X-pos after its content changed.
   virtual void invalidate_virtual(const std::string& path) = 0;
+  /// Blocks until the kernel has dropped all that was invalidated before the call. That can last as long as a
+  /// client's request locks a directory. Must not be called from a mount or pool thread.
+  virtual void await_invalidations() = 0;
 
   /// FUSE requests served since start, by opcode name (for metrics, tests and the benchmark).
   virtual std::map<std::string, std::uint64_t> request_counts() const = 0;

@@ -62,6 +62,7 @@ void Invalidator::stop() {
     stopping_ = true;
     session_ = nullptr;
     dropping_.clear();  // wakes the callers of drop()
+    waiters_.clear();
     changed_.notify_all();
     while (users_ > 0) changed_.wait(mutex_);  // terminates: the connection is closed or being aborted
   }
@@ -142,6 +143,17 @@ void Invalidator::post(InodeId node) {
   changed_.notify_all();
 }
 
+void Invalidator::await_earlier() {
+  std::future<void> done;
+  {
+    MutexLock lock(mutex_);
+    if (stopping_ || session_ == nullptr) return;
+    done = waiters_.emplace_back().get_future();
+    changed_.notify_all();
+  }
+  done.wait();
+}
+
 void Invalidator::drop(InodeId node, std::uint64_t offset, std::uint64_t length) {
   drop_and_wait(node, offset, length, kUnlocked);
 }
@@ -160,22 +172,26 @@ void Invalidator::drop_and_wait(InodeId node, std::uint64_t offset, std::uint64_
 }
 
 void Invalidator::run() {
-  for (;;) {
+  for (RandomDelay delay;;) {
     std::vector<InodeId> nodes;
     std::vector<Dropping> dropping;
+    std::vector<std::promise<void>> waiters;
     {
       MutexLock lock(mutex_);
-      while (!stopping_ && posted_.empty() && dropping_.empty()) changed_.wait(mutex_);
+      while (!stopping_ && posted_.empty() && dropping_.empty() && waiters_.empty()) changed_.wait(mutex_);
       if (stopping_) return;
       nodes.swap(posted_);
       dropping.swap(dropping_);
+      waiters.swap(waiters_);
     }
     for (Dropping& one : dropping) {
       one.begun.set_value();
       notify_pages(one.node, one.offset, one.length);
       one.done.set_value();
     }
+    if (!nodes.empty()) delay.maybe_sleep();
     for (const InodeId node : nodes) notify_pages(node, 0, 0);
+    for (std::promise<void>& waiter : waiters) waiter.set_value();
   }
 }
 

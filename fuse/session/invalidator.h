@@ -11,6 +11,7 @@
 
 #include "base/clock.h"
 #include "base/mutex.h"
+#include "base/test_hooks.h"
 #include "fuse/files/inode_table.h"
 
 struct fuse_session;
@@ -39,6 +40,8 @@ class Invalidator {
   /// Asynchronously drops all cached data of `node`, including a directory's listing. Safe in a handler.
   /// Duplicate requests are merged.
   void post(InodeId node) EXCLUDES(mutex_);
+  /// Blocks until the earlier calls of post() and drop() have taken effect, or until stop().
+  void await_earlier() EXCLUDES(mutex_);
   /// Drops the pages in [offset, offset + length) for a handler that has not replied yet. Waits only briefly:
   /// pages that the request itself has locked are dropped just after the reply.
   void drop(InodeId node, std::uint64_t offset, std::uint64_t length) EXCLUDES(mutex_);
@@ -81,6 +84,7 @@ class Invalidator {
   bool stopping_ GUARDED_BY(mutex_) = false;
   std::vector<InodeId> posted_ GUARDED_BY(mutex_);
   std::vector<Dropping> dropping_ GUARDED_BY(mutex_);
+  std::vector<std::promise<void>> waiters_ GUARDED_BY(mutex_);  ///< of await_earlier()
   /// The nodes whose next WRITE after_write() has to drop, with the number of inode() calls in progress.
   std::map<InodeId, unsigned> invalidated_ GUARDED_BY(mutex_);
   std::thread thread_;

@@ -192,6 +192,8 @@ const Api::Endpoint* Api::find_endpoint(const net::ServerRequest& request) {
       {"POST", "/v1/application/stop", {admin}, with_role, slow, &Api::application},
       {"POST", "/v1/application/start", {admin}, with_role, slow, &Api::application},
       {"POST", "/v1/application/restart", {admin}, with_role, slow, &Api::application},
+      {"POST", "/v1/barrier", {member}, by_primary, control, &Api::issue_barrier},
+      {"GET", "/v1/barrier/*", {member}, with_role, control, &Api::check_barrier},
       {"GET", "/v1/progress/*", {admin}, with_role, reply, &Api::progress},
       {"POST", "/v1/backup/sync", {admin}, by_primary, slow, &Api::backup},
       {"POST", "/v1/backup/verify", {admin}, by_primary, slow, &Api::backup},
@@ -526,6 +528,25 @@ Api::Response Api::application(const Call& call) {
       action != "start" ? node_.stop_application_manually(flag(call.request, "restore")) : Result<void>();
   if (action != "stop") TRY(node_.start_application_manually());
   TRY(stopped);
+  return ok_response();
+}
+
+Api::Response Api::issue_barrier(const Call&) {
+  TRY_ASSIGN(const Watermark token, node_.issue_barrier());
+  return text_response(fmt::format("{{\"token\":\"{:x}-{:x}\"}}\n", token.epoch, token.time_us));
+}
+
+Api::Response Api::check_barrier(const Call& call) {
+  const std::string_view token = call.request.path[2];
+  const std::size_t dash = token.find('-');
+  const auto epoch = parse_integer<std::uint64_t>(token.substr(0, dash), 16);
+  const auto time_us = parse_integer<std::uint64_t>(token.substr(dash + 1), 16);
+  if (dash == token.npos || !epoch || !time_us)
+    return make_error(Errc::invalid_argument, "expected a token from POST /v1/barrier");
+  const Result<void> reached = node_.check_barrier({*epoch, *time_us});
+  if (reached.has_error() && reached.error().code == Errc::stale_epoch)
+    return net::error_response(409, "stale epoch", reached.error().message);
+  TRY(reached);
   return ok_response();
 }
 

@@ -5,6 +5,7 @@
 #include <string>
 
 #include "base/mutex.h"
+#include "base/watermark.h"
 #include "cluster/election/node_role.h"
 #include "net/http_server.h"
 #include "server/access/access_control.h"
@@ -92,6 +93,12 @@ class ApiNode {
   virtual Result<void> start_application_manually() {
     return make_error(Errc::unsupported, "no application");
   }
+  /// On the primary, returns a token for all that clients have committed or written so far. Blocks on disk.
+  /// Fails if some of that cannot be replicated.
+  virtual Result<Watermark> issue_barrier() = 0;
+  /// Succeeds if this node's clients see all that `token` covers. Errc::unavailable if they may not yet, and
+  /// Errc::stale_epoch if it is from a former primary. Blocks only for the kernel's caches.
+  virtual Result<void> check_barrier(Watermark token) = 0;
   /// True until the node begins the last of several `exec` commands. Does not block.
   virtual bool prepares_application() const { return false; }
   virtual const std::string& mountpoint() const = 0;
@@ -162,6 +169,8 @@ class Api final : public net::HttpHandler {
   Response halt(const Call& call);
   Response upgrade(const Call& call);
   Response application(const Call& call);
+  Response issue_barrier(const Call& call);
+  Response check_barrier(const Call& call);
   Response progress(const Call& call);
   Response backup(const Call& call);
   Response diverged(const Call& call);

@@ -40,13 +40,17 @@ NodeApplication::NodeApplication(const Config& config, UniqueFd socket, net::Pro
   set_health_problem(kNotChecked);
 }
 
+bool NodeApplication::is_configured(const Config& config) {
+  return config.has_runner() || config.proxy.enabled() || !config.health_check.empty();
+}
+
 void NodeApplication::stop() {
   if (health_client_) health_client_->cancel();
   scheduler_.join();
 }
 
 void NodeApplication::start(Period period) {
-  if (!has_runner_ && proxy_ == nullptr && !health_client_) return;
+  if (!is_configured(config_)) return;
   if (health_client_) scheduler_.schedule(kHealthJob, kLongAgo);
   if (proxy_ != nullptr && config_.run_on == RunOn::all) proxy_->probe_application();
   struct statx mount{};
@@ -318,9 +322,9 @@ void NodeApplication::resume() {
   wake();
 }
 
-std::optional<ApplicationStatus> NodeApplication::status() const {
+ApplicationStatus NodeApplication::status() const {
   MutexLock lock(mutex_);
-  return period_ ? std::optional(status_) : std::nullopt;
+  return period_ ? status_ : ApplicationStatus{manual_stop_.value_or(ApplicationStatus::State::starting)};
 }
 
 cluster::ApplicationHealth NodeApplication::health() const {

@@ -55,8 +55,9 @@ class NodeApplication {
   /// Sends the request now, and reads the reports. It also runs five times a second.
   void sync_with_runner() EXCLUDES(mutex_);
 
-  /// nullopt if the node knows of no application.
-  std::optional<ApplicationStatus> status() const EXCLUDES(mutex_);
+  /// False if a node with this configuration knows of no application.
+  static bool is_configured(const Config& config);
+  ApplicationStatus status() const EXCLUDES(mutex_);
   cluster::ApplicationHealth health() const EXCLUDES(mutex_);
   /// True until the runner begins the last of several commands, unless they keep failing.
   bool is_preparing() const EXCLUDES(mutex_);

@@ -118,7 +118,7 @@ void ReplicaRole::follow(const std::optional<cluster::PrimaryInfo>& primary) {
                  static_cast<int>(parts_.config.lease.loss_timeout() / std::chrono::milliseconds(5)));
   options.on_watermark = [this](Watermark watermark) {
     publisher_->publish_watermark(watermark);
-    if (parts_.on_watermark) parts_.on_watermark(watermark);
+    parts_.on_watermark(watermark);
   };
   // A node streams only when it lacks no database. One that merely holds the lease may have none of them.
   options.on_accepted = [this] { parts_.backup->pending().abandon(); };

@@ -43,7 +43,7 @@ struct NodeParts {
   SharedLeaseState* lease_state = nullptr;        ///< only with elections and hot restart
   /// See storage::ReplicaListener::on_applied(). Set before creating a role.
   std::function<void(const std::string& database)> on_applied{};
-  /// See replication::SubscriberOptions::on_watermark. Optional; set before creating a role.
+  /// See replication::SubscriberOptions::on_watermark. Set before creating a role.
   std::function<void(Watermark)> on_watermark{};
   LatencyHistogram* apply_latency = nullptr;  ///< see storage::ReplicaOptions
   NodeApplication* application = nullptr;     ///< set before creating NodeRoles

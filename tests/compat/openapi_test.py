@@ -11,7 +11,7 @@ import jsonschema
 import yaml
 from access_test import ENDPOINTS
 from backup_case import add_rows
-from cases import ROOT, ClusterCase, as_root, wait_same_position, wait_until
+from cases import ROOT, ClusterCase, as_root, settled_position, wait_until
 from proxy_test import ProxiedNode
 
 SPECIFICATION = yaml.safe_load((pathlib.Path(__file__).resolve().parents[2] / "docs/reference/openapi.yaml").read_text(encoding="utf-8"))
@@ -66,7 +66,8 @@ class OpenApi(ClusterCase):
         self.called = set()
         first, second = self.elected_pair(["--backup", f"file://{self.root}/backup"], ttl="2s", node_class=ProxiedNode)
         self.call(first, "POST", "/v1/databases/a.db/import", body=pathlib.Path(self.database_file("a.db", journal_mode="wal")).read_bytes())
-        wait_same_position(first, second, "a.db")
+        settled_position(first, second, "a.db")
+        self.call(first, "GET", "/v1/barrier/" + self.call(first, "POST", "/v1/barrier")["token"])
         for action in ("sync", "verify", "take-over", "named-points"):
             self.call(first, "POST", "/v1/backup/" + action)
         self.call(second, "POST", "/v1/backup/sync", 503)

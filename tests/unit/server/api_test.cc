@@ -63,6 +63,11 @@ class ApiTest : public ::testing::Test, public ApiNode, public ApiElection {
  private:
   NodeStatus status() const override { return status_; }
   NodeStatus summary() const override { return status_; }
+  Result<Watermark> issue_barrier() override { return Watermark{2, 0x1f}; }
+  Result<void> check_barrier(Watermark token) override {
+    if (token.epoch < 2) return make_error(Errc::stale_epoch, "former");
+    return token.time_us <= 0x1f ? Result<void>() : make_error(Errc::unavailable, "not yet");
+  }
   StatusHistory history() override { return {}; }
   net::Credentials credentials() const override { return {}; }
   Result<void> upgrade() override { return {}; }
@@ -199,6 +204,14 @@ TEST(ConstantTimeCompare, ComparesEntireStrings) {
   EXPECT_FALSE(equal_constant_time("secretsecret", "secret"));
   EXPECT_FALSE(equal_constant_time("", "secret"));
   EXPECT_FALSE(equal_constant_time("secret", ""));
+}
+
+TEST_F(ApiTest, BarrierTellsNotYetFromNever) {
+  EXPECT_EQ(answer(request("POST", {"v1", "barrier"})).body, "{\"token\":\"2-1f\"}\n");
+  const std::map<std::string, unsigned> statuses{{"2-1f", 200}, {"2-20", 503}, {"1-1f", 409},
+                                                 {"2", 400},    {"2-", 400},   {"x-1", 400}};
+  for (const auto& [token, status] : statuses)
+    EXPECT_EQ(answer(request("GET", {"v1", "barrier", token})).status, status) << token;
 }
 
 }  // namespace
