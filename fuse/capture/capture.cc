@@ -744,8 +744,11 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
   const std::string from(op.path);
   const std::string to(op.new_path);
   if (is_damaged(from) || is_damaged(to) || context_.refuse_commits) return EIO;
-  const std::vector<DatabasePtr> moved =
-      op.file == FileKind::directory ? below(from) : std::vector<DatabasePtr>{};
+  std::vector<DatabasePtr> moved = op.file == FileKind::directory ? below(from) : std::vector<DatabasePtr>{};
+  // A deleted database stays known, and an ordinary file may have taken its name.
+  std::erase_if(moved, [this](const DatabasePtr& one) {
+    return one->pipeline().database().deleted() && !storage::is_database_file(context_.store, one->name());
+  });
   for (const DatabasePtr& database : moved)
     ignore_error(database->scheduler().capture_and_sync(false), "the rename copes with uncaptured commits");
   const DatabasePtr source = op.file == FileKind::directory ? nullptr : database_of(op);
@@ -791,7 +794,6 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
   // could commit until perform() fenced them, so an earlier test of the WAL would miss commits.
   const bool carries_wal =
       had_leftover_wal || (op.file == FileKind::database && source->leftover_wal().has_own_frames());
-  context_.writers.renamed(from, to);
   if (const auto done = discards_wal ? target->leftover_wal().discard() : Result<void>(); done.has_error())
     LOG_ERROR("{0}: {1}; remove {0}-wal, which belongs to the replaced file", to, done.error().message);
   for (const RenamedDatabases::Move& move : renamed.moves())
@@ -826,7 +828,8 @@ int CaptureImpl::rename(const Op& op, FunctionRef<int()> perform) {
   } else if (op.file != FileKind::database && op.replaces && op.replaced_kind == FileKind::database) {
     appeared(to);
   }
-  if (ends_database || replaces_database) tree_.entry_moved(from, to);
+  if ((ends_database || replaces_database) && options_.recorder != nullptr)
+    options_.recorder->record_move(from, to);
   if (receiver != nullptr) appeared(receiver->name());
   return 0;
 }

@@ -21,10 +21,12 @@ bool PrimaryTree::has_space_for_entry() const {
 }
 
 void PrimaryTree::entry_changed(const std::string& path) {
+  if (context_.writers.has_file(path) && !context_.store.stat(path)) context_.writers.unlinked(path);
   if (options_.recorder != nullptr) options_.recorder->record_subtree(path);
 }
 
 void PrimaryTree::entry_moved(const std::string& from, const std::string& to) {
+  context_.writers.renamed(from, to);
   if (options_.recorder != nullptr && !caller_records_move) options_.recorder->record_move(from, to);
 }
 

@@ -13,7 +13,7 @@ namespace sluice::fuse {
 class PrimaryTree final : public TreeObserver, public FileObserver {
  public:
   /// The arguments outlive this object.
-  PrimaryTree(const storage::CaptureContext& context, const CaptureOptions& options)
+  PrimaryTree(storage::CaptureContext& context, const CaptureOptions& options)
       : context_(context), options_(options) {}
 
   /// With `sync`, call it before any other function. `quorum` outlives its use.
@@ -43,7 +43,7 @@ class PrimaryTree final : public TreeObserver, public FileObserver {
  private:
   Published replicate(const std::vector<std::string>& paths);
 
-  const storage::CaptureContext& context_;
+  storage::CaptureContext& context_;
   const CaptureOptions& options_;
   TreeQuorum* quorum_ = nullptr;
   std::atomic<bool> refuses_changes_{false};

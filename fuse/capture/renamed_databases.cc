@@ -30,9 +30,9 @@ Result<void> RenamedDatabases::begin(const std::shared_ptr<CapturedDatabase>& ta
   TRY(storage::begin_rename(context_.store, from_, to_, has_stale_side_files));
   for (const Move& move : moves_)
     if (move.target->name() != to_) move.target->pipeline().freeze();
-  // The manifest shows a directory's new name before it lists the renames of its databases. A replica must
-  // get both, or a failover would split the directory.
-  if (moves_.front().target->name() != to_) context_.store.manifest().begin_batch();
+  // The manifest shows the new names before it lists the renames of the databases. A replica must get both,
+  // or a failover would split a directory, or remove the file that a database was about to replace.
+  context_.store.manifest().begin_batch();
   return {};
 }
 

@@ -177,12 +177,8 @@ FileKind NameResolver::classify(const std::string& path, const struct stat& st) 
   if (S_ISDIR(st.st_mode)) return FileKind::directory;
   if (!S_ISREG(st.st_mode) || detector_.is_local(path)) return FileKind::plain;
   if (const FileKind kind = kind_by_name(path); kind != FileKind::plain) return kind;
-  const auto is_beside = [&](const char* suffix) {
-    return p_.tree.is_regular(path + suffix) && detector_.is_side_file(path + suffix, path);
-  };
-  const bool is_database =
-      st.st_size == 0 ? is_beside("-journal") || is_beside("-wal") : detector_.is_database(path);
-  return is_database ? FileKind::database : FileKind::plain;
+  // An empty file becomes a database only through SQLite's use. A WAL or journal beside it may be a leftover.
+  return detector_.is_database(path) ? FileKind::database : FileKind::plain;
 }
 
 FileKind NameResolver::kind_by_name(const std::string& path) const {

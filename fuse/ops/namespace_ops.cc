@@ -727,7 +727,7 @@ void NamespaceOps::reclassify(const Renaming& r, const std::string& to) {
   if (!node || node->kind == FileKind::directory || p_.tree.stat(to, st) != 0) return;
   FileKind kind = names_.classify(to, st);
   const bool was_database = static_cast<FileKind>(r.kinds & 0xff) == FileKind::database;
-  if (kind == FileKind::plain || (kind == FileKind::database && st.st_size != 0))
+  if (kind == FileKind::plain || kind == FileKind::database)
     kind = was_database ? FileKind::database : FileKind::plain;
   if (kind != node->kind) p_.nodes.set_kind(node->id, kind);
   names_.promote_base(r.new_parent, r.new_name, to);

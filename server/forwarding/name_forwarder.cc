@@ -36,6 +36,16 @@ bool may_be_arriving(storage::Store& store, const std::string& path) {
   return st && (S_ISDIR(st->st_mode) || S_ISLNK(st->st_mode));
 }
 
+/// True if the manifest lists a file, directory or link at `path` that is not there yet. It is put in place
+/// only after a database of that name has gone.
+bool awaits_removal_of_database(const storage::Store& store, const std::string& path) {
+  const storage::EntryType type = store.manifest().find(path).type;
+  if (type == storage::EntryType::file) return store.files().find(path).content == nullptr;
+  if (type != storage::EntryType::directory && type != storage::EntryType::symlink) return false;
+  const auto st = store.stat(path);
+  return !st || !(type == storage::EntryType::directory ? S_ISDIR(st->st_mode) : S_ISLNK(st->st_mode));
+}
+
 replication::NameRequest request_for(const fuse::NameChange& change) {
   using Operation = replication::NameRequest::Operation;
   static_assert(static_cast<int>(ChangeKind::refresh) ==
@@ -210,18 +220,18 @@ bool NameForwarder::await(std::uint64_t generation, FunctionRef<bool()> has_arri
 // Also after an error: a client that gets EEXIST expects to find the directory.
 bool NameForwarder::has_arrived(const fuse::NameChange& change, const replication::NameReply& reply) const {
   if (store_.manifest().version().sequence < reply.manifest) return false;
-  if (reply.error != 0 || !frees_name(change)) return true;
-  if (store_.manifest().find(change.new_path).is_file() &&
-      store_.files().find(change.new_path).content == nullptr)
-    return false;  // a database of that name has to go first
+  if (reply.error != 0) return true;
+  const bool has_two_names = change.kind == ChangeKind::rename || change.kind == ChangeKind::link;
+  const bool creates = change.kind == ChangeKind::create || change.kind == ChangeKind::mkdir ||
+                       change.kind == ChangeKind::symlink;
+  if ((has_two_names || creates) &&
+      awaits_removal_of_database(store_, creates ? change.path : change.new_path))
+    return false;
+  if (!frees_name(change)) return true;
   // Another node may have reused the old name, or removed the new one, since the change.
   if (!is_listed(change.path) && exists(change.path)) return false;
-  if (!is_listed(change.new_path)) return true;
-  if (store_.manifest().find(change.new_path).type == storage::EntryType::symlink) {
-    const auto st = store_.stat(change.new_path);  // a database of that name has to go first
-    return st && S_ISLNK(st->st_mode);
-  }
-  if (reply.txid == Txid(0)) return true;
+  if (store_.manifest().find(change.new_path).type != storage::EntryType::database || reply.txid == Txid(0))
+    return true;
   // Not position_(): replication opens the new file through the mount, which has to wait for this request.
   const auto target = store_.find(change.new_path);
   return target != nullptr && target->pos().txid >= reply.txid && exists(change.new_path);

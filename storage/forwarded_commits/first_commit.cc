@@ -35,8 +35,10 @@ Result<void> create_journal(const Store& store, MountAccess& access, const std::
   if (const int err = is_reusable ? 0 : confined::unlink(path); err != 0 && err != ENOENT)
     return errno_error("remove " + name + "-journal on the primary", err);
   // It also deletes the WAL of an empty database (pagerOpenWalIfPresent()), which is a former database's.
-  if (const int err = confined::unlink({root.get(), name + "-wal"}); err != 0 && err != ENOENT)
-    return errno_error("remove " + name + "-wal on the primary", err);
+  // So is the -shm, which may have become an ordinary file that no connection could share with this node.
+  for (const std::string& side : {name + "-wal", name + "-shm"})
+    if (const int err = confined::unlink({root.get(), side}); err != 0 && err != ENOENT)
+      return errno_error("remove " + side + " on the primary", err);
   const int err = confined::make_node(path, S_IFREG | 0600);
   return err == 0 || (err == EEXIST && is_reusable)
              ? Result<void>()

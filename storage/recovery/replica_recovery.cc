@@ -13,6 +13,7 @@
 #include "storage/sqlite/journal.h"
 #include "storage/tree/content/file_table.h"
 #include "storage/tree/manifest/manifest.h"
+#include "storage/tree/manifest_applier.h"
 
 namespace sluice::storage {
 namespace {
@@ -65,6 +66,10 @@ class Recovery {
  private:
   /// With an install marker, the content is the snapshot, however far the installation got.
   Result<void> install_snapshot() {
+    // An installation is refused if the primary has reused the path, which can have a directory here by now.
+    TRY_ASSIGN(const bool has_file, file_exists(fs_, path_));
+    if (!has_file && database_.deleted() && is_path_reused(store_.manifest(), database_.name()))
+      return SnapshotFiles::clean(fs_, install_directory(store_), escape_name(database_.name()), true);
     TRY_ASSIGN(snapshot_,
                SnapshotFiles::open_marked(fs_, install_directory(store_), escape_name(database_.name())));
     if (!snapshot_) return {};
@@ -299,6 +304,8 @@ class Recovery {
       TRY(fs_.sync_directory(parent_directory(path_)));
     }
     TRY(placement_.reset_side_files(database_.name(), page_size));
+    // A file that the installation has created is private, because its log did not show yet whose it is.
+    if (snapshot_) ManifestApplier(placement_).database_arrived(database_.name());
     TRY(move_checkpoint());
     result_.present = true;
     return {};

@@ -298,9 +298,14 @@ Result<void> ManifestApplier::remove_file(const std::string& path, const Manifes
                       : before.file.is_unconfirmed() ? OwnCopy::unconfirmed
                                                      : OwnCopy::confirmed;
   const bool becomes_local = next == EntryType::absent && store_.options().local.matches(path);
-  const Successor successor = next == EntryType::database ? Successor::database
-                              : becomes_local             ? Successor::local_file
-                                                          : Successor::other;
+  // A renamed database is another file, and must not fill the inode that a program may have open here.
+  const bool is_renamed_over =
+      own == OwnCopy::empty && std::ranges::any_of(*renames_, [&](const Rename& rename) {
+        return rename.to == path && txid_of(path) < rename.first.pos.txid;
+      });
+  const Successor successor = next == EntryType::database && !is_renamed_over ? Successor::database
+                              : becomes_local                                 ? Successor::local_file
+                                                                              : Successor::other;
   const bool has_lost_name = st.st_ino != file.file->inode() || holds_database(path);
   const Removal removal = has_lost_name ? Removal::forget : decide_removal(own, successor);
   if (removal == Removal::keep) {
@@ -308,6 +313,11 @@ Result<void> ManifestApplier::remove_file(const std::string& path, const Manifes
     return {};
   }
   if (removal == Removal::forget) {
+    // The database will fill this inode. The mount protects it only from the clients that it finds under this
+    // name, and a writer whose file has moved here may not be among them.
+    if (successor == Successor::database && placement_.access != nullptr &&
+        !placement_.access->has_clients(path))
+      table.apply(file, FileEvent::refused);
     table.forget(path);
     return {};
   }
@@ -715,7 +725,8 @@ bool ManifestApplier::is_leftover(const std::string& path) const {
   };
   if (std::ranges::any_of(*renames_, is_arriving)) return false;
   const auto database = store_.find(name);
-  return database != nullptr ? database->deleted() : !path.ends_with("-journal");  // a user's "work-journal"
+  if (database != nullptr) return database->deleted();
+  return !path.ends_with("-journal") || !store_.options().local.matches(path);  // a user's "work-journal"
 }
 
 bool ManifestApplier::is_side_file(const std::string& path) const {
@@ -729,7 +740,9 @@ bool ManifestApplier::holds_database(const std::string& path) const {
   if (confined::stat(store_.locate(path), st) != 0) return false;
   if (S_ISREG(st.st_mode)) {
     const auto database = store_.find(path);
-    if (database == nullptr || !database->deleted()) return database != nullptr;
+    // No stream will ever remove the file of a first transaction that was not logged.
+    if (database == nullptr || database->pos().txid == Txid(0)) return false;
+    if (!database->deleted()) return true;
     // A deletion is logged before the files are removed. An ordinary file can look like them.
     const FileVersion own = store_.files().find(path).version;
     const bool is_listed_file = own.id != 0 && own.id == store_.manifest().find(path).file.id;

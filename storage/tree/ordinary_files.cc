@@ -414,6 +414,8 @@ void adopt_name(Store& store, const Survey& survey, const std::string& path, Ado
       break;
     case Adoption::list_unconfirmed:
       update.entries[path] = with_version(store, entry, found, FileVersion::kUnconfirmed);
+      // An earlier start may have saved an equal entry, which the update would then leave without content.
+      if (update.entries[path] == entry) store.manifest().set_content(path, found.content);
       break;
     case Adoption::list_as_lacking:
       mark_as_lacking(entry);
