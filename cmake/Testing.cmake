@@ -6,7 +6,7 @@ set(SLUICE_LAUNCHER "${CMAKE_SOURCE_DIR}/tests/support/isolate")
 if(SLUICE_SANITIZE)
   list(APPEND SLUICE_LAUNCHER "${CMAKE_SOURCE_DIR}/tests/support/check_sanitizers")
 endif()
-set(SLUICE_WITH_FRESH_SEED "${CMAKE_SOURCE_DIR}/tests/support/with_fresh_seed")
+set(SLUICE_WITH_SEED "${CMAKE_SOURCE_DIR}/tests/support/with_seed")
 
 # sluice_test(NAME SOURCES files... [LIBS targets...] [TIMEOUT seconds] [BOTH_PATHS] [FULL filter])
 # Builds a GoogleTest program and registers each of its cases.

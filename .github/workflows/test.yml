@@ -39,7 +39,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [gate, slow, faults, compat, lint, site, asan, tsan, fuzz, debian13, models, arm64, deploy]
+        part: [gate, slow, faults, seeds, compat, lint, site, asan, tsan, fuzz, debian13, models, arm64, deploy]
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     container:
@@ -56,7 +56,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with: {micromamba-binary-path: /usr/local/bin/micromamba, init-shell: none}
       # Restore earlier results, so that these three parts run only if their inputs have changed.
-      # The others run every night, with new seeds.
+      # The others run every night.
       - if: contains(fromJSON('["models", "arm64", "deploy"]'), matrix.part)
         uses: actions/cache@v4
         with:
@@ -64,3 +64,19 @@ jobs:
           key: results-${{ matrix.part }}-${{ github.run_id }}
           restore-keys: results-${{ matrix.part }}-
       - run: tests/run --only "$PART" ${{ inputs.release && '--release' || '' }}
+
+  fresh-seeds:
+    if: github.event_name == 'schedule'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    container:
+      image: debian:12
+      options: --privileged --init --volume /tmp
+    steps:
+      - uses: actions/checkout@v4
+      - uses: mamba-org/setup-micromamba@v2
+        with: {micromamba-binary-path: /usr/local/bin/micromamba, init-shell: none}
+      - run: tests/run --fresh-seeds
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with: {name: fixed_seeds, path: tests/fixed_seeds}

@@ -2,7 +2,6 @@
 
 import argparse
 import os
-import random
 import re
 import shlex
 import signal
@@ -13,12 +12,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import ctest
+import seeds
 from failures import print_failures
-from parts import DISTRIBUTION_CHECK, GATE, PARTS
+from parts import DISTRIBUTION_CHECK, GATE, INSTALL_AND_BUILD, PARTS
 from records import Inputs, Records
 
 RECORDS = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "sluice", "test-results")
-SEEDED_PARTS = ("slow", "faults")
 
 
 @dataclass
@@ -39,7 +38,7 @@ class Outcome:
 
 def parse_options():
     parser = argparse.ArgumentParser(prog="tests/run", add_help=False, allow_abbrev=False, usage="see tests/run --help")
-    for flag in "--full", "--release", "--again", "--list":
+    for flag in "--full", "--release", "--fresh-seeds", "--again", "--list":
         parser.add_argument(flag, action="store_true")
     parser.add_argument("--only", nargs="+", action="extend", choices=[part.name for part in PARTS])
     parser.add_argument("-R", dest="regex", default="")
@@ -48,7 +47,9 @@ def parse_options():
         re.compile(options.regex)
     except re.error as error:
         parser.error(f"-R needs a regular expression: {error}")
-    options.is_gate = not (options.full or options.release or options.only or options.list)
+    if options.release and "SLUICE_SEED" in os.environ:
+        parser.error("a release is tested with the fixed seeds; unset SLUICE_SEED")
+    options.is_gate = not (options.full or options.release or options.fresh_seeds or options.only or options.list)
     return options
 
 
@@ -168,14 +169,6 @@ class PartRun:
             self.records.add("failed", [inputs.key for inputs in self.inputs])
 
 
-def choose_seed(seed_file):
-    """A seed stays until the parts that use it have passed. Otherwise a second call would hide what the first has found."""
-    if not seed_file.exists() or not seed_file.read_bytes().isdigit():
-        seed_file.write_text(str(random.randrange(1000, 10**9)), encoding="ascii")
-    os.environ.setdefault("SLUICE_FRESH_SEED", seed_file.read_text(encoding="ascii"))
-    print(f"run: SLUICE_FRESH_SEED={os.environ['SLUICE_FRESH_SEED']}")
-
-
 def print_names(title, names, limit=20):
     for name in names[:limit]:
         print(f"      {title}: {name}")
@@ -221,8 +214,6 @@ def run_parts(parts, options):
         print_summary(runs)
         return True
 
-    seed_file = RECORDS / "seed"
-    choose_seed(seed_file)
     try:
         for run in selected:
             if options.again or run.recorded_result() != "passed":
@@ -233,15 +224,13 @@ def run_parts(parts, options):
             if run.outcome.state.startswith("passed") and run.recorded_result() != "passed":
                 run.outcome.state = "outdated"  # an input has changed during this call
         print_summary(runs)
-    if all(run.outcome.state.startswith("passed") for run in runs if run.part.name in SEEDED_PARTS):
-        seed_file.unlink(missing_ok=True)
 
     outcomes = [run.outcome for run in selected]
     if not options.regex:
         return all(outcome.state.startswith("passed") for outcome in outcomes)
     if not any(outcome.passed or outcome.failed for outcome in outcomes):
         print(f"run: no test that matches '{options.regex}' has run. Without --again, tests that have passed do not run.\n"
-              "     The parts lint, site, fuzz and debian13 have no named tests, and run only without -R.")
+              "     The parts seeds, lint, site, fuzz and debian13 have no named tests, and run only without -R.")
         return False
     return not any(outcome.failed for outcome in outcomes)
 
@@ -253,7 +242,10 @@ def main():
     if not options.list:
         check_machine(options)
     try:
-        has_passed = run_gate(options.regex) if options.is_gate else run_parts(PARTS, options)
+        if options.fresh_seeds:
+            has_passed = run_commands([INSTALL_AND_BUILD]) and seeds.run_fresh_seed(options.regex)
+        else:
+            has_passed = run_gate(options.regex) if options.is_gate else run_parts(PARTS, options)
     except KeyboardInterrupt:
         print("run: interrupted" + ("" if options.is_gate else "; the tests that have passed are recorded"))
         return 130

@@ -31,6 +31,8 @@ class Part:
 SHARED = ("deploy/setup", "cmake/Testing.cmake", "tests/CMakeLists.txt", "tests/support/")
 NODE_TESTS = (CODE, *SHARED, "tests/unit/", "tests/integration/", "tests/golden/", "deploy/sluice.yml", "deploy/examples/fly/")
 PACKAGING = (*SHARED, "CMakeLists.txt", "cmake/Packaging.cmake", "deploy/docker/", "deploy/package/", "deploy/helm/", "tests/deploy/")
+# The code of `sluice protect` and of the volumes, which only the part `deploy` tests with the real systemd and container engines.
+HOST_CODE = tuple(f"server/{folder}/" for folder in ("application", "cli", "config", "doctor", "instance", "process", "volumes"))
 
 DISTRIBUTION_CHECK = "deploy/setup --full --no-build --no-packages"
 INSTALL_PACKAGES = "deploy/setup --full --no-build"
@@ -54,6 +56,7 @@ PARTS = (
     Part("gate", ("",), (INSTALL_AND_BUILD,), "build/release", "gate"),
     Part("slow", NODE_TESTS, (INSTALL_AND_BUILD,), "build/release", "slow"),
     Part("faults", (CODE, *SHARED, "tests/fault/", "tests/unit/apply/"), (INSTALL_AND_BUILD,), "build/release", "faults"),
+    Part("seeds", (CODE, *SHARED, "tests/fault/", "tests/unit/", "tests/fixed_seeds"), (INSTALL_AND_BUILD, "/usr/bin/python3 -B tests/runner/seeds.py")),
     Part("compat", (CODE, *SHARED, "tests/compat/", "tests/bench/", "tests/integration/cluster/", "deploy/examples/", "deploy/monitoring/",
                     "docs/guides/monitoring.md", "docs/reference/openapi.yaml"), (INSTALL_AND_BUILD,), "build/release", "compat"),
     Part("lint", (CODE, "tests/lint/tidy"), (INSTALL_PACKAGES, "tests/lint/tidy")),
@@ -81,7 +84,7 @@ PARTS = (
              # These process too much data for the emulator.
              "PastTheLockPage", "DatabaseTest.LockPageIsNeverPartOfAChangeSet", "AtEveryPrefix", "Stream.WritersContinueDuringSnapshot",
              "SpilledTransactionKilledMidway.*_32768_"))),
-    Part("deploy", (*PACKAGING, "deploy/", ".dockerignore", "csi/", "README.md", "docs/recipes/",
+    Part("deploy", (*PACKAGING, "deploy/", ".dockerignore", "csi/", "README.md", "docs/recipes/", *HOST_CODE,
                     *(f"docs/guides/{guide}.md" for guide in ("docker", "ephemeral", "every-node", "failover", "kubernetes", "litefs",
                                                               "command", "kubernetes-volumes", "one-server", "systemd"))),
          (INSTALL_AND_BUILD, f"$ROOT tests/deploy/prepare {PROGRAMS}"), "build/release", "deploy", ignores_code_until_release=True),

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from parts import CODE, RELEASE_INPUTS
 
-# Variables such as SLUICE_TEST_IO and SLUICE_FRESH_SEED change what the tests do. This is read before the runner sets its own.
+# Variables such as SLUICE_TEST_IO and SLUICE_SEED change what the tests do.
 SETTINGS = sorted(item for item in os.environ.items() if item[0].startswith("SLUICE_"))
 GENERATED = {"build", ".git", ".cache", ".hypothesis", "__pycache__", "node_modules", "compile_commands.json", "nohup.out"}
 MODULE = re.compile(r"\b\w+_test\b")

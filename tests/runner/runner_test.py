@@ -78,7 +78,7 @@ class Runner(unittest.TestCase):
         self.expect("--full", ["rare_test"])
         self.expect("--release", ["rare"])
         self.expect("--only quick --again -R third", ["third_test"])
-        with unittest.mock.patch.dict(os.environ, SLUICE_FRESH_SEED="7"):
+        with unittest.mock.patch.dict(os.environ, SLUICE_SEED="7"):
             self.expect("--only quick", QUICK)
 
     def test_failed_and_skipped_tests_are_listed_and_run_again(self):

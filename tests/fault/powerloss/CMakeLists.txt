@@ -15,7 +15,7 @@ set_target_properties(powerloss PROPERTIES ENABLE_EXPORTS ON)
 
 set(powerloss $<TARGET_FILE:powerloss>)
 sluice_command_test(powerloss.smoke CPU_BOUND COMMAND ${powerloss} --seed 1 --points 240 --steps 50)
-sluice_command_test(powerloss.fresh_seed FULL CPU_BOUND COMMAND ${SLUICE_WITH_FRESH_SEED} ${powerloss} --points 1200)
+sluice_command_test(powerloss.seeded FULL CPU_BOUND COMMAND ${SLUICE_WITH_SEED} ${powerloss} --points 1200)
 
 # The suite must report `loss` when the node's syncs of the paths that end in `suffix` are left out. A primary
 # rolls its files forward from its log, so only the syncs of that log qualify there.

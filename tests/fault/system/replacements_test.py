@@ -15,7 +15,7 @@ from run_on_test import send
 from unmodified_case import Load
 
 EVENTS = int(os.environ.get("SLUICE_EVENTS", "50"))
-SEED = int(os.environ.get("SLUICE_FRESH_SEED", random.randrange(10**9)))
+SEED = int(os.environ.get("SLUICE_SEED", 1000))
 
 
 class Balancer:
@@ -44,7 +44,7 @@ class Replacements(BucketCase):
                       self.stop_during_overload], EVENTS // 3)
 
     def replace(self, kinds, number_of_events):
-        print(f"SLUICE_FRESH_SEED={SEED}")
+        print(f"SLUICE_SEED={SEED}")
         self.random, self.servers = random.Random(SEED), []
         events = self.random.sample((kinds * number_of_events)[:number_of_events], number_of_events)
         Balancer.target = self.await_lead(self.next_server())

@@ -13,12 +13,12 @@ from run_on_test import ON_PRIMARY, SingleAppCase, send
 from unmodified_case import Load
 
 EVENTS = int(os.environ.get("SLUICE_EVENTS", "50"))
-SEED = int(os.environ.get("SLUICE_FRESH_SEED", random.randrange(10**9)))
+SEED = int(os.environ.get("SLUICE_SEED", 1000))
 
 
 class SingleInstance(SingleAppCase):
     def test_no_note_is_lost_and_no_instances_overlap(self):
-        print(f"SLUICE_FRESH_SEED={SEED}")
+        print(f"SLUICE_SEED={SEED}")
         self.random = random.Random(SEED)
         network = Network(3)
         self.addCleanup(network.close)

@@ -13,7 +13,7 @@ from container_volumes_test import VolumeCase, open_database
 from nodes import PATIENCE, child_of
 
 EVENTS = int(os.environ.get("SLUICE_EVENTS", "30"))
-SEED = int(os.environ.get("SLUICE_FRESH_SEED", random.randrange(10**9)))
+SEED = int(os.environ.get("SLUICE_SEED", 1000))
 
 
 def upload_of(number):

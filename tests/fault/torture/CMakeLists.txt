@@ -15,4 +15,4 @@ sluice_command_test(torture.raw_directory FULL SERIAL COMMAND ${torture} --raw -
 list(APPEND torture --binary $<TARGET_FILE:sluice>)
 sluice_command_test(torture.two_nodes.short SERIAL TIMEOUT 600 COMMAND ${torture} --seed 1 --seconds 10)
 sluice_command_test(torture.two_nodes.without_hot_restart FULL SERIAL TIMEOUT 600 COMMAND ${torture} --seed 1 --seconds 60 --no-hot-restart)
-sluice_command_test(torture.two_nodes.fresh_seed FULL SERIAL TIMEOUT 600 COMMAND ${SLUICE_WITH_FRESH_SEED} ${torture} --seconds 60)
+sluice_command_test(torture.two_nodes.seeded FULL SERIAL TIMEOUT 600 COMMAND ${SLUICE_WITH_SEED} ${torture} --seconds 60)

@@ -213,7 +213,7 @@ class Simulation {
 void simulate(std::uint64_t first_seed, std::uint64_t seeds) {
   silence_logging();
   for (std::uint64_t seed = first_seed; seed < first_seed + seeds && !::testing::Test::HasFailure(); ++seed) {
-    SCOPED_TRACE("SLUICE_FRESH_SEED=" + std::to_string(seed));
+    SCOPED_TRACE("SLUICE_SEED=" + std::to_string(seed));
     Simulation(seed).run(400);
   }
 }
@@ -270,7 +270,7 @@ TEST(BackupSimulation, RequestOfAnEndedProcessCannotDamageAStoreWithoutCondition
 }
 
 TEST(BackupSimulation, ManySeeds) {
-  const char* const seed = std::getenv("SLUICE_FRESH_SEED");
+  const char* const seed = std::getenv("SLUICE_SEED");
   simulate(seed != nullptr ? std::stoull(seed) : 11, 150);
 }
 

@@ -399,7 +399,7 @@ class FileSimulation : public FileHistory {
 
 void simulate_files(std::uint64_t first_seed, std::uint64_t seeds) {
   for (std::uint64_t seed = first_seed; seed < first_seed + seeds && !::testing::Test::HasFailure(); ++seed) {
-    SCOPED_TRACE("SLUICE_FRESH_SEED=" + std::to_string(seed));
+    SCOPED_TRACE("SLUICE_SEED=" + std::to_string(seed));
     FileSimulation(seed).run();
   }
 }
@@ -409,7 +409,7 @@ TEST(BackupSimulation, FilesAreRestorableAtEveryTime) {
 }
 
 TEST(BackupSimulation, ManySeedsOfFiles) {
-  const char* const seed = std::getenv("SLUICE_FRESH_SEED");
+  const char* const seed = std::getenv("SLUICE_SEED");
   simulate_files(seed != nullptr ? std::stoull(seed) : 11, 40);
 }
 
