@@ -1,15 +1,15 @@
 # The simulator (docs/internals/testing.md) runs a cluster in one process, in simulated time. It interposes libc's thread
 # functions, so it conflicts with sanitizers.
 add_executable(sim application.cc broken_lease.cc cluster.cc computer.cc file_model.cc file_workload.cc
-  interpose.cc kernel.cc kernel_mount.cc lease_store.cc ledger.cc log.cc main.cc mount.cc network.cc planted_faults.cc scheduler.cc
+  interpose.cc kernel.cc kernel_mount.cc lease_store.cc ledger.cc limits.cc log.cc main.cc mount.cc network.cc planted_faults.cc scheduler.cc
   served_locks.cc)
-target_link_libraries(sim PRIVATE simulated_disk sluice_server sluice_test_support apply_test_support PkgConfig::SQLITE3 Threads::Threads)
+target_link_libraries(sim PRIVATE simulated_disk sluice_server sluice_test_support apply_test_support Boost::json PkgConfig::SQLITE3 Threads::Threads)
 target_include_directories(sim PRIVATE "${CMAKE_SOURCE_DIR}")
 target_compile_options(sim PRIVATE $<$<NOT:$<CONFIG:Debug>>:-O2>)
 # Export the interposed libc functions, so that shared libraries call them.
 set_target_properties(sim PROPERTIES ENABLE_EXPORTS ON)
 # Each WRAP(symbol) in these files redirects the product's calls of that function.
-foreach(source kernel_mount.cc mount.cc planted_faults.cc)
+foreach(source kernel_mount.cc log.cc mount.cc planted_faults.cc)
   set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${source})
   file(READ ${source} text)
   string(REGEX REPLACE "\"\n +\"" "" text "${text}")  # the formatter splits long strings

@@ -74,7 +74,7 @@ std::string Cluster::run_files() {
     workload.start(faults != 0);
     scheduler.sleep(scheduler.random(50ms, 300ms));
     for (std::uint64_t i = 0; i < faults; ++i) {
-      disturb_files();
+      disturb_files(workload);
       scheduler.sleep(random(3) == 0 ? scheduler.random(3s, 5s) : scheduler.random(1ms, 300ms));
       if (random(2) == 0) heal();
     }
@@ -88,7 +88,7 @@ std::string Cluster::run_files() {
 // ---- faults ----
 
 // Adds the crashes that matter most to files: in the middle of a call, and of all nodes at once.
-void Cluster::disturb_files() {
+void Cluster::disturb_files(FileWorkload& workload) {
   const std::uint64_t what = random(6);
   if (what >= 3) return disturb();
   const std::size_t any = random(kNodes);
@@ -102,6 +102,7 @@ void Cluster::disturb_files() {
   for (int i = 0; i < 300 && nodes_[node]->on(); ++i) Scheduler::instance().sleep(1ms);
   if (what != 2) return;
   say("all nodes lose their power");
+  workload.note_power_failure_of_all_nodes();
   for (const auto& other : nodes_)
     if (other->on()) other->end(End::power);
 }

@@ -9,6 +9,8 @@
 
 namespace sluice::sim {
 
+class FileWorkload;
+
 class Cluster {
  public:
   explicit Cluster(const Options& options);
@@ -17,7 +19,7 @@ class Cluster {
 
  private:
   std::string run_files();
-  void disturb_files();
+  void disturb_files(FileWorkload& workload);
   void disturb();
   void disturb_network(std::size_t node);
   void disturb_store(std::size_t node);

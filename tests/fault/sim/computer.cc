@@ -172,13 +172,14 @@ void Computer::promote() {
   });
 }
 
-std::string Computer::post(const std::string& target) {
+std::string Computer::ask(std::string_view method, const std::string& target) {
   std::string answer;
   Scheduler::instance().on_machine(*machine_, [&] {
     server::ApiClientOptions options;
     options.url = url(number_);
     options.answer_timeout_ms = 60'000;
-    const auto reply = server::ApiClient(std::move(options)).post(target);
+    const server::ApiClient client(std::move(options));
+    const auto reply = method == "GET" ? client.get(target) : client.post(target);
     answer = reply.has_value() ? reply->body : reply.error().to_string();
   });
   return answer;

@@ -53,7 +53,8 @@ class Computer {
   /// Starts the equivalent of `sluice promote` on this node.
   void promote();
   /// Sends a POST request to the node's API. Returns the response or an error message.
-  std::string post(const std::string& target);
+  std::string post(const std::string& target) { return ask("POST", target); }
+  std::string get(const std::string& target) { return ask("GET", target); }
 
   /// The mount, or nullptr unless applications run. Only with `--files`.
   KernelMount* files() const;
@@ -71,6 +72,7 @@ class Computer {
   std::vector<std::string> quarantine(const std::string& database) const;
 
  private:
+  std::string ask(std::string_view method, const std::string& target);
   struct Booted : Machine {
     Booted(std::string called, Computer& computer) : Machine(std::move(called)), owner(computer) {}
     Computer& owner;

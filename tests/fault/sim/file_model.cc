@@ -5,6 +5,7 @@
 #include <algorithm>
 
 #include "tests/fault/powerloss/disk.h"
+#include "tests/fault/sim/limits.h"
 
 namespace sluice::sim {
 namespace {
@@ -66,7 +67,7 @@ std::string describe(const Tree& tree) {
   return text;
 }
 
-// docs/limits.md, "A power failure": an append can be incomplete, with NUL bytes in place of lost ones.
+// After a power failure, an append can be incomplete, with NUL bytes in place of lost ones.
 bool FileModel::Inode::allows(const std::string& content) const {
   if (contents.contains(content) || !may_be_torn) return contents.contains(content);
   const auto was_written = [&](std::size_t at) {
@@ -74,11 +75,13 @@ bool FileModel::Inode::allows(const std::string& content) const {
       return at < one.size() && (content[at] == 0 || content[at] == one[at]);
     });
   };
-  return std::ranges::any_of(contents, [&](const std::string& beginning) {
+  const bool is_torn = std::ranges::any_of(contents, [&](const std::string& beginning) {
     std::size_t at = beginning.size();
     while (at < content.size() && was_written(at)) ++at;
     return at == content.size() && content.starts_with(beginning);
   });
+  if (is_torn) meet_limit("A file that was being appended to can have NUL bytes at its end");
+  return is_torn;
 }
 
 void FileModel::adopt(const Tree& tree) {
@@ -115,8 +118,11 @@ std::string FileModel::difference(const Tree& tree, const Names& names) const {
     if (found == tree.end()) return path + " is lost";
     const TreeEntry& entry = found->second;
     if (entry.type != inode.type) return path + " has the wrong type";
-    if (entry.first_name != first_names.try_emplace(number, path).first->second)
-      return path + " has the wrong hard links";
+    if (entry.first_name != first_names.try_emplace(number, path).first->second) {
+      if (!inode.may_be_split || names.at(entry.first_name) != number)
+        return path + " has the wrong hard links";
+      meet_limit("two hard links to one file can become two separate files");
+    }
     if (!inode.allows(entry.content)) {
       std::string text = path + " has the wrong content, and not";
       for (const std::string& content : inode.contents) text += ' ' + describe(content);
@@ -133,6 +139,9 @@ bool FileModel::accepts(const FileCall& call) const {
   const std::optional<FileType> type = type_of(call.path);
   const std::optional<FileType> replaced = type_of(call.other);
   const bool is_database = type && inodes_[*find(call.path)].is_database();
+  for (const std::string& path : {call.path, call.other})
+    if (const auto number = find(path); number && inodes_[*number].may_be_split)
+      return false;  // until adopt()
   if (call.kind != Kind::commit && has_interrupted_commit(call.path)) return false;
   if (call.has_two_names() && has_interrupted_commit(call.other)) return false;
   switch (call.kind) {
@@ -193,14 +202,14 @@ void FileModel::apply(const FileCall& call, bool is_certain) {
   if (!is_certain) states_.insert(states_.end(), before.begin(), before.end());
 }
 
-// docs/limits.md, "A power failure": "a directory that was being renamed can leave empty directories under
-// its other name". That needs a database in it, which moves later than the directories.
+// That needs a database in the directory, because a database moves later than the directories.
 void FileModel::allow_empty_directories(const FileCall& rename) {
   const auto is_moved_database = [&](const auto& name) {
     return name.first.starts_with(rename.path + '/') && inodes_[name.second].is_database();
   };
   for (const Names& before : std::vector<Names>(states_)) {
     if (std::ranges::none_of(before, is_moved_database)) continue;
+    meet_limit("a directory that was being renamed can leave empty directories under its other name");
     Names both = before;
     for (const auto& [path, number] : before) {
       if (!is_within(path, rename.path) || inodes_[number].type != FileType::directory) continue;
@@ -209,6 +218,12 @@ void FileModel::allow_empty_directories(const FileCall& rename) {
     }
     states_.push_back(both);
   }
+}
+
+void FileModel::allow_split_links() {
+  for (const Names& names : states_)
+    for (const auto& [path, number] : names)
+      inodes_[number].may_be_split |= std::ranges::count(names, number, &Names::value_type::second) > 1;
 }
 
 bool FileModel::give_up(const std::string& path) {
@@ -234,6 +249,12 @@ bool FileModel::may_be_removed(std::size_t number) const {
   });
 }
 
+bool FileModel::is_removed(std::size_t number) const {
+  return std::ranges::all_of(states_, [number](const Names& names) {
+    return std::ranges::count(names, number, &Names::value_type::second) == 0;
+  });
+}
+
 // True if the states agree on `path`, and on everything above and below it.
 bool FileModel::is_certain(const std::string& path) const {
   const auto related = [&](Names names) {
@@ -245,13 +266,14 @@ bool FileModel::is_certain(const std::string& path) const {
   return std::ranges::all_of(states_, [&](const Names& one) { return related(one) == related(names()); });
 }
 
-// docs/limits.md, "A program that was killed leaves a `-wal` with commits": a database and its side files
-// must stay together until a connection has recovered it.
+// A database and its side files must stay together until a connection has recovered it.
 bool FileModel::has_interrupted_commit(const std::string& path) const {
-  return std::ranges::any_of(names(), [&](const auto& name) {
+  const bool has_one = std::ranges::any_of(names(), [&](const auto& name) {
     const Inode& inode = inodes_[name.second];
     return is_within(name.first, path) && inode.is_database() && inode.contents.size() > 1;
   });
+  if (has_one) meet_limit("A program that was killed leaves a `-wal` with commits");
+  return has_one;
 }
 
 bool FileModel::is_empty(const std::string& directory) const {

@@ -6,7 +6,9 @@
 #include <cstring>
 
 #include "fuse/files/shown_inode.h"
+#include "net/json_text.h"
 #include "tests/fault/sim/kernel_mount.h"
+#include "tests/fault/sim/limits.h"
 #include "tests/fault/sim/log.h"
 
 namespace sluice::sim {
@@ -118,17 +120,13 @@ FileCall FileWorkload::random_path_call() {
   if (const auto inode = model_.find(call.path)) call.is_database = model_.inode(*inode).is_database();
   call.uses_wal = call.kind == Kind::create_database && random(2) == 0;
   if (call.has_two_names()) call.other = random_path(false);
-  // Databases share directories with the other files, but not their names.
-  std::string& new_name = call.kind == Kind::create_database ? call.path : call.other;
-  if (call.kind == Kind::create_database || (call.kind == Kind::rename && call.is_database))
-    new_name.back() = one_of({'x', 'y'});
   if (call.kind == Kind::symlink) call.other = fmt::format("target{}", calls_);
   if (call.kind == Kind::create || call.kind == Kind::mkdir || call.kind == Kind::chmod)
     call.mode = one_of<mode_t>({0700, 0740, 0750, 0755});
   return call;
 }
 
-// Files and directories share the names, so a name often changes its type.
+// Files, databases and directories share the names, so a name often changes its type.
 std::string FileWorkload::random_path(bool exists) {
   const FileModel::Names& names = model_.names();
   if (exists && !names.empty())
@@ -167,17 +165,21 @@ bool FileWorkload::may_call(std::size_t node, const FileCall& call) {
 // ---- making calls ----
 
 void FileWorkload::call_with_paths(std::size_t node, FileCall call) {
-  // docs/limits.md, "Writing through a path that another node has just changed": a node that lags would find
-  // other files than the model.
+  // A node that lags would find other files than the model.
   Tree tree = read_tree(nodes_[node]->tree());
   const bool is_current = model_.may_be(tree);
-  if (!is_current && is_exact()) return;
+  if (!is_current && is_exact())
+    return meet_limit("Replacing a file through a path that another node has just changed");
   Writer opened{node, &nodes_[node]->machine(), nodes_[node]->power_failures()};
   // The kernel itself answers a rename between two names of one file.
   const bool moves = call.has_two_names() && model_.find(call.path) != model_.find(call.other);
   Writer* const moved = moves ? writer_of(call.path) : nullptr;
+  for (const auto& [path, inode] : model_.names())
+    if (model_.inode(inode).is_database()) database_names_.insert(path);
   const int err = run(node, call);
-  if (err != 0 && !is_unknown(err)) return;
+  // SQLite has created the file before it finds the database busy.
+  if (err != 0 && !is_unknown(err) && !(err == EBUSY && call.commits())) return;
+  if (moved != nullptr && call.kind == Kind::rename) moved->was_renamed = true;
   if (err != 0 && call.kind == Kind::create_database) interrupted_creations_.insert(call.path);
   // As in any directory, a power failure can bring back a file that was removed before its first close or
   // sync.
@@ -211,7 +213,7 @@ void FileWorkload::call_with_writer(Writer& writer, FileCall call) {
   const bool is_refused = (call.kind == Kind::write || call.kind == Kind::truncate) && !empties &&
                           !writer.is_author && !is_primary(writer.node);
   if (is_refused && !has_faults_) return expect_refusal(writer, call);
-  const int err = run(writer.node, call, model_.may_be_removed(writer.inode));
+  const int err = run(writer.node, call, may_be_fenced(writer));
   if (call.kind == Kind::write || call.kind == Kind::truncate) {
     if (err != 0 && err != kNodeEnded) return;
     if (call.kind == Kind::truncate || writer.content.size() < call.offset)
@@ -236,15 +238,18 @@ void FileWorkload::expect_refusal(const Writer& writer, FileCall call) {
   if (model_.may_be_removed(writer.inode)) return;  // the node allows it as soon as it knows that
   int err = 0;
   nodes_[writer.node]->run_application([&] { err = nodes_[writer.node]->files()->call(call); });
+  if ((err == ESTALE || err == EIO) && may_be_fenced(writer))
+    return meet_limit("A database takes the former name of an empty file that a program has open");
   if (err != EROFS)
     violation_ =
         fmt::format("the replica {} answers '{}' to {}", writer.node, std::strerror(err), describe(call));
 }
 
 void FileWorkload::confirm(Writer& writer) {
-  // docs/limits.md: "If a failover interrupts a removal or a rename of that file, the written bytes can be
-  // lost."
-  if (model_.may_be_removed(writer.inode)) return;
+  if (model_.is_removed(writer.inode)) return;
+  if (model_.may_be_removed(writer.inode))
+    return meet_limit(
+        "If a failover interrupts a removal or a rename of that file, the written bytes can be lost");
   FileModel::Inode& inode = model_.inode(writer.inode);
   inode.may_be_absent = false;
   if (!std::exchange(writer.has_changed, false)) return;
@@ -253,8 +258,8 @@ void FileWorkload::confirm(Writer& writer) {
 }
 
 FileWorkload::Writer* FileWorkload::writer_of(const std::string& path) {
-  const auto found = std::ranges::find(writers_, model_.find(path),
-                                       [](const Writer& one) { return std::optional(one.inode); });
+  const auto found = std::ranges::find_if(
+      writers_, [&](const Writer& one) { return one.fd >= 0 && one.inode == model_.find(path); });
   return found != writers_.end() ? &*found : nullptr;
 }
 
@@ -267,9 +272,9 @@ bool FileWorkload::is_named(const Writer& writer) {
   });
 }
 
-// docs/limits.md: "A writer whose `close` has failed can still replace a newer version". It therefore keeps
-// its inode from other writers until its node ends.
+// A writer whose close has failed stays, because a power failure of its node can still tear the file.
 void FileWorkload::drop_dead_writers() {
+  if (std::exchange(has_lost_all_power_, false)) model_.allow_split_links();
   std::erase_if(writers_, [this](const Writer& writer) {
     if (writer.has_changed && nodes_[writer.node]->power_failures() != writer.power_failures)
       model_.inode(writer.inode).may_be_torn = true;
@@ -277,7 +282,20 @@ void FileWorkload::drop_dead_writers() {
   });
 }
 
-int FileWorkload::run(std::size_t node, FileCall& call, bool is_removed) {
+// I11: an empty file may be that of an SQLite connection, so it is fenced when a database gets its former
+// name.
+bool FileWorkload::may_be_fenced(const Writer& writer) const {
+  return has_databases_ && writer.content.empty() &&
+         (writer.was_renamed || model_.may_be_removed(writer.inode));
+}
+
+bool FileWorkload::has_leftover_wal(const std::string& path) const {
+  return std::ranges::any_of(nodes_, [&](const auto& node) {
+    return ::access((node->tree() + "/" + path + "-wal").c_str(), F_OK) == 0;
+  });
+}
+
+int FileWorkload::run(std::size_t node, FileCall& call, bool is_fenced) {
   KernelMount& client = *nodes_[node]->files();
   say(fmt::format("node {}: {}", node, describe(call)));
   int err = kNodeEnded;
@@ -290,10 +308,21 @@ int FileWorkload::run(std::size_t node, FileCall& call, bool is_removed) {
   }
   const std::string failure = fmt::format("node {}: {} fails: {}", node, describe(call), std::strerror(err));
   say(failure);
-  // I11: a removed file that is empty may be SQLite's, so it is fenced when a database gets its name.
-  if (err == ESTALE && has_databases_ && is_removed) return err;
+  if ((err == ESTALE || err == EIO) && is_fenced) {
+    meet_limit("A database takes the former name of an empty file that a program has open");
+    return err;
+  }
   // A replica may not remove a database while it lacks one of its commits.
-  if (err == EBUSY && call.kind == Kind::unlink && call.is_database && !is_primary(node)) return err;
+  // Nor can it create one while it is still removing the previous database of that name.
+  const bool is_reused = call.kind == Kind::create_database && database_names_.contains(call.path);
+  if (err == EBUSY && (is_reused || (call.kind == Kind::unlink && call.is_database)) && !is_primary(node)) {
+    meet_limit("A database is created, renamed, removed or replaced while nodes use it");
+    return err;
+  }
+  if (err == EPERM && call.has_two_names() && (has_leftover_wal(call.path) || has_leftover_wal(call.other))) {
+    meet_limit("Its `-wal` and `-shm` files keep the old name, and keep `rmdir` and `ln` from working");
+    return err;
+  }
   if (!has_faults_ && thread_.joinable()) violation_ = "without a fault, " + failure;
   return err;
 }
@@ -316,20 +345,23 @@ std::string FileWorkload::settle() {
   const Time limit = scheduler.now() + kLongestSettling;
   // The calls with unknown outcomes are decided only once a later change has been confirmed.
   std::string why;
-  while ((why = await_rest(limit)).empty() && !commit_barrier()) {
+  while ((why = await_rest(limit)).empty() && !commit_change()) {
     if (scheduler.now() >= limit) return "the primary takes no change";
     scheduler.sleep(100ms);
   }
   if (why.empty()) why = await_rest(limit);
   if (!why.empty()) return "the cluster does not come to rest: " + why;
-  scheduler.sleep(100ms);  // a replica tells its kernel only after it has changed and synced a file
+  if (why = await_barrier(limit); !why.empty()) return "the barrier: " + why;
   Tree tree;
-  for (std::size_t node = 0; node < kNodes; ++node) {
+  for (std::size_t i = 0, first = random_primary().value_or(0); i < kNodes; ++i) {
+    const std::size_t node = (first + i) % kNodes;
     Tree shown = read_tree(nodes_[node]->tree());
     if (why = read_through_mount(node, shown); !why.empty()) return fmt::format("node {}: {}", node, why);
-    if (node != 0 && shown != tree)
-      return fmt::format("node {} shows\n{}and node 0 shows\n{}", node, describe(shown), describe(tree));
+    if (i != 0 && shown != tree)
+      return fmt::format("node {} shows\n{}and the primary shows\n{}", node, describe(shown), describe(tree));
     tree = shown;
+    // SQLite's first use on the primary turns the remains of an interrupted creation into a database.
+    if (why = await_barrier(limit); !why.empty()) return "the barrier: " + why;
   }
   say(fmt::format("at rest, {} calls, {} turns\n{}", calls_, scheduler.turns(), describe(tree)));
   why = is_exact() ? model_.difference(tree) : "";
@@ -379,13 +411,13 @@ std::string FileWorkload::await_rest(Time limit) {
   return why;
 }
 
-// docs/limits.md, "A power failure" and "A replica crashes while a file is changed, renamed or removed": the
-// primary can report a file that only the operator can repair.
+// After a power failure, the primary can report a file that only the operator can repair.
 void FileWorkload::remove_reported_files() {
   const std::optional<std::size_t> node = random_primary();
   if (!node) return;
   for (const std::string& path : nodes_[*node]->files()->reported_files()) {
     if (is_exact() && !model_.give_up(path)) continue;
+    meet_limit("It reports a file that was damaged otherwise");
     const auto succeeds = [&](FileCall& call) {
       return nodes_[*node]->files() != nullptr && run(*node, call) == 0;
     };
@@ -407,19 +439,38 @@ void FileWorkload::remove_interrupted_creations() {
       const server::NodeStatus status = nodes_[node]->node().status();
       const server::DatabaseStatus* const logged = status.find(path);
       FileCall unlink{.kind = Kind::unlink, .path = path, .is_database = true};
-      if (logged == nullptr || logged->pos.txid == Txid(0) || logged->pos.checksum == kEmptyChecksum)
+      if (logged == nullptr || logged->pos.txid == Txid(0) || logged->pos.checksum == kEmptyChecksum) {
+        meet_limit(
+            "A database is created, renamed, removed or replaced while nodes use it, or during a failure");
         run(node, unlink);
+      }
     }
   }
 }
 
-bool FileWorkload::commit_barrier() {
+bool FileWorkload::commit_change() {
   const std::optional<std::size_t> node = random_primary();
   FileCall call{.kind = Kind::mkdir, .path = "barrier", .mode = 0700};
   if (!node) return false;
   (void)run(*node, call);
   call = {Kind::rmdir, "barrier"};
   return nodes_[*node]->files() != nullptr && run(*node, call) == 0;
+}
+
+std::string FileWorkload::await_barrier(Time limit) {
+  Scheduler& scheduler = Scheduler::instance();
+  std::string token;
+  for (std::size_t node = 0; node < kNodes; scheduler.sleep(1ms)) {
+    const std::optional<std::size_t> primary = random_primary();
+    const std::string answer = token.empty() ? nodes_[primary.value_or(0)]->post("/v1/barrier")
+                                             : nodes_[node]->get("/v1/barrier/" + token);
+    if (const boost::json::value json = net::parse_json(answer); net::json_text(json, "/status") == "ok")
+      ++node;
+    else if (net::json_text(json, "/code") != "unavailable")
+      token = net::json_text(json, "/token");
+    if (node < kNodes && scheduler.now() >= limit) return fmt::format("node {}: {}", node, answer);
+  }
+  return {};
 }
 
 std::string FileWorkload::unsettled() {

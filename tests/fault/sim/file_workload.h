@@ -18,6 +18,7 @@ class FileWorkload {
 
   /// Begins a round on a thread of its own. Without faults, every call must succeed.
   void start(bool has_faults);
+  void note_power_failure_of_all_nodes() { has_lost_all_power_ = true; }
   /// Ends the round, and closes the open files.
   std::string finish();
   /// Waits until all nodes have the same tree, which the model must allow. The model then adopts it.
@@ -33,6 +34,7 @@ class FileWorkload {
     std::size_t inode = 0;        ///< in the model
     ino_t shown_inode = 0;
     bool is_author = false;  ///< it has created or emptied the file, and may therefore write on a replica
+    bool was_renamed = false;
     std::string content{};
     bool has_changed = false;  ///< since the last successful close or fsync
   };
@@ -49,13 +51,16 @@ class FileWorkload {
   Writer* writer_of(const std::string& path);
   bool is_named(const Writer& writer);
   void drop_dead_writers();
-  int run(std::size_t node, FileCall& call, bool is_removed = false);
+  int run(std::size_t node, FileCall& call, bool is_fenced = false);
+  bool has_leftover_wal(const std::string& path) const;
+  bool may_be_fenced(const Writer& writer) const;
 
   std::optional<std::size_t> random_primary();
   std::string await_rest(Time limit);
   void remove_reported_files();
   void remove_interrupted_creations();
-  bool commit_barrier();
+  bool commit_change();
+  std::string await_barrier(Time limit);
   std::string unsettled();
   std::string read_through_mount(std::size_t node, Tree& tree);
   bool is_primary(std::size_t node) const;
@@ -68,8 +73,10 @@ class FileWorkload {
   FileModel model_;
   std::list<Writer> writers_;
   std::set<std::string> interrupted_creations_;
+  std::set<std::string> database_names_;  ///< all that databases have had
   std::thread thread_;
   bool has_faults_ = false;
+  bool has_lost_all_power_ = false;  ///< since the last call
   bool is_finishing_ = false;
   unsigned calls_ = 0;  ///< that have succeeded
   std::string violation_;

@@ -393,7 +393,7 @@ int run_sql(const std::string& path, FileCall& call) {
     call.data = has_table ? connection.value("select x from t", &code) : kDatabaseContent;
   }
   if (code != SQLITE_OK) say(fmt::format("SQLite: {}", connection.message()));
-  return code == SQLITE_OK ? 0 : EIO;
+  return code == SQLITE_OK ? 0 : (code & 0xff) == SQLITE_BUSY ? EBUSY : EIO;
 }
 
 int open_and_read(FileCall& call, int flags) {

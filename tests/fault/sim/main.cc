@@ -15,6 +15,7 @@
 
 #include "storage/wal/write_stop.h"
 #include "tests/fault/sim/cluster.h"
+#include "tests/fault/sim/limits.h"
 #include "tests/fault/sim/log.h"
 #include "tests/fault/sim/planted_faults.h"
 
@@ -108,6 +109,7 @@ int main(int argc, char** argv) {
   std::uint64_t done = 0;
   for (; done < options.count && (failed == 0 || keep_going); ++done, ++options.seed)
     failed += run(options) ? 0 : 1;
+  sluice::sim::print_met_limits();
   std::printf("%llu seeds, %llu failed\n", static_cast<unsigned long long>(done),
               static_cast<unsigned long long>(failed));
   return failed == 0 ? 0 : 1;
