@@ -219,6 +219,11 @@ TEST_P(DyingProcessThatWaitsForAPage, IsRecognisedAndCannotBeFreedByAnswers) {
   }
   const auto deadline = steady_clock::now() + std::chrono::milliseconds(kPatience_ms);
   while (!(is_dying(pid_) && exit_blocker(pid_, directory_.path()) == ExitBlocker::mount)) {
+    if (pollfd ended{ended_.get(), POLLIN, 0}; ::poll(&ended, 1, 0) == 1) {
+      std::puts("This does not apply here: the kernel lets a killed thread stop waiting for a page.");
+      ::kill(client, SIGKILL);
+      return expect_end();
+    }
     ASSERT_LT(steady_clock::now(), deadline) << "the process was not detected as stuck";
     std::this_thread::sleep_for(std::chrono::milliseconds(1));
   }
