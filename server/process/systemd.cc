@@ -51,7 +51,7 @@ Result<UnitProperties> show_unit(const std::string& unit) {
 std::string unit_log(const std::string& unit) {
   return value_or(run_tool({"journalctl", "--quiet", "--output=cat", "--lines=12", "--unit", unit},
                            std::chrono::seconds(5)),
-                  {});
+                  {}, "the log only adds to an error");
 }
 
 std::vector<std::string> other_processes() {

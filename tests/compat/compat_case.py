@@ -3,7 +3,7 @@
 import glob
 import os
 
-from cases import ClusterCase, wait_same_position, wait_until
+from cases import ClusterCase, settled_position, wait_until
 from drivers import PREFIX
 from nodes import first_difference
 
@@ -24,7 +24,7 @@ class CompatCase(ClusterCase):
         wait_until(lambda: databases(replica) == names, 60, "the replica has the same databases")
         images = [os.path.join(self.root, node.name + ".image") for node in (primary, replica)]
         for name in names:
-            wait_same_position(primary, replica, name)
+            settled_position(primary, replica, name)
             primary.export(name, images[0])
             replica.export(name, images[1])
             self.assertIsNone(first_difference(*images), name)

@@ -7,7 +7,7 @@ import os
 import sqlite3
 import time
 
-from cases import wait_same_position
+from cases import settled_position
 from compat_case import CompatCase
 from connection_process import ConnectionProcess, python_client
 from drivers import PREFIX, PYTHON
@@ -89,7 +89,7 @@ class Application:
         self.case.assertEqual(db.value("PRAGMA integrity_check"), "ok")
 
     def follow(self, primary, replica):
-        wait_same_position(primary, replica, self.database)
+        settled_position(primary, replica, self.database)
         self.read(replica)
 
     def expect_read_only(self, node):

@@ -4,7 +4,7 @@ import os
 import sqlite3
 import subprocess
 
-from cases import count, wait_same_position, wait_until
+from cases import count, settled_position, wait_until
 from compat_case import CompatCase
 from connection_process import ConnectionProcess, python_client
 from drivers import PYTHON
@@ -34,7 +34,7 @@ class ChecksumVfs(CompatCase):
                 primary.promote()
             for mode in modes:
                 self.execute(primary.path(f"{mode}.db"), "INSERT INTO t VALUES(randomblob(20000))")
-                wait_same_position(primary, replica, f"{mode}.db")
+                settled_position(primary, replica, f"{mode}.db")
                 for node in (primary, replica):
                     checks = "SELECT count(*) FROM t; PRAGMA checksum_verification; PRAGMA integrity_check"
                     self.assertEqual(self.execute(node.path(f"{mode}.db"), checks), f"{rows} 1 ok", f"{mode} on {node.name}")
@@ -42,7 +42,7 @@ class ChecksumVfs(CompatCase):
     def test_commit_under_the_halt_lock(self):
         primary, replica = self.pair(["--replica-writes", "forward"])
         self.execute(primary.path("a.db"), "CREATE TABLE t(x); VACUUM")
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         self.sluice("run", "--url", replica.url, "--halt", "a.db", "--", PYTHON, "-I", "-c", WITH_CHECKSUMS,
                     replica.path("a.db"), "INSERT INTO t VALUES(randomblob(20000)); INSERT INTO t VALUES(1)")
         for node in (primary, replica):
@@ -75,7 +75,7 @@ class SqlCipher(CompatCase):
         for size, db in idle.items():
             self.assertEqual(db.value("SELECT x FROM t"), "new")
             self.assertEqual(db.execute("PRAGMA cipher_integrity_check"), [])
-            wait_same_position(first, second, f"{size}.db")
+            settled_position(first, second, f"{size}.db")
 
 
 class Turso(CompatCase):
@@ -89,7 +89,7 @@ class Turso(CompatCase):
         db.execute("CREATE TABLE t(x)", "INSERT INTO t VALUES(1), (2)")
         db.close()
         for node in (replica, waiting):
-            wait_same_position(primary, node, "a.db")
+            settled_position(primary, node, "a.db")
             self.assertRaisesRegex(sqlite3.OperationalError, "ReadOnly|Permission|Locking", self.turso, node.path("a.db"))
             self.assertEqual(count(node.path("a.db")), 2)
             copy = os.path.join(self.root, f"{node.name}-copy.db")

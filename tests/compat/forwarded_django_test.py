@@ -14,7 +14,7 @@ import urllib.parse
 
 import forwarding_test
 import web_test
-from cases import as_root, integrity, wait_same_position, wait_until
+from cases import as_root, integrity, settled_position, wait_until
 from drivers import PREFIX
 from forwarding_test import query
 from nodes import DIE_WITH_PARENT, free_port
@@ -117,7 +117,7 @@ class Django(forwarding_test.ForwardingCase):
         wait_until(lambda: not query(primary.path(DATABASE), "SELECT * FROM jobs_job WHERE runs = 0"), 60, "every job has run")
         self.assertEqual([worker.poll() for worker in workers], [None] * len(nodes))
         for node in nodes:
-            wait_same_position(primary, node, DATABASE)
+            settled_position(primary, node, DATABASE)
             runs = query(node.path(DATABASE), "SELECT name, worker FROM jobs_job JOIN jobs_run ON job_id = jobs_job.id")
             self.assertCountEqual([job for job, _ in runs], added())
             self.assertEqual({worker for _, worker in runs}, {node.name for node in nodes})

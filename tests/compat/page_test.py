@@ -5,7 +5,7 @@ import shutil
 import subprocess
 
 from backup_case import add_rows, dump
-from cases import BINARY, ROOT, ClusterCase, as_root, connect, wait_same_position, wait_until
+from cases import BINARY, ROOT, ClusterCase, as_root, connect, settled_position, wait_until
 from cluster_nodes import ClusterNode, Etcd, Loopback
 from nodes import detach
 from selenium import webdriver
@@ -103,7 +103,7 @@ class Page(ClusterCase):
         for shown in HOSTILE.values():
             self.wait_for("#databases", shown)
         for node in (first, third):
-            wait_same_position(second, node, "w" * 200)
+            settled_position(second, node, "w" * 200)
 
         # The primary commits while its replicas are suspended and its backup is read-only, and dies.
         for node in (first, third):

@@ -12,7 +12,7 @@ import threading
 import urllib.error
 import urllib.request
 
-from cases import integrity, wait_same_position, wait_until
+from cases import integrity, settled_position, wait_until
 from forwarding_test import ForwardingCase, query
 from nodes import DIE_WITH_PARENT, PATIENCE, TestFailure, free_port
 
@@ -155,7 +155,7 @@ class UnmodifiedCase(ForwardingCase):
     def wait_for_replicas(self):
         primary = self.primary()
         for node in self.nodes:
-            wait_same_position(primary, node, self.database)
+            settled_position(primary, node, self.database)
 
     def assert_has_writes(self, path):
         """The database is intact, and has each acknowledged write exactly once."""

@@ -4,7 +4,7 @@ import os
 import re
 import shutil
 
-from cases import wait_same_position
+from cases import settled_position
 from forwarding_test import in_parallel
 from nodes import TestFailure
 from unmodified_case import UnmodifiedCase, UnmodifiedTests, http
@@ -24,7 +24,7 @@ class Fossil(UnmodifiedTests, UnmodifiedCase):
         in_parallel(lambda node: self.fossil(node, "init", "--admin-user", "app", node.path(node.name + ".fossil")), self.nodes)
         creator, other = self.replicas()
         self.database = creator.name + ".fossil"
-        wait_same_position(self.primary(), other, self.database)
+        settled_position(self.primary(), other, self.database)
         repository = other.path(self.database)
         self.fossil(other, "user", "password", "app", "secret", "-R", repository)
         # The backoffice is a detached process, which would outlive the test.

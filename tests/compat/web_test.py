@@ -18,7 +18,7 @@ import subprocess
 import sys
 import threading
 
-from cases import BINARY, as_root, connect, integrity, wait_same_position, wait_until
+from cases import BINARY, as_root, connect, integrity, settled_position, wait_until
 from cluster_nodes import ClusterNode, Etcd, Loopback
 from compat_case import CompatCase
 from drivers import PREFIX
@@ -166,7 +166,7 @@ class WebTests:
         self.start_application(primary)
         for node in self.nodes:
             if node is not primary:
-                wait_same_position(primary, node, DATABASE)
+                settled_position(primary, node, DATABASE)
                 self.start_application(node)
 
     def start_cluster(self, *flags):
@@ -197,7 +197,7 @@ class WebTests:
         """A write with status 201 must be on every node, and one with status 503 on none. The others may be missing."""
         primary = self.primary()
         for node in self.nodes:
-            wait_same_position(primary, node, DATABASE)
+            settled_position(primary, node, DATABASE)
             with contextlib.closing(connect(node.path(DATABASE))) as db:
                 stored = collections.Counter(text for text, in db.execute("SELECT text FROM notes"))
             self.assert_none([text for text, status in load.statuses.items() if status == 201 and text not in stored],

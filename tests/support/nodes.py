@@ -196,6 +196,7 @@ class Node:
         self.process = None
         self.peak_rss_kb = 0
         self.prefix = DIE_WITH_PARENT
+        self.holds = os.path.join(root, name + "-holds")
         for directory in (self.data, self.mount):
             os.makedirs(directory, exist_ok=True)
             if user is not None:
@@ -233,7 +234,8 @@ class Node:
         with open(self.log_path, "ab") as log:
             log.write(f"==== {time.monotonic():.6f} {' '.join(command)}\n".encode())
             log.flush()
-            self.process = subprocess.Popen(self.prefix + command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            self.process = subprocess.Popen(self.prefix + command, stdin=subprocess.DEVNULL, stdout=log, stderr=log,
+                                            env={**os.environ, "SLUICE_TEST_HOLDS": self.holds})
 
         def serving():
             if self.process.poll() is not None:
@@ -252,6 +254,21 @@ class Node:
     def list_data(self, directory):
         """Lists a subdirectory of the data directory."""
         return os.listdir(os.path.join(self.data, directory))
+
+    @contextlib.contextmanager
+    def hold(self, point):
+        """Stops the node's threads at a hold point (docs/internals/testing.md). Yields a function that waits until one is there."""
+        path = os.path.join(self.holds, point)
+        with as_root():
+            os.makedirs(self.holds, exist_ok=True)
+            os.chmod(self.holds, 0o777)
+            os.close(os.open(path, os.O_CREAT | os.O_EXCL))
+        try:
+            yield lambda: wait_until(lambda: os.path.exists(path + ".reached"), 30, lambda: f"{self.name} reaches {point}\n{self.log_tail()}")
+        finally:
+            for name in path, path + ".reached":
+                with contextlib.suppress(FileNotFoundError):
+                    os.unlink(name)
 
     def wait_ready(self, seconds=60):
         wait_until(lambda: self.get("/v1/ready")[0] == 200, seconds, f"{self.name} ready")
@@ -452,14 +469,52 @@ class Node:
         return body
 
 
-def wait_same_position(primary, replica, database, seconds=60):
-    """Captures on the primary, then waits until the replica has the same TXID and checksum."""
-    want = primary.position(database)
+def settle(*nodes, seconds=60):
+    """Waits until the clients of all nodes see everything that has been committed or written on the primary, which must be one of them.
+
+    After that, the first look at any of the nodes is right. It takes a new token if the primary changes meanwhile.
+    """
+    token, behind, obstacle = None, [], ""
+
+    def ask(node, method, path):
+        nonlocal obstacle
+        code, body = node.request(method, path, seconds=seconds)
+        if code != 200 and not (obstacle and b"this node is a replica" in body):
+            obstacle = f"{node.name} answers {code} {body[:300]!r}\n{node.log_tail()}"
+        return code, body
+
+    def has_settled():
+        nonlocal token, behind
+        for node in nodes:
+            if token is None and (answer := ask(node, "POST", "/v1/barrier"))[0] == 200:
+                token, behind = json.loads(answer[1])["token"], [other for other in nodes if other is not node]
+        while token and behind:
+            code = ask(behind[0], "GET", "/v1/barrier/" + token)[0]
+            if code != 200:
+                token = None if code == 409 else token
+                return False
+            behind.pop(0)
+        return token is not None
+    wait_until(has_settled, seconds, lambda: "the barrier: " + obstacle)
+
+
+def settled_position(primary, replica, database, seconds=60):
+    """Settles the nodes, and checks that they have the same TXID and checksum. Returns those."""
+    settle(primary, replica, seconds=seconds)
+    want, found = primary.position(database), replica.position(database)
+    if not want or found != want:
+        raise TestFailure(f"{database}: after the barrier, {replica.name} is at {found or 'nothing'}, and {primary.name} at {want or 'nothing'}")
+    return want
+
+
+def wait_position(source, replica, database, seconds=60):
+    """Waits for one database, where settle() cannot: if `source` is a replica or an earlier version, or another database is stuck."""
+    want = source.position(database)
     if not want:
-        raise TestFailure(f"{primary.name} has no position for {database}")
+        raise TestFailure(f"{source.name} has no position for {database}")
     wait_until(lambda: replica.position(database) == want, seconds,
-               lambda: f"{database}: {replica.name} at {replica.position(database) or 'nothing'}, {primary.name} at {want}"
-                       f" (now {primary.position(database)})")
+               lambda: f"{database}: {replica.name} at {replica.position(database) or 'nothing'}, {source.name} at {want}"
+                       f" (now {source.position(database)})")
     return want
 
 

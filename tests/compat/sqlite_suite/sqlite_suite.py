@@ -22,7 +22,7 @@ HERE = os.path.dirname(os.path.abspath(__file__))
 sys.path.insert(0, os.path.join(HERE, "..", "..", "support"))
 import sqlite_source  # noqa: E402
 from nodes import (DIE_WITH_PARENT, Node, TestFailure, end_on_signals, first_difference,  # noqa: E402
-                   wait_same_position, wait_until)
+                   settled_position, wait_until)
 
 MODES = ("wal", "delete")
 MPTESTER_TIMEOUT_MS = 120000
@@ -141,7 +141,7 @@ class Suite:
         wait_until(lambda: self.databases(self.replica.mount) == names, 120,
                    lambda: f"databases on the replica {self.databases(self.replica.mount)}, on the primary {names}")
         for name in names:
-            wait_same_position(self.primary, self.replica, name, 120)
+            settled_position(self.primary, self.replica, name, 120)
             images = [os.path.join(self.directory, node.name + ".image") for node in (self.primary, self.replica)]
             for node, image in zip((self.primary, self.replica), images):
                 node.export(name, image)

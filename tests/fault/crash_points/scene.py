@@ -10,7 +10,7 @@ import sys
 import tempfile
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..", "support"))
-from nodes import (DIE_WITH_PARENT, Node, TestFailure, first_difference, wait_same_position,  # noqa: E402
+from nodes import (DIE_WITH_PARENT, Node, TestFailure, first_difference, settled_position,  # noqa: E402
                    wait_until)
 
 REPLY_SECONDS = 60
@@ -157,7 +157,7 @@ class Scene:
 
     def synced(self, name=name):
         """Waits until the replica reaches the primary's position, and returns that position."""
-        return wait_same_position(self.primary, self.replica, name) if self.primary is not None else ""
+        return settled_position(self.primary, self.replica, name) if self.primary is not None else ""
 
     def on_replica(self, sql, name=name):
         """First value of a query on the replica ('' with a plain directory)."""

@@ -6,7 +6,7 @@ import subprocess
 import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..", "support"))
-from nodes import TestFailure, first_difference, wait_same_position, wait_until  # noqa: E402
+from nodes import TestFailure, first_difference, settled_position, wait_until  # noqa: E402
 
 
 def cut_to_header(path):
@@ -72,7 +72,7 @@ class Oracle:
     def _check_one(self, database, primary, replica, path, folder):
         if primary is None:
             return self.judge(database, path)
-        position = wait_same_position(primary, replica, database.path)
+        position = settled_position(primary, replica, database.path)
         on_primary = self.judge(database, path)
         on_replica = self.judge(database, replica.path(database.path))
         images = [os.path.join(folder, f"{database.id}.{node.name}") for node in (primary, replica)]

@@ -8,7 +8,7 @@ import resource
 import socket
 import sqlite3
 
-from cases import OTHER_USER, ROOT, USER, ClusterCase, as_root, as_user, connect, count, fill, wait_same_position, wait_until
+from cases import OTHER_USER, ROOT, USER, ClusterCase, as_root, as_user, connect, count, fill, settled_position, wait_until
 from cluster_nodes import ClusterNode
 from nodes import free_port, tls_context
 
@@ -24,6 +24,7 @@ ENDPOINTS = {
     "GET /v1/election": MEMBER, "POST /v1/vouch": MEMBER, "POST /v1/leave": MEMBER,
     "POST /v1/promote": MEMBER, "POST /v1/forget": MEMBER,
     "POST /v1/sync-mode": MEMBER, "POST /v1/reach": MEMBER,
+    "POST /v1/barrier": MEMBER, "GET /v1/barrier/1-1": MEMBER,
     "POST /v1/follow": ADMIN, "POST /v1/upgrade": ADMIN, "GET /v1/diverged": ADMIN, "GET /v1/diverged/a.db/1/export": ADMIN,
     "POST /v1/backup/sync": ADMIN, "POST /v1/backup/verify": ADMIN, "POST /v1/backup/take-over": ADMIN,
     "GET /v1/databases/a.db/export": ADMIN, "POST /v1/databases/a.db/import": ADMIN, "POST /v1/databases/a.db/verify": ADMIN,
@@ -118,7 +119,7 @@ class WithoutSecrets(ClusterCase):
             stranger.sendall((b"", b"GET /v1/he", b"GET /v1/health HTTP/1.1\r\nContent-Length: 9\r\n\r\n")[number % 3])
         self.assertEqual(status_of(primary, "GET /v1/health"), 200)
         replica = self.node("replica", primary)
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         self.assertEqual(replica.status()["primary"]["last_error"], "")
 
     def test_epoch_that_the_store_never_issued_is_refused(self):
@@ -129,7 +130,7 @@ class WithoutSecrets(ClusterCase):
                 self.assertEqual(node.request("POST", f"/v1/promise?epoch={invented}")[0], 400)
             self.assertEqual(node.status()["promised"], epoch)
         write(primary, "a.db")
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         static = self.node("static", primary)
         self.assertEqual(static.request("POST", f"/v1/promise?epoch={epoch + 1}")[0], 501)
 
@@ -154,14 +155,14 @@ class EdgeReplicas(ClusterCase):
             write(primary, "a.db")
         self.replica("member", primary).wait_ready()
         write(primary, "b.db")
-        wait_same_position(primary, edge, "b.db")
+        settled_position(primary, edge, "b.db")
 
     def test_replica_role_cannot_write_or_become_primary(self):
         primary = self.primary()
         write(primary, "a.db")
         edge = self.replica("edge", primary)
         self.restart_with_forwarding(edge)
-        position = wait_same_position(primary, edge, "a.db")
+        position = settled_position(primary, edge, "a.db")
         own = ("--url", edge.url, "--token-file", self.root + "/edge.token")
         error = self.sluice("run", *own, "--halt", "a.db", "--", "sqlite3", edge.path("a.db"), "DELETE FROM t", code=3)[1]
         self.assertIn("needs the role member", error)
@@ -208,7 +209,7 @@ class EdgeReplicas(ClusterCase):
         os.rename(primary.path("shared.db"), primary.path("eu/c.db"))
         wait_until(lambda: sorted(glob.glob("*.db", root_dir=edge.path("eu"))) == ["b.db", "c.db"], 30, "the edge follows the renames")
         self.assertEqual(glob.glob("*", root_dir=edge.mount), ["eu"])
-        wait_same_position(primary, edge, "eu/c.db")
+        settled_position(primary, edge, "eu/c.db")
         self.assertEqual(count(edge.path("eu/c.db")), 10)
         self.assertNotIn("secret", json.dumps(edge.status()) + edge.log_tail(1000))
         edge.kill()  # its temporary files stay for the search
@@ -226,7 +227,7 @@ class EdgeReplicas(ClusterCase):
         primary, partial = self.elected_pair(ttl="2s", node_class=Node)
         for name in ("a.db", "b.db"):
             write(primary, name)
-        wait_same_position(primary, partial, "a.db")
+        settled_position(primary, partial, "a.db")
         self.assertIn("lease.candidate is false", self.sluice("promote", "--url", partial.url, code=1)[1])
         self.sluice("promote", "--url", primary.url, partial.name, code=1)
         primary.stop()

@@ -11,7 +11,7 @@ import urllib.parse
 
 from backup_case import COMPACTING, BackupCase, add_rows, dump, execute
 from backup_s3_test import LARGE
-from cases import as_root, wait_same_position, wait_until
+from cases import as_root, settled_position, wait_until
 from files_test import read, write
 from object_stores import BUCKET, Azurite, FakeGcs, program
 from proxy import Proxy
@@ -106,7 +106,7 @@ class EveryCloud:
         content = add_rows(primary.path("app.db"))
         wait_until(lambda: [member["in_sync"] for member in primary.status()["election"]["members"]] == [True] * 3, 30, "three members")
         for replica in replicas:
-            wait_same_position(primary, replica, "app.db")
+            settled_position(primary, replica, "app.db")
         primary.kill()
         successor = wait_until(lambda: next((node for node in replicas if node.status()["role"] == "primary"), None), 60, "a failover")
         self.assertEqual(dump(successor.path("app.db")), content)

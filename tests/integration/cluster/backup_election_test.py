@@ -7,7 +7,7 @@ import unittest
 
 import backup_s3_test
 from backup_case import COMPACTING, NO_COMPACTION, BackupCase, add_rows, dump, execute
-from cases import as_root, wait_same_position, wait_until
+from cases import as_root, settled_position, wait_until
 from volume_test import members
 
 
@@ -23,7 +23,7 @@ class LaggingCandidateCase(BackupCase):
         add_rows(self.primary.path("gone.db"))
         self.sync(self.primary)
         for name in ("app.db", "gone.db"):
-            wait_same_position(self.primary, self.replica, name)
+            settled_position(self.primary, self.replica, name)
         wait_until(lambda: len(members(self.primary)) == 2, 20, "both nodes are members")
         self.replica.stop()
 
@@ -63,7 +63,7 @@ class ReachableStore(LaggingCandidateCase):
         self.assertEqual(self.restored(), content)
         self.assertEqual(self.backup_status(self.replica)["kept"], [])
         self.primary.start()
-        wait_same_position(self.replica, self.primary, "app.db")
+        settled_position(self.replica, self.primary, "app.db")
         for node in (self.primary, self.replica):
             self.assertNotIn("diverged", node.status())
 
@@ -92,7 +92,7 @@ class ReachableStore(LaggingCandidateCase):
         self.assertTrue(self.ranges("gone.db")[-1]["deleted"])
         self.assertEqual(self.backup_status(self.replica)["kept"], [])
         self.primary.start()
-        wait_same_position(self.replica, self.primary, "app.db")
+        settled_position(self.replica, self.primary, "app.db")
         self.assertNotIn("diverged", self.primary.status())
 
     def test_candidate_keeps_a_renamed_database_if_it_cannot_download_the_target(self):
@@ -120,7 +120,7 @@ class CandidateBetweenRestorePoints(LaggingCandidateCase):
         self.replica.start()
         os.rename(path, aside)
         execute(path, "CREATE TABLE other AS SELECT randomblob(300000)")
-        wait_same_position(self.primary, self.replica, "app.db")
+        settled_position(self.primary, self.replica, "app.db")
         self.replica.stop()
         os.unlink(path)
         os.rename(aside, path)

@@ -11,7 +11,7 @@ from backup_case import FAST, add_rows, dump, execute, now
 from backup_trust_test import TrustCase
 from cases import as_root, connect, wait_until
 from files_backup_test import FilesBackupCase
-from files_test import SCRIPT, read, shell, tree, wait_same_tree, write
+from files_test import SCRIPT, assert_same_tree, read, shell, tree, write
 
 
 class Moment(TrustCase, FilesBackupCase):
@@ -134,7 +134,7 @@ class FilesBack(FilesBackupCase):
         self.assertEqual(dump(self.primary.path("app/data/d/app.db")), self.content)
         self.assertEqual(os.readlink(self.primary.path("app/data/d/soft")), "a")
         self.assertEqual(os.stat(self.primary.path("app/data/d/a")).st_nlink, 2)
-        wait_same_tree(self.primary, replica)
+        assert_same_tree(self.primary, replica)
 
     @as_root()
     def test_everything_or_one_file_returns_in_place_and_that_can_be_undone(self):

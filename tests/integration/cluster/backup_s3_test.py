@@ -8,7 +8,7 @@ import subprocess
 import time
 
 from backup_case import COMPACTING, FAST, BackupCase, add_rows, dump, execute, now
-from cases import BINARY, as_root, connect, wait_same_position, wait_until
+from cases import BINARY, as_root, connect, settled_position, wait_until
 from nodes import DIE_WITH_PARENT
 from object_stores import BUCKET, Minio, SeaweedFs, program, use_credentials
 from proxy import Proxy
@@ -269,7 +269,7 @@ class Store(S3Case):
         for node in nodes:
             self.wipe(node)
         primary, replica = start_all()
-        wait_same_position(primary, replica, "app.db")
+        settled_position(primary, replica, "app.db")
         self.assertEqual(dump(replica.path("app.db")), content)
 
 

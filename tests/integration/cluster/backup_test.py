@@ -14,7 +14,7 @@ import threading
 import time
 
 from backup_case import COMPACTING, FAST, NO_COMPACTION, BackupCase, add_rows, dump, execute, now
-from cases import BINARY, OTHER_USER, USER, as_root, as_user, connect, count, wait_same_position, wait_until
+from cases import BINARY, OTHER_USER, USER, as_root, as_user, connect, count, settled_position, wait_until
 from cluster_nodes import ClusterNode, Etcd, Loopback
 from nodes import detach, fill_disk, small_disk
 
@@ -146,12 +146,12 @@ class Restore(BackupCase):
         replica = self.node("replica", primary)
         (moment, content), = self.write_history(primary, 1)
         replica.wait_ready()
-        wait_same_position(primary, replica, "app.db")
+        settled_position(primary, replica, "app.db")
         reader = self.connection_process(replica.path("app.db"))
         execute(primary.path("app.db"), "DELETE FROM t WHERE id > 5")
         out, _ = self.sluice("restore", "--in-place", "--url", replica.url, "--timestamp", moment, self.url("app.db"))
         self.assertEqual(dump(primary.path("app.db")), content)
-        wait_same_position(primary, replica, "app.db")
+        settled_position(primary, replica, "app.db")
         self.assertEqual(reader.value("SELECT count(*) FROM t"), 50)
         self.sluice("restore", "--in-place", "--url", primary.url, "--timestamp", out.split()[-1], self.url("app.db"))
         self.assertEqual(count(primary.path("app.db")), 5)
@@ -372,7 +372,7 @@ class Uploads(BackupCase):
         second.promote()
         history += self.write_history(second, 1)
         first.wait_ready()
-        wait_same_position(second, first, "app.db")
+        settled_position(second, first, "app.db")
         first.promote()
         second.wait_ready()
         second.kill()
@@ -480,7 +480,7 @@ class Recovery(BackupCase):
         primary = wait_until(lambda: next((node for node in nodes if node.is_primary()), None), 60, nodes[0].log_tail)
         replica, = (node for node in nodes if node is not primary)
         for mode in modes:
-            wait_same_position(primary, replica, mode)
+            settled_position(primary, replica, mode)
             self.assertEqual(sqlcipher(replica.path(mode), "SELECT x FROM t"), ["7"])
             sqlcipher(primary.path(mode), "UPDATE t SET x = 8")
             self.sync(primary)
@@ -509,7 +509,7 @@ class Recovery(BackupCase):
         primary = wait_until(lambda: next((node for node in nodes if node.is_primary()), None), 60, lambda: nodes[0].log_tail())
         for node in nodes:
             node.wait_ready()
-            wait_same_position(primary, node, "app.db")
+            settled_position(primary, node, "app.db")
             self.assertEqual(dump(node.path("app.db")), content)
         content = add_rows(primary.path("app.db"))
         self.sync(primary)

@@ -9,7 +9,7 @@ import subprocess
 import sys
 import unittest
 
-from cases import USER, ClusterCase, as_root, connect, count, fill, integrity, wait_same_position, wait_until
+from cases import USER, ClusterCase, as_root, connect, count, fill, integrity, settled_position, wait_until
 from nodes import free_port
 
 
@@ -174,7 +174,7 @@ class Resources(ClusterCase):
                 self.addCleanup(holder.kill)
                 self.assertEqual(holder.stdout.readline(), b"open\n")
                 db.close()
-            wait_same_position(primary, replica, name)
+            settled_position(primary, replica, name)
         primary.kill()
         holder.kill()
         holder.wait()
@@ -184,7 +184,7 @@ class Resources(ClusterCase):
         db = connect(primary.path("other.db"))
         self.addCleanup(db.close)
         fill(db, 10, start=300)
-        wait_same_position(primary, replica, "other.db")
+        settled_position(primary, replica, "other.db")
         return primary, replica
 
     def test_corrupt_header(self):
@@ -204,7 +204,7 @@ class Resources(ClusterCase):
         with open(source, "rb") as good, open(primary.path("a.db"), "wb") as file:
             file.write(good.read())
         wait_until(lambda: count(replica.path("a.db")) == 7, 30, "a good copy goes to the replica")
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
 
     def test_truncated_wal(self):
         def damage(path):
@@ -212,7 +212,7 @@ class Resources(ClusterCase):
 
         primary, replica = self.damaged_restart(damage)
         self.assertEqual((count(primary.path("a.db")), integrity(primary.path("a.db"))), (300, "ok"))
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         self.assertEqual(count(replica.path("a.db")), 300)
         self.assertEqual(integrity(replica.path("a.db")), "ok")
 
@@ -265,7 +265,7 @@ class Network(ClusterCase):
                 except (ConnectionResetError, BrokenPipeError):
                     pass
         fill(db, 10, start=10)
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         self.assertEqual(primary.get("/v1/health")[0], 200)
 
     def test_unknown_addresses(self):

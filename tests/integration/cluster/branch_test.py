@@ -8,7 +8,7 @@ import threading
 
 from backup_case import BackupCase, add_rows, dump, execute
 from backup_s3_test import LARGE
-from cases import as_root, connect, count, wait_same_position, wait_until
+from cases import as_root, connect, count, settled_position, wait_until
 from files_test import shell, write
 from loop_disk import run
 from nodes import detach
@@ -28,17 +28,17 @@ class Branch(BackupCase):
             add_rows(primary.path(source), journal_mode=mode)
             execute(primary.path(source), LARGE.format(3))
             os.chmod(primary.path(source), 0o640)
-            wait_same_position(primary, edge, source)
+            settled_position(primary, edge, source)
             before = [node.bytes_received() for node in (replica, edge)]
             self.assertIn(f"created {name} from {source}", self.branch(replica, source, name))
             for node in (replica, edge, partial):
-                wait_same_position(primary, node, name)
+                settled_position(primary, node, name)
                 info = os.stat(node.path(name))
                 self.assertEqual((info.st_uid, info.st_mode & 0o777, count(node.path(name))), (self.user, 0o640, 50))
             self.assertLess(max(node.bytes_received() - bytes_before for node, bytes_before in zip((replica, edge), before)), 20_000)
             content = add_rows(primary.path(name), journal_mode=mode)
             execute(primary.path(source), "DELETE FROM t")
-            wait_same_position(primary, edge, name)
+            settled_position(primary, edge, name)
             self.assertEqual(dump(edge.path(name)), content)
 
     def test_branch_of_a_busy_database_is_one_commit_and_survives_the_primary(self):
@@ -80,7 +80,7 @@ class Branch(BackupCase):
         history = self.write_history(primary)
         for moment, content in history:
             self.branch(primary, "app.db", "past.db", "--timestamp", moment)
-            wait_same_position(primary, replica, "past.db")
+            settled_position(primary, replica, "past.db")
             self.sync(primary)
             self.assertEqual((dump(replica.path("past.db")), self.restored("past.db")), (content, content))
             shell(primary, "rm past.db*")
@@ -120,15 +120,15 @@ class Branch(BackupCase):
         primary, replica = self.pair()
         add_rows(primary.path("app.db"))
         execute(primary.path("app.db"), LARGE.format(20))
-        wait_same_position(primary, replica, "app.db")
+        settled_position(primary, replica, "app.db")
         for node in (replica, primary):  # completes the replica's file
             node.stop()
             node.start()
         subprocess.run(["sync", "-f", disk], check=True)
         free = shutil.disk_usage(disk).free
         self.branch(primary, "app.db", "b.db")
-        wait_same_position(primary, replica, "b.db")
+        settled_position(primary, replica, "b.db")
         self.assertLess(free - shutil.disk_usage(disk).free, 5_000_000)
         add_rows(primary.path("b.db"))
-        wait_same_position(primary, replica, "b.db")
+        settled_position(primary, replica, "b.db")
         self.assertEqual([count(node.path(name)) for node in (primary, replica) for name in ("app.db", "b.db")], [50, 100] * 2)

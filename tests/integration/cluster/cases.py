@@ -13,7 +13,7 @@ sys.path.insert(0, SUPPORT)
 
 from cluster_nodes import ClusterNode, Etcd, Loopback  # noqa: E402
 from connection_process import ConnectionProcess, python_client  # noqa: E402
-from nodes import PATIENCE, Node, detach, end_on_signals, user_prefix, wait_same_position, wait_until  # noqa: E402  (the path comes first)
+from nodes import PATIENCE, Node, detach, end_on_signals, settle, settled_position, user_prefix, wait_position, wait_until  # noqa: E402  (the path comes first)
 from users import OTHER_USER, ROOT, USER, as_root, as_user, become  # noqa: E402
 
 BINARY = os.environ.get("SLUICE_BINARY", "")
@@ -163,4 +163,4 @@ def integrity(path):
 
 
 __all__ = ["BINARY", "FORWARD", "OTHER_USER", "ROOT", "USER", "ClusterCase", "Node", "as_root", "as_user",
-           "connect", "count", "detach", "fill", "integrity", "script_command", "wait_same_position", "wait_until"]
+           "connect", "count", "detach", "fill", "integrity", "script_command", "settle", "settled_position", "wait_position", "wait_until"]

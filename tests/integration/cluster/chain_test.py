@@ -3,7 +3,7 @@
 import os
 import unittest
 
-from cases import ClusterCase, connect, count, fill, integrity, wait_same_position, wait_until
+from cases import ClusterCase, connect, count, fill, integrity, settled_position, wait_until
 
 
 def lag_ms(node):
@@ -29,7 +29,7 @@ class Chain(ClusterCase):
     def test_replicates_through_three_nodes(self):
         primary, middle, edge = self.chain()
         db = self.database(primary, "a.db")
-        wait_same_position(primary, edge, "a.db")
+        settled_position(primary, edge, "a.db")
         self.assertEqual(count(edge.path("a.db")), 50)
         for node in (middle, edge):
             with open(node.path(".primary"), encoding="ascii") as file:
@@ -38,7 +38,7 @@ class Chain(ClusterCase):
         self.assertNotIn("via", middle.status()["primary"])
         for n in range(20):
             db.execute("INSERT INTO t VALUES(?, 'x')", (1000 + n,))
-        position = wait_same_position(primary, edge, "a.db")
+        position = settled_position(primary, edge, "a.db")
         # At each link, the acknowledged position is the durable position of the downstream node.
         for above, below in ((primary, middle), (middle, edge)):
             def acknowledged(node=above, name=below.status()["hostname"]):
@@ -54,17 +54,17 @@ class Chain(ClusterCase):
             self.database(primary, f"tenants/{n % 2}/{n}.db")
         middle.wait_ready()
         for n in range(5):
-            wait_same_position(primary, middle, f"tenants/{n % 2}/{n}.db")
+            settled_position(primary, middle, f"tenants/{n % 2}/{n}.db")
         edge = self.node("edge", middle)
         edge.wait_ready()
         for n in range(5):
-            wait_same_position(primary, edge, f"tenants/{n % 2}/{n}.db")
+            settled_position(primary, edge, f"tenants/{n % 2}/{n}.db")
             self.assertEqual(integrity(edge.path(f"tenants/{n % 2}/{n}.db")), "ok")
 
     def test_lag_covers_the_whole_chain(self):
         primary, middle, edge = self.chain()
         self.database(primary, "a.db")
-        wait_same_position(primary, edge, "a.db")
+        settled_position(primary, edge, "a.db")
         wait_until(lambda: lag_ms(edge) < 3000, 20, lambda: f"the edge's lag is {lag_ms(edge)} ms")
         primary.suspend()
         try:
@@ -78,44 +78,44 @@ class Chain(ClusterCase):
     def test_recovers_after_intermediate_node_restarts(self):
         primary, middle, edge = self.chain()
         db = self.database(primary, "a.db")
-        wait_same_position(primary, edge, "a.db")
+        settled_position(primary, edge, "a.db")
         for n in range(3):
             db.execute("INSERT INTO t VALUES(?, 'before')", (1000 + n,))
             middle.kill()
             db.execute("INSERT INTO t VALUES(?, 'meanwhile')", (2000 + n,))
             middle.start()
-            wait_same_position(primary, edge, "a.db")
+            settled_position(primary, edge, "a.db")
         self.assertEqual(count(edge.path("a.db")), 56)
 
     def test_recovers_after_intermediate_node_loses_its_data(self):
         primary, middle, edge = self.chain()
         db = self.database(primary, "a.db")
-        wait_same_position(primary, edge, "a.db")
+        settled_position(primary, edge, "a.db")
         middle.stop()
         middle.erase_data()
         db.execute("INSERT INTO t VALUES(1000, 'meanwhile')")
         middle.start()
-        wait_same_position(primary, edge, "a.db")
+        settled_position(primary, edge, "a.db")
         self.assertEqual(count(edge.path("a.db")), 51)
         self.assertEqual(integrity(edge.path("a.db")), "ok")
 
     def test_database_unknown_to_primary_is_removed_along_the_chain(self):
         primary, middle, edge = self.chain()
         self.database(primary, "old.db").close()
-        wait_same_position(primary, edge, "old.db")
+        settled_position(primary, edge, "old.db")
         primary.stop()
         primary.erase_data()
         primary.start()
         db = self.database(primary, "new.db")
         wait_until(lambda: "refusal" in middle.status()["primary"], 20, "the middle node refuses the empty primary")
         self.sluice("follow", "--force", "--url", middle.url)
-        wait_same_position(primary, edge, "new.db")
-        wait_until(lambda: not os.path.exists(edge.path("old.db")), 20, "the edge has quarantined old.db")
+        settled_position(primary, edge, "new.db")
+        self.assertFalse(os.path.exists(edge.path("old.db")))
         self.assertTrue(edge.list_data("lost+found"))
         db.execute("INSERT INTO t VALUES(1000, 'after')")
         self.database(primary, "old.db", rows=7)
         for name in ("new.db", "old.db"):
-            wait_same_position(primary, edge, name)
+            settled_position(primary, edge, name)
         self.assertEqual(count(edge.path("old.db")), 7)
 
 
@@ -142,7 +142,7 @@ class Circles(ClusterCase):
             fill(db, 10)
             db.close()
             for node in nodes:
-                wait_same_position(primary, node, "a.db", 60)
+                settled_position(primary, node, "a.db", 60)
             for node in nodes:
                 node.stop()
             primary.stop()

@@ -7,7 +7,7 @@ import re
 import threading
 import unittest
 
-from cases import ClusterCase, as_root, connect, count, fill, integrity, wait_same_position, wait_until
+from cases import ClusterCase, as_root, connect, count, fill, integrity, settled_position, wait_until
 
 
 class Status(ClusterCase):
@@ -16,7 +16,7 @@ class Status(ClusterCase):
         db = connect(primary.path("a.db"))
         self.addCleanup(db.close)
         fill(db, 10)
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         out, _ = self.sluice("status", "--url", primary.url)
         self.assertRegex(out, r"(?m)^role +primary$")
         self.assertRegex(out, r"(?m)^a\.db +\d")
@@ -40,7 +40,7 @@ class ImportExport(ClusterCase):
         db.execute("CREATE TABLE pair(a INTEGER, b INTEGER)")
         db.execute("INSERT INTO pair VALUES(0, 0)")
         fill(db, 5000)
-        idle = wait_same_position(primary, replica, "a.db")
+        idle = settled_position(primary, replica, "a.db")
         stop = threading.Event()
 
         def write():
@@ -92,13 +92,13 @@ class ImportExport(ClusterCase):
         first = self.database_file("first.db", rows=300, journal_mode="wal")
         out, _ = self.sluice("import", "--url", primary.url, "--name", "tenants/1.db", first)
         self.assertIn("imported tenants/1.db", out)
-        wait_same_position(primary, replica, "tenants/1.db")
+        settled_position(primary, replica, "tenants/1.db")
         self.assertEqual(count(replica.path("tenants/1.db")), 300)
         second = self.database_file("second.db", rows=50, page_size=1024)
         _, err = self.sluice("import", "--url", primary.url, "--name", "tenants/1.db", second, code=1)
         self.assertIn("--replace", err)
         self.sluice("import", "--url", primary.url, "--name", "tenants/1.db", "--replace", second)
-        wait_same_position(primary, replica, "tenants/1.db")
+        settled_position(primary, replica, "tenants/1.db")
         self.assertEqual(count(primary.path("tenants/1.db")), 50)
         self.assertEqual(count(replica.path("tenants/1.db")), 50)
         self.assertEqual(integrity(replica.path("tenants/1.db")), "ok")
@@ -143,7 +143,7 @@ class VerifyAndLog(ClusterCase):
         db = connect(primary.path("a.db"))
         fill(db, 3000)
         db.close()
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         for node in (primary, replica):
             out, _ = self.sluice("verify", "--integrity", "--url", node.url)
             self.assertRegex(out, r"a\.db: ok, \d+ pages at TXID [0-9a-f]{16}, integrity_check: ok")

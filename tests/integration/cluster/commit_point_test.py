@@ -7,7 +7,7 @@ import os
 import sqlite3
 import subprocess
 
-from cases import FORWARD, ClusterCase, as_root, connect, wait_same_position, wait_until
+from cases import FORWARD, ClusterCase, as_root, connect, settled_position, wait_until
 
 QUORUM = ["--sync", "2", "--sync-timeout", "2s"]
 BOTH = "BEGIN; INSERT INTO main.t VALUES(1); INSERT INTO other.t VALUES(1);"
@@ -42,7 +42,7 @@ class CommitPointCase(ClusterCase):
         for name in names:
             with contextlib.closing(connect(primary.path(name))) as db:
                 db.execute("CREATE TABLE t(x)")
-            wait_same_position(primary, replica, name)
+            settled_position(primary, replica, name)
 
     def static_pair(self, flags):
         primary = self.node("primary", None, flags)
@@ -109,7 +109,7 @@ class SuperJournal(CommitPointCase):
     def test_asynchronous_primary_accepts_any_main_database(self):
         primary, replica = self.static_pair([])
         self.open(os.path.join(self.root, "outside.db")).executescript(f"CREATE TABLE t(x); ATTACH '{primary.path('a.db')}' AS other; {BOTH} COMMIT")
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         self.assertEqual(self.rows(replica.path("a.db")), 1)
 
     def test_rollback_does_not_corrupt_a_database_that_has_shrunk(self):

@@ -6,7 +6,7 @@ import socket
 import stat
 import unittest
 
-from cases import OTHER_USER, ROOT, USER, ClusterCase, as_user, connect, count, fill, wait_same_position, wait_until
+from cases import OTHER_USER, ROOT, USER, ClusterCase, as_user, connect, count, fill, settled_position, wait_until
 
 
 def write(path, rows=3, start=0, mode="delete"):
@@ -42,7 +42,7 @@ class Confinement(ClusterCase):
         os.symlink(self.outside, os.path.join(replica.data, "fs/d"))  # as if it were left from a time as the primary
         os.mkdir(primary.path("d"))
         write(primary.path("d/app.db"))
-        wait_same_position(primary, replica, "d/app.db", 10)
+        settled_position(primary, replica, "d/app.db", 10)
         self.assertEqual(count(replica.path("d/app.db")), 3)
 
     def test_link_in_place_of_a_database_or_its_directory(self):
@@ -50,7 +50,7 @@ class Confinement(ClusterCase):
         os.mkdir(primary.path("d"))
         for name in ("app.db", "d/app.db"):
             write(primary.path(name))
-            wait_same_position(primary, replica, name, 10)
+            settled_position(primary, replica, name, 10)
         os.symlink(self.secret, primary.path("link"))
         os.rename(primary.path("link"), primary.path("app.db"))
         os.unlink(primary.path("d/app.db"))
@@ -73,7 +73,7 @@ class Confinement(ClusterCase):
                 name = f"{number}{suffix}.db"
                 make(os.path.join(replica.data, "fs", name + suffix))
                 write(primary.path(name))
-                wait_same_position(primary, replica, name, 10)
+                settled_position(primary, replica, name, 10)
                 self.assertEqual(count(replica.path(name)), 3)
 
     def databases_with_special_side_files(self, primary):
@@ -88,7 +88,7 @@ class Confinement(ClusterCase):
     def check_replication(self, primary, replica, names):
         for name in names:
             write(primary.path(name), start=3)
-            wait_same_position(primary, replica, name, 10)
+            settled_position(primary, replica, name, 10)
             self.assertEqual(count(replica.path(name)), 6)
 
     def test_special_side_files_across_a_handoff(self):
@@ -103,7 +103,7 @@ class Confinement(ClusterCase):
         primary.kill()
         primary.start()
         for name in names:
-            wait_same_position(primary, replica, name, 10)
+            settled_position(primary, replica, name, 10)
             primary.verify(name)
             self.assertEqual(count(replica.path(name)), 3)
         primary.stop()

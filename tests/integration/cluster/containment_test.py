@@ -8,7 +8,7 @@ import shutil
 import sqlite3
 import unittest
 
-from cases import BINARY, ClusterCase, as_root, connect, count, fill, wait_same_position, wait_until
+from cases import BINARY, ClusterCase, as_root, connect, count, fill, settled_position, wait_until
 from cluster_nodes import ClusterNode, Loopback
 from nodes import WITHOUT_HOT_RESTART
 
@@ -109,8 +109,8 @@ class LostFiles(ClusterCase):
         create(primary, "a.db")
         os.symlink("a.db", primary.path("link"))
         os.chmod(primary.path("a.db"), 0o600)
-        wait_same_position(primary, replica, "a.db")
-        wait_until(lambda: os.stat(replica.path("a.db")).st_mode & 0o777 == 0o600, 20, "the mode is replicated")
+        settled_position(primary, replica, "a.db")
+        self.assertTrue(os.stat(replica.path("a.db")).st_mode & 0o777 == 0o600)
         primary.stop()
         with as_root():
             shutil.rmtree(os.path.join(primary.data, "fs"))
@@ -118,7 +118,7 @@ class LostFiles(ClusterCase):
             primary.start()
             self.assertIn("without a complete copy", fault(primary, "a.db"))
             create(primary, name)
-            wait_same_position(primary, replica, name)
+            settled_position(primary, replica, name)
             self.assertEqual(count(replica.path("a.db")), 10)
             self.assertEqual(os.stat(replica.path("a.db")).st_mode & 0o777, 0o600)
             self.assertEqual(os.readlink(replica.path("link")), "a.db")
@@ -128,7 +128,7 @@ class LostFiles(ClusterCase):
         old, new = self.elected_pair(ttl="5s")
         create(old, "a.db")
         wait_until(lambda: len(old.status()["election"]["members"]) == 2, 20, "both nodes are members")
-        wait_same_position(old, new, "a.db")
+        settled_position(old, new, "a.db")
         new.stop()
         old.kill()
         with as_root():
@@ -152,7 +152,7 @@ class RoleChanges(ClusterCase):
             connections[name] = self.connection_process(old.path(name), timeout=0)
             connections[name].execute("PRAGMA locking_mode=EXCLUSIVE", f"PRAGMA journal_mode={first}", "CREATE TABLE t(x)",
                                       f"PRAGMA journal_mode={then}", "INSERT INTO t VALUES(1)")
-            wait_same_position(old, new, name)
+            settled_position(old, new, name)
         new.promote()
         wait_until(lambda: old.status().get("primary", {}).get("adopted"), 40, old.log_tail)
         self.assertEqual(count(old.path("other.db")), 10)
@@ -168,13 +168,13 @@ class RoleChanges(ClusterCase):
         writer = self.connection_process(old.path("a.db"))
         writer.execute("PRAGMA journal_mode=PERSIST", "CREATE TABLE t(x)", *["INSERT INTO t VALUES(randomblob(70000))"] * 6)
         writer.close()
-        wait_same_position(old, new, "a.db")
+        settled_position(old, new, "a.db")
         wait_until(lambda: int(new.status()["databases"][0]["log"]["first"], 16) > 1, 30, "the log loses its start")
         lock(old.path("a.db"))
         new.promote()
         self.connection_process(new.path("a.db")).execute("INSERT INTO t VALUES(1)")
         wait_until(lambda: old.status().get("primary", {}).get("adopted"), 40, old.log_tail)
-        wait_same_position(new, old, "a.db")
+        settled_position(new, old, "a.db")
         self.assertEqual(count(old.path("a.db")), 7)
         with as_root():
             self.assertEqual(glob.glob(old.data + "/lost+found/*"), [])
@@ -214,7 +214,7 @@ class RoleChanges(ClusterCase):
         old, new = self.pair()
         create(old, "a.db", "b.db")
         for name in ("a.db", "b.db"):
-            wait_same_position(old, new, name)
+            settled_position(old, new, name)
         old.stop()
         new.stop()
         with as_root():
@@ -225,7 +225,7 @@ class RoleChanges(ClusterCase):
             old.start()
             self.assertIn("without a complete copy", fault(new, "a.db"))
             create(new, name)
-            wait_same_position(new, old, name)
+            settled_position(new, old, name)
             old.wait_ready()
             self.assertEqual(count(old.path("a.db")), 10)
             self.assertEqual(count(new.path("b.db")), 10)
@@ -237,7 +237,7 @@ class RoleChanges(ClusterCase):
         create(old, "a.db", "b.db")
         wait_until(lambda: len(old.status()["election"]["members"]) == 2, 20, "both nodes are members")
         for name in ("a.db", "b.db"):
-            wait_same_position(old, new, name)
+            settled_position(old, new, name)
         new.stop()
         old.stop()
         with as_root():
@@ -252,7 +252,7 @@ class RoleChanges(ClusterCase):
     def test_replica_starts_although_one_database_cannot_be_recovered(self):
         primary, replica = self.pair()
         create(primary, "a.db")
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         replica.stop()
         with as_root(), open(os.path.join(replica.data, "state", "retained-wal-a.db"), "w", encoding="ascii") as marker:
             marker.write("damaged")
@@ -293,13 +293,13 @@ class Commands(ClusterCase):
         self.addCleanup(db.close)
         db.execute("PRAGMA page_size=512")
         fill(db, 10)
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         reader = self.connection_process(replica.path("a.db"))
         reader.execute("BEGIN", "SELECT count(*) FROM t")  # keeps every later frame in the WAL
         for change in ("INSERT INTO t VALUES(100, zeroblob(18000000)); DELETE FROM t WHERE id = 100; VACUUM",
                        "INSERT INTO t VALUES(100, randomblob(100000))", "UPDATE t SET text = 'new' WHERE id < 5"):
             db.executescript(change)
-            wait_same_position(primary, replica, "a.db")
+            settled_position(primary, replica, "a.db")
             self.sluice("verify", "--url", replica.url)
 
 

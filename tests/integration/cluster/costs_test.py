@@ -10,7 +10,7 @@ import subprocess
 import sys
 import tempfile
 
-from cases import ROOT, USER, ClusterCase, as_root, as_user, connect, wait_same_position
+from cases import ROOT, USER, ClusterCase, as_root, as_user, connect, settled_position
 from proxy_test import ProxyCase
 
 REPEATS = 200
@@ -95,7 +95,7 @@ class Quorum(CostCase, ProxyCase):
     def check_waiting_commits(self, wait, synchronous, **limits):
         primary, replica = self.proxied_pair("--sync", "2", "--sync-wait", wait)
         db = self.database(self.native(primary), synchronous)
-        wait_same_position(primary, replica, "app.db")
+        settled_position(primary, replica, "app.db")
         with self.requests(primary, **limits), self.system_calls(primary, SYNCS, 2.5), self.system_calls(replica, SYNCS, 1.5):
             self.repeat(db, "INSERT INTO t VALUES(1)")
 

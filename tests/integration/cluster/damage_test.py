@@ -5,7 +5,7 @@ import os
 import sqlite3
 import unittest
 
-from cases import ClusterCase, as_root, connect, count, fill, integrity, wait_same_position, wait_until
+from cases import ClusterCase, as_root, connect, count, fill, integrity, settled_position, wait_until
 
 
 @as_root()
@@ -42,8 +42,8 @@ class DamagedLog(ClusterCase):
         db = connect(primary.path("a.db"))
         db.execute("PRAGMA user_version=1")  # a second change set, so that a new log is behind
         db.close()
-        wait_same_position(primary, edge, "a.db")
-        wait_same_position(primary, edge, "b.db")
+        settled_position(primary, edge, "a.db")
+        settled_position(primary, edge, "b.db")
         primary.stop()
         damage(log_files(primary)[-1])
         # The middle node restarts empty and must not conclude that the database is deleted.
@@ -62,7 +62,7 @@ class DamagedLog(ClusterCase):
         db = connect(primary.path("b.db"))
         db.execute("INSERT INTO t VALUES(1000, 'x')")
         db.close()
-        wait_same_position(primary, edge, "b.db")
+        settled_position(primary, edge, "b.db")
         edge.wait_ready()
         self.assertEqual(count(edge.path("a.db")), 50, "the edge has put its copy away")
         # As docs/guides/troubleshooting.md says.
@@ -79,7 +79,7 @@ class DamagedLog(ClusterCase):
         db.execute("INSERT INTO t VALUES(1000, 'x')")
         db.close()
         for node in (middle, edge):
-            wait_same_position(primary, node, "a.db")
+            settled_position(primary, node, "a.db")
             self.assertEqual(count(node.path("a.db")), 51)
             node.verify("a.db")
 
@@ -87,20 +87,20 @@ class DamagedLog(ClusterCase):
         primary, replica = self.pair()
         for name in ("a.db", "b.db"):
             database(primary, name)
-            wait_same_position(primary, replica, name)
+            settled_position(primary, replica, name)
         replica.stop()
         damage(log_files(replica)[-1])
         replica.start()
         replica.wait_ready()
         for name in ("a.db", "b.db"):
-            wait_same_position(primary, replica, name)
+            settled_position(primary, replica, name)
             self.assertEqual(integrity(replica.path(name)), "ok")
         with as_root():
             self.assertTrue(glob.glob(os.path.join(replica.data, "lost+found", "a.db-log-1", "*.seg")))
         db = connect(primary.path("a.db"))
         db.execute("INSERT INTO t VALUES(1000, 'x')")
         db.close()
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         self.assertEqual(count(replica.path("a.db")), 51)
 
     def test_damaged_change_set_is_not_extracted(self):
@@ -121,7 +121,7 @@ class WhileNoNodeRan(ClusterCase):
     def changed_after_a_kill(self, mode):
         primary, replica = self.pair()
         database(primary, "a.db", mode=mode)
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         primary.kill()
 
         @as_root()
@@ -137,7 +137,7 @@ class WhileNoNodeRan(ClusterCase):
             self.assertFalse(os.path.exists(os.path.join(primary.data, "fs", "a.db-wal")))
         primary.start()
         self.sluice("adopt", "--url", primary.url, "a.db")
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         db = connect(f"file:{replica.path('a.db')}?mode=ro", uri=True)
         self.assertEqual(db.execute("SELECT text FROM t WHERE id=7").fetchone()[0], "by hand")
         db.close()

@@ -7,7 +7,7 @@ import signal
 import sqlite3
 import subprocess
 
-from cases import BINARY, FORWARD, ROOT, ClusterCase, connect, count, fill, wait_same_position, wait_until
+from cases import BINARY, FORWARD, ROOT, ClusterCase, connect, count, fill, settled_position, wait_until
 from hot_restart_steps_test import count_steps
 from nodes import DIE_WITH_PARENT, WITHOUT_HOT_RESTART, child_of, has_exited
 
@@ -24,7 +24,7 @@ class StoppedNode(ClusterCase):
         with contextlib.closing(connect(primary.path("a.db"))) as db:
             db.execute("PRAGMA journal_mode=WAL")
             fill(db, 1)
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         for rows, node in enumerate((replica, primary), start=2):
             client = self.connection_process(node.path("a.db"))
             client.execute("INSERT INTO t(text) VALUES('last')")
@@ -36,7 +36,7 @@ class StoppedNode(ClusterCase):
             node.start()
             node.wait_ready()
             self.assertEqual(count(node.path("a.db")), rows)
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
 
     def test_connection_fails_at_once_on_the_plain_path(self):
         self.check("plain")

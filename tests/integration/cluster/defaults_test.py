@@ -4,7 +4,7 @@ import os
 import sqlite3
 import subprocess
 
-from cases import ClusterCase, as_root, connect, count, fill, wait_same_position, wait_until
+from cases import ClusterCase, as_root, connect, count, fill, settled_position, wait_until
 
 
 class Defaults(ClusterCase):
@@ -20,14 +20,14 @@ class Defaults(ClusterCase):
         db.execute("PRAGMA journal_mode=WAL")
         fill(db, 10)
         db.close()
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         pooled = connect(replica.path("a.db"), timeout=10)
         self.addCleanup(pooled.close)
         fill(pooled, 5, start=10)
         replica.wait_worker(after=replica.kill_worker())
         replica.promote()
         fill(pooled, 5, start=15)
-        wait_same_position(replica, primary, "a.db")
+        settled_position(replica, primary, "a.db")
         self.assertEqual(count(primary.path("a.db")), 20)
 
     def test_promoting_the_primary_changes_nothing(self):

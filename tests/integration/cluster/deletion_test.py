@@ -5,7 +5,7 @@ import contextlib
 import os
 import pathlib
 
-from cases import ClusterCase, as_root, connect, wait_same_position, wait_until
+from cases import ClusterCase, as_root, connect, settled_position, wait_until
 
 RETENTION = ["--retention", "500ms", "--set", "data.retention-monitor-interval=100ms"]
 NAME = "tenant.db"
@@ -62,7 +62,7 @@ class Deletion(ClusterCase):
     def test_nothing_remains_and_a_new_database_still_waits_for_the_quorum(self):
         primary, replica = self.retaining_pair("--sync", "2", "--sync-timeout", "60s")
         write(primary, OLD_ROW, 5)
-        wait_same_position(primary, replica, NAME)
+        settled_position(primary, replica, NAME)
         write(replica, OLD_ROW)
         connect(primary.path("tenant-without-content.db")).close()
         for name in (NAME, "tenant-without-content.db"):
@@ -79,7 +79,7 @@ class Deletion(ClusterCase):
     def test_replica_that_was_away_deletes_its_copy(self):
         primary, replica = self.retaining_pair()
         write(primary, OLD_ROW)
-        wait_same_position(primary, replica, NAME)
+        settled_position(primary, replica, NAME)
         replica.stop()
         write(primary, OLD_ROW)
         os.unlink(primary.path(NAME))
@@ -101,10 +101,10 @@ class Deletion(ClusterCase):
     def test_reused_name_keeps_no_old_pages(self):
         primary, replica = self.retaining_pair()
         write(primary, OLD_ROW)
-        wait_same_position(primary, replica, NAME)
+        settled_position(primary, replica, NAME)
         os.unlink(primary.path(NAME))
         write(primary, "new")
-        wait_same_position(primary, replica, NAME)
+        settled_position(primary, replica, NAME)
         for node in (primary, replica):
             wait_until(lambda: not files_with_the_old_row(node), 30, lambda: files_with_the_old_row(node), interval=0.05)
 
@@ -118,10 +118,10 @@ class Deletion(ClusterCase):
         wait_until(lambda: all(one["log"]["durable"] == one["txid"] for one in first.status()["databases"]), 30, "the deletion is durable")
         second.start()
         second.wait_ready()
-        wait_same_position(first, second, "kept.db")
+        settled_position(first, second, "kept.db")
         second.promote()
         self.assertEqual(traces(second), [])
         write(second, "new")
         self.assertGreater(int(second.position(NAME).split("/")[0], 16), last_txid)
-        wait_same_position(second, first, NAME)
+        settled_position(second, first, NAME)
         self.assertEqual((rows(first), first.list_data("lost+found")), (["new"], []))

@@ -4,7 +4,7 @@ import contextlib
 import os
 
 from backup_case import dump
-from cases import ClusterCase, as_root, connect, wait_same_position
+from cases import ClusterCase, as_root, connect, settled_position
 from proxy import Proxy
 
 ROWS, UPDATES = 2000, 40
@@ -41,10 +41,10 @@ class Deltas(ClusterCase):
         db = self.fill(primary)
         for journal_mode in "wal", "delete":
             db.execute(f"PRAGMA journal_mode={journal_mode}")
-            wait_same_position(primary, edge, "app.db")
+            settled_position(primary, edge, "app.db")
             first.forwarded = second.forwarded = 0
             self.update(db, primary)
-            wait_same_position(primary, edge, "app.db")
+            settled_position(primary, edge, "app.db")
             self.assertLess(max(first.forwarded, second.forwarded), UPDATES * 600, journal_mode)
         self.assertEqual(dump(edge.path("app.db")), dump(primary.path("app.db")))
 
@@ -56,7 +56,7 @@ class Deltas(ClusterCase):
             with contextlib.closing(connect(primary.path(name))) as db:
                 for statement in ("CREATE TABLE t(key TEXT PRIMARY KEY)", f"INSERT INTO t VALUES('{name * 8}')"):
                     db.execute(statement)
-                    wait_same_position(primary, replica, name)
+                    settled_position(primary, replica, name)
             self.assertEqual(dump(replica.path(name)), dump(primary.path(name)))
         self.assertEqual(len({primary.position(name) for name in names}), len(names))
 
@@ -65,47 +65,47 @@ class Deltas(ClusterCase):
         primary, replica = self.pair()
         with contextlib.closing(connect(primary.path("app.db"))) as db:
             db.executescript("PRAGMA journal_mode=wal; CREATE TABLE t(content); INSERT INTO t VALUES(zeroblob(9))")
-            wait_same_position(primary, replica, "app.db")
+            settled_position(primary, replica, "app.db")
             db.execute("UPDATE t SET content = x'01000000000000b001'")
-            wait_same_position(primary, replica, "app.db")
+            settled_position(primary, replica, "app.db")
             self.assertEqual(dump(replica.path("app.db")), dump(primary.path("app.db")))
 
     def test_largest_pages_have_small_deltas(self):
         primary = self.node("primary")
         replica, link = self.linked("replica", primary)
         db = self.fill(primary, page_size=65536)
-        wait_same_position(primary, replica, "app.db")
+        settled_position(primary, replica, "app.db")
         link.forwarded = 0
         self.update(db, primary)
-        wait_same_position(primary, replica, "app.db")
+        settled_position(primary, replica, "app.db")
         self.assertLess(link.forwarded, UPDATES * 65536 // 10)
 
     def test_returning_replica_catches_up_with_deltas(self):
         primary = self.node("primary")
         replica, link = self.linked("replica", primary)
         db = self.fill(primary)
-        wait_same_position(primary, replica, "app.db")
+        settled_position(primary, replica, "app.db")
         replica.stop()
         self.update(db, primary)
         link.forwarded = 0
         replica.start()
-        wait_same_position(primary, replica, "app.db")
+        settled_position(primary, replica, "app.db")
         self.assertLess(link.forwarded, UPDATES * 600)
 
     def test_damaged_previous_page_is_replaced_by_a_whole_one(self):
         primary = self.node("primary")
         replica, _ = self.linked("replica", primary)
         db = self.fill(primary)
-        wait_same_position(primary, replica, "app.db")
+        settled_position(primary, replica, "app.db")
         (content,) = db.execute("SELECT content FROM t WHERE id = 1").fetchone()
         replica.stop()
         with as_root(), open(os.path.join(replica.data, "fs", "app.db"), "r+b") as file:
             os.pwrite(file.fileno(), bytes(200), file.read().index(content))
         replica.start()
         db.execute("UPDATE t SET n = 1 WHERE id = ?", (ROWS,))  # a stream can begin with a whole change set
-        wait_same_position(primary, replica, "app.db")
+        settled_position(primary, replica, "app.db")
         db.execute("UPDATE t SET n = 1 WHERE id = 1")
-        wait_same_position(primary, replica, "app.db")
+        settled_position(primary, replica, "app.db")
         self.assertIn("resynchronising", replica.log_tail())
         with contextlib.closing(connect(replica.path("app.db"))) as copy:
             self.assertEqual(copy.execute("SELECT n, content FROM t WHERE id = 1").fetchone(), (1, content))

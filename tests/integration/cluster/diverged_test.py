@@ -6,12 +6,14 @@ import contextlib
 import json
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import unittest
 
-from cases import ClusterCase, connect, count, fill, integrity, wait_same_position, wait_until
-from files_test import FilesCase, read, wait_same_tree, write
+from cases import ClusterCase, as_root, connect, count, fill, integrity, settle, settled_position, wait_until
+from costs_test import fuse_requests
+from files_test import FilesCase, assert_same_tree, read, write
 
 
 class Diverged(ClusterCase):
@@ -24,7 +26,7 @@ class Diverged(ClusterCase):
             db.execute(f"PRAGMA journal_mode={mode}")
             fill(db, 20_000)
             db.close()
-            wait_same_position(primary, replica, mode + ".db")
+            settled_position(primary, replica, mode + ".db")
             replica.export(mode + ".db", os.path.join(self.root, mode + "-common.db"))
         replica.stop()
         for mode in modes:
@@ -53,7 +55,7 @@ class Diverged(ClusterCase):
         modes = ("wal", "delete", "persist")
         now, before = self.fail_over(modes)
         for mode in modes:
-            wait_same_position(now, before, mode + ".db")
+            settled_position(now, before, mode + ".db")
             self.assertEqual(count(before.path(mode + ".db")), 20_003)
             self.assertEqual(integrity(before.path(mode + ".db")), "ok")
         # Only the differing pages were transferred.
@@ -91,7 +93,7 @@ class Diverged(ClusterCase):
         db = connect(primary.path("a.db"))
         fill(db, 100)
         db.close()
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         primary.stop()
         replica.stop()
         replica.primary_url = None
@@ -99,7 +101,7 @@ class Diverged(ClusterCase):
         primary.primary_url = replica.url
         primary.start()
         primary.wait_ready()
-        wait_same_position(replica, primary, "a.db")
+        settled_position(replica, primary, "a.db")
         self.assertEqual(primary.status()["primary"]["resyncs"], 0)
         self.assertNotIn("diverged", primary.status())
         self.assertEqual(primary.list_data("lost+found"), [])
@@ -115,7 +117,7 @@ class Diverged(ClusterCase):
                 db.execute("PRAGMA journal_mode=WAL")
             fill(db, 2000)
             db.close()
-            wait_same_position(primary, replica, name)
+            settled_position(primary, replica, name)
         writers = {name: Waiting(self, replica.path(name)) for name in names if name != "idle.db"}
         # These readers hold back the backfill after an idle second. It would drop cached pages, which a dead mount cannot read.
         readers = [self.connection_process(replica.path(name)) for name in writers]
@@ -125,7 +127,7 @@ class Diverged(ClusterCase):
             db.execute("UPDATE t SET text = 'from the primary' WHERE id % 10 = 0")
             db.close()
         for name in names:
-            wait_same_position(primary, replica, name)
+            settled_position(primary, replica, name)
         replica.kill()
         for reader in readers:
             reader.kill()
@@ -138,7 +140,7 @@ class Diverged(ClusterCase):
         reports = {report["database"]: report for report in replica.status()["diverged"]}
         self.assertEqual(set(reports), set(writers))
         for name in names:
-            wait_same_position(primary, replica, name)
+            settled_position(primary, replica, name)
             self.assertEqual(count(replica.path(name)), 2000)
             self.assertEqual(integrity(replica.path(name)), "ok")
             if name not in reports:
@@ -223,7 +225,7 @@ class QuorumFailover(FilesCase):
         new.wait_ready()
         self.old.start()
         self.old.wait_ready()
-        wait_same_tree(new, self.old)
+        assert_same_tree(new, self.old)
 
     def warnings(self):
         problems = json.loads(self.old.get("/v1/cluster")[1])["problems"]
@@ -294,6 +296,75 @@ class QuorumFailover(FilesCase):
         self.others.pop().kill()
         self.fail_over(force=True)
         self.assertEqual(self.warnings(), ["app.db", "lost+found has files that the cluster lacks"])
+
+
+# It is a process of its own, because each fork of the test would close a duplicate of the descriptor, and so publish the file.
+WRITER = """
+import os, sys
+file = os.open(sys.argv[1], os.O_WRONLY)
+print(flush=True)
+input()
+os.ftruncate(file, 0)
+os.write(file, sys.argv[2].encode())
+print(flush=True)
+input()
+os.close(file)
+"""
+
+
+class FormerPrimaryWithoutForwarding(FilesCase):
+    """A program has a file open on the primary while a failover loses its last version."""
+
+    def lose_version(self, text):
+        """Puts `text` into the file `a` on a primary that is alone, and freezes that node until it has a successor."""
+        self.old, *others = self.elected_trio("--sync", "quorum", "--lease-ttl", "4s", writes=["--replica-writes", "reject"])
+        wait_until(lambda: len(self.old.status()["election"]["members"]) == 3, 30, "all nodes are members")
+        write(self.old.path("a"), b"old")
+        settle(self.old, *others)
+        self.writer = self.enterContext(subprocess.Popen([sys.executable, "-Ic", WRITER, self.old.path("a"), text], bufsize=0,
+                                                         stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE))
+        self.addCleanup(self.writer.kill)
+        self.writer.stdout.readline()
+        for node in others:
+            node.kill()
+        self.writer.stdin.write(b"\n")
+        self.writer.stdout.readline()
+        self.assertEqual(self.old.request("POST", "/v1/barrier")[0], 200)  # publishes the open file
+        self.signal_old_primary(signal.SIGSTOP)
+        self.addCleanup(self.signal_old_primary, signal.SIGCONT)
+        for node in others:
+            node.start()
+        self.new = wait_until(lambda: next((node for node in others if node.is_primary()), None), 60, "another node leads")
+
+    @as_root()
+    def signal_old_primary(self, number):
+        """Includes the supervisor, which would replace a frozen worker."""
+        self.old.process.send_signal(number)
+        self.old.kill_worker(number)
+
+    def assert_close_fails(self):
+        self.assertIn(b"Input/output error", self.writer.communicate(b"\n", 60)[1])
+        settle(self.new, self.old)
+        self.assertEqual([read(node.path("a")) for node in (self.new, self.old)], [b"old", b"old"])
+
+    def test_close_fails_if_the_emptying_was_lost(self):
+        self.lose_version("")
+        self.signal_old_primary(signal.SIGCONT)
+        settle(self.new, self.old)
+        self.assert_close_fails()
+
+    def test_rename_that_waits_does_not_block_the_replacement_of_its_file(self):
+        self.lose_version("new")
+        pool = concurrent.futures.ThreadPoolExecutor(1)
+        self.addCleanup(pool.shutdown, wait=False)
+        with self.old.hold("manifest-update") as wait_reached:
+            self.signal_old_primary(signal.SIGCONT)
+            wait_reached()
+            rename = pool.submit(os.rename, self.old.path("a"), self.old.path("b"))
+            wait_until(lambda: fuse_requests(self.old)["RENAME"], 30, "the rename has locked the directory")
+        settle(self.new, self.old)
+        self.assertIsInstance(rename.exception(60), OSError)
+        self.assert_close_fails()
 
 
 if __name__ == "__main__":

@@ -5,7 +5,7 @@ import socket
 import subprocess
 
 from backup_case import add_rows
-from cases import BINARY, ClusterCase, as_root, count, wait_same_position
+from cases import BINARY, ClusterCase, as_root, count, settled_position
 from cluster_nodes import ClusterNode, Etcd, Loopback
 from nodes import detach, free_port, small_disk, tls_flags
 from object_stores import Minio, use_credentials
@@ -32,7 +32,7 @@ class Doctor(ClusterCase):
         arguments = ("doctor", "--data", replica.data, "--listen", f"127.0.0.1:{replica.port}", "--primary-url", primary.url, replica.mount)
         self.assertRegex(self.sluice(*arguments)[0], "(?s)the node is running.*accepts this node")
         add_rows(primary.path("a.db"))
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         self.assertEqual(count(replica.path("a.db")), 50)
         replica.kill()
         self.assertRegex(self.sluice(*arguments)[0], "WARNING +mount point .*has died")

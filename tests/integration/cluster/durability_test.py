@@ -9,7 +9,7 @@ import subprocess
 import time
 
 from backup_case import BackupCase, add_rows, dump, execute
-from cases import FORWARD, connect, count, wait_same_position, wait_until
+from cases import FORWARD, connect, count, settled_position, wait_until
 from files_test import read, write
 from nodes import WITHOUT_HOT_RESTART
 from object_stores import Minio, use_credentials
@@ -90,7 +90,7 @@ class Synced(StaticCase):
             with self.assertRaisesRegex(sqlite3.OperationalError, "I/O error"):
                 db.execute("INSERT INTO t VALUES" + failing)
             self.link.heal()
-            wait_same_position(primary, replica, "app.db")
+            settled_position(primary, replica, "app.db")
             db.execute("INSERT INTO t VALUES(3)")
             self.assertEqual(count(replica.path("app.db")), count(primary.path("app.db")))
 
@@ -149,7 +149,7 @@ class Synced(StaticCase):
             db.execute("INSERT INTO t VALUES(1)")
         self.link.heal()
         wait_until(lambda: "reverting it" in primary.log_tail(), 30, primary.log_tail)
-        wait_same_position(primary, replica, "app.db")
+        settled_position(primary, replica, "app.db")
         self.assertEqual([count(node.path("app.db")) for node in (primary, replica)], [2, 2])
         db.execute("INSERT INTO t VALUES(1)")
         self.assertEqual(count(replica.path("app.db")), 3)
@@ -260,7 +260,7 @@ class Response(StaticCase):
         self.send(edge, "POST", "/rows")
         link.stall()
         insert(primary)
-        wait_same_position(primary, edge, "app.db")
+        settled_position(primary, edge, "app.db")
         responses = [self.begin(node, "GET", UNSYNCED_ROWS) for node in (replica, edge)]
         self.assert_held(*responses)
         link.heal()

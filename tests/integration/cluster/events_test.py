@@ -4,7 +4,7 @@ import http.client
 import json
 import urllib.parse
 
-from cases import ClusterCase, as_root, connect, fill, wait_same_position
+from cases import ClusterCase, as_root, connect, fill, settled_position
 
 
 class Listener:
@@ -51,7 +51,7 @@ class Events(ClusterCase):
         db = connect(primary.path("a.db"))
         for start in (0, 10, 20):
             fill(db, 10, start)
-        position = wait_same_position(primary, replica, "a.db")
+        position = settled_position(primary, replica, "a.db")
         for listener in listeners:
             events = listener.until(position)
             self.assertEqual([int(event["data"]["txID"], 16) for event in events], list(range(1, len(events) + 1)))

@@ -8,10 +8,10 @@ import os
 import time
 
 from backup_case import now
-from cases import FORWARD, as_root, connect, wait_until
+from cases import FORWARD, as_root, connect, settle, wait_until
 from cluster_nodes import ClusterNode
 from files_backup_test import FilesBackupCase
-from files_test import MB, discarded, read, shell, tree, wait_content, wait_same_tree, write
+from files_test import MB, FilesCase, assert_content, assert_same_tree, discarded, read, shell, tree, wait_content, write
 from forwarding_test import DATABASE
 
 AT_FDCWD, RENAME_EXCHANGE = -100, 2
@@ -106,7 +106,7 @@ class OpenFiles(FilesBackupCase):
         primary, replica = self.pair()
         for name in ("index", "log"):
             write(primary.path(name), b"saved")
-        wait_same_tree(primary, replica)
+        assert_same_tree(primary, replica)
         seen = {}
         for name, mode in (("index", "wb"), ("log", "ab")):
             with open(primary.path(name), mode, buffering=0) as file:
@@ -115,7 +115,7 @@ class OpenFiles(FilesBackupCase):
                     file.write(b"x" * 50_000)
                     sizes.add(len(read(replica.path(name))))
                     time.sleep(0.05)
-            wait_same_tree(primary, replica)
+            assert_same_tree(primary, replica)
         self.assertEqual(seen["index"], {len(b"saved")})
         self.assertGreater(len(seen["log"]), 1)
 
@@ -127,7 +127,7 @@ class Blocks(FilesBackupCase):
         chained = self.node("chained", replica)
         chained.wait_ready()
         write(primary.path("large"), os.urandom(10 * MB))
-        wait_same_tree(primary, replica, chained)
+        assert_same_tree(primary, replica, chained)
         self.sync(primary)
         inode, sent, stored = os.stat(replica.path("large")).st_ino, self.bytes_sent(primary), self.pack_bytes()
         with open(primary.path("large"), "r+b", buffering=0) as file:
@@ -137,11 +137,11 @@ class Blocks(FilesBackupCase):
                 change()
                 os.fsync(file.fileno())
                 self.sync(primary)
-                wait_same_tree(primary, replica, chained)
+                assert_same_tree(primary, replica, chained)
                 self.assertEqual(tree(self.restored_tree()), tree(primary.mount))
             with mmap.mmap(file.fileno(), 0) as mapping:
                 mapping[5 * MB] ^= 1
-        wait_same_tree(primary, replica, chained)
+        assert_same_tree(primary, replica, chained)
         self.assertLess(self.bytes_sent(primary) - sent, 300_000)
         self.assertLess(self.pack_bytes() - stored, 200_000)
         self.assertEqual(os.stat(replica.path("large")).st_ino, inode)
@@ -154,7 +154,7 @@ class Blocks(FilesBackupCase):
             os.fsync(file.fileno())
             before = one.status()["primary"]["bytes_sent"]
             shell(one, "printf x | dd of=large bs=1 seek=2000000 conv=notrunc status=none; fallocate -p -o 70000 -l 200000 large; truncate -s 90M large")
-        wait_same_tree(one, primary, two)
+        assert_same_tree(one, primary, two)
         self.bytes_sent(primary)
         self.assertLess(one.status()["primary"]["bytes_sent"] - before, 3 * MB + 300_000)
 
@@ -165,14 +165,14 @@ class Names(FilesBackupCase):
         replica = self.node("replica", primary)
         chained = self.node("chained", replica)
         shell(primary, "mkdir -p old/sub; ln -s sub old/link; for n in $(seq 300); do echo $n >old/sub/$n; done")
-        wait_same_tree(primary, replica, chained)
+        assert_same_tree(primary, replica, chained)
         inodes = [os.stat(node.path("old/sub")).st_ino for node in (replica, chained)]
         sent = self.bytes_sent(primary)
         with open(replica.path("old/sub/1"), "rb") as reader, open(primary.path("old/sub/2"), "ab", buffering=0) as writer:
             shell(primary, "mkdir -p new/parent; mv old new/parent/moved")
             writer.write(b"more")
             self.assertEqual(reader.read(), b"1\n")
-        wait_same_tree(primary, replica, chained)
+        assert_same_tree(primary, replica, chained)
         self.assertEqual([os.stat(node.path("new/parent/moved/sub")).st_ino for node in (replica, chained)], inodes)
         self.assertLess(self.bytes_sent(primary) - sent, 5000)
         self.sync(primary)
@@ -181,17 +181,17 @@ class Names(FilesBackupCase):
             node.kill()
             node.start()
         shell(primary, "mv new/parent/moved a; mv new b; mv a b/a; echo last >b/a/sub/1")
-        wait_same_tree(primary, replica, chained)
+        assert_same_tree(primary, replica, chained)
         self.assertEqual((discarded(replica), self.problems(replica)), ({}, {}))
 
     def test_files_are_exchanged_on_every_node(self):
         nodes = self.trio()
         shell(nodes[0], "echo one >a; mkdir d; echo two >d/b")
-        wait_same_tree(*nodes)
+        assert_same_tree(*nodes)
         for node, expected in zip(nodes, (b"two\n", b"one\n", b"two\n")):
             exchange(node.path("a"), node.path("d/b"))
             self.assertEqual(read(node.path("a")), expected)
-            wait_same_tree(node, *nodes)
+            assert_same_tree(node, *nodes)
             for other in (DATABASE, "d"):
                 self.expect_error(errno.EINVAL, exchange, node.path("a"), node.path(other))
         self.assertEqual([discarded(node) for node in nodes], [{}] * 3)
@@ -214,14 +214,14 @@ class Names(FilesBackupCase):
         primary = self.node("primary", extra=["--local", "/log"])
         replica = self.node("replica", primary)
         shell(primary, "mkdir log; echo one >f; mv f log/f; echo two >>log/f; mv log/f f")
-        wait_content(replica, "f", b"one\ntwo\n")
+        assert_content(primary, replica, "f", b"one\ntwo\n")
 
     def test_extended_attributes_reach_replicas_and_the_backup(self):
         primary = self.backed_up(extra=FORWARD)
         replica = self.node("replica", primary, FORWARD)
         reader = self.node("reader", primary, ["--replica-writes", "wait"])
         shell(primary, "mkdir d; echo one >d/f; sqlite3 app.db 'CREATE TABLE t(n)'")
-        wait_same_tree(primary, replica, reader)
+        assert_same_tree(primary, replica, reader)
         for name in ("d", "d/f"):
             os.setxattr(primary.path(name), "user.kept", b"\0value")
             os.setxattr(primary.path(name), "user.gone", b"")
@@ -266,3 +266,59 @@ class Names(FilesBackupCase):
         with as_root():
             self.sluice("restore", "--in-place", "--all", "--timestamp", moment, "--url", node.url, self.url())
         self.assertEqual((read(node.path("app.log")), read(node.path("other"))), (b"new\n", b"old\n"))
+
+
+class SharedNames(FilesCase):
+    """An ordinary file and a database have the same name, one after the other. The simulator has found these cases."""
+
+    def test_writer_of_a_removed_file_does_not_delay_a_database(self):
+        primary, replica = self.pair()
+        for name, remove in (("removed", os.unlink), ("renamed", lambda path: os.rename(path, path + ".old"))):
+            with open(primary.path(name), "wb", 0) as log:
+                log.write(b"text")
+                remove(primary.path(name))
+                self.create([primary, replica], database="new")
+                os.rename(primary.path("new"), primary.path(name))
+                self.open(primary, name).execute("DELETE FROM t")
+                self.expect_rows([primary, replica], 0, name)
+
+    def test_new_file_beside_a_leftover_wal_is_replicated(self):
+        primary, replica = self.pair(FORWARD)
+        self.create([primary, replica], database="a")
+        write(primary.path("a-wal"), b"")
+        os.unlink(primary.path("a"))
+        write(primary.path("a"), b"")
+        assert_content(primary, replica, "a", b"")
+
+    def test_file_with_the_name_of_a_deleted_database_keeps_its_hard_link_when_its_directory_moves(self):
+        primary, replica = self.pair()
+        os.mkdir(primary.path("d"))
+        self.create([primary, replica], "delete", "d/a")
+        shell(primary, "rm d/a; echo one >d/a; ln d/a link")
+        with open(primary.path("d/a"), "ab", 0) as log:
+            log.write(b"two\n")
+            os.rename(primary.path("d"), primary.path("e"))
+        assert_content(primary, replica, "link", b"one\ntwo\n")
+        self.assertTrue(os.path.samefile(replica.path("link"), replica.path("e/a")))
+
+    def test_marker_of_a_deleted_database_does_not_remove_a_file(self):
+        primary, replica = self.pair()
+        self.create([primary, replica], "delete", "a")
+        shell(primary, "rm a; echo text >a")
+        settle(primary, replica)
+        primary.kill()
+        with as_root():  # as after a power failure, because the marker is removed without a sync
+            write(os.path.join(primary.data, "state/rescan-a"), b"")
+            os.utime(os.path.join(primary.data, "fs/a"))
+        primary.start()
+        assert_content(primary, replica, "a", b"text\n")
+
+    def test_database_that_is_renamed_over_an_empty_file_does_not_fill_it(self):
+        primary, replica = self.pair(FORWARD)
+        self.create([primary, replica], database="new")
+        write(primary.path("a"), b"")
+        settle(primary, replica)
+        with as_root(), open(replica.path("a"), "rb"), open(os.path.join(replica.data, "fs/a"), "rb") as stored:
+            os.rename(primary.path("new"), primary.path("a"))
+            self.expect_rows([primary, replica], 100, "a")
+            self.assertEqual(stored.read(), b"")

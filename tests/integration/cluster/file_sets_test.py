@@ -13,7 +13,7 @@ import subprocess
 import sys
 import time
 
-from cases import ClusterCase, connect, fill, wait_same_position, wait_until
+from cases import ClusterCase, connect, fill, settle, settled_position, wait_position, wait_until
 from users import as_root
 
 CHANGED = "SELECT count(*), count(*) FILTER (WHERE text LIKE 'changed%') FROM t"
@@ -94,7 +94,7 @@ class FileSetCase(ClusterCase):
         image = self.outside(f"export{next(self.exports)}")
         self.primary.export(name, image)
         self.assertEqual(read(image), (300, changed))
-        wait_same_position(self.primary, self.replica, name)
+        wait_position(self.primary, self.replica, name)  # another database may be in the middle of a change
         self.assertEqual(read(path), (300, changed))
         self.primary.verify(name)
         self.replica.verify(name)
@@ -119,7 +119,8 @@ class LeftoverWal(FileSetCase):
                 use(path)
                 self.create(self.primary.path("after-" + name))
                 self.expect("after-" + name, 0)
-                wait_until(lambda: not os.path.exists(self.replica.path(name)), 10, f"the replica removes {name}")
+                settle(self.primary, self.replica)
+                self.assertFalse(os.path.exists(self.replica.path(name)))
 
     def test_wal_of_a_dead_client_is_not_applied_to_a_renamed_file(self):
         path = self.with_wal(self.primary.path("a.db"))
@@ -509,7 +510,7 @@ class Handoff(FileSetCase):
         readers = []
         for number, (_, mode, _) in enumerate(cases):
             self.create(self.primary.path(f"{number}.db"), mode)
-            wait_same_position(self.primary, self.replica, f"{number}.db")
+            settled_position(self.primary, self.replica, f"{number}.db")
             readers.append(self.connection_process(self.replica.path(f"{number}.db")))
             readers[-1].execute(CHANGED)
         self.hand_off()
@@ -528,7 +529,7 @@ class Handoff(FileSetCase):
 
     def test_open_leftover_wal_moves_to_another_file_system(self):
         self.create(self.primary.path("a.db"))
-        wait_same_position(self.primary, self.replica, "a.db")
+        settled_position(self.primary, self.replica, "a.db")
         self.connection_process(self.replica.path("a.db")).execute(CHANGED)
         self.hand_off()
         path, target = self.primary.path("a.db"), self.outside("a.db")

@@ -6,11 +6,12 @@ import itertools
 import os
 import shutil
 import sqlite3
+import subprocess
 import time
 
 from backup_case import FAST, BackupCase, add_rows, now
-from cases import FORWARD, OTHER_USER, as_root, as_user, count, wait_same_position, wait_until
-from files_test import MB, SCRIPT, FilesCase, discarded, read, rows_without_files, shell, tree, wait_content, wait_same_tree, write
+from cases import BINARY, FORWARD, OTHER_USER, as_root, as_user, count, settle, settled_position, wait_until
+from files_test import MB, SCRIPT, FilesCase, assert_content, assert_same_tree, discarded, read, rows_without_files, shell, tree, wait_content, write
 from forwarding_test import DATABASE, query
 from volume_test import members
 
@@ -86,7 +87,7 @@ class Contents(FilesBackupCase):
         for name in files:
             write(self.primary.path(name), self.whole)
         for name, content in files.items():
-            wait_same_position(self.primary, self.replica, name)
+            settled_position(self.primary, self.replica, name)
             path = node.path(name)
             if name.startswith("unlink"):
                 os.unlink(path)
@@ -126,7 +127,8 @@ class Contents(FilesBackupCase):
             for node, (name, content) in itertools.product(nodes, files.items()):
                 wait_content(node, name, content)
         shell(self.primary, "rm *")
-        wait_until(lambda: not os.listdir(self.replica.mount), 20, "the files are removed")
+        settle(self.primary, self.replica)
+        self.assertFalse(os.listdir(self.replica.mount))
         self.assertEqual([node.list_data("lost+found") for node in nodes], [[], []])
 
     def crash_replica(self):
@@ -159,14 +161,14 @@ class Contents(FilesBackupCase):
         for mode in ("delete", "wal"):
             write(self.primary.path(mode), read(self.database_file(mode, journal_mode=mode)) + bytes(8192))
             add_rows(self.primary.path(mode), 1, mode)
-            wait_same_position(self.primary, self.replica, mode)
+            settled_position(self.primary, self.replica, mode)
             self.assertEqual(count(self.replica.path(mode)), 101)
 
     def test_replica_keeps_a_file_until_its_database_arrives(self):
         primary, replica = self.pair()
         content = read(self.database_file("large.db", 20_000))
         write(primary.path("upload"), content[:-1])
-        wait_content(replica, "upload", content[:-1])
+        assert_content(primary, replica, "upload", content[:-1])
         write(primary.path("upload"), content[-1:], "ab")
         wait_until(lambda: self.assertIsNotNone(read(replica.path("upload"))) or replica.position("upload"), 20, "the database", 0.001)
         wait_content(replica, "upload", content)
@@ -196,7 +198,7 @@ class Contents(FilesBackupCase):
             write(self.primary.path("new.tmp"), content)
             os.rename(self.primary.path("new.tmp"), self.primary.path(name))
         self.expect(files)
-        wait_same_position(self.primary, self.replica, "whole.db")
+        settled_position(self.primary, self.replica, "whole.db")
 
     def test_journal_beside_an_empty_file_is_a_file(self):
         self.start()
@@ -309,6 +311,19 @@ class Restore(FilesBackupCase):
         self.sluice("restore", "--all", "--force", "-o", directory, self.url())
         self.assertEqual(tree(directory), tree(node.mount))
 
+    def test_owner_that_cannot_be_set_fails_the_restore_but_leaves_the_content(self):
+        node = self.backed_up()
+        shell(node, "echo 1 >a")
+        self.sync(node)
+        directory = os.path.join(self.root, "restored")
+        with as_root():
+            os.mkdir(directory)
+            write(directory + "/other", b"")  # so that the directory itself keeps its owner
+            done = subprocess.run(["setpriv", "--bounding-set=-chown", BINARY, "restore", "--all", "-o", directory, self.url()],
+                                  capture_output=True, text=True, timeout=60, check=False)
+            self.assertEqual((done.returncode, read(directory + "/a")), (1, b"1\n"), done.stderr)
+        self.assertIn("a was not restored: only its content is there; set its owner", done.stderr)
+
     def test_candidate_takes_the_files_with_the_commits(self):
         primary, replica = self.elected_pair(["--backup", self.url(), *FAST], ttl="3s")
         self.create([primary, replica])
@@ -326,7 +341,7 @@ class Restore(FilesBackupCase):
         self.assertEqual(query(replica.path(DATABASE), "SELECT count(*) FROM uploads"), [(uploads.done,)])
         self.assertEqual(rows_without_files(replica.mount), [])
         primary.start()
-        wait_same_tree(replica, primary)
+        assert_same_tree(replica, primary)
 
 
 class Storage(FilesBackupCase):

@@ -20,7 +20,7 @@ import threading
 import time
 import traceback
 
-from cases import FORWARD, as_root, connect, count, fill, wait_same_position, wait_until
+from cases import FORWARD, as_root, connect, count, fill, settle, settled_position, wait_until
 from forwarding_test import DATABASE, ForwardingCase, in_parallel, query
 from loop_disk import LoopDisk
 from nodes import detach, fill_disk, small_disk
@@ -54,22 +54,24 @@ def tree(root):
     return found
 
 
+def assert_content(primary, node, name, content):
+    settle(primary, node)
+    found = read(node.path(name))
+    assert found == content, f"after the barrier, {node.name} has {repr(found)[:100]} in {name}\n{node.log_tail()}"
+
+
 def wait_content(node, name, content):
+    """For a change that must arrive without a barrier, which would publish it, and for one whose primary cannot give a barrier."""
     wait_until(lambda: read(node.path(name)) == content, 20, lambda: f"{name} has not reached {node.name}\n{node.log_tail()}")
 
 
-def has_same_tree(first, other):
-    try:
-        found = tree(other.mount)
-    except PermissionError:  # a replica keeps a database private until it has applied its deletion
-        return False
-    return found == tree(first.mount)
-
-
-def wait_same_tree(first, *others):
+def assert_same_tree(first, *others):
+    """One of the nodes must be the primary."""
+    settle(first, *others)
+    wanted = tree(first.mount)
     for other in others:
-        wait_until(lambda other=other: has_same_tree(first, other), 20,
-                   lambda other=other: f"{other.name}: {set(tree(other.mount).items()) ^ set(tree(first.mount).items())}")
+        found = tree(other.mount)
+        assert found == wanted, f"after the barrier, {other.name} differs in {set(found.items()) ^ set(wanted.items())}"
 
 
 def shell(node, script):
@@ -166,11 +168,11 @@ class Replication(FilesCase):
         primary, replica = self.pair()
         shell(primary, SCRIPT)
         chained = self.node("chained", replica)
-        wait_same_tree(primary, replica, chained)
+        assert_same_tree(primary, replica, chained)
         self.assertEqual(read(chained.path("d/a")), b"one\ntwo\n")
         self.assertTrue(os.path.samefile(replica.path("d/a"), replica.path("d/hard")))
         shell(primary, "echo three >d/hard; mv d other; rm copy")
-        wait_same_tree(primary, replica, chained)
+        assert_same_tree(primary, replica, chained)
         self.assertEqual((discarded(replica), self.problems(replica)), ({}, {}))
 
     def test_file_that_gets_the_inode_number_of_an_appended_one_has_its_own_size(self):
@@ -183,7 +185,7 @@ class Replication(FilesCase):
     def test_replica_without_forwarding_refuses_changes(self):
         primary, replica = self.pair()
         write(primary.path("a"), b"text")
-        wait_content(replica, "a", b"text")
+        assert_content(primary, replica, "a", b"text")
         path = replica.path("a")
         for change in [(write, path, b"x"), (write, path, b"x", "ab"), (write, replica.path("new"), b"x"), (os.unlink, path),
                        (os.rename, path, path + "2"), (os.link, path, path + "2"), (os.chmod, path, 0o600), (os.truncate, path, 1),
@@ -194,7 +196,7 @@ class Replication(FilesCase):
     def test_readers_see_whole_versions(self):
         primary, replica = self.pair()
         write(primary.path("a"), bytes(300_000))
-        wait_content(replica, "a", bytes(300_000))
+        assert_content(primary, replica, "a", bytes(300_000))
         with open(replica.path("a"), "rb") as early:
             def overwrite():
                 for number in range(1, 200):
@@ -224,15 +226,15 @@ class Replication(FilesCase):
         write(primary.path("d/a"), os.urandom(4 * MB))
         for number in range(400):
             write(primary.path(f"small{number}"), os.urandom(100))
-        wait_same_tree(primary, replica)
+        assert_same_tree(primary, replica)
         before = self.bytes_sent(primary)
         shell(primary, "echo more >>d/a; mv d/a d/b; mv d e; ln e/b c; chmod 600 c; touch c")
-        wait_same_tree(primary, replica)
+        assert_same_tree(primary, replica)
         self.assertLess(self.bytes_sent(primary) - before, 20_000)
         replica.stop()
         shell(primary, "echo more >>c; mv c f; rm small1")
         replica.start()
-        wait_same_tree(primary, replica)
+        assert_same_tree(primary, replica)
         self.assertLess(self.bytes_sent(primary), 20_000)  # the whole manifest has 45,000 bytes
 
     def test_inotify_reports_changes(self):
@@ -250,33 +252,33 @@ class Replication(FilesCase):
             self.fail(f"no event for {name}")
         write(primary.path("a"), b"one")
         wait_event(b"a")
-        wait_same_tree(primary, replica)
+        assert_same_tree(primary, replica)
         os.unlink(primary.path("a"))
         wait_event(b"")
 
     def test_file_becomes_a_database_and_back(self):
         primary, replica = self.pair()
         write(primary.path("x"), b"text")
-        wait_content(replica, "x", b"text")
+        assert_content(primary, replica, "x", b"text")
         shutil.copyfile(self.database_file("source.db"), primary.path("x"))
-        wait_same_position(primary, replica, "x")
+        settled_position(primary, replica, "x")
         self.assertEqual(count(replica.path("x")), 100)
         write(primary.path("new"), b"text again")
         os.rename(primary.path("new"), primary.path("x"))
-        wait_content(replica, "x", b"text again")
+        assert_content(primary, replica, "x", b"text again")
         write(primary.path("x"), b" and more", "ab")
-        wait_content(replica, "x", b"text again and more")
+        assert_content(primary, replica, "x", b"text again and more")
         self.assertEqual(discarded(replica), {})
 
     def test_file_that_replaces_a_database_survives_the_primary(self):
         primary, replica = self.pair()
         shutil.copyfile(self.database_file("source.db"), primary.path("x.db"))
-        wait_same_position(primary, replica, "x.db")
+        settled_position(primary, replica, "x.db")
         write(primary.path("new"), b"text")
-        wait_content(replica, "new", b"text")
+        assert_content(primary, replica, "new", b"text")
         os.rename(primary.path("new"), primary.path("x.db"))
         write(primary.path("later"), b"later")
-        wait_content(replica, "later", b"later")
+        assert_content(primary, replica, "later", b"later")
         wait_until(lambda: not replica.position("x.db"), 10, "the deletion of the database")
         primary.kill()
         wait_content(replica, "x.db", b"text")
@@ -284,17 +286,17 @@ class Replication(FilesCase):
     def test_append_to_a_damaged_file_destroys_no_copy(self):
         primary, replica = self.pair()
         write(primary.path("a"), b"good")
-        wait_content(replica, "a", b"good")
+        assert_content(primary, replica, "a", b"good")
         with as_root():
             write(os.path.join(primary.data, "fs/a"), b"b", "r+b")
         write(primary.path("a"), b"!", "ab")
-        wait_content(replica, "a", b"bood!")
+        assert_content(primary, replica, "a", b"bood!")
         self.assertEqual(discarded(replica), {"a": b"good"})
 
     def test_damage_to_a_stopped_primary_destroys_no_copy(self):
         primary, replica = self.pair()
         shell(primary, "mkdir d; echo 1 >d/removed; echo 2 >changed; echo 3 >grown")
-        wait_same_tree(primary, replica)
+        assert_same_tree(primary, replica)
         primary.stop()
         time.sleep(0.02)  # file times advance in steps of up to 10 ms
         with as_root():
@@ -309,7 +311,7 @@ class Replication(FilesCase):
         self.assertEqual((read(replica.path("d/removed")), list(self.problems(primary))), (b"1\n", ["d/removed"]))
         self.assertEqual(discarded(replica), {"changed": b"2\n"})
         shell(primary, ": >d/removed; rm d/removed")
-        wait_same_tree(primary, replica)
+        assert_same_tree(primary, replica)
         self.assertEqual(self.problems(primary), {})
 
 
@@ -322,7 +324,7 @@ class Order(FilesCase):
         link.heal()
         wait_until(lambda: ("name", 0, True) in [(one["name"], one["pages"], int(one["txid"], 16) > 1) for one in replica.status()["databases"]],
                    30, "the replica has logged the deletion")
-        wait_same_tree(primary, replica)
+        assert_same_tree(primary, replica)
 
     def test_stat_gets_no_stale_handle_while_a_file_replaces_a_database(self):
         primary, link, replica = self.linked_pair()
@@ -344,12 +346,12 @@ class Order(FilesCase):
             with contextlib.closing(connect(primary.path(stem + ".db"))) as db:
                 fill(db, 1)
             write(primary.path(stem + ".txt"), stem.encode())
-        wait_content(replica, "23.txt", b"23")
+        assert_content(primary, replica, "23.txt", b"23")
         for stem in map(str, range(24)):
             for source, target in ((".db", ".old"), (".txt", ".db"), (".old", ".txt")):
                 os.rename(primary.path(stem + source), primary.path(stem + target))
         for stem in map(str, range(24)):
-            wait_same_position(primary, replica, stem + ".txt")
+            settled_position(primary, replica, stem + ".txt")
             wait_content(replica, stem + ".db", stem.encode())
         self.assertNotIn("cannot store", replica.log_tail(500))
 
@@ -357,7 +359,8 @@ class Order(FilesCase):
         primary, link, replica = self.linked_pair()
         self.create([primary, replica])
         uploads = self.uploads(primary)
-        wait_until(lambda: query(replica.path(DATABASE), "SELECT 1 FROM sqlite_master WHERE name = 'uploads'"), 20, "the table")
+        settle(primary, replica)
+        self.assertTrue(query(replica.path(DATABASE), "SELECT 1 FROM sqlite_master WHERE name = 'uploads'"))
         for disturb in (link.cut, link.heal, replica.kill, lambda: (replica.detach_dead(), replica.start())):
             disturb()
             goal = uploads.done + 60
@@ -365,7 +368,7 @@ class Order(FilesCase):
                 if replica.alive():
                     self.assertEqual(rows_without_files(replica.mount, 5), [])
         self.assertEqual(uploads.stop(), [])
-        wait_same_position(primary, replica, DATABASE)
+        settled_position(primary, replica, DATABASE)
         self.assertEqual(rows_without_files(replica.mount), [])
 
     def test_interrupted_transfer_resumes(self):
@@ -422,7 +425,7 @@ class Order(FilesCase):
         files = {"empty": b"", "upload": b"content"}
         for name, content in files.items():
             write(primary.path(f"{name}.tmp"), content)
-            wait_content(replica, f"{name}.tmp", content)
+            assert_content(primary, replica, f"{name}.tmp", content)
         replica.stop()
         primary.stop()
         with as_root():
@@ -450,7 +453,7 @@ class Order(FilesCase):
         primary.detach_dead()
         primary.start()
         write(primary.path("later"), b"text")
-        wait_content(replica, "later", b"text")
+        assert_content(primary, replica, "later", b"text")
         self.assertNotIn("follow --force", replica.log_tail(100))
 
     def check_close_on_a_former_primary(self, extra):
@@ -475,7 +478,7 @@ class Order(FilesCase):
     def test_failover_moves_discarded_files_to_lost_and_found(self):
         primary, replica = self.elected_pair(ttl="3s")
         shell(primary, "echo 1 >kept; echo 1 >changed; echo 1 >removed")
-        wait_same_tree(primary, replica)
+        assert_same_tree(primary, replica)
         replica.stop()
         shell(primary, "echo 2 >changed; echo 2 >new")
         primary.kill()
@@ -485,7 +488,7 @@ class Order(FilesCase):
         replica.wait_primary()
         os.unlink(replica.path("removed"))
         primary.start()
-        wait_same_tree(replica, primary)
+        assert_same_tree(replica, primary)
         self.assertEqual(discarded(primary), {"changed": b"2\n", "new": b"2\n"})
 
 
@@ -499,13 +502,13 @@ class Faults(FilesCase):
             wait_until(lambda: b"file9" in (read(manifest) or b""), 20, "the replica saves the manifest")
             saved = read(manifest)
         shell(primary, "touch gone kept; ln file1 kept-link; for n in $(seq 9); do ln file$n gone$n; done")
-        wait_same_tree(primary, replica)
+        assert_same_tree(primary, replica)
         replica.kill_worker(signal.SIGSTOP)
         with as_root():
             write(manifest, saved)
         shell(primary, "rm gone*")
         replica.wait_worker(after=replica.kill_worker())
-        wait_same_tree(primary, replica)
+        assert_same_tree(primary, replica)
 
     def test_full_disk_stops_only_that_file(self):
         primary = self.node("primary", extra=FORWARD)
@@ -551,7 +554,7 @@ class Faults(FilesCase):
         self.create([primary, replica])
         with contextlib.closing(connect(primary.path(DATABASE))) as db:
             db.execute("INSERT INTO t DEFAULT VALUES")  # after this one, the primary sends deltas from its memory
-            wait_same_position(primary, replica, DATABASE)
+            settled_position(primary, replica, DATABASE)
             rows = count(replica.path(DATABASE))
             link.stall()
             write(primary.path("upload"), os.urandom(MB))
@@ -573,7 +576,7 @@ class Faults(FilesCase):
         primary = self.node("primary", extra=scrub)
         replica = self.node("replica", primary, scrub)
         shell(primary, "echo good >a; echo good >b")
-        wait_same_tree(primary, replica)
+        assert_same_tree(primary, replica)
         with as_root():
             write(os.path.join(replica.data, "fs/a"), b"evil", "r+b")
             write(os.path.join(primary.data, "fs/b"), b"evil", "r+b")
@@ -591,7 +594,7 @@ class Local(FilesCase):
         primary = self.node("primary", extra=flags)
         replica = self.node("replica", primary, flags)
         os.mkdir(primary.path("data"))
-        wait_same_tree(primary, replica)
+        assert_same_tree(primary, replica)
         for rows, node in enumerate((primary, replica), 1):
             shell(node, f"mkdir cache; echo {node.name} >cache/a; echo {node.name} >data/app.pid")
             with contextlib.closing(connect(node.path("data/sessions.db"))) as db, socket.socket(socket.AF_UNIX) as server:
@@ -599,7 +602,7 @@ class Local(FilesCase):
                 fill(db, rows)
                 server.bind(node.path("socket"))
         os.rename(primary.path("cache/a"), primary.path("shared"))
-        wait_content(replica, "shared", b"primary\n")
+        assert_content(primary, replica, "shared", b"primary\n")
         self.assertEqual([read(replica.path(name)) for name in ("cache/a", "data/app.pid")], [b"replica\n"] * 2)
         self.assertEqual([count(node.path("data/sessions.db")) for node in (primary, replica)], [1, 2])
         self.assertEqual((primary.status()["files"]["count"], primary.status()["databases"]), (1, []))
@@ -625,7 +628,7 @@ class Local(FilesCase):
         os.rename(primary.path("open/c"), primary.path("kept/c"))
         os.rename(primary.path("kept/a"), primary.path("kept/d"))
         shell(primary, "mv kept/d open/d")
-        wait_content(replica, "open/d/tmp/f", b"local\n")
+        assert_content(primary, replica, "open/d/tmp/f", b"local\n")
         self.assertEqual([read(replica.path(name)) for name in ("open/b/tmp/f", "kept/c/f")], [b"shared\n", b"c\n"])
 
 
@@ -634,7 +637,7 @@ class Forwarding(FilesCase):
         primary, one, two = self.trio(None)
         shell(one, SCRIPT)
         self.assertEqual(tree(one.mount), tree(primary.mount))
-        wait_same_tree(primary, two)
+        assert_same_tree(primary, two)
         plain = os.path.join(self.root, "plain")
         os.mkdir(plain)
         subprocess.run(["sh", "-pec", SCRIPT], cwd=plain, check=True, timeout=60)
@@ -678,7 +681,7 @@ class Forwarding(FilesCase):
         wait_content(successor, "upload", b"")
         link.bytes_per_s = MB // 4
         write(primary.path("large"), os.urandom(60 * MB))  # it delays the manifest, but not the primary's answers
-        wait_same_tree(primary, successor)
+        assert_same_tree(primary, successor)
         successor.stop()
         link.bytes_per_s = 2 * MB
 
@@ -700,14 +703,14 @@ class Forwarding(FilesCase):
         successor.start()
         link.target_port, link.bytes_per_s = successor.port, None
         link.heal()
-        wait_same_tree(successor, replica)
+        assert_same_tree(successor, replica)
 
     def test_writers_follow_renames_that_a_crashed_primary_had_not_recorded(self):
         """The primary has renamed files that look alike, and has not saved its manifest."""
         primary, link, replica = self.linked_pair(FORWARD)
         renames = {"a": "z", "b": "y", "c": "x"}
         shell(primary, "touch -d 2020-01-02 a b c")
-        wait_same_tree(primary, replica)
+        assert_same_tree(primary, replica)
         with open(replica.path("a"), "wb", 0) as written, open(replica.path("b"), "wb", 0) as idle:
             link.cut()
             primary.stop()
@@ -747,7 +750,7 @@ class Forwarding(FilesCase):
             link.heal()
             list(closes)
         self.assertEqual([read(primary.path(name + ".old")) for name in names], [b"text"] * len(names))
-        wait_same_tree(primary, replica)
+        assert_same_tree(primary, replica)
 
     def test_waiting_rename_sends_the_bytes_of_an_open_file_that_was_replaced_meanwhile(self):
         primary, link, replica = self.linked_pair(FORWARD)
@@ -838,8 +841,8 @@ class Forwarding(FilesCase):
             with contextlib.closing(connect(primary.path(old + "/app.db"))) as db:
                 fill(db, 1)
             write(primary.path(old + "/log"), b"x")
-            wait_content(replica, old + "/log", b"x")
-            wait_same_position(primary, replica, old + "/app.db")
+            assert_content(primary, replica, old + "/log", b"x")
+            settled_position(primary, replica, old + "/app.db")
             os.rename(primary.path(old), primary.path(new))
             with contextlib.suppress(FileNotFoundError):
                 write(replica.path(old + "/log"), b"y")
@@ -860,7 +863,7 @@ class Forwarding(FilesCase):
         nodes = self.trio(None)
         write(nodes[0].path("a"), b"")
         os.link(nodes[0].path("a"), nodes[0].path("b"))
-        wait_same_tree(*nodes)
+        assert_same_tree(*nodes)
         for number in range(30):
             node = nodes[number % 3]
             write(node.path("ab"[number % 2]), content := b"%d" % number * number)
@@ -871,24 +874,16 @@ class Forwarding(FilesCase):
         primary, link, replica = self.linked_pair(FORWARD)
         write(primary.path("a"), b"1")
         os.link(primary.path("a"), primary.path("b"))
-        wait_same_tree(primary, replica)
+        assert_same_tree(primary, replica)
         os.stat(replica.path("b"))
         replaced = os.open(replica.path("a"), os.O_PATH)
         self.addCleanup(os.close, replaced)
         write(primary.path("a"), b"22")
-        wait_content(replica, "b", b"22")
+        assert_content(primary, replica, "b", b"22")
         link.stall_target()
         write(primary.path("a"), b"333")
         threading.Timer(0.5, link.heal).start()
-
-        def is_refused():
-            try:
-                os.fstat(replaced)
-            except OSError as error:
-                return error.errno == errno.ESTALE
-            return False
-        # The names are replaced one by one, and the kernel is told afterwards. Until then, the check succeeds and fetches nothing.
-        wait_until(is_refused, 10, "the replica refuses the replaced file")
+        self.expect_error(errno.ESTALE, os.fstat, replaced)
         self.assertEqual(read(replica.path("a")), b"333")
 
     def test_writer_fetches_the_last_version_after_a_stale_stat(self):
@@ -896,11 +891,12 @@ class Forwarding(FilesCase):
         os.mkdir(primary.path("uncached"))
         for name in ("uncached/a", "removed"):
             write(primary.path(name), b"old")
-        wait_content(replica, "removed", b"old")
+        assert_content(primary, replica, "removed", b"old")
         removed = os.open(replica.path("removed"), os.O_PATH)
         self.addCleanup(os.close, removed)
         os.unlink(primary.path("removed"))
-        wait_until(lambda: "removed" not in os.listdir(replica.path("")), 15, "the file is removed")
+        settle(primary, replica)
+        self.assertTrue("removed" not in os.listdir(replica.path("")))
         link.stall_target()
         shell(primary, "mv uncached/a uncached/kept; echo newer >uncached/a")
         with contextlib.suppress(OSError):
@@ -917,7 +913,7 @@ class Forwarding(FilesCase):
             write(path, b"old")
             if is_linked:
                 os.link(path, path + ".kept")
-            wait_same_tree(primary, replica)
+            assert_same_tree(primary, replica)
             link.stall_target()
             os.unlink(path) if is_linked else os.rename(path, path + ".kept")
             write(path, b"new")
@@ -930,7 +926,7 @@ class Forwarding(FilesCase):
         changes = ((os.utime, b"newer"), (lambda path: os.utime(path, (7, 7)), b"newer"))
         for old, has_reader, (change, expected) in itertools.product((b"", b"older"), (False, True), changes):
             write(primary.path("a"), old)
-            wait_content(replica, "a", old)
+            assert_content(primary, replica, "a", old)
             with open(replica.path("a") if has_reader else os.devnull, "rb"):
                 link.stall_target()
                 write(primary.path("a"), b"newer")
@@ -958,9 +954,9 @@ class Forwarding(FilesCase):
         git = "export HOME=/nonexistent; git -c user.name=a -c user.email=a@b -c core.logAllRefUpdates=false"
         shell(nodes[1], f"{git} init -q -b main repository")
         for number, node in enumerate(nodes * 2):
-            wait_same_tree(*nodes)
+            assert_same_tree(*nodes)
             shell(node, f"cd repository; echo {number} >file; {git} add file; {git} commit -qm {number}; {git} gc -q")
-        wait_same_tree(*nodes)
+        assert_same_tree(*nodes)
         for node in nodes:
             shell(node, f"cd repository; {git} fsck --strict; test $(git rev-list --count main) = 6")
 
@@ -977,7 +973,7 @@ class Forwarding(FilesCase):
                 self.sluice("upgrade", "--url", node.url)
         errors = [error for one in uploads for error in one.stop()]
         self.assertFalse(errors, "".join(errors))
-        wait_same_tree(*nodes)
+        assert_same_tree(*nodes)
         self.assertEqual(read(nodes[1].path("log")), b"xxx")
         self.assertEqual([(rows_without_files(node.mount), discarded(node)) for node in nodes], [([], {})] * 3)
 
@@ -1000,7 +996,7 @@ class HotRestart(FilesCase):
     def test_writer_keeps_its_file(self):
         nodes = primary, replica = self.supervised_pair()
         write(primary.path("old"), b"old")
-        wait_content(replica, "old", b"old")
+        assert_content(primary, replica, "old", b"old")
         with open(replica.path("new"), "wb", 0) as new, open(replica.path("old"), "wb", 0) as old:
             for content in (b"onetwo", b"onetwo" * 2):
                 for file in (new, old):
@@ -1028,7 +1024,7 @@ class HotRestart(FilesCase):
                 self.restart(node, nodes)
                 files["late"].write(b"!")
             self.assertEqual([read(node.path(name)) for name in files], [b"own!", b"own!", b"other"])
-            wait_same_tree(*nodes)
+            assert_same_tree(*nodes)
 
     def test_close_on_the_primary_waits_for_the_quorum(self):
         primary, replica = self.supervised_pair("--sync", "2", "--sync-timeout", "2s")

@@ -8,8 +8,8 @@ import sqlite3
 import threading
 
 from backup_case import COMPACTING, FAST, BackupCase, add_rows, dump, execute
-from cases import as_root, connect, count, wait_same_position, wait_until
-from files_test import discarded, read, shell, wait_same_tree, write
+from cases import as_root, connect, count, settled_position, wait_until
+from files_test import discarded, read, shell, tree, write
 from nodes import TestFailure
 
 
@@ -22,6 +22,13 @@ def objects(directory):
 class FollowerCase(BackupCase):
     def follower(self, *extra, name="follower"):
         return self.node(name, extra=["--follow", self.url(), "--follow-interval", "50ms", *extra])
+
+    def wait_same_tree(self, primary, follower):
+        """No barrier reaches a follower, because it reads only the backup."""
+        def arrived():
+            with contextlib.suppress(PermissionError):  # a database stays private until its deletion has been applied
+                return tree(follower.mount) == tree(primary.mount)
+        wait_until(arrived, 20, follower.log_tail)
 
     def wait_rows(self, node, name, content):
         def arrived():
@@ -39,17 +46,17 @@ class Follower(FollowerCase):
         follower = self.follower()
         follower.wait_ready()
         self.assertEqual({name: dump(follower.path(name)) for name in contents}, contents)
-        wait_same_tree(primary, follower)
+        self.wait_same_tree(primary, follower)
         with self.assertRaisesRegex(sqlite3.OperationalError, "readonly"):
             execute(follower.path("wal.db"), "DELETE FROM t")
 
         shell(primary, "echo two >>d/f; mv d e; chmod 600 wal.db")
         self.wait_rows(follower, "e/journal.db", contents["d/journal.db"])
         wait_until(lambda: os.stat(follower.path("wal.db")).st_mode & 0o777 == 0o600, 20, follower.log_tail)
-        wait_same_tree(primary, follower)
+        self.wait_same_tree(primary, follower)
         shell(primary, "rm -r wal.db e; mkdir wal.db; echo file >e")
         self.wait_rows(follower, "wal.db/inner.db", add_rows(primary.path("wal.db/inner.db")))
-        wait_same_tree(primary, follower)
+        self.wait_same_tree(primary, follower)
         self.assertEqual((discarded(follower), follower.list_data("lost+found")), ({}, []))
         self.assertIn("No problems", self.sluice("status", "--url", follower.url)[0])
 
@@ -236,7 +243,7 @@ class Staging(BackupCase):
         production.stop()
         before = objects(self.directory)
         nodes = self.elected_pair(["--restore-from", self.url(), "--backup", f"file://{self.root}/staging", *FAST])
-        wait_same_position(*nodes, "app.db")
+        settled_position(*nodes, "app.db")
         self.assertEqual([(dump(node.path("app.db")), read(node.path("upload"))) for node in nodes], [(content, b"file")] * 2)
         changed = add_rows(nodes[1].path("app.db"))
         self.sluice("backup", "verify", "--url", nodes[0].url)
@@ -321,7 +328,7 @@ class Exclusion(BackupCase):
         replica = self.node("replica", primary)
         os.mkdir(primary.path("previews"))
         contents = [add_rows(primary.path(name), rows) for name, rows in (("previews/a.db", 1), ("previews/b.db", 2), ("c.db", 3))]
-        wait_same_position(primary, replica, "previews/a.db")
+        settled_position(primary, replica, "previews/a.db")
         self.sync(primary)
         shell(primary, "mv previews/b.db b.db; mv c.db previews/c.db")
         self.sluice("backup", "verify", "--url", primary.url)

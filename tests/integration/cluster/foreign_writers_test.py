@@ -7,7 +7,7 @@ import sqlite3
 import subprocess
 import time
 
-from cases import ClusterCase, connect, count, fill, integrity, wait_same_position, wait_until
+from cases import ClusterCase, connect, count, fill, integrity, settle, settled_position, wait_until
 
 
 def rows(path):
@@ -33,7 +33,7 @@ class ForeignCase(ClusterCase):
         db.execute(f"PRAGMA journal_mode={mode}")
         fill(db, n)
         db.close()
-        wait_same_position(self.primary, self.replica, name)
+        settled_position(self.primary, self.replica, name)
 
     def equal(self, name="a.db", n=None):
         """Waits until the replica matches the primary, without triggering a capture by a position request."""
@@ -43,7 +43,7 @@ class ForeignCase(ClusterCase):
             except sqlite3.Error:
                 return False
         wait_until(same, 30, lambda: f"{name}: equal on both nodes\n{self.primary.log_tail()}\n{self.replica.log_tail()}", 0.05)
-        wait_same_position(self.primary, self.replica, name)
+        settled_position(self.primary, self.replica, name)
         for node in (self.primary, self.replica):
             node.verify(name)
             self.assertEqual(integrity(node.path(name)), "ok")
@@ -113,7 +113,8 @@ class Copies(ForeignCase):
                 run("cp", source, self.primary.path("a.db"))
                 self.equal("a.db", n)
                 os.unlink(self.primary.path("a.db"))
-                wait_until(lambda: not os.path.exists(self.replica.path("a.db")), 30, "deleted")
+                settle(self.primary, self.replica)
+                self.assertFalse(os.path.exists(self.replica.path("a.db")))
 
     def test_cp_of_new_database_does_not_warn(self):
         run("cp", self.database_file("source.db", 500), self.primary.path("a.db"))
@@ -151,7 +152,7 @@ class Copies(ForeignCase):
             self.assertRaises(OSError, os.close, target)
             self.primary.start()
             # The file is a mixture of both databases and must get a new position.
-            wait_same_position(self.primary, self.replica, "a.db")
+            settled_position(self.primary, self.replica, "a.db")
             self.primary.verify("a.db")
             self.replica.verify("a.db")
             run("cp", source, self.primary.path("a.db"))
@@ -184,7 +185,8 @@ class Becoming(ForeignCase):
             with open(self.primary.path("a.db"), "r+b") as file:
                 file.write(b"y" * 5000)
             os.unlink(self.primary.path("a.db"))
-            wait_until(lambda: not os.path.exists(self.replica.path("a.db")), 30, "deleted on the replica")
+            settle(self.primary, self.replica)
+            self.assertFalse(os.path.exists(self.replica.path("a.db")))
 
     def test_truncated_to_zero_length(self):
         self.database("a.db", 100)
@@ -230,21 +232,24 @@ class NamesComeAndGo(ForeignCase):
                 if os.path.exists(self.primary.path("a.db") + suffix):
                     os.unlink(self.primary.path("a.db") + suffix)
             self.try_write(writer)
-            wait_until(lambda: not os.path.exists(self.replica.path("a.db")), 30, "deleted on the replica")
+            settle(self.primary, self.replica)
+            self.assertFalse(os.path.exists(self.replica.path("a.db")))
             self.database("a.db", 30, mode)
             self.try_write(writer)
             self.equal("a.db", 30)
             writer.close()
             self.equal("a.db", 30)
             os.unlink(self.primary.path("a.db"))
-            wait_until(lambda: not os.path.exists(self.replica.path("a.db")), 30, "deleted on the replica")
+            settle(self.primary, self.replica)
+            self.assertFalse(os.path.exists(self.replica.path("a.db")))
 
     def test_open_database_is_renamed(self):
         for mode in ("delete", "wal"):
             writer, _ = self.open_both("a.db", mode)
             os.rename(self.primary.path("a.db"), self.primary.path("b.db"))
             self.try_write(writer)
-            wait_until(lambda: not os.path.exists(self.replica.path("a.db")), 30, "the old name is gone on the replica")
+            settle(self.primary, self.replica)
+            self.assertFalse(os.path.exists(self.replica.path("a.db")))
             writer.close()
             for suffix in ("-wal", "-shm"):
                 if os.path.exists(self.primary.path("a.db") + suffix):
@@ -255,7 +260,8 @@ class NamesComeAndGo(ForeignCase):
             self.equal("b.db")
             for name in ("a.db", "b.db"):
                 os.unlink(self.primary.path(name))
-                wait_until(lambda: not os.path.exists(self.replica.path(name)), 30, "deleted on the replica")
+                settle(self.primary, self.replica)
+                self.assertFalse(os.path.exists(self.replica.path(name)))
 
     def test_open_database_is_replaced(self):
         for mode in ("delete", "wal"):
@@ -272,7 +278,8 @@ class NamesComeAndGo(ForeignCase):
             self.assertEqual(reader.execute("SELECT count(*) FROM t").fetchone()[0], 55, "a reader on the replica")
             reader.close()
             os.unlink(self.primary.path("a.db"))
-            wait_until(lambda: not os.path.exists(self.replica.path("a.db")), 30, "deleted on the replica")
+            settle(self.primary, self.replica)
+            self.assertFalse(os.path.exists(self.replica.path("a.db")))
 
     def test_replica_refuses_file_operations_on_databases(self):
         self.database("a.db", 10)

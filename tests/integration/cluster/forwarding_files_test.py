@@ -12,7 +12,7 @@ import subprocess
 import time
 
 import forwarding_test
-from cases import FORWARD, ROOT, as_root, connect, count, fill, integrity, wait_same_position, wait_until
+from cases import FORWARD, ROOT, as_root, connect, count, fill, integrity, settled_position, wait_until
 from forwarding_test import DATABASE, query
 from nodes import detach, fill_disk, small_disk
 from proxy import Proxy
@@ -166,7 +166,7 @@ class Rollback(FilesCase):
         migration.execute("PRAGMA locking_mode=EXCLUSIVE")
         for step in ("one", "two", "six"):
             migration.execute(f"UPDATE t SET text = '{step}' WHERE id = 50")
-            wait_same_position(nodes[0], nodes[2], DATABASE)
+            settled_position(nodes[0], nodes[2], DATABASE)
             for db in readers:
                 self.assertEqual(db.execute("SELECT text FROM t WHERE id = 50").fetchall(), [(step,)])
         migration.close()
@@ -179,7 +179,7 @@ class Rollback(FilesCase):
         migration.execute("PRAGMA locking_mode=EXCLUSIVE")
         for step in ("one", "two", "six"):
             migration.execute(f"UPDATE t SET text = '{step}' WHERE id = 50")
-            wait_same_position(primary, replica, DATABASE)
+            settled_position(primary, replica, DATABASE)
             self.assertEqual(reader.value("SELECT text FROM t WHERE id = 50"), step)
         migration.close()
 
@@ -200,13 +200,13 @@ class Rollback(FilesCase):
         whole = content(self.database_file("source.db", 100))
         with open(primary.path(DATABASE), "wb") as file:
             file.write(whole[:24] + header + whole[28:92] + header + whole[96:])
-        wait_same_position(primary, replica, DATABASE)
+        settled_position(primary, replica, DATABASE)
         idle = self.connection_process(replica.path(DATABASE))
         migration = self.connection_process(primary.path(DATABASE))
         migration.execute("PRAGMA locking_mode=EXCLUSIVE")
         for step in range(4):
             migration.execute(f"UPDATE t SET text = 'step {step}' WHERE id = 50")
-            wait_same_position(primary, replica, DATABASE)
+            settled_position(primary, replica, DATABASE)
             if step != 2:
                 self.assertEqual(idle.value("SELECT text FROM t WHERE id = 50"), f"step {step}")
 
@@ -218,7 +218,7 @@ class Rollback(FilesCase):
         writer = self.connection_process(primary.path(DATABASE))
         for step in ("ten", "end"):  # the stored counter now reaches the one that the connection has cached
             writer.execute(f"UPDATE t SET text = '{step}' WHERE id = 50")
-            wait_same_position(primary, replica, DATABASE)
+            settled_position(primary, replica, DATABASE)
         self.assertEqual(idle.value("SELECT text FROM t WHERE id = 50"), "end")
 
     def test_connections_see_each_others_commits_after_a_promotion_with_a_shown_counter(self):
@@ -368,14 +368,14 @@ class Completion(FilesCase):
                 finally:
                     link.heal()
                 self.assertIn(os.strerror(errno.EBUSY), move.communicate(timeout=60)[1])
-            wait_same_position(primary, replica, name)
+            settled_position(primary, replica, name)
             self.run_program("mv", replica.path(name), self.root)
             query(os.path.join(self.root, name), "SELECT * FROM unseen")
 
     def test_file_has_the_database_that_was_renamed_over_it(self):
         nodes = self.duo("wal")
         self.run_program("cp", self.database_file("source.db", 7, journal_mode="wal"), nodes[0].path("new"))
-        wait_same_position(*nodes, "new")
+        settled_position(*nodes, "new")
         os.rename(nodes[1].path("new"), nodes[1].path(DATABASE))
         self.assertEqual(self.rows_in_copy(nodes[1]), 7)
         self.expect_rows(nodes, 7)
@@ -400,7 +400,7 @@ class Completion(FilesCase):
         for suffix in ("-wal", ""):
             shutil.copy(os.path.join(self.root, "source.db" + suffix), nodes[0].path("target.db" + suffix))
         wait_until(lambda: os.path.exists(nodes[1].path("target.db")), 30, "the target arrives")
-        wait_same_position(*nodes, "target.db")
+        settled_position(*nodes, "target.db")
         os.rename(nodes[1].path(DATABASE), nodes[1].path("target.db"))
         self.expect_rows(nodes, 100, "target.db")
 
@@ -453,7 +453,7 @@ class Completion(FilesCase):
         fill(db, 100)
         for suffix in ("", "-shm"):
             content(nodes[0].path(DATABASE + suffix))
-        wait_same_position(*nodes, DATABASE)
+        settled_position(*nodes, DATABASE)
         self.connection_process(nodes[1].path(DATABASE)).execute("INSERT INTO t(text) VALUES('replica')")
         db.execute("INSERT INTO t(text) VALUES('primary')")
         self.expect_rows(nodes, 102)
@@ -462,7 +462,7 @@ class Completion(FilesCase):
         primary, replica = self.pair()
         self.create([primary, replica])
         self.open(primary).execute("CREATE TABLE large AS SELECT zeroblob(10000000)")
-        wait_same_position(primary, replica, DATABASE)
+        settled_position(primary, replica, DATABASE)
         wait_until(lambda: os.stat(replica.path(DATABASE + "-wal")).st_size < 100_000, 30, "the WAL shrinks")
         fill(self.open(primary), 1, 100)
         self.expect_rows([primary, replica], 101)
@@ -479,7 +479,7 @@ class Copies(FilesCase):
         self.expect_rows([primary, replica], before)
         shutil.copyfile(source, replica.path("new.db"))  # an ordinary file, until SQLite opens it on the primary
         self.assertEqual(count(primary.path("new.db")), 7)
-        wait_same_position(primary, replica, "new.db")
+        settled_position(primary, replica, "new.db")
         self.assertEqual(count(replica.path("new.db")), 7)
 
     def test_replacement_fences_a_write_transaction_on_a_replica(self):

@@ -14,7 +14,7 @@ import threading
 import time
 import unittest
 
-from cases import BINARY, FORWARD, OTHER_USER, USER, ClusterCase, as_root, as_user, connect, count, fill, integrity, wait_same_position, wait_until
+from cases import BINARY, FORWARD, OTHER_USER, USER, ClusterCase, as_root, as_user, connect, count, fill, integrity, settle, settled_position, wait_until
 from cluster_nodes import ClusterNode, Etcd, Loopback
 from halt_test import IDLER, Halted
 from nodes import DIE_WITH_PARENT, child_of, detach, fill_disk, small_disk
@@ -44,13 +44,13 @@ class ForwardingCase(ClusterCase):
             self.create(nodes, journal_mode)
         return nodes
 
-    def elected_trio(self, *extra, add_flags=lambda node: []):
+    def elected_trio(self, *extra, add_flags=lambda node: [], writes=FORWARD):
         """Returns three nodes, the primary first. add_flags(node) returns the flags that differ between the nodes."""
         network = Loopback(3)
         store = Etcd(network, self.root)
         self.addCleanup(store.kill)
         store.start()
-        nodes = [ClusterNode(BINARY, self.root, network, store, number, [*FORWARD, *extra]) for number in range(3)]
+        nodes = [ClusterNode(BINARY, self.root, network, store, number, [*writes, *extra]) for number in range(3)]
         for node in nodes:
             self.addCleanup(node.close)
             node.extra += ["--members", ",".join(member.url for member in nodes), *add_flags(node)]
@@ -73,7 +73,7 @@ class ForwardingCase(ClusterCase):
             db.execute(f"PRAGMA journal_mode={journal_mode}")
             fill(db, 100)
         for node in nodes[1:]:
-            wait_same_position(nodes[0], node, database)
+            settled_position(nodes[0], node, database)
 
     def open(self, node, database=DATABASE, **options):
         db = connect(node.path(database), check_same_thread=False, **options)
@@ -83,7 +83,7 @@ class ForwardingCase(ClusterCase):
     def expect_rows(self, nodes, rows, database=DATABASE):
         """The first node is the primary."""
         for node in nodes:
-            wait_same_position(nodes[0], node, database)
+            settled_position(nodes[0], node, database)
             self.assertEqual(count(node.path(database)), rows, node.name)
             self.assertEqual(integrity(node.path(database)), "ok", node.name)
             node.verify(database)
@@ -515,7 +515,7 @@ class Elected(ForwardingCase):
             db.execute("DELETE FROM t")
         self.assertEqual(count(nodes[0].path(DATABASE)), 100)
         nodes[2].resume()
-        wait_same_position(nodes[0], nodes[2], DATABASE)
+        settled_position(nodes[0], nodes[2], DATABASE)
         db.execute("INSERT INTO t(text) VALUES('after')")
         self.expect_rows(nodes, 101)
 
@@ -722,7 +722,8 @@ class Names(ForwardingCase):
     def test_primary_checks_the_rights_of_a_replicas_client(self):
         primary, replica, _ = self.trio(None)
         os.chmod(primary.mount, 0o1777)
-        wait_until(lambda: os.stat(replica.mount).st_mode & stat.S_ISVTX, 20, "the mode arrives")
+        settle(primary, replica)
+        self.assertTrue(os.stat(replica.mount).st_mode & stat.S_ISVTX)
         private = ("filled.db", "replaced.db", "other.db-journal")
         for name in private:
             os.close(os.open(primary.path(name), os.O_CREAT, 0o600))
@@ -730,7 +731,7 @@ class Names(ForwardingCase):
             for name in ("filled.db", "other.db"):
                 self.assertRaises(sqlite3.OperationalError, query, replica.path(name), "CREATE TABLE t(x)")
             query(replica.path("own.db"), "CREATE TABLE t(x)")
-            wait_same_position(primary, replica, "own.db")
+            settled_position(primary, replica, "own.db")
             self.assertRaises(PermissionError, os.rename, replica.path("own.db"), replica.path("replaced.db"))
         for name in private:
             st = os.stat(primary.path(name))
@@ -739,10 +740,11 @@ class Names(ForwardingCase):
     def test_forwarded_operation_leaves_side_files_of_another_user_alone(self):
         primary, replica, _ = self.trio(None)
         os.chmod(primary.mount, 0o1777)
-        wait_until(lambda: os.stat(replica.mount).st_mode & stat.S_ISVTX, 20, "the mode arrives")
+        settle(primary, replica)
+        self.assertTrue(os.stat(replica.mount).st_mode & stat.S_ISVTX)
         with as_user(OTHER_USER):
             query(replica.path("own.db"), "CREATE TABLE t(x)")
-        wait_same_position(primary, replica, "own.db")
+        settled_position(primary, replica, "own.db")
         foreign = ("a.db-wal", "b.db-shm", "c.db-journal", "own.db-journal")
         for name in foreign:
             with open(primary.path(name), "wb") as file:
@@ -768,7 +770,8 @@ class Names(ForwardingCase):
         primary, replica, _ = self.trio(None)
         os.mkdir(primary.path("team"))
         os.chmod(primary.path("team"), 0o770)
-        wait_until(lambda: os.path.exists(replica.path("team")) and os.stat(replica.path("team")).st_mode & stat.S_IWGRP, 20, "team arrives")
+        settle(primary, replica)
+        self.assertTrue(os.path.exists(replica.path("team")) and os.stat(replica.path("team")).st_mode & stat.S_IWGRP)
 
         @as_root()
         def as_member(script):
@@ -776,7 +779,7 @@ class Names(ForwardingCase):
                            check=True, timeout=60)
 
         as_member("mkdir a; sqlite3 -cmd '.timeout 30000' a/a.db 'CREATE TABLE t(x)'")
-        wait_same_position(primary, replica, "team/a/a.db")
+        settled_position(primary, replica, "team/a/a.db")
         as_member("mv a/a.db b.db; rmdir a")
         self.assertEqual(os.stat(primary.path("team/b.db")).st_uid, OTHER_USER)
 

@@ -5,7 +5,7 @@ import os
 import sqlite3
 import unittest
 
-from cases import ClusterCase, as_root, connect, count, detach, fill, integrity, wait_same_position, wait_until
+from cases import ClusterCase, as_root, connect, count, detach, fill, integrity, settled_position, wait_until
 from nodes import TestFailure, fill_disk, small_disk
 
 MEGABYTE = 1 << 20
@@ -33,7 +33,7 @@ class FullDisk(ClusterCase):
         self.addCleanup(db.close)
         db.execute("PRAGMA journal_mode=wal")
         fill(db, 100)
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         filler = fill_disk(replica.data, leave=64 * 1024)
         for n in range(1, 6):
             fill(db, 3000, start=n * 10000)
@@ -46,7 +46,7 @@ class FullDisk(ClusterCase):
         self.assertIn("a.db is WAITING for space", stdout)
         with as_root():
             os.unlink(filler)
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         self.assertEqual(count(replica.path("a.db")), 15100)
         wait_until(lambda: not self.waiting(replica, "a.db"), 10, "it no longer waits")
         self.assertEqual(replica.log_tail(100000).count("waits for space"), 1, "said once")
@@ -59,7 +59,7 @@ class FullDisk(ClusterCase):
         self.addCleanup(db.close)
         db.execute(f"PRAGMA journal_mode={mode}")
         fill(db, 100)
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         filler = fill_disk(primary.data, leave=300 * 1024)
         committed = 100
         with self.assertRaises(sqlite3.Error) as full:
@@ -73,7 +73,7 @@ class FullDisk(ClusterCase):
         with as_root():
             os.unlink(filler)
         fill(db, 500, start=2000000)
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         self.assertEqual(count(replica.path("a.db")), committed + 500)
         self.assertEqual(integrity(primary.path("a.db")), "ok")
         self.assertEqual(integrity(replica.path("a.db")), "ok")
@@ -117,14 +117,14 @@ class FullDisk(ClusterCase):
                 db = connect(primary.path(name + ".db"))
                 fill(db, 100, start=n * 100)
                 db.close()
-                wait_same_position(primary, replica, name + ".db")
+                settled_position(primary, replica, name + ".db")
             filler = fill_disk(full.data, leave)
             self.try_everything(primary, n)
             with as_root():
                 os.unlink(filler)
             for name in ("a.db", "target.db"):
                 wait_until(lambda: os.path.exists(replica.path(name)), 30, f"{name} is on the replica after {leave} bytes")
-                wait_same_position(primary, replica, name)
+                settled_position(primary, replica, name)
                 for node in (primary, replica):
                     node.verify(name)
                     self.assertEqual(integrity(node.path(name)), "ok")
@@ -155,7 +155,7 @@ class FullDisk(ClusterCase):
         db = connect(primary.path("a.db"))
         self.addCleanup(db.close)
         fill(db, 100)
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         files = [os.path.join(node.data, "fs", "a.db") for node in (primary, replica)]
         with as_root():
             wait_until(lambda: os.stat(files[1]).st_blocks * 512 >= os.path.getsize(files[0]), 30, "all of it is in the file")
@@ -167,7 +167,7 @@ class FullDisk(ClusterCase):
         with as_root():
             os.unlink(filler)
         fill(db, 100, start=1000)
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         self.assertEqual(count(replica.path("a.db")), 200)
 
     def restart_full_replica(self, end):
@@ -179,12 +179,12 @@ class FullDisk(ClusterCase):
         self.addCleanup(db.close)
         db.execute("PRAGMA journal_mode=wal")
         fill(db, 100)
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         reader = connect(replica.path("a.db"))  # pins the WAL, so new commits are not checkpointed
         reader.execute("BEGIN")
         self.assertEqual(reader.execute("SELECT count(*) FROM t").fetchone()[0], 100)
         fill(db, 3000, start=1000)
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         filler = fill_disk(replica.data)
         fill(db, 3000, start=10000)
         wait_until(lambda: self.waiting(replica, "a.db"), 30, "the replica says that its disk is full")
@@ -208,7 +208,7 @@ class FullDisk(ClusterCase):
         return self.caught_up(primary, replica)
 
     def caught_up(self, primary, replica):
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         self.assertEqual(count(replica.path("a.db")), 6100)
         self.assertEqual(integrity(replica.path("a.db")), "ok")
         replica.verify("a.db")

@@ -11,7 +11,7 @@ import time
 import unittest
 import urllib.parse
 
-from cases import BINARY, FORWARD, OTHER_USER, ClusterCase, as_root, connect, count, fill, integrity, wait_same_position, wait_until
+from cases import BINARY, FORWARD, OTHER_USER, ClusterCase, as_root, connect, count, fill, integrity, settled_position, wait_until
 from nodes import DIE_WITH_PARENT, TestFailure, user_prefix
 from proxy import Proxy
 from role_test import RoleCase
@@ -105,12 +105,12 @@ class HaltCase(ClusterCase):
         replicas = [self.node(name, primary, FORWARD) for name in ("holder", "other")]
         for replica in replicas:
             replica.wait_ready()
-            wait_same_position(primary, replica, database)
+            settled_position(primary, replica, database)
         return primary, *replicas
 
     def expect_equal(self, nodes, database, rows):
         for node in nodes[1:]:
-            wait_same_position(nodes[0], node, database)
+            settled_position(nodes[0], node, database)
         for node in nodes:
             self.assertEqual(count(node.path(database)), rows, node.name)
             self.assertEqual(integrity(node.path(database)), "ok", node.name)
@@ -283,7 +283,7 @@ class Ends(HaltCase):
         holder.primary_url = f"http://127.0.0.1:{proxy.port}"
         holder.start()
         holder.wait_ready()
-        wait_same_position(primary, holder, "app.db")
+        settled_position(primary, holder, "app.db")
         return primary, proxy, holder
 
     def test_broken_connection_ends_the_halt(self):
@@ -331,7 +331,7 @@ class HotRestart(HaltCase):
         self.make(primary, "app.db")
         holder = self.supervised_node("holder", primary)
         holder.wait_ready()
-        wait_same_position(primary, holder, "app.db")
+        settled_position(primary, holder, "app.db")
         reader = connect(f"file:{holder.path('app.db')}?mode=ro", uri=True)
         self.addCleanup(reader.close)
         halted = Halted(self, holder, "app.db", 1000, 100000, program=program)
@@ -353,7 +353,7 @@ class HotRestart(HaltCase):
         self.make(primary, "app.db")
         holder = self.node("holder", primary, FORWARD)
         holder.wait_ready()
-        wait_same_position(primary, holder, "app.db")
+        settled_position(primary, holder, "app.db")
         halted = Halted(self, holder, "app.db", program=DAWDLER)
         halted.wait_rows(1)
         primary.wait_worker(after=primary.kill_worker())
@@ -378,11 +378,11 @@ class Failover(RoleCase):
         two = self.role_node("two", one, "forward")
         two.wait_ready()
         for database in self.DATABASES:
-            self.wait_same(one, two, database)
+            settled_position(one, two, database)
         return one, two
 
     def expect_rows(self, nodes, database, halted):
-        self.wait_same(*nodes, database)
+        settled_position(*nodes, database)
         rows = count(nodes[0].path(database))
         self.assertIn(rows - 100 - halted.done(), (0, 1))  # one may have been under way
         for node in nodes:
@@ -451,7 +451,7 @@ class Failover(RoleCase):
         one.tell("lead 2")
         two.follow(one, 2)
         connect(one.path("wal.db"), timeout=5).execute("DELETE FROM t WHERE id = 1")
-        self.wait_same(one, two, "wal.db")
+        settled_position(one, two, "wal.db")
 
 
 if __name__ == "__main__":

@@ -6,7 +6,7 @@ import os
 import signal
 import subprocess
 
-from cases import ClusterCase, as_root, connect, count, fill, wait_same_position, wait_until
+from cases import ClusterCase, as_root, connect, count, fill, settled_position, wait_until
 
 # The last commit takes about eight seconds, which is longer than the lease.
 RATE = "4mbit"
@@ -25,7 +25,7 @@ class HandoffCase(ClusterCase):
         with contextlib.closing(connect(primary.path("app.db"))) as db:
             db.execute("PRAGMA journal_mode=wal")
             fill(db, 1)
-            wait_same_position(primary, replica, "app.db")
+            settled_position(primary, replica, "app.db")
             wait_until(lambda: self.counts_on_replica(primary), 30, "the primary knows that the replica has caught up")
             tc("qdisc", "add", "dev", "lo", "root", "handle", "1:", "htb")
             self.addCleanup(self.free_link)

@@ -7,7 +7,7 @@ import sqlite3
 import threading
 import time
 
-from cases import BINARY, ROOT, ClusterCase, connect, count, fill, wait_same_position, wait_until
+from cases import BINARY, ROOT, ClusterCase, connect, count, fill, settled_position, wait_until
 from cluster_nodes import ClusterNode, Etcd, Loopback
 from network import Network
 from nodes import detach, fill_disk, small_disk
@@ -163,7 +163,7 @@ class FullDisk(HealingCase):
         os.unlink(filler)
         with contextlib.closing(connect(successor.path("a.db"))) as db:
             db.execute("INSERT INTO t(text) VALUES('successor')")
-        wait_same_position(successor, self.first, "a.db")
+        settled_position(successor, self.first, "a.db")
         wait_until(lambda: "No problems." in self.sluice("status", "--url", self.first.url)[0], 30, self.first.log_tail, interval=0.2)
 
 
@@ -295,7 +295,7 @@ class Membership(HealingCase):
         self.grow(3)
         self.writer.end()
         survivor = self.nodes[2]
-        wait_same_position(self.first, survivor, "a.db")
+        settled_position(self.first, survivor, "a.db")
         for node in self.nodes[:2]:
             node.kill()
         wait_until(lambda: survivor.status()["election"]["state"] == "stale", 60, survivor.log_tail)

@@ -14,7 +14,7 @@ import sqlite3
 import subprocess
 import unittest
 
-from cases import BINARY, ClusterCase, as_root, connect, count, integrity, wait_same_position, wait_until
+from cases import BINARY, ClusterCase, as_root, connect, count, integrity, settled_position, wait_until
 from files_test import discarded, read
 from nodes import WITHOUT_HOT_RESTART, Node
 
@@ -80,7 +80,7 @@ class StepCase(ClusterCase):
         with contextlib.closing(connect(self.primary.path(BANK), timeout=60)) as db:
             db.execute(f"PRAGMA journal_mode={journal_mode}")
             db.executescript("BEGIN;" + "".join(f"CREATE TABLE {name} AS SELECT 1000 AS n;" for name in ACCOUNTS) + "COMMIT")
-        wait_same_position(self.primary, self.replica, BANK)
+        settled_position(self.primary, self.replica, BANK)
 
     def client(self, node):
         return self.connection_process(node.path(BANK), timeout=60)
@@ -114,7 +114,7 @@ class StepCase(ClusterCase):
             self.assertEqual(a + b + c, 3000)
             for moved, attempts in ((1000 - a, outcomes[0::2]), (c - 1000, outcomes[1::2])):
                 self.assertTrue(attempts.count(None) <= moved <= len(attempts), (a, b, c, outcomes))
-            wait_same_position(self.primary, self.replica, BANK)
+            settled_position(self.primary, self.replica, BANK)
             for reader in readers:
                 self.assertEqual(reader.execute(BALANCES), [(a, b, c)])
             for node in self.nodes:
@@ -157,7 +157,7 @@ class FenceCase(StepCase):
             # Without a sync, a commit on the native path sends no request that the node could refuse.
             idle.execute("PRAGMA synchronous=NORMAL")
             writing.execute("PRAGMA synchronous=NORMAL", "BEGIN", "INSERT INTO t VALUES(2)")
-            wait_same_position(primary, replica, f"{step}/old/a.db")
+            settled_position(primary, replica, f"{step}/old/a.db")
 
         def check(step):
             idle, writing = clients
@@ -167,7 +167,7 @@ class FenceCase(StepCase):
             for name, expected in rows.items():
                 name = f"{step}/{name}"
                 self.assertEqual((count(primary.path(name)), integrity(primary.path(name))), (expected, "ok"))
-                wait_same_position(primary, replica, name)
+                settled_position(primary, replica, name)
                 self.assertEqual(count(replica.path(name)), expected)
             for client in clients:
                 client.kill()
@@ -228,7 +228,7 @@ class StuckWorker(ClusterCase):
             node.wait_ready()
         writer = self.connection_process(primary.path(BANK), timeout=60)
         writer.execute("PRAGMA synchronous=OFF", "CREATE TABLE t(x)")
-        before = wait_same_position(primary, replica, BANK)
+        before = settled_position(primary, replica, BANK)
         slow.stop()
         writer.send("INSERT INTO t VALUES(1)")
         wait_until(lambda: replica.position(BANK) != before, 30, "the commit waits for its quorum")
@@ -254,7 +254,7 @@ class PrivateWalIndex(ClusterCase):
         replica.wait_ready()
         writer = self.connection_process(primary.path(BANK), timeout=60)
         writer.execute("PRAGMA locking_mode=EXCLUSIVE", "PRAGMA journal_mode=WAL", "CREATE TABLE a(x)", "CREATE TABLE b(x)")
-        before = wait_same_position(primary, replica, BANK)
+        before = settled_position(primary, replica, BANK)
         replica.stop()
         writer.send("INSERT INTO a VALUES('refused')")
         wait_until(lambda: primary.position(BANK) != before, 30, "the commit waits for its quorum")
@@ -324,7 +324,7 @@ class AtEveryStep(StepCase):
         def check(step):
             # If the primary has committed it, replication replaces the interrupted local file and fences its connections.
             wait_until(lambda: try_create(step), 30, "the creation succeeds")
-            wait_same_position(self.primary, self.replica, f"{step}.db")
+            settled_position(self.primary, self.replica, f"{step}.db")
             for node in self.nodes:
                 self.assertEqual(integrity(node.path(f"{step}.db")), "ok")
                 with contextlib.closing(connect(node.path(f"{step}.db"))) as db:
@@ -407,7 +407,7 @@ class AtEveryStep(StepCase):
             os.mkdir(self.replica.path(str(step)))  # the primary performs it after the rename
             [name] = listed(self.primary)
             wait_until(lambda: listed(self.replica) == [name], 60, "the replica has the same name")
-            wait_same_position(self.primary, self.replica, name)
+            settled_position(self.primary, self.replica, name)
             for node in self.nodes:
                 with contextlib.closing(connect(node.path(name))) as db:
                     self.assertEqual(db.execute(BALANCES).fetchall(), [(1000, 1000, 1000)])
@@ -439,7 +439,7 @@ class AtEveryStep(StepCase):
         def check(step):
             name = f"{step}.db"
             clients[-1].kill()
-            wait_same_position(self.primary, self.replica, name)
+            settled_position(self.primary, self.replica, name)
             for node in self.nodes:
                 with contextlib.closing(connect(node.path(name))) as db:
                     self.assertEqual(db.execute(BALANCES).fetchall(), [(1000 - step, 1000 + step, 1000)], node.name)
@@ -475,13 +475,13 @@ class AtEveryStep(StepCase):
         name, column = f"{step}.db", "old" if os.path.exists(primary.path(f"{step}.new")) else "new"
         if is_encrypted_copy and column == "new":
             sqlcipher(primary.path(name), "INSERT INTO t(new) VALUES(1)")
-            wait_same_position(primary, self.replica, name)
+            settled_position(primary, self.replica, name)
             for node in (primary, self.replica):
                 self.assertEqual(sqlcipher(node.path(name), "SELECT new FROM t; PRAGMA integrity_check")[-2:], ["1", "ok"])
             return
         with contextlib.closing(connect(primary.path(name), timeout=60)) as db:
             db.execute(f"INSERT INTO t({column}) VALUES(1)")
-        wait_same_position(primary, self.replica, name)
+        settled_position(primary, self.replica, name)
         for node in (primary, self.replica):
             self.assertEqual((count(node.path(name)), integrity(node.path(name))), (1, "ok"))
             node.verify(name)
@@ -549,7 +549,7 @@ class AtEveryStep(StepCase):
         self.open_bank()
         node = self.start("cold", self.primary.url, ["SLUICE_STEP_WITHOUT_SUPERVISOR=1"], [*FLAGS, *WITHOUT_HOT_RESTART])
         counter, name = self.counters[node.name], BANK
-        wait_same_position(self.primary, node, name)
+        settled_position(self.primary, node, name)
         for step in itertools.count(1):
             self.assertLess(step, 200, "the rename has no end")
             counter.value = step
@@ -560,7 +560,7 @@ class AtEveryStep(StepCase):
                 node.kill()
                 counter.value, has_moved = 0, os.path.exists(moved)
             node.start()
-            wait_same_position(self.primary, node, name)
+            settled_position(self.primary, node, name)
             self.assertNotRegex(node.log_tail(30), "snapshot is needed|needs a snapshot", f"after a kill before step {step}")
             if has_moved:
                 self.assertGreater(step, 1, "the library has not counted the steps")

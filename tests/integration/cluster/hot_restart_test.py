@@ -14,7 +14,7 @@ import threading
 import time
 import unittest
 
-from cases import BINARY, FORWARD, ClusterCase, as_root, connect, count, fill, integrity, script_command, wait_same_position, wait_until
+from cases import BINARY, FORWARD, ClusterCase, as_root, connect, count, fill, integrity, script_command, settle, settled_position, wait_until
 from nodes import WITHOUT_HOT_RESTART, Node, child_of, detach, has_exited, is_mounted
 
 CLIENT = script_command("hot_restart_client.py")
@@ -108,7 +108,7 @@ class Primary(HotRestartCase):
         self.expect_clean(reports, primary)
         self.assertGreater(kills, 3)
         for database in ("wal.db", "wal-full.db", "delete.db"):
-            wait_same_position(primary, replica, database)
+            settled_position(primary, replica, database)
             self.assertEqual(count(replica.path(database)), count(primary.path(database)))
             self.assertEqual(integrity(replica.path(database)), "ok")
             primary.verify(database)
@@ -132,7 +132,7 @@ class ReplicaCase(HotRestartCase):
 
     def check(self, primary, replica):
         for database in ("wal.db", "delete.db"):
-            wait_same_position(primary, replica, database)
+            settled_position(primary, replica, database)
             self.assertEqual(count(replica.path(database)), count(primary.path(database)))
             self.assertEqual(integrity(replica.path(database)), "ok")
             replica.verify(database)
@@ -172,14 +172,15 @@ class Replica(ReplicaCase):
             db.execute("PRAGMA journal_mode=WAL")
             fill(db, rows)
             db.close()
-            wait_same_position(primary, replica, "a.db")
+            settled_position(primary, replica, "a.db")
             self.assertEqual(count(replica.path("a.db")), rows)
             reader = connect(replica.path("a.db"))
             reader.execute("PRAGMA cache_size=1")
             self.assertEqual(reader.execute("SELECT count(*) FROM t").fetchone()[0], rows)
             with open(replica.path("a.db"), "rb") as file:
                 os.unlink(primary.path("a.db"))
-                wait_until(lambda: not os.path.exists(replica.path("a.db")), 30, "the replica deletes it")
+                settle(primary, replica)
+                self.assertFalse(os.path.exists(replica.path("a.db")))
                 before = replica.worker()
                 replica.kill_worker()
                 replica.wait_worker(after=before)
@@ -194,13 +195,14 @@ class Replica(ReplicaCase):
         primary = self.node("primary")
         replica = self.supervised_node("replica", primary)
         self.file(primary.path("a.db"), "an ordinary file")
-        wait_until(lambda: os.path.exists(replica.path("a.db")), 20, "the file arrives")
+        settle(primary, replica)
+        self.assertTrue(os.path.exists(replica.path("a.db")))
         with open(replica.path("a.db"), "rb") as file:
             os.unlink(primary.path("a.db"))
             db = connect(primary.path("a.db"))
             fill(db, 10)
             db.close()
-            wait_same_position(primary, replica, "a.db")
+            settled_position(primary, replica, "a.db")
             before = replica.worker()
             replica.kill_worker()
             replica.wait_worker(after=before)
@@ -216,7 +218,7 @@ class Replica(ReplicaCase):
         db = connect(primary.path("a.db"))
         db.execute("PRAGMA journal_mode=WAL")
         fill(db, 10)
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         reader = connect(replica.path("a.db"))
         self.assertEqual(reader.execute("SELECT count(*) FROM t").fetchone()[0], 10)
         held = packet_sockets(replica.worker())  # the process sees EOF only when the last copy is closed
@@ -227,7 +229,7 @@ class Replica(ReplicaCase):
         for one in held:
             one.close()
         self.assertIn("wal-index process has not exited; killing it", replica.log_tail())
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         self.assertEqual(reader.execute("SELECT count(*) FROM t").fetchone()[0], 20)
         reader.close()
         db.close()
@@ -267,7 +269,7 @@ class Replica(ReplicaCase):
             while replica.worker() in (None, before) or replica.get("/v1/health")[0] != 200:
                 with self.assertRaises(sqlite3.OperationalError):
                     client.execute("PRAGMA user_version=7")  # on a read-only connection BEGIN IMMEDIATE only reads
-            wait_same_position(primary, replica, name)
+            settled_position(primary, replica, name)
             with self.assertRaises(sqlite3.OperationalError):
                 client.execute("PRAGMA user_version=7")  # on a read-only connection BEGIN IMMEDIATE only reads
             client.close()
@@ -283,7 +285,7 @@ class Replica(ReplicaCase):
         db = connect(primary.path("a.db"))
         db.execute("PRAGMA journal_mode=WAL")
         fill(db, 10)
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         outcomes = []
         client = connect(replica.path("a.db"), timeout=30, check_same_thread=False)
         client.execute("PRAGMA synchronous=OFF")  # no request: nothing but the lock keeps it from the commit
@@ -317,7 +319,7 @@ class Replica(ReplicaCase):
         self.assertNotEqual(outcomes, ["committed"])
         replica.start()
         fill(db, 10, start=10)
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         self.assertEqual(count(replica.path("a.db")), 20)
 
 

@@ -13,7 +13,7 @@ import sys
 import threading
 import time
 
-from cases import OTHER_USER, ROOT, ClusterCase, as_root, as_user, connect, wait_same_position, wait_until
+from cases import OTHER_USER, ROOT, ClusterCase, as_root, as_user, connect, settle, settled_position, wait_until
 from connection_process import PAUSED, ConnectionProcess, pausing_client, python_client
 from proxy import Proxy
 
@@ -112,14 +112,10 @@ class IdentityCase(ClusterCase):
     def backup(self, tables="ba", **options):
         return build(os.path.join(self.root, f"backup-{len(os.listdir(self.root))}"), "new", tables, **options)
 
-    def wait_rows(self, node, name, rows):
-        wait_until(lambda: read(node.path(name)) == rows, 20,
-                   lambda: f"{rows} in {name}, not {read(node.path(name))!r}\n{node.log_tail()}")
-
     def converged(self, primary, replica, name, rows):
         self.assertEqual(read(primary.path(name)), rows)
-        self.wait_rows(replica, name, rows)
-        wait_same_position(primary, replica, name)
+        settled_position(primary, replica, name)
+        self.assertEqual(read(replica.path(name)), rows)
         primary.verify(name)
         replica.verify(name)
 
@@ -131,7 +127,7 @@ class IdentityCase(ClusterCase):
 
     def replicated(self, primary, replica, name="a.db", **options):
         build(primary.path(name), "old", **options)
-        wait_same_position(primary, replica, name)
+        settled_position(primary, replica, name)
 
 
 class Restore(IdentityCase):
@@ -341,7 +337,8 @@ class InUse(IdentityCase):
             self.replicated(primary, replica, f"d/{number}.db", mode="wal")
             self.open(primary.path(f"d/{number}.db"), WRITE)
         subprocess.run(["rm", "-r", primary.path("d")], check=True, timeout=60)
-        wait_until(lambda: not os.path.exists(replica.path("d")), 30, "the replica removes the directory")
+        settle(primary, replica)
+        self.assertFalse(os.path.exists(replica.path("d")))
 
 
 class WalIndex(IdentityCase):
@@ -382,7 +379,7 @@ class WalIndex(IdentityCase):
             remove_and_copy(backup, primary.path("a.db"))
             with contextlib.closing(connect(primary.path("a.db"))) as db:
                 db.execute(WRITE)
-            wait_same_position(primary, replica, "a.db")
+            settled_position(primary, replica, "a.db")
             self.assertEqual([reader.process.poll() for reader in readers], [None, None])
 
     def test_exclusive_connection_is_replicated_after_the_removal_of_its_index(self):
@@ -394,10 +391,10 @@ class WalIndex(IdentityCase):
             client.execute("PRAGMA journal_mode=wal", "CREATE TABLE t(x)", "PRAGMA locking_mode=EXCLUSIVE", "INSERT INTO t VALUES(1)")
             os.unlink(primary.path("a.db-shm"))
             client.execute("INSERT INTO t VALUES(randomblob(30000))")
-            wait_same_position(primary, replica, "a.db")
+            settled_position(primary, replica, "a.db")
             self.assertEqual(self.connection_process(replica.path("a.db")).value("SELECT count(*) FROM t"), 2)
             client.close()
-            wait_same_position(primary, replica, "a.db")
+            settled_position(primary, replica, "a.db")
             for node in (primary, replica):
                 node.verify("a.db")
 
@@ -457,7 +454,7 @@ class Schema(IdentityCase):
         behind.stop()
         self.open(primary.path("rows.db"), WRITE).close()
         self.replicated(primary, replica, "schema.db")
-        wait_same_position(primary, replica, "rows.db")
+        settled_position(primary, replica, "rows.db")
         kept, fenced = (self.open(replica.path(name), READ) for name in ("rows.db", "schema.db"))
         primary.stop()
         behind.primary_url = None
@@ -487,7 +484,7 @@ class Schema(IdentityCase):
         try:
             for backup in [self.backup("ba"), self.backup("ab")] * 10:
                 rename_over(backup, primary.path("a.db"))
-                wait_same_position(primary, replica, "a.db")
+                settled_position(primary, replica, "a.db")
         finally:
             done.set()
             thread.join()
@@ -521,7 +518,8 @@ class ReplacementBetweenSystemCalls(IdentityCase):
             name = f"{mode}-{number}.db"
             with contextlib.closing(connect(build(primary.path(name), "outdated", mode=mode))) as old:
                 old.execute("UPDATE a SET x = 'a old'")
-            self.wait_rows(replica, name, ["a old"])
+            settle(primary, replica)
+            self.assertEqual(read(replica.path(name)), ["a old"])
             client = ConnectionProcess(pausing_client(":memory:", system_calls, number))
             self.addCleanup(client.kill)
             statements = [f"ATTACH '{node.path(name)}' AS db", READ, *writes, "DETACH db"]
@@ -614,10 +612,12 @@ class EarlyConnection(IdentityCase):
     def test_early_descriptor_gets_no_rights_that_the_database_does_not_grant(self):
         primary, replica = self.pair()
         os.chmod(primary.mount, 0o777)
-        wait_until(lambda: os.stat(replica.mount).st_mode & 0o777 == 0o777, 20, "the mode arrives")
+        settle(primary, replica)
+        self.assertTrue(os.stat(replica.mount).st_mode & 0o777 == 0o777)
         os.mkdir(primary.path("private"))
         os.chmod(primary.path("private"), 0o777)
-        wait_until(lambda: os.path.exists(replica.path("private")) and os.stat(replica.path("private")).st_mode & 2, 20, "the directory arrives")
+        settle(primary, replica)
+        self.assertTrue(os.path.exists(replica.path("private")) and os.stat(replica.path("private")).st_mode & 2)
         with as_user(OTHER_USER):
             writer = os.open(replica.path("public.db"), os.O_RDWR | os.O_CREAT)
             for name in ("private/read.db", "private/path.db"):
@@ -681,7 +681,8 @@ class EarlyConnection(IdentityCase):
             self.assertRaises(PermissionError, shutil.copyfile, own, primary.path("d/a.db"))
             self.assertRaises(PermissionError, os.mknod, primary.path("d/a.db"))
             os.rename(primary.path("d/a.db-wal"), primary.path("d/moved.db-wal"))  # it may follow its own database
-        self.wait_rows(replica, "d/moved.db", ["secret"])
+        settle(primary, replica)
+        self.assertEqual(read(replica.path("d/moved.db")), ["secret"])
 
     def test_owner_and_group_keep_their_connections_to_a_private_database(self):
         primary = self.node("primary")

@@ -7,7 +7,7 @@ import signal
 import subprocess
 import time
 
-from cases import BINARY, ROOT, ClusterCase, connect, count, fill, wait_same_position, wait_until
+from cases import BINARY, ROOT, ClusterCase, connect, count, fill, settled_position, wait_until
 from cluster_nodes import ClusterNode, Etcd, Loopback
 from lease_stores import Consul, KubernetesApi
 from object_stores import BUCKET, Minio, use_credentials
@@ -74,7 +74,7 @@ class EveryStore:
             except AssertionError as error:
                 self.fail("\n".join([str(error), *(node.log_tail(40) for node in nodes)]))
         for node in nodes[1:]:
-            wait_same_position(nodes[0], node, "a.db")
+            settled_position(nodes[0], node, "a.db")
         wait_until(lambda: all(member["in_sync"] for member in nodes[0].status()["election"]["members"]), 60, "all are in sync")
         nodes[0].kill()
         began = time.monotonic()

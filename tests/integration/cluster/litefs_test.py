@@ -9,7 +9,7 @@ import shutil
 import struct
 import subprocess
 
-from cases import BINARY, ROOT, ClusterCase, connect, count, fill, wait_same_position, wait_until
+from cases import BINARY, ROOT, ClusterCase, connect, count, fill, settled_position, wait_until
 from lease_stores import Consul
 from nodes import DIE_WITH_PARENT, child_of
 
@@ -85,7 +85,7 @@ class DropIn(LitefsCase):
         primary, replica = self.pair(["--replica-writes", "forward"])
         with contextlib.closing(connect(primary.path("a.db"))) as db:
             fill(db, 10)
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         path = os.path.join(self.root, "link")
         os.symlink(replica.path("a.db"), path)
         # The replica forwards the write even without a halt, so only the primary's lock shows one.

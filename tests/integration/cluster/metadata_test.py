@@ -9,7 +9,7 @@ import stat
 import subprocess
 import threading
 
-from cases import OTHER_USER, USER, ClusterCase, as_root, as_user, connect, count, fill, wait_same_position, wait_until
+from cases import OTHER_USER, USER, ClusterCase, as_root, as_user, connect, count, fill, settle, settled_position, wait_until
 from proxy import Proxy
 
 F2FS_IOC_GET_FEATURES = 0x8004F50C
@@ -65,13 +65,13 @@ def rearrange(node):
 class MetadataCase(ClusterCase):
     user = USER
 
-    def wait_same_tree(self, primary, replica):
+    def assert_same_tree(self, primary, replica):
+        settle(primary, replica)
         wanted = tree(primary)
         self.assertIsNotNone(wanted)
+        self.assertEqual(tree(replica), wanted)
         for name in wanted:
-            if wanted[name][2].startswith("-"):
-                wait_same_position(primary, replica, name)
-        wait_until(lambda: tree(replica) == wanted, 20, lambda: f"{tree(replica)} is not {wanted}\n{replica.log_tail()}")
+            self.assertEqual(replica.position(name), primary.position(name))
 
 
 class Tree(MetadataCase):
@@ -80,29 +80,29 @@ class Tree(MetadataCase):
         last = self.node("last", middle)
         for change in (populate, rearrange):
             change(primary)
-            self.wait_same_tree(primary, last)
+            self.assert_same_tree(primary, last)
             self.assertEqual(count(last.path("current.db")), 3)
 
     def test_offline_replica_catches_up_after_both_crashed(self):
         primary, replica = self.pair()
         populate(primary)
-        self.wait_same_tree(primary, replica)
+        self.assert_same_tree(primary, replica)
         replica.kill()
         rearrange(primary)
         primary.kill()
         primary.start()
         replica.start()
-        self.wait_same_tree(primary, replica)
+        self.assert_same_tree(primary, replica)
 
     def test_changes_continue_after_hot_restarts(self):
         primary = self.node("primary")
         replica = self.node("replica", primary)
         populate(primary)
-        self.wait_same_tree(primary, replica)
+        self.assert_same_tree(primary, replica)
         for node in (primary, replica):
             node.wait_worker(node.kill_worker())
         rearrange(primary)
-        self.wait_same_tree(primary, replica)
+        self.assert_same_tree(primary, replica)
 
     def test_name_changes_its_type(self):
         def make(kind, name):
@@ -117,7 +117,7 @@ class Tree(MetadataCase):
         for state in ("online", "offline"):
             for old, new in changes:
                 make(old, f"{state}_{old}_{new}")
-            self.wait_same_tree(primary, replica)
+            self.assert_same_tree(primary, replica)
             if state == "offline":
                 replica.stop()
             for old, new in changes:
@@ -125,12 +125,12 @@ class Tree(MetadataCase):
                 make(new, f"{state}_{old}_{new}")
             if state == "offline":
                 replica.start()
-            self.wait_same_tree(primary, replica)
+            self.assert_same_tree(primary, replica)
 
     def test_history_of_a_deleted_database_does_not_displace_its_successor(self):
         primary, replica = self.pair()
         create(primary, "name")
-        self.wait_same_tree(primary, replica)
+        self.assert_same_tree(primary, replica)
         replica.stop()
         for _ in range(8):
             os.unlink(primary.path("name"))
@@ -140,17 +140,18 @@ class Tree(MetadataCase):
         for end in (replica.kill, replica.stop):
             replica.start()
             replica.wait_ready()
-            self.wait_same_tree(primary, replica)
+            self.assert_same_tree(primary, replica)
             self.assertEqual(count(replica.path("name/app.db")), 3)
             end()
 
     def test_local_files_stay_with_their_directory(self):
         primary, replica = self.pair()
         create(primary, "tenant/app.db")
-        self.wait_same_tree(primary, replica)
+        self.assert_same_tree(primary, replica)
         os.mkfifo(replica.path("tenant/notes"))
         shutil.rmtree(primary.path("tenant"))
-        wait_until(lambda: os.listdir(replica.path("tenant")) == ["notes"], 20, "the database is removed")
+        settle(primary, replica)
+        self.assertTrue(os.listdir(replica.path("tenant")) == ["notes"])
         replica.stop()
         replica.start()
         replica.wait_ready()
@@ -159,7 +160,7 @@ class Tree(MetadataCase):
     def test_replica_refuses_the_changes_that_it_cannot_replicate(self):
         primary, replica = self.pair()
         populate(primary)
-        self.wait_same_tree(primary, replica)
+        self.assert_same_tree(primary, replica)
         changes = ((os.rmdir, "empty"), (os.unlink, "current.db"), (lambda path: os.rename(path, path + "2"), "empty"), (os.mkdir, "new"),
                    (lambda path: os.symlink("target", path), "new"), (lambda path: os.chmod(path, 0o501), "empty"),
                    (lambda path: os.chmod(path, 0o601), "current.db"), (lambda path: os.chown(path, 12345, -1), "empty"))
@@ -171,7 +172,7 @@ class Tree(MetadataCase):
             # An entry point that only repeats what the primary's has done still works.
             subprocess.run("mkdir -p empty && chown --reference empty empty && chmod --reference empty empty", shell=True,
                            cwd=replica.mount, check=True, timeout=30)
-        self.wait_same_tree(primary, replica)
+        self.assert_same_tree(primary, replica)
 
     def test_own_owner_of_the_root_wins(self):
         primary, replica = self.pair(["--owner", f"{OTHER_USER}:{OTHER_USER}"])
@@ -189,22 +190,22 @@ class Permissions(MetadataCase):
         for number in range(10):
             name = f"d{number}/app.db"
             create(primary, name, 0o640)
-            wait_same_position(primary, replica, name)
+            settled_position(primary, replica, name)
             self.assert_files(replica, name, (USER, USER, "-rw-r-----"))
             with as_root():
                 os.chown(primary.path(name), USER, OTHER_USER)
             os.chmod(primary.path(name), 0o600)
             insert(primary, name)
-            wait_same_position(primary, replica, name)
+            settled_position(primary, replica, name)
             self.assert_files(replica, name, (USER, OTHER_USER, "-rw-------"))
 
     def test_rename_over_a_database_brings_its_mode(self):
         primary, replica = self.pair()
         create(primary, "app.db")
-        wait_same_position(primary, replica, "app.db")
+        settled_position(primary, replica, "app.db")
         create(primary, "secret.db", 0o600, rows=5)
         os.rename(primary.path("secret.db"), primary.path("app.db"))
-        wait_same_position(primary, replica, "app.db")
+        settled_position(primary, replica, "app.db")
         self.assert_files(replica, "app.db", (USER, USER, "-rw-------"))
 
     def test_replaced_database_never_gets_the_mode_of_its_successor(self):
@@ -214,7 +215,7 @@ class Permissions(MetadataCase):
             private, public = f"private{number}.db", f"public{number}.db"
             for name, mode, rows in ((private, 0o600, 1), (public, 0o644, 2)):
                 create(primary, name, mode, rows=rows)
-                wait_same_position(primary, replica, name)
+                settled_position(primary, replica, name)
             renaming = threading.Thread(target=os.rename, args=(primary.path(public), primary.path(private)))
             renaming.start()
             wait_until(lambda name=private: os.stat(replica.path(name)).st_mode & 0o044, 20, "the new mode arrives", interval=0)
@@ -228,7 +229,7 @@ class Permissions(MetadataCase):
         for name in ("old.db", "new.db", "new/nested.db"):
             self.sluice("import", "--replace", "--name", name, source, environment={"SLUICE_URL": primary.url})
             insert(primary, name)
-        self.wait_same_tree(primary, replica)
+        self.assert_same_tree(primary, replica)
         self.assertEqual(attributes(replica.path("old.db")), (USER, USER, "-rw-r-----"))
 
     def test_user_writes_after_promotion(self):
@@ -242,7 +243,7 @@ class Permissions(MetadataCase):
         self.assert_files(second, "tenants/a/app.db", (USER, OTHER_USER, "-rw-r-----"))
         insert(second, "current.db")
         rearrange(second)
-        self.wait_same_tree(second, first)
+        self.assert_same_tree(second, first)
 
     def test_database_whose_deletion_a_promotion_undoes_keeps_its_owner(self):
         primary = self.node("primary")
@@ -277,7 +278,7 @@ class Permissions(MetadataCase):
         second, first = self.elected_pair(ttl="3s")
         first.promote()  # now both are members
         create(first, "shared/old.db")
-        self.wait_same_tree(first, second)
+        self.assert_same_tree(first, second)
         second.stop()
         create(first, "tenant/app.db", 0o640)
         os.chmod(first.path("tenant"), 0o750)
@@ -310,7 +311,7 @@ class Permissions(MetadataCase):
         second, first = self.elected_pair()
         first.promote()  # now both are members
         populate(first)
-        self.wait_same_tree(first, second)
+        self.assert_same_tree(first, second)
         second.stop()
         os.chmod(first.path("tenants/a/app.db"), 0o600)
         os.rename(first.path("empty"), first.path("renamed"))
@@ -328,11 +329,11 @@ class ReadOnlyUser(MetadataCase):
         primary, replica = self.pair()
         create(primary, "app.db")
         for rows, end in enumerate((replica.stop, replica.kill, replica.stop), 3):
-            wait_same_position(primary, replica, "app.db")
+            settled_position(primary, replica, "app.db")
             reader = self.connection_process(replica.path("app.db"), OTHER_USER)
             self.assertEqual(reader.value("SELECT count(*) FROM t"), rows)
             insert(primary, "app.db")
-            wait_same_position(primary, replica, "app.db")
+            settled_position(primary, replica, "app.db")
             self.assertEqual(reader.value("SELECT count(*) FROM t"), rows + 1)
             reader.close()
             with as_user(OTHER_USER), self.assertRaises(PermissionError):
@@ -346,7 +347,7 @@ class ReadOnlyUser(MetadataCase):
         second.promote()
         first.wait_ready()
         for rows in (3, 4):
-            wait_same_position(second, first, "app.db")
+            settled_position(second, first, "app.db")
             with as_user(OTHER_USER):
                 self.assertEqual(count(first.path("app.db")), rows)
             insert(second, "app.db")
@@ -355,7 +356,7 @@ class ReadOnlyUser(MetadataCase):
         first, second = self.elected_pair(extra=["--replica-writes", "wait"])
         shutil.copyfile(self.database_file("source.db", rows=3), first.path("app.db"))
         wait_until(lambda: first.position("app.db"), 30, "the primary captures the copy")
-        wait_same_position(first, second, "app.db")
+        settled_position(first, second, "app.db")
         second.promote()
         with as_user(OTHER_USER):
             self.assertEqual(count(second.path("app.db")), 3)
@@ -365,7 +366,7 @@ class ReadOnlyUser(MetadataCase):
         names = {"untouched.db": 3, "written.db": 4, "halted.db": 4}
         for name in names:
             create(first, name)
-            wait_same_position(first, second, name)
+            settled_position(first, second, name)
         second.stop()
         second.start()  # its databases are idle now, so each reader builds a private wal-index
         second.wait_ready()
@@ -383,7 +384,7 @@ class ReadOnlyUser(MetadataCase):
         for name, rows in names.items():
             self.assertEqual(readers[name].value("SELECT count(*) FROM t"), rows)
             insert(first, name)
-            wait_same_position(first, second, name)
+            settled_position(first, second, name)
             self.assertEqual(readers[name].value("SELECT count(*) FROM t"), rows + 1)
 
     def test_reads_while_change_sets_stream_in(self):
@@ -391,7 +392,7 @@ class ReadOnlyUser(MetadataCase):
         primary, replica = self.pair()
         writer = self.connection_process(primary.path("app.db"))
         writer.execute("PRAGMA journal_mode=wal", "PRAGMA synchronous=off", "CREATE TABLE t(n, filler)", "INSERT INTO t VALUES(0, 0)")
-        wait_same_position(primary, replica, "app.db")
+        settled_position(primary, replica, "app.db")
 
         def write():
             for _ in range(commits):
@@ -410,7 +411,7 @@ class ReadOnlyUser(MetadataCase):
     def test_client_without_a_read_only_fallback_opens_the_wal_but_cannot_write(self):
         primary, replica = self.pair()
         create(primary, "app.db")
-        wait_same_position(primary, replica, "app.db")
+        settled_position(primary, replica, "app.db")
         with open(replica.path("app.db"), "rb") as database:
             self.assertRaises(PermissionError, os.open, replica.path("app.db-wal"), os.O_RDWR)
             self.assertRaises(OSError, fcntl.ioctl, database, F2FS_IOC_GET_FEATURES, bytes(4))
@@ -418,5 +419,5 @@ class ReadOnlyUser(MetadataCase):
                 self.assertRaises(OSError, wal.write, b"x")
                 self.assertRaises(OSError, wal.truncate, 0)
                 insert(primary, "app.db")
-                wait_same_position(primary, replica, "app.db")
+                settled_position(primary, replica, "app.db")
                 self.assertIn(b"more", wal.read())

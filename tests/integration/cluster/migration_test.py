@@ -3,7 +3,7 @@
 import os
 import unittest
 
-from cases import BINARY, ClusterCase, count, wait_same_position, wait_until
+from cases import BINARY, ClusterCase, count, settled_position, wait_until
 from cluster_nodes import ClusterNode, Etcd, Loopback
 from volume_test import copy_blocks, members, write
 
@@ -29,7 +29,7 @@ class Asynchronous(ClusterCase):
             node.start()
         write(self.primary, 0)
         for node in self.nodes[1:]:
-            wait_same_position(self.primary, node, "a.db")
+            settled_position(self.primary, node, "a.db")
 
     def move(self, *nodes):
         for node in nodes:
@@ -55,7 +55,7 @@ class Asynchronous(ClusterCase):
         wait_until(lambda: len(members(leader)) == 3, 60, lambda: [node.status()["election"] for node in self.nodes])
         write(leader, 1000, rows=1)
         for node in self.nodes:
-            wait_same_position(leader, node, "a.db")
+            settled_position(leader, node, "a.db")
             self.assertEqual(count(node.path("a.db")), rows + 1)
             self.assertEqual("diverged" in node.status(), node in diverged, node.name)
 
@@ -63,7 +63,7 @@ class Asynchronous(ClusterCase):
         self.move(self.primary, self.first)
         leader = self.leader(self.nodes[:2])
         write(leader, 10)
-        wait_same_position(leader, self.second, "a.db")  # as a static replica
+        settled_position(leader, self.second, "a.db")  # as a static replica
         self.move(self.second)
         self.assert_all_are_members(20)
 
@@ -91,7 +91,7 @@ class Asynchronous(ClusterCase):
         self.first.stop()
         copy_blocks(self.primary.data, old)
         write(self.primary, 10)
-        wait_same_position(self.primary, self.second, "a.db")
+        settled_position(self.primary, self.second, "a.db")
         self.primary.stop()
         self.primary.data = old
         self.primary.start()  # takes a higher epoch than the replica has

@@ -6,7 +6,7 @@ import pathlib
 import sqlite3
 import unittest
 
-from cases import ClusterCase, connect, count, fill, wait_same_position
+from cases import ClusterCase, connect, count, fill, settled_position
 
 
 class HardLinks(ClusterCase):
@@ -70,7 +70,7 @@ class Truncation(ClusterCase):
                 target.write(content)
             self.assertRaises(sqlite3.Error, old.execute, "INSERT INTO t VALUES(1)")
             self.assertEqual(count(primary.path(name)), 7)
-            wait_same_position(primary, replica, name)
+            settled_position(primary, replica, name)
             self.assertEqual(count(replica.path(name)), 7)
 
 

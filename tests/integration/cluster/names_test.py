@@ -6,7 +6,7 @@ import os
 import shutil
 import unittest
 
-from cases import ClusterCase, as_root, connect, count, fill, wait_same_position, wait_until
+from cases import ClusterCase, as_root, connect, count, fill, settled_position, wait_until
 
 LONG = "d" * 200 + "/" + "%" * 247
 NAMES = (LONG, "e" * 255 + "/a", "n" * 220, "a %2F?x=1#y+", "line\nbreak\t\x1b[1m", "\udcff", "\udcfe", "-dash", ".dot", "x-pos")
@@ -27,7 +27,7 @@ class Names(ClusterCase):
 
         def check(rows):
             for name in NAMES:
-                wait_same_position(primary, replica, name, 10)
+                settled_position(primary, replica, name, 10)
                 self.assertEqual(count(replica.path(name)), rows)
         connections = [write(primary, name) for name in NAMES]
         check(3)
@@ -61,7 +61,7 @@ class Names(ClusterCase):
     def test_diverged_transactions_of_a_long_name(self):
         old, new = self.pair()
         write(old, LONG).close()
-        wait_same_position(old, new, LONG, 10)
+        settled_position(old, new, LONG, 10)
         new.stop()
         write(old, LONG, 3).close()
         old.stop()
@@ -69,7 +69,7 @@ class Names(ClusterCase):
         new.start()
         write(new, LONG, 10).close()
         old.start()
-        wait_same_position(new, old, LONG, 10)
+        settled_position(new, old, LONG, 10)
         reports = wait_until(lambda: json.loads(old.get("/v1/diverged")[1]), 10, "a report")
         copy = os.path.join(self.root, "copy")
         self.sluice("diverged", "export", "--url", old.url, LONG, reports[0]["id"], copy)

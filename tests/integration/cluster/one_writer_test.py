@@ -13,7 +13,7 @@ import sys
 import threading
 
 from cases import FORWARD, as_root, connect, wait_until
-from files_test import MB, FilesCase, discarded, read, wait_content, wait_same_tree, write
+from files_test import MB, FilesCase, assert_content, assert_same_tree, discarded, read, wait_content, write
 from forwarding_test import DATABASE, in_parallel
 
 
@@ -54,7 +54,7 @@ class Refusals(FilesCase):
                    "lockf": ("r+b", lambda file: fcntl.lockf(file, fcntl.LOCK_EX))}
         for name, (mode, change) in changes.items():
             write(primary.path(name), b"old")
-            wait_content(replica, name, b"old")
+            assert_content(primary, replica, name, b"old")
             with self.subTest(name), contextlib.suppress(OSError), open(replica.path(name), mode, 0) as file:
                 self.assertEqual(read(file.name), b"old")  # fills the kernel's cache
                 self.expect_error(errno.EROFS, change, file)
@@ -79,7 +79,7 @@ class Refusals(FilesCase):
             wait_until(lambda: not is_locked(second.name), 20, "the close releases the lock")
             second.write(b"two")
         self.assertEqual((read(primary.path("new")), refused(replica)), (b"Onetwo", []))
-        wait_same_tree(primary, replica)
+        assert_same_tree(primary, replica)
         self.expect_error(errno.EROFS, write, replica.path("new"), b"three", "ab")
 
     def test_program_without_its_lock_replaces_nothing(self):
@@ -87,7 +87,7 @@ class Refusals(FilesCase):
         primary, _, replica = self.linked_pair(FORWARD)
         for mode in ("w+b", "r+b"):
             write(primary.path(mode), b"old")
-            wait_content(replica, mode, b"old")
+            assert_content(primary, replica, mode, b"old")
             file = open(replica.path(mode), mode, 0)  # pylint: disable=consider-using-with
             self.expect_error(errno.EROFS, fcntl.flock, file, fcntl.LOCK_EX)
             self.assertRaises(OSError, file.truncate, 0)
@@ -124,7 +124,7 @@ class Refusals(FilesCase):
     def test_former_primary_stops_modifying_and_the_next_one_begins(self):
         former, successor, _ = nodes = self.elected_trio("--sync", "quorum")
         write(former.path("log"), b"a")
-        wait_same_tree(*nodes)
+        assert_same_tree(*nodes)
         with open(former.path("log"), "ab", 0) as log:
             log.write(b"b")
             successor.promote()
@@ -167,7 +167,7 @@ class TwoWriters(FilesCase):
         nodes = self.trio(None)
         for order in itertools.permutations(nodes):
             write(nodes[0].path("a"), b"old")
-            wait_same_tree(*nodes)
+            assert_same_tree(*nodes)
             files = [open(node.path("a"), "wb", 0) for node in reversed(order)]  # pylint: disable=consider-using-with
             for node, file in zip(order, reversed(files)):
                 file.write(node.name.encode())
@@ -187,7 +187,7 @@ class TwoWriters(FilesCase):
                     os.fsync(file.fileno())
                     file.write(versions[node][10:])
         in_parallel(replace, nodes)
-        wait_same_tree(*nodes)
+        assert_same_tree(*nodes)
         self.assertIn(read(nodes[0].path("a")), versions.values())
 
     def test_modification_fails_once_another_node_has_replaced_the_file(self):

@@ -10,7 +10,7 @@ import subprocess
 import sys
 import time
 
-from cases import BINARY, ClusterCase, Node, as_root, connect, count, fill, integrity, wait_same_position, wait_until
+from cases import BINARY, ClusterCase, Node, as_root, connect, count, fill, integrity, settled_position, wait_until
 from nodes import DIE_WITH_PARENT
 
 # Commits continuously and flushes one line per acknowledged transaction before it begins the next. After an
@@ -124,7 +124,7 @@ class Orphans(ClusterCase):
             there = ids(primary.path(name))
             self.assertTrue(committed.get(name, set()) <= there, f"{name}: acknowledged commits are missing")
             self.assertNotIn(1000, there if name == "open.db" else ())
-            wait_same_position(primary, replica, name)
+            settled_position(primary, replica, name)
             self.assertEqual(ids(replica.path(name)), there)
             self.assertEqual(integrity(replica.path(name)), "ok")
         acknowledged = normal.acknowledged()
@@ -162,7 +162,7 @@ class Orphans(ClusterCase):
             there = ids(primary.path(name))
             self.assertEqual(acknowledged - there, set(), f"{name}: acknowledged commits are missing")
             self.assertEqual(integrity(primary.path(name)), "ok")
-            wait_same_position(primary, replica, name)
+            settled_position(primary, replica, name)
             self.assertEqual(ids(replica.path(name)), there)
             primary.verify(name)
         for _, writer in writers:
@@ -181,7 +181,7 @@ class Orphans(ClusterCase):
     def test_replica_readers_are_fenced(self):
         primary, replica = self.pair()
         wal_database(primary, "a.db")
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         idle = connect(replica.path("a.db"))
         self.addCleanup(idle.close)
         idle.execute("SELECT count(*) FROM t").fetchone()
@@ -195,7 +195,7 @@ class Orphans(ClusterCase):
         else:  # the connection has only the dead mount's cached pages
             with contextlib.suppress(sqlite3.DatabaseError):
                 self.assertEqual(idle.execute("SELECT count(*) FROM t").fetchone(), (1,))
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         self.assertEqual(count(replica.path("a.db")), 21)
 
     @as_root()

@@ -6,7 +6,7 @@ import shutil
 import signal
 import sqlite3
 
-from cases import ClusterCase, as_root, connect, fill, wait_same_position, wait_until
+from cases import ClusterCase, as_root, connect, fill, settled_position, wait_until
 
 PLAIN = ("--io", "plain")
 
@@ -35,7 +35,7 @@ class PlainPath(ClusterCase):
         self.addCleanup(db.close)
         db.execute("PRAGMA journal_mode=WAL")
         fill(db, 100)
-        wait_same_position(primary, replica, "app.db")
+        settled_position(primary, replica, "app.db")
         return primary, replica, db
 
     def test_wal_index_process_is_replaced_after_a_crash(self):
@@ -52,7 +52,7 @@ class PlainPath(ClusterCase):
             db.execute("INSERT INTO t(text) VALUES(?)", (f"after kill {round_number}",))
             seen += 1
             wait_until(lambda want=seen: reader.execute("SELECT count(*) FROM t").fetchone()[0] == want, 20, "the reader sees it")
-        wait_same_position(primary, replica, "app.db")
+        settled_position(primary, replica, "app.db")
         self.assertEqual(replica.status()["primary"]["resyncs"], 0)
         self.assertEqual(reader.execute("PRAGMA integrity_check").fetchone()[0], "ok")
         replica.verify("app.db")
@@ -68,7 +68,7 @@ class PlainPath(ClusterCase):
             wait_until(lambda: not os.path.exists(f"/proc/{helper}/exe"), 20, "the helper ends")
         db.execute("INSERT INTO t(text) VALUES('meanwhile')")
         replica.start()
-        wait_same_position(primary, replica, "app.db")
+        settled_position(primary, replica, "app.db")
         replica.verify("app.db")
         reader.close()
         db.close()
@@ -108,7 +108,7 @@ class PlainPath(ClusterCase):
                 wait_until(lambda r=reader, n=round_number: r.execute("SELECT count(*) FROM t").fetchone()[0] == 10 + n, 60,
                            "readers that stay see it")
             for number in range(0, count, 7):
-                wait_same_position(primary, replica, f"{number}.db")
+                settled_position(primary, replica, f"{number}.db")
                 reader = sqlite3.connect(f"file:{replica.path(f'{number}.db')}?mode=ro", uri=True)
                 self.assertEqual(reader.execute("SELECT count(*) FROM t").fetchone()[0], 10 + round_number)
                 self.assertEqual(reader.execute("PRAGMA integrity_check").fetchone()[0], "ok")

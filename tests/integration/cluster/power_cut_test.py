@@ -8,8 +8,8 @@ import pathlib
 import subprocess
 import unittest
 
-from cases import FORWARD, ClusterCase, as_root, connect, count, fill, wait_same_position, wait_until
-from files_test import FilesCase, discarded, read, shell, wait_content, wait_same_tree, write
+from cases import FORWARD, ClusterCase, as_root, connect, count, fill, settled_position, wait_until
+from files_test import FilesCase, assert_same_tree, discarded, read, shell, wait_content, write
 from loop_disk import LoopDisk
 from volume_test import SHORT_LOG
 
@@ -42,7 +42,7 @@ class PowerCut(ClusterCase):
     def assert_restarts_with(self, name, expected):
         self.primary.start()
         self.assertEqual(count(self.primary.path(name)), expected, name)
-        wait_same_position(self.primary, self.replica, name)
+        settled_position(self.primary, self.replica, name)
         self.assertEqual(count(self.replica.path(name)), expected, name)
 
     def test_commit_survives_with_a_rescan_marker(self):
@@ -195,7 +195,7 @@ class FilesOnDisk(FilesCase):
             fill(db, 1, start=100)
         node.position("app.db")
         replica = self.node("replica", node)
-        wait_same_position(node, replica, "app.db")  # I2: the commit is durable
+        settled_position(node, replica, "app.db")  # I2: the commit is durable
         self.cut_power(node)
         self.assertEqual(self.on_disk(node, "upload"), b"photo")
 
@@ -230,7 +230,7 @@ class DamagedFiles(FilesCase):
     def test_static_primary_reports_the_file_and_publishes_nothing(self):
         primary, replica = self.pair()
         shell(primary, "for name in emptied torn grown hidden; do echo good >$name; done")
-        wait_same_tree(primary, replica)
+        assert_same_tree(primary, replica)
         self.damage(primary, {"emptied": b"", "torn": b"go\0\0\0", "grown": b"good\nmore", "hidden": bytes(5)})
         with as_root():  # only its place after the manifest's last sync makes this file suspect
             os.utime(f"{primary.data}/fs/hidden", ns=(0, os.stat(replica.path("hidden")).st_mtime_ns))
@@ -242,7 +242,7 @@ class DamagedFiles(FilesCase):
         primary.start()
         self.assertEqual(([read(replica.path(name)) for name in ("emptied", "torn", "hidden")], discarded(replica)), ([b"good\n"] * 3, {}))
         shell(primary, f"cp {replica.path('emptied')} {replica.path('hidden')} .; touch torn")
-        wait_same_tree(primary, replica)
+        assert_same_tree(primary, replica)
         self.assertEqual((self.problems(primary), discarded(replica)), ({}, {"torn": b"good\n"}))
 
     def test_change_after_a_clean_stop_is_a_new_version_despite_a_reboot(self):
@@ -260,7 +260,7 @@ class DamagedFiles(FilesCase):
         wait_until(lambda: len(nodes[0].status()["election"]["members"]) == 3, 30, "all nodes are members")
         for node in nodes:
             write(node.path(node.name), b"good")
-        wait_same_tree(nodes[2], *nodes[:2])
+        assert_same_tree(nodes[2], *nodes[:2])
         for node in nodes:
             node.suspend()
         for node in nodes:
@@ -274,7 +274,7 @@ class DamagedFiles(FilesCase):
         late.start()
         late.wait_ready()
         late.promote()
-        wait_same_tree(late, *early)
+        assert_same_tree(late, *early)
         for node in nodes:
             node.wait_ready()
             self.assertEqual([read(node.path(other.name)) for other in nodes], [b"good"] * 3, node.name)

@@ -6,7 +6,7 @@ import os
 import sqlite3
 import threading
 
-from cases import ClusterCase, connect, integrity, wait_same_position, wait_until
+from cases import ClusterCase, connect, integrity, settled_position, wait_until
 
 TABLE = "CREATE TABLE IF NOT EXISTS t(n INTEGER PRIMARY KEY, pad)"
 
@@ -95,7 +95,7 @@ class Quorum(ClusterCase):
                 return False
 
         wait_until(commit, 60, "a commit succeeds again")
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         self.assertEqual(numbers(replica.path("a.db")), {1, 3})
 
     def pair_with_a_database(self):
@@ -105,7 +105,7 @@ class Quorum(ClusterCase):
         db = connect(primary.path("app.db"))
         self.addCleanup(db.close)
         db.execute(TABLE)
-        wait_same_position(primary, replica, "app.db")
+        settled_position(primary, replica, "app.db")
         return db, replica
 
     @staticmethod

@@ -9,7 +9,7 @@ import urllib.request
 from pathlib import Path
 
 from backup_case import FAST, BackupCase, add_rows, dump, now
-from cases import BINARY, ROOT, wait_same_position, wait_until
+from cases import BINARY, ROOT, settled_position, wait_until
 from cluster_nodes import ClusterNode, Etcd, Loopback
 
 GOLDEN = Path(__file__).resolve().parents[2] / "golden"
@@ -82,7 +82,7 @@ class Version01(GoldenCase):
         crashed.wait_primary()
         self.assertNotIn("discarded", lagging.log_tail(), "the page checksums of a clean stop are valid")
         for name, position in self.expected["positions"].items():
-            self.assertEqual(wait_same_position(crashed, lagging, name), position)
+            self.assertEqual(settled_position(crashed, lagging, name), position)
         lagging.wait_ready()
         for node in nodes:
             self.assertEqual(describe(node.mount), self.expected["tree"])
@@ -90,7 +90,7 @@ class Version01(GoldenCase):
             node.verify("app.db")
 
         content = add_rows(crashed.path("app.db"))
-        wait_same_position(crashed, lagging, "app.db")
+        settled_position(crashed, lagging, "app.db")
         self.sync(crashed)
         self.assertEqual(self.restored(), content)
         # A node repairs most files that it cannot read, so the content alone would not show a changed format.

@@ -12,7 +12,7 @@ import subprocess
 import sys
 import time
 
-from cases import FORWARD, OTHER_USER, ClusterCase, as_root, as_user, connect, count, fill, integrity, wait_same_position, wait_until
+from cases import FORWARD, OTHER_USER, ClusterCase, as_root, as_user, connect, count, fill, integrity, settled_position, wait_until
 from connection_process import PAUSED, ConnectionProcess, pausing_client
 from handoff_test import HandoffCase, tc
 from proxy import Proxy
@@ -54,7 +54,7 @@ class RenameCase(ClusterCase):
 
     def assert_replicated(self, primary, replica, rows):
         for name in rows:
-            wait_same_position(primary, replica, name)
+            settled_position(primary, replica, name)
         self.assert_has(primary, rows)
         self.assert_has(replica, rows)
         self.assertEqual(replica.list_data("lost+found"), [])
@@ -133,7 +133,7 @@ class Connected(RenameCase):
     def test_replica_always_has_one_of_the_names(self):
         names = [f"{n}.db" for n in range(21)]
         self.rename(self.primary, "a.db", names[0])
-        wait_same_position(self.primary, self.replica, names[0])
+        settled_position(self.primary, self.replica, names[0])
         for old, new in zip(names, names[1:]):
             self.insert(self.primary, old)
             self.rename(self.primary, old, new)
@@ -150,9 +150,9 @@ class Connected(RenameCase):
 
     def test_partial_replica_gets_and_loses_a_database_that_crosses_its_filter(self):
         edge = self.node("edge", self.primary, ["--databases", "[ac].db"])
-        wait_same_position(self.primary, edge, "a.db")
+        settled_position(self.primary, edge, "a.db")
         self.rename(self.primary, "a.db", "x.db", "b.db", "c.db")
-        wait_same_position(self.primary, edge, "c.db")
+        settled_position(self.primary, edge, "c.db")
         self.assert_has(edge, {"c.db": ROWS + 1})
 
     def test_replica_that_was_stopped_catches_up_without_pages(self):
@@ -191,7 +191,7 @@ class Connected(RenameCase):
         os.chmod(self.primary.path(""), 0o777)
         os.mkdir(self.primary.path("private"), 0o700)
         self.rename(self.primary, "a.db", "private/a.db")
-        wait_same_position(self.primary, self.replica, "private/a.db")
+        settled_position(self.primary, self.replica, "private/a.db")
         self.replica.stop()
         self.insert(self.primary, "private/a.db")
         self.rename(self.primary, "private/a.db", "private/c.db", "b.db", "private/a.db")  # the replica needs a snapshot
@@ -276,14 +276,14 @@ class Failover(RenameCase):
         primary, replica = self.pair()
         self.create(primary, "a.db", 1)
         self.rename(primary, "a.db", "c.db")
-        wait_same_position(primary, replica, "c.db")
+        settled_position(primary, replica, "c.db")
         os.unlink(primary.path("c.db"))
         self.assert_has(replica, {})
         self.undo_a_lost_rename(primary, replica)
 
     def undo_a_lost_rename(self, primary, replica):
         self.create(primary, "a.db")
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         replica.stop()
         self.rename(primary, "a.db", "c.db")
         primary.stop()
@@ -326,11 +326,11 @@ class Failover(RenameCase):
         self.addCleanup(link.close)
         replica = self.node("replica", extra=["--primary-url", f"http://127.0.0.1:{link.port}"])
         self.create(primary, "tenant0/a.db", 1)
-        wait_same_position(primary, replica, "tenant0/a.db")
+        settled_position(primary, replica, "tenant0/a.db")
         link.recording = bytearray()
         for old, new in ((f"tenant{n}", f"tenant{n + 1}") for n in range(9)):
             self.rename(primary, old, new)
-            wait_same_position(primary, replica, f"{new}/a.db")
+            settled_position(primary, replica, f"{new}/a.db")
             updates = bytes(link.recording).split(b"SLM1")[1:]
             first = next(update for update in updates if re.search(new.encode() + b"[^/]", update))
             self.assertIn(f"{old}/a.db{new}/a.db".encode(), first)  # the two names of a listed rename
@@ -345,8 +345,8 @@ class Failover(RenameCase):
         self.create(primary, "b.db", ROWS + 1)
         with as_root():
             os.chown(primary.path("a.db"), OTHER_USER, OTHER_USER)
-        wait_same_position(primary, replica, "a.db")
-        wait_same_position(primary, replica, "b.db")
+        settled_position(primary, replica, "a.db")
+        settled_position(primary, replica, "b.db")
         before = os.stat(replica.path("b.db"))
         replica.stop()
         with as_root():
@@ -385,7 +385,7 @@ class LeftoverWal(RenameCase):
         for copy in copies:
             shutil.copy2(copy, primary.mount)
         self.assertEqual(count(primary.path("a.db")), 2)
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         self.assertEqual(count(replica.path("a.db")), 2)
 
     def test_wal_of_a_removed_database_is_not_applied_to_its_successor(self):
@@ -415,7 +415,7 @@ class LeftoverWal(RenameCase):
             else:
                 self.create(replica, "new/" + name, 300, mode)
         for name in names:
-            wait_same_position(primary, replica, "new/" + name)
+            settled_position(primary, replica, "new/" + name)
         for node in (primary, replica):
             self.assert_has(node, {"new/" + name: 300 for name in names})
 
@@ -472,7 +472,7 @@ class AfterRestart(RenameCase):
         primary, replica = self.pair()
         for name, rows in (("live.db", 5), ("new.db", 1)):
             self.create(primary, name, rows)
-            wait_same_position(primary, replica, name)
+            settled_position(primary, replica, name)
         replica.stop()
         primary.kill()
         primary.start()
@@ -512,7 +512,7 @@ class DuringCommits(RenameCase):
 
     def assert_usable(self, name, allowed_rows):
         self.insert(self.primary, name)
-        wait_same_position(self.primary, self.replica, name)
+        settled_position(self.primary, self.replica, name)
         for node in (self.primary, self.replica):
             self.assertIn(count(node.path(name)) - 1, allowed_rows, name)
             self.assertEqual(integrity(node.path(name)), "ok")
@@ -524,7 +524,7 @@ class DuringCommits(RenameCase):
             live = f"{number}/live/a.db"
             self.create(self.primary, live, 1, journal_mode)
             self.create(self.primary, f"{number}/new/a.db", 500, journal_mode)
-            wait_same_position(self.primary, self.replica, live)
+            settled_position(self.primary, self.replica, live)
             writer = (self.primary, self.replica)[number % 2]
             rows = 1 + self.commit_during_renames(writer, live, number % 12 * 0.0003, [f"{number}/{name}" for name in renames])
             if moved_to:

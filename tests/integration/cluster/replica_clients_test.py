@@ -6,7 +6,7 @@ import os
 import sqlite3
 import struct
 
-from cases import ClusterCase, connect, count, fill, wait_same_position, wait_until
+from cases import ClusterCase, connect, count, fill, settled_position, wait_until
 
 IN_MODIFY = 2
 EVENT = struct.Struct("iIII")  # struct inotify_event, without the name
@@ -46,7 +46,7 @@ class Watchers(ClusterCase):
         for mode in ("wal", "delete"):
             name = f"sub/{mode}.db"
             db = self.writer(primary, name, mode)
-            wait_same_position(primary, replica, name)
+            settled_position(primary, replica, name)
             watches = {"": Watch(self, replica.path(name + "-pos")), f"{mode}.db-pos": Watch(self, replica.path("sub"))}
             for rows in (6, 11, 16):
                 for _ in range(5):
@@ -81,14 +81,14 @@ class RollbackSettings(ClusterCase):
         self.db = connect(self.primary.path("a.db"))
         self.addCleanup(self.db.close)
         fill(self.db, 10)
-        wait_same_position(self.primary, self.replica, "a.db")
+        settled_position(self.primary, self.replica, "a.db")
 
     def test_connection_follows_the_primary_after_a_refused_journal_mode(self):
         for rows, mode in enumerate(("DELETE", "TRUNCATE", "PERSIST"), 11):
             reader = self.connection_process(self.replica.path("a.db"), timeout=0.1)
             self.assertRaises(sqlite3.OperationalError, reader.execute, f"PRAGMA journal_mode={mode}")
             self.db.execute("INSERT INTO t(text) VALUES('new')")
-            wait_same_position(self.primary, self.replica, "a.db")
+            settled_position(self.primary, self.replica, "a.db")
             self.assertEqual(reader.value("SELECT count(*) FROM t"), rows)
 
     def test_single_process_settings_fail_on_the_replica_and_work_on_an_export(self):
@@ -100,5 +100,5 @@ class RollbackSettings(ClusterCase):
                 self.connection_process(f"file:{self.replica.path('a.db')}?{option}", timeout=0.1).execute(*statements)
             self.assertEqual(self.connection_process(f"file:{copy}?{option}").execute(*statements), [(10,)])
         fill(self.db, 10, 10)
-        wait_same_position(self.primary, self.replica, "a.db")
+        settled_position(self.primary, self.replica, "a.db")
         self.assertEqual(count(self.replica.path("a.db")), 20)

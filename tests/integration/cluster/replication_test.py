@@ -5,7 +5,7 @@ import sqlite3
 import threading
 import unittest
 
-from cases import ClusterCase, as_root, connect, count, fill, integrity, wait_same_position, wait_until
+from cases import ClusterCase, as_root, connect, count, fill, integrity, settled_position, wait_until
 
 
 class TwoNodes(ClusterCase):
@@ -20,7 +20,7 @@ class TwoNodes(ClusterCase):
                 self.assertEqual(db.execute(f"PRAGMA journal_mode={mode}").fetchone()[0], mode)
                 fill(db, 200)
                 db.execute("DELETE FROM t WHERE id % 3 = 0")
-                wait_same_position(primary, replica, name)
+                settled_position(primary, replica, name)
                 self.assertEqual(count(replica.path(name)), count(primary.path(name)))
                 self.assertEqual(integrity(replica.path(name)), "ok")
 
@@ -29,7 +29,7 @@ class TwoNodes(ClusterCase):
         db = connect(primary.path("a.db"))
         self.addCleanup(db.close)
         fill(db, 10)
-        position = wait_same_position(primary, replica, "a.db")
+        position = settled_position(primary, replica, "a.db")
         self.assertRegex(position, r"^[0-9a-f]{16}/[0-9a-f]{16}$")
         self.assertFalse(os.path.exists(primary.path(".primary")))
         with open(replica.path(".primary"), encoding="ascii") as file:
@@ -45,7 +45,7 @@ class TwoNodes(ClusterCase):
         with open(source, "rb") as a, open(primary.path("copied.db"), "wb") as b:
             b.write(a.read())
         wait_until(lambda: primary.position("copied.db"), 30, "the copied file is a database")
-        wait_same_position(primary, replica, "copied.db")
+        settled_position(primary, replica, "copied.db")
         self.assertEqual(count(replica.path("copied.db")), 500)
         out = os.path.join(self.root, "out.db")
         with open(replica.path("copied.db"), "rb") as a, open(out, "wb") as b:
@@ -62,13 +62,13 @@ class TwoNodes(ClusterCase):
             file.write(content)
             file.truncate(pages * 65536)
         wait_until(lambda: primary.position("big.db"), 60, "the file is captured")
-        wait_same_position(primary, replica, "big.db", 60)
+        settled_position(primary, replica, "big.db", 60)
         for number, mode in enumerate(("delete", "wal")):
             db = connect(primary.path("big.db"))
             db.execute(f"PRAGMA journal_mode={mode}")
             fill(db, 5000, start=5000 * (number + 1))
             db.close()
-            wait_same_position(primary, replica, "big.db")
+            settled_position(primary, replica, "big.db")
         self.assertEqual(count(replica.path("big.db")), 10005)
         for node in (primary, replica):
             self.sluice("verify", "--url", node.url, "big.db")
@@ -78,7 +78,7 @@ class TwoNodes(ClusterCase):
         db = connect(primary.path("a.db"))
         self.addCleanup(db.close)
         fill(db, 10)
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         status = primary.status()
         self.assertEqual(status["role"], "primary")
         self.assertEqual(status["databases"][0]["journal_mode"], "rollback")
@@ -105,7 +105,7 @@ class ReplicaWrites(ClusterCase):
         self.addCleanup(db.close)
         db.execute(f"PRAGMA journal_mode={mode}")
         fill(db, 10)
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         return primary, replica, db
 
     def test_reject_wal(self):
@@ -128,7 +128,7 @@ class ReplicaWrites(ClusterCase):
             reader.execute("INSERT INTO t VALUES(1000, 'no')")
         self.assertEqual(reader.execute("SELECT count(*) FROM t").fetchone()[0], 10)
         db.execute("INSERT INTO t VALUES(1000, 'yes')")
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         self.assertEqual(reader.execute("SELECT count(*) FROM t").fetchone()[0], 11)
         for forbidden in (lambda: os.unlink(replica.path("a.db")),
                           lambda: os.rename(replica.path("a.db"), replica.path("b.db")),
@@ -143,7 +143,7 @@ class ReplicaWrites(ClusterCase):
         with self.assertRaisesRegex(sqlite3.OperationalError, "database is locked"):
             writer.execute("INSERT INTO t VALUES(1000, 'later')")
         db.execute("INSERT INTO t VALUES(1000, 'now')")
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         self.assertEqual(writer.execute("SELECT count(*) FROM t").fetchone()[0], 11)
 
     def test_waiting_writer_cannot_commit_during_shutdown(self):
@@ -182,18 +182,18 @@ class Restarts(ClusterCase):
         self.addCleanup(db.close)
         db.execute("PRAGMA journal_mode=wal")
         fill(db, 100)
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         replica.stop()
         fill(db, 100, start=100)
         replica.start()
         replica.wait_ready()
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         replica.kill()
         self.assertRaises(OSError, os.listdir, replica.mount)
         fill(db, 100, start=200)
         replica.start()
         replica.wait_ready()
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         self.assertEqual(count(replica.path("a.db")), 300)
         self.assertIn(b'"ok":true', replica.verify("a.db"))
 
@@ -204,7 +204,7 @@ class Restarts(ClusterCase):
             db.execute(f"PRAGMA journal_mode={mode}")
             fill(db, 50)
             db.close()
-        before = {mode: wait_same_position(primary, replica, mode + ".db") for mode in ("wal", "delete")}
+        before = {mode: settled_position(primary, replica, mode + ".db") for mode in ("wal", "delete")}
         primary.stop()
         # With the daemon stopped the backing tree is plain SQLite.
         with as_root():
@@ -216,7 +216,7 @@ class Restarts(ClusterCase):
             db = connect(primary.path(mode + ".db"))
             fill(db, 50, start=50)
             db.close()
-            wait_same_position(primary, replica, mode + ".db")
+            settled_position(primary, replica, mode + ".db")
             self.assertEqual(count(replica.path(mode + ".db")), 100)
 
     def test_late_replica_gets_everything(self):
@@ -228,7 +228,7 @@ class Restarts(ClusterCase):
         replica = self.node("replica", primary)
         replica.wait_ready()
         for n in range(5):
-            wait_same_position(primary, replica, f"{n}.db")
+            settled_position(primary, replica, f"{n}.db")
             self.assertEqual(count(replica.path(f"{n}.db")), 100)
 
     def test_replica_directory_becomes_a_primary(self):
@@ -238,7 +238,7 @@ class Restarts(ClusterCase):
             db.execute(f"PRAGMA journal_mode={mode}")
             fill(db, 50)
             db.close()
-        positions = {mode: wait_same_position(primary, replica, mode + ".db") for mode in ("wal", "delete")}
+        positions = {mode: settled_position(primary, replica, mode + ".db") for mode in ("wal", "delete")}
         primary.stop()
         replica.stop()
         replica.primary_url = None
@@ -254,7 +254,7 @@ class Restarts(ClusterCase):
         primary.start()
         primary.wait_ready()
         for mode in positions:
-            wait_same_position(replica, primary, mode + ".db")
+            settled_position(replica, primary, mode + ".db")
             self.assertEqual(count(primary.path(mode + ".db")), 100)
         self.assertEqual(primary.list_data("lost+found"), [])
 

@@ -9,7 +9,7 @@ import subprocess
 import sys
 import unittest
 
-from cases import BINARY, ROOT, USER, ClusterCase, connect, count, wait_same_position, wait_until
+from cases import BINARY, ROOT, USER, ClusterCase, connect, count, settled_position, wait_until
 from file_sets_test import CHANGED, FileSetCase, content, copy_by_rename, read
 
 
@@ -20,7 +20,7 @@ def change(rows):
 class RestoreCase(FileSetCase):
     def replicated(self, name, mode):
         self.create(self.primary.path(name), mode)
-        wait_same_position(self.primary, self.replica, name)
+        settled_position(self.primary, self.replica, name)
 
     def read_copy(self, name):
         return read(shutil.copyfile(self.primary.path(name), self.outside(f"copy{next(self.exports)}")))

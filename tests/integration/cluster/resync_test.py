@@ -7,7 +7,7 @@ import sqlite3
 import threading
 import unittest
 
-from cases import ClusterCase, as_root, connect, count, fill, integrity, wait_same_position, wait_until
+from cases import ClusterCase, as_root, connect, count, fill, integrity, settled_position, wait_until
 
 SHORT_LOG = ("--set", "data.log-segment=64KiB", "--retention-bytes", "64KiB", "--set", "data.retention-monitor-interval=100ms")
 PAGE = 4096
@@ -41,7 +41,7 @@ class Resync(ClusterCase):
         self.addCleanup(db.close)
         db.execute("PRAGMA journal_mode=wal")
         fill(db, 60000)
-        txid = wait_same_position(primary, replica, "a.db").split("/")[0]
+        txid = settled_position(primary, replica, "a.db").split("/")[0]
         replica.stop()  # a clean stop checkpoints the WAL
         with as_root():
             size = os.path.getsize(os.path.join(replica.data, "fs", "a.db"))
@@ -71,7 +71,7 @@ class Resync(ClusterCase):
         try:
             for n in range(60000, 60100):
                 db.execute("INSERT INTO t VALUES(?, 'more')", (n,))
-            wait_same_position(primary, replica, "a.db")
+            settled_position(primary, replica, "a.db")
         finally:
             stop.set()
             reading.join()
@@ -88,7 +88,7 @@ class Resync(ClusterCase):
         db = connect(primary.path("a.db"))
         self.addCleanup(db.close)
         fill(db, 3000)
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         wait_until(lambda: "scrub" in replica.status()["databases"][0], 30, "a scrub ended")
         self.flip(replica, 9)
         wait_until(lambda: replica.status()["databases"][0].get("scrub", {}).get("bad_total", 0) > 0, 30, "the scrub finds it")
@@ -97,7 +97,7 @@ class Resync(ClusterCase):
         self.assertEqual(integrity(replica.path("a.db")), "ok")
         self.assertLess(replica.bytes_received(), 8 * PAGE, "more than the damaged page")
         db.execute("INSERT INTO t VALUES(99999, 'x')")
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
 
     def flip(self, replica, *pages):
         """While it is down: a page that is in the WAL, too, is read from there."""
@@ -114,7 +114,7 @@ class Resync(ClusterCase):
         db = connect(primary.path("a.db"))
         self.addCleanup(db.close)
         fill(db, 3000)
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         self.flip(replica, 2, 9, 30)
         self.sluice("verify", "a.db", "--url", replica.url, code=1)
         out, _ = self.sluice("verify", "--repair", "a.db", "--url", replica.url)

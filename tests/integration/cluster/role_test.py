@@ -8,7 +8,7 @@ import subprocess
 import threading
 import unittest
 
-from cases import BINARY, ClusterCase, as_root, connect, fill, integrity, script_command, wait_until
+from cases import BINARY, ClusterCase, as_root, connect, fill, integrity, script_command, settled_position, wait_until
 from nodes import DIE_WITH_PARENT, IO_PATH, Node, TestFailure, detach, fill_disk, is_mounted, small_disk
 
 ROLE_NODE = os.environ.get("SLUICE_ROLE_NODE", "")
@@ -110,19 +110,14 @@ class RoleCase(ClusterCase):
         two = self.role_node("two", one, writes)
         two.wait_ready()
         for database in self.DATABASES:
-            self.wait_same(one, two, database)
+            settled_position(one, two, database)
         return one, two
-
-    def wait_same(self, one, two, database, seconds=60):
-        wait_until(lambda: one.position(database) == two.position(database) != "", seconds,
-                   lambda: f"{database}: {one.name} at {one.position(database)}, {two.name} at {two.position(database)}\n"
-                           f"{one.log_tail()}\n{two.log_tail()}")
 
     def hand_over(self, old, new, epoch):
         """Performs a handoff between two running nodes, as an election would."""
         took = [old.tell("stop 5000")]
         for database in self.DATABASES:
-            self.wait_same(old, new, database)
+            settled_position(old, new, database)
         took.append(new.tell(f"lead {epoch}"))
         took.append(old.follow(new, epoch))
         return took
@@ -137,7 +132,7 @@ class RoleCase(ClusterCase):
     def expect_all(self, nodes, writers):
         """Every acknowledged row is there once, on both; the databases are sound and equal."""
         for database in self.DATABASES:
-            self.wait_same(*nodes, database)
+            settled_position(*nodes, database)
             rows = self.rows(nodes[0], database)
             self.assertEqual(rows, self.rows(nodes[1], database))
             for writer, done in writers.get(database, []):
@@ -178,7 +173,7 @@ class Roles(RoleCase):
             os.unlink(filler)
         change.join(30)
         self.assertFalse(change.is_alive())
-        self.wait_same(two, one, "wal.db")
+        settled_position(two, one, "wal.db")
         self.assertEqual(reader.execute("SELECT count(*) FROM t").fetchone(), (1,))
         filler = fill_disk(data)
         with self.assertRaisesRegex(TestFailure, "is full: this node cannot lead"):
@@ -235,7 +230,7 @@ class Roles(RoleCase):
             writer = Client(self, "write", two, database, "after")
             writer.wait_more()
             writer.end()
-            self.wait_same(one, two, database)
+            settled_position(one, two, database)
             self.assertEqual(set(name for name, _ in self.rows(one, database)), {"after"})
             self.assertEqual(integrity(one.path(database)), "ok")
 
@@ -280,7 +275,7 @@ class Roles(RoleCase):
         on_two.wait_more(50)
         self.assertEqual(reader.execute("SELECT count(*) FROM t").fetchone()[0], seen)
         on_two.end()
-        self.wait_same(one, two, "wal.db")
+        settled_position(one, two, "wal.db")
         # The reader prevents a full checkpoint, so the former primary's WAL is retained.
         with as_root():
             self.assertTrue(os.path.exists(os.path.join(one.data, "state", "retained-wal-wal.db")))
@@ -304,14 +299,14 @@ class Roles(RoleCase):
             db = connect(one.path(database))
             fill(db, 10)
             db.close()
-            self.wait_same(one, two, database)
+            settled_position(one, two, database)
             index = open(two.path(database + "-shm"), "rb")  # pylint: disable=consider-using-with
             self.addCleanup(close_fenced, index)
             fcntl.lockf(index, fcntl.LOCK_SH, 1, byte)
         with connect(one.path("checkpoint.db")) as db:
             fill(db, 10, start=10)  # the lock keeps these rows in the replica's WAL
         db.close()
-        self.wait_same(one, two, "checkpoint.db")
+        settled_position(one, two, "checkpoint.db")
         one.kill()
         two.tell("lead 2")
         other.execute("SELECT count(*) FROM t")  # connections to other databases are not fenced
@@ -335,12 +330,12 @@ class Roles(RoleCase):
         self.addCleanup(detach, two.data)
         self.addCleanup(two.close)
         two.start()
-        self.wait_same(one, two, "a.db")
+        settled_position(one, two, "a.db")
         reader = connect(two.path("a.db"))
         reader.execute("BEGIN")
         reader.execute("SELECT count(*) FROM t").fetchone()
         fill(db, 50_000, start=10)  # the open read transaction keeps these rows in the replica's WAL
-        self.wait_same(one, two, "a.db")
+        settled_position(one, two, "a.db")
         filler = fill_disk(two.data, leave=2 << 20)
         reader.execute("COMMIT")
         with self.assertRaisesRegex(TestFailure, "No space left"):

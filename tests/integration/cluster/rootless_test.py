@@ -5,7 +5,7 @@ import shutil
 import stat
 import subprocess
 
-from cases import BINARY, ROOT, ClusterCase, Node, wait_until
+from cases import BINARY, ROOT, ClusterCase, Node, settle, wait_until
 
 USER = 65534
 EVERYBODY = stat.S_IROTH | stat.S_IWOTH
@@ -46,12 +46,6 @@ class Rootless(ClusterCase):
     def txid(self, node):
         return node.status()["databases"][0]["txid"]
 
-    def wait_same(self, primary, replica):
-        def same():
-            mine, theirs = primary.status()["databases"], replica.status()["databases"]
-            return mine and theirs and mine[0]["checksum"] == theirs[0].get("applied_checksum")
-        wait_until(same, 30, "the replica follows")
-
     def test_replica_forwards_owners_that_it_cannot_set(self):
         token = ["--token-file", self.file("token", "secret")]  # the nodes have different users
         primary = self.node("primary", extra=token)
@@ -66,9 +60,9 @@ class Rootless(ClusterCase):
         def attributes(node):
             found = os.stat(os.path.join(node.data, "fs/tenant/app.db"))
             return found.st_uid, found.st_gid, stat.S_IMODE(found.st_mode)
-        wait_until(lambda: os.path.exists(last.path("tenant/app.db")) and attributes(last) == (12, 34, 0o440), 30, "the owner")
-        # A replica serves its followers from its log, which has a new database before the mount does.
-        wait_until(lambda: os.path.exists(os.path.join(middle.data, "fs/tenant/app.db")), 30, "the file on the middle node")
+        primary.token = middle.token = last.token = "secret"
+        settle(primary, middle, last)
+        self.assertEqual(attributes(last), (12, 34, 0o440))
         self.assertEqual(attributes(middle), (USER, USER, 0o600))
         self.assertEqual(self.sqlite(middle.path("tenant/app.db"), "SELECT count(*) FROM t"), "100")
 
@@ -85,13 +79,13 @@ class Rootless(ClusterCase):
         for mode in ("WAL", "DELETE", "WAL"):
             self.sqlite(database, f"PRAGMA journal_mode={mode}; CREATE TABLE IF NOT EXISTS t(x); INSERT INTO t VALUES('{mode}')")
         wait_until(lambda: primary.status()["databases"], 10, "the database is known")
-        self.wait_same(primary, replica)
+        settle(primary, replica)
         self.assertEqual(self.sqlite(replica.path("app.db"), "SELECT group_concat(x, ' ') FROM t"), "WAL DELETE WAL")
         # A node that was killed leaves a dead mount that its user can take away.
         primary.kill()
         primary.start()
         self.sqlite(database, "INSERT INTO t VALUES('again')")
-        self.wait_same(primary, replica)
+        settle(primary, replica)
         self.assertEqual(self.sqlite(replica.path("app.db"), "SELECT count(*) FROM t; PRAGMA integrity_check"), "4\nok")
         replica.stop()
         primary.stop()

@@ -3,7 +3,7 @@
 import contextlib
 import sqlite3
 
-from cases import ClusterCase, connect, wait_same_position
+from cases import ClusterCase, connect, settled_position
 
 FILL = "WITH RECURSIVE s(i) AS (VALUES(1) UNION ALL SELECT i + 1 FROM s WHERE i < {0}) INSERT INTO big SELECT randomblob(3000) FROM s"
 OVERWRITE = "UPDATE big SET x = randomblob(3000) WHERE rowid > {0}"
@@ -20,7 +20,7 @@ class SavepointCase(ClusterCase):
         self.replica.wait_ready()
         with contextlib.closing(connect(self.primary.path("app.db"))) as db:
             db.executescript("PRAGMA journal_mode=WAL; CREATE TABLE big(x); CREATE TABLE t(x)")
-        wait_same_position(self.primary, self.replica, "app.db")
+        settled_position(self.primary, self.replica, "app.db")
         self.node_of_writer = getattr(self, self.writer)
         self.db = self.enterContext(contextlib.closing(connect(self.node_of_writer.path("app.db"))))
         self.db.execute("PRAGMA cache_size=5")
@@ -31,7 +31,7 @@ class SavepointCase(ClusterCase):
                               f"INSERT INTO t VALUES('{value}'); COMMIT")
 
     def expect_rows(self, *values):
-        wait_same_position(self.primary, self.replica, "app.db")
+        settled_position(self.primary, self.replica, "app.db")
         for node in (self.primary, self.replica):
             with contextlib.closing(connect(node.path("app.db"))) as db:
                 self.assertEqual(db.execute("SELECT x FROM t").fetchall(), [(value,) for value in values], node.name)

@@ -6,7 +6,7 @@ import itertools
 import sqlite3
 import time
 
-from cases import BINARY, FORWARD, ROOT, ClusterCase, connect, count, fill, wait_same_position, wait_until
+from cases import BINARY, FORWARD, ROOT, ClusterCase, connect, count, fill, settled_position, wait_until
 from cluster_nodes import ClusterNode, Etcd
 from delay import SlowLink
 from network import Network
@@ -81,7 +81,7 @@ class QuorumCommit(LinkCase):
         self.link.bytes_per_s = None
         self.link.heal()
         self.assertEqual(count(self.primary.path("a.db")), 0)
-        wait_same_position(self.primary, self.replica, "a.db")
+        settled_position(self.primary, self.replica, "a.db")
 
 
 class Resumption(LinkCase):
@@ -92,7 +92,7 @@ class Resumption(LinkCase):
         self.link.drop_after = size // 3
 
     def expect_one_transfer(self, size):
-        wait_same_position(self.primary, self.replica, "a.db")
+        settled_position(self.primary, self.replica, "a.db")
         self.assertGreater(len(self.link.streams), 3)
         self.assertLess(self.link.forwarded, 2 * size)
         self.assertEqual(self.replica.status()["primary"]["resyncs"], 0)

@@ -10,7 +10,7 @@ import subprocess
 import threading
 
 from backup_case import add_rows
-from cases import BINARY, ClusterCase, as_root, connect, fill, wait_same_position, wait_until
+from cases import BINARY, ClusterCase, as_root, connect, fill, settled_position, wait_until
 from nodes import DIE_WITH_PARENT
 
 
@@ -26,7 +26,7 @@ class Overview(ClusterCase):
     def test_every_node_shows_a_failover_and_its_loss(self):
         first, second = self.elected_pair(ttl="2s")
         add_rows(first.path("a.db"))
-        wait_same_position(first, second, "a.db")
+        settled_position(first, second, "a.db")
         for node in (first, second):
             self.wait_for(node, r"\ANo problems.\n\nData: 1 database.*\n\nNODE.*\nnode0.* primary +ready.*\nnode1.* replica +ready")
 

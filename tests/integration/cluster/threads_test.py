@@ -4,7 +4,7 @@ import concurrent.futures
 import contextlib
 import os
 
-from cases import ClusterCase, as_root, connect, count, fill, wait_same_position, wait_until
+from cases import ClusterCase, as_root, connect, count, fill, settled_position, wait_until
 
 MAX_IDLE_THREADS = 32
 
@@ -64,6 +64,6 @@ class Threads(ClusterCase):
             for one in commits:
                 one.result()
         for name in names:
-            wait_same_position(primary, replica, name)
+            settled_position(primary, replica, name)
         self.assertEqual(count(primary.path("forwarded.db")), 1)
         self.expect_few_threads(primary, replica)

@@ -10,7 +10,7 @@ import socket
 import ssl
 import subprocess
 
-from cases import BINARY, ROOT, ClusterCase, connect, count, fill, wait_same_position, wait_until
+from cases import BINARY, ROOT, ClusterCase, connect, count, fill, settled_position, wait_position, wait_until
 from cluster_nodes import ClusterNode, Etcd, Loopback
 from nodes import WITHOUT_HOT_RESTART, Node, tls_context, tls_flags
 from proxy import Proxy
@@ -37,7 +37,7 @@ class TlsCase(ClusterCase):
         db = connect(primary.path(name))
         fill(db, 500)
         db.close()
-        wait_same_position(primary, replica, name)
+        wait_position(primary, replica, name)  # the test may have no credential for the barrier
 
 
 class Certificates(TlsCase):
@@ -190,7 +190,7 @@ class Traffic(TlsCase):
         replica = self.tls_node("replica", primary)
         environment = {"SLUICE_TLS_CA": self.tls + "/ca.pem", "SLUICE_TLS_CERT": self.tls + "/node.pem", "SLUICE_TLS_KEY": self.tls + "/node.key"}
         self.sluice("import", "--url", primary.url, self.database_file("app.db", rows=20_000), environment=environment)
-        wait_same_position(primary, replica, "app.db")
+        settled_position(primary, replica, "app.db")
         self.sluice("export", "--url", replica.url, "--name", "app.db", self.root + "/out.db", *tls_flags(self.tls))
         self.assertEqual(os.path.getsize(self.root + "/out.db"), os.path.getsize(self.root + "/app.db"))
 

@@ -8,7 +8,7 @@ import shutil
 import stat
 import time
 
-from cases import FORWARD, OTHER_USER, ClusterCase, as_root, connect, count, fill, wait_same_position, wait_until
+from cases import FORWARD, OTHER_USER, ClusterCase, as_root, connect, count, fill, settled_position, wait_until
 from nodes import detach, fill_disk, small_disk
 from proxy import Proxy
 
@@ -226,7 +226,7 @@ class SlowLink(TreeCase):
         began = time.monotonic()
         os.rename(primary.path("free.db"), primary.path("large.db"))
         self.assertGreater(time.monotonic() - began, 2)
-        wait_same_position(primary, replica, "large.db")
+        settled_position(primary, replica, "large.db")
 
 
 class Forwarded(TreeCase):
@@ -286,7 +286,7 @@ class HotRestart(TreeCase):
         with contextlib.closing(connect(primary.path("forwarded.db"))) as db:
             db.execute("PRAGMA journal_mode=wal")
             fill(db, 1)
-        wait_same_position(primary, replica, "forwarded.db")
+        settled_position(primary, replica, "forwarded.db")
         with contextlib.closing(connect(replica.path("forwarded.db"))) as db, concurrent.futures.ThreadPoolExecutor(1) as pool:
             fill(db, 1, start=1)
             link.stall()

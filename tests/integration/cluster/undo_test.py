@@ -57,12 +57,8 @@ class ApplicationCase(BackupCase):
     def wait_starts(self, count):
         wait_until(lambda: len(self.lines("starts")) == count, 30, lambda: self.lines("starts"))
 
-    def application(self, node):
-        """Returns the application's status. It is empty for a moment, because a node serves its API before it starts the application."""
-        return node.status().get("application", {})
-
     def wait_state(self, node, state):
-        wait_until(lambda: self.application(node).get("state") == state, 30, node.log_tail)
+        wait_until(lambda: node.status()["application"]["state"] == state, 30, node.log_tail)
 
 
 class Control(ApplicationCase):
@@ -120,7 +116,7 @@ class Control(ApplicationCase):
                                                      "--health-check", "/health", "--set", "health-timeout=2s"])
         node.command = [sys.executable, "-c", WEB_APP, self.root, str(port)]
         node.start()
-        wait_until(lambda: "status 503" in self.application(node).get("cause", ""), 30, node.log_tail)
+        wait_until(lambda: "status 503" in node.status()["application"].get("cause", ""), 30, node.log_tail)
         with socket.create_connection(("127.0.0.1", proxy), 30) as client:
             client.sendall(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
             wait_until(lambda: node.status()["proxy"]["waiting"] == 1, 30, node.log_tail)

@@ -5,7 +5,7 @@ import os
 import sqlite3
 from pathlib import Path
 
-from cases import as_root, connect, count, wait_until
+from cases import as_root, connect, count, settle
 from formats_test import CREATE, SYNC, FormatCase, cipher, rows
 
 SETTINGS = [f"PRAGMA journal_mode={mode}; PRAGMA synchronous={synchronous}; PRAGMA cache_size=2;"
@@ -73,7 +73,8 @@ class LocalFiles(FormatCase):
         cipher(self.primary.path("former"), CREATE)
         self.assert_encrypted_rows("former", 0)
         os.unlink(self.primary.path("former"))
-        wait_until(lambda: not os.path.exists(self.replica.path("former")), 15, "the deletion")
+        settle(self.primary, self.replica)
+        self.assertFalse(os.path.exists(self.replica.path("former")))
         for name, settings, locks in itertools.product(("new", "former"), SETTINGS, LOCKS):
             with self.subTest(name=name, settings=settings, locks=locks):
                 path = self.replica.path(name)

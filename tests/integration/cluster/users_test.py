@@ -5,7 +5,7 @@ import os
 import sqlite3
 import subprocess
 
-from cases import OTHER_USER, ROOT, USER, ClusterCase, as_root, connect, count, fill, wait_same_position
+from cases import OTHER_USER, ROOT, USER, ClusterCase, as_root, connect, count, fill, settled_position
 
 
 class DefaultUser(ClusterCase):
@@ -18,7 +18,7 @@ class DefaultUser(ClusterCase):
         fill(db, 3)
         db.close()
         self.assertEqual((os.stat(path).st_uid, os.stat(path).st_gid), (USER, USER))
-        wait_same_position(primary, replica, "a.db")
+        settled_position(primary, replica, "a.db")
         self.assertEqual(count(replica.path("a.db")), 3)
         self.assertRaises(PermissionError, os.chown, path, OTHER_USER, OTHER_USER)
 

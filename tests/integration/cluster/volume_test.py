@@ -11,7 +11,7 @@ import socket
 import subprocess
 import unittest
 
-from cases import BINARY, ROOT, ClusterCase, as_root, connect, count, fill, wait_same_position, wait_until
+from cases import BINARY, ROOT, ClusterCase, as_root, connect, count, fill, settle, settled_position, wait_until
 from cluster_nodes import ClusterNode, Loopback
 
 SHORT_LOG = ["--retention", "1ms", "--set", "data.retention-monitor-interval=20ms", "--set", "data.log-segment=64KiB"]
@@ -67,7 +67,7 @@ class StaticLease(ClusterCase):
         self.primary = self.node("primary", extra=SHORT_LOG)
         self.replica = self.node("replica", self.primary)
         write(self.primary, 0)
-        wait_same_position(self.primary, self.replica, "a.db")
+        settled_position(self.primary, self.replica, "a.db")
 
     def assert_refuses(self, node, rows):
         wait_until(lambda: "refusal" in node.status()["primary"], 20, node.log_tail)
@@ -79,7 +79,7 @@ class StaticLease(ClusterCase):
 
     def assert_override_saves(self, rows):
         self.sluice("follow", "--force", "--url", self.replica.url)
-        wait_same_position(self.primary, self.replica, "a.db")
+        settled_position(self.primary, self.replica, "a.db")
         (report,) = self.replica.status()["diverged"]
         saved = os.path.join(self.root, "saved.db")
         self.sluice("diverged", "export", "--url", self.replica.url, "a.db", report["id"], saved)
@@ -91,7 +91,7 @@ class StaticLease(ClusterCase):
         backup = os.path.join(self.root, "backup")
         copy_blocks(self.primary.data, backup)
         write(self.primary, 10)
-        wait_same_position(self.primary, self.replica, "a.db")
+        settled_position(self.primary, self.replica, "a.db")
         self.replica.stop()
         self.primary.stop()
         wipe(self.primary.data)
@@ -106,7 +106,7 @@ class StaticLease(ClusterCase):
 
     def test_chain_keeps_serving_after_primary_restarts_empty(self):
         edge = self.node("edge", self.replica)
-        wait_same_position(self.primary, edge, "a.db")
+        settled_position(self.primary, edge, "a.db")
         self.primary.stop()
         wipe(self.primary.data)
         self.primary.start()
@@ -144,7 +144,7 @@ class StaticLease(ClusterCase):
         self.primary.start()
         self.outgrow_log()
         self.replica.start()
-        wait_same_position(self.primary, self.replica, "a.db")
+        settled_position(self.primary, self.replica, "a.db")
         self.assertNotIn("diverged", self.replica.status())
 
     def test_refusal_ends_when_the_right_disk_returns(self):
@@ -156,7 +156,7 @@ class StaticLease(ClusterCase):
         self.primary.data = right
         self.primary.start()
         write(self.primary, 10)
-        wait_same_position(self.primary, self.replica, "a.db")
+        settled_position(self.primary, self.replica, "a.db")
         self.assertNotIn("refusal", self.replica.status()["primary"])
 
     def lose_metadata(self, copy, restart):
@@ -184,10 +184,10 @@ class StaticLease(ClusterCase):
 
     def test_manual_failover_needs_no_override(self):
         behind = self.node("behind", self.primary)
-        wait_same_position(self.primary, behind, "a.db")
+        settled_position(self.primary, behind, "a.db")
         behind.stop()
         write(self.primary, 10)
-        wait_same_position(self.primary, self.replica, "a.db")
+        settled_position(self.primary, self.replica, "a.db")
         self.replica.stop()
         self.primary.kill()
         self.primary.start()  # begins an epoch that the replicas never see
@@ -199,7 +199,7 @@ class StaticLease(ClusterCase):
         for node in (behind, self.primary):
             node.primary_url = self.replica.url
             node.start()
-            wait_same_position(self.replica, node, "a.db")
+            settled_position(self.replica, node, "a.db")
             self.assertEqual(count(node.path("a.db")), 21)
 
     def test_manual_failover_to_a_lower_epoch_number(self):
@@ -215,7 +215,7 @@ class StaticLease(ClusterCase):
         self.primary.start()
         for start in (100, 200):
             write(self.replica, start, rows=1)
-            wait_same_position(self.replica, self.primary, "a.db")
+            settled_position(self.replica, self.primary, "a.db")
         self.assertEqual(len(self.primary.status()["diverged"]), 1)
         wait_until(lambda: self.primary.status()["adopted"] == self.replica.status()["epoch"] == 2, 20, self.primary.log_tail)
 
@@ -261,7 +261,7 @@ class StaticLease(ClusterCase):
         self.assertEqual([node_id(node) for node in nodes[:2]], before)
         write(self.primary, 10)
         for node in nodes[1:]:
-            wait_same_position(self.primary, node, "a.db")
+            settled_position(self.primary, node, "a.db")
 
     def test_restore_over_existing_files_changes_the_id_but_a_restart_does_not(self):
         before = node_id(self.primary)
@@ -288,7 +288,7 @@ class BackingTree(ClusterCase):
         for start, permissions, copy in ((0, 0o644, self.old), (10, 0o600, self.new)):
             write(self.primary, start)
             os.chmod(self.primary.path("a.db"), permissions)
-            wait_same_position(self.primary, self.replica, "a.db")
+            settled_position(self.primary, self.replica, "a.db")
             copy_files(self.tree, copy)
 
     def start_with(self, tree):
@@ -306,7 +306,7 @@ class BackingTree(ClusterCase):
     def assert_resumes(self):
         self.start_with(self.new)
         write(self.primary, 20)
-        wait_same_position(self.primary, self.replica, "a.db")
+        settled_position(self.primary, self.replica, "a.db")
         self.assertEqual(count(self.replica.path("a.db")), 30)
 
     def edit(self, tree):
@@ -319,7 +319,7 @@ class BackingTree(ClusterCase):
     def assert_rolled_forward(self):
         self.assertEqual(count(self.primary.path("a.db")), 20)
         write(self.primary, 20)
-        wait_same_position(self.primary, self.replica, "a.db")
+        settled_position(self.primary, self.replica, "a.db")
         self.assertEqual(count(self.replica.path("a.db")), 30)
         self.primary.verify("a.db")
 
@@ -349,7 +349,7 @@ class BackingTree(ClusterCase):
     def test_commits_survive_the_removal_of_their_wal_after_a_crash(self):
         writer = self.connection_process(self.primary.path("a.db"))
         writer.execute("PRAGMA journal_mode=wal", "UPDATE t SET text = 'new'")
-        wait_same_position(self.primary, self.replica, "a.db")
+        settled_position(self.primary, self.replica, "a.db")
         writer.kill()
         self.end_without_a_trace("fs/a.db-wal", "fs/a.db-shm")
         self.primary.start()
@@ -362,7 +362,7 @@ class BackingTree(ClusterCase):
         with open(self.primary.path("a.db-journal"), "rb") as file:
             journal = file.read()
         writer.execute("ROLLBACK", "UPDATE t SET text = 'new'")
-        wait_same_position(self.primary, self.replica, "a.db")
+        settled_position(self.primary, self.replica, "a.db")
         writer.close()
         self.end_without_a_trace()
         with as_root(), open(os.path.join(self.tree, "a.db-journal"), "wb") as file:
@@ -401,10 +401,10 @@ class BackingTree(ClusterCase):
         self.assertRaises(sqlite3.OperationalError, count, self.primary.path("a.db"))
         self.assertIn("is not withheld", self.sluice("adopt", "--url", self.primary.url, "other.db", code=1)[1])
         self.sluice("adopt", "--url", self.primary.url, "a.db")
-        wait_same_position(self.primary, self.replica, "a.db")
+        settled_position(self.primary, self.replica, "a.db")
         self.assertEqual(count(self.replica.path("a.db")), 10)
         write(self.primary, 20)
-        wait_same_position(self.primary, self.replica, "a.db")
+        settled_position(self.primary, self.replica, "a.db")
         self.assertEqual((count(self.replica.path("a.db")), mode(self.replica)), (20, mode(self.primary)))
 
     def test_adopting_a_missing_file_needs_force(self):
@@ -412,7 +412,8 @@ class BackingTree(ClusterCase):
         self.primary.start()
         self.assertIn("--force", self.sluice("adopt", "--url", self.primary.url, "a.db", code=1)[1])
         self.sluice("adopt", "--force", "--url", self.primary.url, "a.db")
-        wait_until(lambda: not os.path.exists(self.replica.path("a.db")), 20, "the replica deletes the database")
+        settle(self.primary, self.replica)
+        self.assertFalse(os.path.exists(self.replica.path("a.db")))
 
     def test_file_lost_in_a_power_failure_is_withheld_until_it_returns(self):
         self.primary.kill()
@@ -429,7 +430,7 @@ class Elections(ClusterCase):
         super().setUp()
         self.primary, self.replica = self.elected_pair(ttl="3s")
         write(self.primary, 0)
-        wait_same_position(self.primary, self.replica, "a.db")
+        settled_position(self.primary, self.replica, "a.db")
         wait_until(lambda: len(members(self.primary)) == 2, 20, "both nodes are members")
 
     def clone(self, original, number=3):
@@ -448,7 +449,7 @@ class Elections(ClusterCase):
     def test_old_clone_does_not_lead_for_its_dead_original(self):
         clone = self.clone(self.primary)
         write(self.primary, 10)
-        wait_same_position(self.primary, self.replica, "a.db")
+        settled_position(self.primary, self.replica, "a.db")
         self.replica.kill()
         self.primary.kill()
         clone.start()
@@ -464,7 +465,7 @@ class Elections(ClusterCase):
         copy_blocks(restored.data, snapshot)
         restored.promote()
         write(restored, 10)
-        wait_same_position(restored, other, "a.db")
+        settled_position(restored, other, "a.db")
         self.sluice("run", "--promote", "--url", other.url, "--", "true")
         other.kill()
         restored.kill()
@@ -491,7 +492,7 @@ class Elections(ClusterCase):
     def test_snapshot_from_the_current_epoch_does_not_lead_alone(self):
         snapshot, counter = self.take_snapshot()
         write(self.primary, 10)
-        wait_same_position(self.primary, self.replica, "a.db")
+        settled_position(self.primary, self.replica, "a.db")
         wait_until(lambda: self.recorded_counter() > counter, 20, "the record has a later counter")
         self.assert_does_not_lead_alone(snapshot)
 
@@ -508,14 +509,14 @@ class Elections(ClusterCase):
         self.replica.wait_ready()
         with contextlib.closing(connect(self.primary.path("lagging.db"))) as db:
             fill(db, 1)
-            held = wait_same_position(self.primary, self.replica, "lagging.db")
+            held = settled_position(self.primary, self.replica, "lagging.db")
             with open(self.replica.path("lagging.db-shm"), "r+b") as index:
                 wait_until(lambda: lock(index), 30, "the lock is granted")
                 fill(db, 1, 1)
                 wait_until(lambda: len(members(self.primary)) == 1, 30, "the replica is out of sync")
                 snapshot, counter = self.take_snapshot()
                 write(self.primary, 10)
-                wait_same_position(self.primary, self.replica, "a.db")
+                settled_position(self.primary, self.replica, "a.db")
                 wait_until(lambda: self.recorded_counter() > counter, 20, "the record has a later counter")
                 self.assertEqual(self.replica.position("lagging.db"), held)
         self.assert_does_not_lead_alone(snapshot)
