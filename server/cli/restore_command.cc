@@ -248,13 +248,10 @@ class RestoreRun {
     if (::stat(path.c_str(), &st) != 0 || (st.st_mode & S_ISVTX) != 0) return {};  // shared, like /tmp
     storage::ManifestEntry entry = source->second;
     entry.mode |= S_IRWXU;
-    // Any other user may restore into a directory that is not theirs.
-    const bool may_change = ::geteuid() == 0 || ::geteuid() == st.st_uid;
-    if (present.empty() && may_change) TRY(restore_attributes(confined::absolute(path), entry));
-    if (!present.empty() && ::geteuid() == 0 && st.st_uid != entry.uid)
-      print_error(
-          fmt::format("{} is not empty, so it keeps its owner; the application may need `chown {}:{}` on it",
-                      path, entry.uid, entry.gid));
+    const bool has_owner = present.empty() && restore_attributes(confined::absolute(path), entry).has_value();
+    if (!has_owner && ::geteuid() == 0 && st.st_uid != entry.uid)
+      print_error(fmt::format("{} keeps its owner; the application may need `chown {}:{}` on it", path,
+                              entry.uid, entry.gid));
     return {};
   }
 
@@ -404,8 +401,7 @@ class RestoreRun {
         const Result<void> attributed =
             restore_attributes(confined::absolute(directory_ + "/" + name),
                                {storage::EntryType::database, then.uid, then.gid, then.mode});
-        if (attributed.has_error())
-          print_error(fmt::format("{} was not restored: {}", path, attributed.error().message));
+        if (attributed.has_error()) print_error(path + ": " + attributed.error().message);
         succeeded = succeeded && attributed.has_value();
       }
       succeeded = succeeded && (restored.has_value() || is_too_new);

@@ -69,7 +69,8 @@ Result<void> RestoredFile::make_directories(const std::string& root, const std::
       return make_error(Errc::exists, path + " is a link or a file, where the backup has a directory");
     if (err != 0 || !is_recorded) continue;
     const storage::ManifestEntry& then = entry->second;
-    TRY(restore_attributes(directory, {then.type, then.uid, then.gid, then.mode | 0700}));
+    ignore_error(restore_attributes(directory, {then.type, then.uid, then.gid, then.mode | 0700}),
+                 "restore_tree() sets them again, and reports a failure");
   }
   return {};
 }

@@ -44,8 +44,8 @@ class TreeRestore {
     for (const auto& [path, first] : hard_links) TRY(note(path, put(path, tree_.entries.at(path), first)));
     // Last, because a directory's mode may forbid writing to it.
     for (auto it = tree_.entries.rbegin(); it != tree_.entries.rend(); ++it)
-      if (it->second.type == EntryType::directory && !it->first.empty())
-        TRY(note(it->first, restore_attributes(at(it->first), it->second)));
+      if (it->second.type == EntryType::directory && !it->first.empty() && is_directory(it->first))
+        set_attributes(it->first, at(it->first), it->second);
     TRY(fs_.sync_everything(root_));
     return !has_failed_;
   }
@@ -60,11 +60,21 @@ class TreeRestore {
     return {};
   }
 
+  void set_attributes(const std::string& path, const confined::Path& file, const ManifestEntry& entry) const {
+    const Result<void> set = restore_attributes(file, entry);
+    if (set.has_value()) return;
+    print_error(path + ": " + set.error().message);
+    has_failed_ = true;
+  }
+
   Result<void> make_directory(const std::string& path) const {
     const int err = confined::make_directory(at(path), 0700);
+    return err == 0 || is_directory(path) ? Result<void>() : errno_error("create the directory", err);
+  }
+
+  bool is_directory(const std::string& path) const {
     struct stat st{};
-    if (err == 0 || (confined::stat(at(path), st) == 0 && S_ISDIR(st.st_mode))) return {};
-    return errno_error("create the directory", err);
+    return confined::stat(at(path), st) == 0 && S_ISDIR(st.st_mode);
   }
 
   bool is_restored(const std::string& path, const ManifestEntry& entry) const {
@@ -98,8 +108,10 @@ class TreeRestore {
   Result<void> put(const std::string& path, const ManifestEntry& entry, const std::string& first_name) const {
     if (struct stat st{}; confined::stat(at(path), st) == 0) {
       if (if_present_ == IfPresent::keep) return {};
-      if (is_restored(path, entry))
-        return if_present_ == IfPresent::replace ? restore_attributes(at(path), entry) : Result<void>();
+      if (is_restored(path, entry)) {
+        if (if_present_ == IfPresent::replace) set_attributes(path, at(path), entry);
+        return {};
+      }
       if (if_present_ == IfPresent::fail)
         return make_error(Errc::exists, "it exists; overwrite it with --force");
     }
@@ -112,12 +124,11 @@ class TreeRestore {
                confined::link(at(first_name), hidden) != 0) {
       made = download(hidden, entry);
     }
-    // The content gets its name even if its attributes fail.
-    const Result<void> attributed = made.has_value() ? restore_attributes(hidden, entry) : made;
+    if (made.has_value()) set_attributes(path, hidden, entry);
     if (const int err = made.has_value() ? confined::rename(hidden, at(path)) : 0)
       made = errno_error("create it", err);
     if (made.has_error()) (void)confined::unlink(hidden);
-    return made.has_error() ? made : attributed;
+    return made;
   }
 
   mutable backup::PackReader packs_;
@@ -125,16 +136,16 @@ class TreeRestore {
   FileSystem& fs_;
   const std::string root_;
   const IfPresent if_present_;
-  std::atomic<bool> has_failed_{false};
+  mutable std::atomic<bool> has_failed_{false};
 };
 
 }  // namespace
 
-// The mode follows the owner, so a file that keeps the wrong owner also stays private.
+// The owner comes before the mode, so that a file with the wrong owner stays private.
 Result<void> restore_attributes(const confined::Path& file, const ManifestEntry& entry) {
   const auto check = [](const std::string& what, int err) {
     return err == 0 || err == EOPNOTSUPP ? Result<void>()
-                                         : errno_error("only its content is there; set its " + what, err);
+                                         : errno_error("its content is restored, but not its " + what, err);
   };
   if (!entry.attributes.empty())
     TRY(check("extended attributes", storage::write_attributes(file, entry.attributes)));

@@ -322,7 +322,7 @@ class Restore(FilesBackupCase):
             done = subprocess.run(["setpriv", "--bounding-set=-chown", BINARY, "restore", "--all", "-o", directory, self.url()],
                                   capture_output=True, text=True, timeout=60, check=False)
             self.assertEqual((done.returncode, read(directory + "/a")), (1, b"1\n"), done.stderr)
-        self.assertIn("a was not restored: only its content is there; set its owner", done.stderr)
+        self.assertIn("a: its content is restored, but not its owner", done.stderr)
 
     def test_candidate_takes_the_files_with_the_commits(self):
         primary, replica = self.elected_pair(["--backup", self.url(), *FAST], ttl="3s")
