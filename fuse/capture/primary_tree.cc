@@ -21,6 +21,7 @@ bool PrimaryTree::has_space_for_entry() const {
 }
 
 void PrimaryTree::entry_changed(const std::string& path) {
+  // The writer of a removed file must not delay a later database of that name.
   if (context_.writers.has_file(path) && !context_.store.stat(path)) context_.writers.unlinked(path);
   if (options_.recorder != nullptr) options_.recorder->record_subtree(path);
 }

@@ -180,6 +180,12 @@ void InodeTable::share(InodeId id) {
   if (const Node* node = get(id); node != nullptr && node->links == Links::single) mark_shared(id);
 }
 
+std::optional<InodeId> InodeTable::find_shared(ino_t backing_ino) const {
+  MutexLock lock(mutex_);
+  const auto it = shared_.find(backing_ino);
+  return it != shared_.end() ? std::optional(it->second.node) : std::nullopt;
+}
+
 bool InodeTable::has_aliases(InodeId id) const {
   MutexLock lock(mutex_);
   const Node* node = get(id);

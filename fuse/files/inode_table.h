@@ -116,6 +116,8 @@ class InodeTable {
                                bool fresh, bool shared = false) EXCLUDES(mutex_);
   /// Call before giving an ordinary file a second name.
   void share(InodeId id) EXCLUDES(mutex_);
+  /// The shared node of a backing inode, which may have names that the table has not seen.
+  std::optional<InodeId> find_shared(ino_t backing_ino) const EXCLUDES(mutex_);
   /// True if the table knows more than one name of the node.
   bool has_aliases(InodeId id) const EXCLUDES(mutex_);
   void forget(InodeId id, std::uint64_t lookups) EXCLUDES(mutex_);

@@ -89,7 +89,9 @@ Result<void> ClientLocks::truncate(int mount_fd, std::uint64_t size) {
 }
 
 void ClientLocks::invalidate(const std::string& path, std::uint64_t offset, std::uint64_t length) {
-  if (const auto node = p_.nodes.find_path(path)) p_.invalidator.inode(*node, offset, length);
+  auto node = p_.nodes.find_path(path);
+  if (struct stat st{}; !node && p_.tree.stat(path, st) == 0) node = p_.nodes.find_shared(st.st_ino);
+  if (node) p_.invalidator.inode(*node, offset, length);
 }
 
 // Keeps an open file under a hidden name, as UNLINK and RENAME through the mount do. Otherwise the file would

@@ -177,10 +177,12 @@ struct Handlers {
   static void write(fuse_req_t req, fuse_ino_t ino, const char* data, std::size_t size, off_t offset,
                     fuse_file_info* fi) {
     call(req, [&](Operations& ops, Request r) {
-      const bool appends = (fi->flags & O_APPEND) != 0 && fi->writepage == 0;
-      ops.files.write(std::move(r),
-                      {InodeId(ino), HandleId(fi->fh), static_cast<std::uint64_t>(offset), appends},
-                      std::as_bytes(std::span(data, size)));
+      const bool is_mapped = fi->writepage != 0;
+      const bool appends = (fi->flags & O_APPEND) != 0 && !is_mapped;
+      ops.files.write(
+          std::move(r),
+          {InodeId(ino), HandleId(fi->fh), static_cast<std::uint64_t>(offset), appends, is_mapped},
+          std::as_bytes(std::span(data, size)));
     });
   }
   static void fsync(fuse_req_t req, fuse_ino_t ino, int data_only, fuse_file_info* fi) {

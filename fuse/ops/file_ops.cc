@@ -368,7 +368,7 @@ void FileOps::write_now(Request request, const WriteRequest& write, ByteView dat
   auto node = open_nodes_.find_node(write.node);
   if (!node || !node->file || !node->file->writable) return request.error(node ? EBADF : ESTALE);
   if (node->stale && node->kind != FileKind::shm) return request.error(ESTALE);  // I11
-  const auto handle = write.offset == 0 ? p_.handles.find(write.handle) : std::nullopt;
+  const auto handle = write.offset == 0 && !write.is_mapped ? p_.handles.find(write.handle) : std::nullopt;
   if (handle && kinds_.before_first_page(*node, *handle, data)) node = p_.nodes.find(write.node);
   if (is_observed(node->kind)) return write_observed(std::move(request), *node, write, data);
   write_plain(std::move(request), *node, write, data);

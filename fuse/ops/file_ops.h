@@ -21,7 +21,8 @@ struct WriteRequest {
   InodeId node;
   HandleId handle;
   std::uint64_t offset = 0;
-  bool appends = false;  ///< O_APPEND
+  bool appends = false;    ///< O_APPEND
+  bool is_mapped = false;  ///< from a shared mapping, through which SQLite never writes a database
 };
 
 /// True for the flags with which SQLite opens a database that may not exist yet. A replica creates such a

@@ -30,7 +30,7 @@ void FilePublisher::resume() {
     storage::FileTable& table = p_.store->files();
     table.set_descriptor(file, {node->file, &node->file->fd});
     if (stored.write_state == restart::WriteState::discarded)
-      table.apply(table.view(file), storage::FileEvent::refused);
+      table.apply(table.view(file), storage::FileEvent::discard);
     if (stored.write_state == restart::WriteState::modification)
       table.resume_writes(file, storage::Edit::modification);
     if (stored.write_state == restart::WriteState::replacement)

@@ -35,7 +35,7 @@ bool is_beside_linked_file(const BackingTree& tree, const InodeTable& nodes, con
 void keep_kernel_link_count(const OperationParts& parts, InodeId id) {
   const auto node = parts.nodes.find(id);
   if (node && node->shared &&
-      (parts.store == nullptr || !parts.store->files().may_have_grown(node->names->path)))
+      (parts.store == nullptr || !parts.store->files().was_changed_in_place(node->names->path)))
     parts.invalidator.attributes(id);
 }
 

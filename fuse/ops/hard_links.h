@@ -18,8 +18,8 @@ bool is_beside_linked_file(const BackingTree& tree, const InodeTable& nodes, con
 /// Call for an ordinary file between its stat and the reply to GETATTR or LOOKUP. If the file has or had hard
 /// links, the kernel then passes the attributes to the caller but keeps its own link count.
 ///
-/// The kernel then keeps its own size too, so this does nothing for a file that replication may have
-/// extended.
+/// The kernel then also keeps its size, owner and mode, so this skips a file if replication has changed
+/// those.
 void keep_kernel_link_count(const OperationParts& parts, InodeId id);
 
 }  // namespace sluice::fuse::hard_links

@@ -25,6 +25,9 @@ bool KindChanges::before_first_page(const NodeView& node, const OpenFile& writer
                          (!writer.write_only && !writer.has_emptied &&
                           names_.detector().may_be_first_page(node.names->path, data));
   if (!is_sqlite) return false;
+  // Random bytes look like an encrypted page, but a database consists of whole pages.
+  const std::uint64_t size = value_or(file_size(node.file->fd.get(), ""), 0, "the page decides");
+  if (!sqlite::looks_like_database(data) && size % data.size() != 0) return false;
   // Capture does not follow a journal that is an ordinary file, so its rollback must end as it has begun.
   if (p_.store != nullptr && storage::is_ordinary_file(*p_.store, node.names->path + "-journal"))
     return false;

@@ -342,6 +342,7 @@ void NamespaceOps::rename(Request request, InodeId parent, const std::string& na
   std::string new_path;
   if (const int err = describe_rename(request, renaming, op, path, new_path); err != 0)
     return request.error(err);
+  if (path == new_path) return request.error(0);  // the kernel can have two inodes for a replaced name
   renaming.directory = op.file == FileKind::directory;
   const bool observed =
       renaming.directory || is_observed(op.file) || side_file(new_name).has_value() ||

@@ -259,8 +259,7 @@ void FileFetcher::apply_background() {
 void FileFetcher::remove_unused_staged_files() const {
   std::set<std::string> resumable;
   for (const auto& [path, wanted] : wanted_) resumable.insert(to_hex(wanted.entry.file.id));
-  for (const DirEntry& file :
-       value_or(store_.fs().list(store_.incoming_dir()), {}, "nothing is removed then"))
+  for (const DirEntry& file : value_or(store_.fs().list(store_.incoming_dir()), {}, "they stay"))
     if (!resumable.contains(file.name))
       ignore_error(store_.fs().unlink(store_.incoming_dir() + "/" + file.name),
                    "a leftover file only wastes space");

@@ -38,7 +38,7 @@ bool may_be_arriving(storage::Store& store, const std::string& path) {
 
 /// True if the manifest lists a file, directory or link at `path` that is not there yet. It is put in place
 /// only after a database of that name has gone.
-bool awaits_removal_of_database(const storage::Store& store, const std::string& path) {
+bool is_listed_but_not_placed(const storage::Store& store, const std::string& path) {
   const storage::EntryType type = store.manifest().find(path).type;
   if (type == storage::EntryType::file) return store.files().find(path).content == nullptr;
   if (type != storage::EntryType::directory && type != storage::EntryType::symlink) return false;
@@ -224,8 +224,7 @@ bool NameForwarder::has_arrived(const fuse::NameChange& change, const replicatio
   const bool has_two_names = change.kind == ChangeKind::rename || change.kind == ChangeKind::link;
   const bool creates = change.kind == ChangeKind::create || change.kind == ChangeKind::mkdir ||
                        change.kind == ChangeKind::symlink;
-  if ((has_two_names || creates) &&
-      awaits_removal_of_database(store_, creates ? change.path : change.new_path))
+  if ((has_two_names || creates) && is_listed_but_not_placed(store_, creates ? change.path : change.new_path))
     return false;
   if (!frees_name(change)) return true;
   // Another node may have reused the old name, or removed the new one, since the change.

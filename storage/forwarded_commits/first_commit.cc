@@ -35,7 +35,7 @@ Result<void> create_journal(const Store& store, MountAccess& access, const std::
   if (const int err = is_reusable ? 0 : confined::unlink(path); err != 0 && err != ENOENT)
     return errno_error("remove " + name + "-journal on the primary", err);
   // It also deletes the WAL of an empty database (pagerOpenWalIfPresent()), which is a former database's.
-  // So is the -shm, which may have become an ordinary file that no connection could share with this node.
+  // The -shm goes too. It may have become an ordinary file, which this node could not share with clients.
   for (const std::string& side : {name + "-wal", name + "-shm"})
     if (const int err = confined::unlink({root.get(), side}); err != 0 && err != ENOENT)
       return errno_error("remove " + side + " on the primary", err);

@@ -86,6 +86,9 @@ Result<void> FilePlacement::put(const std::string& path, ManifestEntry& entry,
     entry.content = own.content;
     return {};
   }
+  if (const auto st = placement.store.stat(own.names.front());
+      st && (st->st_uid != entry.uid || st->st_gid != entry.gid || (st->st_mode & 07777) != entry.mode))
+    FileTable::note_change_in_place(own.file);
   TRY(set_attributes(locate(own.names.front()), own.has_changed()));
   if (std::ranges::count(own.names, path) == 0) TRY(give_name(own, path, is_leaving));
   entry.content = table.set_version_if_same_content(own.file, entry.file).content;
@@ -162,7 +165,7 @@ Result<void> FilePlacement::quarantine(const std::string& path, const std::strin
   TRY(store.fs().make_directories(parent_directory(target)));
   const FileTable::View file = store.files().find(path);
   // The state changes first, because a close takes any other file without a name for a removed one.
-  if (file.names.size() == 1) store.files().apply(file, FileEvent::refused);
+  if (file.names.size() == 1) store.files().apply(file, FileEvent::discard);
   TRY(displace(path, [&] {
     return store.files().remove(path,
                                 [&] { return confined::rename(locate(path), store.fs().locate(target)); });

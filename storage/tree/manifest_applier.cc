@@ -211,7 +211,7 @@ Result<void> ManifestApplier::restore_attributes(const std::string& name, const 
 void ManifestApplier::discard_changes(const FilePtr& file, const std::string& reason) {
   CHECK(file != nullptr && changes_.empty());
   const FileTable::View changed = store_.files().view(file);
-  store_.files().apply(changed, FileEvent::refused);
+  store_.files().apply(changed, FileEvent::discard);
   ManifestEntries listed;
   for (const std::string& path : changed.names) {
     listed.emplace(path, store_.manifest().find(path));
@@ -317,7 +317,7 @@ Result<void> ManifestApplier::remove_file(const std::string& path, const Manifes
     // name, and a writer whose file has moved here may not be among them.
     if (successor == Successor::database && placement_.access != nullptr &&
         !placement_.access->has_clients(path))
-      table.apply(file, FileEvent::refused);
+      table.apply(file, FileEvent::discard);
     table.forget(path);
     return {};
   }
@@ -326,7 +326,7 @@ Result<void> ManifestApplier::remove_file(const std::string& path, const Manifes
   if (removal == Removal::save)
     return files.quarantine(path, "the primary does not have it", follows_lossless_failover(store_));
   // The close of a new, empty file must not succeed if a failover has lost it.
-  if (before.file.is_unconfirmed() && file.names.size() == 1) table.apply(file, FileEvent::refused);
+  if (before.file.is_unconfirmed() && file.names.size() == 1) table.apply(file, FileEvent::discard);
   return files.remove(path);
 }
 
@@ -726,7 +726,7 @@ bool ManifestApplier::is_leftover(const std::string& path) const {
   if (std::ranges::any_of(*renames_, is_arriving)) return false;
   const auto database = store_.find(name);
   if (database != nullptr) return database->deleted();
-  return !path.ends_with("-journal") || !store_.options().local.matches(path);  // a user's "work-journal"
+  return !path.ends_with("-journal") || !store_.options().local.matches(path);  // a local "work-journal"
 }
 
 bool ManifestApplier::is_side_file(const std::string& path) const {

@@ -184,7 +184,7 @@ Result<FileTable::View> ManifestRecorder::publish(const FilePtr& file, bool is_o
       return FileTable::View();
     case PublicationStep::discard:
       table.report_refusal(seen);
-      table.apply(seen, FileEvent::refused);
+      table.apply(seen, FileEvent::discard);
       [[fallthrough]];
     case PublicationStep::fail:
       return errno_error("publish a discarded file", EIO);

@@ -76,10 +76,9 @@ std::string side_file_with_pages(const Store& store, const std::string& path) {
   if (wal && wal->bytes.size() > sqlite::kWalHeaderSize && sqlite::parse_wal_header(wal->bytes).has_value())
     return path + "-wal";
   const auto journal = store.fs().open(store.backing_path(path) + "-journal", {});
-  return journal.has_value() &&
-                 value_or(sqlite::journal_page_size(**journal), 0, "SQLite ignores such a journal") != 0
-             ? path + "-journal"
-             : "";
+  if (journal.has_error()) return "";
+  return value_or(sqlite::journal_page_size(**journal), 0, "bytes lose nothing") != 0 ? path + "-journal"
+                                                                                      : "";
 }
 
 /// SQLite never writes the page that has its lock bytes, so no change log has it.
@@ -115,8 +114,7 @@ ReplicatedBy find_replication(const Store& store, const std::string& path) {
   if (store.find(path) == nullptr && store.files().find(path).file != nullptr) return ReplicatedBy::bytes;
   const std::string side = side_file_with_pages(store, path);
   const bool has_side_file = !side.empty() && !is_ordinary_name(store, side) && fits_in_pages(store, path);
-  const bool has_marker =
-      value_or(store.markers().exists(Marker::rescan, path), false, "its bytes are then replicated");
+  const bool has_marker = value_or(store.markers().exists(Marker::rescan, path), false, "bytes lose nothing");
   // The marker of a deleted database can outlive it, so the file must also look like SQLite's work.
   return has_side_file || (has_marker && may_be_written_by_sqlite(store, path)) ? ReplicatedBy::pages
                                                                                 : ReplicatedBy::bytes;
@@ -298,13 +296,10 @@ bool is_lost(const Store& store, const std::string& path, const ManifestEntry& l
   // Without the time of the node's end, as after a power failure, only an empty tree shows a loss.
   const std::string life = store.data_dir() + std::string(kLifeFile);
   struct stat ended{};
-  if (as_text(value_or(read_file(store.fs(), life, kEnded.size()), {},
-                       "the time of the end is then unknown")) != kEnded ||
+  if (as_text(value_or(read_file(store.fs(), life, kEnded.size()), {}, "the time is unknown")) != kEnded ||
       confined::stat(store.fs().locate(life), ended) != 0)
     return store.manifest().file_count() > 1 &&
-           value_or(store.fs().list(store.fs_dir()), {},
-                    "its files then count as lost, so other nodes keep them")
-               .empty();
+           value_or(store.fs().list(store.fs_dir()), {}, "other nodes keep lost files").empty();
   return std::pair(directory.st_ctim.tv_sec, directory.st_ctim.tv_nsec) >
          std::pair(ended.st_mtim.tv_sec, ended.st_mtim.tv_nsec);
 }

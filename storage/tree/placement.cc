@@ -71,7 +71,7 @@ bool Placement::stays_without_wal(const std::string& name) const {
 
 bool Placement::has_client_journal(const std::string& name) const {
   return value_or(store.markers().exists(Marker::client_journal, name), false,
-                  "the journal is then recovered");
+                  "a snapshot replaces the database");
 }
 
 void Placement::forget(const std::string& path) const {

@@ -48,7 +48,7 @@ std::string find_in_mount(Store& store, const std::string& client_path) {
   for (std::size_t at = client_path.find('/'); at != std::string::npos; at = client_path.find('/', at + 1)) {
     if ((client_path.substr(at) + "/").find("/../") != std::string::npos) continue;
     std::string path = store.backing_path(client_path.substr(at + 1));
-    if (value_or(store.fs().exists(path), true, "it may exist")) return path;
+    if (value_or(store.fs().exists(path), false, "SQLite's files are searchable")) return path;
   }
   return {};
 }

@@ -99,7 +99,7 @@ std::optional<TrackedFile::State> next_state(TrackedFile::State state, FileEvent
       return only_if(state == changed || state == publishing, unchanged);
     case FileEvent::no_longer_ordinary:
       return unchanged;
-    case FileEvent::refused:
+    case FileEvent::discard:
       return discarded;
     case FileEvent::found_at_start:
       return only_if(state == unchanged, found);
@@ -217,7 +217,7 @@ void FileTable::adopt(const std::string& path, ino_t inode, const FileVersion& v
   {
     MutexLock lock(mutex_);
     file->stored_id_ = file->version_.id = version.id;
-    file->may_have_grown_ = true;
+    file->was_changed_in_place_ = true;
     add_name(file, path);
   }
   set_version(file, version);
@@ -602,7 +602,7 @@ Result<std::optional<std::uint64_t>> FileTable::patch(const FilePtr& file, const
     if (base != file->content_ || !has_bytes_of_version(*file)) return kNeedsInode;
     name = file->names_.front();
     if (confined::open_regular(locate(name), O_WRONLY, 0, fd) != 0) return kNeedsInode;
-    file->may_have_grown_ = true;
+    file->was_changed_in_place_ = true;
     const Append append{file->inode_, static_cast<off_t>(base->size()), static_cast<off_t>(version.size)};
     last_append_ = appends ? append : Append();
   }
@@ -666,10 +666,10 @@ Result<FileTable::View> FileTable::install(
   return installed;
 }
 
-bool FileTable::may_have_grown(const std::string& path) const {
+bool FileTable::was_changed_in_place(const std::string& path) const {
   MutexLock lock(mutex_);
   const auto it = by_name_.find(path);
-  return it != by_name_.end() && it->second->may_have_grown_;
+  return it != by_name_.end() && it->second->was_changed_in_place_;
 }
 
 void FileTable::hide_append(struct stat& st) const {

@@ -49,13 +49,13 @@ enum class Edit {
 
 /// Everything that can change a TrackedFile::State. The diagram in docs/internals/files.md has these names.
 enum class FileEvent {
-  written,             ///< or it has got bytes in another way that no version has
+  written,             ///< a write, truncation, creation or rename has given it unpublished bytes
   version_taken,       ///< see FileTable::take_version()
   confirmed,           ///< its closed version is as durable as `sync` requires, or it has no writer (I18)
   must_resend,         ///< the version that was taken has not been published
-  writes_dropped,      ///< they count as made before its removal or replacement
+  writes_dropped,      ///< its writes count as made before its removal or replacement
   no_longer_ordinary,  ///< it has become a database, a side file or a local file
-  refused,             ///< the primary has refused its content, or a failover has lost it
+  discard,             ///< its content will never reach the cluster
   found_at_start,      ///< it has other bytes than the listed ones
   listed,              ///< the manifest lists the bytes that were found
   resumed,  ///< after a hot restart, a writer has it open with writes since its last close or fsync
@@ -109,7 +109,7 @@ class TrackedFile {
   std::vector<std::weak_ptr<Content>> readers_;  ///< the contents that read from this inode, oldest first
   std::uint64_t stored_id_ = 0;                  ///< see write_file_id()
   std::uint64_t events_ = 0;  ///< how many have applied; lets FileTable::apply() recognise an outdated View
-  bool may_have_grown_ = false;  ///< see FileTable::may_have_grown()
+  std::atomic<bool> was_changed_in_place_ = false;  ///< see the function in FileTable
 };
 using FilePtr = std::shared_ptr<TrackedFile>;
 
@@ -262,9 +262,10 @@ class FileTable {
                        const Expected& expected,
                        FunctionRef<Result<void>(const confined::Path&, FunctionRef<int()>)> prepare)
       EXCLUDES(mutex_);
-  /// True if patch() has changed the inode at `path`, or an earlier process may have. The mount's clients
-  /// change all other sizes themselves.
-  bool may_have_grown(const std::string& path) const EXCLUDES(mutex_);
+  /// True if replication has changed the size, owner or mode of the inode at `path`, or an earlier process
+  /// may have. The mount's clients make all other changes themselves, so their kernel knows those.
+  bool was_changed_in_place(const std::string& path) const EXCLUDES(mutex_);
+  static void note_change_in_place(const FilePtr& file) { file->was_changed_in_place_ = true; }
   /// Corrects a size that the caller has read in the middle of an appending patch().
   void hide_append(struct stat& st) const EXCLUDES(mutex_);
   /// An unused absolute path in DATA/tmp.

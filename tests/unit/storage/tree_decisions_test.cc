@@ -14,7 +14,7 @@ TEST(TreeDecisions, StatesChangeAlongTheEdgesOfTheDiagram) {
   const std::vector<std::string> states{"unchanged", "changed", "publishing", "found", "discarded"};
   const std::vector<std::string> events{
       "written", "version_taken",  "confirmed", "must_resend", "writes_dropped", "no_longer_ordinary",
-      "refused", "found_at_start", "listed",    "resumed"};
+      "discard", "found_at_start", "listed",    "resumed"};
   std::set<std::string> in_code;
   for (std::size_t from = 0; from < states.size(); ++from) {
     for (std::size_t event = 0; event < events.size(); ++event) {
