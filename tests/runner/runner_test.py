@@ -92,6 +92,22 @@ class Runner(unittest.TestCase):
         self.assertIn("find out why: first_test", self.expect("--only quick", ["first_test", "second_test"], status=1))
         self.expect("--full -R no_such_test", [], status=1)
 
+    def test_failure_with_a_fresh_seed_becomes_a_fixed_seed(self):
+        self.write("build/release/CTestTestfile.cmake", """
+            add_test(good_seeded true)
+            add_test(bad_seeded sh -c "echo $SLUICE_SEED >>seeds; test -e fixed")""")
+        self.write("tests/fixed_seeds", "")
+
+        def passes(call):
+            return subprocess.run([sys.executable, "-c", f"import seeds; exit(not seeds.{call})"], cwd=self.top, timeout=120, check=False).returncode == 0
+        self.assertFalse(passes("run_fresh_seed('')"))
+        name, seed = (self.top / "tests/fixed_seeds").read_text().split()
+        self.assertEqual(name, "bad_seeded")
+        self.assertFalse(passes("run_fixed_seeds()"))
+        self.write("build/release/fixed", "")
+        self.assertTrue(passes("run_fixed_seeds()"))
+        self.assertEqual((self.top / "build/release/seeds").read_text().split(), [seed] * 3)
+
     def test_interrupted_run_stops_its_test_and_resumes(self):
         self.write("build/second_test.sh", "echo $$ >pid; exec sleep 600")
         process = self.start("--full")

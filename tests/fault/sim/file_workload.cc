@@ -443,8 +443,19 @@ void FileWorkload::remove_interrupted_creations() {
         meet_limit(
             "A database is created, renamed, removed or replaced while nodes use it, or during a failure");
         run(node, unlink);
+        remove_local_directories(node, path);
       }
     }
+  }
+}
+
+// A local file also keeps its directories when the primary removes them.
+void FileWorkload::remove_local_directories(std::size_t node, std::string path) {
+  const std::optional<std::size_t> primary = random_primary();
+  while (primary && path.find('/') != std::string::npos && nodes_[node]->files() != nullptr) {
+    path.resize(path.rfind('/'));
+    FileCall rmdir{Kind::rmdir, path};
+    if (!read_tree(nodes_[*primary]->tree()).contains(path)) run(node, rmdir);
   }
 }
 

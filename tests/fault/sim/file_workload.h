@@ -59,6 +59,7 @@ class FileWorkload {
   std::string await_rest(Time limit);
   void remove_reported_files();
   void remove_interrupted_creations();
+  void remove_local_directories(std::size_t node, std::string path);
   bool commit_change();
   std::string await_barrier(Time limit);
   std::string unsettled();

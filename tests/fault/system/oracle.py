@@ -1,5 +1,6 @@
 """Checks the guarantees (docs/reference/guarantees.md) that hold for every workload."""
 
+import collections
 import contextlib
 import enum
 import filecmp
@@ -53,11 +54,16 @@ class Round:
         self.may_lose_power = False  # the primary's disk may lose what it has not synced
         self.saved = {}  # path: the keys in the copies of that database in lost+found
         self.lost = 0
+        self.limits_met = collections.Counter()
         self._excuses = []
         self._records = []
         self._read_bytes = 0
         with open(self.ledger, "wb"), open(self.tree_file, "wb") as file:
             pickle.dump(before, file)
+
+    def meet_limit(self, quote):
+        """Counts an exception that a check makes. `quote` is from docs/limits.md."""
+        self.limits_met[quote] += 1
 
     def records(self, workload=None):
         """Returns the records so far, in order."""

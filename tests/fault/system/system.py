@@ -68,6 +68,7 @@ class System:
         self.client_numbers = itertools.count()
         self.faults = collections.Counter()
         self.operations = collections.Counter()
+        self.limits_met = collections.Counter()
 
     def say(self, text):
         """Prints a line and appends it to timeline.log, with a time that is comparable to those in the nodes' logs."""
@@ -167,13 +168,14 @@ class System:
             acks = collections.Counter(record.get("operation", record["workload"]) for record in self.round.records()
                                        if record["kind"] == "ack")
             self.operations += acks
+            self.limits_met += self.round.limits_met
             self.say(f"round {number} passed: {acks.total()} acknowledged operations, {self.round.lost} lost as allowed")
             if number == self.options.rounds or (not self.options.rounds and time.monotonic() >= end):
                 break
         for machine in sorted(self.cluster.machines, key=lambda one: one.is_primary()):
             machine.stop()
             machine.check_log()
-        for title, counts in (("faults", self.faults), ("operations", self.operations)):
+        for title, counts in (("faults", self.faults), ("operations", self.operations), ("limits met", self.limits_met)):
             self.say(f"{title}: " + ", ".join(f"{name} {count}" for name, count in sorted(counts.items())))
 
     def save_evidence(self, with_stacks):

@@ -753,6 +753,7 @@ class Appends(Workload):
             log = os.path.basename(path).partition("@")[0]
             count = cls.count_records(log, after.files[path])
             if count is None and round_.may_lose_power:
+                round_.meet_limit("A file that was being appended to can have NUL bytes at its end")
                 count = cls.count_records_before_zeros(log, after.files[path])
             elif count is None:
                 yield f"{path} has a wrong, missing or doubled record"
