@@ -744,7 +744,7 @@ Result<std::optional<RestorePoint>> Destination::delete_if_lost(const std::strin
     while (read.has_error() && !is_outage(read.error()) && ++object != catalog.objects().rend())
       read = archive.read_point(*object);
     RestorePoint last = value_or(read, RestorePoint{.txid = {}, .page_size = 4096, .pages = 1, .origin = {}},
-                                 "an unreadable point only lends its size to the deletion");
+                                 "a deletion needs no real size");
     last.txid = catalog.head();
     last.origin = last.origin.value_or(Origin{});
     last.origin->log_txid = Txid(1);  // see RestorePoint::is_loss()
@@ -809,7 +809,8 @@ Result<void> Destination::verify_again() {
 Result<void> Destination::verify_if_due() {
   if (policy_.verify_interval_ms == 0) return {};
   // A verification would leave out the databases that the recovery is still downloading.
-  if (!value_or(read_deferred(local_), {}, "the verification then only checks more").empty()) {
+  TRY_ASSIGN(const auto deferred, read_deferred(local_));
+  if (!deferred.empty()) {
     schedule(Chore::verify, kChoreRetry);
     return {};
   }

@@ -188,8 +188,7 @@ void Recovery::run() {
       return;
     }
     has_failed_ = true;
-    const bool has_files =
-        !value_or(local_.fs().list(local_.fs_dir()), {}, "it only chooses a message").empty();
+    const bool has_files = !value_or(local_.fs().list(local_.fs_dir()), {}, "only for a message").empty();
     activity_ = (has_files ? "this node keeps its files in " + local_.fs_dir() + ", but first"
                            : "this node has no data and") +
                 " waits for its backup: " + done.error().message;

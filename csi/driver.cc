@@ -15,7 +15,7 @@ Result<std::string> pod_directory(const std::string& pods, const std::string& pa
     return (path + "/").find(part) != path.npos;
   });
   if (!path.starts_with(pods) || end == path.npos || !is_normal ||
-      value_or(canonical_path(path), path, "the mount fails for a path that cannot be resolved") != path)
+      value_or(canonical_path(path), path, "it may not exist yet") != path)
     return make_error(
         Errc::invalid_argument,
         fmt::format("the target path '{}' is not in a pod's directory in {}; check the plugin's "

@@ -134,8 +134,8 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   Result<void> upgrade() override;
   Result<void> stop_application_manually(bool is_for_restore) override;
   Result<void> start_application_manually() override;
-  Result<Watermark> issue_barrier() override;
-  Result<void> check_barrier(Watermark token) override;
+  Result<BarrierToken> issue_barrier() override;
+  Result<void> check_barrier(BarrierToken token) override;
   bool prepares_application() const override { return application_->is_preparing(); }
   const std::string& mountpoint() const override { return config_.mountpoint; }
   storage::Store& store() override { return *store_; }
@@ -291,6 +291,7 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
     remains_primary_ = inherited_lease_.has_value();
   }
   TRY(fence_orphans());
+  if (!is_hot_restart_) TRY(storage::delete_replaced_databases(*store_));
   TRY_ASSIGN(const std::vector<std::string> undecided_files, storage::adopt_files(*store_, is_hot_restart_));
   TRY(storage::recover_renames(*store_));
   TRY(storage::complete_recorded_rename(*store_, is_hot_restart_));
@@ -332,9 +333,7 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   };
   if (proxy_) {
     parts_->issue_watermark = [this] { return watermarks_.issue(); };
-    parts_->on_forwarded_commit = [this](Watermark watermark) {
-      watermarks_.note_forwarded_commit(watermark);
-    };
+    parts_->on_forwarded_commit = std::bind_front(&Watermarks::note_forwarded_commit, &watermarks_);
   }
   roles_ = std::make_unique<NodeRoles>(*parts_);
   if (config_.lease.elects() || role != Role::primary)
@@ -723,29 +722,32 @@ Result<void> NodeImpl::upgrade() {
 }
 
 // The watermark comes first, so the capture finds all that it covers.
-Result<Watermark> NodeImpl::issue_barrier() {
+Result<BarrierToken> NodeImpl::issue_barrier() {
   const std::shared_ptr<PrimaryRole> primary = roles_->primary();
-  const Watermark token = watermarks_.issue();
-  if (primary == nullptr || token.epoch != primary->epoch().value())
+  const Watermark watermark = watermarks_.issue();
+  const auto lineage = store_->epochs().lineage();
+  if (primary == nullptr || lineage->current() == nullptr || watermark.epoch != lineage->number().value())
     return make_error(Errc::unavailable, "this node is changing its role; send the request to the primary");
   TRY(primary->capture().capture_all([](const storage::Database&, const Error&) { return true; }));
   for (const auto& [path, problem] : store_->files().problems())
     if (store_->files().find(path).has_changed()) return make_error(Errc::io, path + ": " + problem.message);
-  return token;
+  return BarrierToken{watermark, lineage->current()->id};
 }
 
-Result<void> NodeImpl::check_barrier(Watermark token) {
+Result<void> NodeImpl::check_barrier(BarrierToken token) {
   const std::shared_ptr<PrimaryRole> primary = roles_->primary();
-  const Watermark latest =
-      primary != nullptr ? Watermark{primary->epoch().value(), token.time_us} : watermarks_.latest();
-  if (std::max(latest.epoch, store_->epochs().lineage()->number().value()) > token.epoch)
+  const auto lineage = store_->epochs().lineage();
+  const Epoch epoch(token.watermark.epoch);
+  const bool has_epoch = lineage->number() == epoch && lineage->find({epoch, token.epoch_id}) != nullptr;
+  if (!has_epoch && (primary != nullptr || lineage->number() >= epoch))
     return make_error(Errc::stale_epoch,
-                      "the primary has changed or restarted since it gave this token, and may have lost "
-                      "changes; take a new token");
-  if (latest < token) return make_error(Errc::unavailable, "this node has not received all changes yet");
-  // A watermark does not wait for a file whose transfer has failed.
+                      "this token is not from the current run of this node's primary; take a new token, "
+                      "and check `sluice status` if that one fails too");
+  // A watermark does not wait for a file that the upstream node cannot send.
   if (const auto problems = store_->files().problems(); primary == nullptr && !problems.empty())
     return make_error(Errc::unavailable, problems.begin()->first + ": " + problems.begin()->second.message);
+  if (!has_epoch || (primary == nullptr && watermarks_.latest() < token.watermark))
+    return make_error(Errc::unavailable, "this node has not received or stored all changes yet");
   mount_->await_invalidations();
   return {};
 }
@@ -793,7 +795,7 @@ NodeStatus NodeImpl::basic_status() const {
   s.host_missing_from_certificate = host_missing_from_certificate(config_, secrets_->credentials());
   s.pending_databases = backup_->pending().count();
   if (proxy_) s.proxy = proxy_->proxy().status();
-  if (NodeApplication::is_configured(config_))
+  if (config_.has_application())
     s.application =
         application_ ? application_->status() : ApplicationStatus{ApplicationStatus::State::starting};
   s.has_runner = config_.has_runner();

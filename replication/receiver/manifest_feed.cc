@@ -55,7 +55,7 @@ storage::ManifestSummary ManifestFeed::summary() const {
 
 bool ManifestFeed::lacks_files() const {
   const storage::Store* const store = context_.replica.store();
-  return store != nullptr && store->files().lacks_files();
+  return context_.replica.lacks_space_for_names() || (store != nullptr && store->files().lacks_files());
 }
 
 void ManifestFeed::set_upstream(PeerPtr upstream) {
@@ -111,11 +111,11 @@ void ManifestFeed::push(const FileData& data, ByteView payload, Done refuse) {
       });
 }
 
-void ManifestFeed::retry_files() {
-  const storage::Store* const store = context_.replica.store();
-  if (store == nullptr || store->files().problems().empty()) return;
-  context_.tasks.post(queue_, [this] {
+// The queue decides, because a transfer withdraws its file's problem before the file is in place.
+void ManifestFeed::retry_files(std::function<void()> if_none_lacks) {
+  context_.tasks.post(queue_, [this, if_none_lacks = std::move(if_none_lacks)] {
     if (fetcher_ != nullptr) fetcher_->retry();
+    if (!lacks_files()) loop_.post(if_none_lacks);
   });
 }
 

@@ -22,7 +22,8 @@ class ManifestFeed {
 
   /// What this node's manifest has, for Hello.
   storage::ManifestSummary summary() const;
-  /// True while this node cannot store a file on which a commit may depend. It must not acknowledge anything.
+  /// True while this node cannot store a file, link or directory, on which a commit may depend. It must not
+  /// acknowledge anything, and reaches no watermark.
   bool lacks_files() const;
   /// Grows while an update is being applied.
   std::uint64_t steps() const { return context_.replica.manifest_steps(); }
@@ -34,8 +35,8 @@ class ManifestFeed {
   void push(Bytes encoded, const ManifestPart& last, Epoch epoch, Done done);
   /// Errc::protocol, through `refuse` on the loop, if `data` answers no request.
   void push(const FileData& data, ByteView payload, Done refuse);
-  /// Tries the failed transfers again if they are due.
-  void retry_files();
+  /// Tries the failed transfers again if they are due. Calls back on the loop unless lacks_files() then.
+  void retry_files(std::function<void()> if_none_lacks);
   /// Makes the visible updates durable, and calls `done` likewise.
   void sync(Done done);
 

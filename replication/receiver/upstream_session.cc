@@ -473,7 +473,7 @@ void UpstreamSession::status_changed(DatabaseFeed& feed) {
 }
 
 void UpstreamSession::report_watermark() {
-  const std::optional<Watermark> reached = watermarks_.take_reached();
+  const std::optional<Watermark> reached = lacks_files_ ? std::nullopt : watermarks_.take_reached();
   if (reached) options_.on_watermark(*reached);
 }
 
@@ -647,12 +647,11 @@ void UpstreamSession::heartbeat() {
   }
   if (welcomed_) send_heartbeat();
   report_manifest_progress();
-  owner_.manifest_feed().retry_files();
-  if (lacks_files_ && !owner_.manifest_feed().lacks_files()) {
-    lacks_files_ = false;
+  owner_.manifest_feed().retry_files([this, weak = std::weak_ptr<UpstreamSession*>(self_)] {
+    if (weak.expired() || ended_ || is_applying_manifest_ || !std::exchange(lacks_files_, false)) return;
+    report_watermark();
     for (auto& [name, entry] : links_) status_changed(*entry.feed);
-    if (ended_) return;
-  }
+  });
   if (unacknowledged_manifests_ != 0) acknowledge_manifests(std::exchange(unacknowledged_manifests_, 0));
   adopt_if_due();
   heartbeat_timer_.start(std::chrono::milliseconds(options_.heartbeat_ms), [this] { heartbeat(); });

@@ -532,18 +532,21 @@ Api::Response Api::application(const Call& call) {
 }
 
 Api::Response Api::issue_barrier(const Call&) {
-  TRY_ASSIGN(const Watermark token, node_.issue_barrier());
-  return text_response(fmt::format("{{\"token\":\"{:x}-{:x}\"}}\n", token.epoch, token.time_us));
+  TRY_ASSIGN(const BarrierToken token, node_.issue_barrier());
+  const auto [epoch, time_us] = token.watermark;
+  return text_response(fmt::format("{{\"token\":\"{:08x}{:x}-{:x}\"}}\n", token.epoch_id, epoch, time_us));
 }
 
 Api::Response Api::check_barrier(const Call& call) {
   const std::string_view token = call.request.path[2];
-  const std::size_t dash = token.find('-');
-  const auto epoch = parse_integer<std::uint64_t>(token.substr(0, dash), 16);
+  const Error malformed = make_error(Errc::invalid_argument, "expected a token from POST /v1/barrier");
+  const std::size_t dash = token.find('-', 8);
+  if (dash == token.npos) return malformed;
+  const auto epoch_id = parse_integer<std::uint32_t>(token.substr(0, 8), 16);
+  const auto epoch = parse_integer<std::uint64_t>(token.substr(8, dash - 8), 16);
   const auto time_us = parse_integer<std::uint64_t>(token.substr(dash + 1), 16);
-  if (dash == token.npos || !epoch || !time_us)
-    return make_error(Errc::invalid_argument, "expected a token from POST /v1/barrier");
-  const Result<void> reached = node_.check_barrier({*epoch, *time_us});
+  if (!epoch_id || !epoch || !time_us) return malformed;
+  const Result<void> reached = node_.check_barrier({{*epoch, *time_us}, *epoch_id});
   if (reached.has_error() && reached.error().code == Errc::stale_epoch)
     return net::error_response(409, "stale epoch", reached.error().message);
   TRY(reached);

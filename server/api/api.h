@@ -70,6 +70,11 @@ class ApiElection {
   virtual Result<void> prepare_sync_mode(storage::SyncMode mode) = 0;
 };
 
+struct BarrierToken {
+  Watermark watermark;
+  std::uint32_t epoch_id = 0;  ///< see storage::LineageEpoch::id
+};
+
 /// The API's view of the parts that last as long as the node. Thread-safe. Until Api::set_role(), the API
 /// calls only credentials().
 class ApiNode {
@@ -95,10 +100,10 @@ class ApiNode {
   }
   /// On the primary, returns a token for all that clients have committed or written so far. Blocks on disk.
   /// Fails if some of that cannot be replicated.
-  virtual Result<Watermark> issue_barrier() = 0;
+  virtual Result<BarrierToken> issue_barrier() = 0;
   /// Succeeds if this node's clients see all that `token` covers. Errc::unavailable if they may not yet, and
-  /// Errc::stale_epoch if it is from a former primary. Blocks only for the kernel's caches.
-  virtual Result<void> check_barrier(Watermark token) = 0;
+  /// Errc::stale_epoch if it is from another primary. Blocks only for the kernel's caches.
+  virtual Result<void> check_barrier(BarrierToken token) = 0;
   /// True until the node begins the last of several `exec` commands. Does not block.
   virtual bool prepares_application() const { return false; }
   virtual const std::string& mountpoint() const = 0;

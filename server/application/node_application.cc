@@ -40,17 +40,13 @@ NodeApplication::NodeApplication(const Config& config, UniqueFd socket, net::Pro
   set_health_problem(kNotChecked);
 }
 
-bool NodeApplication::is_configured(const Config& config) {
-  return config.has_runner() || config.proxy.enabled() || !config.health_check.empty();
-}
-
 void NodeApplication::stop() {
   if (health_client_) health_client_->cancel();
   scheduler_.join();
 }
 
 void NodeApplication::start(Period period) {
-  if (!is_configured(config_)) return;
+  if (!config_.has_application()) return;
   if (health_client_) scheduler_.schedule(kHealthJob, kLongAgo);
   if (proxy_ != nullptr && config_.run_on == RunOn::all) proxy_->probe_application();
   struct statx mount{};

@@ -55,8 +55,6 @@ class NodeApplication {
   /// Sends the request now, and reads the reports. It also runs five times a second.
   void sync_with_runner() EXCLUDES(mutex_);
 
-  /// False if a node with this configuration knows of no application.
-  static bool is_configured(const Config& config);
   ApplicationStatus status() const EXCLUDES(mutex_);
   cluster::ApplicationHealth health() const EXCLUDES(mutex_);
   /// True until the runner begins the last of several commands, unless they keep failing.

@@ -228,9 +228,8 @@ Result<std::optional<SetupArguments>> recall_arguments(InitArguments& a) {
     a.from = Instance{a.from}.config_dir();
   TRY_ASSIGN(auto earlier, read_setup_arguments(a.output));
   if (earlier && !a.from.empty() &&
-      value_or(read_setup_arguments(a.from), earlier, "reading it again reports the error")
-              .value_or(*earlier)
-              .name != earlier->name)
+      value_or(read_setup_arguments(a.from), earlier, "reported below").value_or(*earlier).name !=
+          earlier->name)
     return make_error(Errc::exists, a.output + " belongs to another instance; name a new directory");
   if (earlier && !a.force && earlier->hosts.size() > 1 && !a.hosts.empty() &&
       std::ranges::find_first_of(a.hosts, earlier->hosts) == a.hosts.end())

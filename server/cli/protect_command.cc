@@ -508,7 +508,7 @@ Result<void> protect(ProtectArguments a) {
   ::signal(SIGINT, report_interruption);
   const Result<void> installed =
       path_exists(instance.node_drop_in()) ? reinstall(instance, config) : install(a, config);
-  TRY_ASSIGN(const Units guarded, guarded_services(instance));
+  const Units guarded = value_or(guarded_services(instance), config.services, "the instance then stays");
   if (installed.has_error() && !guarded.empty() && !systemctl({"is-active", instance.unit()}))
     print_error(fmt::format("the application is down; repeat this command, or run `sluice unprotect {}`",
                             instance.name));
@@ -528,8 +528,8 @@ Result<void> protect(ProtectArguments a) {
 Result<void> check_may_unprotect(const Instance& instance, const Config& config) {
   TRY(check_has_data_directory(instance, config));
   const std::string data_dir = ProtectedDirectory(config.mountpoint, config.data_dir).storage();
-  if (path_exists(data_dir + "/restore/deferred"))
-    return refusal("databases are still being restored from the backup; see `sluice status`");
+  TRY_ASSIGN(const bool is_restoring, real_file_system().exists(data_dir + "/restore/deferred"));
+  if (is_restoring) return refusal("databases are still being restored from the backup; see `sluice status`");
   TRY_ASSIGN(const auto discarded, empty_if_missing(real_file_system().list(data_dir + "/lost+found")));
   if (!discarded.empty())
     return refusal(data_dir +

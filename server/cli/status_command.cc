@@ -75,9 +75,7 @@ Result<std::string> status_text(const StatusArguments& a) {
       chosen.has_value() && *chosen && (*chosen)->is_idle_volume && (a.url + a.instance).empty();
   if ((is_ambiguous || has_only_idle_volume) && !a.as_json) return instances_text(local_nodes());
   TRY_ASSIGN(const ApiClient client, make_client(a));
-  const LocalNode local =
-      a.url.empty() ? value_or(chosen, std::nullopt, "make_client() has reported it").value_or(LocalNode())
-                    : LocalNode();
+  const LocalNode local = a.url.empty() && chosen.has_value() ? chosen->value_or(LocalNode()) : LocalNode();
   auto reply = expect_ok(client.get("/v1/status"));
   if (reply.has_error() && !local.name.empty())
     reply = make_error(reply.error().code, reply.error().message + ". " + remedy_for(local));

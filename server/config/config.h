@@ -114,6 +114,7 @@ struct Config {
   std::vector<ExecCommand> commands() const;
   /// True if the node starts and stops an application.
   bool has_runner() const { return !commands().empty() || !runner_socket.empty(); }
+  bool has_application() const { return has_runner() || proxy.enabled() || !health_check.empty(); }
 };
 
 /// A configuration error. `line` is 1-based, or 0 if the error has no position in a file.

@@ -12,7 +12,7 @@ namespace sluice::server {
 std::vector<Instance> installed_instances() {
   std::vector<Instance> instances;
   for (const DirEntry& entry :
-       value_or(real_file_system().list(kConfigDirectory), {}, "this user then has no instances"))
+       value_or(real_file_system().list(kConfigDirectory), {}, "other users than root may not list it"))
     if (const Instance one{entry.name}; ::access(one.config_file().c_str(), R_OK) == 0)
       instances.push_back(one);
   std::ranges::sort(instances, {}, &Instance::name);

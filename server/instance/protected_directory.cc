@@ -70,13 +70,14 @@ bool ProtectedDirectory::stays_in_directory(const std::string& name) const {
 }
 
 bool ProtectedDirectory::has_files() const {
-  std::error_code ignored;
+  std::error_code error;
   for (const std::string& top : {path_, storage_ + "/fs"}) {
-    for (fs::recursive_directory_iterator entry(top, ignored), end; entry != end; entry.increment(ignored)) {
+    for (fs::recursive_directory_iterator entry(top, error), end; entry != end; entry.increment(error)) {
       if (entry.depth() == 0 && stays_in_directory(entry->path().filename()))
         entry.disable_recursion_pending();
-      if (!fs::is_directory(entry->symlink_status(ignored))) return true;
+      if (!fs::is_directory(entry->symlink_status(error))) return true;
     }
+    if (error && error != std::errc::no_such_file_or_directory) return true;  // unreadable is not empty
   }
   return false;
 }

@@ -101,7 +101,7 @@ FileId identify_file(const std::string& path, int flags) {
 std::set<FileId> files_used_by(const std::string& process) {
   const std::string proc = "/proc/" + process;
   std::set<FileId> used{identify_file(proc + "/cwd")};
-  for (const DirEntry& fd : value_or(real_file_system().list(proc + "/fd"), {}, "the process has ended"))
+  for (const DirEntry& fd : value_or(real_file_system().list(proc + "/fd"), {}, "for root, it has ended"))
     used.insert(identify_file(proc + "/fd/" + fd.name));
   std::ifstream maps(proc + "/maps");
   for (std::string line; std::getline(maps, line);) {

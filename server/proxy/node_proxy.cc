@@ -1,6 +1,5 @@
 #include "server/proxy/node_proxy.h"
 
-#include "base/log.h"
 #include "base/utf8.h"
 
 namespace sluice::server {

@@ -8,9 +8,11 @@
 #include "storage/recovery/file_set.h"
 #include "storage/recovery/replica_recovery.h"
 #include "storage/sqlite/committed_view.h"
+#include "storage/tree/manifest/extended_attributes.h"
 #include "storage/tree/manifest/manifest_file.h"
 #include "storage/tree/manifest_applier.h"
 #include "storage/tree/manifest_recorder.h"
+#include "storage/tree/ordinary_files.h"
 #include "storage/wal/write_stop.h"
 
 namespace sluice::storage {
@@ -299,6 +301,24 @@ Result<void> end_replacement(const Store& store, const std::string& to) {
 void end_rename(const Store& store) {
   const Result<void> removed = store.markers().remove_unsynced(Marker::rename, "");
   if (removed.has_error()) LOG_WARN("{}", removed.error().message);
+}
+
+Result<void> delete_replaced_databases(Store& store) {
+  if (store.last_role() != Role::primary) return {};
+  for (const auto& database : store.list()) {
+    const std::string& name = database->name();
+    TRY_ASSIGN(const bool was_changing, store.markers().exists(Marker::rescan, name));
+    if (!was_changing || database->deleted() || fits_in_pages(store, name)) continue;
+    bool is_replaced = false;
+    store.manifest().for_each(
+        [&, id = read_file_id(store.locate(name))](const std::string& path, const ManifestEntry& entry) {
+          is_replaced |= entry.is_file() && entry.file.id == id && path != name;
+        });
+    // The deletion is logged like that of a renamed database.
+    const Rename end{.from = name, .last = database->pos().txid, .first = database->state()};
+    if (is_replaced) TRY(log_and_sync_source(store, *database, end));
+  }
+  return {};
 }
 
 Result<void> recover_renames(Store& store) {

@@ -36,6 +36,10 @@ Result<bool> begin_replacement(const Store& store, const std::string& from, cons
 /// If the rename has failed, call end_rename() instead.
 Result<void> end_replacement(const Store& store, const std::string& to);
 
+/// Logs the deletion of each database over which a former primary had just renamed an ordinary file. Call it
+/// before adopt_files(), which would take that file for the database, and its former name for removed.
+Result<void> delete_replaced_databases(Store& store);
+
 /// Completes a rename that the previous process has begun, in either role. Call it before any other recovery.
 Result<void> recover_renames(Store& store);
 

@@ -304,7 +304,7 @@ class Recovery {
       TRY(fs_.sync_directory(parent_directory(path_)));
     }
     TRY(placement_.reset_side_files(database_.name(), page_size));
-    // A file that the installation has created is private, because its log did not show yet whose it is.
+    // The installation may have created the file with a private mode, because its owner was not known yet.
     if (snapshot_) ManifestApplier(placement_).database_arrived(database_.name());
     TRY(move_checkpoint());
     result_.present = true;

@@ -153,6 +153,7 @@ class StoreReplica final : public Replica, private RenameCompleter {
   }
 
   std::uint64_t manifest_steps() const override { return manifest_steps_; }
+  bool lacks_space_for_names() const override { return manifest_lacks_space_; }
 
   Result<void> sync_manifest() override {
     if (manifest_lacks_space_) {

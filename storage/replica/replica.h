@@ -175,6 +175,8 @@ class Replica {
   virtual std::uint64_t manifest_steps() const { return 0; }
   /// Makes the applied metadata durable. Errc::no_space while the disk is too full for some of it.
   virtual Result<void> sync_manifest() { return {}; }
+  /// True while a directory or link of the manifest waits for space. sync_manifest() tries it again.
+  virtual bool lacks_space_for_names() const { return false; }
   /// Both are nullptr if this replica keeps no manifest.
   virtual ManifestFile* manifest_file() { return nullptr; }
   virtual Store* store() { return nullptr; }

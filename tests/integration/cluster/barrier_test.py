@@ -36,8 +36,17 @@ def look(node):
                 content = db.execute("SELECT * FROM t").fetchall()
         else:
             content = info.st_size, info.st_nlink, read(path)
-        seen[name] = stat.filemode(info.st_mode), info.st_uid, content
+        seen[name] = stat.filemode(info.st_mode), info.st_uid, content, may_read(path)
     return seen
+
+
+def may_read(path):
+    """Whether the kernel lets USER read it. The kernel decides from its cache, which stat() does not show."""
+    os.seteuid(USER)
+    try:
+        return os.access(path, os.R_OK, effective_ids=True, follow_symlinks=False)
+    finally:
+        os.seteuid(ROOT)
 
 
 def is_database(path):
@@ -112,7 +121,7 @@ class FirstLook(BarrierCase):
 
     def check_random_changes(self, number, seed):
         with mock.patch.dict(os.environ, SLUICE_TEST_DELAY_MS="200"):
-            primary, _, last = self.chain(FORWARD)
+            primary, _, last = self.chain([*FORWARD, "--allow-other"])
         self.keep_syncing(primary, last)
         choose = random.Random(seed)
         for step in range(number):
@@ -122,6 +131,31 @@ class FirstLook(BarrierCase):
 
     def test_after_random_changes(self):
         self.check_random_changes(40, seed=1)
+
+    def test_after_the_mode_or_owner_of_a_hard_link_has_changed(self):
+        primary, _, replica = self.chain(["--allow-other"])
+        path = primary.path("a")
+        write(path, b"secret")
+        os.link(path, primary.path("b"))
+        for mode, owner in ((0o644, OTHER_USER), (0o600, OTHER_USER), (0o600, USER), (0o600, OTHER_USER)):
+            os.chmod(path, mode)
+            os.chown(path, owner, -1)
+            settle(primary, replica)
+            self.assertEqual(may_read(replica.path("b")), mode == 0o644 or owner == USER, (mode, owner))
+            self.assertEqual(look(replica), look(primary))
+
+    def test_after_a_write_through_a_hard_link_that_the_replica_has_not_looked_up(self):
+        primary, replica = self.pair()
+        write(primary.path("a"), b"x" * 300_000)
+        settle(primary, replica)
+        with open(replica.path("a"), "rb") as reader:
+            reader.read()
+            os.link(primary.path("a"), primary.path("b"))
+            os.unlink(primary.path("a"))
+            settle(primary, replica)
+            write(primary.path("b"), b"new", "r+b")
+            settle(primary, replica)
+            self.assertEqual(read(replica.path("b"))[:4], b"newx")
 
     def test_after_a_thousand_seeded_changes(self):
         self.check_random_changes(1000, int(os.environ.get("SLUICE_SEED", 1000)))
@@ -167,21 +201,41 @@ class Answers(BarrierCase):
             with contextlib.closing(connect(replica.path("a.db"))) as reader:
                 self.assertEqual(reader.execute("SELECT count(*) FROM t").fetchone(), (10,))
 
-    def test_node_that_cannot_store_a_file_does_not_answer(self):
+    def test_no_node_answers_at_or_below_one_that_cannot_store_a_change(self):
         primary = self.node("primary")
-        replica = self.node("replica", primary, start=False)
-        small_disk(replica.data, 16)
-        self.addCleanup(detach, replica.data)
-        replica.start()
+        middle = self.node("middle", primary, start=False)
+        small_disk(middle.data, 16)
+        self.addCleanup(detach, middle.data)
+        middle.start()
+        last = self.node("last", middle)
+        changes = {"large": (MB, lambda path: write(path, b"x" * 4 * MB), read, b"large: this node cannot store it"),
+                   "link": (0, lambda path: os.symlink("x" * 300, path), os.readlink, b"")}
+        for name, (room, make, content, reason) in changes.items():
+            settle(primary, middle, last)
+            filler = fill_disk(middle.data, leave=room)
+            make(primary.path(name))
+            token = self.token(primary)
+            os.mkdir(primary.path("after-" + name))  # it arrives behind the token
+            wait_until(lambda: os.path.exists(last.path("after-" + name)), 30, middle.log_tail)
+            self.assertEqual([node.get("/v1/barrier/" + token)[0] for node in (middle, last)], [503, 503])
+            self.assertIn(reason, middle.get("/v1/barrier/" + token)[1])
+            with as_root():
+                os.unlink(filler)
+            wait_until(lambda: last.get("/v1/barrier/" + token)[0] == 200, 60, middle.log_tail)
+            self.assertEqual(content(last.path(name)), content(primary.path(name)))
+
+    def test_tokens_of_primaries_with_the_same_epoch_number_differ(self):
+        primary, replica = self.pair()
+        with contextlib.closing(connect(primary.path("a.db"))) as db:
+            fill(db, 1)  # keeps the replica from following an empty primary
         settle(primary, replica)
-        filler = fill_disk(replica.data, leave=MB)
-        write(primary.path("large"), b"x" * 4 * MB)
-        token = self.token(primary)
-        wait_until(lambda: b"large: this node cannot store it" in replica.get("/v1/barrier/" + token)[1], 30, replica.log_tail)
+        old = self.token(primary)
+        primary.stop()
         with as_root():
-            os.unlink(filler)
-        wait_until(lambda: replica.get("/v1/barrier/" + token)[0] == 200, 60, replica.log_tail)
-        self.assertEqual(read(replica.path("large")), b"x" * 4 * MB)
+            shutil.rmtree(primary.data)
+        primary.start()
+        self.assertEqual(primary.get("/v1/barrier/" + old)[0], 409)
+        self.assertEqual(replica.get("/v1/barrier/" + self.token(primary))[0], 409)
 
     def test_token_of_a_former_primary_is_refused(self):
         old, new = self.elected_pair()

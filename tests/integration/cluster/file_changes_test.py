@@ -282,6 +282,22 @@ class SharedNames(FilesCase):
                 self.open(primary, name).execute("DELETE FROM t")
                 self.expect_rows([primary, replica], 0, name)
 
+    def test_random_bytes_under_the_name_of_a_deleted_database_stay_an_ordinary_file(self):
+        def through_a_mapping(file):
+            with mmap.mmap(file.fileno(), 0) as mapping:
+                mapping[500] ^= 1
+                mapping.flush()
+
+        primary, replica = self.pair()
+        for name, size, change in (("a", 8192, through_a_mapping), ("b", 5000, lambda file: file.write(os.urandom(4096)))):
+            self.create([primary, replica], "delete", name)
+            os.unlink(primary.path(name))
+            write(primary.path(name), os.urandom(size))
+            with open(primary.path(name), "r+b", 0) as file:
+                change(file)
+                os.truncate(primary.path(name), size + 1)
+            assert_content(primary, replica, name, read(primary.path(name)))
+
     def test_new_file_beside_a_leftover_wal_is_replicated(self):
         primary, replica = self.pair(FORWARD)
         self.create([primary, replica], database="a")
@@ -312,6 +328,19 @@ class SharedNames(FilesCase):
             os.utime(os.path.join(primary.data, "fs/a"))
         primary.start()
         assert_content(primary, replica, "a", b"text\n")
+
+    def test_start_completes_the_rename_of_a_file_over_a_database(self):
+        primary, replica = self.pair()
+        self.create([primary, replica], "delete", "a")
+        write(primary.path("new"), b"text")
+        settle(primary, replica)
+        primary.kill()
+        with as_root():  # the node has died just after the rename in its data directory
+            write(os.path.join(primary.data, "state/rescan-a"), b"")
+            os.rename(os.path.join(primary.data, "fs/new"), os.path.join(primary.data, "fs/a"))
+        primary.start()
+        assert_same_tree(primary, replica)
+        self.assertEqual([read(replica.path(name)) for name in ("a", "new")], [b"text", None])
 
     def test_database_that_is_renamed_over_an_empty_file_does_not_fill_it(self):
         primary, replica = self.pair(FORWARD)

@@ -63,10 +63,10 @@ class ApiTest : public ::testing::Test, public ApiNode, public ApiElection {
  private:
   NodeStatus status() const override { return status_; }
   NodeStatus summary() const override { return status_; }
-  Result<Watermark> issue_barrier() override { return Watermark{2, 0x1f}; }
-  Result<void> check_barrier(Watermark token) override {
-    if (token.epoch < 2) return make_error(Errc::stale_epoch, "former");
-    return token.time_us <= 0x1f ? Result<void>() : make_error(Errc::unavailable, "not yet");
+  Result<BarrierToken> issue_barrier() override { return BarrierToken{{2, 0x1f}, 0xab}; }
+  Result<void> check_barrier(BarrierToken token) override {
+    if (token.watermark.epoch < 2 || token.epoch_id != 0xab) return make_error(Errc::stale_epoch, "former");
+    return token.watermark.time_us <= 0x1f ? Result<void>() : make_error(Errc::unavailable, "not yet");
   }
   StatusHistory history() override { return {}; }
   net::Credentials credentials() const override { return {}; }
@@ -207,9 +207,10 @@ TEST(ConstantTimeCompare, ComparesEntireStrings) {
 }
 
 TEST_F(ApiTest, BarrierTellsNotYetFromNever) {
-  EXPECT_EQ(answer(request("POST", {"v1", "barrier"})).body, "{\"token\":\"2-1f\"}\n");
-  const std::map<std::string, unsigned> statuses{{"2-1f", 200}, {"2-20", 503}, {"1-1f", 409},
-                                                 {"2", 400},    {"2-", 400},   {"x-1", 400}};
+  EXPECT_EQ(answer(request("POST", {"v1", "barrier"})).body, "{\"token\":\"000000ab2-1f\"}\n");
+  const std::map<std::string, unsigned> statuses{
+      {"000000ab2-1f", 200}, {"000000ab2-20", 503}, {"000000ab1-1f", 409}, {"000000ac2-1f", 409},
+      {"2-1f", 400},         {"000000ab2-", 400},   {"000000ab-1", 400},   {"x00000ab2-1", 400}};
   for (const auto& [token, status] : statuses)
     EXPECT_EQ(answer(request("GET", {"v1", "barrier", token})).status, status) << token;
 }
