@@ -123,6 +123,10 @@ int OpenNodes::open_node(InodeId id, bool write, OpenState& state) {
   const auto already = p_.nodes.add_open(id);
   if (!already) return open_first(id, write, state);
   state = *already;
+  if (const int err = state.backing_id == 0 ? refuse_unshared_index(id) : 0) {
+    p_.nodes.drop_open(id);
+    return err;
+  }
   if (!state.file) {  // open since before a hot restart
     const auto inherited = p_.nodes.find(id);
     if (inherited) state.file = reopen_file(*inherited);
@@ -149,6 +153,20 @@ int OpenNodes::open_node(InodeId id, bool write, OpenState& state) {
     p_.nodes.drop_open(id);
   }
   return err;
+}
+
+// All opens of a node share its I/O path, and capture reads a wal-index in the backing tree. So SQLite must
+// not join an open from a time when the file had no database: capture would miss its commits.
+int OpenNodes::refuse_unshared_index(InodeId id) {
+  const std::shared_lock tree(names_.paths_mutex());
+  const auto node = io_path_.load() == IoPath::native ? p_.nodes.find(id) : std::nullopt;
+  if (!node || !node->linked || names_.kind_by_name(node->names->path) != FileKind::shm) return 0;
+  if (!std::ranges::all_of(p_.handles.of_node(id), &OpenFile::own)) {
+    LOG_ERROR("{} was opened before its database existed; close it in that program", node->names->path);
+    return EBUSY;
+  }
+  p_.nodes.lost_name(id);
+  return ESTALE;  // the kernel repeats the lookup, and gets a new node
 }
 
 int OpenNodes::create_node(const Creation& creation, EntryReply& entry, OpenState& state, Origin& origin) {

@@ -65,6 +65,7 @@ class OpenNodes {
   std::shared_ptr<const BackingFile> make_backing(UniqueFd fd, bool writable, const NodeView& node,
                                                   FileKind kind, bool is_new = false) const;
   int register_open(InodeId id, FileKind kind, std::shared_ptr<const BackingFile> file, OpenState& state);
+  int refuse_unshared_index(InodeId id);
   int open_first(InodeId id, bool write, OpenState& state);
   bool wal_changes_externally() const;
   void reopen(NodeView& node);

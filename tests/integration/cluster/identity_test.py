@@ -261,6 +261,16 @@ class Move(IdentityCase):
         old.close()
         self.converged(primary, replica, "a.db", ["a old", "added", "added"])
 
+    def test_index_that_was_opened_before_its_database_hides_no_commit(self):
+        primary, replica = self.pair()
+        path = build(primary.path("a.db"), "old", mode="wal")
+        os.rename(path, primary.path("b.db"))
+        with open(path + "-shm", "wb"):
+            os.rename(primary.path("b.db"), path)
+            with contextlib.suppress(sqlite3.OperationalError):  # refused where a -shm needs passthrough
+                self.open(path, WRITE)
+                self.converged(primary, replica, "a.db", ["a old", "added"])
+
     def test_database_that_is_moved_away_keeps_the_commits_of_its_wal(self):
         primary = self.node("primary")
         self.open(build(primary.path("a.db"), "old", mode="wal"), WRITE)
