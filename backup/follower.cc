@@ -194,9 +194,8 @@ Result<void> Follower::poll() {
   // I18: the tree is read after the restore points, so that it has the files of their commits.
   TRY(read_latest_tree());
   TRY(update_tree(changes));
-  // I17: the target of a rename comes before the deletion of its source.
-  TRY(install_all(changes, true));
-  TRY(install_all(changes, false));
+  // I17: the target of a rename comes before the deletion of its source, unless that is in its way.
+  for (const bool with_content : {true, false, true}) TRY(install_all(changes, with_content));
   MutexLock lock(mutex_);
   for (const auto& [name, failure] : failures_)
     if (!polled_ && is_temporary(failure.error)) return with_context(name, failure.error);
@@ -372,10 +371,18 @@ Result<void> Follower::update_tree(const Changes& changes) {
   return record_outcome("", damage.empty() ? Result<void>() : damage.front());
 }
 
-Result<void> Follower::install_all(const Changes& changes, bool with_content) {
+static bool is_below_database(const storage::Store& store, std::string path) {
+  while (!(path = storage::manifest_parent(path)).empty())
+    if (const auto database = store.find(path); database != nullptr && !database->deleted()) return true;
+  return false;
+}
+
+// Takes the changes that it attempts out of `changes`.
+Result<void> Follower::install_all(Changes& changes, bool with_content) {
   std::vector<const Changes::value_type*> due;
   for (const auto& change : changes)
-    if (change.second.head.has_content() == with_content) due.push_back(&change);
+    if (change.second.head.has_content() == with_content && !is_below_database(local_, change.first))
+      due.push_back(&change);
   std::vector<Result<void>> outcomes(due.size(), make_error(Errc::cancelled, ""));
   const Result<void> done = for_each_in_parallel(due.size(), [&](std::size_t i) {
     outcomes[i] = install(due[i]->first, due[i]->second);
@@ -388,6 +395,7 @@ Result<void> Follower::install_all(const Changes& changes, bool with_content) {
     const auto& [name, change] = *due[i];
     if (outcomes[i].has_value()) installed_[name] = change.head;
     if (outcomes[i].has_value() && change.head.object.max == Txid(0)) installed_.erase(name);
+    changes.erase(changes.find(name));
   }
   return done;
 }

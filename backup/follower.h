@@ -71,7 +71,7 @@ class Follower {
   Result<void> read_latest_tree();
   Result<void> update_tree(const Changes& changes) EXCLUDES(mutex_);
   storage::ManifestEntries wanted_entries(const Changes& changes) const;
-  Result<void> install_all(const Changes& changes, bool with_content) EXCLUDES(mutex_);
+  Result<void> install_all(Changes& changes, bool with_content) EXCLUDES(mutex_);
   Result<void> install(const std::string& name, const Change& change) EXCLUDES(mutex_);
   Result<void> install_compacted(const std::string& name, Txid txid) EXCLUDES(mutex_);
   bool is_due(const std::string& name) const EXCLUDES(mutex_);
