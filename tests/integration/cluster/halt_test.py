@@ -11,7 +11,7 @@ import time
 import unittest
 import urllib.parse
 
-from cases import BINARY, FORWARD, OTHER_USER, ClusterCase, as_root, connect, count, fill, integrity, settled_position, wait_until
+from cases import BINARY, FORWARD, OTHER_USER, ClusterCase, as_root, connect, count, fill, integrity, settle, settled_position, wait_until
 from nodes import DIE_WITH_PARENT, TestFailure, user_prefix
 from proxy import Proxy
 from role_test import RoleCase
@@ -435,6 +435,7 @@ class Failover(RoleCase):
         writer.execute("INSERT INTO t VALUES(900, 'retained')")
         writer.close()
         self.hand_over(one, two, 2)
+        settle(one, two)
         halted = Halted(self, one, "wal.db", program=DAWDLER)
         halted.wait_rows(1)
         two.kill()

@@ -230,10 +230,14 @@ TEST_F(ApplyTree, LeftoverSideFilesDoNotKeepADirectoryThatItsLastDatabaseLeaves)
 TEST_F(ApplyTree, LocalFilesKeepARemovedDirectory) {
   make_directory("d/one");
   make_directory("d/two");
-  const auto files = {"d/one/local.db", "d/one/local.db-wal", "d/two/work-journal"};
+  const auto files = {"d/one/local.db", "d/one/local.db-wal", "d/two/local-journal"};
   for (const char* path : files) write_on_replica(path);
+  make_directory("d/three");
+  write_on_replica("d/three/gone.db-journal");
   remove_directory("d");
   for (const char* path : files) EXPECT_TRUE(exists(replica.path(path))) << path;
+  EXPECT_FALSE(exists(replica.path("d/three")));
+  EXPECT_EQ(lost_and_found().size(), 1u);
 }
 
 TEST_F(ApplyTree, RemovedDirectoryKeepsTheSideFilesOfAnArrivingDatabase) {

@@ -233,6 +233,7 @@ Result<HelperProcess> start_wal_index_process() {
 void ReplicaNode::open(ReplicaOptions options) {
   StoreOptions store_options;
   store_options.data_dir = data_dir_;
+  store_options.local = {{"d/two/local-journal"}};
   auto store = Store::open(fs_, system_clock(), store_options);
   if (store.has_error()) throw std::runtime_error(store.error().to_string());
   store_ = std::move(*store);
