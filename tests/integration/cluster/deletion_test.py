@@ -74,6 +74,7 @@ class Deletion(ClusterCase):
             wait_until(lambda: primary.status()["sync"]["waiting"] == 1, 30, "the first commit waits")
             replica.start()
             commit.result()
+        settled_position(primary, replica, NAME)
         self.assertEqual(rows(replica), ["new"])
 
     def test_replica_that_was_away_deletes_its_copy(self):
