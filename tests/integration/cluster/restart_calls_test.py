@@ -12,7 +12,7 @@ import os
 import stat
 import subprocess
 
-from cases import FORWARD, as_root, connect
+from cases import FORWARD, as_root, connect, settle
 from files_test import FilesCase, read, wait_content, write
 
 LIBC = ctypes.CDLL(None, use_errno=True)
@@ -104,8 +104,7 @@ class EveryCall(FilesCase):
             write(on_primary(name), b"old")
             os.setxattr(on_primary(name), "user.old", b"value")
         os.link(on_primary("linked"), on_primary("second name"))
-        write(on_primary("last"), b"mark")
-        wait_content(node, folder + "/last", b"mark")
+        settle(*self.pair_of_nodes)
 
         for name in ("not open", "link"):
             hold(name, os.O_PATH | os.O_NOFOLLOW)
