@@ -53,7 +53,11 @@ Published FileForwarder::publish(const storage::FilePtr& file, Publication occas
     case PublicationStep::take_version:
       result = forwards_ ? send_file(own, occasion) : settle_former_writes(own);
   }
-  if (result == Published::yes && occasion == Publication::synced) return sync_on_primary(table_.view(file));
+  if (result == Published::yes && occasion == Publication::synced) {
+    // An fsync covers the earlier writes to all files, and a former primary that cannot forward loses those.
+    const bool loses_others = !forwards_ && !table_.changed_files().empty();
+    return loses_others ? Published::failed : sync_on_primary(table_.view(file));
+  }
 
   if (result == Published::outdated) {
     table_.report_refusal(own);

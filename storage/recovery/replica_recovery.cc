@@ -179,7 +179,7 @@ class Recovery {
   /// The crash may have come before the snapshot of a new database took the place of a local file of that
   /// name.
   Result<void> quarantine_local_file() {
-    TRY_ASSIGN(const bool exists, fs_.exists(path_));
+    TRY_ASSIGN(const bool exists, file_exists(fs_, path_));
     if (!exists) return {};
     {
       TRY_ASSIGN(const auto file, fs_.open(path_, {}));
@@ -224,7 +224,7 @@ class Recovery {
       page_size = info.page_size;
       return true;
     }));
-    TRY_ASSIGN(const bool exists, fs_.exists(path_));
+    TRY_ASSIGN(const bool exists, file_exists(fs_, path_));
     if (needed == 0) return {};
     if (!exists) {
       mismatch("the database file is missing");

@@ -177,6 +177,10 @@ void ManifestApplier::write_new_paths_ahead(const ManifestEntries& changes) {
 void ManifestApplier::restore_former_attributes() {
   const Manifest& manifest = store_.manifest();
   const ManifestEntries former = manifest.former();
+  // The file that was to get a lost first commit stays as an empty one, and may be an earlier file's inode.
+  for (const auto& database : store_.list())
+    if (database->deleted() && is_unfilled_database(database->name()))
+      ignore_error(set_attributes(database->name(), manifest.find(database->name())), "it keeps its mode");
   std::map<std::string, std::vector<ManifestEntry>> by_name;
   for (const auto& [key, entry] : former)
     if (entry.type == EntryType::database) by_name[key.substr(key.find('/') + 1)].push_back(entry);

@@ -274,7 +274,13 @@ bool FileWorkload::is_named(const Writer& writer) {
 
 // A writer whose close has failed stays, because a power failure of its node can still tear the file.
 void FileWorkload::drop_dead_writers() {
-  if (std::exchange(has_lost_all_power_, false)) model_.allow_split_links();
+  for (const Writer& writer : writers_)
+    if (writer.has_changed && writer.machine->dead) interrupted_writes_.insert(writer.inode);
+  if (std::exchange(has_lost_all_power_, false)) {
+    model_.allow_split_links();
+    // The replicas may have been placing a version that no call has confirmed.
+    for (const auto inode : interrupted_writes_) model_.inode(inode).may_be_torn = true;
+  }
   std::erase_if(writers_, [this](const Writer& writer) {
     if (writer.has_changed && nodes_[writer.node]->power_failures() != writer.power_failures)
       model_.inode(writer.inode).may_be_torn = true;
@@ -368,6 +374,7 @@ std::string FileWorkload::settle() {
   if (!why.empty()) return fmt::format("the tree differs from the model: {}\n{}", why, describe(tree));
   model_.adopt(tree);
   interrupted_creations_.clear();
+  interrupted_writes_.clear();
   return {};
 }
 

@@ -77,7 +77,8 @@ class FileWorkload {
   std::set<std::string> database_names_;  ///< all that databases have had
   std::thread thread_;
   bool has_faults_ = false;
-  bool has_lost_all_power_ = false;  ///< since the last call
+  std::set<decltype(Writer::inode)> interrupted_writes_;  ///< since the cluster was last at rest
+  bool has_lost_all_power_ = false;                       ///< since the last call
   bool is_finishing_ = false;
   unsigned calls_ = 0;  ///< that have succeeded
   std::string violation_;
