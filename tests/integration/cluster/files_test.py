@@ -16,6 +16,7 @@ import sqlite3
 import stat
 import struct
 import subprocess
+import sys
 import threading
 import time
 import traceback
@@ -711,17 +712,22 @@ class Forwarding(FilesCase):
         renames = {"a": "z", "b": "y", "c": "x"}
         shell(primary, "touch -d 2020-01-02 a b c")
         assert_same_tree(primary, replica)
-        with open(replica.path("a"), "wb", 0) as written, open(replica.path("b"), "wb", 0) as idle:
-            link.cut()
+        # Another process has them open, because each child of this one would close them, and so wait for the primary.
+        program = 'a, b = (open(name, "wb", 0) for name in "ab"); input("."); a.write(b"text"); input("."); b.write(b"later"); b.close(); a.close()'
+        with subprocess.Popen([sys.executable, "-c", program], cwd=replica.mount, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as writer:
+            self.assertEqual(writer.stdout.read(1), b".")
             primary.stop()
+            link.cut()
             with as_root():
                 for old, new in renames.items():
                     os.rename(f"{primary.data}/fs/{old}", f"{primary.data}/fs/{new}")
             primary.start()
-            written.write(b"text")
+            writer.stdin.write(b"\n")
+            self.assertEqual(writer.stdout.read(1), b".")
             link.heal()
             wait_until(lambda: sorted(set(os.listdir(replica.mount)) - {".primary"}) == ["x", "y", "z"], 20, replica.log_tail)
-            idle.write(b"later")
+            writer.stdin.write(b"\n")
+        self.assertEqual(writer.returncode, 0)
         self.assertEqual([read(primary.path(name)) for name in "xyz"], [b"", b"later", b"text"])
 
     def test_close_leaves_the_file_alone_that_has_taken_the_name_during_a_disconnection(self):
