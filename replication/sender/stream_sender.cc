@@ -382,13 +382,15 @@ StreamSender::ReadResult StreamSender::read_start(const PublisherContext& contex
     append_frame(frames, DatabaseUnknown{database.name()});
     from = Pos{};
   }
-  const Quorum* const quorum = context.options.quorum;
+  Quorum* const quorum = context.options.quorum;
   const bool is_awaited = quorum != nullptr && quorum->needs_quorum(database.name());
   // A snapshot cannot read a first commit that is waiting for its quorum.
   const bool skips_history = stream.was_skipped && from == Pos{} && !is_awaited;
+  const bool may_be_waiting = is_awaited && !quorum->has(database.name(), database.pos().txid);
+  const bool saves_bytes =
+      !may_be_waiting && stream.cursor.partial.bytes == 0 && snapshot_is_cheaper(database, from);
   const bool snapshot = stream.want_snapshot || stream.log_damaged || !can_continue(database, from) ||
-                        skips_history ||
-                        (stream.cursor.partial.bytes == 0 && snapshot_is_cheaper(database, from));
+                        skips_history || saves_bytes;
   const Pos newest = database.log().position_at(database.log().sendable()).value_or(database.pos());
   DatabaseStart start{stream.tracked->id, database.name(), stream.attempt, from, snapshot, newest};
   // History samples let the replica find where it diverged. A replica with unusable content announces no

@@ -1,6 +1,6 @@
 # The whole-system test (docs/internals/testing.md).
 set(system "${CMAKE_CURRENT_SOURCE_DIR}/run" --binary $<TARGET_FILE:sluice>)
-sluice_command_test(system.short CPU_BOUND TIMEOUT 600 COMMAND ${system} --seed 17838 --rounds 1 --features all,response)
+sluice_command_test(system.short CPU_BOUND TIMEOUT 600 COMMAND ${system} --seed 22148 --rounds 1 --features all,response)
 sluice_command_test(system.name_watcher ENV "PYTHONPATH=${CMAKE_CURRENT_SOURCE_DIR}:${CMAKE_SOURCE_DIR}/tests/support"
   COMMAND ${SLUICE_PYTHON} -m unittest name_watcher_test)
 

@@ -23,6 +23,7 @@ from cluster import LEASE_SECONDS
 from cluster_nodes import PORT
 from nodes import PATIENCE, TestFailure, is_mounted, user_prefix, wait_until
 from oracle import STALL_SECONDS, Loss, fail_if_any
+from users import USER
 from workloads import SIDE_FILES, WORKLOADS, Bank, Large, Names, Rollback, Uploads
 
 READER = 4003  # a user who runs no workload
@@ -423,6 +424,22 @@ def commit_ahead_of_replicas(injector):
     injector.commit(primary, size)
     injector.slow_until = time.monotonic() + size * 8 / 4_000_000 + 2 * LEASE_SECONDS
     return primary
+
+
+@fault(Impact.NONE, alone=True)
+def large_transactions(injector):
+    """Size alone fails nothing. The bytes are random, so that they do not compress."""
+    primary = injector.primary()
+    injector.speed_up()
+    injector.wait(lambda: injector.commit(primary), "the primary commits")
+    if not injector.commit(primary, 12_000_000):
+        raise TestFailure("a commit of 12 MB has failed")
+    copy = primary.path("large/copy.db")
+    command = [*user_prefix(USER), "sqlite3", "-cmd", ".timeout 20000", primary.path("large/large.db"), f"VACUUM INTO '{copy}'"]
+    if subprocess.run(command, timeout=300, check=False).returncode != 0:
+        raise TestFailure("a database's first commit of 12 MB has failed")
+    os.unlink(copy)
+    injector.commit(primary, 100)
 
 
 @fault(Impact.HANDOFF, 2, needs={"elections"}, alone=True)
