@@ -397,6 +397,8 @@ class ElectionImpl final : public Election {
         store_wakeup_->wait_until(ctx_.after(ctx_.options.retry));
         continue;
       }
+      if (watches && stays_quiet()) watches = false;
+      if (ctx_.jobs.stopping()) return;
       const auto primary = watches ? ctx_.leaser.await_change(last.primary, ctx_.after(kStoreWatchTimeout))
                                    : ctx_.leaser.primary(ctx_.after(ctx_.options.store_timeout));
       watches = primary.has_value() && (!watches || *primary != last.primary);
@@ -413,6 +415,22 @@ class ElectionImpl final : public Election {
       ctx_.status.observe(last.primary, *primary);
       if (!last.known || *primary != last.primary) ctx_.jobs.notify();
     }
+  }
+
+  // Returns true after ElectionOptions::quiet_read_interval, or false as soon as the lease is worth a watch.
+  bool stays_quiet() {
+    const MonotonicTime until = ctx_.after(ctx_.options.quiet_read_interval);
+    const auto is_quiet = [this] {
+      const std::optional<PrimaryInfo> holder = ctx_.status.observation().primary;
+      if (!holder || ctx_.jobs.stopping() || ctx_.status.is_store_failing()) return false;
+      return held_.load() == holder->epoch ||
+             (ctx_.role.rules().is_synchronous() && ctx_.role.reads_from_primary() &&
+              ctx_.watch.lost() == Epoch(0));
+    };
+    if (ctx_.options.quiet_read_interval == Duration::zero()) return false;
+    while (is_quiet() && ctx_.now() < until)
+      store_wakeup_->wait_until(ctx_.after(std::chrono::milliseconds(50)));
+    return is_quiet();
   }
 
   ElectionContext ctx_;

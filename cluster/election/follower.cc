@@ -96,7 +96,8 @@ void Follower::refresh_record() {
     ignore_error(ctx_.membership.save(ctx_.role), "the next refresh saves it again");
   }
   const bool is_settled = is_read && ctx_.membership.record().find(ctx_.node_id()) != nullptr;
-  refresh_at_ = ctx_.after(is_settled ? kFollowerInterval : kFollowerInterval / 2);
+  refresh_at_ = ctx_.after(is_settled ? std::max(kFollowerInterval, ctx_.options.quiet_read_interval)
+                                      : kFollowerInterval / 2);
 }
 
 // Decision 0026. The members that count here are also enough for the election.

@@ -8,8 +8,9 @@
 // expire old versions, because each renewal creates one.
 //
 // S3 has no watch, so nodes poll. With the defaults, in 30 days the primary sends 259,200 PUTs (1.30 USD at
-// 0.005 per 1,000) and each other node 2,592,000 GETs (1.04 USD at 0.0004 per 1,000). A failed primary is
-// replaced at most TTL + `poll_interval` after its last renewal.
+// 0.005 per 1,000), and a node that watches the lease 2,592,000 GETs (1.04 USD at 0.0004 per 1,000). See
+// ElectionOptions::quiet_read_interval for when it does not. A failed primary is replaced at most TTL +
+// `poll_interval` after its last renewal.
 #pragma once
 
 #include <memory>

@@ -314,9 +314,10 @@ void NodeBackup::check_access(bool is_requested) {
   for (std::size_t i = 1; i < config_.locations.size() && checked.has_value(); ++i)
     checked = check_store(*history_->stores()[i], is_candidate_);
   if (checked.has_error() && checked.error().code == Errc::cancelled) return;
+  const int intervals = checked.has_value() ? 5 : 1;  // each check costs a PUT and a LIST
   access_pause_ =
       std::min<Duration>(is_urgent ? kFirstAccessPause : std::max(2 * access_pause_, kFirstAccessPause),
-                         std::chrono::milliseconds(config_.policy.heartbeat_interval_ms()));
+                         intervals * std::chrono::milliseconds(config_.policy.heartbeat_interval_ms()));
   access_checks_.schedule("", deadline_in(access_pause_));
   MutexLock lock(mutex_);
   if (checked.has_error() && access_error_.empty()) LOG_ERROR("backup to {}", checked.error().message);

@@ -75,6 +75,7 @@ Result<std::unique_ptr<Elector>> Elector::create(const NodeParts& parts, NodeRol
   options.stop_time = std::min(options.stop_time, parts.config.lease.ttl() / 5);
   options.loss_timeout = parts.config.lease.loss_timeout();
   options.vouch_term = parts.config.lease.ttl();
+  if (parts.config.lease.uses_bucket()) options.quiet_read_interval = parts.config.lease.ttl() / 3;
   options.hold_requests = [application = parts.application] { return application->pause(); };
   if (parts.config.volume) {
     options.self.url = "volume:" + to_hex(parts.store.node_id().value());
