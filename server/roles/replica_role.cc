@@ -57,6 +57,7 @@ Result<void> ReplicaRole::serve(storage::MountAccess& access, bool resume, stora
   options.start_wal_index_process = [descriptors = parts_.descriptors] {
     return start_index_process(descriptors);
   };
+  options.restores_rollback_mode = parts_.config.run_on == RunOn::primary;
   options.start_idle = true;
   options.listener = this;
   options.apply_latency = parts_.apply_latency;

@@ -216,9 +216,11 @@ class StoreReplica final : public Replica, private RenameCompleter {
     // Without a primary, nothing else retries a database that was stuck.
     MutexLock opening(opening_.of(name));
     TRY_ASSIGN(const auto database, find_or_open(name));
-    const Result<void> locked = database->take_write_locks();
+    const Result<void> locked = context_.options.restores_rollback_mode && database->is_kept_in_wal_mode()
+                                    ? make_error(Errc::busy, "a client keeps it in WAL mode")
+                                    : database->take_write_locks();
     if (!locked.has_error() || locked.error().code != Errc::busy) return locked;
-    LOG_WARN("{}: a client holds a write lock that the promotion needs; fencing the connections", name);
+    LOG_WARN("{}: a client holds a lock that the promotion needs; fencing the connections", name);
     const Result<void> recovered = database->fence_and_recover();
     {
       MutexLock lock(mutex_);

@@ -52,6 +52,8 @@ struct ReplicaOptions {
   /// Starts a process that runs serve_wal_index_process() and has no /dev/fuse open. Needed where -shm is not
   /// passthrough.
   std::function<Result<HelperProcess>()> start_wal_index_process;
+  /// A promotion fences the readers of a database in rollback mode, who have it open in WAL mode.
+  bool restores_rollback_mode = false;
   bool start_idle = false;  ///< databases that need nothing stay closed until they change
   /// Databases beyond this number become idle. Ignored with hold_write_locks, which keeps all of them open.
   std::size_t max_open = 256;

@@ -10,6 +10,7 @@
 #include "storage/replica/journal_commit.h"
 #include "storage/replica/post_check.h"
 #include "storage/replica/replica_opener.h"
+#include "storage/sqlite/database_format.h"
 #include "storage/tree/manifest/manifest_file.h"
 
 namespace sluice::storage {
@@ -224,6 +225,12 @@ Result<void> LiveReplicaDatabase::recover_without_clients() {
   close();
   TRY(recovered);
   return store.markers().remove_unsynced(Marker::new_file, name_);
+}
+
+bool LiveReplicaDatabase::is_kept_in_wal_mode() {
+  MutexLock lock(apply_mutex_);
+  return files_.is_open() && !files_.has_private_wal() && context_.access.has_clients(name_) &&
+         sqlite::is_rollback_database(WalSwitch(files_, checkpointer_).logged_page_one());
 }
 
 Result<void> LiveReplicaDatabase::prepare_hand_over() {

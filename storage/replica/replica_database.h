@@ -98,6 +98,8 @@ class LiveReplicaDatabase final : public ReplicaDatabase,
   /// Fences all connections and brings the database file to the logged position. Even after an error, this
   /// object must not be used again.
   Result<void> fence_and_recover() EXCLUDES(apply_mutex_);
+  /// True if the logged content is in rollback mode, but clients have the file open beside a WAL.
+  bool is_kept_in_wal_mode() EXCLUDES(apply_mutex_);
   /// Precedes hand_over(), while the promotion can still be cancelled. Errc::unavailable on a full disk.
   Result<void> prepare_hand_over() EXCLUDES(apply_mutex_);
   /// See Replica::hand_over().

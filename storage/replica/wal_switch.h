@@ -18,10 +18,10 @@ class WalSwitch {
   /// Makes the switch that the logged content and the clients call for. Returns false if a switch is still to
   /// come. Logs errors.
   bool settle();
-
- private:
   /// Page 1 at the logged position; empty if it cannot be read.
   Bytes logged_page_one() const;
+
+ private:
   Result<void> share_wal();
   Result<void> hide_wal();
 
