@@ -5,6 +5,7 @@
 #include <CLI/CLI.hpp>
 #include <boost/algorithm/string.hpp>
 #include <filesystem>
+#include <iostream>
 #include <set>
 
 #include "base/os.h"
@@ -192,6 +193,20 @@ Result<NodeFiles> make_node_files(const InitArguments& a, const std::optional<Se
   return NodeFiles{kind, a.output + "/" + host, std::move(config), std::move(certificate)};
 }
 
+constexpr const char* kWithoutHealthCheck =
+    "Without a health path, the application counts as ready as soon as it listens. After a failover, it may\n"
+    "then answer the held requests with a page such as \"starting up\", and those requests are lost.";
+
+/// Asks only for a new cluster with the proxy, and only on a terminal.
+void ask_for_health_path(InitArguments& a) {
+  if (!a.health_check.empty() || a.proxy_target.empty() || a.hosts.size() < 2 || ::isatty(STDIN_FILENO) == 0)
+    return;
+  print_line(kWithoutHealthCheck);
+  print_line(
+      "Which path answers with 200 only once it is ready, such as /healthz? Press Enter if there is none.");
+  std::getline(std::cin, a.health_check);
+}
+
 void print_next_steps(const InitArguments& a, const NodeFiles& first) {
   print_line(fmt::format("Copy the files of each node to its {}, and run `sluice {}` there.",
                          a.instance().config_dir(), a.name.empty() ? "doctor" : "protect " + a.name));
@@ -199,6 +214,9 @@ void print_next_steps(const InitArguments& a, const NodeFiles& first) {
   print_line("no backup can be restored without backup.key, and no node can be added without ca.key.");
   print_line("A node that is running uses new settings only after a restart.");
   if (first.kind == NodeKind::single) return;
+  if (a.health_check.empty() && !a.proxy_target.empty())
+    print_error(fmt::format("warning: {}\nAdd the path with `sluice init {} --health-check PATH`.",
+                            kWithoutHealthCheck, a.output));
   print_line(fmt::format("For the status page, open {}/ and enter the token from {}/monitor.token.",
                          a.member_url(a.hosts.front()), a.output));
   print_line("Your browser warns about the certificate until you import " + a.output + "/ca.pem.");
@@ -263,6 +281,7 @@ Result<void> init_cluster(InitArguments a) {
   TRY_ASSIGN(const auto earlier, recall_arguments(a));
   TRY(check_has_dashes(a));
   TRY(check_hosts(a));
+  if (!earlier) ask_for_health_path(a);
   const std::string credentials = find_credentials(a);
   a.has_credentials = !credentials.empty();
   TRY_ASSIGN(const std::string server_key,
