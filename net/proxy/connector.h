@@ -31,6 +31,7 @@ struct ApplicationState {
   std::atomic<bool> is_ready{true};                      ///< see Proxy::set_application_ready()
   std::atomic<bool> is_refusing{false};                  ///< the last attempt to connect to it failed
   std::atomic<MonotonicTime> listening_since{kLongAgo};  ///< when `is_refusing` last became false
+  std::atomic<std::uint64_t> stops{0};                   ///< the calls of Proxy::note_application_stop()
 
  private:
   mutable Mutex mutex_{"ApplicationState"};

@@ -54,6 +54,7 @@ asio::awaitable<Exchange::Outcome> Exchange::run(bool may_repeat) {
       outcome = co_await relay_websocket();
     else
       outcome = co_await relay_response();
+    if (resets_at_close_) client_.socket().close();
     // The connection must have carried exactly one whole request and one whole response.
     is_reusable = keeps_connection_ && head.status != 101 && head.keep_alive && is_sent_ &&
                   response_parser_.is_done() && backend_.input().empty() && !is_doubtful_response();
@@ -71,20 +72,18 @@ asio::awaitable<Exchange::Outcome> Exchange::run(bool may_repeat) {
 
 // A connection to the application serves only one client connection. But that can be a load balancer's, with
 // the requests of many users. So it is closed whenever a careless application may send further bytes, or
-// take the request's body for another request (decision 0050). Tunnels are safe, because the other proxy
-// frames each message itself.
+// take the request's body for another request (decision 0050). Nothing shows whether it has read a body.
+// Tunnels are safe, because the other proxy frames each message itself.
 bool Exchange::may_keep_connection() const {
-  const bool may_hide_request = body_.file_bytes() != 0 || body_.tail().find("HTTP/") != std::string::npos;
+  const bool has_body = body_.file_bytes() != 0 || !body_.tail().empty();
   return options_.target_idle_timeout != Duration::zero() && !request_.client.empty() &&
-         request_.head.keep_alive && request_.head.method != "HEAD" && !may_hide_request;
+         request_.head.keep_alive && request_.head.method != "HEAD" && !has_body;
 }
 
 bool Exchange::is_doubtful_response() const {
   const unsigned status = response_parser_.head().status;
-  const bool may_leave_body_unread = status >= 300 && status != 302 && status != 303 && !body_.tail().empty();
   const bool may_close_unannounced = status >= 500;  // as uvicorn does after an exception
-  return !destination_.tunnel_epoch &&
-         (status == 204 || status == 304 || may_leave_body_unread || may_close_unannounced);
+  return !destination_.tunnel_epoch && (status == 204 || status == 304 || may_close_unannounced);
 }
 
 /// Returns nullopt once response_parser_ has the final head.
@@ -210,17 +209,20 @@ asio::awaitable<Exchange::Outcome> Exchange::relay_response() {
   // An event stream may be silent for any time, so it ends only when one side leaves. Other bodies have a
   // timeout.
   watches_client_ = is_open_ended;
+  if (is_open_ended && !changes.chunked) set_reset_at_close(true);
   for (;;) {
     const Result<std::size_t> used = response_parser_.parse_body(backend_.input(), encoding, output_);
     if (used.has_error()) co_return Outcome::close;
     backend_.consume(*used);
     const error_code write_error = co_await client_.write(output_, options_.write_timeout);
     if (write_error) co_return Outcome::close;
+    if (response_parser_.is_done()) set_reset_at_close(false);
     if (response_parser_.is_done()) co_return changes.keep_alive ? Outcome::reusable : Outcome::close;
     output_.clear();
     const error_code error = co_await backend_.read(is_open_ended ? kNoTimeout : options_.read_timeout);
     // A truncated body gets no last chunk, so that the client notices.
-    if (error && (error != asio::error::eof || response_parser_.parse_end(encoding, output_).has_error()))
+    if (error && (error != asio::error::eof || may_have_stopped_application() ||
+                  response_parser_.parse_end(encoding, output_).has_error()))
       co_return Outcome::close;
     if (const Result<void> durable = co_await await_durability(); durable.has_error()) {
       context_.router.log_failure("a response was cut off, because its wait failed: " +
@@ -228,6 +230,20 @@ asio::awaitable<Exchange::Outcome> Exchange::relay_response() {
       co_return Outcome::close;
     }
   }
+}
+
+// A client of HTTP/1.0, such as nginx by default, takes an orderly close for the end of a body without a
+// length. Only a reset shows that it is cut off. The kernel also sends that if this process dies.
+void Exchange::set_reset_at_close(bool resets) {
+  if (std::exchange(resets_at_close_, resets) == resets) return;
+  error_code ignored;  // the client has left
+  client_.socket().tcp_socket().set_option(asio::socket_base::linger(resets, 0), ignored);
+}
+
+// The application's close then does not mean that its body is complete.
+bool Exchange::may_have_stopped_application() const {
+  return !destination_.tunnel_epoch && (context_.connector.application().stops != application_stops_ ||
+                                        (options_.runs_on_primary && !context_.node.is_leading()));
 }
 
 // Many servers write the head and the body separately, which would otherwise take two waits.

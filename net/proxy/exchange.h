@@ -50,6 +50,8 @@ class Exchange {
   asio::awaitable<Outcome> relay_response();
   asio::awaitable<bool> read_short_body(MessageParser::Encoding encoding, std::string& body);
   asio::awaitable<Outcome> relay_websocket();
+  void set_reset_at_close(bool resets);
+  bool may_have_stopped_application() const;
   bool is_held() const;
   asio::awaitable<Result<void>> await_durability();
   Outcome refuse_response(const Error& cause);
@@ -78,6 +80,8 @@ class Exchange {
   bool watches_client_ = true;
   bool keeps_connection_ = false;  ///< so far, nothing speaks against that
   bool may_repeat_ = false;
+  bool resets_at_close_ = false;
+  const std::uint64_t application_stops_ = context_.connector.application().stops;
   std::uint64_t ended_writes_ = 0;   ///< ProxyNode::ended_writes() before the request
   std::uint64_t durable_bytes_ = 0;  ///< the application wrote these before a wait that has succeeded
   Phase phase_ = Phase::awaiting_response;

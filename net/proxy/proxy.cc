@@ -127,6 +127,7 @@ class ProxyImpl final : public Proxy {
     probe_if_refusing();
   }
 
+  void note_application_stop() override { ++shared_.application.stops; }
   void set_application_ready(bool is_ready) override { shared_.application.is_ready = is_ready; }
 
   bool is_application_listening() const override { return !shared_.application.is_refusing; }

@@ -70,8 +70,6 @@ bool is_safe_method(std::string_view method) {
 ProxyRequest::Kind classify(const MessageHead& head, const ProxyOptions& options) {
   using Kind = ProxyRequest::Kind;
   const std::string_view path = head.target.substr(0, head.target.find('?'));
-  const bool is_probe = is_safe_method(head.method) && head.count("Sluice-Probe") != 0;
-  if (options.runs_on_primary && is_probe) return Kind::probe;
   if (!options.runs_on_primary && matches_any(options.passthrough, path)) return Kind::passthrough;
   if (path == "/litefs/health" && is_safe_method(head.method)) return Kind::health;
   return is_safe_method(head.method) && !matches_any(options.always_forward, path) ? Kind::read : Kind::write;

@@ -26,7 +26,6 @@ struct ProxyRequest {
     write,
     passthrough,
     health,
-    probe,  ///< a liveness probe of an application that runs only on the primary
   };
 
   /// `head` must outlive the request.

@@ -37,7 +37,6 @@ asio::awaitable<Router::Route> Router::route(const ProxyRequest& request, Socket
                                              MonotonicTime arrived, BackendConnection& kept) {
   using Kind = ProxyRequest::Kind;
   if (request.kind == Kind::health) co_return co_await health();
-  if (request.kind == Kind::probe) co_return co_await route_probe();
   const bool is_for_primary = request.kind == Kind::write || options_.runs_on_primary;
   std::string forward_error;
   bool application_failed = false;
@@ -176,19 +175,6 @@ const ProxyNode::Upstream& Router::upstream() {
   return upstream_;
 }
 
-// The kubelet restarts a container whose probe fails. That would not help a standby, or an application that
-// is still starting.
-asio::awaitable<Router::Route> Router::route_probe() {
-  ProxyReply ok{200, "OK"};
-  if (!node_.is_leading()) co_return ok;
-  Destination destination;
-  destination.generation = node_.generation();
-  Result<BackendConnection> connected = co_await connector_.to_application();
-  if (connected.has_error()) co_return ok;
-  destination.backend = std::move(*connected);
-  co_return destination;
-}
-
 asio::awaitable<ProxyReply> Router::health() {
   if (options_.runs_on_primary && !node_.is_leading()) co_return replication_health();
   Result<BackendConnection> connected = co_await connector_.to_application();
@@ -199,6 +185,7 @@ asio::awaitable<ProxyReply> Router::health() {
 
 ProxyReply Router::replication_health() {
   if (node_.is_unfit_for_backup()) return {503, "this node cannot use the backup; see `sluice status`"};
+  if (node_.withholds_responses()) return {503, "responses cannot be confirmed; see `sluice status`"};
   if (node_.is_leading() || node_.is_standing_by()) return {200, "OK"};
   const std::optional<Duration> lag = upstream().lag;
   if (upstream().url.empty() && !lag) return {503, "no primary is known; see `sluice status`"};

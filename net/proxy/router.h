@@ -61,7 +61,6 @@ class Router {
   bool lags();
   const ProxyNode::Upstream& upstream();
   asio::awaitable<void> await_start_delay();
-  asio::awaitable<Route> route_probe();
   asio::awaitable<ProxyReply> health();
   ProxyReply replication_health();
   ProxyReply unavailable(const std::string& cause);

@@ -59,10 +59,10 @@ class Charts(unittest.TestCase):
         self.assertEqual(policy["ingress"], [{"from": [{"podSelector": policy["podSelector"]}]}, {"ports": [{"port": 8080}]},
                                              {"ports": [{"port": 20202}], "from": [{"podSelector": {}}]}])
 
-    def test_liveness_probe_of_a_single_instance_passes_the_proxy(self):
-        pod = render("StatefulSet", "app: {livenessProbe: {httpGet: {path: /up, port: 8000}}}")[0]["spec"]["template"]["spec"]
-        self.assertEqual(pod["containers"][0]["livenessProbe"],
-                         {"httpGet": {"path": "/up", "port": 8080, "httpHeaders": [{"name": "Sluice-Probe", "value": "1"}]}})
+    def test_liveness_probe_of_a_single_instance_becomes_the_health_check(self):
+        pod = render("StatefulSet", "app: {port: 8000, livenessProbe: {httpGet: {path: /up}}}")[0]["spec"]["template"]["spec"]
+        self.assertNotIn("livenessProbe", pod["containers"][0])
+        self.assertIn("--health-check=http://127.0.0.1:8000/up", pod["initContainers"][-1]["args"])
 
     def test_without_the_proxy_no_service_leads_to_a_standby(self):
         self.assertEqual([service["metadata"]["name"] for service in render("Service", "proxy: {enabled: false}")], ["test-nodes", "test-primary"])

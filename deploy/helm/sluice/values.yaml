@@ -18,7 +18,7 @@ app:
   volumeMounts: []           # of extraVolumes
   startupProbe: {}           # only with `runOn: all`
   readinessProbe: {}         # likewise; by default, the application is ready when it accepts connections
-  livenessProbe: {}          # with `runOn: primary`, only httpGet; with `runOn: all`, it must read a table
+  livenessProbe: {}          # with `runOn: primary`, only httpGet.path, which becomes Sluice's health check; with `runOn: all`, it must read a table
 
 sluice:
   image: sluice              # built from deploy/docker/Dockerfile

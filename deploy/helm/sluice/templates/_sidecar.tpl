@@ -36,6 +36,9 @@ args:
   - --run-on={{ .Values.runOn }}
   {{- if eq .Values.runOn "primary" }}
   - --set=runner-socket=/run/sluice-runner/socket
+  {{- with (.Values.app).livenessProbe }}
+  - {{ printf "--health-check=http://127.0.0.1:%v%s" $.Values.app.port (.httpGet).path | quote }}
+  {{- end }}
   {{- else }}
   - --replica-writes={{ .Values.replicaWrites }}
   {{- end }}

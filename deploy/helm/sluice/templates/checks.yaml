@@ -21,8 +21,8 @@
 {{- if or .Values.app.startupProbe .Values.app.readinessProbe }}
 {{- fail "app.startupProbe and app.readinessProbe would fail on a standby, and Sluice checks the application itself; remove them" }}
 {{- end }}
-{{- if and .Values.app.livenessProbe (not (and .Values.app.livenessProbe.httpGet .Values.proxy.enabled)) }}
-{{- fail "app.livenessProbe would kill the standbys unless it passes the proxy; use httpGet with proxy.enabled, or remove the probe" }}
+{{- if and .Values.app.livenessProbe (not (.Values.app.livenessProbe.httpGet).path) }}
+{{- fail "app.livenessProbe would kill the standbys, so Sluice runs it instead, and needs its httpGet.path; set that, or remove the probe" }}
 {{- end }}
 {{- if not (or .Values.proxy.enabled .Values.primaryService.enabled) }}
 {{- fail "no Service would reach the application; set proxy.enabled or primaryService.enabled" }}

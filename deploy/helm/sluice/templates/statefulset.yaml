@@ -62,15 +62,11 @@ spec:
           {{- else if .Values.app.command }}
           command: {{ toJson .Values.app.command }}
           {{- end }}
-          {{- if and $onPrimary .Values.app.livenessProbe.httpGet }}
-          # The proxy passes this request on to a running application, and otherwise answers it.
-          {{- $probe := deepCopy .Values.app.livenessProbe }}
-          {{- $_ := set $probe.httpGet "port" (int .Values.proxy.port) }}
-          {{- $_ := set $probe.httpGet "httpHeaders" (append ($probe.httpGet.httpHeaders | default list) (dict "name" "Sluice-Probe" "value" "1")) }}
-          livenessProbe: {{ toJson $probe }}
+          {{- if $onPrimary }}
+          {{- /* A probe would fail on a standby, so the sidecar runs it as its health check. */}}
           {{- else if .Values.app.livenessProbe }}
           livenessProbe: {{ toJson .Values.app.livenessProbe }}
-          {{- else if not $onPrimary }}
+          {{- else }}
           # Restarts the application when the sidecar has died, because its open files are then unusable.
           livenessProbe:
             httpGet: {path: /v1/health, port: 20202}
