@@ -111,6 +111,7 @@ stop-signal: SIGTERM
 stop-timeout: 20s            # the time from the stop signal to SIGKILL
 # health-check: /health      # a path at proxy.target, or a URL; requests wait until it answers with a status below 400
 health-timeout: 30s          # an application whose health check gets no answer for this long is restarted
+start-timeout: 0             # an application that is not up this long after its start counts as failed; 0: no limit
 runner-socket: ""            # with run-on primary, replaces exec for an application in another container
 skip-sync: false             # true: start the application before a replica has caught up
 unmount-wait: 5s

@@ -69,17 +69,20 @@ void OutputGate::lead(std::function<void()> request) {
   MutexLock lock(mutex_);
   CHECK(waiters_.empty());  // the previous source has ended
   request_ = std::move(request);
+  is_failing_ = false;
   state_ = request_ ? State::leading : State::disabled;
   if (!request_) confirmed_ = shown_;
 }
 
 void OutputGate::end_source() {
   MutexLock lock(mutex_);
+  is_failing_ = false;
   if (state_ == State::following && confirmed_ != shown_) doubt();
 }
 
 void OutputGate::end_leading(bool is_durable) {
   MutexLock lock(mutex_);
+  is_failing_ = false;
   CHECK(state_ == State::leading);
   request_ = nullptr;
   if (!is_durable) return doubt();
@@ -107,7 +110,13 @@ void OutputGate::show(Sequence sequence) {
 void OutputGate::conclude(Sequence sequence, const Result<void>& outcome) {
   MutexLock lock(mutex_);
   if (outcome.has_value()) confirmed_ = std::max(confirmed_, std::min(sequence, shown_));
+  if (sequence >= confirmed_) is_failing_ = outcome.has_error();
   end_waits(sequence, outcome);
+}
+
+bool OutputGate::is_failing() const {
+  MutexLock lock(mutex_);
+  return is_failing_;
 }
 
 void OutputGate::end_waits(Sequence sequence, const Result<void>& outcome) {

@@ -38,6 +38,9 @@ class OutputGate {
   /// wait can succeed either. Errc::deadline: the data is not durable yet.
   std::optional<Result<void>> wait(std::optional<Generation> since, const void* owner, Done done)
       EXCLUDES(mutex_);
+  /// True if the present source's last conclusion was an error. On a replica, that includes the primary's
+  /// own.
+  bool is_failing() const EXCLUDES(mutex_);
   /// Drops the waits of `owner`. None of them is running on return.
   void forget(const void* owner) EXCLUDES(mutex_);
 
@@ -83,6 +86,7 @@ class OutputGate {
   Generation generation_ GUARDED_BY(mutex_) = 0;
   Sequence shown_ GUARDED_BY(mutex_) = 0;
   Sequence confirmed_ GUARDED_BY(mutex_) = 0;
+  bool is_failing_ GUARDED_BY(mutex_) = false;
   std::deque<Waiter> waiters_ GUARDED_BY(mutex_);  ///< by sequence
   std::function<void()> request_ GUARDED_BY(mutex_);
 };

@@ -38,6 +38,7 @@
 #include "storage/data_directory_check.h"
 #include "storage/recovery/renames.h"
 #include "storage/tree/content/file_table.h"
+#include "storage/tree/manifest/extended_attributes.h"
 #include "storage/tree/manifest/manifest_file.h"
 #include "storage/tree/manifest_applier.h"
 #include "storage/tree/ordinary_files.h"
@@ -132,7 +133,7 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   StatusHistory history() override { return sampler_.history(); }
   net::Credentials credentials() const override { return secrets_->credentials(); }
   Result<void> upgrade() override;
-  Result<void> stop_application_manually(bool is_for_restore) override;
+  Result<void> stop_application_manually(StopPurpose purpose) override;
   Result<void> start_application_manually() override;
   Result<BarrierToken> issue_barrier() override;
   Result<void> check_barrier(BarrierToken token) override;
@@ -181,7 +182,10 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   bool has_only_copy_of_changes() const;
   void await_lease_for_last_uploads();
   void stop_application();
-  Result<std::string> stop_marker() const;
+  std::optional<ApplicationStatus::State> cluster_stop() const;
+  /// Records a stop where the cluster's tree cannot: on a follower, without extended attributes, or in 0.2.
+  std::string stop_marker() const { return store_->data_dir() + "/application-stopped"; }
+  Result<void> check_controls_application() const;
 
   const Config config_;
   SyncSettings sync_{config_.sync};
@@ -313,14 +317,14 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
   parts_->apply_latency = &apply_latency_;
   if (config_.lease.elects()) parts_->membership = this;
   parts_->on_applied = [this](const std::string& database) { notifier_.changed(database); };
-  application_ = std::make_unique<NodeApplication>(config_, std::move(runner_socket_), proxy());
+  application_ = std::make_unique<NodeApplication>(config_, std::move(runner_socket_), proxy(),
+                                                   [this] { return cluster_stop(); });
   parts_->application = application_.get();
-  if (const auto marker = stop_marker();
-      marker && value_or(store_->fs().exists(*marker), true, "the operator may have stopped it")) {
+  if (value_or(store_->fs().exists(stop_marker()), true, "the operator may have stopped it")) {
     LOG_WARN("the application stays stopped until `sluice app start`");
     using enum ApplicationStatus::State;
     const Bytes reason =
-        value_or(read_file(store_->fs(), *marker, 100), {}, "the application stays stopped either way");
+        value_or(read_file(store_->fs(), stop_marker(), 100), {}, "the application stays stopped either way");
     TRY(application_->stop_manually(as_text(reason) == to_string(restoring) ? restoring : stopped));
   }
   follows_first_start_ =
@@ -721,16 +725,21 @@ Result<void> NodeImpl::upgrade() {
   return ::kill(::getpid(), SIGUSR2) == 0 ? Result<void>() : errno_error("kill", errno);
 }
 
-// The watermark comes first, so the capture finds all that it covers.
+// The capture comes first, because the watermark's own one leaves out files that are being rewritten.
 Result<BarrierToken> NodeImpl::issue_barrier() {
+  const Error no_primary =
+      make_error(Errc::unavailable, "this node is changing its role; send the request to the primary");
   const std::shared_ptr<PrimaryRole> primary = roles_->primary();
-  const Watermark watermark = watermarks_.issue();
-  const auto lineage = store_->epochs().lineage();
-  if (primary == nullptr || lineage->current() == nullptr || watermark.epoch != lineage->number().value())
-    return make_error(Errc::unavailable, "this node is changing its role; send the request to the primary");
+  if (primary == nullptr) return no_primary;
+  primary->capture().publish_files(storage::OpenFileRule::all);
   TRY(primary->capture().capture_all([](const storage::Database&, const Error&) { return true; }));
   for (const auto& [path, problem] : store_->files().problems())
     if (store_->files().find(path).has_changed()) return make_error(Errc::io, path + ": " + problem.message);
+  const Watermark watermark = watermarks_.issue();
+  const auto lineage = store_->epochs().lineage();
+  if (roles_->primary() != primary || lineage->current() == nullptr ||
+      watermark.epoch != lineage->number().value())
+    return no_primary;
   return BarrierToken{watermark, lineage->current()->id};
 }
 
@@ -752,24 +761,46 @@ Result<void> NodeImpl::check_barrier(BarrierToken token) {
   return {};
 }
 
-/// The file that exists while the operator keeps the application stopped.
-Result<std::string> NodeImpl::stop_marker() const {
-  if (config_.has_runner()) return store_->data_dir() + "/application-stopped";
+// The manifest carries it, so a node learns it together with the data, before it can lead (decision 0053).
+std::optional<ApplicationStatus::State> NodeImpl::cluster_stop() const {
+  using enum ApplicationStatus::State;
+  const auto attributes = storage::decode_attributes(store_->manifest().find("").attributes);
+  if (config_.backup.follow || !attributes || !attributes->contains(storage::kApplicationAttribute))
+    return std::nullopt;
+  return attributes->at(storage::kApplicationAttribute) == to_string(restoring) ? restoring : stopped;
+}
+
+// A primary without an application still decides for those of its replicas.
+Result<void> NodeImpl::check_controls_application() const {
+  if (config_.has_runner() || (roles_->primary() != nullptr && !status().replicas.empty())) return {};
   return make_error(Errc::unsupported, "this node does not run the application; stop and start it yourself");
 }
 
-Result<void> NodeImpl::stop_application_manually(bool is_for_restore) {
-  const auto reason =
-      is_for_restore ? ApplicationStatus::State::restoring : ApplicationStatus::State::stopped;
-  TRY_ASSIGN(const std::string marker, stop_marker());
-  TRY(write_file_atomically(store_->fs(), marker, as_bytes(to_string(reason))));
-  return application_->stop_manually(reason);
+Result<void> NodeImpl::stop_application_manually(StopPurpose purpose) {
+  using enum ApplicationStatus::State;
+  TRY(check_controls_application());
+  const auto reason = purpose == StopPurpose::restore ? restoring : stopped;
+  const Result<void> has_stopped = application_->stop_manually(reason);
+  const std::shared_ptr<PrimaryRole> primary = roles_->primary();
+  if (purpose == StopPurpose::restart || (primary == nullptr && !config_.backup.follow)) return has_stopped;
+  if (primary != nullptr) {
+    const Result<void> recorded = primary->capture().set_application_attribute(to_string(reason));
+    if (recorded.has_value() || recorded.error().code != Errc::unsupported)
+      return recorded.has_error() ? recorded : has_stopped;
+  }
+  TRY(write_file_atomically(store_->fs(), stop_marker(), as_bytes(to_string(reason))));
+  return has_stopped;
 }
 
 Result<void> NodeImpl::start_application_manually() {
-  TRY_ASSIGN(const std::string marker, stop_marker());
-  TRY(unlink_if_exists(store_->fs(), marker));
+  TRY(check_controls_application());
+  TRY(unlink_if_exists(store_->fs(), stop_marker()));
+  const std::shared_ptr<PrimaryRole> primary = roles_->primary();
+  const Result<void> recorded = primary != nullptr && cluster_stop()
+                                    ? primary->capture().set_application_attribute(std::nullopt)
+                                    : Result<void>();
   application_->start_manually();
+  TRY(recorded);
   return store_->fs().sync_directory(store_->data_dir());
 }
 

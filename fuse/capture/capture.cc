@@ -17,6 +17,7 @@
 #include "fuse/capture/tailer.h"
 #include "fuse/files/kind.h"
 #include "storage/capture/commit.h"
+#include "storage/tree/manifest/extended_attributes.h"
 #include "storage/tree/manifest/manifest_file.h"
 #include "storage/tree/ordinary_files.h"
 #include "storage/tree/super_journal.h"
@@ -69,6 +70,8 @@ class CaptureImpl final : public Capture, SideFileObserver {
   Result<void> start(storage::MountAccess& access) override;
   Result<void> capture_now(const std::string& name) override;
   Result<void> check_logged(const std::string& name) override;
+  void publish_files(storage::OpenFileRule rule) override { tree_.publish_all(rule); }
+  Result<void> set_application_attribute(const std::optional<std::string>& value) override;
   using Capture::capture_all;
   Result<void> capture_all(FunctionRef<bool(const storage::Database&, const Error&)> matters) override;
   bool has_captured_all() override;
@@ -409,7 +412,6 @@ Result<void> CaptureImpl::check_logged(const std::string& name) {
 }
 
 Result<void> CaptureImpl::capture_all(FunctionRef<bool(const storage::Database&, const Error&)> matters) {
-  tree_.publish_all();
   MutexLock one_at_a_time(capture_all_mutex_);
   // In this order, because the tailer marks a database before it lets go of it.
   const std::vector<std::string> active = tailer_.active();
@@ -455,6 +457,16 @@ Result<void> CaptureImpl::check_leading() {
   MutexLock lock(mutex_);
   if (!stopped_ && tree_.access() == TreeAccess::writable) return {};
   return make_error(Errc::unavailable, "this node is stepping down as the primary");
+}
+
+Result<void> CaptureImpl::set_application_attribute(const std::optional<std::string>& value) {
+  TRY(check_leading());
+  TRY(storage::write_application_attribute(context_.store.locate(""), value));
+  TRY(context_.store.fs().sync_directory(context_.store.fs_dir()));
+  tree_.attributes_changed("");
+  if (tree_.sync_tree("") == Published::yes) return {};
+  return make_error(Errc::unavailable,
+                    "only this node knows it, so a failover can undo it; see `sluice status`");
 }
 
 // The mount refuses the database's files until the last step, so they have no clients.

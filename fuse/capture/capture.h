@@ -48,16 +48,26 @@ class Capture : public Observer {
   /// Errc::busy while a program is writing or replacing them, or Errc::unsupported if capture skips them.
   virtual Result<void> check_logged(const std::string& database) = 0;
   /// Like capture_now(), for every database that has uncaptured commits. It visits only those that have been
-  /// written recently. Continues after an error, and returns the first one that `matters`: Errc::unavailable
-  /// while a client writes without a journal, Errc::io if the database has stopped, and Errc::unsupported if
-  /// it has commits that cannot be replicated (I14).
+  /// written recently. Continues after an error, and returns the first one that `matters`:
+  /// - Errc::unavailable: a client has committed without a journal, and the database is still locked.
+  /// - Errc::in_use: the same for writes that no reader can have seen, or that the status reports.
+  /// - Errc::io: the database has stopped.
+  /// - Errc::unsupported: it has commits that cannot be replicated (I14).
   virtual Result<void> capture_all(FunctionRef<bool(const storage::Database&, const Error&)> matters) = 0;
-  /// The same for the databases that can be replicated and have not stopped.
-  Result<void> capture_all() {
-    return capture_all([](const storage::Database& database, const Error& error) {
-      return database.fault().empty() && error.code != Errc::unsupported;
-    });
+  /// Publishes the writes to ordinary files that have ended.
+  virtual void publish_files(storage::OpenFileRule rule) = 0;
+  static bool is_replicated(const storage::Database& database, const Error& error) {
+    return database.fault().empty() && error.code != Errc::unsupported;
   }
+  /// Both of these, for all files and for the databases that can be replicated and have not stopped.
+  Result<void> capture_all() {
+    publish_files(storage::OpenFileRule::all);
+    return capture_all(
+        [](const auto& database, const Error& error) { return is_replicated(database, error); });
+  }
+  /// Sets or removes storage::kApplicationAttribute, and waits until a failover would keep that.
+  /// Errc::unsupported if the file system has no extended attributes.
+  virtual Result<void> set_application_attribute(const std::optional<std::string>& value) = 0;
   /// True if capture_all() would log nothing, and would succeed. May be false needlessly. It may
   /// wait for one poll of the tailer and read WAL headers, but never waits for a sync or a client.
   virtual bool has_captured_all() = 0;

@@ -340,13 +340,22 @@ bool CapturedDatabase::is_incomplete_new_file() {
                             : format.error().code == Errc::corrupt;
 }
 
+// Without a journal and a sync, a commit is captured only once the database is unlocked. That never happens
+// in exclusive mode, so the wait ends when the status reports the database as not replicated.
+bool CapturedDatabase::may_show_unjournaled_commit() {
+  return state().has_dirty_header && !context_.writers.has_database(name()) &&
+         !context_.store.unreplicated().has(name(), storage::Unreplicated::Cause::no_commit_point);
+}
+
 Result<void> CapturedDatabase::capture_visible_commits() {
   if (pipeline_->health() == CapturePipeline::Health::rejected) return {};  // no client can open it
   if (const std::string fault = database_.fault(); !fault.empty())
     return make_error(Errc::io, "it has stopped: " + fault);
   // An open journal also defers the capture, but its transaction has not committed.
   if (!capture_deferred(Caller::timer) && state().has_unjournaled_writes && !is_incomplete_new_file())
-    return make_error(Errc::unavailable, "it has writes that cannot be captured yet");
+    return make_error(
+        may_show_unjournaled_commit() ? Errc::unavailable : Errc::in_use,
+        "a program has written it without a journal, and has not synced, unlocked or closed it");
   if (pipeline_->health() == CapturePipeline::Health::renaming)
     return make_error(Errc::busy, "it is being renamed");
   if (pipeline_->may_have_work()) TRY(scheduler_->capture_and_sync());

@@ -78,6 +78,7 @@ class CapturedDatabase {
 
  private:
   bool is_incomplete_new_file();
+  bool may_show_unjournaled_commit();
   Result<UniqueFd> open_during_unlink(const Op& op);
   bool waits_for_quorum(const Op& op);
   bool waits_only_at_sync() const { return pipeline_->uses_quorum() && !pipeline_->holds_all_commits(); }

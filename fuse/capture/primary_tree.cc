@@ -74,10 +74,10 @@ Published PrimaryTree::publish(const storage::FilePtr& file, Publication occasio
   return Published::yes;
 }
 
-void PrimaryTree::publish_all() const {
+void PrimaryTree::publish_all(storage::OpenFileRule rule) const {
   const storage::MountAccess* const mount = context_.access.load();
   if (context_.store.files().has_unpublished_files() && options_.recorder != nullptr && mount != nullptr)
-    options_.recorder->publish_all(*mount);
+    options_.recorder->publish_all(*mount, rule);
 }
 
 void PrimaryTree::publish_for_commit() {

@@ -21,7 +21,7 @@ class PrimaryTree final : public TreeObserver, public FileObserver {
   /// See Capture::refuse_tree_changes().
   void refuse_changes() { refuses_changes_ = true; }
   /// Publishes every write that has ended (I18). The caller may hold a commit lock.
-  void publish_all() const;
+  void publish_all(storage::OpenFileRule rule = storage::OpenFileRule::all) const;
   /// The same, for a commit.
   void publish_for_commit();
   /// Runs `rename`, whose entry_moved() the caller records itself.

@@ -33,6 +33,7 @@ int AttributeOps::open(InodeId id, UniqueFd& fd) {
 // The kernel asks for "security.capability" before writes, so other names take no lock.
 void AttributeOps::get(Request request, InodeId id, const std::string& name, std::size_t size) {
   if (!name.starts_with("user.")) return request.error(EOPNOTSUPP);
+  if (!storage::is_client_attribute(name)) return request.error(ENODATA);
   UniqueFd fd;
   if (const int err = open(id, fd)) return err == ESTALE ? retries_.refuse(request) : request.error(err);
   const storage::Attributes attributes = storage::list_attributes(fd.get());
@@ -44,7 +45,8 @@ void AttributeOps::list(Request request, InodeId id, std::size_t size) {
   UniqueFd fd;
   std::string names;
   if (open(id, fd) == 0)
-    for (const auto& [name, value] : storage::list_attributes(fd.get())) names.append(name).push_back('\0');
+    for (const auto& [name, value] : storage::list_attributes(fd.get()))
+      if (storage::is_client_attribute(name)) names.append(name).push_back('\0');
   answer(request, names, size);
 }
 

@@ -524,8 +524,9 @@ Api::Response Api::upgrade(const Call&) {
 
 Api::Response Api::application(const Call& call) {
   const std::string& action = call.request.path[2];
-  const Result<void> stopped =
-      action != "start" ? node_.stop_application_manually(flag(call.request, "restore")) : Result<void>();
+  using enum ApiNode::StopPurpose;
+  const auto purpose = action == "restart" ? restart : flag(call.request, "restore") ? restore : command;
+  const Result<void> stopped = action != "start" ? node_.stop_application_manually(purpose) : Result<void>();
   if (action != "stop") TRY(node_.start_application_manually());
   TRY(stopped);
   return ok_response();

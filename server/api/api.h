@@ -89,9 +89,11 @@ class ApiNode {
   /// Requests a hot restart into the installed executable, without blocking. Errc::unsupported without hot
   /// restart.
   virtual Result<void> upgrade() = 0;
-  /// Stops the application until the next function is called, also across restarts of the node. Blocks.
-  /// Errc::unsupported if the node does not run an application.
-  virtual Result<void> stop_application_manually(bool /*is_for_restore*/) {
+  enum class StopPurpose { command, restore, restart };
+  /// Stops the application until the next function is called. On the primary, that holds for the whole
+  /// cluster and across restarts, unless the purpose is a restart. Blocks. Errc::unsupported if the node does
+  /// not run an application.
+  virtual Result<void> stop_application_manually(StopPurpose /*purpose*/) {
     return make_error(Errc::unsupported, "no application");
   }
   /// Does not wait for the application. The same error.

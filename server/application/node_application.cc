@@ -17,11 +17,10 @@ constexpr auto kRequestInterval = std::chrono::milliseconds(200);
 constexpr auto kShortInterval = std::chrono::milliseconds(10);
 constexpr auto kRunnerTimeout = std::chrono::seconds(5);
 
-// The application is failing after this many failures in a row, or when it has been down for one of these
-// times. A process that has not begun to listen yet may be migrating its database.
+// The application is failing after this many failures in a row, or when it has been down for this time. A
+// process that has not been up yet may be migrating its database, and gets `start-timeout` instead.
 constexpr std::uint64_t kFailureLimit = 3;
 constexpr auto kDownLimit = std::chrono::seconds(10);
-constexpr auto kStartLimit = std::chrono::minutes(5);
 /// Without the proxy, nothing shows when the application has created its files.
 constexpr auto kHeadStart = std::chrono::seconds(5);
 
@@ -30,8 +29,9 @@ constexpr const char* kNotChecked = "its health check has not answered yet";
 
 }  // namespace
 
-NodeApplication::NodeApplication(const Config& config, UniqueFd socket, net::Proxy* proxy)
-    : config_(config), proxy_(proxy), socket_(std::move(socket)) {
+NodeApplication::NodeApplication(const Config& config, UniqueFd socket, net::Proxy* proxy,
+                                 ClusterStop cluster_stop)
+    : config_(config), proxy_(proxy), cluster_stop_(std::move(cluster_stop)), socket_(std::move(socket)) {
   if (config.health_check.empty()) return;
   net::HttpClientOptions options;
   options.use_proxy = false;
@@ -75,13 +75,28 @@ void NodeApplication::sync_with_runner() {
   const std::optional<RunPeriod> period = period_();
   reconnect();
   receive_reports();
+  update_manual_stop();
   const RunnerRequest request = make_request(period);
+  const bool ends_application = request.action == RunnerRequest::Action::stop ||
+                                request.action == RunnerRequest::Action::kill ||
+                                hung_start_ == report_.starts;
+  if (proxy_ != nullptr && ends_application && report_.state == RunnerReport::State::running)
+    proxy_->note_application_stop();
   send_message(socket_.get(), request);
   update_status(period.has_value());
   const bool may_run = period && config_.run_on == RunOn::primary && pauses_ == 0 && !manual_stop_;
   const bool is_runner_idle = has_runner_ && !has_lost_runner() && report_.state == RunnerReport::State::idle;
   const bool awaits_start = may_run && is_runner_idle;
   scheduler_.schedule("", deadline_in(awaits_start ? kShortInterval : kRequestInterval));
+}
+
+void NodeApplication::update_manual_stop() {
+  const std::optional<ApplicationStatus::State> in_cluster = cluster_stop_();
+  if (in_cluster) local_stop_.reset();  // so that the cluster's start is enough
+  if (std::exchange(manual_stop_, in_cluster ? in_cluster : local_stop_) && !manual_stop_) {
+    ++manual_starts_;
+    last_failure_.clear();
+  }
 }
 
 void NodeApplication::reconnect() {
@@ -213,7 +228,9 @@ ApplicationStatus::State NodeApplication::next_state(bool is_primary, bool is_up
   if (!has_runner_ && config_.run_on == RunOn::primary && !is_primary) return standby;
   if (is_up) return running;
   const bool is_starting = report_.state == Reported::running && !has_been_up_ && !has_lost_runner();
-  const Duration limit = is_starting ? Duration(kStartLimit) : Duration(kDownLimit);
+  const Duration start_limit =
+      config_.start_timeout_ms != 0 ? std::chrono::milliseconds(config_.start_timeout_ms) : Duration::max();
+  const Duration limit = is_starting ? start_limit : Duration(kDownLimit);
   return report_.failures >= kFailureLimit || monotonic_now() - down_since_ > limit ? failing : starting;
 }
 
@@ -265,13 +282,13 @@ std::shared_ptr<void> NodeApplication::pause() {
 
 Result<void> NodeApplication::stop_manually(ApplicationStatus::State reason) {
   if (MutexLock lock(mutex_); !period_) {  // the node is starting
-    manual_stop_ = reason;
+    local_stop_ = reason;
     return {};
   }
   if (proxy_ != nullptr) proxy_->pause_writes(deadline_in(net::Proxy::kDrainLimit));
   {
     MutexLock lock(mutex_);
-    manual_stop_ = reason;
+    local_stop_ = reason;
   }
   const Result<void> stopped = await_stop();
   if (proxy_ != nullptr) proxy_->resume_writes();
@@ -281,9 +298,9 @@ Result<void> NodeApplication::stop_manually(ApplicationStatus::State reason) {
 void NodeApplication::start_manually() {
   {
     MutexLock lock(mutex_);
-    manual_stop_.reset();
-    ++manual_starts_;
-    last_failure_.clear();
+    local_stop_.reset();
+    manual_stop_ = ApplicationStatus::State::stopped;  // so that this counts as a start in any case
+    update_manual_stop();
   }
   wake();
 }
@@ -320,7 +337,8 @@ void NodeApplication::resume() {
 
 ApplicationStatus NodeApplication::status() const {
   MutexLock lock(mutex_);
-  return period_ ? status_ : ApplicationStatus{manual_stop_.value_or(ApplicationStatus::State::starting)};
+  if (period_) return status_;
+  return {cluster_stop_().value_or(local_stop_.value_or(ApplicationStatus::State::starting))};
 }
 
 cluster::ApplicationHealth NodeApplication::health() const {

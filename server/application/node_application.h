@@ -32,9 +32,12 @@ class NodeApplication {
   /// Returns nullopt unless the node is the primary. Does not block.
   using Period = std::function<std::optional<RunPeriod>()>;
 
+  /// Returns why the application must not run anywhere in the cluster, if so. Does not block.
+  using ClusterStop = std::function<std::optional<ApplicationStatus::State>()>;
+
   /// `socket` leads to the supervisor's runner, if there is one. `config` and `proxy`, which may be nullptr,
   /// must outlive this object.
-  NodeApplication(const Config& config, UniqueFd socket, net::Proxy* proxy);
+  NodeApplication(const Config& config, UniqueFd socket, net::Proxy* proxy, ClusterStop cluster_stop);
 
   /// Call once the proxy serves.
   void start(Period period) EXCLUDES(mutex_);
@@ -47,7 +50,8 @@ class NodeApplication {
   /// `run-on: primary`, it then stops the application and waits for that. Destroying the result undoes both.
   std::shared_ptr<void> pause() EXCLUDES(mutex_);
   bool is_paused() const EXCLUDES(mutex_);
-  /// For `sluice app stop`. Waits for the running requests, stops the application, and keeps it stopped.
+  /// For `sluice app stop`. Waits for the running requests, stops the application, and keeps it stopped
+  /// until the cluster's stop takes over, or the next function is called.
   /// `reason` is `stopped` or `restoring`. Errc::deadline if it may still run.
   Result<void> stop_manually(ApplicationStatus::State reason) EXCLUDES(mutex_);
   /// Undoes that, and forgets earlier failures. Does not wait.
@@ -65,6 +69,7 @@ class NodeApplication {
 
  private:
   RunnerRequest make_request(const std::optional<RunPeriod>& period) const REQUIRES(mutex_);
+  void update_manual_stop() REQUIRES(mutex_);
   void receive_reports() REQUIRES(mutex_);
   void reconnect() REQUIRES(mutex_);
   ApplicationStatus::State next_state(bool is_primary, bool is_up) const REQUIRES(mutex_);
@@ -78,6 +83,7 @@ class NodeApplication {
 
   const Config& config_;
   net::Proxy* const proxy_;
+  const ClusterStop cluster_stop_;
   const bool has_runner_ = config_.has_runner();
   std::atomic<bool> is_in_first_start_{has_runner_ && config_.run_on == RunOn::all};
   mutable Mutex mutex_{"NodeApplication"};
@@ -86,7 +92,8 @@ class NodeApplication {
   std::uint64_t mount_device_ GUARDED_BY(mutex_) = 0;
   bool may_start_ GUARDED_BY(mutex_) = config_.skip_sync;
   unsigned pauses_ GUARDED_BY(mutex_) = 0;
-  std::optional<ApplicationStatus::State> manual_stop_ GUARDED_BY(mutex_);
+  std::optional<ApplicationStatus::State> local_stop_ GUARDED_BY(mutex_);   ///< see stop_manually()
+  std::optional<ApplicationStatus::State> manual_stop_ GUARDED_BY(mutex_);  ///< that or the cluster's
   std::uint64_t manual_starts_ GUARDED_BY(mutex_) = 0;
   RunnerReport report_ GUARDED_BY(mutex_);
   MonotonicTime reported_at_ GUARDED_BY(mutex_) = monotonic_now();

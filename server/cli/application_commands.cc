@@ -2,6 +2,7 @@
 
 #include <CLI/CLI.hpp>
 #include <boost/json.hpp>
+#include <ranges>
 #include <thread>
 
 #include "server/config/config.h"
@@ -53,19 +54,19 @@ Result<ApplicationNodes> find_application_nodes(const ApiClient& client) {
   std::ranges::stable_sort(cluster.nodes, {}, &ClusterNode::is_primary);
   ApplicationNodes nodes;
   for (const ClusterNode& node : cluster.nodes) {
-    if (node.runs_application)
+    if (node.runs_application || (has_applications && node.is_primary))
       nodes.push_back({node.id == own_id ? client : client.with_url(node.url), node.name, node.application,
                        node.is_primary});
     else if (has_applications && !is_own_report(node.state))
-      print_error(fmt::format(
-          "warning: {} gives no report; repeat `sluice app` there if it runs the application", node.name));
+      print_error(
+          fmt::format("warning: {} gives no report, and follows once it reaches the primary", node.name));
   }
   return nodes;
 }
 
-// The replicas come first, so that a failover in between starts nothing.
+// The primary records it for the whole cluster. The other nodes only have to wait for their applications.
 Result<void> stop_application(const ApplicationNodes& nodes, StopReason reason) {
-  for (const ApplicationNode& node : nodes)
+  for (const ApplicationNode& node : std::views::reverse(nodes))
     TRY(post_application_action(
         node, "stop", reason == StopReason::restore && node.state != "stopped" ? "?restore=1" : ""));
   return {};
@@ -74,7 +75,7 @@ Result<void> stop_application(const ApplicationNodes& nodes, StopReason reason) 
 // A restart also helps a service that was stopped through systemd, and ends the pause after a failure.
 Result<void> start_application(const ApplicationNodes& nodes) {
   Result<void> outcome;
-  for (const ApplicationNode& node : nodes) {
+  for (const ApplicationNode& node : std::views::reverse(nodes)) {
     const bool is_up = node.state == "running" || node.state == "starting";
     if (auto started = post_application_action(node, is_up ? "start" : "restart"); started.has_error())
       outcome = started;

@@ -270,8 +270,9 @@ class RestoreRun {
     if (a_.keeps_running || std::exchange(has_looked_for_application_, true)) return {};
     // A service that was stopped only through systemd could start again at any time.
     TRY_ASSIGN(const ApplicationNodes nodes, find_application_nodes(*primary_));
-    std::ranges::copy_if(nodes, std::back_inserter(stopped_),
-                         [](const ApplicationNode& node) { return node.state != "stopped"; });
+    std::ranges::copy_if(nodes, std::back_inserter(stopped_), [&nodes](const ApplicationNode& node) {
+      return node.state != "stopped" && nodes.back().state != "stopped";
+    });
     if (stopped_.size() != nodes.size())
       print_line("the application is stopped already, and stays so until `sluice app start`");
     if (!stopped_.empty()) print_line("stopping the application");

@@ -147,8 +147,12 @@ Result<void> restore_attributes(const confined::Path& file, const ManifestEntry&
     return err == 0 || err == EOPNOTSUPP ? Result<void>()
                                          : errno_error("its content is restored, but not its " + what, err);
   };
-  if (!entry.attributes.empty())
-    TRY(check("extended attributes", storage::write_attributes(file, entry.attributes)));
+  storage::Attributes attributes =
+      storage::decode_attributes(entry.attributes).value_or(storage::Attributes());
+  attributes.erase(storage::kApplicationAttribute);
+  if (!attributes.empty())
+    TRY(check("extended attributes",
+              storage::write_attributes(file, storage::encode_attributes(attributes))));
   if (::geteuid() == 0) TRY(check("owner", confined::chown(file, entry.uid, entry.gid)));
   if (entry.type != EntryType::symlink) TRY(check("mode", confined::chmod(file, entry.mode)));
   if (!entry.is_file() && entry.file.modified_ns == 0) return {};

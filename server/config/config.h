@@ -100,6 +100,7 @@ struct Config {
   std::int64_t stop_timeout_ms = 20'000;  ///< from `stop_signal` to SIGKILL
   std::string health_check;               ///< a URL after finish_config(); may be empty
   std::int64_t health_timeout_ms = 30'000;
+  std::int64_t start_timeout_ms = 0;  ///< 0: no limit
   std::string runner_socket;          ///< replaces `exec` if the application is in another container
   std::vector<std::string> warnings;  ///< such as LiteFS settings that have no effect
 

@@ -212,11 +212,12 @@ void add_application_problems(ProblemList& list, const ApplicationStatus& applic
   }
   const std::string remedy = std::string("check the application's log and its command") +
                              (status.proxy ? ", and that it listens at --proxy-target" : "");
+  const bool is_primary = status.role == storage::Role::primary;
   if (application.state == failing)
     list.add(Severity::error, "the application is FAILING: " + cause, remedy);
   else if (application.state == stopped)
     list.add(Severity::warning, "the application is stopped: " + application.cause, "run `sluice app start`");
-  else if (application.state == restoring)
+  else if (application.state == restoring && is_primary)  // a replica may not know that it has finished
     list.add(Severity::error, "the application is stopped for a restore, and its data may be half restored",
              "if that command has ended, repeat it; `sluice app start` would use the data as it is");
   else if (application.state == starting)

@@ -56,6 +56,12 @@ net::ProxyNode::Upstream NodeProxy::upstream() const {
   return upstream;
 }
 
+// A replica's upstream node repeats a failed wait by itself.
+bool NodeProxy::withholds_responses() {
+  if (is_leading()) gate_->wait(gate_->generation(), this, [](const Result<void>&) {});
+  return gate_->is_failing();
+}
+
 std::optional<Result<void>> NodeProxy::await_durability(std::optional<std::uint64_t> since,
                                                         replication::OutputGate::Done done) {
   std::shared_ptr<PrimaryRole> primary;
@@ -64,6 +70,7 @@ std::optional<Result<void>> NodeProxy::await_durability(std::optional<std::uint6
     primary = primary_;
   }
   if (primary != nullptr && primary->has_confirmed_all(since)) return Result<void>();
+  if (primary != nullptr) primary->confirm_files_too();
   return gate_->wait(since, this, std::move(done));
 }
 

@@ -64,6 +64,7 @@ void CommitConfirmer::conclude(replication::OutputGate::Sequence sequence, const
 void CommitConfirmer::capture_round() {
   is_capture_queued_ = false;
   const replication::OutputGate::Sequence sequence = gate_.shown();  // first, so that the capture covers it
+  if (is_response_waiting_.exchange(false)) capture_.publish_files(storage::OpenFileRule::unless_rewritten);
   const Result<void> captured = capture_commits();
   if (state_ != State::running) return;  // finish() decides
   ++open_rounds_;                        // before the round takes the marks; see has_confirmed_all()
@@ -76,8 +77,8 @@ void CommitConfirmer::capture_round() {
 }
 
 Result<void> CommitConfirmer::capture_commits() {
-  const auto matters = [this](const storage::Database& database, const Error&) {
-    return quorum_.needs_quorum(database.name());
+  const auto matters = [this](const storage::Database& database, const Error& error) {
+    return error.code != Errc::in_use && quorum_.needs_quorum(database.name());
   };
   const MonotonicTime deadline = deadline_in(quorum_.timeout());
   for (; state_ == State::running; std::this_thread::sleep_for(kCaptureRetry)) {

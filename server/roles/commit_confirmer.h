@@ -29,6 +29,8 @@ class CommitConfirmer {
   /// True if a wait at the gate would succeed without waiting for anything. May be false needlessly. Blocks
   /// like fuse::Capture::has_captured_all().
   bool has_confirmed_all(std::optional<replication::OutputGate::Generation> since);
+  /// Call before a response waits at the gate. Other waits, such as those of heartbeats, publish no file.
+  void confirm_files_too() { is_response_waiting_ = true; }
   /// Gives the gate up, after a short wait for the last commits. `is_captured`: clients can no longer commit,
   /// and the logs have all that they have committed. Idempotent, but not concurrently with itself or start().
   void finish(bool is_captured);
@@ -63,6 +65,7 @@ class CommitConfirmer {
   enum class State { created, running, finishing };
   std::atomic<State> state_{State::created};
   std::atomic<bool> is_capture_queued_{false};
+  std::atomic<bool> is_response_waiting_{false};
   std::atomic<std::size_t> open_rounds_{0};   ///< that the waiting thread has not finished
   std::atomic<bool> has_unconfirmed_{false};  ///< `unconfirmed_` is not empty; valid without open rounds
   std::atomic<std::uint64_t> failures_{0};

@@ -184,7 +184,10 @@ std::set<std::string> PrimaryRole::hand_over(const std::set<std::string>& in_use
 }
 
 Result<void> PrimaryRole::publish_watermark(Watermark watermark) {
-  TRY(capture_->capture_all());
+  capture_->publish_files(storage::OpenFileRule::unless_rewritten);
+  TRY(capture_->capture_all([](const storage::Database& database, const Error& error) {
+    return error.code != Errc::in_use && fuse::Capture::is_replicated(database, error);
+  }));
   publisher_->publish_watermark(watermark);
   return {};
 }

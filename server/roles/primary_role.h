@@ -71,6 +71,9 @@ class PrimaryRole final : public ServingRole {
   bool has_confirmed_all(std::optional<replication::OutputGate::Generation> since) {
     return confirmer_ != nullptr && confirmer_->has_confirmed_all(since);
   }
+  void confirm_files_too() {
+    if (confirmer_ != nullptr) confirmer_->confirm_files_too();
+  }
   /// Captures all commits so far, and tells the replicas that they make up `watermark`. Blocks on disk.
   Result<void> publish_watermark(Watermark watermark);
 

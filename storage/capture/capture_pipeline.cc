@@ -59,7 +59,8 @@ CapturePipeline::State CapturePipeline::state() {
           has_journal() && has_dirty_pages(),
           has_uncaptured_journal(),
           !failed() && rescans_.has(Rescan::unjournaled),
-          !failed() && rescans_.has(Rescan::replaced)};
+          !failed() && rescans_.has(Rescan::replaced),
+          journal_.dirty().is_all() || journal_.dirty().contains(Pgno(1))};
 }
 
 Result<void> CapturePipeline::check_logged() {

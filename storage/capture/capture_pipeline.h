@@ -62,6 +62,7 @@ class CapturePipeline final : public PageSource {
         false;  ///< the content that a journal's rollback would leave is not captured
     bool has_unjournaled_writes = false;  ///< Rescan::unjournaled, unless the database has stopped
     bool is_replaced = false;             ///< Rescan::replaced, likewise
+    bool has_dirty_header = false;        ///< SQLite writes page 1 only when it commits
   };
   State state() EXCLUDES(mutex_);
   /// Fails if the log lacks some of the file's content, which capture cannot get at present.

@@ -198,15 +198,16 @@ Result<FileTable::View> ManifestRecorder::publish(const FilePtr& file, bool is_o
   return replaced.error();
 }
 
-void ManifestRecorder::publish_all(const MountAccess& access) const {
-  ignore_error(publish_with_others(nullptr, false, &access), "an unpublished file is tried again");
+void ManifestRecorder::publish_all(const MountAccess& access, OpenFileRule rule) const {
+  ignore_error(publish_with_others(nullptr, false, &access, rule), "an unpublished file is tried again");
 }
 
 // A program's files may only make sense together, as those of an index do. They therefore share one update,
 // so that a failover keeps the changes of all or of none. Files without a name are left out: their
 // publication can block on the mount.
 Result<FileTable::View> ManifestRecorder::publish_with_others(const FilePtr& own, bool is_open,
-                                                              const MountAccess* access) const {
+                                                              const MountAccess* access,
+                                                              OpenFileRule rule) const {
   FileTable& table = store_.files();
   std::set<FilePtr> files;  // all threads lock them in this order
   if (own != nullptr) files.insert(own);
@@ -218,6 +219,17 @@ Result<FileTable::View> ManifestRecorder::publish_with_others(const FilePtr& own
   const auto is_being_written = [access](const std::string& name) {
     return access == nullptr || access->is_being_written(name);
   };
+  const auto has_writers = [&](const FilePtr& file) {
+    return std::ranges::any_of(table.view(file).names, is_being_written);
+  };
+  const auto is_still_open = [&](const FilePtr& file) {
+    return !FileTable::is_closed(file) && has_writers(file);
+  };
+  const auto is_half_saved = [&](const FilePtr& file) {
+    return table.is_being_rewritten(file) && is_still_open(file);
+  };
+  if (rule == OpenFileRule::unless_rewritten && std::ranges::any_of(files, is_half_saved))
+    std::erase_if(files, is_still_open);
   Result<FileTable::View> published = FileTable::View();
   std::vector<FilePtr> taken;
   std::vector<FileTable::View> closed;
@@ -226,7 +238,7 @@ Result<FileTable::View> ManifestRecorder::publish_with_others(const FilePtr& own
     if (file == own && before.state == TrackedFile::State::discarded)
       published = errno_error("publish a discarded file", EIO);
     if (before.names.empty() || !before.needs_publication(file != own || is_open)) continue;
-    const bool has_writer = file == own ? is_open : std::ranges::any_of(before.names, is_being_written);
+    const bool has_writer = file == own ? is_open : has_writers(file);
     const Result<FileTable::View> version = take_version(file, has_writer);
     if (file == own) published = version;
     if (version.has_error() || version->file == nullptr) continue;

@@ -7,6 +7,12 @@
 
 namespace sluice::storage {
 
+/// Which of the files that programs have open for writing a publication includes.
+enum class OpenFileRule {
+  all,
+  unless_rewritten,  ///< none while one of them is being rewritten, because they may be half saved
+};
+
 /// Each call reads the current state of the tree, so calls may be repeated or reordered. An unreadable path
 /// is logged and keeps its entries. Thread-safe; sends no request to the mount.
 class ManifestRecorder {
@@ -33,7 +39,7 @@ class ManifestRecorder {
   Result<FileTable::View> publish(const FilePtr& file, bool is_open, const Placement& placement) const;
   /// Publishes every write that has ended before the call (I18). It leaves out a file that cannot be read, or
   /// that has no name. The caller may hold a commit lock.
-  void publish_all(const MountAccess& access) const;
+  void publish_all(const MountAccess& access, OpenFileRule rule = OpenFileRule::all) const;
   /// Makes `content` the next version of the file with the id of `version`, under all of its names.
   /// Errc::not_found if the file has been removed. Unless `base_tag` is 0, Errc::position if the file no
   /// longer has the bytes of that version. Must not run on a FUSE worker.
@@ -47,8 +53,8 @@ class ManifestRecorder {
   enum class Depth { entry, subtree };
 
   void record(const std::vector<std::string>& paths, Depth depth) const;
-  Result<FileTable::View> publish_with_others(const FilePtr& own, bool is_open,
-                                              const MountAccess* access) const;
+  Result<FileTable::View> publish_with_others(const FilePtr& own, bool is_open, const MountAccess* access,
+                                              OpenFileRule rule = OpenFileRule::all) const;
   Result<FileTable::View> take_version(const FilePtr& file, bool is_open) const;
   void record_names(const std::vector<FilePtr>& files) const;
   bool record_directory_move(const DirectoryMove& move) const;

@@ -19,7 +19,7 @@ foreach(setup OneServer Failover EveryNode TwoMachines)
   sluice_command_test(compat.upgrade.${setup} FULL CPU_BOUND TIMEOUT 900 ENV ${env} COMMAND ${SLUICE_PYTHON} -m unittest upgrade_test.${setup})
 endforeach()
 sluice_command_test(compat.web.example FULL ENV ${env} COMMAND "${CMAKE_SOURCE_DIR}/deploy/examples/django/run")
-foreach(engine Chroma ChromaIngest LevelDb)
+foreach(engine Chroma ChromaIngest ChromaServer LevelDb)
   sluice_command_test(compat.open_files.${engine} FULL CPU_BOUND TIMEOUT 900 ENV ${env}
     COMMAND ${SLUICE_PYTHON} -m unittest open_files_test.${engine})
 endforeach()

@@ -1,12 +1,15 @@
 """Chroma and LevelDB keep their files open and change them in place. Neither may lose a record that it has acknowledged (I18)."""
 
+import contextlib
 import os
 import random
 import subprocess
 import time
 
-from cases import wait_until
+from cases import BINARY, wait_until
 from drivers import PREFIX
+from init_cluster import create_init_cluster
+from nodes import DIE_WITH_PARENT
 from run_on_test import ON_PRIMARY, SingleAppCase
 
 KILLS = 10
@@ -111,9 +114,12 @@ if rounds:
 os.execv(python, [python, program, f"{mount}/{len(rounds)}", f"{root}/round{len(rounds)}", "write"])
 """
 
+    def checked_program(self):
+        return PRELUDE + self.program + LOOP.replace("range(20)", "range(500)") + "sys.exit(bool(missing))"
+
     def run_app(self, node):
         node.extra += ["--owner", "0:0"]
-        program = self.file("program.py", PRELUDE + self.program + LOOP.replace("range(20)", "range(500)") + "sys.exit(bool(missing))")
+        program = self.file("program.py", self.checked_program())
         node.command = [Chroma.python, self.file("start.py", self.START), Chroma.python, program, node.mount, self.root]
 
     def wait_for_ingest(self, number):
@@ -137,6 +143,60 @@ os.execv(python, [python, program, f"{mount}/{len(rounds)}", f"{root}/round{len(
         print(f"{broken} of {len(outcomes)} failovers have broken the index")
         self.assertEqual(len(outcomes), self.FAILOVERS)
         self.assertLessEqual(broken, self.MOST_BROKEN)
+
+
+class ChromaServer(ChromaIngest):
+    """The same with the files of `sluice init`: Chroma's server runs behind the proxy, and clients ingest and query through it."""
+
+    START = ChromaIngest.START.replace("mount, root = ", "mount, root, port = ").rpartition("os.execv")[0] + """
+open(f"{root}/round{len(rounds)}", "x").close()
+os.execv(python, [python, os.path.dirname(python) + "/chroma", "run", "--path", f"{mount}/{len(rounds)}", "--host", "127.0.0.1", "--port", port])
+"""
+    # A collection's id belongs to one round, so a request that a failover has held fails in the next one.
+    CLIENT = """
+import chromadb, glob, itertools, random, sys, time
+role, root, *proxies = sys.argv[1:]
+def vector(key):
+    return [float(number) for number in random.Random(key).randbytes(8)]
+for attempt in itertools.count():
+    try:
+        host, port = random.choice(proxies).split(":")
+        client = chromadb.HttpClient(host, int(port), settings=chromadb.Settings(anonymized_telemetry=False))
+        ledgers = glob.glob(root + "/round*[0-9]")
+        records = client.get_or_create_collection("records", embedding_function=None, configuration={"hnsw": {"sync_threshold": 1000}})
+        if ledgers != glob.glob(root + "/round*[0-9]"):
+            continue
+        for number in itertools.count():
+            batch = [f"{role}-{attempt}-{number}-{one}" for one in range(500)]
+            if role == "query":
+                records.query([vector(batch[0])])
+                continue
+            records.add(batch, [vector(key) for key in batch])
+            with open(f"{root}/round{len(ledgers) - 1}", "a") as ledger:
+                ledger.write(" ".join(batch) + "\\n")
+    except Exception:
+        time.sleep(0.1)
+"""
+
+    def start_cluster(self, *_, **__):
+        program, start = self.file("program.py", self.checked_program()), self.file("start.py", self.START)
+        self.nodes = create_init_cluster(BINARY, self.root, self.enterContext(contextlib.ExitStack()),
+                                         lambda node: [Chroma.python, start, Chroma.python, program, node.mount, self.root, str(node.app_port)],
+                                         ["--proxy-target", "127.0.0.1:1", "--health-check", "/api/v2/heartbeat"])
+        for node in self.nodes:
+            node.extra += ["--proxy-listen", f"{node.host}:{node.proxy_port}", "--proxy-target", f"127.0.0.1:{node.app_port}"]
+            node.start()
+        self.wait_until_whole()
+        for role in "ingest", "query":
+            client = subprocess.Popen([*DIE_WITH_PARENT, Chroma.python, "-c", self.CLIENT, role, self.root,
+                                       *(f"{node.host}:{node.proxy_port}" for node in self.nodes)])
+            self.addCleanup(client.wait)
+            self.addCleanup(client.kill)
+
+    def primary(self):
+        def leads(node):
+            return node.alive() and node.status()["role"] == "primary"
+        return wait_until(lambda: next(filter(leads, self.nodes), None), 60, "a node leads")
 
 
 class LevelDb(OpenFilesTests, SingleAppCase):

@@ -56,7 +56,10 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.reply({"node": NODE})
 
     def do_GET(self):
-        """/slow creates DIRECTORY/slow, and delays its body by a second."""
+        """/slow creates DIRECTORY/slow, and delays its body by a second. /endless sends the start of a body without a length."""
+        if self.path == "/endless":
+            self.wfile.write(b"HTTP/1.0 200 OK\r\nContent-Type: text/event-stream\r\n\r\nstart")
+            threading.Event().wait()
         with lock:
             state["reads"] += 1
             answer = {"node": NODE, "instance": INSTANCE, **state}

@@ -408,6 +408,7 @@ void FileTable::set_listener(std::function<void()> listener) {
 int FileTable::write(const FilePtr& file, Edit edit, FunctionRef<ByteRange()> find_range,
                      FunctionRef<int()> perform) {
   CHECK(file != nullptr);
+  file->is_closed_ = false;
   MutexLock writing(file->writes_);
   const ByteRange range = find_range();
   std::uint64_t overwritten_id = 0;

@@ -13,7 +13,14 @@ namespace {
 constexpr const char* kIdAttribute = "user.sluice.id";
 
 // For each attribute: the length of the name in one byte, that of the value in two, the name, and the value.
-std::string encode(const Attributes& attributes) {
+bool is_replicated(std::string_view name) {
+  return name.starts_with("user.") && !name.starts_with("user.sluice.") && name.size() <= XATTR_NAME_MAX &&
+         name.find('\0') == std::string_view::npos;
+}
+
+}  // namespace
+
+std::string encode_attributes(const Attributes& attributes) {
   std::string out;
   for (const auto& [name, value] : attributes) {
     for (const std::size_t byte : {name.size(), value.size() >> 8, value.size()})
@@ -23,24 +30,21 @@ std::string encode(const Attributes& attributes) {
   return out;
 }
 
-std::optional<Attributes> decode(std::string_view text) {
+std::optional<Attributes> decode_attributes(std::string_view text) {
   Attributes attributes;
   while (text.size() >= 3) {
     const std::size_t name_size = static_cast<unsigned char>(text[0]);
     const std::size_t value_size = load_be<std::uint16_t>(as_bytes(text).data() + 1);
     const std::string name(text.substr(3, name_size));
-    if (text.size() < 3 + name_size + value_size || !is_client_attribute(name)) return std::nullopt;
+    if (text.size() < 3 + name_size + value_size || !is_replicated(name)) return std::nullopt;
     attributes[name] = text.substr(3 + name_size, value_size);
     text.remove_prefix(3 + name_size + value_size);
   }
   return text.empty() ? std::optional(attributes) : std::nullopt;
 }
 
-}  // namespace
-
 bool is_client_attribute(std::string_view name) {
-  return name.starts_with("user.") && !name.starts_with("user.sluice.") && name.size() <= XATTR_NAME_MAX &&
-         name.find('\0') == std::string_view::npos;
+  return is_replicated(name) && name != kApplicationAttribute;
 }
 
 Attributes list_attributes(int fd) {
@@ -52,7 +56,7 @@ Attributes list_attributes(int fd) {
   for (std::size_t at = 0; at < names.size(); at = names.find('\0', at) + 1) {
     const char* const name = names.c_str() + at;
     char value[kMaxAttributeBytes];
-    const ssize_t size = is_client_attribute(name) ? ::fgetxattr(fd, name, value, sizeof value) : -1;
+    const ssize_t size = is_replicated(name) ? ::fgetxattr(fd, name, value, sizeof value) : -1;
     if (size >= 0) found[name].assign(value, static_cast<std::size_t>(size));
   }
   return found;
@@ -62,15 +66,15 @@ std::string read_attributes(const confined::Path& file) {
   UniqueFd fd;
   if (confined::open(file, O_RDONLY, 0, fd) != 0) return {};
   Attributes attributes = list_attributes(fd.get());
-  while (encode(attributes).size() > kMaxAttributeBytes)
+  while (encode_attributes(attributes).size() > kMaxAttributeBytes)
     attributes.erase(attributes.begin());  // set outside the mount
-  return encode(attributes);
+  return encode_attributes(attributes);
 }
 
 int write_attributes(const confined::Path& file, std::string_view attributes) {
   UniqueFd fd;
   if (const int err = confined::open(file, O_RDONLY, 0, fd)) return attributes.empty() ? 0 : err;
-  Attributes wanted = decode(attributes).value_or(Attributes());
+  Attributes wanted = decode_attributes(attributes).value_or(Attributes());
   for (const auto& [name, value] : list_attributes(fd.get())) {
     const auto same = wanted.find(name);
     if (same == wanted.end() && ::fremovexattr(fd.get(), name.c_str()) != 0) return errno;
@@ -82,7 +86,8 @@ int write_attributes(const confined::Path& file, std::string_view attributes) {
 }
 
 bool are_valid_attributes(std::string_view attributes) {
-  return attributes.empty() || (attributes.size() <= kMaxAttributeBytes && decode(attributes).has_value());
+  return attributes.empty() ||
+         (attributes.size() <= kMaxAttributeBytes && decode_attributes(attributes).has_value());
 }
 
 int change_attribute(int fd, const std::string& name, const std::optional<std::string>& value, int flags) {
@@ -90,8 +95,21 @@ int change_attribute(int fd, const std::string& name, const std::optional<std::s
   if (!value) return ::fremovexattr(fd, name.c_str()) == 0 ? 0 : errno;
   Attributes all = list_attributes(fd);
   all[name] = *value;
-  if (encode(all).size() > kMaxAttributeBytes) return ENOSPC;
+  if (encode_attributes(all).size() > kMaxAttributeBytes) return ENOSPC;
   return ::fsetxattr(fd, name.c_str(), value->data(), value->size(), flags) == 0 ? 0 : errno;
+}
+
+Result<void> write_application_attribute(const confined::Path& root,
+                                         const std::optional<std::string>& value) {
+  UniqueFd fd;
+  if (const int err = confined::open(root, O_RDONLY, 0, fd))
+    return errno_error("open the data directory", err);
+  const int rc = value ? ::fsetxattr(fd.get(), kApplicationAttribute, value->data(), value->size(), 0)
+                       : ::fremovexattr(fd.get(), kApplicationAttribute);
+  if (rc == 0 || (!value && (errno == ENODATA || errno == EOPNOTSUPP))) return {};
+  if (errno == EOPNOTSUPP)
+    return make_error(Errc::unsupported, "the data directory has no extended attributes");
+  return errno_error("record the application's state", errno);
 }
 
 void write_file_id(const confined::Path& file, std::uint64_t id) {

@@ -11,6 +11,7 @@
 #include <string_view>
 
 #include "base/confined.h"
+#include "base/errors.h"
 
 namespace sluice::storage {
 
@@ -20,8 +21,18 @@ inline constexpr std::size_t kMaxAttributeBytes = 3584;
 
 using Attributes = std::map<std::string, std::string>;  ///< the value by the name
 
+/// On the root directory while the application must not run: "stopped" or "restoring". It replicates and is
+/// backed up like a client's attribute, which version 0.2 takes it for, but clients cannot use it.
+inline constexpr const char* kApplicationAttribute = "user.sluice-application";
+/// Sets or removes it. Errc::unsupported if the file system has no extended attributes.
+Result<void> write_application_attribute(const confined::Path& root, const std::optional<std::string>& value);
+
+/// Convert from and to ManifestEntry::attributes. nullopt if `text` is malformed.
+std::optional<Attributes> decode_attributes(std::string_view text);
+std::string encode_attributes(const Attributes& attributes);
+
 bool is_client_attribute(std::string_view name);
-/// The clients' attributes of an open file.
+/// The replicated attributes of an open file.
 Attributes list_attributes(int fd);
 /// The value for ManifestEntry::attributes. It is empty if the file system has no extended attributes.
 std::string read_attributes(const confined::Path& file);

@@ -2,6 +2,7 @@
 
 import concurrent.futures
 import contextlib
+import itertools
 import os
 import select
 import sqlite3
@@ -9,7 +10,7 @@ import subprocess
 import time
 
 from backup_case import BackupCase, add_rows, dump, execute
-from cases import FORWARD, connect, count, settled_position, wait_until
+from cases import FORWARD, connect, count, settle, settled_position, wait_until
 from files_test import read, write
 from nodes import WITHOUT_HOT_RESTART
 from object_stores import Minio, use_credentials
@@ -17,6 +18,7 @@ from proxy import Proxy
 from proxy_test import ProxiedNode, ProxyCase
 
 RESPONSE = ["--sync-wait", "response"]
+JOURNAL_MODES = ("wal", "delete", "truncate", "persist", "memory", "off")
 UNSYNCED_ROWS = "/rows?synchronous=off"  # with NORMAL, the close would sync
 WEBSOCKET = b"GET /websocket HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n"
 
@@ -134,6 +136,16 @@ class Synced(StaticCase):
         self.link.heal()
         self.assertEqual((waiting.result(30), count(replica.path("app.db"))), (0, 3))
 
+    def test_large_first_commits_reach_their_quorum(self):
+        primary, replica = self.held_pair("5s")
+        with contextlib.closing(connect(self.root + "/photos.db")) as db, contextlib.closing(connect(primary.path("backup.db"))) as copy:
+            db.execute("CREATE TABLE t AS SELECT randomblob(12000000)")
+            db.execute("VACUUM INTO ?", (primary.path("vacuum.db"),))
+            db.backup(copy)
+        self.sluice("import", "--url", primary.url, self.root + "/photos.db")
+        for name in "vacuum.db", "backup.db", "photos.db":
+            settled_position(primary, replica, name)
+
     def test_fsync_of_a_file_waits(self):
         primary, replica = self.held_pair()
         with open(primary.path("upload"), "wb", 0) as file:
@@ -228,8 +240,9 @@ class Response(StaticCase):
         self.link.cut()
         for method in "POST", "GET":
             self.assertIsNone(self.send(primary, method, UNSYNCED_ROWS, status=504).json)
+        self.send(primary, "GET", "/litefs/health", status=503)
         self.link.heal()
-        wait_until(lambda: primary.status()["replicas"], 30, "the replica is back")
+        wait_until(lambda: not self.pool.submit(self.send, primary, "GET", "/litefs/health").exception(), 30, "it is healthy again")
         wait_until(lambda: not self.pool.submit(self.send, primary, "GET", "/rows").exception(), 30, "responses succeed again")
 
     def test_streams_and_websockets_wait(self):
@@ -283,8 +296,51 @@ class Response(StaticCase):
             file.write(read(self.database_file("source.db", 2000))[:8192])
             self.send(primary, "POST", "/rows")
 
+    def test_copy_over_a_database_holds_nothing(self):
+        primary, _ = self.held_pair("1s")
+        content = read(self.database_file("source.db", 2000))
+        for mode in "wb", "w+b":
+            write(primary.path("copy.db"), content)
+            with open(primary.path("copy.db"), mode, buffering=0) as file:
+                file.write(content[:8192])
+                self.send(primary, "POST", "/rows")
+
+    def test_open_transaction_holds_nothing(self):
+        primary, _ = self.held_pair("1s")
+        for mode, synchronous, locking in itertools.product(JOURNAL_MODES, ("off", "normal"), ("normal", "exclusive")):
+            name = f"{mode}-{synchronous}-{locking}.db"
+            add_rows(primary.path(name), journal_mode="delete")
+            with self.subTest(name), contextlib.closing(connect(primary.path(name))) as db:
+                db.executescript(f"""PRAGMA locking_mode={locking}; PRAGMA journal_mode={mode}; PRAGMA synchronous={synchronous};
+                                     PRAGMA cache_size=5; BEGIN; CREATE TABLE spilled AS SELECT randomblob(500000)""")
+                self.send(primary, "POST", "/rows")
+
+    def test_idle_exclusive_connection_fails_no_response(self):
+        primary, _ = self.held_pair("5s")
+        for mode, synchronous in itertools.product(JOURNAL_MODES, ("off", "normal")):
+            db = connect(primary.path(f"{mode}-{synchronous}.db"))
+            self.addCleanup(db.close)
+            db.executescript(f"""PRAGMA locking_mode=exclusive; PRAGMA journal_mode={mode}; PRAGMA synchronous={synchronous};
+                                 CREATE TABLE t(x); INSERT INTO t VALUES(1)""")
+        self.send(primary, "POST", "/rows")
+        self.send(primary, "GET", "/litefs/health")
+
+    def test_responses_and_heartbeats_leave_a_half_saved_file_back(self):
+        primary, replica = self.held_pair()
+        write(primary.path("index"), b"old" * 1000)
+        settle(primary, replica)
+        with open(primary.path("index"), "r+b", buffering=0) as index:
+            index.write(b"new")
+            for path in "/", "/litefs/health":
+                self.send(primary, "GET", path)
+            self.send(primary, "POST", "/")  # it issues a watermark
+            time.sleep(1.2)  # at least one heartbeat
+            self.assertEqual(read(replica.path("index"))[:3], b"old")
+            settle(primary, replica)
+            self.assertEqual(read(replica.path("index"))[:3], b"new")
+
     def test_only_commits_that_cannot_be_replicated_fail_responses(self):
-        primary, _ = self.held_pair()
+        primary, replica = self.held_pair()
         write(primary.path("upload.db"), b"SQLite format 3\0" + b"\xff" * 8000)
         self.send(primary, "GET", "/")
         add_rows(primary.path("damaged.db"), journal_mode="delete")
@@ -293,6 +349,8 @@ class Response(StaticCase):
         wait_until(lambda: "damaged.db: not replicated" in primary.log_tail(), 30, primary.log_tail)
         self.send(primary, "GET", "/", status=504)
         self.assertIn("withholds responses: damaged.db", self.sluice("status", "--url", primary.url)[0])
+        for node in primary, replica:
+            wait_until(lambda node=node: self.pool.submit(self.send, node, "GET", "/litefs/health").exception(), 30, "its health check fails")
         os.unlink(primary.path("damaged.db"))
         self.send(primary, "GET", "/")
 

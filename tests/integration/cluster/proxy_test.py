@@ -491,6 +491,8 @@ class Protocol(ProxyCase):
                     ("GET", None, "100 Continue\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok", 200, b"ok"),
                     ("GET", None, "500 Internal Server Error\r\nContent-Length: 2\r\n\r\nno", 500, b"no"),
                     ("POST", b"unread", "403 Forbidden\r\nContent-Length: 2\r\n\r\nno", 403, b"no"),
+                    ("GET", b"GET /smuggled\r\nA: ", "200 OK\r\nContent-Length: 2\r\n\r\nok", 200, b"ok"),
+                    ("POST", b"a=b", "302 Found\r\nContent-Length: 2\r\n\r\nok", 302, b"ok"),
                     ("POST", smuggled, "200 OK\r\nContent-Length: 2\r\n\r\nok", 200, b"ok"),
                     ("POST", smuggled * 50_000, "403 Forbidden\r\nContent-Length: 2\r\n\r\nno", 403, b"no"))
         flawless = (("GET", None, "200 OK\r\nContent-Length: 2\r\n\r\nok", 200, b"ok"),
@@ -513,12 +515,26 @@ class Protocol(ProxyCase):
         nodes = self.proxied_pair("--set", "proxy.target-idle-timeout=60s", "--set", "proxy.threads=3")
 
         def port_at_application(connection):
-            connection.request("POST", "/", b"text")
+            connection.request("POST", "/")
             return json.load(connection.getresponse())["port"]
         clients = [self.connection(node) for node in nodes for _ in range(4)]
         ports = [{port_at_application(client) for _ in range(3)} for client in clients]
         self.assertEqual([len(one) for one in ports], [1] * len(clients))
         self.assertEqual(len(set().union(*ports)), len(clients))
+
+    def test_body_without_a_length_ends_with_a_reset_if_it_is_cut_off(self):
+        def read_all(node, path):
+            client = self.raw(node, f"GET {path} HTTP/1.0\r\n\r\n".encode())
+            return b"".join(iter(lambda: client.recv(4096), b""))
+        whole = "/misbehave?" + urllib.parse.quote("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n")
+        nodes = self.proxied_pair("--proxy-always-forward", "*")
+        for node in nodes:
+            self.assertTrue(read_all(node, whole).endswith(b"\r\n\r\nok"))
+            self.assertRaises(ConnectionResetError, read_all, node, "/truncated")
+        client = self.raw(nodes[0], b"GET /events HTTP/1.0\r\n\r\n")
+        self.read_until(client, b"first\n\n")
+        nodes[0].kill()
+        self.assertRaises(ConnectionResetError, client.recv, 1)
 
     def test_idle_connection_to_the_application_is_closed(self):
         for name, timeout in ("soon", "100ms"), ("at-once", "0"):

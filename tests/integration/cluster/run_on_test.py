@@ -10,7 +10,7 @@ import signal
 import subprocess
 import time
 
-from cases import BINARY, ROOT, ClusterCase, connect, script_command, wait_until
+from cases import BINARY, ROOT, ClusterCase, connect, script_command, settle, wait_until
 from cluster_nodes import Etcd, Loopback
 from network import Network
 from nodes import DIE_WITH_PARENT, PATIENCE, TestFailure, child_of, has_exited
@@ -92,13 +92,34 @@ class SingleAppCase(ClusterCase):
 
 
 class Handoff(SingleAppCase):
+    def test_idle_reader_does_not_keep_a_database_in_wal_mode(self):
+        self.start_cluster(*ON_PRIMARY)
+        first, second, _ = self.nodes
+        with contextlib.closing(connect(first.path("rollback.db"))) as db:
+            db.execute("CREATE TABLE t AS SELECT 1")
+        settle(first, second)
+        readers = [self.enterContext(contextlib.closing(connect(f"file:{second.path(name)}?mode=ro", uri=True))) for name in ("rollback.db", "app.db")]
+        for reader in readers:
+            reader.execute("SELECT * FROM sqlite_schema").fetchall()
+        second.promote()
+        with contextlib.closing(connect(second.path("rollback.db"), timeout=0)) as db:
+            self.assertEqual(db.execute("PRAGMA journal_mode=DELETE").fetchall(), [("delete",)])
+        readers[1].execute("SELECT * FROM notes").fetchall()  # in WAL mode, it stays connected
+
+    def test_stop_of_the_application_does_not_complete_a_body_without_a_length(self):
+        self.start_cluster(*ON_PRIMARY, size=1)
+        with contextlib.closing(http.client.HTTPConnection(self.nodes[0].host, self.nodes[0].proxy_port, timeout=60)) as connection:
+            connection.request("GET", "/endless")
+            response = connection.getresponse()
+            self.sluice("app", "stop", "--url", self.nodes[0].url)
+            self.assertRaises(http.client.IncompleteRead, response.read)
+
     def test_one_instance_moves_with_the_primary_and_keeps_what_it_saves(self):
         self.start_cluster(*ON_PRIMARY, "--proxy-passthrough", "/static")
         first, second, third = self.nodes
         self.assertEqual([send(node, "GET", "/static")["node"] for node in self.nodes], ["node0"] * 3)
         self.assertEqual([send(node, "GET", "/litefs/health") for node in self.nodes], [b"OK\n"] * 3)
-        self.assertEqual(send(second, "GET", "/", {"Sluice-Probe": "1"}), b"OK\n")
-        self.assertEqual(send(first, "GET", "/", {"Sluice-Probe": "1"})["node"], "node0")
+        self.assertEqual(send(second, "GET", "/", {"Sluice-Probe": "1"})["node"], "node0")  # 0.2.0 answered that itself
         wait_until(lambda: not self.problems(second), 30, lambda: self.problems(second))
         send(third, "POST", "/one")
 

@@ -82,6 +82,26 @@ class Control(ApplicationCase):
                 for name in "starts", "signals":
                     os.unlink(f"{self.root}/{name}")
 
+    def test_replacement_server_keeps_the_application_stopped(self):
+        node = self.server()
+        add_rows(node.path("app.db"))
+        self.sluice("app", "stop")
+        node.stop()
+        shutil.rmtree(node.data)
+        node.start()
+        self.wait_state(node, "stopped")
+        self.assertEqual(len(self.lines("starts")), 1)
+        self.sluice("restore", "--all", "--output", self.root + "/copy")
+        self.assertEqual(os.listxattr(self.root + "/copy"), [])
+
+    def test_application_that_misses_its_start_timeout_is_failing(self):
+        port = free_port()
+        node = self.node("slow", extra=["--set", "start-timeout=500ms", "--proxy-listen", f"127.0.0.1:{free_port()}",
+                                        "--proxy-target", f"127.0.0.1:{port}", "--restart-app"], start=False)
+        node.command = ["sh", "-c", SHELL_APP, self.root]
+        node.start()
+        self.wait_state(node, "failing")
+
     def test_node_outlives_a_failing_application(self):
         node = self.server("--restart-app")
         self.file("broken")
@@ -254,7 +274,43 @@ class Cluster(SingleAppCase):
         self.assertEqual(self.sluice("app", "stop", "--url", third.url)[1], "")
         second.promote()
         self.assertEqual([node.status()["application"]["state"] for node in self.nodes], ["stopped"] * 3)
+        self.assertEqual([os.listxattr(node.mount) for node in self.nodes], [[]] * 3)
         self.sluice("app", "start", "--url", first.url)
         self.assertEqual(send(first, "GET", "/")["node"], "node1")
         self.assertEqual(len(self.instances()), 2)
         self.assert_no_overlap()
+
+    def test_node_that_was_down_or_replaced_learns_of_a_stop_and_a_start(self):
+        self.start_cluster(*ON_PRIMARY)
+        first, second, third = self.nodes
+        third.stop()
+        shutil.rmtree(third.data)
+        self.sluice("app", "stop", "--url", first.url)
+        third.start()
+        wait_until(lambda: third.status()["application"]["state"] == "stopped", 30, third.log_tail)
+        self.wait_until_whole()
+        third.promote()
+        second.stop()
+        self.assertEqual(len(self.instances()), 1)
+        self.sluice("app", "start", "--url", third.url)
+        second.start()
+        self.wait_until_whole()
+        second.promote()
+        self.assertEqual(send(first, "GET", "/")["node"], "node1")
+
+    def test_former_primary_forgets_an_undo_that_its_successor_has_finished(self):
+        self.start_cluster(*ON_PRIMARY, "--sync", "quorum", "--backup", f"file://{self.root}/bucket")
+        former = self.nodes[0]
+        send(former, "POST", "/one")
+        self.sluice("point", "add", "good", "--url", former.url)
+        send(former, "POST", "/two")
+        self.assertIn("only a part", self.sluice("undo", "good", "--url", former.url, code=1, environment={"TMPDIR": "/proc"})[1])
+        former.kill()
+        successor = self.primary()
+        wait_until(lambda: "half restored" in self.sluice("status", "--url", successor.url)[0], 30, successor.log_tail)
+        self.sluice("undo", "good", "--url", successor.url)
+        former.start()
+        self.assertNotIn("half restored", self.sluice("status", "--url", former.url)[0])
+        self.wait_until_whole()
+        former.promote()
+        self.assertEqual(send(successor, "GET", "/")["notes"], ["one"])
