@@ -86,8 +86,9 @@ class ProxyNode {
 
   /// True if the local application's output has to wait.
   virtual bool holds_responses() const { return false; }
-  /// True if the last wait has failed. Also begins another one, so that the answer changes without requests.
-  virtual bool withholds_responses() { return false; }
+  /// True if the last wait has failed. Also starts a new wait, so that the health check recovers without
+  /// requests from clients.
+  virtual bool is_confirmation_failing() { return false; }
   /// nullopt while the local application may be reading data that a failover has discarded.
   virtual std::optional<std::uint64_t> generation() const { return 0; }
   /// Returns the outcome if it is known at once. Otherwise `done` gets it on any thread, unless the proxy has
@@ -148,6 +149,8 @@ class Proxy {
   virtual void set_application_ready(bool is_ready) = 0;
   /// Call before the application is stopped or killed, which cuts off the responses that it is sending.
   virtual void note_application_stop() = 0;
+  /// The same for a kill that needs no further request: the application's runner makes it at `time`.
+  virtual void set_application_deadline(MonotonicTime time) = 0;
   /// True if the last attempt to connect to the application, since probe_application(), has succeeded.
   virtual bool is_application_listening() const = 0;
   virtual ProxyStatus status() const = 0;

@@ -134,7 +134,7 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   net::Credentials credentials() const override { return secrets_->credentials(); }
   Result<void> upgrade() override;
   Result<void> stop_application_manually(StopPurpose purpose) override;
-  Result<void> start_application_manually() override;
+  Result<bool> start_application_manually(StopPurpose ended) override;
   Result<BarrierToken> issue_barrier() override;
   Result<void> check_barrier(BarrierToken token) override;
   bool prepares_application() const override { return application_->is_preparing(); }
@@ -183,8 +183,11 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   void await_lease_for_last_uploads();
   void stop_application();
   std::optional<ApplicationStatus::State> cluster_stop() const;
-  /// Records a stop where the cluster's tree cannot: on a follower, without extended attributes, or in 0.2.
+  /// The file that records a stop on a follower, or without extended attributes. Version 0.2 may have left
+  /// one.
   std::string stop_marker() const { return store_->data_dir() + "/application-stopped"; }
+  std::string recorded_stop() const;
+  Result<void> record_stop(const std::string& reasons);
   Result<void> check_controls_application() const;
 
   const Config config_;
@@ -325,7 +328,7 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
     using enum ApplicationStatus::State;
     const Bytes reason =
         value_or(read_file(store_->fs(), stop_marker(), 100), {}, "the application stays stopped either way");
-    TRY(application_->stop_manually(as_text(reason) == to_string(restoring) ? restoring : stopped));
+    TRY(application_->stop_manually(as_text(reason).starts_with(to_string(restoring)) ? restoring : stopped));
   }
   follows_first_start_ =
       store_->manifest().empty() || is_hot_restart_;  // its application may still be waiting
@@ -725,7 +728,7 @@ Result<void> NodeImpl::upgrade() {
   return ::kill(::getpid(), SIGUSR2) == 0 ? Result<void>() : errno_error("kill", errno);
 }
 
-// The capture comes first, because the watermark's own one leaves out files that are being rewritten.
+// All files are published first, because a watermark leaves out open files during a rewrite.
 Result<BarrierToken> NodeImpl::issue_barrier() {
   const Error no_primary =
       make_error(Errc::unavailable, "this node is changing its role; send the request to the primary");
@@ -767,7 +770,8 @@ std::optional<ApplicationStatus::State> NodeImpl::cluster_stop() const {
   const auto attributes = storage::decode_attributes(store_->manifest().find("").attributes);
   if (config_.backup.follow || !attributes || !attributes->contains(storage::kApplicationAttribute))
     return std::nullopt;
-  return attributes->at(storage::kApplicationAttribute) == to_string(restoring) ? restoring : stopped;
+  return attributes->at(storage::kApplicationAttribute).starts_with(to_string(restoring)) ? restoring
+                                                                                          : stopped;
 }
 
 // A primary without an application still decides for those of its replicas.
@@ -776,24 +780,43 @@ Result<void> NodeImpl::check_controls_application() const {
   return make_error(Errc::unsupported, "this node does not run the application; stop and start it yourself");
 }
 
+/// Empty, "stopped", "restoring", or "restoring stopped" if an operator's stop outlasts the restore.
+std::string NodeImpl::recorded_stop() const {
+  const auto attributes = storage::decode_attributes(store_->manifest().find("").attributes);
+  if (attributes && cluster_stop()) return attributes->at(storage::kApplicationAttribute);
+  return std::string(
+      as_text(value_or(read_file(store_->fs(), stop_marker(), 100), {}, "there is usually none")));
+}
+
+Result<void> NodeImpl::record_stop(const std::string& reasons) {
+  const std::shared_ptr<PrimaryRole> primary = roles_->primary();
+  if (primary == nullptr && !config_.backup.follow) return {};
+  if (primary != nullptr) {
+    const Result<void> recorded = primary->capture().set_application_attribute(reasons);
+    if (recorded.has_value() || recorded.error().code != Errc::unsupported) return recorded;
+  }
+  return write_file_atomically(store_->fs(), stop_marker(), as_bytes(reasons));
+}
+
 Result<void> NodeImpl::stop_application_manually(StopPurpose purpose) {
   using enum ApplicationStatus::State;
   TRY(check_controls_application());
-  const auto reason = purpose == StopPurpose::restore ? restoring : stopped;
-  const Result<void> has_stopped = application_->stop_manually(reason);
-  const std::shared_ptr<PrimaryRole> primary = roles_->primary();
-  if (purpose == StopPurpose::restart || (primary == nullptr && !config_.backup.follow)) return has_stopped;
-  if (primary != nullptr) {
-    const Result<void> recorded = primary->capture().set_application_attribute(to_string(reason));
-    if (recorded.has_value() || recorded.error().code != Errc::unsupported)
-      return recorded.has_error() ? recorded : has_stopped;
-  }
-  TRY(write_file_atomically(store_->fs(), stop_marker(), as_bytes(to_string(reason))));
+  const std::string recorded = recorded_stop();
+  const bool is_restoring = purpose == StopPurpose::restore || recorded.starts_with("restoring");
+  const bool is_stopped = purpose == StopPurpose::command || recorded.ends_with("stopped");
+  const Result<void> has_stopped = application_->stop_manually(is_restoring ? restoring : stopped);
+  if (purpose != StopPurpose::restart)
+    TRY(record_stop(!is_restoring ? "stopped" : is_stopped ? "restoring stopped" : "restoring"));
   return has_stopped;
 }
 
-Result<void> NodeImpl::start_application_manually() {
+Result<bool> NodeImpl::start_application_manually(StopPurpose ended) {
   TRY(check_controls_application());
+  if (ended == StopPurpose::restore && recorded_stop().ends_with("stopped")) {
+    TRY(application_->stop_manually(ApplicationStatus::State::stopped));
+    TRY(record_stop("stopped"));
+    return false;
+  }
   TRY(unlink_if_exists(store_->fs(), stop_marker()));
   const std::shared_ptr<PrimaryRole> primary = roles_->primary();
   const Result<void> recorded = primary != nullptr && cluster_stop()
@@ -801,7 +824,8 @@ Result<void> NodeImpl::start_application_manually() {
                                     : Result<void>();
   application_->start_manually();
   TRY(recorded);
-  return store_->fs().sync_directory(store_->data_dir());
+  TRY(store_->fs().sync_directory(store_->data_dir()));
+  return true;
 }
 
 /// The fields that do not depend on the role.
@@ -826,7 +850,7 @@ NodeStatus NodeImpl::basic_status() const {
   s.host_missing_from_certificate = host_missing_from_certificate(config_, secrets_->credentials());
   s.pending_databases = backup_->pending().count();
   if (proxy_) s.proxy = proxy_->proxy().status();
-  if (config_.has_application())
+  if (config_.has_application() || (s.role == storage::Role::primary && cluster_stop()))
     s.application =
         application_ ? application_->status() : ApplicationStatus{ApplicationStatus::State::starting};
   s.has_runner = config_.has_runner();

@@ -397,7 +397,7 @@ class ElectionImpl final : public Election {
         store_wakeup_->wait_until(ctx_.after(ctx_.options.retry));
         continue;
       }
-      if (watches && stays_quiet()) watches = false;
+      if (watches && sleep_while_watch_is_needless()) watches = false;
       if (ctx_.jobs.stopping()) return;
       const auto primary = watches ? ctx_.leaser.await_change(last.primary, ctx_.after(kStoreWatchTimeout))
                                    : ctx_.leaser.primary(ctx_.after(ctx_.options.store_timeout));
@@ -418,7 +418,7 @@ class ElectionImpl final : public Election {
   }
 
   // Returns true after ElectionOptions::quiet_read_interval, or false as soon as the lease is worth a watch.
-  bool stays_quiet() {
+  bool sleep_while_watch_is_needless() {
     const MonotonicTime until = ctx_.after(ctx_.options.quiet_read_interval);
     const auto is_quiet = [this] {
       const std::optional<PrimaryInfo> holder = ctx_.status.observation().primary;

@@ -46,9 +46,9 @@ struct ElectionOptions {
   Duration handoff_timeout = std::chrono::seconds(2);   ///< for writers to end; the successor's head start
   Duration cut_off_timeout = std::chrono::seconds(5);   ///< a primary without a quorum then steps down
   Duration retry = std::chrono::milliseconds(500);      ///< backoff; doubles up to 16 times this value
-  /// For a store that charges for each read: how often a node reads the lease while it holds it, or while it
-  /// receives the stream of a primary that the members can replace without waiting for the lease. 0: it
-  /// watches.
+  /// The time between reads of the lease while a watch is needless: the node holds the lease, or is connected
+  /// to a synchronous primary, whose failure it notices directly. For stores that charge for reads. 0: always
+  /// watch.
   Duration quiet_read_interval{};
   /// A member of a synchronous cluster has lost a primary that is silent for this long (decision 0026).
   Duration loss_timeout = std::chrono::milliseconds(1250);

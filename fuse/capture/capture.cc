@@ -466,7 +466,8 @@ Result<void> CaptureImpl::set_application_attribute(const std::optional<std::str
   tree_.attributes_changed("");
   if (tree_.sync_tree("") == Published::yes) return {};
   return make_error(Errc::unavailable,
-                    "only this node knows it, so a failover can undo it; see `sluice status`");
+                    "the application's stop or start has not reached the other nodes, so a failover can undo "
+                    "it; see `sluice status`");
 }
 
 // The mount refuses the database's files until the last step, so they have no clients.

@@ -50,7 +50,8 @@ class Capture : public Observer {
   /// Like capture_now(), for every database that has uncaptured commits. It visits only those that have been
   /// written recently. Continues after an error, and returns the first one that `matters`:
   /// - Errc::unavailable: a client has committed without a journal, and the database is still locked.
-  /// - Errc::in_use: the same for writes that no reader can have seen, or that the status reports.
+  /// - Errc::in_use: it has uncaptured writes that responses need not wait for, because they are uncommitted
+  ///   or the status already reports the database as not replicated.
   /// - Errc::io: the database has stopped.
   /// - Errc::unsupported: it has commits that cannot be replicated (I14).
   virtual Result<void> capture_all(FunctionRef<bool(const storage::Database&, const Error&)> matters) = 0;
@@ -59,7 +60,7 @@ class Capture : public Observer {
   static bool is_replicated(const storage::Database& database, const Error& error) {
     return database.fault().empty() && error.code != Errc::unsupported;
   }
-  /// Both of these, for all files and for the databases that can be replicated and have not stopped.
+  /// Publishes all files, and then captures the databases that can be replicated and have not stopped.
   Result<void> capture_all() {
     publish_files(storage::OpenFileRule::all);
     return capture_all(

@@ -340,8 +340,9 @@ bool CapturedDatabase::is_incomplete_new_file() {
                             : format.error().code == Errc::corrupt;
 }
 
-// Without a journal and a sync, a commit is captured only once the database is unlocked. That never happens
-// in exclusive mode, so the wait ends when the status reports the database as not replicated.
+// Nothing has committed while page 1 is unchanged, or if the writer is a tool such as cp. Without a journal
+// and a sync, a commit is captured only once the database is unlocked. That never happens in exclusive mode,
+// so the wait ends when the status reports the database as not replicated.
 bool CapturedDatabase::may_show_unjournaled_commit() {
   return state().has_dirty_header && !context_.writers.has_database(name()) &&
          !context_.store.unreplicated().has(name(), storage::Unreplicated::Cause::no_commit_point);

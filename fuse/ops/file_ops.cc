@@ -286,7 +286,7 @@ void FileOps::flush(Request request, InodeId id, HandleId handle, const FilePubl
   kinds_.before_flush(std::move(request), id, handle, [this, id, then](Request classified) {
     const auto node = open_nodes_.find_node(id);
     if (!node || node->kind != FileKind::plain) return then(std::move(classified));
-    if (node->file && node->file->tracked) storage::FileTable::note_close(node->file->tracked);
+    if (node->file && node->file->tracked) p_.store->files().note_close(node->file->tracked);
     if (node->file && !ObserverSwitch::Use(p_.observers)->files().publishes_at_close())
       return then(std::move(classified));  // release() does
     publisher_.publish(std::move(classified), id, node->file, Publication::closed, then);

@@ -28,10 +28,11 @@ struct ApplicationState {
   /// See ProxyStatus::application_failure.
   std::string failure() const EXCLUDES(mutex_);
 
-  std::atomic<bool> is_ready{true};                      ///< see Proxy::set_application_ready()
-  std::atomic<bool> is_refusing{false};                  ///< the last attempt to connect to it failed
-  std::atomic<MonotonicTime> listening_since{kLongAgo};  ///< when `is_refusing` last became false
-  std::atomic<std::uint64_t> stops{0};                   ///< the calls of Proxy::note_application_stop()
+  std::atomic<bool> is_ready{true};                           ///< see Proxy::set_application_ready()
+  std::atomic<bool> is_refusing{false};                       ///< the last attempt to connect to it failed
+  std::atomic<MonotonicTime> listening_since{kLongAgo};       ///< when `is_refusing` last became false
+  std::atomic<std::uint64_t> stops{0};                        ///< the calls of Proxy::note_application_stop()
+  std::atomic<MonotonicTime> deadline{MonotonicTime::max()};  ///< see Proxy::set_application_deadline()
 
  private:
   mutable Mutex mutex_{"ApplicationState"};

@@ -240,10 +240,13 @@ void Exchange::set_reset_at_close(bool resets) {
   client_.socket().tcp_socket().set_option(asio::socket_base::linger(resets, 0), ignored);
 }
 
-// The application's close then does not mean that its body is complete.
+// True if Sluice may have stopped the application during this request. The end of the connection then does
+// not mean that the body is complete.
 bool Exchange::may_have_stopped_application() const {
-  return !destination_.tunnel_epoch && (context_.connector.application().stops != application_stops_ ||
-                                        (options_.runs_on_primary && !context_.node.is_leading()));
+  const ApplicationState& application = context_.connector.application();
+  return !destination_.tunnel_epoch &&
+         (application.deadline.load() <= monotonic_now() || application.stops != application_stops_ ||
+          (options_.runs_on_primary && !context_.node.is_leading()));
 }
 
 // Many servers write the head and the body separately, which would otherwise take two waits.

@@ -128,6 +128,10 @@ class ProxyImpl final : public Proxy {
   }
 
   void note_application_stop() override { ++shared_.application.stops; }
+  void set_application_deadline(MonotonicTime time) override {
+    if (shared_.application.deadline.load() <= monotonic_now()) note_application_stop();
+    shared_.application.deadline = time;
+  }
   void set_application_ready(bool is_ready) override { shared_.application.is_ready = is_ready; }
 
   bool is_application_listening() const override { return !shared_.application.is_refusing; }

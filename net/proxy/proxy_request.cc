@@ -71,7 +71,7 @@ ProxyRequest::Kind classify(const MessageHead& head, const ProxyOptions& options
   using Kind = ProxyRequest::Kind;
   const std::string_view path = head.target.substr(0, head.target.find('?'));
   if (!options.runs_on_primary && matches_any(options.passthrough, path)) return Kind::passthrough;
-  if (path == "/litefs/health" && is_safe_method(head.method)) return Kind::health;
+  if (head.target == "/litefs/health" && is_safe_method(head.method)) return Kind::health;
   return is_safe_method(head.method) && !matches_any(options.always_forward, path) ? Kind::read : Kind::write;
 }
 

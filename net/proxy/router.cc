@@ -185,7 +185,7 @@ asio::awaitable<ProxyReply> Router::health() {
 
 ProxyReply Router::replication_health() {
   if (node_.is_unfit_for_backup()) return {503, "this node cannot use the backup; see `sluice status`"};
-  if (node_.withholds_responses()) return {503, "responses cannot be confirmed; see `sluice status`"};
+  if (node_.is_confirmation_failing()) return {503, "responses cannot be confirmed; see `sluice status`"};
   if (node_.is_leading() || node_.is_standing_by()) return {200, "OK"};
   const std::optional<Duration> lag = upstream().lag;
   if (upstream().url.empty() && !lag) return {503, "no primary is known; see `sluice status`"};

@@ -527,9 +527,9 @@ Api::Response Api::application(const Call& call) {
   using enum ApiNode::StopPurpose;
   const auto purpose = action == "restart" ? restart : flag(call.request, "restore") ? restore : command;
   const Result<void> stopped = action != "start" ? node_.stop_application_manually(purpose) : Result<void>();
-  if (action != "stop") TRY(node_.start_application_manually());
+  TRY_ASSIGN(const bool has_started, action != "stop" ? node_.start_application_manually(purpose) : true);
   TRY(stopped);
-  return ok_response();
+  return has_started ? ok_response() : json_response({{"status", "stopped"}});
 }
 
 Api::Response Api::issue_barrier(const Call&) {

@@ -96,8 +96,9 @@ class ApiNode {
   virtual Result<void> stop_application_manually(StopPurpose /*purpose*/) {
     return make_error(Errc::unsupported, "no application");
   }
-  /// Does not wait for the application. The same error.
-  virtual Result<void> start_application_manually() {
+  /// Does not wait for the application. At the end of a restore, an operator's stop stays in force, and the
+  /// result is false. The same error.
+  virtual Result<bool> start_application_manually(StopPurpose /*ended*/) {
     return make_error(Errc::unsupported, "no application");
   }
   /// On the primary, returns a token for all that clients have committed or written so far. Blocks on disk.

@@ -75,25 +75,27 @@ void NodeApplication::sync_with_runner() {
   const std::optional<RunPeriod> period = period_();
   reconnect();
   receive_reports();
-  update_manual_stop();
+  update_effective_stop();
   const RunnerRequest request = make_request(period);
   const bool ends_application = request.action == RunnerRequest::Action::stop ||
                                 request.action == RunnerRequest::Action::kill ||
                                 hung_start_ == report_.starts;
   if (proxy_ != nullptr && ends_application && report_.state == RunnerReport::State::running)
     proxy_->note_application_stop();
+  if (proxy_ != nullptr && has_runner_ && request.epoch != 0)
+    proxy_->set_application_deadline(request.kill_at);
   send_message(socket_.get(), request);
   update_status(period.has_value());
-  const bool may_run = period && config_.run_on == RunOn::primary && pauses_ == 0 && !manual_stop_;
+  const bool may_run = period && config_.run_on == RunOn::primary && pauses_ == 0 && !effective_stop_;
   const bool is_runner_idle = has_runner_ && !has_lost_runner() && report_.state == RunnerReport::State::idle;
   const bool awaits_start = may_run && is_runner_idle;
   scheduler_.schedule("", deadline_in(awaits_start ? kShortInterval : kRequestInterval));
 }
 
-void NodeApplication::update_manual_stop() {
+void NodeApplication::update_effective_stop() {
   const std::optional<ApplicationStatus::State> in_cluster = cluster_stop_();
-  if (in_cluster) local_stop_.reset();  // so that the cluster's start is enough
-  if (std::exchange(manual_stop_, in_cluster ? in_cluster : local_stop_) && !manual_stop_) {
+  if (in_cluster) local_stop_.reset();  // lifting the cluster's stop must start this node's application too
+  if (std::exchange(effective_stop_, in_cluster ? in_cluster : local_stop_) && !effective_stop_) {
     ++manual_starts_;
     last_failure_.clear();
   }
@@ -118,7 +120,7 @@ RunnerRequest NodeApplication::make_request(const std::optional<RunPeriod>& peri
                         .manual_starts = manual_starts_,
                         .hung_start = hung_start_};
   if (config_.run_on == RunOn::all) {
-    request.action = manual_stop_ ? stop : may_start_ ? run : keep;
+    request.action = effective_stop_ ? stop : may_start_ ? run : keep;
   } else if (!period) {
     request.action = kill;
   } else if (request.sent_at < period->begins || request.sent_at >= period->ends) {
@@ -127,7 +129,7 @@ RunnerRequest NodeApplication::make_request(const std::optional<RunPeriod>& peri
     request.action = keep;
   } else {
     const bool must_stay_stopped = period->is_quorum_leaving && report_.state == RunnerReport::State::idle;
-    request.action = pauses_ != 0 || manual_stop_ || must_stay_stopped ? stop : run;
+    request.action = pauses_ != 0 || effective_stop_ || must_stay_stopped ? stop : run;
     request.epoch = period->epoch.value();
     request.kill_at = period->ends;
   }
@@ -223,7 +225,8 @@ ApplicationStatus::State NodeApplication::next_state(bool is_primary, bool is_up
   using enum ApplicationStatus::State;
   using Reported = RunnerReport::State;
   const bool is_stopped = report_.state == Reported::idle || report_.state == Reported::stopping;
-  if (has_runner_ && is_stopped && !has_lost_runner()) return manual_stop_.value_or(standby);
+  if (has_runner_ && is_stopped && !has_lost_runner()) return effective_stop_.value_or(standby);
+  if (!has_runner_ && effective_stop_) return *effective_stop_;
   if (report_.state == Reported::inactive && !has_lost_runner()) return stopped;
   if (!has_runner_ && config_.run_on == RunOn::primary && !is_primary) return standby;
   if (is_up) return running;
@@ -245,7 +248,7 @@ void NodeApplication::update_status(bool is_primary) {
   if (report_.state == RunnerReport::State::preparing) has_been_up_ = false;
   if (state == running) has_been_up_ = true;
   if (state == running && !first_up_) first_up_ = monotonic_now();
-  if (state == failing || manual_stop_ || state == stopped ||
+  if (state == failing || effective_stop_ || state == stopped ||
       (first_up_ && (proxy_ != nullptr || monotonic_now() - *first_up_ >= kHeadStart)))
     is_in_first_start_ = false;
   if (state == running && report_.failures < kFailureLimit) last_failure_.clear();
@@ -255,7 +258,7 @@ void NodeApplication::update_status(bool is_primary) {
   if (state == failing && (!has_runner_ || report_.state != RunnerReport::State::idle)) last_failure_ = cause;
 
   status_ = {state, state == standby ? last_failure_ : cause, monotonic_now() - down_since_};
-  if (state == stopped && manual_stop_) status_.cause = "`sluice app stop` has stopped it";
+  if (state == stopped && effective_stop_) status_.cause = "`sluice app stop` has stopped it";
   status_.up_for = monotonic_now() - up_since_;
   if (report_.failures != 0 && (state != standby || !last_failure_.empty())) {
     status_.exit_status = report_.exit_status;
@@ -299,8 +302,8 @@ void NodeApplication::start_manually() {
   {
     MutexLock lock(mutex_);
     local_stop_.reset();
-    manual_stop_ = ApplicationStatus::State::stopped;  // so that this counts as a start in any case
-    update_manual_stop();
+    effective_stop_ = ApplicationStatus::State::stopped;  // makes the next line forget the failures
+    update_effective_stop();
   }
   wake();
 }

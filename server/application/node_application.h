@@ -69,7 +69,7 @@ class NodeApplication {
 
  private:
   RunnerRequest make_request(const std::optional<RunPeriod>& period) const REQUIRES(mutex_);
-  void update_manual_stop() REQUIRES(mutex_);
+  void update_effective_stop() REQUIRES(mutex_);
   void receive_reports() REQUIRES(mutex_);
   void reconnect() REQUIRES(mutex_);
   ApplicationStatus::State next_state(bool is_primary, bool is_up) const REQUIRES(mutex_);
@@ -92,8 +92,9 @@ class NodeApplication {
   std::uint64_t mount_device_ GUARDED_BY(mutex_) = 0;
   bool may_start_ GUARDED_BY(mutex_) = config_.skip_sync;
   unsigned pauses_ GUARDED_BY(mutex_) = 0;
-  std::optional<ApplicationStatus::State> local_stop_ GUARDED_BY(mutex_);   ///< see stop_manually()
-  std::optional<ApplicationStatus::State> manual_stop_ GUARDED_BY(mutex_);  ///< that or the cluster's
+  std::optional<ApplicationStatus::State> local_stop_ GUARDED_BY(mutex_);  ///< see stop_manually()
+  std::optional<ApplicationStatus::State> effective_stop_
+      GUARDED_BY(mutex_);  ///< the cluster's, or else the local one
   std::uint64_t manual_starts_ GUARDED_BY(mutex_) = 0;
   RunnerReport report_ GUARDED_BY(mutex_);
   MonotonicTime reported_at_ GUARDED_BY(mutex_) = monotonic_now();

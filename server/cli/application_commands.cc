@@ -23,6 +23,8 @@ Result<void> control_application(const NodeArguments& arguments, const std::stri
   if (nodes.empty())
     return make_error(Errc::unsupported,
                       "Sluice does not run an application here; stop and start it yourself");
+  if (action == "restart" && nodes.back().state == "restoring")
+    return make_error(Errc::busy, "the application is stopped for a restore; see `sluice status`");
   if (action == "stop") TRY(stop_application(nodes, StopReason::command));
   if (action == "start") TRY(start_application(nodes));
   for (std::size_t i = 0; action == "restart" && i < nodes.size(); ++i) {  // the others serve meanwhile
@@ -58,18 +60,34 @@ Result<ApplicationNodes> find_application_nodes(const ApiClient& client) {
       nodes.push_back({node.id == own_id ? client : client.with_url(node.url), node.name, node.application,
                        node.is_primary});
     else if (has_applications && !is_own_report(node.state))
-      print_error(
-          fmt::format("warning: {} gives no report, and follows once it reaches the primary", node.name));
+      print_error(fmt::format(
+          "warning: {} does not answer; it learns whether the application should run when it reconnects",
+          node.name));
   }
   return nodes;
 }
 
-// The primary records it for the whole cluster. The other nodes only have to wait for their applications.
+// The primary, which is last in `nodes`, goes first and records the stop for the whole cluster. The requests
+// to the other nodes wait until their applications have exited.
 Result<void> stop_application(const ApplicationNodes& nodes, StopReason reason) {
-  for (const ApplicationNode& node : std::views::reverse(nodes))
-    TRY(post_application_action(
-        node, "stop", reason == StopReason::restore && node.state != "stopped" ? "?restore=1" : ""));
+  for (const ApplicationNode& node : std::views::reverse(nodes)) {
+    // A service that was stopped only through systemd must stay stopped after the restore too.
+    if (reason == StopReason::command || (node.is_primary && node.state == "stopped"))
+      TRY(post_application_action(node, "stop"));
+    if (reason == StopReason::restore) TRY(post_application_action(node, "stop", "?restore=1"));
+  }
   return {};
+}
+
+Result<void> end_stop_for_restore(const ApplicationNodes& nodes) {
+  TRY_ASSIGN(const net::HttpResponse reply,
+             expect_ok(nodes.back().client.post("/v1/application/start?restore=1")));
+  const bool stays_stopped = boost::json::parse(reply.body).at("status") == "stopped";
+  print_line(stays_stopped ? "the application stays stopped until `sluice app start`"
+                           : "starting the application");
+  ApplicationNodes starting = nodes;
+  starting.back().state = "starting";
+  return stays_stopped ? Result<void>() : start_application(starting);
 }
 
 // A restart also helps a service that was stopped through systemd, and ends the pause after a failure.
@@ -99,7 +117,8 @@ Result<void> await_application(const ApiClient& client) {
     };
     if (std::exchange(state, field("state")) != field("state")) since = monotonic_now();
     if (state == "starting" || monotonic_now() - since < kSettled) continue;
-    if (state == "running" || state == "standby") return {};
+    if (state == "running" || (state == "standby" && field("cause").empty())) return {};
+    if (state == "standby") state = "left to another node, because it has failed here";
     for (const std::string& line : split_list(field("last_output"), "\n")) print_error("| " + line);
     return make_error(Errc::io, fmt::format("the application is {}: {}", state, field("cause")));
   }

@@ -19,10 +19,11 @@ using ApplicationNodes = std::vector<ApplicationNode>;
 /// The nodes that answer, with the primary last. Warns of the other members.
 Result<ApplicationNodes> find_application_nodes(const ApiClient& client);
 enum class StopReason { command, restore };
-/// Stops the application on each node, and keeps it stopped. A node on which it is stopped already keeps the
-/// reason `command`.
+/// Stops the application on each node, and keeps it stopped. Both reasons can apply at once.
 Result<void> stop_application(const ApplicationNodes& nodes, StopReason reason);
-/// The reverse. Then waits for the application on each node.
+/// Ends the reason `restore`, and starts the application unless an operator has stopped it too.
+Result<void> end_stop_for_restore(const ApplicationNodes& nodes);
+/// Ends both reasons. Then waits for the application on each node.
 Result<void> start_application(const ApplicationNodes& nodes);
 /// Waits until the application has run for a moment, or is not meant to run on this node. Errc::io, with its
 /// last output, if it is failing.

@@ -194,7 +194,7 @@ Result<NodeFiles> make_node_files(const InitArguments& a, const std::optional<Se
 }
 
 constexpr const char* kWithoutHealthCheck =
-    "Without a health path, the application counts as ready as soon as it listens. After a failover, it may\n"
+    "Without a health path, the application counts as ready as soon as it listens. After a failover, it may "
     "then answer the held requests with a page such as \"starting up\", and those requests are lost.";
 
 /// Asks only for a new cluster with the proxy, and only on a terminal.
@@ -202,9 +202,12 @@ void ask_for_health_path(InitArguments& a) {
   if (!a.health_check.empty() || a.proxy_target.empty() || a.hosts.size() < 2 || ::isatty(STDIN_FILENO) == 0)
     return;
   print_line(kWithoutHealthCheck);
-  print_line(
-      "Which path answers with 200 only once it is ready, such as /healthz? Press Enter if there is none.");
-  std::getline(std::cin, a.health_check);
+  do {
+    print_line(
+        "Which path answers with 200 only once it is ready, such as /healthz? Press Enter if there is none.");
+    a.health_check.clear();
+  } while (std::getline(std::cin, a.health_check) && !a.health_check.empty() &&
+           !a.health_check.starts_with('/'));
 }
 
 void print_next_steps(const InitArguments& a, const NodeFiles& first) {
@@ -215,7 +218,7 @@ void print_next_steps(const InitArguments& a, const NodeFiles& first) {
   print_line("A node that is running uses new settings only after a restart.");
   if (first.kind == NodeKind::single) return;
   if (a.health_check.empty() && !a.proxy_target.empty())
-    print_error(fmt::format("warning: {}\nAdd the path with `sluice init {} --health-check PATH`.",
+    print_error(fmt::format("warning: {} Add the path with `sluice init {} --health-check PATH`.",
                             kWithoutHealthCheck, a.output));
   print_line(fmt::format("For the status page, open {}/ and enter the token from {}/monitor.token.",
                          a.member_url(a.hosts.front()), a.output));

@@ -71,8 +71,7 @@ class RestoreRun {
                   (a_.timestamp.empty() ? "" : " with the time " + a_.timestamp));
       return restored;
     }
-    print_line("starting the application");
-    const Result<void> started = start_application(stopped_);
+    const Result<void> started = end_stop_for_restore(stopped_);
     if (started.has_error()) print_error(started.error().message);
     if (restored.has_value() && started.has_error()) return false;
     return restored;
@@ -265,18 +264,12 @@ class RestoreRun {
     return has_files && has_databases && has_restored_anything();
   }
 
-  /// Call before each change of the live data. A node on which the operator has stopped it stays so.
+  /// Call before each change of the live data.
   Result<void> ensure_application_is_stopped() {
     if (a_.keeps_running || std::exchange(has_looked_for_application_, true)) return {};
-    // A service that was stopped only through systemd could start again at any time.
-    TRY_ASSIGN(const ApplicationNodes nodes, find_application_nodes(*primary_));
-    std::ranges::copy_if(nodes, std::back_inserter(stopped_), [&nodes](const ApplicationNode& node) {
-      return node.state != "stopped" && nodes.back().state != "stopped";
-    });
-    if (stopped_.size() != nodes.size())
-      print_line("the application is stopped already, and stays so until `sluice app start`");
+    TRY_ASSIGN(stopped_, find_application_nodes(*primary_));
     if (!stopped_.empty()) print_line("stopping the application");
-    return stop_application(nodes, StopReason::restore);
+    return stop_application(stopped_, StopReason::restore);
   }
 
   /// Takes the databases that did not exist at the requested time out of `selection`. Fails if the backup

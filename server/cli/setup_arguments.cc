@@ -1,6 +1,8 @@
 #include "server/cli/setup_arguments.h"
 
 #include <fmt/format.h>
+#include <grp.h>
+#include <pwd.h>
 #include <sys/stat.h>
 
 #include <CLI/CLI.hpp>
@@ -46,9 +48,14 @@ std::string application_command(const SetupArguments& a) {
   std::vector<std::string> words = a.environment;
   if (!words.empty()) words.insert(words.begin(), "env");
   words.insert(words.end(), a.application.begin(), a.application.end());
-  const std::size_t colon = a.owner.find(':');  // without a group, the user's name is also that of the group
+  const std::size_t colon = a.owner.find(':');
+  // A user that only the nodes have is taken to have a group of its own name.
+  const passwd* const user = colon == std::string::npos ? ::getpwnam(a.owner.c_str()) : nullptr;
+  const group* const primary_group = user != nullptr ? ::getgrgid(user->pw_gid) : nullptr;
   return fmt::format("setpriv --reuid {} --regid {} --clear-groups --reset-env -- {}",
-                     a.owner.substr(0, colon), a.owner.substr(colon + 1), join_command(std::move(words)));
+                     a.owner.substr(0, colon),
+                     primary_group != nullptr ? primary_group->gr_name : a.owner.substr(colon + 1),
+                     join_command(std::move(words)));
 }
 
 /// The sections of sluice.yml that say how the node reaches the others.

@@ -56,8 +56,8 @@ net::ProxyNode::Upstream NodeProxy::upstream() const {
   return upstream;
 }
 
-// A replica's upstream node repeats a failed wait by itself.
-bool NodeProxy::withholds_responses() {
+// Only the primary has to try again here. A replica gets new results from its upstream node.
+bool NodeProxy::is_confirmation_failing() {
   if (is_leading()) gate_->wait(gate_->generation(), this, [](const Result<void>&) {});
   return gate_->is_failing();
 }

@@ -44,7 +44,7 @@ class NodeProxy final : private net::ProxyNode {
   std::uint64_t ended_writes() const override { return roles_->mount().ended_writes(); }
   net::Credentials credentials() const override { return secrets_.credentials(); }
   bool holds_responses() const override { return gate_->is_enabled(); }
-  bool withholds_responses() override;
+  bool is_confirmation_failing() override;
   std::optional<std::uint64_t> generation() const override { return gate_->generation(); }
   std::optional<Result<void>> await_durability(std::optional<std::uint64_t> since,
                                                replication::OutputGate::Done done) override EXCLUDES(mutex_);

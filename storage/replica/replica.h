@@ -52,7 +52,8 @@ struct ReplicaOptions {
   /// Starts a process that runs serve_wal_index_process() and has no /dev/fuse open. Needed where -shm is not
   /// passthrough.
   std::function<Result<HelperProcess>()> start_wal_index_process;
-  /// A promotion fences the readers of a database in rollback mode, who have it open in WAL mode.
+  /// Replicas serve a database in rollback mode through a WAL. Its readers would keep the new primary from
+  /// switching it back, so a promotion fences them.
   bool restores_rollback_mode = false;
   bool start_idle = false;  ///< databases that need nothing stay closed until they change
   /// Databases beyond this number become idle. Ignored with hold_write_locks, which keeps all of them open.

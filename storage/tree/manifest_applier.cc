@@ -177,7 +177,7 @@ void ManifestApplier::write_new_paths_ahead(const ManifestEntries& changes) {
 void ManifestApplier::restore_former_attributes() {
   const Manifest& manifest = store_.manifest();
   const ManifestEntries former = manifest.former();
-  // The file that was to get a lost first commit stays as an empty one, and may be an earlier file's inode.
+  // If a database's first commit was lost, its file stays empty. It may still have an older file's mode.
   for (const auto& database : store_.list())
     if (database->deleted() && is_unfilled_database(database->name()))
       ignore_error(set_attributes(database->name(), manifest.find(database->name())), "it keeps its mode");

@@ -223,7 +223,7 @@ Result<FileTable::View> ManifestRecorder::publish_with_others(const FilePtr& own
     return std::ranges::any_of(table.view(file).names, is_being_written);
   };
   const auto is_still_open = [&](const FilePtr& file) {
-    return !FileTable::is_closed(file) && has_writers(file);
+    return !FileTable::has_closed_writes(file) && has_writers(file);
   };
   const auto is_half_saved = [&](const FilePtr& file) {
     return table.is_being_rewritten(file) && is_still_open(file);

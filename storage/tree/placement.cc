@@ -163,6 +163,8 @@ Result<void> Placement::move(const std::string& from, const std::string& to) con
     // Since prepare_move(), the manifest may have removed the target's directory, after a further rename.
     if (!is_directory(parent_directory(store.backing_path(to)))) TRY(make_parents(to));
     const std::string source = store.backing_path(from);
+    if (is_directory(source))
+      return make_error(Errc::not_found, "a directory has taken the place of " + from);
     if (!needs_no_wal(source) &&
         !value_or(file_exists(store.fs(), store.backing_path(to) + "-wal"), true, "it may exist"))
       TRY(put_side_files(to, source, store.find(to)->page_size()));

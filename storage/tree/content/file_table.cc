@@ -380,6 +380,11 @@ bool FileTable::is_being_rewritten(const FilePtr& file) const {
   return file->state_ == FileState::changed && file->written_.overlaps({0, file->version_.size});
 }
 
+void FileTable::note_close(const FilePtr& file) {
+  MutexLock lock(mutex_);
+  if (file->state_ == FileState::changed) file->has_closed_writes_ = true;
+}
+
 std::vector<FilePtr> FileTable::unpublished_files() const {
   MutexLock lock(mutex_);
   std::vector<FilePtr> files(publishing_.begin(), publishing_.end());
@@ -408,7 +413,6 @@ void FileTable::set_listener(std::function<void()> listener) {
 int FileTable::write(const FilePtr& file, Edit edit, FunctionRef<ByteRange()> find_range,
                      FunctionRef<int()> perform) {
   CHECK(file != nullptr);
-  file->is_closed_ = false;
   MutexLock writing(file->writes_);
   const ByteRange range = find_range();
   std::uint64_t overwritten_id = 0;
@@ -498,6 +502,7 @@ Result<FileTable::View> FileTable::take_version(const FilePtr& file, bool is_ope
     version.modified_ns = modified_ns_of(st);
     content = add_reader(file, version.size);
     written = std::exchange(file->written_, {});
+    file->has_closed_writes_ = false;
     apply_locked(file, FileEvent::version_taken);
   }
   // The next commit waits for sync(), which must not have much left to write.

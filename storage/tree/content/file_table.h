@@ -110,7 +110,7 @@ class TrackedFile {
   std::uint64_t stored_id_ = 0;                  ///< see write_file_id()
   std::uint64_t events_ = 0;  ///< how many have applied; lets FileTable::apply() recognise an outdated View
   std::atomic<bool> was_changed_in_place_ = false;  ///< see the function in FileTable
-  std::atomic<bool> is_closed_ = false;             ///< likewise
+  std::atomic<bool> has_closed_writes_ = false;     ///< likewise
 };
 using FilePtr = std::shared_ptr<TrackedFile>;
 
@@ -216,9 +216,9 @@ class FileTable {
   /// True if the file's unpublished writes have overwritten or cut off bytes of its version.
   bool is_being_rewritten(const FilePtr& file) const EXCLUDES(mutex_);
   /// Call during close(2). The kernel reports the end of the open only after that call has returned.
-  static void note_close(const FilePtr& file) { file->is_closed_ = true; }
-  /// True if no write has followed note_close().
-  static bool is_closed(const FilePtr& file) { return file->is_closed_; }
+  void note_close(const FilePtr& file) EXCLUDES(mutex_);
+  /// True if a writer has closed the file since its last version, even if the next writer has begun.
+  static bool has_closed_writes(const FilePtr& file) { return file->has_closed_writes_; }
   /// The files that have been in State::changed for at least `age`.
   std::vector<FilePtr> changed_files(Duration age = {}) const EXCLUDES(mutex_);
   /// The files with writes that the manifest may lack: the changed ones, and those with a PublicationLock.

@@ -12,7 +12,6 @@ namespace {
 
 constexpr const char* kIdAttribute = "user.sluice.id";
 
-// For each attribute: the length of the name in one byte, that of the value in two, the name, and the value.
 bool is_replicated(std::string_view name) {
   return name.starts_with("user.") && !name.starts_with("user.sluice.") && name.size() <= XATTR_NAME_MAX &&
          name.find('\0') == std::string_view::npos;
@@ -20,6 +19,7 @@ bool is_replicated(std::string_view name) {
 
 }  // namespace
 
+// For each attribute: the length of the name in one byte, that of the value in two, the name, and the value.
 std::string encode_attributes(const Attributes& attributes) {
   std::string out;
   for (const auto& [name, value] : attributes) {

@@ -21,8 +21,9 @@ inline constexpr std::size_t kMaxAttributeBytes = 3584;
 
 using Attributes = std::map<std::string, std::string>;  ///< the value by the name
 
-/// On the root directory while the application must not run: "stopped" or "restoring". It replicates and is
-/// backed up like a client's attribute, which version 0.2 takes it for, but clients cannot use it.
+/// On the root directory while the application must not run: "stopped", "restoring" or "restoring stopped".
+/// It replicates and is backed up like a client's attribute, which version 0.2 takes it for, but clients
+/// cannot use it.
 inline constexpr const char* kApplicationAttribute = "user.sluice-application";
 /// Sets or removes it. Errc::unsupported if the file system has no extended attributes.
 Result<void> write_application_attribute(const confined::Path& root, const std::optional<std::string>& value);

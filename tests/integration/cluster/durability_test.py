@@ -339,6 +339,16 @@ class Response(StaticCase):
             settle(primary, replica)
             self.assertEqual(read(replica.path("index"))[:3], b"new")
 
+    def test_closed_file_is_awaited_although_its_next_save_has_begun(self):
+        primary, replica = self.held_pair("1s")
+        write(primary.path("counter"), b"1")
+        settle(primary, replica)
+        self.link.cut()
+        write(primary.path("counter"), b"2")
+        with open(primary.path("counter"), "r+b", buffering=0) as counter:
+            counter.write(b"3")
+            self.send(primary, "GET", "/", status=504)
+
     def test_only_commits_that_cannot_be_replicated_fail_responses(self):
         primary, replica = self.held_pair()
         write(primary.path("upload.db"), b"SQLite format 3\0" + b"\xff" * 8000)

@@ -225,6 +225,16 @@ class Failover(SingleAppCase):
         self.addCleanup(network.close)
         self.check_failover(lambda node: network.isolate(node.number, with_store=False), "--sync", "quorum", network=network)
 
+    def test_kill_in_a_partition_does_not_complete_a_body_without_a_length(self):
+        self.start_cluster(*ON_PRIMARY, "--sync", "quorum")
+        first, *others = self.nodes
+        with contextlib.closing(http.client.HTTPConnection(first.host, first.proxy_port, timeout=60)) as connection:
+            connection.request("GET", "/endless")
+            response = connection.getresponse()
+            for node in others:
+                self.suspend(node)
+            self.assertRaises(http.client.IncompleteRead, response.read)
+
     def test_killed_runner_stops_its_node(self):
         self.start_cluster(*ON_PRIMARY, size=2)
         first, second = self.nodes

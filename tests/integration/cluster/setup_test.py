@@ -1,8 +1,10 @@
 """`sluice init`, and commands that find their node (decision 0040)."""
 
+import grp
 import json
 import os
 import pathlib
+import pwd
 import socket
 import subprocess
 import sys
@@ -41,6 +43,17 @@ class Init(ClusterCase):
         for lost, message in ("backup.key", "backup key file"), ("ca.key", "ca.key is missing"), ("ca.pem", "has no ca.key"):
             os.unlink(f"{self.root}/cluster/{lost}")
             self.assertIn(message, self.init("a", "d", owner="1:1", code=1))
+
+    def test_missing_health_path_is_asked_for_or_warned_of(self):
+        proxy = ["--proxy-target", "127.0.0.1:3000"]
+        self.assertRegex(self.init("a", "b", owner="nobody", extra=proxy), "warning: Without a health path.* may then answer")
+        self.assertIn("--regid " + grp.getgrgid(pwd.getpwnam("nobody").pw_gid).gr_name, self.files()["a/sluice.yml"])
+        keyboard, terminal = os.openpty()
+        with open(keyboard, "wb", 0) as keys, open(terminal, "rb") as stdin:
+            keys.write(b"none\n/ready\n")
+            subprocess.run([BINARY, "init", self.root + "/asked", "a", "b", "--backup", "s3://bucket/prod", "--owner", "33:33", *proxy, "--", "app"],
+                           stdin=stdin, capture_output=True, check=True, timeout=60)
+        self.assertRegex(pathlib.Path(self.root, "asked/a/sluice.yml").read_text(), 'health-check: "?/ready')
 
     def test_new_arguments_keep_the_edits(self):
         self.init("a", "b", "c", extra=["--proxy-target", "127.0.0.1:3000", "--env-file", self.file("env", "# x\nexport A='1 2'\n")])

@@ -214,6 +214,22 @@ class Undo(ApplicationCase):
         self.sluice("undo", moment)
         self.assertEqual((self.state(node), len(self.lines("starts"))), (before, 2))
 
+    def test_stop_by_the_operator_hides_no_unfinished_undo_and_outlasts_it(self):
+        node = self.server()
+        before, moment = self.install(node), now()
+        self.upgrade(node)
+        for stops_first in True, False:
+            if stops_first:
+                self.sluice("app", "stop")
+            self.assertIn("only a part", self.sluice("undo", moment, code=1, environment={"TMPDIR": "/proc"})[1])
+            if not stops_first:
+                self.sluice("app", "stop")
+            self.wait_state(node, "restoring")
+            self.assertIn("stays stopped", self.sluice("undo", moment)[0])
+            self.wait_state(node, "stopped")
+            self.assertEqual(self.state(node), before)
+            self.sluice("app", "start")
+
     def test_named_point_outlives_the_retention(self):
         node = self.server("--backup-retention", "1s", "--backup-snapshot-interval", "500ms")
         before, moment = self.install(node), now()

@@ -24,6 +24,11 @@
 {{- if and .Values.app.livenessProbe (not (.Values.app.livenessProbe.httpGet).path) }}
 {{- fail "app.livenessProbe would kill the standbys, so Sluice runs it instead, and needs its httpGet.path; set that, or remove the probe" }}
 {{- end }}
+{{- with (.Values.app.livenessProbe).httpGet }}
+{{- if or .httpHeaders (eq (.scheme | default "HTTP") "HTTPS") }}
+{{- fail "Sluice runs app.livenessProbe as plain HTTP without headers; remove httpHeaders and scheme, and let the application answer that path for 127.0.0.1" }}
+{{- end }}
+{{- end }}
 {{- if not (or .Values.proxy.enabled .Values.primaryService.enabled) }}
 {{- fail "no Service would reach the application; set proxy.enabled or primaryService.enabled" }}
 {{- end }}
