@@ -206,7 +206,7 @@ class Stage:
         self.binary = options.binary
         self.worker = options.worker
         self.flags = ["--allow-other"] + (["--replica-writes", "forward"] if options.forward else [])
-        self.uses_init = options.init
+        self.init = options.init
         self.cleanup = contextlib.ExitStack()
         self.keep = options.keep
         self.parent = options.dir
@@ -261,8 +261,12 @@ class Stage:
             if name == "raw":
                 target = Target(name, os.path.join(self.root, "raw"))
                 os.makedirs(target.directory)
-            elif name == "replica" and self.uses_init:
-                nodes = create_init_cluster(self.binary, self.root, self.cleanup, lambda node: ["sleep", "infinity"])
+            elif name == "replica" and self.init == "single":
+                server, = create_init_cluster(self.binary, self.root, self.cleanup, lambda node: ["sleep", "infinity"], hosts=["localhost"])
+                server.start()
+                target = Target(name, server.mount, server)
+            elif name == "replica" and self.init:
+                nodes = create_init_cluster(self.binary, self.root, self.cleanup, lambda node: ["sleep", "infinity"], ["--run-on", self.init])
                 for node in nodes:
                     node.start()
                 primary, replica, _ = wait_for_members(nodes)

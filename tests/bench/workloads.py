@@ -99,7 +99,7 @@ def workloads(options):
         for workload in found:
             if not workload.no_requests:
                 workload.target_ratio = None
-    if options.forward:
+    if options.forward or options.init == "all":
         for workload in found:
             workload.target_ratio, workload.no_requests = FORWARD_TARGETS.get(workload.name), False
     return found
@@ -204,7 +204,7 @@ def verify(stage, target, database, rows, quick_check):
 def run_rounds(stage, workload, options, note):
     """Returns {target: [result per round]}. The order of the targets changes every round."""
     names = list(options.targets)
-    if workload.on_replica and "replica" in names:
+    if workload.on_replica and "replica" in names and options.init != "single":
         names.append("at_replica")
     results = {name: [] for name in names}
     for round_number in range(options.rounds):

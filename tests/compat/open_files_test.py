@@ -8,7 +8,7 @@ import time
 
 from cases import BINARY, wait_until
 from drivers import PREFIX
-from init_cluster import create_init_cluster
+from init_cluster import create_init_cluster, wait_for_members
 from nodes import DIE_WITH_PARENT
 from run_on_test import ON_PRIMARY, SingleAppCase
 
@@ -192,6 +192,9 @@ for attempt in itertools.count():
                                        *(f"{node.host}:{node.proxy_port}" for node in self.nodes)])
             self.addCleanup(client.wait)
             self.addCleanup(client.kill)
+
+    def wait_until_whole(self):
+        wait_for_members(self.nodes)
 
     def primary(self):
         def leads(node):

@@ -9,7 +9,7 @@ from object_stores import Minio, use_credentials
 HOSTS = ("127.0.0.2", "127.0.0.3", "127.0.0.4")
 
 
-def create_init_cluster(binary, root, cleanup, command_of, init_flags=()):
+def create_init_cluster(binary, root, cleanup, command_of, init_flags=(), hosts=HOSTS):
     """Returns the nodes, not yet started. Only their paths, addresses and commands differ from the generated settings.
 
     `cleanup` is an ExitStack. `command_of(node)` returns the application, which listens at node.host and node.app_port.
@@ -19,14 +19,15 @@ def create_init_cluster(binary, root, cleanup, command_of, init_flags=()):
     cleanup.callback(store.kill)
     store.start()
     files = pathlib.Path(root, "cluster")
-    subprocess.run([binary, "init", files, *HOSTS, "--backup", store.url("bench"), "--owner", "0:0", *init_flags, "--", "true"],
+    subprocess.run([binary, "init", files, *hosts, "--backup", store.url("bench"), "--owner", "0:0", *init_flags, "--", "true"],
                    check=True, stdout=subprocess.DEVNULL)
     nodes = []
-    for number, host in enumerate(HOSTS):
+    for number, host in enumerate(hosts):
         config = files / host / "sluice.yml"
         config.write_text(config.read_text().replace("/etc/sluice/backup.key", f"{files}/backup.key").replace("/etc/sluice", str(config.parent)))
         node = Node(binary, root, f"node{number}", extra=["--config", str(config), "--allow-other"])
-        node.host, node.port, node.tls = host, 20202, tls_context(config.parent, "node")
+        if len(hosts) > 1:
+            node.host, node.port, node.tls = host, 20202, tls_context(config.parent, "node")
         node.proxy_port, node.app_port = free_port(), free_port()
         node.command = command_of(node)
         cleanup.callback(node.close)
