@@ -57,7 +57,13 @@ Destination::Destination(storage::Store& local, std::unique_ptr<ObjectStore> rem
       policy_(options.policy),
       file_check_(options.file_check),
       waiters_(options.waiters),
-      check_lease_(options.check_lease),
+      // Work that was under way at the end of the term is cancelled, and has not failed.
+      check_lease_([this, check = options.check_lease] {
+        const Result<void> checked = check ? check() : Result<void>();
+        return checked.has_error() && cancelled_ ? make_error(Errc::cancelled, "the term has ended")
+                                                 : checked;
+      }),
+      is_ephemeral_(options.check_lease != nullptr),
       on_overlap_(options.on_overlap),
       context_{
           policy_,
@@ -190,7 +196,7 @@ Result<bool> Destination::has_recovered_anything() {
 // there.
 Result<bool> Destination::stop_if_overlap(const std::string& name, std::int64_t time_ms) {
   if (!on_overlap_) return false;
-  if (check_lease_) {  // an ephemeral node, which can keep nothing that the backup refuses
+  if (is_ephemeral_) {  // it can keep nothing that the backup refuses
     on_overlap_();
     return true;
   }
@@ -247,7 +253,7 @@ std::vector<std::string> Destination::names_of(const std::string& name) const {
 /// While the store fails, the uploads of many databases share one attempt.
 Result<void> Destination::prepare() {
   // The successor may have read the backup already, and would then lack whatever this node adds.
-  if (check_lease_) TRY(check_lease_());
+  TRY(check_lease_());
   MutexLock lock(prepare_mutex_);
   if (prepared_.has_value() || monotonic_now() < prepare_again_) return prepared_;
   prepared_ = remote_->prepare_for_writing();
@@ -404,8 +410,7 @@ void Destination::uploaded(const std::string& name) {
 void Destination::maintain(const std::string& name) {
   // The backup may be another node's now. The next successful upload schedules the maintenance again.
   if (local_.find(name) != nullptr && !uploads_.allows_maintenance(name)) return;
-  if (check_lease_ && check_lease_().has_error())
-    return maintenance_.schedule(name, deadline_in(kChoreRetry));
+  if (check_lease_().has_error()) return maintenance_.schedule(name, deadline_in(kChoreRetry));
   Maintained& entry = maintained(name);
   MutexLock lock(entry.mutex);
   const Result<std::int64_t> due_ms = entry.maintainer.run();
@@ -655,7 +660,7 @@ void Destination::schedule_tree_expiry() {
 }
 
 Result<void> Destination::expire_tree() {
-  if (check_lease_) TRY(check_lease_());
+  TRY(check_lease_());
   TRY_ASSIGN(const bool has_more, tree_maintainer_.expire());
   if (has_more) schedule(Chore::compact_tree, Duration::zero());  // a snapshot can be due because of its age
   if (!tree_.has_foreign_head()) has_expired_tree_ = true;

@@ -153,6 +153,7 @@ class Destination {
   const FileCheck file_check_;
   const std::shared_ptr<UploadWaiters> waiters_;
   const std::function<Result<void>()> check_lease_;
+  const bool is_ephemeral_;
   const std::function<void()> on_overlap_;
   const std::shared_ptr<const storage::Lineage> lineage_ = local_.epochs().lineage();
   std::atomic<bool> cancelled_{false};
