@@ -43,7 +43,7 @@ class PageAppender final : public PageConsumer {
 };
 
 /// The objects that lead from `after` to `point` without a snapshot, if they are smaller than the last one.
-std::optional<RestorePlan> plan_difference(Catalog catalog, Txid after, const RestorePoint& point) {
+std::optional<RestorePlan> plan_difference(Catalog catalog, Txid after, const DatabasePoint& point) {
   const std::vector<Object> snapshots = catalog.level(kSnapshotLevel);
   for (const Object& snapshot : snapshots)
     if (snapshot.max > after) catalog.remove(snapshot);
@@ -162,7 +162,7 @@ void CatchUp::run() {
     const auto inventory = read_inventory(*remote_);
     if (inventory.has_value()) inventory_ = *inventory;
     if (inventory.has_error()) note(inventory.error());
-    const auto kept = read_kept_points(*remote_, 0);
+    const auto kept = read_discarded_points(*remote_, 0);
     if (kept.has_value()) kept_ = *kept;
     if (kept.has_error()) note(kept.error());
   }
@@ -261,7 +261,7 @@ Result<void> CatchUp::examine(const std::string& name) {
       recorded && (catalog.head() < *recorded || (catalog.empty() && !databases_.contains(name))))
     return vanished_error(archive.url(), recorded->value());
   if (catalog.empty()) return {};
-  TRY_ASSIGN(RestorePoint point, archive.read_point(*catalog.objects().rbegin()));
+  TRY_ASSIGN(DatabasePoint point, archive.read_point(*catalog.objects().rbegin()));
   TRY_ASSIGN(const bool is_superseded, supersedes(name, point));
   if (!is_superseded && !is_newer(name, point)) return check_not_missed(name, point);
   // A point that another cluster wrote before the recovery has an epoch number that is unrelated to ours.
@@ -273,7 +273,7 @@ Result<void> CatchUp::examine(const std::string& name) {
 }
 
 /// Fails if `point`, which the candidate does not take, has other content from an epoch that no member knows.
-Result<void> CatchUp::check_not_missed(const std::string& name, const RestorePoint& point) const {
+Result<void> CatchUp::check_not_missed(const std::string& name, const DatabasePoint& point) const {
   if (!point.origin || point.is_deletion() || point.origin->cluster != lineage_->cluster ||
       point.origin->epoch <= lineage_->number())
     return {};
@@ -291,7 +291,7 @@ bool CatchUp::prevails(std::uint64_t cluster, Epoch epoch) const {
 
 // I21. TXIDs say nothing here: the candidate's last commits may have been discarded, and a node that recovers
 // the backup begins again at 1.
-Result<bool> CatchUp::supersedes(const std::string& name, const RestorePoint& point) const {
+Result<bool> CatchUp::supersedes(const std::string& name, const DatabasePoint& point) const {
   if (scope_ == Scope::if_quick) return false;
   const auto own = databases_.find(name);
   const bool is_missing = own == databases_.end() || own->second.pos.txid == Txid(0);
@@ -406,7 +406,7 @@ Result<void> CatchUp::fetch_files() {
     files_version_ = {};  // every database has to fail too
     return file.has_error() ? file.error() : damage.has_error() ? damage.error() : damage->front();
   }
-  RestorePoint point;
+  DatabasePoint point;
   point.timestamp_ms = tree.origin.time_ms;
   downloaded_.push_back({"the files", point, {}, false, std::move(*file), {}, {}, false, std::move(update)});
   downloaded_.back().may_go_back = is_exact;
@@ -437,13 +437,13 @@ storage::Copy CatchUp::own_copy(const std::string& name) const {
   return {*lineage_, std::max(numbers_.adopted, own->second.epoch), own->second.pos.txid};
 }
 
-bool CatchUp::removes_database(const std::string& name, const RestorePoint& point) const {
+bool CatchUp::removes_database(const std::string& name, const DatabasePoint& point) const {
   const auto own = databases_.find(name);
   return own != databases_.end() && own->second.commit != 0 &&
          (point.is_deletion() || point.origin->attributes.identity != own->second.identity);
 }
 
-bool CatchUp::is_newer(const std::string& name, const RestorePoint& point) const {
+bool CatchUp::is_newer(const std::string& name, const DatabasePoint& point) const {
   if (!point.origin || point.origin->cluster != lineage_->cluster) return false;
   if (point.is_deletion() && !removes_database(name, point)) return false;
   const Origin& origin = *point.origin;
@@ -465,7 +465,7 @@ Result<CatchUp::Neighbours> CatchUp::locate_own_copy(const Archive& archive, con
   Neighbours found;
   for (std::size_t low = 0, high = points.size(), step = 1; low < high; step *= 2) {
     const std::size_t middle = high - std::min(step, (high - low + 1) / 2);
-    TRY_ASSIGN(const RestorePoint point, archive.read_point(points[middle]));
+    TRY_ASSIGN(const DatabasePoint point, archive.read_point(points[middle]));
     if (point.origin && std::tie(point.origin->epoch, point.origin->log_txid) > std::tie(own.epoch, own.txid))
       std::tie(high, found.after) = std::pair(middle, point);
     else
@@ -475,7 +475,7 @@ Result<CatchUp::Neighbours> CatchUp::locate_own_copy(const Archive& archive, con
 }
 
 Result<NewerState> CatchUp::download(const Archive& archive, const Catalog& catalog, const std::string& name,
-                                     const RestorePoint& point) {
+                                     const DatabasePoint& point) {
   const DatabaseState own = databases_.contains(name) ? databases_.at(name) : DatabaseState();
   const auto is_behind = [&](const Origin& origin) {
     return storage::compare(storage::log_key(name), own_copy(name),
@@ -483,9 +483,9 @@ Result<NewerState> CatchUp::download(const Archive& archive, const Catalog& cata
   };
   // I8. Only the content can tell after a recovery, which begins another lineage. A kept point has commits
   // that the next upload has undone, and those may include the candidate's.
-  const auto includes_local_commits = [&](const std::optional<RestorePoint>& one) {
+  const auto includes_local_commits = [&](const std::optional<DatabasePoint>& one) {
     if (scope_ == Scope::if_quick || !one || !one->origin) return false;
-    for (const KeptPoint& kept : kept_)
+    for (const DiscardedPoint& kept : kept_)
       if (kept.database == name && kept.timestamp_ms >= one->timestamp_ms) return false;
     return one->origin->checksum == own.pos.checksum || is_behind(*one->origin);
   };

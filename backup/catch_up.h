@@ -12,7 +12,7 @@
 #include <vector>
 
 #include "backup/archive/archive.h"
-#include "backup/archive/kept_points.h"
+#include "backup/archive/discarded_points.h"
 #include "backup/archive/tree.h"
 #include "backup/restore/restore_plan.h"
 #include "base/mutex.h"
@@ -25,7 +25,7 @@ namespace sluice::backup {
 /// The pages that lead from a candidate's copy of a database to the latest restore point.
 struct NewerState {
   std::string name;
-  RestorePoint point;                    ///< has an origin
+  DatabasePoint point;                   ///< has an origin
   Pos from;                              ///< the candidate's copy
   bool continues = false;                ///< the point is known to continue that copy
   TempFile pages;                        ///< uncompressed; a later version of a page replaces an earlier one
@@ -91,7 +91,7 @@ class CatchUp {
   struct Found {
     std::string name;
     Catalog catalog;
-    RestorePoint point;
+    DatabasePoint point;
   };
 
   bool can_take() const REQUIRES(mutex_);
@@ -106,24 +106,24 @@ class CatchUp {
   void sort_removals(std::vector<Found>& removals) const;
   /// Downloads `found` for take().
   Result<void> fetch(const Found& found) EXCLUDES(mutex_);
-  bool removes_database(const std::string& name, const RestorePoint& point) const;
+  bool removes_database(const std::string& name, const DatabasePoint& point) const;
   storage::Copy own_copy(const std::string& name) const;
-  bool is_newer(const std::string& name, const RestorePoint& point) const;
+  bool is_newer(const std::string& name, const DatabasePoint& point) const;
   /// True if the candidate needs `point` although it does not continue the candidate's copy.
-  Result<bool> supersedes(const std::string& name, const RestorePoint& point) const;
+  Result<bool> supersedes(const std::string& name, const DatabasePoint& point) const;
   /// True if the backup wins whatever the TXIDs, because of the scope or because the candidate's history
   /// lacks the writer's epoch.
   bool prevails(std::uint64_t cluster, Epoch epoch) const;
   bool has_database_below(const std::string& directory) const;
-  Result<void> check_not_missed(const std::string& name, const RestorePoint& point) const;
+  Result<void> check_not_missed(const std::string& name, const DatabasePoint& point) const;
   /// The last restore point up to the candidate's copy and the first one after it, as far as they exist.
   struct Neighbours {
-    std::optional<RestorePoint> before{}, after{};
+    std::optional<DatabasePoint> before{}, after{};
   };
   Result<Neighbours> locate_own_copy(const Archive& archive, const Catalog& catalog,
                                      const std::string& name) const;
   Result<NewerState> download(const Archive& archive, const Catalog& catalog, const std::string& name,
-                              const RestorePoint& point);
+                              const DatabasePoint& point);
   /// Replaces the pages of `state` with those uploaded after the restore point `after`; 0 means all.
   Result<void> download_pages(NewerState& state, Txid after, std::optional<RestorePlan> plan = {});
   void note(const Result<void>& outcome) EXCLUDES(mutex_);
@@ -133,8 +133,8 @@ class CatchUp {
   const std::unique_ptr<ObjectStore> remote_;
   const std::function<bool(const std::string&)> is_wanted_;
   const Scope scope_;
-  Inventory inventory_;          ///< empty with Scope::if_quick; constant once the comparisons have begun
-  std::vector<KeptPoint> kept_;  ///< likewise
+  Inventory inventory_;  ///< empty with Scope::if_quick; constant once the comparisons have begun
+  std::vector<DiscardedPoint> kept_;  ///< likewise
   // The node's state when the work began.
   const storage::EpochNumbers numbers_;
   const std::shared_ptr<const storage::Lineage> lineage_;

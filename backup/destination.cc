@@ -2,7 +2,7 @@
 
 #include <algorithm>
 
-#include "backup/archive/kept_points.h"
+#include "backup/archive/discarded_points.h"
 #include "backup/recovery.h"
 #include "base/check.h"
 #include "base/log.h"
@@ -34,13 +34,13 @@ std::string verified_key() {
   return kInternalDirectory + "verified";
 }
 
-std::optional<std::uint64_t> end_of_database(const RestorePoint& head) {
+std::optional<std::uint64_t> end_of_database(const DatabasePoint& head) {
   return head.is_deletion() ? std::nullopt : std::optional(head.txid.value());
 }
 
 /// Appends a restore point without pages, which repeats the content of `previous`.
-Result<RestorePoint> repeat_point(const Archive& archive, RestorePoint previous, PointKind kind,
-                                  std::int64_t time_ms) {
+Result<DatabasePoint> repeat_point(const Archive& archive, DatabasePoint previous, PointKind kind,
+                                   std::int64_t time_ms) {
   previous.txid = previous.txid.next();
   previous.timestamp_ms = time_ms;
   previous.origin->kind = kind;
@@ -72,7 +72,9 @@ Destination::Destination(storage::Store& local, std::unique_ptr<ObjectStore> rem
           local.clock(),
           {local.tmp_dir(), [this] { return cancelled_.load(); }, policy_.compaction_intervals_ms[0],
            options.has_quorum_commits},
-          [this](const std::string& name, const RestorePoint& point) { return report_kept(name, point); },
+          [this](const std::string& name, const DatabasePoint& point) {
+            return report_discarded(name, point);
+          },
           [this](const std::string& name, Checksum checksum) { return was_recovered(name, checksum); },
           [this] { return upload_required_files(); },
           waiters_.get(),
@@ -152,7 +154,7 @@ BackupStatus Destination::status() const {
     status.restorable_from_ms =
         std::max(status.restorable_from_ms, local_.clock().wall_ms() - policy_.retention_ms);
   const std::int64_t oldest_ms = oldest_report_ms();
-  std::erase_if(status.kept, [oldest_ms](const KeptPoint& point) { return point.found_ms < oldest_ms; });
+  std::erase_if(status.kept, [oldest_ms](const DiscardedPoint& point) { return point.found_ms < oldest_ms; });
   return status;
 }
 
@@ -167,10 +169,10 @@ std::int64_t Destination::oldest_report_ms() const {
          (policy_.retention_ms == 0 ? kKeptReportMs : std::min(policy_.retention_ms, kKeptReportMs));
 }
 
-Result<void> Destination::report_kept(const std::string& name, const RestorePoint& point) {
-  const KeptPoint kept{name, point.timestamp_ms, local_.clock().wall_ms()};
-  board_.report_kept(kept);
-  return add_kept_point(*remote_, kept);
+Result<void> Destination::report_discarded(const std::string& name, const DatabasePoint& point) {
+  const DiscardedPoint kept{name, point.timestamp_ms, local_.clock().wall_ms()};
+  board_.report_discarded(kept);
+  return add_discarded_point(*remote_, kept);
 }
 
 Result<const RecoveredStates*> Destination::recovered_states() {
@@ -209,7 +211,7 @@ Result<bool> Destination::stop_if_overlap(const std::string& name, std::int64_t 
   return is_overlap;
 }
 
-bool Destination::is_foreign(const RestorePoint& head) const {
+bool Destination::is_foreign(const DatabasePoint& head) const {
   return !head.is_deletion() && (!head.origin || head.origin->cluster != lineage_->cluster);
 }
 
@@ -220,7 +222,7 @@ Result<void> Destination::watch_writers() {
   constexpr std::size_t kWatchedDatabases = 8;
   TRY_ASSIGN(const bool is_recovered, has_recovered_anything());
   if (!is_recovered) return {};
-  std::vector<std::pair<std::string, RestorePoint>> heads;
+  std::vector<std::pair<std::string, DatabasePoint>> heads;
   for (const auto& [name, head] : uploads_.heads())
     if (is_foreign(head)) heads.emplace_back(name, head);
   std::ranges::sort(heads, std::greater(), [](const auto& one) { return one.second.timestamp_ms; });
@@ -298,7 +300,7 @@ std::map<std::string, std::string> Destination::find_unreplicated() const {
 }
 
 /// True if `point` is the one that this primary has `uploaded`, or a later one of its own.
-bool Destination::is_or_continues(const RestorePoint& point, const RestorePoint& uploaded) const {
+bool Destination::is_or_continues(const DatabasePoint& point, const DatabasePoint& uploaded) const {
   const auto& origin = point.origin;
   if (point.txid == uploaded.txid)
     return !origin || !uploaded.origin || origin->checksum == uploaded.origin->checksum;
@@ -319,7 +321,7 @@ std::set<std::string> Destination::find_intact(const std::vector<std::string>& n
     const Archive archive(*remote_, names[i]);
     TRY_ASSIGN(const Catalog catalog, archive.list());
     if (catalog.plan(catalog.head()).empty()) return {};
-    TRY_ASSIGN(const RestorePoint last, archive.read_point(*catalog.objects().rbegin()));
+    TRY_ASSIGN(const DatabasePoint last, archive.read_point(*catalog.objects().rbegin()));
     MutexLock lock(mutex);
     if (is_or_continues(last, *uploaded)) intact.insert(names[i]);
     return {};
@@ -436,8 +438,8 @@ void Destination::repair(const std::string& name, const Error& damage) {
 }
 
 // `uploaded` is the point at which sync() has found the backup to have this node's content.
-Result<RestorePoint> Destination::verify_one(const std::string& name, const RestorePoint& uploaded,
-                                             const Cancelled& cancelled) {
+Result<DatabasePoint> Destination::verify_one(const std::string& name, const DatabasePoint& uploaded,
+                                              const Cancelled& cancelled) {
   if (cancelled()) return make_error(Errc::cancelled, "the verification was cancelled");
   if (name.empty()) {
     const Result<void> verified = tree_.verify(cancelled);
@@ -620,7 +622,7 @@ Result<void> Destination::save_tree(const UploadRequest& request, Outcomes* outc
     waiters_->uploaded_manifest(std::min(end, tree_.uploaded_end()));
   }
   if (outcomes != nullptr && has_files)
-    outcomes->emplace("", RestorePoint{Txid(head->sequence), head->time_ms, 0, 0, std::nullopt});
+    outcomes->emplace("", DatabasePoint{Txid(head->sequence), head->time_ms, 0, 0, std::nullopt});
   if (has_files) board_.set_uploaded();
   return tree_.skipped();
 }
@@ -670,8 +672,8 @@ Result<void> Destination::expire_tree() {
 
 /// Records the deletion of lost databases, and schedules the expiry of deleted ones.
 Result<void> Destination::find_absent() {
-  TRY_ASSIGN(const auto kept, read_kept_points(*remote_, oldest_report_ms()));
-  for (const KeptPoint& point : kept) board_.report_kept(point);
+  TRY_ASSIGN(const auto kept, read_discarded_points(*remote_, oldest_report_ms()));
+  for (const DiscardedPoint& point : kept) board_.report_discarded(point);
   TRY(read_named_points());
   TRY_ASSIGN(const auto names,
              find_archives(*remote_, [this](const std::string& name) { return !is_absent(name); }));
@@ -729,8 +731,8 @@ Result<Destination::Outcomes> Destination::delete_lost(const std::vector<std::st
 ///   Errc::position  no election has discarded the database, so the operator must decide
 ///   Errc::corrupt   likewise, for a database that the recovery could not restore
 ///   Errc::busy      the deletion must wait for other uploads
-Result<std::optional<RestorePoint>> Destination::delete_if_lost(const std::string& name, bool take_over) {
-  const std::optional<RestorePoint> nothing;
+Result<std::optional<DatabasePoint>> Destination::delete_if_lost(const std::string& name, bool take_over) {
+  const std::optional<DatabasePoint> nothing;
   const Archive archive(*remote_, name);
   TRY_ASSIGN(const Catalog catalog, archive.list());
   if (catalog.empty()) return nothing;
@@ -748,16 +750,17 @@ Result<std::optional<RestorePoint>> Destination::delete_if_lost(const std::strin
                         "or run `sluice backup take-over` to record its deletion");
     while (read.has_error() && !is_outage(read.error()) && ++object != catalog.objects().rend())
       read = archive.read_point(*object);
-    RestorePoint last = value_or(read, RestorePoint{.txid = {}, .page_size = 4096, .pages = 1, .origin = {}},
-                                 "a deletion needs no real size");
+    DatabasePoint last =
+        value_or(read, DatabasePoint{.txid = {}, .page_size = 4096, .pages = 1, .origin = {}},
+                 "a deletion needs no real size");
     last.txid = catalog.head();
     last.origin = last.origin.value_or(Origin{});
-    last.origin->log_txid = Txid(1);  // see RestorePoint::is_loss()
+    last.origin->log_txid = Txid(1);  // see DatabasePoint::is_loss()
     TRY_ASSIGN(last, repeat_point(archive, last, PointKind::deletion, now_ms));
     return std::optional(last);
   }
   if (read.has_error()) return nothing;
-  RestorePoint head = *read;
+  DatabasePoint head = *read;
   if (head.is_deletion()) {
     if (policy_.retention_ms != 0) schedule_maintenance(name, now_ms);
     return nothing;
@@ -777,7 +780,7 @@ Result<std::optional<RestorePoint>> Destination::delete_if_lost(const std::strin
       !lineage_->is_static() && (is_recovered || origin.epoch >= lineage_->epochs.front().number);
   if (!is_discarded && !take_over) {
     if (head.timestamp_ms >= oldest_report_ms())
-      board_.report_kept({name, head.timestamp_ms, head.timestamp_ms});
+      board_.report_discarded({name, head.timestamp_ms, head.timestamp_ms});
     return make_error(Errc::position,
                       fmt::format("the backup at {} has a database that this node lacks; restore it with "
                                   "--in-place, or run `sluice backup take-over` to record its deletion",
@@ -787,13 +790,14 @@ Result<std::optional<RestorePoint>> Destination::delete_if_lost(const std::strin
   if (head.kind() == PointKind::change) {
     TRY_ASSIGN(head, repeat_point(archive, head, PointKind::pinned, head.timestamp_ms + 1));
   }
-  TRY(report_kept(name, head));
+  TRY(report_discarded(name, head));
   // I17: if the failover has undone a rename, the backup must first have the database under its old name.
   if (!has_uploaded_initial_databases())
     return make_error(Errc::busy,
                       "this node lacks the database, and records its deletion once all other databases are "
                       "uploaded; see `sluice status`");
-  // See RestorePoint::is_loss(). This TXID also keeps a candidate from applying the deletion to its own copy.
+  // See DatabasePoint::is_loss(). This TXID also keeps a candidate from applying the deletion to its own
+  // copy.
   head.origin->log_txid = Txid(1);
   const std::int64_t time_ms = std::max(local_.clock().wall_ms(), head.timestamp_ms + 1);
   TRY_ASSIGN(head, repeat_point(archive, head, PointKind::deletion, time_ms));

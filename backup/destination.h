@@ -23,7 +23,7 @@ class Destination {
   using Cancelled = std::function<bool()>;
   /// The latest restore point of each database that has one, or its error. The empty name stands for the
   /// ordinary files.
-  using Outcomes = std::map<std::string, Result<RestorePoint>>;
+  using Outcomes = std::map<std::string, Result<DatabasePoint>>;
 
   struct Options {
     Policy policy;
@@ -99,16 +99,16 @@ class Destination {
 
   Outcomes upload_now(const std::string& name, const UploadRequest& request, const Cancelled& cancelled);
   std::set<std::string> find_intact(const std::vector<std::string>& names, const Cancelled& cancelled);
-  bool is_or_continues(const RestorePoint& point, const RestorePoint& uploaded) const;
+  bool is_or_continues(const DatabasePoint& point, const DatabasePoint& uploaded) const;
   std::map<std::string, std::string> find_unreplicated() const;
   std::vector<std::string> names_of(const std::string& name) const;
   std::int64_t oldest_report_ms() const;
-  Result<void> report_kept(const std::string& name, const RestorePoint& point);
+  Result<void> report_discarded(const std::string& name, const DatabasePoint& point);
   Result<bool> was_recovered(const std::string& name, Checksum checksum) EXCLUDES(recovered_mutex_);
   Result<bool> has_recovered_anything() EXCLUDES(recovered_mutex_);
   Result<const RecoveredStates*> recovered_states() REQUIRES(recovered_mutex_);
   Result<bool> stop_if_overlap(const std::string& name, std::int64_t time_ms) EXCLUDES(recovered_mutex_);
-  bool is_foreign(const RestorePoint& head) const;
+  bool is_foreign(const DatabasePoint& head) const;
   Result<void> watch_writers();
   Duration watch_interval() const;
   Result<void> prepare() EXCLUDES(prepare_mutex_);
@@ -141,9 +141,9 @@ class Destination {
   bool is_being_restored(const std::string& name) const;
   bool has_uploaded_initial_databases() const;
   Result<Outcomes> delete_lost(const std::vector<std::string>& names, bool take_over) EXCLUDES(absent_mutex_);
-  Result<std::optional<RestorePoint>> delete_if_lost(const std::string& name, bool take_over);
-  Result<RestorePoint> verify_one(const std::string& name, const RestorePoint& uploaded,
-                                  const Cancelled& cancelled);
+  Result<std::optional<DatabasePoint>> delete_if_lost(const std::string& name, bool take_over);
+  Result<DatabasePoint> verify_one(const std::string& name, const DatabasePoint& uploaded,
+                                   const Cancelled& cancelled);
   Result<void> verify_again();
   Result<void> verify_if_due();
 

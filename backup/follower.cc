@@ -66,7 +66,7 @@ Result<void> install_point(const Archive& archive, const ReplayOptions& options,
   const auto replayed = replay(archive, options, feeder);
   if (replayed.has_error()) database.abort_snapshot();
   TRY(replayed);
-  const RestorePoint& point = replayed->point;
+  const DatabasePoint& point = replayed->point;
   return database.finish_snapshot({{point.txid, replayed->checksum},
                                    Epoch(0),
                                    point.page_size,
@@ -307,7 +307,7 @@ Result<std::optional<Follower::Change>> Follower::find_removal(const std::string
 }
 
 /// True if `point` is an earlier state of the database that this node has. The inventory can be a minute old.
-bool Follower::goes_back(const std::string& name, const RestorePoint& point) const {
+bool Follower::goes_back(const std::string& name, const DatabasePoint& point) const {
   const auto own = local_.find(name);
   if (own == nullptr || own->deleted()) return false;
   const DatabaseState state = own->state();
@@ -401,7 +401,7 @@ Result<void> Follower::install_all(Changes& changes, bool with_content) {
 }
 
 Result<void> Follower::install(const std::string& name, const Change& change) {
-  const RestorePoint& point = change.head.point;
+  const DatabasePoint& point = change.head.point;
   const auto own = local_.find(name);
   if (!change.head.has_content() && (own == nullptr || own->deleted())) return {};
   TRY_ASSIGN(const auto database, replica_.database(name));
@@ -450,7 +450,7 @@ Result<void> Follower::install_compacted(const std::string& name, Txid txid) {
     return point.level == 0 || point.max >= txid || point.max <= database->logged().txid;
   });
   if (points.empty()) return {};
-  TRY_ASSIGN(const RestorePoint point, archive.read_point(points.back()));
+  TRY_ASSIGN(const DatabasePoint point, archive.read_point(points.back()));
   return point.is_deletion() ? Result<void>() : install(name, {{points.back(), point}});
 }
 

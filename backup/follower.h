@@ -46,7 +46,7 @@ class Follower {
   /// The latest restore point of a database.
   struct Head {
     Object object;  ///< its TXID is 0 if the backup has no objects of the database
-    RestorePoint point;
+    DatabasePoint point;
     bool has_content() const { return object.max != Txid(0) && !point.is_deletion(); }
   };
   struct Change {
@@ -67,7 +67,7 @@ class Follower {
   Result<std::set<std::string>> find_names();
   Result<std::optional<Change>> find_change(const std::string& name) const;
   Result<std::optional<Change>> find_removal(const std::string& name, const Archive& archive) const;
-  bool goes_back(const std::string& name, const RestorePoint& point) const;
+  bool goes_back(const std::string& name, const DatabasePoint& point) const;
   Result<void> read_latest_tree();
   Result<void> update_tree(const Changes& changes) EXCLUDES(mutex_);
   storage::ManifestEntries wanted_entries(const Changes& changes) const;

@@ -89,7 +89,7 @@ Result<Replayed> download_latest(const storage::Store& local, const std::string&
 }
 
 Result<void> place_restored(const storage::Placement& placement, const std::string& name,
-                            const RestorePoint& point) {
+                            const DatabasePoint& point) {
   FileSystem& fs = placement.store.fs();
   const std::string staged = staged_path(placement.store, name);
   const std::string path = placement.store.backing_path(name);

@@ -36,7 +36,7 @@ Result<Replayed> download_latest(const storage::Store& local, const std::string&
                                  Txid seen = {});
 /// Renames that file into the backing tree, with the owner and mode of `point`. Capture has to find it there.
 Result<void> place_restored(const storage::Placement& placement, const std::string& name,
-                            const RestorePoint& point);
+                            const DatabasePoint& point);
 
 /// Restores all databases onto a node that has none, and the ordinary files unless it has some. It downloads
 /// them to DATA/restore on its own thread, and retries until every store has answered. It leaves the
@@ -72,8 +72,8 @@ class Recovery {
  private:
   struct Source {
     ObjectStore* remote = nullptr;
-    std::optional<RestorePoint> head;  ///< nullopt if the store has lost it, or its header is corrupt
-    std::optional<RestorePoint> last_readable{};  ///< only without `head`
+    std::optional<DatabasePoint> head;  ///< nullopt if the store has lost it, or its header is corrupt
+    std::optional<DatabasePoint> last_readable{};  ///< only without `head`
   };
   using Sources = std::vector<Source>;  ///< of one database, the latest first
 

@@ -6,7 +6,7 @@
 #include <string>
 #include <vector>
 
-#include "backup/archive/kept_points.h"
+#include "backup/archive/discarded_points.h"
 #include "backup/archive/named_points.h"
 
 namespace sluice::backup {
@@ -23,7 +23,7 @@ struct BackupStatus {
   std::uint64_t requests = 0;
   std::uint64_t errors = 0;
   std::uint64_t repairs = 0;  ///< snapshots requested because of damaged objects
-  std::vector<KeptPoint> kept{};
+  std::vector<DiscardedPoint> kept{};
   std::int64_t restorable_from_ms = 0;  ///< everything can be restored to any time from then on
   std::vector<NamedPoint> named_points{};
 };

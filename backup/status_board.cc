@@ -40,7 +40,7 @@ void StatusBoard::report_damage(const std::string& database, const Error& error)
   LOG_ERROR("backup to {}: {}; writing a new snapshot", status_.url, status_.last_error);
 }
 
-void StatusBoard::report_kept(const KeptPoint& point) {
+void StatusBoard::report_discarded(const DiscardedPoint& point) {
   MutexLock lock(mutex_);
   if (!kept_.try_emplace({point.database, point.timestamp_ms}, point).second) return;
   LOG_WARN(

@@ -21,7 +21,7 @@ class StatusBoard {
   void report(Work work, const std::string& database, const Result<void>& outcome) EXCLUDES(mutex_);
   void report_damage(const std::string& database, const Error& error) EXCLUDES(mutex_);
   /// Logs a warning, unless the point is known already.
-  void report_kept(const KeptPoint& point) EXCLUDES(mutex_);
+  void report_discarded(const DiscardedPoint& point) EXCLUDES(mutex_);
   void set_uploaded() EXCLUDES(mutex_);
   void set_verified(std::int64_t wall_ms) EXCLUDES(mutex_);
   void set_named_points(std::vector<NamedPoint> points) EXCLUDES(mutex_);
@@ -37,7 +37,7 @@ class StatusBoard {
   mutable Mutex mutex_{"BackupStatusBoard"};
   BackupStatus status_ GUARDED_BY(mutex_);
   std::map<std::pair<Work, std::string>, std::string> failing_ GUARDED_BY(mutex_);
-  std::map<std::pair<std::string, std::int64_t>, KeptPoint> kept_ GUARDED_BY(mutex_);
+  std::map<std::pair<std::string, std::int64_t>, DiscardedPoint> kept_ GUARDED_BY(mutex_);
   std::map<Errc, MonotonicTime> logged_ GUARDED_BY(mutex_);  ///< since all work last succeeded
 };
 

@@ -70,8 +70,8 @@ std::uint64_t UploadQueue::request(const std::string& name, const UploadRequest&
   return entry.begun + 1;
 }
 
-Result<std::optional<RestorePoint>> UploadQueue::await(const std::string& name, std::uint64_t ticket,
-                                                       const std::function<bool()>& cancelled) {
+Result<std::optional<DatabasePoint>> UploadQueue::await(const std::string& name, std::uint64_t ticket,
+                                                        const std::function<bool()>& cancelled) {
   MutexLock lock(mutex_);
   const Entry& entry = entries_[name];
   while (entry.ended < ticket) {
@@ -96,7 +96,7 @@ void UploadQueue::run(const std::string& name) {
   const Result<void> done = upload(name, request, {});
   board_.report(StatusBoard::Work::upload, name, done);
   bool is_awaited = context_.is_awaited(name);
-  std::optional<RestorePoint> head;
+  std::optional<DatabasePoint> head;
   bool was_active = false;
   bool is_behind = false;
   std::int64_t interval_ms = 0;
@@ -133,14 +133,14 @@ void UploadQueue::run(const std::string& name) {
   if (was_active || lacks_space(done)) hooks_.maintain(name);
 }
 
-std::optional<RestorePoint> UploadQueue::head(const std::string& name) const {
+std::optional<DatabasePoint> UploadQueue::head(const std::string& name) const {
   MutexLock lock(mutex_);
   const auto entry = entries_.find(name);
   return entry != entries_.end() ? entry->second.head : std::nullopt;
 }
 
-std::map<std::string, RestorePoint> UploadQueue::heads() const {
-  std::map<std::string, RestorePoint> all;
+std::map<std::string, DatabasePoint> UploadQueue::heads() const {
+  std::map<std::string, DatabasePoint> all;
   MutexLock lock(mutex_);
   for (const auto& [name, entry] : entries_)
     if (entry.head) all.emplace(name, *entry.head);

@@ -37,8 +37,8 @@ class UploadQueue {
   std::uint64_t request(const std::string& name, const UploadRequest& request) EXCLUDES(mutex_);
   /// Waits for the first upload that began after the request, and returns the latest restore point, if any.
   /// Errc::cancelled once `cancelled` returns true; it is polled.
-  Result<std::optional<RestorePoint>> await(const std::string& name, std::uint64_t ticket,
-                                            const std::function<bool()>& cancelled) EXCLUDES(mutex_);
+  Result<std::optional<DatabasePoint>> await(const std::string& name, std::uint64_t ticket,
+                                             const std::function<bool()>& cancelled) EXCLUDES(mutex_);
 
   /// The age of the oldest change that is not uploaded.
   Duration lag() const EXCLUDES(mutex_);
@@ -50,8 +50,8 @@ class UploadQueue {
 
   /// The latest restore point as of the last successful upload: of `name`, and of all databases that have
   /// one.
-  std::optional<RestorePoint> head(const std::string& name) const EXCLUDES(mutex_);
-  std::map<std::string, RestorePoint> heads() const EXCLUDES(mutex_);
+  std::optional<DatabasePoint> head(const std::string& name) const EXCLUDES(mutex_);
+  std::map<std::string, DatabasePoint> heads() const EXCLUDES(mutex_);
 
   Scheduler& scheduler() { return scheduler_; }
 
@@ -71,8 +71,8 @@ class UploadQueue {
     unsigned failures = 0;
     std::uint64_t begun = 0;  ///< uploads
     std::uint64_t ended = 0;
-    std::optional<RestorePoint> head;  ///< outlasts a failure
-    Result<std::optional<RestorePoint>> outcome = make_error(Errc::busy, "it has not been uploaded yet");
+    std::optional<DatabasePoint> head;  ///< outlasts a failure
+    Result<std::optional<DatabasePoint>> outcome = make_error(Errc::busy, "it has not been uploaded yet");
   };
   void run(const std::string& name) EXCLUDES(mutex_);
   Entry& entry_of(const std::string& name) EXCLUDES(mutex_);

@@ -153,7 +153,7 @@ Result<Catalog> Archive::list_uploads_after(Txid txid) const {
   return to_catalog(listed);
 }
 
-Result<RestorePoint> Archive::read_point(const Object& object) const {
+Result<DatabasePoint> Archive::read_point(const Object& object) const {
   std::byte bytes[ltx::kHeaderSize];
   const Result<void> read = store_->read(key(object), 0, bytes);
   const auto header = read.has_value() ? ltx::parse_header(bytes, ltx::Dialect::backup) : read.error();
@@ -161,10 +161,10 @@ Result<RestorePoint> Archive::read_point(const Object& object) const {
   return point_of(object, *header);
 }
 
-Result<RestorePoint> Archive::point_of(const Object& object, const ltx::Header& header) const {
+Result<DatabasePoint> Archive::point_of(const Object& object, const ltx::Header& header) const {
   if (header.min_txid != object.min || header.max_txid != object.max)
     return blame(object, make_error(Errc::corrupt, "its header has other TXIDs than its name"));
-  auto point = RestorePoint::from_header(header);
+  auto point = DatabasePoint::from_header(header);
   if (point.has_error()) return blame(object, point.error());
   return point;
 }
@@ -175,7 +175,7 @@ ltx::Source Archive::source(const Object& object) const {
   };
 }
 
-Result<Object> Archive::write(int level, Txid min, const RestorePoint& point,
+Result<Object> Archive::write(int level, Txid min, const DatabasePoint& point,
                               FunctionRef<Result<void>(ltx::Encoder&)> add_pages) const {
   if (point.origin && point.origin->epoch > Origin::kHighestEpoch)
     return make_error(

@@ -5,8 +5,8 @@
 #include <vector>
 
 #include "backup/archive/catalog.h"
+#include "backup/archive/database_point.h"
 #include "backup/archive/inventory.h"
-#include "backup/archive/restore_point.h"
 #include "backup/store/object_store.h"
 #include "base/function_ref.h"
 #include "storage/ltx/decoder.h"
@@ -48,15 +48,15 @@ class Archive {
   /// The objects of level 0 above `txid`.
   Result<Catalog> list_uploads_after(Txid txid) const;
   /// Reads the object's header. The header is not verified against the file checksum.
-  Result<RestorePoint> read_point(const Object& object) const;
+  Result<DatabasePoint> read_point(const Object& object) const;
   /// Parses a header, and checks that it belongs to `object`.
-  Result<RestorePoint> point_of(const Object& object, const ltx::Header& header) const;
+  Result<DatabasePoint> point_of(const Object& object, const ltx::Header& header) const;
   /// Each read is one request.
   ltx::Source source(const Object& object) const;
 
   /// Creates the object that leads from before `min` to `point`. `add_pages` passes the pages to the encoder.
   /// Errc::exists if the object exists. The result's stored_ms is not set.
-  Result<Object> write(int level, Txid min, const RestorePoint& point,
+  Result<Object> write(int level, Txid min, const DatabasePoint& point,
                        FunctionRef<Result<void>(ltx::Encoder&)> add_pages) const;
   Result<void> remove(const std::vector<Object>& objects) const;
   /// See Catalog::add_thinning_mark().

@@ -182,16 +182,16 @@ Result<void> Maintainer::compact(int level) {
 /// next.
 Result<void> Maintainer::merge_run(int level, const std::vector<Object>& run) {
   // Level 1 keeps the restore points until it is thinned out, so it never merges across its interval.
-  const auto may_merge = [&](const RestorePoint& earlier, const RestorePoint& later) {
+  const auto may_merge = [&](const DatabasePoint& earlier, const DatabasePoint& later) {
     const std::int64_t interval_ms = policy_.compaction_intervals_ms[0];
     return earlier.page_size == later.page_size &&
            (level != 1 || (earlier.kind() == PointKind::change && later.kind() == PointKind::change &&
                            earlier.timestamp_ms / interval_ms == later.timestamp_ms / interval_ms));
   };
   Merge merge(archive_, run.size());
-  std::vector<RestorePoint> points;
+  std::vector<DatabasePoint> points;
   for (std::size_t i = 0; i < run.size() && (level != 1 || run.size() > 1); ++i) {
-    TRY_ASSIGN(const RestorePoint point, merge.add(run[i]));
+    TRY_ASSIGN(const DatabasePoint point, merge.add(run[i]));
     if (i != 0 && !may_merge(points.back(), point)) {
       merge.remove_last();
       break;
@@ -320,7 +320,7 @@ void Maintainer::plan_thinning() {
 /// The number of first objects among `replaced` that must stay, because they lead to a pinned point, to a
 /// deletion, or to the state at a multiple of kThinnedIntervalMs.
 Result<std::size_t> Maintainer::count_needed(const std::vector<Object>& replaced) const {
-  std::vector<RestorePoint> points(replaced.size());
+  std::vector<DatabasePoint> points(replaced.size());
   const Result<void> read = for_each_in_parallel(replaced.size(), [&](std::size_t i) -> Result<void> {
     TRY_ASSIGN(points[i], archive_.read_point(replaced[i]));
     return {};
@@ -362,7 +362,7 @@ Result<void> Maintainer::thin_out() {
   return load_all();
 }
 
-Result<RestorePoint> Maintainer::verify(const std::function<bool()>& cancelled, const FileCheck& check) {
+Result<DatabasePoint> Maintainer::verify(const std::function<bool()>& cancelled, const FileCheck& check) {
   TRY(load_all());
   const auto check_cancelled = [&cancelled](std::uint64_t, std::uint64_t) {
     return cancelled() ? Result<void>(make_error(Errc::cancelled, "the verification was cancelled"))

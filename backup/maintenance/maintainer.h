@@ -28,7 +28,7 @@ class Maintainer {
   /// Restores the latest state, compares it with the recorded checksum, and runs `check`. Errc::corrupt names
   /// damaged objects, and those that have disappeared early. Errc::not_found if there is no backup and never
   /// was.
-  Result<RestorePoint> verify(const std::function<bool()>& cancelled, const FileCheck& check = {});
+  Result<DatabasePoint> verify(const std::function<bool()>& cancelled, const FileCheck& check = {});
 
  private:
   std::vector<std::string> find_missing(const Catalog& listed) const;
@@ -63,8 +63,8 @@ class Maintainer {
   std::size_t forgotten_ = 0;   ///< the number of those objects
   std::int64_t listed_ms_ = 0;  ///< when the whole catalog was last listed
   std::int64_t thinning_due_ms_ = kNever;
-  std::optional<RestorePoint> head_;  ///< nullopt if the catalog is empty or must be listed again
-  std::array<Txid, 4> skipped_{};     ///< by level: the inputs up to here stay as they are
+  std::optional<DatabasePoint> head_;  ///< nullopt if the catalog is empty or must be listed again
+  std::array<Txid, 4> skipped_{};      ///< by level: the inputs up to here stay as they are
 };
 
 }  // namespace sluice::backup

@@ -14,14 +14,14 @@ constexpr std::size_t kLargestWindow = 4u << 20;
 
 }  // namespace
 
-Result<RestorePoint> Merge::add(const Object& object) {
+Result<DatabasePoint> Merge::add(const Object& object) {
   // The first input of a snapshot is the previous snapshot, which is usually by far the largest.
   const std::size_t share = object.min == Txid(1) ? kLargestWindow : kMergeBufferBytes / expected_inputs_;
   ltx::Decoder decoder(archive_.source(object), object.size, ltx::Dialect::backup,
                        std::clamp(share, kSmallestWindow, kLargestWindow));
   if (const Result<void> begun = decoder.begin(); begun.has_error())
     return archive_.blame(object, begun.error());
-  TRY_ASSIGN(const RestorePoint point, archive_.point_of(object, decoder.progress().header));
+  TRY_ASSIGN(const DatabasePoint point, archive_.point_of(object, decoder.progress().header));
   inputs_.push_back({object, point, std::move(decoder)});
   return point;
 }
@@ -33,7 +33,7 @@ Result<void> Merge::advance(Input& input) const {
   return {};
 }
 
-Result<void> Merge::add_pages(const RestorePoint& point, bool is_snapshot, ltx::Encoder& encoder) {
+Result<void> Merge::add_pages(const DatabasePoint& point, bool is_snapshot, ltx::Encoder& encoder) {
   // The lowest page number comes first, and the newest input among equal ones.
   const auto later = [](const Input* a, const Input* b) {
     return a->page->pgno != b->page->pgno ? a->page->pgno > b->page->pgno : a < b;
@@ -69,7 +69,7 @@ Result<void> Merge::add_pages(const RestorePoint& point, bool is_snapshot, ltx::
 }
 
 Result<Object> Merge::write(int level) {
-  RestorePoint point = inputs_.back().point;
+  DatabasePoint point = inputs_.back().point;
   if (point.origin) point.origin->span_ms = point.timestamp_ms - inputs_.front().point.first_change_ms();
   const Txid min = inputs_.front().object.min;
   return archive_.write(level, min, point,

@@ -15,7 +15,7 @@ class Merge {
       : archive_(archive), expected_inputs_(expected_inputs) {}
 
   /// Appends an input and returns its restore point.
-  Result<RestorePoint> add(const Object& object);
+  Result<DatabasePoint> add(const Object& object);
   void remove_last() { inputs_.pop_back(); }
   /// Writes the result to `level`. Inputs with another page size than the last one are superseded. A snapshot
   /// must match its recorded checksum. Call it once, after at least one add().
@@ -24,12 +24,12 @@ class Merge {
  private:
   struct Input {
     Object object;
-    RestorePoint point;
+    DatabasePoint point;
     ltx::Decoder decoder;
     const ltx::Decoder::Page* page = nullptr;  ///< the next one; nullptr at the end
   };
   Result<void> advance(Input& input) const;
-  Result<void> add_pages(const RestorePoint& point, bool is_snapshot, ltx::Encoder& encoder);
+  Result<void> add_pages(const DatabasePoint& point, bool is_snapshot, ltx::Encoder& encoder);
 
   const Archive& archive_;
   const std::size_t expected_inputs_;

@@ -31,7 +31,7 @@ Result<void> CheckedCopy::page(Pgno pgno, ByteView content) {
   return table_.page(pgno, content);
 }
 
-Result<std::string> CheckedCopy::check(const RestorePoint& point,
+Result<std::string> CheckedCopy::check(const DatabasePoint& point,
                                        const std::function<bool()>& cancelled) const {
   if (!check_.run) return std::string();
   if (!file_) return "quick_check has not run, because " + check_.tmp_dir + " has too little free space";

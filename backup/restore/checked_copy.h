@@ -30,7 +30,7 @@ class CheckedCopy final : public PageConsumer {
 
   /// After a successful replay of `point`. Returns the result of FileCheck::run, or why there is no file. The
   /// damage of a database that was only copied in is no error, but a remark.
-  Result<std::string> check(const RestorePoint& point, const std::function<bool()>& cancelled) const;
+  Result<std::string> check(const DatabasePoint& point, const std::function<bool()>& cancelled) const;
 
  private:
   const FileCheck& check_;

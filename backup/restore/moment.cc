@@ -59,7 +59,7 @@ Result<std::int64_t> find_common_moment(ObjectStore& store, const std::vector<st
 }
 
 Result<std::int64_t> find_time_of_files(ObjectStore& store, const Selection& restored) {
-  std::vector<std::pair<std::string, RestorePoint>> points;
+  std::vector<std::pair<std::string, DatabasePoint>> points;
   for (const auto& [name, point] : restored)
     if (point) points.emplace_back(name, *point);
   std::vector<Period> periods(points.size());

@@ -41,7 +41,7 @@ class PartialFile final : public PageConsumer {
   const std::string path_;
   const std::string source_url_;
   std::optional<storage::ImageFile> image_;
-  RestorePoint point_;
+  DatabasePoint point_;
   std::vector<Checksum> checksums_;  ///< as in HashedPages; 0 for a page that has not arrived since begin()
   std::uint64_t snapshot_id_ = 0;
   std::uint64_t saved_offset_ = 0;

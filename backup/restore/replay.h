@@ -40,7 +40,7 @@ struct ReplayOptions {
 };
 
 struct Replayed {
-  RestorePoint point;
+  DatabasePoint point;
   Checksum checksum;
   std::vector<Error> damage;                     ///< corrupt objects that other objects could replace
   std::shared_ptr<const HashedPages> content{};  ///< only from download_latest()
@@ -61,7 +61,7 @@ class ChecksumTable final : public PageConsumer {
   const std::vector<Checksum>& checksums() const { return checksums_; }
 
  private:
-  RestorePoint point_;
+  DatabasePoint point_;
   std::vector<Checksum> checksums_;
 };
 

@@ -35,7 +35,7 @@ Result<RestorePlan> RestorePlanner::plan() {
   }
 }
 
-Result<RestorePoint> RestorePlanner::read_point(const Object& object) {
+Result<DatabasePoint> RestorePlanner::read_point(const Object& object) {
   if (const auto known = points_.find(object); known != points_.end()) return known->second;
   auto point = archive_.read_point(object);
   if (point.has_error()) TRY(report(object, point.error()));
@@ -67,7 +67,7 @@ Result<RestorePlan> RestorePlanner::plan_once() {
   if (planned.objects.empty()) return unreachable(catalog, txid);
   // Litestream 0.5.10 reads a snapshot from the live WAL, so it can include commits after its TXID.
   while (time != nullptr && planned.objects.front().level == kSnapshotLevel) {
-    TRY_ASSIGN(const RestorePoint snapshot, read_point(planned.objects.front()));
+    TRY_ASSIGN(const DatabasePoint snapshot, read_point(planned.objects.front()));
     if (snapshot.timestamp_ms <= time->timestamp_ms) break;
     catalog.remove(planned.objects.front());
     std::vector<Object> without = catalog.plan(txid);
@@ -84,7 +84,7 @@ Result<RestorePlan> RestorePlanner::plan_once() {
 // `point` is the last one up to `wanted_ms` among those that are left. It is the right one only if nothing is
 // missing after it. Every upload is in level 0 or 1 until it is thinned out; the higher levels have fewer
 // points.
-Result<std::int64_t> RestorePlanner::current_until(const Catalog& catalog, const RestorePoint& point,
+Result<std::int64_t> RestorePlanner::current_until(const Catalog& catalog, const DatabasePoint& point,
                                                    std::int64_t wanted_ms) {
   const int highest_level = point.txid < catalog.thinned() ? 2 : 1;
   const auto continues = [highest_level, next = point.txid.next()](const Object& object) {
@@ -98,7 +98,7 @@ Result<std::int64_t> RestorePlanner::current_until(const Catalog& catalog, const
   // Thinning has removed the next point, so that point was not needed for the last multiple of its interval.
   if (next->level == 2 && next->min <= point.txid)
     return std::max(point.timestamp_ms, wanted_ms / kThinnedIntervalMs * kThinnedIntervalMs - 1);
-  TRY_ASSIGN(const RestorePoint later, read_point(*next));
+  TRY_ASSIGN(const DatabasePoint later, read_point(*next));
   return std::max(point.timestamp_ms, later.first_change_ms() - 1);
 }
 
@@ -122,7 +122,7 @@ Result<Txid> RestorePlanner::find_time(const Catalog& catalog, std::int64_t time
     const auto start = std::ranges::lower_bound(points, starts.back().max, {}, &Object::max);
     const auto index = static_cast<std::size_t>(start - points.begin());
     if (index >= high) continue;
-    TRY_ASSIGN(const RestorePoint point, read_point(*start));
+    TRY_ASSIGN(const DatabasePoint point, read_point(*start));
     if (point.timestamp_ms <= timestamp_ms) {
       low = index + 1;
     } else {
@@ -132,7 +132,7 @@ Result<Txid> RestorePlanner::find_time(const Catalog& catalog, std::int64_t time
   }
   while (low < high) {
     const std::size_t middle = low + (high - low) / 2;
-    TRY_ASSIGN(const RestorePoint point, read_point(points[middle]));
+    TRY_ASSIGN(const DatabasePoint point, read_point(points[middle]));
     if (point.timestamp_ms <= timestamp_ms) {
       low = middle + 1;
     } else {

@@ -22,7 +22,7 @@ using Target = std::variant<Latest, AtTime, Txid>;
 inline constexpr std::int64_t kStillCurrent = INT64_MAX;
 
 struct RestorePlan {
-  RestorePoint point;
+  DatabasePoint point;
   /// To apply in order. Objects with another page size than the point's are superseded by later ones.
   std::vector<Object> objects;
   /// For AtTime: the last time at which the point is known to have been the database's state.
@@ -54,16 +54,16 @@ class RestorePlanner {
  private:
   Result<RestorePlan> plan_once();
   Result<Txid> find_time(const Catalog& catalog, std::int64_t timestamp_ms);
-  Result<std::int64_t> current_until(const Catalog& catalog, const RestorePoint& point,
+  Result<std::int64_t> current_until(const Catalog& catalog, const DatabasePoint& point,
                                      std::int64_t wanted_ms);
-  Result<RestorePoint> read_point(const Object& object);
+  Result<DatabasePoint> read_point(const Object& object);
   Error unreachable(const Catalog& catalog, Txid txid) const;
   /// `reached` is the last restorable point, or 0.
   Error damage_after(Txid reached) const;
 
   const Archive archive_;
   Target target_;
-  std::map<Object, RestorePoint> points_;  ///< the headers that have been read
+  std::map<Object, DatabasePoint> points_;  ///< the headers that have been read
   std::vector<Object> corrupt_;
   std::vector<Error> damage_;
   int failures_ = 0;

@@ -27,15 +27,15 @@ using Identities = std::set<DatabaseId>;
 
 struct NamedPoint {
   std::string name;
-  RestorePoint point;
+  DatabasePoint point;
 };
 
-std::optional<DatabaseId> identity_of(const std::optional<RestorePoint>& point) {
+std::optional<DatabaseId> identity_of(const std::optional<DatabasePoint>& point) {
   if (!point || !point->origin || point->is_deletion()) return std::nullopt;
   return point->origin->attributes.identity;
 }
 
-Txid txid_of(const std::optional<RestorePoint>& point) {
+Txid txid_of(const std::optional<DatabasePoint>& point) {
   return point ? point->txid : Txid(0);
 }
 
@@ -52,10 +52,10 @@ Result<Selection> first_pass(ObjectStore& store, const Target& target, const Sco
 }
 
 /// The readable points after `after` and up to `target`, oldest first.
-Result<std::vector<RestorePoint>> points_after(const Archive& archive, Txid after, const Target& target) {
+Result<std::vector<DatabasePoint>> points_after(const Archive& archive, Txid after, const Target& target) {
   const auto* const time = std::get_if<AtTime>(&target);
   TRY_ASSIGN(const Catalog catalog, archive.list());
-  std::vector<RestorePoint> points;
+  std::vector<DatabasePoint> points;
   for (const Object& object : catalog.points()) {
     if (object.max <= after) continue;
     const auto point = archive.read_point(object);
@@ -68,10 +68,11 @@ Result<std::vector<RestorePoint>> points_after(const Archive& archive, Txid afte
 }
 
 /// The points that follow the selected ones, by name. Adds new names to `selection`.
-Result<std::map<std::string, std::vector<RestorePoint>>> next_pass(ObjectStore& store, const Target& target,
-                                                                   const Scope& scope, Selection& selection) {
+Result<std::map<std::string, std::vector<DatabasePoint>>> next_pass(ObjectStore& store, const Target& target,
+                                                                    const Scope& scope,
+                                                                    Selection& selection) {
   TRY_ASSIGN(const auto names, find_databases(store, scope));
-  std::map<std::string, std::vector<RestorePoint>> later;
+  std::map<std::string, std::vector<DatabasePoint>> later;
   for (const std::string& name : names) {
     selection[name];
     later[name];
@@ -86,20 +87,20 @@ Result<std::map<std::string, std::vector<RestorePoint>>> next_pass(ObjectStore& 
 
 /// Advances `selection` to the earliest of the `later` points of each database that it lacks, if that is in
 /// `wanted` or `wanted` is nullopt. Returns the databases that it has displaced or skipped, and lacks now.
-Identities advance(Selection& selection, const std::map<std::string, std::vector<RestorePoint>>& later,
+Identities advance(Selection& selection, const std::map<std::string, std::vector<DatabasePoint>>& later,
                    const std::optional<Identities>& wanted) {
   std::multiset<DatabaseId> selected;
   for (const auto& [name, point] : selection)
     if (const auto identity = identity_of(point)) selected.insert(*identity);
   std::vector<NamedPoint> candidates;
   for (const auto& [name, points] : later)
-    for (const RestorePoint& point : points) candidates.push_back({name, point});
+    for (const DatabasePoint& point : points) candidates.push_back({name, point});
   std::ranges::stable_sort(candidates, {}, [](const NamedPoint& one) { return one.point.timestamp_ms; });
 
   Identities displaced;
   for (const auto& [name, point] : candidates) {
     const auto identity = identity_of(point);
-    std::optional<RestorePoint>& current = selection.at(name);
+    std::optional<DatabasePoint>& current = selection.at(name);
     if (!identity || selected.contains(*identity) || (wanted && !wanted->contains(*identity)) ||
         point.txid <= txid_of(current))
       continue;
@@ -107,7 +108,7 @@ Identities advance(Selection& selection, const std::map<std::string, std::vector
       selected.erase(selected.find(*previous));
       displaced.insert(*previous);
     }
-    for (const RestorePoint& skipped : later.at(name))
+    for (const DatabasePoint& skipped : later.at(name))
       if (skipped.txid > txid_of(current) && skipped.txid < point.txid && identity_of(skipped))
         displaced.insert(*identity_of(skipped));
     current = point;
@@ -140,7 +141,7 @@ Result<Selection> select_points(ObjectStore& store, const Target& target, const 
                                     "earlier time as --timestamp");
 }
 
-bool is_same_database(const RestorePoint& one, const RestorePoint& other) {
+bool is_same_database(const DatabasePoint& one, const DatabasePoint& other) {
   return !one.is_deletion() && !other.is_deletion() && identity_of(one) == identity_of(other);
 }
 

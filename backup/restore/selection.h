@@ -9,7 +9,7 @@
 namespace sluice::backup {
 
 /// The restore point of each name in the store; nullopt if RestorePlanner::plan() finds none.
-using Selection = std::map<std::string, std::optional<RestorePoint>>;
+using Selection = std::map<std::string, std::optional<DatabasePoint>>;
 
 /// The part of a backup that a restore covers.
 struct Scope {
@@ -35,6 +35,6 @@ Result<std::vector<std::string>> find_databases(ObjectStore& store, const Scope&
 Result<Selection> select_points(ObjectStore& store, const Target& target, const Scope& scope = {});
 
 /// True if both points have content, and it belongs to the same database.
-bool is_same_database(const RestorePoint& one, const RestorePoint& other);
+bool is_same_database(const DatabasePoint& one, const DatabasePoint& other);
 
 }  // namespace sluice::backup

@@ -1,6 +1,6 @@
 #pragma once
 
-#include "backup/archive/restore_point.h"
+#include "backup/archive/database_point.h"
 #include "backup/archive/tree.h"
 #include "storage/store.h"
 

@@ -224,7 +224,7 @@ std::optional<Txid> Uploader::find_in_log(Checksum checksum) const {
 }
 
 // A node that was restored from the backup knows none of the backup's epochs, and its TXIDs start again.
-storage::Relation Uploader::relation_to(const RestorePoint& point) const {
+storage::Relation Uploader::relation_to(const DatabasePoint& point) const {
   const storage::Lineage& own = context_.lineage;
   if (!point.origin || point.origin->epoch < own.epochs.front().number) return storage::Relation::foreign;
   const Origin& origin = *point.origin;
@@ -232,7 +232,7 @@ storage::Relation Uploader::relation_to(const RestorePoint& point) const {
                           {origin.lineage(), origin.epoch, origin.log_txid});
 }
 
-Result<bool> Uploader::check_may_continue(const RestorePoint& point, Checksum checksum) const {
+Result<bool> Uploader::check_may_continue(const DatabasePoint& point, Checksum checksum) const {
   using storage::Relation;
   const storage::Lineage& own = context_.lineage;
   const Relation relation = relation_to(point);
@@ -264,7 +264,7 @@ Result<bool> Uploader::check_may_continue(const RestorePoint& point, Checksum ch
   return refuse_other_history(point, relation);
 }
 
-Error Uploader::refuse_other_history(const RestorePoint& point, storage::Relation relation) const {
+Error Uploader::refuse_other_history(const DatabasePoint& point, storage::Relation relation) const {
   const char* const cause = relation != storage::Relation::foreign ? "has commits that this node lacks"
                             : point.origin
                                 ? "was last written by another node or cluster, and has other content"
@@ -309,7 +309,7 @@ Result<void> Uploader::refuse_unrestorable() const {
 // Objects never change, so a pinned point without pages repeats the head. Compaction then cannot merge the
 // head with the next upload, which undoes its commits.
 Result<void> Uploader::keep_head() {
-  RestorePoint kept = *head_->point;
+  DatabasePoint kept = *head_->point;
   if (kept.kind() == PointKind::change) {
     kept.txid = kept.txid.next();
     kept.origin->kind = PointKind::pinned;
@@ -318,12 +318,12 @@ Result<void> Uploader::keep_head() {
     TRY(append(kept, PageSpool(context_.collector.tmp_dir)));
     head_->uploaded.reset();
   }
-  return context_.report_kept(database_->name(), kept);
+  return context_.report_discarded(database_->name(), kept);
 }
 
 std::optional<DatabaseState> Uploader::logged_head() const {
   if (!head_->point || !head_->point->origin) return std::nullopt;
-  const RestorePoint& point = *head_->point;
+  const DatabasePoint& point = *head_->point;
   // The point's own TXID does not apply after a recovery, or after change sets that leave a deleted database
   // empty, which get no restore point.
   const Pos pos{head_->uploaded.value_or(point.origin->log_txid),
@@ -375,7 +375,7 @@ Result<void> Uploader::upload_next(Txid committed, const Attributes& attributes,
   // objects of a deleted database may be expiring.
   const bool starts_over =
       state->commit != 0 && (head_->point->is_deletion() || state->page_size != head_->point->page_size);
-  const RestorePoint point =
+  const DatabasePoint point =
       state->commit == 0
           ? deletion_point(*state)
           : next_point(*state, attributes, state->pos.txid >= committed ? last_kind : PointKind::change);
@@ -389,7 +389,7 @@ Result<void> Uploader::upload_next(Txid committed, const Attributes& attributes,
 
 /// Spools the pages that differ from the head's, which takes a download of the backup.
 Result<DatabaseState> Uploader::read_difference(PageSpool& spool) {
-  const RestorePoint& point = *head_->point;
+  const DatabasePoint& point = *head_->point;
   const DatabaseState now = database_->state();
   const bool is_other_database = is_first_after_rename(now.pos.txid) &&
                                  (!point.origin || point.origin->attributes.identity != now.identity);
@@ -414,7 +414,7 @@ Result<void> Uploader::upload_snapshot(const Attributes& attributes, PointKind k
     if (!head_->point) head_->uploaded = state.pos.txid;
     return {};
   }
-  const RestorePoint point = next_point(state, attributes, kind);
+  const DatabasePoint point = next_point(state, attributes, kind);
   PageSpool changes(context_.collector.tmp_dir);
   const auto logged = logged_head();
   const auto reached =
@@ -461,8 +461,8 @@ std::int64_t Uploader::first_change_ms(const DatabaseState& state) const {
   return behind_since_ms_.value_or(INT64_MAX);  // the log no longer has that commit
 }
 
-RestorePoint Uploader::next_point(const DatabaseState& state, const Attributes& attributes,
-                                  PointKind kind) const {
+DatabasePoint Uploader::next_point(const DatabaseState& state, const Attributes& attributes,
+                                   PointKind kind) const {
   // Compaction must not move the target of a rename to a later time than the deletion of its source.
   if (kind == PointKind::change && is_first_after_rename(state.pos.txid)) kind = PointKind::pinned;
   // I15: see is_head_confirmed().
@@ -477,8 +477,8 @@ RestorePoint Uploader::next_point(const DatabaseState& state, const Attributes& 
 }
 
 /// A deletion repeats the previous point's content.
-RestorePoint Uploader::deletion_point(const DatabaseState& state) const {
-  const RestorePoint& previous = *head_->point;
+DatabasePoint Uploader::deletion_point(const DatabaseState& state) const {
+  const DatabasePoint& previous = *head_->point;
   const Attributes attributes = previous.origin ? previous.origin->attributes : Attributes{0, 0, 0600};
   const DatabaseState repeated{{state.pos.txid, head_->checksum},
                                state.epoch,
@@ -489,7 +489,7 @@ RestorePoint Uploader::deletion_point(const DatabaseState& state) const {
   return next_point(repeated, attributes, PointKind::deletion);
 }
 
-Result<void> Uploader::write(int level, Txid min, const RestorePoint& point, const PageSpool& spool) const {
+Result<void> Uploader::write(int level, Txid min, const DatabasePoint& point, const PageSpool& spool) const {
   const auto written =
       archive_.write(level, min, point, [&spool](ltx::Encoder& encoder) { return spool.write_to(encoder); });
   // The maintainer may have merged the same snapshot.
@@ -498,7 +498,7 @@ Result<void> Uploader::write(int level, Txid min, const RestorePoint& point, con
 }
 
 // I17. A copy of the files can end after a rename that was recorded during the copy.
-Result<void> Uploader::append_state(const RestorePoint& point, const PageSpool& spool) {
+Result<void> Uploader::append_state(const DatabasePoint& point, const PageSpool& spool) {
   held_by_ = first_unreleased(point.origin->log_txid);
   if (held_by_) return make_error(Errc::busy, "it was renamed during the upload");
   TRY_ASSIGN(const bool has_sent_files, context_.upload_files());
@@ -508,7 +508,7 @@ Result<void> Uploader::append_state(const RestorePoint& point, const PageSpool& 
   return append(point, spool);
 }
 
-Result<void> Uploader::append(const RestorePoint& point, const PageSpool& spool) {
+Result<void> Uploader::append(const DatabasePoint& point, const PageSpool& spool) {
   TRY_ASSIGN(const bool confirmed, is_head_confirmed());
   if (!confirmed) return continued_elsewhere(archive_);
   const MonotonicTime began = context_.clock.now();

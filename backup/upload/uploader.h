@@ -21,7 +21,7 @@ struct UploadContext {
   PageCollector::Options collector;
   /// Receives a pinned point whose commits the cluster has lost. After an error, the upload fails and a later
   /// one reports the point again.
-  std::function<Result<void>(const std::string& database, const RestorePoint&)> report_kept;
+  std::function<Result<void>(const std::string& database, const DatabasePoint&)> report_discarded;
   /// True if a primary of the lineage has recovered the database with this content from a backup.
   std::function<Result<bool>(const std::string& database, Checksum)> was_recovered = [](const auto&, auto) {
     return false;
@@ -90,19 +90,19 @@ class Uploader {
     return has_sent_files_ ? context_.policy.interval_with_files_ms() : context_.policy.upload_interval_ms;
   }
   /// The latest restore point, as of the last upload().
-  std::optional<RestorePoint> head() const { return head_ ? head_->point : std::nullopt; }
+  std::optional<DatabasePoint> head() const { return head_ ? head_->point : std::nullopt; }
   /// The last TXID of the change log that is known to be in the backup.
   Txid uploaded() const { return head_ && head_->uploaded ? *head_->uploaded : Txid(0); }
 
  private:
   /// The end of the backup, which this node is allowed to continue.
   struct Head {
-    Txid txid;                          ///< 0 if the backup is empty
-    std::optional<RestorePoint> point;  ///< at `txid`; nullopt if there is none that can be restored
-    Checksum checksum;                  ///< of the point's pages
-    std::optional<Txid> uploaded;       ///< the local TXID that has the point's content, if one is known
-    MonotonicTime confirmed;            ///< when it was last seen to be the end
-    Txid listed = txid;                 ///< lower than `txid` if the store has lost the last objects
+    Txid txid;                           ///< 0 if the backup is empty
+    std::optional<DatabasePoint> point;  ///< at `txid`; nullopt if there is none that can be restored
+    Checksum checksum;                   ///< of the point's pages
+    std::optional<Txid> uploaded;        ///< the local TXID that has the point's content, if one is known
+    MonotonicTime confirmed;             ///< when it was last seen to be the end
+    Txid listed = txid;                  ///< lower than `txid` if the store has lost the last objects
   };
 
   /// The page checksums of a restore point.
@@ -113,10 +113,10 @@ class Uploader {
   };
 
   Result<void> load_head(bool take_over);
-  storage::Relation relation_to(const RestorePoint& point) const;
+  storage::Relation relation_to(const DatabasePoint& point) const;
   /// Returns true if the point has commits that an election has discarded.
-  Result<bool> check_may_continue(const RestorePoint& point, Checksum checksum) const;
-  Error refuse_other_history(const RestorePoint& point, storage::Relation relation) const;
+  Result<bool> check_may_continue(const DatabasePoint& point, Checksum checksum) const;
+  Error refuse_other_history(const DatabasePoint& point, storage::Relation relation) const;
   std::string describe_own_commits() const;
   Result<void> refuse_unrestorable() const;
   /// The TXID at which the change log has the content with this checksum, if it has.
@@ -143,12 +143,12 @@ class Uploader {
   Attributes attributes_of(const DatabaseState& state, const Attributes& current) const;
   std::int64_t point_time(const DatabaseState& state) const;
   std::int64_t first_change_ms(const DatabaseState& state) const;
-  RestorePoint deletion_point(const DatabaseState& state) const;
-  RestorePoint next_point(const DatabaseState& state, const Attributes& attributes, PointKind kind) const;
-  Result<void> write(int level, Txid min, const RestorePoint& point, const PageSpool& spool) const;
+  DatabasePoint deletion_point(const DatabaseState& state) const;
+  DatabasePoint next_point(const DatabaseState& state, const Attributes& attributes, PointKind kind) const;
+  Result<void> write(int level, Txid min, const DatabasePoint& point, const PageSpool& spool) const;
   /// Appends a state of the local database. Fails and sets held_by_ if a rename forbids that.
-  Result<void> append_state(const RestorePoint& point, const PageSpool& spool);
-  Result<void> append(const RestorePoint& point, const PageSpool& spool);
+  Result<void> append_state(const DatabasePoint& point, const PageSpool& spool);
+  Result<void> append(const DatabasePoint& point, const PageSpool& spool);
 
   const UploadContext& context_;
   const Archive archive_;

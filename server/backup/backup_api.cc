@@ -10,7 +10,7 @@ namespace sluice::server {
 namespace {
 
 boost::json::object outcome_json(const std::string& url, const std::string& name,
-                                 const Result<backup::RestorePoint>& outcome) {
+                                 const Result<backup::DatabasePoint>& outcome) {
   boost::json::object out{{"url", clean_utf8(url)}, {"name", clean_utf8(name)}};
   if (outcome.has_error()) {
     out["error"] = clean_utf8(outcome.error().message);

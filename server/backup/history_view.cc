@@ -196,7 +196,7 @@ Result<fuse::HistoryEntry> HistoryView::find_database(backup::ObjectStore& store
   if (plan.has_error() && (plan.error().code == Errc::position || plan.error().code == backup::kExpired))
     return make_error(Errc::not_found, plan.error().message);
   TRY(plan);
-  const backup::RestorePoint point = plan->point;
+  const backup::DatabasePoint point = plan->point;
   if (point.is_deletion()) return make_error(Errc::not_found, path + " had been deleted");
   // Litestream records no owner, and the present owner of the name may be another one.
   const backup::Attributes attributes =

@@ -97,9 +97,9 @@ std::vector<std::string> NodeBackup::excluded() const {
   return names;
 }
 
-Result<backup::RestorePoint> NodeBackup::replay_past(const std::string& name, std::int64_t time_ms,
-                                                     backup::PageConsumer& consumer,
-                                                     const std::function<bool()>& cancelled) const {
+Result<backup::DatabasePoint> NodeBackup::replay_past(const std::string& name, std::int64_t time_ms,
+                                                      backup::PageConsumer& consumer,
+                                                      const std::function<bool()>& cancelled) const {
   if (!is_configured() || config_.policy.excluded.matches(name))
     return make_error(Errc::unsupported, "only a backup has past states, and " + name +
                                              " has none; see --backup and --backup-exclude");

@@ -41,9 +41,9 @@ class NodeBackup {
   Result<std::unique_ptr<backup::ObjectStore>> open_followed() const { return open_store(*config_.follow); }
   /// Replays the last restore point of `name` up to `time_ms`, from the first store that has one. Uploads the
   /// pending commits first.
-  Result<backup::RestorePoint> replay_past(const std::string& name, std::int64_t time_ms,
-                                           backup::PageConsumer& consumer,
-                                           const std::function<bool()>& cancelled) const;
+  Result<backup::DatabasePoint> replay_past(const std::string& name, std::int64_t time_ms,
+                                            backup::PageConsumer& consumer,
+                                            const std::function<bool()>& cancelled) const;
 
   /// The databases that --backup-exclude matches.
   std::vector<std::string> excluded() const;

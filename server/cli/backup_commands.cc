@@ -36,8 +36,8 @@ struct PointRange {
   backup::Object first;
   backup::Object last;
   std::size_t points = 1;
-  backup::RestorePoint from{};
-  backup::RestorePoint to{};
+  backup::DatabasePoint from{};
+  backup::DatabasePoint to{};
 };
 
 std::vector<PointRange> point_ranges(const backup::Catalog& catalog, bool one_per_point) {

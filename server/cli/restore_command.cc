@@ -501,10 +501,10 @@ class RestoreRun {
 
   /// Writes `name` below `directory`, or with --in-place replaces the live database `name`. Returns the
   /// point.
-  Result<backup::RestorePoint> restore_one(const backup::Archive& archive, const std::string& directory,
-                                           const std::string& name,
-                                           std::optional<backup::RestorePoint> selected, IfDeleted if_deleted,
-                                           const backup::Modification& modified = {}) {
+  Result<backup::DatabasePoint> restore_one(const backup::Archive& archive, const std::string& directory,
+                                            const std::string& name,
+                                            std::optional<backup::DatabasePoint> selected,
+                                            IfDeleted if_deleted, const backup::Modification& modified = {}) {
     if (!selected) {
       TRY_ASSIGN(const backup::RestorePlan plan, backup::RestorePlanner(archive, options_.target).plan());
       selected = plan.point;
@@ -533,7 +533,7 @@ class RestoreRun {
 
   /// Downloads the requested point, or `selected` if that point is a deletion or another database. The
   /// requested point comes first, because compaction can remove a recent point during a long download.
-  Result<backup::Replayed> download(const backup::Archive& archive, const backup::RestorePoint& selected,
+  Result<backup::Replayed> download(const backup::Archive& archive, const backup::DatabasePoint& selected,
                                     backup::PartialFile& file) const {
     backup::ReplayOptions exact = options_;
     exact.target = selected.txid;
@@ -585,8 +585,8 @@ class RestoreRun {
                           failure);
   }
 
-  Result<backup::RestorePoint> rewind(const backup::Archive& archive, const std::string& name,
-                                      const backup::RestorePoint& selected) {
+  Result<backup::DatabasePoint> rewind(const backup::Archive& archive, const std::string& name,
+                                       const backup::DatabasePoint& selected) {
     TRY_ASSIGN(const std::string tmp_dir, canonical_path(std::filesystem::temp_directory_path()));
     TRY_ASSIGN(const TempFile temporary, TempFile::create(tmp_dir, "sluice-restore-"));
     backup::PartialFile file(real_file_system(), temporary.path(), archive.url());

@@ -247,7 +247,7 @@ void add_backup_problems(ProblemList& list, const backup::BackupStatus& backup) 
   list.add_each(
       backup.kept, Severity::warning, "restore points have changes that the cluster lacks",
       "inspect them with `sluice restore --timestamp TIME` before the backup's retention removes them",
-      [&](const backup::KeptPoint& point) {
+      [&](const backup::DiscardedPoint& point) {
         return fmt::format(
             "the backup of {} at {} has changes that the cluster lost in a failover, in "
             "the restore point {}",

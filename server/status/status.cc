@@ -229,7 +229,7 @@ static json::object backup_json(const backup::BackupStatus& b) {
   for (const auto& [name, error] : b.failing)
     failing.push_back(json::object{{"name", clean_utf8(name)}, {"error", clean_utf8(error)}});
   json::array kept;
-  for (const backup::KeptPoint& point : b.kept)
+  for (const backup::DiscardedPoint& point : b.kept)
     kept.push_back(json::object{{"name", clean_utf8(point.database)}, {"time", time(point.timestamp_ms)}});
   return {{"url", clean_utf8(b.url)},
           {"lag_ms", b.lag_ms},

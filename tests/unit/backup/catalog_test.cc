@@ -121,7 +121,7 @@ TEST_F(BackupTest, RestoreAvoidsASnapshotThatLitestreamTookAfterTheRequestedTime
   const Image first = changed({}, 4, 1);
   const Image second = changed(first, 4, 2);
   const auto write = [this](int level, unsigned min, unsigned max, std::int64_t time_ms, const Image& image) {
-    const RestorePoint point{Txid(max), time_ms, image.page_size, image.pages(), std::nullopt};
+    const DatabasePoint point{Txid(max), time_ms, image.page_size, image.pages(), std::nullopt};
     const auto add_pages = [&image](ltx::Encoder& encoder) -> Result<void> {
       for (std::uint32_t i = 0; i < image.pages(); ++i)
         TRY(encoder.add_page(Pgno(i + 1),

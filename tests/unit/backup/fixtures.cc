@@ -165,7 +165,7 @@ void TestNode::lead(Epoch epoch, storage::EpochStart start) {
       *renames_,
       clock_,
       {store_->tmp_dir(), [] { return false; }, policy_.compaction_intervals_ms[0], epoch > Epoch(1)},
-      [this](const std::string&, const RestorePoint& point) {
+      [this](const std::string&, const DatabasePoint& point) {
         kept_.push_back(point);
         return Result<void>();
       }});

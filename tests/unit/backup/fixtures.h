@@ -133,7 +133,7 @@ class TestNode final : public storage::PageSource {
   const storage::Lineage& lineage() const { return lineage_; }
   storage::Database& database() { return *database_; }
   /// The points that the uploader has reported as kept.
-  const std::vector<RestorePoint>& kept() const { return kept_; }
+  const std::vector<DatabasePoint>& kept() const { return kept_; }
   Maintainer& maintainer() { return *maintainer_; }
   Result<void> read_page(Pgno pgno, ByteSpan out) override;
 
@@ -149,7 +149,7 @@ class TestNode final : public storage::PageSource {
   Image image_;
   storage::Lineage lineage_;
   std::optional<RenameIndex> renames_;
-  std::vector<RestorePoint> kept_;
+  std::vector<DatabasePoint> kept_;
   std::optional<UploadContext> context_;
   std::optional<Uploader> uploader_;
   std::optional<Maintainer> maintainer_;

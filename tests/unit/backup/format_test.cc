@@ -1,7 +1,7 @@
 // The bytes of a backup's objects (docs/internals/formats.md), and the times and URLs that users type.
 #include <gmock/gmock.h>
 
-#include "backup/archive/restore_point.h"
+#include "backup/archive/database_point.h"
 #include "backup/store/location.h"
 #include "base/timestamp.h"
 #include "storage/ltx/decoder.h"
@@ -18,7 +18,7 @@ std::string hex(ByteView bytes) {
   return text;
 }
 
-Bytes encode(const RestorePoint& point, const std::vector<Bytes>& pages) {
+Bytes encode(const DatabasePoint& point, const std::vector<Bytes>& pages) {
   Bytes image;
   ltx::Encoder encoder;
   const auto sink = [&image](ByteView bytes) {
@@ -54,7 +54,7 @@ TEST(BackupFormat, HeaderHasTheDocumentedLayout) {
             "0a8a"
             "00000022"
             "8000000000000044");
-  const ltx::Header change = RestorePoint{Txid(5), 0x66, 512, 1, origin}.to_header(Txid(5));
+  const ltx::Header change = DatabasePoint{Txid(5), 0x66, 512, 1, origin}.to_header(Txid(5));
   EXPECT_EQ(hex(ByteView(change.reserved).first(4)), "03000055");
   EXPECT_EQ(hex(ByteView(image).subspan(100, 13)),
             "00000001"
@@ -70,8 +70,8 @@ TEST(BackupFormat, SpanThatIsTooLongForTheHeaderCoversAllEarlierTimes) {
   const auto first_change_after_storing = [](std::int64_t span_ms) {
     Origin origin{1, Epoch(1), 1, Txid(9), Checksum(0x8000000000000044), {}};
     origin.span_ms = span_ms;
-    const ltx::Header header = RestorePoint{Txid(5), kNowMs, 512, 1, origin}.to_header(Txid(5));
-    return RestorePoint::from_header(header).value().first_change_ms();
+    const ltx::Header header = DatabasePoint{Txid(5), kNowMs, 512, 1, origin}.to_header(Txid(5));
+    return DatabasePoint::from_header(header).value().first_change_ms();
   };
   EXPECT_EQ(first_change_after_storing(4 * kHourMs), kNowMs - 4 * kHourMs);
   EXPECT_EQ(first_change_after_storing(5 * kHourMs), 0);

@@ -44,7 +44,7 @@ class BackupRename : public ::testing::Test {
                                    *renames_,
                                    clock_,
                                    {local_->tmp_dir(), [this] { return on_copy(); }, 30'000, false},
-                                   [](const std::string&, const RestorePoint&) { return Result<void>(); }});
+                                   [](const std::string&, const DatabasePoint&) { return Result<void>(); }});
     remote_.before_write = [this](const std::string& key) -> Result<void> {
       const std::string name = key.substr(0, key.rfind('/', key.rfind('/') - 1));
       MutexLock lock(mutex_);
@@ -214,7 +214,7 @@ TEST_F(BackupRename, UploadDuringARenameHasThePermissionsOfItsDatabase) {
   local_->manifest().apply(update);
   sync({"a.db"});
   const Archive archive(remote_, "a.db");
-  const RestorePoint first = archive.read_point(archive.list().value().points().front()).value();
+  const DatabasePoint first = archive.read_point(archive.list().value().points().front()).value();
   ASSERT_FALSE(first.is_deletion());
   EXPECT_EQ(first.origin->attributes.uid, 7u);
   EXPECT_EQ(first.origin->attributes.mode, 0640u);

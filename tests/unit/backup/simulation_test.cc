@@ -151,7 +151,7 @@ class Simulation {
     if (primaries_.size() > 3) primaries_.erase(primaries_.begin());
   }
 
-  void expect_committed(const RestorePoint& point, const Image& image) {
+  void expect_committed(const DatabasePoint& point, const Image& image) {
     EXPECT_NE(std::ranges::find(committed_, image), committed_.end())
         << "TXID " << point.txid.value() << " never existed";
     // The numbers start again after a deleted database has expired.

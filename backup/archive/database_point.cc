@@ -1,4 +1,4 @@
-#include "backup/archive/restore_point.h"
+#include "backup/archive/database_point.h"
 
 #include <algorithm>
 
@@ -33,8 +33,8 @@ std::uint16_t header_hash(ltx::Header header) {
 
 }  // namespace
 
-Result<RestorePoint> RestorePoint::from_header(const ltx::Header& header) {
-  RestorePoint point{header.max_txid, header.timestamp_ms, header.page_size, header.commit, std::nullopt};
+Result<DatabasePoint> DatabasePoint::from_header(const ltx::Header& header) {
+  DatabasePoint point{header.max_txid, header.timestamp_ms, header.page_size, header.commit, std::nullopt};
   if (all_zero(header.reserved)) return point;
   const std::byte* const reserved = header.reserved.data();
   if (load_be<std::uint16_t>(reserved + kHashAt) != header_hash(header))
@@ -60,7 +60,7 @@ Result<RestorePoint> RestorePoint::from_header(const ltx::Header& header) {
 }
 
 // Litestream 0.5.10 cannot restore an object that has LTX's own database checksums.
-ltx::Header RestorePoint::to_header(Txid min_txid) const {
+ltx::Header DatabasePoint::to_header(Txid min_txid) const {
   ltx::Header header;
   header.flags = ltx::kFlagNoChecksum;
   header.page_size = page_size;

@@ -1,4 +1,4 @@
-#include "backup/archive/kept_points.h"
+#include "backup/archive/discarded_points.h"
 
 #include "base/parallel.h"
 #include "storage/lineage.h"
@@ -15,16 +15,16 @@ std::string kept_directory() {
 
 }  // namespace
 
-Result<void> add_kept_point(ObjectStore& store, const KeptPoint& point) {
+Result<void> add_discarded_point(ObjectStore& store, const DiscardedPoint& point) {
   const std::string key = kept_directory() + to_hex(static_cast<std::uint64_t>(point.timestamp_ms)) + "-" +
                           to_hex(storage::log_key(point.database).value());
   const Result<void> written = store.put(key, as_bytes(point.database), point.timestamp_ms, IfExists::fail);
   return written.has_error() && written.error().code == Errc::exists ? Result<void>() : written;
 }
 
-Result<std::vector<KeptPoint>> read_kept_points(ObjectStore& store, std::int64_t oldest_ms) {
+Result<std::vector<DiscardedPoint>> read_discarded_points(ObjectStore& store, std::int64_t oldest_ms) {
   TRY_ASSIGN(const auto objects, store.list(kept_directory(), ""));
-  std::vector<KeptPoint> points(objects.size());
+  std::vector<DiscardedPoint> points(objects.size());
   TRY(for_each_in_parallel(objects.size(), [&](std::size_t i) -> Result<void> {
     const ObjectInfo& object = objects[i];
     const auto time = parse_hex(std::string_view(object.key).substr(kept_directory().size(), kHexDigits));
@@ -35,7 +35,7 @@ Result<std::vector<KeptPoint>> read_kept_points(ObjectStore& store, std::int64_t
     points[i] = {std::string(as_text(name)), static_cast<std::int64_t>(*time), object.stored_ms};
     return {};
   }));
-  std::erase_if(points, [](const KeptPoint& point) { return point.database.empty(); });
+  std::erase_if(points, [](const DiscardedPoint& point) { return point.database.empty(); });
   return points;
 }
 

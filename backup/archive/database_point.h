@@ -42,7 +42,7 @@ struct Origin {
   storage::Lineage lineage() const { return {cluster, {{epoch, epoch_id}}}; }
 };
 
-struct RestorePoint {
+struct DatabasePoint {
   Txid txid;  ///< in the backup's own sequence, which has one number for each upload
   std::int64_t timestamp_ms = 0;
   std::uint32_t page_size = 0;
@@ -50,7 +50,7 @@ struct RestorePoint {
   std::optional<Origin> origin;  ///< nullopt if Litestream wrote the object
 
   /// Errc::corrupt if the header is damaged. Errc::unsupported if a later version of Sluice wrote it.
-  static Result<RestorePoint> from_header(const ltx::Header& header);
+  static Result<DatabasePoint> from_header(const ltx::Header& header);
   /// The header of an object that leads from before `min_txid` to this point.
   ltx::Header to_header(Txid min_txid) const;
 

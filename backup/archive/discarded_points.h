@@ -11,15 +11,15 @@
 namespace sluice::backup {
 
 /// A restore point with commits that the cluster lost in a failover.
-struct KeptPoint {
+struct DiscardedPoint {
   std::string database;
   std::int64_t timestamp_ms = 0;  ///< of the point
   std::int64_t found_ms = 0;      ///< when a primary noticed the loss
 };
 
 /// Adds `point` to the list. Adding it again has no effect.
-Result<void> add_kept_point(ObjectStore& store, const KeptPoint& point);
+Result<void> add_discarded_point(ObjectStore& store, const DiscardedPoint& point);
 /// Returns the list, and removes the entries that the store received before `oldest_ms`.
-Result<std::vector<KeptPoint>> read_kept_points(ObjectStore& store, std::int64_t oldest_ms);
+Result<std::vector<DiscardedPoint>> read_discarded_points(ObjectStore& store, std::int64_t oldest_ms);
 
 }  // namespace sluice::backup
