@@ -15,13 +15,12 @@ namespace {
 using std::chrono::milliseconds;
 
 constexpr std::size_t kMaintenanceThreads = 2;
-constexpr std::size_t kChoreThreads = 9;  ///< one for each chore, so that none delays another
+constexpr std::size_t kChoreThreads = 11;  ///< one for each chore, so that none delays another
 constexpr auto kPrepareRetry = milliseconds(500);
 constexpr auto kChoreRetry = std::chrono::seconds(5);
 /// Leaves time for the new snapshot before maintenance meets the same damage again.
 constexpr auto kRepairPause = std::chrono::minutes(1);
 constexpr unsigned kQuickRetries = 4;
-constexpr auto kClockCheckInterval = std::chrono::seconds(5);
 /// From the beginning of a new backup until its first verification.
 constexpr std::int64_t kEarlyVerifyMs = 5 * Policy::kMinute;
 /// Until then, the record of the last verification has this text, followed by the time of that beginning.
@@ -44,7 +43,7 @@ Result<DatabasePoint> repeat_point(const Archive& archive, DatabasePoint previou
   previous.txid = previous.txid.next();
   previous.timestamp_ms = time_ms;
   previous.origin->kind = kind;
-  previous.origin->span_ms = 0;
+  previous.origin->has_former_format = false;
   TRY(archive.write(0, previous.txid, previous, [](ltx::Encoder&) { return Result<void>(); }));
   return previous;
 }
@@ -65,28 +64,36 @@ Destination::Destination(storage::Store& local, std::unique_ptr<ObjectStore> rem
       }),
       is_ephemeral_(options.check_lease != nullptr),
       on_overlap_(options.on_overlap),
+      capture_(options.capture),
       context_{
           policy_,
           *lineage_,
           renames_,
           local.clock(),
-          {local.tmp_dir(), [this] { return cancelled_.load(); }, policy_.compaction_intervals_ms[0],
-           options.has_quorum_commits},
+          {local.tmp_dir(), [this] { return cancelled_.load(); }, options.has_quorum_commits},
           [this](const std::string& name, const DatabasePoint& point) {
             return report_discarded(name, point);
           },
           [this](const std::string& name, Checksum checksum) { return was_recovered(name, checksum); },
-          [this] { return upload_required_files(); },
+          [this](const std::string& name, Txid txid) { return await_files_of(name, txid); },
           waiters_.get(),
-          [this](const std::string& name) { return heartbeats_.stored_end(name); },
+          [this](const std::string& name) {
+            return std::max(heartbeats_.stored_end(name), history_.highest_version(name));
+          },
           options.is_fenced_by_lease,
           [this](const std::string& name, std::int64_t time_ms) { return stop_if_overlap(name, time_ms); }},
       board_(remote_->url(), local.clock()),
-      uploads_(local, *remote_, context_, board_,
-               {[this] { return prepare(); }, [this](const std::string& name) { uploaded(name); }}),
+      uploads_(local, *remote_, context_, recorder_, board_,
+               {[this] { return prepare(); }, [this](const std::string& name) { uploaded(name); },
+                [this](const std::string& name) { changed(name); }}),
       maintenance_("backup-merge", kMaintenanceThreads, [this](const std::string& name) { maintain(name); }),
       chores_("backup-chores", kChoreThreads,
-              [this](const std::string& key) { run_chore(static_cast<Chore>(key.front())); }) {}
+              [this](const std::string& key) { run_chore(static_cast<Chore>(key.front())); }) {
+  for (const auto& [name, error] : local_.damaged()) recorder_.note_unknown(name);
+  for (const DeferredDatabase& database :
+       value_or(read_deferred(local_), {}, "the node has refused to start then"))
+    recorder_.note_unknown(database.name);
+}
 
 // The jobs of each scheduler call the other schedulers.
 Destination::~Destination() {
@@ -98,8 +105,9 @@ Destination::~Destination() {
 
 void Destination::start() {
   CHECK(lineage_->current() != nullptr);
-  for (const auto& database : local_.list()) schedule_upload(database->name(), Duration::zero());
-  for (const Chore chore : {Chore::save_tree, Chore::find_absent, Chore::verify, Chore::watch_clock})
+  for (const auto& database : local_.list()) changed(database->name());
+  for (const std::string& name : initial_databases_) uploads_.request(name, {});
+  for (const Chore chore : {Chore::save_tree, Chore::find_absent, Chore::verify})
     schedule(chore, Duration::zero());
   schedule(Chore::heartbeat, milliseconds(policy_.upload_interval_ms));
 }
@@ -112,20 +120,19 @@ void Destination::cancel() {
   remote_->cancel();
 }
 
-// The first commit of a new database often only sets its journal mode, so the first upload waits a moment for
-// the schema. Otherwise a restore to a time in the next 30 seconds could give a database without tables.
+// An excluded database counts as uploaded at every TXID, because a rename of it waits for its source too.
 void Destination::changed(const std::string& name) {
-  schedule_upload(name, waiters_ != nullptr ? Duration::zero() : short_delay());
+  if (policy_.excluded.matches(name)) {
+    if (waiters_ != nullptr) waiters_->uploaded(name, Txid(UINT64_MAX));
+    return;
+  }
+  uploads_.changed(name);
+  recorder_.changed(name);
+  schedule_cut(Duration::zero());
 }
 
 Duration Destination::short_delay() const {
   return milliseconds(std::min(policy_.upload_interval_ms, Policy().upload_interval_ms));
-}
-
-// An excluded database counts as uploaded at every TXID, because a rename of it waits for its source too.
-void Destination::schedule_upload(const std::string& name, Duration first_delay) {
-  if (!policy_.excluded.matches(name)) return uploads_.changed(name, first_delay);
-  if (waiters_ != nullptr) waiters_->uploaded(name, Txid(UINT64_MAX));
 }
 
 void Destination::hurry(const std::string& name) {
@@ -134,7 +141,9 @@ void Destination::hurry(const std::string& name) {
 
 void Destination::manifest_changed() {
   tree_.changed();
-  schedule(Chore::save_tree, waiters_ != nullptr ? Duration::zero() : tree_delay());
+  recorder_.manifest_changed();
+  if (waiters_ != nullptr) schedule(Chore::save_tree, Duration::zero());
+  schedule_cut(milliseconds(policy_.upload_interval_ms));  // the steps of one save share an upload
 }
 
 Duration Destination::tree_delay() const {
@@ -149,16 +158,33 @@ BackupStatus Destination::status() const {
       since_ms != 0 && local_.manifest().file_count() != 0)
     status.lag_ms = std::max(status.lag_ms, local_.clock().wall_ms() - since_ms);
   status.requests = remote_->requests();
-  status.restorable_from_ms = tree_maintainer_.oldest_ms();
-  if (status.restorable_from_ms != 0 && policy_.retention_ms != 0)
-    status.restorable_from_ms =
-        std::max(status.restorable_from_ms, local_.clock().wall_ms() - policy_.retention_ms);
+  if (const auto progress = tree_.progress()) {
+    // The store's client holds the last parts of a pack in memory while it sends them.
+    constexpr std::uint64_t kUnsentBytes = 32u << 20;
+    status.bytes_left = std::min(progress->bytes, progress->bytes_left + kUnsentBytes);
+    const auto elapsed_ms =
+        std::chrono::duration_cast<milliseconds>(monotonic_now() - progress->began).count();
+    if (const std::uint64_t sent = progress->bytes - status.bytes_left; sent != 0)
+      status.time_left_ms =
+          static_cast<std::int64_t>(static_cast<double>(elapsed_ms) * static_cast<double>(status.bytes_left) /
+                                    static_cast<double>(sent));
+  }
+  {
+    MutexLock lock(offer_mutex_);
+    status.restorable_from_ms = offer_.restorable_from_ms;
+    status.named_points.insert(status.named_points.end(), offer_.named_points.begin(),
+                               offer_.named_points.end());
+    status.kept_points = offer_.kept_points;
+    status.stored_bytes = offer_.stored_bytes;
+    status.lost_points = offer_.lost_points;
+    status.points_beyond_settings = offer_.points_beyond_settings;
+  }
   const std::int64_t oldest_ms = oldest_report_ms();
   std::erase_if(status.kept, [oldest_ms](const DiscardedPoint& point) { return point.found_ms < oldest_ms; });
   return status;
 }
 
-Result<void> Destination::read_named_points() {
+Result<void> Destination::read_copied_points() {
   TRY_ASSIGN(auto points, list_named_points(*remote_));
   board_.set_named_points(std::move(points));
   return {};
@@ -166,7 +192,7 @@ Result<void> Destination::read_named_points() {
 
 std::int64_t Destination::oldest_report_ms() const {
   return local_.clock().wall_ms() -
-         (policy_.retention_ms == 0 ? kKeptReportMs : std::min(policy_.retention_ms, kKeptReportMs));
+         (policy_.retention_ms() == 0 ? kKeptReportMs : std::min(policy_.retention_ms(), kKeptReportMs));
 }
 
 Result<void> Destination::report_discarded(const std::string& name, const DatabasePoint& point) {
@@ -259,7 +285,10 @@ Result<void> Destination::prepare() {
   MutexLock lock(prepare_mutex_);
   if (prepared_.has_value() || monotonic_now() < prepare_again_) return prepared_;
   prepared_ = remote_->prepare_for_writing();
-  if (prepared_.has_value()) prepared_ = heartbeats_.begin(initial_databases_);
+  const Result<bool> has_objects =
+      prepared_.has_value() ? heartbeats_.begin(initial_databases_) : prepared_.error();
+  prepared_ = has_objects.has_value() ? history_.load(*has_objects) : has_objects.error();
+  if (prepared_.has_value()) history_saved();
   prepare_again_ = deadline_in(kPrepareRetry);
   return prepared_;
 }
@@ -272,6 +301,13 @@ Destination::Outcomes Destination::sync(const std::string& name, const UploadReq
   const auto shows_outage = [](const auto& outcome) {
     return outcome.second.has_error() && is_outage(outcome.second.error());
   };
+  if (name.empty() &&
+      std::ranges::all_of(outcomes, [](const auto& outcome) { return outcome.second.has_value(); })) {
+    const Result<std::int64_t> time_ms = store_point(request, cancelled);
+    for (auto& [one, outcome] : outcomes)
+      if (time_ms.has_value() && !outcome->is_deletion()) outcome->timestamp_ms = *time_ms;
+    if (time_ms.has_error()) outcomes.insert_or_assign("", time_ms.error());
+  }
   // From now on, a restore notices it if these uploads vanish. They are in the store even if this fails.
   if (std::ranges::none_of(outcomes, shows_outage) && !cancelled())
     ignore_error(write_heartbeat(HeartbeatWriter::When::if_inventory_changed),
@@ -362,6 +398,9 @@ Destination::Outcomes Destination::upload_now(const std::string& name, const Upl
   upload_new_databases();
   if (!name.empty() || outage) return outcomes;
   Result<void> saved = prepare();
+  // This wait can be cancelled, unlike an upload on this thread.
+  if (saved.has_value()) saved = await_files(local_.manifest().end(), Patience::until_done, cancelled);
+  if (saved.has_value() || !is_outage(saved.error())) saved = prepare();
   if (saved.has_value()) saved = save_tree(request, &outcomes);
   // The first upload of the tree waits for every database, and a recovery or a client may just have added
   // one.
@@ -382,7 +421,11 @@ Destination::Outcomes Destination::upload_now(const std::string& name, const Upl
 
 Destination::Maintained& Destination::maintained(const std::string& name) {
   MutexLock lock(maintained_mutex_);
-  return maintained_.try_emplace(name, Archive(*remote_, name), policy_, local_.clock()).first->second;
+  const auto find_needs = [this, name](const DatabasePoint& head) {
+    return needs_of(name, head.is_deletion() ? head.txid.value() : 0);
+  };
+  return maintained_.try_emplace(name, Archive(*remote_, name), policy_, local_.clock(), find_needs)
+      .first->second;
 }
 
 void Destination::schedule_maintenance(const std::string& name, std::int64_t wall_ms) {
@@ -420,6 +463,7 @@ void Destination::maintain(const std::string& name) {
   board_.report(StatusBoard::Work::maintenance, name,
                 due_ms.has_value() || is_damaged ? Result<void>() : due_ms.error());
   entry.failures = due_ms.has_value() ? 0 : entry.failures + 1;
+  if (due_ms.has_value() && entry.maintainer.known_objects() == 0) history_.forget(name);
   if (due_ms.has_value()) return schedule_maintenance(name, *due_ms);
   if (is_damaged) repair(name, due_ms.error());
   // Back off after repeated errors, such as a missing right to delete, because each attempt lists the backup.
@@ -437,29 +481,89 @@ void Destination::repair(const std::string& name, const Error& damage) {
   ignore_error(save_tree({.check = true}, nullptr), "the next upload tries again");
 }
 
-// `uploaded` is the point at which sync() has found the backup to have this node's content.
+// `uploaded` is the point at which sync() has found the backup to have this node's content. Adds what it
+// reads to Reading::done.
 Result<DatabasePoint> Destination::verify_one(const std::string& name, const DatabasePoint& uploaded,
-                                              const Cancelled& cancelled) {
-  if (cancelled()) return make_error(Errc::cancelled, "the verification was cancelled");
+                                              Reading& reading) {
+  if (reading.cancelled()) return make_error(Errc::cancelled, "the verification was cancelled");
   if (name.empty()) {
-    const Result<void> verified = tree_.verify(cancelled);
-    if (verified.has_value()) return uploaded;
-    if (is_object_damage(verified.error())) {
-      board_.report_damage("", verified.error());
+    // A pack with a CRC can be checked without the other parts of its files.
+    const auto reads = [&reading](const PackId& pack) {
+      return reading.stored_since_ms == 0 || (!pack.has_crc() && reading.includes(pack.key(), 0));
+    };
+    const auto read = tree_.verify(reads, reading.cancelled);
+    if (read.has_error() && is_object_damage(read.error())) {
+      board_.report_damage("", read.error());
       schedule(Chore::save_tree, Duration::zero());
     }
-    return verified.error();
+    TRY(read);
+    for (const PackId& pack : *read) reading.done.insert(pack.key());
+    return uploaded;
   }
   Maintained& entry = maintained(name);
   MutexLock lock(entry.mutex);
-  const auto restored = entry.maintainer.verify(cancelled, file_check_);
+  const Archive archive(*remote_, name);
+  const auto plan = entry.maintainer.plan_latest();
+  const bool is_due = plan.has_error() || plan->empty() ||
+                      reading.includes(archive.key(plan->front()), plan->front().stored_ms);
+  if (!is_due) return uploaded;
+  const auto restored =
+      plan.has_value() ? entry.maintainer.verify(reading.cancelled, file_check_) : plan.error();
   if (restored.has_error() && is_object_damage(restored.error())) repair(name, restored.error());
   TRY(restored);
+  for (const Object& object : *plan) reading.done.insert(archive.key(object));
   if (is_or_continues(*restored, uploaded)) return restored;
   return make_error(Errc::position, "another node has changed the backup during the verification");
 }
 
-Destination::Outcomes Destination::verify(const std::string& name, const Cancelled& cancelled) {
+/// Records which restore points are lost, and adds an error to `outcomes` if some have not been lost before.
+void Destination::verify_points(const std::string& name, const Reading& reading, Outcomes& outcomes) {
+  const auto fail = [&outcomes](const std::string& one, const Error& error) {
+    if (const auto own = outcomes.find(one); own == outcomes.end() || own->second.has_value())
+      outcomes.insert_or_assign(one, error);
+  };
+  const std::int64_t began_ms = local_.clock().wall_ms();
+  const std::optional<std::string> only = name.empty() ? std::nullopt : std::optional(name);
+  const auto current = [this] {
+    History copy;
+    history_.inspect([&copy](const History& history) { copy = history; });
+    return Result<History>(std::move(copy));
+  };
+  const Result<Findings> findings = check_history(*remote_, current, only, reading);
+  if (findings.has_error()) return fail(name, findings.error());
+  std::vector<RestorePoint> lost;
+  Versions latest;
+  const Result<void> saved = edit_history([&](History& history) {
+    lost = mark_lost_points(history, *findings, only);
+    if (!history.points.empty()) latest = history.versions_at(history.points.back());
+    if (only) return Result<void>();
+    ++history.verifications;
+    history.verification_began_ms = began_ms;
+    history.stored_bytes = findings->stored_bytes;
+    return Result<void>();
+  });
+  if (saved.has_error()) return fail(name, saved.error());
+  for (const auto& [one, finding] : findings->lost) {
+    if (!lost.empty()) fail(one, with_context(describe_lost_points(lost), finding.second));
+    const bool has_failed_before = outcomes.contains(one) && outcomes.at(one).has_error() && lost.empty();
+    if (latest[one].state != Version::State::lost || has_failed_before) continue;
+    if (one.empty())
+      ignore_error(tree_.check_store(findings->damaged_objects), "the next verification tries again");
+    one.empty() ? schedule(Chore::save_tree, Duration::zero())
+                : void(uploads_.request(one, {.snapshot = true}));
+  }
+  if (only) return;
+  std::vector<NamedPoint> copies = board_.status().named_points;
+  for (NamedPoint& copy : copies) {
+    const Result<void> checked = check_copied_point(*remote_, copy, reading);
+    if (checked.has_error() && !copy.is_lost)
+      fail("", with_context("the named point " + copy.name, checked.error()));
+    copy.is_lost = copy.is_lost || (checked.has_error() && is_object_damage(checked.error()));
+  }
+  board_.set_named_points(std::move(copies));
+}
+
+Destination::Outcomes Destination::verify(const std::string& name, const Cancelled& cancelled, Depth depth) {
   Outcomes outcomes = sync(name, {.check = true}, cancelled);
   if (policy_.excluded.matches(name)) return outcomes;
   if (!name.empty() && is_absent(name)) {
@@ -467,9 +571,23 @@ Destination::Outcomes Destination::verify(const std::string& name, const Cancell
     if (absent.has_value()) outcomes.merge(*absent);
     if (absent.has_error()) outcomes.insert_or_assign(name, absent.error());
   }
+  // After a failed upload, the backup may be another node's.
+  const bool is_own = std::ranges::none_of(outcomes, [](const auto& outcome) {
+    return outcome.second.has_error() &&
+           (is_outage(outcome.second.error()) || outcome.second.error().code == Errc::position);
+  });
+  Reading reading{.cancelled = cancelled};
+  history_.inspect([&](const History& history) {
+    reading.turn = history.verifications;
+    if (depth == Depth::daily && history.verifications != 0)
+      reading.stored_since_ms =
+          std::min(history.verification_began_ms, local_.clock().wall_ms()) - Policy::kMinute;
+  });
+  for (auto& [one, outcome] : outcomes)
+    if (outcome.has_value() && !outcome->is_deletion()) outcome = verify_one(one, *outcome, reading);
+  if (is_own) verify_points(name, reading, outcomes);
   bool has_failed = false;
-  for (auto& [one, outcome] : outcomes) {
-    if (outcome.has_value() && !outcome->is_deletion()) outcome = verify_one(one, *outcome, cancelled);
+  for (const auto& [one, outcome] : outcomes) {
     board_.report(StatusBoard::Work::verification, one,
                   outcome.has_value() ? Result<void>() : outcome.error());
     has_failed = has_failed || (outcome.has_error() && outcome.error().code != Errc::cancelled);
@@ -494,18 +612,6 @@ Destination::Outcomes Destination::verify(const std::string& name, const Cancell
 
 void Destination::schedule(Chore chore, Duration delay) {
   chores_.schedule(std::string(1, static_cast<char>(chore)), deadline_in(delay));
-}
-
-// An idle database has no upload that would notice the correction of the clock (is_in_future()).
-void Destination::watch_clock() {
-  const std::int64_t now_ms = local_.clock().wall_ms();
-  const bool has_fallen = is_in_future(latest_seen_ms_, now_ms);
-  latest_seen_ms_ = has_fallen ? now_ms : std::max(latest_seen_ms_.load(), now_ms);
-  if (has_fallen) {
-    for (const std::string& name : names_of("")) uploads_.changed(name);
-    schedule(Chore::save_tree, Duration::zero());
-  }
-  schedule(Chore::watch_clock, kClockCheckInterval);
 }
 
 // A failed heartbeat loses no data, and the followers report it.
@@ -543,11 +649,21 @@ void Destination::note_end(const std::string& name, std::optional<std::uint64_t>
 
 void Destination::run_chore(Chore chore) {
   if (chore == Chore::heartbeat) return beat();
-  if (chore == Chore::watch_clock) return watch_clock();
+  if (chore == Chore::make_cut) return make_cut();
+  if (chore == Chore::save_points)
+    return history_.has_unsaved_points() ? schedule(Chore::save_history, Duration::zero()) : void();
+  if (chore == Chore::capture) {
+    ++captures_begun_;
+    capture_();
+    ++captures_ended_;
+    return;
+  }
   // Expiry skips prepare(), whose probe fails on a full store.
   Result<void> done = chore == Chore::expire_tree ? Result<void>() : prepare();
+  if (done.has_error() && chore == Chore::save_tree) note_tree_outcome(done);
   if (done.has_value())
     done = chore == Chore::save_tree       ? save_tree({}, nullptr)
+           : chore == Chore::save_history  ? save_history()
            : chore == Chore::compact_tree  ? compact_tree()
            : chore == Chore::expire_tree   ? expire_tree()
            : chore == Chore::find_absent   ? find_absent()
@@ -555,7 +671,11 @@ void Destination::run_chore(Chore chore) {
            : chore == Chore::watch_writers ? watch_writers()
                                            : verify_if_due();
   board_.report(chore == Chore::save_tree ? StatusBoard::Work::upload : StatusBoard::Work::maintenance,
-                chore == Chore::compact_tree ? kTreeDirectory : "", done);
+                chore == Chore::compact_tree   ? kTreeDirectory
+                : chore == Chore::save_history ? kInternalDirectory + "history/"
+                                               : "",
+                done);
+
   if (done.has_error() && chore == Chore::save_tree && waiters_ != nullptr && is_outage(done.error()))
     return schedule(chore, retry_delay(done.error(), 0));
   if (done.has_error())
@@ -590,24 +710,33 @@ Result<void> Destination::await_attributes() {
   return {};
 }
 
-/// Also schedules the databases whose owner or mode has changed. Adds the latest point to `outcomes`, if set.
+/// Schedules the databases whose owner or mode has changed. Returns the end of the manifest that it has read.
+storage::Manifest::Cursor Destination::note_entries() {
+  MutexLock lock(tree_upload_mutex_);
+  if (manifest_cursor_ == 0) {  // this saves a copy of every entry
+    manifest_cursor_ = local_.manifest().end();
+    for (const std::string& name : names_of("")) note_entry(name, local_.manifest().find(name).type);
+  }
+  if (const auto update = local_.manifest().read(manifest_cursor_))
+    for (const auto& [path, entry] : update->entries) note_entry(path, entry.type);
+  return manifest_cursor_;
+}
+
+/// Adds the latest point to `outcomes`, if set.
 Result<void> Destination::save_tree(const UploadRequest& request, Outcomes* outcomes) {
-  storage::Manifest::Cursor end = 0;
-  {
-    MutexLock lock(tree_upload_mutex_);
-    if (const auto update = local_.manifest().read(manifest_cursor_)) {
-      for (const auto& [path, entry] : update->entries) note_entry(path, entry.type);
-    }
-    end = manifest_cursor_;
-  }
-  const bool is_routine = outcomes == nullptr && !request.check && !request.take_over;
-  if (const MonotonicTime due = files_due_; is_routine && monotonic_now() < due) {
-    schedule(Chore::save_tree, due - monotonic_now());
-    return tree_.skipped();
-  }
+  const storage::Manifest::Cursor end = note_entries();
+  // With waiters, most uploads of files come between two cuts.
+  const bool makes_cut = outcomes != nullptr || waiters_ == nullptr || monotonic_now() >= next_cut_.load();
+  const auto read_in_cut = [this](FunctionRef<storage::Manifest::Cursor()> read) { cut(read); };
+  if (makes_cut) capture_recent_commits();
   // A node whose databases are refused must not replace the tree of the node that owns them.
-  const auto head = tree_.upload(
-      request, uploads_.owns_backup() ? TreeUploader::Adoption::allowed : TreeUploader::Adoption::deferred);
+  const bool may_adopt = may_adopt_tree_ || uploads_.owns_backup();
+  is_tree_idle_ = false;
+  const auto head =
+      tree_.upload(request, may_adopt ? TreeUploader::Adoption::allowed : TreeUploader::Adoption::deferred,
+                   makes_cut ? TreeUploader::AroundRead(read_in_cut) : nullptr);
+  is_tree_idle_ = head.has_value();
+  note_tree_outcome(head.has_value() ? Result<void>() : head.error());
   const bool has_files = local_.manifest().file_count() != 0;
   if (head.has_error() && head.error().code == Errc::busy) {
     schedule(Chore::save_tree, tree_delay());
@@ -627,14 +756,56 @@ Result<void> Destination::save_tree(const UploadRequest& request, Outcomes* outc
   return tree_.skipped();
 }
 
-/// See UploadContext::upload_files.
-Result<bool> Destination::upload_required_files() {
-  if (tree_.has_required_files() && !tree_.is_ahead_of_clock()) return false;
-  TRY(tree_.upload({}, TreeUploader::Adoption::allowed));
-  if (waiters_ == nullptr)
-    files_due_ = deadline_in(milliseconds(policy_.interval_with_files_ms()) + short_delay());
-  files_uploaded();
-  return true;
+/// Wakes await_files().
+void Destination::note_tree_outcome(const Result<void>& outcome) {
+  MutexLock lock(tree_outcome_mutex_);
+  tree_outcome_ = outcome;
+  if (outcome.has_error()) ++tree_failures_;
+  tree_saved_.notify_all();
+}
+
+/// See UploadContext::await_files. A commit that waits for the backup always waits for its files too.
+Result<void> Destination::await_files_of(const std::string& name, Txid txid) {
+  const storage::Manifest::Cursor end =
+      std::min(local_.manifest().files_end(), recorder_.manifest_end_at(name, txid));
+  if (tree_.uploaded_end() >= end) return {};
+  if (context_.is_awaited(name)) {
+    TRY(tree_.upload({}, TreeUploader::Adoption::allowed));
+    files_uploaded();
+    return {};
+  }
+  may_adopt_tree_ = true;
+  for (;;) {
+    const Result<void> done = await_files(end, Patience::for_small_upload, [] { return false; });
+    if (done.has_value() || done.error().code != Errc::busy) return done;
+  }
+}
+
+/// Waits until the backup has the manifest up to `end`. If a large upload outlasts the `patience`, it records
+/// in the store that commits go ahead of their files, and returns.
+Result<void> Destination::await_files(storage::Manifest::Cursor end, Patience patience,
+                                      const Cancelled& cancelled) {
+  constexpr auto kSmallUpload = std::chrono::seconds(2);
+  constexpr auto kPoll = milliseconds(100);
+  const auto is_overdue = [&] {
+    const auto progress = patience == Patience::for_small_upload ? tree_.progress() : std::nullopt;
+    return progress && monotonic_now() - progress->began > kSmallUpload;
+  };
+  {
+    MutexLock lock(tree_outcome_mutex_);
+    const std::uint64_t failures = tree_failures_;
+    while (tree_.uploaded_end() < end && !is_overdue()) {
+      if (cancelled_ || cancelled()) return make_error(Errc::cancelled, "the upload has not finished");
+      if (tree_failures_ != failures && tree_outcome_.has_error()) return tree_outcome_;
+      if (read_end_ < end || tree_outcome_.has_error()) schedule(Chore::save_tree, Duration::zero());
+      tree_saved_.wait_until(tree_outcome_mutex_, deadline_in(kPoll));
+    }
+  }
+  if (tree_.uploaded_end() >= end) return {};
+  for (auto known = ahead_of_files_.load();
+       known < end && !ahead_of_files_.compare_exchange_weak(known, end);) {
+  }
+  return history_.let_commits_go_ahead();
 }
 
 void Destination::files_uploaded() {
@@ -654,11 +825,8 @@ Result<void> Destination::compact_tree() {
 
 void Destination::schedule_tree_expiry() {
   if (!has_expired_tree_) return schedule(Chore::expire_tree, short_delay());  // as for the databases
-  if (policy_.retention_ms == 0) return;
-  schedule(
-      Chore::expire_tree,
-      milliseconds(
-          std::min({policy_.retention_ms / 4, policy_.snapshot_interval_ms / 4, 60 * Policy::kMinute}) + 1));
+  schedule(Chore::expire_tree,
+           milliseconds(std::min(policy_.snapshot_interval_ms / 4 + 1, progress_interval_ms())));
 }
 
 Result<void> Destination::expire_tree() {
@@ -674,7 +842,7 @@ Result<void> Destination::expire_tree() {
 Result<void> Destination::find_absent() {
   TRY_ASSIGN(const auto kept, read_discarded_points(*remote_, oldest_report_ms()));
   for (const DiscardedPoint& point : kept) board_.report_discarded(point);
-  TRY(read_named_points());
+  TRY(read_copied_points());
   TRY_ASSIGN(const auto names,
              find_archives(*remote_, [this](const std::string& name) { return !is_absent(name); }));
   TRY_ASSIGN(const Outcomes outcomes, delete_lost(names, false));
@@ -762,7 +930,7 @@ Result<std::optional<DatabasePoint>> Destination::delete_if_lost(const std::stri
   if (read.has_error()) return nothing;
   DatabasePoint head = *read;
   if (head.is_deletion()) {
-    if (policy_.retention_ms != 0) schedule_maintenance(name, now_ms);
+    schedule_maintenance(name, now_ms);
     return nothing;
   }
 
@@ -810,7 +978,8 @@ Result<void> Destination::verify_again() {
   ++verify_retries_;
   std::vector<std::string> names = board_.failing(StatusBoard::Work::verification);
   if (!names.empty() && names.front().empty()) names.resize(1);  // which verifies everything
-  for (const std::string& name : names) verify(name, [this] { return cancelled_.load(); });
+  for (const std::string& name : names)
+    verify(name, [this] { return cancelled_.load(); }, name.empty() ? Depth::daily : Depth::complete);
   if (board_.failing(StatusBoard::Work::verification).empty()) verify_retries_ = 0;
   return {};
 }
@@ -842,7 +1011,7 @@ Result<void> Destination::verify_if_due() {
                                   ? verified_ms + policy_.verify_interval_ms
                                   : recorded_ms + std::min(policy_.verify_interval_ms, kEarlyVerifyMs);
   if (due_ms <= now_ms) {
-    for (const auto& [name, outcome] : verify("", [this] { return cancelled_.load(); }))
+    for (const auto& [name, outcome] : verify("", [this] { return cancelled_.load(); }, Depth::daily))
       if (outcome.has_error() && outcome.error().code != Errc::cancelled)
         LOG_WARN("{}: its backup is not verified: {}", name, outcome.error().message);
   }

@@ -7,8 +7,10 @@
 #include <string>
 
 #include "backup/archive/recovered_states.h"
+#include "backup/maintenance/history_keeper.h"
 #include "backup/maintenance/maintainer.h"
 #include "backup/maintenance/tree_maintainer.h"
+#include "backup/maintenance/verification.h"
 #include "backup/upload/heartbeat_writer.h"
 #include "backup/upload/tree_uploader.h"
 #include "backup/upload_queue.h"
@@ -36,6 +38,8 @@ class Destination {
     /// If set, it is called when another server has continued a backup that this node has recovered. The
     /// destination then also watches for that. Does not block.
     std::function<void()> on_overlap{};
+    /// If set, it logs the commits that capture has not seen yet, so that a restore point has them. Blocks.
+    std::function<void()> capture{};
   };
 
   /// `local` outlives it, and its node is the primary of the current epoch.
@@ -54,11 +58,24 @@ class Destination {
   /// Uploads the commits of `name` now, or of all databases if it is empty, and waits. Gives up at the first
   /// error that shows the store to be unavailable. A check of all databases includes those that only the
   /// store has; if it cannot list them, the empty name has the error. Whatever this node has but does not
-  /// replicate is an error too, because the backup lacks it (I14).
+  /// replicate is an error too, because the backup lacks it (I14). For all databases, it also stores a
+  /// restore point, whose time the outcomes then have.
   Outcomes sync(const std::string& name, const UploadRequest& request, const Cancelled& cancelled);
-  /// Checks that a restore of `name`, or of everything, gives this node's data. A failure stays in the status
-  /// until a repetition succeeds. Damage is followed by a new snapshot.
-  Outcomes verify(const std::string& name, const Cancelled& cancelled);
+  enum class Depth {
+    complete,  ///< reads every object
+    daily,     ///< reads the new objects and a part of the others
+  };
+  /// Checks that a restore of `name`, or of everything, gives this node's data, and that no restore point is
+  /// lost. A failure stays in the status until a repetition succeeds. Damage is followed by a new snapshot.
+  Outcomes verify(const std::string& name, const Cancelled& cancelled, Depth depth = Depth::complete);
+
+  /// Gives the last restore point's state a name. Errc::exists if that is taken. Call sync() first. Blocks.
+  Result<void> add_named_point(const std::string& name);
+  /// Returns false if there is no such point. Blocks.
+  Result<bool> remove_named_point(const std::string& name);
+  /// Returns the points that a retention as short as this node's settings removes. Unless `is_dry_run`, it
+  /// stores that retention. Blocks.
+  Result<std::vector<RestorePoint>> shorten_retention(bool is_dry_run);
 
   /// True once the store has the databases and files with which the term began.
   bool has_uploaded_initial_data() const {
@@ -72,13 +89,11 @@ class Destination {
   /// Ends all work without waiting for it.
   void cancel();
   BackupStatus status() const;
-  /// Brings BackupStatus::named_points up to date. Blocks.
-  Result<void> read_named_points();
 
  private:
   struct Maintained {
-    Maintained(Archive archive, const Policy& policy, Clock& clock)
-        : maintainer(std::move(archive), policy, clock) {}
+    Maintained(Archive archive, const Policy& policy, Clock& clock, Maintainer::FindNeeds find_needs)
+        : maintainer(std::move(archive), policy, clock, std::move(find_needs)) {}
     Mutex mutex{"Destination.maintainer"};  ///< held during requests
     Maintainer maintainer GUARDED_BY(mutex);
     unsigned failures GUARDED_BY(mutex) = 0;
@@ -86,13 +101,16 @@ class Destination {
   };
   /// The work on the store as a whole.
   enum class Chore {
+    capture,
+    make_cut,
+    save_points,  ///< starts save_history, unless a sync has stored the new points meanwhile
+    save_history,
     save_tree,
     compact_tree,
     expire_tree,
     find_absent,
     verify,
     verify_again,
-    watch_clock,
     watch_writers,
     heartbeat
   };
@@ -118,7 +136,20 @@ class Destination {
   void maintain(const std::string& name);
   void repair(const std::string& name, const Error& damage);
   void schedule(Chore chore, Duration delay);
-  void watch_clock();
+  void schedule_cut(Duration delay);
+  void capture_recent_commits();
+  void make_cut();
+  void cut(std::optional<FunctionRef<storage::Manifest::Cursor()>> read_files);
+  void add_point(std::int64_t time_ms, const Versions& all);
+  Result<std::int64_t> store_point(const UploadRequest& request, const Cancelled& cancelled);
+  bool has_own_uploads() const;
+  Result<void> save_history();
+  Result<void> edit_history(FunctionRef<Result<void>(History&)> edit);
+  Result<void> note_saved(Result<void> saved);
+  void history_saved();
+  std::int64_t progress_interval_ms() const;
+  Needs needs_of(const std::string& name, std::uint64_t deletion);
+  Result<void> read_copied_points();
   void beat();
   Result<void> write_heartbeat(HeartbeatWriter::When when);
   HeartbeatWriter::Ends ends() const;
@@ -127,11 +158,15 @@ class Destination {
   void run_chore(Chore chore);
   Result<void> save_tree(const UploadRequest& request, Outcomes* outcomes) EXCLUDES(tree_upload_mutex_);
   void note_entry(const std::string& path, storage::EntryType type) REQUIRES(tree_upload_mutex_);
+  storage::Manifest::Cursor note_entries() EXCLUDES(tree_upload_mutex_);
+  void note_tree_outcome(const Result<void>& outcome) EXCLUDES(tree_outcome_mutex_);
   Result<void> await_attributes() EXCLUDES(tree_upload_mutex_);
   Duration tree_delay() const;
   Duration short_delay() const;
-  void schedule_upload(const std::string& name, Duration first_delay);
-  Result<bool> upload_required_files();
+  Result<void> await_files_of(const std::string& name, Txid txid);
+  enum class Patience { until_done, for_small_upload };
+  Result<void> await_files(storage::Manifest::Cursor end, Patience patience, const Cancelled& cancelled)
+      EXCLUDES(tree_outcome_mutex_);
   void files_uploaded();
   Result<void> compact_tree();
   Result<void> expire_tree();
@@ -142,8 +177,8 @@ class Destination {
   bool has_uploaded_initial_databases() const;
   Result<Outcomes> delete_lost(const std::vector<std::string>& names, bool take_over) EXCLUDES(absent_mutex_);
   Result<std::optional<DatabasePoint>> delete_if_lost(const std::string& name, bool take_over);
-  Result<DatabasePoint> verify_one(const std::string& name, const DatabasePoint& uploaded,
-                                   const Cancelled& cancelled);
+  Result<DatabasePoint> verify_one(const std::string& name, const DatabasePoint& uploaded, Reading& reading);
+  void verify_points(const std::string& name, const Reading& reading, Outcomes& outcomes);
   Result<void> verify_again();
   Result<void> verify_if_due();
 
@@ -155,6 +190,7 @@ class Destination {
   const std::function<Result<void>()> check_lease_;
   const bool is_ephemeral_;
   const std::function<void()> on_overlap_;
+  const std::function<void()> capture_;
   const std::shared_ptr<const storage::Lineage> lineage_ = local_.epochs().lineage();
   std::atomic<bool> cancelled_{false};
   const RenameIndex renames_{local_};
@@ -176,17 +212,39 @@ class Destination {
   std::atomic<bool> has_expired_tree_{false};  ///< at least once in this term
   std::atomic<unsigned> absent_retries_{0};
   std::atomic<unsigned> verify_retries_{0};
-  std::atomic<std::int64_t> latest_seen_ms_{0};  ///< by watch_clock()
+
+  HistoryKeeper history_{*remote_, policy_, local_.clock(), *lineage_,
+                         [this] { return tree_.uploaded_end() < ahead_of_files_; }};
+  PointRecorder recorder_{local_, context_,
+                          [this](std::int64_t time_ms, const Versions& all) { add_point(time_ms, all); }};
+  std::atomic<std::uint64_t> captures_begun_{0};
+  std::atomic<std::uint64_t> captures_ended_{0};
+  std::atomic<MonotonicTime> next_cut_{};      ///< the earliest time for it
+  std::atomic<MonotonicTime> next_history_{};  ///< the earliest time at which new points are stored
+  std::atomic<storage::Manifest::Cursor> ahead_of_files_{
+      1};  ///< uploaded commits may need the manifest up to here
+  mutable Mutex offer_mutex_{"Destination.offer"};
+  BackupStatus offer_ GUARDED_BY(offer_mutex_);  ///< the part that follows from the History
+  /// By name, Needs::oldest and the number of earlier versions, when its maintenance was last scheduled for
+  /// them.
+  std::map<std::string, std::pair<std::uint64_t, std::size_t>> expired_ GUARDED_BY(offer_mutex_);
+
+  Mutex tree_outcome_mutex_{"Destination.tree_outcome"};
+  CondVar tree_saved_;
+  std::uint64_t tree_failures_ GUARDED_BY(tree_outcome_mutex_) = 0;
+  Result<void> tree_outcome_ GUARDED_BY(tree_outcome_mutex_);
+  std::atomic<bool> is_tree_idle_{false};  ///< its last upload has succeeded, and no other is running
+  std::atomic<storage::Manifest::Cursor> read_end_{0};  ///< of the last upload of files that has made a cut
+  std::atomic<bool> may_adopt_tree_{false};  ///< a database continues this backup, and waits for the files
 
   Mutex tree_upload_mutex_{"Destination.tree_upload"};
   storage::Manifest::Cursor manifest_cursor_ GUARDED_BY(tree_upload_mutex_) = 0;
   /// With waiters: the uploads that bring the databases' entries up to `manifest_cursor_`.
   std::map<std::string, std::uint64_t> attribute_tickets_ GUARDED_BY(tree_upload_mutex_);
-  TreeUploader tree_{context_, local_, *remote_};
-  TreeMaintainer tree_maintainer_{*remote_, policy_, local_.clock(), lineage_->cluster};
+  TreeUploader tree_{context_, local_, *remote_, recorder_};
+  TreeMaintainer tree_maintainer_{*remote_, policy_, local_.clock(), lineage_->cluster,
+                                  [this] { return needs_of("", 0); }};
   std::atomic<std::uint64_t> compacted_identity_{0};  ///< Tree::identity() when compact_tree() last began
-  /// Until then, the next upload of a database is expected to take the changes of files along.
-  std::atomic<MonotonicTime> files_due_{};
 
   Mutex maintained_mutex_{"Destination.maintained"};
   std::map<std::string, Maintained> maintained_ GUARDED_BY(maintained_mutex_);  ///< never erased

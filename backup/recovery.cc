@@ -37,6 +37,20 @@ std::string deferred_list_path(const storage::Store& local) {
   return staging_dir(local) + "/deferred";
 }
 
+// A recovery takes the latest commits all the same, because nothing could bring them back once it has gone
+// on.
+Result<void> warn_of_missing_files(ObjectStore& store) {
+  const auto history = read_history(store);
+  if (history.has_error()) return is_outage(history.error()) ? history.error() : Result<void>();
+  if (history->has_commits_ahead_of_files && !history->points.empty())
+    LOG_WARN(
+        "a large upload of files to {} had not finished, so the latest rows may refer to missing files; "
+        "`sluice undo {}` "
+        "returns to the last complete state",
+        store.url(), format_utc(history->points.back().time_ms));
+  return {};
+}
+
 }  // namespace
 
 std::string staged_path(const storage::Store& local, const std::string& name) {
@@ -245,10 +259,13 @@ Result<void> Recovery::choose_stores() {
 }
 
 Result<void> Recovery::choose_moment() {
-  if (!restore_time_ms_ || !uses_restore_from() || moment_ms_) return {};
-  TRY_ASSIGN(const auto names, find_archives(*restore_from_));
-  TRY_ASSIGN(moment_ms_, find_common_moment(*restore_from_, names, *restore_time_ms_));
-  LOG_INFO("restoring {} as it was at {}", restore_from_->url(), format_utc(*moment_ms_));
+  if (!restore_time_ms_ || !uses_restore_from()) return {};
+  TRY_ASSIGN(const History history, read_history(*restore_from_));
+  const auto moment = Moment::at(history, *restore_time_ms_);
+  if (moment.has_error()) return with_context("correct --restore-timestamp", moment.error());
+  if (moment->time_ms() != moment_.time_ms()) staged_.clear();
+  moment_ = *moment;
+  LOG_INFO("restoring {} as it was at {}", restore_from_->url(), format_utc(moment_.time_ms()));
   return {};
 }
 
@@ -261,8 +278,10 @@ Result<std::optional<Recovery::Source>> Recovery::find_source(const std::string&
                                                               const Catalog& catalog) const {
   const Archive archive = archive_of(remote, name);
   const std::optional<Source> damaged = Source{remote, std::nullopt};
-  if (moment_ms_) {
-    const auto plan = RestorePlanner(archive, AtTime{*moment_ms_}).plan();
+  if (!moment_.is_latest()) {
+    const auto target = moment_.target_of(name);
+    if (target.has_error()) return target.error().code == Errc::not_found ? std::nullopt : damaged;
+    const auto plan = RestorePlanner(archive, *target).plan();
     if (plan.has_value()) return std::optional(Source{remote, plan->point});
     if (plan.error().code == Errc::position) return std::optional<Source>();
     if (plan.error().code == Errc::corrupt) return damaged;
@@ -300,7 +319,8 @@ Result<std::map<std::string, Recovery::Sources>> Recovery::find_sources() {
         });
     if (names.has_error()) return with_context(remote->url(), names.error());
     for (const auto& [name, head] : inventories_.at(remote)) {
-      const bool has_vanished = !name.empty() && !std::ranges::binary_search(*names, name);
+      const bool has_vanished =
+          !name.empty() && !std::ranges::binary_search(*names, name) && moment_.target_of(name).has_value();
       if (has_vanished && (uses_restore_from() || !excluded_.matches(name)))
         sources[name].push_back({remote, std::nullopt});
     }
@@ -345,12 +365,12 @@ Result<void> Recovery::download() {
     if (!is_deleted && !staged_.contains(name) && !is_present(name))
       missing.emplace_back(name, std::move(candidates));
   }
-  if (moment_ms_ && databases == 0) {
+  if (!moment_.is_latest() && databases == 0) {
     Tree tree;
-    TRY(read_tree(*restore_from_, *moment_ms_, tree));
+    TRY(moment_.read_files(*restore_from_, tree, {}));
     if (tree.entries.size() == tree.entries.count(""))
       return make_error(Errc::not_found, fmt::format("{} had no data at {}; correct --restore-timestamp",
-                                                     restore_from_->url(), format_utc(*moment_ms_)));
+                                                     restore_from_->url(), format_utc(moment_.time_ms())));
   }
   defer_if_large(missing);
   if (missing.empty() && deferred_.empty()) return {};
@@ -390,23 +410,16 @@ Result<void> Recovery::refuse_interrupted_copy() const {
   return {};
 }
 
-Result<std::int64_t> Recovery::time_of_files() const {
-  if (moment_ms_ || !uses_restore_from()) return moment_ms_.value_or(kLatestTree);
-  Selection restored;  // the other cluster may have gone on during the downloads
-  for (const auto& [name, replayed] : staged_) restored[name] = replayed.point;
-  return find_time_of_files(*restore_from_, restored);
-}
-
 // I18: the tree is read after the databases, so that it has the files of their last commits. A node that has
 // listed files has served, and keeps them.
 Result<void> Recovery::download_tree() {
   if (tree_states_) return {};
   std::vector<std::pair<ObjectStore*, Tree>> trees;
   RecoveredStates states;
-  TRY_ASSIGN(const std::int64_t time_ms, time_of_files());
   for (ObjectStore* const remote : stores_) {
     Tree& tree = trees.emplace_back(remote, Tree()).second;
-    TRY(read_tree(*remote, time_ms, tree, inventories_.at(remote)));
+    TRY(moment_.read_files(*remote, tree, inventories_.at(remote)));
+    if (moment_.is_latest()) TRY(warn_of_missing_files(*remote));
     states.emplace(storage::log_key(""), tree.identity());
   }
   std::ranges::stable_sort(trees, std::greater(), [](const auto& one) {
@@ -506,8 +519,10 @@ Result<Replayed> Recovery::download_database(const std::string& name, const Sour
     set_activity(fmt::format("restoring {}: {} %", name, done * 100 / total));
     return Result<void>();
   };
-  if (!moment_ms_) return download_latest(local_, name, archives, {Latest{}, parallelism, show_progress});
-  auto replayed = download_latest(local_, name, archives, {AtTime{*moment_ms_}, parallelism, show_progress});
+  const Result<Target> target = moment_.target_of(name);
+  if (target.has_error()) return make_error(Errc::corrupt, target.error().message);
+  auto replayed = download_latest(local_, name, archives, {*target, parallelism, show_progress});
+  if (moment_.is_latest()) return replayed;
   const auto& planned = sources.front().head;
   if (replayed.has_error() || !planned || replayed->point.txid >= planned->txid) return replayed;
   return make_error(Errc::position, "compaction has just removed a restore point of " + name);

@@ -8,6 +8,7 @@
 #include <vector>
 
 #include "backup/archive/recovered_states.h"
+#include "backup/restore/moment.h"
 #include "backup/restore/replay.h"
 #include "backup/store/object_store.h"
 #include "base/mutex.h"
@@ -50,7 +51,7 @@ class Recovery {
 
   /// Begins the download. With several stores, each database comes from the one with its latest state. If
   /// none has a backup, everything comes from `restore_from`, which is only read, and may be nullptr. It is
-  /// restored to the last moment up to `restore_time_ms`, if that is set.
+  /// restored to the restore point for `restore_time_ms`, if that is set.
   Recovery(storage::Store& local, std::vector<std::unique_ptr<ObjectStore>> remotes,
            std::unique_ptr<ObjectStore> restore_from = nullptr, storage::LocalPatterns excluded = {},
            std::optional<std::int64_t> restore_time_ms = std::nullopt);
@@ -87,7 +88,6 @@ class Recovery {
   Result<std::optional<Source>> find_source(const std::string& name, ObjectStore* remote,
                                             const Catalog& catalog) const;
   Result<void> refuse_interrupted_copy() const;
-  Result<std::int64_t> time_of_files() const;
   Result<void> download_tree();
   void note_earlier_states(const std::string& name, const Sources& sources);
   Result<void> record_states();
@@ -113,7 +113,7 @@ class Recovery {
   // The thread owns these until the state is `downloaded`.
   std::vector<ObjectStore*> stores_;  ///< remotes_, or else restore_from_
   std::map<ObjectStore*, Inventory> inventories_;
-  std::optional<std::int64_t> moment_ms_;  ///< found for restore_time_ms_
+  Moment moment_;  ///< found for restore_time_ms_
   storage::ManifestEntries tree_;
   storage::ManifestEntries damaged_files_;      ///< no store has their content
   std::optional<RecoveredStates> tree_states_;  ///< set once tree_ is complete

@@ -24,8 +24,16 @@ struct BackupStatus {
   std::uint64_t errors = 0;
   std::uint64_t repairs = 0;  ///< snapshots requested because of damaged objects
   std::vector<DiscardedPoint> kept{};
+  std::uint64_t bytes_left = 0;         ///< of a large upload of files
+  std::int64_t time_left_ms = 0;        ///< for that upload; 0 if unknown
   std::int64_t restorable_from_ms = 0;  ///< everything can be restored to any time from then on
   std::vector<NamedPoint> named_points{};
+  std::vector<NamedPoint> kept_points{};  ///< those before `restorable_from_ms`
+  std::uint64_t stored_bytes = 0;         ///< at the last verification
+  std::string lost_points{};  ///< describes them, if some have a name or were found in the last week
+  /// The number of points that would go if the retention became as short as this node's settings; nullopt
+  /// unless those are shorter than the stored one.
+  std::optional<std::size_t> points_beyond_settings{};
 };
 
 /// The state of a replica that follows a backup.

@@ -8,6 +8,8 @@ namespace sluice::backup {
 namespace {
 
 constexpr std::size_t kUploadThreads = 8;
+/// A database whose upload fails this often in a row no longer holds back the restore points of the others.
+constexpr unsigned kFailuresOfOneDatabase = 3;
 constexpr auto kCancelPoll = std::chrono::milliseconds(100);
 
 bool is_refusal(const Error& error) {
@@ -17,6 +19,11 @@ bool is_refusal(const Error& error) {
 template <class T>
 bool lacks_space(const Result<T>& outcome) {
   return outcome.has_error() && outcome.error().code == Errc::no_space;
+}
+
+Version version_of(const std::optional<DatabasePoint>& head) {
+  if (!head) return {};
+  return {head->txid.value(), head->is_deletion() ? Version::State::absent : Version::State::present};
 }
 
 void add_request(UploadRequest& to, const UploadRequest& other) {
@@ -36,22 +43,34 @@ Duration retry_delay(const Error& error, unsigned failures) {
 }
 
 UploadQueue::UploadQueue(storage::Store& local, ObjectStore& remote, const UploadContext& context,
-                         StatusBoard& board, Hooks hooks)
+                         PointRecorder& recorder, StatusBoard& board, Hooks hooks)
     : local_(local),
       remote_(remote),
       context_(context),
+      recorder_(recorder),
       board_(board),
       hooks_(std::move(hooks)),
       scheduler_("backup-upload", kUploadThreads, [this](const std::string& name) { run(name); }) {}
 
-void UploadQueue::changed(const std::string& name, Duration first_delay) {
+void UploadQueue::changed(const std::string& name) {
+  const bool is_awaited = context_.is_awaited(name);
   MutexLock lock(mutex_);
-  const bool is_new = !entries_.contains(name);
   Entry& entry = entries_[name];
-  if (is_new) entry.not_before = deadline_in(first_delay);
+  if (!is_awaited && !entry.is_hurried) {
+    if (!entry.uncut_since) entry.uncut_since = monotonic_now();
+    return;
+  }
   if (entry.waiting_since) return;
   entry.waiting_since = monotonic_now();
   if (entry.begun == entry.ended) scheduler_.schedule(name, std::max(*entry.waiting_since, entry.not_before));
+}
+
+void UploadQueue::cut_made(const std::string& name) {
+  MutexLock lock(mutex_);
+  Entry& entry = entries_[name];
+  const MonotonicTime since = std::exchange(entry.uncut_since, std::nullopt).value_or(monotonic_now());
+  if (!entry.waiting_since) entry.waiting_since = since;
+  if (entry.begun == entry.ended) scheduler_.schedule(name, std::max(monotonic_now(), entry.not_before));
 }
 
 void UploadQueue::hurry_until_deleted(const std::string& name) {
@@ -66,6 +85,7 @@ std::uint64_t UploadQueue::request(const std::string& name, const UploadRequest&
   MutexLock lock(mutex_);
   Entry& entry = entries_[name];
   add_request(entry.request, request);
+  entry.is_requested = true;
   scheduler_.schedule(name, monotonic_now());
   return entry.begun + 1;
 }
@@ -81,32 +101,56 @@ Result<std::optional<DatabasePoint>> UploadQueue::await(const std::string& name,
   return entry.outcome;
 }
 
+/// Passes on the parts of `request` that the first upload needs, and clears those.
+Result<void> UploadQueue::upload_cuts(const std::string& name, UploadRequest& request) {
+  for (const PointRecorder::Stop& stop : recorder_.stops(name)) {
+    const UploadRequest part{false, request.check, request.snapshot, request.take_over, stop.txid};
+    TRY(upload(name, part, {}, stop.attributes));
+    request.check = request.snapshot = false;
+    Entry& entry = entry_of(name);
+    MutexLock lock(entry.upload_mutex);
+    const bool is_at_stop = entry.uploader && entry.uploader->uploaded() == stop.txid;
+    recorder_.reached(name, stop,
+                      is_at_stop ? std::optional(version_of(entry.uploader->head())) : std::nullopt);
+  }
+  return {};
+}
+
 void UploadQueue::run(const std::string& name) {
   const MonotonicTime began = monotonic_now();
   Entry* entry = nullptr;
   UploadRequest request;
+  bool is_awaited = context_.is_awaited(name);
+  bool uploads_all = false;
+  unsigned earlier_failures = 0;
   {
     MutexLock lock(mutex_);
     entry = &entries_[name];
     ++entry->begun;
     request = std::exchange(entry->request, {});
+    earlier_failures = entry->failures;
+    uploads_all =
+        std::exchange(entry->is_requested, false) || is_awaited || entry->is_hurried || earlier_failures != 0;
     if (!entry->uploading_since) entry->uploading_since = entry->waiting_since;
     entry->waiting_since.reset();
+    if (uploads_all && !entry->uploading_since) entry->uploading_since = entry->uncut_since;
+    if (uploads_all) entry->uncut_since.reset();
   }
-  const Result<void> done = upload(name, request, {});
+  Result<void> done = upload_cuts(name, request);
+  if (done.has_value() && uploads_all) done = upload(name, request, {});
   board_.report(StatusBoard::Work::upload, name, done);
-  bool is_awaited = context_.is_awaited(name);
+  if (done.has_error() && !is_outage(done.error()) && !lacks_space(done) &&
+      earlier_failures + 1 >= kFailuresOfOneDatabase)
+    for (const PointRecorder::Stop& stop : recorder_.stops(name))
+      recorder_.reached(name, stop, Version{0, Version::State::unknown});
   std::optional<DatabasePoint> head;
   bool was_active = false;
   bool is_behind = false;
-  std::int64_t interval_ms = 0;
   if (const auto database = local_.find(name); done.has_value() && database != nullptr) {
     MutexLock lock(entry->upload_mutex);
     was_active = std::exchange(entry->was_active, false);
     if (entry->uploader) head = entry->uploader->head();
-    if (entry->uploader) interval_ms = entry->uploader->interval_ms();
-    // A commit that waits for its quorum is confirmed without a notification.
-    is_behind = entry->uploader && entry->uploader->uploaded() < database->log().sendable();
+    is_behind = is_awaited && entry->uploader && entry->uploader->uploaded() < database->log().sendable();
   }
   {
     MutexLock lock(mutex_);
@@ -117,8 +161,7 @@ void UploadQueue::run(const std::string& name) {
       entry->outcome = entry->head = head;
       entry->failures = 0;
       entry->uploading_since.reset();
-      if (was_active || is_behind)
-        entry->not_before = began + std::chrono::milliseconds(is_awaited ? 1 : interval_ms);
+      entry->not_before = began + std::chrono::milliseconds(1);
       if (is_behind && !entry->waiting_since) entry->waiting_since = began;
     } else {
       entry->outcome = done.error();
@@ -131,6 +174,7 @@ void UploadQueue::run(const std::string& name) {
     ended_.notify_all();
   }
   if (was_active || lacks_space(done)) hooks_.maintain(name);
+  if (head && !recorder_.has(name, version_of(head))) hooks_.needs_cut(name);
 }
 
 std::optional<DatabasePoint> UploadQueue::head(const std::string& name) const {
@@ -153,7 +197,7 @@ UploadQueue::Entry& UploadQueue::entry_of(const std::string& name) {
 }
 
 Result<void> UploadQueue::upload(const std::string& name, UploadRequest request,
-                                 std::set<std::string> sources) {
+                                 std::set<std::string> sources, std::optional<Attributes> attributes) {
   const auto database = local_.find(name);
   if (database == nullptr || context_.policy.excluded.matches(name))
     return {};  // a rename can have an excluded target
@@ -173,7 +217,8 @@ Result<void> UploadQueue::upload(const std::string& name, UploadRequest request,
         return prepared;
       }
       const auto before = uploader.head();
-      TRY_ASSIGN(const bool active, uploader.upload(attributes_of(*database, uploader), request));
+      TRY_ASSIGN(const bool active,
+                 uploader.upload(attributes ? *attributes : attributes_of(*database, uploader), request));
       entry.was_active = entry.was_active || active;
       const auto after = uploader.head();
       if (after && (!before || before->txid != after->txid)) board_.set_uploaded();
@@ -202,11 +247,11 @@ Result<std::int64_t> UploadQueue::upload_target(const storage::Rename& rename,
     if (target == nullptr || uploaded == last)
       return target != nullptr ? target->timestamp_ms() : context_.clock.wall_ms();
     Result<void> done = context_.collector_of(*target).await_commit(last.first.pos.txid);
-    if (done.has_value()) done = upload(last.to, {}, sources);
+    if (done.has_value()) done = upload(last.to, {.until = last.first.pos.txid}, sources);
     if (done.has_error())
       return with_context(fmt::format("it was renamed to {}, which must be uploaded first", last.to),
                           done.error());
-    changed(last.to);  // its own job reports the outcome and schedules the maintenance
+    cut_made(last.to);  // its own job reports the outcome and schedules the maintenance
     if (const auto time_ms = time_of_target(last)) return *time_ms;
     uploaded = last;
   }
@@ -221,10 +266,7 @@ std::optional<std::int64_t> UploadQueue::time_of_target(const storage::Rename& r
 
 /// The manifest lacks a database that has just been deleted, whose last commits may still be uploaded.
 Attributes UploadQueue::attributes_of(const storage::Database& database, const Uploader& uploader) const {
-  const DatabaseId identity = database.identity();
-  const storage::ManifestEntry entry = local_.manifest().find(database.name());
-  if (entry.type == storage::EntryType::database && identity == database.identity())
-    return {entry.uid, entry.gid, entry.mode, identity};
+  if (const auto current = current_attributes(local_, database)) return *current;
   const auto head = uploader.head();
   // The uploader may not have read its head yet. Without an identity, it uses the head's attributes.
   return head && head->origin ? head->origin->attributes : Attributes{0, 0, 0600, DatabaseId()};
@@ -235,7 +277,8 @@ Duration UploadQueue::lag() const {
   MonotonicTime oldest = now;
   MutexLock lock(mutex_);
   for (const auto& [name, entry] : entries_)
-    oldest = std::min({oldest, entry.waiting_since.value_or(now), entry.uploading_since.value_or(now)});
+    oldest = std::min({oldest, entry.waiting_since.value_or(now), entry.uploading_since.value_or(now),
+                       entry.uncut_since.value_or(now)});
   return now - oldest;
 }
 

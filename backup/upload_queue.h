@@ -8,14 +8,16 @@
 #include <string>
 
 #include "backup/status_board.h"
+#include "backup/upload/point_recorder.h"
 #include "backup/upload/uploader.h"
 #include "base/scheduler.h"
 #include "storage/store.h"
 
 namespace sluice::backup {
 
-/// Runs the uploaders of all databases for one store: at most once per interval, and with backoff after
-/// errors. Uploads the target of a rename before it continues the source (I17). Thread-safe.
+/// Runs the uploaders of all databases for one store, with backoff after errors. An upload ends at the cuts
+/// of the PointRecorder, and goes beyond them only if somebody waits for it. Uploads the target of a rename
+/// before it continues the source (I17). Thread-safe.
 class UploadQueue {
  public:
   struct Hooks {
@@ -23,14 +25,18 @@ class UploadQueue {
     std::function<Result<void>()> prepare;
     /// Runs after a database's backup has been continued or found to be this node's, or has lacked space.
     std::function<void(const std::string& name)> maintain;
+    /// Runs if a database's backup has a version that no cut has.
+    std::function<void(const std::string& name)> needs_cut;
   };
   /// The references outlive it.
-  UploadQueue(storage::Store& local, ObjectStore& remote, const UploadContext& context, StatusBoard& board,
-              Hooks hooks);
+  UploadQueue(storage::Store& local, ObjectStore& remote, const UploadContext& context,
+              PointRecorder& recorder, StatusBoard& board, Hooks hooks);
 
-  /// Schedules an upload, after `first_delay` if the queue has not heard of `name` before. Does not block,
-  /// and may be called with a commit lock held.
-  void changed(const std::string& name, Duration first_delay = {}) EXCLUDES(mutex_);
+  /// Notes a change for lag(), and schedules an upload if a commit waits for it. Does not block, and may be
+  /// called with a commit lock held.
+  void changed(const std::string& name) EXCLUDES(mutex_);
+  /// Schedules an upload up to the last cut.
+  void cut_made(const std::string& name) EXCLUDES(mutex_);
   /// Uploads `name` without the usual interval, now and until the backup has its deletion.
   void hurry_until_deleted(const std::string& name) EXCLUDES(mutex_);
   /// Schedules an upload at once. Returns a ticket for await().
@@ -66,6 +72,8 @@ class UploadQueue {
     UploadRequest request;
     MonotonicTime not_before{};
     bool is_hurried = false;
+    bool is_requested = false;
+    std::optional<MonotonicTime> uncut_since;      ///< a change that no cut has
     std::optional<MonotonicTime> waiting_since;    ///< a change that no upload has begun to read
     std::optional<MonotonicTime> uploading_since;  ///< a change that the running or failed upload has
     unsigned failures = 0;
@@ -75,10 +83,12 @@ class UploadQueue {
     Result<std::optional<DatabasePoint>> outcome = make_error(Errc::busy, "it has not been uploaded yet");
   };
   void run(const std::string& name) EXCLUDES(mutex_);
+  Result<void> upload_cuts(const std::string& name, UploadRequest& request) EXCLUDES(mutex_);
   Entry& entry_of(const std::string& name) EXCLUDES(mutex_);
-  /// `sources` are the databases whose uploads wait for this one on the calling thread.
-  Result<void> upload(const std::string& name, UploadRequest request, std::set<std::string> sources)
-      EXCLUDES(mutex_);
+  /// `sources` are the databases whose uploads wait for this one on the calling thread. Without `attributes`,
+  /// it uses the present ones.
+  Result<void> upload(const std::string& name, UploadRequest request, std::set<std::string> sources,
+                      std::optional<Attributes> attributes = std::nullopt) EXCLUDES(mutex_);
   /// Uploads the database of `rename` under its present name. Returns the time from which a restore no longer
   /// needs the source.
   Result<std::int64_t> upload_target(const storage::Rename& rename, const std::set<std::string>& sources)
@@ -90,6 +100,7 @@ class UploadQueue {
   storage::Store& local_;
   ObjectStore& remote_;
   const UploadContext& context_;
+  PointRecorder& recorder_;
   StatusBoard& board_;
   const Hooks hooks_;
   mutable Mutex mutex_{"UploadQueue"};

@@ -83,7 +83,12 @@ backup:
   # follow: s3://my-bucket/prod      # be a read-only replica of this backup
   # follow-interval: 1s
   interval: 1s
-  retention: 7d              # how far back a restore can go; 0 never deletes an object
+  ## The backup stores these five, and a replacement server adopts them. Shorter ones need `sluice point remove --expired`.
+  # retention: 7d            # for how long a point of every five minutes stays; 0 never deletes data
+  # keep-daily: 30           # after that, one point a day for so many days
+  # keep-weekly: 13
+  # keep-monthly: 12
+  # keep-yearly: 0
   snapshot-interval: 24h     # time between full copies of a database that changes
   compaction-intervals: 30s,5m,1h
   l0-retention: 5m           # how far back every upload is a restore point

@@ -2,6 +2,7 @@
 
 #include <cstdint>
 #include <functional>
+#include <map>
 #include <string>
 #include <string_view>
 #include <vector>
@@ -38,6 +39,8 @@ class HistorySource {
   virtual Result<HistoryEntry> find(std::int64_t time_ms, const std::string& path) = 0;
   /// The names that find() finds in the directory `path`.
   virtual Result<std::vector<std::string>> list(std::int64_t time_ms, const std::string& path) = 0;
+  /// The entries of kHistoryName itself, each with its time. Any other time is a valid name there too.
+  virtual Result<std::map<std::string, std::int64_t>> points() = 0;
 };
 
 }  // namespace sluice::fuse

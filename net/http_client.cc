@@ -374,6 +374,7 @@ class CurlClient final : public HttpClient {
     } else if (request.method == "HEAD") {
       set(CURLOPT_NOBODY, 1L);
     }
+    set(CURLOPT_MAX_SEND_SPEED_LARGE, static_cast<curl_off_t>(request.upload_limit));
     set(CURLOPT_CUSTOMREQUEST, request.method.c_str());
     transfer.headers = set_headers(request, has_body, easy);
     CHECK(curl_multi_add_handle(multi, easy) == CURLM_OK);

@@ -46,6 +46,7 @@ struct HttpRequest {
   /// Optional. Called with the bytes transferred from `upload_fd` or to `download_fd`; without either, with
   /// those of the response's body. `total` is 0 if unknown.
   std::function<void(std::uint64_t done, std::uint64_t total)> progress{};
+  std::uint64_t upload_limit = 0;  ///< for the body, in bytes a second; 0: none
 };
 
 struct HttpResponse {

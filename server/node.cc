@@ -165,7 +165,7 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   Result<void> recover_from_backup(const std::function<bool()>& keep_waiting);
   void observe_store();
   void role_changed(const std::shared_ptr<ServingRole>& role);
-  NodeBackup::Term backup_term(const PrimaryRole& primary);
+  NodeBackup::Term backup_term(const std::shared_ptr<PrimaryRole>& primary);
   OverlapGuard::Actions overlap_actions();
   Result<void> begin_static_epoch();
   Result<void> start_primary(const storage::RecoveryPlan& plan);
@@ -451,7 +451,7 @@ void NodeImpl::role_changed(const std::shared_ptr<ServingRole>& role) {
   if (role->role() == Role::primary) {
     // After a hot restart without the lease, the node may be about to step down from an epoch it never began.
     if (store_->epochs().lineage()->current() != nullptr)
-      backup_->begin_term(backup_term(static_cast<const PrimaryRole&>(*role)));
+      backup_->begin_term(backup_term(std::static_pointer_cast<PrimaryRole>(role)));
   } else if (!stopping_ || config_.ephemeral) {
     // A stopping node keeps its term, so that stop() can upload the last commits. An ephemeral one has
     // uploaded them already, before it released its lease.
@@ -469,10 +469,15 @@ void NodeImpl::role_changed(const std::shared_ptr<ServingRole>& role) {
   events_->primary_changed();
 }
 
-NodeBackup::Term NodeImpl::backup_term(const PrimaryRole& primary) {
-  NodeBackup::Term term{sync_.policy(), primary.backup_quorum()};
+NodeBackup::Term NodeImpl::backup_term(const std::shared_ptr<PrimaryRole>& primary) {
+  NodeBackup::Term term{sync_.policy(), primary->backup_quorum()};
+  term.capture = [role = std::weak_ptr(primary)] {
+    if (const auto leading = role.lock())
+      ignore_error(leading->capture().capture_all([](const auto&, const auto&) { return false; }),
+                   "the next point has them");
+  };
   if (elector_) {
-    term.confirm_lease = [this, epoch = primary.epoch()] { return elector_->confirm_lease(epoch); };
+    term.confirm_lease = [this, epoch = primary->epoch()] { return elector_->confirm_lease(epoch); };
     term.is_fenced_by_lease = config_.ephemeral || term.quorum != nullptr;
   }
   if (config_.ephemeral) term.check_lease = [this] { return elector_->check_may_upload(); };

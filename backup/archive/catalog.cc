@@ -28,14 +28,14 @@ std::vector<Object> Catalog::restorable_points() const {
 }
 
 // An object may overlap its predecessor, because it has the last version of each of its pages.
-std::vector<Object> Catalog::plan(Txid txid) const {
+std::vector<Object> Catalog::plan(Txid txid, Txid from) const {
   std::vector<Object> by_start;
   for (const Object& object : objects_)
-    if (object.max <= txid) by_start.push_back(object);
+    if (object.max <= txid && (from == Txid(0) || object.min != Txid(1))) by_start.push_back(object);
   std::ranges::stable_sort(by_start, {}, &Object::min);
   std::vector<Object> chosen;
   auto next = by_start.begin();
-  for (Txid reached; reached < txid; reached = chosen.back().max) {
+  for (Txid reached = from; reached < txid; reached = chosen.back().max) {
     const Object* furthest = nullptr;
     for (; next != by_start.end() && next->min <= reached.next(); ++next)
       if (next->max > reached && (furthest == nullptr || *furthest < *next)) furthest = &*next;

@@ -10,8 +10,10 @@ namespace sluice::backup {
 
 /// Level 0 has one object for each upload. Each of the levels 1 to 3 merges objects of the level below.
 inline constexpr int kSnapshotLevel = 9;
+/// Has the changes from one kept restore point to the next, and from the last one to the oldest snapshot.
+inline constexpr int kKeptLevel = 4;
 
-/// Thinning keeps a database's state at each multiple of this time.
+/// For the whole continuous period, the last restore point of each such interval stays.
 inline constexpr std::int64_t kThinnedIntervalMs = 5 * 60'000;
 
 /// An LTX file with the pages that changed in the TXIDs `min` to `max`. If `min` is 1, it has every page.
@@ -51,8 +53,9 @@ class Catalog {
   std::vector<Object> points() const;
   /// The subset of points() that plan() can reach.
   std::vector<Object> restorable_points() const;
-  /// The fewest objects that, applied in order, give the state at `txid`. Empty if an object is missing.
-  std::vector<Object> plan(Txid txid) const;
+  /// The fewest objects that, applied in order, give the state at `txid`. Empty if an object is missing. If
+  /// `from` is not 0, they lead on from that state, and none of them has every page.
+  std::vector<Object> plan(Txid txid, Txid from = Txid(0)) const;
 
  private:
   std::set<Object> objects_;

@@ -8,16 +8,14 @@ namespace sluice::backup {
 namespace {
 
 // Offsets in the header's reserved bytes.
-constexpr std::size_t kVersionAt = 0;  // one byte, followed by the span in three
+constexpr std::size_t kVersionAt = 0;  // one byte, followed by three unused ones
 constexpr std::size_t kModeAt = 4;     // with the kind above the permission bits
 constexpr std::size_t kHashAt = 6;
 constexpr std::size_t kEpochAt = 8;
 constexpr std::size_t kChecksumAt = 12;
 
-constexpr std::uint32_t kVersion = 3;
-constexpr int kSpanBits = 24;
-/// Stands for every span that the header has no room for.
-constexpr std::uint32_t kLongestSpanMs = (1u << kSpanBits) - 1;
+constexpr std::byte kVersion{4};
+constexpr std::byte kFormerVersion{3};
 constexpr int kKindShift = 12;
 /// The WAL size holds the identity, and above it the id of the epoch.
 constexpr int kIdentityBits = 31;
@@ -39,14 +37,11 @@ Result<DatabasePoint> DatabasePoint::from_header(const ltx::Header& header) {
   const std::byte* const reserved = header.reserved.data();
   if (load_be<std::uint16_t>(reserved + kHashAt) != header_hash(header))
     return make_error(Errc::corrupt, "its header is damaged");
-  const auto version_and_span = load_be<std::uint32_t>(reserved + kVersionAt);
+  const std::byte version = reserved[kVersionAt];
   const auto kind_and_mode = load_be<std::uint16_t>(reserved + kModeAt);
   const auto kind = static_cast<PointKind>(kind_and_mode >> kKindShift);
-  if (version_and_span >> kSpanBits != kVersion || kind > PointKind::deletion)
+  if ((version != kVersion && version != kFormerVersion) || kind > PointKind::deletion)
     return make_error(Errc::unsupported, "a later version of Sluice has written it; upgrade this one");
-  // Without its length, the span may reach back to any earlier restore point.
-  const std::uint32_t stored_span_ms = version_and_span & kLongestSpanMs;
-  const std::int64_t span_ms = stored_span_ms == kLongestSpanMs ? header.timestamp_ms : stored_span_ms;
   point.origin = Origin{header.node_id,
                         Epoch(load_be<std::uint32_t>(reserved + kEpochAt)),
                         static_cast<std::uint32_t>(header.wal_size >> kIdentityBits),
@@ -55,7 +50,7 @@ Result<DatabasePoint> DatabasePoint::from_header(const ltx::Header& header) {
                         {header.wal_salt1, header.wal_salt2, kind_and_mode & 0777u,
                          DatabaseId(static_cast<std::uint32_t>(header.wal_size) & kMaxDatabaseId)},
                         kind,
-                        span_ms};
+                        version == kFormerVersion};
   return point;
 }
 
@@ -75,10 +70,7 @@ ltx::Header DatabasePoint::to_header(Txid min_txid) const {
   header.wal_salt1 = origin->attributes.uid;
   header.wal_salt2 = origin->attributes.gid;
   std::byte* const reserved = header.reserved.data();
-  // The uploader and the maintainer must write the same snapshot, so a snapshot has no span.
-  const std::int64_t span_ms =
-      min_txid == Txid(1) ? 0 : std::clamp<std::int64_t>(origin->span_ms, 0, kLongestSpanMs);
-  store_be(reserved + kVersionAt, kVersion << kSpanBits | static_cast<std::uint32_t>(span_ms));
+  reserved[kVersionAt] = origin->has_former_format ? kFormerVersion : kVersion;
   store_be(reserved + kModeAt, static_cast<std::uint16_t>(static_cast<unsigned>(origin->kind) << kKindShift |
                                                           (origin->attributes.mode & 0777u)));
   store_be(reserved + kEpochAt, static_cast<std::uint32_t>(origin->epoch.value()));

@@ -35,8 +35,9 @@ struct Origin {
   Checksum checksum;           ///< of the point's pages
   Attributes attributes;
   PointKind kind = PointKind::change;
-  /// From the first commit in the point's object to the point's time. The header has room for 4.6 hours.
-  std::int64_t span_ms = 0;
+  /// The object has the format of Sluice 0.2. A database's newest object must have the new format, so that
+  /// 0.2 refuses the backup instead of deleting its kept points.
+  bool has_former_format = false;
 
   /// The part of its writer's lineage that the point records, for storage::compare().
   storage::Lineage lineage() const { return {cluster, {{epoch, epoch_id}}}; }
@@ -54,8 +55,6 @@ struct DatabasePoint {
   /// The header of an object that leads from before `min_txid` to this point.
   ltx::Header to_header(Txid min_txid) const;
 
-  /// Until this time, the database had the state from before the point's object.
-  std::int64_t first_change_ms() const { return timestamp_ms - (origin ? origin->span_ms : 0); }
   PointKind kind() const { return origin ? origin->kind : PointKind::change; }
   bool is_deletion() const { return kind() == PointKind::deletion; }
   /// True for the deletion of a database that a primary lacked. No application has asked for it.

@@ -37,10 +37,6 @@ Result<std::vector<NamedPoint>> list_named_points(ObjectStore& store) {
   return points;
 }
 
-Result<void> add_named_point(ObjectStore& store, const NamedPoint& point) {
-  return store.put(marker_key(point), as_bytes(point.name), point.time_ms, IfExists::replace);
-}
-
 Result<bool> remove_named_point(ObjectStore& store, const std::string& name) {
   TRY_ASSIGN(const auto points, list_named_points(store));
   const auto listed = std::ranges::find(points, name, &NamedPoint::name);

@@ -1,7 +1,5 @@
-// Restore points that a user has named, and that stay until the user removes them (decision 0051).
-//
-// Each one is a complete backup with a single state, in a directory of its own. Compaction and retention
-// therefore need not know of it. A marker lists it once it is complete (docs/internals/formats.md).
+// The named points of version 0.2. Each one is a complete backup with a single state, in a directory of its
+// own, and a marker lists it (docs/internals/formats.md). Newer named points are in the History.
 #pragma once
 
 #include <string>
@@ -12,8 +10,9 @@
 namespace sluice::backup {
 
 struct NamedPoint {
-  std::string name;
+  std::string name;  ///< empty for a kept point in a status
   std::int64_t time_ms = 0;
+  bool is_lost = false;
 };
 
 /// The directory of the point's backup, relative to the store's root, without a final slash.
@@ -23,8 +22,6 @@ std::string named_point_directory(const std::string& name);
 
 /// Oldest first. Takes one request.
 Result<std::vector<NamedPoint>> list_named_points(ObjectStore& store);
-/// Lists a point whose directory is complete.
-Result<void> add_named_point(ObjectStore& store, const NamedPoint& point);
 /// Also removes what an interrupted creation or removal has left. Returns false if there was nothing.
 Result<bool> remove_named_point(ObjectStore& store, const std::string& name);
 

@@ -119,12 +119,16 @@ Result<void> PackReader::read_verified(const storage::FileVersion& file, storage
 }
 
 Result<std::map<storage::Digest, Error>> find_damaged_files(ObjectStore& store, const Tree& tree,
+                                                            FunctionRef<bool(const PackId&)> reads,
                                                             FunctionRef<bool()> cancelled) {
   std::set<storage::Digest> seen;
   std::vector<storage::FileVersion> files;
   std::vector<std::string> paths;
   for (const auto& [path, entry] : tree.entries) {
-    if (entry.file.size == 0 || !seen.insert(entry.file.digest).second) continue;
+    const auto content = tree.contents.find(entry.file.digest);
+    const bool is_skipped =
+        content != tree.contents.end() && std::ranges::none_of(content->second, reads, &Extent::pack);
+    if (entry.file.size == 0 || is_skipped || !seen.insert(entry.file.digest).second) continue;
     files.push_back(entry.file);
     paths.push_back(path);
   }

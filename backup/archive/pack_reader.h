@@ -43,8 +43,10 @@ class PackReader {
   std::atomic<std::uint64_t> loaded_bytes_{0};
 };
 
-/// Reads every content of `tree` once. Returns the damaged ones, each with an error that names a file.
+/// Reads each content of `tree` once that uses a pack for which `reads` is true. Returns the damaged ones,
+/// each with an error that names a file.
 Result<std::map<storage::Digest, Error>> find_damaged_files(ObjectStore& store, const Tree& tree,
+                                                            FunctionRef<bool(const PackId&)> reads,
                                                             FunctionRef<bool()> cancelled);
 
 }  // namespace sluice::backup

@@ -14,6 +14,8 @@ constexpr std::uint64_t kSecondFormatMagic = 0x534c543200000000;  // "SLT2"
 constexpr std::size_t kOriginBytes = 40;
 constexpr std::size_t kPointHeaderBytes = kOriginBytes + 8;
 
+/// By PointObject::Kind.
+constexpr std::array<std::string_view, 5> kKindNames{"", "-merged-", "-snapshot-", "-kept-", "-unfinished-"};
 const std::string kPointDirectory = kTreeDirectory + "points/";
 const std::string kPackDirectory = kTreeDirectory + "packs/";
 
@@ -59,7 +61,7 @@ TreeOrigin decode_origin(PointInput& in) {
 
 void encode_point(const Point& point, Bytes& out) {
   encode_origin(point.origin, out);
-  append_numbers(out, {point.is_pinned ? 1u : 0u});
+  append_numbers(out, {point.is_pinned ? 1u : point.identity});
   const Bytes update = storage::encode_manifest_update(point.update);
   out.insert(out.end(), update.begin(), update.end());
   for (const auto& [path, entry] : point.update.entries) {
@@ -115,7 +117,8 @@ std::optional<Points> decode_points(ByteView bytes) {
     in.number();
     for (std::uint64_t left = in.number(); left != 0 && in.ok; --left) {
       Point& point = content.points.emplace_back(Point{decode_origin(in)});
-      point.is_pinned = in.number() != 0;
+      point.identity = in.number();
+      point.is_pinned = point.identity == 1;
       decode_changes(in, false, point);
       for (std::uint64_t paths = in.number(); paths != 0 && in.ok; --paths) {
         const Modification one{static_cast<std::int64_t>(in.number()), Checksum(in.number())};
@@ -139,9 +142,15 @@ PointObjects to_point_objects(std::vector<ObjectInfo> listed) {
     const std::string_view name = std::string_view(info.key).substr(kPointDirectory.size());
     if (name.size() < 33) continue;
     const auto number_at = [name](std::size_t at) { return parse_hex(name.substr(at, 16)).value_or(0); };
-    const Kind kind = name.size() == 33 ? Kind::upload : name[34] == 'm' ? Kind::merged : Kind::snapshot;
+    const auto named = std::ranges::find_if(kKindNames, [name](std::string_view one) {
+      return name.substr(33).starts_with(one) && !one.empty();
+    });
+    const Kind kind =
+        named == kKindNames.end() ? Kind::upload : static_cast<Kind>(named - kKindNames.begin());
     PointObject object{number_at(0), number_at(name.size() - 16), number_at(17), kind};
-    if (object.key() != info.key || object.first > object.last || object.last >= UINT32_MAX) continue;
+    if (object.key() != info.key || (object.first > object.last && object.generation != 0) ||
+        object.last >= UINT32_MAX)
+      continue;
     object.info = std::move(info);
     objects.push_back(std::move(object));
   }
@@ -156,11 +165,19 @@ std::string PackId::key() const {
   return kPackDirectory + to_hex(number) + "-" + to_hex(random);
 }
 
+std::optional<PackId> PackId::from_key(std::string_view key) {
+  if (!key.starts_with(kPackDirectory) || key.size() != kPackDirectory.size() + 33) return std::nullopt;
+  const auto number = parse_hex(key.substr(kPackDirectory.size(), 16));
+  const auto random = parse_hex(key.substr(key.size() - 16));
+  return number && random ? std::optional(PackId{*number, *random}) : std::nullopt;
+}
+
 // The last index comes first, so that a listing can skip the objects before a snapshot.
 std::string PointObject::key() const {
   const std::string key = kPointDirectory + to_hex(generation) + "/" + to_hex(last);
-  return kind == Kind::upload ? key
-                              : key + (kind == Kind::merged ? "-merged-" : "-snapshot-") + to_hex(first);
+  return kind == Kind::upload
+             ? key
+             : key + std::string(kKindNames.at(static_cast<std::size_t>(kind))) + to_hex(first);
 }
 
 Extents slice(const Extents& extents, storage::ByteRange range) {
@@ -191,18 +208,16 @@ Result<PointObjects> list_points(ObjectStore& store, std::uint64_t generation, s
 
 Result<PointObjects> list_all_points(ObjectStore& store) {
   TRY_ASSIGN(auto listed, store.list(kPointDirectory, ""));
-  return to_point_objects(std::move(listed));
+  PointObjects objects = to_point_objects(std::move(listed));
+  std::erase_if(objects, [](const PointObject& object) { return object.generation == 0; });
+  return objects;
 }
 
 Result<std::map<PackId, std::uint64_t>> list_packs(ObjectStore& store) {
   TRY_ASSIGN(const auto objects, store.list(kPackDirectory, ""));
   std::map<PackId, std::uint64_t> packs;
-  for (const ObjectInfo& object : objects) {
-    const std::string_view name = std::string_view(object.key).substr(kPackDirectory.size());
-    const auto number = parse_hex(name.substr(0, 16));
-    const auto random = name.size() == 33 ? parse_hex(name.substr(17)) : std::nullopt;
-    if (number && random) packs[{*number, *random}] = object.size;
-  }
+  for (const ObjectInfo& object : objects)
+    if (const auto pack = PackId::from_key(object.key)) packs[*pack] = object.size;
   return packs;
 }
 
@@ -241,6 +256,7 @@ Result<Points> read_points(ObjectStore& store, const PointObject& object) {
     if (read.has_error()) return is_object_damage(read.error()) ? bad_object(store, object) : read.error();
   }
   auto content = decode_points(bytes);
+  if (content && object.generation == 0) return std::move(*content);
   const std::uint64_t count = object.kind == PointObject::Kind::merged ? object.last - object.first + 1 : 1;
   if (!content || content->points.size() != count) return bad_object(store, object);
   const auto fits = [&object](const Point& point) { return point.update.complete == object.is_complete(); };
@@ -261,6 +277,12 @@ Result<void> write_points(ObjectStore& store, const PointObject& object, const P
   }
   append_numbers(out, {ltx::crc64(out)});
   return store.put(object.key(), out, origin.time_ms, IfExists::fail);
+}
+
+Result<void> keep_older_versions_from_expiring_files(ObjectStore& store) {
+  constexpr std::int64_t kYear2200Ms = 7'258'118'400'000;
+  const Result<void> written = write_points(store, {}, {{Point{{kYear2200Ms}, {{}, true}}}});
+  return written.has_error() && written.error().code == Errc::exists ? Result<void>() : written;
 }
 
 }  // namespace sluice::backup

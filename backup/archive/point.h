@@ -25,8 +25,13 @@ struct PackId {
   std::uint64_t random = 0;
   auto operator<=>(const PackId&) const = default;
   std::string key() const;
+  static std::optional<PackId> from_key(std::string_view key);
   /// The point_number() of the first point that can refer to it.
   std::uint64_t first_use() const { return number >> 32 != 0 ? number : point_number(number, 0); }
+  /// True if its object ends with a CRC. Those of version 0.2 and earlier do not.
+  bool has_crc() const { return random >> 32 == kCrcMark; }
+
+  static constexpr std::uint64_t kCrcMark = 0x43524336;  // "CRC6"
 };
 using EmbeddedPacks = std::map<PackId, std::shared_ptr<Bytes>>;
 inline constexpr std::uint64_t kMaxEmbeddedPackBytes = 256u << 10;
@@ -58,7 +63,7 @@ struct ListedContent {
 struct TreeOrigin {
   std::int64_t time_ms = 0;  ///< of the point's first change; in a Tree, of the last change that it has
   std::uint64_t cluster = 0;
-  Epoch epoch;
+  Epoch epoch{};
   std::uint32_t epoch_id = 0;  ///< see storage::LineageEpoch
   std::uint64_t sequence = 0;  ///< of that primary's manifest
 
@@ -78,12 +83,14 @@ struct Point {
   TreeOrigin origin{};
   storage::ManifestUpdate update{};
   std::map<std::string, ListedContent> contents{};  ///< by path, of each file that is not empty
-  /// The time of each change, by path. A change without an entry has the time of the point.
+  /// The time of each change, by path; only from version 0.2 and earlier. Others have the time of the point.
   std::map<std::string, std::int64_t> times{};
   /// Its writer did not write the previous point. Its own object stays after a merge, because it keeps the
   /// previous writer from taking the same index (I15).
   bool is_pinned = false;
   Modifications modifications{};  ///< the changed ones; an empty one removes its path
+  std::uint64_t identity =
+      0;  ///< only in the kinds `kept` and `unfinished`: the Tree::identity() that it belongs to
 };
 
 /// The content of a PointObject.
@@ -98,6 +105,9 @@ struct PointObject {
     upload,    ///< one point
     merged,    ///< each of the points, unchanged
     snapshot,  ///< one complete point with the state after `last`, made from the state before `first`
+    // These two are in generation 0, which has no points of its own.
+    kept,        ///< the states that outlast the continuous period, each as the changes since the one before
+    unfinished,  ///< what the packs of a running upload have of its files
   };
   std::uint64_t generation = 0;
   std::uint64_t first = 0;
@@ -107,7 +117,7 @@ struct PointObject {
 
   std::string key() const;
   /// True if reading can begin with it.
-  bool is_complete() const { return kind == Kind::snapshot || last == 0; }
+  bool is_complete() const { return kind == Kind::snapshot || (last == 0 && generation != 0); }
   bool operator==(const PointObject&) const = default;
 };
 /// Sorted by generation and then by `last`.
@@ -119,6 +129,7 @@ using PointObjects = std::vector<PointObject>;
 Result<std::vector<std::uint64_t>> list_generations(ObjectStore& store);
 /// The objects of `generation` that end at the index `from` or later.
 Result<PointObjects> list_points(ObjectStore& store, std::uint64_t generation, std::uint64_t from = 0);
+/// Without generation 0.
 Result<PointObjects> list_all_points(ObjectStore& store);
 /// The size of each pack that is an object.
 Result<std::map<PackId, std::uint64_t>> list_packs(ObjectStore& store);
@@ -133,5 +144,8 @@ Result<TreeOrigin> read_origin(ObjectStore& store, const PointObject& object);
 Result<Points> read_points(ObjectStore& store, const PointObject& object);
 /// Errc::exists if another writer has created the object.
 Result<void> write_points(ObjectStore& store, const PointObject& object, const Points& content);
+/// Version 0.2 would delete the packs that only kept states use. It expires nothing that follows an object
+/// from the future, so this writes one.
+Result<void> keep_older_versions_from_expiring_files(ObjectStore& store);
 
 }  // namespace sluice::backup

@@ -3,10 +3,20 @@
 #include <algorithm>
 #include <array>
 #include <cstdint>
+#include <optional>
 
 #include "storage/tree/manifest/local_patterns.h"
 
 namespace sluice::backup {
+
+/// The indexes of a Retention. The names are those of restic.
+enum Keep : std::size_t { within, daily, weekly, monthly, yearly };
+/// How long restore points stay: all of them `within` so many milliseconds, and the last one of each day,
+/// week, month and year for so many of these. With 0 milliseconds, no object is ever deleted.
+using Retention = std::array<std::int64_t, 5>;
+inline constexpr Retention kDefaultRetention{7 * 24 * 3'600'000, 30, 13, 12, 0};
+/// A node's settings. Where it has none, the retention that is stored in the backup applies.
+using WantedRetention = std::array<std::optional<std::int64_t>, 5>;
 
 /// What a backup has, and when it is written, merged and thinned out. All times are in milliseconds.
 struct Policy {
@@ -17,13 +27,17 @@ struct Policy {
   std::array<std::int64_t, 3> compaction_intervals_ms{30'000, 5 * kMinute,
                                                       60 * kMinute};  ///< of levels 1 to 3
   std::int64_t snapshot_interval_ms = kDay;
-  std::int64_t retention_ms = 7 * kDay;            ///< 0: no object is ever deleted
+  WantedRetention retention{};
   std::int64_t level0_retention_ms = 5 * kMinute;  ///< from an object's compaction to its deletion
   std::int64_t level1_retention_ms = kDay;         ///< from its compaction until it is thinned out
   std::int64_t verify_interval_ms = kDay;          ///< 0: never
   storage::LocalPatterns excluded{};               ///< the databases that are not backed up
 
-  /// The interval after an upload that had to send files first. It makes up for the second request.
+  /// The continuous period by this node's settings. It paces work; what is deleted follows from the History.
+  std::int64_t retention_ms() const {
+    return retention[Keep::within].value_or(kDefaultRetention[Keep::within]);
+  }
+  /// The interval after an upload that had to send files too. It makes up for the second request.
   std::int64_t interval_with_files_ms() const {
     return upload_interval_ms + std::min(upload_interval_ms, Policy().upload_interval_ms);
   }
@@ -39,16 +53,13 @@ struct Policy {
   /// more than one upload.
   std::int64_t maintenance_delay_ms() const {
     return std::min(
-        {compaction_intervals_ms.back(), snapshot_interval_ms, retention_ms == 0 ? kDay : retention_ms});
+        {compaction_intervals_ms.back(), snapshot_interval_ms, retention_ms() == 0 ? kDay : retention_ms()});
   }
 };
 
-/// True if the restore point of `point_ms` comes from a clock that was ahead, so that the next one gets an
-/// earlier time. A clock that shows a year before this program was written has not been set, and proves
-/// nothing.
-inline bool is_in_future(std::int64_t point_ms, std::int64_t now_ms) {
-  constexpr std::int64_t kYear2026Ms = 1'767'225'600'000;
-  return point_ms >= now_ms + Policy::kMinute && now_ms >= kYear2026Ms;
+/// True if `time_ms` is later than `now_ms` by more than clocks normally differ.
+inline bool is_in_future(std::int64_t time_ms, std::int64_t now_ms) {
+  return time_ms >= now_ms + Policy::kMinute;
 }
 
 }  // namespace sluice::backup

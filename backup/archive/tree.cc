@@ -69,8 +69,10 @@ bool can_continue(const Tree& tree, const PointObjects& listed, const PointObjec
   return tree.first_read == beginning ? tree.points <= reachable : tree.points == reachable;
 }
 
-/// Applies the points of `plan` up to `time_ms`. Returns false if it finds a later change, or damage.
-Result<bool> apply_objects(ObjectStore& store, const PointObjects& plan, std::int64_t time_ms, Tree& tree) {
+/// Applies the points of `plan` up to `time_ms`. Returns false if it finds a later change or damage, or if
+/// `goes_on` returns false after a point.
+Result<bool> apply_objects(ObjectStore& store, const PointObjects& plan, std::int64_t time_ms, Tree& tree,
+                           const std::function<Result<bool>()>& goes_on = {}) {
   for (auto next = plan.begin(); next != plan.end();) {
     const auto first = next;
     std::vector<Result<Points>> round;
@@ -92,7 +94,8 @@ Result<bool> apply_objects(ObjectStore& store, const PointObjects& plan, std::in
         if (point.origin.time_ms > time_ms) return false;
         tree.last_read = object->info;
         tree.apply(point, time_ms);
-        if (tree.lacks_later_changes) return false;
+        TRY_ASSIGN(const bool is_wanted, goes_on ? goes_on() : Result<bool>(true));
+        if (tree.lacks_later_changes || !is_wanted) return false;
       }
       ++object;
     }
@@ -161,16 +164,117 @@ std::optional<Error> find_lost_end(const ObjectStore& store, const Tree& tree, c
   return vanished_error(store.url() + "/" + kTreeDirectory, recorded->second);
 }
 
+using Visit = FunctionRef<Result<void>(Tree&)>;
+
+/// Visits `tree` if its version is among those `left`, and removes that.
+Result<void> visit_if_wanted(Tree& tree, std::set<std::uint64_t>& left, Visit visit) {
+  if (left.erase(tree.identity().value()) == 0) return {};
+  if (!tree.added) {
+    tree.added.emplace();
+    for (const auto& [digest, extents] : tree.contents) tree.added->push_back(digest);
+  }
+  TRY(visit(tree));
+  tree.added.emplace();
+  return {};
+}
+
+Result<void> visit_kept(ObjectStore& store, std::set<std::uint64_t>& left, std::uint64_t below, Visit visit) {
+  TRY_ASSIGN(const PointObjects listed, list_points(store, 0));
+  for (auto object = listed.rbegin(); object != listed.rend() && !left.empty() && *left.begin() < below;
+       ++object) {
+    if (object->kind != PointObject::Kind::kept) continue;
+    auto content = read_points(store, *object);
+    if (content.has_error() && content.error().code == Errc::corrupt) continue;
+    TRY(content);
+    Tree tree{.embedded = std::move(content->packs)};
+    for (Point& point : content->points) {
+      if (left.empty() || point.identity >= below || (point.update.complete && tree.points != 0)) break;
+      tree.apply(point);
+      tree.generation = point.identity >> 32;
+      tree.points = point.identity & UINT32_MAX;
+      point = {};
+      TRY(visit_if_wanted(tree, left, visit));
+    }
+  }
+  return {};
+}
+
+/// Visits the versions `left` from the last beginning before each.
+Result<void> visit_continuous(ObjectStore& store, const PointObjects& all, std::set<std::uint64_t>& left,
+                              Visit visit) {
+  for (std::uint64_t done = 0; left.upper_bound(done) != left.end();) {
+    const std::uint64_t first = *left.upper_bound(done);
+    PointObjects listed;
+    PointObjects beginnings;
+    done = point_number((first >> 32) + 1, 0);
+    for (const PointObject& object : all) {
+      if (object.generation != first >> 32) continue;
+      listed.push_back(object);
+      const std::uint64_t before = point_number(object.generation, object.last);
+      if (object.is_complete() && before < first) beginnings.push_back(object);
+      if (object.is_complete() && before >= first) done = std::min(done, before);
+    }
+    const std::uint64_t last = *std::prev(left.upper_bound(done));
+    TRY_ASSIGN(Tree tree, read_beginning(store, first >> 32, beginnings));
+    const auto goes_on = [&]() -> Result<bool> {
+      const bool is_last = tree.identity().value() == last;
+      TRY(visit_if_wanted(tree, left, visit));
+      return !is_last;
+    };
+    TRY_ASSIGN(const bool has_more, tree.points != 0 ? goes_on() : Result<bool>(false));
+    if (!has_more) continue;
+    PointObjects plan = plan_points(listed, tree.points);
+    std::erase_if(plan, [last](const PointObject& object) {
+      return point_number(object.generation, object.first) >= last;
+    });
+    TRY(apply_objects(store, plan, kLatestTree, tree, goes_on));
+  }
+  return {};
+}
+
 }  // namespace
 
+// The maintenance replaces objects meanwhile, so a version is lost only if it stays unread while nothing
+// changes.
+Result<void> visit_tree_versions(ObjectStore& store, const std::set<std::uint64_t>& versions, Visit visit) {
+  std::set<std::uint64_t> left = versions;
+  PointObjects previous;
+  for (int listings = 0; listings < kMaxListings && !left.empty(); ++listings) {
+    TRY_ASSIGN(PointObjects listed, list_all_points(store));
+    if (listings != 0 && listed == previous) break;
+    const auto oldest = std::ranges::find_if(listed, &PointObject::is_complete);
+    TRY(visit_kept(store, left,
+                   oldest != listed.end() ? point_number(oldest->generation, oldest->last + 1) : UINT64_MAX,
+                   visit));
+    TRY(visit_continuous(store, listed, left, visit));
+    if (!left.empty()) TRY(visit_kept(store, left, UINT64_MAX, visit));
+    previous = std::move(listed);
+  }
+  return {};
+}
+
+Result<void> read_tree_version(ObjectStore& store, std::uint64_t version, Tree& tree) {
+  tree = {.damage = make_error(Errc::corrupt, fmt::format("{}/{}points/ has lost the list of these files",
+                                                          store.url(), kTreeDirectory))};
+  return visit_tree_versions(store, {version}, [&tree](Tree& found) {
+    tree = std::move(found);
+    tree.added.reset();
+    return Result<void>();
+  });
+}
+
 void Tree::apply(const Point& point, std::int64_t time_ms) {
-  Contents added;
+  Contents placed;
   for (const auto& [path, listed] : point.contents)
-    added[point.update.entries.at(path).file.digest] = resolve(listed, path, *this);
+    placed[point.update.entries.at(path).file.digest] = resolve(listed, path, *this);
   ++points;
   origin = point.origin;
   CHECK(!point.update.complete || entries.empty());
-  for (auto& [digest, extents] : added) contents[digest] = std::move(extents);
+  for (const auto& [digest, extents] : placed) {
+    contents.erase(digest);
+    if (added) added->push_back(digest);
+  }
+  contents.merge(placed);
   std::vector<storage::Digest> replaced;
   for (const auto& [path, entry] : point.update.entries) {
     const auto time = point.times.find(path);

@@ -2,8 +2,11 @@
 // 0030 and 0047). backup/archive/point.h explains the terms.
 #pragma once
 
+#include <set>
+
 #include "backup/archive/inventory.h"
 #include "backup/archive/point.h"
+#include "base/function_ref.h"
 
 namespace sluice::backup {
 
@@ -27,6 +30,8 @@ struct Tree {
 
   bool lacks_later_changes = false;  ///< of its last point
   Modifications modifications{};
+  /// If set, apply() adds the digest of each content that gets a new place.
+  std::optional<std::vector<storage::Digest>> added{};
 
   /// Identifies the point in the record of a recovery, and in an Inventory. It grows with each point.
   Checksum identity() const { return Checksum(point_number(generation, points)); }
@@ -48,6 +53,12 @@ Result<std::int64_t> read_oldest_time(ObjectStore& store, const PointObjects& li
 /// began later. Sets Tree::damage if it has to stop at an earlier state, also because the points do not reach
 /// the end that `inventory` records. Errc::position if retention has removed that time.
 Result<void> read_tree(ObjectStore& store, std::int64_t time_ms, Tree& tree, const Inventory& inventory = {});
+/// Calls `visit` with each state whose Tree::identity() is among `versions`, in order. Tree::added has the
+/// contents that are new since the previous call. It skips the states that cannot be read.
+Result<void> visit_tree_versions(ObjectStore& store, const std::set<std::uint64_t>& versions,
+                                 FunctionRef<Result<void>(Tree&)> visit);
+/// Makes `tree` the state with this Tree::identity(), or sets Tree::damage.
+Result<void> read_tree_version(ObjectStore& store, std::uint64_t version, Tree& tree);
 /// Reads only `object`, which is_complete(). Errc::corrupt.
 Result<Tree> read_complete_point(ObjectStore& store, const PointObject& object);
 

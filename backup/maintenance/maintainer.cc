@@ -16,54 +16,25 @@ constexpr std::size_t kMaxMergedObjects = 64;
 constexpr std::size_t kLoneUploadsPerMerge = 16;
 constexpr std::size_t kRememberedObjects = 64;  ///< the latest ones, apart from those that further work needs
 constexpr std::int64_t kStoredTimeErrorMs = 1000;  ///< some stores count whole seconds
-constexpr std::size_t kNamedObjects = 3;           ///< in one error message
 constexpr std::size_t kVerifyParallelism = 2;
 
 }  // namespace
 
-/// The URLs of the known objects that `listed` lacks, although retention cannot have removed them.
-std::vector<std::string> Maintainer::find_missing(const Catalog& listed) const {
-  // Another node may have applied retention, by a clock that is slightly ahead.
-  const std::int64_t now_ms = clock_.wall_ms() + policy_.level0_retention_ms / 2;
-  // After one retention period, another node may have removed a deleted database altogether.
-  const std::int64_t unchanged_ms = catalog_.empty() ? 0 : catalog_.objects().rbegin()->stored_ms;
-  const bool may_be_deleted = !head_ || head_->is_deletion();
-  if (policy_.retention_ms != 0 &&
-      now_ms - (may_be_deleted ? unchanged_ms : listed_ms_) >= policy_.retention_ms)
-    return {};
-  Catalog all = listed;
-  for (const Object& known : catalog_.objects()) all.add(known);
-  std::vector<std::string> missing;
-  for (const auto& [object, expires_ms] : expiries(all, false, policy_)) {
-    const bool may_be_gone = expires_ms <= now_ms || (object.level <= 1 && object.max <= listed.thinned());
-    if (!listed.contains(object) && !may_be_gone) missing.push_back(archive_.url(object));
-  }
-  const auto is_forgotten = [this](const Object& object) {
-    return object.max < horizon_ && !catalog_.contains(object);
-  };
-  const bool may_have_shrunk = may_have_expired(now_ms) || listed.thinned() != catalog_.thinned();
-  if (!may_have_shrunk && std::cmp_less(std::ranges::count_if(listed.objects(), is_forgotten), forgotten_))
-    missing.push_back(fmt::format("an object of {} before TXID {}", archive_.url(), horizon_));
-  return missing;
-}
-
 Result<void> Maintainer::load_all() {
   const std::int64_t began_ms = clock_.wall_ms();
-  TRY_ASSIGN(Catalog listed, archive_.list());
-  std::vector<std::string> missing = find_missing(listed);
-  catalog_ = std::move(listed);
+  TRY_ASSIGN(catalog_, archive_.list());
+  // In a directory, a clock that was ahead has dated the objects. Their work must not wait until that time.
+  for (Object object : std::set(catalog_.objects())) {
+    if (object.stored_ms < began_ms + Policy::kDay) continue;
+    catalog_.remove(object);
+    object.stored_ms = 0;
+    catalog_.add(object);
+  }
   horizon_ = Txid(0);
-  forgotten_ = 0;
   listed_ms_ = began_ms;
   head_.reset();
   plan_thinning();
-  if (missing.empty()) return load_head();
-  const std::size_t count = missing.size();
-  missing.resize(std::min(count, kNamedObjects));
-  return make_error(
-      Errc::corrupt,
-      fmt::format("{} {} missing{}", fmt::join(missing, ", "), count == 1 ? "is" : "are",
-                  count > kNamedObjects ? fmt::format(", and {} more", count - kNamedObjects) : ""));
+  return load_head();
 }
 
 Result<void> Maintainer::load_uploads() {
@@ -83,9 +54,9 @@ Result<void> Maintainer::load_head() {
 Result<std::int64_t> Maintainer::run() {
   // After another node has removed a deleted database, a new one uses the same TXIDs again.
   const std::int64_t now_ms = clock_.wall_ms();
-  const bool may_be_replaced = (head_ && head_->is_deletion()) ||
-                               (policy_.retention_ms != 0 && now_ms - listed_ms_ >= policy_.retention_ms);
-  Result<void> done = may_be_replaced || may_have_expired(now_ms) ? load_all() : load_uploads();
+  const bool may_be_replaced = (head_ && head_->is_deletion()) || now_ms < listed_ms_ ||
+                               (policy_.retention_ms() != 0 && now_ms - listed_ms_ >= policy_.retention_ms());
+  Result<void> done = may_be_replaced ? load_all() : load_uploads();
   if (done.has_value()) done = do_due_work();
   // The catalog is outdated if another node has compacted or expired objects.
   if (done.has_error() && (done.error().code == Errc::not_found || done.error().code == Errc::exists)) {
@@ -98,22 +69,29 @@ Result<std::int64_t> Maintainer::run() {
   }
   std::int64_t due_ms = std::min(snapshot_due_ms(), thinning_due_ms_);
   for (int level = 1; level <= kLastLevel; ++level) due_ms = std::min(due_ms, compaction_due_ms(level));
-  for (const Expiry& expiry : current_expiries()) due_ms = std::min(due_ms, expiry.at_ms);
+  for (const Expiry& expiry : merged_uploads(catalog_, needs_, policy_, clock_.wall_ms()))
+    due_ms = std::min(due_ms, expiry.at_ms);
   forget_old_objects();
+  needs_ = {.retention_ms = needs_.retention_ms};
   return due_ms;
 }
 
 Result<void> Maintainer::do_due_work() {
   if (!head_) return {};
+  needs_ = find_needs_(*head_);
+  if (thinning_due_ms_ == kNever) plan_thinning();
   // The planner only produces the error that names the missing object.
   if (!head_->is_deletion() && catalog_.plan(head_->txid).empty())
     TRY(RestorePlanner(archive_, Latest{}).plan());
   // A full store refuses the merges until objects have expired.
   const Result<void> merged = merge_due_objects();
   if (merged.has_error() && merged.error().code != Errc::no_space) return merged;
+  TRY(remove_merged_uploads());
   TRY(expire());
   TRY(merged);
-  return thinning_due_ms_ <= clock_.wall_ms() ? thin_out() : Result<void>();
+  if (thinning_due_ms_ > clock_.wall_ms()) return {};
+  TRY(thin_out());
+  return remove_merged_uploads();  // its listing can show more
 }
 
 Result<void> Maintainer::merge_due_objects() {
@@ -181,12 +159,11 @@ Result<void> Maintainer::compact(int level) {
 /// Merges the first objects of `run` into one. Level 1 leaves an upload alone if it cannot be merged with the
 /// next.
 Result<void> Maintainer::merge_run(int level, const std::vector<Object>& run) {
-  // Level 1 keeps the restore points until it is thinned out, so it never merges across its interval.
+  // Level 1 replaces the uploads, so it never merges across a restore point that outlasts them.
   const auto may_merge = [&](const DatabasePoint& earlier, const DatabasePoint& later) {
-    const std::int64_t interval_ms = policy_.compaction_intervals_ms[0];
     return earlier.page_size == later.page_size &&
            (level != 1 || (earlier.kind() == PointKind::change && later.kind() == PointKind::change &&
-                           earlier.timestamp_ms / interval_ms == later.timestamp_ms / interval_ms));
+                           !needs_.lasting.contains(earlier.txid.value())));
   };
   Merge merge(archive_, run.size());
   std::vector<DatabasePoint> points;
@@ -219,32 +196,23 @@ std::int64_t Maintainer::snapshot_due_ms() const {
     return kNever;
   if (snapshots.empty()) return 0;
   // Only a later snapshot lets objects expire.
-  const std::int64_t retention_ms = policy_.retention_ms == 0 ? kNever : policy_.retention_ms;
+  const std::int64_t retention_ms = needs_.retention_ms == 0 ? kNever : needs_.retention_ms;
   return snapshots.back().stored_ms + std::min(policy_.snapshot_interval_ms, retention_ms);
 }
 
 Result<void> Maintainer::snapshot() {
   const std::vector<Object> plan = catalog_.plan(catalog_.head());
   if (plan.empty()) return make_error(Errc::not_found, archive_.url() + " has changed since it was listed");
+  return add(merge_all(kSnapshotLevel, plan));
+}
+
+Result<Object> Maintainer::merge_all(int level, const std::vector<Object>& plan) {
   Merge merge(archive_, plan.size());
   for (const Object& input : plan) TRY(merge.add(input));
-  return add(merge.write(kSnapshotLevel));
+  return merge.write(level);
 }
 
 // ---- Retention ----
-
-std::vector<Expiry> Maintainer::current_expiries() const {
-  if (head_ && head_->is_loss()) return {};  // the backup may be the only copy
-  return expiries(catalog_, head_ && head_->is_deletion(), policy_);
-}
-
-/// True if retention may have reached a forgotten object. Each of those expires together with the first
-/// object or with a snapshot, which the catalog keeps.
-bool Maintainer::may_have_expired(std::int64_t now_ms) const {
-  return forgotten_ != 0 && std::ranges::any_of(current_expiries(), [&](const Expiry& expiry) {
-           return expiry.object.max < horizon_ && expiry.at_ms <= now_ms;
-         });
-}
 
 // Keeps the memory independent of the length of the history.
 void Maintainer::forget_old_objects() {
@@ -255,25 +223,69 @@ void Maintainer::forget_old_objects() {
     if (const auto inputs = pending(level); !inputs.empty()) horizon = std::min(horizon, inputs.front().max);
     if (const auto merged = catalog_.level(level); !merged.empty()) needed.insert(merged.back());
   }
-  const std::int64_t soon_ms = clock_.wall_ms() + policy_.level0_retention_ms + Policy::kMinute;
-  for (const Expiry& expiry : current_expiries())
-    if (expiry.object.level == 0 && expiry.at_ms <= soon_ms) horizon = std::min(horizon, expiry.object.max);
+  for (const Expiry& expiry : merged_uploads(catalog_, needs_, policy_, clock_.wall_ms()))
+    horizon = std::min(horizon, expiry.object.max);
   for (const Object& object : catalog_.plan(catalog_.head())) needed.insert(object);
   for (const Object& object : std::set(catalog_.objects())) {
     if (object.max >= horizon || object.level == kSnapshotLevel || needed.contains(object)) continue;
     catalog_.remove(object);
-    ++forgotten_;
   }
   horizon_ = std::max(horizon_, horizon);
 }
 
-Result<void> Maintainer::expire() {
+Result<void> Maintainer::remove_merged_uploads() {
   const std::int64_t now_ms = clock_.wall_ms();
-  if (may_have_expired(now_ms)) TRY(load_all());
+  std::vector<Object> due;
+  for (const Expiry& expiry : merged_uploads(catalog_, needs_, policy_, now_ms))
+    if (expiry.at_ms <= now_ms) due.push_back(expiry.object);
+  for (const Object& object : due) catalog_.remove(object);
+  return due.empty() ? Result<void>() : archive_.remove(due);
+}
+
+/// Returns an object that leads from the kept state `previous`, or from nothing, to `txid`, and writes it if
+/// that is needed. nullopt if objects are missing or corrupt.
+Result<std::optional<Object>> Maintainer::keep(Txid txid, Txid previous) {
+  for (const Object& object : catalog_.objects())
+    if (object.max == txid && object.min <= previous.next() &&
+        (object.level == kKeptLevel || previous == Txid(0)))
+      return std::optional(object);
+  // After damage, a later snapshot may still lead to it.
+  for (const Txid from : {previous, Txid(0)}) {
+    const std::vector<Object> plan = catalog_.plan(txid, from);
+    if (plan.size() == 1 && plan.front().min == Txid(1)) return std::optional(plan.front());
+    const auto written = plan.empty() ? make_error(Errc::corrupt, "") : merge_all(kKeptLevel, plan);
+    if (written.has_error() && written.error().code == Errc::corrupt) continue;
+    TRY(add(written));
+    return std::optional(*written);
+  }
+  return std::optional<Object>();
+}
+
+// Before the continuous period, only one chain of objects stays, which leads through the kept restore points.
+Result<void> Maintainer::expire() {
+  if (head_->is_loss() || find_expired(catalog_, needs_) == expired_)
+    return {};  // a loss may be the only copy
+  if (horizon_ != Txid(0)) TRY(load_all());
+  const Expired wanted = find_expired(catalog_, needs_);
+  std::set<Object> needed;
+  for (Txid previous; const Txid txid : wanted.kept) {
+    if (needs_.lost.contains(txid.value())) continue;
+    TRY_ASSIGN(const auto link, keep(txid, previous));
+    // A listing may just have missed an object, so only the verification gives a point up.
+    if (!link) expired_ = wanted;
+    if (!link) return {};
+    needed.insert(*link);
+    previous = txid;
+  }
+  const std::vector<Object> uploads = catalog_.level(0);
+  const bool is_all_gone = needs_.is_oldest_deleted && needed.empty() && wanted.end == catalog_.head();
   std::vector<Object> expired;
-  for (const Expiry& expiry : current_expiries())
-    if (expiry.at_ms <= now_ms) expired.push_back(expiry.object);
-  if (expired.empty()) return {};
+  for (const Object& object : catalog_.objects()) {
+    const bool is_last_upload = object.level == 0 && object.max == uploads.back().max;  // I15
+    const bool is_base = object.level == kSnapshotLevel && object.max == wanted.end;
+    if (is_all_gone || (object.max <= wanted.end && !is_last_upload && !is_base && !needed.contains(object)))
+      expired.push_back(object);
+  }
   // A deletion's object goes last, so that the remains of an interrupted removal still count as deleted.
   std::vector<Object> last;
   for (; !expired.empty() && expired.back().max == catalog_.head(); expired.pop_back())
@@ -282,6 +294,7 @@ Result<void> Maintainer::expire() {
     for (const Object& object : batch) catalog_.remove(object);
     if (!batch.empty()) TRY(archive_.remove(batch));
   }
+  expired_ = catalog_.empty() ? Expired() : wanted;
   if (!catalog_.empty()) return {};
   head_.reset();
   thinning_due_ms_ = kNever;
@@ -312,14 +325,15 @@ std::vector<Object> Maintainer::awaiting_thinning() const {
 void Maintainer::plan_thinning() {
   const std::vector<Object> awaiting = awaiting_thinning();
   thinning_due_ms_ =
-      awaiting.empty() || policy_.retention_ms == 0
+      awaiting.empty() || needs_.retention_ms == 0
           ? kNever
           : awaiting.front().stored_ms + policy_.level1_retention_ms + policy_.compaction_intervals_ms.back();
 }
 
-/// The number of first objects among `replaced` that must stay, because they lead to a pinned point, to a
-/// deletion, or to the state at a multiple of kThinnedIntervalMs.
-Result<std::size_t> Maintainer::count_needed(const std::vector<Object>& replaced) const {
+/// The number of first objects among `replaced` that must stay, because they lead to a restore point, to a
+/// pinned point or to a deletion. `merged` replaces them.
+Result<std::size_t> Maintainer::count_needed(const std::vector<Object>& replaced,
+                                             const Object& merged) const {
   std::vector<DatabasePoint> points(replaced.size());
   const Result<void> read = for_each_in_parallel(replaced.size(), [&](std::size_t i) -> Result<void> {
     TRY_ASSIGN(points[i], archive_.read_point(replaced[i]));
@@ -327,15 +341,11 @@ Result<std::size_t> Maintainer::count_needed(const std::vector<Object>& replaced
   });
   if (read.has_error())
     return is_object_damage(read.error()) ? Result<std::size_t>(replaced.size()) : read.error();
-  const auto interval_of = [](std::int64_t time_ms) { return time_ms / kThinnedIntervalMs; };
   std::size_t needed = 0;
-  for (std::size_t i = 0; i < points.size(); ++i) {
-    const std::int64_t interval = interval_of(points[i].timestamp_ms);
-    if (i != 0 && interval_of(points[i - 1].timestamp_ms) != interval) needed = i;
-    // If an object spans a multiple, only its header tells that the state at that time is unknown.
-    if (points[i].kind() != PointKind::change || interval_of(points[i].first_change_ms()) != interval)
+  for (std::size_t i = 0; i < points.size(); ++i)
+    if (points[i].kind() != PointKind::change ||
+        (points[i].txid != merged.max && needs_.points.contains(points[i].txid.value())))
       needed = i + 1;
-  }
   return needed;
 }
 
@@ -345,12 +355,14 @@ Result<void> Maintainer::thin_out() {
   Txid thinned;
   std::vector<Object> unneeded;
   for (const Object& merged : awaiting_thinning()) {
-    if (merged.stored_ms + policy_.level1_retention_ms > now_ms) break;
+    if (merged.stored_ms + policy_.level1_retention_ms > now_ms || merged.max.value() > needs_.thinnable)
+      break;
     thinned = merged.max;
     const std::vector<Object> replaced = replaced_by(merged);
-    TRY_ASSIGN(const std::size_t needed, count_needed(replaced));
+    TRY_ASSIGN(const std::size_t needed, count_needed(replaced, merged));
     unneeded.insert(unneeded.end(), replaced.begin() + static_cast<std::ptrdiff_t>(needed), replaced.end());
   }
+  thinning_due_ms_ = now_ms + policy_.compaction_intervals_ms.back();
   if (thinned == Txid(0)) return {};
   const std::vector<Object> uploads = catalog_.level(0);
   std::erase_if(unneeded, [&uploads](const Object& object) {
@@ -362,8 +374,13 @@ Result<void> Maintainer::thin_out() {
   return load_all();
 }
 
-Result<DatabasePoint> Maintainer::verify(const std::function<bool()>& cancelled, const FileCheck& check) {
+Result<std::vector<Object>> Maintainer::plan_latest() {
   TRY(load_all());
+  return catalog_.plan(catalog_.head());
+}
+
+Result<DatabasePoint> Maintainer::verify(const std::function<bool()>& cancelled,
+                                         const FileCheck& check) const {
   const auto check_cancelled = [&cancelled](std::uint64_t, std::uint64_t) {
     return cancelled() ? Result<void>(make_error(Errc::cancelled, "the verification was cancelled"))
                        : Result<void>();

@@ -69,8 +69,7 @@ Result<void> Merge::add_pages(const DatabasePoint& point, bool is_snapshot, ltx:
 }
 
 Result<Object> Merge::write(int level) {
-  DatabasePoint point = inputs_.back().point;
-  if (point.origin) point.origin->span_ms = point.timestamp_ms - inputs_.front().point.first_change_ms();
+  const DatabasePoint point = inputs_.back().point;
   const Txid min = inputs_.front().object.min;
   return archive_.write(level, min, point,
                         [&](ltx::Encoder& encoder) { return add_pages(point, min == Txid(1), encoder); });

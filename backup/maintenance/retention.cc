@@ -4,28 +4,36 @@
 
 namespace sluice::backup {
 
-std::vector<Expiry> expiries(const Catalog& catalog, bool is_deleted, const Policy& policy) {
+std::vector<Expiry> merged_uploads(const Catalog& catalog, const Needs& needs, const Policy& policy,
+                                   std::int64_t now_ms) {
   const std::vector<Object> uploads = catalog.level(0);
   const std::vector<Object> compacted = catalog.level(1);
-  const std::vector<Object> snapshots = catalog.level(kSnapshotLevel);
-  const auto superseded_ms = [&](const Object& object) {
-    if (object.level == 0 && object.max == uploads.back().max) return kNever;
-    std::int64_t at_ms = kNever;
-    const Txid needed = object.level == kSnapshotLevel ? object.max.next() : object.max;
-    if (const auto snapshot = std::ranges::lower_bound(snapshots, needed, {}, &Object::max);
-        snapshot != snapshots.end())
-      at_ms = snapshot->stored_ms + policy.retention_ms;
-    const auto merged = std::ranges::lower_bound(compacted, object.max, {}, &Object::max);
-    if (object.level == 0 && merged != compacted.end() && merged->min <= object.min)
-      at_ms = std::min(at_ms, merged->stored_ms + policy.level0_retention_ms);
-    return at_ms;
-  };
-  const std::int64_t all_ms =
-      is_deleted && !catalog.empty() ? catalog.objects().rbegin()->stored_ms + policy.retention_ms : kNever;
   std::vector<Expiry> result;
-  for (const Object& object : catalog.objects())
-    result.push_back({object, policy.retention_ms == 0 ? kNever : std::min(all_ms, superseded_ms(object))});
+  for (const Object& upload : uploads) {
+    const auto merged = std::ranges::lower_bound(compacted, upload.max, {}, &Object::max);
+    if (needs.retention_ms == 0 || upload.max == uploads.back().max || merged == compacted.end() ||
+        merged->min > upload.min)
+      continue;
+    const auto leads_to = [&](const std::set<std::uint64_t>& versions) {
+      const auto next = versions.lower_bound(upload.max.value());
+      return next != versions.end() && *next < merged->max.value();
+    };
+    if (leads_to(needs.lasting)) continue;
+    const std::int64_t due_ms = merged->stored_ms + policy.level0_retention_ms;
+    const bool is_needed = leads_to(needs.points) || merged->max.value() > needs.known;
+    result.push_back({upload, is_needed && due_ms <= now_ms ? now_ms + policy.level0_retention_ms : due_ms});
+  }
   return result;
+}
+
+Expired find_expired(const Catalog& catalog, const Needs& needs) {
+  Expired expired{Txid(needs.is_oldest_deleted ? needs.oldest : 0)};
+  for (const Object& snapshot : catalog.level(kSnapshotLevel))
+    if (snapshot.max.value() <= needs.oldest) expired.end = std::max(expired.end, snapshot.max);
+  for (const std::uint64_t version : needs.points)
+    if (version < expired.end.value()) expired.kept.emplace_back(version);
+  if (!expired.kept.empty()) expired.kept.push_back(expired.end);
+  return expired;
 }
 
 }  // namespace sluice::backup

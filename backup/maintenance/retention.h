@@ -1,3 +1,4 @@
+// Decides which objects of a database the restore points no longer need. Does no I/O.
 #pragma once
 
 #include <cstdint>
@@ -5,7 +6,7 @@
 #include <vector>
 
 #include "backup/archive/catalog.h"
-#include "backup/archive/policy.h"
+#include "backup/archive/history.h"
 
 namespace sluice::backup {
 
@@ -16,11 +17,19 @@ struct Expiry {
   std::int64_t at_ms = kNever;
 };
 
-/// Returns each object with the time from which it may be deleted, oldest object first.
-///  - A snapshot supersedes all earlier objects once it is as old as the retention period.
-///  - An object of level 0 goes soon after level 1 has its pages. Level 1 leaves out lone and pinned uploads.
-///  - The last object of level 0 stays, because it keeps another writer from taking its TXID (I15).
-///  - If the database `is_deleted`, all objects go one retention period after the deletion.
-std::vector<Expiry> expiries(const Catalog& catalog, bool is_deleted, const Policy& policy);
+/// The objects of level 0 whose pages level 1 has, each with the time at which to delete it or to look again.
+/// The last one is never among them, because it keeps another writer from taking its TXID (I15).
+std::vector<Expiry> merged_uploads(const Catalog& catalog, const Needs& needs, const Policy& policy,
+                                   std::int64_t now_ms);
+
+/// The part of a backup that is older than the continuous period.
+struct Expired {
+  Txid end;  ///< the last snapshot or deletion that is not within that period; 0 if there is none
+  /// The TXIDs that objects of kKeptLevel have to reach, in order: those of the kept restore points, and then
+  /// `end`, so that the next kept point can be a difference too.
+  std::vector<Txid> kept{};
+  bool operator==(const Expired&) const = default;
+};
+Expired find_expired(const Catalog& catalog, const Needs& needs);
 
 }  // namespace sluice::backup

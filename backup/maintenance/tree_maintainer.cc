@@ -7,6 +7,7 @@
 #include "backup/upload/pack_writer.h"
 #include "base/check.h"
 #include "base/parallel.h"
+#include "storage/ltx/checksum.h"
 
 namespace sluice::backup {
 namespace {
@@ -38,6 +39,22 @@ std::span<const PointObject> due_for_merge(std::span<const PointObject> objects)
       return objects.subspan(first);
   }
   return {};
+}
+
+/// Returns the changes from `previous` to `state`, without their contents, and applies them to `previous`.
+Point difference(Tree& previous, const Tree& state) {
+  Point point{.origin = state.origin, .identity = state.identity().value()};
+  const auto compare = [](auto& before, const auto& after, auto& changes) {
+    std::erase_if(before, [&](const auto& one) {
+      return !after.contains(one.first) && changes.try_emplace(one.first).second;
+    });
+    for (const auto& [path, value] : after)
+      if (const auto [own, is_new] = before.try_emplace(path); is_new || own->second != value)
+        changes[path] = own->second = value;
+  };
+  compare(previous.entries, state.entries, point.update.entries);
+  compare(previous.modifications, state.modifications, point.modifications);
+  return point;
 }
 
 }  // namespace
@@ -94,8 +111,10 @@ bool TreeMaintainer::is_snapshot_due(const PointObject& beginning, const PointOb
   if (changed_bytes >= std::max(snapshot_bytes, kMinBytesPerSnapshot)) return true;
   if (changes.back().last - beginning.last >= kPointsPerSnapshot) return true;
   // Only a later snapshot lets objects expire.
-  const std::int64_t retention_ms = policy_.retention_ms == 0 ? INT64_MAX : policy_.retention_ms;
-  return clock_.wall_ms() - beginning.info.stored_ms >= std::min(policy_.snapshot_interval_ms, retention_ms);
+  const std::int64_t retention_ms = find_needs_().retention_ms;
+  const std::int64_t age_ms = clock_.wall_ms() - beginning.info.stored_ms;
+  return age_ms >= std::min(policy_.snapshot_interval_ms, retention_ms == 0 ? INT64_MAX : retention_ms) ||
+         age_ms < -Policy::kDay;
 }
 
 Result<Points> TreeMaintainer::read_all(std::span<const PointObject> run) {
@@ -123,7 +142,7 @@ Result<void> TreeMaintainer::replace(std::span<const PointObject> run, const Poi
     if (input.kind == Kind::merged || !merged.points[input.first - object.first].is_pinned)
       keys.push_back(input.key());
   CHECK(std::ranges::count(keys, object.key()) == 0);
-  return policy_.retention_ms == 0 ? Result<void>() : remote_.remove(keys);
+  return find_needs_().retention_ms == 0 ? Result<void>() : remote_.remove(keys);
 }
 
 /// Returns the index of the last point that it includes.
@@ -132,7 +151,7 @@ Result<std::uint64_t> TreeMaintainer::write_snapshot() {
   TRY(read_tree(remote_, kLatestTree, tree));
   if (tree.damage) return *tree.damage;
   if (tree.points <= tree.first_read.last + 1) return tree.first_read.last;  // another node has written it
-  TRY(repack(tree));
+  TRY(repack(tree, tree.identity().value(), 0.5));
   const PointObject snapshot{tree.generation, tree.first_read.last + 1, tree.points - 1, Kind::snapshot};
   const Result<void> written = write_points(remote_, snapshot, tree.to_complete_point());
   if (written.has_error() && written.error().code != Errc::exists) return written.error();
@@ -141,19 +160,23 @@ Result<std::uint64_t> TreeMaintainer::write_snapshot() {
 
 // Copies the bytes into new packs that are embedded, that keep a mostly unused pack alive, or whose small
 // packs would each cost a restore a request. A file with a damaged pack stays as it is, for the verification
-// to find.
-Result<void> TreeMaintainer::repack(Tree& tree) {
+// to find. A pack is mostly unused below the share `least_use`. The `fixed` packs stay.
+Result<void> TreeMaintainer::repack(Tree& tree, std::uint64_t first_use, double least_use,
+                                    const std::map<PackId, std::uint64_t>& fixed) {
   TRY_ASSIGN(const auto sizes, list_packs(remote_));
   const std::map<PackId, std::uint64_t> used = tree.used_packs();
-  const auto is_small = [&sizes](const auto& pack) {
-    return pack.second < kSmallPackBytes && sizes.contains(pack.first);
+  const auto is_small = [&](const auto& pack) {
+    return pack.second < kSmallPackBytes && sizes.contains(pack.first) && !fixed.contains(pack.first);
   };
   const bool joins_small_packs = std::ranges::count_if(used, is_small) >= kManySmallPacks;
   const auto moves = [&](const Extent& extent) {
     const auto size = sizes.find(extent.pack);
     if (size == sizes.end()) return tree.embedded.contains(extent.pack);
     const auto& pack = *used.find(extent.pack);
-    return 2 * pack.second < size->second || (joins_small_packs && is_small(pack));
+    if (fixed.contains(extent.pack)) return false;
+    const bool is_mostly_unused = static_cast<double>(pack.second + sizeof(std::uint64_t)) <
+                                  least_use * static_cast<double>(size->second);
+    return is_mostly_unused || (joins_small_packs && is_small(pack));
   };
   Tree moving{.embedded = tree.embedded};
   std::vector<storage::FileVersion> files;
@@ -163,7 +186,7 @@ Result<void> TreeMaintainer::repack(Tree& tree) {
     files.push_back({.size = storage::kEndOfFile, .digest = digest});
   }
   PackReader reader(remote_, moving);
-  PackWriter writer(remote_, tree.identity().value(), clock_.wall_ms());
+  PackWriter writer(remote_, first_use, clock_.wall_ms());
   Mutex one_file_at_a_time{"TreeMaintainer.file"};
   TRY(reader.for_each(files, [&](std::size_t i) -> Result<void> {
     MutexLock lock(one_file_at_a_time);
@@ -186,13 +209,13 @@ Result<void> TreeMaintainer::repack(Tree& tree) {
 // ---- Retention ----
 
 Result<bool> TreeMaintainer::expire() {
+  const Needs needs = find_needs_();
+  if (needs.retention_ms == 0) return false;
   TRY_ASSIGN(PointObjects listed, list_all_points(remote_));
-  TRY_ASSIGN(oldest_ms_, read_oldest_time(remote_, listed));
-  if (policy_.retention_ms == 0) return false;
   TRY_ASSIGN(const bool is_own_backup, is_own(listed));
   if (!is_own_backup) return false;
-  TRY_ASSIGN(const auto oldest, find_oldest_needed(listed));
-  if (oldest) TRY(remove_before(*oldest, listed));
+  TRY_ASSIGN(const auto oldest, find_oldest_needed(listed, needs));
+  if (oldest) TRY(remove_before(*oldest, needs, listed));
   for (auto first = listed.begin(); first->generation != listed.back().generation;) {
     const auto next = std::ranges::upper_bound(listed, first->generation, {}, &PointObject::generation);
     const Result<void> merged = merge_old_generation({std::exchange(first, next), next}, *next);
@@ -201,9 +224,10 @@ Result<bool> TreeMaintainer::expire() {
   return listed.front().generation != listed.back().generation || listed.front().last != listed.back().last;
 }
 
-/// The last complete object from before the retention period on which all later objects build. They then use
+/// The last complete object from before the continuous period on which all later objects build. They then use
 /// only its packs and newer ones.
-Result<std::optional<PointObject>> TreeMaintainer::find_oldest_needed(const PointObjects& listed) {
+Result<std::optional<PointObject>> TreeMaintainer::find_oldest_needed(const PointObjects& listed,
+                                                                      const Needs& needs) {
   std::optional<PointObject> oldest;
   for (const PointObject& object : listed) {
     // Skip a snapshot if a later generation or an overlapping snapshot exists. Those may have been made from
@@ -216,35 +240,106 @@ Result<std::optional<PointObject>> TreeMaintainer::find_oldest_needed(const Poin
     };
     if (!object.is_complete() || (object.kind == Kind::snapshot && std::ranges::any_of(listed, bypasses)))
       continue;
+    if (point_number(object.generation, object.last) >= needs.oldest) break;
     const auto origin = read_origin(remote_, object);
     if (origin.has_error() && origin.error().code == Errc::corrupt) continue;
     TRY(origin);
-    if (origin->time_ms > clock_.wall_ms() - policy_.retention_ms) break;
     oldest = object;
   }
   return oldest;
 }
 
+/// Writes the states `versions` into `object`, unless there are none. Returns false if one cannot be read
+/// that is not known to be lost.
+Result<bool> TreeMaintainer::keep(const std::set<std::uint64_t>& versions, const Needs& needs,
+                                  const Tree& latest, std::uint64_t first_use, const PointObject& object) {
+  Tree all;
+  Points kept;
+  std::set<std::uint64_t> unread = versions;
+  TRY(visit_tree_versions(remote_, versions, [&](Tree& state) {
+    unread.erase(state.identity().value());
+    // Bytes that the latest state has too are stored only once, wherever a snapshot has moved them.
+    for (const storage::Digest& digest : *state.added) {
+      const auto is_embedded = [&latest](const Extent& extent) {
+        return latest.embedded.contains(extent.pack);
+      };
+      const auto shared = latest.contents.find(digest);
+      const auto own = state.contents.find(digest);
+      if (shared != latest.contents.end() && std::ranges::none_of(shared->second, is_embedded))
+        all.contents.insert(*shared);
+      else if (own != state.contents.end())
+        all.contents.insert(*own);
+    }
+    all.embedded.insert(state.embedded.begin(), state.embedded.end());
+    kept.points.push_back(difference(all, state));
+    kept.points.back().update.complete = kept.points.size() == 1;
+    return Result<void>();
+  }));
+  if (!std::ranges::includes(needs.lost, unread)) return false;
+  if (kept.points.empty()) return true;
+  constexpr double kLeastUse = 0.75;  // the rest of such a pack can be a second copy of files that have moved
+  TRY(repack(all, first_use, kLeastUse, latest.used_packs()));
+  for (Point& point : kept.points)
+    for (const auto& [path, entry] : point.update.entries)
+      if (entry.file.size != 0) point.contents[path].extents = all.contents[entry.file.digest];
+  for (const auto& [pack, bytes] : all.used_packs())
+    if (const auto found = all.embedded.find(pack); found != all.embedded.end()) kept.packs.insert(*found);
+  TRY(write_points(remote_, object, kept));
+  return true;
+}
+
 /// Also removes the expired objects from `listed`.
-Result<void> TreeMaintainer::remove_before(const PointObject& oldest, PointObjects& listed) {
+Result<void> TreeMaintainer::remove_before(const PointObject& oldest, const Needs& needs,
+                                           PointObjects& listed) {
   const auto number_of = [](const PointObject& object) {
     return point_number(object.generation, object.last);
   };
   const auto first_kept = std::ranges::lower_bound(listed, number_of(oldest), {}, number_of);
-  if (first_kept == listed.begin()) return {};
-  TRY_ASSIGN(const Tree then, read_complete_point(remote_, oldest));
-  // The latest state needs no further pack, unless version 0.1 has continued the generation after a snapshot.
-  Tree latest;
-  TRY(read_tree(remote_, kLatestTree, latest));
+  // The name of the object with the kept states has a count, and a checksum of their versions.
+  const std::set versions(needs.points.begin(), needs.points.upper_bound(number_of(oldest)));
+  TRY_ASSIGN(PointObjects former, list_points(remote_, 0));
+  std::erase_if(former, [](const PointObject& object) { return object.kind != Kind::kept; });
+  const PointObject next{0, ltx::crc64(as_bytes(fmt::format("{}", fmt::join(versions, " ")))),
+                         former.empty() ? 1 : former.back().last + 1, Kind::kept};
+  const bool is_kept = !former.empty() && former.back().first == next.first;
+  if (first_kept == listed.begin() && (is_kept ? former.size() == 1 : former.empty() && versions.empty()))
+    return {};
+
   TRY_ASSIGN(auto packs, list_packs(remote_));
-  for (const auto& used : {then.used_packs(), latest.used_packs()})
-    for (const auto& [pack, bytes] : used) packs.erase(pack);
+  const auto spare = [&packs](const Tree& tree) {
+    for (const auto& [pack, bytes] : tree.used_packs()) packs.erase(pack);
+  };
+  {
+    TRY_ASSIGN(const Tree then, read_complete_point(remote_, oldest));
+    spare(then);
+  }
+  {
+    // The latest state needs no further pack, unless version 0.1 has continued the generation after a
+    // snapshot.
+    Tree latest;
+    TRY(read_tree(remote_, kLatestTree, latest));
+    latest.entries.clear();
+    spare(latest);
+    TRY_ASSIGN(const bool has_all,
+               is_kept ? Result<bool>(true) : keep(versions, needs, latest, number_of(oldest), next));
+    if (!has_all) return {};  // only the verification gives a point up
+  }
+  const std::string kept_key = is_kept ? former.back().key() : next.key();
+  TRY_ASSIGN(const PointObjects present, list_points(remote_, 0));
+  const auto object = std::ranges::find(present, kept_key, &PointObject::key);
+  if (object == present.end() && !std::ranges::includes(needs.lost, versions)) return {};
+  TRY_ASSIGN(const Points kept, object != present.end() ? read_points(remote_, *object) : Points());
+  for (const Point& point : kept.points)
+    for (const auto& [path, content] : point.contents)
+      for (const Extent& extent : content.extents) packs.erase(extent.pack);
   // The packs go first, because only an expired point makes this function look for them again.
   std::vector<std::string> keys;
   for (const auto& [pack, size] : packs)
     if (pack.first_use() < number_of(oldest)) keys.push_back(pack.key());
   TRY(remote_.remove(std::exchange(keys, {})));
-  for (auto object = listed.begin(); object != first_kept; ++object) keys.push_back(object->key());
+  for (auto expired = listed.begin(); expired != first_kept; ++expired) keys.push_back(expired->key());
+  for (const PointObject& replaced : former)
+    if (replaced.key() != kept_key) keys.push_back(replaced.key());
   listed.erase(listed.begin(), first_kept);
   return remote_.remove(keys);
 }

@@ -1,9 +1,9 @@
 #pragma once
 
-#include <atomic>
+#include <functional>
 #include <span>
 
-#include "backup/archive/policy.h"
+#include "backup/archive/history.h"
 #include "backup/archive/tree.h"
 #include "base/clock.h"
 
@@ -19,18 +19,22 @@ class TreeMaintainer {
   /// compact() has work after this many new points.
   static constexpr std::uint64_t kPointsPerMerge = 16;
 
-  /// The references outlive it.
-  TreeMaintainer(ObjectStore& remote, const Policy& policy, Clock& clock, std::uint64_t cluster)
-      : remote_(remote), policy_(policy), clock_(clock), cluster_(cluster) {}
+  /// The references outlive it. `find_needs` returns what the restore points need of the files, without
+  /// blocking.
+  TreeMaintainer(ObjectStore& remote, const Policy& policy, Clock& clock, std::uint64_t cluster,
+                 std::function<Needs()> find_needs)
+      : remote_(remote),
+        policy_(policy),
+        clock_(clock),
+        cluster_(cluster),
+        find_needs_(std::move(find_needs)) {}
 
   /// Merges the latest points of `generation`, and writes a snapshot if one is due. Errc::corrupt names
   /// damage that only a new generation can bypass.
   Result<void> compact(std::uint64_t generation);
-  /// Removes what no time within the retention needs, and merges the generations that version 0.1 has left.
+  /// Removes what no restore point needs, and merges the generations that version 0.1 has left.
   /// Returns false if nothing can expire before the next point.
   Result<bool> expire();
-  /// The time of the oldest state that the last expire() has found, or 0. Thread-safe.
-  std::int64_t oldest_ms() const { return oldest_ms_; }
 
  private:
   Result<bool> is_own(const PointObjects& listed);
@@ -38,18 +42,21 @@ class TreeMaintainer {
   bool is_snapshot_due(const PointObject& beginning, const PointObjects& changes) const;
   Result<void> merge(std::span<const PointObject> run);
   Result<std::uint64_t> write_snapshot();
-  Result<void> repack(Tree& tree);
+  Result<void> repack(Tree& tree, std::uint64_t first_use, double least_use,
+                      const std::map<PackId, std::uint64_t>& fixed = {});
   Result<Points> read_all(std::span<const PointObject> run);
   Result<void> replace(std::span<const PointObject> run, const Points& merged);
-  Result<std::optional<PointObject>> find_oldest_needed(const PointObjects& listed);
-  Result<void> remove_before(const PointObject& oldest, PointObjects& listed);
+  Result<std::optional<PointObject>> find_oldest_needed(const PointObjects& listed, const Needs& needs);
+  Result<void> remove_before(const PointObject& oldest, const Needs& needs, PointObjects& listed);
+  Result<bool> keep(const std::set<std::uint64_t>& versions, const Needs& needs, const Tree& latest,
+                    std::uint64_t first_use, const PointObject& object);
   Result<void> merge_old_generation(std::span<const PointObject> uploads, const PointObject& next);
 
   ObjectStore& remote_;
   const Policy& policy_;
   Clock& clock_;
   const std::uint64_t cluster_;
-  std::atomic<std::int64_t> oldest_ms_{0};
+  const std::function<Needs()> find_needs_;
   PointObject beginning_;  ///< the latest complete object that compact() has seen
 };
 

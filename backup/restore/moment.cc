@@ -1,77 +1,73 @@
 #include "backup/restore/moment.h"
 
-#include <algorithm>
-
-#include "backup/archive/tree.h"
+#include "base/clock.h"
 #include "base/parallel.h"
 
 namespace sluice::backup {
 
-namespace {
-
-/// The times at which a restore point was its database's state. By default, it restricts nothing.
-struct Period {
-  std::int64_t from_ms = 0;
-  std::int64_t until_ms = kStillCurrent;
-};
-
-Period intersection(const std::vector<Period>& periods) {
-  Period common;
-  for (const Period& period : periods)
-    common = {std::max(common.from_ms, period.from_ms), std::min(common.until_ms, period.until_ms)};
-  return common;
+Result<Moment> Moment::at(const History& history, std::int64_t time_ms) {
+  if (const RestorePoint* const point = history.find(time_ms, system_clock().wall_ms()))
+    return Moment(history, *point);
+  if (!history.points.empty() && !history.follows_older_backup)
+    return make_error(Errc::position,
+                      fmt::format("the backup begins after that time, at {}; see `sluice backup list`",
+                                  format_utc(history.points.front().time_ms)));
+  Moment older;
+  older.time_ms_ = time_ms;
+  return older;
 }
 
-/// A commit gets its time when it is captured, so the application may have removed a file after the commit
-/// and before that time. The end of a period is therefore the worst moment to choose.
-std::int64_t late_moment_in(const Period& period) {
-  constexpr std::int64_t kCaptureDelayMs = 1000;
-  return std::max(period.from_ms, period.until_ms - kCaptureDelayMs);
+Result<Target> Moment::target_of(const std::string& database) const {
+  if (!versions_) return is_latest() ? Target(Latest{}) : Target(AtTime{time_ms_});
+  const auto version = versions_->find(database);
+  if (version == versions_->end() || database.empty())
+    return make_error(Errc::not_found,
+                      fmt::format("there was no database {} at {}", database, format_utc(time_ms_)));
+  if (version->second.has_content()) return Target(Recorded{Txid(version->second.id)});
+  return make_error(Errc::io,
+                    fmt::format("the primary could not back it up at {}; restore it alone to get its last "
+                                "state before that",
+                                format_utc(time_ms_)));
 }
 
-Result<Period> period_at(RestorePlanner& planner, std::int64_t time_ms) {
-  planner.set_target(AtTime{time_ms});
-  const auto plan = planner.plan();
-  if (plan.has_value()) return Period{plan->point.timestamp_ms, plan->current_until_ms};
-  return is_outage(plan.error()) ? Result<Period>(plan.error()) : Period();
-}
-
-}  // namespace
-
-Result<std::int64_t> find_common_moment(ObjectStore& store, const std::vector<std::string>& databases,
-                                        std::int64_t time_ms) {
-  std::vector<RestorePlanner> planners;
-  planners.reserve(databases.size());
-  for (const std::string& name : databases) planners.emplace_back(Archive(store, name), Latest{});
-  std::vector<Period> periods(databases.size(), {.from_ms = INT64_MAX});
-  // Each round goes back to the earliest end of a period. The databases that changed later then step back.
-  for (std::int64_t moment = time_ms;;) {
-    TRY(for_each_in_parallel(planners.size(), [&](std::size_t i) -> Result<void> {
-      if (periods[i].from_ms <= moment) return {};
-      TRY_ASSIGN(periods[i], period_at(planners[i], moment));
-      return {};
-    }));
-    const Period common = intersection(periods);
-    if (common.until_ms >= moment)
-      return moment == time_ms ? time_ms : late_moment_in({common.from_ms, moment});
-    moment = common.until_ms;
-  }
-}
-
-Result<std::int64_t> find_time_of_files(ObjectStore& store, const Selection& restored) {
-  std::vector<std::pair<std::string, DatabasePoint>> points;
-  for (const auto& [name, point] : restored)
-    if (point) points.emplace_back(name, *point);
-  std::vector<Period> periods(points.size());
-  TRY(for_each_in_parallel(points.size(), [&](std::size_t i) -> Result<void> {
-    const auto& [name, point] = points[i];
-    RestorePlanner planner(Archive(store, name), Latest{});
-    TRY_ASSIGN(periods[i], period_at(planner, point.timestamp_ms));
-    periods[i].from_ms = point.timestamp_ms;  // also if compaction has merged the point with later ones
-    return {};
+Result<Selection> Moment::select(ObjectStore& store, const Scope& scope) const {
+  if (!versions_) return select_points(store, *target_of(""), scope);
+  Selection selection;
+  std::vector<std::string> names;
+  for (const auto& [name, version] : *versions_)
+    if (!name.empty() && scope.contains(name)) selection[names.emplace_back(name)];
+  TRY(for_each_in_parallel(names.size(), [&](std::size_t i) -> Result<void> {
+    const auto target = target_of(names[i]);
+    const auto plan =
+        target.has_value() ? RestorePlanner(Archive(store, names[i]), *target).plan() : target.error();
+    if (plan.has_value()) selection.at(names[i]) = plan->point;
+    return plan.has_error() && is_outage(plan.error()) ? plan.error() : Result<void>();
   }));
-  const Period common = intersection(periods);
-  return common.until_ms == kStillCurrent ? kLatestTree : late_moment_in(common);
+  return selection;
+}
+
+Result<void> Moment::read_files(ObjectStore& store, Tree& tree, const Inventory& inventory) const {
+  if (!versions_) return read_tree(store, time_ms_, tree, inventory);
+  const auto files = versions_->find("");
+  if (files != versions_->end() && !tree.damage && tree.identity().value() == files->second.id) return {};
+  tree = {};
+  return files != versions_->end() ? read_tree_version(store, files->second.id, tree) : Result<void>();
+}
+
+Target target_of_one(const History& history, const std::string& database, std::int64_t time_ms) {
+  const RestorePoint* const point = history.find(time_ms, system_clock().wall_ms());
+  const auto track = history.tracks.find(database);
+  if (point == nullptr || track == history.tracks.end()) return AtTime{time_ms};
+  const Version version = history.version_at(*point, database);
+  const auto next = track->second.upper_bound(point->number);
+  AtTime target{time_ms};
+  if (next != track->second.end() && next->second.id != 0) target.last = Txid(next->second.id);
+  if (!version.has_content()) return target;
+  if (point->time_ms == time_ms) return Recorded{Txid(version.id)};
+  target.first = Txid(version.id);
+  // A commit can be captured just before the point, and become durable after it.
+  target.not_before_ms = point->time_ms - Policy::kMinute;
+  return target;
 }
 
 }  // namespace sluice::backup

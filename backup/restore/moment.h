@@ -1,30 +1,45 @@
-// Finds a moment for which a backup has the databases and the ordinary files alike (decision 0020).
-//
-// The backup has the time of each change of a file, but a database only at its restore points. A point is the
-// database's state from its own time until the next commit, which can be long before the next point:
-//
-//   commits of a.db    x     x  x  x                x  x
-//   its points         P           P                   P
-//   its state is known ======      =================   =====
-//
-// Files from a time in a gap would not belong to the rows: a row could name a file that is already removed.
+// Chooses what a restore reads of each database and of the ordinary files.
 #pragma once
 
-#include <string>
-#include <vector>
-
+#include "backup/archive/history.h"
+#include "backup/archive/tree.h"
 #include "backup/restore/selection.h"
 
 namespace sluice::backup {
 
-/// The last moment up to `time_ms` at which the backup knows the state of each of `databases`. All uploads
-/// end at each multiple of the first compaction interval, so it is normally not earlier than that. Leaves out
-/// a database whose plan fails, because its restore then reports that.
-Result<std::int64_t> find_common_moment(ObjectStore& store, const std::vector<std::string>& databases,
-                                        std::int64_t time_ms);
+/// One state of a backup: its latest uploads, a restore point, or a time before its first restore point.
+/// Value type.
+class Moment {
+ public:
+  /// The latest upload of each database and of the files.
+  Moment() = default;
+  Moment(const History& history, const RestorePoint& point)
+      : time_ms_(point.time_ms), versions_(history.versions_at(point)) {}
+  /// The restore point for `time_ms`. In a backup of an older version, which has none, each database and the
+  /// files have their own last upload up to that time. Errc::position if the backup begins later.
+  static Result<Moment> at(const History& history, std::int64_t time_ms);
 
-/// The time of the files that belong to `restored`, the latest points when each was downloaded. It is
-/// kLatestTree unless a running primary has uploaded later commits since, and never before a point (I18).
-Result<std::int64_t> find_time_of_files(ObjectStore& store, const Selection& restored);
+  bool is_latest() const { return time_ms_ == kLatestTree; }
+  bool is_restore_point() const { return versions_.has_value(); }
+  std::int64_t time_ms() const { return time_ms_; }
+  /// Only of a restore point.
+  const Versions& versions() const { return versions_.value(); }
+
+  /// Errc::not_found if the restore point has no such database. Errc::io if it existed, but was not backed
+  /// up.
+  Result<Target> target_of(const std::string& database) const;
+  /// The databases in `scope`. Blocks on the store.
+  Result<Selection> select(ObjectStore& store, const Scope& scope) const;
+  /// Like read_tree(). Blocks on the store.
+  Result<void> read_files(ObjectStore& store, Tree& tree, const Inventory& inventory) const;
+
+ private:
+  std::int64_t time_ms_ = kLatestTree;
+  std::optional<Versions> versions_;
+};
+
+/// For a restore of only this database to `time_ms`. It also gets the uploads between that time's restore
+/// point and the next one.
+Target target_of_one(const History& history, const std::string& database, std::int64_t time_ms);
 
 }  // namespace sluice::backup

@@ -46,6 +46,8 @@ Result<DatabasePoint> RestorePlanner::read_point(const Object& object) {
 Result<RestorePlan> RestorePlanner::plan_once() {
   TRY_ASSIGN(Catalog catalog, archive_.list());
   const std::optional<Txid> recorded = archive_.recorded_head();
+  if (const auto* wanted = std::get_if<Recorded>(&target_); wanted != nullptr && catalog.empty())
+    return vanished_error(archive_.url(), wanted->txid.value());
   if (catalog.empty() && recorded) return vanished_error(archive_.url(), recorded->value());
   if (catalog.empty()) return make_error(Errc::not_found, "there is no backup at " + archive_.url());
   const Txid head = std::max(catalog.head(), recorded.value_or(Txid(0)));
@@ -53,7 +55,9 @@ Result<RestorePlan> RestorePlanner::plan_once() {
   for (const Object& object : corrupt_) catalog.remove(object);
   const auto* const time = std::get_if<AtTime>(&target_);
   if (time != nullptr) {
-    TRY_ASSIGN(txid, find_time(catalog, time->timestamp_ms));
+    TRY_ASSIGN(txid, find_time(catalog, *time));
+  } else if (const auto* version = std::get_if<Recorded>(&target_)) {
+    txid = version->txid;
   } else if (const auto* wanted = std::get_if<Txid>(&target_)) {
     txid = *wanted;
     if (const auto points = catalog.points();
@@ -68,43 +72,36 @@ Result<RestorePlan> RestorePlanner::plan_once() {
   // Litestream 0.5.10 reads a snapshot from the live WAL, so it can include commits after its TXID.
   while (time != nullptr && planned.objects.front().level == kSnapshotLevel) {
     TRY_ASSIGN(const DatabasePoint snapshot, read_point(planned.objects.front()));
-    if (snapshot.timestamp_ms <= time->timestamp_ms) break;
+    if (snapshot.origin || snapshot.timestamp_ms <= time->timestamp_ms) break;
     catalog.remove(planned.objects.front());
     std::vector<Object> without = catalog.plan(txid);
     if (without.empty()) break;
     planned.objects = std::move(without);
   }
   TRY_ASSIGN(planned.point, read_point(planned.objects.back()));
-  if (time != nullptr && txid != head) {
-    TRY_ASSIGN(planned.current_until_ms, current_until(catalog, planned.point, time->timestamp_ms));
-  }
+  if (time != nullptr && txid != head && txid != time->last &&
+      planned.point.timestamp_ms != time->timestamp_ms)
+    TRY(check_next_is_present(catalog, txid));
   return planned;
 }
 
-// `point` is the last one up to `wanted_ms` among those that are left. It is the right one only if nothing is
-// missing after it. Every upload is in level 0 or 1 until it is thinned out; the higher levels have fewer
+// `txid` is the last one up to the wanted time among those that are left. It is the right one only if nothing
+// is missing after it. Every upload is in level 0 or 1 until it is thinned out; the higher levels have fewer
 // points.
-Result<std::int64_t> RestorePlanner::current_until(const Catalog& catalog, const DatabasePoint& point,
-                                                   std::int64_t wanted_ms) {
-  const int highest_level = point.txid < catalog.thinned() ? 2 : 1;
-  const auto continues = [highest_level, next = point.txid.next()](const Object& object) {
-    return object.level <= highest_level && object.min <= next && next <= object.max;
+Result<void> RestorePlanner::check_next_is_present(const Catalog& catalog, Txid txid) const {
+  const int highest_level = txid < catalog.thinned() ? 2 : 1;
+  const auto continues = [highest_level, next = txid.next()](const Object& object) {
+    return (object.level <= highest_level || object.level == kKeptLevel) && object.min <= next &&
+           next <= object.max;
   };
-  const auto next = std::ranges::find_if(catalog.objects(), continues);
-  if (next == catalog.objects().end() || std::ranges::any_of(corrupt_, continues)) {
-    if (wanted_ms == point.timestamp_ms) return wanted_ms;
-    return damage_after(point.txid);
-  }
-  // Thinning has removed the next point, so that point was not needed for the last multiple of its interval.
-  if (next->level == 2 && next->min <= point.txid)
-    return std::max(point.timestamp_ms, wanted_ms / kThinnedIntervalMs * kThinnedIntervalMs - 1);
-  TRY_ASSIGN(const DatabasePoint later, read_point(*next));
-  return std::max(point.timestamp_ms, later.first_change_ms() - 1);
+  if (std::ranges::any_of(catalog.objects(), continues) && std::ranges::none_of(corrupt_, continues))
+    return {};
+  return damage_after(txid);
 }
 
-// Only the headers have the times. They increase with the TXIDs, except at a snapshot or a deletion that
-// followed a correction of the clock. The search therefore first finds the latest such point before the time.
-Result<Txid> RestorePlanner::find_time(const Catalog& catalog, std::int64_t timestamp_ms) {
+// Only the headers have the times. They increase with the TXIDs, unless a clock was wrong. Older versions
+// wrote a snapshot at such a step, so the search first finds the latest snapshot before the time.
+Result<Txid> RestorePlanner::find_time(const Catalog& catalog, const AtTime& time) {
   std::vector<Object> points = catalog.points();
   const std::vector<Object> restorable = catalog.restorable_points();
   if (restorable.empty()) return unreachable(catalog, catalog.head());
@@ -113,6 +110,13 @@ Result<Txid> RestorePlanner::find_time(const Catalog& catalog, std::int64_t time
     return point.level <= 1 && point.max < catalog.thinned() &&
            !std::ranges::binary_search(restorable, point.max, {}, &Object::max);
   });
+  std::erase_if(points,
+                [&time](const Object& point) { return point.max <= time.first || point.max > time.last; });
+  if (points.empty())
+    return time.first != Txid(0) ? Result<Txid>(time.first) : unreachable(catalog, time.last);
+  const auto is_early_enough = [&time](const DatabasePoint& point) {
+    return time.not_before_ms <= point.timestamp_ms && point.timestamp_ms <= time.timestamp_ms;
+  };
   std::size_t low = 0;
   std::int64_t next_ms = 0;
   std::size_t high = points.size();
@@ -123,7 +127,7 @@ Result<Txid> RestorePlanner::find_time(const Catalog& catalog, std::int64_t time
     const auto index = static_cast<std::size_t>(start - points.begin());
     if (index >= high) continue;
     TRY_ASSIGN(const DatabasePoint point, read_point(*start));
-    if (point.timestamp_ms <= timestamp_ms) {
+    if (is_early_enough(point)) {
       low = index + 1;
     } else {
       high = index;
@@ -133,7 +137,7 @@ Result<Txid> RestorePlanner::find_time(const Catalog& catalog, std::int64_t time
   while (low < high) {
     const std::size_t middle = low + (high - low) / 2;
     TRY_ASSIGN(const DatabasePoint point, read_point(points[middle]));
-    if (point.timestamp_ms <= timestamp_ms) {
+    if (is_early_enough(point)) {
       low = middle + 1;
     } else {
       high = middle;
@@ -141,6 +145,7 @@ Result<Txid> RestorePlanner::find_time(const Catalog& catalog, std::int64_t time
     }
   }
   if (low != 0) return points[low - 1].max;
+  if (time.first != Txid(0)) return time.first;
   if (points.front().max != Txid(1))
     return make_error(
         kExpired,

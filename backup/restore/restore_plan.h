@@ -15,18 +15,21 @@ struct Latest {};
 /// The last restore point that is not after this time.
 struct AtTime {
   std::int64_t timestamp_ms = 0;
+  /// The TXIDs that come into question. `first`, unless it is 0, is known not to be after the time.
+  Txid first{};
+  Txid last{UINT64_MAX};
+  std::int64_t not_before_ms = 0;  ///< after `first`, an earlier time comes from a wrong clock
 };
-using Target = std::variant<Latest, AtTime, Txid>;
-
-/// See RestorePlan::current_until_ms.
-inline constexpr std::int64_t kStillCurrent = INT64_MAX;
+/// A TXID that a restore point has, so that its absence is damage.
+struct Recorded {
+  Txid txid;
+};
+using Target = std::variant<Latest, AtTime, Txid, Recorded>;
 
 struct RestorePlan {
   DatabasePoint point;
   /// To apply in order. Objects with another page size than the point's are superseded by later ones.
   std::vector<Object> objects;
-  /// For AtTime: the last time at which the point is known to have been the database's state.
-  std::int64_t current_until_ms = kStillCurrent;
 
   std::uint64_t download_bytes() const;
 };
@@ -53,9 +56,8 @@ class RestorePlanner {
 
  private:
   Result<RestorePlan> plan_once();
-  Result<Txid> find_time(const Catalog& catalog, std::int64_t timestamp_ms);
-  Result<std::int64_t> current_until(const Catalog& catalog, const DatabasePoint& point,
-                                     std::int64_t wanted_ms);
+  Result<Txid> find_time(const Catalog& catalog, const AtTime& time);
+  Result<void> check_next_is_present(const Catalog& catalog, Txid txid) const;
   Result<DatabasePoint> read_point(const Object& object);
   Error unreachable(const Catalog& catalog, Txid txid) const;
   /// `reached` is the last restorable point, or 0.

@@ -25,7 +25,7 @@ constexpr int kMaxPasses = 50;
 
 using Identities = std::set<DatabaseId>;
 
-struct NamedPoint {
+struct Candidate {
   std::string name;
   DatabasePoint point;
 };
@@ -39,13 +39,19 @@ Txid txid_of(const std::optional<DatabasePoint>& point) {
   return point ? point->txid : Txid(0);
 }
 
-Result<Selection> first_pass(ObjectStore& store, const Target& target, const Scope& scope) {
+/// Sets `is_damaged` for each name whose target the backup has lost.
+Result<Selection> first_pass(ObjectStore& store, const Target& target, const Scope& scope,
+                             std::map<std::string, bool>& is_damaged) {
   TRY_ASSIGN(const auto names, find_databases(store, scope));
   Selection selection;
-  for (const std::string& name : names) selection[name];
+  for (const std::string& name : names) {
+    selection[name];
+    is_damaged[name];
+  }
   TRY(for_each_in_parallel(names.size(), [&](std::size_t i) -> Result<void> {
     const auto plan = RestorePlanner(Archive(store, names[i], scope.inventory), target).plan();
     if (plan.has_value()) selection.at(names[i]) = plan->point;
+    is_damaged.at(names[i]) = plan.has_error() && plan.error().code == Errc::corrupt;
     return plan.has_error() && is_outage(plan.error()) ? plan.error() : Result<void>();
   }));
   return selection;
@@ -92,10 +98,10 @@ Identities advance(Selection& selection, const std::map<std::string, std::vector
   std::multiset<DatabaseId> selected;
   for (const auto& [name, point] : selection)
     if (const auto identity = identity_of(point)) selected.insert(*identity);
-  std::vector<NamedPoint> candidates;
+  std::vector<Candidate> candidates;
   for (const auto& [name, points] : later)
     for (const DatabasePoint& point : points) candidates.push_back({name, point});
-  std::ranges::stable_sort(candidates, {}, [](const NamedPoint& one) { return one.point.timestamp_ms; });
+  std::ranges::stable_sort(candidates, {}, [](const Candidate& one) { return one.point.timestamp_ms; });
 
   Identities displaced;
   for (const auto& [name, point] : candidates) {
@@ -129,12 +135,17 @@ Result<std::vector<std::string>> find_databases(ObjectStore& store, const Scope&
 }
 
 Result<Selection> select_points(ObjectStore& store, const Target& target, const Scope& scope) {
-  TRY_ASSIGN(Selection selection, first_pass(store, target, scope));
+  std::map<std::string, bool> is_damaged;
+  TRY_ASSIGN(Selection selection, first_pass(store, target, scope, is_damaged));
   std::optional<Identities> wanted;
   for (int pass = 1; pass < kMaxPasses; ++pass) {
     TRY_ASSIGN(const auto later, next_pass(store, target, scope, selection));
     wanted = advance(selection, later, wanted);
-    if (wanted->empty()) return selection;
+    if (!wanted->empty()) continue;
+    // The points that remain of a damaged database are older than the target.
+    for (auto& [name, point] : selection)
+      if (is_damaged[name]) point.reset();
+    return selection;
   }
   return make_error(Errc::busy, "the databases in " + store.url() +
                                     " are renamed faster than a restore can follow; try again, or pass an "

@@ -13,12 +13,23 @@ constexpr std::chrono::milliseconds kLongestBackoff{5000};
 constexpr int kAttemptsPerTimeout = 3;
 /// Only a last resort: the client's timeouts end a request that makes no progress.
 constexpr auto kLongestRequest = std::chrono::minutes(30);
+/// The small changes of files, which commits wait for, stay below this.
+constexpr std::size_t kLargestUnlimitedBody = 512u << 10;
 
 }  // namespace
 
-Result<net::HttpResponse> BucketConnection::attempt(net::BucketRequest& request) {
+Result<net::HttpResponse> BucketConnection::attempt(net::BucketRequest& request) NO_THREAD_SAFETY_ANALYSIS {
   ++requests_;
   request.progress = [this](std::uint64_t, std::uint64_t) { ++received_; };
+  std::optional<MutexLock> one_at_a_time;
+  // Commits are in level 0, and can wait for a snapshot in level 9. The list of restore points is in .sluice.
+  const auto has = [&request](const char* part) { return request.key.find(part) != std::string::npos; };
+  const bool is_urgent =
+      std::ranges::any_of(std::array{"/0000/", "/ltx/0/", "/0009/", "/ltx/9/", ".sluice/"}, has);
+  if (upload_limit_ != 0 && request.body.size() > kLargestUnlimitedBody && !is_urgent) {
+    one_at_a_time.emplace(limited_mutex_);
+    request.upload_limit = upload_limit_;
+  }
   TRY_ASSIGN(net::HttpResponse response, client_->send(request, deadline_in(kLongestRequest)));
   // CompleteMultipartUpload can report an error after it has sent status 200.
   const bool success = response.status / 100 == 2;

@@ -14,8 +14,10 @@ namespace sluice::backup {
 /// Sends the requests of one bucket, with retries and a limit on concurrent part uploads. Thread-safe.
 class BucketConnection {
  public:
-  BucketConnection(std::unique_ptr<net::BucketClient> client, int attempts)
-      : client_(std::move(client)), attempts_(attempts) {}
+  /// `upload_limit` is in bytes a second, for all large uploads together except commits and snapshots; 0 for
+  /// none.
+  BucketConnection(std::unique_ptr<net::BucketClient> client, int attempts, std::uint64_t upload_limit)
+      : client_(std::move(client)), attempts_(attempts), upload_limit_(upload_limit) {}
 
   /// Returns a successful response. Retries temporary errors with exponential backoff. Errc::not_found: no
   /// such key; Errc::exists: a precondition failed; Errc::corrupt: a range is beyond the object's end, or the
@@ -44,6 +46,8 @@ class BucketConnection {
 
   const std::unique_ptr<net::BucketClient> client_;
   const int attempts_;
+  const std::uint64_t upload_limit_;
+  Mutex limited_mutex_{"BucketConnection.limited"};  ///< held during a request with that limit
   std::function<void()> on_answer_ = [] {};
   std::atomic<std::uint64_t> requests_{0};
   std::atomic<std::uint64_t> received_{0};  ///< pieces of responses

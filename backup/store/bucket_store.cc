@@ -22,7 +22,7 @@ class BucketStore final : public ObjectStore {
         is_s3_(location.scheme == "s3"),
         prefix_(location.path.empty() ? "" : key_of_name(location.path) + "/"),
         headers_(std::move(headers)),
-        connection_(std::move(client), attempts) {}
+        connection_(std::move(client), attempts, location.upload_limit()) {}
 
   const std::string& url() const override { return url_; }
   std::string level_directory(int level) const override {
@@ -76,7 +76,11 @@ class BucketStore final : public ObjectStore {
     net::BucketRequest request{"GET", prefix_ + key, {}, headers_.part};
     request.headers["range"] = fmt::format("bytes={}-{}", offset, offset + out.size() - 1);
     TRY_ASSIGN(const auto response, connection_.send(std::move(request)));
-    if (response.status != 206 && offset != 0)
+    // `rclone serve s3` answers a range with 200.
+    const auto range = response.headers.find("content-range");
+    const bool has_range =
+        range != response.headers.end() && range->second.starts_with(fmt::format("bytes {}-", offset));
+    if (response.status != 206 && !has_range && offset != 0)
       return make_error(Errc::unsupported, "the store ignores the Range header");
     const std::size_t size = std::min(response.body.size(), out.size());
     std::memcpy(out.data(), response.body.data(), size);
@@ -108,6 +112,28 @@ class BucketStore final : public ObjectStore {
     }));
     has_batch_delete_ = false;
     return {};
+  }
+
+  // An old version of the probe is worthless, and enabling the versioning again changes nothing.
+  Result<std::string> find_way_to_destroy() override {
+    if (!is_s3_) return std::string("Sluice can test that only for s3://");
+    TRY_ASSIGN(auto written,
+               connection_.send(
+                   {"PUT", prefix_ + kInternalDirectory + "probe", {}, headers_.object, random_nonce()}));
+    const std::string version = written.headers["x-amz-version-id"];
+    if (version.empty() || version == "null") return std::string("the bucket keeps no former versions");
+    const std::string enabled = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
+    const std::pair<net::BucketRequest, const char*> attempts[] = {
+        {{"DELETE", prefix_ + kInternalDirectory + "probe", {{"versionId", version}}},
+         "it may delete former versions"},
+        {{"PUT", "", {{"versioning", ""}}, {}, enabled}, "it may change the bucket's versioning"}};
+    for (const auto& [request, way] : attempts) {
+      const auto answer = connection_.send(request);
+      if (answer.has_value()) return std::string(way);
+      if (answer.error().code == Errc::unavailable || answer.error().code == Errc::deadline)
+        return answer.error();
+    }
+    return std::string();
   }
 
   void cancel() override { connection_.cancel(); }

@@ -140,6 +140,7 @@ class EncryptingStore final : public ObjectStore {
   Result<void> remove(const std::vector<std::string>& keys) override { return store_->remove(keys); }
   void cancel() override { store_->cancel(); }
   std::uint64_t requests() const override { return store_->requests(); }
+  Result<std::string> find_way_to_destroy() override { return store_->find_way_to_destroy(); }
   std::uint64_t activity() const override { return store_->activity(); }
   void on_answer(const std::function<void()>& listener) override { store_->on_answer(listener); }
 

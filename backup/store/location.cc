@@ -20,15 +20,16 @@ struct OptionRule {
   bool is_switch;
   bool needs_s3;
 };
-constexpr std::array<OptionRule, 9> kOptions{{{"endpoint", false, false, false},
-                                              {"region", false, false, true},
-                                              {"force-path-style", false, true, true},
-                                              {"conditional-writes", false, true, true},
-                                              {"storage-class", false, false, false},
-                                              {"sse", false, false, true},
-                                              {"sse-kms-key-id", true, false, true},
-                                              {"sse-customer-key-file", true, false, true},
-                                              {"ca-file", true, false, false}}};
+constexpr std::array<OptionRule, 10> kOptions{{{"endpoint", false, false, false},
+                                               {"region", false, false, true},
+                                               {"force-path-style", false, true, true},
+                                               {"conditional-writes", false, true, true},
+                                               {"storage-class", false, false, false},
+                                               {"sse", false, false, true},
+                                               {"sse-kms-key-id", true, false, true},
+                                               {"sse-customer-key-file", true, false, true},
+                                               {"ca-file", true, false, false},
+                                               {"limit-upload", false, false, false}}};
 /// Users paste this endpoint as it is. The paths of other endpoints need encoding in the last option.
 constexpr std::string_view kSupabasePath = "/storage/v1/s3";
 
@@ -66,6 +67,9 @@ Result<void> add_option(Location& location, std::string_view pair, bool is_last,
   }
   if (rule->is_switch && value != "true" && value != "false")
     return bad_url(fmt::format("{} must be true or false", name));
+  constexpr std::uint32_t kLowestLimit = 16;  // with less, a part of 8 MiB could not end in time
+  if (name == "limit-upload" && parse_integer<std::uint32_t>(value).value_or(0) < kLowestLimit)
+    return bad_url("limit-upload must be a number of KiB a second, and at least 16");
   location.options[std::string(name)] = decoded(value);
   return {};
 }
@@ -94,6 +98,8 @@ Result<Location> Location::parse(std::string_view url) {
     TRY_ASSIGN(location.path, normal_path(decoded(url.substr(kFile.size()))));
     if (location.path.empty())
       return bad_url("a backup needs its own directory, such as file:///var/backups/sluice");
+    if (url.find('?') != std::string_view::npos)
+      return bad_url("a directory has no options; remove the ? and what follows it");
     return location;
   }
   if (location.scheme == url ||
@@ -130,6 +136,10 @@ std::string Location::url() const {
   if (bucket.empty()) return "file://" + path;
   return fmt::format("{}://{}{}{}{}{}", scheme, account, account.empty() ? "" : "@", bucket,
                      path.empty() ? "" : "/", path);
+}
+
+std::uint64_t Location::upload_limit() const {
+  return parse_integer<std::uint64_t>(option("limit-upload")).value_or(0) << 10;
 }
 
 std::string Location::option(const std::string& name) const {

@@ -28,6 +28,8 @@ struct Location {
   std::string url() const;
   /// Returns an empty string for an option that is not set.
   std::string option(const std::string& name) const;
+  /// The option limit-upload, in bytes a second; 0 if it is not set.
+  std::uint64_t upload_limit() const;
 };
 
 /// Does not contact the store. Each request is tried `attempts` times after temporary errors. If `keys` is an

@@ -53,6 +53,11 @@ class ObjectStore {
   /// still replace the object that its successor creates first.
   virtual bool has_conditional_writes() const { return true; }
 
+  /// Tests whether these credentials could remove objects for good. Returns how, or an empty string.
+  virtual Result<std::string> find_way_to_destroy() {
+    return std::string("a directory keeps no former versions");
+  }
+
   /// The objects at any depth below `directory`, whose keys sort after `after`, in no order. A directory is
   /// empty for the root, and otherwise ends in '/'.
   virtual Result<std::vector<ObjectInfo>> list(const std::string& directory, const std::string& after) = 0;

@@ -8,7 +8,7 @@
 
 namespace sluice::backup {
 
-Result<void> HeartbeatWriter::begin(const std::vector<std::string>& databases) {
+Result<bool> HeartbeatWriter::begin(const std::vector<std::string>& databases) {
   TRY_ASSIGN(const Inventory previous, read_inventory(remote_));
   {
     MutexLock writing(write_mutex_);
@@ -21,12 +21,13 @@ Result<void> HeartbeatWriter::begin(const std::vector<std::string>& databases) {
     stored_ = previous;
   }
   // A store that has data may belong to another cluster or to Litestream, which only the uploaders find out.
-  if (!previous.empty()) return {};
+  if (!previous.empty())
+    return std::ranges::any_of(previous, [](const auto& entry) { return entry.second != kNotUploaded; });
   TRY_ASSIGN(const auto directories, remote_.list_directories(""));
-  if (!std::ranges::all_of(directories, is_reserved_directory)) return {};
+  if (!std::ranges::all_of(directories, is_reserved_directory)) return true;
   // A store that is full, or that lets no object be replaced, must still get the uploads that it accepts.
   const Result<void> written = write(0, When::if_inventory_changed);
-  return written.has_error() && is_outage(written.error()) ? written : Result<void>();
+  return written.has_error() && is_outage(written.error()) ? Result<bool>(written.error()) : false;
 }
 
 /// True if this node has the data of `name`, withholds it, or is still restoring it.

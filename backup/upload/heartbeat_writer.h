@@ -25,7 +25,8 @@ class HeartbeatWriter {
   /// Must succeed before the term's first upload. Takes over the previous primary's inventory. If the backup
   /// is new, it records that the files and `databases` are about to come, so that nobody takes an interrupted
   /// first upload for a whole backup.
-  Result<void> begin(const std::vector<std::string>& databases) EXCLUDES(write_mutex_, mutex_);
+  /// Returns false if the backup is new.
+  Result<bool> begin(const std::vector<std::string>& databases) EXCLUDES(write_mutex_, mutex_);
 
   /// True if the stored inventory is wrong about `name`, or does not protect it, now that its history ends at
   /// `end`. An end that has merely advanced can wait for the next heartbeat. Does not block.

@@ -1,6 +1,6 @@
 #include "backup/upload/pack_writer.h"
 
-#include <algorithm>
+#include "storage/ltx/checksum.h"
 
 namespace sluice::backup {
 namespace {
@@ -19,6 +19,7 @@ Result<void> PackWriter::write(std::uint64_t position, ByteView bytes, Extents& 
       TRY_ASSIGN(writer_, remote_.create(pack_.key(), now_ms_, IfExists::replace));
     }
     TRY(writer_->write(bytes));
+    crc_ = ltx::crc64(bytes, crc_);
   }
   if (extents.empty() || extents.back().pack != pack_ || extents.back().range().end != position)
     extents.push_back({position, 0, pack_, pack_bytes_});
@@ -27,13 +28,15 @@ Result<void> PackWriter::write(std::uint64_t position, ByteView bytes, Extents& 
   return {};
 }
 
-bool PackWriter::has_stored(const Extents& extents) const {
-  return std::ranges::count(extents, pack_, &Extent::pack) == 0;
-}
-
 Result<void> PackWriter::finish() {
-  if (writer_ != nullptr) TRY(std::exchange(writer_, nullptr)->finish());
-  pack_.random = random_u64();
+  if (writer_ != nullptr) {
+    if (before_storing) TRY(before_storing(pack_, pack_bytes_));
+    std::array<std::byte, sizeof crc_> crc{};
+    store_be(crc.data(), std::exchange(crc_, 0));
+    TRY(writer_->write(crc));
+    TRY(std::exchange(writer_, nullptr)->finish());
+  }
+  pack_.random = next_random();
   pack_bytes_ = 0;
   return {};
 }

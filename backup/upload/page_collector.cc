@@ -87,16 +87,13 @@ Result<DatabaseState> PageCollector::read_log(const DatabaseState& from, Txid la
   DatabaseState state = from;
   spool.set_page_size(from.page_size);
   std::uint64_t bytes = 0;
-  for (std::int64_t first_ms = 0; state.pos.txid < last;) {
+  while (state.pos.txid < last) {
     if (options_.cancelled()) return make_error(Errc::cancelled, "the upload was cancelled");
     TRY_ASSIGN(const auto record, database_.log().find(state.pos.txid.next()));
     const storage::RecordInfo& info = record.info;
     if (info.pre != state.pos) return make_error(Errc::not_found, "the change log has been restarted");
     const bool is_first = state.pos == from.pos;
-    if (is_first) first_ms = info.timestamp_ms;
-    const bool is_full =
-        bytes > kMaxLogBytes || info.timestamp_ms / options_.interval_ms != first_ms / options_.interval_ms;
-    const bool wants_end = !whole && !is_first && (is_full || info.commit == 0);
+    const bool wants_end = !whole && !is_first && (bytes > kMaxLogBytes || info.commit == 0);
     if (wants_end && is_known_committed(state.pos.txid)) break;
     TRY(spool_change_set(record, spool));
     bytes += info.length;

@@ -16,9 +16,6 @@ class PageCollector {
   struct Options {
     std::string tmp_dir;
     std::function<bool()> cancelled;
-    /// One read_log() does not go across a multiple of this time. Every database thus has a restore point for
-    /// each such moment, which compaction keeps (backup/restore/moment.h).
-    std::int64_t interval_ms = 1;
     bool has_quorum_commits = false;
   };
   /// The references outlive it. `takes_tentative`: a commit waits for its upload, so it counts as committed.
@@ -31,8 +28,8 @@ class PageCollector {
   /// True if the change log has `pos` and everything after it.
   bool can_read_log(const Pos& pos) const;
   /// Spools the change sets after `from`, up to `last` at most, and returns the state that they lead to. A
-  /// deletion is never combined with other change sets. Stops early after 64 MiB or at the end of an
-  /// interval, unless `whole` is true. Errc::not_found if the log lacks a change set.
+  /// deletion is never combined with other change sets. Stops early after 64 MiB,
+  /// unless `whole` is true. Errc::not_found if the log lacks a change set.
   Result<DatabaseState> read_log(const DatabaseState& from, Txid last, bool whole, PageSpool& spool) const;
   /// Spools the current pages, except those with the checksum in `known`, which is by page number minus one
   /// and for pages of `known_page_size` bytes. Errc::busy if the database has no committed state to read now.

@@ -15,6 +15,8 @@ using storage::ManifestEntry;
 
 constexpr std::uint64_t kMaxPointsPerGeneration = INT32_MAX;  ///< see point_number()
 constexpr int kMaxPointConflicts = 3;
+/// From this size on, a pack is worth two more requests that let the next process use it.
+constexpr std::uint64_t kResumablePackBytes = 16u << 20;
 
 /// Ignores the fields that a failover or a recovery changes.
 bool restores_alike(const ManifestEntry& a, const ManifestEntry& b) {
@@ -28,36 +30,42 @@ ManifestEntry entry_of(const Tree& tree, const std::string& path) {
   return it != tree.entries.end() ? it->second : ManifestEntry();
 }
 
+std::uint64_t end_of(const ListedContent& content) {
+  return content.extents.empty() ? 0 : content.extents.back().range().end;
+}
+
 }  // namespace
 
 void TreeUploader::changed() {
-  const std::int64_t now_ms = context_.clock.wall_ms();
   std::int64_t none = 0;
-  waiting_since_ms_.compare_exchange_strong(none, now_ms);
-  MutexLock lock(times_mutex_);
-  const auto update = local_.manifest().read(times_cursor_);
-  if (!update || update->complete) return;
-  for (const auto& [path, entry] : update->entries)
-    times_.try_emplace(path, FirstAndLast{now_ms}).first->second.last_ms = now_ms;
-  for (const storage::DirectoryMove& move : update->moves) {
-    for (const std::string& path : {move.from, move.to}) {
-      FirstAndLast& times = times_.try_emplace(path, FirstAndLast{now_ms}).first->second;
-      times = {times.first_ms, now_ms, true};
-    }
-  }
+  waiting_since_ms_.compare_exchange_strong(none, context_.clock.wall_ms());
 }
 
-Result<TreeOrigin> TreeUploader::upload(const UploadRequest& request, Adoption adoption) {
+std::optional<TreeUploader::Progress> TreeUploader::progress() const {
+  MutexLock lock(progress_mutex_);
+  return progress_;
+}
+
+void TreeUploader::set_progress(std::optional<Progress> progress) {
+  MutexLock lock(progress_mutex_);
+  progress_ = progress;
+}
+
+Result<TreeOrigin> TreeUploader::upload(const UploadRequest& request, Adoption adoption,
+                                        const AroundRead& around_read) {
   if (request.check) TRY(check_store());
   MutexLock lock(mutex_);
   if (request.take_over) is_head_loaded_ = false;
   for (int conflicts = 0;;) {
     Result<void> done = is_head_loaded_ ? Result<void>() : load_head(request.take_over, adoption);
     if (done.has_value() && !first_head_) first_head_ = head_.identity();
-    if (done.has_value()) done = upload_changes(request.check);
+    if (done.has_value()) done = upload_changes(request.check, around_read);
+    set_progress(std::nullopt);
     if (done.has_value()) done = leave_first_point_behind();
     if (done.has_value()) {
       uploaded_identity_ = head_.identity().value();
+      uploaded_end_ = cursor_;
+      recorder_.reached_files(cursor_, uploaded_identity_);
       has_foreign_head_ = head_.points != 0 && head_.origin.cluster != context_.lineage.cluster;
       return head_.origin;
     }
@@ -147,12 +155,11 @@ Result<void> TreeUploader::check_may_continue(Adoption adoption) const {
 
 TreeOrigin TreeUploader::origin_at(std::int64_t time_ms, std::uint64_t sequence) const {
   const storage::LineageEpoch& epoch = *context_.lineage.current();
-  // Times must not decrease, because a restore searches them.
-  return {std::max(std::min(time_ms, context_.clock.wall_ms()), head_.origin.time_ms),
-          context_.lineage.cluster, epoch.number, epoch.id, sequence};
+  return {std::min(time_ms, context_.clock.wall_ms()), context_.lineage.cluster, epoch.number, epoch.id,
+          sequence};
 }
 
-Result<void> TreeUploader::upload_changes(bool checks_all) {
+Result<void> TreeUploader::upload_changes(bool checks_all, const AroundRead& around_read) {
   const std::int64_t since_ms = waiting_since_ms_;
   const bool starts_over = head_.points == 0 || head_.damage.has_value();
   std::uint64_t new_generation = 0;
@@ -163,12 +170,6 @@ Result<void> TreeUploader::upload_changes(bool checks_all) {
     // unknown.
     new_generation = last == 0 ? 1 : last + 2;
   }
-  const std::int64_t now_ms = context_.clock.wall_ms();
-  // Times fall only at the first point of a generation (read_tree()).
-  if (is_in_future(head_.origin.time_ms, now_ms)) {
-    head_.origin.time_ms = since_ms != 0 ? std::min(since_ms, now_ms) : now_ms;
-    if (!starts_over) TRY(repeat_in_next_generation(origin_at(0, head_.origin.sequence)));
-  }
   if (head_.points >= kMaxPointsPerGeneration && !starts_over) TRY(repeat_in_next_generation(head_.origin));
 
   if (!skipped_.empty() || !damaged_ids_.empty()) cursor_ = 0;
@@ -177,56 +178,62 @@ Result<void> TreeUploader::upload_changes(bool checks_all) {
       if (damaged_ids_.contains(entry.file.id)) head_.contents.erase(entry.file.digest);
   skipped_.clear();
   const std::int64_t read_ms = context_.clock.wall_ms();
-  Points changes{{Point()}};
-  storage::ManifestUpdate& update = changes.points.front().update;
-  update = local_.manifest()
-               .read(cursor_, storage::Manifest::Moves::as_complete_update)
-               .value_or(storage::ManifestUpdate());
+  Points changes;
+  Point& point = changes.points.emplace_back();
+  const auto read = [&]() NO_THREAD_SAFETY_ANALYSIS {
+    point.update = local_.manifest()
+                       .read(cursor_, storage::Manifest::Moves::as_complete_update)
+                       .value_or(storage::ManifestUpdate());
+    return cursor_;
+  };
+  around_read ? around_read(read) : void(read());
   // After a power failure, the node would take files that only the backup has for another server's.
   ignore_error(local_.manifest_file().sync(), "a full disk must not stop the backup");
-  update.renames.clear();
-  update.former.clear();
-  for (auto& [path, entry] : update.entries)
-    if (entry.type == EntryType::database) entry = {};
-  if (std::exchange(update.complete, false))
-    for (const auto& [path, entry] : head_.entries) update.entries.try_emplace(path);
-  std::erase_if(update.entries, [this](const auto& change) NO_THREAD_SAFETY_ANALYSIS {
-    const auto& [path, entry] = change;
-    return restores_alike(entry, entry_of(head_, path)) &&
-           (entry.file.size == 0 || head_.contents.contains(entry.file.digest));
-  });
+  std::set<std::string> touched = keep_only_changes(point.update);
 
   TRY(upload_contents(changes, starts_over ? point_number(new_generation, 0) : head_.identity().value()));
-  Times times;
-  {
-    MutexLock lock(times_mutex_);
-    times = times_;
-  }
-  add_modifications(changes.points.front(), times, checks_all || starts_over);
-  TRY(starts_over ? write_all(changes, new_generation, since_ms != 0 ? since_ms : read_ms)
-                  : write_changes(changes, times, read_ms));
+  add_modifications(point, std::move(touched), checks_all || starts_over);
+  // Without a change of the manifest, the update has no version.
+  const std::uint64_t sequence = point.update.version.sequence;
+  point.origin =
+      origin_at(since_ms != 0 ? since_ms : read_ms, sequence != 0 ? sequence : head_.origin.sequence);
+  if (starts_over) TRY(write_all(changes, new_generation));
+  if (!starts_over && (!point.update.entries.empty() || !point.modifications.empty())) TRY(append(changes));
   damaged_ids_.clear();
   kept_for_retry_.clear();
-  {
-    MutexLock lock(times_mutex_);
-    std::erase_if(times_, [read_ms](const auto& change) { return change.second.last_ms < read_ms; });
-    for (auto& [path, later] : times_) later.first_ms = std::max(later.first_ms, read_ms);
-  }
-  uploaded_end_ = cursor_;
-  uploaded_ms_ = head_.origin.time_ms;
+  if (unfinished_ && !unfinished_->empty())
+    ignore_error(remote_.remove(std::exchange(*unfinished_, {})), "they are small");
   waiting_since_ms_ = 0;
   if (local_.manifest().end() != cursor_) waiting_since_ms_ = read_ms;
   return {};
 }
 
+/// Reduces `update` to what the backup lacks. Returns the directories and databases whose times may have
+/// changed.
+std::set<std::string> TreeUploader::keep_only_changes(storage::ManifestUpdate& update) const {
+  update.renames.clear();
+  update.former.clear();
+  if (std::exchange(update.complete, false))
+    for (const auto& [path, entry] : head_.entries) update.entries.try_emplace(path);
+  std::set<std::string> touched;
+  for (auto& [path, entry] : update.entries) {
+    touched.insert(storage::manifest_parent(path));
+    if (!entry.is_file() || head_.modifications.contains(path)) touched.insert(path);
+    if (entry.type == EntryType::database) entry = {};
+  }
+  std::erase_if(update.entries, [this](const auto& change) NO_THREAD_SAFETY_ANALYSIS {
+    const auto& [path, entry] = change;
+    return restores_alike(entry, entry_of(head_, path)) &&
+           (entry.file.size == 0 || head_.contents.contains(entry.file.digest));
+  });
+  return touched;
+}
+
 // Nothing reports a change of these times, so an upload reads those around its changes, and a check reads
 // all. The times alone are no reason to continue another cluster's backup.
-void TreeUploader::add_modifications(Point& point, const Times& times, bool checks_all) const {
+void TreeUploader::add_modifications(Point& point, std::set<std::string> paths, bool checks_all) const {
   if (point.update.entries.empty() && (!checks_all || head_.origin.cluster != context_.lineage.cluster))
     return;
-  std::set<std::string> paths;
-  for (const auto& [path, changed] : times) paths.insert({path, storage::manifest_parent(path)});
-  for (const auto& [path, entry] : point.update.entries) paths.insert({path, storage::manifest_parent(path)});
   if (checks_all) {
     for (const auto& [path, known] : head_.modifications) paths.insert(path);
     local_.manifest().for_each([&paths](const std::string& path, const ManifestEntry& entry) {
@@ -258,17 +265,13 @@ Result<void> TreeUploader::leave_first_point_behind() {
 }
 
 // Begins a generation in an empty or damaged backup.
-Result<void> TreeUploader::write_all(Points& changes, std::uint64_t generation, std::int64_t time_ms) {
-  if (generation == 1 && uploaded_end_ == 0)  // the first restore points of the databases need files too
-    for (const auto& database : local_.list())
-      if (!database->deleted()) time_ms = std::min(time_ms, database->timestamp_ms());
-  const Point& point = changes.points.front();
-  const TreeOrigin origin = origin_at(time_ms, point.update.version.sequence);
+Result<void> TreeUploader::write_all(Points& changes, std::uint64_t generation) {
+  Point& point = changes.points.front();
   if (head_.entries.empty() && point.update.entries.empty()) return {};
   Tree state = std::exchange(head_, {});
   state.embedded.merge(changes.packs);
-  state.apply(point);
-  return begin_generation(generation, origin, state);
+  state.apply(std::exchange(point, {}));
+  return begin_generation(generation, state.origin, state);
 }
 
 // It reads the state again, because head_ does not know where the contents are.
@@ -292,72 +295,6 @@ Result<void> TreeUploader::begin_generation(std::uint64_t generation, const Tree
   return {};
 }
 
-/// The last removal of a file that came and went between two uploads, or 0. Such a file may have replaced one
-/// that the backup has. That one then stays until this time, so that no restore lacks them both.
-std::int64_t TreeUploader::end_of_unseen_files(const storage::ManifestUpdate& update,
-                                               const Times& times) const {
-  std::int64_t last_ms = 0;
-  for (const auto& [path, changed] : times)
-    if (!update.entries.contains(path) && !head_.entries.contains(path) &&
-        local_.manifest().find(path).type == EntryType::absent)
-      last_ms = std::max(last_ms, changed.last_ms);
-  return last_ms;
-}
-
-std::optional<TreeUploader::FirstAndLast> TreeUploader::times_of(const std::string& path,
-                                                                 const Times& times) {
-  std::optional<FirstAndLast> all;
-  for (std::string above = path;; above = storage::manifest_parent(above)) {
-    const auto one = times.find(above);
-    if (one != times.end() && (above == path || one->second.has_moved))
-      all = !all ? one->second
-                 : FirstAndLast{std::min(all->first_ms, one->second.first_ms),
-                                std::max(all->last_ms, one->second.last_ms)};
-    if (above.empty()) return all;
-  }
-}
-
-// The upload has only the last version of each file, which may refer to any file that has changed before it.
-// Files whose changes overlap in time therefore form one period. Returns the beginnings of the periods.
-std::set<std::int64_t> TreeUploader::beginnings_of_periods(const Times& times) {
-  std::multimap<std::int64_t, std::int64_t> last_by_first;
-  for (const auto& [path, changed] : times) last_by_first.emplace(changed.first_ms, changed.last_ms);
-  std::set<std::int64_t> beginnings;
-  std::int64_t end_ms = -1;
-  for (const auto& [first_ms, last_ms] : last_by_first) {
-    if (first_ms > end_ms) beginnings.insert(first_ms);
-    end_ms = std::max(end_ms, last_ms);
-  }
-  return beginnings;
-}
-
-// I18: a file must be there from the beginning of its period on, and must not vanish before its removal.
-// `read_ms` is when the changes were read from the manifest.
-Result<void> TreeUploader::write_changes(Points& changes, const Times& times, std::int64_t read_ms) {
-  Point& point = changes.points.front();
-  const storage::ManifestUpdate& update = point.update;
-  if (update.entries.empty() && point.modifications.empty()) return {};
-  const std::int64_t unseen_until_ms = end_of_unseen_files(update, times);
-  const std::set<std::int64_t> beginnings = beginnings_of_periods(times);
-  const auto time_of = [&](const std::string& path, const ManifestEntry& entry) -> std::int64_t {
-    if (const auto known = times_of(path, times))
-      return entry.type == EntryType::absent ? std::max(known->last_ms, unseen_until_ms)
-                                             : *std::prev(beginnings.upper_bound(known->first_ms));
-    // The change is from before this term. A directory must precede its files.
-    if (entry.type == EntryType::directory) return 0;
-    return entry.file.published_ms != 0 ? entry.file.published_ms : read_ms;
-  };
-  std::int64_t first_ms = read_ms;
-  for (const auto& [path, entry] : update.entries) {
-    point.times[path] = std::max(std::min(time_of(path, entry), read_ms), head_.origin.time_ms);
-    first_ms = std::min(first_ms, point.times[path]);
-  }
-  // Without a change of the manifest, the update has no version.
-  point.origin =
-      origin_at(first_ms, update.version.sequence != 0 ? update.version.sequence : head_.origin.sequence);
-  return append(changes);
-}
-
 // I15. Merges free indexes, so a successful write does not prove that the point is the last one. A
 // successor's first point is pinned, and keeps its index until it expires. A listing is therefore needed only
 // after this uploader's own first point, and after a long pause.
@@ -366,7 +303,7 @@ Result<void> TreeUploader::append(Points& changes) {
   point.is_pinned = written_ != head_.identity();
   const std::uint64_t index = head_.points;
   TRY(write_points(remote_, {head_.generation, index, index}, changes));
-  const std::int64_t retention_ms = context_.policy.retention_ms;
+  const std::int64_t retention_ms = context_.policy.retention_ms();
   const bool is_old = retention_ms != 0 && context_.clock.wall_ms() - head_.origin.time_ms > retention_ms / 2;
   if (point.is_pinned || is_old) {
     TRY_ASSIGN(const PointObjects later, list_points(remote_, head_.generation, index + 1));
@@ -383,6 +320,9 @@ Result<void> TreeUploader::append(Points& changes) {
 Result<void> TreeUploader::upload_contents(Points& changes, std::uint64_t first_use) {
   Point& point = changes.points.front();
   if (std::exchange(retry_number_, first_use) != first_use) kept_for_retry_.clear();
+  std::uint64_t whole_bytes = 0;
+  for (const auto& [path, entry] : point.update.entries) whole_bytes += entry.file.size;
+  if (!unfinished_ && whole_bytes >= kResumablePackBytes) TRY(read_unfinished(first_use));
   // Each file builds on the last version with its id. After a rename, the old path is in the point too.
   std::map<std::uint64_t, storage::FileVersion> bases;
   for (const auto& [path, entry] : point.update.entries)
@@ -400,8 +340,7 @@ Result<void> TreeUploader::upload_contents(Points& changes, std::uint64_t first_
   std::uint64_t bytes = 0;
   for (const auto& [path, entry] : point.update.entries) {
     const storage::Digest& digest = entry.file.digest;
-    const bool is_stored = head_.contents.contains(digest) || kept_for_retry_.contains(digest);
-    if (entry.file.size == 0 || is_stored || uploads.contains(digest)) continue;
+    if (entry.file.size == 0 || head_.contents.contains(digest) || uploads.contains(digest)) continue;
     Upload& upload = uploads.emplace(digest, Upload{{entry.file, entry.content}}).first->second;
     const auto base = bases.find(entry.file.id);
     const auto difference = base != bases.end()
@@ -410,7 +349,12 @@ Result<void> TreeUploader::upload_contents(Points& changes, std::uint64_t first_
     if (difference.has_value())
       std::tie(upload.content.base, upload.ranges) = std::pair(base->second.digest, *difference);
     if (difference.has_error()) upload.ranges.add({0, entry.file.size});
-    for (const storage::ByteRange& range : upload.ranges.all()) bytes += range.size();
+    if (const auto kept = kept_for_retry_.find(digest);
+        kept != kept_for_retry_.end() &&
+        (kept->second.base == upload.content.base || kept->second.base == storage::Digest{}))
+      upload.content.extents = kept->second.extents;
+    for (const storage::ByteRange& range : upload.ranges.within({end_of(upload.content), entry.file.size}))
+      bytes += range.size();
     in_order.push_back(&upload);
   }
   if (context_.waiters != nullptr && bytes != 0 &&
@@ -419,17 +363,37 @@ Result<void> TreeUploader::upload_contents(Points& changes, std::uint64_t first_
 
   const bool is_embedded = bytes <= kMaxEmbeddedPackBytes;
   PackWriter packs(remote_, first_use, context_.clock.wall_ms(), is_embedded ? &changes.packs : nullptr);
+  if (!is_embedded) set_progress(Progress{monotonic_now(), bytes, bytes});
+  auto next = in_order.begin();
+  // The record comes first, so that no stored pack is unknown. It counts only if its pack exists.
+  packs.before_storing = [&, unrecorded = next](
+                             const PackId& pack,
+                             std::uint64_t size) mutable NO_THREAD_SAFETY_ANALYSIS -> Result<void> {
+    const auto first = std::exchange(unrecorded, next);
+    if (size < kResumablePackBytes || !unfinished_) return {};
+    Points record{{Point{.identity = first_use}}};
+    for (auto one = first; one <= next && one != in_order.end(); ++one) {
+      const std::string key = std::to_string(one - first);
+      record.points.front().update.entries[key] = {EntryType::file, 0, 0, 0, "", (*one)->file.version};
+      record.points.front().contents[key] = (*one)->content;
+    }
+    const PointObject object{0, pack.random, 0, PointObject::Kind::unfinished};
+    unfinished_->push_back(object.key());
+    return write_points(remote_, object, record);
+  };
   Result<void> written;
-  for (auto next = in_order.begin(); next != in_order.end() && written.has_value(); ++next) {
+  for (; next != in_order.end() && written.has_value(); ++next) {
     Upload& upload = **next;
     upload.outcome = write_file(upload.file, upload.ranges, packs, upload.content.extents);
     if (upload.outcome.has_error() && upload.outcome.error().code != Errc::not_found)
       written = upload.outcome;
   }
   if (written.has_value()) written = packs.finish();
-  for (const auto& [digest, upload] : uploads)
-    if (!is_embedded && upload.outcome.has_value() && packs.has_stored(upload.content.extents))
-      kept_for_retry_[digest] = upload.content;
+  for (const auto& [digest, upload] : uploads) {
+    if (is_embedded || upload.content.extents.empty()) continue;
+    Extents& stored = (kept_for_retry_[digest] = upload.content).extents;
+    stored.erase(std::ranges::find(stored, packs.current(), &Extent::pack), stored.end());
+  }
   TRY(written);
 
   for (const auto& [path, entry] : point.update.entries) {
@@ -437,8 +401,6 @@ Result<void> TreeUploader::upload_contents(Points& changes, std::uint64_t first_
     if (const auto upload = uploads.find(digest); upload != uploads.end()) {
       if (upload->second.outcome.has_error()) skipped_[path] = upload->second.outcome.error().message;
       if (upload->second.outcome.has_value()) point.contents[path] = upload->second.content;
-    } else if (const auto kept = kept_for_retry_.find(digest); kept != kept_for_retry_.end()) {
-      point.contents[path] = kept->second;
     } else if (entry.file.size != 0) {
       point.contents[path] = {digest, {{0, entry.file.size}}};
     }
@@ -447,11 +409,40 @@ Result<void> TreeUploader::upload_contents(Points& changes, std::uint64_t first_
   return {};
 }
 
-/// Writes the `ranges` of `file`, after comparing them with its digests. Its other bytes get extents without
-/// a pack. Errc::not_found if this node cannot read the file; `packs` is then still usable.
+/// Adds what an earlier process has stored for the same point to kept_for_retry_.
+Result<void> TreeUploader::read_unfinished(std::uint64_t first_use) {
+  TRY_ASSIGN(PointObjects listed, list_points(remote_, 0));
+  std::erase_if(listed,
+                [](const PointObject& object) { return object.kind != PointObject::Kind::unfinished; });
+  if (listed.empty()) unfinished_.emplace();
+  if (listed.empty()) return {};
+  TRY_ASSIGN(const auto packs, list_packs(remote_));
+  const auto is_stored = [&packs](const Extent& extent) {
+    return extent.pack == PackId() || packs.contains(extent.pack);
+  };
+  std::vector<std::string> keys;
+  for (const PointObject& object : listed) {
+    keys.push_back(object.key());
+    const auto record = read_points(remote_, object);
+    if (record.has_error() && record.error().code != Errc::corrupt) return record.error();
+    if (record.has_error() || record->points.size() != 1 || record->points.front().identity != first_use)
+      continue;
+    for (const auto& [key, content] : record->points.front().contents) {
+      ListedContent& kept = kept_for_retry_[record->points.front().update.entries.at(key).file.digest];
+      if (std::ranges::all_of(content.extents, is_stored) && end_of(content) > end_of(kept)) kept = content;
+    }
+  }
+  unfinished_ = std::move(keys);
+  return {};
+}
+
+/// Continues `extents` with the `ranges` of `file`, after comparing them with its digests. Its other bytes
+/// get extents without a pack. Errc::not_found if this node cannot read the file; `packs` is then still
+/// usable.
 Result<void> TreeUploader::write_file(const storage::Revision& file, const storage::ByteRanges& ranges,
-                                      PackWriter& packs, Extents& extents) const {
-  for (storage::ByteRange rest{0, file.version.size}; !rest.empty();) {
+                                      PackWriter& packs, Extents& extents) {
+  for (storage::ByteRange rest{extents.empty() ? 0 : extents.back().range().end, file.version.size};
+       !rest.empty();) {
     const auto [part, is_new] = ranges.first_part(rest);
     rest.begin = part.end;
     if (!is_new) {
@@ -461,6 +452,8 @@ Result<void> TreeUploader::write_file(const storage::Revision& file, const stora
     Result<void> written;
     const Result<void> read =
         local_.files().blocks().read_verified(file, part, [&](std::uint64_t position, ByteView bytes) {
+          if (MutexLock lock(progress_mutex_); progress_)
+            progress_->bytes_left -= std::min<std::uint64_t>(progress_->bytes_left, bytes.size());
           return written = context_.collector.cancelled()
                                ? make_error(Errc::cancelled, "the backup has stopped")
                                : packs.write(position, bytes, extents);
@@ -475,8 +468,7 @@ Result<void> TreeUploader::write_file(const storage::Revision& file, const stora
 
 // ---- Checking the store, while uploads go on ----
 
-/// Makes the next upload repeat the points that are lost, and the files whose pack is missing or too short.
-Result<void> TreeUploader::check_store() {
+Result<void> TreeUploader::check_store(const std::set<std::string>& damaged) {
   const std::uint64_t uploaded_before = uploaded_identity_;
   Tree stored;
   TRY(read_tree(remote_, kLatestTree, stored));
@@ -484,6 +476,7 @@ Result<void> TreeUploader::check_store() {
   if (!stored.contents.empty()) {
     TRY_ASSIGN(sizes, list_packs(remote_));
   }
+  std::erase_if(sizes, [&damaged](const auto& pack) { return damaged.contains(pack.first.key()); });
   for (const auto& [pack, bytes] : stored.embedded) sizes[pack] = bytes->size();
   const auto is_lost = [&sizes](const Extent& extent) {
     return sizes[extent.pack] < extent.offset + extent.length;
@@ -496,16 +489,22 @@ Result<void> TreeUploader::check_store() {
   return {};
 }
 
-Result<void> TreeUploader::verify(FunctionRef<bool()> cancelled) {
+Result<std::set<PackId>> TreeUploader::verify(FunctionRef<bool(const PackId&)> reads,
+                                              FunctionRef<bool()> cancelled) {
   const std::uint64_t uploaded_before = uploaded_identity_;
   Tree stored;
   TRY(read_tree(remote_, kLatestTree, stored));
-  TRY_ASSIGN(const auto errors, find_damaged_files(remote_, stored, cancelled));
+  TRY_ASSIGN(const auto errors, find_damaged_files(remote_, stored, reads, cancelled));
   std::set<storage::Digest> damaged;
   for (const auto& [digest, error] : errors) damaged.insert(digest);
   note_findings(stored, uploaded_before, damaged);
   if (stored.damage) return *stored.damage;
-  return errors.empty() ? Result<void>() : errors.begin()->second;
+  if (!errors.empty()) return errors.begin()->second;
+  TRY_ASSIGN(auto sizes, list_packs(remote_));
+  std::set<PackId> read;
+  for (const auto& [pack, bytes] : stored.used_packs())
+    if (reads(pack) && sizes[pack] == bytes + sizeof(std::uint64_t)) read.insert(pack);
+  return read;
 }
 
 // The files are noted by their ids, because later versions may have built on the damaged ones meanwhile.

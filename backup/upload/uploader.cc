@@ -34,21 +34,16 @@ Result<Replayed> replay_head(const Archive& archive, Txid head, ChecksumTable& t
 
 Result<bool> Uploader::upload(const Attributes& attributes, UploadRequest request) {
   held_by_.reset();
-  has_sent_files_ = false;
   if (request.snapshot) owes_snapshot_ = true;
   if (head_ && head_->uploaded) last_shared_ = head_;
   if (request.snapshot || request.check) head_.reset();
-  Txid committed = collector_.committed();
+  Txid committed = std::min(collector_.committed(), request.until);
   if (committed == Txid(0) || (head_ && is_current(committed, attributes, request))) return false;
-  if (!behind_since_ms_) behind_since_ms_ = context_.clock.wall_ms();
   for (int conflicts = 0;;) {
     Result<void> done = head_ ? Result<void>() : load_head(request.take_over);
     if (done.has_value()) {
       report_uploaded();
-      if (is_current(committed, attributes, request)) {
-        behind_since_ms_.reset();
-        return true;
-      }
+      if (is_current(committed, attributes, request)) return true;
       if (head_->uploaded.value_or(Txid(0)) < committed) {  // the upload adds commits
         TRY_ASSIGN(committed, collector_.skip_possibly_refused(committed));
       }
@@ -73,13 +68,11 @@ void Uploader::report_uploaded() const {
 bool Uploader::is_current(Txid committed, const Attributes& attributes, const UploadRequest& request) const {
   if (!head_->uploaded || *head_->uploaded < committed) return false;
   if (!head_->point || head_->point->is_deletion() || database_->deleted()) return true;
-  if (is_in_future(head_->point->timestamp_ms, context_.clock.wall_ms()) &&
-      relation_to(*head_->point) != storage::Relation::foreign)
-    return false;
   if (may_lose_head() || owes_snapshot_ || (request.pin && head_->point->kind() != PointKind::pinned))
     return false;
   const auto& origin = head_->point->origin;
-  if (!origin) return false;
+  if (!origin || (origin->has_former_format && relation_to(*head_->point) != storage::Relation::foreign))
+    return false;
   if (request.take_over && !origin->lineage().current()->is_same(*context_.lineage.current())) return false;
   // If another database has taken the name meanwhile, its own upload brings its permissions.
   const DatabaseState now = database_->state();
@@ -142,7 +135,8 @@ bool Uploader::has_written_head() const {
 // primary's first upload. That upload is pinned, so it stays for the retention period.
 Result<bool> Uploader::is_head_confirmed() {
   const Policy& policy = context_.policy;
-  const std::int64_t retention_ms = policy.retention_ms == 0 ? Policy().retention_ms : policy.retention_ms;
+  const std::int64_t retention_ms =
+      policy.retention_ms() == 0 ? Policy().retention_ms() : policy.retention_ms();
   const std::int64_t shortest_life_ms =
       has_written_head() ? retention_ms : std::min(policy.level0_retention_ms, retention_ms);
   const MonotonicTime now = context_.clock.now();
@@ -313,7 +307,7 @@ Result<void> Uploader::keep_head() {
   if (kept.kind() == PointKind::change) {
     kept.txid = kept.txid.next();
     kept.origin->kind = PointKind::pinned;
-    kept.origin->span_ms = 0;
+    kept.origin->has_former_format = false;
     ++kept.timestamp_ms;
     TRY(append(kept, PageSpool(context_.collector.tmp_dir)));
     head_->uploaded.reset();
@@ -342,8 +336,6 @@ Result<void> Uploader::upload_next(Txid committed, const Attributes& attributes,
                                    const UploadRequest& request) {
   const PointKind last_kind = request.pin || may_lose_head() ? PointKind::pinned : PointKind::change;
   if (may_lose_head()) owes_snapshot_ = true;
-  if (head_->point && is_in_future(head_->point->timestamp_ms, context_.clock.wall_ms()))
-    owes_snapshot_ = true;
   if (is_in_future(not_before_ms_, context_.clock.wall_ms())) not_before_ms_ = 0;
   const bool needs_snapshot = !head_->point || (owes_snapshot_ && !database_->deleted());
   const auto logged = needs_snapshot ? std::nullopt : logged_head();
@@ -448,17 +440,8 @@ std::int64_t Uploader::point_time(const DatabaseState& state) const {
   const bool is_newer = state.timestamp_ms > previous_ms && head_->uploaded != state.pos.txid;
   const std::int64_t time_ms =
       is_newer && !is_in_future(state.timestamp_ms, now_ms) ? state.timestamp_ms : now_ms;
-  // A restore searches the times, so they fall only at a snapshot (upload_next()).
+  // A restore searches the times, so they fall only when the clock is set back.
   return is_in_future(previous_ms, now_ms) ? time_ms : std::max(time_ms, previous_ms + 1);
-}
-
-/// The time of the first commit after the head and up to `state`; INT64_MAX if there is none.
-std::int64_t Uploader::first_change_ms(const DatabaseState& state) const {
-  if (head_->uploaded == state.pos.txid) return INT64_MAX;
-  if (const auto logged = logged_head())
-    if (const auto next = database_->log().find(logged->pos.txid.next()); next.has_value())
-      return next->info.timestamp_ms;
-  return behind_since_ms_.value_or(INT64_MAX);  // the log no longer has that commit
 }
 
 DatabasePoint Uploader::next_point(const DatabaseState& state, const Attributes& attributes,
@@ -469,10 +452,9 @@ DatabasePoint Uploader::next_point(const DatabaseState& state, const Attributes&
   if (kind == PointKind::change && head_->txid != Txid(0) && !has_written_head()) kind = PointKind::pinned;
   const storage::LineageEpoch& epoch = *context_.lineage.current();
   const std::int64_t time_ms = std::max(point_time(state), not_before_ms_);
-  const std::int64_t span_ms = time_ms - std::min(first_change_ms(state), time_ms);
   const Origin origin{
       context_.lineage.cluster,         epoch.number, epoch.id, state.pos.txid, state.pos.checksum,
-      attributes_of(state, attributes), kind,         span_ms};
+      attributes_of(state, attributes), kind};
   return {head_->txid.next(), time_ms, state.page_size, state.commit, origin};
 }
 
@@ -501,8 +483,7 @@ Result<void> Uploader::write(int level, Txid min, const DatabasePoint& point, co
 Result<void> Uploader::append_state(const DatabasePoint& point, const PageSpool& spool) {
   held_by_ = first_unreleased(point.origin->log_txid);
   if (held_by_) return make_error(Errc::busy, "it was renamed during the upload");
-  TRY_ASSIGN(const bool has_sent_files, context_.upload_files());
-  has_sent_files_ = has_sent_files_ || has_sent_files;
+  TRY(context_.await_files(database_->name(), point.origin->log_txid));
   if (context_.waiters != nullptr && std::exchange(announced_, point.txid) != point.txid)
     context_.waiters->uploading(database_->name(), spool.size_bytes());
   return append(point, spool);

@@ -26,9 +26,11 @@ struct UploadContext {
   std::function<Result<bool>(const std::string& database, Checksum)> was_recovered = [](const auto&, auto) {
     return false;
   };
-  /// Runs before a restore point with new content is written, and uploads the files that it may depend on
-  /// (I18). Returns false if the backup had them.
-  std::function<Result<bool>()> upload_files = [] { return false; };
+  /// Runs before the commits up to a TXID of the change log are written, and waits for the files that they
+  /// may depend on (I18).
+  std::function<Result<void>(const std::string& database, Txid)> await_files = [](const auto&, auto) {
+    return Result<void>();
+  };
   UploadWaiters* waiters = nullptr;  ///< only with `sync: backup`
 
   /// The entry of a name in the store's Inventory, or 0.
@@ -58,6 +60,7 @@ struct UploadRequest {
   bool check = false;      ///< list the backup again, and upload whatever it lacks
   bool snapshot = false;   ///< the backup is damaged, so write every page
   bool take_over = false;  ///< continue the backup whichever node wrote it
+  Txid until{UINT64_MAX};  ///< in the change log; only a copy of the database's files goes further
 };
 
 /// Appends one database's commits to its backup. Each restore point takes the next TXID by creating one
@@ -85,10 +88,6 @@ class Uploader {
   /// True if head() includes `rename`, whose target is this database.
   bool has_reached(const storage::Rename& rename) const;
 
-  /// From the beginning of the last upload() to that of the next one, unless a commit waits for it.
-  std::int64_t interval_ms() const {
-    return has_sent_files_ ? context_.policy.interval_with_files_ms() : context_.policy.upload_interval_ms;
-  }
   /// The latest restore point, as of the last upload().
   std::optional<DatabasePoint> head() const { return head_ ? head_->point : std::nullopt; }
   /// The last TXID of the change log that is known to be in the backup.
@@ -142,7 +141,6 @@ class Uploader {
   Result<DatabaseState> read_difference(PageSpool& spool);
   Attributes attributes_of(const DatabaseState& state, const Attributes& current) const;
   std::int64_t point_time(const DatabaseState& state) const;
-  std::int64_t first_change_ms(const DatabaseState& state) const;
   DatabasePoint deletion_point(const DatabaseState& state) const;
   DatabasePoint next_point(const DatabaseState& state, const Attributes& attributes, PointKind kind) const;
   Result<void> write(int level, Txid min, const DatabasePoint& point, const PageSpool& spool) const;
@@ -166,8 +164,6 @@ class Uploader {
   /// The first TXID that this uploader has claimed, or 0. See ObjectStore::has_conditional_writes().
   Txid first_claimed_;
   Txid announced_;  ///< the last restore point for which UploadWaiters::uploading() was called
-  std::optional<std::int64_t> behind_since_ms_;  ///< when upload() first found work that is still undone
-  bool has_sent_files_ = false;                  ///< in the last upload()
   std::optional<storage::Rename> held_by_;
   Txid released_;                   ///< the renames with a `last` up to this one hold nothing back
   std::int64_t not_before_ms_ = 0;  ///< the earliest time of the next restore point

@@ -72,8 +72,14 @@ void HistoryOps::lookup(Request request, InodeId parent, const std::string& name
     place.path += (place.path.empty() ? "" : "/") + name;
   else
     place.time_ms = parse_timestamp_ms(name);
-  if (!place.time_ms || *place.time_ms < 0) return request.error(ENOENT);
-  park(std::move(request), [this, place](Request& parked) {
+  if (place.time_ms.value_or(0) < 0) return request.error(ENOENT);
+  park(std::move(request), [this, place](Request& parked) mutable {
+    if (!place.time_ms) {
+      const auto points = source_->points();
+      if (points.has_error()) return answer_failure(parked, place.name, points.error());
+      if (!points->contains(place.name)) return parked.error(ENOENT);
+      place.time_ms = points->at(place.name);
+    }
     const auto entry = resolve(place);
     if (entry.has_value()) return answer_entry(parked, place, *entry);
     if (entry.error().code == Errc::not_found) return parked.error(ENOENT);
@@ -104,7 +110,8 @@ void HistoryOps::answer_entry(Request& request, const Place& place, const Histor
   {
     MutexLock lock(mutex_);
     InodeId& id = names_[{place.parent, place.name}];
-    if (!nodes_.contains(id) || nodes_.at(id).entry.version != entry.version) {
+    if (!nodes_.contains(id) || nodes_.at(id).entry.version != entry.version ||
+        nodes_.at(id).place.time_ms != place.time_ms) {
       id = InodeId(++next_id_ | kOwnedBit);
       nodes_.emplace(id, Node{place, entry});
     }
@@ -159,13 +166,20 @@ void HistoryOps::read(Request request, InodeId id, std::size_t size, std::uint64
   });
 }
 
+Result<std::vector<std::string>> HistoryOps::names_in(const Place& place) {
+  if (place.time_ms) return source_->list(*place.time_ms, place.path);
+  TRY_ASSIGN(const auto points, source_->points());
+  std::vector<std::string> names;
+  for (const auto& [name, time_ms] : points) names.push_back(name);
+  return names;
+}
+
 void HistoryOps::readdir(Request request, InodeId id, std::size_t size, std::uint64_t offset) {
   const auto node = find(id);
   if (!node) return request.error(ESTALE);
   park(std::move(request), [this, id, place = node->place, size, offset](Request& parked) {
-    // kHistoryName itself lists nothing, because every time is a valid name in it.
-    const bool begins = offset == 0 && place.time_ms;
-    auto names = begins ? source_->list(*place.time_ms, place.path) : std::vector<std::string>();
+    const bool begins = offset == 0;
+    auto names = begins ? names_in(place) : std::vector<std::string>();
     if (names.has_error()) return answer_failure(parked, place.path, names.error());
     Listing listing(size);
     {

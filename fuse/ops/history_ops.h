@@ -49,6 +49,7 @@ class HistoryOps {
   };
 
   std::optional<Node> find(InodeId id) const EXCLUDES(mutex_);
+  Result<std::vector<std::string>> names_in(const Place& place);
   Result<HistoryEntry> resolve(const Place& place) EXCLUDES(mutex_);
   void answer_entry(Request& request, const Place& place, const HistoryEntry& entry) EXCLUDES(mutex_);
   /// Runs `task` on a thread that may wait for the backup's store.

@@ -38,6 +38,7 @@ struct BucketRequest {
   HttpFields headers{};  ///< names in lower case
   std::string body{};
   decltype(HttpRequest::progress) progress{};
+  std::uint64_t upload_limit = 0;  ///< see HttpRequest
 };
 
 struct ListQuery {

@@ -50,6 +50,7 @@ Result<HttpResponse> send_to(HttpClient& http, const std::string& url, const Htt
   sent.method = request.method;
   sent.url = url.ends_with('?') ? url.substr(0, url.size() - 1) : url;
   sent.progress = request.progress;
+  sent.upload_limit = request.upload_limit;
   for (const auto& [name, value] : headers) sent.headers.push_back(fmt::format("{}: {}", name, value));
   sent.body.swap(request.body);
   auto response = http.send(sent, deadline);

@@ -5,6 +5,7 @@
 #include "base/utf8.h"
 #include "net/json_text.h"
 #include "server/backup/node_backup.h"
+#include "server/config/config.h"
 
 namespace sluice::server {
 namespace {
@@ -22,6 +23,36 @@ boost::json::object outcome_json(const std::string& url, const std::string& name
   return out;
 }
 
+net::ServerResponse response_with(boost::json::array results) {
+  net::ServerResponse response;
+  response.body = boost::json::serialize(boost::json::object{{"results", std::move(results)}}) + "\n";
+  return response;
+}
+
+Result<net::ServerResponse> remove_point(const NodeBackup::Destinations& destinations,
+                                         const std::string& name) {
+  bool has_removed = false;
+  for (const auto& destination : destinations) {
+    TRY_ASSIGN(const bool has_removed_here, destination->remove_named_point(name));
+    has_removed = has_removed || has_removed_here;
+  }
+  if (!has_removed) return make_error(Errc::not_found, "there is no point named " + name);
+  return response_with({});
+}
+
+Result<net::ServerResponse> shorten_retention(const NodeBackup::Destinations& destinations, bool is_dry_run) {
+  boost::json::array results;
+  for (const auto& destination : destinations) {
+    if (!destination->status().points_beyond_settings) continue;
+    TRY_ASSIGN(const auto removed, destination->shorten_retention(is_dry_run));
+    boost::json::object result{{"url", clean_utf8(destination->status().url)}, {"points", removed.size()}};
+    if (!removed.empty()) result["from"] = format_utc(removed.front().time_ms);
+    if (!removed.empty()) result["to"] = format_utc(removed.back().time_ms);
+    results.push_back(std::move(result));
+  }
+  return response_with(std::move(results));
+}
+
 }  // namespace
 
 Result<net::ServerResponse> backup_request(const NodeBackup& backup, const net::ServerRequest& request,
@@ -34,15 +65,18 @@ Result<net::ServerResponse> backup_request(const NodeBackup& backup, const net::
     return make_error(Errc::unavailable, name + " is still being restored; try again later");
   const NodeBackup::Destinations destinations = backup.destinations();
   if (destinations.empty()) return make_error(Errc::unavailable, "this node is changing its role; try again");
-  if (action == "named-points") {
-    TRY(destinations.front()->read_named_points());
-    net::ServerResponse response;
-    response.body = "{\"status\":\"ok\"}\n";
-    return response;
-  }
-  const backup::UploadRequest upload{
-      .pin = request.parameter("pin") == "1", .check = true, .take_over = action == "take-over"};
+  const std::string point = request.parameter("name");
+  if (action.ends_with("point") && !is_plain_name(point))
+    return make_error(Errc::invalid_argument,
+                      "'" + point + "' is not a name of letters, digits, '-', '_' and '.'");
+  if (action == "remove-point") return remove_point(destinations, point);
+  if (action == "shorten") return shorten_retention(destinations, request.parameter("confirm") != "1");
+  // A check lists the whole backup, which takes too long for a named point.
+  const backup::UploadRequest upload{.pin = request.parameter("pin") == "1",
+                                     .check = action != "add-point",
+                                     .take_over = action == "take-over"};
   boost::json::array results;
+  bool has_uploaded_all = true;
   for (const auto& destination : destinations) {
     const std::string url = destination->status().url;
     auto outcomes = action == "verify" ? destination->verify(name, request.cancelled)
@@ -52,7 +86,13 @@ Result<net::ServerResponse> backup_request(const NodeBackup& backup, const net::
       if (outcome == outcomes.end() ? !backup.excludes(database) : outcome->second.has_value())
         outcomes.insert_or_assign(database, with_context("its last commits cannot be captured", error));
     }
+    has_uploaded_all = has_uploaded_all &&
+                       std::ranges::all_of(outcomes, [](const auto& one) { return one.second.has_value(); });
     for (const auto& [database, outcome] : outcomes) results.push_back(outcome_json(url, database, outcome));
+  }
+  if (action == "add-point" && has_uploaded_all) {
+    if (results.empty()) return make_error(Errc::not_found, "there is no database and no file to keep");
+    for (const auto& destination : destinations) TRY(destination->add_named_point(point));
   }
   if (const std::size_t pending = backup.pending().count();
       action == "verify" && name.empty() && pending != 0)
@@ -61,9 +101,7 @@ Result<net::ServerResponse> backup_request(const NodeBackup& backup, const net::
   if (action == "verify" && name.empty())
     for (const std::string& excluded : backup.excluded())
       results.push_back({{"name", clean_utf8(excluded)}, {"excluded", true}});
-  net::ServerResponse response;
-  response.body = boost::json::serialize(boost::json::object{{"results", std::move(results)}}) + "\n";
-  return response;
+  return response_with(std::move(results));
 }
 
 Result<void> check_backup_results(std::string_view body) {

@@ -9,7 +9,7 @@ namespace sluice::server {
 
 class NodeBackup;
 
-/// Handles POST /v1/backup/sync, /verify and /take-over on the primary (docs/reference/api.md). The caller
+/// Handles POST /v1/backup/ACTION on the primary (docs/reference/api.md). The caller
 /// has captured the pending commits, except those of the databases in `uncaptured`, which fail. Blocks on the
 /// stores.
 Result<net::ServerResponse> backup_request(const NodeBackup& backup, const net::ServerRequest& request,

@@ -113,7 +113,10 @@ Result<std::shared_ptr<const HistoryView::Overview>> HistoryView::overview_at(ba
   auto overview = std::make_shared<Overview>(*cached.overview);
   const Result<void> read = unless_down(store, [&]() -> Result<void> {
     TRY_ASSIGN(overview->inventory, backup::read_inventory(store));
-    return backup::read_tree(store, time_ms, overview->tree, overview->inventory);
+    TRY_ASSIGN(const backup::History history, backup::read_history(store));
+    overview->moment.reset();
+    TRY_ASSIGN(overview->moment, backup::Moment::at(history, time_ms));
+    return overview->moment->read_files(store, overview->tree, overview->inventory);
   });
   if (read.has_error() && read.error().code != Errc::position) return read.error();
   if (read.has_error()) overview->tree = {};
@@ -188,7 +191,9 @@ Result<fuse::HistoryEntry> HistoryView::find_database(backup::ObjectStore& store
                                                       const std::string& path) {
   TRY_ASSIGN(const auto overview, overview_at(store, time_ms));
   const backup::Archive archive(store, path, overview->inventory);
-  auto plan = backup::RestorePlanner(archive, backup::AtTime{time_ms}).plan();
+  if (!overview->moment) return make_error(Errc::not_found, "the backup begins later");
+  TRY_ASSIGN(const backup::Target target, overview->moment->target_of(path));
+  auto plan = backup::RestorePlanner(archive, target).plan();
   if (plan.has_error() && plan.error().code == Errc::not_found) {
     TRY_ASSIGN(const auto children, store.list_directories(directory_key(path)));
     if (!children.empty()) return directory_entry(0, 0, kRemovedDirectoryMode, time_ms);
@@ -235,7 +240,19 @@ Result<void> HistoryView::list_in(backup::ObjectStore& store, std::int64_t time_
   };
   add_children(overview->tree.entries);
   add_children(overview->inventory);  // a database that has vanished must fail, and not be left out
+  if (overview->moment && overview->moment->is_restore_point()) add_children(overview->moment->versions());
   return {};
+}
+
+Result<std::map<std::string, std::int64_t>> HistoryView::points() {
+  backup::ObjectStore& store = *stores_.front();
+  TRY_ASSIGN(const backup::History history,
+             unless_down(store, [&store] { return backup::read_history(store); }));
+  std::map<std::string, std::int64_t> times;
+  for (const backup::RestorePoint& point : history.points)
+    if (!point.name.empty() || point.number < history.oldest_continuous().number)
+      times[point.name.empty() ? format_utc(point.time_ms) : point.name] = point.time_ms;
+  return times;
 }
 
 Result<std::vector<std::string>> HistoryView::list(std::int64_t time_ms, const std::string& path) {

@@ -6,8 +6,7 @@
 #include <string>
 #include <vector>
 
-#include "backup/archive/tree.h"
-#include "backup/restore/restore_plan.h"
+#include "backup/restore/moment.h"
 #include "base/mutex.h"
 #include "fuse/history_source.h"
 #include "storage/store.h"
@@ -23,6 +22,7 @@ class HistoryView final : public fuse::HistorySource {
 
   Result<fuse::HistoryEntry> find(std::int64_t time_ms, const std::string& path) override;
   Result<std::vector<std::string>> list(std::int64_t time_ms, const std::string& path) override;
+  Result<std::map<std::string, std::int64_t>> points() override;
   const std::vector<std::unique_ptr<backup::ObjectStore>>& stores() const { return stores_; }
   /// Fails pending and future reads, so that the mount can stop.
   void cancel();
@@ -39,7 +39,8 @@ class HistoryView final : public fuse::HistorySource {
   /// What all lookups of one time in one store need.
   struct Overview {
     backup::Inventory inventory;
-    backup::Tree tree;  ///< the ordinary files, directories and links of that time
+    std::optional<backup::Moment> moment;  ///< nullopt if the backup begins later
+    backup::Tree tree;                     ///< the ordinary files, directories and links of that time
   };
   Result<std::shared_ptr<const Overview>> overview_at(backup::ObjectStore& store, std::int64_t time_ms)
       EXCLUDES(overviews_mutex_);

@@ -1,6 +1,7 @@
 #include "server/backup/node_backup.h"
 
 #include "backup/archive/heartbeat.h"
+#include "backup/restore/moment.h"
 #include "base/log.h"
 #include "base/parallel.h"
 #include "server/maintenance/database_files.h"
@@ -119,10 +120,12 @@ Result<backup::DatabasePoint> NodeBackup::replay_past(const std::string& name, s
             (outcome.error().code != Errc::unsupported || time_ms >= database->timestamp_ms()))
           replayed = outcome.error();
     const auto inventory = replayed.has_value() ? backup::read_inventory(*stores[i]) : replayed.error();
-    if (inventory.has_error()) replayed = inventory.error();
-    if (inventory.has_value())
-      replayed = backup::replay(backup::Archive(*stores[i], name, *inventory),
-                                {backup::AtTime{time_ms}, 8, check_cancelled}, consumer);
+    const auto history = inventory.has_value() ? backup::read_history(*stores[i]) : inventory.error();
+    replayed =
+        history.has_error()
+            ? history.error()
+            : backup::replay(backup::Archive(*stores[i], name, *inventory),
+                             {backup::target_of_one(*history, name, time_ms), 8, check_cancelled}, consumer);
     if (replayed.has_value()) return replayed->point;
     if (!first) first = replayed.error();
   }
@@ -258,10 +261,14 @@ void NodeBackup::begin_term(const Term& term) {
     return LOG_ERROR("there is no backup until the node restarts: {}", stores.error().message);
   Destinations begun;
   for (auto& store : *stores) {
-    backup::Destination::Options options{
-        config_.policy, term.sync.waits(),       {store_.tmp_dir(), quick_check_in_child},
-        nullptr,        term.is_fenced_by_lease, term.check_lease,
-        term.on_overlap};
+    backup::Destination::Options options{config_.policy,
+                                         term.sync.waits(),
+                                         {store_.tmp_dir(), quick_check_in_child},
+                                         nullptr,
+                                         term.is_fenced_by_lease,
+                                         term.check_lease,
+                                         term.on_overlap,
+                                         term.capture};
     if (!begun.empty()) options.on_overlap = nullptr;  // the first store still takes the commits
     std::shared_ptr<BackupMember> member;
     if (term.quorum != nullptr && (begun.empty() || !term.confirm_lease))

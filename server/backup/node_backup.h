@@ -79,6 +79,7 @@ class NodeBackup {
     bool is_fenced_by_lease = false;
     std::function<Result<void>()> check_lease{};
     std::function<void()> on_overlap{};
+    std::function<void()> capture{};
   };
   /// Starts the uploads of a primary. The functions of `term` may be called until stop() has returned.
   void begin_term(const Term& term) EXCLUDES(mutex_);

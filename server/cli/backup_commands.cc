@@ -3,12 +3,13 @@
 #include <algorithm>
 #include <boost/json.hpp>
 #include <filesystem>
+#include <iostream>
 
 #include "backup/archive/named_points.h"
 #include "backup/archive/pack_reader.h"
 #include "backup/archive/tree.h"
+#include "backup/maintenance/verification.h"
 #include "backup/restore/checked_copy.h"
-#include "backup/restore/state_copy.h"
 #include "backup/store/keys.h"
 #include "base/parallel.h"
 #include "base/timestamp.h"
@@ -29,6 +30,8 @@ struct BackupArguments : NodeArguments {
   bool rotate = false;
   bool points = false;
   bool as_json = false;
+  bool removes_expired = false;
+  bool is_confirmed = false;
 };
 
 /// Consecutive restore points with the same granularity.
@@ -47,6 +50,7 @@ std::vector<PointRange> point_ranges(const backup::Catalog& catalog, bool one_pe
   for (const backup::Object& point : catalog.points())
     if (point.level != 0) merged = point.max;
   for (const backup::Object& point : catalog.restorable_points()) {
+    if (point.level == backup::kKeptLevel && !one_per_point) continue;  // describe_history() lists them
     // A snapshot that no other object ends with follows a gap.
     const bool continues = !one_per_point && !ranges.empty() && point.level != backup::kSnapshotLevel &&
                            (point.max > merged) == (ranges.back().last.max > merged);
@@ -105,14 +109,43 @@ Result<std::vector<PointRange>> list_archive(const backup::Archive& archive, boo
   }
 }
 
-/// The ordinary files, the last verification and the named points of a whole backup. Empty for a part of one.
+/// The retention, the size of the backup, and its kept and named points.
+Result<std::string> describe_history(backup::ObjectStore& store) {
+  using enum backup::Keep;
+  TRY_ASSIGN(const backup::History history, backup::read_history(store));
+  TRY_ASSIGN(auto named, backup::list_named_points(store));
+  TRY_ASSIGN(const auto objects, store.list("", ""));
+  double bytes = 0;
+  for (const backup::ObjectInfo& object : objects) bytes += static_cast<double>(object.size);
+  std::string text = fmt::format("In the store: {} in {} objects\n", human_bytes(bytes), objects.size());
+  std::vector<backup::NamedPoint> kept;
+  for (const backup::RestorePoint& point : history.points)
+    if (!point.name.empty() || point.number < history.oldest_continuous().number)
+      (point.name.empty() ? kept : named).push_back({point.name, point.time_ms, history.is_lost(point)});
+  if (!history.points.empty()) {
+    const backup::Retention& keep = history.retention;
+    text += fmt::format("Restore points of everything: {}, continuous from {} to {}\n", history.points.size(),
+                        format_utc(history.oldest_continuous().time_ms),
+                        format_utc(history.points.back().time_ms));
+    text += keep[within] == 0 ? "Retention: for ever\n"
+                              : fmt::format(
+                                    "Retention: {:g} days, then --keep-daily {} --keep-weekly {} "
+                                    "--keep-monthly {} --keep-yearly {}\n",
+                                    static_cast<double>(keep[within]) / backup::Policy::kDay, keep[daily],
+                                    keep[weekly], keep[monthly], keep[yearly]);
+  }
+  return text + point_lines("KEPT POINT", kept) + point_lines("NAMED POINT", named);
+}
+
+/// The ordinary files, the last verification and the restore points of a whole backup. Empty for a part of
+/// one.
 Result<std::string> describe_files(const InterruptibleStore::Root& root) {
   if (!root.has_own_objects || !root.path.empty()) return std::string();
   backup::Tree tree;
   TRY(backup::read_tree(*root.store, backup::kLatestTree, tree, root.inventory));
   TRY_ASSIGN(const auto listed, backup::list_all_points(*root.store));
   TRY_ASSIGN(const std::int64_t oldest_ms, backup::read_oldest_time(*root.store, listed));
-  TRY_ASSIGN(const auto points, backup::list_named_points(*root.store));
+  TRY_ASSIGN(const std::string history, describe_history(*root.store));
   std::size_t files = 0;
   double bytes = 0;
   for (const auto& [path, entry] : tree.entries) {
@@ -129,7 +162,7 @@ Result<std::string> describe_files(const InterruptibleStore::Root& root) {
   return text +
          fmt::format("\nLast verified: {}\n",
                      parse_timestamp_ms(as_text(verified)) ? as_text(verified) : "not yet") +
-         named_point_lines(points);
+         history;
 }
 
 Result<bool> list_backup(BackupArguments a) {
@@ -164,63 +197,128 @@ Result<bool> list_backup(BackupArguments a) {
   return intact;
 }
 
+/// Restores the latest state without keeping it, and prints the outcomes. False if one has failed.
+Result<bool> verify_latest(const InterruptibleStore& store) {
+  TRY_ASSIGN(const auto root, store.find_root());
+  backup::Tree tree;
+  if (root.path.empty()) TRY(backup::read_tree(*store, backup::kLatestTree, tree, root.inventory));
+  TRY_ASSIGN(const auto damaged,
+             backup::find_damaged_files(
+                 *store, tree, [](const backup::PackId&) { return true; }, [] { return false; }));
+  const bool has_files = tree.damage || std::ranges::any_of(tree.entries, [](const auto& entry) {
+                           return entry.second.is_file();
+                         });
+  const std::string files = (*store).url() + " (files)";
+  if (tree.damage) print_line(files + ": FAILED: " + tree.damage->message);
+  for (const auto& [digest, error] : damaged) print_line(files + ": FAILED: " + error.message);
+  bool intact = !tree.damage && damaged.empty();
+  if (has_files && intact) print_line(files + ": restores to " + format_utc(tree.origin.time_ms));
+  const backup::Inventory inventory = databases_below(root);
+  const auto names = archives_in(*store, inventory);
+  if (names.has_error() && names.error().code == Errc::not_found && has_files) return intact;
+  TRY(names);
+  TRY_ASSIGN(const std::string tmp_dir, canonical_path(std::filesystem::temp_directory_path()));
+  const backup::FileCheck check{tmp_dir, quick_check_in_child};
+  bool is_from_sluice = false;
+  for (const std::string& name : *names) {
+    const backup::Archive archive(*store, name, inventory);
+    backup::CheckedCopy copy(check);
+    const auto replayed = replay_with_progress(archive, {}, copy);
+    if (replayed.has_error() && replayed.error().code == Errc::not_found)
+      continue;  // deleted, and just expired
+    is_from_sluice = is_from_sluice || (replayed.has_value() && replayed->point.origin && !name.empty());
+    const auto skipped =
+        replayed.has_value() ? copy.check(replayed->point, [] { return false; }) : replayed.error();
+    if (skipped.has_error() && backup::is_outage(skipped.error())) return skipped.error();
+    intact = intact && skipped.has_value() && replayed->damage.empty();
+    print_line(skipped.has_error()
+                   ? fmt::format("{}: FAILED: {}", archive.url(), skipped.error().message)
+                   : fmt::format("{}: {} {}, checksum {}{}{}", archive.url(),
+                                 replayed->point.is_deletion() ? "deleted at" : "restores to",
+                                 format_utc(replayed->point.timestamp_ms), to_hex(replayed->checksum.value()),
+                                 skipped->empty() ? "" : "; ", *skipped));
+  }
+  if (is_from_sluice) warn_of_incomplete_copy(root);
+  return intact;
+}
+
+/// The same for the earlier restore points. The primary has already reported those without a name that it has
+/// found to be lost.
+Result<bool> verify_points(backup::ObjectStore& store) {
+  TRY_ASSIGN(backup::History history, backup::read_history(store));
+  TRY_ASSIGN(
+      const auto findings,
+      backup::check_history(store, [&store] { return backup::read_history(store); }, std::nullopt, {}));
+  bool intact = backup::mark_lost_points(history, findings, std::nullopt).empty() && history.damage.empty();
+  if (!history.damage.empty()) print_line(store.url() + ": FAILED: " + history.damage);
+  std::vector<backup::RestorePoint> lost = history.points;
+  std::erase_if(lost, [&history](const backup::RestorePoint& point) { return !history.is_lost(point); });
+  intact = intact && std::ranges::all_of(lost, &std::string::empty, &backup::RestorePoint::name);
+  if (!lost.empty())
+    print_line(fmt::format("{}: {}{}: {}", store.url(), intact ? "" : "FAILED: ",
+                           backup::describe_lost_points(lost), findings.lost.begin()->second.second.message));
+  else if (intact && !history.points.empty())
+    print_line(fmt::format("{}: all {} restore point(s) are intact", store.url(), history.points.size()));
+  TRY_ASSIGN(const auto copies, backup::list_named_points(store));
+  for (const backup::NamedPoint& copy : copies) {
+    const Result<void> checked = backup::check_copied_point(store, copy, {});
+    if (checked.has_error())
+      print_line(fmt::format("the named point {}: FAILED: {}", copy.name, checked.error().message));
+    intact = intact && checked.has_value();
+  }
+  return intact;
+}
+
 Result<bool> verify_store(BackupArguments a) {
   TRY_ASSIGN(const BackupSource source, find_backup_source(a, a.source, a.key_file));
   TRY_ASSIGN(const auto store, InterruptibleStore::open(source));
-  return verify_backup(*store);
+  TRY_ASSIGN(const bool has_latest, verify_latest(*store));
+  TRY_ASSIGN(const auto root, store->find_root());
+  TRY_ASSIGN(const bool has_points,
+             root.has_own_objects&& root.path.empty() ? verify_points(*root.store) : Result<bool>(true));
+  return has_latest && has_points;
 }
 
-Result<void> check_point_name(const std::string& name) {
-  if (is_plain_name(name)) return {};
-  return make_error(Errc::invalid_argument,
-                    "'" + name + "' is not a name of letters, digits, '-', '_' and '.'");
-}
-
-void show_points_in_status(const NodeArguments& a) {
-  if (const auto primary = primary_client(a))
-    ignore_error(primary->post("/v1/backup/named-points"), "the next primary reads the list anyway");
-}
-
-Result<bool> add_point(BackupArguments a) {
-  TRY(check_point_name(a.point));
-  TRY_ASSIGN(BackupSource source, find_backup_source(a, "", a.key_file));
+Result<void> add_point(BackupArguments a) {
   TRY_ASSIGN(const auto volume, mount_idle_volume(a, RunningContainers::allowed));
-  TRY_ASSIGN(const backup::Keys keys, backup::read_key_file(source.key_file));
-  TRY_ASSIGN(const auto store, backup::open_store(source.root, kCommandAttempts, keys));
-  TRY_ASSIGN(const auto points, backup::list_named_points(*store));
-  if (std::ranges::count(points, a.point, &backup::NamedPoint::name) != 0)
-    return make_error(Errc::exists,
-                      "the point " + a.point + " exists; choose another name, or `sluice point remove` it");
-  TRY(backup::remove_named_point(*store, a.point));  // the remains of an interrupted attempt
   TRY_ASSIGN(const ApiClient primary, primary_client(a));
-  TRY_ASSIGN(const auto outcomes, post_backup_action(primary, "sync", "", true));
+  TRY_ASSIGN(const auto outcomes, post_backup_action(primary, "add-point", "", false, a.point));
   TRY(check_outcomes(outcomes));
-  if (outcomes.empty()) return make_error(Errc::not_found, "there is no database and no file to keep");
-
-  const backup::NamedPoint point{a.point, system_clock().wall_ms()};
-  source.path = backup::named_point_directory(a.point);
-  // On a disk, a store does not create its own directory.
-  TRY(store->put(*source.path + "/" + backup::kInternalDirectory + "probe", as_bytes("probe"), point.time_ms,
-                 backup::IfExists::replace));
-  TRY_ASSIGN(const auto copy, InterruptibleStore::open(source));
-  print_line("copying the present state within the backup");
-  TRY(backup::copy_latest_state(*store, **copy));
-  TRY_ASSIGN(const bool is_intact, verify_backup(*copy));
-  if (!is_intact)
-    return make_error(Errc::corrupt, "the point was not added; run `sluice backup verify`, and try again");
-  TRY(backup::add_named_point(*store, point));
-  show_points_in_status(a);
   print_line(fmt::format("added the point {0}; `{1}{0}` returns to it", a.point, undo_command(a)));
-  return true;
+  return {};
+}
+
+Result<void> shorten_retention(const ApiClient& primary, bool is_confirmed) {
+  TRY_ASSIGN(const net::HttpResponse reply, expect_ok(primary.post("/v1/backup/shorten")));
+  const boost::json::array results = boost::json::parse(reply.body).at("results").as_array();
+  if (results.empty())
+    return make_error(Errc::not_found, "no setting of the primary is shorter than the backup's retention");
+  for (const boost::json::value& result : results) {
+    const auto field = [&result](std::string_view key) { return std::string(result.at(key).as_string()); };
+    const auto points = result.at("points").to_number<std::uint64_t>();
+    print_line(points == 0 ? field("url") + ": no restore point goes now, but they will go sooner"
+                           : fmt::format("{}: {} restore point(s) from {} to {} will go for good",
+                                         field("url"), points, field("from"), field("to")));
+  }
+  if (!is_confirmed && ::isatty(STDIN_FILENO) != 0) {
+    print_line("Type yes to continue.");
+    std::string answer;
+    is_confirmed = std::getline(std::cin, answer) && answer == "yes";
+  }
+  if (!is_confirmed)
+    return make_error(Errc::cancelled, "nothing was changed; add --yes to shorten the retention");
+  TRY(expect_ok(primary.post("/v1/backup/shorten?confirm=1")));
+  print_line("the backup now has the retention of the primary's settings");
+  return {};
 }
 
 Result<void> remove_point(BackupArguments a) {
-  TRY(check_point_name(a.point));
-  TRY_ASSIGN(const BackupSource source, find_backup_source(a, "", a.key_file));
-  TRY_ASSIGN(const auto store, InterruptibleStore::open(source));
-  TRY_ASSIGN(const bool has_removed, backup::remove_named_point(**store, a.point));
-  if (!has_removed) return make_error(Errc::not_found, "there is no point named " + a.point);
-  show_points_in_status(a);
+  if (a.point.empty() && !a.removes_expired)
+    return make_error(Errc::invalid_argument, "name a point, or add --expired");
+  TRY_ASSIGN(const auto volume, mount_idle_volume(a, RunningContainers::allowed));
+  TRY_ASSIGN(const ApiClient primary, primary_client(a));
+  if (a.removes_expired) return shorten_retention(primary, a.is_confirmed);
+  TRY(post_backup_action(primary, "remove-point", "", false, a.point));
   print_line("removed the point " + a.point);
   return {};
 }
@@ -269,48 +367,6 @@ std::shared_ptr<BackupArguments> add_node_command(CLI::App* command, const char*
 
 }  // namespace
 
-Result<bool> verify_backup(const InterruptibleStore& store) {
-  TRY_ASSIGN(const auto root, store.find_root());
-  backup::Tree tree;
-  if (root.path.empty()) TRY(backup::read_tree(*store, backup::kLatestTree, tree, root.inventory));
-  TRY_ASSIGN(const auto damaged, backup::find_damaged_files(*store, tree, [] { return false; }));
-  const bool has_files = tree.damage || std::ranges::any_of(tree.entries, [](const auto& entry) {
-                           return entry.second.is_file();
-                         });
-  const std::string files = (*store).url() + " (files)";
-  if (tree.damage) print_line(files + ": FAILED: " + tree.damage->message);
-  for (const auto& [digest, error] : damaged) print_line(files + ": FAILED: " + error.message);
-  bool intact = !tree.damage && damaged.empty();
-  if (has_files && intact) print_line(files + ": restores to " + format_utc(tree.origin.time_ms));
-  const backup::Inventory inventory = databases_below(root);
-  const auto names = archives_in(*store, inventory);
-  if (names.has_error() && names.error().code == Errc::not_found && has_files) return intact;
-  TRY(names);
-  TRY_ASSIGN(const std::string tmp_dir, canonical_path(std::filesystem::temp_directory_path()));
-  const backup::FileCheck check{tmp_dir, quick_check_in_child};
-  bool is_from_sluice = false;
-  for (const std::string& name : *names) {
-    const backup::Archive archive(*store, name, inventory);
-    backup::CheckedCopy copy(check);
-    const auto replayed = replay_with_progress(archive, {}, copy);
-    if (replayed.has_error() && replayed.error().code == Errc::not_found)
-      continue;  // deleted, and just expired
-    is_from_sluice = is_from_sluice || (replayed.has_value() && replayed->point.origin && !name.empty());
-    const auto skipped =
-        replayed.has_value() ? copy.check(replayed->point, [] { return false; }) : replayed.error();
-    if (skipped.has_error() && backup::is_outage(skipped.error())) return skipped.error();
-    intact = intact && skipped.has_value() && replayed->damage.empty();
-    print_line(skipped.has_error()
-                   ? fmt::format("{}: FAILED: {}", archive.url(), skipped.error().message)
-                   : fmt::format("{}: {} {}, checksum {}{}{}", archive.url(),
-                                 replayed->point.is_deletion() ? "deleted at" : "restores to",
-                                 format_utc(replayed->point.timestamp_ms), to_hex(replayed->checksum.value()),
-                                 skipped->empty() ? "" : "; ", *skipped));
-  }
-  if (is_from_sluice) warn_of_incomplete_copy(root);
-  return intact;
-}
-
 void add_backup_commands(CLI::App& app, Command& selected) {
   auto* group = app.add_subcommand("backup", "Inspect and verify backups");
   group->require_subcommand(1);
@@ -352,16 +408,20 @@ void add_backup_commands(CLI::App& app, Command& selected) {
 
   auto* points = app.add_subcommand("point", "Keep the present state under a name, as before an upgrade");
   points->require_subcommand(1);
-  const auto point_arguments = [](CLI::App* command) {
-    auto named = with_node_options<BackupArguments>(command);
-    command->add_option("NAME", named->point, "letters, digits, '-', '_' and '.'")->required();
-    return named;
-  };
-  auto* add =
-      points->add_subcommand("add", "Copy the present state within the backup, where it never expires");
-  on_selected(add, point_arguments(add), selected, add_point);
-  auto* remove = points->add_subcommand("remove", "Delete a named point");
-  on_selected(remove, point_arguments(remove), selected, remove_point);
+  const char* const name_help = "letters, digits, '-', '_' and '.'";
+  auto* add = points->add_subcommand("add", "Give the present state a name, under which it never expires");
+  const auto added = with_node_options<BackupArguments>(add);
+  add->add_option("NAME", added->point, name_help)->required();
+  on_selected(add, added, selected, add_point);
+  auto* remove = points->add_subcommand("remove", "Delete a named point, or confirm a shorter retention");
+  const auto removed = with_node_options<BackupArguments>(remove);
+  auto* name = remove->add_option("NAME", removed->point, name_help);
+  auto* expired = remove
+                      ->add_flag("--expired", removed->removes_expired,
+                                 "shorten the backup's retention to the primary's settings")
+                      ->excludes(name);
+  remove->add_flag("--yes", removed->is_confirmed, "do not ask")->needs(expired);
+  on_selected(remove, removed, selected, remove_point);
 }
 
 }  // namespace sluice::server

@@ -199,9 +199,10 @@ Result<void> check_outcomes(const std::vector<BackupOutcome>& outcomes) {
 }
 
 Result<std::vector<BackupOutcome>> post_backup_action(const ApiClient& client, const std::string& action,
-                                                      const std::string& name, bool pin) {
-  const std::string target =
-      fmt::format("/v1/backup/{}?database={}&pin={:d}", action, net::percent_encode(name), pin);
+                                                      const std::string& name, bool pin,
+                                                      const std::string& point) {
+  const std::string target = fmt::format("/v1/backup/{}?database={}&pin={:d}&name={}", action,
+                                         net::percent_encode(name), pin, net::percent_encode(point));
   TRY_ASSIGN(const net::HttpResponse reply, expect_ok(client.post(target)));
   const boost::json::value body = boost::json::parse(reply.body);
   std::vector<BackupOutcome> outcomes;

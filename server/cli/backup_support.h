@@ -25,7 +25,7 @@ struct BackupSource {
   backup::Location root;  ///< the URL that the user has given, or else the node's backup
   std::string key_file{};
   std::optional<std::string> path{};  ///< below the node's backup; nullopt if the user has given a URL
-  std::string point{};                ///< the name of a named point, if one is wanted
+  std::string point{};                ///< the name of a named point of version 0.2, if one is wanted
 
   backup::Location location() const;
 };
@@ -87,9 +87,6 @@ Result<std::vector<std::string>> archives_in(backup::ObjectStore& store, const b
 Result<backup::Replayed> replay_with_progress(const backup::Archive& archive, backup::ReplayOptions options,
                                               backup::PageConsumer& consumer);
 
-/// Restores the latest state of `store` without keeping it, and prints the outcomes. False if one has failed.
-Result<bool> verify_backup(const InterruptibleStore& store);
-
 /// "sluice undo ", with the user's --instance.
 inline std::string undo_command(const NodeArguments& a) {
   return a.instance.empty() ? "sluice undo " : "sluice undo --instance " + a.instance + " ";
@@ -108,8 +105,9 @@ struct BackupOutcome {
 };
 /// Errc::io with the first failure among `outcomes`.
 Result<void> check_outcomes(const std::vector<BackupOutcome>& outcomes);
-/// Sends POST /v1/backup/`action`. `name` is empty for all databases.
+/// Sends POST /v1/backup/`action`. `name` is empty for all databases. `point` is the name of a named point.
 Result<std::vector<BackupOutcome>> post_backup_action(const ApiClient& client, const std::string& action,
-                                                      const std::string& name, bool pin = false);
+                                                      const std::string& name, bool pin = false,
+                                                      const std::string& point = "");
 
 }  // namespace sluice::server

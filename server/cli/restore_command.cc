@@ -58,8 +58,6 @@ class RestoreRun {
       : a_(arguments), origin_(origin), source_(source), store_(*source) {
     options_.parallelism = a_.parallelism;
     if (!a_.timestamp.empty()) time_ms_ = parse_timestamp_ms(a_.timestamp).value_or(0);
-    if (!a_.timestamp.empty()) options_.target = backup::AtTime{time_ms_};
-    if (!a_.txid.empty()) options_.target = Txid(parse_backup_txid(a_.txid).value_or(0));
   }
 
   /// Returns false if some databases or files have failed, which it has reported.
@@ -90,6 +88,7 @@ class RestoreRun {
       print_error(a_.timestamp + " is in the future, so this restores the latest state");
     TRY_ASSIGN(root_, source_.find_root());
     scope_ = {root_.inventory, root_.path};
+    TRY(choose_moment());
     const auto source = identify_source();
     if (source.has_error() && source.error().code == Errc::not_found && a_.if_replica_exists) {
       print_line("there is no backup at " + store_.url() + "; nothing was restored");
@@ -103,7 +102,7 @@ class RestoreRun {
       return make_error(Errc::invalid_argument, "--txid needs the URL of one database; use --timestamp");
     TRY(choose_destination(*source, output));
     if (*source != Source::database) return restore_scope(*source);
-    TRY(restore_one(own_archive(), directory_, name_, std::nullopt,
+    TRY(restore_one(own_archive(), own_target(), directory_, name_, std::nullopt,
                     a_.if_replica_exists ? IfDeleted::skip : IfDeleted::restore_last_content));
     return true;
   }
@@ -120,6 +119,24 @@ class RestoreRun {
     return true;
   }
 
+  /// Sets history_ and moment_. The latest state does not depend on the list of restore points.
+  Result<void> choose_moment() {
+    auto history = root_.has_own_objects ? backup::read_history(*root_.store) : backup::History();
+    if (history.has_error() && (history.error().code != Errc::corrupt || !a_.timestamp.empty()))
+      return history.error();
+    if (history.has_value()) history_ = std::move(*history);
+    if (!a_.timestamp.empty()) moment_ = backup::Moment::at(history_, time_ms_);
+    return {};
+  }
+
+  /// For a restore of only the URL's database.
+  backup::Target own_target() const {
+    if (!a_.txid.empty()) return Txid(parse_backup_txid(a_.txid).value_or(0));
+    if (a_.timestamp.empty()) return backup::Latest{};
+    return root_.path.empty() ? backup::AtTime{time_ms_}
+                              : backup::target_of_one(history_, root_.path, time_ms_);
+  }
+
   /// Errc::not_found if the backup has nothing at the URL.
   Result<Source> identify_source() {
     if (!root_.path.empty()) return identify_path();
@@ -127,8 +144,9 @@ class RestoreRun {
     if (names.has_error() && names.error().code != Errc::not_found) return names.error();
     if (names.has_value() && names->front().empty()) return Source::database;
     if (names.has_error()) {  // there may be only files
-      TRY(read_files(backup::kLatestTree));
-      if (tree_.entries.size() <= 1 && !tree_.damage) return names.error();
+      TRY(backup::read_tree(*root_.store, backup::kLatestTree, tree_, root_.inventory));
+      if (tree_.entries.size() <= 1 && !tree_.damage && (a_.timestamp.empty() || history_.points.empty()))
+        return names.error();
     }
     if (a_.all) return Source::everything;
     return make_error(Errc::invalid_argument,
@@ -141,7 +159,7 @@ class RestoreRun {
     TRY_ASSIGN(const bool has_objects, backup::is_archive(*root_.store, root_.path));
     const bool is_database = has_objects || root_.inventory.contains(root_.path);
     if (is_database && (!a_.txid.empty() || was_database())) return Source::database;
-    const Result<void> read = read_files(time_ms_);
+    const Result<void> read = read_files();
     if (read.has_error() && read.error().code != Errc::position) return read.error();
     if (const auto entry = tree_.entries.find(root_.path); entry != tree_.entries.end())
       return entry->second.type == storage::EntryType::directory ? Source::directory : Source::file;
@@ -164,8 +182,10 @@ class RestoreRun {
 
   /// False if the URL's database had been deleted at the requested time, or did not exist yet.
   bool was_database() const {
-    const auto plan = backup::RestorePlanner(own_archive(), options_.target).plan();
-    return plan.has_value() ? !plan->point.is_deletion() : plan.error().code != Errc::position;
+    const auto plan = backup::RestorePlanner(own_archive(), own_target()).plan();
+    if (plan.has_value()) return !plan->point.is_deletion();
+    return plan.error().code != Errc::position &&
+           (moment_.has_error() || moment_->target_of(root_.path).has_value());
   }
 
   /// Sets directory_ and name_. With --in-place, restore_files() finds the directory when it needs it.
@@ -190,8 +210,9 @@ class RestoreRun {
     return name_.empty() || below.empty() ? name_ + below : name_ + "/" + below;
   }
 
-  Result<void> read_files(std::int64_t time_ms) {
-    Result<void> read = backup::read_tree(*root_.store, time_ms, tree_, root_.inventory);
+  Result<void> read_files() {
+    Result<void> read =
+        moment_.has_value() ? moment_->read_files(*root_.store, tree_, root_.inventory) : moment_.error();
     if (read.has_error()) tree_ = {};
     return read;
   }
@@ -217,18 +238,22 @@ class RestoreRun {
   /// Restores the databases and the files of scope_ to one moment.
   Result<bool> restore_scope(Source source) {
     backup::Selection selection;
+    TRY(moment_);
     if (source != Source::file) {
       if (source == Source::everything) TRY(refuse_unknown_objects());
-      if (!a_.timestamp.empty()) TRY(move_to_common_moment());
-      TRY_ASSIGN(selection, backup::select_points(*root_.store, options_.target, scope_));
+      explain_moment();
+      TRY_ASSIGN(selection, moment_->select(*root_.store, scope_));
     }
+    // I18: the files are read after the databases' points, and a running primary may go on during the
+    // downloads.
+    files_read_ = read_files();
+    if (files_read_.has_error() && files_read_.error().code != Errc::position) return files_read_.error();
     if (std::ranges::any_of(selection, [](const auto& one) { return one.second && one.second->origin; }))
       warn_of_incomplete_copy(root_);
     if (a_.in_place) return restore_scope_in_place(selection);
-    ignore_error(read_files(time_ms_),
-                 "the directories then get default rights");  // for the directories of the databases
     if (name_.empty()) TRY(prepare_output_directory());
     TRY_ASSIGN(const bool has_databases, restore_databases(selection));
+    if (has_taken_later_point_) files_read_ = read_files();
     TRY_ASSIGN(const bool has_files, restore_files(selection));
     return has_files && has_databases && has_restored_anything();
   }
@@ -275,15 +300,18 @@ class RestoreRun {
   /// Takes the databases that did not exist at the requested time out of `selection`. Fails if the backup
   /// does not know the whole state of that time, because an undo would then remove data that did exist.
   Result<void> drop_later_databases(backup::Selection& selection) {
-    TRY(read_files(time_ms_));
+    TRY(files_read_);
     const Error too_early =
         make_error(Errc::position,
                    "the backup begins after that time; `sluice status` shows from when it is restorable");
     if (tree_.points == 0) return too_early;
     for (const auto& [path, point] : selection) {
       if (point) continue;
-      const auto plan = backup::RestorePlanner({*root_.store, path, root_.inventory}, options_.target).plan();
-      if (plan.has_error() && plan.error().code != Errc::position) return plan.error();
+      const auto target = moment_->target_of(path);
+      const auto plan = target.has_value()
+                            ? backup::RestorePlanner({*root_.store, path, root_.inventory}, *target).plan()
+                            : target.error();
+      if (plan.has_error() && plan.error().code != Errc::position) return with_context(path, plan.error());
       if (tree_.modifications.contains(path)) return too_early;  // it existed, but was uploaded only later
     }
     std::erase_if(selection, [](const auto& one) { return !one.second; });
@@ -297,7 +325,11 @@ class RestoreRun {
     TRY_ASSIGN(const auto store, backup::open_store(origin_.root, kCommandAttempts, keys));
     backup::Tree now;
     TRY(backup::read_tree(*store, backup::kLatestTree, now));
-    TRY_ASSIGN(const backup::Selection live, backup::select_points(*store, backup::Latest{}));
+    // The last restore point leaves out the databases that are excluded from the backup.
+    TRY_ASSIGN(const backup::History history, backup::read_history(*store));
+    const backup::Moment present =
+        history.points.empty() ? backup::Moment() : backup::Moment(history, history.points.back());
+    TRY_ASSIGN(const backup::Selection live, present.select(*store, {}));
     TRY(drop_local_files(now.entries));
     std::erase_if(now.entries, [&wanted](const auto& entry) {
       const auto then = wanted.find(entry.first);
@@ -353,17 +385,22 @@ class RestoreRun {
     return backup::refuse_unknown_objects(store_, names, [](const std::string&) { return true; });
   }
 
-  Result<void> move_to_common_moment() {
-    TRY_ASSIGN(const auto names, backup::find_databases(*root_.store, scope_));
-    TRY_ASSIGN(const std::int64_t moment_ms, backup::find_common_moment(*root_.store, names, time_ms_));
-    if (moment_ms != time_ms_)
-      print_line(fmt::format(
-          "a database changed between its restore points around {}; restoring {}, the last moment "
-          "before that for which the backup has everything",
-          format_utc(time_ms_), format_utc(moment_ms)));
-    time_ms_ = moment_ms;
-    options_.target = backup::AtTime{moment_ms};
-    return {};
+  /// Tells the user if several databases and files do not come from the wanted moment. Instead of the latest
+  /// uploads, it takes the last restore point if those lack files.
+  void explain_moment() {
+    if (moment_->is_latest() && history_.has_commits_ahead_of_files && !history_.points.empty()) {
+      moment_ = backup::Moment(history_, history_.points.back());
+      print_error(fmt::format(
+          "a large upload of files has not finished, so this restores {}, the last complete "
+          "state. The backup has newer commits; to get them, restore each database by its own name",
+          format_utc(moment_->time_ms())));
+    } else if (moment_->is_restore_point()) {
+      print_line("using the restore point of " + format_utc(moment_->time_ms()));
+    } else if (!moment_->is_latest()) {
+      print_line(
+          "the backup has no restore point of everything for that time, so each database and the files come "
+          "from their own last upload before it");
+    }
   }
 
   /// Returns false if some have failed, which it has reported. Sets each point to the one that it has
@@ -378,8 +415,10 @@ class RestoreRun {
         has_found_data_ = true;
         continue;
       }
-      const auto restored =
-          restore_one(archive, directory_, name, selected, IfDeleted::skip, tree_.modifications[path]);
+      const auto target = moment_->target_of(path);
+      const auto restored = target.has_error() ? target.error()
+                                               : restore_one(archive, *target, directory_, name, selected,
+                                                             IfDeleted::skip, tree_.modifications[path]);
       if (restored.has_error() &&
           (restored.error().code == Errc::unavailable || restored.error().code == Errc::cancelled))
         return restored.error();
@@ -387,6 +426,8 @@ class RestoreRun {
       const bool is_too_new = !selected && restored.has_error() && restored.error().code == Errc::position;
       if (restored.has_error())
         print_error(fmt::format("{} was not restored: {}", path, restored.error().message));
+      if (restored.has_value() && (!selected || restored->txid > selected->txid))
+        has_taken_later_point_ = true;
       if (restored.has_value()) selected = *restored;
       // An import keeps the owner and mode of an existing database, which may be part of the mistake.
       if (restored.has_value() && a_.in_place && !directory_.empty() && restored->origin &&
@@ -406,17 +447,16 @@ class RestoreRun {
 
   /// Returns false if some have failed, which it has reported.
   Result<bool> restore_files(const backup::Selection& databases) {
-    // I18: the tree is read after the restore points. A running primary may have gone on in between.
-    TRY_ASSIGN(const std::int64_t time_ms,
-               a_.timestamp.empty() ? backup::find_time_of_files(*root_.store, databases) : time_ms_);
-    const Result<void> read = read_files(time_ms);
+    const Result<void>& read = files_read_;
     if (read.has_error() && read.error().code != Errc::position) return read.error();
     if (read.has_error()) print_error("the files were not restored: " + read.error().message);
-    if (tree_.damage)
+    if (tree_.damage && tree_.points == 0)
+      print_error("the files of that time cannot be restored: " + tree_.damage->message);
+    if (tree_.damage && tree_.points != 0)
       print_error(fmt::format("the files of that time cannot be restored: {}; {} those of {}",
                               tree_.damage->message, a_.force ? "restoring" : "add --force to get",
                               format_utc(tree_.origin.time_ms)));
-    if (read.has_error() || (tree_.damage && !a_.force)) return false;
+    if (read.has_error() || (tree_.damage && (!a_.force || tree_.points == 0))) return false;
 
     backup::Tree wanted{
         .entries = wanted_entries(databases), .contents = tree_.contents, .embedded = tree_.embedded};
@@ -449,6 +489,7 @@ class RestoreRun {
     const auto top = wanted.entries.find(name_);
     const bool source_is_directory =
         top != wanted.entries.end() && top->second.type == storage::EntryType::directory;
+    const std::int64_t time_ms = moment_->time_ms();
     const bool is_past = time_ms <= system_clock().wall_ms() && !tree_.damage;
     if (restored && (files != 0 || databases.empty()))
       print_line(fmt::format("restored {} in {} as of {}",
@@ -501,12 +542,12 @@ class RestoreRun {
 
   /// Writes `name` below `directory`, or with --in-place replaces the live database `name`. Returns the
   /// point.
-  Result<backup::DatabasePoint> restore_one(const backup::Archive& archive, const std::string& directory,
-                                            const std::string& name,
+  Result<backup::DatabasePoint> restore_one(const backup::Archive& archive, const backup::Target& target,
+                                            const std::string& directory, const std::string& name,
                                             std::optional<backup::DatabasePoint> selected,
                                             IfDeleted if_deleted, const backup::Modification& modified = {}) {
     if (!selected) {
-      TRY_ASSIGN(const backup::RestorePlan plan, backup::RestorePlanner(archive, options_.target).plan());
+      TRY_ASSIGN(const backup::RestorePlan plan, backup::RestorePlanner(archive, target).plan());
       selected = plan.point;
     }
     if (selected->is_deletion()) {
@@ -515,12 +556,12 @@ class RestoreRun {
                              skips ? "it was not restored" : "restoring its last content"));
       if (skips) return *selected;
     }
-    if (a_.in_place) return rewind(archive, name, *selected);
+    if (a_.in_place) return rewind(archive, target, name, *selected);
 
     if (a_.all) TRY(real_file_system().make_directories(directory));
     const RestoredFile::Options output{directory, name, archive.url(), a_.force};
     TRY_ASSIGN(const auto file, RestoredFile::open(output, directories_));
-    TRY_ASSIGN(const backup::Replayed replayed, download(archive, *selected, file->partial()));
+    TRY_ASSIGN(const backup::Replayed replayed, download(archive, target, *selected, file->partial()));
     const auto& origin = replayed.point.origin;
     // A commit after the recorded time has changed the checksum, and then the point has the better time.
     const bool is_current = origin && modified.checksum == origin->checksum;
@@ -531,23 +572,23 @@ class RestoreRun {
     return replayed.point;
   }
 
-  /// Downloads the requested point, or `selected` if that point is a deletion or another database. The
-  /// requested point comes first, because compaction can remove a recent point during a long download.
-  Result<backup::Replayed> download(const backup::Archive& archive, const backup::DatabasePoint& selected,
-                                    backup::PartialFile& file) const {
-    backup::ReplayOptions exact = options_;
-    exact.target = selected.txid;
+  /// Downloads `selected`. If that was the latest point, and compaction has merged it meanwhile, it takes the
+  /// new one.
+  Result<backup::Replayed> download(const backup::Archive& archive, const backup::Target& target,
+                                    const backup::DatabasePoint& selected, backup::PartialFile& file) const {
+    backup::ReplayOptions options = options_;
+    options.target = std::holds_alternative<backup::Recorded>(target) ? target : selected.txid;
+    auto replayed = replay_with_progress(archive, options, file);
+    if (replayed.has_value() || replayed.error().code != Errc::position) return replayed;
     // A later point could need files that the mount has not got (I18).
-    if (a_.in_place && !directory_.empty()) return replay_with_progress(archive, exact, file);
-    auto replayed = replay_with_progress(archive, options_, file);
-    if (replayed.has_value() && replayed->point.txid < selected.txid)
-      return make_error(Errc::busy,
-                        "compaction has just removed its restore point of that time; repeat the restore");
-    if (replayed.has_error() || replayed->point.txid == selected.txid ||
-        backup::is_same_database(replayed->point, selected))
+    const bool may_be_later =
+        std::holds_alternative<backup::Latest>(target) && !(a_.in_place && !directory_.empty());
+    options.target = target;
+    if (may_be_later) replayed = replay_with_progress(archive, options, file);
+    if (may_be_later && (replayed.has_error() || backup::is_same_database(replayed->point, selected)))
       return replayed;
-    file.discard();
-    return replay_with_progress(archive, exact, file);
+    return make_error(Errc::busy,
+                      "compaction has just removed its restore point of that time; repeat the restore");
   }
 
   /// The part of the URL after the primary's own backup URL, or else `fallback`.
@@ -585,12 +626,12 @@ class RestoreRun {
                           failure);
   }
 
-  Result<backup::DatabasePoint> rewind(const backup::Archive& archive, const std::string& name,
-                                       const backup::DatabasePoint& selected) {
+  Result<backup::DatabasePoint> rewind(const backup::Archive& archive, const backup::Target& wanted,
+                                       const std::string& name, const backup::DatabasePoint& selected) {
     TRY_ASSIGN(const std::string tmp_dir, canonical_path(std::filesystem::temp_directory_path()));
     TRY_ASSIGN(const TempFile temporary, TempFile::create(tmp_dir, "sluice-restore-"));
     backup::PartialFile file(real_file_system(), temporary.path(), archive.url());
-    const auto replayed = download(archive, selected, file);
+    const auto replayed = download(archive, wanted, selected, file);
     file.discard();
     TRY(replayed);
     TRY(ensure_application_is_stopped());
@@ -616,6 +657,10 @@ class RestoreRun {
   InterruptibleStore::Root root_;
   backup::Scope scope_;  ///< in root_
   std::int64_t time_ms_ = backup::kLatestTree;
+  backup::History history_;
+  Result<backup::Moment> moment_ = backup::Moment();  ///< an error does not concern a restore of one database
+  Result<void> files_read_;                           ///< into tree_
+  bool has_taken_later_point_ = false;                ///< of a database, than it had selected
   backup::ReplayOptions options_;
   std::optional<ApiClient> primary_;
   backup::Tree tree_;                     ///< of root_
@@ -632,12 +677,19 @@ Result<bool> run_restore(RestoreArguments a) {
   if (a.source.empty() && !a.in_place && a.output.empty())
     return make_error(Errc::invalid_argument, "name what to restore, or a directory for everything with -o");
   TRY_ASSIGN(BackupSource origin, find_backup_source(a, a.source, a.key_file));
-  if (!a.point.empty() && !origin.path) {  // the URL may go on after the backup's root
+  if (!a.point.empty()) {
     TRY_ASSIGN(const auto whole, InterruptibleStore::open(origin));
     TRY_ASSIGN(const auto root, whole->find_root());
-    origin.path = root.path;
-    std::string& path = origin.root.path;
-    if (!root.path.empty()) path.resize(path.size() - std::min(path.size(), root.path.size() + 1));
+    TRY_ASSIGN(const backup::History history, backup::read_history(*root.store));
+    if (const backup::RestorePoint* const point = history.find(a.point)) {
+      a.all = a.all || root.path.empty();
+      a.timestamp = format_utc(point->time_ms);
+      a.point.clear();
+    } else if (!origin.path) {  // a copy of version 0.2; the URL may go on after the backup's root
+      origin.path = root.path;
+      std::string& path = origin.root.path;
+      if (!root.path.empty()) path.resize(path.size() - std::min(path.size(), root.path.size() + 1));
+    }
   }
   const auto containers = a.keeps_running ? RunningContainers::allowed : RunningContainers::refused;
   TRY_ASSIGN(const auto volume, a.in_place ? mount_idle_volume(a, containers) : nullptr);

@@ -21,7 +21,7 @@ namespace sluice::server {
 BOOST_DESCRIBE_STRUCT(SetupArguments, (),
                       (name, directory, hosts, edge_hosts, local, backup, owner, port, proxy_port,
                        proxy_target, health_check, run_on, services, environment, application,
-                       has_credentials))
+                       has_credentials, retention))
 
 namespace {
 
@@ -105,6 +105,7 @@ std::string SetupArguments::member_url(const std::string& host) const {
 void SetupArguments::fill_from(const SetupArguments& earlier) {
   const bool has_command = !application.empty();
   const bool has_services = !services.empty();
+  retention.insert(earlier.retention.begin(), earlier.retention.end());
   boost::mp11::mp_for_each<SetupMembers>([&](auto member) {
     auto& own = this->*member.pointer;
     if (own == std::remove_reference_t<decltype(own)>()) own = earlier.*member.pointer;
@@ -113,7 +114,28 @@ void SetupArguments::fill_from(const SetupArguments& earlier) {
   if (has_services && !has_command) application = environment = {};
 }
 
+void add_retention_options(CLI::App* command, RetentionArguments& arguments) {
+  for (const auto& [flag, key, type, help] :
+       {std::tuple{"--keep-within", "retention", "DURATION",
+                   "keep a point of every five minutes for this long (at first 7d)"},
+        {"--keep-daily", "keep-daily", "N", "keep one point a day for N days (at first 30)"},
+        {"--keep-weekly", "keep-weekly", "N", "keep one point a week for N weeks (at first 13)"},
+        {"--keep-monthly", "keep-monthly", "N", "keep one point a month for N months (at first 12)"},
+        {"--keep-yearly", "keep-yearly", "N", "keep one point a year for N years (at first 0)"}})
+    command
+        ->add_option_function<std::string>(
+            flag, [&arguments, name = key](const std::string& value) { arguments[name] = value; }, help)
+        ->type_name(type);
+}
+
+std::string retention_lines(const RetentionArguments& arguments) {
+  std::string lines;
+  for (const auto& [key, value] : arguments) lines += yaml_line(("  " + key).c_str(), value);
+  return lines;
+}
+
 void add_setup_options(CLI::App* command, SetupArguments& arguments) {
+  add_retention_options(command, arguments.retention);
   command->add_option("--service", arguments.services, "the application's systemd service; repeatable")
       ->type_name("UNIT")
       ->allow_extra_args(false)
@@ -150,6 +172,7 @@ std::string node_config(const SetupArguments& a, const std::string& host, NodeKi
     text +=
         "backup:\n" + yaml_line("  url", a.backup) + "  key-file: " + instance.config_dir() + "/backup.key\n";
     if (a.has_credentials) text += "  credentials-file: " + instance.config_dir() + "/credentials\n";
+    text += retention_lines(a.retention);
   }
   text += yaml_line("local", boost::join(a.local, ","));
   if (!a.proxy_target.empty() && kind == NodeKind::member) text += "sync-wait: response\n";
@@ -192,7 +215,10 @@ Result<std::optional<SetupArguments>> read_setup_arguments(const std::string& di
   const std::string path = directory + kArgumentsFile;
   if (!path_exists(path)) return std::optional<SetupArguments>();
   TRY_ASSIGN(const std::string text, read_text_file(path));
-  const auto arguments = boost::json::try_value_to<SetupArguments>(net::parse_json(text));
+  boost::json::value stored = net::parse_json(text);
+  if (stored.is_object())
+    stored.as_object().emplace("retention", boost::json::object());  // version 0.2 had none
+  const auto arguments = boost::json::try_value_to<SetupArguments>(stored);
   if (arguments.has_value()) return std::optional(*arguments);
   return make_error(Errc::corrupt, path + " is damaged; remove it, and give all arguments again");
 }

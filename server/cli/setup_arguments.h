@@ -1,6 +1,7 @@
 // The arguments from which `sluice init` and `sluice protect` write a node's configuration (decision 0040).
 #pragma once
 
+#include <map>
 #include <optional>
 #include <string>
 #include <vector>
@@ -9,6 +10,13 @@
 #include "server/instance/instance.h"
 
 namespace sluice::server {
+
+/// The values of --keep-within, --keep-daily and so on, by the names of their settings in the section
+/// `backup`.
+using RetentionArguments = std::map<std::string, std::string>;
+void add_retention_options(CLI::App* command, RetentionArguments& arguments);
+/// The lines of that section.
+std::string retention_lines(const RetentionArguments& arguments);
 
 /// Each member is empty or 0 unless it was given.
 struct SetupArguments {
@@ -28,6 +36,7 @@ struct SetupArguments {
   std::vector<std::string> environment;  ///< NAME=VALUE
   std::vector<std::string> application;
   bool has_credentials = false;  ///< the configuration's directory has the file `credentials`
+  RetentionArguments retention;
 
   Instance instance() const { return {name}; }
   /// The default of `name`.

@@ -20,6 +20,7 @@ struct VolumeArguments : VolumeServiceOptions {
   std::string backup;
   std::string key_file;
   std::string sync;
+  RetentionArguments retention;
   bool has_failover = false;
   bool is_forced = false;
 };
@@ -32,6 +33,7 @@ std::string host_config_text(const VolumeArguments& a, const std::string& key_fi
       "# The settings of all volumes on this machine. An edit applies to each volume at its next mount.\n";
   text += fmt::format("backup:\n  url: \"{}\"\n  key-file: {}\n", a.backup, key_file);
   if (!credentials_file.empty()) text += "  credentials-file: " + credentials_file + "\n";
+  text += retention_lines(a.retention);
   if (!a.sync.empty()) text += "sync: " + a.sync + "\n";
   if (a.has_failover)
     text +=
@@ -195,6 +197,7 @@ void add_volumes_commands(CLI::App& app, Command& selected) {
   setup->add_flag(
       "--failover", a->has_failover,
       "move a volume to whichever machine starts its container; writes then stop while the bucket is down");
+  add_retention_options(setup, a->retention);
   setup->add_option("--sync", a->sync, "backup makes each commit wait for its upload (default async)")
       ->type_name("async|backup");
 

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <filesystem>
+#include <regex>
 #include <sstream>
 
 #include "base/clock.h"
@@ -44,6 +45,22 @@ Message set_period(std::int64_t& target, const std::string& v, bool may_be_zero)
 template <std::int64_t backup::Policy::* field, bool may_be_zero = false>
 Message set_policy(Config& c, const std::string& v) {
   return set_period(c.backup.policy.*field, v, may_be_zero);
+}
+
+// For restic, "6m" is six months. For Litestream, it is six minutes.
+Message set_retention(Config& c, const std::string& v) {
+  if (std::regex_match(v, std::regex(R"(\s*[0-9.]+m\s*)")))
+    return "'" + v +
+           "' could mean minutes or months; write it in hours, seconds or days, such as 0.5h or 180d";
+  return set_period(c.backup.policy.retention[backup::Keep::within].emplace(), v, true);
+}
+
+template <backup::Keep tier>
+Message set_kept_points(Config& c, const std::string& v) {
+  const auto count = parse_integer<std::uint16_t>(v);
+  if (!count) return "'" + v + "' is not a number such as 12";
+  c.backup.policy.retention[tier] = *count;
+  return std::nullopt;
 }
 
 Message set_compaction_intervals(Config& c, const std::string& v) {
@@ -130,8 +147,18 @@ const std::vector<ConfigKey>& backup_keys() {
        "shortest time between two uploads of a database (default 1s)",
        set_policy<&Policy::upload_interval_ms>},
       {"backup.retention", "--backup-retention", "DURATION",
-       "how far back a restore can go (default 7d; 0: never delete an object)",
-       set_policy<&Policy::retention_ms, true>},
+       "keep a point of every five minutes for this long (default: what the backup has stored, at first 7d; "
+       "0: never "
+       "delete an object)",
+       set_retention},
+      {"backup.keep-daily", "", "N", "keep one restore point a day for N days (at first 30)",
+       set_kept_points<backup::Keep::daily>},
+      {"backup.keep-weekly", "", "N", "keep one restore point a week for N weeks (at first 13)",
+       set_kept_points<backup::Keep::weekly>},
+      {"backup.keep-monthly", "", "N", "keep one restore point a month for N months (at first 12)",
+       set_kept_points<backup::Keep::monthly>},
+      {"backup.keep-yearly", "", "N", "keep one restore point a year for N years (at first 0)",
+       set_kept_points<backup::Keep::yearly>},
       {"backup.snapshot-interval", "--backup-snapshot-interval", "DURATION",
        "time between full copies of a changing database (default 24h)",
        set_policy<&Policy::snapshot_interval_ms>},

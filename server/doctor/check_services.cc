@@ -160,6 +160,19 @@ Result<void> check_backup(const backup::Location& location, const std::string& k
   return {};
 }
 
+// Most backups are like this, so it is no warning.
+Finding check_protection(const backup::Location& location) {
+  const auto store = backup::open_store(location, kStoreAttempts);
+  const auto way = store.has_value() ? (*store)->find_way_to_destroy() : store.error();
+  if (way.has_error())
+    return {Level::warning, "backup",
+            "cannot tell whether this machine could destroy it: " + way.error().message};
+  return {Level::ok, "backup",
+          way->empty() ? "this access key can neither delete former versions nor change the versioning"
+                       : "whoever takes over this machine could destroy it: " + *way +
+                             "; see the guide \"Survive a hacked server\""};
+}
+
 Result<void> check_readable(const backup::Location& location, const std::string& key_file) {
   TRY_ASSIGN(const backup::Keys keys, backup::read_key_file(key_file));
   TRY_ASSIGN(const auto store, backup::open_store(location, kStoreAttempts, keys));
@@ -202,9 +215,11 @@ Findings check_services(const Config& config) {
   if (secrets.has_value() && !config.primary_url.empty())
     findings.push_back(finding_of("primary", check_upstream(config.primary_url, secrets->own),
                                   config.primary_url + " accepts this node"));
-  for (const backup::Location& location : config.backup.locations)
+  for (const backup::Location& location : config.backup.locations) {
     findings.push_back(finding_of("backup", check_backup(location, config.backup.key_file),
                                   location.url() + " can be listed and written"));
+    if (findings.back().level == Level::ok) findings.push_back(check_protection(location));
+  }
   for (const auto& source : {config.backup.follow, config.backup.restore_from})
     if (source)
       findings.push_back(finding_of("backup", check_readable(*source, config.backup.key_file),

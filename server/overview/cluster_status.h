@@ -78,6 +78,10 @@ struct BackupSummary {
   bool is_failing = false;
   std::int64_t restorable_from_ms = 0;  ///< see backup::BackupStatus
   std::vector<backup::NamedPoint> named_points{};
+  std::vector<backup::NamedPoint> kept_points{};
+  std::uint64_t stored_bytes = 0;
+  std::uint64_t bytes_left = 0;
+  std::int64_t time_left_ms = 0;
 };
 
 /// A handoff or a failover.

@@ -44,7 +44,16 @@ std::string backup_lines(const ClusterStatus& status) {
   for (const BackupSummary& backup : status.backups)
     table.row({cell(backup.url), backup.is_failing ? "failing" : "ok", fmt::format("{} ms", backup.lag_ms),
                time(backup.restorable_from_ms), time(backup.verified_ms)});
-  return "\n" + table.render() + named_point_lines(status.backups.front().named_points);
+  std::string lines = "\n" + table.render();
+  const BackupSummary& first = status.backups.front();
+  if (first.bytes_left != 0)
+    lines += fmt::format(
+        "Uploading files: {} left{}\n", human_bytes(static_cast<double>(first.bytes_left)),
+        first.time_left_ms != 0 ? fmt::format(", about {} min", first.time_left_ms / 60'000 + 1) : "");
+  if (!first.kept_points.empty())
+    lines += fmt::format("{} earlier point(s) are kept, back to {}; see `sluice backup list`\n",
+                         first.kept_points.size(), format_utc(first.kept_points.front().time_ms));
+  return lines + point_lines("NAMED POINT", first.named_points);
 }
 
 std::string change_lines(std::vector<PrimaryChange> changes) {
@@ -71,10 +80,11 @@ std::string problem_lines(const std::vector<Problem>& problems) {
   return lines;
 }
 
-std::string named_point_lines(const std::vector<backup::NamedPoint>& points) {
-  Table table({"NAMED POINT", "TIME"});
+std::string point_lines(const char* title, const std::vector<backup::NamedPoint>& points) {
+  Table table({title, "TIME"});
   for (const backup::NamedPoint& point : points)
-    table.row({printable(point.name), format_utc(point.time_ms)});
+    table.row({point.name.empty() ? format_utc(point.time_ms).substr(0, 10) : printable(point.name),
+               format_utc(point.time_ms) + (point.is_lost ? "  LOST" : "")});
   return points.empty() ? "" : "\n" + table.render();
 }
 

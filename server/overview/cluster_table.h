@@ -13,6 +13,6 @@ std::string problem_lines(const std::vector<Problem>& problems);
 /// Such as "2 database(s) of 1.5 MiB, and 30 file(s)".
 std::string data_summary(const ClusterStatus& status);
 /// An empty line and a table; nothing if there are no points.
-std::string named_point_lines(const std::vector<backup::NamedPoint>& points);
+std::string point_lines(const char* title, const std::vector<backup::NamedPoint>& points);
 
 }  // namespace sluice::server

@@ -253,6 +253,18 @@ void add_backup_problems(ProblemList& list, const backup::BackupStatus& backup) 
             "the restore point {}",
             point.database, backup.url, format_utc(point.timestamp_ms));
       });
+  std::string lost = backup.lost_points;
+  for (const backup::NamedPoint& point : backup.named_points)
+    if (point.is_lost && lost.empty()) lost = "the named point " + point.name + " is lost";
+  if (!lost.empty())
+    list.add(Severity::warning, fmt::format("in the backup at {}, {}", backup.url, lost),
+             "find out what removes or changes objects there; `sluice point remove` gives a named point up");
+  if (backup.points_beyond_settings)
+    list.add(Severity::warning,
+             fmt::format("the backup at {} keeps more than this node's settings, which would remove {} "
+                         "restore point(s) now",
+                         backup.url, *backup.points_beyond_settings),
+             "confirm the shorter retention with `sluice point remove --expired`, or remove those settings");
   if (backup.failing.empty() && backup.lag_ms > kLongBackupLag_ms)
     list.add(Severity::warning,
              fmt::format("the backup to {} is {} s behind", backup.url, backup.lag_ms / 1000),

@@ -113,7 +113,9 @@ function showRestorePoints(status) {
   if (byId("restore").hidden) return;
   const from = Math.ceil(backup.restorable_from_ms / 1000) * 1000;
   const to = Math.max(from, status.time_ms - backup.lag_ms);
-  const points = backup.named_points.filter(point => isPlainName(point.name));
+  const named = backup.named_points.filter(point => isPlainName(point.name));
+  const kept = (backup.kept_points ?? []).map(point => ({...point, name: new Date(point.time_ms).toISOString(), label: new Date(point.time_ms).toLocaleDateString()}));
+  const points = [...named, ...kept].filter(point => !point.is_lost);
   const chosen = points.find(point => point.name === choice?.name) ??
                  {time_ms: Math.min(to, Math.max(from, choice?.time_ms ?? Math.floor(to / 1000 - 600) * 1000))};
   if (choice === null && to - from > 600000) choice = chosen;  // the command must not change while it is copied
@@ -122,7 +124,7 @@ function showRestorePoints(status) {
     showRestorePoints(status);
   };
 
-  // A named point from before the window sits at the left edge.
+  // A point from before the window sits at the left edge.
   const [left, right] = [8, 1092];
   const x = timeMs => left + (right - left) * Math.min(1, Math.max(0, (timeMs - from) / Math.max(1, status.time_ms - from)));
   const label = (at, anchor, text) => svgElement("text", {x: at, y: 44, "text-anchor": anchor}, text);
@@ -132,11 +134,12 @@ function showRestorePoints(status) {
       label(right, "end", backup.lag_ms < 5000 ? "now" : `the last ${duration(backup.lag_ms)} are not backed up`),
       ...points.map(point => svgElement("circle", {cx: x(point.time_ms), cy: 18, r: 6}, svgElement("title", {}, point.name))),
       svgElement("line", {class: "chosen", x1: x(chosen.time_ms), x2: x(chosen.time_ms), y1: 2, y2: 33}));
-  const buttons = points.map(point => Object.assign(element("button", "", point.name), {onclick: () => choose(point)}));
+  const buttons = points.map(point => Object.assign(element("button", "", point.label ?? point.name), {onclick: () => choose(point)}));
   byId("timeline").replaceChildren(chart, ...buttons);
 
   Object.assign(byId("moment"), {min: from, max: to, value: chosen.time_ms, oninput: event => choose({time_ms: Number(event.target.value)})});
   byId("data").textContent = `${count(status.database_count, "database")} and ${count(status.file_count ?? 0, "file")} · ` +
+      (backup.stored_bytes ? `${size(backup.stored_bytes)} in the store · ` : "") +
       (backup.verified_ms ? `verified ${duration(Math.max(0, status.time_ms - backup.verified_ms))} ago` : "not verified yet");
   byId("chosen").textContent = `To return everything to ${new Date(chosen.time_ms).toLocaleString()}, run this on the primary:`;
   const command = ["sluice undo", isPlainName(status.instance) && `--instance ${status.instance}`, chosen.name ?? new Date(chosen.time_ms).toISOString()].filter(Boolean).join(" ");

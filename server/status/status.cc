@@ -240,7 +240,9 @@ static json::object backup_json(const backup::BackupStatus& b) {
           {"failing", std::move(failing)},
           {"kept", std::move(kept)},
           {"requests", b.requests},
-          {"repairs", b.repairs}};
+          {"repairs", b.repairs},
+          {"bytes_left", b.bytes_left},
+          {"lost_points", clean_utf8(b.lost_points)}};
 }
 
 static json::array tokens_json(const std::vector<replication::TokenStatus>& tokens) {

@@ -2,7 +2,9 @@
 
 #include <thread>
 
+#include "backup/archive/history.h"
 #include "backup/archive/named_points.h"
+#include "backup/store/prefix_store.h"
 #include "base/timestamp.h"
 #include "cluster/election/cluster_record.h"
 #include "server/roles/volume_files.h"
@@ -86,7 +88,13 @@ Result<Settings> VolumeCatalog::choose_source(const std::string& name, unsigned 
     }
     from = fmt::format("{}/{}", from, last_used);
   }
-  const bool is_point = !at.empty() && !parse_timestamp_ms(at);
+  std::string time = parse_timestamp_ms(at) ? at : "";
+  if (!at.empty() && time.empty()) {
+    backup::PrefixStore original(*root_, from);
+    TRY_ASSIGN(const backup::History history, backup::read_history(original));
+    if (const backup::RestorePoint* const point = history.find(at)) time = format_utc(point->time_ms);
+  }
+  const bool is_point = !at.empty() && time.empty();  // version 0.2 has copied it, or there is none
   const std::string source = is_point ? from + "/" + backup::named_point_directory(at) : from;
   TRY_ASSIGN(const bool exists, has_data(source));
   if (!exists)
@@ -96,7 +104,7 @@ Result<Settings> VolumeCatalog::choose_source(const std::string& name, unsigned 
   TRY(records_->put(own + ".source", as_bytes(wanted), 0, backup::IfExists::replace));
   const std::string& url = shared_.backup.first_url;
   Settings settings{{"backup.restore-from", url.substr(0, url.find_last_not_of('/') + 1) + "/" + source}};
-  if (!at.empty() && !is_point) settings["backup.restore-timestamp"] = at;
+  if (!time.empty()) settings["backup.restore-timestamp"] = time;
   return settings;
 }
 

@@ -1,5 +1,5 @@
 // Lets a server live for days in simulated time, with the real uploaders and maintainers and a store in
-// memory. It also compiles with version 0.1, to write an old backup. tests/bench/ageing/run explains the
+// memory. tests/bench/ageing/run explains the
 // workload.
 //
 //   bench_life async|backup FIRST_MS FROM_HOUR TO_HOUR [--load FILE] --save FILE
@@ -13,18 +13,12 @@
 #include <iostream>
 #include <random>
 
-#include "backup/maintenance/maintainer.h"
-#include "backup/upload/tree_uploader.h"
+#include "backup/maintenance/verification.h"
 #include "base/log.h"
 #include "storage/ltx/checksum.h"
 #include "tests/support/temp_dir.h"
 #include "tests/unit/backup/published_files.h"
-
-#if __has_include("backup/maintenance/tree_maintainer.h")
-#include "backup/maintenance/tree_maintainer.h"
-#else
-#define SLUICE_VERSION_01
-#endif
+#include "tests/unit/backup/simulated_term.h"
 
 namespace sluice::backup::testing {
 namespace {
@@ -239,75 +233,47 @@ class Application final : public storage::PageSource {
 class Server {
  public:
   Server(storage::Store& local, CountingStore& remote, Application& application, Epoch epoch, bool is_awaited)
-      : local_(local),
-        remote_(remote),
+      : remote_(remote),
         application_(application),
         is_awaited_(is_awaited),
-        lineage_{7, {{epoch, 1, NodeId(1), storage::EpochStart::election}}} {
-    context_.upload_files = [this]() -> decltype(context_.upload_files()) {
-      must(tree_.upload({.take_over = !has_uploaded_}, TreeUploader::Adoption::allowed));
-#ifdef SLUICE_VERSION_01
-      return {};
-#else
-      return true;
-#endif
-    };
+        term_(local, remote, kDatabase, Policy(),
+              {7, {{epoch, 1, NodeId(1), storage::EpochStart::election}}}) {
+    must(term_.keeper.load(epoch != Epoch(1)));
   }
 
   void run_second(std::int64_t second) {
-    const std::int64_t now_ms = local_.clock().wall_ms();
-    tree_.changed();
-    if (is_awaited_ || now_ms >= upload_due_ms_ || second % kSecondsPerHour == 0) upload();
-    if (now_ms >= maintenance_due_ms_) maintenance_due_ms_ = must(maintainer_.run());
+    const std::int64_t now_ms = term_.local.clock().wall_ms();
+    term_.tree.changed();
+    term_.recorder.manifest_changed();
+    if (is_awaited_ || now_ms >= upload_due_ms_ || second % kSecondsPerHour == 0) {
+      must(term_.upload(!std::exchange(has_uploaded_, true)));
+      upload_due_ms_ = now_ms + term_.policy.interval_with_files_ms();
+    }
+    if (second % 10 == 0) must(term_.keeper.save());
+    if (now_ms >= maintenance_due_ms_) maintenance_due_ms_ = must(term_.maintainer.run());
     if (second % 60 == 0) ++remote_.puts;  // the heartbeat
     if (second % kSecondsPerHour == 0) application_.empty_change_log();
-#ifdef SLUICE_VERSION_01
-    if (second % kSecondsPerHour == 0) must(tree_.expire());
-    maintenance_due_ms_ = std::min(maintenance_due_ms_, (now_ms / 30'000 + 1) * 30'000);
-#else
-    if (tree_.uploaded_identity() >= compacted_ + TreeMaintainer::kPointsPerMerge)
-      must(tree_maintainer_.compact((compacted_ = tree_.uploaded_identity()) >> 32));
-    if (second % kSecondsPerHour == 0) must(tree_maintainer_.expire());
-    maintenance_due_ms_ = std::min(maintenance_due_ms_, policy_.compaction_due_ms(1, now_ms));
-#endif
-    if (second % (24 * kSecondsPerHour) == 12 * kSecondsPerHour) verify();
+    if (term_.tree.uploaded_identity() >= compacted_ + TreeMaintainer::kPointsPerMerge)
+      must(term_.tree_maintainer.compact((compacted_ = term_.tree.uploaded_identity()) >> 32));
+    if (second % kSecondsPerHour == 0) must(term_.tree_maintainer.expire());
+    maintenance_due_ms_ = std::min(maintenance_due_ms_, term_.policy.compaction_due_ms(1, now_ms));
+    if (second % (24 * kSecondsPerHour) == 12 * kSecondsPerHour) verify(now_ms);
   }
 
  private:
-  void upload() {
-    must(uploader_.upload({0, 0, 0644, application_.database()->identity()}, {.take_over = !has_uploaded_}));
-    has_uploaded_ = true;
-#ifndef SLUICE_VERSION_01
-    upload_due_ms_ = local_.clock().wall_ms() + uploader_.interval_ms();
-#endif
-  }
-  void verify() {
-    must(Archive(remote_, kDatabase).list());
-    must(tree_.upload({.check = true}, TreeUploader::Adoption::allowed));
-    must(maintainer_.verify([] { return false; }));
-    must(tree_.verify([] { return false; }));
+  void verify(std::int64_t now_ms) {
+    must(term_.tree.upload({.check = true}, TreeUploader::Adoption::allowed));
+    const Reading reading{now_ms - Policy::kDay, static_cast<std::uint64_t>(now_ms / Policy::kDay)};
+    CHECK(must(check_history(
+                   remote_, [this] { return Result<History>(term_.history()); }, std::nullopt, reading))
+              .lost.empty());
   }
 
-  storage::Store& local_;
   CountingStore& remote_;
   Application& application_;
   const bool is_awaited_;
-  const Policy policy_;
-  const storage::Lineage lineage_;
-  const RenameIndex renames_{local_};
-  UploadContext context_{policy_,
-                         lineage_,
-                         renames_,
-                         local_.clock(),
-                         {local_.tmp_dir(), [] { return false; }, policy_.compaction_intervals_ms[0], false},
-                         {}};
-  Uploader uploader_{context_, Archive(remote_, kDatabase), application_.database()};
-  Maintainer maintainer_{Archive(remote_, kDatabase), policy_, local_.clock()};
-  TreeUploader tree_{context_, local_, remote_};
-#ifndef SLUICE_VERSION_01
-  TreeMaintainer tree_maintainer_{remote_, policy_, local_.clock(), lineage_.cluster};
+  SimulatedTerm term_;
   std::uint64_t compacted_ = 0;
-#endif
   bool has_uploaded_ = false;
   std::int64_t upload_due_ms_ = 0;
   std::int64_t maintenance_due_ms_ = 0;

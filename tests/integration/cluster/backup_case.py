@@ -16,6 +16,11 @@ COMPACTING = [*FAST, "--set", "backup.compaction-intervals=300ms,600ms,900ms", "
 NO_COMPACTION = ["--set", "backup.compaction-intervals=1000h,1000h,1000h"]
 
 
+def retention(period):
+    """The flags for a backup that keeps nothing after `period`, also if a test runs across midnight."""
+    return ["--backup-retention", period, *(flag for tier in ("daily", "weekly", "monthly") for flag in ("--set", f"backup.keep-{tier}=0"))]
+
+
 def now():
     """The current time, strictly between the commits before and after the call."""
     time.sleep(0.01)

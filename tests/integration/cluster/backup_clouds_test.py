@@ -9,7 +9,7 @@ import threading
 import time
 import urllib.parse
 
-from backup_case import COMPACTING, BackupCase, add_rows, dump, execute
+from backup_case import COMPACTING, BackupCase, add_rows, dump, execute, retention
 from backup_s3_test import LARGE
 from cases import as_root, settled_position, wait_until
 from files_test import read, write
@@ -64,7 +64,7 @@ class CloudCase(BackupCase):
 
 class EveryCloud:
     def test_backup_history_and_recovery(self):
-        node = self.backed_up(extra=[*COMPACTING, "--backup-retention", "6s"])
+        node = self.backed_up(extra=[*COMPACTING, *retention("6s")])
         os.mkdir(node.path("a b."))
         name = "a b./ü\\+&=%?.db"
         execute(node.path("large.db"), LARGE.format(20))  # three parts

@@ -5,7 +5,7 @@ import glob
 import os
 import shutil
 
-from backup_case import FAST, NO_COMPACTION, add_rows, dump, now
+from backup_case import FAST, NO_COMPACTION, add_rows, dump, now, retention
 from backup_trust_test import TrustCase
 from cases import as_root, connect, wait_until
 from files_test import read, write
@@ -31,6 +31,11 @@ class LossCase(TrustCase, FollowerCase):
         with as_root():
             for path, place in aside.items():
                 os.rename(place, path)
+
+    def verify_lost_points(self, node):
+        """A verification fails until the primary has recorded which restore points are lost."""
+        self.assertIn("are lost", self.sluice("backup", "verify", self.url(), code=1)[0])
+        self.assertIn("are lost", "".join(self.sluice("backup", "verify", "--url", node.url, code=1)))
 
     def refused_restore(self, name, *options):
         """Returns the error of a restore that must write nothing."""
@@ -76,14 +81,16 @@ class Restore(LossCase):
         node = self.backed_up()
         for version in (b"1", b"2", b"3"):
             write(node.path("f"), version)
-            moment, content = self.write_history(node, 1)[0]
+            moment = self.write_history(node, 1)[0][0]
         with as_root():
             for pattern in ("app.db/ltx/0/*", ".sluice-files/points/*/*"):
                 os.remove(self.objects(pattern)[-1])
-        self.sync(node)
-        for name in ("app.db", "f"):
-            self.assertIn("is missing", self.refused_restore(name, "--timestamp", moment))
+        write(node.path("f"), b"4")
+        content = self.write_history(node, 1)[0][1]
+        for name, cause in (("app.db", "is missing"), ("f", "has lost")):
+            self.assertIn(cause, self.refused_restore(name, "--timestamp", moment))
         self.assertEqual(self.restored("app.db", "--timestamp", now()), content)
+        self.verify_lost_points(node)
         self.sluice("backup", "verify", self.url())
 
     def test_database_that_was_uploaded_again_is_not_left_out_of_earlier_times(self):
@@ -94,7 +101,7 @@ class Restore(LossCase):
             shutil.rmtree(self.directory + "/app.db")
         self.sync(node)
         error = self.sluice("restore", "--all", "--timestamp", moment, "-o", self.output(), self.url(), code=1)[1]
-        self.assertIn("or were lost", error)
+        self.assertIn("app.db was not restored", error)
 
     def test_copy_without_the_hidden_directories_is_named(self):
         node = self.backed_up()
@@ -138,7 +145,7 @@ class Recovery(LossCase):
                 shutil.rmtree(files, ignore_errors=True)
 
     def test_deleted_database_is_not_missed_after_its_retention(self):
-        node = self.backed_up(extra=[*FAST, "--backup-retention", "1s"])
+        node = self.backed_up(extra=[*FAST, *retention("1s")])
         for name in ("app.db", "deleted.db"):
             add_rows(node.path(name))
         self.sync(node)
@@ -241,6 +248,7 @@ class Success(LossCase):
         with as_root():
             shutil.rmtree(self.directory + "/.sluice-files/packs")
         self.sync(node)
+        self.verify_lost_points(node)
         self.sluice("backup", "verify", self.url())
 
     def test_refused_node_leaves_no_record_in_a_backup_without_one(self):

@@ -46,13 +46,14 @@ class Moment(TrustCase, FilesBackupCase):
         time.sleep(interval)  # the first points then are the last of their interval, and stay
         for number in range(1, 9):
             self.replace_picture(node, number)
+            self.sync(node)
             moments[number] = now()
-        self.sync(node)
         for number, moment in moments.items():
             self.assertEqual(self.picture_in(self.restored_tree("--timestamp", moment)), number)
         node.stop()
         node.extra[-1:] = [f"backup.compaction-intervals={interval}s,1000h,1000h", "--set", "backup.l0-retention=1ms"]
         node.start()
+        self.sync(node)  # stores the history, which the new settings thin out
         with as_root():
             wait_until(lambda: len(glob.glob(self.directory + "/*.db/ltx/0/*")) < len(moments), 60, "the uploads are compacted")
         self.wait_compacted()
@@ -64,16 +65,16 @@ class Moment(TrustCase, FilesBackupCase):
         for name in self.DATABASES:
             super().wait_compacted(name)
 
-    def test_changes_of_files_within_one_upload_keep_their_times(self):
+    def test_time_between_two_points_gives_the_earlier_one(self):
         node = self.backed_up(extra=["--backup-interval", "1h"])
         write(node.path("removed"), b"old")
         self.sync(node)
-        history = []
+        history, earlier = [], tree(node.mount)
         for script in ("echo 1 >first", "mkdir d; echo 2 >d/second", "rm removed"):
+            history.append((now(), earlier))
             shell(node, script)
-            history.append((now(), tree(node.mount)))
         self.sync(node)
-        for moment, expected in history:
+        for moment, expected in [*history, (now(), tree(node.mount))]:
             self.assertEqual(tree(self.restored_tree("--timestamp", moment)), expected)
 
     def test_file_stays_while_its_successors_are_too_short_lived_for_an_upload(self):

@@ -7,7 +7,7 @@ import signal
 import subprocess
 import time
 
-from backup_case import COMPACTING, FAST, BackupCase, add_rows, dump, execute, now
+from backup_case import COMPACTING, FAST, BackupCase, add_rows, dump, execute, now, retention
 from cases import BINARY, as_root, connect, settled_position, wait_until
 from nodes import DIE_WITH_PARENT
 from object_stores import BUCKET, Minio, SeaweedFs, program, use_credentials
@@ -87,11 +87,13 @@ class LitestreamCase(S3Case):
         check(history[1:])
         node.extra[-len(no_compaction):] = COMPACTING[2:]
         node.start()
+        self.sync(node)  # stores the history, which the new settings thin out
         self.wait_compacted()
         self.assertRegex("".join(point["granularity"][0] for point in self.ranges("app.db", "--points")), "ce+c")
         check(history[1:])
-        node.extra += ["--backup-retention", "2s"]
+        node.extra += retention("2s")
         node.start()
+        self.sluice("point", "remove", "--expired", "--yes", "--url", node.url)
         wait_until(lambda: self.ranges()[0]["from"] > history[-1][0], 30, "the first snapshot expires", interval=0.1)
         execute(node.path("app.db"), "PRAGMA journal_mode=delete; DROP TABLE big; PRAGMA page_size=1024; VACUUM")
         check([])

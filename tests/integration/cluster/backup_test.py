@@ -13,7 +13,7 @@ import subprocess
 import threading
 import time
 
-from backup_case import COMPACTING, FAST, NO_COMPACTION, BackupCase, add_rows, dump, execute, now
+from backup_case import COMPACTING, FAST, NO_COMPACTION, BackupCase, add_rows, dump, execute, now, retention
 from cases import BINARY, OTHER_USER, USER, as_root, as_user, connect, count, settled_position, wait_until
 from cluster_nodes import ClusterNode, Etcd, Loopback
 from nodes import detach, fill_disk, small_disk
@@ -260,7 +260,7 @@ class Uploads(BackupCase):
         self.assertEqual(self.backup_status(node)["lag_ms"], 0)
 
     def test_retention_removes_old_points_and_deleted_databases(self):
-        node = self.backed_up(extra=[*COMPACTING, "--backup-retention", "2s", "--backup-snapshot-interval", "500ms"])
+        node = self.backed_up(extra=[*COMPACTING, *retention("2s"), "--backup-snapshot-interval", "500ms"])
         add_rows(node.path("gone.db"))
         (first, _), (_, content) = self.write_history(node, 2, pause=0.6)
         os.unlink(node.path("gone.db"))
@@ -270,7 +270,7 @@ class Uploads(BackupCase):
             wait_until(lambda: not os.path.exists(f"{self.directory}/gone.db"), 30, "the deleted database expires")
         wait_until(lambda: self.ranges()[0]["from"] > first, 30, "the first snapshot expires")
         self.assertEqual(self.restored(), content)
-        self.assertIn("expired", self.sluice("restore", "--all", "-o", self.output(), "--timestamp", "2001-01-01T00:00:00Z", self.url(), code=1)[1])
+        self.assertIn("begins after that time", self.sluice("restore", "--all", "-o", self.output(), "--timestamp", "2001-01-01T00:00:00Z", self.url(), code=1)[1])
 
     def test_full_store_and_full_disk_do_not_block_commits(self):
         small_disk(self.directory, 1)
@@ -314,12 +314,13 @@ class Uploads(BackupCase):
         content = self.write_history(node)[-1][1]
         wait_until(lambda: self.backup_status(node)["verified"], 30, "the node verifies its backup")
         self.sluice("backup", "verify", "--url", node.url)  # the first verification can precede the first commit
-        for damage in (os.unlink, lambda path: os.truncate(path, 200)):
-            repairs = self.backup_status(node)["repairs"]
+        for damage, report in ((os.unlink, "app.db lacks objects"), (lambda path: os.truncate(path, 200), "{victim}")):
+            recoveries = node.log_tail(1000).count("works again")
             with as_root():
                 victim = max(glob.glob(f"{self.directory}/app.db/ltx/9/*"))
                 damage(victim)
-            wait_until(lambda: self.backup_status(node)["repairs"] > repairs and victim in node.log_tail(1000), 30, "the node names the damage")
+            wait_until(lambda: node.log_tail(1000).count("works again") > recoveries, 30, node.log_tail)
+            self.assertIn(report.format(victim=victim), node.log_tail(1000))
             self.sync(node)
             self.assertEqual(self.restored(), content)
             self.sluice("backup", "verify", self.url())

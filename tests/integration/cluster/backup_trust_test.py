@@ -7,7 +7,7 @@ import sqlite3
 import subprocess
 import time
 
-from backup_case import FAST, NO_COMPACTION, BackupCase, add_rows, dump, execute
+from backup_case import FAST, NO_COMPACTION, BackupCase, add_rows, dump, execute, retention
 from cases import BINARY, as_root, connect, wait_until
 from nodes import detach, fill_disk, small_disk
 
@@ -170,9 +170,10 @@ class Containment(TrustCase):
             wait_until(self.has_snapshot_of_the_head, 30, "a snapshot")
         node.kill()
         fill_disk(self.directory)
-        node.extra += ["--backup-retention", "200ms"]
+        node.extra += retention("200ms")
         node.start()
         execute(node.path("app.db"), "UPDATE t SET b = 1")
+        self.assertIn("No space left", self.sluice("point", "remove", "--expired", "--yes", "--url", node.url, code=1)[1])
         wait_until(lambda: node.request("POST", "/v1/backup/sync")[1].count(b'"error"') == 0, 30, node.log_tail, interval=0.2)
         self.assertEqual(self.restored(), dump(node.path("app.db")))
 

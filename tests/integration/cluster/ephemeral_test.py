@@ -12,7 +12,7 @@ import subprocess
 import time
 import urllib.parse
 
-from backup_case import FAST, NO_COMPACTION, BackupCase, add_rows, dump, execute
+from backup_case import FAST, NO_COMPACTION, BackupCase, add_rows, dump, execute, retention
 from cases import BINARY, OTHER_USER, ROOT, Node, connect, count, wait_until
 from nodes import PATIENCE, TestFailure
 from object_stores import Minio, use_credentials
@@ -407,7 +407,7 @@ class ReturningServer(BucketCase):
         late, = set(self.keys("prod/app.db/")) - set(objects)
         saved = os.path.join(self.root, "saved")
         self.store.request("GET", "/" + late, "-o", saved)
-        for key in (late, "prod/.sluice/heartbeat"):
+        for key in (late, "prod/.sluice/heartbeat", *self.keys("prod/.sluice/history/")):
             self.store.request("DELETE", "/" + key)
         other = self.await_lead(self.server())
         self.sluice("backup", "sync", "--url", other.url)
@@ -629,7 +629,7 @@ class ShortLives(BackupCase):
         sizes = []
         for _ in range(2):
             for _ in range(20):
-                self.live("--backup-retention", "1s", "--set", "backup.l0-retention=1s", work=work)
+                self.live(*retention("1s"), "--set", "backup.l0-retention=1s", work=work)
             sizes.append(len(self.objects()))
         self.assertLessEqual(len([name for name in self.objects() if "/recovered/" in name]), 16)
         self.assertLess(sizes[1], sizes[0] + 15, sorted(self.objects()))

@@ -9,7 +9,7 @@ import sqlite3
 import subprocess
 import time
 
-from backup_case import FAST, BackupCase, add_rows, now
+from backup_case import FAST, BackupCase, add_rows, now, retention
 from cases import BINARY, FORWARD, OTHER_USER, as_root, as_user, count, settle, settled_position, wait_until
 from files_test import MB, SCRIPT, FilesCase, assert_content, assert_same_tree, discarded, read, rows_without_files, shell, tree, wait_content, write
 from forwarding_test import DATABASE, query
@@ -261,15 +261,16 @@ class Restore(FilesBackupCase):
         node.start()
         self.assertEqual(rows_without_files(node.mount), [])
 
-    def test_changes_during_an_outage_keep_their_times(self):
+    def test_time_during_an_outage_has_no_later_change(self):
         node = self.backed_up()
         shell(node, "echo old >changed; echo old >removed")
         self.sync(node)
+        expected = tree(node.mount)
         with as_root():
             os.rename(self.directory, self.directory + ".away")
             write(self.directory, b"")
         write(node.path("early"), b"")
-        moment, expected = now(), tree(node.mount)
+        moment = now()
         time.sleep(0.5)
         shell(node, "echo new >changed; rm removed")
         with as_root():
@@ -346,7 +347,7 @@ class Restore(FilesBackupCase):
 
 class Storage(FilesBackupCase):
     def test_content_is_stored_once_and_expires(self):
-        node = self.backed_up(extra=["--backup-interval", "1h", "--backup-retention", "1s"])
+        node = self.backed_up(extra=["--backup-interval", "1h", *retention("1s")])
         content = os.urandom(2 * MB)
         for name in ("a", "copy"):
             write(node.path(name), content)

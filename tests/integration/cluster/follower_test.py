@@ -7,7 +7,7 @@ import os
 import sqlite3
 import threading
 
-from backup_case import COMPACTING, FAST, BackupCase, add_rows, dump, execute
+from backup_case import COMPACTING, FAST, BackupCase, add_rows, dump, execute, retention
 from cases import as_root, connect, count, settled_position, wait_until
 from files_test import discarded, read, shell, tree, write
 from nodes import TestFailure
@@ -61,7 +61,7 @@ class Follower(FollowerCase):
         self.assertIn("No problems", self.sluice("status", "--url", follower.url)[0])
 
     def test_open_reader_through_compaction_retention_and_a_handoff(self):
-        nodes = self.elected_pair(["--backup", self.url(), *COMPACTING, "--backup-retention", "2s"])
+        nodes = self.elected_pair(["--backup", self.url(), *COMPACTING, *retention("2s")])
         add_rows(nodes[0].path("app.db"), 1)
         self.sync(nodes[0])
         follower = self.follower()

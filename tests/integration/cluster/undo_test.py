@@ -10,7 +10,7 @@ import subprocess
 import sys
 import time
 
-from backup_case import FAST, BackupCase, add_rows, dump, now
+from backup_case import FAST, BackupCase, add_rows, dump, now, retention
 from cases import BINARY, ROOT, USER, as_user, wait_until
 from nodes import DIE_WITH_PARENT, free_port, has_exited
 from run_on_test import ON_PRIMARY, SingleAppCase, send
@@ -231,7 +231,7 @@ class Undo(ApplicationCase):
             self.sluice("app", "start")
 
     def test_named_point_outlives_the_retention(self):
-        node = self.server("--backup-retention", "1s", "--backup-snapshot-interval", "500ms")
+        node = self.server(*retention("1s"), "--backup-snapshot-interval", "500ms")
         before, moment = self.install(node), now()
         self.sluice("point", "add", "before-upgrade")
         self.assertIn("exists", self.sluice("point", "add", "before-upgrade", code=1)[1])

@@ -3,7 +3,7 @@
 
 #include <future>
 
-#include "backup/restore/moment.h"
+#include "backup/maintenance/verification.h"
 #include "backup/restore/page_reader.h"
 #include "tests/unit/backup/fixtures.h"
 
@@ -39,21 +39,26 @@ TEST(Catalog, PointsAfterAGapAreNotRestorableUntilASnapshot) {
   EXPECT_THAT(describe(catalog.restorable_points()), ElementsAre("9:1-1", "0:2-2", "9:1-5", "0:6-6"));
 }
 
-TEST(Retention, KeepsTheSnapshotThatThePeriodBeginsWith) {
-  Policy policy;
-  policy.retention_ms = 1000;
-  policy.level0_retention_ms = 10;
-  const Catalog catalog =
-      catalog_of({{9, 1, 1, 0}, {0, 2, 2, 5}, {1, 2, 2, 30}, {9, 1, 2, 100}, {0, 3, 3, 200}, {1, 3, 3, 230}});
-  const auto times = [&](bool is_deleted) {
+TEST(Retention, KeepsTheSnapshotThatThePeriodBeginsWithAndAChainToIt) {
+  const Catalog catalog = catalog_of({{9, 1, 1}, {1, 2, 4}, {9, 1, 4}, {1, 5, 7}, {9, 1, 7}, {0, 8, 8}});
+  EXPECT_EQ(find_expired(catalog, {}), Expired());
+  EXPECT_EQ(find_expired(catalog, {.points = {6, 8}, .oldest = 6}), Expired{Txid(4)});
+  EXPECT_EQ(find_expired(catalog, {.points = {1, 7}, .oldest = 7}), (Expired{Txid(7), {Txid(1), Txid(7)}}));
+  EXPECT_EQ(find_expired(catalog, {.oldest = 8, .is_oldest_deleted = true}), Expired{Txid(8)});
+}
+
+TEST(Retention, RemovesAMergedUploadOnlyIfNoRestorePointNeedsIt) {
+  const Policy policy{.level0_retention_ms = 10};
+  const Catalog catalog = catalog_of({{0, 2, 2}, {0, 3, 3}, {0, 4, 4}, {1, 2, 4, 30}, {0, 5, 5}});
+  const auto times = [&](const Needs& needs) {
     std::vector<std::int64_t> all;
-    for (const Expiry& expiry : expiries(catalog, is_deleted, policy)) all.push_back(expiry.at_ms);
+    for (const Expiry& expiry : merged_uploads(catalog, needs, policy, 100)) all.push_back(expiry.at_ms);
     return all;
   };
-  EXPECT_THAT(times(false), ElementsAre(1100, 40, 1100, kNever, kNever, kNever));
-  EXPECT_THAT(times(true), ElementsAre(1100, 40, 1100, 1230, 1230, 1230));
-  policy.retention_ms = 0;
-  EXPECT_THAT(times(true), ::testing::Each(kNever));
+  EXPECT_THAT(times({.points = {4}, .known = 5, .retention_ms = 1}), ElementsAre(40, 40, 40));
+  EXPECT_THAT(times({.points = {3}, .known = 5, .retention_ms = 1}), ElementsAre(110, 110, 40));
+  EXPECT_THAT(times({.known = 3, .retention_ms = 1}), ElementsAre(110, 110, 110));
+  EXPECT_THAT(times({.known = 5}), ElementsAre());
 }
 
 class BackupTest : public ::testing::Test {
@@ -97,6 +102,7 @@ TEST_F(BackupTest, IdleDatabaseEndsUpMakingNoRequests) {
     due_ms = node_.maintainer().run().value();
   }
   EXPECT_LT(runs, 20);
+  maintain_after(8 * Policy::kDay);  // a Destination calls it when the oldest restore point has changed
   EXPECT_THAT(describe(archive_.list()->level(kSnapshotLevel)), ElementsAre("9:1-5"));
   const std::uint64_t requests = store_.requests();
   EXPECT_FALSE(node_.upload().value());
@@ -138,53 +144,17 @@ TEST_F(BackupTest, RestoreAvoidsASnapshotThatLitestreamTookAfterTheRequestedTime
   EXPECT_TRUE(restored(AtTime{3000}) == second);
 }
 
-TEST_F(BackupTest, CatchingUpKeepsOnePointPerInterval) {
+TEST_F(BackupTest, CatchingUpStopsAtEachCut) {
   commit_and_upload(node_);
-  std::vector<std::pair<std::int64_t, Image>> states;
+  std::map<Txid, Image> states;
   for (int i = 0; i < 3; ++i) {
-    clock_.advance(Policy::kMinute);
     node_.commit(changed(node_.image(), 4, ++seed_));
-    states.emplace_back(clock_.wall_ms(), node_.image());
+    states[node_.database().pos().txid] = node_.image();
   }
-  ASSERT_TRUE(node_.upload().has_value());
-  maintain_after(Policy::kMinute);
-  maintain_after(10 * Policy::kMinute);
-  for (const auto& [time_ms, image] : states) EXPECT_TRUE(restored(AtTime{time_ms}) == image);
-}
-
-TEST_F(BackupTest, CommonMomentOfBusyDatabasesIsTheEndOfAnInterval) {
-  const std::int64_t boundary_ms = clock_.wall_ms() + 30'000;
-  ASSERT_EQ(boundary_ms % 30'000, 0);
-  MemoryStore second_store(clock_);
-  TestNode second(second_store, clock_, Policy());
-  second.lead(Epoch(1));
-  // Both commit all the time, and each uploads in the middle of the other's uploads.
-  clock_.advance(25'050);
-  for (int step = 0; step < 100; ++step, clock_.advance(100)) {
-    for (TestNode* const node : {&node_, &second}) node->commit(changed(node->image(), 4, ++seed_));
-    if (step % 4 != 0) continue;
-    ASSERT_TRUE((step % 8 == 0 ? node_ : second).upload().has_value());
+  for (const auto& [txid, image] : states) {
+    ASSERT_TRUE(node_.upload({.until = txid}).has_value());
+    EXPECT_TRUE(restored() == image);
   }
-  const auto objects = second_store.list("app.db/", "");
-  for (const ObjectInfo& object : *objects)
-    ASSERT_TRUE(
-        store_.put("second-" + object.key, second_store.content(object.key), 0, IfExists::fail).has_value());
-  const std::int64_t wanted_ms = boundary_ms + 3000;
-  EXPECT_EQ(find_common_moment(store_, {"app.db", "second-app.db"}, wanted_ms).value(), boundary_ms - 50);
-  EXPECT_GT(find_common_moment(store_, {"app.db"}, wanted_ms).value(), wanted_ms - 800);
-}
-
-TEST_F(BackupTest, FilesOfTheLatestPointAreTheLatestUntilTheDatabaseGoesOn) {
-  commit_and_upload(node_);
-  const Selection restored = select_points(store_, Latest{}).value();
-  EXPECT_EQ(find_time_of_files(store_, restored).value(), INT64_MAX);
-  clock_.advance(Policy::kMinute);
-  const std::int64_t idle_ms = clock_.wall_ms();
-  clock_.advance(1000);
-  commit_and_upload(node_);
-  EXPECT_THAT(find_time_of_files(store_, restored).value(),
-              ::testing::AllOf(::testing::Ge(idle_ms), ::testing::Lt(clock_.wall_ms())));
-  EXPECT_EQ(find_common_moment(store_, {"app.db"}, clock_.wall_ms() - 1).value(), clock_.wall_ms() - 1);
 }
 
 TEST_F(BackupTest, EveryDamagedByteOfAHeaderIsDamage) {
@@ -296,7 +266,7 @@ TEST_F(BackupTest, FormerPrimaryDoesNotReuseAnExpiredTxid) {
 TEST_F(BackupTest, LoneUploadsCostFewRequestsAndLittleMemory) {
   Policy policy;
   policy.snapshot_interval_ms = 6 * 60 * Policy::kMinute;
-  policy.retention_ms = 12 * 60 * Policy::kMinute;
+  policy.retention[Keep::within] = 12 * 60 * Policy::kMinute;
   TestNode node(store_, clock_, policy);
   node.lead(Epoch(1));
   constexpr std::uint64_t kWrites = 30 * 60;
@@ -318,8 +288,10 @@ TEST_F(BackupTest, LoneUploadsCostFewRequestsAndLittleMemory) {
   EXPECT_LT(catalog.plan(catalog.head()).size(), 30u);
   EXPECT_TRUE(restored(AtTime{kept.first}) == kept.second);
 
-  ASSERT_TRUE(store_.remove({key(0, kWrites - 300, kWrites - 300)}).has_value());
-  EXPECT_THAT(node.maintainer().verify([] { return false; }).error().message, HasSubstr("is missing"));
+  ASSERT_TRUE(store_.remove({key(0, kWrites - 310, kWrites - 310)}).has_value());
+  const auto findings =
+      check_history(store_, [&node] { return Result<History>(node.history().get()); }, std::nullopt, {});
+  EXPECT_THAT(findings->lost.at(TestNode::kName).second.message, HasSubstr("lacks objects"));
 }
 
 TEST_F(BackupTest, AnotherClusterIsRefusedUntilItTakesOver) {

@@ -154,8 +154,14 @@ TEST_F(BackupDestination, BackupOfALostDatabaseNeverExpires) {
   EXPECT_EQ(sync(), "");
   const AtTime kept{destination_->status().kept.at(0).timestamp_ms};
   destination_.reset();
-  clock_.advance(3 * Policy().retention_ms);
-  ASSERT_TRUE(Maintainer(Archive(*remote_, kName), Policy(), clock_).run().has_value());
+  clock_.advance(3 * Policy().retention_ms());
+  const auto has_expired = [](const DatabasePoint& head) {
+    return Needs{.known = head.txid.value(),
+                 .oldest = head.txid.value(),
+                 .is_oldest_deleted = true,
+                 .retention_ms = 1};
+  };
+  ASSERT_TRUE(Maintainer(Archive(*remote_, kName), Policy(), clock_, has_expired).run().has_value());
   ImageConsumer last_content;
   ASSERT_TRUE(replay(Archive(*remote_, kName), {Latest{}}, last_content).has_value());
   EXPECT_TRUE(last_content.image == uploaded_);

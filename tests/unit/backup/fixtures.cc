@@ -90,10 +90,10 @@ Result<std::size_t> MemoryStore::read_some(const std::string& key, std::uint64_t
   MutexLock lock(mutex_);
   const auto found = objects_.find(key);
   if (found == objects_.end()) return make_error(Errc::not_found, key + " is missing");
-  bytes_read_ += out.size();
   const ByteView rest =
       ByteView(found->second.first).subspan(std::min<std::size_t>(offset, found->second.first.size()));
   const ByteView piece = rest.first(std::min(rest.size(), out.size()));
+  bytes_read_ += piece.size();
   std::ranges::copy(piece, out.begin());
   return piece.size();
 }
@@ -138,6 +138,36 @@ Result<void> ImageConsumer::page(Pgno pgno, ByteView content) {
   return table_.page(pgno, content);
 }
 
+TestHistory::TestHistory(Clock& clock, const Policy& policy)
+    : clock_(clock),
+      history_{.retention = {policy.retention_ms()},
+               .every_upload_ms = policy.level0_retention_ms,
+               .interval_ms = policy.compaction_intervals_ms[0],
+               .every_interval_ms = policy.level1_retention_ms} {}
+
+void TestHistory::advance() {
+  history_.progress_ms = clock_.wall_ms() - began_ms_;
+  history_.thin_out();
+}
+
+void TestHistory::add(const std::string& name, const Version& version) {
+  MutexLock lock(mutex_);
+  advance();
+  history_.add({.time_ms = clock_.wall_ms()}, {{name, version}});
+}
+
+Needs TestHistory::needs(const std::string& name) {
+  MutexLock lock(mutex_);
+  advance();
+  return history_.needs(name);
+}
+
+History TestHistory::get() {
+  MutexLock lock(mutex_);
+  advance();
+  return history_;
+}
+
 TestNode::TestNode(ObjectStore& remote, Clock& clock, const Policy& policy)
     : archive_(remote, kName), clock_(clock), policy_(policy) {
   storage::StoreOptions options;
@@ -159,18 +189,27 @@ void TestNode::lead(Epoch epoch, storage::EpochStart start) {
   if (epoch != lineage_.number())
     lineage_.begin({epoch, static_cast<std::uint32_t>(random_u64()), store_->node_id(), start},
                    {{storage::log_key(kName), database_->pos().txid}});
-  context_.emplace(UploadContext{
-      policy_,
-      lineage_,
-      *renames_,
-      clock_,
-      {store_->tmp_dir(), [] { return false; }, policy_.compaction_intervals_ms[0], epoch > Epoch(1)},
-      [this](const std::string&, const DatabasePoint& point) {
-        kept_.push_back(point);
-        return Result<void>();
-      }});
+  context_.emplace(UploadContext{policy_,
+                                 lineage_,
+                                 *renames_,
+                                 clock_,
+                                 {store_->tmp_dir(), [] { return false; }, epoch > Epoch(1)},
+                                 [this](const std::string&, const DatabasePoint& point) {
+                                   kept_.push_back(point);
+                                   return Result<void>();
+                                 }});
+  context_->recorded_end = [this](const std::string& name) { return history_->needs(name).known; };
   uploader_.emplace(*context_, archive_, database_);
-  maintainer_.emplace(archive_, policy_, clock_);
+  maintainer_.emplace(archive_, policy_, clock_,
+                      [this](const DatabasePoint&) { return history_->needs(kName); });
+}
+
+Result<bool> TestNode::upload(const UploadRequest& request, std::uint32_t owner) {
+  TRY_ASSIGN(const bool is_active, uploader_->upload({owner, owner, 0640, database_->identity()}, request));
+  if (const auto head = uploader_->head())
+    history_->add(
+        kName, {head->txid.value(), head->is_deletion() ? Version::State::absent : Version::State::present});
+  return is_active;
 }
 
 ByteView TestNode::page(Pgno pgno) const {

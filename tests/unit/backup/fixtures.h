@@ -18,11 +18,15 @@ namespace sluice::backup::testing {
 class ManualClock final : public Clock {
  public:
   MonotonicTime now() const override { return MonotonicTime(std::chrono::milliseconds(ms_)); }
-  std::int64_t wall_ms() const override { return ms_; }
+  std::int64_t wall_ms() const override { return ms_ + error_ms_; }
+  std::int64_t true_ms() const { return ms_; }
   void advance(std::int64_t ms) { ms_ += ms; }
+  /// Makes the wall clock wrong by this much.
+  void set_error(std::int64_t ms) { error_ms_ = ms; }
 
  private:
   std::atomic<std::int64_t> ms_{1'800'000'000'000};
+  std::atomic<std::int64_t> error_ms_{0};
 };
 
 /// Faults apply only to calls from the thread that created the store, so `before_request` needs no mutex.
@@ -110,6 +114,24 @@ class ImageConsumer final : public PageConsumer {
   ChecksumTable table_;
 };
 
+/// Restore points in memory, whose progress is the passing of time. Thread-safe.
+class TestHistory {
+ public:
+  TestHistory(Clock& clock, const Policy& policy);
+  /// Adds a point that has only this version, without any kept points.
+  void add(const std::string& name, const Version& version) EXCLUDES(mutex_);
+  Needs needs(const std::string& name) EXCLUDES(mutex_);
+  History get() EXCLUDES(mutex_);
+
+ private:
+  void advance() REQUIRES(mutex_);
+
+  Clock& clock_;
+  const std::int64_t began_ms_ = clock_.wall_ms();
+  Mutex mutex_{"TestHistory"};
+  History history_ GUARDED_BY(mutex_);
+};
+
 /// A node with one database, and its uploader and maintainer.
 class TestNode final : public storage::PageSource {
  public:
@@ -119,18 +141,21 @@ class TestNode final : public storage::PageSource {
 
   /// Makes the node a primary, or restarts its uploader and maintainer. Epochs above 1 have quorum commits.
   void lead(Epoch epoch, storage::EpochStart start = storage::EpochStart::election);
-  /// Takes the lineage of `other`. Call lead() next.
-  void follow(const TestNode& other) { lineage_ = other.lineage_; }
+  /// Takes the lineage and the restore points of `other`. Call lead() next.
+  void follow(const TestNode& other) {
+    std::tie(lineage_, history_) = std::tie(other.lineage_, other.history_);
+  }
   /// A tentative commit waits for a quorum.
   void commit(const Image& image, bool tentative = false);
   /// Empties the change log, as a large import does.
   void restart_log();
-  Result<bool> upload(const UploadRequest& request = {}, std::uint32_t owner = 1000) {
-    return uploader_->upload({owner, owner, 0640, database_->identity()}, request);
-  }
+  /// Each upload is a restore point.
+  Result<bool> upload(const UploadRequest& request = {}, std::uint32_t owner = 1000);
 
   const Image& image() const { return image_; }
   const storage::Lineage& lineage() const { return lineage_; }
+  storage::Store& store() { return *store_; }
+  TestHistory& history() { return *history_; }
   storage::Database& database() { return *database_; }
   /// The points that the uploader has reported as kept.
   const std::vector<DatabasePoint>& kept() const { return kept_; }
@@ -143,6 +168,7 @@ class TestNode final : public storage::PageSource {
   const Archive archive_;
   Clock& clock_;
   const Policy policy_;
+  std::shared_ptr<TestHistory> history_ = std::make_shared<TestHistory>(clock_, policy_);
   test::TempDir directory_{test::TempDir::memory_parent()};
   std::unique_ptr<storage::Store> store_;
   std::shared_ptr<storage::Database> database_;

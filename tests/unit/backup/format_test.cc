@@ -40,7 +40,7 @@ TEST(BackupFormat, HeaderHasTheDocumentedLayout) {
                       Checksum(0x8000000000000044),
                       {1000, 1001, 0640},
                       PointKind::deletion,
-                      0x55};
+                      true};
   const Bytes image = encode({Txid(5), 0x66, 512, 1, origin}, {Bytes(512)});
   EXPECT_EQ(hex(ByteView(image).subspan(48, 52)),
             "0000000000000033"
@@ -49,32 +49,19 @@ TEST(BackupFormat, HeaderHasTheDocumentedLayout) {
             "000003e9"
             "0000000000001111"
             "03"
-            "000000"  // a snapshot has no span
+            "000000"
             "21a0"
             "0a8a"
             "00000022"
             "8000000000000044");
-  const ltx::Header change = DatabasePoint{Txid(5), 0x66, 512, 1, origin}.to_header(Txid(5));
-  EXPECT_EQ(hex(ByteView(change.reserved).first(4)), "03000055");
+  const ltx::Header change = DatabasePoint{Txid(5), 0x66, 512, 1, Origin{}}.to_header(Txid(5));
+  EXPECT_EQ(hex(ByteView(change.reserved).first(4)), "04000000");
   EXPECT_EQ(hex(ByteView(image).subspan(100, 13)),
             "00000001"
             "0000"
             "04224d186440a7");
   EXPECT_EQ(ltx::verify(ltx::memory_source(image), image.size()).error().code, Errc::corrupt)
       << "not a change set";
-}
-
-TEST(BackupFormat, SpanThatIsTooLongForTheHeaderCoversAllEarlierTimes) {
-  constexpr std::int64_t kNowMs = 1'800'000'000'000;
-  constexpr std::int64_t kHourMs = 3'600'000;
-  const auto first_change_after_storing = [](std::int64_t span_ms) {
-    Origin origin{1, Epoch(1), 1, Txid(9), Checksum(0x8000000000000044), {}};
-    origin.span_ms = span_ms;
-    const ltx::Header header = DatabasePoint{Txid(5), kNowMs, 512, 1, origin}.to_header(Txid(5));
-    return DatabasePoint::from_header(header).value().first_change_ms();
-  };
-  EXPECT_EQ(first_change_after_storing(4 * kHourMs), kNowMs - 4 * kHourMs);
-  EXPECT_EQ(first_change_after_storing(5 * kHourMs), 0);
 }
 
 TEST(BackupFormat, DecoderResumesBetweenAnyTwoPages) {

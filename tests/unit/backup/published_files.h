@@ -1,5 +1,4 @@
-// Changes a node's ordinary files without a mount. The benchmark of ageing also compiles this with version
-// 0.1.
+// Changes a node's ordinary files without a mount.
 #pragma once
 
 #include <fcntl.h>

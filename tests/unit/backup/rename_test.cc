@@ -43,7 +43,7 @@ class BackupRename : public ::testing::Test {
                                    lineage_,
                                    *renames_,
                                    clock_,
-                                   {local_->tmp_dir(), [this] { return on_copy(); }, 30'000, false},
+                                   {local_->tmp_dir(), [this] { return on_copy(); }, false},
                                    [](const std::string&, const DatabasePoint&) { return Result<void>(); }});
     remote_.before_write = [this](const std::string& key) -> Result<void> {
       const std::string name = key.substr(0, key.rfind('/', key.rfind('/') - 1));
@@ -66,8 +66,11 @@ class BackupRename : public ::testing::Test {
   void begin_term() {
     queue_.reset();
     lineage_.begin({lineage_.number().next(), 1, local_->node_id()}, local_->log_ends());
-    queue_.emplace(*local_, remote_, *context_, board_,
-                   UploadQueue::Hooks{[] { return Result<void>(); }, [](const std::string&) {}});
+    recorder_.emplace(*local_, *context_,
+                      [this](std::int64_t, const Versions& all) { points_.push_back(all); });
+    queue_.emplace(*local_, remote_, *context_, *recorder_, board_,
+                   UploadQueue::Hooks{[] { return Result<void>(); }, [](const std::string&) {},
+                                      [](const std::string&) {}});
   }
 
   void commit(const std::string& name, const Image& image) {
@@ -201,6 +204,8 @@ class BackupRename : public ::testing::Test {
   std::vector<DatabaseId> watched_ GUARDED_BY(mutex_);
   std::optional<RenameIndex> renames_;
   std::optional<UploadContext> context_;
+  std::vector<Versions> points_;
+  std::optional<PointRecorder> recorder_;
   std::optional<UploadQueue> queue_;
 };
 
@@ -292,7 +297,10 @@ TEST_F(BackupRename, CompactionKeepsTheFirstPointOfAReplacedTarget) {
   const std::int64_t ended_ms = clock_.wall_ms();
   for (int pass = 0; pass < 2; ++pass) {
     clock_.advance(6 * Policy::kMinute);
-    ASSERT_TRUE(Maintainer(Archive(remote_, "b"), policy_, clock_).run().has_value());
+    const auto needs_nothing = [](const DatabasePoint& head) {
+      return Needs{.known = head.txid.value(), .retention_ms = Policy::kDay};
+    };
+    ASSERT_TRUE(Maintainer(Archive(remote_, "b"), policy_, clock_, needs_nothing).run().has_value());
   }
   ASSERT_EQ(Archive(remote_, "b").list()->level(1).size(), 1u);
   for (std::int64_t ms = began_ms; ms <= ended_ms; ++ms) ASSERT_EQ(names_of(identity, AtTime{ms}).size(), 1u);
@@ -323,6 +331,26 @@ TEST_F(BackupRename, ExchangeOfNamesEndsAndHasBothDatabasesAtAllTimes) {
   expect_current();
   expect_at_all_times(first, began_ms);
   expect_at_all_times(second, began_ms);
+}
+
+TEST_F(BackupRename, CutWithOnlyOneOfTheNamesIsNoRestorePoint) {
+  write("a");
+  const auto cut = [this](const Names& changed) {
+    for (const std::string& name : changed) recorder_->changed(name);
+    recorder_->cut(std::nullopt);
+  };
+  recorder_->reached_files(0, 0);
+  cut({"a"});
+  sync({"a"});
+  rename("a", "b");
+  recorder_->reached_files(local_->manifest().end(), 0);
+  cut({"a"});
+  sync({"a"});
+  EXPECT_EQ(points_.size(), 1u);
+  cut({"b"});
+  sync({"a", "b"});
+  ASSERT_EQ(points_.size(), 2u);
+  EXPECT_TRUE(!points_[1].at("a").has_content() && points_[1].at("b").has_content());
 }
 
 TEST_F(BackupRename, RefusedTargetKeepsTheSource) {

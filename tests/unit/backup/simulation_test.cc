@@ -18,7 +18,7 @@ Policy simulated_policy() {
   policy.compaction_intervals_ms = {30'000, 2 * Policy::kMinute, 10 * Policy::kMinute};
   policy.snapshot_interval_ms = 20 * Policy::kMinute;
   policy.level1_retention_ms = 10 * Policy::kMinute;
-  policy.retention_ms = 45 * Policy::kMinute;
+  policy.retention[Keep::within] = 45 * Policy::kMinute;
   return policy;
 }
 

@@ -44,13 +44,17 @@ class BackupThinning : public ::testing::Test {
     EXPECT_TRUE(replayed.has_value()) << replayed.error().message;
     return consumer.image;
   }
-  /// A restore of everything goes back by at most five minutes, to a moment whose state the backup has.
+  /// A restore goes back by at most five minutes, to a point whose state the backup has.
   void expect_known_moments() {
+    const History history = node_.history().get();
     for (std::int64_t wanted = began_ms_ + kThinnedIntervalMs; wanted < began_ms_ + 2 * kHourMs;
          wanted += 47'000) {
-      const std::int64_t moment = find_common_moment(store_, {TestNode::kName}, wanted).value();
-      EXPECT_GE(moment, wanted - kThinnedIntervalMs - 1001);
-      EXPECT_TRUE(restored(moment) == state_at(moment)) << wanted - began_ms_;
+      const RestorePoint& point = *history.find(wanted, clock_.wall_ms());
+      EXPECT_GE(point.time_ms, wanted - kThinnedIntervalMs - 10'000);
+      ImageConsumer consumer;
+      ASSERT_TRUE(
+          replay(archive_, {*Moment(history, point).target_of(TestNode::kName)}, consumer).has_value());
+      EXPECT_TRUE(consumer.image == state_at(point.time_ms)) << wanted - began_ms_;
     }
   }
 
@@ -74,7 +78,8 @@ TEST_F(BackupThinning, KeepsPinnedPointsAndTheStateOfEveryFiveMinutes) {
 }
 
 TEST_F(BackupThinning, IsNoDamageForAnotherMaintainer) {
-  Maintainer other(archive_, Policy(), clock_);
+  Maintainer other(archive_, Policy(), clock_,
+                   [this](const DatabasePoint&) { return node_.history().needs(TestNode::kName); });
   ASSERT_TRUE(other.run().has_value());
   age();
   const auto verified = other.verify([] { return false; });

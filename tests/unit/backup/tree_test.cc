@@ -18,23 +18,29 @@ using Fault = MemoryStore::Fault;
 
 /// One term of a primary.
 struct TreeTerm {
-  TreeTerm(storage::Store& local, ObjectStore& remote, const Policy& policy, storage::Lineage own)
+  TreeTerm(storage::Store& local, ObjectStore& remote, const Policy& policy, storage::Lineage own,
+           std::optional<TestHistory>& points)
       : lineage(std::move(own)),
         renames(local),
-        context{
-            policy, lineage, renames, local.clock(), {local.tmp_dir(), [] { return false; }, 30'000, false},
-            {}},
-        uploader(context, local, remote),
-        maintainer(remote, policy, local.clock(), lineage.cluster) {}
+        context{policy, lineage, renames, local.clock(), {local.tmp_dir(), [] { return false; }, false}, {}},
+        history(points),
+        recorder(local, context, {}),
+        uploader(context, local, remote, recorder),
+        maintainer(remote, policy, local.clock(), lineage.cluster, [this] { return history->needs(""); }) {}
 
+  /// Each upload is a restore point.
   Result<TreeOrigin> upload(const UploadRequest& request = {}) {
-    return uploader.upload(request, TreeUploader::Adoption::allowed);
+    TRY_ASSIGN(const TreeOrigin origin, uploader.upload(request, TreeUploader::Adoption::allowed));
+    history->add("", {uploader.uploaded_identity(), Version::State::present});
+    return origin;
   }
   Result<void> compact() { return maintainer.compact(uploader.uploaded_identity() >> 32); }
 
   const storage::Lineage lineage;
   const RenameIndex renames;
   const UploadContext context;
+  std::optional<TestHistory>& history;
+  PointRecorder recorder;
   TreeUploader uploader;
   TreeMaintainer maintainer;
 };
@@ -57,7 +63,11 @@ class FileHistory {
     lineage_.begin({lineage_.number().next(), static_cast<std::uint32_t>(random_()), NodeId(1),
                     storage::EpochStart::election},
                    local_->log_ends());
-    return std::exchange(term_, std::make_unique<TreeTerm>(*local_, store_, policy_, lineage_));
+    return std::exchange(term_, std::make_unique<TreeTerm>(*local_, store_, policy_, lineage_, points_));
+  }
+  void set_retention(std::int64_t ms) {
+    policy_.retention[Keep::within] = ms;
+    points_.emplace(clock_, policy_);
   }
   Bytes noise(std::size_t size) {
     Bytes bytes(size);
@@ -95,9 +105,11 @@ class FileHistory {
     }
     return files;
   }
-  ::testing::AssertionResult restores(const FileModel& expected, std::int64_t time_ms = kLatestTree) {
+  ::testing::AssertionResult restores(const FileModel& expected, std::int64_t time_ms = kLatestTree,
+                                      std::uint64_t version = 0) {
     Tree tree;
-    const Result<void> read = read_tree(store_, time_ms, tree);
+    const Result<void> read =
+        version != 0 ? read_tree_version(store_, version, tree) : read_tree(store_, time_ms, tree);
     const Result<FileModel> files = read.has_value() ? download(tree) : read.error();
     if (files.has_error()) return ::testing::AssertionFailure() << files.error().message;
     return *files == expected ? ::testing::AssertionSuccess()
@@ -115,6 +127,7 @@ class FileHistory {
   ManualClock clock_;
   MemoryStore store_{clock_};
   Policy policy_;
+  std::optional<TestHistory> points_{std::in_place, clock_, policy_};
   test::TempDir directory_{test::TempDir::memory_parent()};
   const std::unique_ptr<storage::Store> local_ = open_local(clock_, directory_.file("data"));
   PublishedFiles files_{*local_, directory_.file(".")};
@@ -151,7 +164,7 @@ TEST_F(BackupOfFiles, LongHistoryTakesFewObjectsAndKeepsEveryPoint) {
 }
 
 TEST_F(BackupOfFiles, UploadsGoOnDuringEveryRequestOfHousekeeping) {
-  policy_.retention_ms = 10'000;
+  set_retention(10'000);
   write_log(40);
   bool is_uploading = false;
   int uploads = 0;
@@ -164,7 +177,7 @@ TEST_F(BackupOfFiles, UploadsGoOnDuringEveryRequestOfHousekeeping) {
   };
   EXPECT_TRUE(term_->compact().has_value());
   EXPECT_TRUE(term_->maintainer.expire().has_value());
-  EXPECT_TRUE(term_->uploader.verify([] { return false; }).has_value());
+  EXPECT_TRUE(term_->uploader.verify([](const PackId&) { return true; }, [] { return false; }).has_value());
   EXPECT_TRUE(term_->upload({.check = true}).has_value());
   store_.before_request = nullptr;
   EXPECT_GT(uploads, 10);
@@ -180,7 +193,7 @@ TEST_F(BackupOfFiles, FormerPrimaryCannotTakeAnIndexThatWasMerged) {
   const auto read_in_between = elect();
   ASSERT_TRUE(term_->upload().has_value());
   const auto never_wrote =
-      std::exchange(term_, std::make_unique<TreeTerm>(*local_, store_, policy_, lineage_));
+      std::exchange(term_, std::make_unique<TreeTerm>(*local_, store_, policy_, lineage_, points_));
   write_log(40);
   elect();
   write_log(1);
@@ -257,7 +270,7 @@ TEST_F(BackupOfFiles, CorruptSnapshotIsBypassedAndKeepsItsPredecessor) {
   clock_.advance(policy_.snapshot_interval_ms);
   write_log(16);
   store_.content(keys("snapshot").at(0))[60] ^= std::byte{1};
-  clock_.advance(2 * policy_.retention_ms);
+  clock_.advance(2 * policy_.retention_ms());
   (void)term_->maintainer.expire();
   EXPECT_TRUE(restores(model_));
 }
@@ -270,7 +283,8 @@ TEST_F(BackupOfFiles, GrowingFileIsRepairedAfterItsPackIsLost) {
     if (std::exchange(is_first, false)) write_log(2);
     return Fault::none;
   };
-  EXPECT_EQ(term_->uploader.verify([] { return false; }).error().code, Errc::corrupt);
+  EXPECT_EQ(term_->uploader.verify([](const PackId&) { return true; }, [] { return false; }).error().code,
+            Errc::corrupt);
   store_.before_request = nullptr;
   write_log(1);
   EXPECT_TRUE(restores(model_));
@@ -289,8 +303,25 @@ TEST_F(BackupOfFiles, FailedPointDoesNotRepeatItsPacks) {
   EXPECT_TRUE(restores(model_));
 }
 
+TEST_F(BackupOfFiles, NextProcessResumesWithinALargeFile) {
+  write_log(1);
+  append("video", noise(70u << 20));
+  store_.before_write = [this](const std::string& key) {
+    return key.find("packs") != std::string::npos && !keys("packs").empty()
+               ? make_error(Errc::unavailable, "down")
+               : Result<void>();
+  };
+  ASSERT_TRUE(term_->upload().has_error());
+  store_.before_write = nullptr;
+  elect();
+  write_log(1);
+  EXPECT_EQ(keys("packs").size(), 2u);
+  EXPECT_THAT(keys("unfinished"), ::testing::IsEmpty());
+  EXPECT_TRUE(restores(model_));
+}
+
 TEST_F(BackupOfFiles, RetentionOfZeroRemovesNothing) {
-  policy_.retention_ms = 0;
+  set_retention(0);
   write_log(100);
   EXPECT_EQ(keys("points").size() - keys("merged").size(), 100u);
   EXPECT_TRUE(restores(model_));
@@ -302,7 +333,7 @@ class FileSimulation : public FileHistory {
  public:
   explicit FileSimulation(std::uint64_t seed) : FileHistory(seed) {
     policy_.snapshot_interval_ms = 3 * Policy::kMinute;
-    policy_.retention_ms = 20 * Policy::kMinute;
+    set_retention(20 * Policy::kMinute);
   }
 
   void run() {
@@ -314,7 +345,7 @@ class FileSimulation : public FileHistory {
       check();
     }
     for (int round = 0; round < 2; ++round) {
-      clock_.advance(2 * policy_.retention_ms);
+      clock_.advance(2 * policy_.retention_ms());
       append("last", noise(1));
       check();
       ASSERT_TRUE(term_->compact().has_value() && term_->maintainer.expire().has_value());
@@ -352,25 +383,20 @@ class FileSimulation : public FileHistory {
     clock_.advance(1000);
     if (chance(80)) upload();
     if (chance(10)) maintain();
-    if (chance(1)) fail_over();
+    if (chance(1)) elect();
     if (chance(5)) store_.deliver_delayed();
-  }
-
-  // A new primary does not know when the changes that it inherits were made, and dates a rename too early.
-  void fail_over() {
-    elect();
-    if (!history_.empty()) history_.erase(std::prev(history_.end()));
   }
 
   void upload() {
     const auto uploaded = term_->upload({.check = chance(2)});
     if (uploaded.has_error()) return expect_temporary(uploaded.error());
-    if (chance(10)) history_[clock_.wall_ms()] = model_;
+    if (chance(30)) history_[term_->uploader.uploaded_identity()] = model_;
     clock_.advance(1000);
   }
 
   void maintain() {
-    TreeMaintainer maintainer(store_, policy_, clock_, lineage_.cluster);
+    TreeMaintainer maintainer(store_, policy_, clock_, lineage_.cluster,
+                              [this] { return points_->needs(""); });
     const auto generations = list_generations(store_);
     if (generations.has_error() || generations->empty()) return;
     const Result<void> compacted = maintainer.compact(generations->back());
@@ -388,11 +414,12 @@ class FileSimulation : public FileHistory {
     EXPECT_TRUE(restores(model_));
     ASSERT_TRUE(read_tree(store_, kLatestTree, followed_).has_value());
     EXPECT_TRUE(download(followed_).value() == model_);
-    history_.erase(history_.begin(), history_.lower_bound(clock_.wall_ms() - policy_.retention_ms));
-    for (const auto& [time_ms, files] : history_) EXPECT_TRUE(restores(files, time_ms)) << time_ms;
+    const std::set<std::uint64_t> needed = points_->needs("").points;
+    std::erase_if(history_, [&needed](const auto& state) { return !needed.contains(state.first); });
+    for (const auto& [version, files] : history_) EXPECT_TRUE(restores(files, 0, version)) << version;
   }
 
-  std::map<std::int64_t, FileModel> history_;
+  std::map<std::uint64_t, FileModel> history_;  ///< by Tree::identity()
   Tree followed_;
   bool is_interrupted_ = false;
 };

@@ -103,7 +103,7 @@ TEST(LoadYaml, AcceptsAListOfBackups) {
       "backup:\n  url: [s3://bucket/prod, 'file:///data/backup']\n  retention: 30d\n  compaction-intervals: "
       "1s,2s,1m\n");
   ASSERT_EQ(c.backup.locations.size(), 2u);
-  EXPECT_EQ(c.backup.policy.retention_ms, 30 * backup::Policy::kDay);
+  EXPECT_EQ(c.backup.policy.retention_ms(), 30 * backup::Policy::kDay);
   EXPECT_THAT(c.backup.policy.compaction_intervals_ms, ElementsAre(1000, 2000, 60'000));
   c.mountpoint = "/mnt";
   c.data_dir = "/data";

@@ -1,0 +1,197 @@
+// Reads and writes the objects of a History (docs/internals/formats.md).
+#include <algorithm>
+
+#include "backup/archive/archive.h"
+#include "backup/archive/history.h"
+#include "base/log.h"
+#include "proto/history.pb.h"
+#include "storage/ltx/checksum.h"
+#include "storage/types/database_name.h"
+
+namespace sluice::backup {
+namespace {
+
+const std::string kHistoryDirectory = kInternalDirectory + "history/";
+constexpr std::size_t kCrcDigits = 16;
+
+std::string complete_key(std::uint64_t sequence) {
+  return kHistoryDirectory + to_hex(sequence);
+}
+
+std::string recent_key(std::uint64_t sequence) {
+  return complete_key(sequence) + "-recent";
+}
+
+/// Has the points and the versions from the number `first` on.
+std::string encode_history(const History& from, std::uint64_t first) {
+  history::History to;
+  to.set_cluster(from.cluster);
+  to.set_epoch(from.epoch);
+  to.set_progress_ms(from.progress_ms);
+  to.mutable_retention()->Add(from.retention.begin(), from.retention.end());
+  to.set_every_upload_ms(from.every_upload_ms);
+  to.set_interval_ms(from.interval_ms);
+  to.set_every_interval_ms(from.every_interval_ms);
+  to.set_follows_older_backup(from.follows_older_backup);
+  to.set_has_commits_ahead_of_files(from.has_commits_ahead_of_files);
+  to.set_verifications(from.verifications);
+  to.set_verification_began_ms(from.verification_began_ms);
+  to.set_loss_found_at_ms(from.loss_found_at_ms);
+  to.set_stored_bytes(from.stored_bytes);
+  to.mutable_damaged_objects()->Add(from.damaged_objects.begin(), from.damaged_objects.end());
+  for (const RestorePoint& point : from.points) {
+    if (point.number < first) continue;
+    history::Point& one = *to.add_points();
+    one.set_number(point.number);
+    one.set_time_ms(point.time_ms);
+    one.set_progress_ms(point.progress_ms);
+    one.set_name(point.name);
+    one.set_is_pinned(point.is_pinned);
+    one.set_replaced_ms(point.replaced_ms);
+  }
+  for (const auto& [name, track] : from.tracks) {
+    if (track.rbegin()->first < first) continue;
+    history::Track& one = *to.add_tracks();
+    one.set_name(name);
+    for (auto version = track.lower_bound(first); version != track.end(); ++version) {
+      one.add_first_points(version->first);
+      one.add_ids(version->second.id);
+      one.add_states(static_cast<std::uint32_t>(version->second.state));
+    }
+  }
+  const std::string bytes = to.SerializeAsString();
+  return bytes + to_hex(ltx::crc64(as_bytes(bytes)));
+}
+
+/// Adds the points and versions in `bytes` to `to`, and replaces its other fields. False, and `to` is
+/// unchanged, if they are damaged.
+bool decode_history(std::string_view bytes, History& to) {
+  const std::string_view body = bytes.substr(0, bytes.size() - std::min(bytes.size(), kCrcDigits));
+  history::History from;
+  if (bytes.substr(body.size()) != to_hex(ltx::crc64(as_bytes(body))) ||
+      !from.ParseFromArray(body.data(), static_cast<int>(body.size())))
+    return false;
+  const auto is_valid = [](const history::Track& track) {
+    return track.ids_size() != 0 && track.first_points_size() == track.ids_size() &&
+           track.states_size() == track.ids_size() &&
+           (track.name().empty() || storage::check_database_name(track.name()).has_value());
+  };
+  if (std::cmp_less(from.retention_size(), to.retention.size()) || from.interval_ms() <= 0 ||
+      !std::ranges::all_of(from.tracks(), is_valid))
+    return false;
+  to.cluster = from.cluster();
+  to.epoch = from.epoch();
+  to.progress_ms = from.progress_ms();
+  std::copy_n(from.retention().begin(), to.retention.size(), to.retention.begin());
+  to.every_upload_ms = from.every_upload_ms();
+  to.interval_ms = from.interval_ms();
+  to.every_interval_ms = from.every_interval_ms();
+  to.follows_older_backup = from.follows_older_backup();
+  to.has_commits_ahead_of_files = from.has_commits_ahead_of_files();
+  to.verifications = from.verifications();
+  to.verification_began_ms = from.verification_began_ms();
+  to.loss_found_at_ms = from.loss_found_at_ms();
+  to.stored_bytes = from.stored_bytes();
+  to.damaged_objects = {from.damaged_objects().begin(), from.damaged_objects().end()};
+  for (const history::Point& one : from.points())
+    to.points.push_back(
+        {one.number(), one.time_ms(), one.progress_ms(), one.name(), one.is_pinned(), one.replaced_ms()});
+  for (const history::Track& one : from.tracks()) {
+    History::Track& track = to.tracks[one.name()];
+    for (int i = 0; i < one.ids_size(); ++i)
+      track[one.first_points(i)] = {one.ids(i), static_cast<Version::State>(one.states(i))};
+  }
+  return true;
+}
+
+/// Returns false if the object is damaged. The size in a listing may be outdated, so it only guides the
+/// reads.
+Result<bool> read_into(ObjectStore& store, const ObjectInfo& object, History& history) {
+  constexpr std::uint64_t kGrowthBytes = 1u << 20;
+  Bytes bytes;
+  for (std::size_t read = 0; read == bytes.size();) {
+    bytes.resize(read + std::min<std::uint64_t>(object.size + kGrowthBytes, ObjectStore::kMaxReadBytes));
+    const auto more = store.read_some(object.key, read, ByteSpan(bytes).subspan(read));
+    if (more.has_error() && more.error().code != Errc::corrupt) return more.error();
+    read += value_or(more, 0, "the checksum tells whether the object ends here");
+    if (read != bytes.size()) return decode_history(as_text(ByteView(bytes).first(read)), history);
+  }
+  return false;
+}
+
+Result<std::map<std::string, ObjectInfo>> list_history(ObjectStore& store) {
+  TRY_ASSIGN(const auto listed, empty_if_missing(store.list(kHistoryDirectory, "")));
+  std::map<std::string, ObjectInfo> by_key;
+  for (const ObjectInfo& object : listed) by_key[object.key] = object;
+  return by_key;
+}
+
+std::uint64_t sequence_of(const std::string& key) {
+  return parse_hex(key.substr(kHistoryDirectory.size(), 16)).value_or(0);
+}
+
+Result<History> read_listed_history(ObjectStore& store, HistoryPlace* place) {
+  TRY_ASSIGN(const auto listed, list_history(store));
+  if (place != nullptr) *place = {listed.empty() ? 0 : sequence_of(listed.rbegin()->first)};
+  for (auto object = listed.rbegin(); object != listed.rend(); ++object) {
+    const std::uint64_t sequence = sequence_of(object->first);
+    if (object->first != complete_key(sequence)) continue;
+    History history;
+    TRY_ASSIGN(bool is_intact, read_into(store, object->second, history));
+    const bool has_complete_list = is_intact;
+    if (const auto recent = listed.find(recent_key(sequence)); is_intact && recent != listed.end()) {
+      TRY_ASSIGN(is_intact, read_into(store, recent->second, history));
+    }
+    if (const std::uint64_t newest = sequence_of(listed.rbegin()->first); !is_intact || sequence != newest) {
+      history.damage = fmt::format(
+          "the list {} is missing or corrupt, so the latest restore points and their names may be lost",
+          complete_key(newest));
+      if (has_complete_list) LOG_ERROR("{}: {}", store.url(), history.damage);
+    }
+    history.thin_out();
+    if (has_complete_list) return history;
+  }
+  if (listed.empty()) return History();
+  return make_error(Errc::corrupt,
+                    fmt::format("{}/{} has no intact list of the restore points; put it back, or remove "
+                                "that directory, which gives up the named and the kept points",
+                                store.url(), kHistoryDirectory));
+}
+
+}  // namespace
+
+Result<std::uint64_t> latest_history(ObjectStore& store) {
+  TRY_ASSIGN(const auto listed, list_history(store));
+  return listed.empty() ? 0 : sequence_of(listed.rbegin()->first);
+}
+
+// A writer can remove a list just after the listing.
+Result<History> read_history(ObjectStore& store, HistoryPlace* place) {
+  constexpr int kMaxListings = 5;
+  for (int listings = 1;; ++listings) {
+    auto history = read_listed_history(store, place);
+    if (history.has_value() || history.error().code != Errc::not_found || listings == kMaxListings)
+      return history;
+  }
+}
+
+// The previous list stays, in case the new one gets damaged.
+Result<void> write_complete_history(ObjectStore& store, const History& history, HistoryPlace& place) {
+  TRY_ASSIGN(const auto listed, list_history(store));
+  if (!listed.empty() && sequence_of(listed.rbegin()->first) > place.sequence)
+    return make_error(Errc::exists, "another node has continued the restore points in " + store.url());
+  TRY(store.put(complete_key(place.sequence + 1), as_bytes(encode_history(history, 0)), 0, IfExists::fail));
+  place = {place.sequence + 1, history.points.empty() ? 1 : history.points.back().number + 1};
+  std::vector<std::string> older;
+  for (const auto& [key, object] : listed)
+    if (sequence_of(key) + 1 < place.sequence) older.push_back(key);
+  if (!older.empty()) ignore_error(store.remove(older), "the next list removes them");
+  return {};
+}
+
+Result<void> write_recent_history(ObjectStore& store, const History& history, const HistoryPlace& place) {
+  return store.put(recent_key(place.sequence), as_bytes(encode_history(history, place.first_recent)), 0,
+                   IfExists::replace);
+}
+
+}  // namespace sluice::backup

@@ -1,0 +1,80 @@
+#pragma once
+
+#include <functional>
+
+#include "backup/archive/history.h"
+#include "base/clock.h"
+#include "base/function_ref.h"
+#include "base/mutex.h"
+#include "storage/lineage.h"
+
+namespace sluice::backup {
+
+/// Keeps the History in one store up to date, for one term as the primary. What it tells the maintenance may
+/// be deleted is always what the stored list no longer needs. Thread-safe.
+class HistoryKeeper {
+ public:
+  /// The references outlive it. `lacks_files` tells whether uploaded commits may still lack their files.
+  HistoryKeeper(ObjectStore& remote, const Policy& policy, Clock& clock, const storage::Lineage& lineage,
+                std::function<bool()> lacks_files)
+      : remote_(remote),
+        policy_(policy),
+        clock_(clock),
+        lineage_(lineage),
+        lacks_files_(std::move(lacks_files)) {}
+
+  /// Must succeed before the term's first upload. `has_older_objects`: the backup is not new. Blocks.
+  Result<void> load(bool has_older_objects) EXCLUDES(write_mutex_, mutex_);
+  /// Adds a restore point, which the next save() stores. Does not block.
+  void add(std::int64_t time_ms, const Versions& all) EXCLUDES(mutex_);
+  /// Stores the new points and the progress, and lets the retention remove points. `edit`, if set, first
+  /// changes the list, or refuses with an error. Blocks.
+  ///   Errc::stale_epoch  a later primary writes the backup
+  ///   Errc::corrupt      the stored list cannot be read
+  ///   Errc::no_space     the store is full; the retention applies all the same, also one that `edit` has set
+  Result<void> save(std::optional<FunctionRef<Result<void>(History&)>> edit = std::nullopt)
+      EXCLUDES(write_mutex_, mutex_);
+  /// Sets History::has_commits_ahead_of_files, until `lacks_files` returns false during a save(). Blocks.
+  Result<void> let_commits_go_ahead() EXCLUDES(write_mutex_, mutex_);
+
+  /// Calls `visit` with the list. It must not block.
+  void inspect(FunctionRef<void(const History&)> visit) const EXCLUDES(mutex_);
+  /// `deletion` is the TXID of the backup's last object if that deletes the database, and otherwise 0.
+  Needs needs(const std::string& name, std::uint64_t deletion) EXCLUDES(mutex_);
+  /// The highest version of `name` that a point has had, or 0.
+  std::uint64_t highest_version(const std::string& name) const EXCLUDES(mutex_);
+  /// Call when the backup has no objects of a deleted database any more.
+  void forget(const std::string& name) EXCLUDES(mutex_);
+  bool has_unsaved_points() const EXCLUDES(mutex_);
+
+ private:
+  std::int64_t progress_at(MonotonicTime time) const REQUIRES(mutex_);
+  Result<void> reload() REQUIRES(write_mutex_) EXCLUDES(mutex_);
+  Result<void> write(std::optional<FunctionRef<Result<void>(History&)>> edit) REQUIRES(write_mutex_)
+      EXCLUDES(mutex_);
+  void expire_without_saving(const History& next) REQUIRES(write_mutex_) EXCLUDES(mutex_);
+
+  ObjectStore& remote_;
+  const Policy& policy_;
+  Clock& clock_;
+  const storage::Lineage& lineage_;
+  const std::function<bool()> lacks_files_;
+
+  Mutex write_mutex_{"HistoryKeeper.write"};  ///< held during requests
+  HistoryPlace place_ GUARDED_BY(write_mutex_);
+  bool is_current_ GUARDED_BY(write_mutex_) = false;  ///< no write has failed since the list was read
+  bool has_older_objects_ GUARDED_BY(write_mutex_) = false;
+  /// The progress of the last complete list; nullopt if the next list must be complete.
+  std::optional<std::int64_t> complete_at_ms_ GUARDED_BY(write_mutex_) = 0;
+
+  mutable Mutex mutex_{"HistoryKeeper"};
+  History history_ GUARDED_BY(mutex_);  ///< the stored list, with the unsaved points
+  std::vector<std::pair<RestorePoint, Versions>> unsaved_ GUARDED_BY(mutex_);
+  std::int64_t saved_progress_ms_ GUARDED_BY(mutex_) = 0;
+  MonotonicTime saved_at_ GUARDED_BY(mutex_) = clock_.now();
+};
+
+/// `stored`, with each period that `wanted` makes longer. With `may_shorten`, also with the shorter ones.
+Retention adopt_retention(Retention stored, const WantedRetention& wanted, bool may_shorten);
+
+}  // namespace sluice::backup
