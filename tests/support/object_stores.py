@@ -102,6 +102,47 @@ class SeaweedFs(S3Server):
                 f"-s3.localSocket={self.directory}/s.sock"]
 
 
+class Rclone(S3Server):
+    """Serves a local directory as S3, as it would serve SFTP."""
+
+    def command(self):
+        os.makedirs(f"{self.directory}/{BUCKET}", exist_ok=True)
+        return [program("rclone", "rclone"), "serve", "s3", "--auth-key", "testkey,testsecret", "--addr", f"{self.host}:{self.port}", self.directory]
+
+    def url(self, path, port=None):
+        return super().url(path, port) + "&conditional-writes=false"
+
+
+class Garage(S3Server):
+    """One node of Garage, which demands a certain form of access keys."""
+
+    credentials = {"AWS_ACCESS_KEY_ID": "GK" + "1" * 24, "AWS_SECRET_ACCESS_KEY": "2" * 64}
+
+    def command(self):
+        os.makedirs(self.directory, exist_ok=True)
+        with open(f"{self.directory}/garage.toml", "w", encoding="ascii") as config:
+            config.write(f'metadata_dir = "meta"\ndata_dir = "data"\nreplication_factor = 1\nrpc_secret = "{"3" * 64}"\n'
+                         f'rpc_bind_addr = "{self.host}:{free_port()}"\n'
+                         f'[s3_api]\ns3_region = "garage"\napi_bind_addr = "{self.host}:{self.port}"\n')
+        return [program("garage", "garage"), "-c", "garage.toml", "server"]
+
+    def url(self, path, port=None):
+        return super().url(path, port) + "&region=garage&conditional-writes=false"
+
+    def run(self, *arguments):
+        done = subprocess.run([program("garage", "garage"), "-c", "garage.toml", *arguments], cwd=self.directory, capture_output=True, text=True, check=False)
+        return done.stdout.strip() if done.returncode == 0 else None
+
+    def request(self, method, path, *options):
+        """Only creates the bucket and its key. Returns None until they exist."""
+        if not path and (node := self.run("node", "id", "--quiet")):
+            key, secret = self.credentials.values()
+            for arguments in (["layout", "assign", "-z", "one", "-c", "1G", node.split("@")[0]], ["layout", "apply", "--version", "1"],
+                              ["bucket", "create", BUCKET], ["key", "import", "--yes", key, secret]):
+                self.run(*arguments)
+        return self.run("bucket", "allow", "--read", "--write", BUCKET, "--key", self.credentials["AWS_ACCESS_KEY_ID"])
+
+
 class FakeGcs(S3Server):
     """Emulates Google Cloud Storage. It checks no credentials."""
 
