@@ -312,8 +312,14 @@ paths:
     post: {operationId: verifyBackup, summary: Makes a trial restore, x-role: admin, parameters: [*database], responses: *backup}
   /v1/backup/take-over:
     post: {operationId: takeOverBackup, summary: Continues the backup of another writer, x-role: admin, parameters: [*database], responses: *backup}
-  /v1/backup/named-points:
-    post: {operationId: readNamedPoints, summary: Reads the list of named points again, x-role: admin, responses: &changed {"200": {description: Done, content: {application/json: {schema: {type: object}}}}, default: *error}}
+  /v1/backup/add-point:
+    post: {operationId: addPoint, summary: Gives the present state a name, x-role: admin, parameters: [&point {name: name, in: query, required: true, schema: *string}], responses: *backup}
+  /v1/backup/remove-point:
+    post: {operationId: removePoint, summary: Removes a named point, x-role: admin, parameters: [*point], responses: *backup}
+  /v1/backup/shorten:
+    post: {operationId: shortenRetention, summary: Shortens the stored retention to the primary's settings, x-role: admin,
+           parameters: [{name: confirm, in: query, description: Without it the answer only says what would go, schema: *boolean}],
+           responses: &changed {"200": {description: Done, content: {application/json: {schema: {type: object}}}}, default: *error}}
   /v1/application/stop:
     post: {operationId: stopApplication, summary: Stops the application on this node and keeps it stopped, x-role: admin,
            parameters: [{name: restore, in: query, description: Marks the stop as that of a restore, schema: {type: boolean}}], responses: *changed}
@@ -512,6 +518,8 @@ components:
               kept: {type: array, items: {type: object, properties: {name: *string, time: *string}}}
               requests: *integer
               repairs: *integer
+              bytes_left: *integer
+              lost_points: *string
     Cluster:
       type: object
       description: Times are milliseconds since 1970, and 0 means never. A string is empty if its value is unknown.
@@ -563,7 +571,8 @@ components:
             type: object
             properties:
               {url: *string, lag_ms: *integer, uploaded_ms: *integer, verified_ms: *integer, is_failing: *boolean, restorable_from_ms: *integer,
-               named_points: {type: array, items: {type: object, properties: {name: *string, time_ms: *integer}}}}
+               named_points: &points {type: array, items: {type: object, properties: {name: *string, time_ms: *integer, is_lost: *boolean}}},
+               kept_points: *points, stored_bytes: *integer, bytes_left: *integer, time_left_ms: *integer}
         primary_changes:
           type: array
           description: Newest first.
