@@ -231,33 +231,47 @@ class QuorumFailover(FilesCase):
         problems = json.loads(self.old.get("/v1/cluster")[1])["problems"]
         return sorted(problem["message"].split(":")[0] for problem in problems if "lost+found" in problem["message"])
 
-    def test_unfinished_writes_leave_no_warning_but_a_copy_does(self):
+    def test_unfinished_writes_leave_no_warning(self):
         self.start_cluster()
-        names = {"wal.db": "wal", "delete.db": "delete", "copied.db": "delete"}
+        names = {"wal.db": "wal", "delete.db": "delete"}
         for name, mode in names.items():
             self.create([self.old, *self.others], mode, name)
-        source = self.database_file("source.db", rows=7)
-        clients = {name: self.connection_process(self.old.path(name)) for name in ("wal.db", "delete.db")}
+        clients = [self.connection_process(self.old.path(name)) for name in names]
         before = self.txids()
-        with contextlib.suppress(OSError), open(self.old.path("upload"), "wb", 0) as upload:
-            for node in self.others:
-                node.kill()
-            upload.write(b"never closed")
-            for client in clients.values():
-                client.send("DELETE FROM t")
-            copier = concurrent.futures.ThreadPoolExecutor(1)
-            self.addCleanup(copier.shutdown)
-            copier.submit(shutil.copyfile, source, self.old.path("copied.db"))  # its close waits for the quorum
-            wait_until(lambda: all(self.txids()[name] != before[name] for name in names), 30, "the old primary logs the changes")
-            self.old.kill()
-            for client in clients.values():
-                client.kill()
+        upload = open(self.old.path("upload"), "wb", 0)
+        for node in self.others:
+            node.kill()
+        upload.write(b"never closed")
+        for client in clients:
+            client.send("DELETE FROM t")
+        wait_until(lambda: all(self.txids()[name] != before[name] for name in names), 30, "the old primary logs the commits")
+        self.old.kill()
+        for client in clients:
+            client.kill()
+        with contextlib.suppress(OSError):
+            upload.close()
         self.fail_over()
-        self.assertEqual([count(self.old.path(name)) for name in names], [100] * 3)
+        self.assertEqual([count(self.old.path(name)) for name in names], [100] * 2)
         self.assertFalse(read(self.old.path("upload")))
-        self.assertEqual(self.warnings(), ["copied.db"])
+        self.assertEqual(self.warnings(), [])
         self.assertEqual(self.sluice("diverged", "list", "--url", self.old.url)[0].count("never acknowledged"), 2)
         self.assertIn("unacknowledged", self.old.list_data("lost+found"))
+
+    def test_unfinished_copy_leaves_a_warning(self):
+        # A copy and a commit that both lack their quorum hold each other back, so one test cannot have both.
+        self.start_cluster()
+        self.create([self.old, *self.others], "delete", "copied.db")
+        source = self.database_file("source.db", rows=7)
+        before = self.txids()
+        for node in self.others:
+            node.kill()
+        copier = concurrent.futures.ThreadPoolExecutor(1)
+        self.addCleanup(copier.shutdown)
+        copier.submit(shutil.copyfile, source, self.old.path("copied.db"))  # its close waits for the quorum
+        wait_until(lambda: self.txids() != before, 30, "the old primary logs the copy")
+        self.fail_over()
+        self.assertEqual(count(self.old.path("copied.db")), 100)
+        self.assertEqual(self.warnings(), ["copied.db"])
 
     def txids(self):
         return {entry["name"]: entry["txid"] for entry in self.old.status()["databases"]}
