@@ -76,6 +76,7 @@ Destination::Destination(storage::Store& local, std::unique_ptr<ObjectStore> rem
           },
           [this](const std::string& name, Checksum checksum) { return was_recovered(name, checksum); },
           [this](const std::string& name, Txid txid) { return await_files_of(name, txid); },
+          [this](FunctionRef<Result<void>()> write) { return write_large(write); },
           waiters_.get(),
           [this](const std::string& name) {
             return std::max(heartbeats_.stored_end(name), history_.highest_version(name));
@@ -805,7 +806,18 @@ Result<void> Destination::await_files(storage::Manifest::Cursor end, Patience pa
   for (auto known = ahead_of_files_.load();
        known < end && !ahead_of_files_.compare_exchange_weak(known, end);) {
   }
-  return history_.let_commits_go_ahead();
+  return history_.mark_unfinished_upload();
+}
+
+/// See UploadContext::write_large. With `sync: backup`, a restore must keep taking the latest uploads,
+/// because they have confirmed commits.
+Result<void> Destination::write_large(FunctionRef<Result<void>()> write) {
+  if (waiters_ != nullptr) return write();
+  ++large_writes_;
+  Result<void> done = history_.mark_unfinished_upload();
+  if (done.has_value()) done = write();
+  --large_writes_;
+  return done;
 }
 
 void Destination::files_uploaded() {

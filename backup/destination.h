@@ -164,6 +164,7 @@ class Destination {
   Duration tree_delay() const;
   Duration short_delay() const;
   Result<void> await_files_of(const std::string& name, Txid txid);
+  Result<void> write_large(FunctionRef<Result<void>()> write);
   enum class Patience { until_done, for_small_upload };
   Result<void> await_files(storage::Manifest::Cursor end, Patience patience, const Cancelled& cancelled)
       EXCLUDES(tree_outcome_mutex_);
@@ -214,15 +215,16 @@ class Destination {
   std::atomic<unsigned> verify_retries_{0};
 
   HistoryKeeper history_{*remote_, policy_, local_.clock(), *lineage_,
-                         [this] { return tree_.uploaded_end() < ahead_of_files_; }};
+                         [this] { return tree_.uploaded_end() < ahead_of_files_ || large_writes_ != 0; }};
   PointRecorder recorder_{local_, context_,
                           [this](std::int64_t time_ms, const Versions& all) { add_point(time_ms, all); }};
   std::atomic<std::uint64_t> captures_begun_{0};
   std::atomic<std::uint64_t> captures_ended_{0};
   std::atomic<MonotonicTime> next_cut_{};      ///< the earliest time for it
   std::atomic<MonotonicTime> next_history_{};  ///< the earliest time at which new points are stored
-  std::atomic<storage::Manifest::Cursor> ahead_of_files_{
-      1};  ///< uploaded commits may need the manifest up to here
+  /// Uploaded commits may need the manifest up to here.
+  std::atomic<storage::Manifest::Cursor> ahead_of_files_{1};
+  std::atomic<unsigned> large_writes_{0};  ///< that are running
   mutable Mutex offer_mutex_{"Destination.offer"};
   BackupStatus offer_ GUARDED_BY(offer_mutex_);  ///< the part that follows from the History
   /// By name, Needs::oldest and the number of earlier versions, when its maintenance was last scheduled for

@@ -112,9 +112,9 @@ Result<std::int64_t> Destination::store_point(const UploadRequest& request, cons
     if (request.pin && !history.points.empty()) history.points.back().is_pinned = true;
     return Result<void>();
   };
-  // A check also replaces a list that the store has lost.
-  TRY(request.pin || request.take_over || (request.check && has_own_uploads()) ? edit_history(pin)
-                                                                               : save_history());
+  const bool replaces_lost_list = request.check && has_own_uploads();
+  const bool writes_whole_list = request.pin || request.take_over || replaces_lost_list;
+  TRY(writes_whole_list ? edit_history(pin) : save_history());
   std::int64_t time_ms = 0;
   history_.inspect([&time_ms](const History& history) {
     time_ms = history.points.empty() ? 0 : history.points.back().time_ms;

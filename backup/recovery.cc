@@ -39,14 +39,13 @@ std::string deferred_list_path(const storage::Store& local) {
 
 // A recovery takes the latest commits all the same, because nothing could bring them back once it has gone
 // on.
-Result<void> warn_of_missing_files(ObjectStore& store) {
+Result<void> warn_of_unfinished_upload(ObjectStore& store) {
   const auto history = read_history(store);
   if (history.has_error()) return is_outage(history.error()) ? history.error() : Result<void>();
-  if (history->has_commits_ahead_of_files && !history->points.empty())
+  if (history->has_unfinished_upload && !history->points.empty())
     LOG_WARN(
-        "a large upload of files to {} had not finished, so the latest rows may refer to missing files; "
-        "`sluice undo {}` "
-        "returns to the last complete state",
+        "a large upload to {} had not finished, so the databases and the files may not be from one moment; "
+        "`sluice undo {}` returns to the last complete state",
         store.url(), format_utc(history->points.back().time_ms));
   return {};
 }
@@ -419,7 +418,7 @@ Result<void> Recovery::download_tree() {
   for (ObjectStore* const remote : stores_) {
     Tree& tree = trees.emplace_back(remote, Tree()).second;
     TRY(moment_.read_files(*remote, tree, inventories_.at(remote)));
-    if (moment_.is_latest()) TRY(warn_of_missing_files(*remote));
+    if (moment_.is_latest()) TRY(warn_of_unfinished_upload(*remote));
     states.emplace(storage::log_key(""), tree.identity());
   }
   std::ranges::stable_sort(trees, std::greater(), [](const auto& one) {

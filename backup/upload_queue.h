@@ -16,8 +16,8 @@
 namespace sluice::backup {
 
 /// Runs the uploaders of all databases for one store, with backoff after errors. An upload ends at the cuts
-/// of the PointRecorder, and goes beyond them only if somebody waits for it. Uploads the target of a rename
-/// before it continues the source (I17). Thread-safe.
+/// of the PointRecorder, and goes beyond them only if a client waits for the upload. Uploads the target of a
+/// rename before it continues the source (I17). Thread-safe.
 class UploadQueue {
  public:
   struct Hooks {

@@ -191,10 +191,11 @@ Needs History::needs(const std::string& name) const {
     if (version.state == Version::State::lost) needs.lost.insert(version.id);
     const std::uint64_t end = std::next(it) != track->second.end() ? std::next(it)->first : UINT64_MAX;
     for (auto point = std::ranges::lower_bound(points, it->first, {}, &RestorePoint::number);
-         point != points.end() && point->number < end && !needs.lasting.contains(version.id); ++point)
-      if (point + 1 == points.end() || point->is_pinned || !point->name.empty() ||
-          point->time_ms / interval_ms != point[1].time_ms / interval_ms)
-        needs.lasting.insert(version.id);
+         point != points.end() && point->number < end && !needs.lasting.contains(version.id); ++point) {
+      const bool ends_interval =
+          point + 1 == points.end() || point->time_ms / interval_ms != point[1].time_ms / interval_ms;
+      if (ends_interval || point->is_pinned || !point->name.empty()) needs.lasting.insert(version.id);
+    }
   }
   if (needs.retention_ms == 0) return needs;
   if (const RestorePoint* const thinned = point_of_age(*this, every_interval_ms))

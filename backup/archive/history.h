@@ -70,8 +70,9 @@ struct History {
   std::int64_t every_interval_ms = 0;
   /// An older version of Sluice, or Litestream, has written objects before the first point, and they remain.
   bool follows_older_backup = false;
-  /// The latest commits in the backup may refer to files that are still being uploaded (I18).
-  bool has_commits_ahead_of_files = false;
+  /// A large upload is running, so the latest uploads are not one state: commits may lack their files (I18),
+  /// or one database may be far behind the rest.
+  bool has_unfinished_upload = false;
   std::uint64_t verifications = 0;
   std::int64_t verification_began_ms = 0;   ///< of the last one, by the wall clock
   std::int64_t loss_found_at_ms = 0;        ///< the progress at which a point was last found to be lost

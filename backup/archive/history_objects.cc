@@ -33,7 +33,7 @@ std::string encode_history(const History& from, std::uint64_t first) {
   to.set_interval_ms(from.interval_ms);
   to.set_every_interval_ms(from.every_interval_ms);
   to.set_follows_older_backup(from.follows_older_backup);
-  to.set_has_commits_ahead_of_files(from.has_commits_ahead_of_files);
+  to.set_has_unfinished_upload(from.has_unfinished_upload);
   to.set_verifications(from.verifications);
   to.set_verification_began_ms(from.verification_began_ms);
   to.set_loss_found_at_ms(from.loss_found_at_ms);
@@ -87,7 +87,7 @@ bool decode_history(std::string_view bytes, History& to) {
   to.interval_ms = from.interval_ms();
   to.every_interval_ms = from.every_interval_ms();
   to.follows_older_backup = from.follows_older_backup();
-  to.has_commits_ahead_of_files = from.has_commits_ahead_of_files();
+  to.has_unfinished_upload = from.has_unfinished_upload();
   to.verifications = from.verifications();
   to.verification_began_ms = from.verification_began_ms();
   to.loss_found_at_ms = from.loss_found_at_ms();

@@ -63,6 +63,9 @@ void encode_point(const Point& point, Bytes& out) {
   encode_origin(point.origin, out);
   append_numbers(out, {point.is_pinned ? 1u : point.identity});
   const Bytes update = storage::encode_manifest_update(point.update);
+  // Growing by itself, the buffer of a large point would take three times its size for a moment.
+  constexpr std::size_t kContentBytes = sizeof(storage::Digest) + 7 * sizeof(std::uint64_t);
+  if (point.update.complete) out.reserve(out.size() + update.size() + point.contents.size() * kContentBytes);
   out.insert(out.end(), update.begin(), update.end());
   for (const auto& [path, entry] : point.update.entries) {
     if (entry.file.size == 0) continue;

@@ -300,18 +300,19 @@ void Tree::apply(const Point& point, std::int64_t time_ms) {
   }
 }
 
-Points Tree::to_complete_point() const {
+Points Tree::to_complete_point() && {
   Points complete;
-  Point& point = complete.points.emplace_back(Point{origin, {{}, true, entries}});
-  point.modifications = modifications;
-  for (const auto& [path, entry] : entries) {
-    if (entry.file.size == 0) continue;
-    const auto content = contents.find(entry.file.digest);
-    if (content == contents.end()) point.update.entries.erase(path);
-    if (content != contents.end()) point.contents[path].extents = content->second;
-  }
   for (const auto& [pack, bytes] : used_packs())
     if (const auto found = embedded.find(pack); found != embedded.end()) complete.packs.insert(*found);
+  holders.clear();
+  std::erase_if(entries, [this](const auto& one) {
+    return one.second.file.size != 0 && !contents.contains(one.second.file.digest);
+  });
+  Point& point = complete.points.emplace_back(Point{origin, {{}, true, std::move(entries)}});
+  point.modifications = std::move(modifications);
+  for (const auto& [path, entry] : point.update.entries)
+    if (entry.file.size != 0) point.contents[path].extents = contents.at(entry.file.digest);
+  contents.clear();
   return complete;
 }
 

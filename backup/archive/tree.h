@@ -37,8 +37,9 @@ struct Tree {
   Checksum identity() const { return Checksum(point_number(generation, points)); }
   /// Applies the changes of the next point, up to `time_ms`.
   void apply(const Point& point, std::int64_t time_ms = kLatestTree);
-  /// One complete point with this state. It leaves out the files whose content is not listed.
-  Points to_complete_point() const;
+  /// One complete point with this state. It leaves out the files whose content is not listed. It takes the
+  /// entries, because a copy can be large.
+  Points to_complete_point() &&;
   /// The number of bytes that the files use in each pack.
   std::map<PackId, std::uint64_t> used_packs() const;
 };

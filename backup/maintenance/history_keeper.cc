@@ -64,11 +64,11 @@ Result<void> HistoryKeeper::save(std::optional<FunctionRef<Result<void>(History&
   return written.has_error() && !is_current_ && written.error().code == Errc::exists ? write(edit) : written;
 }
 
-Result<void> HistoryKeeper::let_commits_go_ahead() {
+Result<void> HistoryKeeper::mark_unfinished_upload() {
   MutexLock writing(write_mutex_);
-  if (MutexLock lock(mutex_); is_current_ && history_.has_commits_ahead_of_files) return {};
+  if (MutexLock lock(mutex_); is_current_ && history_.has_unfinished_upload) return {};
   const auto mark = [](History& history) {
-    history.has_commits_ahead_of_files = true;
+    history.has_unfinished_upload = true;
     return Result<void>();
   };
   return write(mark);
@@ -101,14 +101,15 @@ Result<void> HistoryKeeper::write(std::optional<FunctionRef<Result<void>(History
   next.every_upload_ms = policy_.level0_retention_ms;
   next.interval_ms = policy_.compaction_intervals_ms[0];
   next.every_interval_ms = policy_.level1_retention_ms;
-  if (!lacks_files_()) next.has_commits_ahead_of_files = false;
+  if (!has_large_upload_()) next.has_unfinished_upload = false;
   if (edit) TRY((*edit)(next));
   next.thin_out();
 
   is_current_ = false;
   if (place_.sequence == 0) TRY(keep_older_versions_from_expiring_files(remote_));
-  const bool is_complete = edit || place_.first_recent == 0 || !complete_at_ms_ ||
-                           next.progress_ms - *complete_at_ms_ >= kProgressPerCompleteList;
+  const bool is_complete_list_due =
+      !complete_at_ms_ || next.progress_ms - *complete_at_ms_ >= kProgressPerCompleteList;
+  const bool is_complete = edit || place_.first_recent == 0 || is_complete_list_due;
   const Result<void> written = is_complete ? write_complete_history(remote_, next, place_)
                                            : write_recent_history(remote_, next, place_);
   if (written.has_error() && written.error().code == Errc::no_space) expire_without_saving(next);

@@ -14,14 +14,14 @@ namespace sluice::backup {
 /// be deleted is always what the stored list no longer needs. Thread-safe.
 class HistoryKeeper {
  public:
-  /// The references outlive it. `lacks_files` tells whether uploaded commits may still lack their files.
+  /// The references outlive it. `has_large_upload` tells whether History::has_unfinished_upload still holds.
   HistoryKeeper(ObjectStore& remote, const Policy& policy, Clock& clock, const storage::Lineage& lineage,
-                std::function<bool()> lacks_files)
+                std::function<bool()> has_large_upload)
       : remote_(remote),
         policy_(policy),
         clock_(clock),
         lineage_(lineage),
-        lacks_files_(std::move(lacks_files)) {}
+        has_large_upload_(std::move(has_large_upload)) {}
 
   /// Must succeed before the term's first upload. `has_older_objects`: the backup is not new. Blocks.
   Result<void> load(bool has_older_objects) EXCLUDES(write_mutex_, mutex_);
@@ -34,8 +34,8 @@ class HistoryKeeper {
   ///   Errc::no_space     the store is full; the retention applies all the same, also one that `edit` has set
   Result<void> save(std::optional<FunctionRef<Result<void>(History&)>> edit = std::nullopt)
       EXCLUDES(write_mutex_, mutex_);
-  /// Sets History::has_commits_ahead_of_files, until `lacks_files` returns false during a save(). Blocks.
-  Result<void> let_commits_go_ahead() EXCLUDES(write_mutex_, mutex_);
+  /// Sets History::has_unfinished_upload, until `has_large_upload` returns false during a save(). Blocks.
+  Result<void> mark_unfinished_upload() EXCLUDES(write_mutex_, mutex_);
 
   /// Calls `visit` with the list. It must not block.
   void inspect(FunctionRef<void(const History&)> visit) const EXCLUDES(mutex_);
@@ -58,7 +58,7 @@ class HistoryKeeper {
   const Policy& policy_;
   Clock& clock_;
   const storage::Lineage& lineage_;
-  const std::function<bool()> lacks_files_;
+  const std::function<bool()> has_large_upload_;
 
   Mutex write_mutex_{"HistoryKeeper.write"};  ///< held during requests
   HistoryPlace place_ GUARDED_BY(write_mutex_);

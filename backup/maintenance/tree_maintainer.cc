@@ -153,7 +153,7 @@ Result<std::uint64_t> TreeMaintainer::write_snapshot() {
   if (tree.points <= tree.first_read.last + 1) return tree.first_read.last;  // another node has written it
   TRY(repack(tree, tree.identity().value(), 0.5));
   const PointObject snapshot{tree.generation, tree.first_read.last + 1, tree.points - 1, Kind::snapshot};
-  const Result<void> written = write_points(remote_, snapshot, tree.to_complete_point());
+  const Result<void> written = write_points(remote_, snapshot, std::move(tree).to_complete_point());
   if (written.has_error() && written.error().code != Errc::exists) return written.error();
   return snapshot.last;
 }

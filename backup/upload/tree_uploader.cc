@@ -271,7 +271,7 @@ Result<void> TreeUploader::write_all(Points& changes, std::uint64_t generation) 
   Tree state = std::exchange(head_, {});
   state.embedded.merge(changes.packs);
   state.apply(std::exchange(point, {}));
-  return begin_generation(generation, state.origin, state);
+  return begin_generation(generation, state.origin, std::move(state));
 }
 
 // It reads the state again, because head_ does not know where the contents are.
@@ -281,12 +281,11 @@ Result<void> TreeUploader::repeat_in_next_generation(TreeOrigin origin) {
   TRY(read_tree(remote_, kLatestTree, state));
   if (state.damage || state.identity() != expected)
     return make_error(Errc::exists, "the list of files in " + remote_.url() + " has changed meanwhile");
-  return begin_generation(state.generation + 1, origin, state);
+  return begin_generation(state.generation + 1, origin, std::move(state));
 }
 
-Result<void> TreeUploader::begin_generation(std::uint64_t generation, const TreeOrigin& origin,
-                                            const Tree& state) {
-  Points complete = state.to_complete_point();
+Result<void> TreeUploader::begin_generation(std::uint64_t generation, TreeOrigin origin, Tree&& state) {
+  Points complete = std::move(state).to_complete_point();
   complete.points.front().origin = origin;
   TRY(write_points(remote_, {generation}, complete));
   head_ = {generation};

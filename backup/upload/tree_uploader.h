@@ -89,8 +89,7 @@ class TreeUploader {
   Result<void> read_unfinished(std::uint64_t first_use) REQUIRES(mutex_);
   void set_progress(std::optional<Progress> progress) EXCLUDES(progress_mutex_);
   Result<void> repeat_in_next_generation(TreeOrigin origin) REQUIRES(mutex_);
-  Result<void> begin_generation(std::uint64_t generation, const TreeOrigin& origin, const Tree& state)
-      REQUIRES(mutex_);
+  Result<void> begin_generation(std::uint64_t generation, TreeOrigin origin, Tree&& state) REQUIRES(mutex_);
   TreeOrigin origin_at(std::int64_t time_ms, std::uint64_t sequence) const REQUIRES(mutex_);
 
   const UploadContext& context_;

@@ -9,6 +9,7 @@
 #include "backup/upload/page_collector.h"
 #include "backup/upload/rename_index.h"
 #include "backup/upload/upload_waiters.h"
+#include "base/function_ref.h"
 
 namespace sluice::backup {
 
@@ -31,6 +32,8 @@ struct UploadContext {
   std::function<Result<void>(const std::string& database, Txid)> await_files = [](const auto&, auto) {
     return Result<void>();
   };
+  /// Runs the write of a large object, which the other uploads overtake.
+  std::function<Result<void>(FunctionRef<Result<void>()>)> write_large = [](auto write) { return write(); };
   UploadWaiters* waiters = nullptr;  ///< only with `sync: backup`
 
   /// The entry of a name in the store's Inventory, or 0.

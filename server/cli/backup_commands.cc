@@ -129,10 +129,12 @@ Result<std::string> describe_history(backup::ObjectStore& store) {
                         format_utc(history.points.back().time_ms));
     text += keep[within] == 0 ? "Retention: for ever\n"
                               : fmt::format(
-                                    "Retention: {:g} days, then --keep-daily {} --keep-weekly {} "
+                                    "Retention: {}, then --keep-daily {} --keep-weekly {} "
                                     "--keep-monthly {} --keep-yearly {}\n",
-                                    static_cast<double>(keep[within]) / backup::Policy::kDay, keep[daily],
-                                    keep[weekly], keep[monthly], keep[yearly]);
+                                    keep[within] % backup::Policy::kDay == 0
+                                        ? fmt::format("{} days", keep[within] / backup::Policy::kDay)
+                                        : fmt::format("{} s", keep[within] / 1000),
+                                    keep[daily], keep[weekly], keep[monthly], keep[yearly]);
   }
   return text + point_lines("KEPT POINT", kept) + point_lines("NAMED POINT", named);
 }

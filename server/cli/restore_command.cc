@@ -388,10 +388,10 @@ class RestoreRun {
   /// Tells the user if several databases and files do not come from the wanted moment. Instead of the latest
   /// uploads, it takes the last restore point if those lack files.
   void explain_moment() {
-    if (moment_->is_latest() && history_.has_commits_ahead_of_files && !history_.points.empty()) {
+    if (moment_->is_latest() && history_.has_unfinished_upload && !history_.points.empty()) {
       moment_ = backup::Moment(history_, history_.points.back());
       print_error(fmt::format(
-          "a large upload of files has not finished, so this restores {}, the last complete "
+          "a large upload has not finished, so this restores {}, the last complete "
           "state. The backup has newer commits; to get them, restore each database by its own name",
           format_utc(moment_->time_ms())));
     } else if (moment_->is_restore_point()) {

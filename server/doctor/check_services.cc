@@ -169,7 +169,7 @@ Finding check_protection(const backup::Location& location) {
             "cannot tell whether this machine could destroy it: " + way.error().message};
   return {Level::ok, "backup",
           way->empty() ? "this access key can neither delete former versions nor change the versioning"
-                       : "whoever takes over this machine could destroy it: " + *way +
+                       : "an attacker on this machine could destroy it: " + *way +
                              "; see the guide \"Survive a hacked server\""};
 }
 

@@ -8,7 +8,7 @@ import time
 from pathlib import Path
 from unittest import mock
 
-from backup_case import FAST, NO_COMPACTION, BackupCase, add_rows, dump, now
+from backup_case import FAST, NO_COMPACTION, BackupCase, add_rows, dump, execute, now
 from backup_s3_test import S3Case
 from cases import as_root, wait_until
 from object_stores import BUCKET, Garage, Rclone, program
@@ -130,6 +130,23 @@ class LargeUpload(HistoryCase, S3Case):
         node.start()
         self.sync(node)
         self.assertEqual(self.restored_all(), (newest, "one"))
+
+    def test_restore_does_not_mix_a_database_that_is_behind_with_newer_files(self):
+        proxy = self.proxy()
+        node = self.node("primary", extra=["--backup", self.url(), *FAST])
+        complete = self.save(node, "one")
+        self.sync(node)
+        proxy.ignore_next = rb"(POST|PUT) \S*/app.db/"  # so the database's upload hangs
+        execute(node.path("app.db"), "CREATE TABLE large AS SELECT randomblob(20000000)")
+        wait_until(lambda: proxy.turned_away, 60, node.log_tail)
+        Path(node.path("notes.txt")).write_text("two", encoding="ascii")
+
+        @as_root()
+        def latest_notes():
+            self.sluice("restore", "-o", output := self.output(), self.url("notes.txt"))
+            return Path(output).read_text(encoding="ascii")
+        wait_until(lambda: latest_notes() == "two", 60, node.log_tail, interval=0.2)
+        self.assertEqual(self.restored_all(), complete)
 
 
 class RealStores(HistoryCase, S3Case):
