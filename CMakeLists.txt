@@ -11,7 +11,7 @@ include(Sanitizers)
 include(Dependencies)
 include(Library)
 
-foreach(folder base net proto storage fuse replication cluster backup server)
+foreach(folder base net proto storage fuse replication cluster backup config api process server host volumes cli)
   add_subdirectory(${folder})
 endforeach()
 if(SLUICE_CSI)

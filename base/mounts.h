@@ -13,6 +13,8 @@
 namespace sluice {
 
 inline constexpr const char* kSluiceMountType = "fuse.sluice";
+/// The directory in which `sluice protect` keeps the data below the mount, if that is on a disk of its own.
+inline constexpr const char* kCoveredDataName = ".sluice";
 
 /// A line of /proc/self/mountinfo; see proc(5).
 struct MountEntry {
@@ -27,6 +29,9 @@ struct MountEntry {
 std::vector<MountEntry> list_mounts(const std::string& process = "self");
 /// Returns the topmost mount at the canonical `path`. Its type is empty if there is none.
 MountEntry mounted_at(const std::string& path);
+inline bool is_sluice_mount(const std::string& path) {
+  return mounted_at(path).type == kSluiceMountType;
+}
 
 /// Opens a FUSE connection's fusectl abort file. Any process may later write "1" to the descriptor to abort
 /// this connection; it never affects a later connection with the same number.

@@ -23,7 +23,7 @@ target_compile_options(sluice_less_optimized_headers PRIVATE ${SLUICE_OPTIMIZE_L
 function(sluice_library name)
   cmake_parse_arguments(ARG "OPTIMIZE_LESS" "" "SEPARATE" ${ARGN})
   file(GLOB_RECURSE sources CONFIGURE_DEPENDS RELATIVE "${CMAKE_CURRENT_SOURCE_DIR}" *.cc)
-  list(REMOVE_ITEM sources cli/main.cc)
+  list(REMOVE_ITEM sources main.cc)
   add_library(${name} STATIC ${sources})
   target_include_directories(${name} PUBLIC "${CMAKE_SOURCE_DIR}")
   set_target_properties(${name} PROPERTIES UNITY_BUILD_MODE GROUP)

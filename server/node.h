@@ -7,7 +7,7 @@
 
 #include "base/descriptor_store.h"
 #include "base/errors.h"
-#include "server/config/config.h"
+#include "config/config.h"
 #include "server/status/status.h"
 
 namespace sluice::server {

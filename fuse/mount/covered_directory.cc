@@ -7,6 +7,7 @@
 #include <unistd.h>
 
 #include "base/confined.h"
+#include "base/mounts.h"
 #include "fuse/mount/mount_point.h"
 
 namespace sluice::fuse {

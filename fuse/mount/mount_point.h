@@ -10,9 +10,6 @@
 
 namespace sluice::fuse {
 
-/// The directory in which `sluice protect` keeps the data below the mount, if that is on a disk of its own.
-inline constexpr const char* kCoveredDataName = ".sluice";
-
 /// Returns the canonical absolute path. Sends no request to a file system mounted there.
 Result<std::string> resolve_mount_point(const std::string& path);
 

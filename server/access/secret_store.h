@@ -3,7 +3,7 @@
 #include <memory>
 
 #include "base/scheduler.h"
-#include "server/access/secrets.h"
+#include "config/secrets.h"
 
 namespace sluice::server {
 

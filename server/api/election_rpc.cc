@@ -5,11 +5,11 @@
 #include <boost/json.hpp>
 #include <set>
 
+#include "api/api_client.h"
 #include "base/parallel.h"
 #include "net/bucket/signature.h"
 #include "net/url/url.h"
 #include "replication/receiver/puller.h"
-#include "server/client/api_client.h"
 #include "storage/tree/content/file_table.h"
 #include "storage/tree/manifest/manifest_file.h"
 

@@ -6,14 +6,14 @@
 #include <functional>
 #include <memory>
 
+#include "api/application_status.h"
 #include "base/mutex.h"
 #include "base/scheduler.h"
 #include "cluster/election/node_role.h"
+#include "config/config.h"
 #include "net/http_client.h"
 #include "net/proxy.h"
-#include "server/application/application_status.h"
 #include "server/application/runner_protocol.h"
-#include "server/config/config.h"
 
 namespace sluice::server {
 

@@ -15,9 +15,9 @@
 #include "base/log.h"
 #include "base/mounts.h"
 #include "base/subprocess.h"
+#include "process/services.h"
 #include "server/application/output_relay.h"
 #include "server/application/runner_protocol.h"
-#include "server/application/services.h"
 
 namespace sluice::server {
 namespace {

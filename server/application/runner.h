@@ -8,8 +8,8 @@
 #include <vector>
 
 #include "base/errors.h"
-#include "server/config/config.h"
-#include "server/process/app_runner.h"
+#include "config/config.h"
+#include "process/app_runner.h"
 
 namespace sluice::server {
 

@@ -3,9 +3,9 @@
 #include <boost/json.hpp>
 
 #include "base/utf8.h"
+#include "config/config.h"
 #include "net/json_text.h"
 #include "server/backup/node_backup.h"
-#include "server/config/config.h"
 
 namespace sluice::server {
 namespace {

@@ -9,12 +9,12 @@
 #include "backup/follower.h"
 #include "backup/recovery.h"
 #include "base/scheduler.h"
+#include "config/backup_config.h"
+#include "config/sync_policy.h"
 #include "replication/sender/quorum.h"
 #include "server/backup/backup_member.h"
 #include "server/backup/history_view.h"
 #include "server/backup/pending_databases.h"
-#include "server/config/backup_config.h"
-#include "server/config/sync_policy.h"
 
 namespace sluice::server {
 

@@ -4,17 +4,17 @@
 
 #include <cstdlib>
 
+#include "api/api_client.h"
 #include "backup/archive/archive.h"
 #include "backup/archive/tree.h"
 #include "backup/store/location.h"
+#include "config/environment_file.h"
+#include "config/secrets.h"
 #include "net/http_server.h"
 #include "net/proxy.h"
-#include "server/access/secrets.h"
-#include "server/application/services.h"
-#include "server/client/api_client.h"
-#include "server/config/environment_file.h"
+#include "process/services.h"
+#include "process/systemd.h"
 #include "server/doctor/checks.h"
-#include "server/process/systemd.h"
 
 namespace sluice::server {
 namespace {

@@ -5,7 +5,7 @@
 #include <string>
 #include <vector>
 
-#include "server/config/config.h"
+#include "config/config.h"
 
 namespace sluice::server {
 

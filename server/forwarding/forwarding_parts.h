@@ -5,8 +5,8 @@
 
 #include "base/descriptor_store.h"
 #include "base/watermark.h"
+#include "config/config.h"
 #include "replication/output_gate.h"
-#include "server/config/config.h"
 #include "storage/store.h"
 
 namespace sluice::server {

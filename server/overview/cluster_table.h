@@ -2,7 +2,7 @@
 
 #include <string>
 
-#include "server/overview/cluster_status.h"
+#include "api/cluster_status.h"
 
 namespace sluice::server {
 

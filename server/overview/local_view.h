@@ -1,6 +1,6 @@
 #pragma once
 
-#include "server/overview/cluster_status.h"
+#include "api/cluster_status.h"
 #include "server/overview/status_history.h"
 
 namespace sluice::server {

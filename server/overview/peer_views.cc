@@ -3,7 +3,7 @@
 #include <future>
 #include <set>
 
-#include "server/client/api_client.h"
+#include "api/api_client.h"
 
 namespace sluice::server {
 namespace {

@@ -3,8 +3,8 @@
 #include <string>
 #include <vector>
 
+#include "api/cluster_status.h"
 #include "net/credentials.h"
-#include "server/overview/cluster_status.h"
 #include "server/status/status.h"
 
 namespace sluice::server {

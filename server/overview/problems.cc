@@ -5,9 +5,9 @@
 #include <algorithm>
 
 #include "cluster/election/member_url.h"
-#include "server/config/access_config.h"
-#include "server/config/config.h"
-#include "server/config/sync_policy.h"
+#include "config/access_config.h"
+#include "config/config.h"
+#include "config/sync_policy.h"
 #include "storage/tree/content/file_table.h"
 
 namespace sluice::server {

@@ -2,7 +2,7 @@
 
 #include <vector>
 
-#include "server/overview/cluster_status.h"
+#include "api/cluster_status.h"
 #include "server/status/status.h"
 
 namespace sluice::server {

@@ -5,7 +5,7 @@
 #include <map>
 #include <vector>
 
-#include "server/overview/cluster_status.h"
+#include "api/cluster_status.h"
 #include "server/status/status.h"
 
 namespace sluice::server {

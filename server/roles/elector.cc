@@ -4,17 +4,17 @@
 #include <chrono>
 #include <thread>
 
+#include "api/api_client.h"
 #include "base/check.h"
 #include "base/log.h"
 #include "base/os.h"
 #include "cluster/election/member_url.h"
 #include "cluster/election/members.h"
 #include "cluster/election/membership_store.h"
+#include "config/access_config.h"
 #include "net/url/url.h"
 #include "server/api/election_rpc.h"
 #include "server/backup/node_backup.h"
-#include "server/client/api_client.h"
-#include "server/config/access_config.h"
 #include "server/roles/role_change.h"
 #include "storage/tree/ordinary_files.h"
 

@@ -8,12 +8,12 @@
 
 #include "base/descriptor_store.h"
 #include "base/thread_pool.h"
+#include "config/config.h"
 #include "fuse/orphans/orphan_fence.h"
 #include "replication/sender/publisher.h"
 #include "server/access/secret_store.h"
 #include "server/api/api.h"
 #include "server/application/node_application.h"
-#include "server/config/config.h"
 #include "server/forwarding/forwarding_parts.h"
 #include "server/roles/disk_monitor.h"
 #include "server/roles/store_observer.h"

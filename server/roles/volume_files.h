@@ -7,8 +7,8 @@
 
 #include "base/mutex.h"
 #include "cluster/election/election.h"
+#include "config/config.h"
 #include "server/access/secret_store.h"
-#include "server/config/config.h"
 #include "server/supervisor/shared_lease_state.h"
 #include "storage/store.h"
 

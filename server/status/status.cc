@@ -8,8 +8,8 @@
 #include "base/confined.h"
 #include "base/log.h"
 #include "base/utf8.h"
+#include "config/sync_policy.h"
 #include "net/url/url.h"
-#include "server/config/sync_policy.h"
 #include "storage/sqlite/database_format.h"
 
 namespace sluice::server {

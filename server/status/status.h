@@ -7,13 +7,13 @@
 #include <string>
 #include <vector>
 
+#include "api/application_status.h"
 #include "backup/status.h"
 #include "cluster/election/election.h"
 #include "fuse/orphans/file_holders.h"
 #include "net/proxy.h"
 #include "replication/receiver/subscriber.h"
 #include "replication/sender/publisher.h"
-#include "server/application/application_status.h"
 #include "server/maintenance/scrub.h"
 #include "server/status/forwarding_status.h"
 #include "storage/database.h"

@@ -9,7 +9,7 @@
 // 4. The new worker replays INIT and asks the kernel to resend the unanswered requests.
 #pragma once
 
-#include "server/config/config.h"
+#include "config/config.h"
 
 namespace sluice::server {
 

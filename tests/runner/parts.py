@@ -32,7 +32,7 @@ SHARED = ("deploy/setup", "cmake/Testing.cmake", "tests/CMakeLists.txt", "tests/
 NODE_TESTS = (CODE, *SHARED, "tests/unit/", "tests/integration/", "tests/golden/", "deploy/sluice.yml", "deploy/examples/fly/")
 PACKAGING = (*SHARED, "CMakeLists.txt", "cmake/Packaging.cmake", "deploy/docker/", "deploy/package/", "deploy/helm/", "tests/deploy/")
 # The code of `sluice protect` and of the volumes, which only the part `deploy` tests with the real systemd and container engines.
-HOST_CODE = tuple(f"server/{folder}/" for folder in ("application", "cli", "config", "doctor", "instance", "process", "volumes"))
+HOST_CODE = ("cli/", "config/", "host/", "process/", "server/application/", "server/doctor/", "volumes/")
 
 DISTRIBUTION_CHECK = "deploy/setup --full --no-build --no-packages"
 INSTALL_PACKAGES = "deploy/setup --full --no-build"

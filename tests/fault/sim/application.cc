@@ -4,7 +4,7 @@
 
 #include <thread>
 
-#include "server/client/api_client.h"
+#include "api/api_client.h"
 #include "server/forwarding/halt_api.h"
 #include "server/node.h"
 #include "tests/fault/sim/log.h"
@@ -173,12 +173,12 @@ void Application::write_halted() {
   if (is_primary()) return;
   Scheduler& scheduler = Scheduler::instance();
   connection_ = nullptr;
-  server::ApiClientOptions options;
+  ApiClientOptions options;
   options.url = fmt::format("http://10.0.0.{}:20202", number_ + 1);
   options.answer_timeout_ms = 60'000;
-  server::ApiClient client(std::move(options));
+  ApiClient client(std::move(options));
   const std::string target = fmt::format("/v1/halt?database={}", database_.name);
-  const auto reply = server::expect_ok(client.post(target));
+  const auto reply = expect_ok(client.post(target));
   const auto halt = reply.has_value() ? server::parse_halt(reply->body) : Result<server::Halt>(reply.error());
   if (halt.has_error()) return;
   connection_ = std::make_unique<powerloss::Connection>(path_, false);

@@ -5,7 +5,7 @@
 #include <filesystem>
 #include <thread>
 
-#include "server/client/api_client.h"
+#include "api/api_client.h"
 #include "storage/boot.h"
 #include "tests/fault/powerloss/app_mount.h"
 #include "tests/fault/powerloss/disk.h"
@@ -56,8 +56,8 @@ std::string Computer::url(std::size_t number) {
   return fmt::format("http://10.0.0.{}:20202", number + 1);
 }
 
-server::Config Computer::config() const {
-  server::Config config;
+Config Computer::config() const {
+  Config config;
   config.mountpoint = options_.files ? data_ + ".mount" : "/" + machine_->name;
   config.data_dir = data_;
   config.listen = url(number_).substr(7);
@@ -68,9 +68,9 @@ server::Config Computer::config() const {
   config.lease.ttl_ms = 3000;
   for (std::size_t i = 0; i < kNodes; ++i) config.lease.members.push_back(url(i));
   config.sync.mode.majority = options_.quorum;
-  if (options_.response) config.sync.wait = server::SyncWait::response;
-  config.replica_writes = number_ % 2 == 0 ? server::ReplicaWrites::wait : server::ReplicaWrites::reject;
-  if (options_.forward) config.replica_writes = server::ReplicaWrites::forward;
+  if (options_.response) config.sync.wait = SyncWait::response;
+  config.replica_writes = number_ % 2 == 0 ? ReplicaWrites::wait : ReplicaWrites::reject;
+  if (options_.forward) config.replica_writes = ReplicaWrites::forward;
   config.retention_ms = 2000;
   config.retention_interval_ms = 1000;
   config.log_segment_bytes = 64 * 1024;
@@ -175,10 +175,10 @@ void Computer::promote() {
 std::string Computer::ask(std::string_view method, const std::string& target) {
   std::string answer;
   Scheduler::instance().on_machine(*machine_, [&] {
-    server::ApiClientOptions options;
+    ApiClientOptions options;
     options.url = url(number_);
     options.answer_timeout_ms = 60'000;
-    const server::ApiClient client(std::move(options));
+    const ApiClient client(std::move(options));
     const auto reply = method == "GET" ? client.get(target) : client.post(target);
     answer = reply.has_value() ? reply->body : reply.error().to_string();
   });

@@ -86,7 +86,7 @@ class Computer {
   void run();
   void operation_done();
   void make_disk();
-  server::Config config() const;
+  Config config() const;
 
   const std::size_t number_;
   const Options& options_;

@@ -4,7 +4,7 @@
 #include <thread>
 
 #include "cluster/lease/document_leaser.h"
-#include "server/config/config.h"
+#include "config/config.h"
 #include "tests/fault/sim/broken_lease.h"
 #include "tests/fault/sim/network.h"
 
@@ -65,7 +65,7 @@ LeaseStore& LeaseStore::instance() {
 
 }  // namespace sluice::sim
 
-namespace sluice::server {
+namespace sluice {
 
 Result<std::unique_ptr<cluster::Leaser>> make_leaser(const Config& node, const SecretSource&) {
   using namespace std::chrono_literals;
@@ -78,4 +78,4 @@ Result<std::unique_ptr<cluster::Leaser>> make_leaser(const Config& node, const S
   return sim::LeaseStore::instance().broken ? sim::make_broken_leaser(std::move(leaser)) : std::move(leaser);
 }
 
-}  // namespace sluice::server
+}  // namespace sluice

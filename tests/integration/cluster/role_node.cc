@@ -39,17 +39,17 @@ Result<void> obey(server::NodeRoles& role, const std::string& line) {
 }
 
 int run(char** argv, int argc) {
-  server::Config config;
+  Config config;
   config.mountpoint = argv[1];
   config.data_dir = argv[2];
   config.listen = argv[3];
-  config.io = std::string(argv[4]) == "plain" ? server::IoChoice::plain : server::IoChoice::automatic;
+  config.io = std::string(argv[4]) == "plain" ? IoChoice::plain : IoChoice::automatic;
   const std::string writes = argv[5];
-  config.replica_writes = writes == "wait"      ? server::ReplicaWrites::wait
-                          : writes == "forward" ? server::ReplicaWrites::forward
-                                                : server::ReplicaWrites::reject;
+  config.replica_writes = writes == "wait"      ? ReplicaWrites::wait
+                          : writes == "forward" ? ReplicaWrites::forward
+                                                : ReplicaWrites::reject;
   if (argc > 6) config.primary_url = argv[6];
-  if (const char* owner = std::getenv("SLUICE_TEST_OWNER")) config.owner = server::parse_owner(owner);
+  if (const char* owner = std::getenv("SLUICE_TEST_OWNER")) config.owner = parse_owner(owner);
   config.hostname = argv[3];
   init_logging({});
   auto node = server::Node::start(config);

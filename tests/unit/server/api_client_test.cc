@@ -1,4 +1,4 @@
-#include "server/client/api_client.h"
+#include "api/api_client.h"
 
 #include <fcntl.h>
 #include <gmock/gmock.h>

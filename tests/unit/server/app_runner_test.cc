@@ -1,4 +1,4 @@
-#include "server/process/app_runner.h"
+#include "process/app_runner.h"
 
 #include <gtest/gtest.h>
 #include <sys/socket.h>

@@ -1,7 +1,7 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
-#include "server/config/config.h"
+#include "config/config.h"
 
 namespace sluice::server {
 namespace {

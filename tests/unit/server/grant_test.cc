@@ -1,4 +1,4 @@
-#include "server/access/grant.h"
+#include "config/grant.h"
 
 #include <gmock/gmock.h>
 

@@ -4,12 +4,12 @@
 #include <filesystem>
 #include <fstream>
 
-#include "server/application/services.h"
+#include "host/protected_directory.h"
+#include "process/services.h"
 #include "server/backup/backup_api.h"
-#include "server/instance/protected_directory.h"
 #include "tests/support/temp_dir.h"
 
-namespace sluice::server {
+namespace sluice::host {
 namespace {
 
 /// Puts a systemctl on the path whose `stop` is cancelled, as by a socket with a waiting client.
@@ -46,11 +46,11 @@ TEST(NewProtectedDirectory, IsRefusedIfItsDataDirectoryCannotBeListed) {
 }
 
 TEST(UploadOfAVolume, NeedsResultsWithoutAnError) {
-  EXPECT_TRUE(check_backup_results(R"({"results":[{"url":"s3://b","name":"a.db"}]})").has_value());
+  EXPECT_TRUE(server::check_backup_results(R"({"results":[{"url":"s3://b","name":"a.db"}]})").has_value());
   for (const char* answer :
        {"", "{}", "<html>", R"({"results":7})", R"({"results":[{"name":"a.db"},{"error":"denied"}]})"})
-    EXPECT_TRUE(check_backup_results(answer).has_error()) << answer;
+    EXPECT_TRUE(server::check_backup_results(answer).has_error()) << answer;
 }
 
 }  // namespace
-}  // namespace sluice::server
+}  // namespace sluice::host

@@ -1,0 +1,91 @@
+#include "api/cluster_status.h"
+
+#include <algorithm>
+#include <boost/describe.hpp>
+#include <boost/json.hpp>
+
+#include "base/utf8.h"
+
+namespace sluice::backup {
+BOOST_DESCRIBE_STRUCT(NamedPoint, (), (name, time_ms, is_lost))
+}
+
+namespace sluice {
+
+BOOST_DESCRIBE_ENUM(Severity, error, warning)
+BOOST_DESCRIBE_ENUM(NodeState, ready, not_ready, connected, unreachable, disconnected, unknown)
+BOOST_DESCRIBE_STRUCT(Problem, (), (severity, message, remedy, node_id, node))
+BOOST_DESCRIBE_STRUCT(ClusterNode, (),
+                      (id, name, url, state, is_primary, is_member, upstream_id, version, epoch, lag_ms,
+                       lag_history, is_follower, run_on, application, runs_application, free_bytes))
+BOOST_DESCRIBE_STRUCT(DatabaseSummary, (), (name, txid, bytes, journal_mode, changed_ms, condition))
+BOOST_DESCRIBE_STRUCT(BackupSummary, (),
+                      (url, lag_ms, uploaded_ms, verified_ms, is_failing, restorable_from_ms, named_points,
+                       kept_points, stored_bytes, bytes_left, time_left_ms))
+BOOST_DESCRIBE_STRUCT(PrimaryChange, (),
+                      (time_ms, from_epoch, from_id, from, to_epoch, to_id, to, lost_change_sets))
+BOOST_DESCRIBE_STRUCT(DivergedCount, (), (node_id, epoch, change_sets))
+BOOST_DESCRIBE_STRUCT(ClusterStatus, (),
+                      (time_ms, lag_interval_ms, problems, nodes, database_count, database_bytes, databases,
+                       backups, primary_changes, diverged, instance, file_count))
+
+namespace {
+
+namespace json = boost::json;
+namespace describe = boost::describe;
+
+// Boost.JSON's own conversion of described structs rejects missing and unknown fields.
+template <class T>
+void read_json(const json::value& from, T& to) {
+  if constexpr (describe::has_describe_members<T>::value) {
+    boost::mp11::mp_for_each<describe::describe_members<T, describe::mod_public>>([&](auto member) {
+      if (const json::value* field = from.as_object().if_contains(member.name))
+        read_json(*field, to.*member.pointer);
+    });
+  } else if constexpr (std::is_enum_v<T>) {
+    describe::enum_from_string(from.as_string().c_str(), to);
+  } else if constexpr (requires { to.emplace_back(); }) {
+    // No node lists so many, and three bytes of JSON can stand for a struct of hundreds.
+    if (from.as_array().size() > 4096) throw std::length_error("a list is too long");
+    for (const json::value& element : from.as_array()) read_json(element, to.emplace_back());
+  } else if constexpr (requires { to.has_value(); }) {
+    if (!from.is_null()) read_json(from, to.emplace());
+  } else {
+    to = json::value_to<T>(from);
+  }
+}
+
+void clean_strings(json::value& value) {
+  if (value.is_string()) value = clean_utf8(value.get_string());
+  if (value.is_array())
+    for (json::value& element : value.get_array()) clean_strings(element);
+  if (value.is_object())
+    for (auto& field : value.get_object()) clean_strings(field.value());
+}
+
+}  // namespace
+
+std::string to_string(NodeState state) {
+  std::string text = describe::enum_to_string(state, "");
+  std::ranges::replace(text, '_', ' ');
+  return text;
+}
+
+std::string cluster_json(const ClusterStatus& status) {
+  json::value value = json::value_from(status);
+  clean_strings(value);
+  return json::serialize(value) + "\n";
+}
+
+Result<ClusterStatus> parse_cluster_status(std::string_view text) {
+  ClusterStatus status;
+  try {
+    read_json(json::parse(text), status);
+  } catch (const std::exception& e) {
+    return make_error(Errc::protocol, std::string("cannot parse the cluster's status: ") + e.what());
+  }
+  if (status.nodes.empty()) return make_error(Errc::protocol, "the cluster's status lists no node");
+  return status;
+}
+
+}  // namespace sluice

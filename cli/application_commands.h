@@ -1,0 +1,32 @@
+// `sluice app`, and its parts for the commands that stop the application themselves. The functions block.
+#pragma once
+
+#include <vector>
+
+#include "cli/client_support.h"
+
+namespace sluice::cli {
+
+/// A node of the cluster that may run the application.
+struct ApplicationNode {
+  ApiClient client;
+  std::string name;
+  std::string state;  ///< see ClusterNode::application
+  bool is_primary = false;
+};
+using ApplicationNodes = std::vector<ApplicationNode>;
+
+/// The nodes that answer, with the primary last. Warns of the other members.
+Result<ApplicationNodes> find_application_nodes(const ApiClient& client);
+enum class StopReason { command, restore };
+/// Stops the application on each node, and keeps it stopped. Both reasons can apply at once.
+Result<void> stop_application(const ApplicationNodes& nodes, StopReason reason);
+/// Ends the reason `restore`, and starts the application unless an operator has stopped it too.
+Result<void> end_stop_for_restore(const ApplicationNodes& nodes);
+/// Ends both reasons. Then waits for the application on each node.
+Result<void> start_application(const ApplicationNodes& nodes);
+/// Waits until the application has run for a moment, or is not meant to run on this node. Errc::io, with its
+/// last output, if it is failing.
+Result<void> await_application(const ApiClient& client);
+
+}  // namespace sluice::cli

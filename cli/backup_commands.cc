@@ -1,0 +1,430 @@
+// `sluice backup` and `sluice point`.
+#include <CLI/CLI.hpp>
+#include <algorithm>
+#include <boost/json.hpp>
+#include <filesystem>
+#include <iostream>
+
+#include "backup/archive/named_points.h"
+#include "backup/archive/pack_reader.h"
+#include "backup/archive/tree.h"
+#include "backup/maintenance/verification.h"
+#include "backup/restore/checked_copy.h"
+#include "backup/store/keys.h"
+#include "base/parallel.h"
+#include "base/timestamp.h"
+#include "cli/backup_support.h"
+#include "cli/volume_mount.h"
+#include "config/config.h"
+#include "server/maintenance/database_files.h"
+#include "server/overview/cluster_table.h"
+#include "server/status/table.h"
+
+namespace sluice::cli {
+namespace {
+
+struct BackupArguments : NodeArguments {
+  std::string source;  ///< a backup URL, or a database of the node
+  std::string key_file;
+  std::string point;
+  bool rotate = false;
+  bool points = false;
+  bool as_json = false;
+  bool removes_expired = false;
+  bool is_confirmed = false;
+};
+
+/// Consecutive restore points with the same granularity.
+struct PointRange {
+  backup::Object first;
+  backup::Object last;
+  std::size_t points = 1;
+  backup::DatabasePoint from{};
+  backup::DatabasePoint to{};
+};
+
+std::vector<PointRange> point_ranges(const backup::Catalog& catalog, bool one_per_point) {
+  std::vector<PointRange> ranges;
+  // Compaction leaves lone uploads between the merged ones, so only the last ones get a range of their own.
+  Txid merged;
+  for (const backup::Object& point : catalog.points())
+    if (point.level != 0) merged = point.max;
+  for (const backup::Object& point : catalog.restorable_points()) {
+    if (point.level == backup::kKeptLevel && !one_per_point) continue;  // describe_history() lists them
+    // A snapshot that no other object ends with follows a gap.
+    const bool continues = !one_per_point && !ranges.empty() && point.level != backup::kSnapshotLevel &&
+                           (point.max > merged) == (ranges.back().last.max > merged);
+    if (!continues) ranges.push_back({point, point, 0});
+    ranges.back().last = point;
+    ++ranges.back().points;
+  }
+  return ranges;
+}
+
+Result<std::vector<PointRange>> read_ranges(const backup::Archive& archive, const backup::Catalog& catalog,
+                                            bool one_per_point) {
+  std::vector<PointRange> ranges = point_ranges(catalog, one_per_point);
+  TRY(for_each_in_parallel(ranges.size(), [&](std::size_t i) -> Result<void> {
+    PointRange& range = ranges[i];
+    TRY_ASSIGN(range.from, archive.read_point(range.first));
+    TRY_ASSIGN(range.to, range.points == 1 ? range.from : archive.read_point(range.last));
+    return {};
+  }));
+  return ranges;
+}
+
+std::string granularity(const PointRange& range) {
+  if (range.last.level == 0) return "every upload";
+  if (range.points == 1) return range.last.level == backup::kSnapshotLevel ? "snapshot" : "compacted";
+  const double seconds = static_cast<double>(range.to.timestamp_ms - range.from.timestamp_ms) / 1000;
+  return fmt::format("compacted, {:.0f} s on average", seconds / static_cast<double>(range.points - 1));
+}
+
+boost::json::object range_json(const std::string& name, const PointRange& range) {
+  return {{"name", clean_utf8(name)},
+          {"from", format_utc(range.from.timestamp_ms)},
+          {"to", format_utc(range.to.timestamp_ms)},
+          {"first_txid", to_hex(range.from.txid.value())},
+          {"last_txid", to_hex(range.to.txid.value())},
+          {"points", range.points},
+          {"granularity", granularity(range)},
+          {"bytes", range.to.size_bytes()},
+          {"deleted", range.to.is_deletion()}};
+}
+
+/// Errc::corrupt in `damage` if the latest state cannot be restored.
+Result<std::vector<PointRange>> list_archive(const backup::Archive& archive, bool one_per_point,
+                                             Result<void>& damage) {
+  constexpr int kListings = 5;  // retention may remove a listed object
+  for (int attempt = 1;; ++attempt) {
+    TRY_ASSIGN(const backup::Catalog catalog, archive.list());
+    auto ranges = read_ranges(archive, catalog, one_per_point);
+    if (ranges.has_error() && ranges.error().code == Errc::not_found && attempt < kListings) continue;
+    const Txid head = std::max(catalog.head(), archive.recorded_head().value_or(Txid(0)));
+    if ((!catalog.empty() || archive.recorded_head()) && catalog.plan(head).empty()) {
+      if (const auto plan = backup::RestorePlanner(archive, backup::Latest{}).plan(); plan.has_error())
+        damage = plan.error();
+    }
+    return ranges;
+  }
+}
+
+/// The retention, the size of the backup, and its kept and named points.
+Result<std::string> describe_history(backup::ObjectStore& store) {
+  using enum backup::Keep;
+  TRY_ASSIGN(const backup::History history, backup::read_history(store));
+  TRY_ASSIGN(auto named, backup::list_named_points(store));
+  TRY_ASSIGN(const auto objects, store.list("", ""));
+  double bytes = 0;
+  for (const backup::ObjectInfo& object : objects) bytes += static_cast<double>(object.size);
+  std::string text =
+      fmt::format("In the store: {} in {} objects\n", server::human_bytes(bytes), objects.size());
+  std::vector<backup::NamedPoint> kept;
+  for (const backup::RestorePoint& point : history.points)
+    if (!point.name.empty() || point.number < history.oldest_continuous().number)
+      (point.name.empty() ? kept : named).push_back({point.name, point.time_ms, history.is_lost(point)});
+  if (!history.points.empty()) {
+    const backup::Retention& keep = history.retention;
+    text += fmt::format("Restore points of everything: {}, continuous from {} to {}\n", history.points.size(),
+                        format_utc(history.oldest_continuous().time_ms),
+                        format_utc(history.points.back().time_ms));
+    text += keep[within] == 0 ? "Retention: for ever\n"
+                              : fmt::format(
+                                    "Retention: {}, then --keep-daily {} --keep-weekly {} "
+                                    "--keep-monthly {} --keep-yearly {}\n",
+                                    keep[within] % backup::Policy::kDay == 0
+                                        ? fmt::format("{} days", keep[within] / backup::Policy::kDay)
+                                        : fmt::format("{} s", keep[within] / 1000),
+                                    keep[daily], keep[weekly], keep[monthly], keep[yearly]);
+  }
+  return text + server::point_lines("KEPT POINT", kept) + server::point_lines("NAMED POINT", named);
+}
+
+/// The ordinary files, the last verification and the restore points of a whole backup. Empty for a part of
+/// one.
+Result<std::string> describe_files(const InterruptibleStore::Root& root) {
+  if (!root.has_own_objects || !root.path.empty()) return std::string();
+  backup::Tree tree;
+  TRY(backup::read_tree(*root.store, backup::kLatestTree, tree, root.inventory));
+  TRY_ASSIGN(const auto listed, backup::list_all_points(*root.store));
+  TRY_ASSIGN(const std::int64_t oldest_ms, backup::read_oldest_time(*root.store, listed));
+  TRY_ASSIGN(const std::string history, describe_history(*root.store));
+  std::size_t files = 0;
+  double bytes = 0;
+  for (const auto& [path, entry] : tree.entries) {
+    files += entry.is_file() ? 1u : 0u;
+    bytes += static_cast<double>(entry.file.size);
+  }
+  const Bytes verified = value_or(root.store->get(backup::kInternalDirectory + "verified"), {},
+                                  "the listing then omits the verification");
+  std::string text = fmt::format("\nFiles: {} of {}", files, server::human_bytes(bytes));
+  if (oldest_ms != 0)
+    text +=
+        fmt::format(", with changes from {} to {}", format_utc(oldest_ms), format_utc(tree.origin.time_ms));
+  if (tree.damage) text += "; DAMAGED: " + printable(tree.damage->message);
+  return text +
+         fmt::format("\nLast verified: {}\n",
+                     parse_timestamp_ms(as_text(verified)) ? as_text(verified) : "not yet") +
+         history;
+}
+
+Result<bool> list_backup(BackupArguments a) {
+  TRY_ASSIGN(const BackupSource source, find_backup_source(a, a.source, a.key_file));
+  TRY_ASSIGN(const auto store, InterruptibleStore::open(source));
+  TRY_ASSIGN(const auto root, store->find_root());
+  const backup::Inventory inventory = databases_below(root);
+  TRY_ASSIGN(const std::string files, a.as_json ? std::string() : describe_files(root));
+  const auto names = archives_in(**store, inventory);
+  if (files.empty() || (names.has_error() && names.error().code != Errc::not_found)) TRY(names);
+  server::Table table({"DATABASE", "FROM", "TO", "POINTS", "LAST TXID", "SIZE", "GRANULARITY"});
+  boost::json::array all;
+  bool intact = true;
+  for (const std::string& name : value_or(names, {}, "only a missing directory gets here")) {
+    const backup::Archive archive(**store, name, inventory);
+    const std::string shown = name.empty() ? archive.url().substr(archive.url().rfind('/') + 1) : name;
+    Result<void> damage;
+    const auto ranges = list_archive(archive, a.points, damage);
+    if (ranges.has_error() && !backup::is_object_damage(ranges.error())) return ranges.error();
+    if (ranges.has_error()) damage = ranges.error();
+    if (damage.has_error()) print_error(damage.error().message);
+    intact = intact && damage.has_value();
+    for (const PointRange& range : ranges.has_value() ? *ranges : std::vector<PointRange>()) {
+      all.push_back(range_json(shown, range));
+      table.row({printable(shown), format_utc(range.from.timestamp_ms), format_utc(range.to.timestamp_ms),
+                 std::to_string(range.points), to_hex(range.to.txid.value()),
+                 server::human_bytes(static_cast<double>(range.to.size_bytes())),
+                 granularity(range) + (range.to.is_deletion() ? "; then deleted" : "")});
+    }
+  }
+  std::fputs((a.as_json ? boost::json::serialize(all) + "\n" : table.render() + files).c_str(), stdout);
+  return intact;
+}
+
+/// Restores the latest state without keeping it, and prints the outcomes. False if one has failed.
+Result<bool> verify_latest(const InterruptibleStore& store) {
+  TRY_ASSIGN(const auto root, store.find_root());
+  backup::Tree tree;
+  if (root.path.empty()) TRY(backup::read_tree(*store, backup::kLatestTree, tree, root.inventory));
+  TRY_ASSIGN(const auto damaged,
+             backup::find_damaged_files(
+                 *store, tree, [](const backup::PackId&) { return true; }, [] { return false; }));
+  const bool has_files = tree.damage || std::ranges::any_of(tree.entries, [](const auto& entry) {
+                           return entry.second.is_file();
+                         });
+  const std::string files = (*store).url() + " (files)";
+  if (tree.damage) print_line(files + ": FAILED: " + tree.damage->message);
+  for (const auto& [digest, error] : damaged) print_line(files + ": FAILED: " + error.message);
+  bool intact = !tree.damage && damaged.empty();
+  if (has_files && intact) print_line(files + ": restores to " + format_utc(tree.origin.time_ms));
+  const backup::Inventory inventory = databases_below(root);
+  const auto names = archives_in(*store, inventory);
+  if (names.has_error() && names.error().code == Errc::not_found && has_files) return intact;
+  TRY(names);
+  TRY_ASSIGN(const std::string tmp_dir, canonical_path(std::filesystem::temp_directory_path()));
+  const backup::FileCheck check{tmp_dir, server::quick_check_in_child};
+  bool is_from_sluice = false;
+  for (const std::string& name : *names) {
+    const backup::Archive archive(*store, name, inventory);
+    backup::CheckedCopy copy(check);
+    const auto replayed = replay_with_progress(archive, {}, copy);
+    if (replayed.has_error() && replayed.error().code == Errc::not_found)
+      continue;  // deleted, and just expired
+    is_from_sluice = is_from_sluice || (replayed.has_value() && replayed->point.origin && !name.empty());
+    const auto skipped =
+        replayed.has_value() ? copy.check(replayed->point, [] { return false; }) : replayed.error();
+    if (skipped.has_error() && backup::is_outage(skipped.error())) return skipped.error();
+    intact = intact && skipped.has_value() && replayed->damage.empty();
+    print_line(skipped.has_error()
+                   ? fmt::format("{}: FAILED: {}", archive.url(), skipped.error().message)
+                   : fmt::format("{}: {} {}, checksum {}{}{}", archive.url(),
+                                 replayed->point.is_deletion() ? "deleted at" : "restores to",
+                                 format_utc(replayed->point.timestamp_ms), to_hex(replayed->checksum.value()),
+                                 skipped->empty() ? "" : "; ", *skipped));
+  }
+  if (is_from_sluice) warn_of_incomplete_copy(root);
+  return intact;
+}
+
+/// The same for the earlier restore points. The primary has already reported those without a name that it has
+/// found to be lost.
+Result<bool> verify_points(backup::ObjectStore& store) {
+  TRY_ASSIGN(backup::History history, backup::read_history(store));
+  TRY_ASSIGN(
+      const auto findings,
+      backup::check_history(store, [&store] { return backup::read_history(store); }, std::nullopt, {}));
+  bool intact = backup::mark_lost_points(history, findings, std::nullopt).empty() && history.damage.empty();
+  if (!history.damage.empty()) print_line(store.url() + ": FAILED: " + history.damage);
+  std::vector<backup::RestorePoint> lost = history.points;
+  std::erase_if(lost, [&history](const backup::RestorePoint& point) { return !history.is_lost(point); });
+  intact = intact && std::ranges::all_of(lost, &std::string::empty, &backup::RestorePoint::name);
+  if (!lost.empty())
+    print_line(fmt::format("{}: {}{}: {}", store.url(), intact ? "" : "FAILED: ",
+                           backup::describe_lost_points(lost), findings.lost.begin()->second.second.message));
+  else if (intact && !history.points.empty())
+    print_line(fmt::format("{}: all {} restore point(s) are intact", store.url(), history.points.size()));
+  TRY_ASSIGN(const auto copies, backup::list_named_points(store));
+  for (const backup::NamedPoint& copy : copies) {
+    const Result<void> checked = backup::check_copied_point(store, copy, {});
+    if (checked.has_error())
+      print_line(fmt::format("the named point {}: FAILED: {}", copy.name, checked.error().message));
+    intact = intact && checked.has_value();
+  }
+  return intact;
+}
+
+Result<bool> verify_store(BackupArguments a) {
+  TRY_ASSIGN(const BackupSource source, find_backup_source(a, a.source, a.key_file));
+  TRY_ASSIGN(const auto store, InterruptibleStore::open(source));
+  TRY_ASSIGN(const bool has_latest, verify_latest(*store));
+  TRY_ASSIGN(const auto root, store->find_root());
+  TRY_ASSIGN(const bool has_points,
+             root.has_own_objects&& root.path.empty() ? verify_points(*root.store) : Result<bool>(true));
+  return has_latest && has_points;
+}
+
+Result<void> add_point(BackupArguments a) {
+  TRY_ASSIGN(const auto volume, mount_idle_volume(a, RunningContainers::allowed));
+  TRY_ASSIGN(const ApiClient primary, primary_client(a));
+  TRY_ASSIGN(const auto outcomes, post_backup_action(primary, "add-point", "", false, a.point));
+  TRY(check_outcomes(outcomes));
+  print_line(fmt::format("added the point {0}; `{1}{0}` returns to it", a.point, undo_command(a)));
+  return {};
+}
+
+Result<void> shorten_retention(const ApiClient& primary, bool is_confirmed) {
+  TRY_ASSIGN(const net::HttpResponse reply, expect_ok(primary.post("/v1/backup/shorten")));
+  const boost::json::array results = boost::json::parse(reply.body).at("results").as_array();
+  if (results.empty())
+    return make_error(Errc::not_found, "no setting of the primary is shorter than the backup's retention");
+  for (const boost::json::value& result : results) {
+    const auto field = [&result](std::string_view key) { return std::string(result.at(key).as_string()); };
+    const auto points = result.at("points").to_number<std::uint64_t>();
+    print_line(points == 0 ? field("url") + ": no restore point goes now, but they will go sooner"
+                           : fmt::format("{}: {} restore point(s) from {} to {} will go for good",
+                                         field("url"), points, field("from"), field("to")));
+  }
+  if (!is_confirmed && ::isatty(STDIN_FILENO) != 0) {
+    print_line("Type yes to continue.");
+    std::string answer;
+    is_confirmed = std::getline(std::cin, answer) && answer == "yes";
+  }
+  if (!is_confirmed)
+    return make_error(Errc::cancelled, "nothing was changed; add --yes to shorten the retention");
+  TRY(expect_ok(primary.post("/v1/backup/shorten?confirm=1")));
+  print_line("the backup now has the retention of the primary's settings");
+  return {};
+}
+
+Result<void> remove_point(BackupArguments a) {
+  if (a.point.empty() && !a.removes_expired)
+    return make_error(Errc::invalid_argument, "name a point, or add --expired");
+  TRY_ASSIGN(const auto volume, mount_idle_volume(a, RunningContainers::allowed));
+  TRY_ASSIGN(const ApiClient primary, primary_client(a));
+  if (a.removes_expired) return shorten_retention(primary, a.is_confirmed);
+  TRY(post_backup_action(primary, "remove-point", "", false, a.point));
+  print_line("removed the point " + a.point);
+  return {};
+}
+
+Result<bool> generate_backup_key(const BackupArguments& a) {
+  TRY_ASSIGN(const std::uint64_t id,
+             backup::generate_key(a.key_file, a.rotate ? backup::KeyFile::extend : backup::KeyFile::create));
+  print_line(fmt::format("wrote the key {} to {}", to_hex(id), a.key_file));
+  print_line(
+      "Keep a copy of the file apart from the nodes and the store: no backup can be restored without it.");
+  if (a.rotate)
+    print_line("Put the file on every node, and then restart them or run `sluice upgrade` on each.");
+  return true;
+}
+
+Result<bool> run_on_primary(const BackupArguments& a, const std::string& action, const char* success) {
+  TRY_ASSIGN(const ApiClient client, primary_client(a));
+  TRY_ASSIGN(const auto outcomes, post_backup_action(client, action, a.source));
+  // A node with a mistyped URL starts empty, and its empty backup must not pass for the intended one.
+  if (outcomes.empty() && action == "verify")
+    return make_error(
+        Errc::not_found,
+        "there is nothing to verify, because the node and its backup have no database and no file; "
+        "if you expected data, check the node's --backup URL");
+  if (outcomes.empty()) print_line("there is no database and no file to back up");
+  for (const BackupOutcome& outcome : outcomes) {
+    if (outcome.is_excluded) {
+      print_line(outcome.name + ": not backed up, because --backup-exclude matches it");
+      continue;
+    }
+    const std::string result =
+        !outcome.error.empty()
+            ? "FAILED: " + outcome.error
+            : fmt::format("{} {}", outcome.is_deleted ? "deleted at" : success, outcome.timestamp);
+    print_line(
+        fmt::format("{}{}: {}", outcome.url, outcome.name.empty() ? " (files)" : "/" + outcome.name, result));
+  }
+  return std::ranges::all_of(outcomes, [](const BackupOutcome& outcome) { return outcome.error.empty(); });
+}
+
+std::shared_ptr<BackupArguments> add_node_command(CLI::App* command, const char* name, const char* help) {
+  auto arguments = with_node_options<BackupArguments>(command);
+  command->add_option(name, arguments->source, help);
+  return arguments;
+}
+
+}  // namespace
+
+void add_backup_commands(CLI::App& app, Command& selected) {
+  auto* group = app.add_subcommand("backup", "Inspect and verify backups");
+  group->require_subcommand(1);
+
+  auto* list = group->add_subcommand("list", "Show the databases, files and times that can be restored");
+  const auto arguments = add_node_command(
+      list, "SOURCE", "URL or URL/NAME, which needs no node; by default, this node's backup");
+  list->add_flag("--points", arguments->points, "show every restore point");
+  list->add_flag("--json", arguments->as_json, "print JSON");
+  add_key_option(list, arguments->key_file);
+  on_selected(list, arguments, selected, list_backup);
+
+  auto* verify = group->add_subcommand("verify", "Test a restore: compare its checksums and run quick_check");
+  const auto verified =
+      add_node_command(verify, "SOURCE",
+                       "URL or URL/NAME, which needs no node; or NAME or nothing, for the primary to "
+                       "verify and repair its backup");
+  add_key_option(verify, verified->key_file);
+  on_selected(verify, verified, selected, [](const BackupArguments& a) {
+    return a.source.find("://") != std::string::npos ? verify_store(a)
+                                                     : run_on_primary(a, "verify", "restores to");
+  });
+
+  auto* sync = group->add_subcommand("sync", "Wait until the backup has every commit so far");
+  on_selected(sync, add_node_command(sync, "NAME", "database (default: all)"), selected,
+              [](const BackupArguments& a) { return run_on_primary(a, "sync", "backed up to"); });
+
+  auto* take_over = group->add_subcommand(
+      "take-over", "Continue a backup that another node or cluster wrote, with this node's content");
+  on_selected(take_over, add_node_command(take_over, "NAME", "database (default: all)"), selected,
+              [](const BackupArguments& a) { return run_on_primary(a, "take-over", "backed up to"); });
+
+  auto* keygen = group->add_subcommand("keygen", "Create a key for --backup-key-file; needs no node");
+  const auto key = std::make_shared<BackupArguments>();
+  keygen->add_option("FILE", key->key_file, "the key file")->required();
+  keygen->add_flag("--rotate", key->rotate,
+                   "add the key to an existing file, which keeps its keys for older objects");
+  on_selected(keygen, key, selected, generate_backup_key);
+
+  auto* points = app.add_subcommand("point", "Keep the present state under a name, as before an upgrade");
+  points->require_subcommand(1);
+  const char* const name_help = "letters, digits, '-', '_' and '.'";
+  auto* add = points->add_subcommand("add", "Give the present state a name, under which it never expires");
+  const auto added = with_node_options<BackupArguments>(add);
+  add->add_option("NAME", added->point, name_help)->required();
+  on_selected(add, added, selected, add_point);
+  auto* remove = points->add_subcommand("remove", "Delete a named point, or confirm a shorter retention");
+  const auto removed = with_node_options<BackupArguments>(remove);
+  auto* name = remove->add_option("NAME", removed->point, name_help);
+  auto* expired = remove
+                      ->add_flag("--expired", removed->removes_expired,
+                                 "shorten the backup's retention to the primary's settings")
+                      ->excludes(name);
+  remove->add_flag("--yes", removed->is_confirmed, "do not ask")->needs(expired);
+  on_selected(remove, removed, selected, remove_point);
+}
+
+}  // namespace sluice::cli

@@ -1,0 +1,68 @@
+// Shared code of the subcommands that talk to a running node.
+#pragma once
+
+#include <boost/json/object.hpp>
+#include <exception>
+#include <functional>
+#include <memory>
+#include <string>
+#include <type_traits>
+
+#include "api/api_client.h"
+#include "api/cluster_status.h"
+#include "cli/commands.h"
+#include "config/secrets.h"
+#include "host/files.h"
+
+namespace sluice::cli {
+
+struct NodeArguments {
+  std::string url;       ///< empty: the node on this machine
+  std::string instance;  ///< chooses among several on this machine, by a name or a path
+  SecretFiles secrets;
+};
+
+/// Adds --instance, --url, --token-file and the TLS options.
+void add_node_options(CLI::App* command, NodeArguments& arguments);
+
+/// Adds the positional form of --instance.
+void add_instance_argument(CLI::App* command, NodeArguments& arguments);
+
+/// Returns new arguments for `command`, with those options.
+template <class Arguments>
+std::shared_ptr<Arguments> with_node_options(CLI::App* command) {
+  auto arguments = std::make_shared<Arguments>();
+  add_node_options(command, *arguments);
+  return arguments;
+}
+/// Takes a missing URL and missing credentials from the node on this machine (host/local_node.h).
+Result<ApiClient> make_client(NodeArguments arguments);
+
+/// Requests /v1/status.
+Result<boost::json::object> get_status(const ApiClient& client);
+
+/// Requests /v1/cluster.
+Result<ClusterStatus> get_cluster_status(const ApiClient& client);
+
+int report_failure(const Error& error);
+
+/// Sets `selected` to call `run(*arguments)` if the command line selects `command`. `run` returns
+/// Result<void>, Result<bool> (success) or Result<int> (an exit code).
+template <class Arguments, class F>
+void on_selected(CLI::App* command, std::shared_ptr<Arguments> arguments, Command& selected, F run) {
+  when_selected(command, selected, [arguments, run]() -> int {
+    try {
+      const auto result = run(*arguments);
+      if (result.has_error()) return report_failure(result.error());
+      if constexpr (std::is_same_v<decltype(result), const Result<bool>>)
+        return *result ? kExitOk : kExitFailure;
+      if constexpr (std::is_same_v<decltype(result), const Result<int>>) return *result;
+      return kExitOk;
+    } catch (const std::exception& e) {  // unexpected JSON
+      return report_failure(
+          make_error(Errc::protocol, std::string("cannot parse the node's response: ") + e.what()));
+    }
+  });
+}
+
+}  // namespace sluice::cli

@@ -1,0 +1,30 @@
+#pragma once
+
+#include <string>
+
+#include "base/clock.h"
+#include "server/api/progress_board.h"
+
+namespace sluice::cli {
+
+/// Draws a line of progress on standard error, if that is a terminal. Thread-safe.
+class ProgressBar {
+ public:
+  explicit ProgressBar(std::string label);
+  /// Erases the line.
+  ~ProgressBar();
+
+  bool is_visible() const { return is_visible_; }
+  /// Redraws at most ten times a second. A step without a total shows the elapsed time instead of a bar.
+  void show(const server::Progress& progress) EXCLUDES(mutex_);
+
+ private:
+  const std::string label_;
+  const bool is_visible_;
+  const MonotonicTime started_ = monotonic_now();
+  Mutex mutex_{"ProgressBar"};
+  std::string step_ GUARDED_BY(mutex_);
+  MonotonicTime next_draw_ GUARDED_BY(mutex_){};
+};
+
+}  // namespace sluice::cli

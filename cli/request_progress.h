@@ -1,0 +1,31 @@
+#pragma once
+
+#include "api/api_client.h"
+#include "base/scheduler.h"
+#include "cli/progress_bar.h"
+
+namespace sluice::cli {
+
+/// Shows the progress of one import, export or verification on a ProgressBar. It polls the node for the steps
+/// that run there. Use it from one thread.
+class RequestProgress {
+ public:
+  /// `client` must outlive this object.
+  RequestProgress(const ApiClient& client, std::string label);
+
+  /// The query parameter that makes the node publish the request's progress.
+  std::string parameter() const { return "progress=" + id_; }
+  /// A callback that shows the transfer of the request's or the response's body.
+  ApiClient::TransferProgress transfer(std::string step);
+  void show(const server::Progress& progress) { bar_.show(progress); }
+
+ private:
+  void poll();
+
+  const ApiClient& client_;
+  const std::string id_;
+  ProgressBar bar_;
+  Scheduler poller_{"progress", 1, [this](const std::string&) { poll(); }};
+};
+
+}  // namespace sluice::cli

@@ -1,0 +1,25 @@
+// The settings of the HTTP proxy. The keys include those of LiteFS.
+#pragma once
+
+#include <optional>
+#include <vector>
+
+#include "net/proxy.h"
+
+namespace sluice {
+
+struct Config;
+struct ConfigError;
+struct ConfigKey;
+
+struct ProxyConfig {
+  net::ProxyOptions options;       ///< the ports are 0 until they are set
+  std::optional<bool> fly_replay;  ///< unset: only on Fly
+
+  bool enabled() const { return options.target.port != 0; }
+};
+
+const std::vector<ConfigKey>& proxy_keys();
+void finish_proxy(Config& config, std::vector<ConfigError>& errors);
+
+}  // namespace sluice

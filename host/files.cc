@@ -1,0 +1,49 @@
+#include "host/files.h"
+
+#include <fcntl.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "base/os.h"
+
+namespace sluice::host {
+
+Result<void> write_new_file(const std::string& path, bool force,
+                            const std::function<Result<void>(int fd)>& write) {
+  struct stat old{};
+  const bool exists = ::stat(path.c_str(), &old) == 0;
+  if (exists && !S_ISREG(old.st_mode))
+    return make_error(Errc::invalid_argument, path + " is not a regular file; choose another output path");
+  if (exists && !force) return make_error(Errc::exists, path + " exists; overwrite it with --force");
+  std::string temporary = path + ".XXXXXX";
+  const UniqueFd file(::mkostemp(temporary.data(), O_CLOEXEC));
+  if (!file) return errno_error("create " + temporary, errno);
+  const auto finish = [&]() -> Result<void> {
+    TRY(write(file.get()));
+    if (::fsync(file.get()) != 0) return errno_error("write " + temporary, errno);
+    TRY(real_file_system().rename(temporary, path));
+    return real_file_system().sync_directory(parent_directory(path));
+  };
+  const Result<void> result = finish();
+  if (result.has_error()) ::unlink(temporary.c_str());
+  return result;
+}
+
+Result<void> write_text_file(const std::string& path, std::string_view text, mode_t mode) {
+  return write_new_file(path, true, [&](int fd) -> Result<void> {
+    if (::fchmod(fd, mode) != 0) return errno_error("chmod " + path, errno);
+    return write_full(fd, 0, as_bytes(text), path);
+  });
+}
+
+Result<void> make_private_directory(const std::string& path) {
+  if (::mkdir(path.c_str(), 0700) != 0 && errno != EEXIST) return errno_error("create " + path, errno);
+  return real_file_system().sync_directory(parent_directory(path));
+}
+
+Result<std::string> read_text_file(const std::string& path) {
+  TRY_ASSIGN(const Bytes content, read_file(real_file_system(), path, 1u << 20));
+  return std::string(as_text(content));
+}
+
+}  // namespace sluice::host

@@ -1,0 +1,25 @@
+// Reads and writes files whose paths the operator has chosen. The functions block.
+#pragma once
+
+#include <sys/types.h>
+
+#include <functional>
+#include <string>
+
+#include "base/errors.h"
+
+namespace sluice::host {
+
+/// Creates `path` atomically: `write` fills a temporary file, which is then synced and renamed. Returns
+/// Errc::exists if `path` exists and `force` is false.
+Result<void> write_new_file(const std::string& path, bool force,
+                            const std::function<Result<void>(int fd)>& write);
+
+/// Creates or replaces `path` atomically.
+Result<void> write_text_file(const std::string& path, std::string_view text, mode_t mode);
+/// Creates a directory with mode 0700, unless it exists.
+Result<void> make_private_directory(const std::string& path);
+/// Returns the content of a configuration or key file.
+Result<std::string> read_text_file(const std::string& path);
+
+}  // namespace sluice::host

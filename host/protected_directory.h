@@ -1,0 +1,50 @@
+#pragma once
+
+#include <string>
+
+#include "host/instance.h"
+
+namespace sluice::host {
+
+/// Moves an application's files between its directory and a node's data directory, by renaming them
+/// (decision 0051). After an interruption, each file is in one of the two, and either move completes the job.
+///
+/// Files cannot be renamed to another disk. If the directory is on one, its files go to a hidden subdirectory
+/// instead, which the node's unit binds to the data directory before the mount covers it. Needs root.
+class ProtectedDirectory {
+ public:
+  /// Both paths are absolute, and `path` has no symbolic links.
+  ProtectedDirectory(std::string path, std::string data_dir);
+
+  /// The hidden subdirectory, or an empty string if the data directory needs none.
+  std::string covered_data_dir() const { return storage_ != data_dir_ ? storage_ : ""; }
+  /// Where the data directory really is.
+  const std::string& storage() const { return storage_; }
+  /// Errc::exists if there is anything already, which move_back() would delete.
+  Result<void> check_is_new() const;
+  /// True once a node has started with the files.
+  bool has_node_data() const { return path_exists(storage_ + "/node.json"); }
+  /// True if there is anything other than directories, whether it has been moved or not.
+  bool has_files() const;
+  /// Errc::in_use names the programs that use the directory. If `ignored` is not empty, the processes of
+  /// those units do not count, and neither do containers, which the units may have started.
+  Result<void> check_unused(const Units& ignored) const;
+
+  /// Leaves the directory empty, so that the node can mount there. No program may use it.
+  Result<void> move_to_node() const;
+  /// The reverse. Then removes the data directory. The node must have stopped.
+  Result<void> move_back() const;
+
+ private:
+  bool stays_in_directory(const std::string& name) const;
+  Result<void> move_entries(const std::string& from, const std::string& to) const;
+
+  const std::string path_;
+  const std::string data_dir_;
+  const std::string storage_;
+};
+
+/// Undoes --immutable-mount-point, if it can. Nothing may be mounted at `directory`.
+void clear_immutable_flag(const std::string& directory);
+
+}  // namespace sluice::host

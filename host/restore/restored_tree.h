@@ -1,0 +1,27 @@
+#pragma once
+
+#include <string>
+
+#include "backup/archive/tree.h"
+#include "base/confined.h"
+
+namespace sluice::host {
+
+/// Gives `file` the mode and time of `entry`, and its owner if this process is root. An attribute that the
+/// output's file system does not support is no error.
+Result<void> restore_attributes(const confined::Path& file, const storage::ManifestEntry& entry);
+
+/// What restore_tree() does where the output has another file or link.
+enum class IfPresent { fail, keep, replace };
+
+/// Writes the directories, links and ordinary files of `tree` below `directory`, which must exist. It follows
+/// no link there (I12), and downloads no file that has the right content already. Prints an error for each
+/// path that fails, and then returns false. Returns an error only if the store is unavailable.
+Result<bool> restore_tree(backup::ObjectStore& store, const backup::Tree& tree, const std::string& directory,
+                          IfPresent if_present);
+
+/// Removes the `entries` below `directory`, and the side files of each database. Follows no link. A directory
+/// that still has other files stays.
+Result<void> remove_entries(const storage::ManifestEntries& entries, const std::string& directory);
+
+}  // namespace sluice::host

@@ -1,0 +1,192 @@
+#include "host/setup_arguments.h"
+
+#include <fmt/format.h>
+#include <grp.h>
+#include <pwd.h>
+#include <sys/stat.h>
+
+#include <boost/json.hpp>
+// Boost.JSON 1.81 cannot read a map if this header comes first.
+#include <boost/algorithm/string.hpp>
+#include <boost/describe.hpp>
+#include <filesystem>
+
+#include "base/os.h"
+#include "config/mount_arguments.h"
+#include "host/files.h"
+#include "net/json_text.h"
+
+namespace sluice::host {
+
+BOOST_DESCRIBE_STRUCT(SetupArguments, (),
+                      (name, directory, hosts, edge_hosts, local, backup, owner, port, proxy_port,
+                       proxy_target, health_check, run_on, services, environment, application,
+                       has_credentials, retention))
+
+namespace {
+
+using SetupMembers = boost::describe::describe_members<SetupArguments, boost::describe::mod_public>;
+
+constexpr const char* kArgumentsFile = "/arguments.json";
+// One of two nodes is no majority, so the bucket takes the place of the third. A failover then lasts as long
+// as the lease.
+constexpr const char* kSyncOfTwoHosts = "  ttl: 10s\nsync: backup";
+
+/// A JSON string is a YAML scalar. The escape keeps the node from expanding `$NAME`.
+std::string yaml_scalar(const std::string& text) {
+  return boost::replace_all_copy(boost::json::serialize(boost::json::string(text)), "$", "\\x24");
+}
+
+/// Empty if `value` is.
+std::string yaml_line(const char* key, const std::string& value) {
+  return value.empty() ? "" : fmt::format("{}: {}\n", key, yaml_scalar(value));
+}
+
+/// The command that starts the application as its owner, with only that user's login variables and --env.
+std::string application_command(const SetupArguments& a) {
+  if (a.application.empty()) return {};
+  std::vector<std::string> words = a.environment;
+  if (!words.empty()) words.insert(words.begin(), "env");
+  words.insert(words.end(), a.application.begin(), a.application.end());
+  const std::size_t colon = a.owner.find(':');
+  // A user that only the nodes have is taken to have a group of its own name.
+  const passwd* const user = colon == std::string::npos ? ::getpwnam(a.owner.c_str()) : nullptr;
+  const group* const primary_group = user != nullptr ? ::getgrgid(user->pw_gid) : nullptr;
+  return fmt::format("setpriv --reuid {} --regid {} --clear-groups --reset-env -- {}",
+                     a.owner.substr(0, colon),
+                     primary_group != nullptr ? primary_group->gr_name : a.owner.substr(colon + 1),
+                     join_command(std::move(words)));
+}
+
+/// The sections of sluice.yml that say how the node reaches the others.
+std::string network_config(const SetupArguments& a, const std::string& host, NodeKind kind) {
+  if (kind == NodeKind::single)
+    return a.port == 0 ? "" : fmt::format("http:\n  addr: 127.0.0.1:{}\n", a.port);
+  const std::string keys = a.instance().config_dir();
+  const std::string http = fmt::format(R"(http:
+  addr: ":{0}"
+  tls-ca: {1}/ca.pem
+  tls-cert: {1}/node.pem
+  tls-key: {1}/node.key
+)",
+                                       a.port != 0 ? a.port : net::kDefaultNodePort, keys);
+  if (kind == NodeKind::edge)
+    return http + "lease:\n" + yaml_line("  hostname", host) +
+           yaml_line("  primary-url", a.member_url(a.hosts.front()));
+  std::vector<std::string> members;
+  for (const std::string& one : a.hosts) members.push_back(a.member_url(one));
+  return http + fmt::format(R"(  access-file: {}/access
+lease:
+  type: {}
+  hostname: {}
+  advertise-url: {}
+  members: {}
+{}
+)",
+                            keys, a.backup.substr(0, a.backup.find(':')), yaml_scalar(host),
+                            yaml_scalar(a.member_url(host)), yaml_scalar(boost::join(members, ",")),
+                            a.hosts.size() == 2 ? kSyncOfTwoHosts : "sync: quorum");
+}
+
+}  // namespace
+
+std::string SetupArguments::derive_name() const {
+  std::string derived =
+      services.empty() ? std::filesystem::path(directory).filename().string() : services.front();
+  boost::erase_last(derived, ".service");
+  std::ranges::replace_if(derived, [](char c) { return !is_plain_name(std::string("a") + c); }, '-');
+  return boost::trim_left_copy_if(derived, boost::is_any_of("-."));
+}
+
+std::string SetupArguments::member_url(const std::string& host) const {
+  return "https://" + net::HostPort{host, port != 0 ? port : net::kDefaultNodePort}.to_string();
+}
+
+void SetupArguments::fill_from(const SetupArguments& earlier) {
+  const bool has_command = !application.empty();
+  const bool has_services = !services.empty();
+  retention.insert(earlier.retention.begin(), earlier.retention.end());
+  boost::mp11::mp_for_each<SetupMembers>([&](auto member) {
+    auto& own = this->*member.pointer;
+    if (own == std::remove_reference_t<decltype(own)>()) own = earlier.*member.pointer;
+  });
+  if (has_command && !has_services) services.clear();
+  if (has_services && !has_command) application = environment = {};
+}
+
+std::string retention_lines(const RetentionArguments& arguments) {
+  std::string lines;
+  for (const auto& [key, value] : arguments) lines += yaml_line(("  " + key).c_str(), value);
+  return lines;
+}
+
+std::string node_config(const SetupArguments& a, const std::string& host, NodeKind kind) {
+  const Instance instance = a.instance();
+  std::string text =
+      "# Written by Sluice. It belongs in " + instance.config_dir() + " on one node. You can edit it.\n";
+  text += yaml_line("name", a.name);
+  text +=
+      a.directory.empty() ? "fuse:\n  dir: /srv/databases\n" : "fuse:\n" + yaml_line("  dir", a.directory);
+  text += a.owner.empty() ? "  allow-other: true\n" : yaml_line("  owner", a.owner);
+  text += "data:\n  dir: " + instance.data_dir() + "\n" + network_config(a, host, kind);
+  if (kind != NodeKind::edge) {
+    text +=
+        "backup:\n" + yaml_line("  url", a.backup) + "  key-file: " + instance.config_dir() + "/backup.key\n";
+    if (a.has_credentials) text += "  credentials-file: " + instance.config_dir() + "/credentials\n";
+    text += retention_lines(a.retention);
+  }
+  text += yaml_line("local", boost::join(a.local, ","));
+  if (!a.proxy_target.empty() && kind == NodeKind::member) text += "sync-wait: response\n";
+  if (!a.proxy_target.empty())
+    text += fmt::format("proxy:\n  addr: \":{}\"\n", a.proxy_port != 0 ? a.proxy_port : 8080) +
+            yaml_line("  target", a.proxy_target);
+  text += yaml_line("health-check", a.health_check);
+  text += a.run_on.empty() || a.run_on == "primary" ? "run-on: primary\n" : "run-on: all\n";
+  if (!a.application.empty()) text += "restart-app: true\n";
+  if (!a.services.empty()) text += "stop-timeout: 90s\n";  // systemd's own default
+  return text + yaml_line("service", boost::join(a.services, ",")) +
+         yaml_line("exec", application_command(a));
+}
+
+Result<void> check_node_config(SetupArguments a, const std::string& host, NodeKind kind) {
+  const auto mistake = [](const char* text) { return make_error(Errc::invalid_argument, text); };
+  if (a.backup.empty()) return mistake("--backup is required");
+  TRY_ASSIGN(const backup::Location store, backup::Location::parse(a.backup));
+  if (store.bucket.empty() && kind != NodeKind::single)
+    return mistake("--backup must be a bucket (s3://, gs:// or abs://), because it also holds the lease");
+  const std::size_t colon = a.owner.find(':');
+  const bool has_names = is_plain_name(a.owner.substr(0, colon)) && is_plain_name(a.owner.substr(colon + 1));
+  if ((a.services.empty() || !a.owner.empty()) && (!has_names || parse_integer<uid_t>(a.owner)))
+    return mistake("--owner must be the application's user, such as www-data or 1000:1000");
+  if (!a.proxy_target.empty() && net::parse_host_port(a.proxy_target).has_error())
+    return mistake("--proxy-target must be HOST:PORT, such as 127.0.0.1:8000");
+  if (!a.directory.empty() &&
+      (!a.directory.starts_with('/') || a.directory.find_first_of("\"\\%$\n") != std::string::npos))
+    return mistake("the directory needs an absolute path without quotes, backslashes, % and $");
+  a.owner = "0:0";
+  MountArguments mount;
+  mount.config_file = "sluice.yml";
+  mount.config_text = node_config(a, host, kind);
+  const Result<Config> config = make_config(std::move(mount));
+  if (config.has_value()) return {};
+  return make_error(Errc::invalid_argument, boost::replace_all_copy(config.error().message, "\n", "; "));
+}
+
+Result<std::optional<SetupArguments>> read_setup_arguments(const std::string& directory) {
+  const std::string path = directory + kArgumentsFile;
+  if (!path_exists(path)) return std::optional<SetupArguments>();
+  TRY_ASSIGN(const std::string text, read_text_file(path));
+  boost::json::value stored = net::parse_json(text);
+  if (stored.is_object())
+    stored.as_object().emplace("retention", boost::json::object());  // version 0.2 had none
+  const auto arguments = boost::json::try_value_to<SetupArguments>(stored);
+  if (arguments.has_value()) return std::optional(*arguments);
+  return make_error(Errc::corrupt, path + " is damaged; remove it, and give all arguments again");
+}
+
+Result<void> write_setup_arguments(const std::string& directory, const SetupArguments& arguments) {
+  return write_text_file(directory + kArgumentsFile,
+                         boost::json::serialize(boost::json::value_from(arguments)) + "\n", 0600);
+}
+
+}  // namespace sluice::host

@@ -1,0 +1,63 @@
+// The arguments from which `sluice init` and `sluice protect` write a node's configuration (decision 0040).
+#pragma once
+
+#include <map>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "host/instance.h"
+
+namespace sluice::host {
+
+/// The values of --keep-within, --keep-daily and so on, by the names of their settings in the section
+/// `backup`.
+using RetentionArguments = std::map<std::string, std::string>;
+/// The lines of that section.
+std::string retention_lines(const RetentionArguments& arguments);
+
+/// Each member is empty or 0 unless it was given.
+struct SetupArguments {
+  std::string name;       ///< of the instance
+  std::string directory;  ///< the mount point of a named instance
+  std::vector<std::string> hosts;
+  std::vector<std::string> edge_hosts;
+  std::vector<std::string> local;
+  std::string backup;
+  std::string owner;
+  std::uint16_t port = 0;
+  std::uint16_t proxy_port = 0;
+  std::string proxy_target;
+  std::string health_check;
+  std::string run_on;
+  std::vector<std::string> services;
+  std::vector<std::string> environment;  ///< NAME=VALUE
+  std::vector<std::string> application;
+  bool has_credentials = false;  ///< the configuration's directory has the file `credentials`
+  RetentionArguments retention;
+
+  Instance instance() const { return {name}; }
+  /// The default of `name`.
+  std::string derive_name() const;
+  /// The URL of a member's API.
+  std::string member_url(const std::string& host) const;
+  /// Takes each member that was not given from `earlier`.
+  void fill_from(const SetupArguments& earlier);
+};
+
+enum class NodeKind : std::uint8_t {
+  single,  ///< The only host: a static primary with a backup, which listens only on loopback.
+  member,  ///< Takes part in elections.
+  edge,    ///< Only reads, from the first member. It gets no secret that gives more rights than that.
+};
+
+/// The text of sluice.yml. It has one line for each key.
+std::string node_config(const SetupArguments& a, const std::string& host, NodeKind kind);
+/// Errc::invalid_argument if a node would refuse that text. The user of `owner` need not exist here.
+Result<void> check_node_config(SetupArguments a, const std::string& host, NodeKind kind);
+
+/// Read and write the file in `directory` that remembers the arguments. nullopt if there is none.
+Result<std::optional<SetupArguments>> read_setup_arguments(const std::string& directory);
+Result<void> write_setup_arguments(const std::string& directory, const SetupArguments& arguments);
+
+}  // namespace sluice::host

@@ -1,0 +1,42 @@
+// An application that consists of systemd services (decision 0051).
+//
+// The runner starts `sluice internal-service` in place of the application's command. That process starts the
+// units, watches the first one, and stops them all when that fails or when it gets a stop signal. A unit can
+// start only while its *permit* exists, which is a file that its drop-in tests. Whoever sees that process end
+// calls kill_services().
+#pragma once
+
+#include "process/systemd.h"
+
+namespace sluice {
+
+/// The process keeps one byte with this value at the start of the file kServiceStateFd.
+enum class ServiceState : char {
+  starting = 0,
+  running,
+  stopped,  ///< by `systemctl stop`, or by itself without an error
+};
+inline constexpr int kServiceStateFd = 3;
+
+/// The text of the drop-in that lets a service start only if the node with the unit `node_unit` permits it.
+std::string service_drop_in(const std::string& service, const std::string& node_unit);
+
+/// True for a unit that runs once and ends, such as a migration or the service of a timer.
+bool is_job(UnitProperties& unit);
+
+/// Starts the `units` that are not jobs, and what their stop has taken along: their sockets, and the enabled
+/// services that depend on them. Does not wait for the services.
+Result<void> start_services(const Units& units);
+
+/// Stops the `units`, which must have no permits, and waits for that. Fails if one of them still runs.
+Result<void> stop_services(const Units& units);
+
+/// The main function of `sluice internal-service`. Returns the status of the first unit if that has failed,
+/// or if systemd was about to restart it, and otherwise 0.
+Result<int> run_services(const std::string& mountpoint, const Units& units);
+
+/// Withdraws the permits, and kills the processes of the units and of all containers that have the mount.
+/// Returns once those have ended, or after a few seconds.
+void kill_services(const std::string& mountpoint, const Units& units);
+
+}  // namespace sluice
