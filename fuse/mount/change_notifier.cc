@@ -24,7 +24,7 @@ Result<void> touch_position_file(storage::MountAccess& mount, const std::string&
   TRY_ASSIGN(const UniqueFd file, mount.open(path, O_RDONLY | O_NONBLOCK | O_NOFOLLOW));
   struct stat st{};
   if (::fstat(file.get(), &st) != 0) return errno_error("stat " + path, errno);
-  if (!is_shown_inode(st.st_ino, virtual_inode(path), st.st_dev))
+  if (!shows_inode(st.st_ino, virtual_inode(path)))
     return make_error(Errc::unavailable, "an application's file has the name " + path);
   // Setting both times would raise IN_ATTRIB instead of IN_MODIFY.
   const std::array<timespec, 2> times{{{0, UTIME_OMIT}, {0, UTIME_NOW}}};

@@ -18,7 +18,8 @@
 
 namespace sluice::fuse {
 
-void ClientLocks::set_mount(std::string mountpoint, dev_t device, IoPath path) {
+void ClientLocks::set_mount(std::string mountpoint, dev_t device, std::uint64_t inode_mask, IoPath path) {
+  inode_mask_ = inode_mask;
   mountpoint_ = std::move(mountpoint);
   device_ = device;
   path_ = path;
@@ -26,7 +27,7 @@ void ClientLocks::set_mount(std::string mountpoint, dev_t device, IoPath path) {
 
 bool ClientLocks::is_same_file(std::uint64_t shown, std::uint64_t inode) const {
   if (serves_locks()) return shown == inode;  // the descriptors that hold locks are backing files
-  return is_shown_inode(shown, inode, device_);
+  return is_shown_inode(shown, inode, inode_mask_);
 }
 
 void ClientLocks::mark_database(const std::string& name) {

@@ -17,7 +17,7 @@ class ClientLocks : public storage::MountAccess {
       : p_(parts), fence_(fence), on_file_changed_(std::move(on_file_changed)) {}
 
   /// Sets the mount's location and I/O path. Call before opening files through it.
-  void set_mount(std::string mountpoint, dev_t device, IoPath path);
+  void set_mount(std::string mountpoint, dev_t device, std::uint64_t inode_mask, IoPath path);
   void set_descriptors(DescriptorStore* descriptors) { descriptors_ = descriptors; }
 
   Result<UniqueFd> open_root() override;
@@ -62,6 +62,7 @@ class ClientLocks : public storage::MountAccess {
   const std::function<void(const std::string&)> on_file_changed_;
   std::string mountpoint_;
   dev_t device_ = 0;
+  std::uint64_t inode_mask_ = 0;
   IoPath path_ = IoPath::native;
   DescriptorStore* descriptors_ = nullptr;
 };

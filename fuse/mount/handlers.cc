@@ -8,6 +8,7 @@
 #include "base/log.h"
 #include "fuse/mount/session.h"
 #include "fuse/session/lowlevel.h"
+#include "storage/tree/manifest/extended_attributes.h"
 
 namespace sluice::fuse {
 
@@ -21,6 +22,14 @@ struct Handlers {
     } catch (const std::exception& e) {
       LOG_ERROR("file operation failed: {}", e.what());
     }
+  }
+
+  /// call(), for a request that begins a change.
+  template <class Call>
+  static void change(fuse_req_t req, Call body) {
+    call(req, [&](Operations& ops, Request r) {
+      ops.only_writer.refuses(r) ? r.error(EROFS) : body(ops, std::move(r));
+    });
   }
 
   static void forget_node(Operations& ops, InodeId node, std::uint64_t lookups) {
@@ -72,7 +81,7 @@ struct Handlers {
     });
   }
   static void setattr(fuse_req_t req, fuse_ino_t ino, struct stat* attr, int to_set, fuse_file_info* info) {
-    call(req, [&](Operations& ops, Request r) {
+    change(req, [&](Operations& ops, Request r) {
       if (PendingOps::owns(InodeId(ino))) return ops.pending.await_node(std::move(r), InodeId(ino));
       if (HistoryOps::owns(InodeId(ino))) return r.error(EROFS);
       const AttrChange change{to_set, *attr,
@@ -87,42 +96,42 @@ struct Handlers {
     });
   }
   static void mknod(fuse_req_t req, fuse_ino_t parent, const char* name, mode_t mode, dev_t) {
-    call(req, [&](Operations& ops, Request r) {
+    change(req, [&](Operations& ops, Request r) {
       if (ops.history.owns(InodeId(parent), name)) return r.error(EROFS);
       if (ops.pending.await_names(r, {{InodeId(parent), name}})) return;
       ops.forwarded.mknod(std::move(r), InodeId(parent), name, mode);
     });
   }
   static void mkdir(fuse_req_t req, fuse_ino_t parent, const char* name, mode_t mode) {
-    call(req, [&](Operations& ops, Request r) {
+    change(req, [&](Operations& ops, Request r) {
       if (ops.history.owns(InodeId(parent), name)) return r.error(EROFS);
       if (ops.pending.await_names(r, {{InodeId(parent), name}})) return;
       ops.forwarded.mkdir(std::move(r), InodeId(parent), name, mode);
     });
   }
   static void symlink(fuse_req_t req, const char* target, fuse_ino_t parent, const char* name) {
-    call(req, [&](Operations& ops, Request r) {
+    change(req, [&](Operations& ops, Request r) {
       if (ops.history.owns(InodeId(parent), name)) return r.error(EROFS);
       if (ops.pending.await_names(r, {{InodeId(parent), name}})) return;
       ops.forwarded.symlink(std::move(r), target, InodeId(parent), name);
     });
   }
   static void unlink(fuse_req_t req, fuse_ino_t parent, const char* name) {
-    call(req, [&](Operations& ops, Request r) {
+    change(req, [&](Operations& ops, Request r) {
       if (ops.history.owns(InodeId(parent), name)) return r.error(EROFS);
       if (ops.pending.await_names(r, {{InodeId(parent), name}})) return;
       ops.forwarded.unlink(std::move(r), InodeId(parent), name);
     });
   }
   static void rmdir(fuse_req_t req, fuse_ino_t parent, const char* name) {
-    call(req, [&](Operations& ops, Request r) {
+    change(req, [&](Operations& ops, Request r) {
       if (ops.history.owns(InodeId(parent), name)) return r.error(EROFS);
       ops.forwarded.rmdir(std::move(r), InodeId(parent), name);
     });
   }
   static void rename(fuse_req_t req, fuse_ino_t parent, const char* name, fuse_ino_t new_parent,
                      const char* new_name, unsigned flags) {
-    call(req, [&](Operations& ops, Request r) {
+    change(req, [&](Operations& ops, Request r) {
       if (ops.history.owns(InodeId(parent), name) || ops.history.owns(InodeId(new_parent), new_name))
         return r.error(EROFS);
       if (ops.pending.await_names(r, {{InodeId(parent), name}, {InodeId(new_parent), new_name}})) return;
@@ -130,7 +139,7 @@ struct Handlers {
     });
   }
   static void link(fuse_req_t req, fuse_ino_t ino, fuse_ino_t parent, const char* name) {
-    call(req, [&](Operations& ops, Request r) {
+    change(req, [&](Operations& ops, Request r) {
       if (PendingOps::owns(InodeId(ino))) return ops.pending.await_node(std::move(r), InodeId(ino));
       if (HistoryOps::owns(InodeId(ino)) || ops.history.owns(InodeId(parent), name)) return r.error(EROFS);
 
@@ -145,7 +154,7 @@ struct Handlers {
     });
   }
   static void create(fuse_req_t req, fuse_ino_t parent, const char* name, mode_t mode, fuse_file_info* fi) {
-    call(req, [&](Operations& ops, Request r) {
+    change(req, [&](Operations& ops, Request r) {
       if (ops.history.owns(InodeId(parent), name)) return r.error(EROFS);
 
       if (ops.pending.await_names(r, {{InodeId(parent), name}})) return;
@@ -156,6 +165,7 @@ struct Handlers {
     call(req, [&](Operations& ops, Request r) {
       if (PendingOps::owns(InodeId(ino))) return ops.pending.await_node(std::move(r), InodeId(ino));
       if (HistoryOps::owns(InodeId(ino))) return ops.history.open(std::move(r), InodeId(ino), fi->flags);
+      if ((fi->flags & O_ACCMODE) != O_RDONLY && ops.only_writer.refuses(r)) return r.error(EROFS);
       ops.forwarded.open(std::move(r), InodeId(ino), fi->flags);
     });
   }
@@ -253,12 +263,14 @@ struct Handlers {
   }
   static void setxattr(fuse_req_t req, fuse_ino_t ino, const char* name, const char* value, std::size_t size,
                        int flags) {
-    call(req, [&](Operations& ops, Request r) {
+    change(req, [&](Operations& ops, Request r) {
+      if (name == std::string_view(storage::kOnlyWriterAttribute))
+        return r.error(ops.only_writer.set(r, size != 0));
       ops.forwarded.set_attribute(std::move(r), InodeId(ino), name, std::string(value, size), flags);
     });
   }
   static void removexattr(fuse_req_t req, fuse_ino_t ino, const char* name) {
-    call(req, [&](Operations& ops, Request r) {
+    change(req, [&](Operations& ops, Request r) {
       ops.forwarded.set_attribute(std::move(r), InodeId(ino), name, std::nullopt, 0);
     });
   }

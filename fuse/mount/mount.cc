@@ -18,11 +18,11 @@
 #include "base/mutex.h"
 #include "fuse/files/backing_tree.h"
 #include "fuse/files/hidden_files.h"
-#include "fuse/files/shown_inode.h"
 #include "fuse/mount/abandoned_indexes.h"
 #include "fuse/mount/client_locks.h"
 #include "fuse/mount/covered_directory.h"
 #include "fuse/mount/csi_mount.h"
+#include "fuse/mount/inode_mask.h"
 #include "fuse/mount/mount_point.h"
 #include "fuse/mount/session.h"
 #include "fuse/ops/operations.h"
@@ -146,7 +146,7 @@ class MountImpl final : public Mount {
   Result<void> resume_serving(const MountOptions& options);
   Result<void> keep(const MountOptions& options, int device_fd);
   Result<void> unmount_patiently(int wait_ms) REQUIRES(stop_mutex_);
-  void end_session() REQUIRES(stop_mutex_);
+  bool end_session() REQUIRES(stop_mutex_);
 
   BackingTree tree_;
   HotRestart hot_restart_;
@@ -158,6 +158,7 @@ class MountImpl final : public Mount {
   ObserverSwitch observers_;
   Operations operations_;
   ClientLocks access_;
+  std::uint64_t inode_mask_ = 0;
   AbandonedIndexes abandoned_;
   std::unique_ptr<Session> session_;
   DescriptorStore* descriptors_ = nullptr;  ///< the store that holds the connection
@@ -203,9 +204,10 @@ Result<void> MountImpl::serve(const MountOptions& options, std::string mountpoin
   TRY_ASSIGN(UniqueFd device, open_device(options));
   const int device_fd = device.get();
   if (hot_restart_.is_inherited()) TRY(restore(device_fd));
+  inode_mask_ = choose_inode_mask(options.store, mountpoint_, device_, hot_restart_.is_inherited());
   auto session = Session::create(std::move(device), operations_, std::max(options.threads, 2u),
                                  options.io == IoPath::plain ? 0 : required_stack_depth(tree_.fd()),
-                                 inode_mask_of(device_), hot_restart_.state.get());
+                                 inode_mask_, hot_restart_.state.get());
   if (!session) return std::move(session).error();
   session_ = std::move(*session);
   if (hot_restart_.is_inherited()) return resume_serving(options);
@@ -215,7 +217,7 @@ Result<void> MountImpl::serve(const MountOptions& options, std::string mountpoin
   io_ = path ? *path : IoPath::plain;
   operations_.open_nodes.set_io_path(io_);  // even on error, to unblock requests that wait for the path
   if (!path) return std::move(path).error();
-  access_.set_mount(mountpoint_, device_, io_);
+  access_.set_mount(mountpoint_, device_, inode_mask_, io_);
   operations_.publisher.start();
   return hot_restart_.state ? keep(options, device_fd) : boost::system::in_place_value;
 }
@@ -224,7 +226,7 @@ Result<void> MountImpl::serve(const MountOptions& options, std::string mountpoin
 Result<void> MountImpl::resume_serving(const MountOptions& options) {
   io_ = hot_restart_.state->header().plain != 0 ? IoPath::plain : IoPath::native;
   operations_.open_nodes.set_io_path(io_);
-  access_.set_mount(mountpoint_, device_, io_);
+  access_.set_mount(mountpoint_, device_, inode_mask_, io_);
   descriptors_ = options.descriptors;
   access_.set_descriptors(descriptors_);
   operations_.locks.persist_in(*descriptors_);
@@ -377,9 +379,11 @@ Result<void> MountImpl::unmount_patiently(int wait_ms) {
   }
 }
 
-void MountImpl::end_session() {
-  if (!session_) return;
-  if (!session_->wait_ended(kEndDeadline_ms)) {
+/// Returns true if the session has ended by itself.
+bool MountImpl::end_session() {
+  if (!session_) return false;
+  const bool has_ended = session_->wait_ended(kEndDeadline_ms);
+  if (!has_ended) {
     // The mount was detached with files open, or still exists in another mount namespace.
     if (!abort_connection())
       LOG_WARN("the FUSE connection could not be aborted; waiting until its last file is closed");
@@ -388,6 +392,7 @@ void MountImpl::end_session() {
   invalidator_.stop();
   operations_.locks.stop();
   operations_.dispatcher.drain();
+  return has_ended;
 }
 
 Result<void> MountImpl::stop(int wait_ms) {
@@ -401,6 +406,7 @@ Result<void> MountImpl::stop(int wait_ms) {
     for (const char* name : {kConnectionName, kHotRestartStateName}) descriptors_->drop(name);
   const bool is_aborted = session_ && session_->wait_ended(0);  // its handles are never released
   auto unmounted = unmount_patiently(is_aborted ? 0 : wait_ms);
+  const bool was_unused = unmounted && !is_aborted;
   if (!unmounted && unmounted.error().code == Errc::busy) {
     LOG_WARN("detaching {} from the processes that still use it", mountpoint_);
     for (const std::string& path : indexes_in_use()) abandoned_.add(access_, path);
@@ -415,7 +421,7 @@ Result<void> MountImpl::stop(int wait_ms) {
     LOG_ERROR("cannot unmount {}: {}; ending the process", mountpoint_, unmounted.error().message);
     std::_Exit(EXIT_FAILURE);
   }
-  end_session();
+  if (end_session() && was_unused) note_mount_without_clients(operations_.parts.store, inode_mask_);
   return unmounted;
 }
 

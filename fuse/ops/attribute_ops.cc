@@ -52,6 +52,8 @@ void AttributeOps::list(Request request, InodeId id, std::size_t size) {
 
 void AttributeOps::set(Request request, InodeId id, const std::string& name,
                        const std::optional<std::string>& value, int flags) {
+  if (id == kRootNode && name == storage::kServiceUserAttribute && request.uid() != 0)
+    return request.error(EPERM);
   UniqueFd fd;
   if (const int err = open(id, fd)) return err == ESTALE ? retries_.refuse(request) : request.error(err);
   if (id == kRootNode && p_.is_replica()) return request.error(EROFS);  // its changes are not forwarded

@@ -8,6 +8,7 @@
 #include "fuse/ops/history_ops.h"
 #include "fuse/ops/lock_ops.h"
 #include "fuse/ops/namespace_ops.h"
+#include "fuse/ops/only_writer.h"
 #include "fuse/ops/own_directory.h"
 #include "fuse/ops/pending_ops.h"
 
@@ -32,6 +33,7 @@ struct Operations {
   AttributeOps attributes{base};
   LockOps locks{parts, dispatcher, fence, open_nodes, files, waiting_writes};
   ForwardedOps forwarded{base, names, files, attributes, waiting_writes};
+  OnlyWriter only_writer{};
   OwnDirectory own_directory{parts, resolver};
   HistoryOps history{parts.history, parts.tree, dispatcher};
   PendingOps pending{parts, dispatcher};

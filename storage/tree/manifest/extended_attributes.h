@@ -27,6 +27,12 @@ using Attributes = std::map<std::string, std::string>;  ///< the value by the na
 inline constexpr const char* kApplicationAttribute = "user.sluice-application";
 /// Sets or removes it. Errc::unsupported if the file system has no extended attributes.
 Result<void> write_application_attribute(const confined::Path& root, const std::optional<std::string>& value);
+/// On the root directory: "UID:GID" of the application's service (process/service_user.h). Only root may
+/// change it.
+inline constexpr const char* kServiceUserAttribute = "user.sluice-service-user";
+/// A client sets this to "1" to keep all other clients from writing, and to "" to end that
+/// (fuse/ops/only_writer.h). It is not stored.
+inline constexpr const char* kOnlyWriterAttribute = "user.sluice.only-writer";
 
 /// Convert from and to ManifestEntry::attributes. nullopt if `text` is malformed.
 std::optional<Attributes> decode_attributes(std::string_view text);

@@ -1,0 +1,30 @@
+#pragma once
+
+#include <atomic>
+
+#include "base/fd.h"
+#include "base/mutex.h"
+#include "fuse/session/request.h"
+
+namespace sluice::fuse {
+
+/// Lets one process, such as `sluice undo`, keep all other clients from beginning a change. The node and its
+/// helper processes may still write, and so may a client with a file that is open already. It lasts until
+/// that process ends it or exits, or until the node restarts. Thread-safe.
+class OnlyWriter {
+ public:
+  /// Makes the sender of `request` the only writer, or ends that. Returns 0, EPERM unless the sender is root
+  /// or the node's user, EBUSY if there is another only writer, or ESRCH if /proc does not show the sender.
+  int set(const Request& request, bool is_only_writer) EXCLUDES(mutex_);
+  /// True if the change that `request` asks for must fail. Costs nothing while there is no only writer.
+  bool refuses(const Request& request) EXCLUDES(mutex_);
+
+ private:
+  void forget_exited() REQUIRES(mutex_);
+
+  Mutex mutex_{"OnlyWriter"};
+  std::atomic<pid_t> process_{0};  ///< changed under the mutex
+  UniqueFd pidfd_ GUARDED_BY(mutex_);
+};
+
+}  // namespace sluice::fuse
