@@ -26,6 +26,7 @@ Result<net::HttpResponse> ApiClient::send(const char* method, const std::string&
   http.stall_timeout = milliseconds(options_.transfer_timeout_ms);
   if (options_.probe_timeout_ms != 0) {
     http.keep_waiting = [this] {
+      if (options_.cancelled && options_.cancelled()) return false;
       ApiClientOptions probe = options_;
       probe.answer_timeout_ms = options_.probe_timeout_ms;
       probe.probe_timeout_ms = 0;

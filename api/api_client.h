@@ -16,6 +16,8 @@ struct ApiClientOptions {
   int answer_timeout_ms = 6 * 3'600'000;  ///< until the response starts; a large export takes long
   /// If not 0, a slow request fails once the node does not answer a health probe within this time.
   int probe_timeout_ms = 0;
+  /// If set, it is asked before each such probe, and can end the request.
+  std::function<bool()> cancelled{};
   std::size_t max_response_bytes = 256u << 20;  ///< except for download()
 };
 
@@ -36,6 +38,7 @@ class ApiClient {
   /// Writes the body of a 200 response to the empty file `fd`.
   Result<net::HttpResponse> download(const std::string& target, int fd, TransferProgress progress = {}) const;
 
+  const ApiClientOptions& options() const { return options_; }
   const std::string& url() const { return options_.url; }
   /// A client with the same credentials and limits for another node.
   ApiClient with_url(std::string other) const {

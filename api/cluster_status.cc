@@ -27,7 +27,7 @@ BOOST_DESCRIBE_STRUCT(PrimaryChange, (),
 BOOST_DESCRIBE_STRUCT(DivergedCount, (), (node_id, epoch, change_sets))
 BOOST_DESCRIBE_STRUCT(ClusterStatus, (),
                       (time_ms, lag_interval_ms, problems, nodes, database_count, database_bytes, databases,
-                       backups, primary_changes, diverged, instance, file_count))
+                       backups, primary_changes, diverged, instance, file_count, is_restore_failing))
 
 namespace {
 

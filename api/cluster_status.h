@@ -117,6 +117,8 @@ struct ClusterStatus {
   std::vector<DivergedCount> diverged;
   std::string instance;                     ///< the name of the answering node's instance, if it has one
   std::optional<std::uint64_t> file_count;  ///< of ordinary files; nullopt if the primary is of version 0.1
+  bool is_restore_failing =
+      false;  ///< on the answering node, of the databases that it restores while it serves
 };
 
 /// "not ready" for NodeState::not_ready.

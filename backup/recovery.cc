@@ -139,6 +139,16 @@ void Recovery::remove_downloads(const storage::Store& local) {
   ignore_error(local.fs().remove_directory(staging_dir(local)), "a leftover file only wastes space");
 }
 
+Result<void> note_needs_nothing_from(FileSystem& fs, const std::string& data_dir, const std::string& url) {
+  return write_file_atomically(fs, data_dir + "/recovered-from", as_bytes(url));
+}
+
+bool needs_nothing_from(FileSystem& fs, const std::string& data_dir, const std::string& url) {
+  const auto recorded = read_file(fs, data_dir + "/recovered-from", url.size());
+  const auto entries = fs.list(data_dir + "/fs");
+  return recorded.has_value() && as_text(*recorded) == url && entries.has_value() && !entries->empty();
+}
+
 bool Recovery::is_needed(const storage::Store& local) {
   const auto databases = local.list();
   return local.damaged().empty() &&

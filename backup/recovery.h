@@ -39,6 +39,12 @@ Result<Replayed> download_latest(const storage::Store& local, const std::string&
 Result<void> place_restored(const storage::Placement& placement, const std::string& name,
                             const DatabasePoint& point);
 
+/// Records that the data directory has everything that it needs from the backup at `url`. A single server
+/// then starts without reading that backup, even if it has only ordinary files, or has never run.
+Result<void> note_needs_nothing_from(FileSystem& fs, const std::string& data_dir, const std::string& url);
+/// True if that is recorded, and the data directory still has something.
+bool needs_nothing_from(FileSystem& fs, const std::string& data_dir, const std::string& url);
+
 /// Restores all databases onto a node that has none, and the ordinary files unless it has some. It downloads
 /// them to DATA/restore on its own thread, and retries until every store has answered. It leaves the
 /// databases of a large backup for later. An interrupted recovery can be repeated. Thread-safe.

@@ -16,9 +16,9 @@
 #include "cli/backup_support.h"
 #include "cli/volume_mount.h"
 #include "config/config.h"
+#include "host/cluster_table.h"
+#include "process/table.h"
 #include "server/maintenance/database_files.h"
-#include "server/overview/cluster_table.h"
-#include "server/status/table.h"
 
 namespace sluice::cli {
 namespace {
@@ -117,8 +117,7 @@ Result<std::string> describe_history(backup::ObjectStore& store) {
   TRY_ASSIGN(const auto objects, store.list("", ""));
   double bytes = 0;
   for (const backup::ObjectInfo& object : objects) bytes += static_cast<double>(object.size);
-  std::string text =
-      fmt::format("In the store: {} in {} objects\n", server::human_bytes(bytes), objects.size());
+  std::string text = fmt::format("In the store: {} in {} objects\n", human_bytes(bytes), objects.size());
   std::vector<backup::NamedPoint> kept;
   for (const backup::RestorePoint& point : history.points)
     if (!point.name.empty() || point.number < history.oldest_continuous().number)
@@ -137,12 +136,12 @@ Result<std::string> describe_history(backup::ObjectStore& store) {
                                         : fmt::format("{} s", keep[within] / 1000),
                                     keep[daily], keep[weekly], keep[monthly], keep[yearly]);
   }
-  return text + server::point_lines("KEPT POINT", kept) + server::point_lines("NAMED POINT", named);
+  return text + host::point_lines("KEPT POINT", kept) + host::point_lines("NAMED POINT", named);
 }
 
 /// The ordinary files, the last verification and the restore points of a whole backup. Empty for a part of
 /// one.
-Result<std::string> describe_files(const InterruptibleStore::Root& root) {
+Result<std::string> describe_files(const host::InterruptibleStore::Root& root) {
   if (!root.has_own_objects || !root.path.empty()) return std::string();
   backup::Tree tree;
   TRY(backup::read_tree(*root.store, backup::kLatestTree, tree, root.inventory));
@@ -157,7 +156,7 @@ Result<std::string> describe_files(const InterruptibleStore::Root& root) {
   }
   const Bytes verified = value_or(root.store->get(backup::kInternalDirectory + "verified"), {},
                                   "the listing then omits the verification");
-  std::string text = fmt::format("\nFiles: {} of {}", files, server::human_bytes(bytes));
+  std::string text = fmt::format("\nFiles: {} of {}", files, human_bytes(bytes));
   if (oldest_ms != 0)
     text +=
         fmt::format(", with changes from {} to {}", format_utc(oldest_ms), format_utc(tree.origin.time_ms));
@@ -169,14 +168,14 @@ Result<std::string> describe_files(const InterruptibleStore::Root& root) {
 }
 
 Result<bool> list_backup(BackupArguments a) {
-  TRY_ASSIGN(const BackupSource source, find_backup_source(a, a.source, a.key_file));
-  TRY_ASSIGN(const auto store, InterruptibleStore::open(source));
+  TRY_ASSIGN(const host::BackupSource source, host::find_backup_source(a, a.source, a.key_file));
+  TRY_ASSIGN(const auto store, host::InterruptibleStore::open(source));
   TRY_ASSIGN(const auto root, store->find_root());
-  const backup::Inventory inventory = databases_below(root);
+  const backup::Inventory inventory = host::databases_below(root);
   TRY_ASSIGN(const std::string files, a.as_json ? std::string() : describe_files(root));
-  const auto names = archives_in(**store, inventory);
+  const auto names = host::archives_in(**store, inventory);
   if (files.empty() || (names.has_error() && names.error().code != Errc::not_found)) TRY(names);
-  server::Table table({"DATABASE", "FROM", "TO", "POINTS", "LAST TXID", "SIZE", "GRANULARITY"});
+  Table table({"DATABASE", "FROM", "TO", "POINTS", "LAST TXID", "SIZE", "GRANULARITY"});
   boost::json::array all;
   bool intact = true;
   for (const std::string& name : value_or(names, {}, "only a missing directory gets here")) {
@@ -192,7 +191,7 @@ Result<bool> list_backup(BackupArguments a) {
       all.push_back(range_json(shown, range));
       table.row({printable(shown), format_utc(range.from.timestamp_ms), format_utc(range.to.timestamp_ms),
                  std::to_string(range.points), to_hex(range.to.txid.value()),
-                 server::human_bytes(static_cast<double>(range.to.size_bytes())),
+                 human_bytes(static_cast<double>(range.to.size_bytes())),
                  granularity(range) + (range.to.is_deletion() ? "; then deleted" : "")});
     }
   }
@@ -201,7 +200,7 @@ Result<bool> list_backup(BackupArguments a) {
 }
 
 /// Restores the latest state without keeping it, and prints the outcomes. False if one has failed.
-Result<bool> verify_latest(const InterruptibleStore& store) {
+Result<bool> verify_latest(const host::InterruptibleStore& store) {
   TRY_ASSIGN(const auto root, store.find_root());
   backup::Tree tree;
   if (root.path.empty()) TRY(backup::read_tree(*store, backup::kLatestTree, tree, root.inventory));
@@ -216,8 +215,8 @@ Result<bool> verify_latest(const InterruptibleStore& store) {
   for (const auto& [digest, error] : damaged) print_line(files + ": FAILED: " + error.message);
   bool intact = !tree.damage && damaged.empty();
   if (has_files && intact) print_line(files + ": restores to " + format_utc(tree.origin.time_ms));
-  const backup::Inventory inventory = databases_below(root);
-  const auto names = archives_in(*store, inventory);
+  const backup::Inventory inventory = host::databases_below(root);
+  const auto names = host::archives_in(*store, inventory);
   if (names.has_error() && names.error().code == Errc::not_found && has_files) return intact;
   TRY(names);
   TRY_ASSIGN(const std::string tmp_dir, canonical_path(std::filesystem::temp_directory_path()));
@@ -226,7 +225,7 @@ Result<bool> verify_latest(const InterruptibleStore& store) {
   for (const std::string& name : *names) {
     const backup::Archive archive(*store, name, inventory);
     backup::CheckedCopy copy(check);
-    const auto replayed = replay_with_progress(archive, {}, copy);
+    const auto replayed = host::replay_with_progress(archive, {}, copy);
     if (replayed.has_error() && replayed.error().code == Errc::not_found)
       continue;  // deleted, and just expired
     is_from_sluice = is_from_sluice || (replayed.has_value() && replayed->point.origin && !name.empty());
@@ -241,7 +240,7 @@ Result<bool> verify_latest(const InterruptibleStore& store) {
                                  format_utc(replayed->point.timestamp_ms), to_hex(replayed->checksum.value()),
                                  skipped->empty() ? "" : "; ", *skipped));
   }
-  if (is_from_sluice) warn_of_incomplete_copy(root);
+  if (is_from_sluice) host::warn_of_incomplete_copy(root);
   return intact;
 }
 
@@ -273,8 +272,8 @@ Result<bool> verify_points(backup::ObjectStore& store) {
 }
 
 Result<bool> verify_store(BackupArguments a) {
-  TRY_ASSIGN(const BackupSource source, find_backup_source(a, a.source, a.key_file));
-  TRY_ASSIGN(const auto store, InterruptibleStore::open(source));
+  TRY_ASSIGN(const host::BackupSource source, host::find_backup_source(a, a.source, a.key_file));
+  TRY_ASSIGN(const auto store, host::InterruptibleStore::open(source));
   TRY_ASSIGN(const bool has_latest, verify_latest(*store));
   TRY_ASSIGN(const auto root, store->find_root());
   TRY_ASSIGN(const bool has_points,
@@ -284,10 +283,10 @@ Result<bool> verify_store(BackupArguments a) {
 
 Result<void> add_point(BackupArguments a) {
   TRY_ASSIGN(const auto volume, mount_idle_volume(a, RunningContainers::allowed));
-  TRY_ASSIGN(const ApiClient primary, primary_client(a));
-  TRY_ASSIGN(const auto outcomes, post_backup_action(primary, "add-point", "", false, a.point));
-  TRY(check_outcomes(outcomes));
-  print_line(fmt::format("added the point {0}; `{1}{0}` returns to it", a.point, undo_command(a)));
+  TRY_ASSIGN(const ApiClient primary, host::primary_client(a));
+  TRY_ASSIGN(const auto outcomes, host::post_backup_action(primary, "add-point", "", false, a.point));
+  TRY(host::check_outcomes(outcomes));
+  print_line(fmt::format("added the point {0}; `{1}{0}` returns to it", a.point, host::undo_command(a)));
   return {};
 }
 
@@ -319,9 +318,9 @@ Result<void> remove_point(BackupArguments a) {
   if (a.point.empty() && !a.removes_expired)
     return make_error(Errc::invalid_argument, "name a point, or add --expired");
   TRY_ASSIGN(const auto volume, mount_idle_volume(a, RunningContainers::allowed));
-  TRY_ASSIGN(const ApiClient primary, primary_client(a));
+  TRY_ASSIGN(const ApiClient primary, host::primary_client(a));
   if (a.removes_expired) return shorten_retention(primary, a.is_confirmed);
-  TRY(post_backup_action(primary, "remove-point", "", false, a.point));
+  TRY(host::post_backup_action(primary, "remove-point", "", false, a.point));
   print_line("removed the point " + a.point);
   return {};
 }
@@ -338,8 +337,8 @@ Result<bool> generate_backup_key(const BackupArguments& a) {
 }
 
 Result<bool> run_on_primary(const BackupArguments& a, const std::string& action, const char* success) {
-  TRY_ASSIGN(const ApiClient client, primary_client(a));
-  TRY_ASSIGN(const auto outcomes, post_backup_action(client, action, a.source));
+  TRY_ASSIGN(const ApiClient client, host::primary_client(a));
+  TRY_ASSIGN(const auto outcomes, host::post_backup_action(client, action, a.source));
   // A node with a mistyped URL starts empty, and its empty backup must not pass for the intended one.
   if (outcomes.empty() && action == "verify")
     return make_error(
@@ -347,7 +346,7 @@ Result<bool> run_on_primary(const BackupArguments& a, const std::string& action,
         "there is nothing to verify, because the node and its backup have no database and no file; "
         "if you expected data, check the node's --backup URL");
   if (outcomes.empty()) print_line("there is no database and no file to back up");
-  for (const BackupOutcome& outcome : outcomes) {
+  for (const host::BackupOutcome& outcome : outcomes) {
     if (outcome.is_excluded) {
       print_line(outcome.name + ": not backed up, because --backup-exclude matches it");
       continue;
@@ -359,7 +358,8 @@ Result<bool> run_on_primary(const BackupArguments& a, const std::string& action,
     print_line(
         fmt::format("{}{}: {}", outcome.url, outcome.name.empty() ? " (files)" : "/" + outcome.name, result));
   }
-  return std::ranges::all_of(outcomes, [](const BackupOutcome& outcome) { return outcome.error.empty(); });
+  return std::ranges::all_of(outcomes,
+                             [](const host::BackupOutcome& outcome) { return outcome.error.empty(); });
 }
 
 std::shared_ptr<BackupArguments> add_node_command(CLI::App* command, const char* name, const char* help) {

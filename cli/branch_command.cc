@@ -15,7 +15,7 @@ struct BranchArguments : NodeArguments {
 };
 
 Result<void> run_branch(const BranchArguments& a) {
-  TRY_ASSIGN(const ApiClient primary, primary_client(a));
+  TRY_ASSIGN(const ApiClient primary, host::primary_client(a));
   const std::string target =
       fmt::format("/v1/databases/{}/branch?name={}&timestamp={}", net::percent_encode(a.source),
                   net::percent_encode(a.name), net::percent_encode(a.timestamp));

@@ -67,7 +67,7 @@ Result<void> import_file(const ApiClient& client, const ClientArguments& a, Copy
 }
 
 Result<std::set<std::string>> existing_databases(const ApiClient& client) {
-  TRY_ASSIGN(const json::object status, get_status(client));
+  TRY_ASSIGN(const json::object status, host::get_status(client));
   std::set<std::string> names;
   for (const json::value& database : status.at("databases").as_array())
     if (database.at("pages").to_number<std::int64_t>() != 0) names.emplace(database.at("name").as_string());
@@ -102,7 +102,7 @@ Result<void> import_litefs_directory(const ApiClient& client, const ClientArgume
 }
 
 Result<void> import_path(ClientArguments a) {
-  TRY_ASSIGN(const ApiClient client, make_client(a));
+  TRY_ASSIGN(const ApiClient client, host::make_client(a));
   if (is_litefs_directory(a.path)) return import_litefs_directory(client, a);
   TRY(check_not_part_of_litefs(a.path));
   if (a.name.empty()) a.name = a.path.substr(a.path.rfind('/') + 1);
@@ -112,7 +112,7 @@ Result<void> import_path(ClientArguments a) {
 Result<net::HttpResponse> download_file(const ClientArguments& a, const std::string& target) {
   net::HttpResponse reply;
   TRY(host::write_new_file(a.path, a.force, [&](int fd) -> Result<void> {
-    TRY_ASSIGN(ApiClient client, make_client(a));
+    TRY_ASSIGN(ApiClient client, host::make_client(a));
     RequestProgress progress(client, a.name);
     TRY_ASSIGN(reply, expect_ok(client.download(target + "?" + progress.parameter(), fd,
                                                 progress.transfer("downloading"))));
@@ -138,7 +138,7 @@ Result<void> export_file(const ClientArguments& a) {
 // Returns percent-encoded names.
 Result<std::vector<std::string>> names_to_verify(ApiClient& client, const ClientArguments& a) {
   if (!a.name.empty()) return std::vector<std::string>{net::percent_encode(a.name)};
-  TRY_ASSIGN(const json::object status, get_status(client));
+  TRY_ASSIGN(const json::object status, host::get_status(client));
   std::vector<std::string> names;
   for (const json::value& d : status.at("databases").as_array()) {
     if (d.at("pages").to_number<std::int64_t>() == 0) continue;
@@ -178,7 +178,7 @@ Result<net::HttpResponse> request_verification(const ApiClient& client, const st
 }
 
 Result<bool> verify(const ClientArguments& a) {
-  TRY_ASSIGN(ApiClient client, make_client(a));
+  TRY_ASSIGN(ApiClient client, host::make_client(a));
   TRY_ASSIGN(const auto names, names_to_verify(client, a));
   bool ok = true;
   for (const std::string& name : names) {
@@ -194,7 +194,7 @@ Result<bool> verify(const ClientArguments& a) {
 }
 
 Result<void> log_list(const ClientArguments& a) {
-  TRY_ASSIGN(ApiClient client, make_client(a));
+  TRY_ASSIGN(ApiClient client, host::make_client(a));
   const std::string from = a.txid.empty() ? "" : "&from=" + a.txid;
   TRY_ASSIGN(const net::HttpResponse reply,
              expect_ok(client.get(database_target(a, "log?limit=" + std::to_string(a.limit) + from))));
@@ -218,7 +218,7 @@ Result<void> log_list(const ClientArguments& a) {
 }
 
 Result<void> log_dump(const ClientArguments& a) {
-  TRY_ASSIGN(ApiClient client, make_client(a));
+  TRY_ASSIGN(ApiClient client, host::make_client(a));
   TRY_ASSIGN(const net::HttpResponse reply,
              expect_ok(client.get(database_target(a, "log/" + a.txid + ".ltx"))));
   const ByteView image = as_bytes(reply.body);
@@ -282,14 +282,14 @@ struct RunningProgram {
 };
 
 Result<RunningProgram> running_program(ApiClient& client) {
-  TRY_ASSIGN(const json::object status, get_status(client));
+  TRY_ASSIGN(const json::object status, host::get_status(client));
   const json::value* const refused = status.if_contains("refused_upgrades");
   return RunningProgram{status.at("process").as_int64(), std::string(status.at("version").as_string()),
                         refused != nullptr ? refused->to_number<std::int64_t>() : 0};
 }
 
 Result<void> upgrade(const ClientArguments& a) {
-  TRY_ASSIGN(ApiClient client, make_client(a));
+  TRY_ASSIGN(ApiClient client, host::make_client(a));
   TRY_ASSIGN(const auto before, running_program(client));
   TRY(expect_ok(client.post("/v1/upgrade")));
   const auto deadline = monotonic_now() + kUpgradeLimit;

@@ -13,14 +13,11 @@
 #include "cli/commands.h"
 #include "config/secrets.h"
 #include "host/files.h"
+#include "host/node_client.h"
 
 namespace sluice::cli {
 
-struct NodeArguments {
-  std::string url;       ///< empty: the node on this machine
-  std::string instance;  ///< chooses among several on this machine, by a name or a path
-  SecretFiles secrets;
-};
+using host::NodeArguments;
 
 /// Adds --instance, --url, --token-file and the TLS options.
 void add_node_options(CLI::App* command, NodeArguments& arguments);
@@ -35,15 +32,6 @@ std::shared_ptr<Arguments> with_node_options(CLI::App* command) {
   add_node_options(command, *arguments);
   return arguments;
 }
-/// Takes a missing URL and missing credentials from the node on this machine (host/local_node.h).
-Result<ApiClient> make_client(NodeArguments arguments);
-
-/// Requests /v1/status.
-Result<boost::json::object> get_status(const ApiClient& client);
-
-/// Requests /v1/cluster.
-Result<ClusterStatus> get_cluster_status(const ApiClient& client);
-
 int report_failure(const Error& error);
 
 /// Sets `selected` to call `run(*arguments)` if the command line selects `command`. `run` returns

@@ -95,10 +95,10 @@ Result<void> become_primary(ApiClient& client, Promotion kind) {
   MonotonicTime request_at{};
   bool has_handed_over = false;
   std::string obstacle = "see `sluice status`";
-  TRY_ASSIGN(json::object status, get_status(client));
+  TRY_ASSIGN(json::object status, host::get_status(client));
   CatchUpWatch watch;
   for (MonotonicTime polled = monotonic_now(); polled < deadline; std::this_thread::sleep_for(kStatusPoll)) {
-    auto fresh = get_status(client);  // fails during a hot restart
+    auto fresh = host::get_status(client);  // fails during a hot restart
     if (fresh) status = std::move(*fresh);
     const Duration interval = monotonic_now() - polled;
     polled += interval;
@@ -141,7 +141,7 @@ Result<void> become_primary(ApiClient& client, Promotion kind) {
 }
 
 Result<void> promote(const PromoteArguments& a) {
-  TRY_ASSIGN(ApiClient client, make_client(a));
+  TRY_ASSIGN(ApiClient client, host::make_client(a));
   if (a.other) {
     TRY(expect_ok(client.post("/v1/promote?other=1")));
     std::printf("this node is not the primary now\n");
@@ -159,10 +159,10 @@ Result<void> promote(const PromoteArguments& a) {
 }
 
 Result<void> follow(const NodeArguments& a) {
-  TRY_ASSIGN(ApiClient client, make_client(a));
+  TRY_ASSIGN(ApiClient client, host::make_client(a));
   TRY(expect_ok(client.post("/v1/follow?force=1")));
   for (const auto deadline = monotonic_now() + kFollowLimit;; std::this_thread::sleep_for(kStatusPoll)) {
-    TRY_ASSIGN(const json::object status, get_status(client));
+    TRY_ASSIGN(const json::object status, host::get_status(client));
     const json::object& primary = status.at("primary").as_object();
     if (!primary.contains("refusal")) break;
     if (monotonic_now() >= deadline)
@@ -175,7 +175,7 @@ Result<void> follow(const NodeArguments& a) {
 }
 
 Result<void> adopt(const AdoptArguments& a) {
-  TRY_ASSIGN(ApiClient client, make_client(a));
+  TRY_ASSIGN(ApiClient client, host::make_client(a));
   TRY(expect_ok(
       client.post("/v1/databases/" + net::percent_encode(a.name) + "/adopt" + (a.force ? "?force=1" : ""))));
   std::printf("the primary serves %s as it is, and the replicas follow\n", a.name.c_str());
@@ -183,14 +183,14 @@ Result<void> adopt(const AdoptArguments& a) {
 }
 
 Result<void> forget(const ForgetArguments& a) {
-  TRY_ASSIGN(ApiClient client, make_client(a));
+  TRY_ASSIGN(ApiClient client, host::make_client(a));
   TRY(expect_ok(client.post("/v1/forget?node=" + net::percent_encode(a.node))));
   std::printf("%s is no longer a member of the cluster\n", a.node.c_str());
   return {};
 }
 
 Result<void> set_sync_mode(const SyncModeArguments& a) {
-  TRY_ASSIGN(ApiClient client, make_client(a));
+  TRY_ASSIGN(ApiClient client, host::make_client(a));
   TRY(expect_ok(client.post("/v1/sync-mode?mode=" + net::percent_encode(a.mode))));
   std::printf("the cluster's sync mode is %s, whatever the nodes' `sync` settings say\n", a.mode.c_str());
   return {};
@@ -242,16 +242,16 @@ Result<int> run(RunArguments a, const std::vector<std::string>& application) {
   if (application.empty())
     return make_error(Errc::invalid_argument, "no program: sluice run [options] -- PROGRAM ARGUMENTS…");
   if (!a.socket.empty()) return server::run_for_socket(a.socket, application);
-  TRY_ASSIGN(ApiClient client, make_client(a));
+  TRY_ASSIGN(ApiClient client, host::make_client(a));
   if (a.if_candidate) {
-    TRY_ASSIGN(const json::object status, get_status(client));
+    TRY_ASSIGN(const json::object status, host::get_status(client));
     const json::value* const candidate = status.if_contains("candidate");
     if (candidate == nullptr || !candidate->is_bool() || !candidate->get_bool())
       return kExitOk;  // a candidate node runs the program
   }
   if (a.promote) TRY(become_primary(client, Promotion::await_election));
   if (!a.halt.empty()) {
-    TRY_ASSIGN(const json::object status, get_status(client));
+    TRY_ASSIGN(const json::object status, host::get_status(client));
     // NAME may also be a path to the database, relative or through a symbolic link.
     std::error_code ignored;
     const std::string mount =

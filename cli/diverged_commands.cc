@@ -41,7 +41,7 @@ std::string target_of(const DivergedArguments& a, const std::string& rest) {
 }
 
 Result<void> list(const DivergedArguments& a) {
-  TRY_ASSIGN(ApiClient client, make_client(a));
+  TRY_ASSIGN(ApiClient client, host::make_client(a));
   TRY_ASSIGN(const net::HttpResponse reply, expect_ok(client.get("/v1/diverged")));
   if (a.as_json) {
     std::fputs(reply.body.c_str(), stdout);
@@ -64,7 +64,7 @@ Result<Diverged> fetch(ApiClient& client, const DivergedArguments& a) {
 }
 
 Result<void> show(const DivergedArguments& a) {
-  TRY_ASSIGN(ApiClient client, make_client(a));
+  TRY_ASSIGN(ApiClient client, host::make_client(a));
   TRY_ASSIGN(const Diverged lost, fetch(client, a));
   if (a.as_json) {
     std::puts(storage::diverged_json(lost).c_str());
@@ -140,7 +140,7 @@ Result<void> rebuild(ApiClient& client, const DivergedArguments& a, const Diverg
 }
 
 Result<void> export_database(const DivergedArguments& a) {
-  TRY_ASSIGN(ApiClient client, make_client(a));
+  TRY_ASSIGN(ApiClient client, host::make_client(a));
   TRY_ASSIGN(const Diverged lost, fetch(client, a));
   TRY(host::write_new_file(a.out, a.force, [&](int fd) -> Result<void> {
     if (!a.base.empty()) return rebuild(client, a, lost, fd);

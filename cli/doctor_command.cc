@@ -68,6 +68,7 @@ bool run_doctor(MountArguments arguments) {
   is_suitable &= print_findings(check_configuration(config, arguments.config_file));
   if (config.has_error()) return false;
   is_suitable &= print_findings(server::check_directories(*config));
+  is_suitable &= print_findings(server::check_node(*config));
   is_suitable &= print_findings(server::check_services(*config));
   return is_suitable;
 }

@@ -11,14 +11,14 @@ namespace {
 constexpr auto kProgressInterval = std::chrono::milliseconds(100);
 
 /// Returns nullopt between the node's steps, and after any error, which the request itself reports.
-std::optional<server::Progress> ask_for_progress(const ApiClient& client, const std::string& id) {
+std::optional<Progress> ask_for_progress(const ApiClient& client, const std::string& id) {
   const auto reply = expect_ok(client.get("/v1/progress/" + id));
   if (reply.has_error()) return std::nullopt;
   try {
     const boost::json::value body = boost::json::parse(reply->body);
-    return server::Progress{std::string(body.at("step").as_string()),
-                            body.at("done_bytes").to_number<std::uint64_t>(),
-                            body.at("total_bytes").to_number<std::uint64_t>()};
+    return Progress{std::string(body.at("step").as_string()),
+                    body.at("done_bytes").to_number<std::uint64_t>(),
+                    body.at("total_bytes").to_number<std::uint64_t>()};
   } catch (const std::exception&) {
     return std::nullopt;
   }

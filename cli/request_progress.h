@@ -2,12 +2,12 @@
 
 #include "api/api_client.h"
 #include "base/scheduler.h"
-#include "cli/progress_bar.h"
+#include "host/progress_bar.h"
 
 namespace sluice::cli {
 
-/// Shows the progress of one import, export or verification on a ProgressBar. It polls the node for the steps
-/// that run there. Use it from one thread.
+/// Shows the progress of one import, export or verification on a host::ProgressBar. It polls the node for the
+/// steps that run there. Use it from one thread.
 class RequestProgress {
  public:
   /// `client` must outlive this object.
@@ -17,14 +17,14 @@ class RequestProgress {
   std::string parameter() const { return "progress=" + id_; }
   /// A callback that shows the transfer of the request's or the response's body.
   ApiClient::TransferProgress transfer(std::string step);
-  void show(const server::Progress& progress) { bar_.show(progress); }
+  void show(const Progress& progress) { bar_.show(progress); }
 
  private:
   void poll();
 
   const ApiClient& client_;
   const std::string id_;
-  ProgressBar bar_;
+  host::ProgressBar bar_;
   Scheduler poller_{"progress", 1, [this](const std::string&) { poll(); }};
 };
 

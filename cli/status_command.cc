@@ -6,11 +6,11 @@
 #include <thread>
 
 #include "cli/client_support.h"
+#include "host/cluster_table.h"
 #include "host/instance.h"
 #include "host/local_node.h"
-#include "server/overview/cluster_table.h"
+#include "process/table.h"
 #include "server/status/status_table.h"
-#include "server/status/table.h"
 
 namespace sluice::cli {
 namespace {
@@ -36,7 +36,7 @@ Problem config_problem(const host::LocalNode& node) {
 
 /// One row for each node on this machine, and their problems.
 std::string instances_text(const std::vector<host::LocalNode>& nodes) {
-  server::Table table({"INSTANCE", "DIRECTORY", "APPLICATION", "DATA", "RESTORABLE FROM"});
+  Table table({"INSTANCE", "DIRECTORY", "APPLICATION", "DATA", "RESTORABLE FROM"});
   std::vector<Problem> problems;
   for (const host::LocalNode& node : nodes) {
     NodeArguments chosen;
@@ -46,8 +46,9 @@ std::string instances_text(const std::vector<host::LocalNode>& nodes) {
       table.row({name, node.mountpoint, "not in use here", "-", "-"});
       continue;
     }
-    const Result<ApiClient> client = make_client(chosen);
-    const Result<ClusterStatus> cluster = client.has_value() ? get_cluster_status(*client) : client.error();
+    const Result<ApiClient> client = host::make_client(chosen);
+    const Result<ClusterStatus> cluster =
+        client.has_value() ? host::get_cluster_status(*client) : client.error();
     if (cluster.has_error()) {
       table.row({name, node.mountpoint, "-", "-", "-"});
       problems.push_back({Severity::error, "the node gives no status: " + cluster.error().message,
@@ -57,7 +58,7 @@ std::string instances_text(const std::vector<host::LocalNode>& nodes) {
     const std::string& application = cluster->nodes.front().application;
     const std::int64_t from_ms = cluster->backups.empty() ? 0 : cluster->backups.front().restorable_from_ms;
     table.row({name, printable(node.mountpoint), application.empty() ? "-" : printable(application),
-               server::data_summary(*cluster), from_ms != 0 ? format_utc(from_ms) : "-"});
+               host::data_summary(*cluster), from_ms != 0 ? format_utc(from_ms) : "-"});
     if (!node.config_error.empty()) problems.push_back(config_problem(node));
     for (const Problem& problem : cluster->problems) {
       problems.push_back(problem);
@@ -65,7 +66,7 @@ std::string instances_text(const std::vector<host::LocalNode>& nodes) {
           cluster->nodes.size() == 1 || problem.node.empty() ? name : name + " on " + problem.node;
     }
   }
-  return server::problem_lines(problems) + "\n" + table.render() + "\n`sluice status INSTANCE` shows more.\n";
+  return host::problem_lines(problems) + "\n" + table.render() + "\n`sluice status INSTANCE` shows more.\n";
 }
 
 Result<std::string> status_text(const StatusArguments& a) {
@@ -74,7 +75,7 @@ Result<std::string> status_text(const StatusArguments& a) {
   const bool has_only_idle_volume =
       chosen.has_value() && *chosen && (*chosen)->is_idle_volume && (a.url + a.instance).empty();
   if ((is_ambiguous || has_only_idle_volume) && !a.as_json) return instances_text(host::local_nodes());
-  TRY_ASSIGN(const ApiClient client, make_client(a));
+  TRY_ASSIGN(const ApiClient client, host::make_client(a));
   const host::LocalNode local =
       a.url.empty() && chosen.has_value() ? chosen->value_or(host::LocalNode()) : host::LocalNode();
   auto reply = expect_ok(client.get("/v1/status"));
@@ -86,12 +87,12 @@ Result<std::string> status_text(const StatusArguments& a) {
              a.all ? server::status_table(node.body, std::numeric_limits<std::size_t>::max())
                    : server::status_table(node.body));
   // A node that has not been upgraded yet may lack the overview.
-  Result<ClusterStatus> cluster = get_cluster_status(client);
+  Result<ClusterStatus> cluster = host::get_cluster_status(client);
   if (cluster.has_value() && !local.config_error.empty())
     cluster->problems.insert(cluster->problems.begin(), config_problem(local));
   const std::string overview =
       cluster.has_value()
-          ? server::cluster_table(*cluster)
+          ? host::cluster_table(*cluster)
           : "WARNING  no problems can be listed: " + printable(cluster.error().message) + "\n";
   return overview + "\nTHIS NODE\n" + details;
 }

@@ -62,8 +62,9 @@ Result<void> write_and_check(const VolumeArguments& a, const std::string& key, c
 }
 
 Result<void> install_volumes(const VolumeArguments& a) {
+  const std::unique_ptr<Systemd> systemd = real_systemd();
   if (::geteuid() != 0 ||
-      value_or(show_unit(kVolumeUnit), {}, "the command is then refused")["LoadState"] != "loaded")
+      !value_or(systemd->show(kVolumeUnit), {}, "the command is then refused").is_loaded())
     return make_error(Errc::invalid_argument,
                       "this command needs root, systemd and Sluice's package; elsewhere, run `sluice volumes "
                       "serve` yourself");
@@ -114,8 +115,8 @@ Result<void> install_volumes(const VolumeArguments& a) {
       "# Lets Swarm see the volume driver.\n[Service]\nExecStartPost=-/usr/bin/env docker "
       "volume ls --quiet\n",
       0644));
-  TRY(systemctl({"enable"}, {kVolumeUnit}));
-  TRY(systemctl({"restart"}, {kVolumeUnit}));
+  TRY(systemd->set_enabled({kVolumeUnit}, true));
+  TRY(systemd->run(Systemd::Job::restart, {kVolumeUnit}));
   ignore_error(run_tool({"docker", "volume", "ls"}, std::chrono::seconds(30)), "Docker may not be installed");
   print_line("Docker and Podman now have the volume driver `sluice`.");
   print_line(

@@ -5,7 +5,7 @@
 #include <vector>
 
 #include "base/errors.h"
-#include "process/systemd.h"
+#include "config/config.h"
 
 namespace sluice::host {
 
@@ -15,24 +15,35 @@ inline const std::string kVolumeDirectory = "/var/lib/sluice-volumes";
 inline const std::string kUnitDirectory = "/etc/systemd/system";
 
 struct Instance {
-  std::string name;  ///< empty for the node of sluice.service, which has only a configuration and data
+  std::string name;    ///< empty for the node of sluice.service, which has only a configuration and data
+  std::string root{};  ///< precedes all paths; only tests set it
 
-  std::string config_dir() const { return name.empty() ? kConfigDirectory : kConfigDirectory + "/" + name; }
+  std::string config_dir() const {
+    return root + (name.empty() ? kConfigDirectory : kConfigDirectory + "/" + name);
+  }
   std::string config_file() const { return config_dir() + "/sluice.yml"; }
-  std::string data_dir() const { return name.empty() ? "/var/lib/sluice" : "/var/lib/sluice-" + name; }
+  std::string data_dir() const {
+    return root + (name.empty() ? "/var/lib/sluice" : "/var/lib/sluice-" + name);
+  }
+  std::string unit_dir() const { return root + kUnitDirectory; }
   std::string unit() const { return "sluice@" + name + ".service"; }
   /// The node's unit starts only while this file exists. It exists only while the node has all the files.
-  std::string node_drop_in() const { return kUnitDirectory + "/" + unit() + ".d/protect.conf"; }
+  std::string node_drop_in() const { return unit_dir() + "/" + unit() + ".d/protect.conf"; }
   /// Exists from before the first file is moved until after the last one is back.
   std::string service_drop_in(const std::string& service) const {
-    return kUnitDirectory + "/" + service + ".d/sluice-" + name + ".conf";
+    return unit_dir() + "/" + service + ".d/sluice-" + name + ".conf";
   }
   /// The service that `protect --compose` writes.
   std::string compose_service() const { return "sluice-compose-" + name + ".service"; }
+
+  /// Reads config_file(). Errc::invalid_argument if it has a mistake, or no longer fits the instance.
+  Result<Config> read_config() const;
 };
 
 /// The instances that have a configuration which this user can read, sorted by name.
-std::vector<Instance> installed_instances();
+std::vector<Instance> installed_instances(const std::string& root = "");
+/// The one with this name, or with this directory.
+std::optional<Instance> find_instance(const std::string& name_or_path, const std::string& root = "");
 
 /// False also if `path` cannot be examined. Follows no link at its end.
 bool path_exists(const std::string& path);

@@ -51,6 +51,16 @@ Result<void> copy_attributes(const std::string& from, const std::string& to) {
   return err == 0 ? Result<void>() : errno_error("give " + to + " the owner and mode of " + from, err);
 }
 
+/// The application's user could have prepared a directory within its reach.
+Result<void> make_own_directory(const std::string& path) {
+  if (const int err = confined::make_directory(confined::absolute(path), 0700); err != 0 && err != EEXIST)
+    return errno_error("create " + path, err);
+  if (struct stat st{};
+      confined::stat(confined::absolute(path), st) != 0 || !S_ISDIR(st.st_mode) || st.st_uid != ::geteuid())
+    return make_error(Errc::exists, path + " is not a directory of root; remove it");
+  return real_file_system().sync_directory(parent_directory(path));
+}
+
 }  // namespace
 
 void clear_immutable_flag(const std::string& directory) {
@@ -69,6 +79,13 @@ bool ProtectedDirectory::stays_in_directory(const std::string& name) const {
          (name == "lost+found" && !mounted_at(path_).type.empty());  // which belongs to the disk
 }
 
+bool ProtectedDirectory::has_only_node_data() const {
+  const auto entries = empty_if_missing(real_file_system().list(path_));
+  return has_node_data() && entries.has_value() &&
+         std::ranges::all_of(*entries,
+                             [this](const DirEntry& entry) { return stays_in_directory(entry.name); });
+}
+
 bool ProtectedDirectory::has_files() const {
   std::error_code error;
   for (const std::string& top : {path_, storage_ + "/fs"}) {
@@ -83,6 +100,10 @@ bool ProtectedDirectory::has_files() const {
 }
 
 Result<void> ProtectedDirectory::check_is_new() const {
+  if (has_only_node_data())
+    return make_error(Errc::exists, storage_ +
+                                        " has the data of an earlier protection; to go on with it, give its "
+                                        "backup's URL and --backup-key-file");
   for (const std::string& directory : {data_dir_, storage_}) {
     TRY_ASSIGN(const auto entries, empty_if_missing(real_file_system().list(directory)));
     if (!entries.empty())
@@ -108,11 +129,7 @@ Result<void> ProtectedDirectory::check_unused(const Units& ignored) const {
   }
   std::set<std::string> names;
   const auto add_users = [&names](auto range) {
-    for (; range.first != range.second; ++range.first) {
-      std::string command;
-      std::getline(std::ifstream("/proc/" + range.first->second + "/comm"), command);
-      names.insert(command + " (process " + range.first->second + ")");
-    }
+    for (; range.first != range.second; ++range.first) names.insert(describe_process(range.first->second));
   };
   if (is_sluice_mount(path_)) {
     add_users(std::pair(users.begin(), users.end()));
@@ -143,20 +160,38 @@ Result<void> ProtectedDirectory::move_entries(const std::string& from, const std
   return real_file_system().sync_directory(from);
 }
 
-Result<void> ProtectedDirectory::move_to_node() const {
+std::string ProtectedDirectory::choose_place_aside() const {
+  if (!can_rename_between(path_, parent_directory(path_))) return storage_ + "/" + kAsideSuffix;
+  std::string place = path_ + kAsideSuffix;
+  for (int number = 2; path_exists(place); ++number)
+    place = fmt::format("{}{}-{}", path_, kAsideSuffix, number);
+  return place;
+}
+
+Result<void> ProtectedDirectory::set_aside(const std::string& place) const {
+  TRY(create_storage());
+  TRY(make_own_directory(place));
+  return move_entries(path_, place);
+}
+
+Result<void> ProtectedDirectory::return_from_aside(const std::string& place) const {
+  if (!path_exists(place)) return {};
+  TRY(move_entries(place, path_));
+  return real_file_system().remove_directory(place);
+}
+
+Result<void> ProtectedDirectory::create_storage() const {
   clear_immutable_flag(path_);  // a node may have been here before
   std::error_code ignored;
   fs::remove_all(storage_ + kRemovedSuffix, ignored);
-  for (const std::string& directory : {data_dir_, storage_, storage_ + "/fs"}) {
-    if (const int err = confined::make_directory(confined::absolute(directory), 0700);
-        err != 0 && err != EEXIST)
-      return errno_error("create " + directory, err);
-    TRY(real_file_system().sync_directory(parent_directory(directory)));
-  }
-  // The application's user could have prepared the hidden subdirectory.
-  if (struct stat st{};
-      confined::stat(confined::absolute(storage_), st) != 0 || !S_ISDIR(st.st_mode) || st.st_uid != 0)
-    return make_error(Errc::exists, storage_ + " is not a directory of root; remove it");
+  TRY(make_own_directory(data_dir_));
+  return make_own_directory(storage_);
+}
+
+Result<void> ProtectedDirectory::move_to_node() const {
+  TRY(create_storage());
+  TRY(real_file_system().make_directories(storage_ + "/fs"));
+  TRY(real_file_system().sync_directory(storage_));
   if (!has_node_data()) TRY(copy_attributes(path_, storage_ + "/fs"));
   return move_entries(path_, storage_ + "/fs");
 }
@@ -170,6 +205,12 @@ Result<void> ProtectedDirectory::move_back() const {
     TRY(storage::set_wals_immutable(storage_ + "/fs", false));
     if (has_node_data()) TRY(copy_attributes(storage_ + "/fs", path_));
     TRY(move_entries(storage_ + "/fs", path_));
+  }
+  if (const std::string aside = "/" + kAsideSuffix; path_exists(storage_ + aside)) {
+    if (const int err = confined::rename(confined::absolute(storage_ + aside),
+                                         confined::absolute(path_ + aside), RENAME_NOREPLACE))
+      return errno_error("move " + storage_ + aside + " to " + path_, err);
+    TRY(real_file_system().sync_directory(path_));
   }
   if (path_exists(storage_)) TRY(real_file_system().rename(storage_, storage_ + kRemovedSuffix));
   TRY(real_file_system().sync_directory(parent_directory(storage_)));

@@ -35,8 +35,9 @@ struct SetupArguments {
   std::vector<std::string> application;
   bool has_credentials = false;  ///< the configuration's directory has the file `credentials`
   RetentionArguments retention;
+  std::string root{};  ///< see Instance::root
 
-  Instance instance() const { return {name}; }
+  Instance instance() const { return {name, root}; }
   /// The default of `name`.
   std::string derive_name() const;
   /// The URL of a member's API.

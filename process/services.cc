@@ -10,11 +10,17 @@
 #include "base/os.h"
 #include "config/config.h"
 #include "process/app_runner.h"
+#include "process/service_user.h"
 
 namespace sluice {
 namespace {
 
 const std::string kPermitDirectory = "/run/sluice/may-run/";
+/// Has a file for each unit that was running when Sluice stopped it, until Sluice starts it again.
+const std::string kInterruptedDirectory = "/run/sluice/interrupted/";
+const std::string kSkippedDirectory = "/run/sluice/skipped/";
+/// systemd ignores the keys that begin with "X-".
+constexpr std::string_view kWhileEnabled = "X-Sluice-Autostart=while-enabled\n";
 /// How long a unit without a main process may have no process at all, as while Compose replaces a container.
 constexpr auto kEmptyUnitLimit = std::chrono::seconds(30);
 
@@ -46,33 +52,46 @@ void withdraw_permits(const Units& units) {
   for (const std::string& unit : units) ::unlink((kPermitDirectory + unit).c_str());
 }
 
+void mark(const std::string& directory, const std::string& unit) {
+  ignore_error(real_file_system().make_directories(directory), "the next call fails then");
+  ignore_error(real_file_system().open(directory + unit, {.write = true, .create = true}),
+               "whether the unit is enabled then decides");
+}
+
+void note_running_units(const Units& units) {
+  for (const std::string& process : other_processes())
+    for (const std::string& unit : units)
+      if (is_in_unit(process, {unit})) mark(kInterruptedDirectory, unit);
+}
+
 /// Follows one unit from the request to start it.
 class UnitWatch {
  public:
-  UnitWatch(std::string mountpoint, std::string unit)
-      : mountpoint_(std::move(mountpoint)), unit_(std::move(unit)) {}
+  /// `state` is `stopped` if there was no such request.
+  UnitWatch(Systemd& systemd, std::string mountpoint, std::string unit, ServiceState state)
+      : systemd_(systemd),
+        mountpoint_(std::move(mountpoint)),
+        unit_(std::move(unit)),
+        state_(state),
+        has_run_(state == ServiceState::stopped) {}
 
   /// Returns the unit's state, or an error if it has ended in a way that needs a new start.
   Result<ServiceState> look() {
-    auto shown = show_unit(unit_);
-    if (shown.has_error()) return state_;  // systemd may be upgrading itself
-    auto& unit = *shown;
-    const std::string& active = unit["ActiveState"];
-    const int restarts = parse_integer<int>(unit["NRestarts"]).value_or(0);
-    const bool has_restarted = restarts > std::exchange(restarts_, restarts);
-    if (has_restarted || active == "failed" || unit["SubState"] == "auto-restart") {
-      const int status = parse_integer<int>(unit["ExecMainStatus"]).value_or(0);
-      if (unit["ExecMainCode"] == std::to_string(CLD_EXITED) && (status != 0 || unit["Result"] == "success"))
-        exit_status_ = status;
+    const Result<Unit> unit = systemd_.show(unit_);
+    if (unit.has_error()) return state_;  // systemd may be upgrading itself
+    const bool has_restarted = unit->restarts > std::exchange(restarts_, unit->restarts);
+    if (has_restarted || unit->state == Unit::State::failed || unit->awaits_restart) {
+      if (unit->exit_status && (unit->exit_status != 0 || unit->has_succeeded))
+        exit_status_ = *unit->exit_status;
       return make_error(Errc::io, unit_ + " has ended");
     }
-    if (active == "inactive" && unit["Job"].empty()) {
+    if (unit->state == Unit::State::inactive && !unit->has_job) {
       if (!has_run_)
         return make_error(Errc::io, unit_ + " has not started; see `systemctl status " + unit_ + "`");
       return state_ = ServiceState::stopped;
     }
-    const bool is_active = active == "active" || active == "reloading";
-    if (is_active && !has_process()) find_process(parse_integer<pid_t>(unit["MainPID"]).value_or(0));
+    const bool is_active = unit->state == Unit::State::active;
+    if (is_active && !has_process()) find_process(unit->main_process);
     if (!is_active || has_process()) empty_until_ = deadline_in(kEmptyUnitLimit);
     if (monotonic_now() > empty_until_)
       return make_error(Errc::io, unit_ + " has no process, and no container has " + mountpoint_);
@@ -97,21 +116,22 @@ class UnitWatch {
     }
   }
 
+  Systemd& systemd_;
   const std::string mountpoint_;
   const std::string unit_;
-  ServiceState state_ = ServiceState::starting;
+  ServiceState state_;
   UniqueFd process_;
   MonotonicTime empty_until_ = deadline_in(kEmptyUnitLimit);
   int restarts_ = INT_MAX;
   int exit_status_ = kExitFailure;
-  bool has_run_ = false;
+  bool has_run_;
 };
 
 /// Returns at a stop signal, or when the unit has ended.
-Result<int> watch_unit(Signals& signals, UnitWatch watch) {
+Result<int> watch_unit(Systemd& systemd, Signals& signals, UnitWatch watch) {
   using enum ServiceState;
   constexpr int kPollMs = 100;
-  // Asking systemd takes a process, so it happens rarely while nothing changes.
+  // Each question costs systemd a millisecond, so they are rare while nothing changes.
   MonotonicTime look_at = kLongAgo;
   for (ServiceState state = starting;;) {
     TRY_ASSIGN(const auto signal, signals.wait(kPollMs));
@@ -119,7 +139,8 @@ Result<int> watch_unit(Signals& signals, UnitWatch watch) {
     if (monotonic_now() < look_at && (state != running || watch.has_process())) continue;
     const Result<ServiceState> seen = watch.look();
     if (seen.has_error()) {
-      std::fprintf(stderr, "%s%s\n", unit_log(watch.unit()).c_str(), seen.error().message.c_str());
+      std::fprintf(stderr, "%s%s\n", systemd.last_log(watch.unit()).c_str(), seen.error().message.c_str());
+      mark(kInterruptedDirectory, watch.unit());
       return watch.exit_status();
     }
     state = *seen;
@@ -134,7 +155,7 @@ Result<int> watch_unit(Signals& signals, UnitWatch watch) {
 
 // systemd skips the conditions of [Unit] when it restarts a service by itself, but not ExecCondition.
 // There is no `Wants=`, because a socket or a timer of the service would then start a node that was stopped.
-std::string service_drop_in(const std::string& service, const std::string& node_unit) {
+std::string service_drop_in(const std::string& service, const std::string& node_unit, Autostart autostart) {
   return fmt::format(
       R"(# Written by `sluice protect`. The service runs only while Sluice has mounted its data and is the primary.
 [Unit]
@@ -142,48 +163,55 @@ After={0}
 ConditionPathExists={1}
 [Service]
 ExecCondition=+/usr/bin/test -e {1}
-)",
-      node_unit, kPermitDirectory + service);
+{2})",
+      node_unit, kPermitDirectory + service, autostart == Autostart::while_enabled ? kWhileEnabled : "");
 }
 
-bool is_job(UnitProperties& unit) {
-  return unit["Type"] == "oneshot" && unit["RemainAfterExit"] == "no";
+std::optional<Autostart> find_autostart(const Unit& unit) {
+  for (const std::string& path : unit.drop_ins) {
+    const Bytes text =
+        value_or(read_file(real_file_system(), path, 1u << 20), {}, "it is then not the node's");
+    if (as_text(text).find(kPermitDirectory + unit.id) == std::string_view::npos) continue;
+    return as_text(text).ends_with(kWhileEnabled) ? Autostart::while_enabled : Autostart::always;
+  }
+  return std::nullopt;
 }
 
-Result<void> start_services(const Units& units) {
+Result<void> start_services(Systemd& systemd, const Units& units) {
   Units services;
   Units found = units;
   for (std::size_t i = 0; i < found.size(); ++i) {
-    TRY_ASSIGN(UnitProperties unit, show_unit(found[i]));
-    const bool is_enabled = unit["UnitFileState"] == "enabled";
+    TRY_ASSIGN(const Unit unit, systemd.show(found[i]));
     // A socket fails if it triggers too often in vain, and its file may be in the directory.
-    if (found[i].ends_with(".socket") && (is_enabled || unit["ActiveState"] != "inactive")) {
-      ignore_error(systemctl({"reset-failed", found[i]}), "it has not failed");
-      ignore_error(systemctl({"restart", found[i]}), "systemd logs the cause");
+    if (found[i].ends_with(".socket") && (unit.is_enabled || unit.state != Unit::State::inactive)) {
+      systemd.reset_failed(found[i]);
+      ignore_error(systemd.run(Systemd::Job::restart, {found[i]}), "systemd logs the cause");
     }
-    if (!found[i].ends_with(".service") || is_job(unit) || (i >= units.size() && !is_enabled)) continue;
+    const bool is_wanted = i < units.size() || unit.is_enabled;
+    if (!found[i].ends_with(".service") || unit.runs_once || !is_wanted) continue;
     services.push_back(found[i]);
-    for (const char* relation : {"TriggeredBy", "RequiredBy", "BoundBy", "ConsistsOf"})
-      for (const std::string& related : split_list(unit[relation], " "))
-        if (std::ranges::count(found, related) == 0) found.push_back(related);
+    for (const std::string& dependent : unit.dependents)
+      if (std::ranges::count(found, dependent) == 0) found.push_back(dependent);
   }
-  if (services.empty()) return {};
-  ignore_error(systemctl({"reset-failed"}, services), "a unit that is not loaded has not failed");
-  return systemctl({"start", "--no-block"}, services);
+  for (const std::string& service : services) systemd.reset_failed(service);
+  return systemd.queue(Systemd::Job::start, services);
 }
 
-Result<void> stop_services(const Units& units) {
-  if (units.empty()) return {};
-  const Result<void> stopped = systemctl({"stop"}, units);
+Result<void> stop_services(Systemd& systemd, const Units& units) {
+  const Result<void> stopped = systemd.run(Systemd::Job::stop, units);
   if (stopped.has_value()) return {};
   // A socket with a waiting client keeps asking for the start of its service. Without a permit nothing
-  // starts, but each request cancels a stop, which systemctl reports as a failure. So the units' states
+  // starts, but each request cancels a stop, which counts as a failure. So the units' states
   // decide.
   for (const std::string& name : units) {
-    TRY_ASSIGN(UnitProperties unit, show_unit(name));
-    if (unit["ActiveState"] != "inactive" && unit["ActiveState"] != "failed") return stopped;
+    TRY_ASSIGN(const Unit unit, systemd.show(name));
+    if (!unit.is_down()) return stopped;
   }
   return {};
+}
+
+void skip_next_start(const std::string& unit) {
+  mark(kSkippedDirectory, unit);
 }
 
 Result<int> run_services(const std::string& mountpoint, const Units& units) {
@@ -191,23 +219,40 @@ Result<int> run_services(const std::string& mountpoint, const Units& units) {
   ::prctl(PR_SET_PDEATHSIG, SIGKILL);
   ::prctl(PR_SET_NAME, "sluice-service");
   TRY(real_file_system().make_directories(parent_directory(kPermitDirectory)));
-  for (const std::string& unit : units) {
-    if (value_or(run_tool({"systemctl", "cat", unit}), {}, "the unit is then refused")
-            .find(kPermitDirectory + unit) == std::string::npos)
+  const std::unique_ptr<Systemd> systemd = real_systemd();
+  Units wanted;
+  for (const std::string& name : units) {
+    TRY_ASSIGN(const Unit unit, systemd->show(name));
+    const std::optional<Autostart> autostart = find_autostart(unit);
+    if (!autostart)
       return make_error(Errc::invalid_argument,
-                        unit + " could start without Sluice; run `sluice protect " + mountpoint + "`");
-    TRY(real_file_system().open(kPermitDirectory + unit, {.write = true, .create = true}));
+                        name + " could start without Sluice; run `sluice protect " + mountpoint + "`");
+    if (name == units.front()) TRY(give_files_to_service_user(unit, mountpoint));
+    TRY(real_file_system().open(kPermitDirectory + name, {.write = true, .create = true}));
+    const bool was_interrupted = ::unlink((kInterruptedDirectory + name).c_str()) == 0;
+    if (::unlink((kSkippedDirectory + name).c_str()) == 0) continue;
+    if (autostart == Autostart::always || !unit.is_disabled || was_interrupted) wanted.push_back(name);
   }
-  TRY(start_services(units));
-  const Result<int> status = watch_unit(signals, {mountpoint, units.front()});
+  const bool starts_first = !wanted.empty() && wanted.front() == units.front();
+  if (!starts_first) {
+    print_error(
+        fmt::format("{0} is disabled or was stopped; `systemctl start {0}` starts it", units.front()));
+    systemd->reset_failed(units.front());
+  }
+  TRY(start_services(*systemd, wanted));
+  const Result<int> status = watch_unit(
+      *systemd, signals,
+      {*systemd, mountpoint, units.front(), starts_first ? ServiceState::starting : ServiceState::stopped});
   withdraw_permits(units);
-  TRY(stop_services(units));
+  note_running_units(units);
+  TRY(stop_services(*systemd, units));
   return status;
 }
 
 void kill_services(const std::string& mountpoint, const Units& units) {
   constexpr auto kLimit = std::chrono::seconds(2);
   withdraw_permits(units);
+  note_running_units(units);
   for (const MonotonicTime deadline = deadline_in(kLimit);;
        std::this_thread::sleep_for(std::chrono::milliseconds(5))) {
     const std::vector<pid_t> processes = application_processes(mountpoint, units);
@@ -218,9 +263,7 @@ void kill_services(const std::string& mountpoint, const Units& units) {
     break;
   }
   // This tells the containers' engine too, which might restart them otherwise.
-  std::vector<std::string> stop{"systemctl", "stop", "--no-block"};
-  stop.insert(stop.end(), units.begin(), units.end());
-  if (const auto stopped = run_tool(stop, kLimit); stopped.has_error())
+  if (const auto stopped = real_systemd(kLimit)->queue(Systemd::Job::stop, units); stopped.has_error())
     LOG_WARN("{}", stopped.error().message);
 }
 

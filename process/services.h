@@ -18,18 +18,25 @@ enum class ServiceState : char {
 };
 inline constexpr int kServiceStateFd = 3;
 
+/// When a node starts a service.
+enum class Autostart {
+  always,
+  while_enabled,  ///< so that `systemctl disable --now` lasts. A node also starts again what it has stopped.
+};
 /// The text of the drop-in that lets a service start only if the node with the unit `node_unit` permits it.
-std::string service_drop_in(const std::string& service, const std::string& node_unit);
+std::string service_drop_in(const std::string& service, const std::string& node_unit, Autostart autostart);
+/// nullopt if systemd has not loaded such a drop-in.
+std::optional<Autostart> find_autostart(const Unit& unit);
 
-/// True for a unit that runs once and ends, such as a migration or the service of a timer.
-bool is_job(UnitProperties& unit);
-
-/// Starts the `units` that are not jobs, and what their stop has taken along: their sockets, and the enabled
-/// services that depend on them. Does not wait for the services.
-Result<void> start_services(const Units& units);
+/// Starts the `units` that do not run only once, and what their stop has taken along: their sockets, and the
+/// enabled services that depend on them. Does not wait for the services.
+Result<void> start_services(Systemd& systemd, const Units& units);
 
 /// Stops the `units`, which must have no permits, and waits for that. Fails if one of them still runs.
-Result<void> stop_services(const Units& units);
+Result<void> stop_services(Systemd& systemd, const Units& units);
+
+/// Makes the next run_services() permit the unit without starting it, so that `systemctl start` works.
+void skip_next_start(const std::string& unit);
 
 /// The main function of `sluice internal-service`. Returns the status of the first unit if that has failed,
 /// or if systemd was about to restart it, and otherwise 0.

@@ -1,116 +1,212 @@
 #include "process/systemd.h"
 
-#include <fcntl.h>
-#include <sys/mman.h>
-#include <sys/stat.h>
-#include <sys/sysmacros.h>
+#include <systemd/sd-bus.h>
 #include <unistd.h>
 
-#include <boost/algorithm/string.hpp>
-#include <filesystem>
-#include <fstream>
-#include <sstream>
+#include <csignal>
 
-#include "base/os.h"
-#include "base/subprocess.h"
+#include "base/owned.h"
+#include "config/config.h"
 
 namespace sluice {
+namespace {
 
-Result<std::string> run_tool(const std::vector<std::string>& argv, std::chrono::milliseconds timeout) {
-  const UniqueFd output(::memfd_create("output", MFD_CLOEXEC));
-  if (!output) return errno_error("memfd_create", errno);
-  SpawnOptions options;
-  options.argv = argv;
-  options.descriptors[STDOUT_FILENO] = output.get();
-  options.signals = ChildSignals::reset;
-  TRY_ASSIGN(const ProcessOutcome outcome, run_process(std::move(options), timeout));
-  if (outcome.exit_code != 0)
-    return make_error(Errc::io, fmt::format("`{}` has failed: {}", boost::join(argv, " "),
-                                            boost::replace_all_copy(outcome.message, "\n", " ")));
-  TRY_ASSIGN(const std::uint64_t size, file_size(output.get(), "output"));
-  Bytes text(size);
-  TRY(read_full(output.get(), 0, text, "output"));
-  return std::string(as_text(text));
+constexpr const char* kBusName = "org.freedesktop.systemd1";
+constexpr const char* kManagerPath = "/org/freedesktop/systemd1";
+constexpr const char* kManager = "org.freedesktop.systemd1.Manager";
+
+using Bus = Owned<sd_bus, sd_bus_close_unref>;
+using BusMessage = Owned<sd_bus_message, sd_bus_message_unref>;
+
+/// Sends a request. `types` and `arguments` are those of sd_bus_message_append(3).
+template <class... Arguments>
+Result<BusMessage> call_bus(const Bus& bus, const char* path, const char* interface, const char* method,
+                            const char* types, Arguments... arguments) {
+  sd_bus_error error{};
+  sd_bus_message* reply = nullptr;
+  if (::sd_bus_call_method(bus.get(), kBusName, path, interface, method, &error, &reply, types,
+                           arguments...) >= 0)
+    return BusMessage(reply);
+  const Error failure = make_error(Errc::io, fmt::format("systemd has refused {}: {}", method,
+                                                         error.message != nullptr ? error.message : ""));
+  ::sd_bus_error_free(&error);
+  return failure;
 }
 
-Result<void> systemctl(std::vector<std::string> arguments, const Units& units) {
-  arguments.insert(arguments.begin(), "systemctl");
-  arguments.insert(arguments.end(), units.begin(), units.end());
-  TRY(run_tool(arguments));
-  return {};
-}
-
-Result<UnitProperties> show_unit(const std::string& unit) {
-  TRY_ASSIGN(const std::string text, run_tool({"systemctl", "show", unit}));
-  UnitProperties properties;
-  std::istringstream lines(text);
-  for (std::string name; std::getline(lines, name, '=');) std::getline(lines, properties[name]);
-  return properties;
-}
-
-std::string unit_log(const std::string& unit) {
-  return value_or(run_tool({"journalctl", "--quiet", "--output=cat", "--lines=12", "--unit", unit},
-                           std::chrono::seconds(5)),
-                  {}, "the log only adds to an error");
-}
-
-std::vector<std::string> other_processes() {
-  std::vector<std::string> processes;
-  std::error_code ignored;
-  for (const auto& entry : std::filesystem::directory_iterator("/proc", ignored))
-    if (parse_integer<pid_t>(entry.path().filename().string()).value_or(::getpid()) != ::getpid())
-      processes.push_back(entry.path().filename());
-  return processes;
-}
-
-// A line is like "0::/system.slice/gitea.service". A container's own systemd can have a unit of the same name
-// further down, so only the first name that is no slice counts.
-bool is_in_unit(const std::string& process, const Units& units) {
-  std::ifstream groups("/proc/" + process + "/cgroup");
-  for (std::string line; std::getline(groups, line);) {
-    std::istringstream path(line.substr(line.find('/') + 1));
-    std::string name;
-    while (std::getline(path, name, '/') && name.ends_with(".slice")) continue;
-    if (std::ranges::count(units, name) != 0) return true;
+/// Reads a property of one of the types that Unit needs, as text. The items of a list are lines.
+std::string read_property(sd_bus_message* message) {
+  const char* signature = "";
+  ::sd_bus_message_peek_type(message, nullptr, &signature);
+  const std::string type = signature;
+  std::string text;
+  const char* word = "";
+  std::uint32_t number = 0;
+  ::sd_bus_message_enter_container(message, 'v', type.c_str());
+  if (type == "s" && ::sd_bus_message_read(message, "s", &word) > 0) {
+    text = word;
+  } else if ((type == "u" || type == "i" || type == "b" || type == "(uo)") &&
+             ::sd_bus_message_read(message, type.c_str(), &number, &word) > 0) {
+    text = std::to_string(number);
+  } else if (type == "as" && ::sd_bus_message_enter_container(message, 'a', "s") > 0) {
+    while (::sd_bus_message_read(message, "s", &word) > 0) text += word + std::string("\n");
+    ::sd_bus_message_exit_container(message);
+  } else {
+    ::sd_bus_message_skip(message, type.c_str());
   }
-  return false;
+  ::sd_bus_message_exit_container(message);
+  return text;
 }
 
-bool is_in_container(const std::string& process) {
-  const FileId root = identify_file("/proc/" + process + "/root");
-  return root != FileId() && root != identify_file("/");
+Unit to_unit(std::map<std::string, std::string> properties) {
+  using enum Unit::State;
+  const auto number = [&](const char* name) { return parse_integer<int>(properties[name]).value_or(0); };
+  const std::map<std::string, Unit::State> states{
+      {"inactive", inactive}, {"activating", activating}, {"deactivating", deactivating}, {"failed", failed}};
+  const auto state = states.find(properties["ActiveState"]);  // the others are kinds of reloading
+  std::vector<std::string> directories;
+  for (const auto& [key, parent] : {std::pair{"StateDirectory", "/var/lib/"},
+                                    {"CacheDirectory", "/var/cache/"},
+                                    {"LogsDirectory", "/var/log/"}})
+    for (const std::string& name : split_list(properties[key], "\n")) directories.push_back(parent + name);
+  return {.id = properties["Id"],
+          .load_state = properties["LoadState"],
+          .state = state != states.end() ? state->second : active,
+          .has_job = number("Job") != 0,
+          .awaits_restart = properties["SubState"] == "auto-restart",
+          .has_succeeded = properties["Result"] == "success",
+          .is_enabled = properties["UnitFileState"] == "enabled",
+          .is_disabled = properties["UnitFileState"] == "disabled",
+          .runs_once = properties["Type"] == "oneshot" && number("RemainAfterExit") == 0,
+          .restarts = number("NRestarts"),
+          .exit_status =
+              number("ExecMainCode") == CLD_EXITED ? std::optional(number("ExecMainStatus")) : std::nullopt,
+          .main_process = number("MainPID"),
+          .user = properties["User"],
+          .group = properties["Group"],
+          .has_dynamic_user = number("DynamicUser") != 0,
+          .directories = std::move(directories),
+          .drop_ins = split_list(properties["DropInPaths"], "\n"),
+          .dependents = split_list(properties["TriggeredBy"] + properties["RequiredBy"] +
+                                       properties["BoundBy"] + properties["ConsistsOf"],
+                                   "\n")};
 }
 
-std::vector<MountEntry> container_mounts(const std::string& process, const std::string& directory) {
-  if (!is_in_container(process)) return {};
-  const FileId parent = identify_file(parent_directory(directory));
-  std::vector<MountEntry> mounts = list_mounts(process);
-  std::erase_if(mounts, [&](const MountEntry& mount) {
-    return mount.is_read_only ||
-           identify_file("/proc/" + process + "/root" + parent_directory(mount.path)) == parent;
-  });
-  return mounts;
-}
+class BusSystemd final : public Systemd {
+ public:
+  explicit BusSystemd(std::chrono::seconds timeout) : timeout_(timeout) {}
 
-FileId identify_file(const std::string& path, int flags) {
-  struct statx st{};
-  if (::statx(AT_FDCWD, path.c_str(), AT_STATX_DONT_SYNC | flags, STATX_INO, &st) != 0) return {};
-  return {makedev(st.stx_dev_major, st.stx_dev_minor), st.stx_ino};
-}
-
-std::set<FileId> files_used_by(const std::string& process) {
-  const std::string proc = "/proc/" + process;
-  std::set<FileId> used{identify_file(proc + "/cwd")};
-  for (const DirEntry& fd : value_or(real_file_system().list(proc + "/fd"), {}, "for root, it has ended"))
-    used.insert(identify_file(proc + "/fd/" + fd.name));
-  std::ifstream maps(proc + "/maps");
-  for (std::string line; std::getline(maps, line);) {
-    unsigned major_number = 0, minor_number = 0;
-    ino_t inode = 0;
-    if (std::sscanf(line.c_str(), "%*s %*s %*s %x:%x %lu", &major_number, &minor_number, &inode) == 3)
-      used.emplace(makedev(major_number, minor_number), inode);
+  Result<Unit> show(const std::string& unit) override {
+    TRY_ASSIGN(const Bus bus, connect());
+    TRY_ASSIGN(const BusMessage loaded, call_bus(bus, kManagerPath, kManager, "LoadUnit", "s", unit.c_str()));
+    const char* path = "";
+    ::sd_bus_message_read(loaded.get(), "o", &path);
+    TRY_ASSIGN(const BusMessage all,
+               call_bus(bus, path, "org.freedesktop.DBus.Properties", "GetAll", "s", ""));
+    std::map<std::string, std::string> properties;
+    ::sd_bus_message_enter_container(all.get(), 'a', "{sv}");
+    for (const char* name = ""; ::sd_bus_message_enter_container(all.get(), 'e', "sv") > 0;
+         ::sd_bus_message_exit_container(all.get()))
+      if (::sd_bus_message_read(all.get(), "s", &name) > 0) properties[name] = read_property(all.get());
+    if (!properties.contains("ActiveState"))
+      return make_error(Errc::io, "systemd does not tell the state of " + unit);
+    return to_unit(std::move(properties));
   }
-  return used;
+
+  // Root's direct connection gets all signals of systemd without asking for them.
+  Result<void> run(Job job, const Units& units) override {
+    TRY_ASSIGN(const Bus bus, connect());
+    TRY_ASSIGN(std::set<std::string> jobs, queue_on(bus, job, units));
+    Result<void> outcome;
+    while (!jobs.empty()) {
+      sd_bus_message* received = nullptr;
+      int progress = ::sd_bus_process(bus.get(), &received);
+      const BusMessage message(received);
+      if (progress == 0) progress = ::sd_bus_wait(bus.get(), UINT64_MAX);
+      if (progress < 0 && progress != -EINTR) return errno_error("wait for systemd", -progress);
+      if (!message || ::sd_bus_message_is_signal(received, kManager, "JobRemoved") <= 0) continue;
+      std::uint32_t id = 0;
+      const char *path = "", *unit = "", *result = "";
+      ::sd_bus_message_read(received, "uoss", &id, &path, &unit, &result);
+      if (jobs.erase(path) != 0 && result != std::string_view("done") &&
+          result != std::string_view("skipped"))
+        outcome = make_error(
+            Errc::io,
+            fmt::format("the {0} of {1} has ended with the result '{2}'; see `systemctl status {1}`",
+                        job == Job::stop ? "stop" : "start", unit, result));
+    }
+    return outcome;
+  }
+
+  Result<void> queue(Job job, const Units& units) override {
+    TRY_ASSIGN(const Bus bus, connect());
+    TRY(queue_on(bus, job, units));
+    return {};
+  }
+
+  Result<void> set_enabled(const Units& units, bool is_enabled) override {
+    TRY_ASSIGN(const Bus bus, connect());
+    for (const std::string& unit : units)
+      TRY(is_enabled ? call_bus(bus, kManagerPath, kManager, "EnableUnitFiles", "asbb", 1, unit.c_str(), 0, 0)
+                     : call_bus(bus, kManagerPath, kManager, "DisableUnitFiles", "asb", 1, unit.c_str(), 0));
+    return reload();
+  }
+
+  Result<void> reload() override {
+    TRY_ASSIGN(const Bus bus, connect());
+    TRY(call_bus(bus, kManagerPath, kManager, "Reload", ""));
+    return {};
+  }
+
+  void reset_failed(const std::string& unit) override {
+    if (const Result<Bus> bus = connect())
+      ignore_error(call_bus(*bus, kManagerPath, kManager, "ResetFailedUnit", "s", unit.c_str()),
+                   "a unit that is not loaded has not failed");
+  }
+
+  std::string last_log(const std::string& unit) override {
+    return value_or(run_tool({"journalctl", "--quiet", "--output=cat", "--lines=12", "--unit", unit},
+                             std::chrono::seconds(5)),
+                    {}, "the log only adds to an error");
+  }
+
+ private:
+  // Like systemctl, root connects to systemd itself, because a server may have no D-Bus daemon.
+  Result<Bus> connect() const {
+    sd_bus* opened = nullptr;
+    const bool is_direct = ::geteuid() == 0;
+    int outcome = is_direct ? ::sd_bus_new(&opened) : ::sd_bus_open_system(&opened);
+    Bus bus(opened);
+    if (outcome >= 0 && is_direct) outcome = ::sd_bus_set_address(opened, "unix:path=/run/systemd/private");
+    if (outcome >= 0 && is_direct) outcome = ::sd_bus_start(opened);
+    if (outcome >= 0)
+      outcome = ::sd_bus_set_method_call_timeout(opened, static_cast<std::uint64_t>(timeout_.count()));
+    if (outcome < 0) return errno_error("connect to systemd", -outcome);
+    return bus;
+  }
+
+  /// Returns the paths of the jobs.
+  static Result<std::set<std::string>> queue_on(const Bus& bus, Job job, const Units& units) {
+    const char* const method = job == Job::start  ? "StartUnit"
+                               : job == Job::stop ? "StopUnit"
+                                                  : "RestartUnit";
+    std::set<std::string> jobs;
+    for (const std::string& unit : units) {
+      TRY_ASSIGN(const BusMessage reply,
+                 call_bus(bus, kManagerPath, kManager, method, "ss", unit.c_str(), "replace"));
+      const char* path = "";
+      ::sd_bus_message_read(reply.get(), "o", &path);
+      jobs.insert(path);
+    }
+    return jobs;
+  }
+
+  const std::chrono::microseconds timeout_;
+};
+
+}  // namespace
+
+std::unique_ptr<Systemd> real_systemd(std::chrono::seconds timeout) {
+  return std::make_unique<BusSystemd>(timeout);
 }
 
 }  // namespace sluice

@@ -1,48 +1,64 @@
-// Calls systemd through its commands, and finds the processes of its units. The functions block.
+// The service manager; see org.freedesktop.systemd1(5).
 #pragma once
 
-#include <sys/types.h>
+#include <memory>
+#include <optional>
 
-#include <chrono>
-#include <map>
-#include <set>
-#include <string>
-#include <vector>
-
-#include "base/errors.h"
-#include "base/mounts.h"
+#include "process/processes.h"
 
 namespace sluice {
 
-using Units = std::vector<std::string>;
-using UnitProperties = std::map<std::string, std::string>;
+struct Unit {
+  enum class State { inactive, activating, active, deactivating, failed };
 
-/// Returns the program's standard output. Errc::io with its error output if it fails.
-Result<std::string> run_tool(const std::vector<std::string>& argv,
-                             std::chrono::milliseconds timeout = std::chrono::hours(24 * 365));
-/// Runs `systemctl ARGUMENTS... UNITS...`.
-Result<void> systemctl(std::vector<std::string> arguments, const Units& units = {});
-/// The properties of `systemctl show`, by name.
-Result<UnitProperties> show_unit(const std::string& unit);
-/// The unit's last lines in the journal; empty if they cannot be read.
-std::string unit_log(const std::string& unit);
+  std::string id;          ///< differs from the requested name if that is an alias
+  std::string load_state;  ///< such as "loaded", "not-found" or "masked"
+  State state = State::inactive;
+  bool has_job = false;         ///< a start or a stop is queued
+  bool awaits_restart = false;  ///< it has ended, and systemd will start it again
+  bool has_succeeded = true;    ///< in its last run
+  bool is_enabled = false;
+  bool is_disabled = false;  ///< a unit without an [Install] section is neither
+  bool runs_once = false;    ///< like a migration, or the service of a timer
+  int restarts = 0;
+  std::optional<int> exit_status{};  ///< of its last main process, unless a signal has ended that
+  pid_t main_process = 0;
+  std::string user{};  ///< empty for root
+  std::string group{};
+  bool has_dynamic_user = false;
+  /// The directories that systemd creates for it, such as /var/lib/NAME for StateDirectory=NAME.
+  std::vector<std::string> directories{};
+  std::vector<std::string> drop_ins{};  ///< paths
+  Units dependents{};                   ///< its sockets, and the units that stop together with it
 
-/// The processes that /proc lists, except this one.
-std::vector<std::string> other_processes();
-/// True if `process` is in the control group of one of the `units`.
-bool is_in_unit(const std::string& process, const Units& units);
-/// True if `process` has another root directory than this one.
-bool is_in_container(const std::string& process);
-/// The writable mounts of a process in a container. Leaves out the view of `directory` that a container gets
-/// by mounting one of its parents, as monitoring agents and file managers do.
-std::vector<MountEntry> container_mounts(const std::string& process, const std::string& directory);
+  bool is_loaded() const { return load_state == "loaded"; }
+  bool is_down() const { return state == State::inactive || state == State::failed; }
+};
 
-/// A device and an inode number.
-using FileId = std::pair<dev_t, ino_t>;
-/// Zeros if `path` is missing. Sends no request to a network or FUSE file system, which could hang. `flags`
-/// are those of statx(2).
-FileId identify_file(const std::string& path, int flags = 0);
-/// The working directory of `process`, and its open and mapped files.
-std::set<FileId> files_used_by(const std::string& process);
+/// Thread-safe. The functions block. Errc::io has systemd's own message.
+class Systemd {
+ public:
+  enum class Job { start, stop, restart };
+
+  virtual ~Systemd() = default;
+  /// Also succeeds for a unit that does not exist.
+  virtual Result<Unit> show(const std::string& unit) = 0;
+  /// Queues a job for each unit, and waits for them without a limit. Fails if one fails or is cancelled.
+  virtual Result<void> run(Job job, const Units& units) = 0;
+  /// Does not wait.
+  virtual Result<void> queue(Job job, const Units& units) = 0;
+  /// Like `systemctl enable` or `disable`, including the reload.
+  virtual Result<void> set_enabled(const Units& units, bool is_enabled) = 0;
+  /// Makes systemd read the units' files again.
+  virtual Result<void> reload() = 0;
+  /// Lets a unit start again that has failed too often.
+  virtual void reset_failed(const std::string& unit) = 0;
+  /// The unit's last lines in the journal; empty if they cannot be read.
+  virtual std::string last_log(const std::string& unit) = 0;
+};
+
+/// Each call opens its own connection with sd-bus, so it does not matter if systemd restarts in between.
+/// systemd must answer each request within `timeout`.
+std::unique_ptr<Systemd> real_systemd(std::chrono::seconds timeout = std::chrono::seconds(90));
 
 }  // namespace sluice

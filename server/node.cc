@@ -18,6 +18,8 @@
 #include "fuse/mount/mount.h"
 #include "fuse/orphans/orphan_fence.h"
 #include "net/url/url.h"
+#include "process/service_user.h"
+#include "process/services.h"
 #include "server/api/api.h"
 #include "server/api/election_rpc.h"
 #include "server/backup/node_backup.h"
@@ -135,6 +137,8 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   Result<void> upgrade() override;
   Result<void> stop_application_manually(StopPurpose purpose) override;
   Result<bool> start_application_manually(StopPurpose ended) override;
+  Result<std::string> application_user() const override;
+  void limit_last_upload() override { backup_->limit_last_upload(); }
   Result<BarrierToken> issue_barrier() override;
   Result<void> check_barrier(BarrierToken token) override;
   bool prepares_application() const override { return application_->is_preparing(); }
@@ -217,6 +221,7 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   std::unique_ptr<net::HttpServer> http_;
   std::unique_ptr<SharedLeaseState> lease_state_;               // only with elections and hot restart
   std::optional<SharedLeaseState::HeldLease> inherited_lease_;  // left by the previous process
+  std::atomic<bool> was_stopped_by_systemd_{false};             // when the running restore began
   bool remains_primary_ = false;                                // still primary under inherited_lease_
   cluster::PrimaryInfo primary_;                                // replica
   VolumeStamper stamper_;
@@ -503,8 +508,15 @@ OverlapGuard::Actions NodeImpl::overlap_actions() {
 // If this takes longer than a moment, the API reports why the node is not ready.
 Result<void> NodeImpl::recover_from_backup(const std::function<bool()>& keep_waiting) {
   constexpr auto kSlice = std::chrono::milliseconds(500);
+  const auto& locations = config_.backup.locations;
+  if (!locations.empty() &&
+      backup::needs_nothing_from(store_->fs(), store_->data_dir(), locations.front().url()))
+    return {};
   for (;;) {
     Result<void> recovered = backup_->recover(nullptr, deadline_in(kSlice));
+    if (recovered.has_value() && !locations.empty())
+      ignore_error(backup::note_needs_nothing_from(store_->fs(), store_->data_dir(), locations.front().url()),
+                   "the next start then reads the backup again");
     if (recovered.has_value() || recovered.error().code != Errc::deadline) return recovered;
     if (keep_waiting && !keep_waiting())
       return make_error(Errc::cancelled, "stopped before the backup was restored; the next start continues");
@@ -809,6 +821,8 @@ Result<void> NodeImpl::stop_application_manually(StopPurpose purpose) {
   const std::string recorded = recorded_stop();
   const bool is_restoring = purpose == StopPurpose::restore || recorded.starts_with("restoring");
   const bool is_stopped = purpose == StopPurpose::command || recorded.ends_with("stopped");
+  if (purpose == StopPurpose::restore && recorded.empty())
+    was_stopped_by_systemd_ = !config_.services.empty() && application_->status().state == stopped;
   const Result<void> has_stopped = application_->stop_manually(is_restoring ? restoring : stopped);
   if (purpose != StopPurpose::restart)
     TRY(record_stop(!is_restoring ? "stopped" : is_stopped ? "restoring stopped" : "restoring"));
@@ -827,10 +841,19 @@ Result<bool> NodeImpl::start_application_manually(StopPurpose ended) {
   const Result<void> recorded = primary != nullptr && cluster_stop()
                                     ? primary->capture().set_application_attribute(std::nullopt)
                                     : Result<void>();
+  const bool stays_stopped = was_stopped_by_systemd_.exchange(false) && ended == StopPurpose::restore;
+  if (stays_stopped) skip_next_start(config_.services.front());
   application_->start_manually();
   TRY(recorded);
   TRY(store_->fs().sync_directory(store_->data_dir()));
-  return true;
+  return !stays_stopped;
+}
+
+Result<std::string> NodeImpl::application_user() const {
+  if (config_.services.empty()) return std::string();
+  TRY_ASSIGN(const Unit service, real_systemd()->show(config_.services.front()));
+  const std::optional<Owner> user = service_user(service);
+  return user ? fmt::format("{}:{}", user->uid, user->gid) : std::string();
 }
 
 /// The fields that do not depend on the role.

@@ -22,6 +22,7 @@ bool is_data_directory(const std::string& path) {
 bool may_precede_first_start(FileSystem& fs, const std::string& path, const DirEntry& entry) {
   if (entry.name.starts_with('.') || entry.name == "lost+found" || entry.name == "fs") return true;
   constexpr std::array kCreatedEmpty{"log", "checksums", "tmp", "state", "install"};
+  if (entry.name.starts_with("recovered-from")) return true;  // `sluice protect` writes it
   if (std::ranges::find(kCreatedEmpty, entry.name) == kCreatedEmpty.end()) return false;
   if (!entry.is_directory) return true;  // Store::open() refuses it with a more specific message
   const auto content = fs.list(path + "/" + entry.name);

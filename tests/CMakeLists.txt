@@ -6,7 +6,7 @@ add_compile_options(-O0)
 if(SLUICE_FUZZ)
   set(groups fuzz)
 else()
-  set(groups unit/base unit/net unit/ltx unit/apply unit/fuse unit/replication unit/cluster unit/backup unit/server
+  set(groups unit/base unit/net unit/ltx unit/apply unit/fuse unit/replication unit/cluster unit/backup unit/server unit/host
              integration/capture integration/cluster)
   if(NOT SLUICE_SANITIZE STREQUAL "thread")
     list(APPEND groups unit/storage unit/database unit/sqlite fuzz)

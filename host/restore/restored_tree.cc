@@ -150,6 +150,7 @@ Result<void> restore_attributes(const confined::Path& file, const ManifestEntry&
   storage::Attributes attributes =
       storage::decode_attributes(entry.attributes).value_or(storage::Attributes());
   attributes.erase(storage::kApplicationAttribute);
+  attributes.erase(storage::kServiceUserAttribute);
   if (!attributes.empty())
     TRY(check("extended attributes",
               storage::write_attributes(file, storage::encode_attributes(attributes))));
@@ -164,23 +165,6 @@ Result<bool> restore_tree(backup::ObjectStore& store, const backup::Tree& tree, 
   TRY_ASSIGN(const std::string root, canonical_path(directory));
   TRY_ASSIGN(const auto fs, file_system_beneath(root));
   return TreeRestore(store, tree, *fs, root, if_present).run();
-}
-
-Result<void> remove_entries(const storage::ManifestEntries& entries, const std::string& directory) {
-  TRY_ASSIGN(const std::string root, canonical_path(directory));
-  TRY_ASSIGN(const auto fs, file_system_beneath(root));
-  for (auto it = entries.rbegin(); it != entries.rend(); ++it) {
-    const auto& [path, entry] = *it;
-    const confined::Path file = fs->locate(root + "/" + path);
-    const int err =
-        entry.type == EntryType::directory ? confined::remove_directory(file) : confined::unlink(file);
-    if (err != 0 && err != ENOENT && err != ENOTEMPTY) return errno_error("remove " + path, err);
-    if (entry.type != EntryType::database) continue;
-    for (const char* suffix : {"-wal", "-shm", "-journal"})
-      (void)confined::unlink(fs->locate(root + "/" + path + suffix));
-  }
-  if (!entries.empty()) print_line(fmt::format("removed {} path(s) that did not exist then", entries.size()));
-  return {};
 }
 
 }  // namespace sluice::host

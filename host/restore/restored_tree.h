@@ -20,8 +20,4 @@ enum class IfPresent { fail, keep, replace };
 Result<bool> restore_tree(backup::ObjectStore& store, const backup::Tree& tree, const std::string& directory,
                           IfPresent if_present);
 
-/// Removes the `entries` below `directory`, and the side files of each database. Follows no link. A directory
-/// that still has other files stays.
-Result<void> remove_entries(const storage::ManifestEntries& entries, const std::string& directory);
-
 }  // namespace sluice::host

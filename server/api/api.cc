@@ -4,8 +4,10 @@
 
 #include <boost/json.hpp>
 
+#include "api/node_contents.h"
 #include "base/check.h"
 #include "base/confined.h"
+#include "base/test_hooks.h"
 #include "base/timestamp.h"
 #include "base/utf8.h"
 #include "config/config.h"
@@ -20,6 +22,8 @@
 #include "server/page/status_page.h"
 #include "storage/ltx/decoder.h"
 #include "storage/sqlite/database_format.h"
+#include "storage/tree/content/block_index.h"
+#include "storage/tree/content/file_table.h"
 #include "storage/tree/manifest/manifest_format.h"
 #include "storage/tree/ordinary_files.h"
 
@@ -126,6 +130,28 @@ Result<void> set_requested_attributes(const net::ServerRequest& request, const s
   return {};
 }
 
+/// Reads every file and database, and clears the digest or the checksum of those that the disk has damaged.
+void forget_damaged_content(storage::Store& store, NodeContents& contents,
+                            const std::function<bool()>& cancelled) {
+  VerifyOptions options;
+  options.cancelled = cancelled;
+  for (auto& [name, content] : contents.databases) {
+    const auto database = store.find(name);
+    const auto report =
+        database != nullptr ? verify_database(*database, options) : make_error(Errc::not_found, "");
+    if (report.has_error() || !report->ok()) content.checksum = {};
+  }
+  const auto discard = [](std::uint64_t, ByteView) { return Result<void>(); };
+  for (auto& [path, entry] : contents.entries) {
+    if (entry.file.size == 0 || cancelled()) continue;
+    if (store.files()
+            .blocks()
+            .read_verified({entry.file, entry.content}, {0, entry.file.size}, discard)
+            .has_error())
+      entry.file.digest = {};
+  }
+}
+
 }  // namespace
 
 Result<void> check_import_name(const std::string& name) {
@@ -192,6 +218,8 @@ const Api::Endpoint* Api::find_endpoint(const net::ServerRequest& request) {
       {"POST", "/v1/application/stop", {admin}, with_role, slow, &Api::application},
       {"POST", "/v1/application/start", {admin}, with_role, slow, &Api::application},
       {"POST", "/v1/application/restart", {admin}, with_role, slow, &Api::application},
+      {"GET", "/v1/application/user", {member}, always, remote, &Api::application_user},
+      {"GET", "/v1/contents", {admin}, by_primary, slow, &Api::contents},
       {"POST", "/v1/barrier", {member}, by_primary, control, &Api::issue_barrier},
       {"GET", "/v1/barrier/*", {member}, with_role, control, &Api::check_barrier},
       {"GET", "/v1/progress/*", {admin}, with_role, reply, &Api::progress},
@@ -201,6 +229,7 @@ const Api::Endpoint* Api::find_endpoint(const net::ServerRequest& request) {
       {"POST", "/v1/backup/add-point", {admin}, by_primary, slow, &Api::backup},
       {"POST", "/v1/backup/remove-point", {admin}, by_primary, slow, &Api::backup},
       {"POST", "/v1/backup/shorten", {admin}, by_primary, slow, &Api::backup},
+      {"POST", "/v1/backup/limit-last-upload", {admin}, with_role, reply, &Api::limit_last_upload},
       {"GET", "/v1/diverged", {admin}, with_role, quick, &Api::diverged},
       {"GET", "/v1/diverged/*/*", {admin}, with_role, quick, &Api::diverged},
       {"GET", "/v1/diverged/*/*/*", {admin}, with_role, slow, &Api::diverged},
@@ -534,6 +563,47 @@ Api::Response Api::application(const Call& call) {
   return has_started ? ok_response() : json_response({{"status", "stopped"}});
 }
 
+Api::Response Api::application_user(const Call&) {
+  TRY_ASSIGN(const std::string user, node_.application_user());
+  return json_response({{"user", user}});
+}
+
+Api::Response Api::contents(const Call& call) {
+  if (node_.is_restoring(""))
+    return make_error(Errc::unavailable, "databases are still being restored; try again later");
+  ignore_error(node_.issue_barrier(), "whatever it could not capture or publish is marked below");
+  storage::Store& store = node_.store();
+  NodeContents contents{.local = store.options().local};
+  store.manifest().for_each([&contents](const std::string& path, const storage::ManifestEntry& entry) {
+    contents.entries.emplace_hint(contents.entries.end(), path, entry);
+  });
+  for (const auto& [path, problem] : store.files().problems())
+    if (const auto entry = contents.entries.find(path); entry != contents.entries.end())
+      entry->second.file.digest = {};
+  for (const auto& [name, error] : store.damaged())
+    contents.entries[name].type = storage::EntryType::database;
+  for (const auto& [name, entry] : contents.entries) {
+    if (entry.type != storage::EntryType::database) continue;
+    DatabaseContent& content = contents.databases[name] = {.is_excluded = node_.backup().excludes(name)};
+    const auto database = store.find(name);
+    if (database == nullptr || call.role->capture_now(name).has_error()) continue;
+    const DatabaseState state = database->state();
+    content.bytes = std::uint64_t{state.page_size} * state.commit;
+    if (database->fault().empty() && !store.unreplicated().differs_from_log(name))
+      content.checksum = state.pos.checksum;
+  }
+  if (flag(call.request, "verify")) forget_damaged_content(store, contents, call.request.cancelled);
+  net::ServerResponse response;
+  response.content_type = "application/octet-stream";
+  response.body = encode_contents(std::move(contents));
+  return response;
+}
+
+Api::Response Api::limit_last_upload(const Call&) {
+  node_.limit_last_upload();
+  return ok_response();
+}
+
 Api::Response Api::issue_barrier(const Call&) {
   TRY_ASSIGN(const BarrierToken token, node_.issue_barrier());
   const auto [epoch, time_us] = token.watermark;
@@ -636,8 +706,16 @@ Api::Response Api::import_upload(const Call& call) {
   const ProgressBoard::Entry progress(progress_, request.parameter("progress"));
   if (!import_mutex_.try_lock()) return make_error(Errc::busy, "another import is running");
   const MutexLock lock(import_mutex_, std::adopt_lock);
+  hold_point("before-import");
   progress.set({"checking"});
-  TRY(check_importable(store.fs(), request.upload_path, "the uploaded file", request.cancelled));
+  // A restore has compared a staged file with the backup's checksum. It returns as it was, even if it is
+  // encrypted or was damaged then.
+  const std::string staged = request.parameter("staged");
+  if (!staged.empty() && !is_plain_name(staged))
+    return make_error(Errc::invalid_argument, "'staged' is not a file's name");
+  const std::string source =
+      staged.empty() ? request.upload_path : store.data_dir() + kStagingDirectory + "/" + staged;
+  if (staged.empty()) TRY(check_importable(store.fs(), source, "the uploaded file", request.cancelled));
   // Only now, because this deletes a withheld database that has no file on all nodes.
   if (store.is_damaged(name) && flag(request, "force") && flag(request, "replace"))
     TRY(call.role->adopt(name));
@@ -669,8 +747,7 @@ Api::Response Api::import_upload(const Call& call) {
   }
   const std::vector<std::string> created = missing_paths(store, name);
   progress.set({"writing"});
-  TRY(restore_in_child(request.upload_path, node_.mountpoint(), name, flag(request, "private"),
-                       request.cancelled));
+  TRY(restore_in_child(source, node_.mountpoint(), name, flag(request, "private"), request.cancelled));
   TRY(set_requested_attributes(request, node_.mountpoint(), created));
   TRY(call.role->capture_now(name));
   TRY_ASSIGN(const auto database, find(name));

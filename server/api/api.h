@@ -76,7 +76,7 @@ struct BarrierToken {
 };
 
 /// The API's view of the parts that last as long as the node. Thread-safe. Until Api::set_role(), the API
-/// calls only credentials().
+/// calls only credentials() and application_user().
 class ApiNode {
  public:
   virtual ~ApiNode() = default;
@@ -101,6 +101,11 @@ class ApiNode {
   virtual Result<bool> start_application_manually(StopPurpose /*ended*/) {
     return make_error(Errc::unsupported, "no application");
   }
+  /// "UID:GID" of the application's main service, or an empty string if it has no fixed user other than root.
+  /// Blocks.
+  virtual Result<std::string> application_user() const { return std::string(); }
+  /// Makes the coming stop wait only a moment for the backup, because the application waits for that stop.
+  virtual void limit_last_upload() {}
   /// On the primary, returns a token for all that clients have committed or written so far. Blocks on disk.
   /// Fails if some of that cannot be replicated.
   virtual Result<BarrierToken> issue_barrier() = 0;
@@ -177,6 +182,9 @@ class Api final : public net::HttpHandler {
   Response halt(const Call& call);
   Response upgrade(const Call& call);
   Response application(const Call& call);
+  Response application_user(const Call& call);
+  Response contents(const Call& call);
+  Response limit_last_upload(const Call& call);
   Response issue_barrier(const Call& call);
   Response check_barrier(const Call& call);
   Response progress(const Call& call);

@@ -5,16 +5,10 @@
 #include <optional>
 #include <string>
 
+#include "api/progress.h"
 #include "base/mutex.h"
 
 namespace sluice::server {
-
-/// A step of a long operation.
-struct Progress {
-  std::string step;  ///< such as "copying"
-  std::uint64_t done_bytes = 0;
-  std::uint64_t total_bytes = 0;  ///< 0 if the step cannot be measured
-};
 
 /// The progress of the running imports, exports and verifications, by an id that the client has chosen.
 /// Thread-safe.

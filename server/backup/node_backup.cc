@@ -342,7 +342,8 @@ std::string NodeBackup::access_error() const {
 }
 
 MonotonicTime NodeBackup::stop_deadline() const {
-  return deadline_in(std::chrono::milliseconds(config_.stop_timeout_ms));
+  constexpr std::int64_t kUrgentMs = 2000;
+  return deadline_in(std::chrono::milliseconds(is_stop_urgent_ ? kUrgentMs : config_.stop_timeout_ms));
 }
 
 /// Outlasts an outage of the store until `deadline`. Returns the error of each database whose last commits

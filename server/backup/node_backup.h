@@ -97,6 +97,8 @@ class NodeBackup {
   /// Uploads the remaining commits, and ends the term. Keeps trying for the configured time while a store is
   /// down. Errc::unavailable if a store may lack some.
   Result<void> finish();
+  /// Shortens that time to two seconds.
+  void limit_last_upload() { is_stop_urgent_ = true; }
   /// Like finish(), but the term goes on, and only the first store counts. The others get a moment.
   Result<void> flush_first_store();
   /// Like finish(), but the term goes on. Returns the error of every database, or an empty string.
@@ -126,6 +128,7 @@ class NodeBackup {
   Result<void> flush(backup::Destination& destination, MonotonicTime deadline) const;
 
   const BackupConfig& config_;
+  std::atomic<bool> is_stop_urgent_{false};
   storage::Store& store_;
   Result<backup::Keys> keys_;  ///< constant after create(); see backup::open_store()
   std::unique_ptr<HistoryView> history_;

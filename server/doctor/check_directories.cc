@@ -11,8 +11,8 @@
 #include "base/temp_file.h"
 #include "fuse/mount/csi_mount.h"
 #include "fuse/mount/mount_point.h"
+#include "process/table.h"
 #include "server/doctor/checks.h"
-#include "server/status/table.h"
 #include "storage/data_directory_check.h"
 #include "storage/wal/write_stop.h"
 

@@ -85,17 +85,19 @@ Result<void> check_program(const std::string& program, const std::vector<std::st
 }
 
 Result<void> check_unit(const Config& config, const std::string& unit) {
-  TRY_ASSIGN(auto properties, show_unit(unit));
-  if (properties["LoadState"] != "loaded")
-    return make_error(Errc::not_found,
-                      fmt::format("systemd says that {} is {}; see `systemctl list-units --type service`",
-                                  unit, properties["LoadState"]));
-  if (properties["Id"] != unit)
-    return make_error(Errc::invalid_argument, unit + " is an alias; name " + properties["Id"]);
-  if (unit == config.services.front() && is_job(properties))
+  TRY_ASSIGN(const Unit service, real_systemd()->show(unit));
+  if (!service.is_loaded())
+    return make_error(
+        Errc::not_found,
+        fmt::format("systemd says that {} is {}; see `systemctl list-units --type service`. Services of a "
+                    "user's session, and those that a socket starts for each connection, are not supported",
+                    unit, service.load_state));
+  if (service.id != unit)
+    return make_error(Errc::invalid_argument, unit + " is an alias; name " + service.id);
+  if (unit == config.services.front() && service.runs_once)
     return make_error(Errc::invalid_argument,
                       unit + " runs once and ends; name the application's main service first");
-  const std::optional<Owner> user = find_owner(properties["User"]);
+  const std::optional<Owner> user = find_owner(service.user);
   struct stat st{};
   if (!user || !is_running(config) || passes_test(*user, "-w", config.mountpoint) ||
       ::stat(config.mountpoint.c_str(), &st) != 0 || st.st_uid == 0)
@@ -105,7 +107,7 @@ Result<void> check_unit(const Config& config, const std::string& unit) {
       fmt::format(
           "{0} belongs to user {1}, and {2} cannot write there. If the user had that number on another "
           "machine, run `chown -R --from={1} {3}: {0}`",
-          config.mountpoint, st.st_uid, unit, properties["User"]));
+          config.mountpoint, st.st_uid, unit, service.user));
 }
 
 /// A request for the stream without an upgrade tests the credentials and starts nothing.
@@ -201,7 +203,7 @@ Findings check_application(const Config& config) {
   return findings;
 }
 
-Findings check_services(const Config& config) {
+Findings check_node(const Config& config) {
   Findings findings = check_application(config);
   if (!is_running(config))
     findings.push_back(finding_of("port", check_ports(config), config.listen + " is free"));
@@ -210,6 +212,12 @@ Findings check_services(const Config& config) {
   const auto secrets = Secrets::load(config.secrets);
   findings.push_back(secrets.has_value() ? check_secrets(config, *secrets)
                                          : finding_of("security", secrets, ""));
+  return findings;
+}
+
+Findings check_services(const Config& config) {
+  Findings findings;
+  const auto secrets = Secrets::load(config.secrets);  // check_node() reports an error
   if (secrets.has_value() && config.lease.elects())
     std::ranges::move(check_lease_store(config, *secrets), std::back_inserter(findings));
   if (secrets.has_value() && !config.primary_url.empty())

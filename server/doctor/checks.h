@@ -31,8 +31,10 @@ Findings check_directories(const Config& config);
 Finding check_file_system(const std::string& directory);
 /// Its programs or systemd services, as far as possible with the rights of its user.
 Findings check_application(const Config& config);
-/// The application, the secrets, the ports, the primary, the lease store and the backups. Sets the variables
-/// of the credentials file, so no other thread may run.
+/// The application, the secrets and the ports. Sets the variables of the credentials file, so no other thread
+/// may run.
+Findings check_node(const Config& config);
+/// The primary, the lease store and the backups. Call check_node() first.
 Findings check_services(const Config& config);
 
 /// `success` as an ok finding, or the error.

@@ -123,10 +123,23 @@ bool has_worker_ended() {
   return ::poll(&pipe, 1, 0) > 0 && (pipe.revents & POLLERR) != 0;
 }
 
+// SQLite's backup API rewrites page 1, but not the checksum or authentication code in its reserved bytes.
+bool has_page_checksums(int fd) {
+  std::array<std::byte, sqlite::kDatabaseHeaderSize> bytes{};
+  if (read_full(fd, 0, bytes, "the header").has_error()) return false;
+  const auto header = sqlite::parse_database_header(bytes);
+  if (header.has_error()) return false;
+  Bytes reserved(header->reserved_bytes);
+  return read_full(fd, header->page_size - reserved.size(), reserved, "page 1").has_value() &&
+         !all_zero(reserved);
+}
+
 Result<void> restore_in_transaction(const std::string& destination) {
   TRY_ASSIGN(const Db from,
              open_db(sandbox::kSourceUri, SQLITE_OPEN_READONLY | SQLITE_OPEN_URI, "the imported file"));
   TRY_ASSIGN(const Db to, open_db(sandbox::kTarget, SQLITE_OPEN_READWRITE | SQLITE_OPEN_CREATE, destination));
+  if (has_page_checksums(STDIN_FILENO))
+    return make_error(Errc::corrupt, "the imported file has page checksums");
   sqlite3_busy_timeout(to.get(), kRestoreBusyMs);
   TRY(match_page_size(from.get(), to.get(), destination));
   sqlite3_backup* backup = sqlite3_backup_init(to.get(), "main", from.get(), "main");
@@ -218,10 +231,7 @@ Result<void> check_importable(FileSystem& fs, const std::string& path, const std
   }
   auto header = sqlite::parse_database_header(ByteView(bytes).first(got));
   if (header.has_error()) return with_context(what, header.error());
-  // SQLite's backup API rewrites page 1, but not the checksum or authentication code in its reserved bytes.
-  Bytes reserved(header->reserved_bytes);
-  TRY(file->read_at(header->page_size - reserved.size(), reserved));
-  if (!all_zero(reserved))
+  if (has_page_checksums(file->fd()))
     return make_error(Errc::invalid_argument,
                       what + " has page checksums that an import would invalidate" + kCopyRemedy);
   if (size % header->page_size != 0) {
@@ -245,7 +255,7 @@ Result<void> restore_database(const std::string& mountpoint, const std::string& 
   if (owner_only) ::umask(0077);
   Result<void> restored = restore_in_transaction(destination);
   if (restored.has_value() || restored.error().code != Errc::corrupt) return restored;
-  // The source has passed its integrity check, so SQLite cannot read the destination.
+  // SQLite cannot read one of the two, or cannot copy the source unchanged.
   return sandbox::replace_target();
 }
 

@@ -72,6 +72,7 @@ ClusterStatus local_view(const NodeStatus& status, const StatusHistory& history,
   view.time_ms = now_ms;
   view.instance = status.instance;
   view.file_count = status.files;
+  view.is_restore_failing = !status.pending_error.empty();
   view.problems = find_problems(status, now_ms);
   view.nodes = history.replicas();
   view.nodes.insert(view.nodes.begin(), own_node(status, history));

@@ -7,7 +7,7 @@
 #include <sstream>
 
 #include "base/utf8.h"
-#include "server/status/table.h"
+#include "process/table.h"
 
 namespace sluice::server {
 namespace {

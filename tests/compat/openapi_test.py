@@ -68,9 +68,11 @@ class OpenApi(ClusterCase):
         self.call(first, "POST", "/v1/databases/a.db/import", body=pathlib.Path(self.database_file("a.db", journal_mode="wal")).read_bytes())
         settled_position(first, second, "a.db")
         self.call(first, "GET", "/v1/barrier/" + self.call(first, "POST", "/v1/barrier")["token"])
-        for action in ("sync", "verify", "take-over", "named-points"):
+        for action in ("sync", "verify", "take-over", "add-point?name=a", "remove-point?name=a", "shorten", "limit-last-upload"):
             self.call(first, "POST", "/v1/backup/" + action)
         self.call(second, "POST", "/v1/backup/sync", 503)
+        self.call(first, "GET", "/v1/contents")
+        self.call(first, "GET", "/v1/application/user")
         with_application = self.node("with-application", extra=["--config", self.file("exec.yml", "exec: sleep 600")])
         for action in ("stop", "start", "restart"):
             self.call(with_application, "POST", "/v1/application/" + action)

@@ -153,7 +153,7 @@ class Restore(BackupCase):
         self.assertEqual(dump(primary.path("app.db")), content)
         settled_position(primary, replica, "app.db")
         self.assertEqual(reader.value("SELECT count(*) FROM t"), 50)
-        self.sluice("restore", "--in-place", "--url", primary.url, "--timestamp", out.split()[-1], self.url("app.db"))
+        self.sluice("restore", "--in-place", "--url", primary.url, "--timestamp", out.split("--timestamp ")[1].split()[0], self.url("app.db"))
         self.assertEqual(count(primary.path("app.db")), 5)
 
     def test_in_place_needs_force_for_a_file_that_is_not_replicated(self):

@@ -1,5 +1,6 @@
 """`sluice app`, `sluice undo`, named points and instances (decision 0051). tests/deploy/protect_test.py has the parts that need systemd."""
 
+import contextlib
 import json
 import os
 import pathlib
@@ -11,8 +12,8 @@ import sys
 import time
 
 from backup_case import FAST, BackupCase, add_rows, dump, now, retention
-from cases import BINARY, ROOT, USER, as_user, wait_until
-from nodes import DIE_WITH_PARENT, free_port, has_exited
+from cases import BINARY, ROOT, USER, as_root, as_user, wait_until
+from nodes import DIE_WITH_PARENT, detach, free_port, has_exited, small_disk
 from run_on_test import ON_PRIMARY, SingleAppCase, send
 
 # It logs its starts and its stop signal, and exits with the status in the file `exit`.
@@ -35,6 +36,16 @@ class App(http.server.BaseHTTPRequestHandler):
         self.end_headers()
 http.server.HTTPServer(("127.0.0.1", int(sys.argv[2])), App).serve_forever()
 """
+
+
+def interrupt_undo(case, node, *arguments):
+    """Kills `sluice undo` after it has begun to change the data."""
+    with node.hold("before-import") as reached, subprocess.Popen([BINARY, "undo", "--url", node.url, *arguments], stdout=subprocess.PIPE, text=True) as undo:
+        try:
+            reached()
+        finally:
+            undo.kill()
+        case.assertIn("stopping the application", undo.stdout.read())
 
 
 class ApplicationCase(BackupCase):
@@ -202,11 +213,11 @@ class Undo(ApplicationCase):
         self.assertEqual(self.state(node), after)
         self.wait_state(node, "stopped")
 
-    def test_undo_that_fails_halfway_keeps_the_application_stopped_until_it_is_repeated(self):
+    def test_undo_that_is_killed_halfway_keeps_the_application_stopped_until_it_is_repeated(self):
         node = self.server()
         before, moment = self.install(node), now()
         self.upgrade(node)
-        self.assertIn("only a part", self.sluice("undo", moment, code=1, environment={"TMPDIR": "/proc"})[1])
+        interrupt_undo(self, node, moment)
         node.stop()
         node.start()
         self.wait_state(node, "restoring")
@@ -221,7 +232,8 @@ class Undo(ApplicationCase):
         for stops_first in True, False:
             if stops_first:
                 self.sluice("app", "stop")
-            self.assertIn("only a part", self.sluice("undo", moment, code=1, environment={"TMPDIR": "/proc"})[1])
+            add_rows(node.path("app.db"))
+            interrupt_undo(self, node, moment)
             if not stops_first:
                 self.sluice("app", "stop")
             self.wait_state(node, "restoring")
@@ -229,6 +241,95 @@ class Undo(ApplicationCase):
             self.wait_state(node, "stopped")
             self.assertEqual(self.state(node), before)
             self.sluice("app", "start")
+
+    def test_no_other_program_writes_meanwhile(self):
+        node = self.server()
+        before, moment = self.install(node), now()
+        after = self.upgrade(node)
+        with open(node.path("config"), "ab"):
+            self.assertIn(f"(process {os.getpid()}) can still write", self.sluice("undo", moment, code=1)[1])
+        self.assertEqual(self.state(node), after)
+        self.wait_state(node, "running")
+
+        with contextlib.ExitStack() as running:
+            with node.hold("before-import") as reached:
+                undo = running.enter_context(subprocess.Popen([BINARY, "undo", moment], stdout=subprocess.DEVNULL))
+                reached()
+                for change in (lambda path: open(path, "ab"), os.unlink, lambda path: os.chmod(path, 0), lambda path: os.mkdir(path + "2")):
+                    self.assertRaisesRegex(OSError, "Read-only", change, node.path("config"))
+                self.assertIn("another restore", self.sluice("undo", moment, code=1)[1])
+        self.assertEqual((undo.returncode, self.state(node)), (0, before))
+        os.unlink(node.path("config"))
+
+    def test_everything_returns_exactly_after_it_was_removed(self):
+        node = self.server()
+        self.install(node)
+        os.link(node.path("config"), node.path("uploads/config"))
+        os.setxattr(node.path("config"), "user.note", b"kept")
+        os.chown(node.mount, 12, 34)
+        subprocess.run(["sqlcipher", node.path("secret.db"), "PRAGMA key='k'; CREATE TABLE t AS SELECT 7"], check=True, capture_output=True)
+        secret = pathlib.Path(node.path("secret.db")).read_bytes()
+        self.sluice("point", "add", "full")
+        subprocess.run("rm -r *; chown 0:0 .", shell=True, cwd=node.mount, check=True)
+        self.sluice("point", "add", "empty")
+        self.assertIn("would link uploads/config", self.sluice("undo", "--dry-run", "full")[0])
+        self.assertEqual(os.listdir(node.mount), [])
+        self.sluice("undo", "full")
+        self.assertTrue(os.path.samefile(node.path("config"), node.path("uploads/config")))
+        self.assertEqual((os.getxattr(node.path("config"), "user.note"), os.stat(node.mount)[4:6]), (b"kept", (12, 34)))
+        self.assertEqual(pathlib.Path(node.path("secret.db")).read_bytes(), secret)
+        self.sluice("undo", "empty")
+        self.assertEqual(os.listdir(node.mount), [])
+
+    def test_unchanged_databases_stay_untouched_and_a_damaged_point_changes_nothing(self):
+        node = self.server()
+        self.install(node)
+        self.sluice("point", "add", "good")
+        add_rows(node.path("app.db"))
+        position = node.position("dropped.db")
+        shutil.rmtree(self.directory + "/shop/.sluice-files/packs")  # which only the unchanged photo needs
+        self.assertNotIn("dropped.db", self.sluice("undo", "--force", "good")[0])
+        self.assertEqual(node.position("dropped.db"), position)
+
+        os.unlink(node.path("uploads/old/photo"))
+        add_rows(node.path("app.db"))
+        present, starts = self.state(node), len(self.lines("starts"))
+        shutil.rmtree(self.directory + "/shop/.sluice-files/packs", ignore_errors=True)
+        self.assertIn("nothing was changed", self.sluice("undo", "good", code=1)[1])
+        self.assertEqual((self.state(node), len(self.lines("starts"))), (present, starts))
+
+    def test_force_repairs_what_the_disk_has_damaged(self):
+        node = self.server()
+        before = self.install(node)
+        self.sluice("point", "add", "good")
+        node.stop()
+        for name in "app.db", "uploads/old/photo":
+            damaged = pathlib.Path(node.data, "fs", name)
+            times = damaged.stat()
+            with damaged.open("r+b") as file:
+                os.pwrite(file.fileno(), b"rotten" * 100, 4096)
+            os.utime(damaged, ns=(times.st_atime_ns, times.st_mtime_ns))
+        node.start()
+        self.wait_state(node, "running")
+        self.sluice("undo", "--force", "good")
+        self.assertEqual(self.state(node), before)
+
+    def test_files_alone_start_without_the_bucket_and_keep_their_inode_numbers(self):
+        node = self.server()
+        pathlib.Path(node.path("calendar")).write_bytes(b"event")
+        inode = os.stat(node.path("calendar")).st_ino
+        node.stop()
+        os.rename(self.directory, self.root + "/away")
+        small_disk(self.root + "/other", 1)  # it takes the mount's device number
+        self.addCleanup(detach, self.root + "/other")
+        node.start()
+        self.wait_state(node, "running")
+        self.assertEqual(os.stat(node.path("calendar")).st_ino, inode)
+        with open(node.path("calendar"), "rb"):  # a client of the dead mount
+            node.kill()
+            node.start()
+            self.assertNotEqual(os.stat(node.path("calendar")).st_ino, inode)
+        os.rename(self.root + "/away", self.directory)
 
     def test_named_point_outlives_the_retention(self):
         node = self.server(*retention("1s"), "--backup-snapshot-interval", "500ms")
@@ -320,7 +421,8 @@ class Cluster(SingleAppCase):
         send(former, "POST", "/one")
         self.sluice("point", "add", "good", "--url", former.url)
         send(former, "POST", "/two")
-        self.assertIn("only a part", self.sluice("undo", "good", "--url", former.url, code=1, environment={"TMPDIR": "/proc"})[1])
+        with as_root():
+            interrupt_undo(self, former, "good")
         former.kill()
         successor = self.primary()
         wait_until(lambda: "half restored" in self.sluice("status", "--url", successor.url)[0], 30, successor.log_tail)

@@ -1,7 +1,7 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
-#include "server/overview/cluster_table.h"
+#include "host/cluster_table.h"
 #include "server/overview/local_view.h"
 #include "server/overview/merge_views.h"
 #include "server/overview/problems.h"
@@ -78,7 +78,7 @@ TEST(Overview, ReplicaShowsEveryNodeAndTheBackupsOfThePrimary) {
   const ClusterStatus status = overview(member(2), {answer(primary), answer(member(3))});
   EXPECT_EQ(status.database_bytes, 4096u);
   EXPECT_THAT(
-      cluster_table(status),
+      host::cluster_table(status),
       StartsWith(
           "No problems.\n\nData: 1 database(s) of 4.0 KiB, and 0 file(s)\n\n"
           "NODE          ROLE     STATE  LAG   APPLICATION  DISK FREE  VERSION  URL\n"
@@ -226,7 +226,8 @@ TEST(Overview, NamesCannotBreakTheJsonOrTheTerminal) {
   add_database(status, "caf\xe9\nERROR").fault = "broken";
   const auto parsed = parse_cluster_status(cluster_json(overview(status, {})));
   ASSERT_TRUE(parsed) << parsed.error().message;
-  EXPECT_THAT(cluster_table(*parsed), StartsWith("ERROR    a\\x1b[2J: caf\xef\xbf\xbd\\x0aERROR is STOPPED"));
+  EXPECT_THAT(host::cluster_table(*parsed),
+              StartsWith("ERROR    a\\x1b[2J: caf\xef\xbf\xbd\\x0aERROR is STOPPED"));
 }
 
 TEST(Overview, ParsingToleratesOtherVersions) {

@@ -1,11 +1,11 @@
-#include "server/status/table.h"
+#include "process/table.h"
 
 #include <fmt/format.h>
 
 #include <algorithm>
 #include <array>
 
-namespace sluice::server {
+namespace sluice {
 
 std::string human_bytes(double bytes) {
   constexpr std::array<const char*, 5> kUnits = {"B", "KiB", "MiB", "GiB", "TiB"};
@@ -32,4 +32,4 @@ std::string Table::render() const {
   return out;
 }
 
-}  // namespace sluice::server
+}  // namespace sluice

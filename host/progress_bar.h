@@ -2,10 +2,11 @@
 
 #include <string>
 
+#include "api/progress.h"
 #include "base/clock.h"
-#include "server/api/progress_board.h"
+#include "base/mutex.h"
 
-namespace sluice::cli {
+namespace sluice::host {
 
 /// Draws a line of progress on standard error, if that is a terminal. Thread-safe.
 class ProgressBar {
@@ -16,7 +17,7 @@ class ProgressBar {
 
   bool is_visible() const { return is_visible_; }
   /// Redraws at most ten times a second. A step without a total shows the elapsed time instead of a bar.
-  void show(const server::Progress& progress) EXCLUDES(mutex_);
+  void show(const Progress& progress) EXCLUDES(mutex_);
 
  private:
   const std::string label_;
@@ -27,4 +28,4 @@ class ProgressBar {
   MonotonicTime next_draw_ GUARDED_BY(mutex_){};
 };
 
-}  // namespace sluice::cli
+}  // namespace sluice::host

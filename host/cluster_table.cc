@@ -1,4 +1,4 @@
-#include "server/overview/cluster_table.h"
+#include "host/cluster_table.h"
 
 #include <fmt/format.h>
 
@@ -6,9 +6,9 @@
 
 #include "base/clock.h"
 #include "base/utf8.h"
-#include "server/status/table.h"
+#include "process/table.h"
 
-namespace sluice::server {
+namespace sluice::host {
 namespace {
 
 constexpr std::size_t kShownChanges = 3;
@@ -99,4 +99,4 @@ std::string cluster_table(const ClusterStatus& status) {
          node_lines(status.nodes) + backup_lines(status) + change_lines(status.primary_changes);
 }
 
-}  // namespace sluice::server
+}  // namespace sluice::host

@@ -4,7 +4,7 @@
 
 #include "api/cluster_status.h"
 
-namespace sluice::server {
+namespace sluice::host {
 
 /// The first part of `sluice status`: problems, nodes, backups and changes of primary. Safe for a terminal.
 std::string cluster_table(const ClusterStatus& status);
@@ -15,4 +15,4 @@ std::string data_summary(const ClusterStatus& status);
 /// An empty line and a table; nothing if there are no points.
 std::string point_lines(const char* title, const std::vector<backup::NamedPoint>& points);
 
-}  // namespace sluice::server
+}  // namespace sluice::host

@@ -4,7 +4,7 @@
 #include <string>
 #include <vector>
 
-namespace sluice::server {
+namespace sluice {
 
 /// "512 B", "1.5 MiB"
 std::string human_bytes(double bytes);
@@ -20,4 +20,4 @@ class Table {
   std::vector<std::vector<std::string>> rows_;
 };
 
-}  // namespace sluice::server
+}  // namespace sluice

@@ -1,11 +1,11 @@
-// `sluice app`, and its parts for the commands that stop the application themselves. The functions block.
+// Stops and starts the application through the nodes that run it. The functions block.
 #pragma once
 
 #include <vector>
 
-#include "cli/client_support.h"
+#include "host/node_client.h"
 
-namespace sluice::cli {
+namespace sluice::host {
 
 /// A node of the cluster that may run the application.
 struct ApplicationNode {
@@ -25,8 +25,10 @@ Result<void> stop_application(const ApplicationNodes& nodes, StopReason reason);
 Result<void> end_stop_for_restore(const ApplicationNodes& nodes);
 /// Ends both reasons. Then waits for the application on each node.
 Result<void> start_application(const ApplicationNodes& nodes);
+/// Restarts it on one node after the other, so that the others serve meanwhile.
+Result<void> restart_application(const ApplicationNodes& nodes);
 /// Waits until the application has run for a moment, or is not meant to run on this node. Errc::io, with its
 /// last output, if it is failing.
 Result<void> await_application(const ApiClient& client);
 
-}  // namespace sluice::cli
+}  // namespace sluice::host

@@ -1,13 +1,13 @@
-#include "cli/progress_bar.h"
+#include "host/progress_bar.h"
 
 #include <fmt/format.h>
 #include <sys/ioctl.h>
 #include <unistd.h>
 
 #include "base/utf8.h"
-#include "server/status/table.h"
+#include "process/table.h"
 
-namespace sluice::cli {
+namespace sluice::host {
 
 constexpr const char* kEraseLine = "\r\x1b[K";
 
@@ -18,7 +18,7 @@ ProgressBar::~ProgressBar() {
   if (is_visible_) std::fputs(kEraseLine, stderr);
 }
 
-void ProgressBar::show(const server::Progress& progress) {
+void ProgressBar::show(const Progress& progress) {
   constexpr std::size_t kWidth = 20;
   if (!is_visible_) return;
   MutexLock lock(mutex_);
@@ -28,7 +28,7 @@ void ProgressBar::show(const server::Progress& progress) {
   if (const std::uint64_t total = progress.total_bytes; total != 0) {
     const std::uint64_t done = std::min(progress.done_bytes, total);
     line += fmt::format("[{:<{}}] {:3} % of {}", std::string(done * kWidth / total, '#'), kWidth,
-                        done * 100 / total, server::human_bytes(static_cast<double>(total)));
+                        done * 100 / total, human_bytes(static_cast<double>(total)));
   } else {
     line +=
         fmt::format("({} s)", std::chrono::floor<std::chrono::seconds>(monotonic_now() - started_).count());
@@ -39,4 +39,4 @@ void ProgressBar::show(const server::Progress& progress) {
   std::fputs(fmt::format("{}{:.{}}", kEraseLine, line, has_width ? terminal.ws_col - 1 : 79).c_str(), stderr);
 }
 
-}  // namespace sluice::cli
+}  // namespace sluice::host

@@ -1,0 +1,52 @@
+#include "host/machine.h"
+
+#include "backup/archive/archive.h"
+#include "base/mounts.h"
+#include "config/environment_file.h"
+#include "host/restore/backup_source.h"
+#include "net/json_text.h"
+#include "process/exit_code.h"
+
+namespace sluice::host {
+
+Result<std::unique_ptr<NodeApi>> LocalMachine::connect(const Instance& instance) {
+  NodeArguments arguments;
+  arguments.instance = instance.name;
+  TRY_ASSIGN(ApiClient client, make_client(arguments));
+  return connect_node(std::move(client));
+}
+
+Result<void> LocalMachine::announce(Step step, const Config& config) {
+  if (step == Step::upload) print_line("uploading the present state");
+  if (step == Step::stop_node && is_sluice_mount(config.mountpoint))
+    print_line("stopping the application and the node");
+  if (step == Step::stop_services && !config.services.empty())
+    print_line(fmt::format("stopping {}", fmt::join(config.services, " and ")));
+  if (step == Step::start_node)
+    print_line(fmt::format("mounting {}; if that takes long, `sluice status {}` says why", config.mountpoint,
+                           config.name));
+  if (step == Step::verify_backup)
+    print_line("uploading and verifying the backup; this goes on if you interrupt the command");
+  return {};
+}
+
+Result<bool> LocalMachine::has_backup(const Config& config) {
+  TRY(use_credentials_file(config.backup.credentials_file));
+  const backup::Location& location = config.backup.locations.front();
+  TRY_ASSIGN(const auto store, backup::open_store(location, kCommandAttempts));
+  const auto directories = store->list_directories("");
+  if (directories.has_error() && (location.bucket.empty() || directories.error().code == Errc::not_found))
+    return false;  // check_network() reports it if the store cannot be created
+  if (directories.has_error()) return with_context(location.url(), directories.error());
+  return std::ranges::any_of(
+      *directories, [](const std::string& name) { return name + "/" != backup::kInternalDirectory; });
+}
+
+Result<std::string> LocalMachine::service_user_of(const std::string& url, const Config& config) {
+  TRY_ASSIGN(Secrets secrets, Secrets::load(config.secrets));
+  const ApiClient member({.url = url, .credentials = std::move(secrets.own), .answer_timeout_ms = 10'000});
+  TRY_ASSIGN(const net::HttpResponse reply, expect_ok(member.get("/v1/application/user")));
+  return net::json_text(net::parse_json(reply.body), "/user");
+}
+
+}  // namespace sluice::host

@@ -1,0 +1,45 @@
+#pragma once
+
+#include "host/node_api.h"
+#include "host/protect_plan.h"
+#include "process/systemd.h"
+
+namespace sluice::host {
+
+/// All that `protect` and `unprotect` use of the machine and the network, apart from files. The functions
+/// block.
+class Machine {
+ public:
+  virtual ~Machine() = default;
+  /// See Instance::root.
+  virtual std::string root() const = 0;
+  virtual Systemd& systemd() = 0;
+  virtual Result<std::unique_ptr<NodeApi>> connect(const Instance& instance) = 0;
+  /// Is called before each step. An error fails the step.
+  virtual Result<void> announce(Step step, const Config& config) = 0;
+
+  /// These two run the checks of `sluice doctor`, print its warnings, and return its first error. The second
+  /// one has those that need the bucket or another node.
+  virtual Result<void> check_node(const Config& config) = 0;
+  virtual Result<void> check_network(const Config& config) = 0;
+  /// True if the first backup of `config` has data.
+  virtual Result<bool> has_backup(const Config& config) = 0;
+  /// Asks the member at `url` for the "UID:GID" of its service, with the secrets of `config`.
+  virtual Result<std::string> service_user_of(const std::string& url, const Config& config) = 0;
+};
+
+/// This machine, except for the two checks, which need the node's code.
+class LocalMachine : public Machine {
+ public:
+  std::string root() const override { return ""; }
+  Systemd& systemd() override { return *systemd_; }
+  Result<std::unique_ptr<NodeApi>> connect(const Instance& instance) override;
+  Result<void> announce(Step step, const Config& config) override;
+  Result<bool> has_backup(const Config& config) override;
+  Result<std::string> service_user_of(const std::string& url, const Config& config) override;
+
+ private:
+  const std::unique_ptr<Systemd> systemd_ = real_systemd();
+};
+
+}  // namespace sluice::host

@@ -1,0 +1,154 @@
+#include "host/restore/backup_source.h"
+
+#include <csignal>
+#include <filesystem>
+
+#include "backup/archive/heartbeat.h"
+#include "backup/archive/named_points.h"
+#include "backup/archive/unknown_objects.h"
+#include "backup/restore/selection.h"
+#include "backup/store/location.h"
+#include "config/environment_file.h"
+#include "host/local_node.h"
+#include "host/progress_bar.h"
+#include "process/app_runner.h"
+
+namespace sluice::host {
+namespace {
+
+constexpr int kSignalPollMs = 10;
+
+}  // namespace
+
+backup::Location BackupSource::location() const {
+  backup::Location whole = root;
+  for (const std::string& part :
+       {point.empty() ? "" : backup::named_point_directory(point), path.value_or("")})
+    if (!part.empty()) whole.path += (whole.path.empty() ? "" : "/") + part;
+  return whole;
+}
+
+Result<BackupSource> find_backup_source(NodeArguments& node, const std::string& source,
+                                        const std::string& key_file) {
+  if (source.find(":/") != std::string::npos) {
+    TRY_ASSIGN(backup::Location location, backup::Location::parse(source));
+    return BackupSource{std::move(location), key_file};
+  }
+  if (source.starts_with('/') && node.instance.empty()) node.instance = source;
+  TRY_ASSIGN(const auto local, find_local_node(node.url, node.instance));
+  if (!local || local->backup_url.empty() || (!node.url.empty() && !local->has_url(node.url)))
+    return make_error(
+        Errc::invalid_argument,
+        "no node on this machine has a backup; run the command as its user, or give the backup's "
+        "URL, such as s3://BUCKET/PREFIX or file:///DIRECTORY");
+  TRY(use_credentials_file(local->credentials_file));
+  TRY_ASSIGN(backup::Location location, backup::Location::parse(local->backup_url));
+  // A relative path starts at the working directory if that is in the mount, and otherwise at the mount.
+  auto path = source.empty() ? std::optional(source) : local->path_in_mount(source);
+  if (!path) path = local->path_in_mount(std::filesystem::path(local->mountpoint) / source);
+  if (!path) return make_error(Errc::invalid_argument, source + " is not in " + local->mountpoint);
+  return BackupSource{std::move(location), key_file.empty() ? local->backup_key_file : key_file, path};
+}
+
+Result<std::unique_ptr<InterruptibleStore>> InterruptibleStore::open(const BackupSource& source) {
+  const backup::Location location = source.location();
+  TRY_ASSIGN(const backup::Keys keys, backup::read_key_file(source.key_file));
+  TRY_ASSIGN(Signals signals, Signals::create());
+  std::unique_ptr<InterruptibleStore> opened(new InterruptibleStore);
+  for (backup::Location above = location;;) {
+    TRY_ASSIGN(auto store, backup::open_store(above, kCommandAttempts, keys));
+    std::string below = location.path.substr(above.path.size());
+    if (below.starts_with('/')) below.erase(0, 1);
+    opened->stores_.push_back({std::move(store), std::move(below)});
+    const std::size_t slash = above.path.rfind('/');
+    if (above.path.empty() || slash == 0) break;  // the root of a bucket, or a directory in /
+    above.path.resize(slash == std::string::npos ? 0 : slash);
+  }
+  if (!source.point.empty()) {
+    const auto is_root = [&source](const Root& one) { return one.store->url() == source.root.url(); };
+    TRY_ASSIGN(const auto points,
+               backup::list_named_points(*std::ranges::find_if(opened->stores_, is_root)->store));
+    if (std::ranges::count(points, source.point, &backup::NamedPoint::name) == 0)
+      return make_error(Errc::not_found,
+                        fmt::format("{} has no point named '{}'; `sluice backup list` shows the names",
+                                    source.root.url(), source.point));
+  }
+  opened->watcher_ = std::thread([self = opened.get(), signals = std::move(signals)]() mutable {
+    while (!self->closing_) {
+      const auto received = signals.wait(kSignalPollMs);
+      if (received.has_error()) return;
+      if (!*received || (*received)->number == SIGCHLD) continue;
+      if (self->is_interrupted_.exchange(true))
+        std::_Exit(kExitFailure);  // the command is waiting for something else
+      for (const Root& one : self->stores_) one.store->cancel();
+    }
+  });
+  return opened;
+}
+
+InterruptibleStore::~InterruptibleStore() {
+  closing_ = true;
+  if (watcher_.joinable()) watcher_.join();
+}
+
+Result<InterruptibleStore::Root> InterruptibleStore::find_root() const {
+  for (Root root : stores_) {
+    const auto children = root.store->list_directories("");
+    // A directory whose parent is missing fails like an absent disk, but the URL may name an ordinary file.
+    if (children.has_error() && backup::is_outage(children.error()) &&
+        !root.store->url().starts_with("file:"))
+      return children.error();
+    if (backup::is_reserved_directory(root.path.substr(0, root.path.find('/')))) continue;  // it is a user's
+    if (children.has_error() || std::ranges::none_of(*children, backup::is_reserved_directory)) continue;
+    TRY_ASSIGN(root.inventory, backup::read_inventory(*root.store));
+    root.has_own_objects = true;
+    return root;
+  }
+  return stores_.front();
+}
+
+void warn_of_incomplete_copy(const InterruptibleStore::Root& root) {
+  if (root.has_own_objects) return;
+  print_error(fmt::format(
+      "{} has databases from Sluice, but neither {} nor {}, so it has no ordinary files; if it is a "
+      "copy, copy those directories too",
+      root.store->url(), backup::kInternalDirectory, backup::kTreeDirectory));
+}
+
+backup::Inventory databases_below(const InterruptibleStore::Root& root) {
+  const backup::Scope scope{{}, root.path};
+  backup::Inventory databases;
+  for (const auto& [name, head] : root.inventory)
+    if (!name.empty() && scope.contains(name)) databases[scope.relative(name)] = head;
+  return databases;
+}
+
+Result<std::vector<std::string>> archives_in(backup::ObjectStore& store, const backup::Inventory& inventory) {
+  if (inventory.contains("")) return std::vector<std::string>{""};
+  const Error none = make_error(Errc::not_found, "there is no backup at " + store.url());
+  const auto is_single = backup::is_archive(store, "");
+  if (is_single.has_error()) return is_single.error().code == Errc::not_found ? none : is_single.error();
+  if (*is_single) return std::vector<std::string>{""};
+  TRY_ASSIGN(auto names, backup::find_databases(store, {inventory}));
+  if (!names.empty()) return names;
+  TRY(backup::refuse_unknown_objects(store, {}, [](const std::string&) { return false; }));
+  return none;
+}
+
+Result<backup::Replayed> replay_with_progress(const backup::Archive& archive, backup::ReplayOptions options,
+                                              backup::PageConsumer& consumer) {
+  auto replayed = [&] {
+    ProgressBar bar(archive.url().substr(archive.url().rfind('/') + 1));
+    options.progress = [&bar](std::uint64_t done, std::uint64_t total) {
+      bar.show({"reading", done, total});
+      return Result<void>();
+    };
+    return backup::replay(archive, options, consumer);
+  }();
+  if (replayed.has_error()) return replayed;
+  for (const Error& damage : replayed->damage)
+    print_error(damage.message + "; other objects have replaced it");
+  return replayed;
+}
+
+}  // namespace sluice::host

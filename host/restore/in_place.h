@@ -1,0 +1,37 @@
+// Replaces live data by a state from the backup, for `sluice undo` and `sluice restore --in-place`
+// (docs/internals/operations.md).
+#pragma once
+
+#include "host/node_api.h"
+#include "host/restore/in_place_plan.h"
+
+namespace sluice::host {
+
+/// Where the wanted bytes come from. The functions block, and verify what they deliver.
+class Downloads {
+ public:
+  /// Gets a file's index, and a function that writes its content to an empty file. Thread-safe.
+  using Save = FunctionRef<Result<void>(std::size_t, FunctionRef<Result<void>(int fd)> fill)>;
+
+  virtual ~Downloads() = default;
+  /// Writes the database with this path in the mount to the file `output`. It may resume an earlier download.
+  virtual Result<void> database(const std::string& path, const std::string& output) = 0;
+  virtual Result<void> files(const std::vector<storage::FileVersion>& files, Save save) = 0;
+  /// True once the user wants the command to end.
+  virtual bool is_interrupted() const = 0;
+};
+
+struct InPlaceOptions {
+  bool is_dry_run = false;
+  bool force = false;  ///< go on even if the present state cannot be backed up
+  bool keeps_running = false;
+  std::string way_back{};  ///< is printed before the time of the present state
+};
+
+/// Downloads the differences while the application runs. Only then does it stop the application, and from
+/// then on it needs no bucket. After an error, either the data is unchanged and the application runs, or the
+/// error says that the application stays stopped until a repetition has finished the job.
+Result<void> restore_in_place(NodeApi& node, const WantedState& wanted, Downloads& downloads,
+                              const InPlaceOptions& options);
+
+}  // namespace sluice::host

@@ -1,0 +1,596 @@
+#include "host/restore/restore.h"
+
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include <filesystem>
+
+#include "backup/archive/named_points.h"
+#include "backup/archive/pack_reader.h"
+#include "backup/archive/policy.h"
+#include "backup/archive/unknown_objects.h"
+#include "backup/restore/moment.h"
+#include "base/timestamp.h"
+#include "config/config.h"
+#include "host/restore/in_place.h"
+#include "host/restore/restored_file.h"
+#include "host/restore/restored_tree.h"
+#include "host/restore/time_phrase.h"
+#include "process/exit_code.h"
+#include "storage/tree/manifest/extended_attributes.h"
+#include "storage/types/database_name.h"
+
+namespace sluice::host {
+namespace {
+
+std::string base_name(const std::string& path) {
+  return path.substr(path.rfind('/') + 1);
+}
+
+/// Reads one moment of a backup. It writes a copy itself, and leaves the live data to restore_in_place().
+class RestoreRun final : Downloads {
+ public:
+  RestoreRun(const RestoreArguments& arguments, const BackupSource& origin, const InterruptibleStore& source)
+      : a_(arguments), origin_(origin), source_(source), store_(*source) {
+    options_.parallelism = a_.parallelism;
+    if (!a_.timestamp.empty()) time_ms_ = parse_timestamp_ms(a_.timestamp).value_or(0);
+  }
+
+  /// Returns false if some databases or files have failed, which it has reported.
+  Result<bool> run() {
+    std::string output = a_.output.empty() ? (a_.all ? "." : base_name(store_.url())) : a_.output;
+    while (output.size() > 1 && output.ends_with('/')) output.pop_back();
+    if (!a_.all && is_kept(output)) return true;
+    TRY_ASSIGN(root_, source_.find_root());
+    scope_ = {root_.inventory, root_.path};
+    TRY(choose_moment());
+    const auto source = a_.mode == Mode::undo ? Source::everything : identify_source();
+    if (source.has_error() && source.error().code == Errc::not_found && a_.if_replica_exists) {
+      print_line("there is no backup at " + store_.url() + "; nothing was restored");
+      return true;
+    }
+    TRY(source);
+    if (*source == Source::database && a_.all)
+      return make_error(Errc::invalid_argument,
+                        store_.url() + " is the backup of one database; omit --all, or the database's name");
+    if (*source != Source::database && !a_.txid.empty())
+      return make_error(Errc::invalid_argument, "--txid needs the URL of one database; use --timestamp");
+    if (a_.mode != Mode::copy) TRY(restore_live_data(*source));
+    if (a_.mode != Mode::copy) return true;
+    choose_destination(*source, output);
+    if (*source != Source::database) return restore_scope(*source);
+    TRY(restore_one(own_archive(), own_target(), directory_, name_, std::nullopt,
+                    a_.if_replica_exists ? IfDeleted::skip : IfDeleted::restore_last_content));
+    return true;
+  }
+
+ private:
+  using Mode = RestoreArguments::Mode;
+  /// What the URL names at the requested time.
+  enum class Source { database, file, directory, everything };
+  enum class IfDeleted { restore_last_content, skip };
+
+  /// Implements --if-db-not-exists.
+  bool is_kept(const std::string& path) const {
+    struct stat st{};
+    if (!a_.if_db_not_exists || ::stat(path.c_str(), &st) != 0) return false;
+    print_line(path + " exists; it was not restored");
+    return true;
+  }
+
+  /// Sets history_ and moment_. The latest state does not depend on the list of restore points.
+  Result<void> choose_moment() {
+    auto history = root_.has_own_objects ? backup::read_history(*root_.store) : backup::History();
+    if (history.has_error() && (history.error().code != Errc::corrupt || !a_.timestamp.empty()))
+      return history.error();
+    if (history.has_value()) history_ = std::move(*history);
+    if (a_.timestamp.empty()) return {};
+    moment_ = backup::Moment::at(history_, time_ms_);
+    // A point has a label in the future if a clock was wrong.
+    const bool is_label =
+        moment_.has_value() && moment_->is_restore_point() && moment_->time_ms() == time_ms_;
+    const std::int64_t now_ms = system_clock().wall_ms();
+    if (a_.mode == Mode::undo && time_ms_ > now_ms && !is_label)
+      return make_error(Errc::invalid_argument,
+                        fmt::format("{} is in the future; this machine's clock shows {}", a_.timestamp,
+                                    format_utc(now_ms)));
+    if (backup::is_in_future(time_ms_, now_ms) && !is_label)
+      print_error(a_.timestamp + " is in the future, so this restores the latest state");
+    return {};
+  }
+
+  /// For a restore of only the URL's database.
+  backup::Target own_target() const {
+    if (!a_.txid.empty()) return Txid(parse_backup_txid(a_.txid).value_or(0));
+    if (a_.timestamp.empty()) return backup::Latest{};
+    return root_.path.empty() ? backup::AtTime{time_ms_}
+                              : backup::target_of_one(history_, root_.path, time_ms_);
+  }
+
+  /// Errc::not_found if the backup has nothing at the URL.
+  Result<Source> identify_source() {
+    if (!root_.path.empty()) return identify_path();
+    const auto names = archives_in(store_, databases_below(root_));
+    if (names.has_error() && names.error().code != Errc::not_found) return names.error();
+    if (names.has_value() && names->front().empty()) return Source::database;
+    if (names.has_error()) {  // there may be only files
+      TRY(backup::read_tree(*root_.store, backup::kLatestTree, tree_, root_.inventory));
+      if (tree_.entries.size() <= 1 && !tree_.damage && (a_.timestamp.empty() || history_.points.empty()))
+        return names.error();
+    }
+    if (a_.all) return Source::everything;
+    return make_error(Errc::invalid_argument,
+                      fmt::format("{} is a whole backup; append a name such as /{}, or add --all",
+                                  store_.url(), names.has_value() ? names->front() : "uploads"));
+  }
+
+  /// The same for a URL within a backup. A database, a file and a directory can have had the name in turn.
+  Result<Source> identify_path() {
+    TRY_ASSIGN(const bool has_objects, backup::is_archive(*root_.store, root_.path));
+    const bool is_database = has_objects || root_.inventory.contains(root_.path);
+    if (is_database && (!a_.txid.empty() || was_database())) return Source::database;
+    const Result<void> read = read_files();
+    if (read.has_error() && read.error().code != Errc::position) return read.error();
+    if (const auto entry = tree_.entries.find(root_.path); entry != tree_.entries.end())
+      return entry->second.type == storage::EntryType::directory ? Source::directory : Source::file;
+    if (is_database) return Source::database;  // it is deleted, or was created later
+    TRY(read);
+    if (tree_.damage) return *tree_.damage;
+    if (a_.all) {  // Litestream records no directories
+      TRY_ASSIGN(const auto names, backup::find_databases(*root_.store, scope_));
+      if (!names.empty()) return Source::directory;
+    }
+    return make_error(
+        Errc::not_found,
+        fmt::format("there is no backup at {}{}; if it was removed, pass a time before that as --timestamp",
+                    store_.url(), a_.timestamp.empty() ? "" : " for " + a_.timestamp));
+  }
+
+  backup::Archive own_archive() const {
+    return {*root_.store, root_.path, root_.path.empty() ? backup::Inventory() : root_.inventory};
+  }
+
+  /// False if the URL's database had been deleted at the requested time, or did not exist yet.
+  bool was_database() const {
+    const auto plan = backup::RestorePlanner(own_archive(), own_target()).plan();
+    if (plan.has_value()) return !plan->point.is_deletion();
+    return plan.error().code != Errc::position &&
+           (moment_.has_error() || moment_->target_of(root_.path).has_value());
+  }
+
+  /// Sets directory_ and name_.
+  void choose_destination(Source source, const std::string& output) {
+    std::error_code ignored;
+    const bool fills_output =
+        source == Source::everything ||
+        (source == Source::directory && (a_.all || std::filesystem::is_directory(output, ignored)));
+    const std::string path = output == "." && !fills_output ? base_name(store_.url()) : output;
+    directory_ = fills_output ? path : parent_directory(path);
+    name_ = fills_output ? "" : base_name(path);
+  }
+
+  /// Where the backup's `path` goes, relative to the output directory or the mount.
+  std::string destination_of(const std::string& path) const {
+    const std::string below = scope_.relative(path);
+    return name_.empty() || below.empty() ? name_ + below : name_ + "/" + below;
+  }
+
+  Result<void> read_files() {
+    Result<void> read =
+        moment_.has_value() ? moment_->read_files(*root_.store, tree_, root_.inventory) : moment_.error();
+    if (read.has_error()) tree_ = {};
+    return read;
+  }
+
+  /// The entries of tree_ that this restore writes, by destination_of().
+  storage::ManifestEntries wanted_entries(const backup::Selection& databases) const {
+    storage::ManifestEntries entries;
+    for (const auto& [path, entry] : tree_.entries) {
+      // The database that replaced a file can have an earlier restore point than the removal of that file.
+      const auto database = databases.find(path);
+      const bool is_database =
+          database != databases.end() && database->second && !database->second->is_deletion();
+      if (!scope_.contains(path) || is_database) continue;
+      storage::ManifestEntry& wanted = entries[destination_of(path)] = entry;
+      const auto modified = tree_.modifications.find(path);
+      if (entry.type == storage::EntryType::directory && modified != tree_.modifications.end())
+        wanted.file.modified_ns = modified->second.time_ns;
+    }
+    entries.erase("");
+    return entries;
+  }
+
+  /// Chooses the databases of scope_, and reads the list of its files.
+  Result<backup::Selection> select(Source source) {
+    backup::Selection selection;
+    TRY(moment_);
+    if (source != Source::file) {
+      if (source == Source::everything) TRY(refuse_unknown_objects());
+      explain_moment();
+      TRY_ASSIGN(selection, moment_->select(*root_.store, scope_));
+    }
+    // I18: the files are read after the databases' points, and a running primary may go on during the
+    // downloads.
+    files_read_ = read_files();
+    if (files_read_.has_error() && files_read_.error().code != Errc::position) return files_read_.error();
+    if (std::ranges::any_of(selection, [](const auto& one) { return one.second && one.second->origin; }))
+      warn_of_incomplete_copy(root_);
+    return selection;
+  }
+
+  /// Copies the databases and the files of scope_ as of one moment.
+  Result<bool> restore_scope(Source source) {
+    TRY_ASSIGN(backup::Selection selection, select(source));
+    if (name_.empty()) TRY(prepare_output_directory());
+    TRY_ASSIGN(const bool has_databases, restore_databases(selection));
+    if (has_taken_later_point_) files_read_ = read_files();
+    TRY_ASSIGN(const bool has_files, restore_files(selection));
+    return has_files && has_databases && has_restored_anything();
+  }
+
+  /// Gives a new or empty output directory the owner and mode of the source, because SQLite must create files
+  /// beside its databases. It does so first, since the repetition of an interrupted restore finds files
+  /// there.
+  Result<void> prepare_output_directory() const {
+    const auto source = tree_.entries.find(root_.path);
+    if (source == tree_.entries.end()) return {};
+    TRY(real_file_system().make_directories(directory_));
+    TRY_ASSIGN(const std::string path, RestoredFile::check_directory(directory_));
+    TRY_ASSIGN(auto present, real_file_system().list(path));
+    std::erase_if(present, [](const DirEntry& one) { return one.name == "lost+found"; });  // of a new volume
+    struct stat st{};
+    if (::stat(path.c_str(), &st) != 0 || (st.st_mode & S_ISVTX) != 0) return {};  // shared, like /tmp
+    storage::ManifestEntry entry = source->second;
+    entry.mode |= S_IRWXU;
+    const bool has_owner = present.empty() && restore_attributes(confined::absolute(path), entry).has_value();
+    if (!has_owner && ::geteuid() == 0 && st.st_uid != entry.uid)
+      print_error(fmt::format("{} keeps its owner; the application may need `chown {}:{}` on it", path,
+                              entry.uid, entry.gid));
+    return {};
+  }
+
+  // ---- In place ----
+
+  Result<void> restore_live_data(Source source) {
+    TRY_ASSIGN(const ApiClient primary, primary_client(a_));
+    ApiClientOptions interruptible = primary.options();
+    interruptible.cancelled = [this] { return is_interrupted(); };
+    const std::unique_ptr<NodeApi> node = connect_node(ApiClient(std::move(interruptible)));
+    if (source != Source::everything) {
+      TRY_ASSIGN(name_, live_name(*node));
+    }
+    TRY_ASSIGN(const WantedState wanted,
+               source == Source::database ? wanted_database() : wanted_scope(source));
+    return restore_in_place(
+        *node, wanted, *this,
+        {a_.is_dry_run, a_.force, a_.keeps_running,
+         a_.mode == Mode::undo ? "to return to the present state, run: " + undo_command(a_)
+                               : "to undo this, repeat the command with --timestamp "});
+  }
+
+  /// The part of the URL after the primary's own backup URL.
+  Result<std::string> live_name(NodeApi& node) const {
+    if (!a_.name.empty()) return a_.name;
+    if (origin_.path) return *origin_.path;
+    TRY_ASSIGN(const NodeDescription description, node.describe());
+    for (const std::string& url : description.backup_urls)
+      if (store_.url().starts_with(url + "/")) return store_.url().substr(url.size() + 1);
+    return make_error(
+        Errc::invalid_argument,
+        fmt::format("{} is not a backup of this cluster; name the database to replace, as in --name {}",
+                    store_.url(), base_name(store_.url())));
+  }
+
+  void add_database(const std::string& name, const backup::Archive& archive, const backup::Target& target,
+                    const backup::DatabasePoint& point, WantedState& wanted) {
+    const backup::Attributes attributes = point.origin ? point.origin->attributes : backup::Attributes();
+    wanted.entries[name] = {storage::EntryType::database, attributes.uid, attributes.gid, attributes.mode};
+    wanted.databases[name] = {point.origin ? point.origin->checksum : Checksum(), point.size_bytes()};
+    selected_.emplace(name, Selected{archive, target, point});
+  }
+
+  Result<WantedState> wanted_database() {
+    TRY(storage::check_database_name(name_));
+    TRY_ASSIGN(const backup::RestorePlan plan, backup::RestorePlanner(own_archive(), own_target()).plan());
+    const std::string time = format_utc(plan.point.timestamp_ms);
+    if (plan.point.is_deletion() && !a_.point.empty())
+      return make_error(Errc::not_found,
+                        fmt::format("{} was deleted at {}, before that point", root_.path, time));
+    print_line(plan.point.is_deletion()
+                   ? fmt::format("{} was deleted at {}; restoring its last content", store_.url(), time)
+                   : "using the state of " + time);
+    WantedState wanted{WantedState::Extent::database};
+    add_database(name_, own_archive(), own_target(), plan.point, wanted);
+    wanted.databases[name_]
+        .checksum = {};  // so it is replaced in any case, because the disk may have damaged it
+    return wanted;
+  }
+
+  /// Fails unless the backup knows all of that state, because the restore would otherwise end halfway, or
+  /// remove data that did exist.
+  Result<WantedState> wanted_scope(Source source) {
+    TRY_ASSIGN(const backup::Selection selection, select(source));
+    TRY(files_read_);
+    const bool accepts_damage = a_.force && a_.mode != Mode::undo && tree_.points != 0;
+    if (tree_.damage && !accepts_damage)
+      return with_context("the files of that time cannot be restored", *tree_.damage);
+    if (tree_.damage)
+      print_error(fmt::format("{}; restoring the files of {}", tree_.damage->message,
+                              format_utc(tree_.origin.time_ms)));
+    const Error too_early =
+        make_error(Errc::position,
+                   "the backup begins after that time; `sluice status` shows from when it is restorable");
+    if (a_.mode == Mode::undo && tree_.points == 0) return too_early;
+
+    WantedState wanted{a_.mode == Mode::undo ? WantedState::Extent::everything : WantedState::Extent::part,
+                       wanted_entries(selection)};
+    if (const auto top = tree_.entries.find(""); top != tree_.entries.end()) {
+      if (source == Source::everything) wanted.entries.insert(*top);
+      wanted.service_user = storage::decode_attributes(top->second.attributes)
+                                .value_or(storage::Attributes())[storage::kServiceUserAttribute];
+    }
+    for (std::string path = storage::manifest_parent(name_); !path.empty();
+         path = storage::manifest_parent(path))
+      if (const auto parent = tree_.entries.find(path);
+          parent != tree_.entries.end() && parent->second.type == storage::EntryType::directory)
+        wanted.parents.insert(*parent);
+    for (const auto& [path, point] : selection) {
+      const backup::Archive archive(*root_.store, path, root_.inventory);
+      const auto target = moment_->target_of(path);
+      if (point && !point->is_deletion())
+        add_database(destination_of(path), archive, *target, *point, wanted);
+      if (point) continue;
+      const auto plan = target.has_value() ? backup::RestorePlanner(archive, *target).plan() : target.error();
+      const Error error = plan.has_error()
+                              ? plan.error()
+                              : make_error(Errc::busy, "its backup has just changed; repeat the command");
+      // Without restore points, the backup of an older version only shows that the database's first upload is
+      // later.
+      if (moment_->is_restore_point() || error.code != Errc::position)
+        return with_context(path + " cannot be restored to that time", error);
+      if (a_.mode == Mode::undo && tree_.modifications.contains(path)) return too_early;
+    }
+    if (wanted.entries.empty())
+      return make_error(Errc::not_found,
+                        store_.url() + " has no data of that time; see `sluice backup list`");
+    return wanted;
+  }
+
+  Result<void> database(const std::string& path, const std::string& output) override {
+    const Selected& selected = selected_.at(path);
+    backup::PartialFile file(real_file_system(), output, selected.archive.url());
+    TRY(download(selected.archive, selected.target, selected.point, file));
+    file.discard();
+    return {};
+  }
+
+  Result<void> files(const std::vector<storage::FileVersion>& files, Save save) override {
+    backup::PackReader packs(*root_.store, tree_);
+    return packs.for_each(files, [&](std::size_t i) {
+      return save(i, [&](int fd) -> Result<void> {
+        if (::ftruncate(fd, static_cast<off_t>(files[i].size)) != 0)
+          return errno_error("extend a file", errno);
+        return packs.read_verified(files[i], [fd](std::uint64_t offset, ByteView piece) {
+          return write_full(fd, offset, piece, "a downloaded file");
+        });
+      });
+    });
+  }
+
+  bool is_interrupted() const override { return source_.is_interrupted(); }
+
+  // ---- A copy ----
+
+  bool has_restored_anything() const {
+    if (!has_found_data_) print_error(store_.url() + " has no data of that time; see `sluice backup list`");
+    return has_found_data_;
+  }
+
+  Result<void> refuse_unknown_objects() const {
+    TRY_ASSIGN(const auto names, backup::find_archives(store_));
+    return backup::refuse_unknown_objects(store_, names, [](const std::string&) { return true; });
+  }
+
+  /// Tells the user if several databases and files do not come from the wanted moment. Instead of the latest
+  /// uploads, it takes the last restore point if those lack files.
+  void explain_moment() {
+    if (moment_->is_latest() && history_.has_unfinished_upload && !history_.points.empty()) {
+      moment_ = backup::Moment(history_, history_.points.back());
+      print_error(fmt::format(
+          "a large upload has not finished, so this restores {}, the last complete "
+          "state. The backup has newer commits; to get them, restore each database by its own name",
+          format_utc(moment_->time_ms())));
+    } else if (moment_->is_restore_point()) {
+      print_line("using the restore point of " + format_utc(moment_->time_ms()));
+    } else if (!moment_->is_latest()) {
+      print_line(
+          "the backup has no restore point of everything for that time, so each database and the files come "
+          "from their own last upload before it");
+    }
+  }
+
+  /// Returns false if some have failed, which it has reported. Sets each point to the one that it has
+  /// restored.
+  Result<bool> restore_databases(backup::Selection& selection) {
+    directories_ = wanted_entries(selection);
+    bool succeeded = true;
+    for (auto& [path, selected] : selection) {
+      const std::string name = destination_of(path);
+      const backup::Archive archive(*root_.store, path, root_.inventory);
+      if (!name.empty() && is_kept(directory_ + "/" + name)) {
+        has_found_data_ = true;
+        continue;
+      }
+      const auto target = moment_->target_of(path);
+      const auto restored = target.has_error() ? target.error()
+                                               : restore_one(archive, *target, directory_, name, selected,
+                                                             IfDeleted::skip, tree_.modifications[path]);
+      if (restored.has_error() &&
+          (restored.error().code == Errc::unavailable || restored.error().code == Errc::cancelled))
+        return restored.error();
+      // The database may have been created after the requested time.
+      const bool is_too_new = !selected && restored.has_error() && restored.error().code == Errc::position;
+      if (restored.has_error())
+        print_error(fmt::format("{} was not restored: {}", path, restored.error().message));
+      if (restored.has_value() && (!selected || restored->txid > selected->txid))
+        has_taken_later_point_ = true;
+      if (restored.has_value()) selected = *restored;
+      succeeded = succeeded && (restored.has_value() || is_too_new);
+      has_found_data_ = has_found_data_ || !is_too_new;
+    }
+    return succeeded;
+  }
+
+  /// Returns false if some have failed, which it has reported.
+  Result<bool> restore_files(const backup::Selection& databases) {
+    const Result<void>& read = files_read_;
+    if (read.has_error() && read.error().code != Errc::position) return read.error();
+    if (read.has_error()) print_error("the files were not restored: " + read.error().message);
+    if (tree_.damage && tree_.points == 0)
+      print_error("the files of that time cannot be restored: " + tree_.damage->message);
+    if (tree_.damage && tree_.points != 0)
+      print_error(fmt::format("the files of that time cannot be restored: {}; {} those of {}",
+                              tree_.damage->message, a_.force ? "restoring" : "add --force to get",
+                              format_utc(tree_.origin.time_ms)));
+    if (read.has_error() || (tree_.damage && (!a_.force || tree_.points == 0))) return false;
+
+    backup::Tree wanted{
+        .entries = wanted_entries(databases), .contents = tree_.contents, .embedded = tree_.embedded};
+    const auto files =
+        std::ranges::count_if(wanted.entries, [](const auto& entry) { return entry.second.is_file(); });
+    has_found_data_ = has_found_data_ || !wanted.entries.empty();
+    if (wanted.entries.empty()) return !tree_.damage;
+    TRY(real_file_system().make_directories(directory_));
+    TRY(RestoredFile::check_directory(directory_));
+    const IfPresent if_present = a_.if_db_not_exists ? IfPresent::keep
+                                 : a_.force          ? IfPresent::replace
+                                                     : IfPresent::fail;
+    TRY_ASSIGN(const bool restored, restore_tree(*root_.store, wanted, directory_, if_present));
+    const auto top = wanted.entries.find(name_);
+    const bool source_is_directory =
+        top != wanted.entries.end() && top->second.type == storage::EntryType::directory;
+    const std::int64_t time_ms = moment_->time_ms();
+    const bool is_past = time_ms <= system_clock().wall_ms() && !tree_.damage;
+    if (restored && (files != 0 || databases.empty()))
+      print_line(fmt::format("restored {} in {} as of {}",
+                             files != 0 ? fmt::format("{} file(s)", files) : "the directories and links",
+                             source_is_directory ? directory_ + "/" + name_ : directory_,
+                             format_utc(is_past ? time_ms : tree_.origin.time_ms)));
+    return restored && !tree_.damage;
+  }
+
+  /// Writes `name` below `directory`. Returns the point.
+  Result<backup::DatabasePoint> restore_one(const backup::Archive& archive, const backup::Target& target,
+                                            const std::string& directory, const std::string& name,
+                                            std::optional<backup::DatabasePoint> selected,
+                                            IfDeleted if_deleted, const backup::Modification& modified = {}) {
+    if (!selected) {
+      TRY_ASSIGN(const backup::RestorePlan plan, backup::RestorePlanner(archive, target).plan());
+      selected = plan.point;
+    }
+    if (selected->is_deletion()) {
+      const bool skips = if_deleted == IfDeleted::skip;
+      print_line(fmt::format("{} was deleted at {}; {}", archive.url(), format_utc(selected->timestamp_ms),
+                             skips ? "it was not restored" : "restoring its last content"));
+      if (skips) return *selected;
+    }
+    if (a_.all) TRY(real_file_system().make_directories(directory));
+    const RestoredFile::Options output{directory, name, archive.url(), a_.force};
+    TRY_ASSIGN(const auto file, RestoredFile::open(output, directories_));
+    TRY_ASSIGN(const backup::Replayed replayed, download(archive, target, *selected, file->partial()));
+    const auto& origin = replayed.point.origin;
+    // A commit after the recorded time has changed the checksum, and then the point has the better time.
+    const bool is_current = origin && modified.checksum == origin->checksum;
+    TRY(file->publish(origin ? std::optional(origin->attributes) : std::nullopt,
+                      is_current ? modified.time_ns : replayed.point.timestamp_ms * 1'000'000));
+    print_line(
+        fmt::format("restored {}/{} as of {}", directory, name, format_utc(replayed.point.timestamp_ms)));
+    return replayed.point;
+  }
+
+  /// Downloads `selected`. If that was the latest point, and compaction has merged it meanwhile, it takes the
+  /// new one.
+  Result<backup::Replayed> download(const backup::Archive& archive, const backup::Target& target,
+                                    const backup::DatabasePoint& selected, backup::PartialFile& file) const {
+    backup::ReplayOptions options = options_;
+    options.target = std::holds_alternative<backup::Recorded>(target) ? target : selected.txid;
+    auto replayed = replay_with_progress(archive, options, file);
+    if (replayed.has_value() || replayed.error().code != Errc::position) return replayed;
+    // A later point could need files that the mount has not got (I18).
+    const bool may_be_later = std::holds_alternative<backup::Latest>(target) && a_.mode == Mode::copy;
+    options.target = target;
+    if (may_be_later) replayed = replay_with_progress(archive, options, file);
+    if (may_be_later && (replayed.has_error() || backup::is_same_database(replayed->point, selected)))
+      return replayed;
+    return make_error(Errc::busy,
+                      "compaction has just removed its restore point of that time; repeat the restore");
+  }
+
+  struct Selected {
+    backup::Archive archive;
+    backup::Target target;
+    backup::DatabasePoint point;
+  };
+
+  const RestoreArguments& a_;
+  const BackupSource& origin_;
+  const InterruptibleStore& source_;
+  backup::ObjectStore& store_;  ///< at the URL
+  InterruptibleStore::Root root_;
+  backup::Scope scope_;  ///< in root_
+  std::int64_t time_ms_ = backup::kLatestTree;
+  backup::History history_;
+  Result<backup::Moment> moment_ = backup::Moment();  ///< an error does not concern a restore of one database
+  Result<void> files_read_;                           ///< into tree_
+  bool has_taken_later_point_ = false;                ///< of a database, than it had selected
+  backup::ReplayOptions options_;
+  std::map<std::string, Selected> selected_;  ///< by the path in the mount
+  backup::Tree tree_;                         ///< of root_
+  storage::ManifestEntries directories_;      ///< for the parents of the restored databases
+  std::string directory_;                     ///< that receives the output
+  std::string name_;  ///< of the source in directory_; empty if its content goes there
+  bool has_found_data_ = false;
+};
+
+/// Replaces the name of a point by its time. A point of version 0.2 is a backup of its own, so for that it
+/// changes `origin`.
+Result<void> resolve_point(RestoreArguments& a, BackupSource& origin) {
+  TRY_ASSIGN(const auto whole, InterruptibleStore::open(origin));
+  TRY_ASSIGN(const auto root, whole->find_root());
+  TRY_ASSIGN(const backup::History history, backup::read_history(*root.store));
+  if (const backup::RestorePoint* const point = history.find(a.point)) {
+    a.all = a.all || root.path.empty();
+    a.timestamp = format_utc(point->time_ms);
+    return {};
+  }
+  if (a.mode == RestoreArguments::Mode::undo) {
+    const Result<std::int64_t> time_ms = parse_time_phrase(a.point, system_clock().wall_ms());
+    if (time_ms.has_error() && !is_plain_name(a.point)) return time_ms.error();
+    TRY_ASSIGN(const auto copies, backup::list_named_points(*root.store));
+    if (time_ms.has_value() && std::ranges::count(copies, a.point, &backup::NamedPoint::name) == 0) {
+      a.timestamp = format_utc(*time_ms);
+      return {};
+    }
+  }
+  origin.point = a.point;
+  if (origin.path) return {};
+  origin.path = root.path;  // the URL may go on after the backup's root
+  std::string& path = origin.root.path;
+  if (!root.path.empty()) path.resize(path.size() - std::min(path.size(), root.path.size() + 1));
+  return {};
+}
+
+}  // namespace
+
+std::optional<std::uint64_t> parse_backup_txid(const std::string& text) {
+  return text.size() < 16 ? parse_integer<std::uint64_t>(text) : parse_hex(text);
+}
+
+Result<bool> restore(RestoreArguments arguments, BackupSource origin) {
+  if (!arguments.point.empty()) TRY(resolve_point(arguments, origin));
+  arguments.all = arguments.all || origin.path == "";
+  TRY_ASSIGN(const auto store, InterruptibleStore::open(origin));
+  return RestoreRun(arguments, origin, *store).run();
+}
+
+}  // namespace sluice::host
