@@ -37,7 +37,7 @@ class LanCase(unittest.TestCase):
                 ip link add lan type bridge; ip address add 10.88.0.254/24 dev lan; ip link set lan address 02:88:00:00:00:fe up""", cwd=SCRATCH)
         add_program("ssh", SSH)
         add_program("scp", SCP)
-        store = Minio(str(SCRATCH), "10.88.0.254")
+        store = self.store = Minio(str(SCRATCH), "10.88.0.254")
         self.addCleanup(store.kill)
         store.start()
         self.bucket_variables = {**CREDENTIALS, "BACKUP": store.url("prod")}

@@ -172,7 +172,9 @@ class TwoApplications(ProtectCase):
         self.wait_for_data("second", 2)
         self.sh("systemctl stop notes")  # Sluice leaves systemd's own commands alone
         self.wait_for("sluice status notes", "the application is stopped")
-        self.sh("systemctl start notes; systemctl restart gitea")
+        self.sh("sluice point add -i notes stopped; runuser -u www-data touch /srv/disk/new; sluice undo -i notes stopped; sluice point remove -i notes stopped")
+        self.wait_for("journalctl -u sluice@notes", "is disabled or was stopped")
+        self.sh("! systemctl is-active notes; systemctl start notes; systemctl restart gitea")
         self.wait_for("sluice status", "No problems")
 
     def undo_a_broken_upgrade(self):
@@ -195,8 +197,8 @@ class TwoApplications(ProtectCase):
         self.follow("one-server.md", "Replace the machine", self.shell_on("node1"))
         self.assertIn("add its key", self.refused(self.protect_django))
         self.sh("systemctl start notes")  # which creates an empty database
-        self.assertIn("both /srv/disk and", self.refused(self.protect_django + " --backup-key-file notes.key"))
-        self.sh(f"systemctl stop notes; rm /srv/disk/*; {self.protect_django} --backup-key-file notes.key")
+        self.assertIn("both /srv/disk and", self.refused(self.protect_django))
+        self.sh(f"{self.protect_django} --backup-key-file notes.key; rm /var/lib/sluice-notes/.before-restore/notes.db; rm -r /var/lib/sluice-notes/.before-restore")
         self.wait_for_data("third", 3)
 
     def running_giteas(self, names=NODES):
@@ -244,6 +246,45 @@ class TwoApplications(ProtectCase):
         self.wait_for("curl -fsS --data text=plain http://localhost:8000/notes", '"id": 5')
 
 
+class PackagedServices(ProtectCase):
+    """Each row has the package, its directory, what the installation needs, and commands that store a word and print it."""
+
+    SERVICES = (
+        ("vnstat", "/var/lib/vnstat", "until vnstat -i eth0; do sleep 0.2; done", "vnstat -i eth0 --setalias {}", "vnstat --json"),
+        ("mosquitto", "/var/lib/mosquitto", "", "mosquitto_pub -r -t word -m {}; systemctl restart mosquitto", "mosquitto_sub -t word -C 1 -W 1"),
+        ("fail2ban", "/var/lib/fail2ban",
+         "touch /var/log/auth.log; printf '[sshd]\\nbanaction = dummy\\n' >/etc/fail2ban/jail.local; systemctl restart fail2ban; until fail2ban-client status sshd; do sleep 0.2; done",
+         "fail2ban-client unban --all; fail2ban-client set sshd banip {}", "fail2ban-client status sshd"),
+    )
+
+    def install(self):
+        self.sh("apt-get install -y --no-install-recommends vnstat mosquitto mosquitto-clients fail2ban; systemctl start vnstat mosquitto")
+        self.sh("\n".join(row[2] for row in self.SERVICES))
+
+    def test_protect_undo_new_machine_and_unprotect(self):
+        self.install()
+        commands = {}
+        for name, directory, _, store, show in self.SERVICES:
+            self.sh(store.format("10.0.0.1"))
+            commands[name] = f"sluice protect {directory} --service {name} --backup {self.backup(name)}"
+            self.sh(f"{commands[name]}; sluice point add -i {name} first; {store.format('10.0.0.2')}")
+            self.wait_for(show, "10.0.0.2")
+            self.sh(f"sluice undo -i {name} first")
+            self.wait_for(show, "10.0.0.1")
+            shutil.copy(self.root_of("node1") / f"etc/sluice/{name}/backup.key", WORKSTATION / f"{name}.key")
+            self.sh(f"systemctl disable --now sluice@{name}")
+        self.machines["node1"].close()
+        self.machines["node1"] = self.boot("node1")
+        self.sh("apt-get update; apt-get install -y ./sluice_*.deb; adduser --system --group takes-the-first-number")
+        self.install()
+        run("scp *.key root@node1:/root/", cwd=WORKSTATION)
+        for name, _, _, _, show in self.SERVICES:
+            self.sh(f"{commands[name]} --backup-key-file {name}.key")
+            self.wait_for(show, "10.0.0.1")
+            self.sh(f"sluice unprotect {name}")
+            self.wait_for(show, "10.0.0.1")
+
+
 class Interruptions(ProtectCase):
     def killed_at(self, step, command):
         """Returns False if the command has fewer steps."""
@@ -251,9 +292,7 @@ class Interruptions(ProtectCase):
         status, output = attempt("LD_PRELOAD=/opt/libkill_at_step.so SLUICE_STEP_COUNTER=/run/steps SLUICE_STEP_WITHOUT_SUPERVISOR=1 " + command,
                                  prefix=self.shell_on("node1"))
         self.assertIn(status, (0, 1, -9), output)  # 1 if a program that it runs was killed
-        if re.search("`systemctl (start|show).*idle.service` has failed", output) and "plain directory" in output:
-            self.sh("systemctl start idle")
-        if "giving the directory back" in output:  # the node may have begun a backup, which the next attempt would refuse
+        if "returning to the former state" in output:  # the node may have begun a backup, which the next attempt would refuse
             self.sh("[ -e /etc/sluice/idle/sluice.yml ] || rm -rf /var/backups/idle/{*,.[!.]*}")
         return int.from_bytes((self.root_of("node1") / "run/steps").read_bytes(), "little") == 0
 

@@ -14,7 +14,8 @@ FORBIDDEN = b"HTTP/1.1 403 Forbidden\r\nConnection: close\r\nContent-Length: 40\
 class Proxy:
     """Forwards connections on `port` to `target_port`. Thread-safe; close() ends its threads."""
 
-    def __init__(self, target_port, seed=1):
+    def __init__(self, target_port, seed=1, host="127.0.0.1"):
+        self.host = host  # of both ports
         self.stream_delay_s = 0  # applies to the primary's data on replication connections, not to API responses
         self.bytes_per_s = None  # limits the target's data on each connection
         self.drop_after = None  # drops each connection after this many bytes from the target
@@ -37,7 +38,7 @@ class Proxy:
         self.streams = set()  # the clients' sockets of replication connections
         self.recording = None  # a bytearray collects the data of both directions
         self.corrupted = 0
-        self.listener = socket.create_server(("127.0.0.1", 0), backlog=64)
+        self.listener = socket.create_server((host, 0), backlog=64)
         self.port = self.listener.getsockname()[1]
         threading.Thread(target=self._accept, daemon=True).start()
 
@@ -101,7 +102,7 @@ class Proxy:
                     client.close()
                     continue
                 with as_root():  # a node without secrets serves only root and its own user
-                    server = socket.create_connection(("127.0.0.1", self.target_port), timeout=5)
+                    server = socket.create_connection((self.host, self.target_port), timeout=5)
                 server.settimeout(None)
             except OSError:
                 client.close()
