@@ -161,6 +161,7 @@ paths:
         - *progress
         - {name: replace, in: query, schema: *boolean}
         - {name: force, in: query, schema: *boolean, description: "With replace, also replaces a database that the primary does not serve"}
+        - {name: staged, in: query, schema: *string, description: "Imports this file of DATA/tmp/restore, unchecked, instead of the body"}
         - {name: private, in: query, schema: *boolean, description: Gives a new database the mode 0600}
         - {name: owner, in: query, schema: *string, description: "UID:GID of a new database; needs mode"}
         - {name: mode, in: query, schema: *string, description: Octal; needs owner}
@@ -320,6 +321,14 @@ paths:
     post: {operationId: shortenRetention, summary: Shortens the stored retention to the primary's settings, x-role: admin,
            parameters: [{name: confirm, in: query, description: Without it the answer only says what would go, schema: *boolean}],
            responses: &changed {"200": {description: Done, content: {application/json: {schema: {type: object}}}}, default: *error}}
+  /v1/backup/limit-last-upload:
+    post: {operationId: limitLastUpload, summary: Makes the coming stop wait only a moment for the backup, x-role: admin, responses: *changed}
+  /v1/contents:
+    get: {operationId: contents, summary: Describes every path in the primary's mount, x-role: admin,
+          parameters: [{name: verify, in: query, description: Reads all data to find damage, schema: *boolean}],
+          responses: {"200": {description: An internal format, content: {application/octet-stream: {}}}, default: *error}}
+  /v1/application/user:
+    get: {operationId: applicationUser, summary: The numeric user and group of the application's service, x-role: member, responses: *changed}
   /v1/application/stop:
     post: {operationId: stopApplication, summary: Stops the application on this node and keeps it stopped, x-role: admin,
            parameters: [{name: restore, in: query, description: Marks the stop as that of a restore, schema: {type: boolean}}], responses: *changed}
@@ -556,6 +565,7 @@ components:
               lag_history: {type: array, items: *lag, description: "Oldest first, at intervals of lag_interval_ms until now"}
         instance: *string
         file_count: {type: [integer, "null"]}
+        is_restore_failing: {type: boolean}
         database_count: *integer
         database_bytes: *integer
         databases:
