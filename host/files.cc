@@ -1,7 +1,9 @@
 #include "host/files.h"
 
 #include <fcntl.h>
+#include <linux/magic.h>
 #include <sys/stat.h>
+#include <sys/vfs.h>
 #include <unistd.h>
 
 #include "base/os.h"
@@ -34,6 +36,13 @@ Result<void> write_text_file(const std::string& path, std::string_view text, mod
     if (::fchmod(fd, mode) != 0) return errno_error("chmod " + path, errno);
     return write_full(fd, 0, as_bytes(text), path);
   });
+}
+
+bool is_in_sluice_mount(std::string directory) {
+  for (struct statfs mount{}; directory != "/" && ::statfs(directory.c_str(), &mount) == 0;
+       directory = parent_directory(directory))
+    if (mount.f_type == FUSE_SUPER_MAGIC && ::access((directory + "/.lag").c_str(), F_OK) == 0) return true;
+  return false;
 }
 
 Result<void> make_private_directory(const std::string& path) {

@@ -17,6 +17,9 @@ Result<void> write_new_file(const std::string& path, bool force,
 
 /// Creates or replaces `path` atomically.
 Result<void> write_text_file(const std::string& path, std::string_view text, mode_t mode);
+/// True if `directory`, a canonical path, is in a FUSE mount whose root has Sluice's status file.
+bool is_in_sluice_mount(std::string directory);
+
 /// Creates a directory with mode 0700, unless it exists.
 Result<void> make_private_directory(const std::string& path);
 /// Returns the content of a configuration or key file.

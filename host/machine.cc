@@ -3,7 +3,6 @@
 #include "backup/archive/archive.h"
 #include "base/mounts.h"
 #include "config/environment_file.h"
-#include "host/restore/backup_source.h"
 #include "net/json_text.h"
 #include "process/exit_code.h"
 

@@ -5,8 +5,9 @@
 #include <boost/json.hpp>
 #include <thread>
 
+#include "base/os.h"
 #include "host/application.h"
-#include "host/restore/restored_file.h"
+#include "host/files.h"
 #include "net/json_text.h"
 #include "net/url/url.h"
 #include "process/exit_code.h"

@@ -9,6 +9,9 @@
 
 namespace sluice::host {
 
+/// For backup::open_store(); about six seconds of backoff.
+inline constexpr int kCommandAttempts = 7;
+
 struct NodeArguments {
   std::string url;       ///< empty: the node on this machine
   std::string instance;  ///< chooses among several on this machine, by a name or a path

@@ -143,8 +143,15 @@ Result<void> check_agrees(const ProtectArguments& a, const Config& config) {
     return refusal(
         fmt::format("the instance {0} protects {1}; choose another --name, or run `sluice unprotect {0}`",
                     a.name, config.mountpoint));
+  const std::string text = value_or(read_text_file(a.instance().config_file()), retention_lines(a.retention),
+                                    "a new instance gets these lines");
+  const bool has_retention = std::ranges::all_of(a.retention, [&text](const auto& one) {
+    return text.find(retention_lines({one})) != std::string::npos;
+  });
+  const bool has_compose = a.compose.empty() || has(config.services, Units{a.instance().compose_service()});
   if ((a.backup.empty() || a.backup == config.backup.first_url) && has(config.services, a.services) &&
-      has(config.local.patterns, local.patterns) && config.health_check.ends_with(a.health_check))
+      has_retention && has_compose && has(config.local.patterns, local.patterns) &&
+      config.health_check.ends_with(a.health_check))
     return {};
   return refusal(fmt::format(
       "{} has other settings; edit that file and run `sluice protect {}`, or `sluice unprotect {}` first",
@@ -300,8 +307,8 @@ Result<void> unprotect(Machine& machine, const std::string& name_or_path, bool i
   TRY(ProtectSteps(machine, a, config, "").run(plan_unprotect(facts)));
   if (is_dry_run) return {};
   print_line(config.mountpoint + " is a plain directory again.");
-  for (const std::string& aside : {config.mountpoint + kAsideSuffix, config.mountpoint + "/" + kAsideSuffix})
-    if (path_exists(aside)) print_line("The files that `sluice protect` has set aside are in " + aside + ".");
+  for (const std::string& aside : directory.places_aside())
+    print_line("Files that `sluice protect` has set aside are in " + aside + ".");
   print_line(
       fmt::format("The backup stays in its bucket. To restore it, you need {}.", config.backup.key_file));
   if (!facts.is_alone)

@@ -60,16 +60,18 @@ std::vector<std::string> survey_warnings(const ProtectFacts& facts) {
   return warnings;
 }
 
-/// Where the node gets its data.
-enum class Source { directory, elsewhere, elsewhere_instead_of_directory };
+/// Where the node gets its data. `elsewhere` is the backup or the cluster. The directory's files are then set
+/// aside, even if it has none yet, because a service may write its first file when it stops.
+enum class Source { directory, elsewhere };
 
 Result<Source> choose_source(const ProtectFacts& facts) {
-  const Source present = facts.has_files ? Source::directory : Source::elsewhere;
-  if (facts.stage == Stage::moving)
-    return facts.is_setting_aside ? Source::elsewhere_instead_of_directory : present;
-  if (facts.has_node_data || facts.backup_url.empty()) return present;
+  if (facts.stage == Stage::moving) return facts.is_setting_aside ? Source::elsewhere : Source::directory;
+  if (facts.has_node_data) return Source::directory;
+  const Source present =
+      !facts.has_files && (facts.has_backup || !facts.is_alone) ? Source::elsewhere : Source::directory;
+  if (facts.backup_url.empty()) return present;
   const bool wants_backup = facts.was_given_key || facts.is_member;
-  if (facts.has_files && facts.has_backup && wants_backup) return Source::elsewhere_instead_of_directory;
+  if (facts.has_backup && wants_backup) return Source::elsewhere;
   if (facts.has_files && facts.has_backup)
     return refused(fmt::format(
         "both {} and {} have data. To keep these files, choose a new folder in the bucket. To get the "
@@ -124,7 +126,7 @@ const char* to_string(Step step) {
                                     "disable the service",
                                     "stop the node",
                                     "stop the service, and let only the node start it",
-                                    "set the directory's files aside",
+                                    "set aside any files in the directory",
                                     "move the directory's files to the node",
                                     "start the node, which mounts the directory and starts the service",
                                     "wait until the service runs",
@@ -165,7 +167,7 @@ Result<ProtectPlan> plan_protect(const ProtectFacts& facts) {
   if (!facts.is_configured) plan.steps.push_back(write_configuration);
   if (facts.stage == Stage::moving) plan.steps.push_back(stop_node);
   plan.steps.push_back(stop_services);
-  if (source == Source::elsewhere_instead_of_directory) plan.steps.push_back(set_files_aside);
+  if (source == Source::elsewhere) plan.steps.push_back(set_files_aside);
   plan.steps.insert(plan.steps.end(), {move_files, start_node});
   add_confirmation(facts, plan);
   if (!facts.has_services) return plan;
@@ -173,10 +175,11 @@ Result<ProtectPlan> plan_protect(const ProtectFacts& facts) {
   // An interrupted command has stopped the service itself. A restore that has begun stays, because the
   // service may only lack a setting, and a repetition would download everything again.
   const bool has_run = facts.service_runs || facts.stage == Stage::moving;
-  const bool restores = source != Source::directory && (facts.has_backup || facts.stage == Stage::moving);
+  const bool restores = facts.stage == Stage::moving ? source == Source::elsewhere || !facts.has_files
+                                                     : source == Source::elsewhere && facts.has_backup;
   make_reversible_before(restores ? start_node : has_run ? verify_backup : await_application, plan);
   plan.rollback = {stop_node};
-  if (source == Source::elsewhere_instead_of_directory) plan.rollback.push_back(return_files_from_aside);
+  if (source == Source::elsewhere) plan.rollback.push_back(return_files_from_aside);
   plan.rollback.insert(plan.rollback.end(), {return_files, release_services});
   if (facts.service_runs || (has_run && facts.has_files)) plan.rollback.push_back(start_services);
   if (facts.was_given_url)

@@ -146,6 +146,7 @@ Result<void> ProtectSteps::run(Step step) {
     case Step::stop_services:
       return stop_services();
     case Step::set_files_aside:
+      if (!directory().has_files()) return {};
       TRY(directory().check_unused({}));
       print_line(fmt::format(
           "moving the present files of {} to {}, where they stay until you remove them", config_.mountpoint,
@@ -189,7 +190,7 @@ Result<void> ProtectSteps::write_configuration() {
   return write_text_file(instance_.config_file(), node_config(a_, "", NodeKind::single), 0600);
 }
 
-// The data stays on this disk, so trouble with the bucket is no reason to keep the directory.
+// The data stays on this disk, so a failed upload does not stop `unprotect`.
 Result<void> ProtectSteps::upload() {
   const auto node = machine_.connect(instance_);
   const auto saved = node.has_value() ? (*node)->save("", std::nullopt) : node.error();

@@ -168,6 +168,15 @@ std::string ProtectedDirectory::choose_place_aside() const {
   return place;
 }
 
+std::vector<std::string> ProtectedDirectory::places_aside() const {
+  std::vector<std::string> places;
+  for (std::string place = path_ + kAsideSuffix; path_exists(place);
+       place = fmt::format("{}{}-{}", path_, kAsideSuffix, places.size() + 1))
+    places.push_back(place);
+  if (path_exists(path_ + "/" + kAsideSuffix)) places.push_back(path_ + "/" + kAsideSuffix);
+  return places;
+}
+
 Result<void> ProtectedDirectory::set_aside(const std::string& place) const {
   TRY(create_storage());
   TRY(make_own_directory(place));

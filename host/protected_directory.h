@@ -41,6 +41,8 @@ class ProtectedDirectory {
   /// An unused path for set_aside(): beside the directory, or in the data directory if that is a disk of its
   /// own.
   std::string choose_place_aside() const;
+  /// The directories with files that were set aside, after move_back().
+  std::vector<std::string> places_aside() const;
   /// Moves everything in the directory to `place`, which only root can enter. No program may use it.
   Result<void> set_aside(const std::string& place) const;
   /// The reverse, if `place` exists.
@@ -48,8 +50,8 @@ class ProtectedDirectory {
 
   /// Leaves the directory empty, so that the node can mount there. No program may use it.
   Result<void> move_to_node() const;
-  /// The reverse. Then removes the data directory, except for files that were set aside there. The node must
-  /// have stopped.
+  /// The reverse. Also moves files that were set aside in the data directory to DIR/.before-restore, and then
+  /// removes the data directory. The node must have stopped.
   Result<void> move_back() const;
 
  private:

@@ -28,7 +28,7 @@ std::string service_drop_in(const std::string& service, const std::string& node_
 /// nullopt if systemd has not loaded such a drop-in.
 std::optional<Autostart> find_autostart(const Unit& unit);
 
-/// Starts the `units` that do not run only once, and what their stop has taken along: their sockets, and the
+/// Starts the `units`, except one-shot jobs. Also starts what stopped with them: their sockets, and the
 /// enabled services that depend on them. Does not wait for the services.
 Result<void> start_services(Systemd& systemd, const Units& units);
 

@@ -10,9 +10,6 @@
 
 namespace sluice::host {
 
-/// For backup::open_store(); about six seconds of backoff.
-inline constexpr int kCommandAttempts = 7;
-
 /// The part of a backup that a command reads.
 struct BackupSource {
   backup::Location root;  ///< the URL that the user has given, or else the node's backup

@@ -206,10 +206,13 @@ class InPlaceRestore {
   void save_last_changes() {
     if (description_.is_half_restored)
       return print_line(
-          "finishing an earlier restore; only the time that it has printed leads back to the state before "
-          "it");
+          "finishing an interrupted restore; to return to the state before it, use the command that its "
+          "first run printed");
     const Result<std::string> saved = save(kLastUploadLimit);
     if (saved.has_value()) saved_time_ = *saved;
+    if (saved_time_.empty() && saved.has_error())
+      print_error("warning: the present state is not in the backup, so this restore cannot be undone: " +
+                  saved.error().message);
     if (saved_time_.empty()) return;
     if (saved.has_error())
       print_error(fmt::format("warning: the changes after {} cannot be brought back: {}", saved_time_,
@@ -309,7 +312,7 @@ class InPlaceRestore {
     Import import{change.path, staging_->path_of(change), description_.is_accessible};
     import.force = options_.force;
     if (entry.mode != 0) import.attributes = {entry.uid, entry.gid, entry.mode};
-    // An import leaves a database in WAL mode.
+    // An import cannot take a database out of WAL mode, so remove the database first.
     if (is_undo() && is_in_wal_mode(at(change.path).relative) && !is_in_wal_mode(import.path))
       TRY(remove(change.path, entry.type));
     TRY_ASSIGN(wanted_.databases.at(change.path).checksum, node_.import(import));

@@ -23,7 +23,9 @@ class Downloads {
 
 struct InPlaceOptions {
   bool is_dry_run = false;
-  bool force = false;  ///< go on even if the present state cannot be backed up
+  /// Reads all data to find damage, waits only briefly for the present state's upload, and goes on without
+  /// it.
+  bool force = false;
   bool keeps_running = false;
   std::string way_back{};  ///< is printed before the time of the present state
 };

@@ -78,7 +78,8 @@ Result<void> plan_removals(const ManifestEntries& wanted, Extent extent, const P
     if (next != EntryType::absent && must_stay)
       return make_error(
           Errc::exists,
-          path + " was no directory then, and has files that this restore cannot remove; move it away");
+          path +
+              " is a directory now, but not in the backup, and this restore cannot remove it; move it away");
     if (next == EntryType::absent && (must_stay || extent != Extent::everything)) continue;
     // A running application may have created the empty file by opening the database, and may still use it.
     const bool is_empty_database = next == EntryType::database && entry.is_file() && entry.file.size == 0;
@@ -159,7 +160,7 @@ Result<InPlacePlan> plan_in_place(const WantedState& wanted, const PresentState&
   for (const auto& [path, entry] : std::views::reverse(entries)) {
     const bool was_changed = changed.contains(path) || changed_directories.contains(path);
     if (was_changed && (entry.is_file() || entry.type == EntryType::symlink))
-      continue;  // it gets them before its name
+      continue;  // its attributes are set before it is renamed into place
     const bool is_unknown = entry.type == EntryType::database && entry.mode == 0;
     if (!is_unknown && (was_changed || !has_same_attributes(entry, entry_at(present.entries, path),
                                                             present.can_change_owners)))

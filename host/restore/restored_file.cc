@@ -1,14 +1,13 @@
 #include "host/restore/restored_file.h"
 
 #include <fcntl.h>
-#include <linux/magic.h>
 #include <sys/file.h>
 #include <sys/stat.h>
-#include <sys/vfs.h>
 #include <unistd.h>
 
 #include <array>
 
+#include "host/files.h"
 #include "host/restore/restored_tree.h"
 #include "process/exit_code.h"
 #include "storage/tree/content/file_table.h"
@@ -21,13 +20,6 @@ namespace {
 constexpr std::array kLeftoverSuffixes{"-wal", "-journal", "-shm"};
 
 }  // namespace
-
-bool is_in_sluice_mount(std::string directory) {
-  for (struct statfs mount{}; directory != "/" && ::statfs(directory.c_str(), &mount) == 0;
-       directory = parent_directory(directory))
-    if (mount.f_type == FUSE_SUPER_MAGIC && ::access((directory + "/.lag").c_str(), F_OK) == 0) return true;
-  return false;
-}
 
 Result<std::string> RestoredFile::check_directory(const std::string& directory) {
   TRY_ASSIGN(std::string root, canonical_path(directory));

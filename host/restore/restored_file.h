@@ -9,9 +9,6 @@
 
 namespace sluice::host {
 
-/// True if `directory`, a canonical path, is in a FUSE mount whose root has Sluice's status file.
-bool is_in_sluice_mount(std::string directory);
-
 /// The output of `sluice restore`. The database is assembled under a hidden name beside it, and gets its own
 /// name only once it is verified.
 class RestoredFile {

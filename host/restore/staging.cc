@@ -129,11 +129,13 @@ Result<void> Staging::check_room(const InPlacePlan& plan, const PresentState& pr
   if (::statvfs(directory_.c_str(), &disk) != 0) return errno_error("statvfs " + directory_, errno);
   const std::uint64_t available = disk.f_bavail * disk.f_frsize;
   if (needed <= available) return {};
-  return make_error(Errc::no_space,
-                    fmt::format("this needs {} on the disk of {}, which has {} free; make room, or restore "
-                                "fewer paths with `sluice restore --in-place PATH`",
-                                human_bytes(static_cast<double>(needed)), parent_directory(directory_),
-                                human_bytes(static_cast<double>(available))));
+  return make_error(
+      Errc::no_space,
+      fmt::format(
+          "this needs {} on the disk of {}, which has {} free; make room{}",
+          human_bytes(static_cast<double>(needed)), parent_directory(directory_),
+          human_bytes(static_cast<double>(available)),
+          node_.is_half_restored ? "" : ", or restore fewer paths with `sluice restore --in-place PATH`"));
 }
 
 Result<void> Staging::fetch(const InPlacePlan& plan, const PresentState& present,

@@ -179,7 +179,8 @@ class Table(protect_test.ProtectCase):
                     self.sh(ERASE, node)
                 self.sh("! mountpoint -q /srv/disk || [ $(stat -f -c %T /srv/disk) != tmpfs ] || umount -l /srv/disk")
                 if "full" in name:
-                    self.sh(f"mount -t tmpfs -o size=64m small /srv/disk; install -d -o notes -g notes -m 750 {DIRECTORY}")
+                    self.sh("mount -t tmpfs -o size=64m small /srv/disk")
+                self.sh(f"install -d -o notes -g notes -m 750 {DIRECTORY}")
                 self.url = self.store.url(f"run-{next(self.folders)}", self.bucket.port)
                 self.write()
                 self.sh("systemctl start notes")

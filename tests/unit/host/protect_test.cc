@@ -67,6 +67,8 @@ class ModelMachine final : public Machine, public Systemd {
   Result<void> run(Job job, const Units& units) override {
     for (const std::string& name : units) {
       TRY(faults.at((job == Job::stop ? "stop " : "start ") + name));
+      if (name == kService && job == Job::stop && service_runs && saves_at_stop)
+        put(directory + "/data", "fresh");
       if (name == kService && !node_runs) service_runs = job != Job::stop && !is_guarded_;
       if (name != kService && job == Job::stop && std::exchange(node_runs, false)) service_runs = false;
       if (name != kService && job != Job::stop) start_node();
@@ -134,6 +136,7 @@ class ModelMachine final : public Machine, public Systemd {
   bool service_runs = true;
   bool node_runs = false;
   bool fails_in_mount = false;
+  bool saves_at_stop = false;
 };
 
 struct Operation {
@@ -243,6 +246,30 @@ TEST(Protect, GoesOnWithTheDiskOfALostMachine) {
   a.key_file = machine.root() + "/key";
   protect(machine, a).value();
   EXPECT_EQ(machine.served(), "newer than the backup");
+}
+
+TEST(Protect, RestoresAlthoughTheServiceWritesItsFirstFileAtItsStop) {
+  ModelMachine machine;
+  fs::remove_all(machine.directory);
+  fs::create_directory(machine.directory);
+  machine.saves_at_stop = true;
+  machine.backup = "restored";
+  ProtectArguments a = machine.arguments();
+  a.key_file = machine.root() + "/key";
+  backup::generate_key(a.key_file, backup::KeyFile::create).value();
+  protect(machine, a).value();
+  EXPECT_EQ(machine.served(), "restored");
+  EXPECT_EQ(content_of(machine.directory + ".before-restore/data"), "fresh");
+}
+
+TEST(Protect, RefusesARepetitionWithAnotherRetention) {
+  ModelMachine machine;
+  ProtectArguments a = machine.arguments();
+  a.retention = {{"keep-yearly", "3"}};
+  protect(machine, a).value();
+  protect(machine, a).value();
+  a.retention = {{"keep-yearly", "7"}};
+  EXPECT_THAT(protect(machine, a).error().message, HasSubstr("has other settings"));
 }
 
 TEST(ProtectPlan, RefusesToBackUpAFreshInstallationInsteadOfARestore) {
