@@ -37,6 +37,8 @@ Result<net::HttpResponse> ApiClient::send(const char* method, const std::string&
 
   request.method = method;
   request.url = (tls ? "https://" : "http://") + node.to_string() + target;
+  if (!options_.instance.empty())
+    request.url += (target.find('?') == std::string::npos ? "?instance=" : "&instance=") + options_.instance;
   request.headers.emplace_back("User-Agent: sluice/" SLUICE_VERSION);
   request.headers.emplace_back("Connection: close");
   if (const std::string& token = options_.credentials.token; !token.empty())

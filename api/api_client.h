@@ -19,6 +19,8 @@ struct ApiClientOptions {
   /// If set, it is asked before each such probe, and can end the request.
   std::function<bool()> cancelled{};
   std::size_t max_response_bytes = 256u << 20;  ///< except for download()
+  /// If set, a node with another name refuses the requests. It must need no percent-encoding.
+  std::string instance{};
 };
 
 /// Thread-safe. Each call blocks and opens its own connection. `target` is a percent-encoded path with an

@@ -13,6 +13,10 @@
 namespace sluice {
 
 inline constexpr const char* kSluiceMountType = "fuse.sluice";
+/// The source of a volume's mount, by which its copies in containers can be recognised after it has ended.
+inline std::string volume_mount_source(const std::string& mountpoint) {
+  return "sluice:" + mountpoint;
+}
 /// The directory in which `sluice protect` keeps the data below the mount, if that is on a disk of its own.
 inline constexpr const char* kCoveredDataName = ".sluice";
 

@@ -1,5 +1,4 @@
 // `sluice mount`: loads the configuration, and runs as the supervisor or as its worker.
-#include <poll.h>
 #include <sched.h>
 #include <sys/prctl.h>
 #include <sys/resource.h>
@@ -47,6 +46,7 @@ void log_wait_for_node(const Config& config, const server::Node& node) {
 // Serves signals and sends heartbeats. Returns the exit code when the node must stop.
 int serve(const Config& config, Signals& signals, server::Node& node, const server::DescriptorLink& link) {
   bool synced = false;
+  UniqueFd announcement;  // in place of a dead supervisor's
   for (auto next_beat = monotonic_now();;) {
     const auto received =
         signals.wait(static_cast<int>((synced ? kBeat : kSyncCheck).count()), node.ended_fd());
@@ -79,6 +79,12 @@ int serve(const Config& config, Signals& signals, server::Node& node, const serv
     if (monotonic_now() < next_beat) continue;
     next_beat = monotonic_now() + kBeat;
     node.beat();
+    if (config.volume && !announcement && link.has_supervisor_died()) {
+      LOG_WARN(
+          "the supervisor has died, so the volume is lost if this process dies too; stop and start its "
+          "containers when it suits you");
+      announcement = value_or(host::announce_node(config), UniqueFd(), "the next beat tries again");
+    }
   }
 }
 
@@ -138,17 +144,18 @@ class PriorityBoost {
   bool boosted_ = false;
 };
 
-// SIGKILL to `sluice mount` must end the node.
-void die_with_supervisor(const server::DescriptorLink& link) {
+// SIGKILL to `sluice mount` must end the node. A volume's node goes on, because no container could get a new
+// mount.
+void die_with_supervisor(const Config& config, const server::DescriptorLink& link) {
+  if (config.volume) return;
   ::prctl(PR_SET_PDEATHSIG, SIGKILL);
-  pollfd supervisor{link.supervisor_fd(), 0, 0};
-  if (::poll(&supervisor, 1, 0) > 0) ::raise(SIGKILL);  // it died before prctl()
+  if (link.has_supervisor_died()) ::raise(SIGKILL);  // before prctl()
 }
 
 int run_worker(const Config& config, server::DescriptorLink& link) {
   auto signals = Signals::create();
   if (signals.has_error()) return report_failed_start(signals.error());
-  die_with_supervisor(link);
+  die_with_supervisor(config, link);
   const bool is_hot_restart = fuse::Mount::is_hot_restart(&link);
   // Only the worker reads the file, so the application does not inherit the variables. After a hot restart,
   // the mount goes on with a failing backup.
@@ -166,7 +173,8 @@ int run_worker(const Config& config, server::DescriptorLink& link) {
                                link.take(server::kRunnerSocketName));
   }();
   if (node.has_error()) return report_failed_start(node.error());
-  die_with_supervisor(link);  // the search for orphans has changed the fsuid, which clears the setting
+  die_with_supervisor(config,
+                      link);  // the search for orphans has changed the fsuid, which clears the setting
   // Unclaimed descriptors belong to databases that were removed as the previous worker died.
   link.drop_unclaimed();
   link.notify("READY=1");

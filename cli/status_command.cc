@@ -7,8 +7,10 @@
 
 #include "cli/client_support.h"
 #include "host/cluster_table.h"
+#include "host/files.h"
 #include "host/instance.h"
 #include "host/local_node.h"
+#include "host/volume_uses.h"
 #include "process/table.h"
 #include "server/status/status_table.h"
 
@@ -42,6 +44,7 @@ std::string instances_text(const std::vector<host::LocalNode>& nodes) {
     NodeArguments chosen;
     (node.name.empty() ? chosen.url : chosen.instance) = node.name.empty() ? node.url : node.name;
     const std::string name = chosen.url + chosen.instance;
+    for (Problem& problem : host::volume_problems(node)) problems.push_back(std::move(problem));
     if (node.is_idle_volume) {
       table.row({name, node.mountpoint, "not in use here", "-", "-"});
       continue;
@@ -72,9 +75,11 @@ std::string instances_text(const std::vector<host::LocalNode>& nodes) {
 Result<std::string> status_text(const StatusArguments& a) {
   const auto chosen = host::find_local_node(a.url, a.instance);
   const bool is_ambiguous = chosen.has_error() && chosen.error().code == Errc::invalid_argument;
-  const bool has_only_idle_volume =
-      chosen.has_value() && *chosen && (*chosen)->is_idle_volume && (a.url + a.instance).empty();
-  if ((is_ambiguous || has_only_idle_volume) && !a.as_json) return instances_text(host::local_nodes());
+  if (is_ambiguous && !a.as_json) return instances_text(host::local_nodes());
+  if (chosen.has_value() && *chosen && (*chosen)->is_idle_volume && a.url.empty() && !a.as_json)
+    return instances_text({**chosen});
+  if (chosen.has_value() && !*chosen && a.url.empty() && host::path_exists(host::kVolumeDirectory))
+    return make_error(Errc::not_found, "no container on this machine has used a volume of Sluice yet");
   TRY_ASSIGN(const ApiClient client, host::make_client(a));
   const host::LocalNode local =
       a.url.empty() && chosen.has_value() ? chosen->value_or(host::LocalNode()) : host::LocalNode();
@@ -90,6 +95,8 @@ Result<std::string> status_text(const StatusArguments& a) {
   Result<ClusterStatus> cluster = host::get_cluster_status(client);
   if (cluster.has_value() && !local.config_error.empty())
     cluster->problems.insert(cluster->problems.begin(), config_problem(local));
+  for (const Problem& problem : cluster.has_value() ? host::volume_problems(local) : std::vector<Problem>())
+    cluster->problems.insert(cluster->problems.begin(), problem);
   const std::string overview =
       cluster.has_value()
           ? host::cluster_table(*cluster)

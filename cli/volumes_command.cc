@@ -8,7 +8,10 @@
 #include "cli/client_support.h"
 #include "cli/setup_options.h"
 #include "config/environment_file.h"
+#include "host/volume_uses.h"
+#include "process/table.h"
 #include "server/doctor/checks.h"
+#include "server/roles/volume_files.h"
 #include "volumes/catalog.h"
 #include "volumes/service.h"
 
@@ -43,8 +46,9 @@ std::string host_config_text(const VolumeArguments& a, const std::string& key_fi
 }
 
 /// Writes the files of the configuration into `directory`, and tries them with the bucket and this machine.
+/// The bucket must not have the volumes `moving` yet.
 Result<void> write_and_check(const VolumeArguments& a, const std::string& key, const std::string& credentials,
-                             const std::string& directory) {
+                             const std::string& directory, const std::vector<std::string>& moving = {}) {
   const std::string base = directory + "/volumes";
   TRY(host::write_text_file(base + ".key", key, 0600));
   if (!credentials.empty()) TRY(host::write_text_file(base + ".credentials", credentials, 0600));
@@ -58,7 +62,32 @@ Result<void> write_and_check(const VolumeArguments& a, const std::string& key, c
       return make_error(Errc::invalid_argument, finding.subject + ": " + finding.message);
   TRY(use_credentials_file(config.backup.credentials_file));
   TRY_ASSIGN(const volumes::VolumeCatalog catalog, volumes::VolumeCatalog::open(host));
+  for (const std::string& name : moving) {
+    TRY_ASSIGN(const bool is_taken, catalog.has_volume(name));
+    if (is_taken)
+      return make_error(Errc::exists,
+                        "that folder has another volume " + name + "; choose a new folder in the bucket");
+  }
   return catalog.join();
+}
+
+/// The volumes with data on this machine. Fails unless all can get a new backup in another bucket.
+Result<std::vector<std::string>> find_volumes_to_move(const volumes::VolumeHost& host) {
+  TRY_ASSIGN(const auto entries, empty_if_missing(real_file_system().list(host.directory)));
+  std::vector<std::string> names;
+  for (const auto& [name, is_directory] : entries) {
+    if (name.starts_with('.') || !host::path_exists(host.data_dir_of(name))) continue;
+    if (!host::find_volume_uses(host.mountpoint_of(name)).working.empty())
+      return make_error(Errc::in_use, "stop the containers of " + name + " before you choose another bucket");
+    if (!host::path_exists(host.data_dir_of(name) + server::VolumeFiles::kLease))
+      return make_error(
+          Errc::in_use,
+          fmt::format("another machine may have newer data of {}. Before you choose another bucket, remove "
+                      "the volume here, or run its container here without --failover",
+                      name));
+    names.push_back(name);
+  }
+  return names;
 }
 
 Result<void> install_volumes(const VolumeArguments& a) {
@@ -70,14 +99,12 @@ Result<void> install_volumes(const VolumeArguments& a) {
                       "serve` yourself");
   const std::string installed_key = host::kConfigDirectory + "/volumes.key";
   const Result<Config> before = a.host.shared_config();
-  TRY_ASSIGN(const auto entries, empty_if_missing(real_file_system().list(host::kVolumeDirectory)));
-  const bool has_volumes =
-      std::ranges::any_of(entries, [](const DirEntry& entry) { return !entry.name.starts_with('.'); });
   TRY_ASSIGN(const backup::Location location, backup::Location::parse(a.backup));
-  if (before.has_value() && has_volumes && before->backup.locations.front().url() != location.url())
-    return make_error(Errc::invalid_argument, "this machine has volumes in " +
-                                                  before->backup.locations.front().url() +
-                                                  "; remove them before you choose another bucket");
+  std::vector<std::string> moving;
+  if (before.has_value() &&
+      volumes::bucket_of(before->backup.locations.front()) != volumes::bucket_of(location)) {
+    TRY_ASSIGN(moving, find_volumes_to_move(a.host));
+  }
 
   TRY(real_file_system().make_directories(host::kConfigDirectory));
   if (a.key_file.empty() && !host::path_exists(installed_key))
@@ -91,7 +118,7 @@ Result<void> install_volumes(const VolumeArguments& a) {
   // A trial in another directory keeps a mistake from replacing a configuration that works.
   const std::string trial = "/run/sluice-volumes-install";
   TRY(host::make_private_directory(trial));
-  const Result<void> tried = write_and_check(a, key, credentials, trial);
+  const Result<void> tried = write_and_check(a, key, credentials, trial, moving);
   for (const char* file : {"/volumes.key", "/volumes.credentials", "/volumes.yml"})
     ::unlink((trial + file).c_str());
   TRY(tried);
@@ -123,6 +150,10 @@ Result<void> install_volumes(const VolumeArguments& a) {
       a.has_failover
           ? "A volume moves to whichever machine starts its container. Writes stop while the bucket is down."
           : "A volume stays on this machine until `sluice volumes take-over` moves it.");
+  if (!moving.empty())
+    print_line(
+        "The volumes are being uploaded to the new bucket. Their history stays in the former one. Keep that "
+        "until `sluice restore` can read each volume from the new one.");
   print_line("Copy " + installed_key + " to a safe place: no other machine can read the backups without it.");
   return {};
 }
@@ -145,9 +176,22 @@ Result<void> take_over_volume(const VolumeArguments& a) {
     if (holder.empty())
       return make_error(Errc::not_found, "no other machine has a volume " + a.name +
                                              "; check the name, or just start its container");
-    print_line(fmt::format(
-        "taking {} from {}, which takes half a minute; changes that it has not uploaded stay there", a.name,
-        holder));
+    std::optional<std::uint64_t> last_size;
+    const auto report = [&](std::uint64_t size) {
+      if (!last_size)
+        print_line(
+            fmt::format("waiting until {0} has stopped the volume's containers, and has uploaded everything. "
+                        "If {0} is lost, press Ctrl-C and add --force",
+                        holder));
+      else if (size != *last_size)
+        print_line(fmt::format("{} is uploading; the backup has {} now", holder,
+                               human_bytes(static_cast<double>(size))));
+      last_size = size;
+      std::fflush(stdout);
+    };
+    if (!a.is_forced) TRY(catalog.await_handing_back(a.name, generation, report));
+    print_line(fmt::format("taking {} from {}, which takes half a minute{}", a.name, holder,
+                           a.is_forced ? "; changes that it has not uploaded stay there" : ""));
     std::fflush(stdout);
     TRY(catalog.take_over(a.name, generation));
     print_line("the volume is free; start its container here now, before the other machine can take it back");
@@ -206,9 +250,11 @@ void add_volumes_commands(CLI::App& app, Command& selected) {
       ->type_name("async|backup");
 
   CLI::App* const take_over =
-      add("take-over", "Take a volume from a machine that keeps it, or is lost", take_over_volume);
+      add("take-over", "Move a volume here, once its machine has uploaded everything", take_over_volume);
   CLI::App* const remove =
       add("remove", "Make the next volume with this name start empty; the backup stays", remove_volume);
+  take_over->add_flag("--force", a->is_forced,
+                      "do not wait for the other machine; changes that it has not uploaded are left behind");
   remove->add_flag("--force", a->is_forced, "also if another machine has the volume");
   for (CLI::App* const command : {take_over, remove})
     command->add_option("NAME", a->name, "the volume's name")->required();

@@ -143,12 +143,15 @@ void finish_ephemeral(Config& config, std::vector<ConfigError>& errors) {
   if (!config.is_listen_given && (!config.secrets.empty() || config.insecure))
     config.listen = net::HostPort{"", net::kDefaultNodePort}.to_string();
   const std::vector<backup::Location>& stores = config.backup.locations;
+  config.lease.has_conditional_writes =
+      stores.empty() || stores.front().option("conditional-writes") != "false";
   if (stores.empty() || stores.front().bucket.empty()) {
     errors.push_back(
         {0, "ephemeral",
          "needs a bucket for the data and the lease; make the first --backup s3://, gs:// or abs://"});
-  } else if (stores.front().option("conditional-writes") == "false") {
-    errors.push_back({0, "ephemeral",
+  } else if (!config.lease.has_conditional_writes &&
+             (!config.volume || config.lease.ttl_ms != 0 || config.lease.type == "kubernetes")) {
+    errors.push_back({0, config.volume ? "--failover" : "ephemeral",
                       "needs a store with conditional writes, or two servers could both become the primary; "
                       "remove conditional-writes=false, or use another store"});
   } else if (config.volume && config.lease.type == "kubernetes") {

@@ -100,6 +100,7 @@ Store s3(const Config& node, const SecretSource& secrets) {
     return document_keys(*keys, *secrets(), is_ephemeral);
   };
   options.is_permanent = node.keeps_lease();
+  options.has_conditional_writes = config.has_conditional_writes;
   options.outage_extends_lease = node.volume;
   options.service = config.type;
   options.account = config.azure_account;

@@ -3,6 +3,7 @@
 #include "base/log.h"
 #include "net/bucket/credentials.h"
 #include "net/json_text.h"
+#include "net/url/url.h"
 
 namespace sluice::csi {
 namespace {
@@ -19,7 +20,7 @@ Result<KubernetesApi> KubernetesApi::create() {
   if (host.find(':') != std::string::npos) host = "[" + host + "]";
   net::HttpClientOptions options;
   options.ca_file = kAuthorityFile;
-  options.max_body = std::size_t{256} << 20;  // all claims of a cluster
+  options.max_body = std::size_t{256} << 20;
   KubernetesApi api;
   api.url_ = "https://" + host + ":" + net::environment_or("KUBERNETES_SERVICE_PORT", "443");
   TRY_ASSIGN(api.http_, net::HttpClient::create(std::move(options)));
@@ -48,6 +49,27 @@ Result<boost::json::value> KubernetesApi::call(const std::string& method, const 
                                              : Errc::unavailable;
   return make_error(code, fmt::format("the Kubernetes API server answered {} {} with {}: {}", method, path,
                                       response.status, net::json_text(answer, "/message")));
+}
+
+Result<boost::json::value> KubernetesApi::list(const std::string& path) const {
+  constexpr int kPageItems = 50;  // an item can have 1.5 MiB
+  boost::json::array items;
+  for (std::string next;;) {
+    TRY_ASSIGN(boost::json::value page, call("GET", fmt::format("{}?limit={}&continue={}", path, kPageItems,
+                                                                net::percent_encode(next))));
+    for (boost::json::value item : array_at(page, "/items")) {
+      boost::json::object annotations;
+      for (const auto& one : object_at(item, "/metadata/annotations"))
+        if (one.key().starts_with("sluice")) annotations.insert(one);
+      for (const char* unused : {"/metadata/labels", "/metadata/managedFields"})
+        item.set_at_pointer(unused, nullptr);
+      item.set_at_pointer("/metadata/annotations", annotations);
+      items.push_back(std::move(item));
+    }
+    next = net::json_text(page, "/metadata/continue");
+    if (next.empty())
+      return boost::json::object{{"metadata", object_at(page, "/metadata")}, {"items", std::move(items)}};
+  }
 }
 
 void KubernetesApi::wait_for_change(const std::string& path, const std::string& version,

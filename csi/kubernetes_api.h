@@ -17,6 +17,9 @@ class KubernetesApi {
   /// The body of a PATCH is a strategic merge patch. Errc::not_found: status 404. Errc::exists: status 409.
   Result<boost::json::value> call(const std::string& method, const std::string& path,
                                   const boost::json::object& body = {}) const;
+  /// Reads the collection at `path` in pages. The items lack the metadata whose size a tenant chooses, except
+  /// for the annotations that begin with "sluice".
+  Result<boost::json::value> list(const std::string& path) const;
   /// Returns when the collection at `path` has changed since `version`, at `deadline`, or after an error.
   void wait_for_change(const std::string& path, const std::string& version, MonotonicTime deadline) const;
 

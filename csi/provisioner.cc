@@ -37,9 +37,9 @@ class Provisioner {
 
   /// Does all pending work, and then waits until there may be more.
   Result<void> run_once() {
-    TRY_ASSIGN(const json::value classes, api_.call("GET", "/apis/storage.k8s.io/v1/storageclasses"));
-    TRY_ASSIGN(const json::value claims, api_.call("GET", kClaimsPath));
-    TRY_ASSIGN(const json::value volumes, api_.call("GET", kVolumesPath));
+    TRY_ASSIGN(const json::value classes, api_.list("/apis/storage.k8s.io/v1/storageclasses"));
+    TRY_ASSIGN(const json::value claims, api_.list(kClaimsPath));
+    TRY_ASSIGN(const json::value volumes, api_.list(kVolumesPath));
     std::map<std::string, const json::value*> own_classes;
     for (const json::value& one : array_at(classes, "/items"))
       if (json_text(one, "/provisioner") == kClaimDriver)

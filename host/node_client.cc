@@ -50,6 +50,7 @@ Result<ApiClient> make_client(NodeArguments arguments) {
   if (options.url.empty())
     options.url = fmt::format("{}://127.0.0.1:{}", files.has_tls() ? "https" : "http", net::kDefaultNodePort);
   options.credentials = std::move(secrets.own);
+  if (local && local->is_volume && local->url == options.url) options.instance = local->name;
   options.probe_timeout_ms = 10'000;
   return ApiClient(std::move(options));
 }

@@ -266,8 +266,11 @@ class CurlClient final : public HttpClient {
   /// Returns `deadline`, or the timeout of the transfer's current phase if that comes first.
   MonotonicTime phase_deadline(const Transfer& transfer, MonotonicTime deadline) const {
     auto timeout = options_.stall_timeout;
-    if (transfer.uploaded == transfer.upload_size && transfer.status() < 200)
+    if (transfer.uploaded == transfer.upload_size && transfer.status() < 200) {
       timeout = options_.response_timeout;
+      // A proxy may have taken the whole body at once, and be passing it on at only 250 kB a second.
+      if (timeout) *timeout += std::chrono::microseconds(4 * transfer.upload_size);
+    }
     if (transfer.sent == 0) timeout = options_.connect_timeout;
     return timeout ? std::min(deadline, transfer.last_progress + *timeout) : deadline;
   }

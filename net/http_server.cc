@@ -188,7 +188,7 @@ struct HttpServer::Impl {
   asio::io_context io{1};
   Listener listener{io};
   Workers probe{"http-probe", 2};
-  Workers control{"http-control", 64};
+  Workers control{"http-control", options.control_threads};
   Workers quick{"http", 2};
   Workers remote{"http-remote", 2};
   Workers slow{"http-slow", 3};

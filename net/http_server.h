@@ -127,6 +127,7 @@ struct HttpServerOptions {
   std::size_t body_limit = 64 * 1024;
   std::uint64_t upload_limit = std::uint64_t{1} << 40;
   std::size_t max_connections = 256;  ///< further ones replace idle and untrusted connections
+  std::size_t control_threads = 64;   ///< for RouteKind::control; they start on demand
 };
 
 /// Thread-safe.

@@ -25,9 +25,11 @@ Result<void> replace_owner(const std::string& path, const Owner& from, const Own
 }  // namespace
 
 std::optional<Owner> service_user(const Unit& service) {
-  if (service.user.empty() || service.has_dynamic_user) return std::nullopt;
-  const std::optional<Owner> user =
-      find_owner(service.group.empty() ? service.user : service.user + ":" + service.group);
+  if (service.id.empty() || service.has_dynamic_user) return std::nullopt;
+  // A daemon that starts as root, such as Mosquitto, changes to an account with its own name.
+  const std::string name =
+      service.user.empty() ? service.id.substr(0, service.id.find_first_of("@.")) : service.user;
+  const std::optional<Owner> user = find_owner(service.group.empty() ? name : name + ":" + service.group);
   return user && user->uid != 0 ? user : std::nullopt;
 }
 
@@ -44,8 +46,8 @@ Result<void> give_files_to_service_user(const Unit& service, const std::string& 
   if (recorded == present) return {};
 
   if (const std::optional<Owner> former = parse_owner(recorded); former && former->uid != 0) {
-    print_error(fmt::format("the user {} was {} and is {} here; changing the owner of its files",
-                            service.user, recorded, present));
+    print_error(fmt::format("the user of {} was {} and is {} here; changing the owner of its files",
+                            service.id, recorded, present));
     TRY(replace_owner(mountpoint, *former, *user));
     std::error_code error;
     for (std::filesystem::recursive_directory_iterator entry(mountpoint, error), end; entry != end;

@@ -12,6 +12,7 @@
 #include <thread>
 
 #include "base/log.h"
+#include "base/mounts.h"
 #include "cluster/lease/lease.h"
 #include "fuse/capture/lost_databases.h"
 #include "fuse/mount/change_notifier.h"
@@ -238,7 +239,7 @@ class NodeImpl final : public Node, private ApiNode, private replication::Member
   std::unique_ptr<Elector> elector_;  // unless the lease is static
   std::unique_ptr<fuse::Mount> mount_;
   std::unique_ptr<OverlapGuard> overlap_;
-  Api api_{*this, access_};
+  Api api_{*this, access_, config_.name};
   Scheduler maintenance_{"maintenance", 1, [this](const std::string&) { maintain(); }};
   Scrubber scrubber_;
   StatusSampler sampler_;
@@ -261,6 +262,7 @@ Result<void> NodeImpl::open_store() {
   TRY_ASSIGN(data_files_, file_system_beneath(options.data_dir));
   TRY(storage::check_data_directory(*data_files_, options.data_dir));
   options.retention = retention(config_);
+  options.refuses_sparse_databases = config_.volume;
   options.local = config_.local;
   options.keep_root_owner = config_.owner.has_value();
   options.keep_rollback_mode = config_.write_modes().serves_locks;
@@ -299,7 +301,7 @@ Result<void> NodeImpl::start(const std::function<bool()>& keep_waiting) {
     TRY(resume_lease());
   }
   if (config_.volume && !is_hot_restart_) {
-    TRY_ASSIGN(inherited_lease_, VolumeFiles(*store_).find_lease_for_outage(config_, *secrets_, is_copy_));
+    TRY_ASSIGN(inherited_lease_, VolumeFiles(*store_).find_lease_to_resume(config_, *secrets_, is_copy_));
     remains_primary_ = inherited_lease_.has_value();
   }
   TRY(fence_orphans());
@@ -650,6 +652,7 @@ Result<void> NodeImpl::mount(fuse::Observer& observer,
   fuse::MountOptions options;
   options.mountpoint = config_.mountpoint;
   options.backing_dir = store_->fs_dir();
+  if (config_.volume) options.source = volume_mount_source(config_.mountpoint);
   options.allow_other = config_.allow_other || (config_.owner && config_.owner->uid != ::geteuid());
   options.immutable_mount_point = config_.immutable_mount_point;
   options.io = io_path(config_.io);

@@ -39,6 +39,9 @@ struct StoreOptions {
   /// As a replica, the node adds no WAL to a rollback-mode database (decision 0029). Needs served locks.
   bool keep_rollback_mode = false;
   LocalPatterns local{};
+  /// Capture leaves out a database that is almost all holes. It needs memory for each page, so an untrusted
+  /// client could otherwise exhaust it without writing anything.
+  bool refuses_sparse_databases = false;
 };
 
 /// The directory's layout is described in docs/internals/formats.md. Thread-safe.

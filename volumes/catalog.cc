@@ -44,6 +44,14 @@ Result<void> VolumeCatalog::join() const {
         root_->url() +
             " has the volumes of another machine. To share them, pass a copy of its /etc/sluice/volumes.key "
             "with --backup-key-file; otherwise choose a new folder in the bucket");
+  TRY_ASSIGN(Config trial, host_.node_config("any", 1));
+  trial.lease.key = shared_.backup.locations.front().path + "/" + kRecordDirectory + "/.trial";
+  TRY_ASSIGN(const auto leaser, make_leaser(trial, [] { return std::make_shared<Secrets>(); }));
+  Result<void> checked = leaser->check(deadline_in(kLeaseRequestLimit));
+  if (checked.has_error() && checked.error().code == Errc::unsupported && trial.keeps_lease())
+    return make_error(Errc::unsupported,
+                      "this store has no conditional writes; add &conditional-writes=false to its URL");
+  TRY(checked);
   TRY(records_->prepare_for_writing());
   return proof.has_value() ? Result<void>()
                            : records_->put(kProof, as_bytes("volumes"), 0, backup::IfExists::fail);
@@ -89,17 +97,22 @@ Result<Settings> VolumeCatalog::choose_source(const std::string& name, unsigned 
     from = fmt::format("{}/{}", from, last_used);
   }
   std::string time = parse_timestamp_ms(at) ? at : "";
-  if (!at.empty() && time.empty()) {
+  if (!at.empty()) {
     backup::PrefixStore original(*root_, from);
     TRY_ASSIGN(const backup::History history, backup::read_history(original));
     if (const backup::RestorePoint* const point = history.find(at)) time = format_utc(point->time_ms);
+    if (!time.empty() && !history.points.empty() && !history.follows_older_backup &&
+        history.find(*parse_timestamp_ms(time), system_clock().wall_ms()) == nullptr)
+      return make_error(Errc::not_found,
+                        fmt::format("the history of that volume begins at {}; correct the option `at`",
+                                    format_utc(history.points.front().time_ms)));
   }
   const bool is_point = !at.empty() && time.empty();  // version 0.2 has copied it, or there is none
   const std::string source = is_point ? from + "/" + backup::named_point_directory(at) : from;
   TRY_ASSIGN(const bool exists, has_data(source));
   if (!exists)
-    return make_error(Errc::not_found, fmt::format("{} has no {}volume {}; correct the option `{}`",
-                                                   root_->url(), is_point ? "point " + at + " of the " : "",
+    return make_error(Errc::not_found, fmt::format("the bucket has no {}volume {}; correct the option `{}`",
+                                                   is_point ? "point " + at + " of the " : "",
                                                    from.substr(0, from.find('/')), is_point ? "at" : "from"));
   TRY(records_->put(own + ".source", as_bytes(wanted), 0, backup::IfExists::replace));
   const std::string& url = shared_.backup.first_url;
@@ -153,6 +166,23 @@ Result<void> VolumeCatalog::mark_removed(const std::string& name, unsigned gener
   const std::string time = format_utc(system_clock().wall_ms());
   return records_->put(fmt::format("{}/{}.removed", name, generation), as_bytes(time), 0,
                        backup::IfExists::replace);
+}
+
+Result<void> VolumeCatalog::await_handing_back(const std::string& name, unsigned generation,
+                                               FunctionRef<void(std::uint64_t)> report) const {
+  constexpr int kRoundsPerReport = 5;  // a listing can take many requests
+  TRY_ASSIGN(const auto leaser, leaser_of(name, generation));
+  for (int round = 0;; ++round, std::this_thread::sleep_for(std::chrono::seconds(1))) {
+    TRY_ASSIGN(const auto holder, leaser->primary(deadline_in(kLeaseRequestLimit)));
+    TRY_ASSIGN(const cluster::ClusterRecord stored, leaser->read_record(deadline_in(kLeaseRequestLimit)));
+    TRY_ASSIGN(const cluster::Record record, cluster::parse_record(stored.text));
+    if (!holder || record.primary == NodeId(0)) return {};
+    if (round % kRoundsPerReport != 0) continue;
+    TRY_ASSIGN(const auto objects, root_->list(fmt::format("{}/{}/", name, generation), ""));
+    std::uint64_t bytes = 0;
+    for (const backup::ObjectInfo& object : objects) bytes += object.size;
+    report(bytes);
+  }
 }
 
 // The record makes it look as if another machine had begun an epoch, which fences the former holder (I22).

@@ -20,8 +20,10 @@ class VolumeCatalog {
   static Result<VolumeCatalog> open(const VolumeHost& host);
 
   /// Lets this machine share the volumes. Errc::invalid_argument if the bucket has other data, or has volumes
-  /// and the machine lacks their key.
+  /// and the machine lacks their key. Errc::unsupported if the lease would not be safe there.
   Result<void> join() const;
+  /// True if any generation of the volume has data.
+  Result<bool> has_volume(const std::string& name) const { return has_data(name); }
   /// The generation that a new volume with this name uses.
   Result<unsigned> current_generation(const std::string& name) const;
   /// Returns the settings with which `generation` starts from the volume `from` at the time or point `at`.
@@ -37,6 +39,10 @@ class VolumeCatalog {
   Result<std::string> last_other_holder(const std::string& name, unsigned generation) const;
   /// Keeps the backup.
   Result<void> mark_removed(const std::string& name, unsigned generation) const;
+  /// Waits until no machine has the volume, or its holder has stopped it and uploaded everything. Meanwhile,
+  /// it passes the size of the backup in bytes to `report` every few seconds. It has no time limit.
+  Result<void> await_handing_back(const std::string& name, unsigned generation,
+                                  FunctionRef<void(std::uint64_t)> report) const;
   /// Frees the lease of another machine, and waits until that machine must have noticed it.
   Result<void> take_over(const std::string& name, unsigned generation) const;
   /// Makes current_generation() fail with Errc::cancelled. Does not block.

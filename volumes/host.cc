@@ -1,18 +1,18 @@
 #include "volumes/host.h"
 
-#define XXH_INLINE_ALL
-#include <xxhash.h>
 #include <yaml-cpp/yaml.h>
 
 #include <cstdlib>
 
 #include "base/os.h"
+#include "net/bucket/signature.h"
 
 namespace sluice::volumes {
 namespace {
 
+/// 128 bits of SHA-256, because a tenant chooses `text`.
 std::string short_hash(const std::string& text) {
-  return to_hex(XXH3_64bits(text.data(), text.size()));
+  return net::sha256_hex(text).substr(0, 32);
 }
 
 Result<std::string> read_config_text(const std::string& path) {

@@ -22,6 +22,8 @@ using Volumes = std::map<std::string, std::shared_ptr<ContainerVolume>>;
 
 /// Long enough for a usual last upload, so that a script can start the container elsewhere at once.
 constexpr auto kUnmountWait = std::chrono::seconds(10);
+/// Each waiting mount needs a thread, and must not take that of another volume's request.
+constexpr std::size_t kMaxRequests = 16'384;
 constexpr auto kStopWait = std::chrono::seconds(60);
 
 /// Thread-safe.
@@ -115,11 +117,11 @@ Result<json::object> VolumeService::call(const std::string& method, const std::s
     const auto repetition =
         net::json_text(body, "/Repetition") == "ignored" ? Repetition::ignored : Repetition::counts;
     if (method == "VolumeDriver.Mount") TRY(volume.mount(user, repetition, request.cancelled));
-    return json::object{{"Mountpoint", host_.mountpoint_of(name)}};
+    return json::object{{"Mountpoint", host_.engine_path_of(name)}};
   }
   if (method == "VolumeDriver.Unmount") {
     TRY(volume.unmount(user));
-    if (!volume.await_settled(deadline_in(kUnmountWait)))
+    if (!volume.stays_here() && !volume.await_settled(deadline_in(kUnmountWait)))
       LOG_WARN("{}: not handed back yet: {}", name, volume.describe());
     return done;
   }
@@ -160,7 +162,7 @@ Result<void> VolumeService::remove(const std::string& name, ContainerVolume& vol
 
 json::object VolumeService::describe(const std::string& name, const ContainerVolume& volume) const {
   return {{"Name", name},
-          {"Mountpoint", host_.mountpoint_of(name)},
+          {"Mountpoint", host_.engine_path_of(name)},
           {"Status", json::object{{"state", clean_utf8(volume.describe())}, {"users", volume.user_count()}}}};
 }
 
@@ -246,6 +248,7 @@ Result<void> serve_volumes(const VolumeServiceOptions& options) {
   }
   net::HttpServerOptions socket;
   socket.unix_socket = options.socket;
+  socket.max_connections = socket.control_threads = kMaxRequests;
   TRY(real_file_system().make_directories(parent_directory(options.socket)));
   TRY(listen(socket, service));
   ::unlink(host.service_link().c_str());

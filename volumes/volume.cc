@@ -7,13 +7,15 @@
 #include <future>
 
 #include "api/api_client.h"
+#include "api/missing_changes.h"
 #include "base/log.h"
-#include "base/mounts.h"
 #include "base/os.h"
 #include "base/subprocess.h"
 #include "base/timestamp.h"
 #include "fuse/mount/mount.h"
+#include "host/files.h"
 #include "host/protected_directory.h"
+#include "host/volume_uses.h"
 #include "net/json_text.h"
 #include "server/backup/backup_api.h"
 #include "server/roles/volume_files.h"
@@ -31,7 +33,10 @@ constexpr auto kMountLimit = seconds(100);  // Docker and the kubelet give up af
 /// Added to the lease time. Another machine that is stopping needs about that long for its last upload.
 constexpr auto kHolderWait = seconds(15);
 constexpr auto kRemovalLimit = seconds(20);
-constexpr auto kOutageTime = seconds(3);
+/// How long the bucket may delay each step of a start, if the data is on this disk.
+constexpr auto kBucketPatience = seconds(1);
+/// Docker unmounts a volume between the creation of a container and its start.
+constexpr auto kLingerTime = seconds(3);
 constexpr auto kBusyPause = milliseconds(20);
 constexpr auto kRetryPause = seconds(1);
 constexpr auto kIdlePause = seconds(10);
@@ -79,17 +84,11 @@ bool is_node_running(const std::string& directory) {
   return !lock;
 }
 
-/// True if a container, or a bind mount for one, has the file system at `mountpoint`.
-bool is_mounted_elsewhere(const std::string& mountpoint) {
-  const dev_t device = mounted_at(mountpoint).device;
-  std::set<std::string> namespaces;
-  std::error_code error;
-  for (const std::filesystem::path& process : std::filesystem::directory_iterator("/proc", error)) {
-    if (!namespaces.insert(std::filesystem::read_symlink(process / "ns/mnt", error)).second) continue;
-    for (const MountEntry& mount : list_mounts(process.filename()))
-      if (mount.device == device && !mount.path.ends_with(mountpoint)) return true;
-  }
-  return false;
+std::string last_node_url(const VolumeHost& host, const std::string& name) {
+  Config config;
+  const auto text = host::read_text_file(host.directory_of(name) + "/sluice.yml");
+  if (text.has_value()) load_yaml(*text, config);
+  return net::unix_socket_of(config.listen).empty() ? "unix:" + host.socket_of(name) : config.listen;
 }
 
 Result<void> remove_tree(const std::string& path) {
@@ -126,7 +125,8 @@ Result<std::unique_ptr<ContainerVolume>> ContainerVolume::load(const VolumeHost&
     Saved saved{json::value_to<unsigned>(root.at("generation")),
                 json::value_to<Settings>(root.at("source")),
                 {users.begin(), users.end()},
-                root.at("was_taken").as_bool()};
+                root.at("was_taken").as_bool(),
+                net::json_text(root, "/bucket")};
     return std::unique_ptr<ContainerVolume>(
         new ContainerVolume(host, name, json::value_to<Settings>(root.at("options")), std::move(saved)));
   } catch (const std::exception&) {
@@ -140,7 +140,8 @@ Result<void> ContainerVolume::save() const {
                           {"generation", saved_.generation},
                           {"source", json::value_from(saved_.source)},
                           {"users", json::value_from(saved_.users)},
-                          {"was_taken", saved_.was_taken}};
+                          {"was_taken", saved_.was_taken},
+                          {"bucket", saved_.bucket}};
   return write_file_atomically(real_file_system(), host_.directory_of(name_) + "/volume.json",
                                as_bytes(json::serialize(root)));
 }
@@ -150,6 +151,7 @@ ContainerVolume::ContainerVolume(const VolumeHost& host, std::string name, Setti
       name_(std::move(name)),
       options_(std::move(options)),
       saved_(std::move(saved)),
+      node_url_(last_node_url(host, name_)),
       thread_([this] { run(); }) {}
 
 ContainerVolume::~ContainerVolume() {
@@ -187,10 +189,12 @@ Result<void> ContainerVolume::mount(const std::string& user, Repetition repetiti
           : "; stop its containers there first. If none runs, `sluice status` there says why it keeps the "
             "volume";
   Result<void> result;
-  while (result.has_value() && (state_ != State::ready || answered_ < request)) {
-    if (state_ != State::held_elsewhere) holder_deadline = deadline_in(holder_wait);
+  while (result.has_value() && (state_ != NodeState::ready || answered_ < request)) {
+    if (state_ != NodeState::held_elsewhere) holder_deadline = deadline_in(holder_wait);
     if (failure_)
       result = *failure_;
+    else if (has_left())
+      result = make_error(Errc::cancelled, "the engine has given up (" + reason_ + ")");
     else if (monotonic_now() >= holder_deadline)
       result = make_error(Errc::in_use, reason_ + remedy);
     else if (monotonic_now() >= deadline)
@@ -211,7 +215,9 @@ Result<void> ContainerVolume::mount(const std::string& user, Repetition repetiti
 }
 
 Result<void> ContainerVolume::unmount(const std::optional<std::string>& user) {
+  const bool lingers = stays_here();
   MutexLock lock(mutex_);
+  if (lingers) lingers_until_ = deadline_in(kLingerTime);
   if (!user) saved_.users.clear();
   if (user && saved_.users.extract(*user).empty()) return {};
   wake();
@@ -222,10 +228,11 @@ Result<void> ContainerVolume::unmount(const std::optional<std::string>& user) {
 
 bool ContainerVolume::await_settled(MonotonicTime deadline) {
   MutexLock lock(mutex_);
+  lingers_until_ = {};
   wake();
   for (const std::uint64_t request = requests_;;) {
     if (is_wanted() ||
-        (answered_ >= request && state_ == State::stopped && !has_data_file(server::VolumeFiles::kActive)))
+        (answered_ >= request && state_ == NodeState::absent && !has_data_file(server::VolumeFiles::kActive)))
       return true;
     if (!changed_.wait_until(mutex_, deadline)) return false;
   }
@@ -243,7 +250,7 @@ Result<void> ContainerVolume::remove(bool everywhere) {
       MutexLock lock(mutex_);
       const MonotonicTime deadline = deadline_in(kRemovalLimit);
       const std::uint64_t request = requests_;
-      while (!is_wanted() && (answered_ < request || state_ != State::stopped))
+      while (!is_wanted() && (answered_ < request || state_ != NodeState::absent))
         if (!changed_.wait_until(mutex_, deadline))
           return make_error(Errc::in_use,
                             "it has changes to upload first; try again later (" + reason_ + ")");
@@ -281,6 +288,11 @@ Result<void> ContainerVolume::remove(bool everywhere) {
   return removed;
 }
 
+bool ContainerVolume::stays_here() const {
+  const Result<Config> config = host_.node_config(name_, 1);
+  return config.has_value() && config->keeps_lease();
+}
+
 std::size_t ContainerVolume::user_count() const {
   MutexLock lock(mutex_);
   return saved_.users.size() + waiters_;
@@ -288,13 +300,17 @@ std::size_t ContainerVolume::user_count() const {
 
 std::string ContainerVolume::describe() const {
   MutexLock lock(mutex_);
-  if (!saved_.users.empty() && state_ == State::ready) return "in use";
-  return state_ != State::stopped ? reason_ : failure_ ? failure_->message : "not in use on this machine";
+  if (!saved_.users.empty() && state_ == NodeState::ready) return "in use";
+  return state_ != NodeState::absent ? reason_ : failure_ ? failure_->message : "not in use on this machine";
 }
 
 Result<std::string> ContainerVolume::get(const std::string& target) const {
   ApiClientOptions options;
-  options.url = "unix:" + host_.socket_of(name_);
+  {
+    MutexLock lock(mutex_);
+    options.url = node_url_;
+  }
+  options.instance = name_;
   options.answer_timeout_ms = 5'000;
   TRY_ASSIGN(net::HttpResponse response, expect_ok(ApiClient(options).get(target)));
   return std::move(response.body);
@@ -319,7 +335,15 @@ void ContainerVolume::run() {
   }
 }
 
-void ContainerVolume::publish(State state, std::string reason) {
+void ContainerVolume::publish(NodeState state, std::string reason) {
+  const std::string link = host_.ready_link_of(name_);
+  // A node that has lost its lease for a moment, or is restarting, still has the data in its mount.
+  if (state == NodeState::absent || state == NodeState::fenced || state == NodeState::stopping)
+    ::unlink(link.c_str());
+  if (state == NodeState::ready && ::symlink(".", link.c_str()) != 0 && errno != EEXIST) {
+    reason = errno_error("create " + link, errno).message;
+    state = NodeState::waiting;
+  }
   state_ = state;
   reason_ = std::move(reason);
   changed_.notify_all();
@@ -334,105 +358,127 @@ void ContainerVolume::drop_users(const std::string& reason) {
 }
 
 Duration ContainerVolume::step() {
-  if (child_ != 0 && ::waitpid(child_, nullptr, WNOHANG) != 0) child_ = 0;
-  if (child_ == 0 && !is_node_running(host_.directory_of(name_))) return step_without_node();
-  const json::value status =
-      net::parse_json(value_or(get("/v1/status"), "", "the node then counts as not answering"));
-  const pid_t process = parse_integer<pid_t>(net::json_text(status, "/process")).value_or(0);
-  if (process == 0 || process == stopping_process_) {
-    MutexLock lock(mutex_);
-    if (state_ != State::stopping) publish(State::waiting, "its node does not answer yet");
-    return kBusyPause;
+  const NodeReport node = observe_node();
+  const Situation situation = note(node);
+  switch (const Action action = next_action(situation)) {
+    case Action::wait:
+      if (node.state == NodeState::absent && situation.demand == Demand::none) evict_if_old();
+      break;
+    case Action::start:
+      start();
+      break;
+    case Action::upload_and_stop:
+    case Action::stop:
+      stop_node(node.process, action);
+      break;
+    case Action::kill:  // the next node finishes its work, as after a crash
+      ::kill(child_, SIGKILL);
+      ::kill(stopping_process_, SIGKILL);
+      break;
   }
-  is_starting_ = false;
-  const auto [state, reason] = judge(status);
-  note_state(state, reason);
-  if (state == State::ready) check_users();
-  if (must_stop_node(state)) {
-    stopping_process_ = process;
-    ::kill(process, SIGTERM);
-    return kBusyPause;
-  }
+  if (node.state != NodeState::absent && situation.demand == Demand::container) check_users();
   MutexLock lock(mutex_);
-  if (waiters_ != 0) return kBusyPause;
-  return state == State::ready && is_wanted() ? kIdlePause : kRetryPause;
+  if (state_ == NodeState::absent)
+    return next_action(situation) == Action::wait ? Duration(minutes(60)) : kRetryPause;
+  const bool is_changing = state_ == NodeState::silent || state_ == NodeState::stopping || waiters_ != 0;
+  return is_changing ? Duration(kBusyPause) : kRetryPause;
 }
 
-void ContainerVolume::note_state(State state, const std::string& reason) {
+NodeReport ContainerVolume::observe_node() {
+  if (child_ != 0 && ::waitpid(child_, nullptr, WNOHANG) != 0) child_ = 0;
+  if (child_ == 0 && !is_node_running(host_.directory_of(name_))) {
+    stopping_process_ = 0;
+    follows_unclean_stop_ = has_data_file(server::VolumeFiles::kActive);
+    return {NodeState::absent, "its node is starting"};
+  }
+  // The status of many databases is expensive, and a node that serves its containers rarely changes.
+  if (MutexLock lock(mutex_); state_ == NodeState::ready && answered_ == requests_ && !saved_.users.empty() &&
+                              monotonic_now() < ask_at_)
+    return {state_, reason_};
+  ask_at_ = deadline_in(kIdlePause);
+  const NodeReport node =
+      parse_node_report(value_or(get("/v1/status"), "", "the node then counts as silent"));
+  // The supervisor replaces a worker that crashes during its stop.
+  const bool is_stopping = stopping_process_ != 0 && (node.process == 0 || node.process == stopping_process_);
+  return is_stopping ? NodeReport{NodeState::stopping, "its node is stopping"} : node;
+}
+
+Situation ContainerVolume::note(const NodeReport& node) {
+  if (node.state != NodeState::stopping && node.state != NodeState::silent && user_count() == 0) {
+    if (const auto config = host_.shared_config()) bucket_ = bucket_of(config->backup.locations.front());
+  }
+  const bool is_stop_slow = node.state == NodeState::stopping && child_ != 0 &&
+                            monotonic_now() > stop_began_at_ + kBucketPatience && stays_here();
+  // A container with a dead mount stays a user, because Podman restarts it without asking.
+  const bool has_no_container = node.state == NodeState::absent && user_count() != 0 &&
+                                host::find_volume_uses(host_.mountpoint_of(name_)).empty();
   MutexLock lock(mutex_);
-  publish(state, reason);
-  if (state == State::fenced) drop_users(reason);
+  const bool has_served = state_ == NodeState::ready;
+  publish(node.state, node.reason);
+  if (node.state == NodeState::fenced || node.state == NodeState::held_elsewhere) drop_users(node.reason);
+  if (has_no_container && !saved_.users.empty()) {
+    saved_.users.clear();
+    ignore_error(save(), "the next service drops them again");
+  }
+  if (node.state == NodeState::absent && has_served && !saved_.users.empty())
+    LOG_ERROR("{}: its node has ended; a container that still has it must be restarted", name_);
+  if (node.state != NodeState::silent && std::exchange(is_starting_, false) &&
+      node.state == NodeState::absent)
+    failure_ =
+        make_error(Errc::io, "its node could not start; the log of `sluice volumes serve` has the cause");
+
   const bool was_taken_before = saved_.was_taken;
-  if (state == State::fenced || (state == State::held_elsewhere && follows_unclean_stop_))
+  if (node.state == NodeState::fenced || (node.state == NodeState::held_elsewhere && follows_unclean_stop_))
     saved_.was_taken = true;
   // The election has put any changes that the backup lacked into lost+found.
-  if (state == State::ready) saved_.was_taken = false;
-  if (saved_.was_taken != was_taken_before) ignore_error(save(), "the next change saves it too");
-}
-
-// Once this returns true, no container gets the node's mount any more.
-bool ContainerVolume::must_stop_node(State state) {
-  const Result<void> uploaded = state == State::ready ? upload_everything() : Result<void>();
-  MutexLock lock(mutex_);
-  if (state != State::fenced) {
-    if (is_wanted()) return false;
-    if (uploaded.has_error() && uploaded.error().code != Errc::cancelled && !std::exchange(has_warned_, true))
-      LOG_WARN("{}: this machine keeps the volume until the bucket has its last changes: {}", name_,
-               uploaded.error().message);
-    if (uploaded.has_error()) reason_ = uploaded.error().message;
-    // A node that is restoring goes on, so that the engine's next attempt finds the data. If that fails, as
-    // on a full disk, it must not keep the volume from the other machines.
-    const bool has_work = uploaded.has_error() || state == State::waiting ||
-                          (state == State::restore_failing && follows_unclean_stop_);
-    if (has_work && life_ != Life::abandoned) return false;
+  if (node.state == NodeState::ready) saved_.was_taken = false;
+  if (saved_.was_taken && !was_taken_before) {
+    const std::string message = "another machine has taken " + name_ +
+                                " before this one had finished, so changes may exist only in " +
+                                host_.data_dir_of(name_) + "/fs";
+    ignore_error(warn_of_missing_changes(host_.data_dir_of(name_), message), "it is in the log");
   }
-  publish(State::stopping, "its node is stopping");
-  return true;
+  if (saved_.was_taken != was_taken_before) ignore_error(save(), "the next change saves it too");
+  const bool has_other_bucket = !saved_.bucket.empty() && !bucket_.empty() && saved_.bucket != bucket_;
+  return {node.state, demand(), follows_unclean_stop_, has_other_bucket, is_stop_slow};
 }
 
-std::pair<ContainerVolume::State, std::string> ContainerVolume::judge(const json::value& status) {
-  const std::string election = net::json_text(status, "/election/state");
-  const std::string store_error = net::json_text(status, "/election/store_error");
-  const std::string reason =
-      store_error.empty() ? net::json_text(status, "/election/waits_for") : store_error;
-  if (const std::string overlap = net::json_text(status, "/overlap"); !overlap.empty())
-    return {State::fenced, overlap};
-  if (election == "fenced") return {State::fenced, reason};
-  if (election == "in use" && store_error.empty()) return {State::held_elsewhere, reason};
-  if (status.as_object().contains("recovery_failing"))
-    return {State::restore_failing, reason.empty() ? "its download is failing" : reason};
-  if (const std::string pending = net::json_text(status, "/pending_databases"); !pending.empty())
-    return {State::waiting, "downloading " + pending + " database(s)"};
-  if (election == "leading" && net::json_text(status, "/role") == "primary") return {State::ready, "in use"};
-  return {State::waiting, reason.empty() ? "the election is " + election : reason};
+Demand ContainerVolume::demand() const {
+  if (is_wanted()) return Demand::container;
+  if (life_ != Life::kept) return Demand::removal;
+  return monotonic_now() < lingers_until_ ? Demand::recent : Demand::none;
 }
 
-Duration ContainerVolume::step_without_node() {
-  follows_unclean_stop_ = has_data_file(server::VolumeFiles::kActive);
-  if (!follows_unclean_stop_ && user_count() == 0) evict_if_old();
+void ContainerVolume::stop_node(pid_t process, Action action) {
+  const Result<void> uploaded = action == Action::upload_and_stop ? upload_everything() : Result<void>();
+  MutexLock lock(mutex_);
+  if (is_wanted() && state_ != NodeState::fenced) return;
+  if (uploaded.has_error() && uploaded.error().code != Errc::cancelled && !std::exchange(has_warned_, true))
+    LOG_WARN("{}: this machine keeps the volume until the bucket has its last changes: {}", name_,
+             uploaded.error().message);
+  if (uploaded.has_error()) reason_ = uploaded.error().message;
+  if (process == 0 || (uploaded.has_error() && life_ != Life::abandoned)) return;
+  publish(NodeState::stopping, "its node is stopping");  // so no container gets its mount any more
+  stopping_process_ = process;
+  stop_began_at_ = monotonic_now();
+  ::kill(process, SIGTERM);
+}
+
+void ContainerVolume::start() {
   bool is_for_container = false;
   {
     MutexLock lock(mutex_);
-    drop_users("its node has ended");
-    if (std::exchange(is_starting_, false))
-      failure_ =
-          make_error(Errc::io, "its node could not start; the log of `sluice volumes serve` has the cause");
-    publish(State::stopped, "its node is starting");
     is_for_container = waiters_ != 0 && !failure_;
-    if (!is_for_container && !(follows_unclean_stop_ && life_ == Life::kept)) return minutes(60);
-    if (!is_for_container && monotonic_now() < start_at_) return kRetryPause;
-    publish(State::waiting, "waiting for the bucket");
+    if (!is_for_container && monotonic_now() < start_at_) return;
+    publish(NodeState::silent, "waiting for the bucket");
   }
   start_at_ = deadline_in(kIdlePause);
-  // The last changes are uploaded even if the volume has been removed meanwhile.
-  Result<void> started = is_for_container ? choose_generation() : Result<void>();
+  Result<void> started = choose_generation(is_for_container);
   if (started.has_value()) started = start_node();
-  if (started.has_value()) return kBusyPause;
+  if (started.has_value()) return;
   MutexLock lock(mutex_);
-  const bool may_pass = backup::is_outage(started.error());
-  if (!may_pass) failure_ = started.error();
-  publish(State::stopped, "cannot use the bucket: " + started.error().message);
-  return kRetryPause;
+  if (!backup::is_outage(started.error())) failure_ = started.error();
+  publish(NodeState::absent, "cannot use the bucket: " + started.error().message);
 }
 
 Result<void> ContainerVolume::start_node() {
@@ -457,34 +503,49 @@ Result<void> ContainerVolume::start_node() {
                             .signals = ChildSignals::reset}));
   is_starting_ = true;
   has_warned_ = false;
-  stopping_process_ = 0;
-  seen_in_use_at_ = monotonic_now();
+  MutexLock guard(mutex_);
+  node_url_ = "unix:" + host_.socket_of(name_);
   return {};
 }
 
-Result<void> ContainerVolume::choose_generation() {
+Result<void> ContainerVolume::choose_generation(bool is_for_container) {
+  TRY_ASSIGN(const Config shared, host_.shared_config());
+  const std::string bucket = bucket_of(shared.backup.locations.front());
+  unsigned generation = 0;
+  if (MutexLock lock(mutex_); saved_.bucket.empty() || saved_.bucket == bucket)
+    generation = saved_.generation;
+  // The last changes are uploaded even if the volume has been removed meanwhile.
+  if (generation != 0 && !is_for_container) return {};
+
   TRY_ASSIGN(const VolumeCatalog catalog, VolumeCatalog::open(host_));
-  // A machine that has the lease can start without the bucket, so it does not wait for it.
-  const bool may_have_lease = follows_unclean_stop_ || has_data_file(server::VolumeFiles::kLease);
+  const bool may_have_lease =
+      generation != 0 && (follows_unclean_stop_ || has_data_file(server::VolumeFiles::kLease));
   auto listing = std::async(std::launch::async, [&] { return catalog.current_generation(name_); });
-  if (may_have_lease && listing.wait_for(kOutageTime) != std::future_status::ready) catalog.cancel();
+  if (may_have_lease && listing.wait_for(kBucketPatience) != std::future_status::ready) catalog.cancel();
   const Result<unsigned> listed = listing.get();
-  if (may_have_lease && listed.has_error() && backup::is_outage(listed.error())) return {};
+  if (may_have_lease && listed.has_error()) return {};
   TRY_ASSIGN(const unsigned current, listed);
-  if (MutexLock lock(mutex_); saved_.generation != 0) {
-    if (saved_.generation >= current) return {};
+  if (generation != 0 && generation < current)
     return make_error(Errc::not_found,
                       fmt::format("it has been removed on another machine; remove it here too. To get its "
                                   "data back, create it with the option from={}/{}",
-                                  name_, saved_.generation));
+                                  name_, generation));
+  Settings source;
+  const bool has_data = has_data_file(server::VolumeFiles::kHolder);
+  if (generation == 0 && !has_data) {
+    TRY_ASSIGN(source,
+               catalog.choose_source(name_, current, option_of(options_, "from"), option_of(options_, "at")));
   }
-  TRY_ASSIGN(Settings source,
-             catalog.choose_source(name_, current, option_of(options_, "from"), option_of(options_, "at")));
+  if (generation == 0 && has_data)  // the lease belongs to the former bucket
+    TRY(unlink_if_exists(real_file_system(), host_.data_dir_of(name_) + server::VolumeFiles::kLease));
   MutexLock lock(mutex_);
-  saved_.generation = current;
-  saved_.source = std::move(source);
+  if (generation != 0 && saved_.bucket == bucket) return {};
+  const Saved before = saved_;
+  saved_.bucket = bucket_ = bucket;
+  if (generation == 0) saved_.generation = current;
+  if (generation == 0) saved_.source = std::move(source);
   const Result<void> saved = save();
-  if (saved.has_error()) saved_.generation = 0;
+  if (saved.has_error()) saved_ = before;
   return saved;
 }
 
@@ -492,7 +553,7 @@ Result<void> ContainerVolume::choose_generation() {
 // meanwhile. So the upload comes before the stop. Errc::cancelled if a container wants the volume.
 Result<void> ContainerVolume::upload_everything() {
   net::HttpClientOptions options;
-  options.unix_socket = host_.socket_of(name_);
+  options.unix_socket = net::unix_socket_of(last_node_url(host_, name_));
   options.max_body = std::size_t{256} << 20;
   TRY_ASSIGN(const std::shared_ptr<net::HttpClient> client, net::HttpClient::create(options));
   {
@@ -501,8 +562,8 @@ Result<void> ContainerVolume::upload_everything() {
     upload_ = client;
     reason_ = "uploading its last changes";
   }
-  const auto response =
-      expect_ok(client->send({"POST", "http://localhost/v1/backup/sync", {}, ""}, MonotonicTime::max()));
+  const auto response = expect_ok(client->send(
+      {"POST", "http://localhost/v1/backup/sync?instance=" + name_, {}, ""}, MonotonicTime::max()));
   {
     MutexLock lock(mutex_);
     upload_.reset();
@@ -523,8 +584,9 @@ void ContainerVolume::check_users() {
       ignore_error(save(), "the next service drops them again");
     if (waiters_ != 0 || std::ranges::any_of(saved_.users, is_command)) seen_in_use_at_ = monotonic_now();
   }
-  if (monotonic_now() < seen_in_use_at_ + kLostUserTime / 4) return;
-  const bool is_mounted = is_mounted_elsewhere(host_.mountpoint_of(name_));
+  if (monotonic_now() < std::max(seen_in_use_at_, searched_at_) + kLostUserTime / 4) return;
+  searched_at_ = monotonic_now();
+  const bool is_mounted = !host::find_volume_uses(host_.mountpoint_of(name_)).empty();
   MutexLock lock(mutex_);
   if (is_mounted || waiters_ != 0) seen_in_use_at_ = monotonic_now();
   if (monotonic_now() >= seen_in_use_at_ + kLostUserTime) drop_users("no container has it mounted any more");
@@ -538,8 +600,8 @@ bool ContainerVolume::may_have_only_copy() const {
   const auto saved_changes =
       empty_if_missing(real_file_system().list(host_.data_dir_of(name_) + "/lost+found"));
   MutexLock lock(mutex_);
-  return saved_.was_taken || has_data_file(server::VolumeFiles::kActive) || saved_changes.has_error() ||
-         !saved_changes->empty();
+  return saved_.was_taken || has_data_file(kMissingChangesFile) ||
+         has_data_file(server::VolumeFiles::kActive) || saved_changes.has_error() || !saved_changes->empty();
 }
 
 // Otherwise a machine of a cluster would keep a copy of every volume that has ever visited it.

@@ -1,17 +1,10 @@
 // One volume on this machine, and the process that serves it (decision 0052).
 //
-// A thread compares what the containers want with what the node does, and takes the next step:
-//
-//   the node is          wanted by a container      not wanted
-//   not running          start it                   start it if it has something left to upload or release
-//   waiting              wait                       stop it if another machine has the volume
-//   ready                -                          upload everything, then stop it
-//   fenced               stop it                    stop it
-//
-// The node outlives this object, so a restart of the service disturbs no container.
+// A thread compares what the containers want with what the node does, and takes the step that
+// volumes/life_cycle.h chooses. The node outlives this object, so a restart of the service disturbs no
+// container.
 #pragma once
 
-#include <boost/json/value.hpp>
 #include <functional>
 #include <set>
 #include <thread>
@@ -19,6 +12,7 @@
 #include "base/mutex.h"
 #include "net/http_client.h"
 #include "volumes/host.h"
+#include "volumes/life_cycle.h"
 
 namespace sluice::volumes {
 
@@ -53,6 +47,8 @@ class ContainerVolume {
   /// one last. Errc::in_use: it has a user, or its last upload is still running.
   Result<void> remove(bool everywhere) EXCLUDES(mutex_);
 
+  /// True unless other machines take the volume by themselves, and so wait for its release.
+  bool stays_here() const;
   const Settings& options() const { return options_; }
   /// Includes those that are still waiting in mount().
   std::size_t user_count() const EXCLUDES(mutex_);
@@ -62,7 +58,6 @@ class ContainerVolume {
   Result<std::string> get(const std::string& target) const;
 
  private:
-  enum class State { stopped, waiting, restore_failing, held_elsewhere, ready, fenced, stopping };
   /// What volume.json has, apart from the options.
   struct Saved {
     unsigned generation = 0;  ///< 0 until the first mount
@@ -70,6 +65,7 @@ class ContainerVolume {
     std::multiset<std::string> users;
     /// Another machine took the volume while this one may have had the only copy of some changes.
     bool was_taken = false;
+    std::string bucket{};  ///< bucket_of() the folder that has `generation`; empty until the first mount
   };
   /// `abandoned`: remove() waits for the node to stop. `removed`: the thread ends.
   enum class Life { kept, abandoned, removed };
@@ -78,19 +74,20 @@ class ContainerVolume {
   void run() EXCLUDES(mutex_);
   /// Returns the pause before the next step.
   Duration step() EXCLUDES(mutex_);
-  /// The state that a node's /v1/status shows, and the reason.
-  static std::pair<State, std::string> judge(const boost::json::value& status);
-  void note_state(State state, const std::string& reason) EXCLUDES(mutex_);
-  bool must_stop_node(State state) EXCLUDES(mutex_);
-  Duration step_without_node() EXCLUDES(mutex_);
+  NodeReport observe_node() EXCLUDES(mutex_);
+  /// Publishes `node`.
+  Situation note(const NodeReport& node) EXCLUDES(mutex_);
+  void stop_node(pid_t process, Action action) EXCLUDES(mutex_);
+  void start() EXCLUDES(mutex_);
   Result<void> start_node() EXCLUDES(mutex_);
-  Result<void> choose_generation() EXCLUDES(mutex_);
+  Result<void> choose_generation(bool is_for_container) EXCLUDES(mutex_);
   Result<void> upload_everything() EXCLUDES(mutex_);
-  void publish(State state, std::string reason) REQUIRES(mutex_);
+  void publish(NodeState state, std::string reason) REQUIRES(mutex_);
   void drop_users(const std::string& reason) REQUIRES(mutex_);
   void check_users() EXCLUDES(mutex_);
   void evict_if_old() EXCLUDES(mutex_);
   bool is_wanted() const REQUIRES(mutex_) { return waiters_ != 0 || !saved_.users.empty(); }
+  Demand demand() const REQUIRES(mutex_);
   bool may_have_only_copy() const EXCLUDES(mutex_);
   bool has_data_file(const char* name) const;
   void wake() REQUIRES(mutex_);
@@ -100,6 +97,10 @@ class ContainerVolume {
   const std::string name_;
   const Settings options_;
   // Only the thread uses these.
+  std::string bucket_;  ///< of the configuration
+  MonotonicTime stop_began_at_{};
+  MonotonicTime ask_at_{};            ///< for the status of a node that is in use
+  MonotonicTime searched_at_{};       ///< for its mounts in containers
   pid_t child_ = 0;                   ///< until it has been reaped
   pid_t stopping_process_ = 0;        ///< the worker that has been told to stop
   bool follows_unclean_stop_ = true;  ///< the node has found the file VolumeFiles::kActive, or may have
@@ -111,7 +112,9 @@ class ContainerVolume {
   mutable Mutex mutex_{"ContainerVolume"};
   CondVar changed_;
   Saved saved_ GUARDED_BY(mutex_);
-  State state_ GUARDED_BY(mutex_) = State::waiting;
+  NodeState state_ GUARDED_BY(mutex_) = NodeState::silent;
+  std::string node_url_ GUARDED_BY(mutex_);  ///< a node of version 0.2 has another socket than the next one
+  MonotonicTime lingers_until_ GUARDED_BY(mutex_){};
   std::string reason_ GUARDED_BY(mutex_);            ///< why it is not ready
   std::optional<Error> failure_ GUARDED_BY(mutex_);  ///< of the last start
   unsigned waiters_ GUARDED_BY(mutex_) = 0;          ///< calls of mount()

@@ -111,10 +111,7 @@ Result<void> Candidate::check_former_holder() {
   const bool was_handed_back = record.primary == NodeId(0);
   const bool commits_waited_for_backup = record.rules.backup;
   if (was_handed_back || commits_waited_for_backup) return {};
-  const std::string& former = record.members.front().hostname;
-  LOG_WARN("{} did not hand the volume back, so its last changes may be missing", former);
-  ctx_.status.update([&former](ElectionStatus& s) { s.taken_from = former; });
-  return {};
+  return ctx_.options.volume->note_missing_changes(record.members.front().hostname);
 }
 
 // Returns nullopt if the backup can have nothing that this node needs.

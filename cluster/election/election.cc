@@ -371,7 +371,10 @@ class ElectionImpl final : public Election {
     if (demotes_first) {
       constexpr Duration kHungDemotion = std::chrono::seconds(20);  // its waits for clients total 10 s
       ctx_.keeper.stop_renewing_at(ctx_.after(kHungDemotion));
-      if (become_replica() && !owes_uploads) std::get<Leader>(state_).record_end_of_writes();
+      const bool is_recorded =
+          become_replica() && !owes_uploads && std::get<Leader>(state_).record_end_of_writes();
+      if (!is_recorded && volume && !releases) ctx_.hold = VolumeHold::lease_and_changes;  // try again
+      if (is_recorded && volume) volume->note_finished(ctx_.membership.version());
     }
     if (const auto lease = ctx_.keeper.detach(); lease != nullptr && releases) {
       const Result<void> released = lease->release(ctx_.after(ctx_.options.store_timeout));

@@ -29,6 +29,10 @@ struct VolumeOptions {
   VolumeHold hold = VolumeHold::nothing;  ///< left by the previous process
   bool has_clients = false;               ///< they have used the mount of the previous process
   bool keeps_lease = false;               ///< the lease is permanent, and is never released
+  /// Is called before this node leads, if the machine `former` has not confirmed its last upload. May block.
+  std::function<Result<void>(const std::string& former)> note_missing_changes{};
+  /// Gets the version of the record that says that this node has finished. May block.
+  std::function<void(const std::string& version)> note_finished{};
 };
 
 struct ElectionOptions {
@@ -104,9 +108,6 @@ struct ElectionStatus {
   /// quorum of members has answered.
   bool has_all_commits = false;
   bool follows_handoff = false;  ///< the latest candidacy had the promise of a primary that was handing over
-  /// For a volume, the machine that had it before, if that has not confirmed its last upload. Otherwise
-  /// empty.
-  std::string taken_from;
 };
 
 /// Thread-safe. `leaser` and `role` must outlive the election, which is the only caller of `role`.

@@ -560,12 +560,12 @@ Result<void> Leader::send_last_commits(const std::optional<Member>& successor) {
 
 // I6: before the demotion, a hot restart could still resume this epoch. After it, the node may exit before
 // the next candidate has asked for its promise.
-void Leader::record_end_of_writes() {
+bool Leader::record_end_of_writes() {
   Record record = ctx_.membership.record();
-  if (record.epoch != epoch_ || record.rules.is_synchronous()) return;
-  if (!has_lease() || ctx_.status.is_store_failing()) return;
+  if (record.epoch != epoch_ || record.rules.is_synchronous()) return false;
+  if (!has_lease() || ctx_.status.is_store_failing()) return false;
   record.primary = NodeId(0);
-  ignore_error(write_record(record), "a failure can only delay the next primary");
+  return write_record(record).has_value();
 }
 
 Result<void> Leader::check_can_change() const {

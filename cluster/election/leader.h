@@ -38,7 +38,9 @@ class Leader {
   /// member has. In that case the record keeps the other members from leading without this node.
   Result<void> send_last_commits(const std::optional<Member>& successor);
   /// Call after the demotion. Tells the next candidate that it need not outlast its vouch for this node.
-  void record_end_of_writes();
+  /// For a volume, it also tells `sluice volumes take-over` that this machine has finished. Returns false if
+  /// the record does not say so.
+  bool record_end_of_writes();
   /// Begins the removal of a member for Election::forget(), and returns its id. Errc::deadline: another
   /// change is in progress; try again.
   Result<NodeId> begin_removal(const std::string& node);

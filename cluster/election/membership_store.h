@@ -21,6 +21,8 @@ class MembershipStore {
   bool started_removed() const { return seen_ == Seen::always_removed; }
 
   Result<void> read();
+  /// The store's name for the present content of the record.
+  const std::string& version() const { return version_; }
   /// Compare-and-swap against the cached version. Errc::busy: the stored record has changed.
   Result<void> write(const Record& updated);
   /// Checks that this node may follow the primary. A node without data gives up its own lineage.

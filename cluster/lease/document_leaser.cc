@@ -116,13 +116,14 @@ class DocumentLease final : public Lease {
         expires_(end_of(started)) {}
   /// Resumes the lease of the previous process, which may have sent unconfirmed writes. To keep texts unique,
   /// the change counter restarts from the clock in microseconds, which exceeds any earlier count.
+  /// For a permanent lease, an `expires` within one TTL is the end of its last confirmation.
   DocumentLease(std::shared_ptr<Access> access, std::shared_ptr<Access> parting, LeaseDocument document,
                 MonotonicTime expires)
       : access_(std::move(access)),
         parting_(std::move(parting)),
         mine_(std::move(document)),
         change_(static_cast<std::uint64_t>(access_->now().time_since_epoch() / std::chrono::microseconds(1))),
-        expires_(mine_.is_permanent ? kLongAgo : expires) {}
+        expires_(mine_.is_permanent && expires > end_of(access_->now()) ? kLongAgo : expires) {}
 
   std::string identity() const override { return encode_lease_document(mine_); }
   Epoch epoch() const override { return mine_.epoch; }
@@ -317,6 +318,7 @@ class DocumentLeaser final : public Leaser {
     TRY_ASSIGN(LeaseDocument document, parse_lease_document(identity));
     if (!document.held || document.epoch != epoch || document.nonce.empty())
       return make_error(Errc::invalid_argument, "invalid lease identity: " + identity);
+    if (const MutexLock lock(mutex_); document.is_permanent) checked_ = true;  // before its acquisition
     return std::unique_ptr<Lease>(
         std::make_unique<DocumentLease>(access_, parting_, std::move(document), expires));
   }

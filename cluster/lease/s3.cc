@@ -22,12 +22,15 @@ Condition if_version(const std::string& etag) {
 
 class S3Store final : public DocumentStore {
  public:
-  S3Store(std::string prefix, std::unique_ptr<net::BucketClient> client)
-      : prefix_(std::move(prefix)), client_(std::move(client)) {}
+  S3Store(std::string prefix, std::unique_ptr<net::BucketClient> client, bool has_conditional_writes)
+      : prefix_(std::move(prefix)),
+        client_(std::move(client)),
+        has_conditional_writes_(has_conditional_writes) {}
 
   // All nodes probe the same object, so another node may write between two steps. A distant store may
   // not answer all steps within one deadline, so the next call continues after those that have passed.
   Result<void> check(MonotonicTime deadline) override {
+    if (!has_conditional_writes_) return {};
     if (!has_passed_new_) TRY(check_new(deadline));
     has_passed_new_ = true;
     if (!has_passed_other_) TRY(check_other(deadline));
@@ -41,6 +44,11 @@ class S3Store final : public DocumentStore {
 
   Result<std::string> write(DocumentName name, const Document& document, const LeaseView*,
                             MonotonicTime deadline) override {
+    if (!has_conditional_writes_) {
+      TRY_ASSIGN(const Document there, read(name, deadline));
+      if (there.version != document.version)
+        return make_error(Errc::busy, "the object was changed by another node");
+    }
     TRY_ASSIGN(const net::HttpResponse response,
                put(object_name(name), document.text, if_version(document.version), deadline));
     // 412: the condition failed. 409: a concurrent operation conflicted.
@@ -123,8 +131,8 @@ class S3Store final : public DocumentStore {
 
   Result<net::HttpResponse> put(const std::string& object, const std::string& text,
                                 const Condition& condition, MonotonicTime deadline) {
-    net::BucketRequest request{
-        "PUT", prefix_ + object, {}, {{"content-type", "application/json"}, condition}, text};
+    net::BucketRequest request{"PUT", prefix_ + object, {}, {{"content-type", "application/json"}}, text};
+    if (has_conditional_writes_) request.headers.insert(condition);
     return client_->send(request, deadline);
   }
 
@@ -149,6 +157,7 @@ class S3Store final : public DocumentStore {
 
   const std::string prefix_;  ///< of the objects' keys
   const std::unique_ptr<net::BucketClient> client_;
+  const bool has_conditional_writes_;
   std::atomic<bool> has_passed_new_{false};
   std::atomic<bool> has_passed_other_{false};
 };
@@ -184,8 +193,9 @@ Result<std::unique_ptr<Leaser>> make_s3_leaser(S3LeaseOptions options) {
   const auto connect = [&]() -> Result<std::unique_ptr<DocumentStore>> {
     TRY_ASSIGN(auto client, net::BucketClient::create(bucket));
     const std::string prefix = object_prefix(options.path);
-    return with_signatures(std::make_unique<S3Store>(prefix, std::move(client)),
-                           options.bucket + "/" + prefix, options.keys);
+    return with_signatures(
+        std::make_unique<S3Store>(prefix, std::move(client), options.has_conditional_writes),
+        options.bucket + "/" + prefix, options.keys);
   };
   TRY_ASSIGN(auto store, connect());
   TRY_ASSIGN(auto parting, connect());

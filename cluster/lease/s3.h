@@ -42,7 +42,10 @@ struct S3LeaseOptions {
   Duration margin = std::chrono::seconds(3);
   /// How often nodes check for a new primary; at most TTL / 2.
   Duration poll_interval = std::chrono::seconds(1);
-  bool is_permanent = false;          ///< see DocumentLeaserOptions
+  bool is_permanent = false;  ///< see DocumentLeaserOptions
+  /// If false, each write follows a read that compares the version. Two nodes that write at the same moment
+  /// may then both succeed, and the loser finds out at its next read.
+  bool has_conditional_writes = true;
   bool outage_extends_lease = false;  ///< likewise
 };
 

@@ -19,11 +19,11 @@ Result<CoveredDirectory> CoveredDirectory::open(const std::string& path) {
   return CoveredDirectory(std::move(directory), path);
 }
 
-Result<UniqueFd> CoveredDirectory::mount(bool allow_other) const {
+Result<UniqueFd> CoveredDirectory::mount(bool allow_other, const std::string& source) const {
   struct stat st{};
-  if (::geteuid() == 0 || ::fstat(directory_.get(), &st) != 0) return mount_fuse(path_, allow_other);
+  if (::geteuid() == 0 || ::fstat(directory_.get(), &st) != 0) return mount_fuse(path_, allow_other, source);
   ::fchmod(directory_.get(), (st.st_mode & ALLPERMS) | S_IWUSR);  // after a failure, fusermount3 explains
-  Result<UniqueFd> device = mount_fuse(path_, allow_other);
+  Result<UniqueFd> device = mount_fuse(path_, allow_other, source);
   ::fchmod(directory_.get(), st.st_mode & ALLPERMS);
   return device;
 }

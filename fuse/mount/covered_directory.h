@@ -15,7 +15,7 @@ class CoveredDirectory {
   static Result<CoveredDirectory> open(const std::string& path);
 
   /// Calls mount_fuse(). Restores the owner's write permission meanwhile, because fusermount3 requires it.
-  Result<UniqueFd> mount(bool allow_other) const;
+  Result<UniqueFd> mount(bool allow_other, const std::string& source) const;
   /// Removes all write permissions, which stops every user but root. `immutable` stops root too, but the
   /// directory then cannot be deleted. Both outlast the mount and a reboot.
   Result<void> protect(bool immutable) const;

@@ -272,7 +272,7 @@ Result<UniqueFd> MountImpl::mount_anew(const MountOptions& options) {
     return std::move(mount.device);
   }
   TRY_ASSIGN(const CoveredDirectory covered, CoveredDirectory::open(mountpoint_));
-  TRY_ASSIGN(UniqueFd device, covered.mount(options.allow_other));
+  TRY_ASSIGN(UniqueFd device, covered.mount(options.allow_other, options.source));
   if (const Result<void> done = covered.protect(options.immutable_mount_point); done.has_error())
     LOG_WARN("applications may create files in the mount point while Sluice is down: {}",
              done.error().message);

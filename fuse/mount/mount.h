@@ -30,6 +30,7 @@ namespace sluice::fuse {
 struct MountOptions {
   std::string mountpoint;  ///< existing, empty directory
   std::string backing_dir;
+  std::string source = "sluice";  ///< for the table of mounts; only root can choose it
   bool allow_other = false;
   bool immutable_mount_point = false;  ///< see CoveredDirectory::protect()
   IoPath io = IoPath::native;

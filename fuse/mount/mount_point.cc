@@ -125,7 +125,7 @@ Result<std::string> check_mount_point(const std::string& path, const std::string
   return absolute;
 }
 
-Result<UniqueFd> mount_fuse(const std::string& path, bool allow_other) {
+Result<UniqueFd> mount_fuse(const std::string& path, bool allow_other, const std::string& source) {
   UniqueFd device(::open("/dev/fuse", O_RDWR | O_CLOEXEC));
   if (!device) {
     const int err = errno;
@@ -140,8 +140,8 @@ Result<UniqueFd> mount_fuse(const std::string& path, bool allow_other) {
   const std::string options =
       fmt::format("fd={},rootmode=40000,user_id={},group_id={},default_permissions{}", device.get(),
                   ::geteuid(), ::getegid(), allow_other ? ",allow_other" : "");
-  if (::mount("sluice", path.c_str(), kSluiceMountType, MS_NOSUID | MS_NODEV | MS_NOATIME, options.c_str()) !=
-      0) {
+  if (::mount(source.c_str(), path.c_str(), kSluiceMountType, MS_NOSUID | MS_NODEV | MS_NOATIME,
+              options.c_str()) != 0) {
     const int err = errno;
     if (err == EPERM && ::geteuid() != 0) {
       device.reset();

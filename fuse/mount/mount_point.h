@@ -24,7 +24,7 @@ Result<void> detach_if_dead(const std::string& path);
 
 /// Mounts at `path` and returns the /dev/fuse connection. Uses fusermount3 if the user lacks CAP_SYS_ADMIN.
 /// Errc::unsupported: /dev/fuse, privileges or fusermount3 are missing.
-Result<UniqueFd> mount_fuse(const std::string& path, bool allow_other);
+Result<UniqueFd> mount_fuse(const std::string& path, bool allow_other, const std::string& source = "sluice");
 
 /// Returns the device number of the Sluice mount at the absolute `path`. Sends no FUSE request.
 Result<dev_t> device_of(const std::string& path);

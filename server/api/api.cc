@@ -278,6 +278,8 @@ net::Route Api::route_admitted(const Endpoint& endpoint, const net::ServerReques
   const std::shared_ptr<ApiRole> role = current_role();
   if (role == nullptr && endpoint.served != Served::always)
     return reply(503, "unavailable", "the node is restoring its backup; see `sluice status`");
+  if (const std::string wanted = request.parameter("instance"); !wanted.empty() && wanted != name_)
+    return reply(503, "unavailable", "the node at this address does not serve " + wanted);
   // The address of the sender's primary may have passed to another cluster with the same secrets.
   if (const std::string wanted = request.parameter("in-cluster");
       !wanted.empty() && (role == nullptr || parse_hex(wanted) != node_.store().epochs().lineage()->cluster))

@@ -132,7 +132,9 @@ class ApiNode {
 class Api final : public net::HttpHandler {
  public:
   /// Both must outlive it.
-  Api(ApiNode& node, const AccessControl& access) : node_(node), access_(access) {}
+  /// Refuses requests whose parameter `instance` is not `name`.
+  Api(ApiNode& node, const AccessControl& access, std::string name = "")
+      : node_(node), access_(access), name_(std::move(name)) {}
 
   /// Until the node has a role, the API answers only the probes and reports `status`.
   void set_starting(NodeStatus status) EXCLUDES(mutex_);
@@ -199,6 +201,7 @@ class Api final : public net::HttpHandler {
 
   ApiNode& node_;
   const AccessControl& access_;
+  const std::string name_;
   ProgressBoard progress_;
   Mutex import_mutex_{"Api.import"};  ///< one import at a time
   mutable Mutex mutex_{"Api"};

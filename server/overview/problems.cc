@@ -4,6 +4,7 @@
 
 #include <algorithm>
 
+#include "api/missing_changes.h"
 #include "cluster/election/member_url.h"
 #include "config/access_config.h"
 #include "config/config.h"
@@ -181,10 +182,6 @@ void add_election_problems(ProblemList& list, const cluster::ElectionStatus& ele
              election.disk.state == cluster::DiskHealth::State::full
                  ? "free space or enlarge the volume; the node then resumes"
                  : "check the kernel log, and repair or replace the disk");
-  if (!election.taken_from.empty())
-    list.add(Severity::warning,
-             election.taken_from + " did not hand the volume back, so its last changes may be missing",
-             "if it had any, they appear in lost+found there when the volume returns to it");
   if (!election.store_error.empty())
     list.add(Severity::error, "the lease store is NOT available: " + election.store_error,
              std::string(election.holds_lease && !election.lease_left ? "uploads wait for it"
@@ -276,6 +273,8 @@ void add_backup_problems(ProblemList& list, const backup::BackupStatus& backup) 
 std::vector<Problem> find_problems(const NodeStatus& status, std::int64_t now_ms) {
   ProblemList list;
   if (status.election) add_election_problems(list, *status.election, status.is_ephemeral);
+  if (const auto missing = status.is_ephemeral ? find_missing_changes(status.data_dir) : std::nullopt)
+    list.add(missing->severity, missing->message, missing->remedy);
   add_replication_problems(list, status);
   if (status.application) add_application_problems(list, *status.application, status);
   add_database_problems(list, status);

@@ -5,6 +5,7 @@
 #include <thread>
 
 #include "api/api_client.h"
+#include "api/missing_changes.h"
 #include "base/check.h"
 #include "base/log.h"
 #include "base/os.h"
@@ -81,6 +82,15 @@ Result<std::unique_ptr<Elector>> Elector::create(const NodeParts& parts, NodeRol
     options.self.url = "volume:" + to_hex(parts.store.node_id().value());
     TRY_ASSIGN(const cluster::VolumeHold hold, elector->volume_files_.note_start(options.self.url));
     options.volume = {hold, fuse::Mount::is_hot_restart(parts.descriptors), parts.config.keeps_lease()};
+    options.volume->note_finished = [&files = elector->volume_files_](const std::string& version) {
+      ignore_error(files.note_finished(version), "the next start then holds an election");
+    };
+    options.volume->note_missing_changes = [&store = parts.store](const std::string& former) {
+      return warn_of_missing_changes(store.data_dir(),
+                                     former +
+                                         " did not hand the volume back, so its last changes may be missing; "
+                                         "if so, they are still on its disk");
+    };
   }
   roles.set_lease_expiry(kLongAgo);  // a hot restart may have outlasted the previous process's lease
   options.note_lease = [&roles, &self = *elector,

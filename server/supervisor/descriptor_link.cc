@@ -1,6 +1,7 @@
 #include "server/supervisor/descriptor_link.h"
 
 #include <fcntl.h>
+#include <poll.h>
 #include <unistd.h>
 
 #include <array>
@@ -92,9 +93,14 @@ void DescriptorLink::notify(const std::string& text) const {
   if (const auto sent = send(text, -1); sent.has_error()) LOG_WARN("{}", sent.error().message);
 }
 
+bool DescriptorLink::has_supervisor_died() const {
+  pollfd supervisor{socket_.get(), 0, 0};
+  return ::poll(&supervisor, 1, 0) > 0;
+}
+
 Result<void> DescriptorLink::send(const std::string& text, int fd) const {
   const auto sent = send_with_fd(socket_.get(), fd, as_bytes(text));
-  if (!sent.has_error()) return {};
+  if (!sent.has_error() || has_supervisor_died()) return {};
   return errno_error("send '" + text.substr(0, text.find('\n')) + "' to the supervisor",
                      sent.error().sys_errno);
 }

@@ -31,8 +31,8 @@ class DescriptorLink : public DescriptorStore {
 
   /// Sends a status such as READY=1, and logs a failure.
   void notify(const std::string& text) const;
-  /// Reports POLLHUP when the supervisor has died.
-  int supervisor_fd() const { return socket_.get(); }
+  /// From then on, keep() and notify() do nothing, and succeed.
+  bool has_supervisor_died() const;
 
  private:
   Result<void> send(const std::string& text, int fd) const;

@@ -1,5 +1,7 @@
 #include "storage/capture/format_tracker.h"
 
+#include <unistd.h>
+
 #include <algorithm>
 
 #include "storage/ltx/checksum.h"
@@ -25,8 +27,33 @@ constexpr std::string_view kForeignWal =
 constexpr std::string_view kMissingPages =
     "its header or WAL claims pages that the files do not have, so it is truncated, forged or split over "
     "several files; replace it with a complete single file";
+constexpr std::string_view kSparse =
+    "its file consists almost only of holes; copy it with `cp --sparse=never`, or run VACUUM";
+
+/// The size of the file without its holes.
+std::uint64_t data_bytes(int fd) {
+  std::uint64_t bytes = 0;
+  for (off_t data = 0, hole = 0;
+       (data = ::lseek(fd, hole, SEEK_DATA)) >= 0 && (hole = ::lseek(fd, data, SEEK_HOLE)) > data;)
+    bytes += static_cast<std::uint64_t>(hole - data);
+  return bytes;
+}
 
 }  // namespace
+
+// A file system that compresses stores SQLite's free pages as holes. But such a database uses them again
+// before it grows.
+bool FormatTracker::grows_by_holes(std::uint64_t pages, std::uint32_t page_size) {
+  constexpr std::uint64_t kAlwaysAllowedPages = 1 << 16;
+  constexpr std::uint64_t kPagesPerWrittenPage = 256;
+  const auto is_allowed = [&] {
+    return pages <= kAlwaysAllowedPages + kPagesPerWrittenPage * (data_bytes_ / page_size);
+  };
+  if (!context_.store.options().refuses_sparse_databases || pages <= database_.page_count() || is_allowed())
+    return false;
+  if (files_.database() != nullptr) data_bytes_ = data_bytes(files_.database()->fd());
+  return !is_allowed();
+}
 
 Result<FormatTracker::Traits> FormatTracker::traits() {
   if (files_.database() == nullptr) return Traits();
@@ -63,6 +90,8 @@ Result<FileSummary> FormatTracker::summarize(const FileHead& head) {
                                        found != 0 ? found : known.find(head.bytes()));
   }
   if (format.has_error()) return FileSummary{{}, head.file_size, 0};
+  if (format->page_size != 0 && grows_by_holes(format->pages, format->page_size))
+    return FileSummary{{}, head.file_size, 0, true};
   constexpr std::uint32_t kMaxUnusedBytes = 1u << 20;
   const bool by_header = format->journaling == sqlite::Journaling::rollback ||
                          format->file_pages - format->pages > kMaxUnusedBytes / format->page_size;
@@ -79,8 +108,8 @@ Result<FileSummary> FormatTracker::check_file() {
   TRY_ASSIGN(const FileSummary file, summarize(head));
   if (file.is_unreadable()) {
     rescans_.set(Rescan::unreadable);
-    if (sqlite::may_be_encrypted_database(head.bytes(), file.size)) {
-      report(Cause::format, kNoPageSize);
+    if (file.is_sparse || sqlite::may_be_encrypted_database(head.bytes(), file.size)) {
+      report(Cause::format, file.is_sparse ? kSparse : kNoPageSize);
       return file;
     }
     TRY_ASSIGN(const std::uint32_t journaled, page_size_from_side_files());
@@ -103,6 +132,11 @@ Result<std::uint32_t> FormatTracker::check_commit(std::uint32_t page_size, std::
       TRY_ASSIGN(size, files_.database()->size());
     }
     pages = std::min(commit, sqlite::max_pages(size, page_size, frames));
+    if (grows_by_holes(pages - std::min(pages, frames), page_size)) {
+      rescans_.set(Rescan::unreadable);
+      report(Cause::format, kSparse);
+      TRY(check_replicated());
+    }
   }
   TRY_ASSIGN(const Traits file, traits());
   if (file.journaling == sqlite::Journaling::foreign) {
@@ -163,6 +197,7 @@ Result<void> FormatTracker::before_change(std::uint64_t offset, ByteView data, b
 
 void FormatTracker::file_removed() {
   reason_.clear();
+  data_bytes_ = 0;
   rescans_.clear(Rescan::unreadable);
   context_.store.unreplicated().forget(files_.name());
 }

@@ -14,6 +14,7 @@ struct FileSummary : sqlite::DatabaseFormat {
   /// Like `pages`, except in WAL mode, where SQLite uses the file size if the WAL has no frames. No query
   /// reads past the header's count, so a long unused tail is left out until a commit includes it.
   std::uint32_t pages_without_wal = 0;
+  bool is_sparse = false;  ///< it counts as unreadable because of StoreOptions::refuses_sparse_databases
   bool is_unreadable() const { return page_size == 0 && size != 0; }
 };
 
@@ -45,7 +46,7 @@ class FormatTracker {
   /// the file cannot be captured.
   Result<FileSummary> check_file();
   /// For a capture of a WAL whose frame number `frames` claims a database of `commit` pages. Updates the
-  /// report, and returns that size, limited to the pages that can exist.
+  /// report, and returns that size, limited to the pages that can exist. Errc::unsupported for a sparse file.
   Result<std::uint32_t> check_commit(std::uint32_t page_size, std::uint32_t commit, std::uint32_t frames);
   /// Call before a comparison through a WAL that has frames of `page_size` bytes. If the file has another
   /// page size, reports the database, sets Rescan::unreadable and returns Errc::unsupported.
@@ -66,6 +67,7 @@ class FormatTracker {
 
   Result<FileSummary> summarize(const FileHead& head);
   Result<std::uint32_t> page_size_from_side_files() const;
+  bool grows_by_holes(std::uint64_t pages, std::uint32_t page_size);
   /// Replaces this object's report. An empty `reason` withdraws it.
   void report(Cause cause, std::string_view reason);
 
@@ -77,6 +79,7 @@ class FormatTracker {
   std::weak_ptr<File> traits_file_;  ///< the file that traits_ describes
   Cause cause_ = Cause::format;
   std::string reason_;
+  std::uint64_t data_bytes_ = 0;  ///< of the file, when its size last needed that evidence
 };
 
 }  // namespace sluice::storage

@@ -8,6 +8,7 @@ An operation is a subclass of Table, and an adversity is a row of Table.adversit
 
 import concurrent.futures
 import contextlib
+import functools
 import itertools
 import os
 import re
@@ -16,6 +17,7 @@ import shutil
 import time
 
 import protect_test
+import volumes_test
 from lan import NODES, WORKSTATION
 from nodes import wait_until
 from proxy import FORBIDDEN, Proxy
@@ -43,7 +45,7 @@ ERASE = f"""
 pkill -KILL -x sluice || true; systemctl stop sluice@notes notes; systemctl disable --quiet sluice@notes
 for path in {DIRECTORY} /var/lib/sluice-notes; do while umount -l $path 2>/dev/null; do :; done; done
 chattr -R -f -i /srv/disk /var/lib/sluice-notes || true
-rm -rf /srv/disk/* /var/lib/sluice-notes /etc/sluice/notes /etc/systemd/system/{{notes,sluice@notes}}.service.d /root/cluster
+rm -rf /srv/disk/* /srv/disk/.filler /var/lib/sluice-notes /etc/sluice/notes /etc/systemd/system/{{notes,sluice@notes}}.service.d /root/cluster
 systemctl daemon-reload; systemctl reset-failed
 install -d -o notes -g notes -m 750 {DIRECTORY}
 """
@@ -56,12 +58,15 @@ STATE = f"""cd {DIRECTORY}; find . ! -name '*-shm' ! -name '*-wal' -printf '%p %
 class Bucket(Proxy):
     """Has a fault from the request with the number `faulty_from` on."""
 
-    fault, faulty_from, requests = None, 0, 0
+    fault, faulty_from, requests = None, 0, 0  # a fault is a name, or a function that is called once
 
     def _turns_away(self, client, data):
         if not (request := re.match(rb"([A-Z]+) /\S* HTTP/", data)):
             return False
         self.requests += 1
+        if callable(strike := self.fault) and self.requests > self.faulty_from:
+            self.fault = None
+            strike()
         if not self.fault or self.requests <= self.faulty_from or (self.fault == "fails writes" and request[1] in (b"GET", b"HEAD")):
             return False
         while self.fault == "is slow":  # it answers once the fault has ended
@@ -81,6 +86,7 @@ class Table(protect_test.ProtectCase):
     # How long the operation may take before the application can run at all.
     shutdown_s = 0
     folders = itertools.count()
+    disk = "/srv/disk"
 
     def setUp(self):
         super().setUp()
@@ -127,9 +133,9 @@ class Table(protect_test.ProtectCase):
 
     @contextlib.contextmanager
     def full_disk(self):
-        self.sh("fallocate --length $(($(df --block-size=1 --output=avail /srv/disk | tail -1) - 200000)) /srv/disk/filler")
+        self.sh(f"fallocate --length $(($(df --block-size=1 --output=avail {self.disk} | tail -1) - 200000)) {self.disk}/.filler")
         yield ""
-        self.sh("rm -f /srv/disk/filler")
+        self.sh(f"rm -f {self.disk}/.filler")
 
     @contextlib.contextmanager
     def other_writer(self):
@@ -153,6 +159,21 @@ class Table(protect_test.ProtectCase):
     def holds(self, script, name="node1"):
         return attempt(script, prefix=self.shell_on(name))[0] == 0
 
+    def begin_anew(self, is_disk_small):
+        """Erases all that Sluice has on the machines, and starts the application with new data."""
+        for node in self.names:
+            self.sh(ERASE, node)
+        self.sh("! mountpoint -q /srv/disk || [ $(stat -f -c %T /srv/disk) != tmpfs ] || umount -l /srv/disk")
+        if is_disk_small:
+            self.sh("mount -t tmpfs -o size=64m small /srv/disk")
+        self.sh(f"install -d -o notes -g notes -m 750 {DIRECTORY}")
+        self.write()
+        self.sh("systemctl start notes")
+        wait_until(self.is_running, 30, self.logs)
+
+    def settle(self):
+        """Runs between the last look at the data and the command."""
+
     def write(self):
         self.sh(f"cd {DIRECTORY}; runuser -u notes -- bash -ec {shlex.quote('; '.join(self.data))} >/dev/null")
 
@@ -175,22 +196,15 @@ class Table(protect_test.ProtectCase):
             self.was_killed = False
             with self.subTest(name):
                 began = time.monotonic()
-                for node in self.names:
-                    self.sh(ERASE, node)
-                self.sh("! mountpoint -q /srv/disk || [ $(stat -f -c %T /srv/disk) != tmpfs ] || umount -l /srv/disk")
-                if "full" in name:
-                    self.sh("mount -t tmpfs -o size=64m small /srv/disk")
-                self.sh(f"install -d -o notes -g notes -m 750 {DIRECTORY}")
                 self.url = self.store.url(f"run-{next(self.folders)}", self.bucket.port)
-                self.write()
-                self.sh("systemctl start notes")
-                wait_until(self.is_running, 30, self.logs)
+                self.begin_anew(is_disk_small="full" in name)
                 self.prepare()
                 outcome = self.check(adversity)
                 print(f"{name}: {outcome}, in {time.monotonic() - began:.0f} s", flush=True)
 
     def check(self, adversity):
         before = self.state()
+        self.settle()
         self.bucket.requests = 0
         with adversity as variables:
             running = self.waiting.submit(self.execute, variables)
@@ -339,4 +353,144 @@ class GrowIntoACluster(Table):
         return self.holds("sluice status --json | grep -q '\"election\":{'") and self.state() == self.wanted
 
 
-del Table  # so that only its subclasses run
+class VolumeTable(Table):
+    """The application is the container `notes`, with the volume `notes`."""
+
+    disk = "/var/lib/sluice-volumes"
+    RUN = "docker run --detach --name {0} --network none --stop-timeout 0 -v {1}:/data busybox sleep 9999"
+    NO_NODE = "! pgrep -f '^[^ ]*sluice mount'"
+
+    def setUp(self):
+        super().setUp()
+        for name in self.names:
+            self.machines[name].install_docker()
+            self.sh(volumes_test.import_busybox(self.root_of(name), "docker"), name)
+
+    def adversities(self):
+        for row in super().adversities():
+            if not re.search("clock|writer|member", row[0]):  # they concern no process that the command starts
+                yield row
+        for victim, kill in (("the service", "pkill -KILL -f '^[^ ]*sluice volumes serve'"), ("a supervisor", "pkill -KILL -o -f '^[^ ]*sluice mount'"),
+                             ("a worker", "pkill -KILL -n -f '^[^ ]*sluice mount'")):
+            for first in 0, self.requests // 2:
+                yield f"the death of {victim} at request {first}", (ADD_ROWS, ADD_FILES), self.faulty_bucket(functools.partial(self.holds, kill), first)
+
+    def begin_anew(self, is_disk_small):
+        for name in self.names:
+            self.sh(f"""docker ps --all --quiet | xargs -r docker rm --force; systemctl stop sluice-volumes & sleep 0.2; pkill -KILL -f '^[^ ]*sluice ' || true; wait
+                        for path in {self.disk}/*/mount {self.disk}; do while umount -l $path 2>/dev/null; do :; done; done
+                        chattr -R -f -i {self.disk} || true; rm -rf {self.disk} /etc/sluice/volumes.yml; mkdir {self.disk}""", name)
+            if is_disk_small:
+                self.sh(f"mount -t tmpfs -o size=64m small {self.disk}", name)
+            if name != "node1":
+                shutil.copy(self.root_of("node1") / "etc/sluice/volumes.key", self.root_of(name) / "etc/sluice")
+            self.sh(f"sluice volumes install --backup '{self.url}'; docker volume rm --force notes copy; docker volume create --driver sluice notes", name)
+        self.sh(self.RUN.format("notes", "notes"))
+        self.write()
+        self.wanted = self.state()
+
+    def write(self):
+        self.sh(f"cd {self.disk}/notes/mount; ({'; '.join(self.data)}) >/dev/null")
+
+    def state(self, volume="notes", name="node1"):
+        listing = STATE.replace(DIRECTORY, f"{self.disk}/{volume}/mount").replace("runuser -u notes --", "")
+        return self.sh(f"{self.RUN.format('reader', volume)} >/dev/null; ({listing}); docker rm --force reader >/dev/null", name)
+
+    def is_running(self):
+        return any(self.holds("docker exec notes ls /data", name) for name in self.names)
+
+    def execute(self, variables):
+        return attempt(self.command().replace("sluice undo", variables + " sluice undo"), prefix=self.shell_on("node1"), seconds=400)
+
+    def has_kept_promise(self):
+        return self.is_running() and self.state() == self.wanted
+
+    def prepare(self):
+        pass
+
+
+class StartAVolume(VolumeTable):
+    def prepare(self):
+        self.sh("docker stop notes")
+
+    def settle(self):
+        wait_until(lambda: self.holds(self.NO_NODE), 60, self.logs)
+
+    def command(self):
+        return "docker start notes"
+
+
+class StopAVolume(VolumeTable):
+    """The next start comes while the node hands the volume back."""
+
+    def command(self):
+        return "docker stop notes; sleep 4; docker start notes"
+
+
+class CloneAVolume(VolumeTable):
+    def prepare(self):
+        self.sh("sluice backup sync --instance notes")
+
+    def command(self):
+        return "docker volume create --driver sluice --opt from=notes copy; docker run --rm --network none -v copy:/data busybox ls /data"
+
+    def has_kept_promise(self):
+        return self.holds(self.command()) and self.state("copy") == self.wanted == self.state()
+
+
+class UndoAVolume(VolumeTable):
+    needs_bucket = True  # the guide has the user stop the container first
+
+    def prepare(self):
+        self.sh("sluice point add good --instance notes")
+        self.write()
+
+    def command(self):
+        return "docker stop notes; status=0; sluice undo good --instance notes || status=$?; [ $status = 137 ] || docker start notes; exit $status"
+
+    def has_kept_promise(self):
+        return self.state() == self.wanted
+
+
+class RemoveAVolume(VolumeTable):
+    """A copy of the removed volume then takes its place."""
+
+    needs_bucket = True
+
+    def command(self):
+        return f"""docker rm --force notes; status=0; docker volume rm notes || status=1
+                   if [ $status = 0 ]; then touch /run/removed; else {self.RUN.format("notes", "notes")}; fi; exit $status"""
+
+    def is_running(self):
+        if self.holds("rm /run/removed"):
+            self.sh("docker volume create --driver sluice --opt from=notes/1 copy; " + self.RUN.format("notes", "copy"))
+        return super().is_running()
+
+    def has_kept_promise(self):
+        return self.is_running() and not self.holds("docker volume inspect notes") and self.state("copy") == self.wanted
+
+
+class MoveAVolume(VolumeTable):
+    names = "node1", "node2"
+    needs_bucket = True
+
+    def execute(self, variables):
+        self.sh("docker stop notes")
+        return attempt("sluice volumes take-over notes", prefix=self.shell_on("node2"), seconds=400)
+
+    def check(self, adversity):
+        """The container is down during a move, so only the first rule's repetition applies."""
+        self.bucket.requests = 0
+        with adversity as variables:
+            running = self.waiting.submit(self.execute, variables)
+            concurrent.futures.wait([running], 10)
+        self.requests = self.bucket.requests
+        if (status := running.result()[0]) != 0:
+            again, output = self.execute("")
+            self.assertTrue(again == 0 or "just start its container" in output, f"{output}\n{self.logs()}")
+        self.assertEqual(self.state(name="node2"), self.wanted, self.logs())
+        self.assertNotIn("may be missing", self.sh("sluice status", "node2"))
+        return "done" if status == 0 else "refused"
+
+
+del Table, VolumeTable  # so that only their subclasses run

@@ -3,7 +3,10 @@
 import base64
 import itertools
 import json
+import os
+import re
 import shutil
+import statistics
 import threading
 import time
 import urllib.error
@@ -14,6 +17,7 @@ from containers import CONTAINERS_CONF
 from lan import NUMBERS
 from nodes import wait_until
 from protect_test import ProtectCase
+from proxy import Proxy
 from shell import PROGRAMS, attempt, code_blocks, run
 
 PAGE = "volumes.md"
@@ -44,6 +48,13 @@ services:
       - data:/data
 """
 API = "http://10.88.0.{}:3000/api/v1/"
+
+
+def import_busybox(root, engine):
+    """Copies BusyBox into the machine with this root directory, and returns the script that makes it an image."""
+    shutil.copy(shutil.which("busybox"), root / "opt")
+    return f"""mkdir -p /opt/image/bin; cp /opt/busybox /opt/image/bin; for tool in sh cp cat ls sleep; do ln -s busybox /opt/image/bin/$tool; done
+               tar -C /opt/image -c . | {engine} import --change 'ENV PATH=/bin' - busybox"""
 
 
 class Writer:
@@ -105,9 +116,7 @@ class VolumesCase(ProtectCase):
         super().setUp()
         for name in self.names:
             self.install_engine(name)
-            shutil.copy(shutil.which("busybox"), self.root_of(name) / "opt")
-            self.sh(f"""mkdir -p /opt/image/bin; cp /opt/busybox /opt/image/bin; for tool in sh cp cat sleep; do ln -s busybox /opt/image/bin/$tool; done
-                        tar -C /opt/image -c . | {self.engine} import --change 'ENV PATH=/bin' - busybox""", name)
+            self.sh(import_busybox(self.root_of(name), self.engine), name)
 
     def install_engine(self, name):
         self.machines[name].install_docker()
@@ -243,6 +252,59 @@ class Moves(VolumesCase):
             self.assertNotIn("ERROR", self.sh("sluice status", new))
             if is_killed:
                 self.return_after_power_failure(old)
+
+
+class SlowLink(VolumesCase):
+    def test_twenty_planned_moves_lose_nothing(self):
+        self.follow(PAGE, "Install the driver", self.shell_on("node1"))
+        self.copy_key()
+        self.sh('sluice volumes install --backup "$BACKUP" --backup-key-file /root/volumes.key', "node2")
+        for name in self.names:
+            self.sh("apt-get install -y --no-install-recommends iproute2; tc qdisc add dev eth0 root tbf rate 10mbit burst 32k latency 200ms; docker volume create --driver sluice data", name)
+        here = "cd /var/lib/sluice-volumes/data/mount"
+        content = f"{here}; md5sum *.bin; sqlite3 app.db 'SELECT count(*), sum(length(x)) FROM t'"
+        for number in range(20):
+            old, new = self.names[number % 2], self.names[1 - number % 2]
+            if number == 0:
+                self.sh("docker run --detach --name app --network none --stop-timeout 0 -v data:/data busybox sleep 9999")
+            written = self.sh(f"""{here}; head -c 20M /dev/urandom >{number % 3}.bin
+                                  for row in $(seq 50); do sqlite3 app.db 'PRAGMA journal_mode=wal; CREATE TABLE IF NOT EXISTS t(x); INSERT INTO t VALUES(randomblob(9000))' >/dev/null; done
+                                  {content}; cd /; docker rm --force app >/dev/null""", old)
+            self.sh("sluice volumes take-over data; docker run --detach --name app --network none --stop-timeout 0 -v data:/data busybox sleep 9999", new)
+            self.assertEqual(self.sh(content, new), written)
+            for name in self.names:
+                self.assertNotRegex(self.sh("sluice status", name), "ERROR|missing")
+
+
+class ShortRuns(VolumesCase):
+    names = ("node1",)
+
+    def test_hundredth_run_takes_few_requests(self):
+        bucket = Proxy(self.store.port, host=self.store.host)
+        self.addCleanup(bucket.close)
+        bucket.request_delay_s = 0.05
+        self.sh(f"sluice volumes install --backup '{self.store.url('volumes', bucket.port)}'; docker volume create --driver sluice data")
+
+        def measure(volume):
+            bucket.recording, began = bytearray(), time.monotonic()
+            self.sh(f"docker run --rm --network none -v {volume}:/data busybox sh -c 'echo run >>/data/lines'")
+            return time.monotonic() - began
+
+        def requests():
+            return len(re.findall(rb"[A-Z]+ /\S* HTTP/1.1", bucket.recording))
+
+        def await_stop():
+            self.wait_for("pgrep -fc '^[^ ]*sluice mount'", "^0$")
+        plain = statistics.median(measure("plain") for _ in range(9))
+        for _ in range(99):
+            measure("data")
+        print(f"plain: {plain:.2f} s; the hundredth run in a row: {measure('data'):.2f} s and {requests()} requests")
+        self.assertLessEqual(requests(), 20)
+        for number in range(1, 1 + int(os.environ.get("SLUICE_TEST_COLD_RUNS", "10"))):
+            await_stop()
+            seconds = measure("data")
+            await_stop()
+            print(f"run {number} after a pause: {seconds:.2f} s, and {requests()} requests until the node has stopped")
 
 
 class PodmanMoves(Moves):

@@ -29,8 +29,11 @@ class VolumeHost:
         self.process = None
         self.numbers = itertools.count()
         self.containers = {}  # the volume of each bind mount
+        self.configure(store.url("volumes", port or self.link.port), settings)
+
+    def configure(self, url, settings=""):
         with open(self.config, "w", encoding="ascii") as file:
-            file.write(f'backup:\n  url: "{store.url("volumes", port or self.link.port)}"\nlease.hostname: {name}\n{settings}')
+            file.write(f'backup:\n  url: "{url}"\nlease.hostname: {self.name}\n{settings}')
             file.write(f"fuse.io: {os.environ.get('SLUICE_TEST_IO') or 'auto'}\n")
 
     def start(self):
@@ -86,6 +89,9 @@ class VolumeHost:
             raise TestFailure(f"{words}: {done.stdout}{done.stderr}")
         return done.stdout
 
+    def status(self, name="data"):
+        return self.command("status", f"{self.directory}/{name}/mount")
+
     def node_processes(self):
         found = []
         for path in glob.glob("/proc/[0-9]*/cmdline"):
@@ -110,11 +116,13 @@ class VolumeHost:
         self.process.wait(30)
 
     def crash(self):
-        """Like a power failure, except that the disk keeps what was not synced. Its containers keep their dead mounts."""
+        """Like a power failure, except that the disk keeps what was not synced."""
         self.kill_service()
         self.kill_nodes()
         for path in glob.glob(self.directory + "/*"):
             detach(path + "/mount")
+        for container in self.containers:
+            detach(container)
 
     def log_text(self):
         with open(self.log, encoding="utf-8", errors="replace") as file:
@@ -123,7 +131,5 @@ class VolumeHost:
     def close(self):
         if self.process:
             self.crash()
-        for container in self.containers:
-            detach(container)
         self.link.close()
         subprocess.run(["chattr", "-R", "-f", "-i", self.directory], capture_output=True, timeout=60, check=False)

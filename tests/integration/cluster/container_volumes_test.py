@@ -6,14 +6,18 @@ import datetime
 import glob
 import json
 import os
+import re
+import signal
 import sqlite3
+import struct
 import subprocess
 import sys
 import time
+from pathlib import Path
 
 from cases import BINARY, ROOT, ClusterCase, wait_until
-from nodes import PATIENCE, detach, small_disk
-from object_stores import Minio, use_credentials
+from nodes import PATIENCE, TestFailure, detach, small_disk
+from object_stores import Minio, Rclone, use_credentials
 from volume_hosts import Refusal, VolumeHost
 
 FAILOVER = f"lease.ttl: {4 * PATIENCE:.0f}s\n"
@@ -43,11 +47,12 @@ def add(volume, text):
 class VolumeCase(ClusterCase):
     user = ROOT
     settings = ""
+    server = Minio
 
     def setUp(self):
         super().setUp()
         use_credentials()
-        self.store = Minio(self.root)
+        self.store = self.server(self.root)
         self.addCleanup(self.store.kill)
         self.store.start()
         self.one = self.host("one")
@@ -143,14 +148,20 @@ class OneMachine(VolumeCase):
         with contextlib.closing(open_database(old)) as db:
             file = os.open(old + "/a.txt", os.O_WRONLY | os.O_APPEND)
             add(old, "lost")
-            two.command("volumes", "take-over", "--config", two.config, "data")
+            two.command("volumes", "take-over", "--force", "--config", two.config, "data")
             new = two.attach()
             self.one.link.heal()
             wait_until(lambda: "a container that still has it must be restarted" in self.one.log_text(), 60, self.one.log_text)
             self.assert_never_writes(old, db, file)
             with contextlib.suppress(OSError):
                 os.close(file)
-        self.assertIn("one did not hand the volume back", two.log_text())
+        self.assertIn("another machine has taken data", Path(self.one.directory, "data/data/changes-may-be-missing").read_text(encoding="utf-8"))
+        two.release(new)
+        two.await_idle()
+        new = two.attach()
+        warning = re.search(r"(?s)one did not hand the volume back.*?`rm (\S+)`", two.status())
+        os.remove(warning[1])
+        self.assertIn("No problems", two.status())
         two.release(new)
         self.visit(two, "a", name="copy", **{"from": "data"})
 
@@ -158,7 +169,7 @@ class OneMachine(VolumeCase):
         two = self.host("two")
         self.visit(self.one, "", "a")
         self.one.attach()
-        two.command("volumes", "take-over", "--config", two.config, "data")
+        two.command("volumes", "take-over", "--force", "--config", two.config, "data")
         self.one.await_idle()
         self.one.call("Remove", "data")
         self.visit(two, "a")
@@ -178,7 +189,8 @@ class OneMachine(VolumeCase):
         self.visit(self.one, "ab", name="old", **{"from": "data/1"})
         self.visit(self.one, "a", name="point", **{"from": "data/1", "at": "early"})
         self.visit(self.one, "a", name="time", **{"from": "data/1", "at": then})
-        self.assertRaisesRegex(Refusal, "has no volume typo", self.one.attach, "wrong", **{"from": "typo"})
+        self.assertRaisesRegex(Refusal, "history of that volume begins at", self.one.attach, "early", **{"from": "data/1", "at": "2020-01-01T00:00:00Z"})
+        self.assertRaisesRegex(Refusal, "the bucket has no volume typo", self.one.attach, "wrong", **{"from": "typo"})
 
     def test_machine_that_keeps_the_lease_notices_a_removal(self):
         self.visit(self.one, "", "a")
@@ -192,6 +204,157 @@ class OneMachine(VolumeCase):
             self.assertRaisesRegex(Refusal, message, self.one.call, "Create", name, Opts=options)
         self.assertEqual(self.one.call("List")["Volumes"], [])
         self.assertIn("Err", json.loads(self.one.request("POST", "/VolumeDriver.Mount", "[no json")))
+
+
+class Starts(VolumeCase):
+    def test_refused_key_and_refused_writes_stop_no_container(self):
+        self.visit(self.one, "", "a")
+        for text, methods in ("b", ("GET", "HEAD", "PUT", "POST")), ("c", ("PUT", "POST")):
+            self.one.link.refused_methods = methods
+            volume = self.one.attach()
+            add(volume, text)
+            self.one.release(volume)
+            self.one.link.refused_methods = ()
+            self.one.await_idle()
+        self.visit(self.one, "abc", name="copy", **{"from": "data"})
+
+    def test_start_begins_no_epoch(self):
+        for number in range(3):
+            self.visit(self.one, "abc"[:number], "abc"[number])
+        self.assertEqual(self.one.log_text().count("acquired the lease"), 1)
+
+    def test_disk_from_an_older_snapshot_does_not_replace_the_backup(self):
+        image = self.root + "/image"
+        self.one.kill_service()
+        subprocess.run(f"truncate -s 300M {image}; mkfs.ext4 -q {image}", shell=True, check=True, timeout=60)
+        self.addCleanup(detach, self.one.directory)
+
+        def boot():
+            subprocess.run(["mount", image, self.one.directory], check=True, timeout=30)
+            return self.one.start()
+
+        def shut_down_and(*command):
+            self.one.kill_service()
+            subprocess.run(["umount", self.one.directory], check=True, timeout=30)
+            subprocess.run(command, check=True, timeout=60)
+        self.visit(boot(), "", "a")
+        shut_down_and("cp", "--sparse=always", image, image + ".old")
+        self.visit(boot(), "a", "b")
+        shut_down_and("mv", image + ".old", image)
+        self.visit(boot(), "ab", "c")
+        self.visit(self.one, "abc", name="copy", **{"from": "data"})
+
+    def test_machine_changes_to_another_bucket(self):
+        self.visit(self.one, "", "old")
+        self.one.call("Remove", "data")
+        self.visit(self.one, "", "a")
+        self.visit(self.one, "a", name="clone", **{"from": "data"})
+        self.one.kill_service()
+        self.one.configure(self.store.url("elsewhere"))
+        self.one.start()
+        wait_until(lambda: self.one.log_text().count("acquired the lease") == 5, 60, self.one.log_text)
+        self.one.await_idle()
+        self.visit(self.one, "a", "b", name="clone", **{"from": "data"})
+        two = self.host("two")
+        two.configure(self.store.url("elsewhere"))
+        self.visit(two, "a", name="first", **{"from": "data"})
+        self.visit(two, "ab", name="second", **{"from": "clone"})
+
+
+class LostProcesses(VolumeCase):
+    def test_death_of_the_supervisor_loses_no_mount(self):
+        volume = self.one.attach()
+        add(volume, "a")
+        os.kill(min(self.one.node_processes(), key=lambda pid: Path(f"/proc/{pid}/stat").read_text(encoding="ascii").split()[3] != str(self.one.process.pid)), signal.SIGKILL)
+        wait_until(lambda: "the supervisor has died" in self.one.log_text(), 60, self.one.log_text)
+        with contextlib.closing(sqlite3.connect(volume + "/other.db")) as db:
+            db.executescript("PRAGMA journal_mode=wal; CREATE TABLE t(x)")
+        add(volume, "b")
+        self.assertIn("No problems", self.one.status())
+        self.one.release(volume)
+        self.one.await_idle()
+        self.visit(self.one, "ab", name="copy", **{"from": "data"})
+
+    def test_lost_mount_is_named_and_a_restart_without_a_request_gets_the_data(self):
+        old = self.one.attach()
+        add(old, "a")
+        path = self.one.call("Path", "data")["Mountpoint"]
+        self.one.kill_nodes()
+
+        def has_data():  # Podman binds that path again, and sends no Mount while another container has the volume
+            with contextlib.suppress(OSError):
+                names = os.listdir(path)
+                self.assertIn("a.txt", names)
+                return True
+            return False
+        wait_until(has_data, 60, self.one.log_text, interval=0.002)
+        self.assertIn("these containers have lost the volume: " + old, self.one.status())
+        detach(old)
+        self.assertIn("No problems", self.one.status())
+
+
+class Tenants(VolumeCase):
+    settings = "lease.ttl: 10m\n"
+
+    def test_names_with_the_same_fast_hash_share_nothing(self):
+        crafted = "evil_" + "a" * 43 + "d30bmdaaa30bmdaaetlmzbaaatlmzbaafwkxqaaaawkxqaaagkzxraaaakzxr" + "a" * 19  # XXH3
+        add(self.one.attach("shop_data"), "a")
+        self.assert_has(self.one.attach(crafted))
+        sockets = glob.glob(self.one.directory + "/.*.sock")
+        os.rename(sockets[0], self.root + "/socket")
+        os.rename(sockets[1], sockets[0])
+        os.rename(self.root + "/socket", sockets[1])
+        self.assertRaisesRegex(TestFailure, "does not serve shop_data", self.one.status, "shop_data")
+
+    def test_database_of_holes_is_refused(self):
+        volume = self.one.attach()
+        with contextlib.closing(sqlite3.connect(self.root + "/small.db")) as db:
+            db.executescript("PRAGMA page_size=512; CREATE TABLE t(x)")
+        start, pages = bytearray(Path(self.root, "small.db").read_bytes()), 1 << 25
+        start[28:32] = struct.pack(">I", pages)
+        with open(volume + "/big.db", "wb") as file:
+            file.write(start)
+            file.truncate(pages * 512)
+        wait_until(lambda: "almost only of holes" in self.one.status(), 60, self.one.status)
+        for pid in self.one.node_processes():
+            self.assertLess(int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{pid}/status").read_text(encoding="ascii"))[1]), 200_000)
+        os.remove(volume + "/big.db")
+        add(volume, "a")
+        self.one.release(volume)
+        self.one.await_idle()
+
+    def test_waiting_mounts_leave_threads_for_another_volume(self):
+        self.host("holder").attach("noisy")
+        self.one.call("Create", "noisy")
+        with concurrent.futures.ThreadPoolExecutor(300) as pool:
+            waiting = [pool.submit(self.one.call, "Mount", "noisy", ID=str(number)) for number in range(300)]
+            wait_until(lambda: self.one.call("Get", "noisy")["Volume"]["Status"]["users"] == 300, 60, self.one.log_text)
+            add(self.one.attach("quiet"), "a")
+            self.assertFalse(any(one.done() for one in waiting))
+            self.one.kill_service()
+
+
+class TakeOver(VolumeCase):
+    def test_waits_until_the_holder_has_uploaded_everything(self):
+        two = self.host("two")
+        volume = self.one.attach()
+        add(volume, "a")
+        self.one.link.refused_methods = "PUT", "POST"
+        add(volume, "b")
+        self.one.release(volume)
+        with subprocess.Popen([BINARY, "volumes", "take-over", "--config", two.config, "data"], stdout=subprocess.PIPE, text=True) as command:
+            self.addCleanup(command.kill)
+            self.assertIn("waiting until one has stopped", command.stdout.readline())
+            self.one.link.refused_methods = ()
+            self.assertIn("the volume is free", command.communicate(timeout=180)[0])
+        self.assert_has(two.attach(), "a", "b")
+        self.assertIn("No problems", two.status())
+        self.assertRaisesRegex(Refusal, "two has the volume", self.one.attach)
+        self.assertFalse(os.path.exists(self.one.directory + "/data/data/changes-may-be-missing"))
+
+
+class TakeOverWithoutConditionalWrites(TakeOver):
+    server = Rclone
 
 
 class PlannedMoves(VolumeCase):
