@@ -1,12 +1,11 @@
 #include "storage/capture/format_tracker.h"
 
-#include <unistd.h>
-
 #include <algorithm>
 
 #include "storage/ltx/checksum.h"
 #include "storage/sqlite/checksum_vfs.h"
 #include "storage/sqlite/journal.h"
+#include "storage/sqlite/sparse_file.h"
 #include "storage/sqlite/wal_reader.h"
 
 namespace sluice::storage {
@@ -30,29 +29,15 @@ constexpr std::string_view kMissingPages =
 constexpr std::string_view kSparse =
     "its file consists almost only of holes; copy it with `cp --sparse=never`, or run VACUUM";
 
-/// The size of the file without its holes.
-std::uint64_t data_bytes(int fd) {
-  std::uint64_t bytes = 0;
-  for (off_t data = 0, hole = 0;
-       (data = ::lseek(fd, hole, SEEK_DATA)) >= 0 && (hole = ::lseek(fd, data, SEEK_HOLE)) > data;)
-    bytes += static_cast<std::uint64_t>(hole - data);
-  return bytes;
-}
-
 }  // namespace
 
-// A file system that compresses stores SQLite's free pages as holes. But such a database uses them again
-// before it grows.
+// Only growth counts: a database whose free pages have become holes uses them again before it grows.
 bool FormatTracker::grows_by_holes(std::uint64_t pages, std::uint32_t page_size) {
-  constexpr std::uint64_t kAlwaysAllowedPages = 1 << 16;
-  constexpr std::uint64_t kPagesPerWrittenPage = 256;
-  const auto is_allowed = [&] {
-    return pages <= kAlwaysAllowedPages + kPagesPerWrittenPage * (data_bytes_ / page_size);
-  };
-  if (!context_.store.options().refuses_sparse_databases || pages <= database_.page_count() || is_allowed())
+  const auto is_plausible = [&] { return pages <= sqlite::most_plausible_pages(data_bytes_, page_size); };
+  if (!context_.store.options().refuses_sparse_databases || pages <= database_.page_count() || is_plausible())
     return false;
-  if (files_.database() != nullptr) data_bytes_ = data_bytes(files_.database()->fd());
-  return !is_allowed();
+  if (files_.database() != nullptr) data_bytes_ = sqlite::data_bytes(files_.database()->fd());
+  return !is_plausible();
 }
 
 Result<FormatTracker::Traits> FormatTracker::traits() {

@@ -10,6 +10,7 @@
 #include "base/parallel.h"
 #include "storage/sqlite/database_format.h"
 #include "storage/sqlite/journal.h"
+#include "storage/sqlite/sparse_file.h"
 #include "storage/sqlite/wal_format.h"
 #include "storage/tree/content/file_table.h"
 #include "storage/tree/content/overwrite_marks.h"
@@ -90,6 +91,14 @@ bool has_empty_lock_page(const Store& store, const std::string& path, const sqli
   return confined::open_regular(store.locate(path), O_RDONLY, 0, fd) == 0 &&
          read_full(fd.get(), std::uint64_t{index} * format.page_size, page, path).has_value() &&
          all_zero(page);
+}
+
+bool is_refused_as_sparse(const Store& store, const std::string& path, const sqlite::DatabaseFormat& format) {
+  UniqueFd fd;
+  return store.options().refuses_sparse_databases &&
+         format.file_pages > sqlite::most_plausible_pages(0, format.page_size) && !store.is_logged(path) &&
+         confined::open_regular(store.locate(path), O_RDONLY, 0, fd) == 0 &&
+         format.file_pages > sqlite::most_plausible_pages(sqlite::data_bytes(fd.get()), format.page_size);
 }
 
 /// SQLite writes whole pages, but a first transaction can write other pages before page 1.
@@ -500,7 +509,7 @@ bool fits_in_pages(const Store& store, const std::string& path,
   if (format.has_value() && format->journaling != sqlite::Journaling::foreign &&
       head->file_size % format->page_size == 0 &&
       (format->claimed_pages == 0 || format->claimed_pages == format->file_pages))
-    return has_empty_lock_page(store, path, *format);
+    return has_empty_lock_page(store, path, *format) && !is_refused_as_sparse(store, path, *format);
   // A first transaction can write other pages before page 1.
   const bool may_be_sqlite = format.has_value() || all_zero(head->bytes) ||
                              sqlite::may_be_encrypted_database(head->bytes, head->file_size);

@@ -283,7 +283,7 @@ class ShortRuns(VolumesCase):
         bucket = Proxy(self.store.port, host=self.store.host)
         self.addCleanup(bucket.close)
         bucket.request_delay_s = 0.05
-        self.sh(f"sluice volumes install --backup '{self.store.url('volumes', bucket.port)}'; docker volume create --driver sluice data")
+        self.sh(f"apt-get install -y procps; sluice volumes install --backup '{self.store.url('volumes', bucket.port)}'; docker volume create --driver sluice data")
 
         def measure(volume):
             bucket.recording, began = bytearray(), time.monotonic()

@@ -306,7 +306,7 @@ class Tenants(VolumeCase):
         os.rename(self.root + "/socket", sockets[1])
         self.assertRaisesRegex(TestFailure, "does not serve shop_data", self.one.status, "shop_data")
 
-    def test_database_of_holes_is_refused(self):
+    def test_database_of_holes_takes_no_memory(self):
         volume = self.one.attach()
         with contextlib.closing(sqlite3.connect(self.root + "/small.db")) as db:
             db.executescript("PRAGMA page_size=512; CREATE TABLE t(x)")
@@ -315,13 +315,15 @@ class Tenants(VolumeCase):
         with open(volume + "/big.db", "wb") as file:
             file.write(start)
             file.truncate(pages * 512)
-        wait_until(lambda: "almost only of holes" in self.one.status(), 60, self.one.status)
+        add(volume, "a")
+        self.one.command("backup", "sync", "-i", self.one.directory + "/data/mount")  # as an ordinary file
+        with contextlib.closing(sqlite3.connect(volume + "/big.db")) as db:
+            db.execute("INSERT INTO t VALUES(1)")
+            db.commit()
+            wait_until(lambda: "almost only of holes" in self.one.status(), 60, self.one.status)
+            self.assertRaises(sqlite3.OperationalError, db.executescript, "PRAGMA journal_mode=wal; INSERT INTO t VALUES(2); PRAGMA wal_checkpoint")
         for pid in self.one.node_processes():
             self.assertLess(int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{pid}/status").read_text(encoding="ascii"))[1]), 200_000)
-        os.remove(volume + "/big.db")
-        add(volume, "a")
-        self.one.release(volume)
-        self.one.await_idle()
 
     def test_waiting_mounts_leave_threads_for_another_volume(self):
         self.host("holder").attach("noisy")
