@@ -61,9 +61,10 @@ Result<boost::json::value> KubernetesApi::list(const std::string& path) const {
       boost::json::object annotations;
       for (const auto& one : object_at(item, "/metadata/annotations"))
         if (one.key().starts_with("sluice")) annotations.insert(one);
-      for (const char* unused : {"/metadata/labels", "/metadata/managedFields"})
-        item.set_at_pointer(unused, nullptr);
-      item.set_at_pointer("/metadata/annotations", annotations);
+      boost::json::object& metadata = item.at("metadata").as_object();
+      metadata.erase("labels");
+      metadata.erase("managedFields");
+      metadata["annotations"] = std::move(annotations);
       items.push_back(std::move(item));
     }
     next = net::json_text(page, "/metadata/continue");

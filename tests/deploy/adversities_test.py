@@ -378,7 +378,8 @@ class VolumeTable(Table):
     def begin_anew(self, is_disk_small):
         for name in self.names:
             self.sh(f"""docker ps --all --quiet | xargs -r docker rm --force; systemctl stop sluice-volumes & sleep 0.2; pkill -KILL -f '^[^ ]*sluice ' || true; wait
-                        for path in {self.disk}/*/mount {self.disk}; do while umount -l $path 2>/dev/null; do :; done; done
+                        for volume in {self.disk}/*; do while umount -l $volume/mount 2>/dev/null; do :; done; done  # no pattern matches a dead mount
+                        while umount -l {self.disk} 2>/dev/null; do :; done
                         chattr -R -f -i {self.disk} || true; rm -rf {self.disk} /etc/sluice/volumes.yml; mkdir {self.disk}""", name)
             if is_disk_small:
                 self.sh(f"mount -t tmpfs -o size=64m small {self.disk}", name)

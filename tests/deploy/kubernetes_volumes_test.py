@@ -277,6 +277,30 @@ class Volumes(unittest.TestCase):
         notes.writer.acknowledged += expected
         self.check_notes(self.write_to(notes).move())
 
+    def test_crafted_name_holes_and_waiting_pods_affect_no_other_tenant(self):
+        enter_new_namespace(self, "evil")
+        crafted = "a" * 43 + "d30bmdaaa30bmdaaetlmzbaaatlmzbaafwkxqaaaawkxqaaagkzxraaaakzxr" + "a" * 19  # it has the XXH3 of shop_data
+        self.claim(crafted)
+        intruder = self.write_to(self.install(persistence={"existingClaim": crafted}))
+        intruder.shell("head -c 1024 /data/notes.db >/data/holes.db; truncate -s 64G /data/holes.db")
+        waiting = {"apiVersion": "apps/v1", "kind": "ReplicaSet", "metadata": {"name": "waiting"},
+                   "spec": {"replicas": 100, "selector": {"matchLabels": {"app": "waiting"}},
+                            "template": {"metadata": {"labels": {"app": "waiting"}},
+                                         "spec": get("deployment/notes")["spec"]["template"]["spec"] | {"nodeName": intruder.other_node}}}}
+        run(f"kubectl create --filename - <<<'{json.dumps(waiting)}'")
+        self.addCleanup(attempt, "kubectl delete replicaset waiting --namespace evil")
+        eventually(lambda: len(get("pods --selector app=waiting")["items"]) == 100 and "in use" in events("FailedMount"), "the pods wait")
+        enter_new_namespace(self, "shop")
+        run(f"kubectl cordon {intruder.node}")
+        self.addCleanup(attempt, f"kubectl uncordon {intruder.node}")
+        self.claim("data")
+        began = time.monotonic()
+        shop = self.install(persistence={"existingClaim": "data"})
+        print(f"the other tenant's pod is ready after {time.monotonic() - began:.0f} s")
+        self.assertEqual(shop.notes(), set())
+        self.check_notes(self.write_to(shop))
+        self.assertEqual(events("FailedMount"), "")
+
     def test_pod_reaches_only_its_own_data(self):
         enter_new_namespace(self, "victim")
         self.write_to(self.install())

@@ -260,14 +260,16 @@ class SlowLink(VolumesCase):
         self.copy_key()
         self.sh('sluice volumes install --backup "$BACKUP" --backup-key-file /root/volumes.key', "node2")
         for name in self.names:
-            self.sh("apt-get install -y --no-install-recommends iproute2; tc qdisc add dev eth0 root tbf rate 10mbit burst 32k latency 200ms; docker volume create --driver sluice data", name)
+            limit = "root tbf rate 10mbit burst 32k latency 200ms"
+            run(f"tc qdisc add dev {name} {limit}; nsenter --net --target {self.machines[name].init} tc qdisc add dev eth0 {limit}")
+            self.sh("docker volume create --driver sluice data", name)
         here = "cd /var/lib/sluice-volumes/data/mount"
         content = f"{here}; md5sum *.bin; sqlite3 app.db 'SELECT count(*), sum(length(x)) FROM t'"
         for number in range(20):
             old, new = self.names[number % 2], self.names[1 - number % 2]
             if number == 0:
                 self.sh("docker run --detach --name app --network none --stop-timeout 0 -v data:/data busybox sleep 9999")
-            written = self.sh(f"""{here}; head -c 20M /dev/urandom >{number % 3}.bin
+            written = self.sh(f"""{here}; head -c 15M /dev/urandom >{number % 3}.bin
                                   for row in $(seq 50); do sqlite3 app.db 'PRAGMA journal_mode=wal; CREATE TABLE IF NOT EXISTS t(x); INSERT INTO t VALUES(randomblob(9000))' >/dev/null; done
                                   {content}; cd /; docker rm --force app >/dev/null""", old)
             self.sh("sluice volumes take-over data; docker run --detach --name app --network none --stop-timeout 0 -v data:/data busybox sleep 9999", new)
