@@ -28,6 +28,8 @@ constexpr std::size_t kLargeBody = 4u << 20;
 constexpr long kLargeBuffer = 256 * 1024;  ///< bytes per read; the default is 16 KiB
 constexpr std::size_t kShownBody = 300;    ///< bytes of a response in an error message
 
+constexpr std::size_t kLargeRequestBytes = 1u << 20;
+
 using Easy = Owned<CURL, curl_easy_cleanup>;
 using Multi = Owned<CURLM, curl_multi_cleanup>;  ///< one call at a time; keeps its connections for the next
 using Headers = Owned<curl_slist, curl_slist_free_all>;
@@ -48,6 +50,7 @@ struct Transfer {
   std::uint64_t uploaded = 0;
   std::uint64_t downloaded = 0;
   curl_off_t sent_bytes = 0;
+  std::uint64_t competing_bytes = 0;  ///< if its body is large: the peak of CurlClient::large_bytes_
   MonotonicTime last_progress = monotonic_now();
   Result<void> file_io;  ///< of upload_fd and download_fd
   bool too_large = false;
@@ -60,6 +63,13 @@ struct Transfer {
     long status = 0;
     curl_easy_getinfo(easy.get(), CURLINFO_RESPONSE_CODE, &status);
     return status;
+  }
+  /// How much longer an answer may take. A proxy can accept all large bodies at once, and pass them on at
+  /// only 250 kB a second. No progress shows meanwhile, and a repetition would only lengthen its queue.
+  Duration relay_time() const {
+    const bool awaits_answer =
+        static_cast<std::uint64_t>(sent_bytes) >= request.body.size() && status() < 200;
+    return std::chrono::microseconds(awaits_answer ? 4 * competing_bytes : 0);
   }
   /// libcurl sends a body in memory without a callback.
   void note_sent_bytes() {
@@ -188,7 +198,11 @@ class CurlClient final : public HttpClient {
 
   Result<HttpResponse> send(const HttpRequest& request, MonotonicTime deadline) override {
     Transfer transfer(request);
-    TRY_ASSIGN(const CURLcode code, run(transfer, deadline));
+    if (request.body.size() >= kLargeRequestBytes)
+      transfer.competing_bytes = large_bytes_ += request.body.size();
+    const Result<CURLcode> ended = run(transfer, deadline);
+    if (transfer.competing_bytes != 0) large_bytes_ -= request.body.size();
+    TRY_ASSIGN(const CURLcode code, ended);
     if (code == kDeadlinePassed) {
       return make_error(Errc::deadline, transfer.shown + " did not answer in time" +
                                             (transfer.sent == 0 ? ": no connection was made" : ""));
@@ -266,11 +280,9 @@ class CurlClient final : public HttpClient {
   /// Returns `deadline`, or the timeout of the transfer's current phase if that comes first.
   MonotonicTime phase_deadline(const Transfer& transfer, MonotonicTime deadline) const {
     auto timeout = options_.stall_timeout;
-    if (transfer.uploaded == transfer.upload_size && transfer.status() < 200) {
+    if (transfer.uploaded == transfer.upload_size && transfer.status() < 200)
       timeout = options_.response_timeout;
-      // A proxy may have taken the whole body at once, and be passing it on at only 250 kB a second.
-      if (timeout) *timeout += std::chrono::microseconds(4 * transfer.upload_size);
-    }
+    if (timeout) *timeout += transfer.relay_time();
     if (transfer.sent == 0) timeout = options_.connect_timeout;
     return timeout ? std::min(deadline, transfer.last_progress + *timeout) : deadline;
   }
@@ -296,13 +308,16 @@ class CurlClient final : public HttpClient {
         return message->data.result;
       }
       transfer.note_sent_bytes();
+      if (transfer.competing_bytes != 0)
+        transfer.competing_bytes = std::max(transfer.competing_bytes, large_bytes_.load());
       if (transfer.last_progress > repeated) second.reset();  // it would only take bandwidth now
       if (second) second->note_sent_bytes();
       long wait_ms = curl_wait_ms(phase_deadline(transfer, deadline));
       if (patience) {
         const MonotonicTime moved =
             second ? second->last_progress : std::max(transfer.last_progress, repeated);
-        const long until_repetition_ms = curl_wait_ms(std::min(deadline, moved + *patience));
+        const long until_repetition_ms =
+            curl_wait_ms(std::min(deadline, moved + *patience + transfer.relay_time()));
         if (until_repetition_ms == 0 && wait_ms != 0) {
           start(multi, second.emplace(transfer.request, multi), url, deadline);
           curl_easy_setopt(second->easy.get(), CURLOPT_FRESH_CONNECT, 1L);
@@ -438,6 +453,7 @@ class CurlClient final : public HttpClient {
   const HttpClientOptions options_;
   Mutex mutex_{"CurlClient"};
   std::atomic<bool> cancelled_ = false;
+  std::atomic<std::uint64_t> large_bytes_ = 0;  ///< in the large bodies of the running requests
   std::vector<Multi> idle_ GUARDED_BY(mutex_);
   std::set<CURLM*> busy_ GUARDED_BY(mutex_);
 };

@@ -284,6 +284,20 @@ TEST_F(RepeatingHttpClientTest, RepetitionsEndAtTheTimeout) {
   EXPECT_LE(server_.requests(), 4);
 }
 
+TEST_F(RepeatingHttpClientTest, LargeBodyThatAProxyHasTakenIsNeitherRepeatedNorGivenUp) {
+  HttpClientOptions options;
+  options.repeat_after = milliseconds(20);
+  options.response_timeout = milliseconds(500);
+  client_ = *HttpClient::create(options);
+  handler_ = [](const FakeRequest&) {
+    std::this_thread::sleep_for(milliseconds(2500));  // it passes the body on
+    return FakeResponse{200, "", {}, {}};
+  };
+  EXPECT_TRUE(client_->send({"PUT", server_.url(), {"Expect:"}, std::string(4 << 20, 'x')}, in(seconds(60)))
+                  .has_value());
+  EXPECT_EQ(server_.requests(), 1);
+}
+
 TEST_F(HttpClientTest, DoesNotReadTheStatusFromFreedMemory) {
   handler_ = [](const FakeRequest&) { return FakeResponse{412, "", {}, {}}; };
   ::mallopt(M_PERTURB, 0x55);
