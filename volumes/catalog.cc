@@ -4,7 +4,6 @@
 
 #include "backup/archive/history.h"
 #include "backup/archive/named_points.h"
-#include "backup/store/prefix_store.h"
 #include "base/timestamp.h"
 #include "cluster/election/cluster_record.h"
 #include "server/roles/volume_files.h"
@@ -21,12 +20,16 @@ const std::string kRecordDirectory = ".volumes";
 Result<VolumeCatalog> VolumeCatalog::open(const VolumeHost& host) {
   TRY_ASSIGN(const Config shared, host.shared_config());
   VolumeCatalog catalog(host, shared);
-  backup::Location location = shared.backup.locations.front();
-  TRY_ASSIGN(catalog.root_, backup::open_store(location, kCatalogAttempts));
-  location.path += (location.path.empty() ? "" : "/") + kRecordDirectory;
-  TRY_ASSIGN(const backup::Keys keys, backup::read_key_file(shared.backup.key_file));
-  TRY_ASSIGN(catalog.records_, backup::open_store(location, kCatalogAttempts, keys));
+  TRY_ASSIGN(catalog.root_, backup::open_store(shared.backup.locations.front(), kCatalogAttempts));
+  TRY_ASSIGN(catalog.records_, catalog.open_with_keys(kRecordDirectory));
   return catalog;
+}
+
+Result<std::unique_ptr<backup::ObjectStore>> VolumeCatalog::open_with_keys(const std::string& directory) const {
+  backup::Location location = shared_.backup.locations.front();
+  location.path += (location.path.empty() ? "" : "/") + directory;
+  TRY_ASSIGN(const backup::Keys keys, backup::read_key_file(shared_.backup.key_file));
+  return backup::open_store(location, kCatalogAttempts, keys);
 }
 
 // Machines share volumes by their names, so two that only happen to have the same URL must not both start.
@@ -98,8 +101,8 @@ Result<Settings> VolumeCatalog::choose_source(const std::string& name, unsigned 
   }
   std::string time = parse_timestamp_ms(at) ? at : "";
   if (!at.empty()) {
-    backup::PrefixStore original(*root_, from);
-    TRY_ASSIGN(const backup::History history, backup::read_history(original));
+    TRY_ASSIGN(const auto original, open_with_keys(from));
+    TRY_ASSIGN(const backup::History history, backup::read_history(*original));
     if (const backup::RestorePoint* const point = history.find(at)) time = format_utc(point->time_ms);
     if (!time.empty() && !history.points.empty() && !history.follows_older_backup &&
         history.find(*parse_timestamp_ms(time), system_clock().wall_ms()) == nullptr)

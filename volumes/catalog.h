@@ -51,6 +51,7 @@ class VolumeCatalog {
  private:
   VolumeCatalog(const VolumeHost& host, Config shared) : host_(host), shared_(std::move(shared)) {}
   bool is_this_machine(const std::string& name, const std::string& holder_url) const;
+  Result<std::unique_ptr<backup::ObjectStore>> open_with_keys(const std::string& directory) const;
   Result<bool> has_data(const std::string& directory) const;
   Result<std::unique_ptr<cluster::Leaser>> leaser_of(const std::string& name, unsigned generation) const;
 

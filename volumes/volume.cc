@@ -422,10 +422,14 @@ Situation ContainerVolume::note(const NodeReport& node) {
   }
   if (node.state == NodeState::absent && has_served && !saved_.users.empty())
     LOG_ERROR("{}: its node has ended; a container that still has it must be restarted", name_);
-  if (node.state != NodeState::silent && std::exchange(is_starting_, false) &&
-      node.state == NodeState::absent)
+  if (node.state != NodeState::silent && std::exchange(is_starting_, false))
+    failed_starts_ = node.state == NodeState::absent ? failed_starts_ + 1 : 0;
+  // The first one may only have been killed.
+  if (failed_starts_ == 2) {
+    failed_starts_ = 0;
     failure_ =
         make_error(Errc::io, "its node could not start; the log of `sluice volumes serve` has the cause");
+  }
 
   const bool was_taken_before = saved_.was_taken;
   if (node.state == NodeState::fenced || (node.state == NodeState::held_elsewhere && follows_unclean_stop_))

@@ -105,6 +105,7 @@ class ContainerVolume {
   pid_t stopping_process_ = 0;        ///< the worker that has been told to stop
   bool follows_unclean_stop_ = true;  ///< the node has found the file VolumeFiles::kActive, or may have
   bool is_starting_ = false;          ///< from the node's start until its first status
+  unsigned failed_starts_ = 0;        ///< in a row
   bool has_warned_ = false;           ///< about this node's last upload
   MonotonicTime start_at_{};          ///< no node starts before then, unless a container waits for it
   MonotonicTime seen_in_use_at_ = monotonic_now();

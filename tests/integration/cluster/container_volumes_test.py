@@ -102,6 +102,15 @@ class OneMachine(VolumeCase):
         self.one.await_idle()
         self.visit(self.one, ["a", "b"])
 
+    def test_encrypted_volume_is_copied_as_of_a_point(self):
+        self.sluice("backup", "keygen", self.root + "/key")
+        host = self.host("encrypting", f"backup.key-file: {self.root}/key\n")
+        volume = host.attach()
+        add(volume, "a")
+        host.command("point", "add", "first", "--instance", host.directory + "/data/mount")
+        add(volume, "b")
+        self.assert_has(host.attach("copy", **{"from": "data", "at": "first"}), "a")
+
     def test_outage_stops_neither_writes_nor_restarts(self):
         volume = self.one.attach()
         add(volume, "a")
